@@ -75,7 +75,7 @@ race: tools ## every test under the race detector
 fuzz: tools ## each fuzz target for FUZZTIME (20s)
 	@GO="$(GO)" FUZZTIME="$(FUZZTIME)" sh scripts/fuzz.sh
 
-sim: tools ## RUNS (1000) simulated clusters FROM (1) a seed; or SEED=n alone, with its story unless QUIET=1
+sim: tools ## RUNS (1000) simulated clusters FROM (1) a seed; or SEED=n alone, with its trace unless QUIET=1
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)" $(call given,SEED) $(if $(call given,SEED),$(if $(call given,RUNS)$(call given,FROM),"alone=RUNS and FROM"))
 	$(GO) test ./sim -count=1 -timeout 0 -run TestNoSeedBreaksARule -v -sim.runs=$(RUNS) -sim.from=$(FROM) -sim.seed=$(SEED) -sim.quiet=$(if $(filter-out 0,$(QUIET)),true,false)
 
@@ -90,7 +90,7 @@ mutants: tools ## put ONLY (all) known bugs back in, one by one: the simulator h
 	$(GO) run ./sim/mutants -go="$(GO)" -only="$(ONLY)" -runs=$(RUNS) $(if $(PAGE),-markdown=$(PAGE))
 
 torture: RUNS = 2000
-torture: tools ## RUNS (2000) random lives of each log on a disk that fails, loses power and decays, FROM (1) a seed
+torture: tools ## RUNS (2000) random runs of each log on a disk that fails, loses power and damages data, FROM (1) a seed
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)"
 	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestTortured -v -tortures=$(RUNS) -seed=$(FROM)
 

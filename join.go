@@ -11,9 +11,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Join starts a server and adds it to the cluster that answers at one of the addresses, those of any of its servers. It
-// returns when the server is a voter. It may be called at every start: a member continues. If ctx ends first, call Join
-// again. The error matches ErrMemberExists if the cluster knows the id with another store: see Options.ReplaceDisk.
+// Join starts a server and adds it to a running cluster. Pass the addresses of one or more of its servers. It
+// returns when the server is a voter. You may call it at every start: an existing member simply restarts. If ctx ends
+// first, call Join again. The error matches ErrMemberExists if the cluster knows the id with another store: see
+// Options.ReplaceDisk.
 func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
 	if err := o.check(true); err != nil {
 		return nil, err

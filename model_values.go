@@ -40,7 +40,7 @@ func (s storable) check(t reflect.Type, path string) error {
 		return fmt.Errorf("%s is a %s, which a snapshot cannot hold; use a concrete type", path, t.Kind())
 	case reflect.Pointer:
 		if !s.pointers {
-			return fmt.Errorf("%s is a pointer inside of the state; two to one value would be two values after a restart; hold the value itself", path)
+			return fmt.Errorf("%s is a pointer inside of the state, and snapshots do not preserve shared pointers; store the value itself", path)
 		}
 		return s.check(t.Elem(), path)
 	case reflect.Slice, reflect.Array:

@@ -38,7 +38,7 @@ func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 	return Start(o)
 }
 
-// Create starts the first run of a new cluster. Call it once on each initial server, with the same members; without
+// Create starts a server of a new cluster. Call it once on each initial server, with the same members; without
 // members the cluster has one server, and others Join. The error matches ErrStoreExists if Dir holds a store.
 //
 // Do not call Create at every start: after the loss of a disk it would begin a second, empty cluster.
@@ -128,8 +128,8 @@ func (n *Node) TransferLeadership(ctx context.Context, to ServerID) error {
 }
 
 // Close transfers leadership, ends all calls and releases everything, in at most timing.close_timeout, 10 s by default.
-// The server remains a member: Start continues. If something does not end in time, the error names it, and Close may be
-// called again. Otherwise a second Close returns what the first one returned.
+// The server remains a member; restart it with Start. If something does not end in time, the error names it, and Close
+// may be called again. Otherwise a second Close returns what the first one returned.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() { close(n.ended) })
 	n.closing.Lock()
@@ -151,8 +151,8 @@ func (n *Node) Done() <-chan struct{} { return n.server.Done() }
 // Err returns why the node has stopped, ErrClosed after Close, and nil while it runs.
 func (n *Node) Err() error { return n.server.Err() }
 
-// Server returns the server below: sessions, many proposals without a goroutine each, planned membership changes, more
-// groups. It belongs to the node; do not close it.
+// Server returns the underlying server. Use it for sessions, asynchronous proposals, plans of membership changes and
+// further groups. It belongs to the node; do not close it.
 func (n *Node) Server() *server.Server { return n.server.Server }
 
 // ownAddress stands for the node's own server among the addresses of its client. No host has such a name.

@@ -22,14 +22,14 @@ import (
 type Options struct {
 	Cluster string       // name shared by all servers and by no other cluster, or the id in a cluster file
 	ID      ServerID     // never given to another server
-	Dir     string       // data directory: for one running process, and never a copy of another one
+	Dir     string       // data directory; never share it between processes or run a copy of it
 	Address string       // host:port where the other servers reach this one
 	Machine StateMachine // a new one for each node
 
 	Listen        string       // where to listen, if that is not Address
 	ClientAddress string       // separate listener for package client; required with TLS
 	TLS           TLS          // none: plain TCP
-	Insecure      bool         // allow addresses off the loopback without TLS
+	Insecure      bool         // accept connections from other machines without TLS
 	Logger        *slog.Logger // slog.Default() if nil; slog.New(slog.DiscardHandler) silences it
 
 	// ReplaceDisk lets Join create a new store for an id that is already a member with another store. Set it only if the
@@ -46,8 +46,8 @@ type Options struct {
 // clients are signed by. All are PEM files. docs/operations.md says which names a certificate needs.
 type TLS struct{ Certificate, Key, Authorities string }
 
-// Load reads a cluster file and returns the options of one of its servers. Set Machine, and whatever is to differ, before
-// Start.
+// Load reads a cluster file and returns the options of one of its servers. Set Machine before you pass them to Start.
+// You may also change other fields.
 func Load(file string, id ServerID) (Options, error) {
 	c, err := config.Load(file)
 	if err != nil {

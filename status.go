@@ -18,7 +18,7 @@ type Status struct {
 	Commit   uint64              `json:"commit"`   // last entry known to be committed
 	Applied  uint64              `json:"applied"`  // last entry that the state machine has executed
 	Members  map[ServerID]string `json:"members"`  // where the other servers reach each of them
-	Problems []string            `json:"problems"` // what needs an operator, each with the way out; empty if healthy
+	Problems []string            `json:"problems"` // problems that an operator must solve, and how; empty if healthy
 }
 
 // Status returns what this node knows now, without waiting.
@@ -110,8 +110,9 @@ func same(a, b Status) bool {
 }
 
 // WhileLeader calls run each time this node becomes leader and has applied all earlier writes, and cancels run's context
-// when it stops leading. It returns when ctx ends, when the node stops, or when run fails while the node leads. For a moment
-// two nodes may run: send term to outside systems and let them refuse a lower one.
+// when it stops leading. It returns when ctx ends, when the node stops, or when run fails while the node leads. For a
+// moment, run may be active on two nodes. So send term with each request to an outside system, and let that system
+// refuse older terms.
 func (n *Node) WhileLeader(ctx context.Context, run func(ctx context.Context, term uint64) error) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()

@@ -17,7 +17,8 @@ type Info struct {
 	Cluster raft.ClusterID
 	Server  raft.ServerID // the server from which it was taken
 	Taken   time.Time     // when it was begun, by the clock of that server
-	// Application and Version name the program whose state it is; empty if its state machine names none.
+	// Application and Version name the program that was backed up. They are empty unless its state machine implements
+	// statemachine.Identified.
 	Application, Version string
 	// Snapshot describes the state: the group, the last entry that it contains, the members at that entry. Its index
 	// is 0 if the backup begins with an empty state machine, and the log follows from its first entry on.
@@ -31,11 +32,11 @@ type Info struct {
 	Bytes int64
 }
 
-// The errors that callers tell apart.
+// Errors of this package. Check for them with errors.Is.
 var (
 	// ErrDamaged: bytes of the backup were changed or are missing.
 	ErrDamaged = errors.New("backup: damaged")
-	// ErrCut is the ErrDamaged of a backup that ends too early: the copy, or the backup itself, was interrupted.
+	// ErrCut: the backup ends too early, because writing or copying it was interrupted. It also matches ErrDamaged.
 	ErrCut = fmt.Errorf("%w: it ends too early", ErrDamaged)
 	// ErrFormat: the file is not a backup of oarlock.
 	ErrFormat = errors.New("backup: not a backup of oarlock")

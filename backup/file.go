@@ -35,7 +35,7 @@ func CheckFile(path string) (info Info, err error) {
 	return info, err
 }
 
-// WithFile calls read with the content of a file. An error of read names the file, and what to do about it.
+// WithFile opens a file and calls read with it. If read fails, WithFile adds the file's name and advice to the error.
 func WithFile(path string, read func(from io.Reader) error) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -59,9 +59,9 @@ func named(path string, err error) error {
 	return fmt.Errorf("%s: %w%s", path, err, hint)
 }
 
-// CreateFile writes a file that only its owner can read. It appears under its name when write has succeeded and
-// everything is durable; a backup that has the name already is replaced then, and any other file is refused. After an
-// error nothing is left of it.
+// CreateFile calls write to fill a new file that only its owner can read. The file gets its name only after write has
+// succeeded and the data is durable. CreateFile replaces an existing backup of that name, but no other file. After an
+// error, no partial file remains.
 func CreateFile(path string, write func(to io.Writer) error) (err error) {
 	dir, name := filepath.Split(path)
 	if err := mayReplace(path); err != nil {

@@ -7,8 +7,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A Moment says that at Time, by the clock of the server from which the backup was taken, the log was committed up to
-// Index.
+// A Moment records that the log was committed up to Index at Time. Time comes from the clock of the server that made
+// the backup.
 type Moment struct {
 	Index raft.Index
 	Time  time.Time
@@ -23,8 +23,8 @@ func (i Info) Reach() (first, last time.Time, ok bool) {
 	return i.Moments[0].Time, i.Taken, true
 }
 
-// IndexAt returns the last entry that is known to have been committed at a time. Entries of the seconds after the
-// latest Moment before t are left out.
+// IndexAt returns the index of the latest Moment at or before t. Entries that were committed between that Moment and t
+// are not included.
 func (i Info) IndexAt(t time.Time) (raft.Index, error) {
 	first, last, ok := i.Reach()
 	switch {

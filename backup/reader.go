@@ -72,7 +72,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 // Info returns the backup's description. Bytes is known after Next has returned io.EOF.
 func (r *Reader) Info() Info { return r.info }
 
-// Read implements io.Reader: it reads the state, as the snapshot stream has it.
+// Read implements io.Reader. It reads the bytes of the snapshot.
 func (r *Reader) Read(p []byte) (int, error) {
 	for len(r.piece) == 0 {
 		if r.whole {
@@ -105,8 +105,8 @@ func (r *Reader) endState(kind frameKind, body []byte) error {
 	return io.EOF
 }
 
-// Next returns the next block of log entries, and io.EOF at the end of the backup. What is left of the state is
-// skipped. The block is the caller's.
+// Next returns the next block of log entries, or io.EOF at the end of the backup. It skips any unread part of the
+// state. The caller owns the block.
 func (r *Reader) Next() (raft.Block, error) {
 	if _, err := io.Copy(io.Discard, r); err != nil {
 		return raft.Block{}, err

@@ -12,8 +12,8 @@ import (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Writer writes a backup: the state with Write, then log entries with WriteBlock, then Close. It needs memory for one
-// frame. After an error nothing that was written is a backup.
+// Writer writes a backup. Call Write for the state, then WriteBlock for the log entries, then Close. It needs memory
+// for one frame. After an error, discard the output.
 type Writer struct {
 	to     io.Writer
 	info   Info
@@ -41,7 +41,7 @@ func NewWriter(to io.Writer, info Info) (*Writer, error) {
 	return w, w.frame(kindDescription, body)
 }
 
-// Write implements io.Writer: it appends a part of the state, as the snapshot stream has it.
+// Write implements io.Writer. It appends bytes of the snapshot.
 func (w *Writer) Write(p []byte) (n int, err error) {
 	for len(p) > n {
 		part := p[n:min(len(p), n+pieceBytes)]

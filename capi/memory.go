@@ -101,7 +101,7 @@ func (m *memory) add() (raft.Member, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.members) == memoryMembersMax {
-		return raft.Member{}, fmt.Errorf("%w: the cluster has %d servers, which are as many as it can have", errOrder, memoryMembersMax)
+		return raft.Member{}, fmt.Errorf("%w: the cluster already has %d servers, the maximum", errOrder, memoryMembersMax)
 	}
 	added, err := m.Cluster.Add()
 	if err == nil {

@@ -18,11 +18,11 @@ import (
 
 // BackupOptions are the settings of Backup. The zero value suits most callers.
 type BackupOptions struct {
-	// Server is the server that the backup is taken from. 0: the follower that is furthest, or the leader if there is
-	// no follower.
+	// Server is the server that makes the backup. 0 selects the most up-to-date follower, or the leader if there is no
+	// follower.
 	Server raft.ServerID
-	// History takes the older of the snapshots that the server keeps, and the log after it, in place of a fresh
-	// snapshot. Every state in between can then be restored as well.
+	// History makes earlier states restorable too. The backup then contains the older of the server's two snapshots and
+	// the log after it, instead of a new snapshot.
 	History bool
 	// Progress, if it is set, is called after each part: how many bytes were written, and about how many there will
 	// be. It is called on the goroutine of Backup.
@@ -32,12 +32,12 @@ type BackupOptions struct {
 // backupLeaderMax is how long Backup waits for a leader.
 const backupLeaderMax = 10 * time.Second
 
-// Backup writes a backup of the group to to. It contains every write that was acknowledged before the call. The
+// Backup writes a backup of the group to a writer. It contains every write that was acknowledged before the call. The
 // servers continue to serve. It needs a leader, for which it waits up to 10 s, and memory for a few MiB.
 //
-// After an error, what was written is not a complete backup: begin again. A connection that is lost is made again
-// within 45 s, and the backup continues. Backup ends with ctx; Close does not end it. backup.CreateFile writes a file
-// safely, and config.Config.Restore makes the first server of a new cluster from it.
+// After an error, what was written is not a complete backup: begin again. If the connection is lost, Backup tries to
+// reconnect for 45 s, and continues where it stopped. Backup ends with ctx; Close does not end it. backup.CreateFile
+// writes a file safely, and config.Config.Restore makes the first server of a new cluster from it.
 func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (backup.Info, error) {
 	for began := time.Now(); ; {
 		stream, err := c.openBackup(ctx, o)
@@ -74,7 +74,7 @@ func (c *Client) openBackup(ctx context.Context, o BackupOptions) (*backupStream
 			break
 		}
 	}
-	return nil, fmt.Errorf("client: no server gives a backup: %w", errors.Join(refused...))
+	return nil, fmt.Errorf("client: the backup failed on every server: %w", errors.Join(refused...))
 }
 
 // explainRefusal adds what the text of a server cannot know.
@@ -170,7 +170,7 @@ func noSource(found []backupSource, wanted raft.ServerID) error {
 	if wanted != 0 {
 		return fmt.Errorf("client: server %d cannot be reached for a backup: %w", wanted, errors.Join(why...))
 	}
-	return fmt.Errorf("client: no server can give a backup: %w", errors.Join(why...))
+	return fmt.Errorf("client: no server can make a backup: %w", errors.Join(why...))
 }
 
 // askAll asks the addresses that were not asked yet, all at once.

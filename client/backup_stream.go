@@ -128,7 +128,7 @@ func (s *backupStream) next() ([]byte, error) {
 		case errors.As(err, &remote):
 			return nil, err
 		case time.Since(began) >= backupResumeMax:
-			return nil, fmt.Errorf("the connection was lost after %d bytes and cannot be made again: %w", s.offset, err)
+			return nil, fmt.Errorf("the connection was lost after %d bytes, and reconnecting failed: %w", s.offset, err)
 		}
 		select {
 		case <-time.After(backupResumePause):

@@ -31,47 +31,47 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Options are the settings of a Client. A comment names the default of a zero value after a colon.
+// Options are the settings of a Client. A zero field takes its default.
 type Options struct {
 	// Servers are the addresses of some servers, as host:port. The client learns the others from them. At least one
 	// address is required, here or in Addresses.
 	Servers []string
-	// Addresses has the addresses for clients of servers whose address for other servers cannot be used by clients.
+	// Addresses maps server ids to client addresses. Use it for servers that accept clients at a separate address.
 	Addresses map[raft.ServerID]string
-	// Group is the group for all calls: raft.DefaultGroup.
+	// Group is the group for all calls. Default: raft.DefaultGroup.
 	Group raft.GroupID
 	// Cluster is the id of the cluster. The client refuses all others. If it is zero, the client accepts the cluster of
 	// the first server that answers.
 	Cluster raft.ClusterID
-	// Dial connects to an address: plain TCP. Use config.ClientDial for TLS. It is called on its own goroutine, and must
-	// return when ctx ends.
+	// Dial connects to an address. Default: plain TCP. Use config.ClientDial for TLS. It is called on its own
+	// goroutine, and must return when ctx ends.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 
-	// ReadFrom selects the servers that answer queries: ReadLeader.
+	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
 	ReadFrom ReadFrom
 	// Sessionless uses no session. Then more than 256 proposals can wait at the same time, but a proposal whose connection
 	// is lost ends with ErrUnknown.
 	Sessionless bool
-	// OutstandingMax is the maximum number of unanswered proposals without a session, and of unanswered queries: 1024
-	// each. Further calls wait. A session allows 256 proposals.
+	// OutstandingMax is the maximum number of unanswered proposals without a session, and of unanswered queries.
+	// Default: 1024 each. Further calls wait. A session allows 256 proposals.
 	OutstandingMax int
-	// OutstandingBytesMax is the maximum size of all unanswered proposals together: 12 MiB.
+	// OutstandingBytesMax is the maximum size of all unanswered proposals together. Default: 12 MiB.
 	OutstandingBytesMax int
-	// SubmittedBytesMax is the maximum memory of unanswered calls of Submit, which returns ErrBusy for further ones: 256 MiB.
-	// Methods that wait are not limited.
+	// SubmittedBytesMax is the maximum memory of unanswered calls of Submit, which returns ErrBusy for further ones.
+	// Default: 256 MiB. Methods that wait are not limited.
 	SubmittedBytesMax int64
-	// ResponseBytesMax is the maximum size of an answer: 4 MiB. A longer one closes the connection.
+	// ResponseBytesMax is the maximum size of an answer. Default: 4 MiB. A longer one closes the connection.
 	ResponseBytesMax int
-	// DialTimeout is the time limit for connecting, up to the server's first answer: 3 s.
+	// DialTimeout is the time limit for connecting, up to the server's first answer. Default: 3 s.
 	DialTimeout time.Duration
-	// SilenceMax is how long a server may leave calls and pings unanswered before its connection is closed: 3 s. The
-	// client asks other servers long before that.
+	// SilenceMax is how long a server may leave calls and pings unanswered before its connection is closed. Default: 3
+	// s. The client asks other servers long before that.
 	SilenceMax time.Duration
-	// BackoffMin and BackoffMax limit the pause after all servers have failed: 10 ms and 250 ms.
+	// BackoffMin and BackoffMax limit the pause after all servers have failed. Default: 10 ms and 250 ms.
 	BackoffMin, BackoffMax time.Duration
-	// CloseTimeout is the time limit of Close: 1 s.
+	// CloseTimeout is the time limit of Close. Default: 1 s.
 	CloseTimeout time.Duration
-	// Seed determines random pauses and the first server: a random number.
+	// Seed determines random pauses and the first server. Default: a random number.
 	Seed uint64
 }
 
@@ -172,7 +172,7 @@ func (c *Client) Propose(ctx context.Context, command []byte) ([]byte, error) {
 }
 
 // Query reads from the state machine. By default, the result includes all writes that were acknowledged before the
-// call; consistency, at most one value, can ask for less. With Bounded, a client never sees an older state than in
+// call; pass one Consistency to allow an older result. With Bounded, a client never sees an older state than in
 // earlier answers. Query retries until ctx ends. An error of the state machine matches ErrQuery.
 func (c *Client) Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error) {
 	return c.call(ctx, OpQuery, query, consistency...)

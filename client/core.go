@@ -60,29 +60,29 @@ type Core struct {
 	done    bool // actions were taken: the next event clears them
 }
 
-// CoreOptions are the settings of a Core. A comment names the default of a zero value after a colon.
+// CoreOptions are the settings of a Core. A zero field takes its default.
 type CoreOptions struct {
 	Group     raft.GroupID   // raft.DefaultGroup
 	Cluster   raft.ClusterID // zero: the cluster of the first server that answers
 	Addresses []string       // where servers are; at least one here or in ByID
-	// ByID has the addresses for clients of servers whose address for other servers cannot be used by clients.
+	// ByID maps server ids to client addresses. Use it for servers that accept clients at a separate address.
 	ByID map[raft.ServerID]string
-	// ReadFrom selects the servers that answer queries: ReadLeader.
+	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
 	ReadFrom ReadFrom
 	// Sessionless uses no session: a proposal whose connection is lost is not repeated, and ends with ErrUnknown.
 	Sessionless bool
-	// OutstandingMax is the maximum number of unanswered proposals outside of a session, and of unanswered queries: 1024
-	// each. Further calls wait. A session allows 256 proposals.
+	// OutstandingMax is the maximum number of unanswered proposals outside of a session, and of unanswered queries.
+	// Default: 1024 each. Further calls wait. A session allows 256 proposals.
 	OutstandingMax int
-	// OutstandingBytesMax is the maximum size of all unanswered proposals together: 12 MiB.
+	// OutstandingBytesMax is the maximum size of all unanswered proposals together. Default: 12 MiB.
 	OutstandingBytesMax int
-	// DialTimeout is the time limit for connecting, up to the server's first answer: 3 s.
+	// DialTimeout is the time limit for connecting, up to the server's first answer. Default: 3 s.
 	DialTimeout time.Duration
-	// SilenceMax is how long a server may leave calls and pings unanswered before its connection is closed: 3 s. The core
-	// asks other servers long before that.
+	// SilenceMax is how long a server may leave calls and pings unanswered before its connection is closed. Default: 3
+	// s. The core asks other servers long before that.
 	SilenceMax time.Duration
-	// BackoffMin and BackoffMax limit the pause after all servers have failed: 10 ms and 250 ms. The pause doubles each
-	// time, and has a random part.
+	// BackoffMin and BackoffMax limit the pause after all servers have failed. Default: 10 ms and 250 ms. The pause
+	// doubles each time, and has a random part.
 	BackoffMin, BackoffMax time.Duration
 	// Seed determines all random choices.
 	Seed uint64
@@ -199,8 +199,8 @@ func NewCore(o CoreOptions) (*Core, error) {
 	return c, nil
 }
 
-// Start begins a call. Do not change body until the call is among Actions.Dones, with tag. This can be so immediately
-// after Start. consistency is only for OpQuery, and at most one value.
+// Start begins a call. When the call ends, which may be at once, Actions.Dones reports it with tag. Do not change body
+// until then. consistency is only for OpQuery, and at most one value.
 func (c *Core) Start(now time.Duration, op Op, body []byte, tag any, consistency ...Consistency) Handle {
 	c.turn(now)
 	k := c.newCall(op)

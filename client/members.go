@@ -8,9 +8,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ChangeMembership changes the members of the group, and returns the new membership when it is committed. Either the
-// whole change is made or nothing of it. New voters receive the log first and vote when they have caught up, so a
-// change can take long. It continues if the leader fails. You may repeat the call with the same change.
+// ChangeMembership changes the members of the group, and returns the new membership when it is committed. The change is
+// made completely or not at all. New voters receive the log first and vote when they have caught up, so a change can
+// take long. It continues if the leader fails. You may repeat the call with the same change.
 //
 // Check errors in this order:
 //
@@ -26,7 +26,7 @@ func (c *Client) ChangeMembership(ctx context.Context, change raft.MembershipCha
 }
 
 // PlanMembership returns what ChangeMembership would do now, without changing anything. If the leader would refuse the
-// change, the plan's Refused says why. If that matches ErrBusy, the reason passes by itself: ask again.
+// change, the plan's Refused says why. If that matches ErrBusy, the reason is temporary: try again.
 func (c *Client) PlanMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipPlan, error) {
 	raw, err := c.call(ctx, OpPlanMembership, AppendChange(nil, change))
 	if err != nil {

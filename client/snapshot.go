@@ -8,9 +8,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// TakeSnapshot makes the server at address take a snapshot now, and returns the last log entry that it includes. The call
-// ends when the snapshot is durable, which takes as long as the state is large. If the newest snapshot is up to date, the
-// server takes none. It needs no leader.
+// TakeSnapshot makes the server at address take a snapshot now, and returns the last log entry that it includes. It
+// waits until the snapshot is durable, which can take long for a large state. If the newest snapshot is up to date, the
+// server takes none. No leader is needed. If the error matches ErrSnapshot, the snapshot failed, but the server keeps
+// running.
 //
 // If the error matches ErrSnapshot, the server could not take one, and runs on.
 func (c *Client) TakeSnapshot(ctx context.Context, address string) (raft.Index, error) {

@@ -73,11 +73,11 @@ type GroupStatus struct {
 	// NoSnapshot says why the server cannot restore its state machine from its own disk, and therefore waits for the
 	// leader's snapshot. It is empty if the server can.
 	NoSnapshot string
-	// LastTerm is the term of the last log entry, which is Next - 1. With both, the servers decide who can become leader. It
-	// is 0 for old versions of the server.
+	// LastTerm is the term of the last log entry. Elections compare logs by LastTerm, then by Next. It is 0 for old
+	// versions of the server.
 	LastTerm raft.Term
-	// Election says what a server without a leader does about it: who has answered its request for votes, or why it starts
-	// no election. It is empty if there is a leader, and for old versions of the server.
+	// Election describes the server's election: which servers have answered its request for votes, or why it starts no
+	// election. It is empty if there is a leader, and for old versions of the server.
 	Election string
 }
 
@@ -94,7 +94,7 @@ type Progress struct {
 	Silent time.Duration
 	// CaughtUp is true if a new member has received enough of the log to become a voter.
 	CaughtUp bool
-	// Left is true if the server has been removed, and the leader still tells it so.
+	// Left is true if the server has been removed, and the leader is still notifying it.
 	Left bool
 	// Applied is the last entry that the member's state machine has executed, or 0 if that is not known. Executing is true
 	// if it is behind what was committed an election timeout ago, for example after a restart.

@@ -31,7 +31,7 @@ func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Cons
 	counted := &submission{done: done, all: &c.submitted, bytes: int64(len(body)) + submissionBytes}
 	if before := c.submitted.Add(counted.bytes) - counted.bytes; before > 0 && before+counted.bytes > c.o.SubmittedBytesMax {
 		c.submitted.Add(-counted.bytes)
-		return Handle{}, fmt.Errorf("%w: calls with %d bytes are under way, of %d (SubmittedBytesMax): submit again when some have ended",
+		return Handle{}, fmt.Errorf("%w: unanswered calls use %d bytes, and the limit is %d (SubmittedBytesMax): submit again when some have ended",
 			ErrBusy, before, c.o.SubmittedBytesMax)
 	}
 	var h Handle

@@ -45,7 +45,7 @@ type setting struct {
 // settings is the one table of all keys, in the order in which they are documented and written.
 var settings = []setting{
 	{name: "cluster.id", kind: Text, doc: "The cluster's random id, written by `oarlock init`. Servers with different ids refuse each other.", at: func(c *Config) any { return &c.Cluster }},
-	{name: "cluster.insecure", kind: Flag, doc: "Allows servers to listen off the loopback without TLS. **Everybody who reaches the port can then read and write everything.**", at: func(c *Config) any { return &c.Insecure }},
+	{name: "cluster.insecure", kind: Flag, doc: "Allows servers to accept connections from other machines without TLS. **Everybody who reaches the port can then read and write everything.**", at: func(c *Config) any { return &c.Insecure }},
 
 	{name: "timing.election_timeout_min", kind: Duration, doc: "The shortest time without a leader after which a server starts an election.", at: func(c *Config) any { return &c.Timing.ElectionTimeoutMin }},
 	{name: "timing.election_timeout_max", kind: Duration, doc: "The longest such time. Each server picks a random time between the two. A leader steps down if no majority has answered it for this long.", at: func(c *Config) any { return &c.Timing.ElectionTimeoutMax }},
@@ -61,7 +61,7 @@ var settings = []setting{
 	{name: "log.segment_bytes", kind: Size, doc: "For `segments`: the size of a file. The first files are shorter. A server reads the newest file when it starts. The log is cut by whole files.", at: func(c *Config) any { return &c.Log.SegmentBytes }},
 	{name: "log.repair", kind: Flag, doc: "`true`: a server whose store is damaged, or has lost acknowledged data, replaces it by a new one, which the other servers fill. It asks the leader first, and keeps the old store in the directory `damaged` of its data directory.", at: func(c *Config) any { return &c.Log.Repair }},
 
-	{name: "snapshots.replay_time", kind: Duration, doc: "A server takes a snapshot when its state machine has needed this long to execute the log since the last one. A restart executes that log again. Writing snapshots takes at most a tenth of the time, so with a large state it can be more log.", at: func(c *Config) any { return &c.Snapshots.ReplayTime }},
+	{name: "snapshots.replay_time", kind: Duration, doc: "A server takes a snapshot when its state machine has needed this long to execute the log since the last one. A restart executes that log again. A large state gets fewer snapshots, because a server spends at most a tenth of its time on them.", at: func(c *Config) any { return &c.Snapshots.ReplayTime }},
 	{name: "snapshots.log_bytes", kind: Size, doc: "A server also takes a snapshot when it has executed this much log since the last one.", at: func(c *Config) any { return &c.Snapshots.LogBytes }},
 	{name: "snapshots.keep_bytes", kind: Size, doc: "How much log before the newest snapshot is kept for followers that are behind or restart. Others need the whole state. A server that is short of disk space keeps less.", at: func(c *Config) any { return &c.Snapshots.KeepBytes }},
 
@@ -69,7 +69,7 @@ var settings = []setting{
 	{name: "metrics.profiles", kind: Flag, doc: "Allows profiles of the process at `/debug/pprof/` on that port.", at: func(c *Config) any { return &c.Metrics.Profiles }},
 
 	{name: "logging.format", kind: Text, doc: "How `oarlock node` writes its log: `text` or `json`, one object a line.", at: func(c *Config) any { return &c.Logging.Format }},
-	{name: "logging.levels", kind: Text, doc: "What it logs, as in `OARLOCK_LOG`, which comes first at the start: `\"raft=debug,info\"`. On SIGHUP the server reads this key again.", at: func(c *Config) any { return &c.Logging.Levels }},
+	{name: "logging.levels", kind: Text, doc: "The log levels, in the format of `OARLOCK_LOG`: `\"raft=debug,info\"`. At the start, `OARLOCK_LOG` overrides this key. On SIGHUP the server reads the key again.", at: func(c *Config) any { return &c.Logging.Levels }},
 
 	{name: "limits.sessions_max", kind: Count, doc: "Open client sessions. If there are more, the least recently used one ends.", at: func(c *Config) any { return &c.Limits.SessionsMax }},
 	{name: "limits.session_results_max", kind: Count, doc: "Results kept for each session.", at: func(c *Config) any { return &c.Limits.SessionResultsMax }},

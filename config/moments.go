@@ -140,7 +140,7 @@ func (s *Server) noteMoments(m *moments) {
 			pause = momentPause
 			err := m.note(status.Commit, time.Now())
 			if err != nil && !failed {
-				s.logger.Warn("times for backups cannot be written", "error", err)
+				s.logger.Warn("cannot record commit times for backups", "error", err)
 			}
 			failed = err != nil
 		}

@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/monitor"
 )
 
-// Metrics says where a server shows what it does: the keys of [metrics].
+// Metrics configures the monitoring port of a server: the keys of [metrics].
 type Metrics struct {
 	// Listen is the port or address of the monitoring port. Empty: there is none. "{id}" stands for the member's id.
 	Listen string

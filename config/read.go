@@ -191,7 +191,7 @@ func (c *Config) readMember(m memberTable) []error {
 		}
 		n, err := strconv.ParseUint(p.decimal(), 10, 64)
 		if p.kind != unstable.Integer || err != nil || n == 0 {
-			fail(p.line, p.key, "an id is a whole number from 1")
+			fail(p.line, p.key, "an id must be a positive whole number")
 			return wrong
 		}
 		id = n

@@ -51,7 +51,7 @@ type storePair struct {
 // Repair never deletes anything. It refuses a store that is not damaged, one that the cluster does not know, and a second
 // repair while the directory `damaged` exists. If no leader allows the repair, the error matches ErrNotRepaired.
 //
-// A state machine with storage of its own must start empty then.
+// After a repair, empty the state machine's own storage, if it has any.
 func (c *Config) Repair(ctx context.Context, id raft.ServerID) error {
 	m, err := c.Member(id)
 	if err != nil {

@@ -88,9 +88,9 @@ func (c *Config) repairFor(m Member, machine statemachine.StateMachine) error {
 	return c.repair(ctx, m)
 }
 
-// Damaged returns a channel that is closed when the server finds out, while it runs, that its store is damaged or has
-// lost acknowledged data, and the others can do without it. To repair it, close the server and open it again. The
-// channel is nil without log.repair, and for a state machine with storage of its own.
+// Damaged returns a channel that is closed when the running server needs a repair: its store is damaged or has lost
+// acknowledged data, and the other servers have a majority without it. To repair the store, close the server and open
+// it again. The channel is nil if log.repair is off, or if the state machine has its own storage.
 func (s *Server) Damaged() <-chan struct{} { return s.damaged }
 
 // expectDamage makes the channel of Damaged, if the server can repair itself.

@@ -106,7 +106,7 @@ func (b *scrubber) end() error {
 func (s *Server) noteDamage(c *Config, damage error) {
 	path := filepath.Join(c.DataDir(s.Member), damageName)
 	if err := os.WriteFile(path, []byte(damage.Error()+"\n"), 0o600); err != nil {
-		s.logger.Error("the damage cannot be noted for the next start", "error", err)
+		s.logger.Error("cannot record the damage for the next start", "error", err)
 	}
 }
 

@@ -19,8 +19,8 @@ func (s *Stopped) First() (raft.Index, error) {
 	return loaded.First, s.named(err)
 }
 
-// Blocks calls each with the log's entries from index from up to, but not including, index to, in order. It verifies the
-// checksum of each block, and that it continues the one before. It ends with the first error of each.
+// Blocks passes the log entries in the range [from, to) to the function each, in order. It verifies that every block
+// has a correct checksum and continues the previous one. If the function returns an error, Blocks stops.
 func (s *Stopped) Blocks(from, to raft.Index, each func(raft.Block) error) error {
 	var chain uint64
 	var term raft.Term

@@ -101,7 +101,7 @@ func (h *handler) readyNow(w http.ResponseWriter, r *http.Request) {
 	if err := h.ready.check(ctx); err != nil {
 		text := err.Error()
 		if errors.Is(err, context.DeadlineExceeded) {
-			text = "the state machine has not executed yet what the cluster has committed, or no leader answers"
+			text = "the state machine is still catching up, or no leader answers"
 		}
 		http.Error(w, "not ready: "+text, http.StatusServiceUnavailable)
 		return

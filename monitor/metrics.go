@@ -53,7 +53,7 @@ var (
 var (
 	diskFree    = gauge("disk_free_bytes", "Free disk space at the log, without the reserve.")
 	diskReserve = gauge("disk_reserve_bytes", "Disk space that the log keeps in reserve.")
-	diskMissing = gauge("disk_missing_bytes", "Disk space that must be freed until oarlock_disk_full, or else oarlock_disk_low, is 0.")
+	diskMissing = gauge("disk_missing_bytes", "Disk space to free to clear oarlock_disk_full or, if that is 0, oarlock_disk_low.")
 	diskLow     = gauge("disk_low", "1 if the disk may soon be full.")
 	diskFull    = gauge("disk_full", "1 if there is no free space except the reserve.")
 )

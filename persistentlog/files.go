@@ -36,16 +36,17 @@ type writing struct {
 	index raft.Index
 }
 
-// FilesOptions are the settings of Files. A comment names the default of a zero value after a colon.
+// FilesOptions are the settings of Files. A zero field takes its default.
 type FilesOptions struct {
-	// FS replaces the directory of OpenFiles, for tests: the file system of the machine.
+	// FS replaces the directory of OpenFiles, for tests. Default: the file system of the machine.
 	FS FS
-	// PieceBytes is the number of bytes for which a snapshot has one checksum: 256 KiB. It affects only new snapshots.
+	// PieceBytes is the number of bytes for which a snapshot has one checksum. Default: 256 KiB. It affects only new
+	// snapshots.
 	PieceBytes int
-	// SyncBytes is the number of bytes after which a snapshot is written to the disk while it grows, so that a sync of the
-	// log never waits long: 4 MiB.
+	// SyncBytes is the number of bytes after which a snapshot is written to the disk while it grows, so that a sync of
+	// the log never waits long. Default: 4 MiB.
 	SyncBytes int
-	// Logger receives warnings about the permissions of the directory: nil, which logs nothing.
+	// Logger receives warnings about the permissions of the directory. Default: nil, which logs nothing.
 	Logger *slog.Logger
 }
 
@@ -202,7 +203,7 @@ func (f *Files) find(meta raft.SnapshotMeta) (stored, error) {
 	return stored{}, fmt.Errorf("%w: group %d, index %d, %d bytes", ErrNoSnapshot, meta.Group, meta.Index, meta.Size)
 }
 
-// List returns a group's committed snapshots, newest first, and what is wrong with the others.
+// List returns a group's committed snapshots, newest first. The error names snapshots that cannot be read.
 func (f *Files) List(group raft.GroupID) ([]raft.SnapshotMeta, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -227,7 +228,7 @@ func (f *Files) List(group raft.GroupID) ([]raft.SnapshotMeta, error) {
 	return metas, errors.Join(damaged...)
 }
 
-// Remove deletes a snapshot's files, those that are open when they are closed. What is being written stays.
+// Remove deletes a snapshot's files. An open file is deleted when it is closed. A file that is being written is kept.
 func (f *Files) Remove(meta raft.SnapshotMeta) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

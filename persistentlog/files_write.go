@@ -32,7 +32,7 @@ type fileWriter struct {
 // Create begins a snapshot or resumes a transfer.
 func (f *Files) Create(meta raft.SnapshotMeta) (SnapshotWriter, error) {
 	if meta.Group == 0 || meta.Index == 0 || meta.Size < 0 {
-		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at %d with %d bytes: it has no place", meta.Group, meta.Index, meta.Size)
+		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at %d with %d bytes: group and index must not be 0, and the size must not be negative", meta.Group, meta.Index, meta.Size)
 	}
 	w, err := f.begin(meta)
 	if err != nil {

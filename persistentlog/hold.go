@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
 )
 
-// Hold keeps servers from opening the log or the snapshots in a directory, until it is closed: for a program that
-// reads the files of a stopped server. The error matches ErrInUse if a server has the directory open.
+// Hold locks the log or the snapshots in a directory, so that no server can open them. Use it to read the files of a
+// stopped server, and close the result to unlock them. The error matches ErrInUse if a server has the directory open.
 func Hold(dir string) (io.Closer, error) {
 	lock, err := owndir.Acquire(dir)
 	if busy := new(owndir.InUseError); errors.As(err, &busy) {

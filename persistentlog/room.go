@@ -45,7 +45,7 @@ type RoomState struct {
 	Reserve, ReserveMax int64
 	// Full is true if there is no free space except the reserve. It becomes false only when there is clearly more.
 	Full bool
-	// Missing is how much space must be freed until Full is false, or, if it is false, until Low is false.
+	// Missing is how much space must be freed to clear Full. If only Low is set, it is the space needed to clear Low.
 	Missing int64
 	// Low is true if the disk may soon be full.
 	Low bool

@@ -120,7 +120,7 @@ func (s *Spine) Clone() *Spine {
 	return &c
 }
 
-// Apply carries out an update that Validate let pass.
+// Apply carries out an update that has passed Validate.
 func (s *Spine) Apply(u Update) {
 	s.prepare()
 	if u.Hard != nil {

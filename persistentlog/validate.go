@@ -6,10 +6,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Validate checks all updates of one Save before anything of it is written, so that a refused Save has changed nothing:
-// each update of a group against what the group's earlier ones in the same Save leave. spine returns a group's spine,
-// or nil for a group that was never saved; it is not changed. The error matches ErrBadUpdate and names the group and
-// the rule.
+// Validate checks all updates of one Save. Call it before you write anything, so that a refused Save changes nothing.
+// Each update is checked against the state after the earlier updates of its group. The function spine returns a group's
+// Spine, or nil for a group that was never saved; Validate does not change it. The error matches ErrBadUpdate and names
+// the group and the rule.
 func Validate(updates []Update, spine func(raft.GroupID) *Spine) error {
 	if len(updates) == 1 {
 		return validateOne(spine(updates[0].Group), updates[0])

@@ -39,7 +39,7 @@ type BlockMeta struct {
 	Count uint32 // how many entries, at least 1
 	Term  Term   // term of every entry
 	Kind  Kind   // kind of every entry; all but KindCommand stand alone
-	Time  int64  // cluster time of every entry, in nanoseconds since the group was born
+	Time  int64  // cluster time of every entry, in nanoseconds since the bootstrap
 	Chain uint64 // chain hash before the first entry
 }
 

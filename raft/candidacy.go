@@ -9,7 +9,7 @@ const (
 	CandidacyUnborn       Candidacy = 1 // the group is not bootstrapped on this server
 	CandidacyLostLog      Candidacy = 2 // its log has lost acknowledged entries
 	CandidacyRemoved      Candidacy = 3 // it was removed from the group
-	CandidacyNoVoter      Candidacy = 4 // it is a learner, or no member
+	CandidacyNoVoter      Candidacy = 4 // it is a learner, or not a member
 	CandidacyRestoring    Candidacy = 5 // its state machine is being restored from a snapshot
 	CandidacyNeedSnapshot Candidacy = 6 // its state machine can only be restored from another server's snapshot
 	CandidacyStorageHung  Candidacy = 7 // its disk does not respond

@@ -11,12 +11,12 @@ type ChangeKind uint8
 
 // The kinds of change. Each comment says which fields of Change.Member it uses.
 const (
-	ChangeAddVoter   ChangeKind = 1 // ID, Store, Address: a server that is no member yet, or a learner, as ChangePromote
-	ChangeAddLearner ChangeKind = 2 // ID, Store, Address: a server that is no member yet
+	ChangeAddVoter   ChangeKind = 1 // ID, Store, Address: adds a voter; for a learner, the same as ChangePromote
+	ChangeAddLearner ChangeKind = 2 // ID, Store, Address: adds a learner
 	ChangePromote    ChangeKind = 3 // ID: a learner becomes a voter
 	ChangeDemote     ChangeKind = 4 // ID: a voter becomes a learner
 	ChangeRemove     ChangeKind = 5 // ID
-	ChangeReplace    ChangeKind = 6 // ID, Store, Address: the server under that id lost its disk, and another one takes its place
+	ChangeReplace    ChangeKind = 6 // ID, Store, Address: replaces the member's lost store by a new one
 	ChangeAddress    ChangeKind = 7 // ID, Address: where the member is reached now
 )
 

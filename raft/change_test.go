@@ -171,14 +171,14 @@ func TestOfTwoWhoStartFromTheBirthsMembershipOneIsRefused(t *testing.T) {
 	first, second := changes(changeOf(ChangeRemove, 3)), changes(changeOf(ChangeDemote, 2))
 	for _, from := range []Index{2, 99} { // the first leader's no-op is FromBirth: no entry that there may be is meant
 		second.From = from
-		require.EqualError(t, h.change(second), fmt.Sprintf("%v: it is now the one that the group was born with (entry 0), not that of entry %d", ErrChangeMoved, from))
+		require.EqualError(t, h.change(second), fmt.Sprintf("%v: it is now the initial one (entry 0), not that of entry %d", ErrChangeMoved, from))
 	}
 	first.From, second.From = FromBirth, FromBirth
 	require.NoError(t, h.change(first))
 	require.NoError(t, h.change(first), "it is under way already, whatever was expected")
 	at := settles(t, h).At
 	require.Greater(t, at.Index, FromBirth)
-	want := fmt.Sprintf("%v: it is now that of entry %d, not the one that the group was born with (entry 0)", ErrChangeMoved, at.Index)
+	want := fmt.Sprintf("%v: it is now that of entry %d, not the initial one (entry 0)", ErrChangeMoved, at.Index)
 	require.EqualError(t, h.change(second), want)
 	second.From = at.Index
 	require.NoError(t, h.change(second))

@@ -23,7 +23,7 @@ const (
 	Bounded Level = 3
 )
 
-// String returns the level's name as it stands in commands and documents.
+// String returns the level's name as commands and documents show it.
 func (l Level) String() string {
 	switch l {
 	case Linearizable:

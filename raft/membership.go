@@ -180,7 +180,7 @@ func (at MembershipAt) from() Index {
 // entryName is how an error names the membership that From calls so.
 func entryName(from Index) string {
 	if from == FromBirth {
-		return "the one that the group was born with (entry 0)"
+		return "the initial one (entry 0)"
 	}
 	return fmt.Sprintf("that of entry %d", from)
 }

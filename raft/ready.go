@@ -39,12 +39,12 @@ func (n *Node) Executing(now time.Duration, through, until Index) {
 // Hang describes a state machine that makes no progress.
 type Hang struct {
 	Next  Index         // the first entry that it has not executed; zero: it does not hang
-	Until Index         // the last entry of its present job: a server that has executed that one is past what hangs here
+	Until Index         // the last entry of its current job; a server that has executed it does not hang at the same command
 	Since time.Duration // when it last executed something
 }
 
-// Hung returns since when the state machine has executed nothing although it has something to do, if that is longer
-// than ElectionTimeoutMax. A pause of the whole process does not count.
+// Hung reports a state machine that has work but has executed nothing for longer than ElectionTimeoutMax. A pause of
+// the whole process does not count.
 func (n *Node) Hung() (h Hang, hangs bool) {
 	e := &n.execution
 	if e.until <= e.through || n.clock.now-e.movedAt < n.config.ElectionTimeoutMax {

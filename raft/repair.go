@@ -2,8 +2,8 @@ package raft
 
 import "slices"
 
-// Repair is the replacement of a server's damaged store by a new, empty one, which the server asks for by itself. It
-// names both stores. So it changes nothing if somebody else was faster.
+// Repair is a server's own request to replace its damaged store by a new, empty one. It names both stores, so it has no
+// effect if the old store has already been replaced.
 type Repair struct {
 	Server  ServerID
 	Address string
@@ -49,7 +49,7 @@ func (r Repair) Next(at MembershipAt, moved bool, refused error) RepairStep {
 	return RepairStop
 }
 
-// Change is the change of the membership at.
+// Change returns the membership change that replaces the store. It is valid only for the given membership.
 func (r Repair) Change(at MembershipAt) MembershipChange {
 	return MembershipChange{
 		Changes: []Change{{Kind: ChangeReplace, Member: Member{ID: r.Server, Store: r.New, Address: r.Address}}},

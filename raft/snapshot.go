@@ -168,8 +168,8 @@ func (n *Node) InstallFailed(now time.Duration, meta SnapshotMeta, spoilt bool) 
 	}
 }
 
-// Offered returns the indexes of the snapshots that members still have to fetch, at most one for each member. Only
-// members that answered within the last alive count. Keep the files of these snapshots, however old they are.
+// Offered returns the indexes of the snapshots that members still have to fetch, at most one for each member. Members
+// that have not answered for longer than alive are ignored. Keep the files of these snapshots, however old they are.
 func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 	for _, p := range n.lead.progress {
 		if p.state == ProgressSnapshot && p.heard && now-p.heardAt <= alive && !p.lost {
@@ -179,9 +179,9 @@ func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 	return indexes
 }
 
-// KeepFrom returns the first index of this leader's log that a member still needs. Only members that answered within
-// the last alive count. A member that receives a snapshot needs the entries after that snapshot. If no member needs
-// any, or this server is not the leader, the result is the end of the log.
+// KeepFrom returns the first index of this leader's log that a member still needs. Members that have not answered for
+// longer than alive are ignored. A member that receives a snapshot needs the entries after that snapshot. If no member
+// needs any, or this server is not the leader, the result is the end of the log.
 func (n *Node) KeepFrom(now, alive time.Duration) Index {
 	keep := n.trail.next
 	for _, p := range n.lead.progress {

@@ -23,12 +23,12 @@ type TermRun struct {
 // State is what a Node starts from: the content of its log, with membership entries decoded. The zero value is a store
 // without any data of the group.
 type State struct {
-	Birth Birth // zero (no voters): never born here
+	Birth Birth // zero (no voters): the group was never bootstrapped on this server
 	Hard  HardState
 	// Commit is an index that is known to be committed. The latest commit index can be higher. The log contains every
 	// entry up to Commit.
 	Commit Index
-	// First and Next bound the log, half open: it holds the entries from First to Next. Equal when it is empty.
+	// First and Next limit the log: it holds the entries from First to Next - 1. They are equal if it is empty.
 	First, Next Index
 	// Trail gives the term of every entry from First to Next, in order. Its first run begins at First.
 	Trail []TermRun

@@ -11,9 +11,9 @@ type Status struct {
 	Leader      ServerID
 	Commit      Index
 	Applied     Index
-	First, Next Index // the log, half open
-	LastTerm    Term  // of the entry before Next
-	Durable     Index // the own log is durable up to here
+	First, Next Index // the log holds the entries from First to Next - 1
+	LastTerm    Term  // term of the last entry
+	Durable     Index // this server's log is durable up to this entry
 	Snapshot    Index
 	Membership  Membership
 	// MembershipIndex is the log entry of Membership. It is committed if it is not above Commit.
@@ -25,16 +25,16 @@ type Status struct {
 
 	Priority     uint8
 	Lease        bool     // this server leads, and held a valid lease at the time of the last event
-	Transferring bool     // this leader is transferring leadership,
-	Successor    ServerID // to this server; zero: none is chosen yet
+	Transferring bool     // this leader is transferring leadership
+	Successor    ServerID // the target of the transfer; zero if none is chosen yet
 	// LeaseEnd is when that lease ends by this server's clock, unless it is extended; zero: there is none.
 	LeaseEnd    time.Duration
 	StorageHung bool // saves are under way, and none has completed for an election timeout
 
 	Born             bool
-	BirthMissing     []ServerID // founders whose answer is still awaited
-	Refused          Refused    // a peer gives this server's messages no effect
-	LostLog          bool       // HardState.Lost: the own log has lost acknowledged entries, so that it counts for nothing
+	BirthMissing     []ServerID // initial members that have not answered yet
+	Refused          Refused    // set if a peer ignores this server's messages
+	LostLog          bool       // the log has lost acknowledged entries, so this server counts towards no majority
 	UncommittedBytes int
 	Progress         []ProgressStatus // a leader's view of the others
 
@@ -54,15 +54,15 @@ type ProgressStatus struct {
 	Match, Next      Index
 	InflightBytes    int
 	InflightMessages int
-	Silent           time.Duration // since it last answered; Never if it did not
+	Silent           time.Duration // time since its last answer; Never if it has not answered
 	Filling          bool          // old entries are being read for it
-	Snapshot         Index         // what it was offered
-	LostLog          bool          // it came back with less than it had acknowledged
+	Snapshot         Index         // the snapshot that it was offered
+	LostLog          bool          // its log lacks entries that it had acknowledged
 	Priority         uint8
-	CaughtUp         bool  // it is to vote, and has caught up
-	SlowRounds       int   // it is to vote: rounds in a row in which it did not catch up
-	Left             Index // the entry by which it left the membership; zero: it has not
-	Full             bool  // it says that its store has no room beyond its reserve
+	CaughtUp         bool  // a future voter has caught up
+	SlowRounds       int   // consecutive rounds in which a future voter did not catch up
+	Left             Index // the entry that removed it; zero if it is a member
+	Full             bool  // its disk has no space left except the reserve
 	// Applied is the last entry that its state machine has executed, or zero if the member does not report it. Ready
 	// means that the state machine has executed everything that was committed an election timeout ago. So the member
 	// could lead and answer at once.

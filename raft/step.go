@@ -7,7 +7,7 @@ import (
 
 // Refused reports that peers ignore this server's messages, and why.
 type Refused struct {
-	By     ServerID // zero: nobody; the server's own id: it was told so in an earlier run
+	By     ServerID // the refusing peer, or zero; this server's own id if the refusal came before its last restart
 	Reason Refusal
 }
 

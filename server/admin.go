@@ -10,9 +10,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ChangeMembership changes the members of a group, and returns the new membership when it is committed. Either the
-// whole change is made or nothing of it. Only the leader accepts it. New voters receive the log first, and vote when
-// they have caught up. You may repeat the call with the same change.
+// ChangeMembership changes the members of a group, and returns the new membership when it is committed. The change is
+// made completely or not at all. Only the leader accepts it. New voters receive the log first, and vote when they have
+// caught up. You may repeat the call with the same change.
 //
 // Check errors in this order:
 //

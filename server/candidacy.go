@@ -50,5 +50,5 @@ func candidacyText(c raft.Candidacy) string {
 	case raft.CandidacyStorageHung:
 		return "its disk does not respond"
 	}
-	return "its version has a reason of its own: " + strconv.Itoa(int(c))
+	return "unknown reason: " + strconv.Itoa(int(c))
 }

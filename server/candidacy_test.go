@@ -22,7 +22,7 @@ func TestStatusSaysWhatAServerDoesWithoutALeader(t *testing.T) {
 	}
 	said := make(map[string]bool)
 	for c := raft.CandidacyUnborn; c <= raft.CandidacyStorageHung; c++ {
-		require.NotContains(t, candidacyText(c), "of its own", "reason %d has no words", c)
+		require.NotContains(t, candidacyText(c), "unknown reason", "reason %d has no words", c)
 		said[candidacyText(c)] = true
 	}
 	require.Len(t, said, int(raft.CandidacyStorageHung), "two reasons read alike")

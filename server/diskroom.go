@@ -51,7 +51,7 @@ func roomOf(o *Options) *diskRoom {
 // little larger than the last one, and entries that are under way. A log's own code may panic: that is no reason to
 // stop.
 func (r *diskRoom) look() (state persistentlog.RoomState, err error) {
-	defer guard(func() string { return "look at the log's room" }, &err)
+	defer guard(func() string { return "check the log's disk space" }, &err)
 	snapshots := r.snapshotBytes.Load()
 	entries := r.entries()
 	state, err = r.room.Look(snapshots + snapshots/4 + entries)
@@ -82,7 +82,7 @@ func (r *diskRoom) entries() int64 {
 // spend says that bytes are about to be written. After many of them the next look comes at once: a fast writer fills
 // a small disk between two.
 func (r *diskRoom) spend(bytes int64) (err error) {
-	defer guard(func() string { return "look at the log's room" }, &err)
+	defer guard(func() string { return "check the log's disk space" }, &err)
 	r.written.Add(bytes)
 	if r.left.Add(-bytes) < 0 {
 		select {
@@ -253,7 +253,7 @@ func (r *Replica) fullServers() string {
 			full = append(full, fmt.Sprintf("server %d", p.ID))
 		}
 	}
-	return "no majority has room: full are " + strings.Join(full, ", ") + "; `oarlock status` says how much each needs"
+	return "no majority has room; the disk is full on " + strings.Join(full, ", ") + "; `oarlock status` says how much each needs"
 }
 
 // tellReadOnly makes known that this leader takes no new commands any more, and when it takes them again.

@@ -63,7 +63,7 @@ type Inputs struct {
 type Fetched struct {
 	By       raft.Member // its ID and Store
 	Snapshot raft.SnapshotMeta
-	Offset   int64 // before this
+	Offset   int64 // the bytes before this offset were fetched
 }
 
 // giveUp answers what a turn that ended half way did not take care of.

@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Options are the parts and the settings of a Server. A comment names the default of a zero value after a colon.
+// Options are the parts and the settings of a Server. A zero field takes its default.
 type Options struct {
 	// Log, Snapshots and Transport are required. After Open has succeeded, they belong to the server, and Close closes the
 	// log and the transport.
@@ -39,19 +39,19 @@ type Options struct {
 	// does so. Use it to pass on the answers of a step together. Some answers, such as refusals, come outside of a step.
 	// It may be nil.
 	Answering func(group raft.GroupID, begins bool)
-	// Clock replaces the machine's monotonic clock, for tests: nil.
+	// Clock replaces the machine's monotonic clock, for tests. It may be nil.
 	Clock Clock
 	// Seed determines the random election timeouts. 0 uses a random seed.
 	Seed uint64
 	run  uint64 // drawn by Open: tells this run from earlier ones with the same Seed
 
-	CommandBytesMax int // maximum size of a command and of a query: 2 MiB
-	BlockBytesMax   int // maximum size of a block of log entries: 4 MiB. A block above 256 KiB has only one command
-	FrameBytesMax   int // maximum size of a message between servers, which must have room for a block: 8 MiB
+	CommandBytesMax int // maximum size of a command and of a query. Default: 2 MiB
+	BlockBytesMax   int // maximum size of a block of log entries. Default: 4 MiB. A block above 256 KiB has only one command
+	FrameBytesMax   int // maximum size of a message between servers, which must have room for a block. Default: 8 MiB
 
-	InflightBytesMax    int // bytes of unanswered log entries to one follower: 16 MiB
-	InflightMessagesMax int // unanswered messages to one follower: 256
-	TailBytesMax        int // bytes of recent log entries in memory, for all groups together: 8 MiB
+	InflightBytesMax    int // bytes of unanswered log entries to one follower. Default: 16 MiB
+	InflightMessagesMax int // unanswered messages to one follower. Default: 256
+	TailBytesMax        int // bytes of recent log entries in memory, for all groups together. Default: 8 MiB
 
 	// Each of these three queues has a limit for each group (64 MiB), and one for all groups together (256 MiB).
 	InboxBytesMax             int // received, but not processed yet
@@ -64,16 +64,16 @@ type Options struct {
 	// Clients limits the resources that clients can use.
 	Clients ClientOptions
 
-	// SlowApplyMin is the duration of a step of the state machine that causes an EventSlowApply: 250 ms.
+	// SlowApplyMin is the duration of a step of the state machine that causes an EventSlowApply. Default: 250 ms.
 	SlowApplyMin time.Duration
 
-	// Workers is the number of goroutines that run replicas: GOMAXPROCS.
+	// Workers is the number of goroutines that run replicas. Default: GOMAXPROCS.
 	Workers int
-	// CloseTimeout is the time limit of Close: 10 s.
+	// CloseTimeout is the time limit of Close. Default: 10 s.
 	CloseTimeout time.Duration
 }
 
-// GroupOptions are the settings of one group on this server. A comment names the default of a zero value after a colon.
+// GroupOptions are the settings of one group on this server. A zero field takes its default.
 type GroupOptions struct {
 	// ID identifies the group. Use raft.DefaultGroup if the application has only one.
 	ID raft.GroupID
@@ -97,15 +97,16 @@ type GroupOptions struct {
 	// ClockDriftPPM is the maximum difference, in millionths, between the rates of any two servers' clocks. 0 turns lease
 	// reads off. Set the same value on all servers.
 	ClockDriftPPM uint32
-	// JoinTimeout is how long a new voter may be unreachable before the membership change is given up: 30 s.
+	// JoinTimeout is how long a new voter may be unreachable before the membership change is given up. Default: 30 s.
 	JoinTimeout time.Duration
 
-	// SnapshotReplayTime limits the time that a restart needs to execute the log again. A new snapshot is taken when the
-	// state machine has spent this time on the commands since the last one: 1 s. The time between two snapshots is at least
-	// ten times that of taking one. It has no effect if the state machine is statemachine.Durable.
+	// SnapshotReplayTime limits the time that a restart needs to execute the log again. A new snapshot is taken when
+	// the state machine has spent this time on the commands since the last one. Default: 1 s. The time between two
+	// snapshots is at least ten times that of taking one. It has no effect if the state machine is
+	// statemachine.Durable.
 	SnapshotReplayTime time.Duration
-	SnapshotLogBytes   int64 // a new snapshot is taken after so many bytes of log: 256 MiB
-	SnapshotKeepBytes  int64 // log that is kept from before the newest snapshot, for followers that are behind: 1 GiB
+	SnapshotLogBytes   int64 // a new snapshot is taken after so many bytes of log. Default: 256 MiB
+	SnapshotKeepBytes  int64 // log that is kept from before the newest snapshot, for followers that are behind. Default: 1 GiB
 }
 
 // Clock is the server's time. Now never decreases. The channel of NewTimer receives one value after d, unless stop is

@@ -9,8 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SubmitSnapshot is TakeSnapshot without waiting, for clients. Its errors match ErrSnapshot, unless they say what is
-// wrong with the server or the request.
+// SubmitSnapshot is TakeSnapshot without waiting. If the snapshot itself fails, the error matches ErrSnapshot.
 func (s *Server) SubmitSnapshot(group raft.GroupID, done Completion) {
 	s.elastic.run(func() {
 		answer, err := s.snapshotNow(group)

@@ -85,11 +85,10 @@ const LibraryRule = "a rule of oarlock's own: "
 // T receives the results of Check. *testing.T implements it.
 type T = smtest.T
 
-// Check tests a state machine, first alone, by the suite of package smtest, and if that finds nothing in simulated clusters:
-// several copies of it on servers that crash, restart and restore snapshots, while clients try their commands again.
-// Each broken promise is one error of t, with the command at which it was seen, both hashes, few commands that are enough
-// to see it, and the seed. factory and options are as for smtest.Run, and a call of that one becomes a call of this one
-// with sim.Clusters{} added.
+// Check tests a state machine. It first runs the checks of package smtest. If they pass, it runs the machine in
+// simulated clusters, whose servers crash, restart and restore snapshots while clients retry their commands. Each
+// broken rule is one error of t, with the failing command, both hashes, a short script that reproduces it, and the
+// seed. factory and options are the same as for smtest.Run.
 //
 //	func TestMachine(t *testing.T) {
 //		sim.Check(t, func() statemachine.StateMachine { return mine.New() }, smtest.Options{

@@ -171,7 +171,7 @@ var situationNames = [situations]string{
 // Coverage counts how often each of the first 99 situations occurred. Totals.Report has all situations.
 type Coverage [99]int
 
-// Add adds another run's.
+// Add adds the counts of another run.
 func (c *Coverage) Add(o *Coverage) {
 	for k := range c {
 		c[k] += o[k]

@@ -9,52 +9,52 @@ import (
 // FaultKind is the kind of a Fault.
 type FaultKind uint8
 
-// The kinds of faults. Each comment says which fields of Fault it uses beside At.
+// The kinds of faults. Server, N, X and For in the comments are fields of Fault. For is how long the fault lasts.
 const (
-	FaultCrash         FaultKind = iota // Server, N: so many effects later; X: whether the process alone; For: until it is started again
-	FaultCrashAll                       // For
-	FaultPowerCut                       // Server, N: so many changes of its files later; For
-	FaultPause                          // Server, For
-	FaultClock                          // Server, X: its rate; For
-	FaultLoss                           // X: the chance; For
-	FaultDelay                          // X: the chance of a long delay; For
-	FaultRepeat                         // X: the chance; For
-	FaultPartition                      // N: which servers stand on one side; For
-	FaultOneWay                         // Server hears nothing from N; For
-	FaultBridge                         // Server is all that connects the sides of N; For
-	FaultChain                          // each server hears its neighbours in a row; For
-	FaultRing                           // each server hears its neighbours in a ring; For
-	FaultIsolate                        // Server hears nobody and nobody hears it; For
-	FaultRejoin                         // Server hears nobody and nobody hears it for For; a save that cuts its log then hangs for three times that
-	FaultDiverge                        // Server and one follower, chosen by N, whose disk hangs, are cut off from the others; For
-	FaultMute                           // Server hears everybody and nobody hears it; For
-	FaultMisroute                       // X: the chance that a message reaches another server or group as well; For
-	FaultGarbage                        // X: the chance that a message arrives malformed as well; For
-	FaultSlowDisk                       // Server, X: how much slower; For
-	FaultHungDisk                       // Server, For
-	FaultSaveError                      // Server, N: the n-th change of its files fails, and every one after it unless X says once; or, once, a sync of its log
-	FaultCompactError                   // Server, N; For
-	FaultReadError                      // Server, N: the n-th read of entries fails, once
-	FaultSnapshotError                  // Server, N: changes of its files fail from the n-th on, or the n-th alone where X says once, or a sync of a transfer; For
-	FaultHungSave                       // Server: syncs of its log alone hang; For
-	FaultStartError                     // Server, N: the n-th call of its next start that changes something (N even) or reads fails; X: once
-	FaultFull                           // Server: nothing more fits on its disk; For
-	FaultRotLog                         // Server: a bit of what its log has acknowledged decays, which the next read finds
-	FaultRotWitness                     // Server: a bit of its witness
-	FaultRotIdentity                    // Server: a bit of its identity
-	FaultRotSnapshot                    // Server: a bit of a snapshot, or of each of its snapshots where N is odd
-	FaultWipe                           // Server: its store is lost and formatted anew; For
-	FaultRollback                       // Server: its store becomes what it was For ago
-	FaultTail                           // Server: its log becomes what it was For ago, and its witness does not
-	FaultLie                            // Server: its disk reports syncs that it does not do, for For, and then the power goes
-	FaultLostWrite                      // Server, N: the n-th write is reported and does not come to pass
-	FaultStrayWrite                     // Server, N: the n-th write lands somewhere else; X: in its own file or in another one
-	FaultSlowApply                      // Server, X; For
-	FaultBreak                          // connections of clients: those of client N, or all
-	FaultStall                          // connections of client N, or all, pass nothing; For
-	FaultSleep                          // client N does nothing; For
+	FaultCrash         FaultKind = iota // Server crashes after N more effects, and restarts after For; X selects a crash of the process only
+	FaultCrashAll                       // all servers crash
+	FaultPowerCut                       // Server loses power after N more changes of its files
+	FaultPause                          // Server is paused
+	FaultClock                          // the clock of Server runs at rate X
+	FaultLoss                           // messages are lost with probability X
+	FaultDelay                          // messages get a long delay with probability X
+	FaultRepeat                         // messages are repeated with probability X
+	FaultPartition                      // the network is split; N selects the servers of one side
+	FaultOneWay                         // Server receives nothing from server N
+	FaultBridge                         // the network is split as N selects, and only Server reaches both sides
+	FaultChain                          // the servers form a row, and each reaches only its neighbours
+	FaultRing                           // the servers form a ring, and each reaches only its neighbours
+	FaultIsolate                        // Server is cut off in both directions
+	FaultRejoin                         // Server is cut off; afterwards, a save that truncates its log hangs for 3 * For
+	FaultDiverge                        // Server and a follower with a hanging disk, selected by N, are cut off from the others
+	FaultMute                           // Server receives messages, but those that it sends are lost
+	FaultMisroute                       // with probability X, a message also reaches a wrong server or group
+	FaultGarbage                        // with probability X, a malformed copy of a message also arrives
+	FaultSlowDisk                       // the disk of Server is X times slower
+	FaultHungDisk                       // the disk of Server hangs
+	FaultSaveError                      // file changes of Server fail from the Nth on, or one sync of its log fails; X selects a single failure
+	FaultCompactError                   // a compaction of Server fails, selected by N
+	FaultReadError                      // the Nth read of entries by Server fails
+	FaultSnapshotError                  // snapshot writes of Server fail from the Nth on, or a sync of a transfer fails; X selects a single failure
+	FaultHungSave                       // only the log syncs of Server hang
+	FaultStartError                     // at the next start of Server, the Nth write (N even) or read (N odd) fails; X selects a single failure
+	FaultFull                           // the disk of Server is full
+	FaultRotLog                         // a bit flips in the acknowledged log of Server; the next read finds it
+	FaultRotWitness                     // a bit flips in the witness of Server
+	FaultRotIdentity                    // a bit flips in the identity of Server
+	FaultRotSnapshot                    // a bit flips in one snapshot of Server, or in all if N is odd
+	FaultWipe                           // the store of Server is lost and formatted again
+	FaultRollback                       // the store of Server is replaced by a copy of age For
+	FaultTail                           // the log of Server, but not its witness, is replaced by a copy of age For
+	FaultLie                            // the disk of Server only pretends to sync, and loses power after For
+	FaultLostWrite                      // the Nth write of Server reports success, but is lost
+	FaultStrayWrite                     // the Nth write of Server goes to a wrong place; X selects the same file or another one
+	FaultSlowApply                      // the state machine of Server is slowed down by X
+	FaultBreak                          // the connections of client N, or of all clients, break
+	FaultStall                          // the connections of client N, or of all clients, stall
+	FaultSleep                          // client N is paused
 	FaultSnapshot                       // Server takes a snapshot
-	FaultHungApply                      // Server: its state machine hangs, or those of all where N is a multiple of 4; For
+	FaultHungApply                      // the state machine of Server hangs, or those of all servers if N is a multiple of 4
 	faultKinds
 )
 

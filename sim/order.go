@@ -11,16 +11,16 @@ type OrderKind uint8
 
 // The kinds of orders. Each comment says which fields of Order it uses beside At, Group and Ambush.
 const (
-	OrderAdd      OrderKind = iota // Server: as a voter
-	OrderLearn                     // Server: as a learner
+	OrderAdd      OrderKind = iota // adds Server as a voter
+	OrderLearn                     // adds Server as a learner
 	OrderPromote                   // Server: a learner becomes a voter
 	OrderDemote                    // Server: a voter becomes a learner
 	OrderRemove                    // Server
-	OrderReplace                   // Server: one with a new store takes its place, in every group; For: how long the old one is down
+	OrderReplace                   // replaces the store of Server in every group; For is how long the old server is down
 	OrderAddress                   // Server
 	OrderSeveral                   // N: several of the above at once
-	OrderCancel                    // what is catching up is given up
-	OrderTransfer                  // Server: who is to lead; the leader itself means whoever is best
+	OrderCancel                    // cancels a change whose new servers are catching up
+	OrderTransfer                  // transfers leadership to Server, or to the best other voter if Server is the leader
 	OrderStepDown                  //
 	orderKinds
 )
@@ -39,7 +39,7 @@ type Order struct {
 	At     time.Duration
 	Kind   OrderKind
 	Group  int // from 0
-	Server int // from 0, of those that it may be for; -1: the leader
+	Server int // position among the eligible servers, from 0; -1: the leader
 	N      int
 	For    time.Duration
 	Forced bool

@@ -18,8 +18,8 @@ type Plan struct {
 	// Lossy plans destroy more replicas than the cluster can lose. Calls may then stay without an answer, but no answer
 	// may be wrong.
 	Lossy   bool
-	Servers int // that found the groups
-	Spares  int // that may join them later
+	Servers int // number of initial members
+	Spares  int // number of servers that may join later
 	Groups  int
 	Shape   Shape
 	Batches bool // the application takes its commands in batches
@@ -36,7 +36,7 @@ type Plan struct {
 	ClockDriftPPM uint32
 	Drifts        bool
 	Repairs       bool    // servers replace their own damaged stores
-	Priorities    []uint8 // of the servers, from the first; none: they are all the same
+	Priorities    []uint8 // one for each server, in order; empty if all are equal
 
 	CommandBytesMax     int
 	BlockBytesMax       int
@@ -44,12 +44,12 @@ type Plan struct {
 	InflightMessagesMax int
 	UncommittedBytesMax int
 	UnappliedBytesMax   int
-	ServerBytesFactor   int // the bounds of a server are so many times those of a group
+	ServerBytesFactor   int // ratio of a server's queue limits to those of one group
 	TailBytesMax        int
 	SnapshotReplayTime  time.Duration
 	SnapshotLogBytes    int64
 	SnapshotKeepBytes   int64
-	StateBytes          int // that a snapshot holds beside what commands have written
+	StateBytes          int // extra bytes in each snapshot
 	Limits              raft.GroupLimits
 
 	// DelayMax is the longest time that a message usually takes, and StepMax the longest time of a step of a job.
@@ -61,9 +61,9 @@ type Plan struct {
 	Trouble time.Duration
 
 	Clients []ClientPlan
-	Calls   []Call  // by time
-	Faults  []Fault // by time
-	Orders  []Order // by time: what an operator asks for
+	Calls   []Call  // sorted by time
+	Faults  []Fault // sorted by time
+	Orders  []Order // admin requests, sorted by time
 
 	guest *guestPlan // the user's machine that is tested; nil: none
 }
@@ -78,13 +78,14 @@ type ClientPlan struct {
 // CallKind is the kind of a Call.
 type CallKind uint8
 
-// The kinds of calls: the commands of the simulated application, two kinds of reads, and what asks for no state.
+// The kinds of calls: commands of the simulated application, two kinds of reads, and requests that do not read its
+// state.
 const (
 	CallSet    CallKind = 1
 	CallSwap   CallKind = 2
 	CallAppend CallKind = 3
 	CallLarge  CallKind = 4 // its result is over the limit
-	CallDue    CallKind = 5 // something falls due by cluster time
+	CallDue    CallKind = 5 // sets a timer in cluster time
 	CallRead   CallKind = 6
 	CallLocal  CallKind = 7
 	// CallBarrier returns after everything before it was applied. CallStatus and CallMembers return the state of a
@@ -105,11 +106,11 @@ func (k CallKind) String() string { return callNames[k] }
 // Call is one call of a client.
 type Call struct {
 	At          time.Duration // since the run began
-	Client      int           // of Plan.Clients
+	Client      int           // index into Plan.Clients
 	Kind        CallKind
 	Key         uint8
-	Size        int              // of the command in bytes; more than CommandBytesMax must be refused
-	Cancel      time.Duration    // after which it is given up; zero: it is waited for
+	Size        int              // size of the command in bytes; more than CommandBytesMax must be refused
+	Cancel      time.Duration    // time after which the call is cancelled; zero: never
 	Consistency raft.Consistency // of a read
 	Input       []byte           // the command or the query for the user's machine that is tested
 }

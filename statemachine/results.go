@@ -8,9 +8,8 @@ import "errors"
 // A server must know how many bytes of results a session keeps before it executes the session's next command. Without
 // BoundedResults it must expect long results, so each batch contains only a few commands of such a client.
 type BoundedResults interface {
-	// ResultBytesMax returns the length of the longest result that a command can have, also one that an earlier version
-	// of the machine has executed. It always returns the same number. A longer result stops the replica with
-	// ErrResultTooLong.
+	// ResultBytesMax returns the maximum length of a result, including results of earlier versions of the machine. It
+	// must always return the same number. A longer result stops the replica with ErrResultTooLong.
 	ResultBytesMax() int
 }
 

@@ -22,7 +22,7 @@ func restoredCluster(t *testing.T, file string, flags ...string) *testCluster {
 	c := newTestCluster(t, 1)
 	out := oarlock(t, append([]string{"init", c.path, "--from-backup", file}, flags...)...).succeeds(t)
 	require.Contains(t, out, "restored server 1 in ")
-	require.Contains(t, out, "it is the state of oarlock kv, version 1")
+	require.Contains(t, out, "application: oarlock kv, version 1")
 	c.start(1)
 	c.leader()
 	return c
@@ -258,7 +258,7 @@ func TestClusterWithoutAMajorityIsRecoveredFromTheServerWithTheMost(t *testing.T
 			before := contents(t, filepath.Dir(old.dataDir(last)))
 			left := []string{old.dataDir(followers[0]), old.dataDir(last)}
 			out := oarlock(t, append([]string{"recover"}, left...)...).succeeds(t)
-			require.Regexp(t, "(?m)^"+word(last)+" .* has the most$", out)
+			require.Regexp(t, "(?m)^"+word(last)+" .* selected for recovery$", out)
 			confirmed := []string{"recover", "--to", file, "--confirm", old.conf.Cluster.String()}
 			oarlock(t, append(confirmed, left[0], filepath.Join(dir, "unmounted"))...).fails(t, exitFailed,
 				"nothing was written: 1 of the directories cannot be read", "--use "+word(followers[0]))

@@ -182,7 +182,7 @@ func TestLogDamagedInTheMiddleIsRefusedWithCodeThreeAndTheOthersGoOn(t *testing.
 	before := tree(t, c.dataDir(victim))
 	e := oarlock(t, "node", c.path, fmt.Sprint(victim))
 	e.fails(t, exitStorage, "persistentlog: damaged: "+c.logFile(victim), "is damaged at offset", "a record that was saved later",
-		"keep the directory for inspection", "replace this server")
+		"keep the directory for inspection", "replace the member's store")
 	require.Equal(t, before, tree(t, c.dataDir(victim)), "a refusal changes nothing")
 	c.write(cl, p, "after", 20, 100)
 	c.kept(cl, p)

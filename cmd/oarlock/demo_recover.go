@@ -32,7 +32,7 @@ func newDemoRecover(o *demoOptions) *cobra.Command {
 
 // recoverCluster loses two of three disks, and restores the cluster from the third one, and from a backup.
 func (d *demo) recoverCluster(ctx context.Context) error {
-	d.view.title("oarlock demo recover: two of three disks are lost, and no data")
+	d.view.title("oarlock demo recover: two of three disks are lost, but the data survives")
 	if err := d.open(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
 		return err
 	}

@@ -51,7 +51,7 @@ func newJoin() *cobra.Command {
 func join(path, word string, f joinFlags) error {
 	id, err := strconv.ParseUint(word, 10, 64)
 	if err != nil || id == 0 {
-		return withCode(exitUsage, fmt.Errorf("ID %q is not a number from 1", word))
+		return withCode(exitUsage, fmt.Errorf("ID %q is not a positive whole number", word))
 	}
 	f.security.orClients()
 	conf, file, err := joinConfig(path, raft.ServerID(id), f)

@@ -34,8 +34,8 @@ func newExport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
 		Use: "export [PREFIX]", Short: "Print keys and values as JSON Lines", Args: upTo("PREFIX"),
 		Long: "Prints the keys that begin with PREFIX, or all keys, with their values, for `oarlock kv import`.\n\n" + aboutLines + "\n\n" +
-			"**This is not a backup.** Writes during the export may be included or not, and lifetimes (--ttl) are not exported.\n" +
-			"`oarlock backup` saves one state completely.",
+			"This is not a backup. Writes during the export may be missing, and lifetimes (--ttl) are not exported.\n" +
+			"Use `oarlock backup` for a complete, consistent copy.",
 	}
 	c.RunE = f.runLong(func(ctx context.Context, c *client.Client, a []string) error {
 		p := &pages{f: f, c: c}
@@ -94,7 +94,7 @@ func parseLine(line []byte) (pair kv.Pair, err error) {
 			return binary
 		case strings.ContainsRune(*text, utf8.RuneError) && !bytes.ContainsRune(line, utf8.RuneError) &&
 			!bytes.Contains(bytes.ToLower(line), []byte(`\ufffd`)):
-			err = errors.Join(err, fmt.Errorf("%q has half of a surrogate pair, which is no character", name))
+			err = errors.Join(err, fmt.Errorf("%q has half of a surrogate pair, which is not a character", name))
 		default:
 			return []byte(*text)
 		}
@@ -113,7 +113,7 @@ func newImport(f *kvFlags) *cobra.Command {
 		Use: "import FILE", Short: "Set keys from JSON Lines", Args: args("FILE"),
 		Long: "Sets the keys in FILE, or in standard input if FILE is -. Other keys stay as they are.\n\n" + aboutLines + "\n\n" +
 			"The command first checks all lines. If one is wrong, it writes nothing. If it fails later, it says which lines were\n" +
-			"written; import the same file again then: that changes nothing that is already there.",
+			"written. You can then import the same file again.",
 	}
 	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this time, not counting time without a leader (0: never)")
 	c.RunE = func(cmd *cobra.Command, a []string) (err error) {

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-const aboutStopped = "The server must be stopped. No file in DATA_DIR is changed: the log is read from a copy, for which --scratch needs space."
+const aboutStopped = "The server must be stopped. No file in DATA_DIR is changed: the command copies the log to --scratch and reads the copy."
 
 // logFlags are those of the log commands.
 type logFlags struct {
@@ -26,7 +26,7 @@ func newLog() *cobra.Command {
 		Use: "log", Short: "Look into the log of a stopped server", Args: subcommand, RunE: showHelp,
 		Long: "Shows, verifies or compares the logs of stopped servers.\n\n" + aboutStopped,
 	}
-	c.PersistentFlags().StringVar(&f.scratch, "scratch", "", "folder for copies of the logs (default: that of the system)")
+	c.PersistentFlags().StringVar(&f.scratch, "scratch", "", "directory for copies of the logs (default: the temporary directory)")
 	dump := &cobra.Command{
 		Use: "dump DATA_DIR", Short: "Print the entries of a log", Args: args("DATA_DIR"),
 		Long: "Prints what a server has: its snapshots, and each entry of its log with term, kind, size and content.\n\n" + aboutStopped +
@@ -115,7 +115,7 @@ func verifyStopped(s *config.Stopped) error {
 		usable = usable || err == nil && meta.Index+1 >= first
 	}
 	if !usable {
-		say("the state", fmt.Errorf("the log begins with entry %d, and no snapshot before it can be used; the server needs one of another server", first))
+		say("the state", fmt.Errorf("the log begins with entry %d, and no snapshot before it can be used; the server needs a snapshot from another server", first))
 	}
 	if len(wrong) > 0 {
 		return withCode(exitFailed, fmt.Errorf("%s: %d of its parts are damaged; keep the directory, and replace the store", s.Dir, len(wrong)))

@@ -71,7 +71,7 @@ func (l *serverLog) reload() {
 		return
 	}
 	l.levels.Store(&levels)
-	l.Info("log levels are those of the file", config.ComponentKey, "server", "levels", conf.Logging.Levels)
+	l.Info("log levels were reloaded from the file", config.ComponentKey, "server", "levels", conf.Logging.Levels)
 }
 
 // levelSwitch is a handler that passes lines on by the levels that are in force when they are written.

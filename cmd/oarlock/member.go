@@ -82,7 +82,7 @@ func newMember() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "member",
 		Short: "Show and change the members of a cluster",
-		Long: "A command makes its whole change, or nothing of it. A new voter receives the log first, and votes when it has\n" +
+		Long: "A change is made completely or not at all. A new voter receives the log first, and votes when it has\n" +
 			"caught up. If it does not catch up, the cluster keeps its old members. You may repeat a command: it succeeds if\n" +
 			"the whole change is already made. `oarlock member plan` shows in advance what a change does.\n\n" + severalChanges,
 		Args: subcommand, RunE: showHelp,

@@ -226,7 +226,7 @@ func TestChangesThatCannotBeAreRefusedInWords(t *testing.T) {
 	}{
 		{exitFailed, []string{"member", "promote", c.path, "9"}, []string{"impossible membership change", "promote server 9: it is not a member"}},
 		{exitFailed, []string{"member", "remove", c.path, "1", "2", "3"}, []string{"impossible membership change", "no voter"}},
-		{exitFailed, []string{"member", "demote", c.path, "2", "--from", "77777"}, []string{"the membership has changed", "the one that the group was born with (entry 0)", "not that of entry 77777", "list the members again before you repeat the change"}},
+		{exitFailed, []string{"member", "demote", c.path, "2", "--from", "77777"}, []string{"the membership has changed", "the initial one (entry 0)", "not that of entry 77777", "list the members again before you repeat the change"}},
 		{exitFailed, []string{"leader", "transfer", c.path, "9"}, []string{"the server cannot become leader", "server 9 is not a voter"}},
 		{exitUsage, []string{"member", "add", c.path, "9"}, []string{"no member 9", "9@HOST:PORT"}},
 		{exitUsage, []string{"member", "add", c.path, "9@nowhere"}, []string{`"9@nowhere"`, "as HOST:PORT", "server 9"}},
@@ -287,7 +287,7 @@ func TestChangeThatStartsFromTheFirstMembershipIsRefusedWhenThatHasChanged(t *te
 	removed := c.followers()[0]
 	oarlock(t, "member", "remove", c.path, word(removed), "--from", "0").succeeds(t)
 	other := 6 - removed - c.leader()
-	words := []string{"the membership has changed", fmt.Sprintf("that of entry %d", c.table().Index), "not the one that the group was born with (entry 0)"}
+	words := []string{"the membership has changed", fmt.Sprintf("that of entry %d", c.table().Index), "not the initial one (entry 0)"}
 	oarlock(t, "member", "plan", c.path, "demote", word(other), "--from", "0").fails(t, exitFailed, words...)
 	oarlock(t, "member", "demote", c.path, word(other), "--from", "0").fails(t, exitFailed, words...)
 	require.Len(t, c.table().Members, 2)

@@ -32,7 +32,7 @@ func memberWait() *cobra.Command {
 		"the leader, and has executed what the leader had committed. Then you may restart the next server.\n\n" +
 		"Exit status 1: a server was not ready within --timeout, or there is no leader. Do not restart another server then.\n" +
 		"The error names the server that is not ready; its log says why.\n\n" +
-		"Stop the old process before you run this command: a server that is still to be stopped is ready, too."
+		"Stop the old process before you run this command: otherwise the old process is reported as ready."
 	return c
 }
 

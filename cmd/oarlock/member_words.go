@@ -131,7 +131,7 @@ func (f *memberFlags) fit(named []namedChange) error {
 func parseServer(word string) (raft.ServerID, error) {
 	id, err := strconv.ParseUint(word, 10, 64)
 	if err != nil || id == 0 {
-		return 0, withCode(exitUsage, fmt.Errorf("ID %q is not a number from 1", word))
+		return 0, withCode(exitUsage, fmt.Errorf("ID %q is not a positive whole number", word))
 	}
 	return raft.ServerID(id), nil
 }

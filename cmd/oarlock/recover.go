@@ -49,7 +49,7 @@ func newRecover() *cobra.Command {
 	}
 	c.Flags().StringVar(&f.to, "to", "", "write a backup to this file")
 	c.Flags().StringVar(&f.scratch, "scratch", "",
-		"directory for copies of the logs (default: that of --to, or the system's temporary one)")
+		"directory for copies of the logs (default: the directory of --to, or the temporary directory)")
 	c.Flags().Uint64Var(&f.use, "use",
 		0, "use the server with this id, even if another one has a newer log, or its own store has lost data")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id, as confirmation; without it, the command asks for the id")
@@ -92,7 +92,7 @@ func recoverCluster(dirs []string, f recoverFlags) (err error) {
 		return errors.Join(err, e)
 	}
 	if f.to == "" {
-		fmt.Println("nothing was changed; to save the state of this server: --to FILE")
+		fmt.Println("nothing was changed; to write a backup of the selected server, add --to FILE")
 		return nil
 	}
 	if len(unreadable) > 0 && f.use == 0 {
@@ -144,7 +144,7 @@ func showStopped(left []*config.Stopped, best *config.Stopped, unreadable []stri
 		case s.Lost:
 			note = "lacks data that it had acknowledged"
 		case s == best:
-			note = "has the most"
+			note = "selected for recovery"
 		}
 		commit = max(commit, s.Commit)
 		fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%s\t%s\n", s.Server, s.LastTerm, s.Last, s.Commit, s.Dir, note)
@@ -156,8 +156,8 @@ func showStopped(left []*config.Stopped, best *config.Stopped, unreadable []stri
 		fmt.Println("cannot be read:", text)
 	}
 	if best != nil && best.Last > commit {
-		fmt.Printf("in doubt: the last %d entries, from %d on. They are kept, and may contain writes that were never "+
-			"acknowledged\n", best.Last-commit, commit+1)
+		fmt.Printf("entries %d to %d are not known to be committed. They are kept, and may contain writes that were never "+
+			"acknowledged\n", commit+1, best.Last)
 	}
 	return nil
 }

@@ -79,7 +79,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	fmt.Printf("restored server %d in %s: the state of cluster %s after entry %d\n",
 		m.ID, conf.DataDir(m), info.Cluster, info.Last)
 	if info.Application != "" {
-		fmt.Printf("it is the state of %s, version %s\n", info.Application, info.Version)
+		fmt.Printf("application: %s, version %s\n", info.Application, info.Version)
 	}
 	fmt.Printf("start it: oarlock node %s %d\n", path, m.ID)
 	fmt.Printf("then let the others join: oarlock join %s ID\n", path)

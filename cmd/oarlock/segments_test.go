@@ -70,7 +70,7 @@ func TestDamagedSegmentsAreRefusedAndTornOnesAreNot(t *testing.T) {
 	flip(t, path, used/2)
 	before := tree(t, c.dataDir(victim))
 	e := oarlock(t, "node", c.path, fmt.Sprint(victim))
-	e.fails(t, exitStorage, "persistentlog: damaged: "+path, "the data is damaged: a batch that was saved later begins at", "replace this server")
+	e.fails(t, exitStorage, "persistentlog: damaged: "+path, "the data is damaged: a batch that was saved later begins at", "replace the member's store")
 	require.Equal(t, before, tree(t, c.dataDir(victim)), "a refusal changes nothing")
 
 	// The end is gone, and no record of the log can say that it was there. The witness can: the server runs, and counts for nothing.

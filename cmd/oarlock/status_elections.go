@@ -44,7 +44,7 @@ func printElections(answers []askedMember) error {
 // electionNote adds to what a server says the reason that only a comparison shows: others refuse a shorter log.
 func electionNote(a *askedMember, answers []askedMember) string {
 	g, _ := a.group()
-	text := cmp.Or(g.Election, "its version does not say")
+	text := cmp.Or(g.Election, "not reported by this version")
 	var ahead []string
 	for i := range answers {
 		o, ok := answers[i].group()

@@ -33,7 +33,7 @@ SERVER  LAST TERM  LAST ENTRY  ELECTION
 1       3          8           asks for votes: server 2 refused; cannot get the vote of server 2, whose log is newer
 2       4          6           starts an election if no leader appears
 3       -          -           does not answer
-4       0          8           its version does not say
+4       0          8           not reported by this version
 a leader needs the votes of 3 of 4 servers; available: [1 2 4]
 `, text)
 }

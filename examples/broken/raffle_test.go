@@ -23,6 +23,6 @@ func raffleOptions() smtest.Options {
 			return fmt.Appendf(nil, "join guest-%d", r.IntN(30))
 		},
 		Query:              func(r *rand.Rand) []byte { return fmt.Appendf(nil, "guest-%d", r.IntN(30)) },
-		SnapshotsUnchecked: true, // JSON notices no changed digit; servers checksum snapshots themselves
+		SnapshotsUnchecked: true, // JSON does not detect a changed digit; servers checksum snapshots themselves
 	}
 }

@@ -80,7 +80,7 @@ func say(conf *config.Config, word string) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	count, err := c.Propose(ctx, []byte(word)) // applied exactly once, whoever dies meanwhile
+	count, err := c.Propose(ctx, []byte(word)) // executed once, even if servers fail meanwhile
 	if err != nil {
 		log.Fatal(err)
 	}

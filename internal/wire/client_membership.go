@@ -203,7 +203,7 @@ func (c *rpcCursor) change() (raft.MembershipChange, error) {
 	var m raft.MembershipChange
 	n := c.array()
 	if n > changesMax {
-		return m, fmt.Errorf("%w: %d changes at once, and %d are the most", ErrMalformed, n, changesMax)
+		return m, fmt.Errorf("%w: %d changes at once; the maximum is %d", ErrMalformed, n, changesMax)
 	}
 	for range n {
 		if c.array() != 4 {
@@ -231,7 +231,7 @@ func (c *rpcCursor) change() (raft.MembershipChange, error) {
 			}
 		}
 		if change.Kind == 0 {
-			return m, fmt.Errorf("%w: no kind of change is called %.40q", ErrMalformed, kind)
+			return m, fmt.Errorf("%w: unknown kind of change %.40q", ErrMalformed, kind)
 		}
 		m.Changes = append(m.Changes, change)
 	}

@@ -4,17 +4,17 @@ package pebblelog
 type Stats struct {
 	Saves      uint64 // calls of Save that wrote
 	Syncs      uint64 // syncs of the write-ahead log
-	SaveNumber uint64 // the newest durable one
-	BytesSaved uint64 // of blocks, as they were given to Save
-	BytesRead  uint64 // of blocks and memberships that Load and Blocks have read, whole ones, however little of each was wanted
+	SaveNumber uint64 // number of the newest durable save
+	BytesSaved uint64 // size of the blocks passed to Save
+	BytesRead  uint64 // size of the blocks and memberships that Load and Blocks have read; blocks are always read whole
 
-	MemtableBytes    int64 // memory of memtables, those included that readers still hold
+	MemtableBytes    int64 // memory of memtables, including those that readers still hold
 	CacheBytes       int64 // memory of the block cache
-	WALBytes         int64 // disk, files kept for use again included
-	DiskBytes        int64 // disk, all of the database
+	WALBytes         int64 // disk space of the write-ahead log, including files kept for reuse
+	DiskBytes        int64 // disk space of the whole database
 	Tables           int64 // files of flushed data
 	MemtablesWaiting int64 // memtables waiting to be flushed; a Save that would make a third one waits
-	Fenced           error // why the store takes nothing more; nil while it does
+	Fenced           error // the failure after which the store refuses writes, or nil
 
 	// FromReserve is how many writes found the disk full and were repeated with room from the reserve.
 	FromReserve uint64

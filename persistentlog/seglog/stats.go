@@ -4,15 +4,15 @@ package seglog
 type Stats struct {
 	Saves      uint64 // calls of Save that wrote
 	Syncs      uint64 // syncs of segments
-	SaveNumber uint64 // the newest durable one
-	BytesSaved uint64 // of blocks, as they were given to Save
-	BytesMoved uint64 // of blocks that were written again, so that an old segment could go
-	BytesRead  uint64 // of blocks that Load and Blocks have read, whole ones, however little of each was wanted
+	SaveNumber uint64 // number of the newest durable save
+	BytesSaved uint64 // size of the blocks passed to Save
+	BytesMoved uint64 // size of the blocks that were copied to free an old segment
+	BytesRead  uint64 // size of the blocks that Load and Blocks have read; blocks are always read whole
 
 	Segments  int   // files of the log, spare ones not counted
-	UsedBytes int64 // of them
-	LiveBytes int64 // of blocks that can be read
-	Fenced    error // why the store takes nothing more; nil while it does
+	UsedBytes int64 // bytes used in these files
+	LiveBytes int64 // size of the blocks that are still part of the log
+	Fenced    error // the failure after which the store refuses writes, or nil
 
 	// FromReserve is how many writes found the disk full and were repeated with room from the reserve.
 	FromReserve uint64

@@ -108,7 +108,7 @@ func (w *World) Stop(id raft.ServerID) {
 // Replica returns the member's replica, for inspection.
 func (m *Member) Replica() *server.Replica { return m.replica }
 
-// Propose hands in a proposal.
+// Propose submits a proposal.
 func (m *Member) Propose(p server.Proposal, done server.Completion) {
 	m.in.Propose(p, done)
 	m.poke()

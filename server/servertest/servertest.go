@@ -266,7 +266,7 @@ func (c *Cluster) Query(ctx context.Context, query []byte) (result []byte, err e
 	return result, err
 }
 
-// Partition cuts the connections between servers of different sides, and mends those within each side. It does not
+// Partition cuts the connections between servers of different sides, and restores those within each side. It does not
 // affect servers that are in no side.
 func (c *Cluster) Partition(sides ...[]raft.ServerID) { c.network.Partition(sides...) }
 

@@ -141,7 +141,7 @@ func (e *Endpoint) serve(from raft.Member, request transport.ChunkRequest) (chun
 	defer e.recovered("ServeChunk", &err)
 	chunk, err = e.handler.ServeChunk(from, request)
 	if err == nil && (chunk.Offset != request.Offset || len(chunk.Bytes) > request.BytesMax) {
-		err = fmt.Errorf("%d bytes at offset %d were served, asked for were %d at %d",
+		err = fmt.Errorf("received %d bytes at offset %d instead of %d at %d",
 			len(chunk.Bytes), chunk.Offset, request.BytesMax, request.Offset)
 	}
 	if err != nil {

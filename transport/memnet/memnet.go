@@ -115,7 +115,7 @@ func (n *Network) setCut(from, to raft.ServerID, cut bool) {
 	delete(n.cuts, way{from, to})
 }
 
-// Partition cuts the connections between servers of different sides, in both directions, and mends those within each
+// Partition cuts the connections between servers of different sides, in both directions, and restores those within each
 // side. It does not affect servers that are in no side.
 func (n *Network) Partition(sides ...[]raft.ServerID) {
 	n.mu.Lock()

@@ -12,8 +12,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Options are the settings of a Transport. Set Local and Listener. A comment names the default of another field after a
-// colon.
+// Options are the settings of a Transport. Set Local and Listener. Other zero fields take their defaults.
 type Options struct {
 	// Local describes this server. Its FrameBytesMax and BlockBytesMax default to 8 MiB and 4 MiB.
 	Local transport.Local
@@ -21,43 +20,45 @@ type Options struct {
 	// Listener accepts connections of other servers and of clients. The Transport closes it. For TLS, wrap it with
 	// tls.NewListener, and set Dial.
 	Listener net.Listener
-	// Dial connects to the address of another server: TCP. ctx ends after HandshakeTimeout, or when the Transport closes.
+	// Dial connects to the address of another server. Default: TCP. ctx ends after HandshakeTimeout, or when the
+	// Transport closes.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Clients is called on a new goroutine with each connection that is not from a server. The function reads the
 	// connection from its first byte, and must close it, even after the Transport was closed. A client must send its
 	// first byte within HandshakeTimeout. Default: nil, which closes these connections.
 	Clients func(conn net.Conn)
 
-	// ControlBytesMax, EntriesBytesMax and ChunksBytesMax limit the bytes that wait for sending on the three connections
-	// to each peer: 8 MiB, 64 MiB and 1 MiB. Further messages are dropped.
+	// ControlBytesMax, EntriesBytesMax and ChunksBytesMax limit the bytes that wait for sending on the three
+	// connections to each peer. Default: 8 MiB, 64 MiB and 1 MiB. Further messages are dropped.
 	ControlBytesMax int
 	EntriesBytesMax int
 	ChunksBytesMax  int
 
-	// HandshakeTimeout is the time limit for connecting, and then for the handshake: 5 s each.
+	// HandshakeTimeout is the time limit for connecting, and then for the handshake. Default: 5 s each.
 	HandshakeTimeout time.Duration
-	// KeepaliveInterval is how often a message is sent on a connection that is idle: 1 s.
+	// KeepaliveInterval is how often a message is sent on a connection that is idle. Default: 1 s.
 	KeepaliveInterval time.Duration
-	// IdleTimeout is how long nothing may arrive on a connection before it is closed: 5 s.
+	// IdleTimeout is how long nothing may arrive on a connection before it is closed. Default: 5 s.
 	IdleTimeout time.Duration
-	// BackoffMin and BackoffMax limit the pause between two attempts to connect: 20 ms and 1 s. The pause doubles after
-	// each failure, and has a random part.
+	// BackoffMin and BackoffMax limit the pause between two attempts to connect. Default: 20 ms and 1 s. The pause
+	// doubles after each failure, and has a random part.
 	BackoffMin time.Duration
 	BackoffMax time.Duration
 
-	// PendingMax and PendingPerSourceMax limit the accepted connections that have not sent anything yet: 1,024 in all, and
-	// 256 from one IP address. Further ones are closed at once.
+	// PendingMax and PendingPerSourceMax limit the accepted connections that have not sent anything yet. Default: 1,024
+	// in all, and 256 from one IP address. Further ones are closed at once.
 	PendingMax          int
 	PendingPerSourceMax int
-	// PeerConnectionsMax is the maximum number of connections from other servers: 4,096.
+	// PeerConnectionsMax is the maximum number of connections from other servers. Default: 4,096.
 	PeerConnectionsMax int
 
-	// VisitorsMax is the maximum number of servers that are answered although they are not peers: 64. VisitorTimeout is
-	// how long idle connections to them stay open: 30 s.
+	// VisitorsMax is the maximum number of servers that are answered although they are not peers. Default: 64.
+	// VisitorTimeout is how long idle connections to them stay open. Default: 30 s.
 	VisitorsMax    int
 	VisitorTimeout time.Duration
 
-	// Logger receives lines about opened, lost and refused connections, at a limited rate: nil, which logs nothing.
+	// Logger receives lines about opened, lost and refused connections, at a limited rate. Default: nil, which logs
+	// nothing.
 	Logger *slog.Logger
 }
 

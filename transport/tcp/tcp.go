@@ -186,8 +186,8 @@ func (t *Transport) Status() transport.Status {
 	return s
 }
 
-// Close implements transport.Transport. It waits for the handler's methods that are running, so whoever calls it makes
-// sure that a Receive that blocks returns; none of them may call it. Connections that were handed to Clients stay open.
+// Close implements transport.Transport. It waits for running methods of the handler, so the caller must make a blocked
+// Receive return. Do not call it from the handler. Connections that were passed to Options.Clients stay open.
 func (t *Transport) Close() error {
 	t.mu.Lock()
 	if t.closed {

@@ -68,8 +68,8 @@ func (t *Transport) passClaims(w who) {
 	}
 }
 
-// ClientAddress implements transport.ClientAddresser, also for this server. Of two stores under one id the one that
-// came last counts: it takes the other's place.
+// ClientAddress implements transport.ClientAddresser, also for this server. If two stores have the same server id, it
+// uses the one that connected last.
 func (t *Transport) ClientAddress(server raft.ServerID) (address string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

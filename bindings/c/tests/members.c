@@ -133,7 +133,7 @@ static void grows(void) {
     CHECK(m.voters == 1 && m.learners == 1 && m.members == 2 && m.index > OAR_FROM_BIRTH);
     oar_order late = ordered(&added[1], 1);
     late.from = OAR_FROM_BIRTH; /* of two who start from there, the second */
-    SAYS(refused(client, &late), OAR_ERR_CHANGE_MOVED, "born with");
+    SAYS(refused(client, &late), OAR_ERR_CHANGE_MOVED, "the initial one");
     CHECK(roles_of(client, 2, &added[0]) == OAR_MEMBER_LEARNER);
     oar_change promote = changed(OAR_CHANGE_PROMOTE, 2);
     m = change(client, &promote, 1);

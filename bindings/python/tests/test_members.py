@@ -48,7 +48,7 @@ def test_a_cluster_grows_by_a_learner_that_is_promoted_and_a_voter_and_shrinks()
         now = client.add_learner(learner, PATIENCE)
         assert (now.voters, now.learners) == (born.voters, (learner,))
         assert born.index == 0
-        with pytest.raises(oarlock.ChangeMoved, match="born with"):  # somebody else starts from there, too
+        with pytest.raises(oarlock.ChangeMoved, match="the initial one"):  # somebody else starts from there, too
             client.change_membership([Change.remove(2)], PATIENCE, expected=born.index)
         assert client.plan_membership([Change.remove(2)], PATIENCE, expected=now.index).refused is None
         assert ids(retried(lambda: client.promote(2, PATIENCE)).voters) == [1, 2]

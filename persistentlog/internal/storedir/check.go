@@ -9,7 +9,7 @@ import (
 )
 
 // DamagedWayOut ends every message about damage.
-const DamagedWayOut = " (keep the directory for inspection, format a new store in another one, and replace this server in its groups by it)"
+const DamagedWayOut = " (keep the directory for inspection, format a new store in another one, and replace the member's store with it)"
 
 // Damaged makes an ErrDamaged that names the group and the index, where there are any, the place, and the way out.
 func Damaged(place string, group raft.GroupID, index raft.Index, format string, args ...any) error {

@@ -24,7 +24,7 @@ func Damage(r *rand.Rand, b []byte) ([]byte, string) {
 	return RandomBytes(r, 12), "random bytes"
 }
 
-// RandomBytes returns fewer than below random bytes.
+// RandomBytes returns random bytes, with a random length in the range [0, below).
 func RandomBytes(r *rand.Rand, below int) []byte {
 	b := make([]byte, r.IntN(below))
 	for i := range b {

@@ -2,7 +2,7 @@ package parts
 
 import "github.com/oarlock/oarlock/statemachine"
 
-// SnapshotTries is how often a snapshot is tried at once, where a server would try it again after more commands.
+// SnapshotTries is how often a suite calls Snapshot before it reports an error.
 const SnapshotTries = 12
 
 // TakeSnapshot calls Snapshot, and tries again a few times if it fails.
