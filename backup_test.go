@@ -3,13 +3,16 @@ package oarlock_test
 import (
 	"context"
 	"io"
+	"math/rand/v2"
 	"path/filepath"
+	"runtime"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 func TestApplicationComesBackFromItsBackup(t *testing.T) {
@@ -55,4 +58,28 @@ func TestApplicationComesBackFromItsBackup(t *testing.T) {
 	count, err = m.Propose(ctx, again, "hello")
 	require.NoError(t, err)
 	require.Equal(t, 5, count)
+}
+
+// noise is a state machine whose snapshot has noiseBytes, and takes no memory.
+type noise struct{ statemachine.StateMachine }
+
+const noiseBytes = 64 << 20
+
+func (n noise) Snapshot() (statemachine.Snapshot, error) { return n, nil }
+func (noise) Close() error                               { return nil }
+func (noise) WriteTo(w io.Writer) (int64, error) {
+	return io.CopyN(w, rand.NewChaCha8([32]byte{}), noiseBytes)
+}
+
+func TestBackupAllocatesLessThanTheStateHas(t *testing.T) {
+	node, err := oarlock.Create(options(t, t.TempDir(), 1, freeAddress(t), noise{words().New()}))
+	require.NoError(t, err)
+	closeLater(t, node)
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	info, err := node.Backup(t.Context(), io.Discard) // it verifies every byte
+	require.NoError(t, err)
+	runtime.ReadMemStats(&after)
+	require.Greater(t, info.Bytes, int64(noiseBytes))
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(noiseBytes))
 }

@@ -77,7 +77,7 @@ func CreateFile(path string, write func(to io.Writer) error) (err error) {
 			err = errors.Join(err, ignoreMissing(os.Remove(made)))
 		}
 	}()
-	buffered := bufio.NewWriterSize(file, pieceBytes)
+	buffered := bufio.NewWriterSize(&syncingFile{file: file}, pieceBytes)
 	if err = write(buffered); err == nil {
 		err = buffered.Flush()
 	}
@@ -94,6 +94,23 @@ func CreateFile(path string, write func(to io.Writer) error) (err error) {
 		return fmt.Errorf("backup: %w", err)
 	}
 	return syncDir(filepath.Dir(path))
+}
+
+// syncBytes is how much is written between two syncs. One sync of gigabytes would hold up a log on the same disk.
+const syncBytes = 8 << 20
+
+// syncingFile syncs a file while it is written.
+type syncingFile struct {
+	file     *os.File
+	unsynced int
+}
+
+func (f *syncingFile) Write(p []byte) (int, error) {
+	n, err := f.file.Write(p)
+	if f.unsynced += n; err == nil && f.unsynced >= syncBytes {
+		f.unsynced, err = 0, f.file.Sync()
+	}
+	return n, err
 }
 
 // mayReplace refuses a file that is not a backup: its name was probably meant for something else.

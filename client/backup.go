@@ -24,6 +24,9 @@ type BackupOptions struct {
 	// History makes earlier states restorable too. The backup then contains the older of the server's two snapshots and
 	// the log after it, instead of a new snapshot.
 	History bool
+	// BytesPerSecondMax limits how fast the backup is read, which leaves disk and network to the cluster. 0: no limit.
+	// Otherwise it is at least 64 KiB, because a server closes a backup that is not read for a minute.
+	BytesPerSecondMax int64
 	// Progress, if it is set, is called after each part: how many bytes were written, and about how many there will
 	// be. It is called on the goroutine of Backup.
 	Progress func(done, total int64)
@@ -39,6 +42,9 @@ const backupLeaderMax = 10 * time.Second
 // reconnect for 45 s, and continues where it stopped. Backup ends with ctx; Close does not end it. backup.CreateFile
 // writes a file safely, and config.Config.Restore makes the first server of a new cluster from it.
 func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (backup.Info, error) {
+	if rate := o.BytesPerSecondMax; rate != 0 && rate < backupRateMin {
+		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)
+	}
 	for began := time.Now(); ; {
 		stream, err := c.openBackup(ctx, o)
 		if err == nil {
@@ -98,6 +104,7 @@ type backupSource struct {
 	cluster raft.ClusterID
 	leads   bool
 	unfit   string // why it cannot; empty: it can, as far as its status says
+	unborn  bool   // its cluster is not bootstrapped yet, which may take only a moment
 	applied uint64
 	members []wire.ClientAddress
 	err     error
@@ -163,6 +170,8 @@ func noSource(found []backupSource, wanted raft.ServerID) error {
 		switch {
 		case s.err != nil:
 			why = append(why, fmt.Errorf("%s: %w", s.address, s.err))
+		case s.unborn:
+			why = append(why, fmt.Errorf("%w: server %d at %s %s", ErrNoLeader, s.server, s.address, s.unfit))
 		case s.unfit != "":
 			why = append(why, fmt.Errorf("server %d at %s %s", s.server, s.address, s.unfit))
 		}
@@ -213,7 +222,7 @@ func (c *Client) askSource(ctx context.Context, s *backupSource) error {
 		case g.Fenced != "":
 			s.unfit = "has stopped: " + g.Fenced
 		case !g.Born:
-			s.unfit = "waits for the other initial members"
+			s.unfit, s.unborn = "waits for the other initial members", true
 		case g.Removed:
 			s.unfit = "was removed from the cluster"
 		case g.LostData:

@@ -16,6 +16,8 @@ const (
 	backupResumeMax = 45 * time.Second
 	// backupResumePause lies between two attempts.
 	backupResumePause = 200 * time.Millisecond
+	// backupRateMin is the lowest limit in bytes a second: a part every 16 s.
+	backupRateMin = 64 << 10
 )
 
 // backupStream reads a backup that a server has opened, part by part.
@@ -28,9 +30,10 @@ type backupStream struct {
 	k      *plainConn
 	number uint64
 	offset int64
-	total  int64  // about how long the backup will be
-	part   []byte // what Read has not returned yet
-	lost   error  // why the rest cannot be read
+	total  int64     // about how long the backup will be
+	part   []byte    // what Read has not returned yet
+	lost   error     // why the rest cannot be read
+	due    time.Time // when the limit allows the next part
 }
 
 // open has the server begin a backup. That takes as long as a snapshot.
@@ -95,7 +98,7 @@ func (w *failedWrite) Write(p []byte) (n int, err error) {
 // Read implements io.Reader.
 func (s *backupStream) Read(p []byte) (int, error) {
 	if len(s.part) == 0 {
-		part, err := s.next()
+		part, err := s.paced()
 		if err != nil {
 			s.lost = err
 			return 0, err
@@ -112,6 +115,23 @@ func (s *backupStream) Read(p []byte) (int, error) {
 	n := copy(p, s.part)
 	s.part = s.part[n:]
 	return n, nil
+}
+
+// paced is next within the limit on the rate. Time that was lost is not made up for.
+func (s *backupStream) paced() ([]byte, error) {
+	rate := s.options.BytesPerSecondMax
+	if rate == 0 {
+		return s.next()
+	}
+	select {
+	case <-time.After(time.Until(s.due)):
+	case <-s.ctx.Done():
+		return nil, context.Cause(s.ctx)
+	}
+	began := time.Now()
+	part, err := s.next()
+	s.due = began.Add(time.Duration(len(part)) * time.Second / time.Duration(rate))
+	return part, err
 }
 
 // next reads the part at the offset. A connection that is lost is made again, because the server repeats its last part.

@@ -28,6 +28,7 @@ type source struct {
 	old     bool  // it knows no backups
 	refuses error // and why
 	cuts    int   // so many times the connection is lost in the place of an answer
+	unborn  int   // so many times it reports that its cluster is not bootstrapped
 	forgets bool  // it was restarted after the first part
 	ends    bool  // it ends after the first part
 
@@ -49,7 +50,8 @@ func (s *source) answer(r wire.ClientRequest) ([]byte, error) {
 	case wire.MethodHello:
 		return value(wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: s.id}), nil
 	case wire.MethodStatus:
-		group := wire.ClientGroup{Group: 1, Leader: s.leader, Born: true, Applied: s.id}
+		group := wire.ClientGroup{Group: 1, Leader: s.leader, Born: s.unborn <= 0, Applied: s.id}
+		s.unborn--
 		return value(wire.ClientStatus{Server: s.id, Groups: []wire.ClientGroup{group}}), nil
 	case wire.MethodBackupOpen:
 		if s.old {
@@ -207,5 +209,36 @@ func TestBackupSaysThatTheConnectionWasLost(t *testing.T) {
 		_, err := c.Backup(t.Context(), io.Discard, BackupOptions{})
 		require.ErrorContains(t, err, "the connection was lost after 100 bytes")
 		require.NotErrorIs(t, err, backup.ErrCut)
+	})
+}
+
+func TestBackupIsNotReadFasterThanItsLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		content := exampleBackup(t)
+		c := backupClient(t, &source{id: 2, leader: 1, content: content})
+		var got bytes.Buffer
+		began := time.Now()
+		_, err := c.Backup(t.Context(), &got, BackupOptions{BytesPerSecondMax: 100_000})
+		require.NoError(t, err)
+		require.Equal(t, content, got.Bytes())
+		require.Equal(t, time.Duration(len(content))*10*time.Microsecond, time.Since(began), "in virtual time")
+
+		ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Microsecond)
+		defer cancel()
+		_, err = c.Backup(ctx, io.Discard, BackupOptions{BytesPerSecondMax: 100_000})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+
+		for _, rate := range []int64{-1, 1000} {
+			_, err = c.Backup(t.Context(), io.Discard, BackupOptions{BytesPerSecondMax: rate})
+			require.ErrorContains(t, err, "must be 0 or at least 65536")
+		}
+	})
+}
+
+func TestBackupWaitsForAClusterThatIsBeingBootstrapped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &source{id: 1, leader: 1, content: exampleBackup(t), unborn: 3}
+		_, err := backupClient(t, s).Backup(t.Context(), io.Discard, BackupOptions{})
+		require.NoError(t, err)
 	})
 }

@@ -44,8 +44,9 @@ type openBackup struct {
 	mu      sync.Mutex // held while a part is made
 	file    io.ReadCloser
 	w       *backup.Writer
-	made    []byte // and not read yet
-	part    []byte // the latest part
+	piece   []byte // room for a piece of the file
+	made    []byte // the latest part, and what follows it
+	part    int    // the length of the latest part
 	offset  int64  // where it begins
 	next    raft.Index
 	last    raft.Index // entries from next to last follow the state
@@ -82,25 +83,6 @@ func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion)
 	})
 }
 
-// SubmitBackupRead reads the part of an open backup that begins at offset. That must be the next part, or the latest
-// one, to read it again. An empty part means that the backup is complete.
-func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, done Completion) {
-	b := s.backups.take(number)
-	if b == nil || b.group != group {
-		done.Complete(nil, fmt.Errorf("%w: backup %d is not open here: the server was restarted, or nobody read it for %v; "+
-			"begin a new backup",
-			ErrBackup, number, backupIdle))
-		return
-	}
-	s.elastic.run(func() {
-		part, err := s.readBackup(b, int64(offset))
-		if err != nil {
-			s.backups.remove(number)
-		}
-		done.Complete(part, err)
-	})
-}
-
 // beginBackup waits until this server has executed what the leader had committed, and takes a snapshot of that. A
 // backup that ended earlier would lack acknowledged writes.
 func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, err error) {
@@ -132,6 +114,7 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 		return nil, err
 	}
 	b = &openBackup{group: group, file: file, next: meta.Index + 1, last: max(last, meta.Index)}
+	b.piece = make([]byte, backupPartBytes/4)
 	if err := s.describeBackup(b, meta); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
@@ -233,72 +216,6 @@ func (s *Server) backupSnapshot(
 		}
 	}
 	return meta, nil, err
-}
-
-// madeBytes is where an openBackup has its parts written to.
-type madeBytes openBackup
-
-func (b *madeBytes) Write(p []byte) (int, error) {
-	b.made = append(b.made, p...)
-	return len(p), nil
-}
-
-func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error) {
-	defer guard(func() string { return "read a backup" }, &err)
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	switch offset {
-	case b.offset + int64(len(b.part)):
-	case b.offset:
-		return b.part, nil
-	default:
-		return nil, fmt.Errorf("%w: a backup is read part by part: byte %d was expected, and %d asked for",
-			ErrMalformed, b.offset+int64(len(b.part)), offset)
-	}
-	for len(b.made) < backupPartBytes && !b.ended {
-		if err := s.makeBackup(b); err != nil {
-			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
-		}
-	}
-	b.offset = offset
-	n := min(len(b.made), backupPartBytes)
-	b.part = append([]byte(nil), b.made[:n]...)
-	b.made = append(b.made[:0], b.made[n:]...)
-	if n == 0 {
-		b.made = nil
-		b.read.Store(true)
-	}
-	return b.part, nil
-}
-
-// makeBackup makes a little more of a backup: a piece of the state, some entries, or the end.
-func (s *Server) makeBackup(b *openBackup) error {
-	switch {
-	case b.file != nil:
-		piece := make([]byte, backupPartBytes/4)
-		n, err := io.ReadFull(b.file, piece)
-		if _, writeErr := b.w.Write(piece[:n]); writeErr != nil {
-			return writeErr
-		}
-		if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-			return err
-		}
-		err = b.file.Close()
-		b.file = nil
-		return err
-	case b.next <= b.last:
-		blocks, err := s.options.Log.Blocks(b.group, b.next, b.last+1, backupPartBytes/4)
-		for _, block := range blocks {
-			if err = b.w.WriteBlock(block); err != nil {
-				return err
-			}
-			b.next = block.Next()
-		}
-		return err
-	}
-	b.ended = true
-	_, err := b.w.Close()
-	return err
 }
 
 func (b *openBackup) close() {

@@ -223,6 +223,7 @@ func TestBackupIsReadPartByPartAndTheLatestOneAgain(t *testing.T) {
 		third, err := m.readBackup(number, len(first)+len(second))
 		require.NoError(t, err)
 		require.NotEmpty(t, third)
+		require.False(t, bytes.Equal(first, third), "the caller may keep a part")
 		_, err = m.readBackup(number, 0)
 		require.ErrorIs(t, err, server.ErrMalformed)
 		_, err = m.readBackup(number, len(first)+len(second)+len(third))

@@ -110,7 +110,7 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 	case wire.MethodSnapshot:
 		b.SubmitSnapshot(r.Group, c)
 	case wire.MethodBackupRead:
-		b.SubmitBackupRead(r.Group, r.Backup, r.Offset, c)
+		b.lendBackupPart(r.Group, r.Backup, r.Offset, c.Complete) // which copies such a part
 	default:
 		c.Complete(nil, fmt.Errorf("%w: %s", ErrMalformed, r.Method))
 	}

@@ -23,6 +23,7 @@ const pipe = "-"
 
 type backupFlags struct {
 	server  uint64
+	rate    uint32 // MiB a second
 	history bool
 	check   bool
 	info    bool
@@ -63,6 +64,7 @@ func newBackup() *cobra.Command {
 	}
 	c.Flags().Uint64Var(&f.server, "server", 0, "id of the server to take the backup from (default: a follower)")
 	c.Flags().BoolVar(&f.history, "history", false, "include the log, so that earlier states can be restored")
+	c.Flags().Uint32Var(&f.rate, "max-rate", 0, "read at most this many `MiB` a second (default: no limit)")
 	c.Flags().BoolVar(&f.check, "check", false, "verify every byte of FILE; needs no cluster")
 	c.Flags().BoolVar(&f.info, "info", false, "print what FILE contains, without verifying all of it")
 	c.MarkFlagsMutuallyExclusive("check", "info")
@@ -86,7 +88,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	write := func(to io.Writer) (err error) {
 		progress := &backupProgress{next: time.Now().Add(progressPause)}
 		info, err = c.Backup(ctx, to, client.BackupOptions{
-			Server: raft.ServerID(f.server), History: f.history, Progress: progress.show,
+			Server: raft.ServerID(f.server), History: f.history, BytesPerSecondMax: int64(f.rate) << 20, Progress: progress.show,
 		})
 		return err
 	}

@@ -75,7 +75,7 @@ func TestBackupGoesThroughAPipeAndComesFromTheChosenServer(t *testing.T) {
 	p := promise{}
 	c.write(c.connect(), p, "k", 20, 100<<10)
 	for _, m := range c.conf.Members {
-		e := oarlock(t, "backup", c.path, "-", "--server", word(m.ID))
+		e := oarlock(t, "backup", c.path, "-", "--server", word(m.ID), "--max-rate", "50")
 		e.succeeds(t)
 		check := exec.Command(binary, "backup", "--check", "-")
 		check.Stdin = strings.NewReader(e.out)

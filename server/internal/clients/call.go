@@ -79,7 +79,11 @@ func (c *Call) lay(o *outbox, result []byte, err error) {
 			head = wire.AppendClientBytesHead(head, c.id, len(result))
 		}
 		o.grown(head)
-		o.refer(result)
+		if c.method == wire.MethodBackupRead {
+			o.write(result) // the server reuses its memory
+		} else {
+			o.refer(result)
+		}
 		return
 	}
 	o.grown(c.append(o.room(len(result)+requestOverhead), result, err))

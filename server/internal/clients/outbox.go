@@ -54,6 +54,16 @@ func (o *outbox) grown(b []byte) {
 	o.buffer = b
 }
 
+// write adds a copy of b.
+func (o *outbox) write(b []byte) {
+	for len(b) > 0 {
+		buffer := o.room(1)
+		n := min(len(b), cap(buffer)-len(buffer))
+		o.grown(append(buffer, b[:n]...))
+		b = b[n:]
+	}
+}
+
 // refer adds bytes that nobody changes.
 func (o *outbox) refer(b []byte) {
 	o.seal()

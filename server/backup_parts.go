@@ -1,0 +1,101 @@
+package server
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// SubmitBackupRead reads the part of an open backup that begins at offset. That must be the next part, or the latest
+// one, to read it again. An empty part means that the backup is complete.
+func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, done Completion) {
+	s.lendBackupPart(group, number, offset, func(part []byte, err error) { done.Complete(bytes.Clone(part), err) })
+}
+
+// lendBackupPart is SubmitBackupRead with a part that is valid only until use returns. New memory for each part would be
+// garbage as large as the state, and beside a large state the collector lets that much pile up.
+func (s *Server) lendBackupPart(group raft.GroupID, number, offset uint64, use func(part []byte, err error)) {
+	b := s.backups.take(number)
+	if b == nil || b.group != group {
+		use(nil, fmt.Errorf("%w: backup %d is not open here: the server was restarted, or nobody read it for %v; "+
+			"begin a new backup",
+			ErrBackup, number, backupIdle))
+		return
+	}
+	s.elastic.run(func() {
+		b.mu.Lock()
+		part, err := s.readBackup(b, int64(offset))
+		if err == nil {
+			use(part, nil)
+		}
+		b.mu.Unlock()
+		if err != nil {
+			s.backups.remove(number)
+			use(nil, err)
+		}
+	})
+}
+
+// madeBytes is where an openBackup has its parts written to.
+type madeBytes openBackup
+
+func (b *madeBytes) Write(p []byte) (int, error) {
+	b.made = append(b.made, p...)
+	return len(p), nil
+}
+
+// readBackup returns the part at offset. The caller holds b.mu.
+func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error) {
+	defer guard(func() string { return "read a backup" }, &err)
+	switch offset {
+	case b.offset + int64(b.part):
+	case b.offset:
+		return b.made[:b.part], nil
+	default:
+		return nil, fmt.Errorf("%w: a backup is read part by part: byte %d was expected, and %d asked for",
+			ErrMalformed, b.offset+int64(b.part), offset)
+	}
+	b.made, b.offset, b.part = append(b.made[:0], b.made[b.part:]...), offset, 0
+	for len(b.made) < backupPartBytes && !b.ended {
+		if err := s.makeBackup(b); err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
+		}
+	}
+	if b.part = min(len(b.made), backupPartBytes); b.part == 0 {
+		b.made, b.piece = nil, nil
+		b.read.Store(true)
+	}
+	return b.made[:b.part], nil
+}
+
+// makeBackup makes a little more of a backup: a piece of the state, some entries, or the end.
+func (s *Server) makeBackup(b *openBackup) error {
+	switch {
+	case b.file != nil:
+		n, err := io.ReadFull(b.file, b.piece)
+		if _, writeErr := b.w.Write(b.piece[:n]); writeErr != nil {
+			return writeErr
+		}
+		if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+			return err
+		}
+		err = b.file.Close()
+		b.file = nil
+		return err
+	case b.next <= b.last:
+		blocks, err := s.options.Log.Blocks(b.group, b.next, b.last+1, backupPartBytes/4)
+		for _, block := range blocks {
+			if err = b.w.WriteBlock(block); err != nil {
+				return err
+			}
+			b.next = block.Next()
+		}
+		return err
+	}
+	b.ended = true
+	_, err := b.w.Close()
+	return err
+}
