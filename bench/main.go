@@ -8,6 +8,7 @@
 //	go run . reads -callers 256
 //	go run . restart -rounds 3 -blocks 1,64
 //	go run . memory -default-bounds
+//	go run . backup -state 256
 //	go run . bindings -clients 1,256     after make lib
 //	go run . -markdown ../docs/performance.md    also write the tables into the page
 package main
@@ -37,6 +38,7 @@ var parts = []part{
 	{"reads", "reads a second by their consistency, from the leader and from all three servers", reads},
 	{"restart", "from the start of three processes to the first linearizable read", restart},
 	{"memory", "queues and memory of a leader from which too much is asked", memory},
+	{"backup", "what a backup and a restore of a large state cost", backups},
 	{"bindings", "one counter in Go, C, C++ and Python", bindings},
 }
 

@@ -1,0 +1,206 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/bench/rivals"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// What a backup or a restore is meant to cost at most.
+const (
+	backupMemoryAim = 200 << 20
+	backupLossAim   = 0.1 // of the writes a second
+)
+
+// backups measures backups under load, and a restore.
+func backups(f *flag.FlagSet) func(*environment) (report, error) {
+	state := f.Int64("state", 2048, "size of the state, in MiB")
+	limits := f.String("rates", "0,16", "limits of the backups, in MiB a second; 0: no limit")
+	around := f.Duration("around", 15*time.Second, "how long writes are counted before and after each backup")
+	return func(e *environment) (_ report, err error) {
+		rates, err := numbers("-rates", *limits, 0)
+		if err != nil {
+			return report{}, err
+		}
+		if *state < 1 || *around <= 0 || len(rates) == 0 {
+			return report{}, fmt.Errorf("-state %d, -around %s, -rates %q: nothing to measure", *state, *around, *limits)
+		}
+		t := &backupTrial{state: *state << 20, around: *around}
+		if t.dir, err = os.MkdirTemp(e.dir, "oarlock-bench-"); err != nil {
+			return report{}, err
+		}
+		defer func() { err = errors.Join(err, os.RemoveAll(t.dir)) }()
+		for _, rate := range rates {
+			if err := t.backUp(rate); err != nil {
+				return report{}, err
+			}
+		}
+		if err := t.restore(); err != nil {
+			return report{}, err
+		}
+		columns := []string{"state of " + wholeMebibytes(float64(t.state)), "time", "extra memory", "writes/s before", "during", "after"}
+		return report{text: textTable(columns, t.rows, 1), markdown: markdownTable(columns, t.rows, 1), aims: t.aims}, nil
+	}
+}
+
+type backupTrial struct {
+	dir      string
+	state    int64
+	around   time.Duration
+	executed uint64 // commands before the latest backup began
+	rows     [][]string
+	aims     []aim
+}
+
+func (t *backupTrial) file() string { return filepath.Join(t.dir, "backup") }
+
+// backUp takes one backup of a fresh cluster, with a limit in MiB a second.
+func (t *backupTrial) backUp(rate int) (err error) {
+	dir := filepath.Join(t.dir, "cluster")
+	started, err := startOarlock(config.LogSegments, dir, rivals.Options{StateBytes: t.state, KeepLog: true})
+	if err != nil {
+		return err
+	}
+	s := started.(*oarlockSystem)
+	defer func() { err = errors.Join(err, s.Close(), os.RemoveAll(dir)) }()
+	var before, during, after float64
+	var spent cost
+	wait := func() error { time.Sleep(t.around); return nil }
+	if before, err = writesDuring(s, wait); err != nil {
+		return err
+	}
+	t.executed = applied(s)
+	during, err = writesDuring(s, func() (err error) {
+		spent, err = costOf(func() error { return t.write(s.config, rate) })
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	if after, err = writesDuring(s, wait); err != nil {
+		return err
+	}
+	name := "backup"
+	if rate > 0 {
+		name = fmt.Sprintf("backup with --max-rate %d", rate)
+	}
+	t.note(name, spent, count(before), count(during), count(after))
+	part := 2 * during / (before + after)
+	t.aims = append(t.aims, aim{
+		what: name + ": writes during it ÷ without it", got: fmt.Sprintf("%.2f", part),
+		want: fmt.Sprint("above ", 1-backupLossAim), met: part > 1-backupLossAim,
+	})
+	return nil
+}
+
+// write does what `oarlock backup` does.
+func (t *backupTrial) write(of *config.Config, rate int) error {
+	c, err := client.New(client.Options{Addresses: of.ClientAddresses(), Cluster: of.Cluster})
+	if err != nil {
+		return err
+	}
+	err = backup.CreateFile(t.file(), func(to io.Writer) error {
+		_, err := c.Backup(context.Background(), to, client.BackupOptions{BytesPerSecondMax: int64(rate) << 20})
+		return err
+	})
+	return errors.Join(err, c.Close())
+}
+
+// restore starts a new cluster from the latest backup, and checks that no command is missing.
+func (t *backupTrial) restore() error {
+	c, err := newConfig(filepath.Join(t.dir, "restored"), func(c *config.Config) { c.Members = c.Members[:1] })
+	if err != nil {
+		return err
+	}
+	machine := &oarlockMachine{}
+	spent, err := costOf(func() error {
+		if _, err := c.RestoreFile(1, t.file(), config.RestoreOptions{}); err != nil {
+			return err
+		}
+		s, err := c.OpenServer(1, machine, nil)
+		if err != nil {
+			return err
+		}
+		for began := time.Now(); ; time.Sleep(time.Millisecond) {
+			_, err := s.QueryLocal(context.Background(), raft.DefaultGroup, nil)
+			if !errors.Is(err, server.ErrNotReady) || time.Since(began) > startTimeout {
+				return errors.Join(err, s.Close())
+			}
+		}
+	})
+	if err != nil {
+		return err
+	}
+	if machine.Count() < t.executed {
+		return fmt.Errorf("%d commands were restored, and %d executed before the backup", machine.Count(), t.executed)
+	}
+	t.note("restore", spent, "", "", "")
+	return nil
+}
+
+func (t *backupTrial) note(name string, spent cost, writes ...string) {
+	memory := wholeMebibytes(float64(spent.memory))
+	t.rows = append(t.rows, append([]string{name, fmt.Sprintf("%.1f s", spent.took.Seconds()), memory}, writes...))
+	t.aims = append(t.aims, aim{
+		what: name + ": extra memory", got: memory, want: "under " + wholeMebibytes(backupMemoryAim), met: spent.memory < backupMemoryAim,
+	})
+}
+
+// writesDuring has clients write until do returns, and returns the writes a second.
+func writesDuring(s System, do func() error) (float64, error) {
+	ctx, stop := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	go func() {
+		_, err := drive(load{Bytes: 128, Clients: 256}, 24*time.Hour, func(command []byte) error {
+			if err := ctx.Err(); err != nil {
+				return err
+			}
+			return s.Propose(command)
+		})
+		ended <- err
+	}()
+	began, first := time.Now(), applied(s)
+	err := do()
+	rate := float64(applied(s)-first) / time.Since(began).Seconds()
+	stop()
+	if failed := <-ended; !errors.Is(failed, context.Canceled) {
+		err = errors.Join(err, failed)
+	}
+	return rate, err
+}
+
+// cost is how long something took, and how far the resident memory of this process rose meanwhile.
+type cost struct {
+	took   time.Duration
+	memory int64
+}
+
+func costOf(do func() error) (cost, error) {
+	debug.FreeOSMemory()
+	if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil { // resets VmHWM
+		return cost{}, err
+	}
+	before, err := memoryField("VmRSS:")
+	if err != nil {
+		return cost{}, err
+	}
+	began := time.Now()
+	if err := do(); err != nil {
+		return cost{}, err
+	}
+	peak, err := memoryField("VmHWM:")
+	return cost{took: time.Since(began), memory: peak - before}, err
+}
