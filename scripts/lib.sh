@@ -2,8 +2,9 @@
 # Builds all that `make install` installs: liboarlock into build/lib, as a shared library with its link and as an
 # archive, both with nothing visible but the functions of oarlock.h; the licences of what is linked, beside them; the
 # command, into build/bin. `sh scripts/lib.sh shared` builds only the shared library and the licences, `sh
-# scripts/lib.sh asan` the shared one into build/lib-asan with its C code under AddressSanitizer. Go's cache makes it
-# quick when nothing changed. GO is the go command.
+# scripts/lib.sh asan` the shared one into build/lib-asan with its C code under AddressSanitizer, `sh
+# scripts/lib.sh arm64` the shared one and the licences into build/lib-arm64 with a cross compiler (CC_ARM64). Go's
+# cache makes it quick when nothing changed. GO is the go command.
 cd "$(dirname "$0")/.." || exit 1
 go=${GO:-go}
 
@@ -68,6 +69,20 @@ command_() {
 	build -buildmode=pie -ldflags "-s -w" -o build/bin/oarlock ./cmd/oarlock || exit 1
 }
 
+licences() { # licences FOLDER
+	echo "licences of what is linked"
+	mkdir -p "$1" && GO=$go sh scripts/licences.sh ./capi ./cmd/oarlock >"$1/LICENSES.new" || exit 1
+	mv "$1/LICENSES.new" "$1/LICENSES" || exit 1
+}
+
+if [ "$1" = arm64 ]; then
+	export GOARCH=arm64 CGO_ENABLED=1 CC="${CC_ARM64:-aarch64-linux-gnu-gcc}"
+	need "$CC" "compiles the C side for arm64" "Debian: apt install gcc-aarch64-linux-gnu libc6-dev-arm64-cross"
+	licences build/lib-arm64
+	echo "shared library for arm64 (the first time, Go compiles everything: minutes)"
+	shared build/lib-arm64 "-s -w"
+	exit 0
+fi
 if [ "$1" = asan ]; then
 	export CGO_CFLAGS="-g -O1 -fsanitize=address -fno-omit-frame-pointer" CGO_LDFLAGS="-fsanitize=address"
 	shared build/lib-asan ""
@@ -75,9 +90,7 @@ if [ "$1" = asan ]; then
 fi
 mkdir -p build/lib || exit 1
 [ "$1" = shared ] || : >build/lib/begun || exit 1
-echo "licences of what is linked"
-GO=$go sh scripts/licences.sh ./capi ./cmd/oarlock >build/lib/LICENSES.new || exit 1
-mv build/lib/LICENSES.new build/lib/LICENSES || exit 1
+licences build/lib
 echo "shared library (the first time, Go compiles everything: minutes)"
 shared build/lib "-s -w"
 [ "$1" = shared ] && exit 0
