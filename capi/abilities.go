@@ -11,7 +11,13 @@ import (
 // abilities are the optional parts that a host's machine has.
 type abilities struct {
 	scheduled, hashed, concurrent, durable bool
-	resultBytesMax                         uint64 // 0: not known
+	declared
+}
+
+// declared is what the options of a server state about its machine.
+type declared struct {
+	resultBytesMax       uint64 // 0: not known
+	application, version string // empty: not known
 }
 
 // The optional parts, one method set each. Servers look for them by type assertion, so a machine is put together of those that its
@@ -50,6 +56,9 @@ func (m machine) ResultBytesMax() int {
 	return int(min(m.resultBytesMax, math.MaxInt))
 }
 
+// Application implements statemachine.Identified.
+func (m machine) Application() (name, version string) { return m.application, m.version }
+
 // StateHash implements statemachine.Hasher.
 func (s hashed) StateHash() uint64 {
 	hash, err := s.h.hash()
@@ -61,7 +70,7 @@ func (s hashed) StateHash() uint64 {
 func (concurrent) ConcurrentQuery() {}
 
 func machineOf(h host, has abilities) statemachine.StateMachine {
-	m, x, c := machine{h, has.scheduled, has.resultBytesMax}, hashed{h}, concurrent{}
+	m, x, c := machine{h, has.scheduled, has.declared}, hashed{h}, concurrent{}
 	d := durable{m}
 	switch {
 	case has.durable && has.hashed && has.concurrent:

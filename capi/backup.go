@@ -11,6 +11,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
@@ -19,13 +20,17 @@ import (
 )
 
 //export oargo_client_backup
-func oargo_client_backup(h C.uintptr_t, path *C.char, timeout C.int64_t, e *C.struct_oar_errand) {
+func oargo_client_backup(
+	h C.uintptr_t, o *C.oar_backup_options, path *C.char, timeout C.int64_t, out *C.oar_backup_info, e *C.struct_oar_errand,
+) {
 	apart(e, func() (status C.oar_status) {
 		defer caught(&status)
 		ctx, cancel := within(timeout)
 		defer cancel()
+		options := client.BackupOptions{Server: raft.ServerID(o.server), History: o.flags&C.OAR_BACKUP_HISTORY != 0}
 		err := backup.CreateFile(C.GoString(path), func(to io.Writer) error {
-			_, err := clientOf(h).client.Backup(ctx, to, client.BackupOptions{})
+			info, err := clientOf(h).client.Backup(ctx, to, options)
+			describeBackup(out, info)
 			return err
 		})
 		if err != nil {
@@ -36,26 +41,41 @@ func oargo_client_backup(h C.uintptr_t, path *C.char, timeout C.int64_t, e *C.st
 }
 
 //export oargo_server_restore
-func oargo_server_restore(conf C.uintptr_t, id C.uint64_t, path *C.char, e *C.struct_oar_errand) {
+func oargo_server_restore(
+	conf C.uintptr_t, id C.uint64_t, o *C.oar_restore_options, path *C.char, out *C.oar_backup_info, e *C.struct_oar_errand,
+) {
 	apart(e, func() (status C.oar_status) {
 		defer caught(&status)
 		c, err := configOf(conf).checked()
 		if err != nil {
 			return fail(err, C.OAR_ERR_CONFIG)
 		}
-		return fail(restoreMember(c, raft.ServerID(id), C.GoString(path)), C.OAR_ERR_IO)
+		options := config.RestoreOptions{Until: raft.Index(o.until_index)}
+		if o.until_time != 0 {
+			options.UntilTime = time.Unix(0, int64(o.until_time)).UTC()
+		}
+		info, err := restoreMember(c, raft.ServerID(id), C.GoString(path), options)
+		describeBackup(out, info)
+		if o.until_index != 0 || o.until_time != 0 {
+			return fail(err, C.OAR_ERR_ARGUMENT) // damage and errors of the disk keep their own statuses
+		}
+		return fail(err, C.OAR_ERR_IO)
 	})
 }
 
+func describeBackup(out *C.oar_backup_info, info backup.Info) {
+	out.server, out.taken = C.uint64_t(info.Server), C.int64_t(info.Taken.UnixNano())
+	out.first_index, out.last_index = C.uint64_t(info.Snapshot.Index), C.uint64_t(info.Last)
+}
+
 // restoreMember makes a member's store from a backup, and the folder that its data directory is to stand in.
-func restoreMember(c *config.Config, id raft.ServerID, path string) error {
+func restoreMember(c *config.Config, id raft.ServerID, path string, o config.RestoreOptions) (backup.Info, error) {
 	m, err := c.Member(id)
 	if err != nil {
-		return missing{err}
+		return backup.Info{}, missing{err}
 	}
 	if err := os.MkdirAll(filepath.Dir(c.DataDir(m)), 0o700); err != nil {
-		return err
+		return backup.Info{}, err
 	}
-	_, err = c.RestoreFile(id, path, config.RestoreOptions{})
-	return err
+	return c.RestoreFile(id, path, o)
 }

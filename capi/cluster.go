@@ -70,7 +70,7 @@ func oargo_cluster_open(
 	if err != nil {
 		return fail(err, C.OAR_ERR_NOT_FOUND)
 	}
-	s := newServerBox(object, m.open, b.patience, pullFlags, nil)
+	s := newServerBox(object, m.open, b.patience, pullFlags, nil, declared{})
 	*out = s.named()
 	m.mu.Lock()
 	m.box = s

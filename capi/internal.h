@@ -426,7 +426,6 @@ struct oar_server_object {
     void (*log)(void *log_user_data, const oar_log_record *record);
     void *log_user_data;
     void (*log_destroy)(void *log_user_data);
-    uint64_t result_bytes_max;    /* 0: not known */
     bool in_cluster; /* it is a cluster's to start and to end */
 };
 

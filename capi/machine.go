@@ -34,7 +34,7 @@ type machine struct {
 	host      host
 	scheduled bool // it has timers
 
-	resultBytesMax uint64 // 0: not known
+	declared
 }
 
 func broken(err error) {

@@ -22,7 +22,7 @@ type pullHost struct {
 	none  bool // it has no snapshots
 }
 
-func pulled(q *C.struct_oar_work_queue, f *frame, flags C.uint32_t, past *pastResults, resultMax uint64) statemachine.StateMachine {
+func pulled(q *C.struct_oar_work_queue, f *frame, flags C.uint32_t, past *pastResults, d declared) statemachine.StateMachine {
 	var h host = &pullHost{queue: q, frame: f, none: flags&C.OAR_PULL_NO_SNAPSHOTS != 0}
 	if past != nil && flags&C.OAR_PULL_RESULTS_REPEAT != 0 && flags&C.OAR_PULL_DURABLE == 0 {
 		h = comparedHost{h, past}
@@ -30,7 +30,7 @@ func pulled(q *C.struct_oar_work_queue, f *frame, flags C.uint32_t, past *pastRe
 	return machineOf(h, abilities{
 		scheduled: flags&C.OAR_PULL_SCHEDULED != 0, hashed: flags&C.OAR_PULL_STATE_HASH != 0,
 		concurrent: flags&C.OAR_PULL_CONCURRENT_QUERIES != 0, durable: flags&C.OAR_PULL_DURABLE != 0,
-		resultBytesMax: resultMax,
+		declared: d,
 	})
 }
 

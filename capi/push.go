@@ -20,7 +20,7 @@ type pushHost struct {
 	frame *frame
 }
 
-func pushed(m *C.struct_oar_machine, f *frame, past *pastResults, resultMax uint64) statemachine.StateMachine {
+func pushed(m *C.struct_oar_machine, f *frame, past *pastResults, d declared) statemachine.StateMachine {
 	v := &m.vtable
 	var h host = &pushHost{m: m, frame: f}
 	if past != nil && v.flags&C.OAR_MACHINE_RESULTS_VARY == 0 && v.load == nil {
@@ -28,7 +28,7 @@ func pushed(m *C.struct_oar_machine, f *frame, past *pastResults, resultMax uint
 	}
 	return machineOf(h, abilities{
 		scheduled: v.next_due != nil, hashed: v.state_hash != nil, concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0, durable: v.load != nil,
-		resultBytesMax: resultMax,
+		declared: d,
 	})
 }
 

@@ -57,6 +57,8 @@ void oar_server_object_free(struct oar_server_object *s) {
 static oar_status check_options(const oar_server_options *o) {
     if (o->flags & ~OAR_SERVER_PULL || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
         return oar_failed(OAR_ERR_FLAGS, "flags %#x, pull_flags %#x or reserved of oar_server_options: unknown", o->flags, o->pull_flags);
+    if (o->application_version != NULL && *o->application_version != 0 && (o->application == NULL || *o->application == 0))
+        return oar_failed(OAR_ERR_ARGUMENT, "application_version is set without application: set the name too");
     if (o->flags & OAR_SERVER_PULL)
         return o->machine == NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "a machine and OAR_SERVER_PULL: it is one or the other");
     if (o->machine == NULL) return oar_failed(OAR_ERR_ARGUMENT, "machine of oar_server_options is NULL, without OAR_SERVER_PULL");
@@ -69,7 +71,6 @@ static oar_status fill(struct oar_server_object *s, const oar_server_options *o)
     s->log = o->log;
     s->log_user_data = o->log_user_data;
     s->log_destroy = o->log_destroy;
-    s->result_bytes_max = o->result_bytes_max;
     if (o->flags & OAR_SERVER_PULL) {
         s->work = oar_work_queue_new();
         return s->work == NULL ? OAR_ERR_NO_MEMORY : OAR_OK;

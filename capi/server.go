@@ -72,16 +72,16 @@ func memberOf(c *config.Config, id raft.ServerID, past *pastResults) source {
 
 // newServerBox makes a box for the object, whose machine, or queue of work, is there. past is nil for a server without a disk.
 func newServerBox(
-	object *C.struct_oar_server_object, from source, patience time.Duration, pullFlags C.uint32_t, past *pastResults,
+	object *C.struct_oar_server_object, from source, patience time.Duration, pullFlags C.uint32_t, past *pastResults, d declared,
 ) *serverBox {
 	s := &serverBox{
 		object: object, source: from, patience: patience, frames: new(frame), stopped: make(chan struct{}),
 		events: make(map[*eventsBox]struct{}), answers: newDeliverer(&object.door, C.OAR_SERVER),
 	}
 	if object.work != nil {
-		s.machine = pulled(object.work, s.frames, pullFlags, past, uint64(object.result_bytes_max))
+		s.machine = pulled(object.work, s.frames, pullFlags, past, d)
 	} else {
-		s.machine = pushed(object.machine, s.frames, past, uint64(object.result_bytes_max))
+		s.machine = pushed(object.machine, s.frames, past, d)
 	}
 	return s
 }
@@ -112,7 +112,9 @@ func oargo_server_open(
 		return fail(missing{err}, C.OAR_ERR_NOT_FOUND)
 	}
 	past := newPastResults(filepath.Join(c.DataDir(member), "log"), uint64(o.program))
-	s := newServerBox(object, memberOf(c, member.ID, past), c.Timing.CloseTimeout, o.pull_flags, past)
+	s := newServerBox(object, memberOf(c, member.ID, past), c.Timing.CloseTimeout, o.pull_flags, past, declared{
+		resultBytesMax: uint64(o.result_bytes_max), application: C.GoString(o.application), version: C.GoString(o.application_version),
+	})
 	for _, m := range c.Members {
 		if m.ClientAddress != "" && m.ClientAddress != m.Address {
 			s.addresses = c.ClientAddresses()

@@ -277,6 +277,7 @@ func (c *Config) checkRestored(m Member, machine statemachine.StateMachine) erro
 	if m, ok := machine.(statemachine.Identified); ok {
 		name, version := m.Application()
 		switch {
+		case name == "": // it names no application
 		case name != from.Application:
 			return fmt.Errorf("config: %s was restored from a backup of the application %q, and this is %q: start that application",
 				dir, from.Application, name)

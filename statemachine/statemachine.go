@@ -93,6 +93,7 @@ type ConcurrentQuerier interface {
 // from a backup starts only with a machine of the same name and, if log entries are to be executed, of the same version: another one
 // might give other results.
 type Identified interface {
+	// Application returns the name and the version. With an empty name, nothing is compared.
 	Application() (name, version string)
 }
 

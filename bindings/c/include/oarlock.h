@@ -458,6 +458,11 @@ typedef struct oar_server_options {
      * it is small, `apply` gets hundreds of commands at once, not 16, from a client that sends them without waiting for
      * results. A longer result stops the replica. 0: not known. It has no effect on machines with their own storage. */
     uint64_t result_bytes_max;
+    /* Since ABI 1.2. Optional. The name and the version of the application, which backups contain. A server that was
+     * restored from such a backup does not start with another name. If it has log entries to execute, it does not start
+     * with another version either. A server without a name is not checked. Both texts are copied. */
+    const char *application;
+    const char *application_version;
 } oar_server_options;
 
 #define OAR_SERVER_PULL 1u /* threads of the program execute the state machine: see oar_work_next */
@@ -476,6 +481,29 @@ OAR_API oar_status oar_server_format_joining(oar_config *config, uint64_t server
  * servers join it. The cluster id in the configuration must differ from that of the backup. OAR_ERR_FORMATTED: there is
  * already a store. OAR_ERR_DAMAGED: the file is damaged. After a failure the data directory is unchanged. */
 OAR_API oar_status oar_server_restore(oar_config *config, uint64_t server_id, const char *path);
+
+/* Since ABI 1.2. Every state of a backup from first_index to last_index can be restored. */
+typedef struct oar_backup_info {
+    uint32_t struct_size;
+    uint32_t reserved;
+    uint64_t server;      /* from which it was taken */
+    uint64_t first_index; /* the last entry in its snapshot; 0: it begins with an empty state machine */
+    uint64_t last_index;  /* its last entry; after a restore, the last entry that was restored */
+    int64_t taken;        /* nanoseconds since 1970 (UTC), by the clock of that server */
+} oar_backup_info;
+
+/* Since ABI 1.2. Selects an earlier state of a backup with history. Set at most one of the two limits. */
+typedef struct oar_restore_options {
+    uint32_t struct_size;
+    uint32_t flags;       /* 0 */
+    uint64_t until_index; /* leaves out the entries after this one */
+    int64_t until_time;   /* leaves out those committed after this time, to within 10 s; nanoseconds since 1970 (UTC) */
+} oar_restore_options;
+
+/* Since ABI 1.2. Like oar_server_restore. options and info may be NULL. OAR_ERR_ARGUMENT: the backup does not contain
+ * the selected state; the text says which states it contains. */
+OAR_API oar_status oar_server_restore_with(oar_config *config, uint64_t server_id, const oar_restore_options *options,
+                                           const char *path, oar_backup_info *info);
 
 /* Prepares a server for a member of the configuration, which is checked and copied. It opens no files and no ports
  * yet. */
@@ -1007,6 +1035,19 @@ OAR_API oar_status oar_client_members_json(oar_client *client, int64_t timeout, 
 /* Writes a backup of the cluster to a file, with every write that was acknowledged before the call. The file
  * appears when it is complete and durable. It replaces an existing file. The cluster continues to serve. */
 OAR_API oar_status oar_client_backup(oar_client *client, const char *path, int64_t timeout);
+
+typedef struct oar_backup_options {
+    uint32_t struct_size;
+    uint32_t flags;  /* OAR_BACKUP_ bits */
+    uint64_t server; /* from which to take it; 0: the follower that is furthest, or the leader if there is none */
+} oar_backup_options;
+
+/* Takes the server's older snapshot and the log after it, so that every state in between can be restored. */
+#define OAR_BACKUP_HISTORY 1u
+
+/* Since ABI 1.2. Like oar_client_backup. options and info may be NULL. */
+OAR_API oar_status oar_client_backup_with(oar_client *client, const oar_backup_options *options, const char *path,
+                                          int64_t timeout, oar_backup_info *info);
 
 /* Closes the client. Calls end with OAR_ERR_UNKNOWN if they were sent, otherwise with OAR_ERR_CLOSED. If the client
  * is already closed, it does nothing. */

@@ -1,6 +1,8 @@
 /* Backups of a running cluster, and clusters that are made from them. */
 #include "harness.h"
 
+#include <unistd.h>
+
 static void tell(oar_client *client, const char *command) {
     void *got;
     size_t len;
@@ -42,7 +44,85 @@ static void restores(void) {
     OK(oar_config_free(config));
 }
 
+static oar_server *named(oar_config *config, struct machine *machine, const char *name, const char *version) {
+    oar_server_options options;
+    oar_server *server;
+    machine_init(machine);
+    OAR_INIT(&options);
+    options.machine = &machine_full;
+    options.machine_user_data = machine;
+    options.application = name;
+    options.application_version = version;
+    OK(oar_server_open(config, 1, &options, &server));
+    return server;
+}
+
+/* Writes a backup of the sums 41 and 42, and returns the index of the first. */
+static uint64_t backed_up_with_history(oar_config *config) {
+    struct machine machine;
+    oar_client *client;
+    oar_backup_options options;
+    oar_backup_info info = {0};
+    uint64_t index;
+    oar_server *server = named(config, &machine, "sums", "1");
+    OK(oar_server_start(server));
+    OK(oar_client_open(config, NULL, &client));
+    tell(client, "+41");
+    OK(oar_client_seen(client, &index));
+    tell(client, "+1");
+    CHECK(oar_client_backup_with(client, NULL, "history.backup", PATIENCE, &info) != OAR_OK); /* no struct_size */
+    CHECK(access("history.backup", F_OK) != 0);
+    OAR_INIT(&info);
+    OAR_INIT(&options);
+    options.flags = 2;
+    IS(oar_client_backup_with(client, &options, "history.backup", PATIENCE, &info), OAR_ERR_FLAGS);
+    options.flags = OAR_BACKUP_HISTORY;
+    OK(oar_client_backup_with(client, &options, "history.backup", PATIENCE, &info));
+    CHECK(info.server == 1 && info.first_index < index && index < info.last_index && info.taken > 0);
+    OK(oar_client_free(client));
+    OK(oar_server_free(server));
+    return index;
+}
+
+static void restores_earlier(void) {
+    struct machine machine;
+    oar_restore_options options;
+    oar_backup_info info;
+    char address[32];
+    oar_config *config = cluster(1, false);
+    const uint64_t index = backed_up_with_history(config);
+    set(config, "cluster.id", "c1000000-0000-0000-0000-000000000001");
+    set(config, "member.1.data", "restored/1");
+    (void)snprintf(address, sizeof address, "127.0.0.1:%d", free_ports(1));
+    set(config, "member.1.address", address);
+    OAR_INIT(&options);
+    OAR_INIT(&info);
+    options.flags = 1;
+    IS(oar_server_restore_with(config, 1, &options, "history.backup", NULL), OAR_ERR_FLAGS);
+    options.flags = 0;
+    options.until_index = index + 1000;
+    IS(oar_server_restore_with(config, 1, &options, "history.backup", NULL), OAR_ERR_ARGUMENT);
+    options.until_index = index;
+    options.until_time = 1;
+    IS(oar_server_restore_with(config, 1, &options, "history.backup", NULL), OAR_ERR_ARGUMENT);
+    CHECK(strstr(oar_last_error(), "set only one") != NULL);
+    options.until_time = 0;
+    OK(oar_server_restore_with(config, 1, &options, "history.backup", &info));
+    CHECK(info.last_index == index);
+
+    oar_server *server = named(config, &machine, "other", "1");
+    CHECK(oar_server_start(server) != OAR_OK && strstr(oar_last_error(), "\"sums\"") != NULL);
+    OK(oar_server_free(server));
+    server = named(config, &machine, "sums", "1");
+    OK(oar_server_start(server));
+    OK(oar_server_wait_ready(server, PATIENCE));
+    CHECK(sum_of(server) == 41);
+    OK(oar_server_free(server));
+    OK(oar_config_free(config));
+}
+
 const struct phase backup_phases[] = {
     {"backup.restore", restores},
+    {"backup.history", restores_earlier},
     {NULL, NULL},
 };

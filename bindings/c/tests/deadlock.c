@@ -73,6 +73,8 @@ static void waiting_is_refused(oar_server *s) {
     REFUSED(oar_client_step_down(client, OAR_FOREVER));
     REFUSED(oar_server_format_joining(config, 1));
     REFUSED(oar_server_restore(config, 1, "none"));
+    REFUSED(oar_server_restore_with(config, 1, NULL, "none", NULL));
+    REFUSED(oar_client_backup_with(client, NULL, "none", OAR_FOREVER, NULL));
     REFUSED(oar_client_backup(client, "none", OAR_FOREVER));
     REFUSED(oar_server_format(config, 1));
     REFUSED(oar_shutdown(0));

@@ -3,9 +3,10 @@
 import logging
 
 from . import collections
+from ._backup import BackupInfo, restore
 from ._calls import CallFuture, OrderFuture
 from ._client import Client
-from ._config import Config, format, format_joining, restore
+from ._config import Config, format, format_joining
 from ._consistency import Consistency
 from ._debug import Counts, debug_counts, runtime_configure, version
 from ._errors import (
@@ -79,7 +80,7 @@ from ._version import VERSION as __version__
 logging.getLogger("oarlock").addHandler(logging.NullHandler())
 
 __all__ = [
-    "AbiError", "AddressError", "AlreadyFormatted", "AnswerTooLarge", "Behind", "Busy", "CallFuture", "Cancelled", "Change",
+    "AbiError", "AddressError", "AlreadyFormatted", "AnswerTooLarge", "BackupInfo", "Behind", "Busy", "CallFuture", "Cancelled", "Change",
     "ChangeError", "ChangeGivenUp", "ChangeImpossible", "ChangeKind", "ChangeMoved", "ChangeOpen", "ChangeUnsafe", "Client",
     "Closed", "CommandError", "Config", "ConfigError", "Consistency", "Counts", "Damaged", "Denied",
     "DiskFull", "Durable", "Entry", "Error",

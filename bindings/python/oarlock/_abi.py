@@ -12,7 +12,7 @@ from ctypes import byref as byref
 from ctypes import string_at as string_at
 from typing import Any, Optional
 
-from . import _abi_orders, _abi_testing
+from . import _abi_backup, _abi_orders, _abi_testing
 from ._abi_types import BYTES_OUT, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, H, Sized, members
 from ._abi_types import RECORD as RECORD
 from ._abi_types import ClientOptions as ClientOptions
@@ -90,7 +90,7 @@ class ServerOptions(Sized):
     _fields_ = members(
         "struct_size u32, flags u32, machine pointer, machine_user_data pointer, pull_flags u32, reserved u32, "
         "log pointer, log_user_data pointer, log_destroy pointer, log_levels text, program u64, "
-        "result_bytes_max u64"
+        "result_bytes_max u64, application text, application_version text"
     )
 
 
@@ -174,7 +174,6 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_reader_read": (c_int32, (c_void_p, *DATA, LENGTH_OUT)),
     "oar_server_format": (c_int32, (H, c_uint64)),
     "oar_server_format_joining": (c_int32, (H, c_uint64)),
-    "oar_server_restore": (c_int32, (H, c_uint64, c_char_p)),
     "oar_server_open": (c_int32, (H, c_uint64, POINTER(ServerOptions), HANDLE_OUT)),
     "oar_server_start": (c_int32, (H,)),
     "oar_server_wait_ready": (c_int32, (H, c_int64)),
@@ -218,12 +217,12 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_client_query_start": (c_int32, (*QUESTION, HANDLE_OUT)),
     "oar_client_seen": (c_int32, (H, POINTER(c_uint64))),
     "oar_client_status_json": (c_int32, (H, c_int64, TEXT_OUT)),
-    "oar_client_backup": (c_int32, (H, c_char_p, c_int64)),
     "oar_client_close": (c_int32, (H,)),
     "oar_client_free": (c_int32, (H,)),
     "oar_events_open": (c_int32, (H, POINTER(EventsOptions), HANDLE_OUT)),
     "oar_events_next": (c_int32, (H, c_int64, POINTER(EventStruct))),
     "oar_events_free": (c_int32, (H,)),
+    **_abi_backup.FUNCTIONS,
     **_abi_orders.FUNCTIONS,
     **_abi_testing.FUNCTIONS,
 }

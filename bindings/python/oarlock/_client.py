@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, Optional, TypeVar, Union
 
 from . import _abi, _lifecycle
+from ._abi_backup import BACKUP_HISTORY, BackupOptions
+from ._backup import BackupInfo, info_from
 from ._calls import CallFuture, functions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import Error, UsageError
@@ -138,12 +140,18 @@ class Client(Governor):
         """Waits until the leader has executed everything that was acknowledged before the call."""
         self._run(lambda: _abi.check(_abi.library().client_barrier(self._handle.number, nanoseconds(timeout))))
 
-    def backup(self, path: Path, timeout: Optional[float] = None) -> None:
+    def backup(
+        self, path: Path, timeout: Optional[float] = None, *, history: bool = False, server: int = 0
+    ) -> BackupInfo:
         """Writes a backup of the cluster to a file, with every write that was acknowledged before the call. The file
-        appears when it is complete and durable. ``oarlock.restore`` creates the first server of a new cluster from
-        it."""
-        name = path_bytes(path)
-        self._run(lambda: _abi.check(_abi.library().client_backup(self._handle.number, name, nanoseconds(timeout))))
+        appears when it is complete and durable. ``oarlock.restore`` creates the first server of a new cluster from it.
+
+        With ``history``, it contains the server's older snapshot and the log after it, so that every state in between
+        can be restored. ``server`` is the server to take it from; by default, the follower that is furthest.
+        """
+        options = BackupOptions(flags=BACKUP_HISTORY if history else 0, server=server)
+        function, name = _abi.library().client_backup_with, path_bytes(path)
+        return self._run(lambda: info_from(function, self._handle.number, options, name, nanoseconds(timeout)))
 
     def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Returns the state of the server that the client is connected to."""

@@ -129,14 +129,6 @@ def format_joining(config: Union[Config, Path], server_id: int) -> None:
     _abi.check(_abi.library().server_format_joining(loaded.handle, _abi.whole(server_id, "server_id")))
 
 
-def restore(config: Union[Config, Path], server_id: int, backup: Path) -> None:
-    """Creates the store of a member from a backup file (``Client.backup``). The member becomes the first server of a
-    new cluster, and the other servers join it. The cluster id in ``config`` must differ from that of the backup. After
-    an error the data directory is unchanged."""
-    loaded = as_config(config)
-    _abi.check(_abi.library().server_restore(loaded.handle, _abi.whole(server_id, "server_id"), path_bytes(backup)))
-
-
 def format(config: Union[Config, Path], server_id: int) -> None:  # as the library calls it
     """Creates the store of an initial member of a new cluster, in its data directory. Call it once for each member. It
     never changes an existing store. Do not use it for a cluster that has run: a server that has lost its disk needs

@@ -76,11 +76,14 @@ LOG_PATIENCE = 2.0  # seconds that a server which closes waits for handlers of p
 class _Core:
     """What the server's threads share. They know this and not the Server, which can so be collected while they run."""
 
-    def __init__(self, config: Config, server_id: int, machine: StateMachine, log_levels: Optional[str]) -> None:
+    def __init__(
+        self, config: Config, server_id: int, machine: StateMachine, log_levels: Optional[str], application: tuple[bytes, bytes]
+    ) -> None:
         flags, version = pull_flags(machine), program()
         if version is None:
             flags &= ~_abi.PULL_RESULTS_REPEAT
         options = _abi.ServerOptions(flags=_abi.SERVER_PULL, pull_flags=flags, program=version or 0)
+        options.application, options.application_version = application
         if machine.result_bytes_max is not None:
             options.result_bytes_max = max(1, machine.result_bytes_max)
         number = _abi.handle_from(_abi.library().server_open, config.handle, server_id, _abi.byref(options))
@@ -198,12 +201,23 @@ class Server(Governor):
 
     It logs to the logger "oarlock". ``log`` sets the levels, such as "raft=debug,tcp=off,info"; None logs nothing. Its
     methods may be called on any thread.
+
+    Backups contain ``application`` and ``application_version``. A server that was restored from such a backup does not
+    start with another name. If it has log entries to execute, it does not start with another version either.
     """
 
     def __init__(
-        self, config: Union[Config, Path], server_id: int, machine: StateMachine, *, log: Optional[str] = "info"
+        self,
+        config: Union[Config, Path],
+        server_id: int,
+        machine: StateMachine,
+        *,
+        log: Optional[str] = "info",
+        application: str = "",
+        application_version: str = "",
     ) -> None:
-        self._adopt(_Core(as_config(config), _abi.whole(server_id, "server_id"), machine, log), server_id)
+        names = _abi.text(application, "application"), _abi.text(application_version, "application_version")
+        self._adopt(_Core(as_config(config), _abi.whole(server_id, "server_id"), machine, log, names), server_id)
 
     def _adopt(self, core: Core, server_id: int) -> None:
         self._functions = functions("")

@@ -83,7 +83,14 @@ def _connected(model: Model, to: Union[Client, Config, Path], timeout: Optional[
 
 
 def serve(
-    kind: type[T], config: Union[Config, Path], server_id: int, *, timeout: Optional[float] = 10, log: Optional[str] = "info"
+    kind: type[T],
+    config: Union[Config, Path],
+    server_id: int,
+    *,
+    timeout: Optional[float] = 10,
+    log: Optional[str] = "info",
+    application: str = "",
+    application_version: str = "",
 ) -> AbstractContextManager[T]:
     """Runs a member of a cluster that replicates a class, until the end of the ``with`` block::
 
@@ -91,15 +98,16 @@ def serve(
             stock.add("bolt", 3)
 
     Calls work on every member, not only on the leader. After all members have a new version of a method, all of them
-    switch to it at the same log entry.
+    switch to it at the same log entry. The last three arguments are those of ``Server``.
     """
-    return _served(model_of(kind), as_config(config), server_id, timeout, log)
+    options = {"log": log, "application": application, "application_version": application_version}
+    return _served(model_of(kind), as_config(config), server_id, timeout, options)
 
 
 @contextmanager
-def _served(model: Model, config: Config, server_id: int, timeout: Optional[float], levels: Optional[str]) -> Iterator[Any]:
+def _served(model: Model, config: Config, server_id: int, timeout: Optional[float], options: dict[str, Any]) -> Iterator[Any]:
     ended = threading.Event()
-    with Server(config, server_id, Replica(model.kind), log=levels), Client(config) as client:
+    with Server(config, server_id, Replica(model.kind), **options), Client(config) as client:
         calls = _calls_of(model, client, timeout)
         upgrade = threading.Thread(target=_upgrade, args=(calls, server_id, ended), name=f"oarlock versions {server_id}", daemon=True)
         upgrade.start()

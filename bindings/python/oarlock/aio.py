@@ -17,6 +17,7 @@ from typing import Any, Optional, TypeVar
 
 from . import _abi, _client, _lifecycle
 from ._abi_queue import Completions, lengths
+from ._backup import BackupInfo
 from ._calls import query_options
 from ._config import Path
 from ._consistency import Consistency
@@ -157,9 +158,11 @@ class Client:
         """Waits until the leader has executed everything that was acknowledged before the call."""
         await self._beside(self._client.barrier, timeout)
 
-    async def backup(self, path: Path, timeout: Optional[float] = None) -> None:
+    async def backup(
+        self, path: Path, timeout: Optional[float] = None, *, history: bool = False, server: int = 0
+    ) -> BackupInfo:
         """Writes a backup of the cluster to a file: see ``oarlock.Client``."""
-        await self._beside(partial(self._client.backup, path, timeout))
+        return await self._beside(partial(self._client.backup, path, timeout, history=history, server=server))
 
     async def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Returns the state of the server that the client is connected to."""

@@ -12,7 +12,7 @@ import pytest
 
 import oarlock
 import oarlock.testing
-from oarlock import _abi, _abi_orders, _abi_testing, _errors, _status
+from oarlock import _abi, _abi_backup, _abi_orders, _abi_testing, _errors, _status
 
 # What the header has and this package does not, and why.
 FUNCTIONS_LEFT_OUT = {
@@ -26,6 +26,8 @@ FUNCTIONS_LEFT_OUT = {
         "a result in pieces; Python's are whole",
     ),
     "oar_records_add": "for pushed machines",
+    "oar_client_backup": "oar_client_backup_with without options is the same",
+    "oar_server_restore": "oar_server_restore_with without options is the same",
     "oar_barrier": "oar_barrier_at without options is the same",
     "oar_client_members_json": "the members come as a Membership",
 }
@@ -59,6 +61,9 @@ STRUCTS = {
     "oar_cluster_options": _abi_testing.ClusterOptions,
     "oar_check_options": _abi_testing.CheckOptions,
     "oar_state_machine": _abi_testing.Vtable,
+    "oar_backup_options": _abi_backup.BackupOptions,
+    "oar_restore_options": _abi_backup.RestoreOptions,
+    "oar_backup_info": _abi_backup.InfoStruct,
     "oar_identity": _abi_orders.IdentityStruct,
     "oar_change": _abi_orders.ChangeStruct,
     "oar_order": _abi_orders.Order,
@@ -163,7 +168,7 @@ def test_events_are_the_headers():
 
 
 def test_numbers_are_the_headers():
-    constants = [*vars(_abi).items(), *vars(_abi_orders).items(), *vars(_abi_testing).items()]
+    constants = [item for module in (_abi, _abi_backup, _abi_orders, _abi_testing) for item in vars(module).items()]
     here = {f"OAR_{name}": value for name, value in constants if name.isupper() and isinstance(value, int)}
     here.update({f"OAR_{name}": value for name, value in vars(_status).items() if name.startswith("CLASS_") and name != "CLASS_BITS"})
     here.update({f"OAR_ROLE_{role.name}": role.value for role in oarlock.Role})

@@ -12,7 +12,7 @@ import warnings
 from pathlib import Path
 
 import pytest
-from conftest import PATIENCE, Counter
+from conftest import PATIENCE, Counter, until
 
 import oarlock
 
@@ -248,13 +248,6 @@ print("fine")
 
 
 # ---- The collector, pickling ----
-
-
-def until(condition):
-    end = time.monotonic() + PATIENCE
-    while not condition():
-        assert time.monotonic() < end
-        time.sleep(0.01)
 
 
 def test_an_unclosed_server_warns_and_is_closed_when_nobody_refers_to_it(make_config):

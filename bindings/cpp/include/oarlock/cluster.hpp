@@ -48,6 +48,12 @@ class Config {
     void format_joining(std::uint64_t server_id) const { check(oar_server_format_joining(handle(), server_id)); }
     /* Creates the store of a member from a backup. */
     void restore(std::uint64_t server_id, const std::string &path) const { check(oar_server_restore(handle(), server_id, path.c_str())); }
+    /* The same for an earlier state of a backup with history. */
+    Defaults<oar_backup_info> restore(std::uint64_t server_id, const std::string &path, const oar_restore_options &options) const {
+        Defaults<oar_backup_info> info;
+        check(oar_server_restore_with(handle(), server_id, &options, path.c_str(), &info));
+        return info;
+    }
 
     oar_config *handle() const noexcept { return config_.get(); }
 
@@ -204,6 +210,7 @@ struct ServerOptions {
     Log log;                   /* without one, nothing is logged */
     std::string log_levels;    /* such as "raft=debug,tcp=off,info" */
     std::uint64_t program = 0; /* as in oar_server_options */
+    std::string application{}, application_version{}; /* for backups, as in oar_server_options */
 };
 
 /* A server in this process. It runs from its construction until close, or until the end of its scope. */
@@ -217,6 +224,7 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
         const auto callbacks = host->callbacks();
         Defaults<oar_server_options> o;
         o.machine = &callbacks, o.machine_user_data = host.get(), o.program = options.program;
+        o.application = options.application.c_str(), o.application_version = options.application_version.c_str();
         if (*log != nullptr) {
             o.log = [](void *to, const oar_log_record *record) noexcept { (*static_cast<Log *>(to))(*record); };
             o.log_destroy = [](void *to) noexcept { delete static_cast<Log *>(to); };
@@ -284,6 +292,12 @@ class Client : public Calls<Client, oar_client_propose, oar_client_query, oar_cl
     void barrier(Timeout timeout = forever) { check(oar_client_barrier(handle(), timeout.count())); }
     /* Writes a backup of the cluster to a file. */
     void backup(const std::string &path, Timeout timeout = forever) { check(oar_client_backup(handle(), path.c_str(), timeout.count())); }
+    /* The same with history, or from a chosen server. */
+    Defaults<oar_backup_info> backup(const std::string &path, const oar_backup_options &options, Timeout timeout = forever) {
+        Defaults<oar_backup_info> info;
+        check(oar_client_backup_with(handle(), &options, path.c_str(), timeout.count(), &info));
+        return info;
+    }
     /* Ends all calls. */
     void close() { check(oar_client_close(handle())); }
 
