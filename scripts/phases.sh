@@ -14,22 +14,55 @@ duration() { # seconds, as people say them
 	fi
 }
 
-phase() {
-	title=$1
-	shift
-	phases=$((phases + 1))
-	log=$logs/$(printf '%02d' "$phases").log
-	printf '  %-56s ' "$title"
-	since=$(date +%s)
-	if "$@" >"$log" 2>&1; then
-		printf 'ok    %8s\n' "$(duration $(($(date +%s) - since)))"
+# outcome STATUS SECONDS COMMAND ends the line of the phase whose output is in $log.
+outcome() {
+	if [ "$1" = 0 ]; then
+		printf 'ok    %8s\n' "$(duration "$2")"
 		return
 	fi
-	printf 'FAILED %7s\n\n' "$(duration $(($(date +%s) - since)))"
+	printf 'FAILED %7s\n\n' "$(duration "$2")"
 	# What passed is noise here. All of it is in the file.
 	grep -v -e '^ok  	' -e '\[no test files\]$' "$log" | tail -n 200
-	printf '\n%s\nThe whole output is in %s.\n' "failed: $*" "$log"
+	printf '\n%s\nThe whole output is in %s.\n' "failed: $3" "$log"
+	wait # for phases in the background, which would disturb the next run
 	exit 1
+}
+
+heading() { # heading TITLE
+	phases=$((phases + 1))
+	printf '  %-56s ' "$1"
+	since=$(date +%s)
+}
+
+phase() {
+	heading "$1"
+	shift
+	log=$logs/$(printf '%02d' "$phases").log
+	"$@" >"$log" 2>&1
+	status=$?
+	outcome "$status" $(($(date +%s) - since)) "$*"
+}
+
+# A shell makes commands in the background ignore Ctrl-C. GNU env can undo that.
+interruptible="env --default-signal=INT"
+$interruptible true 2>/dev/null || interruptible=
+
+# `begin NAME COMMAND...` starts a phase in the background. `await NAME TITLE` prints its line, with the time that was
+# still spent waiting for it.
+begin() {
+	name=$1
+	shift
+	$interruptible "$@" >"$logs/$name.log" 2>&1 &
+	eval "process_$name=\$! command_$name=\$*"
+}
+
+await() {
+	heading "$2"
+	log=$logs/$1.log
+	eval "process=\$process_$1 command=\$command_$1"
+	wait "$process"
+	status=$?
+	outcome "$status" $(($(date +%s) - since)) "$command"
 }
 
 finish() {

@@ -1,12 +1,13 @@
 #!/bin/sh
 # Types and tests of bindings/python, with the library of build/lib, in a venv of its own that is kept while what it was made
 # from stays the same. PYTHON is the interpreter, from 3.9 on; what follows the script's name goes to pytest, but for
-# `sh scripts/python.sh venv`, which makes the venv and no more.
+# `sh scripts/python.sh venv`, which makes the venv and no more. Most tests wait for processes or elections, so TEST_JOBS (4, at
+# most 8) workers run them; with 0, pytest runs them itself.
 cd "$(dirname "$0")/.." || exit 1
 python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
 venv=$PWD/build/venv
-wanted="pytest==8.4.2 mypy==1.18.2 setuptools==80.9.0" # the last that run on Python 3.9
+wanted="pytest==8.4.2 pytest-xdist==3.8.0 mypy==1.18.2 setuptools==80.9.0" # the last that run on Python 3.9
 missing=0
 
 need() { # need WHAT HOW
@@ -16,7 +17,7 @@ need() { # need WHAT HOW
 
 command -v "$python" >/dev/null 2>&1 || need "$python" "Debian: apt install python3 python3-venv; or set PYTHON"
 command -v gcc >/dev/null 2>&1 || need gcc "A test compiles the header. Debian: apt install gcc"
-[ -f "$library" ] || need "$library" "make lib"
+[ "$1" = venv ] || [ -f "$library" ] || need "$library" "make lib"
 [ "$missing" -eq 0 ] || exit 1
 "$python" -c 'import sys; sys.exit(sys.version_info < (3, 9))' || { need "Python 3.9 or later" "$python is $("$python" -V)"; exit 1; }
 "$python" -c 'import venv, ensurepip' 2>/dev/null || { need "Python's venv" "Debian: apt install python3-venv"; exit 1; }
@@ -32,7 +33,10 @@ fi
 
 [ "$1" = venv ] && exit 0 # that was all that was asked for
 
-# The cache of types stays out of the tree.
+# Tests start a hundred interpreters, and without bytecode each would compile all that it imports. The caches of bytecode
+# and types stay out of the tree.
+unset PYTHONDONTWRITEBYTECODE
+export PYTHONPYCACHEPREFIX="$venv/bytecode"
 export OARLOCK_LIBRARY="$library" PYTHONPATH="$PWD/bindings/python" MYPYPATH="$PWD/bindings/python"
 types() {
 	cd bindings/python && "$venv/bin/mypy" --cache-dir "$venv/mypy" oarlock tests/test_typed.py \
@@ -40,4 +44,5 @@ types() {
 		"$venv/bin/mypy" --cache-dir "$venv/mypy" --python-version 3.11 ../../examples/python-sqlite/sql.py
 }
 (types) || exit 1
-cd bindings/python && exec "$venv/bin/python" -m pytest -q -p no:cacheprovider tests ../../examples/python-kv ../../examples/python-broken ../../examples/python-sqlite "$@"
+cd bindings/python && exec "$venv/bin/python" -m pytest -q -p no:cacheprovider -n "${TEST_JOBS:-4}" --dist worksteal \
+	tests ../../examples/python-kv ../../examples/python-broken ../../examples/python-sqlite "$@"

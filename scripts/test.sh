@@ -26,20 +26,23 @@ race() {
 	"$GO" test -race -short -vet=off -timeout 12m -skip "$one" $packages
 }
 
-bench_builds() { (cd bench && "$GO" vet ./...); }
-
 echo "oarlock: make test ($("$GO" env GOVERSION), $(uname -sm))"
 echo
 phase "format: gofmt would change nothing" formatted
 phase "vet: nothing that the compiler lets pass by mistake" "$GO" vet ./...
 phase "rules: floor plan, sizes, documents, macOS, Windows, 32 bits" "$GO" test -vet=off ./internal/floorplan
+# These need only processors, and get them while the tests wait.
+begin bench nice -n 19 "$GO" -C bench vet ./...
+begin library nice -n 19 sh -c 'sh scripts/lib.sh && sh scripts/lib.sh asan && sh scripts/python.sh venv'
+begin deploy nice -n 19 sh scripts/deploy.sh
 phase "tests: every package" every_package
 phase "race: what has goroutines, under the race detector" race
-phase "bench: the benchmark module builds" bench_builds
-phase "library: liboarlock, shared and static" sh scripts/lib.sh
+await bench "bench: the benchmark module builds"
+await library "library: liboarlock, shared and static"
+begin python sh scripts/python.sh # its ports are not those of the C tests
 phase "C: header, every function, address sanitizer, install" sh scripts/c.sh
-phase "Python: types, tests, the wheel" sh scripts/python.sh
-phase "deploy: alerts and units, checked by their own tools" sh scripts/deploy.sh
+await python "Python: types, tests, the wheel (begun with C)"
+await deploy "deploy: alerts and units, checked by their own tools"
 # A phase that passes is silent, but what it left out has to be known.
 grep '^skipped: ' "$log" | sed 's/^/    /'
 command -v chromium >/dev/null 2>&1 || echo "    skipped: the page in a browser: no chromium (Debian: apt install chromium)"

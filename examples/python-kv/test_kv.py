@@ -32,7 +32,7 @@ def ask(port: int, method: str, key: str, body: str | None = None) -> tuple[int,
 
 def free_ports(count: int) -> int:
     while True:
-        first = random.randrange(30000, 32000)
+        first = random.randrange(9000, 9190)
         with contextlib.ExitStack() as stack:
             try:
                 for port in range(first, first + count):

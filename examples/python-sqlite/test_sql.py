@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -24,7 +25,8 @@ ALL = "select count(*), count(distinct v), sum(v) from t"
 
 
 def free_ports(count: int) -> int:
-    for first in range(24100, 24400, count):
+    own = 9200 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 8 * 100  # other workers run at the same time
+    for first in range(own, own + 100 - count, count):
         sockets = [socket.socket() for _ in range(count)]
         try:
             for port, one in enumerate(sockets, first):
@@ -35,7 +37,7 @@ def free_ports(count: int) -> int:
         finally:
             for one in sockets:
                 one.close()
-    raise OSError("no free ports from 24100 to 24400")
+    raise OSError(f"no free ports from {own} to {own + 100}")
 
 
 class Cluster:
@@ -81,7 +83,11 @@ def test_each_acknowledged_row_is_there_once_although_leaders_die(cluster: Clust
             begun.append(client.propose_future(json.dumps(["insert into t values(?)", [row]]).encode(), PATIENCE))
             if row % 4000 == 2000:
                 begun[-100].result(PATIENCE)
-                cluster.kill(client.status(PATIENCE)["groups"][0]["leader"])
+                leader = client.status(PATIENCE)["groups"][0]["leader"]
+                cluster.kill(leader)
+                if row == 2000:  # this one starts empty, like a database in memory
+                    for end in "db", "db-wal", "db-shm":
+                        Path(cluster.file).with_name(f"{leader}.{end}").unlink()
                 run(client, "select 1")  # another one leads
                 cluster.start()
         assert all(json.loads(future.result(PATIENCE))["changed"] == 1 for future in begun)

@@ -24,8 +24,20 @@ PATIENCE = 120
 # Timings with which who leads goes on leading although the machine stands still for a moment.
 CALM = {"timing.election_timeout_min": "1500ms", "timing.election_timeout_max": "2s"}
 
+# A port stays free until its server starts, so each worker has its own. The tests of C and Go use ports from 10000 on.
+WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
+PORTS = range(5000, 9000)[WORKER % 8 * 500 :][:500]
+
+# Servers compare results after a restart only if the program is a file, and a worker is started with `python -c`.
+vars(sys.modules["__main__"]).setdefault("__file__", __file__)
+
 # Whoever runs the tests in the background of a shell has them ignore Ctrl-C, and their child processes inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """The longest tests begin first, so that the workers end together."""
+    items.sort(key=lambda item: item.get_closest_marker("long") is None)
 
 
 class Counter(oarlock.StateMachine):
@@ -58,7 +70,7 @@ def until(condition):
 def free_ports(count: int) -> int:
     """The first of some ports that are free, one behind the other."""
     while True:
-        first = random.randrange(20000, 30000)
+        first = random.choice(PORTS[:-count])
         with contextlib.ExitStack() as stack:
             try:
                 for port in range(first, first + count):

@@ -18,7 +18,7 @@ from oarlock import _abi
 
 PACKAGE = Path(__file__).resolve().parents[1]
 ROOT = PACKAGE.parents[1]
-NOT_COPIED = shutil.ignore_patterns("build", "*.egg-info", "__pycache__", ".git", "bin", "dist", "docs")
+NOT_COPIED = shutil.ignore_patterns("build", "*.egg-info", "__pycache__", ".git", "bin", "dist", "docs", "examples")
 LIBRARY = "OARLOCK_LIBRARY_PREBUILT"
 MAKE_SDIST = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
 
@@ -154,6 +154,7 @@ def test_a_build_runs_no_script_of_a_folder_that_is_not_the_repository(copy, tmp
     assert not ran.exists()
 
 
+@pytest.mark.long
 def test_an_sdist_has_all_that_a_wheel_is_built_from(tmp_path):
     clone = tmp_path / "clone"
     shutil.copytree(ROOT, clone, ignore=NOT_COPIED)
