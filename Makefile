@@ -27,12 +27,12 @@ PAGE ?=
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover soak test quick test-c test-python test-wheel check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover soak test quick test-c test-python test-wheel test-arm64 wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
 
 help: ## this list
 	@echo "oarlock: a replicated log that applications plug into"
 	@echo
-	@awk 'BEGIN { FS = ":.*## " } /^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk 'BEGIN { FS = ":.*## " } /^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 tools:
 	@sh scripts/tools.sh
@@ -65,6 +65,9 @@ test-python: lib ## the Python package alone: types, tests
 
 test-wheel: lib ## the Python wheel in fresh environments of Python 3.9 to 3.13, or of PYTHONS: a killed leader costs nothing
 	@sh scripts/wheel-test.sh $(PYTHONS)
+
+test-arm64: wheel-arm64 ## the same with the wheel for arm64, under emulation (Debian, with qemu-user)
+	@sh scripts/wheel-test.sh arm64
 
 check: tools ## the read-only gate: format, vet, floor plan, documents, linters
 	@GO="$(GO)" LINT="$(LINT)" sh scripts/check.sh
@@ -109,6 +112,14 @@ build: tools ## the command, into bin/
 
 lib: tools ## liboarlock for C and Python, into build/lib/, and the command, into build/bin/
 	@GO="$(GO)" sh scripts/lib.sh
+
+wheel: tools ## the Python wheel for this machine, into dist/
+	@GO="$(GO)" sh scripts/lib.sh shared
+	@sh scripts/wheel.sh build/lib dist
+
+wheel-arm64: tools ## the Python wheel for arm64, cross-built, into dist/
+	@GO="$(GO)" sh scripts/lib.sh arm64
+	@sh scripts/wheel.sh build/lib-arm64 dist
 
 # Root often has no Go: what `make lib` has built is installed as it is.
 built   := build/lib/liboarlock.so.1 build/lib/liboarlock.a build/lib/LICENSES build/lib/complete build/bin/oarlock

@@ -2,22 +2,17 @@
 # Installs the wheel in a fresh environment of each Python, outside of the repository, and does there what
 # bindings/python/README.md says: three servers, the leader is killed, and the counter goes on. `sh scripts/wheel-test.sh
 # 3.9 3.13` tries these versions only. A Python is taken from PATH or, if there is micromamba, from conda-forge.
+# `sh scripts/wheel-test.sh arm64` tries the wheel for arm64 under emulation.
 cd "$(dirname "$0")/.." || exit 1
 versions=${*:-3.9 3.10 3.11 3.12 3.13}
-library=$PWD/build/lib/liboarlock.so.1
-tools=$PWD/build/venv/bin/python
+library=build/lib
+[ "$versions" = arm64 ] && library=build/lib-arm64
 pythons=$PWD/build/pythons # those of conda-forge are kept
 work=$(mktemp -d) || exit 1
 trap 'kill -9 $(cat "$work"/*/pid.* 2>/dev/null) 2>/dev/null; wait 2>/dev/null; rm -rf "$work"' EXIT
 fail() { printf 'FAILED: %s\n' "$*" >&2; exit 1; }
 
-[ -f "$library" ] || fail "there is no $library: make lib"
-sh scripts/python.sh venv || exit 1
-# The build leaves files where it is made.
-cp -R bindings/python "$work/package" && mkdir "$work/wheels" || exit 1
-OARLOCK_LIBRARY_PREBUILT="$library" "$tools" -m pip wheel -q --disable-pip-version-check --no-deps --no-build-isolation \
-	-w "$work/wheels" "$work/package" || fail "pip wheel"
-wheel=$(echo "$work"/wheels/*.whl)
+wheel=$(sh scripts/wheel.sh "$library" "$work") || fail "no wheel"
 printf '%s\n' "${wheel##*/}"
 # People wait for ten seconds, and a test longer.
 awk '/^```python$/ { on = 1; next } /^```$/ && on { exit } on' bindings/python/README.md | sed 's/timeout=10/timeout=60/' >"$work/counter.py"
@@ -43,13 +38,23 @@ add() { # add EXPECTED: one more, which may wait for a leader
 	[ "$got" = "$1" ] || fail "Python $version: the counter is $got, not $1"
 }
 
-try() { # try VERSION PORT
-	version=$1
+install_native() {
 	interpreter=$(python_of "$version") || exit 1
-	folder=$work/$version
 	"$interpreter" -m venv "$folder" || fail "Python $version: venv"
 	python=$folder/bin/python
-	"$python" -m pip install -q --disable-pip-version-check "$wheel" || fail "Python $version: pip install"
+	"$python" -m pip install -q --disable-pip-version-check "$wheel"
+}
+
+# An emulated Python cannot start itself, as venv does. It runs our pip, which then accepts only wheels for arm64.
+install_emulated() {
+	python=$PWD/scripts/python-arm64.sh
+	"$python" build/venv/lib/python*/site-packages/pip install -q --disable-pip-version-check --no-index --target "$folder" "$wheel"
+}
+
+try() { # try VERSION PORT
+	version=$1
+	folder=$work/$version
+	if [ "$version" = arm64 ]; then install_emulated; else install_native; fi || fail "Python $version: pip install"
 	cp "$work/counter.py" "$folder/" && cd "$folder" || exit 1
 	"$python" counter.py init "$2" || fail "Python $version: init"
 	for id in 1 2 3; do
@@ -61,7 +66,7 @@ try() { # try VERSION PORT
 with oarlock.Client("cluster.toml") as client: print(client.status(60)["groups"][0]["leader"])') || fail "Python $version: status"
 	kill -9 "$(cat "pid.$leader")" || fail "Python $version: server $leader has ended before: $(cat "out.$leader")"
 	add 2
-	printf 'Python %s: ok (the leader was server %s)\n' "$("$python" -c 'import platform; print(platform.python_version())')" "$leader"
+	printf 'Python %s: ok (the leader was server %s)\n' "$("$python" -c 'import platform; print(platform.python_version(), "on", platform.machine())')" "$leader"
 	kill -9 $(cat pid.*) 2>/dev/null
 	cd "$work" || exit 1
 }
