@@ -11,14 +11,15 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/oarlock/oarlock/config"
 )
 
 // bindings measures one counter in Go, C, C++ and Python: three servers in a process of each language, which take turns.
 func bindings(f *flag.FlagSet) func(*environment) (report, error) {
-	rounds := f.Int("rounds", roundsForVerdict, "how many turns each language has")
-	seconds := f.Float64("seconds", 2, "how long a turn is")
+	rounds := f.Int("rounds", 7, "how many turns each language has")
+	seconds := f.Float64("seconds", 1, "how long a turn is")
 	clients := f.String("clients", "1,256", "numbers of clients")
 	languages := f.String("languages", "Go,C,C++,Python", "what to measure; ratios refer to the first")
 	library := f.String("library", "../build/lib", "the folder of liboarlock.so (make lib)")
@@ -54,6 +55,7 @@ type bindingsTrial struct {
 // counterProcess is the counter in one language.
 type counterProcess struct {
 	name    string
+	config  *config.Config
 	process *exec.Cmd
 	ask     io.WriteCloser
 	answers *bufio.Reader
@@ -83,7 +85,7 @@ func (b *bindingsTrial) begin(names []string, library, python string) (err error
 			b.e.say("  %s is left out: there is no %s (make test-python makes it)\n", name, python)
 			continue
 		}
-		p := &counterProcess{name: name, process: command}
+		p := &counterProcess{name: name, config: c, process: command}
 		if err := p.start(); err != nil {
 			return fmt.Errorf("%s: %w", names[i], err)
 		}
@@ -150,6 +152,9 @@ func (p *counterProcess) start() (err error) {
 
 // turn returns proposals a second.
 func (p *counterProcess) turn(seconds float64, clients int, way string) (float64, error) {
+	if way == outside {
+		return proposeFromOutside(p.config, time.Duration(seconds*float64(time.Second)), clients)
+	}
 	if _, err := fmt.Fprintf(p.ask, "run %g %d %s\n", seconds, clients, way); err != nil {
 		return 0, err
 	}
@@ -186,24 +191,23 @@ const bare = "bare"
 // asyncio is a coroutine for each client, which share one asyncio client. It reaches the servers over TCP.
 const asyncio = "asyncio"
 
+// outside is clients in this process, so that the measured one only executes commands.
+const outside = "outside"
+
 // besides is what a language is also measured with.
-func besides(language, way string) string {
+func besides(language, way string) []string {
 	switch {
 	case language == "C" && way == "wait":
-		return bare
+		return []string{bare}
 	case language == "Python" && way == "async":
-		return asyncio
+		return []string{asyncio, outside}
 	}
-	return ""
+	return nil
 }
 
 // turn lets one process work; count is false for a turn that warms up.
 func (b *bindingsTrial) turn(p *counterProcess, clients int, way string, count bool) error {
-	kinds := []string{way}
-	if more := besides(p.name, way); more != "" {
-		kinds = append(kinds, more)
-	}
-	for _, kind := range kinds {
+	for _, kind := range append([]string{way}, besides(p.name, way)...) {
 		rate, err := p.turn(b.seconds, clients, kind)
 		if err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
@@ -223,7 +227,6 @@ func rateKey(language string, clients int, way string) string {
 func (b *bindingsTrial) report() report {
 	columns := []string{"clients", "way", "language", "ops/s", "of the first", "slowest", "fastest"}
 	var rows [][]string
-	var aims []aim
 	for _, n := range b.clients {
 		for _, way := range ways {
 			base := 0.0
@@ -234,18 +237,14 @@ func (b *bindingsTrial) report() report {
 					base = rate
 				}
 				rows = append(rows, b.row(n, way, p.name, rates, base))
-				if more := besides(p.name, way); more != "" {
+				for _, more := range besides(p.name, way) {
 					rows = append(rows, b.row(n, more, p.name, b.rates[rateKey(p.name, n, more)], base))
-				}
-				if least := leastOf[p.name]; i > 0 && b.languages[i-1].name == least.of {
-					before := median(b.rates[rateKey(least.of, n, way)])
-					aims = append(aims, b.aim(fmt.Sprintf("%s / %s, clients: %d, %s", p.name, least.of, n, way), rate/before, least.ratio))
 				}
 			}
 		}
 	}
 	what := fmt.Sprintf("Turns of %g s, %d rounds; numbers are medians, *slowest* and *fastest* are single rounds. Commands and results have 8 bytes.\n\n", b.seconds, b.rounds)
-	return report{text: textTable(columns, rows, 3), markdown: what + markdownTable(columns, rows, 3), aims: aims}
+	return report{text: textTable(columns, rows, 3), markdown: what + markdownTable(columns, rows, 3), aims: b.aims()}
 }
 
 func (b *bindingsTrial) row(clients int, way, language string, rates []float64, base float64) []string {
@@ -255,18 +254,41 @@ func (b *bindingsTrial) row(clients int, way, language string, rates []float64, 
 	}
 }
 
-// leastOf is the share of another language's speed that a language should reach. It is checked if that one is measured before it.
-var leastOf = map[string]struct {
-	of    string
-	ratio float64
-}{"C": {"Go", 0.85}, "C++": {"C", 0.95}}
+// pythonClients is the number of clients at which the aims of Python hold.
+const pythonClients = 256
 
-func (b *bindingsTrial) aim(what string, ratio, least float64) aim {
-	a := aim{what: what, got: fmt.Sprintf("%.2f", ratio), want: fmt.Sprintf("at least %.2f", least), met: ratio >= least}
+// aims compares what was measured with the aims. Languages and numbers of clients that were left out have none.
+func (b *bindingsTrial) aims() (aims []aim) {
+	note := ""
 	if b.rounds < roundsForVerdict {
-		a.note = fmt.Sprintf("of %d rounds only, %d make a verdict", b.rounds, roundsForVerdict)
+		note = fmt.Sprintf("of %d rounds only, %d make a verdict", b.rounds, roundsForVerdict)
 	}
-	return a
+	share := func(language, of string, least float64) {
+		for _, n := range b.clients {
+			rates, others := b.rates[rateKey(language, n, "async")], b.rates[rateKey(of, n, "async")]
+			if len(rates) == 0 || len(others) == 0 {
+				continue
+			}
+			ratio := median(rates) / median(others)
+			aims = append(aims, aim{
+				what: fmt.Sprintf("%s / %s, clients: %d, async", language, of, n), got: fmt.Sprintf("%.3f", ratio),
+				want: fmt.Sprintf("at least %.2f", least), met: ratio >= least, note: note,
+			})
+		}
+	}
+	python := func(what, way string, least float64) {
+		if rates := b.rates[rateKey("Python", pythonClients, way)]; len(rates) > 0 {
+			aims = append(aims, aim{
+				what: fmt.Sprintf("Python, %s, clients: %d, %s", what, pythonClients, way), got: count(median(rates)),
+				want: "at least " + count(least), met: median(rates) >= least, note: note,
+			})
+		}
+	}
+	share("C", "Go", 0.9)
+	share("C++", "C", 0.95)
+	python("applies/s of each state machine", outside, 100_000)
+	python("proposals/s", asyncio, 50_000)
+	return aims
 }
 
 func (b *bindingsTrial) end() (err error) {
