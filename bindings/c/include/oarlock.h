@@ -762,7 +762,7 @@ typedef struct oar_work {
     uint32_t kind;             /* one OAR_WORK_ bit */
     uint64_t id;               /* names the work in oar_work_done */
     uint64_t group;
-    const oar_entry *entries;  /* APPLY: the entries, followed in one piece of memory by their commands */
+    const oar_entry *entries;  /* APPLY: the entries, followed in memory by their commands, in order and without gaps */
     size_t entry_count;
     const void *data;          /* QUERY: the query. APPLY: the piece of memory, which begins with the entries */
     size_t data_len;

@@ -117,7 +117,7 @@ class CompletionStruct(Sized):
     )
 
 
-COMPLETION = struct.Struct("=IiiIQQQQQQiIQ")
+COMPLETION = struct.Struct("=4xi8xQQQ32xQ")  # status, tag, result, result_len and index: all that a success needs
 
 
 class Work(Sized):
@@ -317,7 +317,7 @@ def last_failure(status: int, lib: Library) -> Error:
 
 def check(status: int, lib: Optional[Library] = None) -> None:
     """Raises the exception for a status, unless it is OAR_OK."""
-    if status != Status.OK:
+    if status:
         raise last_failure(status, lib or library())
 
 

@@ -12,8 +12,8 @@ from typing import Any, NamedTuple, Optional
 from . import _abi, _lifecycle
 from ._abi_queue import Completions
 from ._consistency import Consistency
-from ._errors import Closed, Error, Failure, UsageError, WouldDeadlock, error_of
-from ._status import Level, Status
+from ._errors import Closed, Error, UsageError, WouldDeadlock
+from ._status import Level
 from ._waiting import SLICE, BytesLike, as_bytes, nanoseconds, refuse_in_machine
 
 log = logging.getLogger("oarlock")
@@ -101,18 +101,15 @@ class Completer:
                 batch = completions.next()
             except Closed:
                 return
-            for _, status, cause, _, tag, at, length, text, leader, address, errno, bits, index in batch:
+            for tag, result, index in batch:
                 future = take(tag)
                 future.caller = None
                 future.index = index
                 try:
-                    if status == Status.OK:
-                        result = _abi.string_at(at, length) if length else b""
+                    if isinstance(result, bytes):
                         future.set_result(result if future.read is None else future.read(result))
                     else:
-                        texts = (_abi.string_at(text) if text else b"", _abi.string_at(address) if address else b"")
-                        what, where = (t.decode("utf-8", "replace") for t in texts)
-                        future.set_exception(error_of(Failure(status, cause, bits, what, leader, where, errno)))
+                        future.set_exception(result)
                 except BaseException:  # a callback's; Future itself lets what is no Exception through
                     log.exception("a callback of a future failed")
 

@@ -11,6 +11,7 @@ import threading
 import traceback
 from array import array
 from collections.abc import Callable
+from itertools import repeat
 from typing import Any, BinaryIO, Optional, cast
 
 from . import _abi
@@ -81,9 +82,11 @@ class SnapshotReader(io.RawIOBase):
             return _abi.read_into(self._reader, room) if len(room) else 0
 
     def readall(self) -> bytes:
-        whole, piece = bytearray(), bytearray(PIECE_BYTES)
+        whole, piece = bytearray(), bytearray(4096)
         while got := self.readinto(piece):
             whole += memoryview(piece)[:got]
+            if got == len(piece) < PIECE_BYTES:
+                piece = bytearray(PIECE_BYTES)
         return bytes(whole)
 
     def stop(self) -> None:
@@ -144,15 +147,13 @@ def hash_of(machine: StateMachine) -> int:
 
 
 def entries_of(work: _abi.Work) -> list[Entry]:
-    """Returns the entries of a batch. Their memory is copied once."""
-    frame = _abi.string_at(work.data, work.data_len)
-    base = work.data
-    head = memoryview(frame)[: work.entry_count * _abi.ENTRY.size]
-    new = tuple.__new__  # what Entry(...) comes to, without its keyword arguments: a third of the time
-    return [
-        new(Entry, (index, term, time, frame[at - base : at - base + length]))
-        for index, term, time, at, length, _ in _abi.ENTRY.iter_unpack(head)
-    ]
+    """Returns the entries of a batch. Their commands follow them in order, without gaps. Read by columns, they need no
+    bytecode for each entry, which halves the time."""
+    read = io.BytesIO(_abi.string_at(work.data, work.data_len)).read
+    words, step = array("q", read(work.entry_count * _abi.ENTRY.size)), _abi.ENTRY.size // 8
+    indexes, terms, times, lengths = words[0::step], words[1::step], words[2::step], words[4::step]
+    new: Any = tuple.__new__  # what Entry(...) comes to, without its keyword arguments: a third of the time
+    return list(map(new, repeat(Entry), zip(indexes, terms, times, map(read, lengths))))
 
 
 LENGTHS = struct.Struct("=II")  # of a record's key and value
@@ -300,5 +301,8 @@ def whole_traceback(error: BaseException) -> str:
 def last_line(error: BaseException) -> str:
     """Returns the exception and its place in one line."""
     what = traceback.format_exception_only(type(error), error)[-1].strip()
-    frames = traceback.extract_tb(error.__traceback__)
-    return f"{what} ({os.path.basename(frames[-1].filename)}, line {frames[-1].lineno}, in {frames[-1].name})" if frames else what
+    frames = list(traceback.walk_tb(error.__traceback__))  # extract_tb would look at the source files
+    if not frames:
+        return what
+    frame, line = frames[-1]
+    return f"{what} ({os.path.basename(frame.f_code.co_filename)}, line {line}, in {frame.f_code.co_name})"

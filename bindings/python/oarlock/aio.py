@@ -11,12 +11,12 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Optional, TypeVar
 
 from . import _abi, _client, _lifecycle
-from ._abi_queue import Completions, lengths
+from ._abi_queue import Completed, Completions, lengths
 from ._backup import BackupInfo
 from ._calls import query_options
 from ._config import Path
@@ -72,17 +72,16 @@ class _Answers:
             self.loop.remove_reader(self._fd)
             self._free()
 
-    def _resolve(self, completions: Iterator[tuple[Any, ...]]) -> None:
-        for _, status, cause, _, tag, at, length, text, leader, address, errno, bits, _ in completions:
-            future = self._waiting.pop(tag)
+    def _resolve(self, completions: list[Completed]) -> None:
+        take = self._waiting.pop
+        for tag, result, _ in completions:
+            future = take(tag)
             if future.done():
                 continue  # whoever awaited it has given up
-            if status == 0:
-                future.set_result(_abi.string_at(at, length) if length else b"")
-                continue
-            texts = (_abi.string_at(text) if text else b"", _abi.string_at(address) if address else b"")
-            what, where = (t.decode("utf-8", "replace") for t in texts)
-            future.set_exception(error_of(Failure(status, cause, bits, what, leader, where, errno)))
+            if isinstance(result, bytes):
+                future.set_result(result)
+            else:
+                future.set_exception(result)
 
 
 class _Batch:
@@ -134,13 +133,14 @@ class Client:
 
     async def propose(self, command: BytesLike, timeout: Optional[float] = None) -> bytes:
         """Executes a command at most once, and returns its result."""
-        answers = self._here()
-        batch = self._proposals.get(timeout)
+        answers, batch = self._answers, self._proposals.get(timeout)
+        if answers is None or answers.loop is not asyncio.get_running_loop():  # the usual case saves the call
+            answers = self._here()
         if batch is None:
             options = None if timeout is None else _abi.ProposeOptions(timeout=max(1, nanoseconds(timeout)))
             batch = _Batch(answers, self._handle, _abi.library().client_propose_batch, options)
             _keep(self._proposals, timeout, batch)
-        return await batch.add(as_bytes(command, "a command"))
+        return await batch.add(command if type(command) is bytes else as_bytes(command, "a command"))
 
     async def query(
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE

@@ -137,7 +137,9 @@ def test_offsets_and_sizes_are_what_the_c_compiler_says(tmp_path: Path):
 
 
 def test_structs_that_are_read_by_hand_have_the_same_layout():
-    for packed, struct in ((_abi.ENTRY, _abi.EntryStruct), (_abi.RECORD, _abi.RecordStruct), (_abi.COMPLETION, _abi.CompletionStruct)):
+    completion = _abi.CompletionStruct(status=1, tag=2, result=3, result_len=4, index=5)
+    assert _abi.COMPLETION.unpack(bytes(completion)) == (1, 2, 3, 4, 5)
+    for packed, struct in ((_abi.ENTRY, _abi.EntryStruct), (_abi.RECORD, _abi.RecordStruct)):
         assert packed.size == ctypes.sizeof(struct)
         filled = struct()
         for i, (name, kind) in enumerate(struct._fields_):
