@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, BinaryIO, Optional, Union, cast
 
 from . import _abi, _abi_testing, _lifecycle
+from ._check_threads import Generate, check_threads
 from ._errors import Error, StateMachineError
 from ._machine import Entry, StateMachine, machine_of, pull_flags
 from ._report import CheckFailed, Report, in_python, report_of
@@ -92,11 +93,11 @@ class _Check:
         return failed
 
     def _generator(self, make: Generator, what: str) -> Callable[[Any, int, int], int]:
-        chosen: Callable[[random.Random], bytes] = make if callable(make) else _chooser(make, what)
+        chosen = _generate(make, what)
 
         def generate(_: Any, number: int, buf: int) -> int:
             def run() -> None:
-                made = as_bytes(chosen(random.Random(number)), what)
+                made = chosen(random.Random(number))
                 _abi.check(self.lib.buf_append(buf, made, len(made)))
 
             return self._do(run, ours=True)
@@ -232,6 +233,11 @@ class _Check:
             signal.signal(signal.SIGINT, usual)
 
 
+def _generate(make: Generator, what: str) -> Generate:
+    chosen: Generate = make if callable(make) else _chooser(make, what)
+    return lambda chance: as_bytes(chosen(chance), what)
+
+
 def _chooser(examples: Sequence[bytes], what: str) -> Callable[[random.Random], bytes]:
     if isinstance(examples, (bytes, bytearray, memoryview, str)) or len(examples) == 0:
         raise TypeError(f"examples of {what} are a list of bytes that is not empty, or give a function of a random.Random")
@@ -239,7 +245,12 @@ def _chooser(examples: Sequence[bytes], what: str) -> Callable[[random.Random], 
 
 
 def run(
-    function: str, make: Callable[[], StateMachine], command: Optional[Generator], query: Optional[Generator], settings: dict[str, int]
+    function: str,
+    make: Callable[[], StateMachine],
+    command: Optional[Generator],
+    query: Optional[Generator],
+    settings: dict[str, int],
+    server_threads: bool,
 ) -> Report:
     """Calls the library's check function. Raises an exception unless the state machine has passed."""
     refuse_in_machine("checking a state machine")
@@ -265,6 +276,9 @@ def run(
     if failed is not None and status != Status.ERR_CHECK_FAILED:
         raise failed
     report = report_of(json.loads(_abi.text_at(at)))
+    if failed is None and server_threads:
+        commands = _generate(command or (lambda chance: chance.randbytes(8)), "a command")
+        return check_threads(make, commands, _generate(query or commands, "a query"), settings["seed"], report)
     if failed is None:
         return report
     raise CheckFailed(in_python(str(failed)), report) from _cause(check, report)

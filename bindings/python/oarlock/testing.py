@@ -27,6 +27,7 @@ def check_state_machine(
     commands: int = 300,
     snapshots_vary: bool = False,
     snapshots_unchecked: bool = False,
+    server_threads: bool = False,
 ) -> Report:
     """Checks that a state machine follows the rules of StateMachine. It takes about a second; run it with every change.
     It raises CheckFailed, which is an AssertionError, if a rule is broken::
@@ -48,9 +49,12 @@ def check_state_machine(
     All methods are called on this thread. An exception of the state machine is reported as a broken rule, with the
     exception as ``__cause__``. Exceptions of ``machine``, ``command``, ``query``, ``next_due`` and ``state_hash`` are
     raised unchanged, and so is KeyboardInterrupt.
+
+    With ``server_threads``, one more state machine is then called on other threads, as a server does. This finds
+    objects that are bound to the thread that created them, such as a connection of sqlite3.
     """
     flags = _flags(snapshots_vary, snapshots_unchecked)
-    return run("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands})
+    return run("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands}, server_threads)
 
 
 def simulate(
@@ -64,9 +68,10 @@ def simulate(
     commands: int = 300,
     snapshots_vary: bool = False,
     snapshots_unchecked: bool = False,
+    server_threads: bool = False,
 ) -> Report:
     """Runs ``check_state_machine`` and, if that finds nothing, simulated clusters of the state machine: servers crash,
     restart and restore snapshots, while clients retry commands. It takes seconds; run it before a release.
     ``clusters`` is their number, and ``clusters_from`` the seed of the first one. A seed repeats a cluster exactly."""
     settings = {"seed": seed, "commands": commands, "clusters": clusters, "clusters_from": clusters_from}
-    return run("sim_run", machine, command, query, {"flags": _flags(snapshots_vary, snapshots_unchecked), **settings})
+    return run("sim_run", machine, command, query, {"flags": _flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads)

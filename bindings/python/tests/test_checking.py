@@ -8,6 +8,7 @@ import os
 import pickle
 import re
 import signal
+import sqlite3
 import sys
 import threading
 import weakref
@@ -103,6 +104,26 @@ def test_every_method_is_called_on_the_thread_that_called(checks):
     thread.start()
     thread.join()
     assert "another thread" in names
+
+
+@pytest.mark.parametrize("method", ["apply", "query", "write_snapshot", "restore", None])
+def test_a_connection_that_is_bound_to_its_thread_is_found_with_server_threads(method):
+    db = sqlite3.connect(":memory:")
+
+    def uses(self, *arguments):
+        db.cursor()
+        return getattr(Sum, method)(self, *arguments)
+
+    try:
+        if method is None:
+            assert check(Sum, query=[b"", b"secret"], commands=30, server_threads=True).findings == []
+            return
+        methods = {name: lambda self, *given, name=name: getattr(Sum, name)(self, *given) for name in ("prepare_snapshot", "write_snapshot")}
+        with pytest.raises(CheckFailed, match="on the threads of a server") as caught:
+            check(type("Machine", (Sum,), {**methods, method: uses}), commands=30, server_threads=True)
+        assert isinstance(caught.value.__cause__, sqlite3.ProgrammingError) and len(caught.value.report.findings) == 1
+    finally:
+        db.close()
 
 
 class Unhashed(Sum):

@@ -1,0 +1,92 @@
+"""The part of a check that calls a state machine on other threads, as a server does."""
+
+from __future__ import annotations
+
+import io
+import queue
+import random
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from typing import Any, Optional
+
+from . import _abi
+from ._machine import Entry, StateMachine, _Written, machine_of, pull_flags
+from ._report import CheckFailed, Finding, Report
+from ._waiting import machine_threads
+from ._work import whole_traceback
+
+RULE = "a state machine works on the threads of a server"
+COMMANDS = 20
+
+Generate = Callable[[random.Random], bytes]
+Call = Callable[[], Any]
+
+
+@contextmanager
+def _thread() -> Iterator[Callable[[Call], Future[Any]]]:
+    """Runs calls on one other thread. It is a daemon, so that Ctrl-C ends a program whose state machine hangs."""
+    calls: queue.SimpleQueue[Optional[tuple[Call, Future[Any]]]] = queue.SimpleQueue()
+
+    def work() -> None:
+        machine_threads.add(threading.get_ident())
+        for call, future in iter(calls.get, None):
+            try:
+                future.set_result(call())
+            except BaseException as error:
+                future.set_exception(error)
+        machine_threads.discard(threading.get_ident())
+
+    def submit(call: Call) -> Future[Any]:
+        future: Future[Any] = Future()
+        calls.put((call, future))
+        return future
+
+    threading.Thread(target=work, name="oarlock check", daemon=True).start()
+    try:
+        yield submit
+    finally:
+        calls.put(None)
+
+
+def _answers(machine: StateMachine, request: bytes) -> bool:
+    try:
+        machine.query(request)
+    except (Exception, SystemExit):  # a valid answer to a query
+        return False
+    return True
+
+
+def check_threads(make: Callable[[], StateMachine], command: Generate, query: Generate, seed: int, report: Report) -> Report:
+    """Adds this rule to the report of a state machine that has passed all others, or raises CheckFailed."""
+    machine, twin = machine_of(make), machine_of(make)  # the twin stays on this thread
+    flags, chance = pull_flags(machine), random.Random(seed)
+    report = report._replace(checks=report.checks + 1)
+
+    def passes(future: Future[Any]) -> Any:
+        error = future.exception()
+        if error is None:
+            return future.result()
+        text = (
+            "a server calls write_snapshot on one thread and all other methods on another, and neither has created the state "
+            f"machine. Use nothing that is bound to a thread (sqlite3: check_same_thread=False).\n{whole_traceback(error)}"
+        )
+        finding = Finding(RULE, text, None, [], [], seed, False, "", f"{RULE}: {text}")
+        raise CheckFailed(finding.whole, report._replace(findings=[finding])) from error
+
+    with _thread() as on_main, _thread() as on_snapshots:
+        for index in range(1, COMMANDS + 1):
+            entry, request = Entry(index, 1, index, command(chance)), query(chance)
+            twin.apply_batch([entry])
+            passes(on_main(lambda: machine.apply_batch([entry])))
+            if _answers(twin, request):
+                passes(on_main(lambda: machine.query(request)))
+        if flags & _abi.PULL_SCHEDULED and (due := passes(on_main(machine.next_due))) is not None:
+            passes(on_main(lambda: machine.expire(COMMANDS + 1, max(due, COMMANDS))))
+        if flags & _abi.PULL_STATE_HASH:
+            passes(on_main(machine.state_hash))
+        prepared, written = passes(on_main(machine.prepare_snapshot)), _Written()
+        passes(on_snapshots(lambda: machine.write_snapshot(prepared, written)))
+        passes(on_main(lambda: machine.restore(io.BufferedReader(io.BytesIO(written.getvalue())))))
+    return report
