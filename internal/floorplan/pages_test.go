@@ -43,7 +43,7 @@ func TestPageRuleFindsMissingAndRepeatedPages(t *testing.T) {
 }
 
 var (
-	makeCommand = regexp.MustCompile("(?m)(?:^    |^|`|&& )(?:sudo )?make ([a-z][a-z-]*)")
+	makeCommand = regexp.MustCompile("(?m)(?:^    |^|`|&& )(?:sudo )?make ([a-z][a-z0-9-]*)")
 	goCommand   = regexp.MustCompile("(?m)(?:^    |^|`|&& )go (?:test|run|doc|build|vet) (.*)")
 	goPath      = regexp.MustCompile(`(?:^| )\./([a-z][a-z/]*)`)
 	codeBlock   = regexp.MustCompile("(?ms)^```(?:sh)?\n(.*?)^```|^    .*?$|`[^`\n]+`")
