@@ -217,6 +217,16 @@ func TestServerOfAnOlderVersionSaysThatItHasNoBackups(t *testing.T) {
 	oarlock(t, "kv", "-c", c.path, "put", "k", "unharmed").succeeds(t)
 }
 
+func TestFailedRestoreRemovesTheConfigAndTheFolderThatItMade(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path := filepath.Join(dir, "cluster.toml")
+	oarlock(t, "init", path, "--from-backup", filepath.Join(dir, "missing")).fails(t, exitFailed, "removed "+path+" again")
+	left, err := os.ReadDir(dir)
+	require.NoError(t, err)
+	require.Empty(t, left)
+}
+
 // contents returns the files below a directory with what is in them.
 func contents(t *testing.T, dir string) map[string]string {
 	t.Helper()
@@ -249,8 +259,13 @@ func TestClusterWithoutAMajorityIsRecoveredFromTheServerWithTheMost(t *testing.T
 			oarlock(t, "recover", old.dataDir(followers[0]), old.dataDir(last)).fails(
 				t, exitFailed, "stop the server first", "nothing was changed",
 			)
-			old.nodes[last].kill()
+			early := filepath.Join(t.TempDir(), "early.backup")
+			tooEarly := []string{"recover", old.dataDir(followers[0]), "--to", early, "--confirm", old.conf.Cluster.String()}
+			oarlock(t, tooEarly...).fails(t, exitFailed, "still running", "server "+word(last)+" at", "server "+word(lost)+" at")
 			old.nodes[lost].kill()
+			oarlock(t, tooEarly...).fails(t, exitFailed, "still running: server "+word(last)+" at")
+			require.NoFileExists(t, early)
+			old.nodes[last].kill()
 			require.NoError(t, os.RemoveAll(old.dataDir(lost)))
 
 			dir := t.TempDir()

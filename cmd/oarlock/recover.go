@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -38,14 +39,14 @@ func newRecover() *cobra.Command {
 			"`oarlock init CONFIG --from-backup FILE`.\n\n" +
 			"Use it only if a majority of the servers is lost for good. Copy the data directories of all remaining\n" +
 			"servers to one machine, and name them all. The command reads a copy of each log, which it makes in\n" +
-			"--scratch.",
+			"--scratch. It writes no backup while a server of the cluster still answers.",
 		Args: func(c *cobra.Command, given []string) error {
 			if len(given) == 0 {
 				return args("DATA_DIR")(c, given)
 			}
 			return nil
 		},
-		RunE: func(_ *cobra.Command, dirs []string) error { return recoverCluster(dirs, f) },
+		RunE: func(c *cobra.Command, dirs []string) error { return recoverCluster(c.Context(), dirs, f) },
 	}
 	c.Flags().StringVar(&f.to, "to", "", "write a backup to this file")
 	c.Flags().StringVar(&f.scratch, "scratch", "",
@@ -56,7 +57,7 @@ func newRecover() *cobra.Command {
 	return c
 }
 
-func recoverCluster(dirs []string, f recoverFlags) (err error) {
+func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err error) {
 	if f.scratch == "" && f.to != "" {
 		f.scratch = filepath.Dir(f.to)
 	}
@@ -100,6 +101,9 @@ func recoverCluster(dirs []string, f recoverFlags) (err error) {
 			"server %d lacks; correct that, or save the state of this server anyway: --use %d",
 			len(unreadable), best.Server, best.Server)
 	}
+	if err := refuseLiveCluster(ctx, left); err != nil {
+		return err
+	}
 	if err := confirmEnd(left, f.confirm, os.Stdin); err != nil {
 		return err
 	}
@@ -113,6 +117,23 @@ func recoverCluster(dirs []string, f recoverFlags) (err error) {
 	fmt.Printf("wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.to)
 	fmt.Printf("make a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.to)
 	return nil
+}
+
+// refuseLiveCluster fails if a server of the cluster answers. It may have newer writes than the stopped ones.
+func refuseLiveCluster(ctx context.Context, left []*config.Stopped) error {
+	var running []string
+	for _, s := range left {
+		for _, m := range s.Running(ctx) {
+			running = append(running, fmt.Sprintf("server %d at %s", m.ID, m.Address))
+		}
+	}
+	if len(running) == 0 {
+		return nil
+	}
+	slices.Sort(running)
+	return fmt.Errorf("servers of the cluster are still running: %s; nothing was written. If the cluster has a leader, "+
+		"use `oarlock backup`. Otherwise stop these servers, and name their data directories too",
+		strings.Join(slices.Compact(running), ", "))
 }
 
 // chooseStopped returns the server whose log has everything that may have been acknowledged, as far as it is left.

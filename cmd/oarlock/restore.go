@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -60,18 +61,25 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 			return err
 		}
 	}
+	parent := filepath.Dir(conf.DataDir(m))
+	hadParent := isThere(parent)
 	o, err := f.options()
 	if err == nil {
-		err = os.MkdirAll(filepath.Dir(conf.DataDir(m)), 0o700)
+		err = os.MkdirAll(parent, 0o700)
 	}
 	var info backup.Info
 	if err == nil {
 		info, err = conf.RestoreFile(m.ID, f.from, o)
 	}
 	if err != nil {
+		if !hadParent && isThere(parent) {
+			err = errors.Join(err, os.Remove(parent))
+		}
 		if fresh {
 			if kept := os.Remove(path); kept != nil {
 				err = fmt.Errorf("%w (cannot remove %s, which this command wrote: %w)", err, path, kept)
+			} else {
+				err = fmt.Errorf("%w; removed %s again", err, path)
 			}
 		}
 		return fmt.Errorf("server %d: %w; nothing was changed", m.ID, err)
