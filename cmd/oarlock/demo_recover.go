@@ -15,6 +15,8 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 func newDemoRecover(o *demoOptions) *cobra.Command {
@@ -23,7 +25,8 @@ func newDemoRecover(o *demoOptions) *cobra.Command {
 		Short: "Lose the majority of a cluster, and get everything back",
 		Long: "Starts three `oarlock node` processes, and takes a backup while clients write. Then it kills all servers and\n" +
 			"deletes the data of two. It makes a new cluster from what the third one has, and another one from the backup,\n" +
-			"and checks that no acknowledged write is missing.\n\n" +
+			"and checks that no acknowledged write is missing. Finally it deletes keys by mistake, and restores the state\n" +
+			"before that.\n\n" +
 			"Exit status 4: an acknowledged write was lost.",
 		Args: args(),
 		RunE: o.run((*demo).recoverCluster),
@@ -66,11 +69,48 @@ func (d *demo) recoverCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	all := d.load.keys
-	if err := d.restored(ctx, left, 4, "everything that was acknowledged", all); err != nil {
+	if err := d.restored(ctx, demoRestore{file: left, port: 4, what: "everything that was acknowledged", keys: d.load.keys}); err != nil {
 		return err
 	}
-	return d.restored(ctx, file, 5, "everything that was acknowledged before the backup", promised)
+	return d.restored(ctx, demoRestore{
+		file: file, port: 5, what: "everything that was acknowledged before the backup", keys: promised,
+		then: func(c *demoCluster) error { return d.undoMistake(ctx, c, promised) },
+	})
+}
+
+// demoRestore describes a new cluster that is made from a backup.
+type demoRestore struct {
+	file  string
+	until raft.Index               // the last entry to restore; 0: all
+	port  int                      // which of the demo's ports it uses, from 1
+	what  string                   // describes keys
+	keys  []int64                  // must be in the restored state
+	then  func(*demoCluster) error // continues with the running cluster, or nil
+}
+
+// undoMistake deletes some keys, and restores the state before that from a backup with history.
+func (d *demo) undoMistake(ctx context.Context, c *demoCluster, keys []int64) error {
+	d.view.section("keys are deleted by mistake")
+	began, before := time.Now(), c.client.Seen()
+	deleted := keys[:min(len(keys), 20)]
+	for _, n := range deleted {
+		if _, err := c.client.Propose(ctx, kv.Delete(demoKey(n))); err != nil {
+			return err
+		}
+	}
+	missing, err := (&demoLoad{client: c.client, keys: deleted}).readBack(ctx)
+	if err != nil {
+		return fmt.Errorf("reading back: %w", err)
+	}
+	d.view.event(began, "%d keys were deleted after entry %d", missing, before)
+	file := filepath.Join(d.dir, "history.backup")
+	if err := backup.CreateFile(file, func(to io.Writer) error {
+		_, err := c.client.Backup(ctx, to, client.BackupOptions{History: true})
+		return err
+	}); err != nil {
+		return err
+	}
+	return d.restored(ctx, demoRestore{file: file, until: before, port: 4, what: fmt.Sprintf("the state at entry %d", before), keys: keys})
 }
 
 // loseMajority kills all servers, deletes the data of two, and returns a backup of the third one.
@@ -112,12 +152,12 @@ func (d *demo) loseMajority(ctx context.Context) (file string, err error) {
 	return file, nil
 }
 
-// restored makes a new cluster from a backup, at the port of the demo's server with that number, and reads the keys back.
-func (d *demo) restored(ctx context.Context, file string, port int, what string, keys []int64) error {
-	d.view.section("a new cluster from " + filepath.Base(file))
+// restored makes a new cluster from a backup, and reads the keys back.
+func (d *demo) restored(ctx context.Context, r demoRestore) error {
+	d.view.section("a new cluster from " + filepath.Base(r.file))
 	began := time.Now()
-	dir := filepath.Join(d.dir, fmt.Sprintf("restored-%d", port))
-	conf, err := config.Generate(1, filepath.Join(dir, "data"), d.cluster.port+port-1)
+	dir := filepath.Join(d.dir, "restored-from-"+filepath.Base(r.file))
+	conf, err := config.Generate(1, filepath.Join(dir, "data"), d.cluster.port+r.port-1)
 	if err != nil {
 		return err
 	}
@@ -127,7 +167,7 @@ func (d *demo) restored(ctx context.Context, file string, port int, what string,
 	if err := conf.Write(filepath.Join(dir, "cluster.toml")); err != nil {
 		return err
 	}
-	if _, err := conf.RestoreFile(1, file, config.RestoreOptions{}); err != nil {
+	if _, err := conf.RestoreFile(1, r.file, config.RestoreOptions{Until: r.until}); err != nil {
 		return err
 	}
 	var c demoCluster
@@ -141,14 +181,17 @@ func (d *demo) restored(ctx context.Context, file string, port int, what string,
 	}
 	d.view.event(began, "restored; its server is leader in term %d", leader.term)
 	began = time.Now()
-	load := &demoLoad{client: c.client, keys: keys}
+	load := &demoLoad{client: c.client, keys: r.keys}
 	lost, err := load.readBack(ctx)
 	if err != nil {
 		return fmt.Errorf("reading back: %w", err)
 	}
-	d.view.event(began, "read back %s: %s keys, %s missing or wrong", what, thousands(len(keys)), thousands(lost))
+	d.view.event(began, "read back %s: %s keys, %s missing or wrong", r.what, thousands(len(r.keys)), thousands(lost))
 	if lost > 0 {
 		return withCode(exitLost, fmt.Errorf("%d acknowledged keys are lost", lost))
+	}
+	if r.then != nil {
+		return r.then(&c)
 	}
 	return nil
 }

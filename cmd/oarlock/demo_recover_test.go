@@ -12,4 +12,5 @@ func TestDemoRecoversFromOneOfThreeDisks(t *testing.T) {
 	require.Regexp(t, `(?s)backup of everything.*SIGKILL server \d, and its data is deleted.*SIGKILL.*up to its last entry`, out)
 	require.Regexp(t, `read back everything that was acknowledged: [\d,]+ keys, 0 missing or wrong`, out)
 	require.Regexp(t, `acknowledged before the backup: [\d,]+ keys, 0 missing or wrong`, out)
+	require.Regexp(t, `(?s) 20 keys were deleted.*the state at entry \d+: [\d,]+ keys, 0 missing or wrong`, out)
 }
