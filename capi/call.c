@@ -148,8 +148,8 @@ oar_status oar_call_answer(struct oar_call_object *call, void **result, size_t *
 /* What the end of the time means for a call of a server, which goes on without its caller. */
 static oar_status time_over(const struct oar_call_object *call) {
     if (!call->proposes) return oar_failed(OAR_ERR_TIMEOUT, "timed out before the answer arrived");
-    return oar_failed_by(OAR_ERR_UNKNOWN, OAR_ERR_TIMEOUT, "timed out before the result arrived; what was asked for may "
-                                                           "have been done, or may yet be");
+    return oar_failed_by(OAR_ERR_UNKNOWN, OAR_ERR_TIMEOUT, "timed out before the result arrived; the request may "
+                                                           "have been executed, or may be later");
 }
 
 oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void **result, size_t *result_len) {
@@ -186,7 +186,7 @@ static void give_up(struct oar_call_object *call) {
 /* How a call of a server ends that was given up. */
 static oar_status given_up(const struct oar_call_object *call) {
     return oar_failed_by(call->proposes ? OAR_ERR_UNKNOWN : OAR_ERR_NOT_SENT, OAR_ERR_CANCELLED,
-                         "the call was given up before its answer came");
+                         "the call was cancelled before its result arrived");
 }
 
 oar_status oar_call_wait(oar_call *handle, int64_t timeout, void **result, size_t *result_len) {
@@ -201,12 +201,12 @@ oar_status oar_call_wait(oar_call *handle, int64_t timeout, void **result, size_
     bool interrupted = false;
     if (!oar_call_await(call, &deadline, true, &interrupted)) {
         status = oar_failed_by(OAR_ERR_PENDING, interrupted ? OAR_ERR_INTERRUPTED : OAR_ERR_TIMEOUT,
-                               "there is no answer yet; the call goes on");
+                               "there is no answer yet; the call continues");
     } else {
         if (!atomic_load(&call->completed)) {
             status = given_up(call);
         } else if (call->taken) {
-            status = oar_failed(OAR_ERR_ORDER, "the answer of this call was handed out already");
+            status = oar_failed(OAR_ERR_ORDER, "the result of this call was already returned");
         } else {
             call->taken = true; /* the next one sees it: the semaphore lets one in at a time */
             status = oar_call_answer(call, result, result_len);

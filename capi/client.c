@@ -31,7 +31,7 @@ oar_status oar_client_open(oar_config *config, const oar_client_options *options
     oar_client_options o;
     OAR_TRY(oar_client_take(&o, options));
     if (config == NULL && o.servers == NULL)
-        return oar_failed(OAR_ERR_ARGUMENT, "neither a configuration nor servers: nobody to ask");
+        return oar_failed(OAR_ERR_ARGUMENT, "a client needs a configuration or a list of servers");
     uintptr_t conf = 0;
     if (config != NULL && (conf = (uintptr_t)oar_handle_enter(config, OAR_CONFIG)) == 0) return OAR_ERR_HANDLE;
     struct oar_client_object *c = oar_alloc(sizeof *c);

@@ -48,10 +48,10 @@ static oar_status check_options(oar_cluster_options *o) {
         return oar_failed(OAR_ERR_FLAGS, "flags %#x or pull_flags %#x of oar_cluster_options: unknown", o->flags, o->pull_flags);
     if (o->servers == 0) o->servers = 3;
     if (o->servers > SERVERS_FIRST_MAX)
-        return oar_failed(OAR_ERR_ARGUMENT, "a cluster of %u servers: it begins with from 1 to %d", o->servers, SERVERS_FIRST_MAX);
+        return oar_failed(OAR_ERR_ARGUMENT, "a cluster of %u servers: the number must be from 1 to %d", o->servers, SERVERS_FIRST_MAX);
     bool pull = (o->flags & OAR_CLUSTER_PULL) != 0;
     if (pull && (o->machine != NULL || o->machine_new != NULL))
-        return oar_failed(OAR_ERR_ARGUMENT, "a machine or machine_new, and OAR_CLUSTER_PULL: it is one or the other");
+        return oar_failed(OAR_ERR_ARGUMENT, "machine and machine_new must be NULL with OAR_CLUSTER_PULL");
     if (!pull && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags without OAR_CLUSTER_PULL");
     if (!pull && (o->machine == NULL || o->machine_new == NULL))
         return oar_failed(OAR_ERR_ARGUMENT, "%s of oar_cluster_options is NULL, without OAR_CLUSTER_PULL", o->machine == NULL ? "machine" : "machine_new");
@@ -223,7 +223,7 @@ static oar_status added(struct oar_cluster_object *c, uint64_t replace, oar_chan
     char *address = NULL;
     if (c->freeing) return oar_failed(OAR_ERR_CLOSED, "the cluster is being freed");
     if (replace != 0 && c->places[replace - 1].runs)
-        return oar_failed(OAR_ERR_ORDER, "server %llu runs (oar_cluster_stop)", (unsigned long long)replace);
+        return oar_failed(OAR_ERR_ORDER, "server %llu still runs; call oar_cluster_stop first", (unsigned long long)replace);
     OAR_TRY(OAR_GO(oargo_cluster_add(c->go, replace, change, &address)));
     struct server_place *p = &c->places[change->id - 1];
     if (p->address == NULL) {
@@ -337,7 +337,7 @@ oar_status oar_cluster_client(oar_cluster *cluster, const oar_client_options *op
     *client = NULL;
     oar_client_options o;
     OAR_TRY(oar_client_take(&o, options));
-    if (o.servers != NULL) return oar_failed(OAR_ERR_ARGUMENT, "servers of oar_client_options, for a client of a cluster: it knows them");
+    if (o.servers != NULL) return oar_failed(OAR_ERR_ARGUMENT, "servers of oar_client_options must be NULL for a client of an oar_cluster");
     OAR_TRY(oar_may_wait());
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
@@ -360,7 +360,7 @@ oar_status oar_cluster_split(oar_cluster *cluster, const uint64_t *server_ids, s
 
 oar_status oar_cluster_cut(oar_cluster *cluster, uint64_t from, uint64_t to) {
     OAR_ENTER();
-    if (from == to) return oar_failed(OAR_ERR_ARGUMENT, "from server %llu to itself there is no network", (unsigned long long)from);
+    if (from == to) return oar_failed(OAR_ERR_ARGUMENT, "cannot cut the network from server %llu to itself", (unsigned long long)from);
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_cluster_cut(c->go, from, to));

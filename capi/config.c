@@ -88,7 +88,7 @@ oar_status oar_config_validate(oar_config *config) {
 
 oar_status oar_config_members(oar_config *config, uint64_t *ids, size_t room, size_t *count) {
     OAR_ENTER();
-    if (count == NULL || (ids == NULL && room > 0)) return oar_failed(OAR_ERR_ARGUMENT, "count is NULL, or ids is with room");
+    if (count == NULL || (ids == NULL && room > 0)) return oar_failed(OAR_ERR_ARGUMENT, "count is NULL, or ids is NULL although room is not 0");
     *count = 0;
     uintptr_t go = enter(config);
     if (go == 0) return OAR_ERR_HANDLE;

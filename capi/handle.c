@@ -82,7 +82,7 @@ static void *no_handle(const void *handle, enum oar_type type) {
     if (handle == NULL) {
         oar_failed(OAR_ERR_HANDLE, "the %s is NULL", names[type]);
     } else {
-        oar_failed(OAR_ERR_HANDLE, "%p is no %s, or one that was freed", handle, names[type]);
+        oar_failed(OAR_ERR_HANDLE, "%p is not a valid %s, or was freed", handle, names[type]);
     }
     return NULL;
 }

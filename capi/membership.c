@@ -32,7 +32,7 @@ struct plan_member_piece {
     uint32_t flags, address;
 };
 
-static oar_status malformed(const char *what) { return oar_failed(OAR_ERR_MALFORMED, "these bytes are no %s", what); }
+static oar_status malformed(const char *what) { return oar_failed(OAR_ERR_MALFORMED, "these bytes are not a valid %s", what); }
 
 /* Copies what stands at a place, if it is inside. */
 static bool copy(void *to, size_t size, const void *from, size_t len, size_t at) {

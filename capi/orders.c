@@ -60,7 +60,7 @@ static oar_status check_order(const oar_order *o) {
     if (o->flags & ~(OAR_ORDER_FORCED | OAR_ORDER_CANCEL) || o->reserved != 0)
         return oar_failed(OAR_ERR_FLAGS, "flags %#x or reserved of oar_order: unknown", o->flags);
     if (!changes && (o->flags != 0 || o->change_count != 0 || o->from != 0))
-        return oar_failed(OAR_ERR_ARGUMENT, "changes, from or flags with %s", names[o->kind]);
+        return oar_failed(OAR_ERR_ARGUMENT, "changes, from and flags must not be set with %s", names[o->kind]);
     if (o->kind != OAR_ORDER_TRANSFER && o->to != 0) return oar_failed(OAR_ERR_ARGUMENT, "to with %s", names[o->kind]);
     if (changes && o->change_count > 0 && o->changes == NULL)
         return oar_failed(OAR_ERR_ARGUMENT, "changes of oar_order is NULL with a count of %zu", o->change_count);
@@ -76,7 +76,7 @@ static oar_status order_request(struct oar_request *r, struct oar_bytes *b, cons
     OAR_TRY(oar_take(&o, sizeof o, order, "oar_order", sizeof o));
     OAR_TRY(check_kind(&o, kind));
     OAR_TRY(check_order(&o));
-    if (type == OAR_CLIENT && o.group != 0) return oar_failed(OAR_ERR_ARGUMENT, "a client has one group, which oar_client_open is told");
+    if (type == OAR_CLIENT && o.group != 0) return oar_failed(OAR_ERR_ARGUMENT, "group must be 0: a client's group is set by oar_client_open");
     *r = oar_request_plain(ops[o.kind], o.group);
     r->to = o.to;
     r->timeout = o.timeout > 0 ? o.timeout : 0;

@@ -71,7 +71,7 @@ static oar_status charge(struct oar_client_object *c, struct oar_call_object *ca
         return OAR_OK;
     }
     (void)atomic_fetch_sub(&c->waiting_bytes, call->size);
-    return oar_failed(OAR_ERR_BUSY, "calls with %llu bytes are under way, and the client takes %llu (waiting_bytes_max): propose again "
+    return oar_failed(OAR_ERR_BUSY, "unanswered calls use %llu bytes, and the limit is %llu (waiting_bytes_max): propose again "
                                     "when some have ended", before, (unsigned long long)c->waiting_bytes_max);
 }
 
@@ -215,7 +215,7 @@ static oar_status propose_request(struct oar_request *r, const oar_propose_optio
     if (o.session == 0 && (o.sequence != 0 || o.floor != 0))
         return oar_failed(OAR_ERR_ARGUMENT, "a sequence or floor without a session");
     if (o.session != 0 && (o.sequence == 0 || o.floor > o.sequence))
-        return oar_failed(OAR_ERR_ARGUMENT, "sequence is %llu and floor %llu: sequences begin at 1, and the floor is not above",
+        return oar_failed(OAR_ERR_ARGUMENT, "sequence is %llu and floor %llu: sequence must be at least 1, and at least floor",
                           (unsigned long long)o.sequence, (unsigned long long)o.floor);
     return OAR_OK;
 }
@@ -228,7 +228,7 @@ static oar_status check_consistency(const oar_query_options *o) {
     bool bounds = o->max_age != 0 || o->min_index != 0;
     if (o->consistency != OAR_BOUNDED && bounds) return oar_failed(OAR_ERR_ARGUMENT, "max_age or min_index without OAR_BOUNDED");
     if (o->consistency == OAR_BOUNDED && !bounds)
-        return oar_failed(OAR_ERR_ARGUMENT, "OAR_BOUNDED by neither max_age nor min_index; OAR_STALE is without a bound");
+        return oar_failed(OAR_ERR_ARGUMENT, "OAR_BOUNDED needs max_age or min_index, but neither is set; use OAR_STALE for a read without a limit");
     return OAR_OK;
 }
 
@@ -250,7 +250,7 @@ static oar_status query_request(struct oar_request *r, const oar_query_options *
 }
 
 static oar_status of_client(const struct oar_request *r, uint64_t group) {
-    if (group != 0) return oar_failed(OAR_ERR_ARGUMENT, "a client has one group, which oar_client_open is told");
+    if (group != 0) return oar_failed(OAR_ERR_ARGUMENT, "group must be 0: a client's group is set by oar_client_open");
     if (r->session != 0) return oar_failed(OAR_ERR_ARGUMENT, "a client has a session of its own");
     return OAR_OK;
 }
@@ -360,7 +360,7 @@ oar_status oar_session_open(oar_server *server, uint64_t group, int64_t timeout,
 }
 
 static oar_status session(oar_server *server, enum oar_op op, uint64_t group, uint64_t session, int64_t timeout) {
-    if (session == 0) return oar_failed(OAR_ERR_ARGUMENT, "0 is no session");
+    if (session == 0) return oar_failed(OAR_ERR_ARGUMENT, "the session id must not be 0");
     struct oar_request r = oar_request_plain(op, group);
     r.session = session;
     return oar_request_wait(server, OAR_SERVER, &r, timeout, NULL, NULL);

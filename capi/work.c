@@ -24,7 +24,7 @@ void oar_work_queue_free(struct oar_work_queue *q) {
 }
 
 static oar_status no_pull(void) {
-    return oar_failed(OAR_ERR_ORDER, "this server was opened with a pushed machine, not with OAR_SERVER_PULL");
+    return oar_failed(OAR_ERR_ORDER, "this server was opened with callbacks, not with OAR_SERVER_PULL");
 }
 
 /* Whether work is failed and not handed out. What was captured has to be released in any case but an abandoned one. */
@@ -208,9 +208,9 @@ static oar_status take_out(struct oar_work_queue *q, uint64_t id, oar_status sta
     }
     pthread_mutex_unlock(&q->mutex);
     if (said == OAR_ERR_ORDER)
-        return oar_failed(said, "this thread does not owe work of id %llu", (unsigned long long)id);
+        return oar_failed(said, "this thread has no unfinished work with id %llu", (unsigned long long)id);
     if (said != OAR_OK)
-        return oar_failed(said, "work %llu: %zu bytes are not what this kind of work is answered with", (unsigned long long)id, data_len);
+        return oar_failed(said, "work %llu: %zu bytes are not a valid answer for this kind of work", (unsigned long long)id, data_len);
     return OAR_OK;
 }
 

@@ -28,7 +28,7 @@ type Clusters struct {
 // Validate returns an error for the first invalid setting.
 func (c Clusters) Validate() error {
 	if c.Runs < 0 {
-		return fmt.Errorf("sim: Clusters.Runs is %d: not negative", c.Runs)
+		return fmt.Errorf("sim: Clusters.Runs is %d, and must not be negative", c.Runs)
 	}
 	return nil
 }
@@ -217,7 +217,7 @@ func (c *checker) look() bool {
 	_, c.batches = machine.(statemachine.BatchApplier)
 	_, hashed := machine.(statemachine.Hasher)
 	if !hashed && c.options.SnapshotsVary {
-		c.report.note("the state in clusters, except for what results and queries show: be a statemachine.Hasher")
+		c.report.note("the state in clusters, except for what results and queries show: implement statemachine.Hasher")
 	}
 	return true
 }

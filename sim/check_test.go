@@ -254,7 +254,7 @@ func TestClustersCatchBrokenMachines(t *testing.T) {
 		{"summed", "Query writes", "Query changes nothing, and answers the same in the same state", "changed the state of server"},
 		{"plain", "Query writes", "", ""},
 		{"summed", "Query is random", "Query changes nothing, and answers the same in the same state", "was answered with"},
-		{"plain", "is still due", "what falls due comes to an end", "NextDue is still due after Expire"},
+		{"plain", "is still due", "Expire clears every timer that is due", "NextDue is still due after Expire"},
 		{"summed", "Expire is random", "the same state after the same entries", "first difference after Expire at index"},
 		{"plain", "snapshot is live", "a snapshot is the state when it was captured, and restores to it", "gives another state when it is restored"},
 		{"summed", "snapshot is live", "a snapshot is the state when it was captured, and restores to it", "gives another state when it is restored"},
@@ -335,7 +335,7 @@ func TestMachinesThatAreRightInTheirWayPass(t *testing.T) {
 	o.SnapshotsVary = true
 	report := clusters(t, "plain", "map order", o, Clusters{Runs: 4})
 	require.NoError(t, report.Err())
-	require.Contains(t, report.Unchecked[0], "be a statemachine.Hasher")
+	require.Contains(t, report.Unchecked[0], "implement statemachine.Hasher")
 	require.NoError(t, clusters(t, "summed", "map order", counterOptions(), Clusters{Runs: 4}).Err())
 }
 

@@ -100,5 +100,5 @@ func (c *checker) tell(p *Plan, r *Result) (*Result, string) {
 			return told, told.Story
 		}
 	}
-	return r, "Run three times more, for its story, it did not happen again: the machine leaves something to chance, or waits.\n"
+	return r, "In three more runs it did not happen again: the machine depends on randomness or on timing.\n"
 }

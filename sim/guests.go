@@ -16,7 +16,7 @@ var (
 	guestResults   = &check{102, "the same results of the same commands", nil}
 	guestSnapshots = &check{103, "a snapshot is the state when it was captured, and restores to it", nil}
 	guestQuery     = &check{104, "Query changes nothing, and answers the same in the same state", nil}
-	guestSchedule  = &check{105, "what falls due comes to an end", nil}
+	guestSchedule  = &check{105, "Expire clears every timer that is due", nil}
 	guestPanic     = &check{106, "every command is executed", nil}
 	guestReturns   = &check{107, parts.PromiseReturns, nil}
 	guestFactory   = &check{108, parts.PromiseFactory, nil}

@@ -245,7 +245,7 @@ func TestTheSuiteTellsDamageThatIsReportedFromDamageThatIsNot(t *testing.T) {
 			require.Empty(t, r.errors)
 		} else {
 			require.Len(t, r.errors, 1)
-			require.Contains(t, r.errors[0], "damage was taken for data")
+			require.Contains(t, r.errors[0], "damaged data was accepted as valid")
 		}
 	}
 }

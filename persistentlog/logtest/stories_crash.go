@@ -194,7 +194,7 @@ func (s *script) damageOnce(kind Damage, seed uint64) (bool, error) {
 		return true, s.log.Close()
 	}
 	if err := s.verify(); err != nil && !errors.Is(err, persistentlog.ErrDamaged) {
-		return true, fmt.Errorf("damage was taken for data: %w", err)
+		return true, fmt.Errorf("damaged data was accepted as valid: %w", err)
 	}
 	// Closing a damaged store may fail; nothing more is expected of it.
 	_ = s.log.Close()

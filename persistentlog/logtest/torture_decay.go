@@ -157,9 +157,9 @@ func (t *torture) examine(disk Victim, name string, back int) error {
 	}
 	_ = log.Close()
 	if len(errs) > 1 {
-		errs = append(errs[:1], fmt.Errorf("and %d earlier moments were not it", len(errs)-1))
+		errs = append(errs[:1], fmt.Errorf("and none of %d earlier states matches", len(errs)-1))
 	}
-	return fmt.Errorf("damage was taken for data: %w", errors.Join(errs...))
+	return fmt.Errorf("damaged data was accepted as valid: %w", errors.Join(errs...))
 }
 
 // staysLost saves something to a log that says that it has lost its end, and looks whether it says so when it is opened again.
@@ -172,7 +172,7 @@ func (t *torture) staysLost(s *script, disk Victim) error {
 		return fmt.Errorf("close a log that has lost its end: %w", err)
 	}
 	if s.log, err = disk.Open(); err != nil {
-		return fmt.Errorf("nothing is damaged that was not before, and a log that has lost its end does not open again: %w", err)
+		return fmt.Errorf("a log that has lost its end does not open again, although there is no new damage: %w", err)
 	}
 	if !s.saysLost() {
 		err = errors.New("a log that has lost its end does not say so any more")

@@ -147,7 +147,7 @@ func TestTortureFindsEveryKindOfBug(t *testing.T) {
 				}
 			}
 			return openSegments(f)
-		}, "damage was taken for data"},
+		}, "damaged data was accepted as valid"},
 		"undamaged stores are refused at times": {func(f vfs.FS) (persistentlog.PersistentLog, error) {
 			l, err := openSegments(f)
 			if err == nil {

@@ -57,7 +57,7 @@ func (o Options) Validate() error {
 	case o.Machine == nil:
 		return errors.New("servertest: Options.Machine is missing")
 	case o.Servers < 0 || o.Servers > serversMax:
-		return fmt.Errorf("servertest: Options.Servers is %d: from 1 to %d, and 0 for 3", o.Servers, serversMax)
+		return fmt.Errorf("servertest: Options.Servers is %d; use 1 to %d, or 0 for the default of 3", o.Servers, serversMax)
 	}
 	return nil
 }

@@ -111,7 +111,7 @@ func (e *edit) add(line string) error {
 	case '+':
 		e.after += text
 	default:
-		return fmt.Errorf("%q begins with none of blank, - and +", line)
+		return fmt.Errorf("%q must begin with a space, - or +", line)
 	}
 	return nil
 }

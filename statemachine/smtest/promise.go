@@ -12,7 +12,7 @@ const (
 	promiseSame     = "the same commands give the same results and state"
 	promiseExecuted = "every command is executed"
 	promiseBytes    = "bytes are borrowed and given away as documented"
-	promiseDue      = "what falls due comes to an end"
+	promiseDue      = "Expire clears every timer that is due"
 	promiseBound    = "no result is longer than ResultBytesMax"
 	promiseStorage  = "storage keeps index, records and state together"
 )

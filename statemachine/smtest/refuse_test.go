@@ -69,7 +69,7 @@ func TestASnapshotThatIsNeverTakenIsAFindingOfThatName(t *testing.T) {
 func TestFindingsHaveTheNameOfTheirPromise(t *testing.T) {
 	for fault, check := range map[string]string{
 		"changes the command":           "bytes are borrowed and given away as documented",
-		"is still due":                  "what falls due comes to an end",
+		"is still due":                  "Expire clears every timer that is due",
 		"WriteTo miscounts":             parts.PromiseSnapshot,
 		"Query panics":                  parts.PromiseReturns,
 		"Restore panics":                parts.PromiseReturns,

@@ -121,7 +121,7 @@ var checks = []check{
 	{"a snapshot that cannot be written is an error", false, (*suite).checkSnapshotWriter, false},
 	{"a damaged snapshot is an error", false, (*suite).checkDamage, false},
 	{"Query changes nothing", false, (*suite).checkQuery, false},
-	{"what falls due comes to an end", false, (*suite).checkSchedule, false},
+	{"Expire clears every timer that is due", false, (*suite).checkSchedule, false},
 	{"ApplyBatch equals Apply", false, (*suite).checkBatch, false},
 	{"Query runs beside Apply", false, (*suite).checkConcurrentQuery, false},
 	{"storage keeps index, records and state together", false, (*suite).checkDurable, false},
@@ -230,9 +230,9 @@ func (s *suite) unchecked() (list []string) {
 	}
 	if o.SnapshotsVary && !s.empty.hashed {
 		if o.Query == nil && o.QueryExamples == nil {
-			list = append(list, "the state, except for what results show: be a statemachine.Hasher, or give Options.Query")
+			list = append(list, "the state, except for what results show: implement statemachine.Hasher, or give Options.Query")
 		} else {
-			list = append(list, "the state, except for what results and queries show: be a statemachine.Hasher")
+			list = append(list, "the state, except for what results and queries show: implement statemachine.Hasher")
 		}
 	}
 	return list

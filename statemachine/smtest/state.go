@@ -129,7 +129,7 @@ func hashesOf(a, b state) []string {
 }
 
 // vary is what can also be the case where two snapshots differ.
-const vary = " (if equal states may have different snapshots, be a Hasher or set SnapshotsVary)"
+const vary = " (if equal states may have different snapshots, implement Hasher or set SnapshotsVary)"
 
 // differs says how two states differ, or nothing.
 func (s state) differs(o state) string {

@@ -42,7 +42,7 @@ func (m *subject) given(what string, b []byte) {
 func (m *subject) untouched() error {
 	for _, g := range m.kept {
 		if !bytes.Equal(g.bytes, g.was) {
-			return breaks(promiseBytes, fmt.Errorf("%s was %s when it was given away, and is %s now: the machine uses its bytes again; give away a copy",
+			return breaks(promiseBytes, fmt.Errorf("%s was %s when it was returned, and is %s now: the machine reuses its bytes; return a copy",
 				g.what, parts.Shown(g.was), parts.Shown(g.bytes)))
 		}
 	}

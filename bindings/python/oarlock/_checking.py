@@ -240,7 +240,7 @@ def _generate(make: Generator, what: str) -> Generate:
 
 def _chooser(examples: Sequence[bytes], what: str) -> Callable[[random.Random], bytes]:
     if isinstance(examples, (bytes, bytearray, memoryview, str)) or len(examples) == 0:
-        raise TypeError(f"examples of {what} are a list of bytes that is not empty, or give a function of a random.Random")
+        raise TypeError(f"examples of {what} must be a non-empty list of bytes, or a function that takes a random.Random")
     return lambda chance: chance.choice(examples)
 
 

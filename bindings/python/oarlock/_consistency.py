@@ -39,7 +39,7 @@ class Consistency:
         if self.level != Level.BOUNDED and bounds:
             raise UsageError(f"max_age and min_index belong to BOUNDED, not to {self.level.name}")
         if self.level == Level.BOUNDED and not bounds:
-            raise UsageError("bounded by neither max_age nor min_index; STALE is without a bound")
+            raise UsageError("BOUNDED needs max_age or min_index, but neither is set; use STALE for a read without a limit")
         if self.max_age is not None and not self.max_age > 0:
             raise UsageError(f"a max_age of {self.max_age} seconds: it must be above 0")
         whole(self.min_index, "min_index")

@@ -282,7 +282,7 @@ class Refused(Error):
 
 
 class Behind(Error):
-    """This server did not execute in time what the answer must include. Another one may have."""
+    """This server is too far behind to answer the query. Try another one."""
 
     status = Status.ERR_BEHIND
 

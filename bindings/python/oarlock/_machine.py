@@ -164,10 +164,10 @@ def machine_of(make: Callable[[], StateMachine]) -> StateMachine:
     if not callable(make):
         kind = type(make).__name__
         way_out = f"give the class {kind} itself, or a function" if isinstance(make, StateMachine) else "give a class or a function"
-        raise TypeError(f"machine must be what makes a new state machine at each call, not {kind}: {way_out}")
+        raise TypeError(f"machine must be a callable that returns a new state machine, not {kind}: {way_out}")
     machine = make()
     if not isinstance(machine, StateMachine):
-        raise TypeError(f"what makes machines returned {type(machine).__name__}: the machine must be an oarlock.StateMachine")
+        raise TypeError(f"the factory returned {type(machine).__name__}: the machine must be an oarlock.StateMachine")
     return machine
 
 
@@ -197,7 +197,7 @@ def pull_flags(machine: StateMachine) -> int:
     if missing:
         raise TypeError(f"{kind.__name__} lacks {', and '.join(missing)}")
     if isinstance(machine, Durable) and any(getattr(kind, name) is getattr(Durable, name) for name in ("load", "commit")):
-        raise TypeError(f"{kind.__name__} lacks load or commit, which belong to a Durable")
+        raise TypeError(f"{kind.__name__} lacks load or commit: a Durable needs both")
     flags = 0 if has("restore") else _abi.PULL_NO_SNAPSHOTS
     if isinstance(machine, Durable):
         flags |= _abi.PULL_DURABLE

@@ -54,7 +54,7 @@ def _pack_int(value: int, out: bytearray) -> None:
 def _pack(value: Any, out: bytearray, depth: int) -> None:
     kind = type(value)
     if depth > DEPTH_MAX:
-        raise TypeError(f"a value with more than {DEPTH_MAX} values inside of each other")
+        raise TypeError(f"a value with more than {DEPTH_MAX} levels of nesting")
     if value is None:
         out.append(0xC0)
     elif kind is bool:
@@ -109,7 +109,7 @@ class _Reader:
     def value(self, depth: int = 0) -> Any:
         code = self.take(1)[0]
         if depth > DEPTH_MAX:
-            raise ValueError(f"MessagePack with more than {DEPTH_MAX} values inside of each other")
+            raise ValueError(f"MessagePack with more than {DEPTH_MAX} levels of nesting")
         if code < 0x80 or code >= 0xE0:
             return code - 256 if code >= 0xE0 else code
         if code < 0x90:

@@ -46,7 +46,7 @@ def command(method: Optional[F] = None, *, replaces: Optional[str] = None, versi
     log entry on, after every member has it. It must accept every call that the previous version accepts.
     """
     if isinstance(version, bool) or not isinstance(version, int) or version < 1 or (replaces is None) != (version == 1):
-        raise TypeError(f"command(replaces={replaces!r}, version={version!r}): a version from 2 on, with the name of what it replaces")
+        raise TypeError(f"command(replaces={replaces!r}, version={version!r}): version must be 2 or more, and replaces must name a method")
 
     def mark(marked: F) -> F:
         marked.__dict__["__oarlock__"] = _Mark("command", replaces, version)
@@ -76,7 +76,7 @@ class Method:
                 raise TypeError(f"{where}: the argument {parameter.name} needs a type")
             self.arguments[parameter.name] = shape_of(hints[parameter.name], f"{where}({parameter.name})")
         if "return" not in hints:
-            raise TypeError(f"{where} needs the type of what it returns, None for nothing")
+            raise TypeError(f"{where} needs a return type; use None if it returns nothing")
         self.result = shape_of(hints["return"], f"what {where} returns")
 
     def call(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:

@@ -52,5 +52,5 @@ def test_what_cannot_be_sent_is_a_type_error():
     for value in (object(), {1, 2}, deep, 1j):
         with pytest.raises(TypeError):
             pack(value)
-    with pytest.raises(ValueError, match="inside of each other"):
+    with pytest.raises(ValueError, match="levels of nesting"):
         unpack(b"\x91" * (DEPTH_MAX + 2) + b"\0")

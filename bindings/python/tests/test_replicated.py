@@ -148,7 +148,7 @@ def test_an_exception_with_half_a_character_is_an_answer():
 def test_the_deepest_value_that_can_be_sent_fits_into_a_snapshot():
     replica, value, deepest = oarlock.Replica(Notes), None, None
     executed(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))
-    with pytest.raises(TypeError, match="inside of each other"):
+    with pytest.raises(TypeError, match="levels of nesting"):
         while True:
             call, deepest, value = replica.model.methods["put"].call((value,), {}), value, [value]
             assert executed(replica, call) == ["", None]
@@ -207,7 +207,7 @@ def test_a_class_that_cannot_work_is_refused_when_it_is_made():
     def narrower(self, other: int) -> None: ...
 
     refused("needs a type", {"untyped": oarlock.command(untyped)})
-    refused("what it returns", {"silent": oarlock.command(silent)})
+    refused("needs a return type", {"silent": oarlock.command(silent)})
     refused("by their names", {"open_ended": oarlock.command(open_ended)})
     refused("order of a set", {}, {"names": set[str]})
     refused("must be int, float", {}, {"names": object})
@@ -219,7 +219,7 @@ def test_a_class_that_cannot_work_is_refused_when_it_is_made():
     )
     with pytest.raises(TypeError, match="@dataclass below"):
         oarlock.replicated(type("Plain", (), {}))
-    with pytest.raises(TypeError, match="from 2 on"):
+    with pytest.raises(TypeError, match="must be 2 or more"):
         oarlock.command(version=2)
     with pytest.raises(TypeError, match="not a class with"):
         oarlock.Replica(int)
