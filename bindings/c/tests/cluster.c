@@ -328,8 +328,8 @@ static void wrong_options(void) {
     WRONG(o.servers = 10, OAR_ERR_ARGUMENT, "1 to 9");
     WRONG(o.flags = 2, OAR_ERR_FLAGS, "flags");
     WRONG(o.pull_flags = OAR_PULL_STATE_HASH, OAR_ERR_FLAGS, "OAR_CLUSTER_PULL");
-    WRONG(o.flags = OAR_CLUSTER_PULL, OAR_ERR_ARGUMENT, "one or the other");
-    WRONG((o.flags = OAR_CLUSTER_PULL, o.machine = NULL), OAR_ERR_ARGUMENT, "one or the other");
+    WRONG(o.flags = OAR_CLUSTER_PULL, OAR_ERR_ARGUMENT, "must be NULL with");
+    WRONG((o.flags = OAR_CLUSTER_PULL, o.machine = NULL), OAR_ERR_ARGUMENT, "must be NULL with");
     WRONG((o.flags = OAR_CLUSTER_PULL, o.machine = NULL, o.machine_new = NULL, o.pull_flags = 64), OAR_ERR_FLAGS, "pull_flags");
     WRONG(o.machine = NULL, OAR_ERR_ARGUMENT, "machine of");
     WRONG(o.machine_new = NULL, OAR_ERR_ARGUMENT, "machine_new");
