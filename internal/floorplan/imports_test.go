@@ -26,6 +26,9 @@ var plan = []room{
 	{path: "internal/descriptors", floor: 2},
 	{path: "backup", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "persistentlog/logtest", floor: 3, may: []string{"raft", "persistentlog", "internal/wire"}, never: []string{"testing"}},
+	{path: "persistentlog/dblog/dbtest", floor: 3, never: []string{"testing"}, may: []string{
+		"raft", "persistentlog", "persistentlog/dblog", "persistentlog/logtest",
+	}},
 	{path: "persistentlog", floor: 3, may: []string{"raft", "internal/wire", "persistentlog/internal/owndir"}},
 	{path: "persistentlog/...", floor: 3, may: []string{"raft", "internal/wire", "internal/logqueue", "persistentlog", "persistentlog/internal/..."}},
 	{path: "transport/transporttest", floor: 3, may: []string{"raft", "transport"}, never: []string{"testing"}},

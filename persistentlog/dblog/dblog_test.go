@@ -1,0 +1,204 @@
+package dblog_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sort"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/dblog"
+	"github.com/oarlock/oarlock/persistentlog/dblog/dbtest"
+	"github.com/oarlock/oarlock/persistentlog/logtest"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// table is a database in memory. A read returns two records at most.
+type table struct {
+	records, before []dblog.Record // now, and before the last write
+	fails, keeps    bool           // of the next write
+}
+
+func (t *table) find(key []byte) int {
+	return sort.Search(len(t.records), func(i int) bool { return bytes.Compare(t.records[i].Key, key) >= 0 })
+}
+
+func (t *table) Write(deleted []dblog.Range, records []dblog.Record) error {
+	t.before = append(t.before[:0], t.records...)
+	for _, r := range deleted {
+		t.records = slices.Delete(t.records, t.find(r.From), t.find(r.To))
+	}
+	for _, r := range records {
+		t.records = slices.Replace(t.records, t.find(r.Key), t.find(append(slices.Clip(r.Key), 0)), r)
+	}
+	if !t.fails {
+		return nil
+	}
+	if t.fails = false; !t.keeps {
+		t.undo()
+	}
+	return errors.New("the disk failed")
+}
+
+func (t *table) undo() { t.records = slices.Clone(t.before) }
+
+func (t *table) Read(keys dblog.Range, _ int) ([]dblog.Record, error) {
+	from := t.find(keys.From)
+	return slices.Clone(t.records[from:min(from+2, t.find(keys.To))]), nil
+}
+
+func (*table) Close() error { return nil }
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestALogOnADatabaseKeepsThePromisesOfALog(t *testing.T) {
+	tables := make(map[string]*table)
+	must(t, dbtest.Check(dbtest.Options{
+		Dir: t.TempDir(),
+		Open: func(p dblog.Place) (dblog.Database, error) {
+			if p.Create {
+				tables[p.Name] = new(table)
+			}
+			return tables[p.Name], nil
+		},
+		FailNextWrite: func(db dblog.Database, seed uint64) { db.(*table).fails, db.(*table).keeps = true, seed%2 == 0 },
+	}))
+}
+
+// store is a logtest.Store that can be damaged.
+type store struct {
+	*table
+	id      byte
+	options dblog.Options
+}
+
+func newStore(db *table, id byte) (*store, error) {
+	s := &store{db, id, dblog.Options{FS: vfs.NewMem()}}
+	return s, s.format()
+}
+
+func (s *store) format() error                            { return dblog.Format("/log", s.Identity(), s.open, s.options) }
+func (s *store) open(dblog.Place) (dblog.Database, error) { return s.table, nil }
+
+func (s *store) Identity() persistentlog.Identity {
+	return persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{s.id}}
+}
+
+func (s *store) Open() (persistentlog.PersistentLog, error) {
+	return dblog.Open("/log", s.open, s.options)
+}
+
+func (s *store) Damage(kind logtest.Damage, seed uint64) (bool, error) {
+	at := int(seed) % len(s.records)
+	switch kind {
+	case logtest.FlippedBit:
+		value := slices.Clone(s.records[at].Value)
+		value[int(seed)*7%len(value)] ^= 1 << (seed % 8)
+		s.records[at].Value = value
+	case logtest.LostRecord:
+		s.records = slices.Delete(s.records, at, at+1)
+	case logtest.LostTail:
+		s.undo()
+		return seed == 0, nil
+	}
+	return true, nil
+}
+
+func TestDamageInTheDatabaseIsNeverTakenForData(t *testing.T) {
+	stories := logtest.Stories()
+	at := slices.IndexFunc(stories, func(s logtest.Story) bool { return strings.HasPrefix(s.Name, "Damage") })
+	stories[at].Check(t, func() (logtest.Store, error) { return newStore(new(table), 1) })
+}
+
+// filled returns a closed store whose last save was a vote.
+func filled(t *testing.T) *store {
+	t.Helper()
+	s, err := newStore(new(table), 1)
+	must(t, err)
+	log, err := s.Open()
+	must(t, err)
+	u := (&logtest.Builder{Group: 7, Next: 1}).Commands(1, 3).Commands(2, 3, 3).Single(3, raft.KindMembership).Update()
+	u.Snapshot, u.Commit = &raft.SnapshotMeta{Group: 7, Index: 2, Term: 2}, 3
+	u.Birth = &raft.Birth{Membership: raft.Membership{Voters: []raft.Member{{ID: 1, Store: raft.StoreID{1}, Address: "a:1"}}}}
+	u.Snapshot.Membership = u.Birth.Membership
+	must(t, log.Save([]persistentlog.Update{u}))
+	must(t, log.Compact(7, 2))
+	must(t, log.Save([]persistentlog.Update{{Group: 7, Hard: &raft.HardState{Term: 4, Vote: 2}}}))
+	must(t, log.Close())
+	return s
+}
+
+func TestTheRecordsAreThoseOfFormat1(t *testing.T) {
+	var got strings.Builder
+	for _, r := range filled(t).records {
+		fmt.Fprintf(&got, "%x %x\n", r.Key, r.Value)
+	}
+	want, err := os.ReadFile("testdata/format1.txt")
+	must(t, err)
+	if got.String() != string(want) {
+		t.Fatalf("the records are:\n%s", &got)
+	}
+}
+
+func TestAnOldRecordAmongNewOnesIsDamage(t *testing.T) {
+	s := filled(t)
+	s.records[2] = s.before[2] // without the vote
+	if _, err := s.Open(); !errors.Is(err, persistentlog.ErrDamaged) {
+		t.Fatal(err)
+	}
+}
+
+func TestALostTransactionIsReportedAtEveryLaterStart(t *testing.T) {
+	s := filled(t)
+	s.undo()
+	for start := range 3 {
+		log, err := s.Open()
+		must(t, err)
+		if state, err := log.Load(7); err != nil || !state.Hard.Lost {
+			t.Fatalf("start %d: %+v, %v", start, state.Hard, err)
+		}
+		must(t, log.Close())
+	}
+}
+
+func TestTheDatabaseOfAnotherStoreIsNeitherFormattedNorOpened(t *testing.T) {
+	used := filled(t).table
+	if _, err := newStore(used, 2); !errors.Is(err, persistentlog.ErrFormatted) {
+		t.Fatal(err)
+	}
+	s, err := newStore(new(table), 2)
+	must(t, err)
+	s.table = used
+	if _, err := s.Open(); err == nil || !strings.Contains(err.Error(), "belongs to store 01") {
+		t.Fatal(err)
+	}
+}
+
+func TestAnInterruptedFormatCanBeRepeated(t *testing.T) {
+	s, err := newStore(&table{fails: true, keeps: true}, 1)
+	if _, opened := s.Open(); err == nil || !errors.Is(opened, persistentlog.ErrNotFormatted) {
+		t.Fatal(err, opened)
+	}
+	must(t, s.format())
+}
+
+func TestADestroyedGroupLeavesNoRecords(t *testing.T) {
+	s := filled(t)
+	log, err := s.Open()
+	must(t, err)
+	must(t, errors.Join(log.Destroy(7), log.Close()))
+	if len(s.records) != 1 {
+		t.Fatalf("%x", s.records)
+	}
+}

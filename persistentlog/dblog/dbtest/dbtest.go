@@ -1,0 +1,142 @@
+// Package dbtest checks an implementation of dblog.Database: first by calling it directly, then with the conformance
+// suite of logs.
+package dbtest
+
+import (
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/dblog"
+	"github.com/oarlock/oarlock/persistentlog/logtest"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Options describe the database to check.
+type Options struct {
+	// Open opens it. The check creates about a hundred databases.
+	Open dblog.Opener
+	// Dir is an empty directory for their files. The caller removes it.
+	Dir string
+	// Crash is called instead of Close, and loses what a power failure would. Without it, durability is not checked.
+	Crash func(dblog.Database)
+	// FailNextWrite makes the next Write fail at a step that seed determines. Without it, atomicity is not checked.
+	FailNextWrite func(db dblog.Database, seed uint64)
+}
+
+// Check returns an error that describes the first broken rule.
+func Check(o Options) error {
+	if err := checkRules(o); err != nil {
+		return err
+	}
+	var found findings
+	for _, story := range logtest.Stories() {
+		if story.Check(&found, o.newStore); found.err != nil {
+			break
+		}
+	}
+	return found.err
+}
+
+// findings implements logtest.T.
+type findings struct{ err error }
+
+func (*findings) Helper()                             {}
+func (*findings) Logf(string, ...any)                 {}
+func (f *findings) Errorf(format string, args ...any) { f.err = fmt.Errorf(format, args...) }
+
+// open opens a database in its own directory below Dir.
+func (o Options) open(name string, create bool) (dblog.Database, error) {
+	place := dblog.Place{Dir: filepath.Join(o.Dir, name), Name: name, Create: create}
+	if err := os.MkdirAll(place.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	return o.Open(place)
+}
+
+// end crashes a database if that is wanted and possible, and closes it otherwise.
+func (o Options) end(db dblog.Database, crash bool) error {
+	if !crash || o.Crash == nil {
+		return db.Close()
+	}
+	o.Crash(db)
+	return nil
+}
+
+func newStoreID() (id raft.StoreID) {
+	_, _ = rand.Read(id[:]) // never fails, as its documentation says
+	return id
+}
+
+// store implements logtest.Store. The log's own files are in memory.
+type store struct {
+	options  Options
+	identity persistentlog.Identity
+	files    dblog.Options
+	log      *dblog.Log
+	db       *database
+}
+
+// database is a Database whose Close can be a crash.
+type database struct {
+	dblog.Database
+	options Options
+	crash   bool
+}
+
+func (d *database) Close() error { return d.options.end(d.Database, d.crash) }
+
+const storeDir = "/log"
+
+func (o Options) newStore() (logtest.Store, error) {
+	s := &store{
+		options: o, files: dblog.Options{FS: vfs.NewMem()},
+		identity: persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 1, Store: newStoreID()},
+	}
+	err := dblog.Format(storeDir, s.identity, s.openDatabase, s.files)
+	if o.FailNextWrite != nil {
+		return failingStore{s}, err
+	}
+	return s, err
+}
+
+func (s *store) openDatabase(p dblog.Place) (dblog.Database, error) {
+	db, err := s.options.open(p.Name, p.Create)
+	s.db = &database{Database: db, options: s.options}
+	return s.db, err
+}
+
+func (s *store) Identity() persistentlog.Identity { return s.identity }
+
+func (s *store) Open() (_ persistentlog.PersistentLog, err error) {
+	s.log, err = dblog.Open(storeDir, s.openDatabase, s.files)
+	return s.log, err
+}
+
+func (s *store) Crash() error {
+	s.db.crash = true
+	return s.log.Close()
+}
+
+// failingStore also implements logtest.Failer and logtest.SaveCrasher.
+type failingStore struct{ *store }
+
+func (s failingStore) FailNextSave() error {
+	s.options.FailNextWrite(s.db.Database, 1)
+	return nil
+}
+
+func (s failingStore) CrashInSave(updates []persistentlog.Update, seed uint64) error {
+	s.options.FailNextWrite(s.db.Database, seed)
+	if s.log.Save(updates) == nil {
+		return errors.Join(errNoFailure, s.Crash())
+	}
+	return s.Crash()
+}
+
+var errNoFailure = errors.New("a write that was made to fail has reported success")

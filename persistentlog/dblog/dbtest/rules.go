@@ -1,0 +1,145 @@
+package dbtest
+
+import (
+	"bytes"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/oarlock/oarlock/persistentlog/dblog"
+)
+
+// probe is a database with the content that it must have. It finds what a log would tolerate or report obscurely.
+type probe struct {
+	options Options
+	name    string
+	db      dblog.Database // nil while it is closed
+	want    map[string][]byte
+}
+
+// keys are in order. They break comparisons of signed bytes, of C strings and of lengths.
+var keys = []string{"\x00", "\x01", "\x01\x00", "\x01\x00\x01", "\x01\x00\x02", "\x01\xff", "A", "a", "\x80", "\xfe", "\xff"}
+
+func between(from, to int) dblog.Range {
+	return dblog.Range{From: []byte(keys[from]), To: []byte(keys[to])}
+}
+
+func newProbe(o Options) (p *probe, err error) {
+	id := newStoreID()
+	p = &probe{options: o, name: hex.EncodeToString(id[:]), want: make(map[string][]byte)}
+	p.db, err = o.open(p.name, true)
+	return p, err
+}
+
+func checkRules(o Options) (err error) {
+	p, err := newProbe(o)
+	if err != nil {
+		return fmt.Errorf("create a database: %w", err)
+	}
+	defer func() {
+		if p.db != nil {
+			err = errors.Join(err, p.db.Close())
+		}
+	}()
+	for _, step := range []struct {
+		rule string
+		do   func() error
+	}{
+		{"a new database must be empty", func() error { return nil }},
+		{"read must return the records of its range in order", func() error { return p.write(nil, 1, 9, 1, 8, 2, 7, 3, 6, 4, 5) }},
+		{"each store must have its own records", p.another},
+		{"write must replace the value of a key", func() error { return p.write(nil, 2, 1, 4) }},
+		{"write must delete exactly its ranges", func() error { return p.write([]dblog.Range{between(2, 4), between(7, 9)}, 3, 1) }},
+		{"write must delete before it stores", func() error { return p.write([]dblog.Range{between(1, 6)}, 4, 3) }},
+		{"records must survive close and open", func() error { return p.reopen(false) }},
+		{"a completed write must survive a crash", func() error { return errors.Join(p.write(nil, 5, 2), p.reopen(true)) }},
+		{"a failed write must be stored completely or not at all", p.failedWrites},
+	} {
+		if err = step.do(); err == nil {
+			err = p.compare()
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", step.rule, err)
+		}
+	}
+	return nil
+}
+
+// write stores a version of some of the keys.
+func (p *probe) write(deleted []dblog.Range, version byte, which ...int) error {
+	for _, r := range deleted {
+		maps.DeleteFunc(p.want, func(key string, _ []byte) bool { return key >= string(r.From) && key < string(r.To) })
+	}
+	var records []dblog.Record
+	for _, i := range which {
+		p.want[keys[i]] = []byte{version, 0, byte(i)}
+		records = append(records, dblog.Record{Key: []byte(keys[i]), Value: p.want[keys[i]]})
+	}
+	return p.db.Write(deleted, records)
+}
+
+func (p *probe) another() error {
+	other, err := newProbe(p.options)
+	if err != nil {
+		return err
+	}
+	return errors.Join(other.compare(), other.db.Close())
+}
+
+func (p *probe) reopen(crash bool) error {
+	err := p.options.end(p.db, crash)
+	if p.db = nil; err != nil {
+		return err
+	}
+	db, err := p.options.open(p.name, false)
+	if err == nil {
+		p.db = db
+	}
+	return err
+}
+
+func (p *probe) failedWrites() error {
+	for seed := byte(0); seed < 8 && p.options.FailNextWrite != nil; seed++ {
+		before := maps.Clone(p.want)
+		p.options.FailNextWrite(p.db, uint64(seed))
+		if p.write([]dblog.Range{between(2, 7)}, 10+seed, 1, 4, 8) == nil {
+			return errNoFailure
+		}
+		if err := p.reopen(true); err != nil {
+			return err
+		}
+		if p.compare() != nil {
+			p.want = before
+		}
+		if err := p.compare(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// compare reads every range. A database may return only its first records.
+func (p *probe) compare() error {
+	same := func(a, b dblog.Record) bool { return bytes.Equal(a.Key, b.Key) && bytes.Equal(a.Value, b.Value) }
+	for from := range keys {
+		var want []dblog.Record
+		for to := from + 1; to < len(keys); to++ {
+			if value, ok := p.want[keys[to-1]]; ok {
+				want = append(want, dblog.Record{Key: []byte(keys[to-1]), Value: value})
+			}
+			for _, bytesWanted := range []int{1, 1000} {
+				got, err := p.db.Read(between(from, to), bytesWanted)
+				if err != nil {
+					return err
+				}
+				if !slices.EqualFunc(got, want[:min(len(want), max(len(got), 1))], same) {
+					return fmt.Errorf("the range %x has the records %x, but a read of %d bytes returned %.64x",
+						between(from, to), want, bytesWanted, got)
+				}
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,245 @@
+package dblog
+
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
+	"github.com/oarlock/oarlock/raft"
+)
+
+var storeKind = storedir.Kind{Name: "dblog", Title: "oarlock database", Version: 1}
+
+// databaseName is Place.Dir in the directory of the store.
+const databaseName = "database"
+
+// Options are the settings of a log.
+type Options struct {
+	// Logger receives failures. Default: nothing is logged.
+	Logger *slog.Logger
+	// FS is the file system, for tests. Default: that of the operating system.
+	FS vfs.FS
+}
+
+func (o Options) withDefaults() Options {
+	if o.Logger == nil {
+		o.Logger = slog.New(slog.DiscardHandler)
+	}
+	if o.FS == nil {
+		o.FS = storedir.PrivateFS(vfs.Default)
+	}
+	return o
+}
+
+// Log is an open store. It implements persistentlog.PersistentLog.
+type Log struct {
+	dir      string
+	identity persistentlog.Identity
+	fence    *storedir.Fence
+	lock     io.Closer
+
+	mu      sync.Mutex // guards the rest, also while the database is called
+	db      Database
+	witness *storedir.Witness
+	head    head
+	groups  map[raft.GroupID]*group
+	closed  bool
+}
+
+var _ persistentlog.PersistentLog = (*Log)(nil)
+
+// group is what is kept in memory of a group.
+type group struct {
+	spine              *persistentlog.Spine
+	endSeal, stateSeal uint32 // of its stored records
+}
+
+func placeOf(f vfs.FS, dir string, store raft.StoreID, create bool) Place {
+	return Place{Dir: f.PathJoin(dir, databaseName), Name: hex.EncodeToString(store[:]), Create: create}
+}
+
+// Format creates a store in dir, which must be empty or not exist. If identity.Store is zero, the store gets a random
+// id. The error matches ErrFormatted if there is already a store. If Format is interrupted, call it again.
+func Format(dir string, identity persistentlog.Identity, open Opener, options Options) (err error) {
+	f := options.withDefaults().FS
+	if identity, err = storeKind.NewIdentity(identity); err != nil {
+		return err
+	}
+	lock, err := storeKind.Claim(f, dir, databaseName, storedir.WitnessName)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, lock.Close()) }()
+	place := placeOf(f, dir, identity.Store, true)
+	for _, step := range []func() error{
+		func() error {
+			return storedir.WriteFile(f, dir, storedir.IdentityUnfinished, storeKind.EncodeIdentity(identity))
+		},
+		func() error { return f.RemoveAll(place.Dir) },
+		func() error { return f.MkdirAll(place.Dir, storedir.DirMode) },
+		func() error { return create(open, place, head{store: identity.Store, number: 1}.record()) },
+		func() error { return storedir.SyncDir(f, place.Dir) },
+		func() error { return storedir.CreateWitness(f, dir, identity.Store, 1, 0) },
+		func() error { return storedir.Finish(f, dir) },
+	} {
+		if err := step(); err != nil {
+			return fmt.Errorf("dblog: format %s: %w", dir, err)
+		}
+	}
+	return nil
+}
+
+// create writes the first record. An interrupted Format of the same store may have written it already.
+func create(open Opener, place Place, first Record) (err error) {
+	db, err := open(place)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, db.Close()) }()
+	found, err := db.Read(Range{key(kindHead, 0, 0), key(kindBlock+1, 0, 0)}, 1)
+	if err != nil {
+		return err
+	}
+	if len(found) > 0 && string(found[0].Value) != string(first.Value) {
+		return fmt.Errorf("%w: the new database is not empty (give each store its own files or table)", persistentlog.ErrFormatted)
+	}
+	return db.Write(nil, []Record{first})
+}
+
+// Open opens a store, and never creates one. The error matches ErrNotFormatted, ErrFormatVersion, ErrInUse or
+// ErrDamaged of package persistentlog in these cases.
+func Open(dir string, open Opener, options Options) (_ *Log, err error) {
+	private := options.FS == nil
+	options = options.withDefaults()
+	if err := storeKind.CheckFormatted(options.FS, dir); err != nil {
+		return nil, err
+	}
+	if private {
+		if err := storeKind.CheckModes(dir, options.Logger); err != nil {
+			return nil, err
+		}
+	}
+	l := &Log{dir: dir, fence: storeKind.NewFence(options.Logger), groups: make(map[raft.GroupID]*group)}
+	if l.lock, err = storeKind.Lock(options.FS, dir); err != nil {
+		return nil, err
+	}
+	if err := l.open(open, options); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
+}
+
+func (l *Log) open(open Opener, options Options) (err error) {
+	if l.identity, _, err = storeKind.ReadIdentity(options.FS, l.dir); err != nil {
+		return err
+	}
+	if l.witness, err = storeKind.OpenWitness(options.FS, l.dir, l.identity.Store, time.Now); err != nil {
+		return err
+	}
+	db, err := open(placeOf(options.FS, l.dir, l.identity.Store, false))
+	if err != nil {
+		return fmt.Errorf("dblog: open the database of %s: %w", l.dir, err)
+	}
+	l.db = db
+	if err := l.readGroups(); err != nil {
+		return err
+	}
+	lost, err := l.witness.Judge(l.dir, l.head.number)
+	if err != nil {
+		l.fence.Fail("write", l.witness.Path(), err)
+		return l.fence.Check()
+	}
+	if lost != nil {
+		options.Logger.Error("acknowledged saves are missing in the database", "error", lost)
+		seen, _ := l.witness.Newest()
+		l.head.number = max(l.head.number, seen)
+	}
+	// A killed process may have left a transaction that can be read and is not durable. The server will rely on it.
+	return l.commit(new(transaction))
+}
+
+// readGroups reads all records except the blocks.
+func (l *Log) readGroups() error {
+	var sum uint64
+	states := make(map[raft.GroupID]*persistentlog.State)
+	for r, err := range l.records(Range{key(kindHead, 0, 0), key(kindBlock, 0, 0)}, readBytesMax) {
+		if err != nil {
+			return err
+		}
+		id := raft.GroupID(binary.BigEndian.Uint64(r.Key[1:]))
+		content, seal, ok := unsealed(r)
+		if !ok {
+			return storedir.Damaged(l.dir, id, 0, "the checksum of the record with key %x does not match", r.Key)
+		}
+		if r.Key[0] != kindHead && states[id] == nil {
+			states[id], l.groups[id] = new(persistentlog.State), new(group)
+		}
+		switch r.Key[0] {
+		case kindHead:
+			l.head = content.head()
+		case kindEnd:
+			content.end(states[id])
+			l.groups[id].endSeal, sum = seal, sum+uint64(seal)
+		case kindState:
+			content.state(states[id])
+			l.groups[id].stateSeal, sum = seal, sum+uint64(seal)
+		}
+		if content.err != nil {
+			return storedir.Damaged(l.dir, id, 0, "key %x: %w", r.Key, content.err)
+		}
+	}
+	switch {
+	case l.head.number == 0:
+		return storedir.Damaged(l.dir, 0, 0, "the database is empty or has lost its first record")
+	case l.head.store != l.identity.Store:
+		return fmt.Errorf("dblog: %s is store %s, but the database belongs to store %s (open the database of this store)",
+			l.dir, l.identity.Store, l.head.store)
+	case l.head.sum != sum:
+		return storedir.Damaged(l.dir, 0, 0, "the database has lost a record, or has stored only a part of a transaction")
+	}
+	for id, state := range states {
+		spine, err := persistentlog.NewSpine(*state)
+		if err != nil {
+			return storedir.Damaged(l.dir, id, 0, "%w", err)
+		}
+		l.groups[id].spine = spine
+	}
+	return nil
+}
+
+// Identity implements persistentlog.PersistentLog.
+func (l *Log) Identity() (persistentlog.Identity, error) { return l.identity, nil }
+
+// Close implements persistentlog.PersistentLog. A second Close does nothing.
+func (l *Log) Close() (err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return nil
+	}
+	l.closed = true
+	if l.db != nil {
+		err = l.db.Close()
+	}
+	if l.witness != nil {
+		err = errors.Join(err, l.witness.Close(!l.fence.Down()))
+	}
+	return l.fence.Closed(l.dir, errors.Join(err, l.lock.Close()))
+}
+
+// usable returns the reason why nothing can be done any more.
+func (l *Log) usable() error {
+	if l.closed {
+		return fmt.Errorf("%w: %s", persistentlog.ErrClosed, l.dir)
+	}
+	return l.fence.Check()
+}

@@ -1,0 +1,141 @@
+package dblog
+
+import (
+	"bytes"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// readBytesMax is the most that one Read is asked for.
+const readBytesMax = 256 << 10
+
+// records returns the records of a range, and checks their keys. An error is the last element.
+func (l *Log) records(keys Range, bytesWanted int) iter.Seq2[Record, error] {
+	return func(yield func(Record, error) bool) {
+		for {
+			found, err := l.db.Read(keys, max(1, min(bytesWanted, readBytesMax)))
+			if err != nil {
+				yield(Record{}, fmt.Errorf("dblog: read the database of %s: %w", l.dir, err))
+			}
+			if err != nil || len(found) == 0 {
+				return
+			}
+			for _, r := range found {
+				if len(r.Key) != keyBytes || bytes.Compare(r.Key, keys.From) < 0 || bytes.Compare(r.Key, keys.To) >= 0 {
+					yield(Record{}, storedir.Damaged(l.dir, 0, 0, "the database returned key %.64x for the range %x", r.Key, keys))
+					return
+				}
+				if !yield(r, nil) {
+					return
+				}
+				keys.From = append(r.Key[:keyBytes:keyBytes], 0)
+			}
+		}
+	}
+}
+
+// spine returns that of a group, or an empty one.
+func (l *Log) spine(id raft.GroupID) *persistentlog.Spine {
+	if g := l.groups[id]; g != nil {
+		return g.spine
+	}
+	return new(persistentlog.Spine)
+}
+
+// Groups implements persistentlog.PersistentLog.
+func (l *Log) Groups() ([]raft.GroupID, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return nil, err
+	}
+	return slices.Sorted(maps.Keys(l.groups)), nil
+}
+
+// Load implements persistentlog.PersistentLog.
+func (l *Log) Load(id raft.GroupID) (state persistentlog.State, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return state, err
+	}
+	var last raft.Block
+	s := l.spine(id)
+	if s.First() < s.Next() {
+		if last, err = l.blockWith(id, s.Next()-1); err != nil {
+			return state, err
+		}
+	}
+	state = s.State(last)
+	state.Hard.Lost = state.Hard.Lost || l.witness.HasLost()
+	return state, nil
+}
+
+// Blocks implements persistentlog.PersistentLog. It verifies the checksum, the position, the term and the chain hash of
+// each block.
+func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) (blocks []raft.Block, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return nil, err
+	}
+	s := l.spine(id)
+	if err := storeKind.CheckRange(id, s.First(), s.Next(), from, to); err != nil {
+		return nil, err
+	}
+	to = min(to, s.Next())
+	for r, err := range l.records(span(kindBlock, id, from, s.Next()), maxBytes) {
+		if err != nil {
+			return nil, err
+		}
+		b, err := l.openBlock(r, id, from)
+		if err != nil {
+			return nil, err
+		}
+		b = b.Clip(from, to)
+		if n := len(blocks); n > 0 && b.Chain() != blocks[n-1].ChainAfter() {
+			return nil, storedir.Damaged(l.dir, id, from, "the chain hash does not continue that of the entry before")
+		}
+		blocks = append(blocks, b)
+		if from = b.Next(); from == to || b.Size() >= maxBytes {
+			return blocks, nil
+		}
+		maxBytes -= b.Size()
+	}
+	return nil, l.missing(id, from)
+}
+
+// blockWith returns the whole stored block that contains an entry of the log.
+func (l *Log) blockWith(id raft.GroupID, index raft.Index) (raft.Block, error) {
+	for r, err := range l.records(span(kindBlock, id, index, l.spine(id).Next()), 1) {
+		if err != nil {
+			return raft.Block{}, err
+		}
+		return l.openBlock(r, id, index)
+	}
+	return raft.Block{}, l.missing(id, index)
+}
+
+// openBlock decodes a record that must contain an entry.
+func (l *Log) openBlock(r Record, id raft.GroupID, index raft.Index) (raft.Block, error) {
+	b, err := raft.ParseBlock(r.Value)
+	switch s := l.spine(id); {
+	case err != nil:
+		return b, storedir.Damaged(l.dir, id, index, "%w", err)
+	case b.First() > index || !bytes.Equal(r.Key, key(kindBlock, b.Group(), b.Next()-1)):
+		return b, l.missing(id, index)
+	case b.Term() != s.TermAt(index) || b.Term() != s.TermAt(b.Next()-1):
+		return b, storedir.Damaged(l.dir, id, index, "the database has a block of term %d that was replaced", b.Term())
+	}
+	return b, nil
+}
+
+func (l *Log) missing(id raft.GroupID, index raft.Index) error {
+	return storedir.Damaged(l.dir, id, index, "the entry is missing in the database")
+}

@@ -1,0 +1,157 @@
+package dblog
+
+import (
+	"math"
+	"slices"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// transaction has the arguments of one Database.Write.
+type transaction struct {
+	deleted []Range
+	records []Record
+}
+
+// edit is the effect of all updates of a Save on one group.
+type edit struct {
+	id     raft.GroupID
+	cut    raft.Index   // stored blocks that end here or later are deleted; 0: none
+	blocks []raft.Block // they follow the remaining ones
+	state  bool         // the record of kindState changes
+}
+
+// Save implements persistentlog.PersistentLog.
+func (l *Log) Save(updates []persistentlog.Update) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil || len(updates) == 0 {
+		return err
+	}
+	if err := storedir.CheckReadable(updates); err != nil {
+		return err
+	}
+	if err := persistentlog.Validate(updates, l.spine); err != nil {
+		return err
+	}
+	var edits []*edit
+	byGroup := make(map[raft.GroupID]*edit)
+	for _, u := range updates {
+		if byGroup[u.Group] == nil {
+			byGroup[u.Group] = &edit{id: u.Group}
+			edits = append(edits, byGroup[u.Group])
+		}
+		if err := l.apply(byGroup[u.Group], u); err != nil {
+			l.fence.Fail("replace entries in", l.dir, err) // the spines are ahead of the database
+			return l.fence.Check()
+		}
+	}
+	var t transaction
+	for _, e := range edits {
+		l.add(&t, e)
+	}
+	return l.commit(&t)
+}
+
+// apply adds an update to an edit and to the group's spine.
+func (l *Log) apply(e *edit, u persistentlog.Update) error {
+	if l.groups[e.id] == nil {
+		l.groups[e.id], e.state = &group{spine: new(persistentlog.Spine)}, true
+	}
+	s := l.spine(e.id)
+	if u.Installed {
+		e.cut, e.blocks = 1, nil
+	} else if len(u.Blocks) > 0 && u.Blocks[0].First() < s.Next() {
+		if err := l.truncate(e, u.Blocks[0].First()); err != nil {
+			return err
+		}
+	}
+	runs, memberships := len(s.Trail()), len(s.Memberships())
+	s.Apply(u)
+	e.blocks = append(e.blocks, u.Blocks...)
+	e.state = e.state || u.Hard != nil || u.Birth != nil || u.Snapshot != nil ||
+		runs != len(s.Trail()) || memberships != len(s.Memberships())
+	return nil
+}
+
+// truncate removes the entries from an index on. A block that begins earlier is stored again without them.
+func (l *Log) truncate(e *edit, from raft.Index) error {
+	if len(e.blocks) == 0 || from < e.blocks[0].First() {
+		stored, err := l.blockWith(e.id, from)
+		if err != nil {
+			return err
+		}
+		e.cut, e.blocks = from, []raft.Block{stored}
+	}
+	e.blocks = slices.DeleteFunc(e.blocks, func(b raft.Block) bool { return b.First() >= from })
+	if n := len(e.blocks); n > 0 {
+		e.blocks[n-1] = e.blocks[n-1].Clip(e.blocks[n-1].First(), from)
+	}
+	e.state = true
+	return nil
+}
+
+// add puts an edit into a transaction.
+func (l *Log) add(t *transaction, e *edit) {
+	if e.cut != 0 {
+		t.deleted = append(t.deleted, span(kindBlock, e.id, e.cut, math.MaxUint64))
+	}
+	for _, b := range e.blocks {
+		t.records = append(t.records, Record{key(kindBlock, e.id, b.Next()-1), b.Bytes()})
+	}
+	replace := func(kind byte, content []byte, stored *uint32) {
+		r, seal := sealed(key(kind, e.id, 0), content)
+		l.head.sum += uint64(seal) - uint64(*stored)
+		t.records, *stored = append(t.records, r), seal
+	}
+	g := l.groups[e.id]
+	replace(kindEnd, encodeEnd(g.spine), &g.endSeal)
+	if e.state {
+		replace(kindState, encodeState(g.spine), &g.stateSeal)
+	}
+}
+
+// commit writes a transaction. The state in memory already includes it, so the log is unusable after a failure.
+func (l *Log) commit(t *transaction) error {
+	l.head.number++
+	err := l.fence.Do("write the database of", l.dir, func() error {
+		return l.db.Write(t.deleted, append(t.records, l.head.record()))
+	})
+	if err != nil {
+		return err
+	}
+	return l.fence.Do("write", l.witness.Path(), func() error { return l.witness.Note(l.head.number, 0) })
+}
+
+// Compact implements persistentlog.PersistentLog. It is durable when it returns.
+func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	g := l.groups[id]
+	if err := l.usable(); err != nil || g == nil || through < g.spine.First() {
+		return err
+	}
+	if err := g.spine.Compact(through); err != nil {
+		return err
+	}
+	t := transaction{deleted: []Range{span(kindBlock, id, 0, g.spine.First())}}
+	l.add(&t, &edit{id: id, state: true})
+	return l.commit(&t)
+}
+
+// Destroy implements persistentlog.PersistentLog.
+func (l *Log) Destroy(id raft.GroupID) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	g := l.groups[id]
+	if err := l.usable(); err != nil || g == nil {
+		return err
+	}
+	delete(l.groups, id)
+	l.head.sum -= uint64(g.endSeal) + uint64(g.stateSeal)
+	return l.commit(&transaction{deleted: []Range{
+		span(kindEnd, id, 0, 1), span(kindState, id, 0, 1), span(kindBlock, id, 0, math.MaxUint64),
+	}})
+}
