@@ -15,7 +15,7 @@ import (
 
 // dialer connects to other servers as a client of theirs, with the certificate of this server, also after it was renewed.
 func dialer(c *config.Config, m config.Member) (func(context.Context, string) (net.Conn, error), error) {
-	dial, err := config.ClientDial(c.TLSFor(m))
+	dial, err := c.ClientDial(c.TLSFor(m))
 	if err != nil || dial != nil {
 		return dial, err
 	}

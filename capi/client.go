@@ -31,6 +31,7 @@ type clientBox struct {
 	door     sync.Mutex    // held by who empties the door
 
 	answers *deliverer
+	parts   parts
 
 	mu    sync.Mutex
 	calls map[*C.struct_oar_call_object]*clientCall
@@ -162,12 +163,16 @@ func oargo_client_open(
 	conf C.uintptr_t, o *C.oar_client_options, object *C.struct_oar_client_object, out *C.uintptr_t,
 ) (status C.oar_status) {
 	defer caught(&status)
-	return openClient(o, object, out, func(options *client.Options) error {
+	status = openClient(o, object, out, func(options *client.Options) error {
 		if conf == 0 {
 			return nil
 		}
 		return configure(options, configOf(conf).copied())
 	})
+	if status == C.OAR_OK && conf != 0 {
+		clientOf(*out).parts = configOf(conf).share()
+	}
+	return status
 }
 
 // openClient makes a client of the options that C gives; whose says of which cluster.
@@ -220,9 +225,6 @@ func configure(o *client.Options, c *config.Config) error {
 	if len(o.Servers) == 0 {
 		o.Addresses = c.ClientAddresses()
 	}
-	if !c.TLS.Enabled() {
-		return nil
-	}
 	if strings.Contains(c.TLS.Certificate+c.TLS.Key, "{id}") {
 		return fmt.Errorf("tls.certificate (%q) and tls.key (%q) of the configuration are the servers': a client needs files of its own, "+
 			"which the authorities have signed for a client. Set both keys to them, or give clients a file that names them", c.TLS.Certificate, c.TLS.Key)
@@ -230,7 +232,7 @@ func configure(o *client.Options, c *config.Config) error {
 	if err := o.Validate(); err != nil { // while there is no Dial, for which an address may be anything
 		return err
 	}
-	dial, err := config.ClientDial(c.TLSFor(config.Member{}))
+	dial, err := c.ClientDial(c.TLSFor(config.Member{}))
 	o.Dial = dial
 	return err
 }
@@ -313,5 +315,6 @@ func oargo_client_free(h C.uintptr_t) {
 	strike(b)
 	b.answers.end(nil)
 	b.answers.free()
+	b.parts.release()
 	cgo.Handle(h).Delete()
 }

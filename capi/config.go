@@ -18,6 +18,7 @@ import (
 type configBox struct {
 	mu     sync.Mutex
 	config *config.Config
+	parts  parts
 }
 
 func configOf(h C.uintptr_t) *configBox { return cgo.Handle(h).Value().(*configBox) }
@@ -141,4 +142,7 @@ func oargo_config_write(h C.uintptr_t, path *C.char) (status C.oar_status) {
 }
 
 //export oargo_config_free
-func oargo_config_free(h C.uintptr_t) { cgo.Handle(h).Delete() }
+func oargo_config_free(h C.uintptr_t) {
+	configOf(h).parts.release()
+	cgo.Handle(h).Delete()
+}

@@ -69,7 +69,9 @@ func (d *deliverer) bring(a answer) {
 		return
 	}
 	d.waiting = append(d.waiting, a)
-	d.start()
+	if d.gathering == 0 {
+		d.start()
+	}
 	d.mu.Unlock()
 }
 
@@ -80,14 +82,14 @@ func (d *deliverer) gather(begins bool) {
 		d.gathering++
 	} else {
 		d.gathering--
-		d.start()
+		d.start() // even if another group gathers: with many groups, one always may
 	}
 	d.mu.Unlock()
 }
 
 // start sees to it that somebody delivers what waits. The caller holds mu.
 func (d *deliverer) start() {
-	if !d.running && d.gathering == 0 && len(d.waiting) > 0 {
+	if !d.running && len(d.waiting) > 0 {
 		d.running = true
 		d.delivering++
 		if d.kick == nil {

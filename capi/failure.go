@@ -30,7 +30,7 @@ var (
 	errOrder     = errors.New("not at this point")
 	errPending   = errors.New("it goes on")
 	errRefused   = errors.New("the other servers refuse this one")
-	errTimeout   = errors.New("the time is over")
+	errTimeout   = errors.New("timeout")
 	errMissing   = errors.New("there is no such server")
 	errSnapshot  = errors.New("the state machine did not give its snapshot")
 )
@@ -92,6 +92,8 @@ var statuses = []known{
 	{persistentlog.ErrFormatVersion, C.OAR_ERR_FORMAT_VERSION},
 	{backup.ErrVersion, C.OAR_ERR_FORMAT_VERSION},
 	{persistentlog.ErrFenced, C.OAR_ERR_STORAGE},
+	{errDatabase, C.OAR_ERR_STORAGE},
+	{errListen, C.OAR_ERR_ADDRESS},
 	{fs.ErrNotExist, C.OAR_ERR_NOT_FOUND},
 	{errMissing, C.OAR_ERR_NOT_FOUND},
 	{fs.ErrExist, C.OAR_ERR_EXISTS},
@@ -111,6 +113,7 @@ var causes = []known{
 	{errPanic, C.OAR_ERR_INTERNAL},
 	{persistentlog.ErrDamaged, C.OAR_ERR_DAMAGED},
 	{persistentlog.ErrFenced, C.OAR_ERR_STORAGE},
+	{errDatabase, C.OAR_ERR_STORAGE},
 	{server.ErrClosed, C.OAR_ERR_CLOSED},
 	{server.ErrFenced, C.OAR_ERR_FENCED},
 	{server.ErrNotLeader, C.OAR_ERR_NOT_LEADER},

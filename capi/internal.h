@@ -313,6 +313,7 @@ struct oar_results {
 /* Records that a host gives: for each its two lengths, its key and its value. */
 struct oar_records {
     struct oar_bytes bytes;
+    bool incomplete; /* one could not be added */
 };
 
 struct oar_buf {
@@ -333,6 +334,7 @@ struct oar_machine {
     oar_state_machine vtable;
     void *user_data;
     struct oar_results results; /* reused by every batch */
+    struct oar_machine *next;   /* in more_machines of a server */
 };
 
 /* Makes one of a vtable, which is checked, and releases it. destroy calls the vtable's, once. */
@@ -413,6 +415,28 @@ void oar_check_release(struct oar_machine *m);
 /* Has a command, or a query, be made. */
 oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, struct oar_buf *made, char **text);
 
+/* ---- Databases and networks (parts.c) ---- */
+
+/* The callbacks of one of the two; those of the other are NULL. */
+struct oar_part {
+    oar_database database;
+    oar_network network;
+    void *user_data;
+};
+
+/* Each calls the callback of its name, and sets *text as oar_machine_apply does. destroy also releases the part. */
+oar_status oar_part_open(struct oar_part *p, const char *directory, const char *name, uint32_t flags, uintptr_t *db, char **text);
+oar_status oar_part_write(struct oar_part *p, uintptr_t db, const oar_key_range *deleted, size_t deleted_count,
+                          const oar_record *records, size_t record_count, char **text);
+oar_status oar_part_read(struct oar_part *p, uintptr_t db, const oar_key_range *range, size_t bytes_wanted,
+                         struct oar_records *records, char **text);
+oar_status oar_part_close(struct oar_part *p, uintptr_t db, char **text);
+void oar_part_crash(struct oar_part *p, uintptr_t db);
+void oar_part_fail_next_write(struct oar_part *p, uintptr_t db, uint64_t seed);
+oar_status oar_part_listen(struct oar_part *p, const char *address, int *fd, char **text);
+oar_status oar_part_connect(struct oar_part *p, const char *address, int cancel_fd, int *fd, char **text);
+void oar_part_destroy(struct oar_part *p);
+
 /* ---- Servers (server.c) ---- */
 
 enum oar_server_state { OAR_OPENED, OAR_STARTED, OAR_CLOSED_ONE };
@@ -422,6 +446,7 @@ struct oar_server_object {
     struct oar_door door;
     atomic_int state; /* enum oar_server_state */
     struct oar_machine *machine;  /* push */
+    _Atomic(struct oar_machine *) more_machines; /* of further groups */
     struct oar_work_queue *work;  /* pull */
     void (*log)(void *log_user_data, const oar_log_record *record);
     void *log_user_data;
@@ -430,6 +455,8 @@ struct oar_server_object {
 };
 
 void oar_server_object_free(struct oar_server_object *s);
+/* Destroys and releases more_machines. */
+void oar_groups_destroy(struct oar_server_object *s);
 
 struct oar_client_object {
     uintptr_t go;

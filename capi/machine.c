@@ -61,15 +61,22 @@ oar_status oar_buf_append(oar_buf *buf, const void *bytes, size_t bytes_len) {
     return oar_bytes_append(&buf->bytes, bytes, bytes_len);
 }
 
-oar_status oar_records_add(oar_records *records, const void *key, size_t key_len, const void *value, size_t value_len) {
-    OAR_ENTER();
+static oar_status add_record(oar_records *records, const void *key, size_t key_len, const void *value, size_t value_len) {
     uint32_t lengths[2] = {(uint32_t)key_len, (uint32_t)value_len};
-    if (records == NULL) return oar_failed(OAR_ERR_ARGUMENT, "records is NULL");
     if (key_len > UINT32_MAX || value_len > UINT32_MAX) return oar_failed(OAR_ERR_ARGUMENT, "a record of more than 4 GiB");
     if ((key == NULL && key_len > 0) || (value == NULL && value_len > 0)) return oar_failed(OAR_ERR_ARGUMENT, "NULL with a length");
     OAR_TRY(oar_bytes_append(&records->bytes, lengths, sizeof lengths));
     OAR_TRY(oar_bytes_append(&records->bytes, key, key_len));
     return oar_bytes_append(&records->bytes, value, value_len);
+}
+
+oar_status oar_records_add(oar_records *records, const void *key, size_t key_len, const void *value, size_t value_len) {
+    OAR_ENTER();
+    if (records == NULL) return oar_failed(OAR_ERR_ARGUMENT, "records is NULL");
+    size_t before = records->bytes.len;
+    oar_status status = add_record(records, key, key_len, value, value_len);
+    if (status != OAR_OK) records->bytes.len = before, records->incomplete = true;
+    return status;
 }
 
 oar_status oar_writer_write(oar_writer *writer, const void *bytes, size_t bytes_len) {

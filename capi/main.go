@@ -15,6 +15,8 @@
 //	abilities.go, durable.go, past_results.go  optional parts of machines, their storage, and how one without is found out
 //	signals.c, apart.go  whose signals are whose, and what takes long
 //	server.c, server.go  servers; events.go, log.go what they tell
+//	group.c, group.go    further groups of a server
+//	parts.c, parts.go, database.go, network*.go  the host's database and network, and their checks
 //	cluster.c, cluster.go, memory.go  clusters in memory, for tests
 //	check.c, check*.go   checks of state machines, on the thread that called
 //	failure.go           Go errors as statuses
@@ -22,6 +24,8 @@ package main
 
 /*
 #cgo CFLAGS: -I${SRCDIR}/../bindings/c/include -D_GNU_SOURCE -std=gnu11 -O2 -Wall -Wextra
+#cgo oarlockasan CFLAGS: -O1 -fsanitize=address -fno-omit-frame-pointer
+#cgo oarlockasan LDFLAGS: -fsanitize=address
 #include "internal.h"
 */
 import "C"

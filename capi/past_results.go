@@ -22,6 +22,7 @@ import (
 // Losing that file loses the check and nothing else, so it is neither synced nor needed.
 type pastResults struct {
 	logDir  string // of the member
+	file    string // in it
 	program uint64 // names the program's version
 
 	mu     sync.Mutex
@@ -56,7 +57,12 @@ func newPastResults(logDir string, program uint64) *pastResults {
 	if program == 0 {
 		program = loadedProgram()
 	}
-	return &pastResults{logDir: logDir, program: program}
+	return &pastResults{logDir: logDir, file: "results.json", program: program}
+}
+
+// ofGroup returns those of another group in the same log.
+func (p *pastResults) ofGroup(group uint64) *pastResults {
+	return &pastResults{logDir: p.logDir, file: fmt.Sprintf("results-%d.json", group), program: p.program}
 }
 
 // loadedProgram names the version of this process's program by the files that its code was loaded from: their paths, and when they were
@@ -98,7 +104,7 @@ func (p *pastResults) begin() {
 	}
 }
 
-func (p *pastResults) path() string { return filepath.Join(p.logDir, "results.json") }
+func (p *pastResults) path() string { return filepath.Join(p.logDir, p.file) }
 
 // compare notes results, and fails for one that is another than before.
 func (p *pastResults) compare(entries []statemachine.Entry, results [][]byte) error {

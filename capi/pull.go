@@ -18,12 +18,15 @@ import (
 // would keep a processor of the runtime.
 type pullHost struct {
 	queue *C.struct_oar_work_queue
+	group C.uint64_t
 	frame *frame
 	none  bool // it has no snapshots
 }
 
-func pulled(q *C.struct_oar_work_queue, f *frame, flags C.uint32_t, past *pastResults, d declared) statemachine.StateMachine {
-	var h host = &pullHost{queue: q, frame: f, none: flags&C.OAR_PULL_NO_SNAPSHOTS != 0}
+func pulled(
+	q *C.struct_oar_work_queue, group C.uint64_t, f *frame, flags C.uint32_t, past *pastResults, d declared,
+) statemachine.StateMachine {
+	var h host = &pullHost{queue: q, group: group, frame: f, none: flags&C.OAR_PULL_NO_SNAPSHOTS != 0}
 	if past != nil && flags&C.OAR_PULL_RESULTS_REPEAT != 0 && flags&C.OAR_PULL_DURABLE == 0 {
 		h = comparedHost{h, past}
 	}
@@ -70,7 +73,7 @@ func (p *pullHost) do(item *C.struct_oar_work_item, take func(data []byte)) (id 
 
 func (p *pullHost) work(kind C.uint32_t) *C.struct_oar_work_item {
 	item := new(C.struct_oar_work_item)
-	item.work.kind, item.work.group = kind, 1
+	item.work.kind, item.work.group = kind, p.group
 	return item
 }
 

@@ -145,13 +145,15 @@ oar_status oar_server_start(oar_server *server) {
 
 void oar_server_is(struct oar_server_object *s, int state) { atomic_store(&s->state, state); }
 
-oar_status oar_server_wait_ready(oar_server *server, int64_t timeout) {
+oar_status oar_server_wait_ready(oar_server *server, int64_t timeout) { return oar_server_wait_group_ready(server, 0, timeout); }
+
+oar_status oar_server_wait_group_ready(oar_server *server, uint64_t group, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_may_wait());
     uintptr_t go = enter(server);
     if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_server_wait_ready(go, timeout, &errand));
+    oar_status status = OAR_APART(oargo_server_wait_ready(go, group == 0 ? OAR_GROUP_DEFAULT : group, timeout, &errand));
     oar_handle_leave(server);
     return status;
 }
@@ -185,6 +187,7 @@ oar_status oar_server_free(oar_server *server) {
     struct oar_server_object *s = oar_handle_end(server, OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;
     OAR_GO(oargo_server_free(s->go));
+    oar_groups_destroy(s);
     oar_machine_destroy(s->machine);
     if (s->log_destroy != NULL) s->log_destroy(s->log_user_data);
     oar_server_object_free(s);

@@ -28,6 +28,8 @@ type serverBox struct {
 	patience  time.Duration // how long closing may take
 	machine   statemachine.StateMachine
 	frames    *frame
+	groups    moreGroups
+	parts     parts
 	log       *logBox                  // nil: no callback
 	addresses map[raft.ServerID]string // where clients reach each server; nil: where servers do
 
@@ -79,7 +81,7 @@ func newServerBox(
 		events: make(map[*eventsBox]struct{}), answers: newDeliverer(&object.door, C.OAR_SERVER),
 	}
 	if object.work != nil {
-		s.machine = pulled(object.work, s.frames, pullFlags, past, d)
+		s.machine = pulled(object.work, C.uint64_t(raft.DefaultGroup), s.frames, pullFlags, past, d)
 	} else {
 		s.machine = pushed(object.machine, s.frames, past, d)
 	}
@@ -112,9 +114,10 @@ func oargo_server_open(
 		return fail(missing{err}, C.OAR_ERR_NOT_FOUND)
 	}
 	past := newPastResults(filepath.Join(c.DataDir(member), "log"), uint64(o.program))
-	s := newServerBox(object, memberOf(c, member.ID, past), c.Timing.CloseTimeout, o.pull_flags, past, declared{
+	d := declared{
 		resultBytesMax: uint64(o.result_bytes_max), application: C.GoString(o.application), version: C.GoString(o.application_version),
-	})
+	}
+	s := newServerBox(object, memberOf(c, member.ID, past), c.Timing.CloseTimeout, o.pull_flags, past, d)
 	for _, m := range c.Members {
 		if m.ClientAddress != "" && m.ClientAddress != m.Address {
 			s.addresses = c.ClientAddresses()
@@ -125,6 +128,7 @@ func oargo_server_open(
 			return fail(err, C.OAR_ERR_CONFIG)
 		}
 	}
+	s.groups, s.parts = moreGroups{config: c, member: member, first: past, declared: d}, configOf(conf).share()
 	enlist(s)
 	*out = s.named()
 	return C.OAR_OK
@@ -211,6 +215,7 @@ func (s *serverBox) close() error {
 			return failed
 		}
 		s.pumped.Wait()
+		s.groups.close()
 	}
 	if !s.answers.end(over) {
 		return fmt.Errorf("%w: a completion callback does not return", server.ErrStuck)
@@ -234,6 +239,8 @@ func oargo_server_free(h C.uintptr_t) {
 	s.answers.end(nil)
 	s.answers.free()
 	s.frames.free()
+	s.groups.free()
+	s.parts.release()
 	cgo.Handle(h).Delete()
 }
 
@@ -241,7 +248,7 @@ func oargo_server_free(h C.uintptr_t) {
 const readyLookEvery = 5 * time.Millisecond
 
 //export oargo_server_wait_ready
-func oargo_server_wait_ready(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_errand) {
+func oargo_server_wait_ready(h C.uintptr_t, group C.uint64_t, timeout C.int64_t, e *C.struct_oar_errand) {
 	apart(e, func() (status C.oar_status) {
 		defer caught(&status)
 		b := serverOf(h)
@@ -255,7 +262,7 @@ func oargo_server_wait_ready(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_e
 		defer ticker.Stop()
 		var want ready
 		for {
-			ok, err := want.look(s)
+			ok, err := want.look(s, raft.GroupID(group))
 			if err != nil || ok {
 				return fail(err, C.OAR_ERR_FENCED)
 			}
@@ -283,8 +290,8 @@ type ready struct {
 // birth, a server that asked for it before it had it may be answered afterwards.
 const refusalLasts = time.Second
 
-func (r *ready) look(s *running) (bool, error) {
-	st, ok := s.GroupStatus(raft.DefaultGroup)
+func (r *ready) look(s *running, group raft.GroupID) (bool, error) {
+	st, ok := s.GroupStatus(group)
 	switch {
 	case st.Refusal == "":
 		r.refused = time.Time{}

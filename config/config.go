@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/persistentlog/dblog"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -37,6 +38,9 @@ type Config struct {
 
 	path  string         // the file that this came from, or empty
 	lines map[string]int // where each key was set in it; 0: by Set
+
+	database   dblog.Opener // nil: log.kind decides
+	ownNetwork Network      // nil: TCP
 }
 
 // Member is one server of the cluster.

@@ -22,7 +22,7 @@ type identity struct {
 }
 
 // kindTitles are the first lines of identity files.
-var kindTitles = map[string]string{"oarlock store": LogPebble, "oarlock segments": LogSegments}
+var kindTitles = map[string]string{"oarlock store": LogPebble, "oarlock segments": LogSegments, "oarlock database": logDatabase}
 
 // storeIn looks whether there is a store in the log directory of a data directory. What does not read in its identity
 // file stays zero: to open the store says what is wrong.
@@ -57,6 +57,12 @@ func storeIn(data string) (found identity, there bool, err error) {
 // kind with which the store that is there could not be used.
 func (c *Config) logKind(m Member) (string, error) {
 	found, there, err := storeIn(c.DataDir(m))
+	if err == nil {
+		err = c.checkDatabase(c.DataDir(m), found)
+	}
+	if c.database != nil {
+		return logDatabase, err
+	}
 	if err != nil || !there || found.kind == c.Log.Kind {
 		return c.Log.Kind, err
 	}

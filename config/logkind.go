@@ -19,7 +19,8 @@ func (c *Config) kindOfNew() string {
 		return c.Log.Kind
 	}
 	for _, m := range c.Members {
-		if found, there, err := storeIn(c.DataDir(m)); err == nil && there && found.kind != "" && found.cluster == c.Cluster {
+		found, there, err := storeIn(c.DataDir(m))
+		if err == nil && there && found.kind != "" && found.kind != logDatabase && found.cluster == c.Cluster {
 			return found.kind
 		}
 	}

@@ -69,7 +69,7 @@ func (s *Server) watchOldCluster(c *Config) {
 		ctx, cancel := s.untilDone()
 		defer cancel()
 		for ctx.Err() == nil {
-			s.SetTrouble("old cluster", old.trouble(ctx, cluster, c.TLS.Enabled()))
+			s.SetTrouble("old cluster", old.trouble(ctx, c.network(), cluster, c.TLS.Enabled()))
 			select {
 			case <-ctx.Done():
 			case <-time.After(oldClusterPause):
@@ -92,14 +92,14 @@ func (s *Server) untilDone() (context.Context, context.CancelFunc) {
 }
 
 // trouble names the servers that run.
-func (o oldCluster) trouble(ctx context.Context, cluster raft.ClusterID, secure bool) error {
+func (o oldCluster) trouble(ctx context.Context, n Network, cluster raft.ClusterID, secure bool) error {
 	answers := answersAs
 	if secure {
 		answers = showsCertificateOf
 	}
 	var running []string
 	for id, address := range o.Servers {
-		if address != "" && answers(ctx, address, cluster) {
+		if address != "" && answers(ctx, n, address, cluster) {
 			running = append(running, fmt.Sprintf("server %s at %s", id, address))
 		}
 	}
@@ -112,11 +112,11 @@ func (o oldCluster) trouble(ctx context.Context, cluster raft.ClusterID, secure 
 }
 
 // answersAs reports whether a server of a cluster answers at an address. Everybody else refuses the cluster's id.
-func answersAs(ctx context.Context, address string, cluster raft.ClusterID) bool {
+func answersAs(ctx context.Context, n Network, address string, cluster raft.ClusterID) bool {
 	ctx, cancel := context.WithTimeout(ctx, oldServerWait)
 	defer cancel()
 	once := func(ctx context.Context, address string) (net.Conn, error) {
-		conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		conn, err := n.Dial(ctx, address)
 		if err != nil {
 			cancel() // nobody is there, and a client would go on trying
 		}
@@ -133,17 +133,17 @@ func answersAs(ctx context.Context, address string, cluster raft.ClusterID) bool
 
 // showsCertificateOf is answersAs where servers accept only the certificates of their own cluster: they show theirs
 // first.
-func showsCertificateOf(ctx context.Context, address string, cluster raft.ClusterID) (shown bool) {
+func showsCertificateOf(ctx context.Context, n Network, address string, cluster raft.ClusterID) (shown bool) {
 	ctx, cancel := context.WithTimeout(ctx, oldServerWait)
 	defer cancel()
-	conn, err := (&tls.Dialer{Config: &tls.Config{
+	conn, err := dialTLS(ctx, n, address, &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		InsecureSkipVerify: true, // nothing is sent: only the certificate is looked at
 		VerifyConnection: func(state tls.ConnectionState) error {
 			shown = len(state.PeerCertificates) > 0 && isServer(state.PeerCertificates[0], cluster) == nil
 			return nil
 		},
-	}}).DialContext(ctx, "tcp", address)
+	})
 	if err == nil {
 		_ = conn.Close() // it was only looked at
 	}

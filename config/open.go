@@ -17,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/logqueue"
 	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/dblog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/persistentlog/pebblelog"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
@@ -55,6 +56,9 @@ func (c *Config) formatStore(m Member, store raft.StoreID) error {
 		return nil
 	}
 	who := persistentlog.Identity{Cluster: c.Cluster, Server: m.ID, Store: store}
+	if c.database != nil {
+		return dblog.Format(c.logDir(m), who, c.database, dblog.Options{})
+	}
 	quiet := slog.New(slog.DiscardHandler)
 	if c.kindOfNew() == LogSegments {
 		return seglog.Format(c.logDir(m), who, c.segmentOptions(quiet))
@@ -241,9 +245,12 @@ func (c *Config) openStore(s *Server, sound bool, logger *slog.Logger) (persiste
 
 // openLog opens a log that is durable.
 func (c *Config) openLog(m Member, kind string, logger *slog.Logger) (log persistentlog.PersistentLog, err error) {
-	if kind == LogSegments {
+	switch {
+	case c.database != nil:
+		log, err = dblog.Open(c.logDir(m), c.database, dblog.Options{Logger: component(logger, "server", m.ID)})
+	case kind == LogSegments:
 		log, err = seglog.Open(c.logDir(m), c.segmentOptions(component(logger, "seglog", m.ID)))
-	} else {
+	default:
 		log, err = pebblelog.Open(c.logDir(m), c.pebbleOptions(component(logger, "pebble", m.ID)))
 	}
 	if errors.Is(err, persistentlog.ErrNotFormatted) {
@@ -285,18 +292,18 @@ func (c *Config) openTransport(s *Server, log persistentlog.PersistentLog, logge
 		return nil, fmt.Errorf("config: no random run id: %w", err)
 	}
 	options.Local.Run = raft.RunID(binary.BigEndian.Uint64(run[:]))
-	if options.Listener, err = s.listen(cmp.Or(s.Member.Listen, s.Member.Address), files.forServers()); err != nil {
+	if options.Listener, err = s.listen(c.network(), cmp.Or(s.Member.Listen, s.Member.Address), files.forServers()); err != nil {
 		return nil, err
 	}
 	s.handed = append(s.handed, closeListener(options.Listener))
+	options.Dial = c.dialWith(files)
 	if files == nil {
 		options.Clients = s.serveClient
 	} else {
-		options.Dial = files.call
 		s.certificates = &certificateWatch{files: files, logger: s.logger}
 	}
 	if s.Member.ClientAddress != "" {
-		if s.clients, err = s.listen(s.Member.ClientAddress, files.forClients()); err != nil {
+		if s.clients, err = s.listen(c.network(), s.Member.ClientAddress, files.forClients()); err != nil {
 			return nil, err
 		}
 		s.handed = append(s.handed, closeListener(s.clients))
@@ -309,8 +316,8 @@ func (c *Config) openTransport(s *Server, log persistentlog.PersistentLog, logge
 	return &addressBook{Transport: t, known: c.peersOf(s.Member)}, nil
 }
 
-func (s *Server) listen(address string, config *tls.Config) (net.Listener, error) {
-	listener, err := net.Listen("tcp", address)
+func (s *Server) listen(n Network, address string, config *tls.Config) (net.Listener, error) {
+	listener, err := n.Listen(address)
 	if err != nil {
 		return nil, fmt.Errorf("config: server %d: %w", s.Member.ID, err)
 	}

@@ -23,7 +23,7 @@ func (c *Config) othersClient(m Member) (*client.Client, error) {
 	if len(addresses) == 0 {
 		return nil, fmt.Errorf("%w: the configuration names no other server that could fill a new one", ErrNotRepaired)
 	}
-	dial, err := ClientDial(c.TLSFor(m))
+	dial, err := c.ClientDial(c.TLSFor(m))
 	if err != nil {
 		return nil, err
 	}

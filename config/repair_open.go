@@ -39,6 +39,8 @@ func (c *Config) openSoundStore(
 	switch {
 	case !errors.Is(err, persistentlog.ErrDamaged):
 		return log, snapshots, err
+	case !c.Log.Repair && c.database != nil:
+		return nil, nil, fmt.Errorf("%w. To replace the store by a new one, which the other servers fill: set log.repair", err)
 	case !c.Log.Repair:
 		return nil, nil, fmt.Errorf("%w. To replace the store by a new one, which the other servers fill: oarlock repair %s %d",
 			err, c.named(), m.ID)

@@ -225,5 +225,5 @@ func TestRestoredServerReportsThatTheOldClusterRuns(t *testing.T) {
 	}
 	require.Contains(t, s.Status().Troubles[0], "the old cluster "+old.Cluster.String()+" still runs")
 	require.Contains(t, s.Status().Troubles[0], "stop server 1 at "+old.Members[0].Address)
-	require.False(t, answersAs(t.Context(), c.Members[0].Address, old.Cluster), "the new server is none of the old ones")
+	require.False(t, answersAs(t.Context(), tcpNetwork{}, c.Members[0].Address, old.Cluster), "the new server is none of the old ones")
 }

@@ -53,6 +53,9 @@ func OpenStopped(dir, scratch string) (_ *Stopped, err error) {
 		return nil, fmt.Errorf("config: %s: %w: its first line is unknown",
 			filepath.Join(dir, logName, identityName), persistentlog.ErrDamaged)
 	}
+	if err := Default().checkDatabase(dir, found); err != nil {
+		return nil, err
+	}
 	s := &Stopped{Dir: dir}
 	defer func() {
 		if err != nil {

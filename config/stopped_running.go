@@ -14,7 +14,7 @@ func (s *Stopped) Running(ctx context.Context) (running []raft.Member) {
 	var probes sync.WaitGroup
 	for i, m := range s.Members {
 		probes.Go(func() { // a data directory does not record whether its cluster uses TLS
-			answers[i] = showsCertificateOf(ctx, m.Address, s.Cluster) || answersAs(ctx, m.Address, s.Cluster)
+			answers[i] = showsCertificateOf(ctx, tcpNetwork{}, m.Address, s.Cluster) || answersAs(ctx, tcpNetwork{}, m.Address, s.Cluster)
 		})
 	}
 	probes.Wait()

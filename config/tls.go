@@ -63,11 +63,7 @@ func ClientTLS(t TLS) (*tls.Config, error) {
 // Renewed files are used from the next connection on. If new files cannot be used, the old ones stay in use, and errors
 // of connections say so.
 func ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, error), error) {
-	files, err := openClientTLS(t)
-	if err != nil || files == nil {
-		return nil, err
-	}
-	return files.call, nil
+	return new(Config).ClientDial(t)
 }
 
 func openClientTLS(t TLS) (*tlsFiles, error) {
@@ -85,8 +81,8 @@ func openClientTLS(t TLS) (*tlsFiles, error) {
 }
 
 // call connects to a server with what the files have now.
-func (f *tlsFiles) call(ctx context.Context, address string) (net.Conn, error) {
-	conn, err := (&tls.Dialer{Config: f.latest().dial}).DialContext(ctx, "tcp", address)
+func (f *tlsFiles) call(ctx context.Context, n Network, address string) (net.Conn, error) {
+	conn, err := dialTLS(ctx, n, address, f.latest().dial)
 	if err == nil {
 		return conn, nil
 	}

@@ -113,6 +113,9 @@ func (c *Config) clashes() []error {
 	if join := "timing.join_timeout"; c.Timing.JoinTimeout < c.Timing.ElectionTimeoutMax {
 		found = append(found, c.wrong(join, "%s must be at least %s, so that a short delay does not end the change", c.shown(join), c.shown(high)))
 	}
+	if c.database != nil && c.Log.Kind == LogMemory {
+		found = append(found, c.wrong("log.kind", "the application keeps the log in its database, not in memory: remove this key"))
+	}
 	if kinds := []string{LogPebble, LogSegments, LogMemory}; !slices.Contains(kinds, c.Log.Kind) {
 		found = append(found, c.wrong("log.kind", "unknown kind %q%s", c.Log.Kind, didYouMean(c.Log.Kind, kinds)))
 	}

@@ -417,7 +417,7 @@ OAR_API oar_status oar_results_end(oar_results *results);
 /* Appends bytes to an answer. */
 OAR_API oar_status oar_buf_append(oar_buf *buf, const void *bytes, size_t bytes_len);
 
-/* Adds a stored record in `load`. */
+/* Adds a stored record in `load`, or in `read` of a database. */
 OAR_API oar_status oar_records_add(oar_records *records, const void *key, size_t key_len, const void *value, size_t value_len);
 
 /* Writes the next bytes of a snapshot. If it fails, return its status from snapshot_write. */
@@ -1123,6 +1123,133 @@ OAR_API oar_status oar_events_next(oar_events *events, int64_t timeout, oar_even
 
 /* Ends the subscription. NULL is allowed. */
 OAR_API oar_status oar_events_free(oar_events *events);
+
+/* ---- Several groups ---------------------------------------------------------------------------------------------- */
+
+/* Since ABI 1.2. Each group has its own state machine, log entries, members and leader. The groups of a server share
+ * its store, its syncs, its connections and the settings of its configuration. Callbacks of different groups may run
+ * at the same time. If a state machine fails, only its group stops: oar_server_wait_stopped waits for all of them. */
+typedef struct oar_group_options {
+    uint32_t struct_size;
+    uint32_t flags;                    /* OAR_OPEN_ bits */
+    const oar_state_machine *machine;  /* it is copied. NULL if the server has OAR_SERVER_PULL: see oar_work.group */
+    void *machine_user_data;
+    uint32_t pull_flags;               /* with OAR_SERVER_PULL: OAR_PULL_ bits */
+    uint32_t reserved;                 /* 0 */
+    /* The ids of the initial voters, which must be members of the configuration. The group begins when all of them have
+     * opened it with the same list. After that, the list is only checked, and may be empty. A server that is not listed
+     * waits until oar_change_membership adds it to this group. */
+    const uint64_t *members;
+    size_t member_count;
+    uint64_t result_bytes_max;         /* as in oar_server_options */
+} oar_group_options;
+
+/* A store from oar_server_format_joining or oar_server_restore may replace a lost disk, so it waits to be added even
+ * if its server is listed. This flag lets it be an initial voter. Never set it for a group that is older than the
+ * store: that can create a second, empty group with the same number. */
+#define OAR_OPEN_NEW_GROUP 1u
+
+/* Opens a group with a number above OAR_GROUP_DEFAULT. Call it after each oar_server_start. The group runs until the
+ * server is closed. After a failure, destroy is not called. OAR_ERR_ORDER: the group is already open. OAR_ERR_CONFIG:
+ * the members are invalid, or log.repair is set. OAR_ERR_UNSUPPORTED: the server belongs to an oar_cluster. */
+OAR_API oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_group_options *options);
+
+/* Like oar_server_wait_ready, which waits only for OAR_GROUP_DEFAULT. */
+OAR_API oar_status oar_server_wait_group_ready(oar_server *server, uint64_t group, int64_t timeout);
+
+/* ---- The log in your database ------------------------------------------------------------------------------------ */
+
+/* The keys from `from` up to, and not including, `to`. Keys are ordered as by memcmp, and a key comes before longer
+ * ones that begin with it. This struct never changes, because callbacks receive arrays of it. */
+typedef struct oar_key_range {
+    const void *from;
+    size_t from_len;
+    const void *to;
+    size_t to_len;
+} oar_key_range;
+
+/* Since ABI 1.2. A database with ordered keys, such as SQLite, RocksDB or LMDB, in which the library keeps the log.
+ * Keys have 1 to 64 bytes. Values are not empty, and may be as large as sizes.block_bytes_max. The library adds
+ * checksums, and notices lost writes. Snapshots stay in the data directory.
+ *
+ * The callbacks of one open database are called one at a time, on a thread of the library that may change. They may
+ * block. Their arguments are valid until they return. To fail, return oar_fail("what and why"). If the stored data is
+ * damaged, call oar_fail and return OAR_ERR_DAMAGED: log.repair then replaces the store. */
+typedef struct oar_database {
+    uint32_t struct_size;
+    uint32_t flags; /* 0 */
+
+    /* Required. Opens the database of one store, and sets *db for the other callbacks. With OAR_DATABASE_CREATE it must
+     * be empty. Keep its files in `directory`, which exists for this purpose. Or use a table of a larger database,
+     * named after `name`: the id of the store as 32 hexadecimal digits. */
+    oar_status (*open)(void *user_data, const char *directory, const char *name, uint32_t flags, void **db);
+
+    /* Required. Deletes the keys in the ranges and then stores the records, in one transaction. A record replaces one
+     * with the same key. Return OAR_OK only when this and all earlier transactions survive a power failure. After a
+     * failure all groups of the server stop with cause OAR_ERR_STORAGE, and only close is called. */
+    oar_status (*write)(void *db, const oar_key_range *deleted, size_t deleted_count, const oar_record *records,
+                        size_t record_count);
+
+    /* Required. Returns the first records of a range with oar_records_add, in order: at least one, unless the range has
+     * none. Stop when their values have bytes_wanted bytes, or earlier. */
+    oar_status (*read)(void *db, const oar_key_range *range, size_t bytes_wanted, oar_records *records);
+
+    /* Required. Releases db, even if it fails. Called once for each successful open. */
+    oar_status (*close)(void *db);
+
+    /* Optional. Releases user_data. Called once, when the configuration and all its servers and clients are freed. */
+    void (*destroy)(void *user_data);
+
+    /* Optional, and called only by oar_database_check. crash is called instead of close, and loses what a power
+     * failure would. fail_next_write makes the next write fail at a step that `seed` determines. */
+    void (*crash)(void *db);
+    void (*fail_next_write)(void *db, uint64_t seed);
+} oar_database;
+
+#define OAR_DATABASE_CREATE 1u /* the store is being formatted */
+
+/* Makes all later calls that format, restore or open a server with this configuration use the database. The callbacks
+ * are copied. A store that was formatted with a database opens only with one, and the reverse. OAR_ERR_ORDER: the
+ * configuration already has a database. After a failure, destroy is not called. */
+OAR_API oar_status oar_config_use_database(oar_config *config, const oar_database *database, void *user_data);
+
+/* Runs the conformance suite of logs, with about a hundred new databases and thousands of writes. Their files are in a
+ * temporary folder in `directory` (NULL: that of the system). It checks durability only with crash, and atomicity only
+ * with fail_next_write. It does not call destroy. OAR_ERR_CHECK_FAILED: oar_last_error() names the broken rule. */
+OAR_API oar_status oar_database_check(const oar_database *database, void *user_data, const char *directory);
+
+/* ---- Your own connections ---------------------------------------------------------------------------------------- */
+
+/* Since ABI 1.2. Creates the sockets of servers and clients, for example Unix sockets or connections through a proxy.
+ * For anything that is not a socket, pass its bytes through a Unix socket. Addresses keep the form host:port, and you
+ * decide what they mean. If the configuration has TLS, it runs over these connections.
+ *
+ * The callbacks run on threads of the library, several at the same time. After OAR_OK, *fd belongs to the library. It
+ * must be a socket of type SOCK_STREAM in AF_UNIX, AF_INET or AF_INET6. To fail, return oar_fail("what and why"). */
+typedef struct oar_network {
+    uint32_t struct_size;
+    uint32_t flags; /* 0 */
+
+    /* Required for servers. Returns a socket on which listen() was called. The library never deletes the file of a Unix
+     * socket. After a failure, oar_server_start returns OAR_ERR_ADDRESS. */
+    oar_status (*listen)(void *user_data, const char *address, int *fd);
+
+    /* Required. Returns a connected socket. After a failure the library tries again later. If it has to wait, it must
+     * also poll cancel_fd, and fail when that is readable: the attempt has timed out, or a close is waiting for it. Do
+     * not read or close cancel_fd. */
+    oar_status (*connect)(void *user_data, const char *address, int cancel_fd, int *fd);
+
+    /* Optional. As in oar_database. */
+    void (*destroy)(void *user_data);
+} oar_network;
+
+/* Makes all servers and clients that are opened later with this configuration use the network. The callbacks are
+ * copied. OAR_ERR_ORDER: the configuration already has a network. After a failure, destroy is not called. */
+OAR_API oar_status oar_config_use_network(oar_config *config, const oar_network *network, void *user_data);
+
+/* Runs the conformance suite of transports. Its addresses are 127.0.0.1 with ports that are free. It does not call
+ * destroy. OAR_ERR_CHECK_FAILED: oar_last_error() names the broken rule. */
+OAR_API oar_status oar_network_check(const oar_network *network, void *user_data);
 
 /* ---- For tests: a cluster in memory ------------------------------------------------------------------------------ */
 

@@ -1,8 +1,10 @@
 /* Checks, threads and the running of phases. */
 #include "harness.h"
 
+#include <dirent.h>
 #include <ftw.h>
 #include <stdarg.h>
+#include <sys/resource.h>
 
 /* ---- Checks ---- */
 
@@ -56,6 +58,15 @@ static oar_error_detail detail(void) {
 oar_status cause(void) { return detail().cause; }
 uint32_t class_bits(void) { return detail().class_bits; }
 
+int entries_of(const char *folder) {
+    int count = 0;
+    DIR *dir = opendir(folder);
+    CHECK(dir != NULL);
+    while (readdir(dir) != NULL) count++;
+    (void)closedir(dir);
+    return count;
+}
+
 /* ---- Threads ---- */
 
 pthread_t spawn(void *(*run)(void *), void *argument) {
@@ -97,6 +108,7 @@ static const struct phase *const areas[] = {
     arguments_phases, structs_phases, errors_phases, config_phases, one_phases, sessions_phases, three_phases, ways_phases, loops_phases, calls_phases,
     machine_phases, stuck_phases, deadlock_phases, signals_phases, durable_phases, events_phases, pull_phases, closing_phases,
     fork_phases, damage_phases, cluster_phases, members_phases, reads_phases, check_phases, leaks_phases, backup_phases,
+    groups_phases, database_phases, network_phases,
 };
 
 enum { AREAS = sizeof areas / sizeof areas[0], PHASE_SECONDS = 300 };
@@ -153,14 +165,16 @@ static void launch(struct child *c, const char *self, const struct phase *p) {
 /* Waits for one of the children and reports it. Returns whether it passed. */
 static bool reap(struct child *children, int count) {
     int status = 0;
-    pid_t pid = waitpid(-1, &status, 0);
+    struct rusage used;
+    pid_t pid = wait4(-1, &status, 0, &used);
     for (int i = 0; i < count; i++) {
         struct child *c = &children[i];
         if (c->pid != pid) continue;
         c->pid = 0;
         (void)nftw(c->dir, unlink_one, 16, FTW_DEPTH | FTW_PHYS);
         bool ok = WIFEXITED(status) && WEXITSTATUS(status) == 0;
-        printf("%s %s (%.1fs)", ok ? "ok    " : "FAILED", c->phase->name, (double)(now() - c->since) / 1e9);
+        printf("%s %s (%.1fs, %.1fs of a processor)", ok ? "ok    " : "FAILED", c->phase->name, (double)(now() - c->since) / 1e9,
+               (double)(used.ru_utime.tv_sec + used.ru_stime.tv_sec) + (double)(used.ru_utime.tv_usec + used.ru_stime.tv_usec) / 1e6);
         if (WIFSIGNALED(status)) printf(" by signal %d%s", WTERMSIG(status), WTERMSIG(status) == SIGALRM ? ": it hangs" : "");
         printf("\n");
         fflush(stdout);

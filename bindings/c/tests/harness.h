@@ -50,6 +50,9 @@ AREA(reads);
 AREA(check);
 AREA(leaks);
 AREA(backup);
+AREA(groups);
+AREA(database);
+AREA(network);
 
 /* ---- Checks ---- */
 
@@ -85,6 +88,7 @@ void check_text(const char *text, const char *part, const char *file, int line);
 
 int64_t now(void); /* monotonic nanoseconds */
 void pause_a_little(void);
+int entries_of(const char *folder); /* counts threads or open files, with a folder of /proc */
 oar_status cause(void);    /* of the last failure */
 uint32_t class_bits(void); /* the same */
 

@@ -1,7 +1,7 @@
 /* Many servers, one after the other: nothing is left of them. */
 #include "harness.h"
 
-#include <dirent.h>
+#include <sys/time.h>
 
 static struct machine machine;
 
@@ -11,16 +11,6 @@ static long resident(void) { /* bytes */
     CHECK(f != NULL && fscanf(f, "%ld %ld", &size, &pages) == 2);
     (void)fclose(f);
     return pages * sysconf(_SC_PAGESIZE);
-}
-
-/* How many threads or open files the process has, by a folder of /proc. */
-static int entries_of(const char *folder) {
-    int count = 0;
-    DIR *dir = opendir(folder);
-    CHECK(dir != NULL);
-    while (readdir(dir) != NULL) count++;
-    (void)closedir(dir);
-    return count;
 }
 
 static void one_life(oar_config *config, bool everything) {
@@ -60,6 +50,16 @@ static void at_base(oar_counts base) {
     CHECK(c.configs == base.configs && c.servers == 0 && c.clients == 0 && c.calls == 0 && c.queues == 0 && c.events == 0);
 }
 
+static int signals;
+static void count_signal(int signal) { (void)signal, ADD(signals); }
+
+/* A signal for each millisecond of processor time, to a handler without SA_ONSTACK and SA_RESTART. */
+static void begin_signals(void) {
+    const struct sigaction action = {.sa_handler = count_signal};
+    const struct itimerval often = {{0, 1000}, {0, 1000}};
+    CHECK(sigaction(SIGPROF, &action, NULL) == 0 && setitimer(ITIMER_PROF, &often, NULL) == 0);
+}
+
 static void servers(int count, int every) {
     long early = 0;
     machine_init(&machine);
@@ -81,7 +81,12 @@ static void servers(int count, int every) {
     OK(oar_config_free(config));
 }
 
-static void in_memory(void) { servers(getenv("ASAN_OPTIONS") == NULL ? 950 : 200, 5); }
+static void in_memory(void) {
+    const struct itimerval never = {{0, 0}, {0, 0}};
+    begin_signals();
+    servers(getenv("ASAN_OPTIONS") == NULL ? 1000 : 200, 5);
+    CHECK(setitimer(ITIMER_PROF, &never, NULL) == 0 && GET(signals) > 0);
+}
 
 static void on_disk(void) {
     machine_init(&machine);

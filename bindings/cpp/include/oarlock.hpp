@@ -19,6 +19,7 @@
 
 #include <oarlock/basics.hpp>  // IWYU pragma: export
 #include <oarlock/machine.hpp> // IWYU pragma: export
+#include <oarlock/parts.hpp>   // IWYU pragma: export
 #include <oarlock/cluster.hpp> // IWYU pragma: export
 
 #endif

@@ -13,6 +13,7 @@
 #include <netinet/in.h>
 #include <sstream>
 #include <sys/socket.h>
+#include <sys/un.h>
 #include <thread>
 #include <unistd.h>
 
@@ -322,11 +323,69 @@ static void checks() {
     CHECK(Words::alive == 0);
 }
 
+using Rows = std::map<std::string, std::string, std::less<>>;
+
+struct Table : oarlock::Database {
+    explicit Table(Rows &all) : rows(all) {}
+    void write(const std::vector<oarlock::KeyRange> &deleted, const oarlock::Records &records) override {
+        for (const auto &range : deleted) rows.erase(rows.lower_bound(range.from), rows.lower_bound(range.to));
+        for (const auto &record : records) rows[std::string(record.key)] = *record.value;
+    }
+    void read(oarlock::KeyRange range, const std::function<bool(Bytes, Bytes)> &add) override {
+        if (rows.count("damage") > 0) throw oarlock::Damaged("page 7");
+        for (auto at = rows.lower_bound(range.from); at != rows.lower_bound(range.to) && add(at->first, at->second);) ++at;
+    }
+    Rows &rows;
+};
+
+struct Sockets : oarlock::Network {
+    template <class F> int open(const std::string &address, F attach) const {
+        sockaddr_un at{AF_UNIX, {}};
+        CHECK(!unplugged);
+        address.copy(at.sun_path, sizeof at.sun_path - 1);
+        const int fd = socket(AF_UNIX, SOCK_STREAM, 0);
+        CHECK(attach(fd, reinterpret_cast<sockaddr *>(&at), sizeof at) == 0);
+        return fd;
+    }
+    int listen(const std::string &address) override {
+        std::filesystem::remove(address);
+        const int fd = open(address, ::bind);
+        CHECK(::listen(fd, 16) == 0);
+        return fd;
+    }
+    int connect(const std::string &address, int) override { return open(address, ::connect); }
+    bool unplugged = false;
+};
+
+static void own_parts() {
+    std::map<std::string, Rows> tables;
+    const auto open = [&](const std::string &, const std::string &name, bool) { return std::make_unique<Table>(tables[name]); };
+    auto config = oarlock::Config::generate(1, "data", 7101);
+    config.use_database(open).use_network(std::make_unique<Sockets>()).format(1);
+    for (const char *count : {"1", "2"}) {
+        oarlock::Server server(config, 1, words());
+        server.open_group(2, words(), {1});
+        failure([&] { server.open_group(2, words(), {1}); }, OAR_ERR_ORDER);
+        server.wait_ready(patience), server.wait_ready(patience, 2);
+        oarlock::ClientOptions options;
+        options.group = 2;
+        CHECK(oarlock::Client(config, options).propose("a", patience) == count);
+        CHECK(server.query("a", patience) == "0" && server.group_info(2).group == 2);
+    }
+    tables.begin()->second["damage"] = "yes";
+    CHECK(has(failure([&] { oarlock::Server(config, 1, words()); }, OAR_ERR_DAMAGED).what(), "page 7") && Words::alive == 0);
+    /* A Table keeps all rules before the one about failed writes. */
+    CHECK(has(failure([&] { oarlock::testing::check_database(open, true); }, OAR_ERR_CHECK_FAILED).what(), "reported success"));
+    Sockets sockets;
+    sockets.unplugged = true;
+    CHECK(has(failure([&] { oarlock::testing::check_network(sockets); }, OAR_ERR_CHECK_FAILED).what(), "unplugged"));
+}
+
 int main(int argc, char **argv) {
     const std::pair<const char *, void (*)()> tests[] = {
         {"bytes", bytes}, {"errors", errors}, {"configurations", configurations}, {"calls", calls}, {"members", members},
         {"exceptions-in-apply", exceptions_in_apply}, {"restarts", restarts}, {"what-cannot-start", what_cannot_start},
-        {"optional-parts", optional_parts}, {"checks", checks},
+        {"optional-parts", optional_parts}, {"checks", checks}, {"own-parts", own_parts},
     };
     int failed = 0;
     std::setbuf(stdout, nullptr);

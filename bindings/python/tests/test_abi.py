@@ -15,6 +15,7 @@ import oarlock.testing
 from oarlock import _abi, _abi_backup, _abi_orders, _abi_testing, _errors, _status
 
 # What the header has and this package does not, and why.
+BUILT_IN_PARTS = "a server in Python has one group, a built-in log and TCP"
 FUNCTIONS_LEFT_OUT = {
     **dict.fromkeys(
         ("oar_propose_async", "oar_query_async", "oar_client_propose_async", "oar_client_query_async", "oar_order_async",
@@ -25,6 +26,11 @@ FUNCTIONS_LEFT_OUT = {
         ("oar_results_append", "oar_results_end"),
         "a result in pieces; Python's are whole",
     ),
+    **dict.fromkeys(
+        ("oar_server_open_group", "oar_server_wait_group_ready", "oar_config_use_database", "oar_database_check",
+         "oar_config_use_network", "oar_network_check"),
+        BUILT_IN_PARTS,
+    ),
     "oar_records_add": "for pushed machines",
     "oar_client_backup": "oar_client_backup_with without options is the same",
     "oar_server_restore": "oar_server_restore_with without options is the same",
@@ -32,9 +38,11 @@ FUNCTIONS_LEFT_OUT = {
     "oar_client_members_json": "the members come as a Membership",
 }
 STRUCTS_LEFT_OUT = {
+    **dict.fromkeys(("oar_group_options", "oar_key_range", "oar_database", "oar_network"), BUILT_IN_PARTS),
     "oar_log_record": "for a log callback; Python takes log lines as events",
 }
 NUMBERS_LEFT_OUT = {
+    **dict.fromkeys(("OAR_OPEN_NEW_GROUP", "OAR_DATABASE_CREATE"), BUILT_IN_PARTS),
     "OAR_GROUP_DEFAULT": "this package passes 0, which is the same",
     "OAR_SECOND": "Python counts in seconds",
     "OAR_MILLISECOND": "Python counts in seconds",

@@ -3,6 +3,7 @@
 #define OARLOCK_CLUSTER_HPP
 
 #include <oarlock/machine.hpp>
+#include <oarlock/parts.hpp>
 
 #include <future>
 #include <vector>
@@ -41,6 +42,23 @@ class Config {
     }
     /* Writes a new file. It never overwrites one. */
     void write(const std::string &path) const { check(oar_config_write_file(handle(), path.c_str())); }
+
+    /* Keeps the log in your database. Call it before you format, restore or open a server. */
+    Config &use_database(OpenDatabase open) {
+        auto kept = std::make_unique<OpenDatabase>(std::move(open));
+        const auto callbacks = detail::database_callbacks();
+        check(oar_config_use_database(handle(), &callbacks, kept.get()));
+        (void)kept.release(); /* the library destroys it */
+        return *this;
+    }
+    /* Servers and clients that are opened later get their sockets from `network`. */
+    Config &use_network(std::unique_ptr<Network> network) {
+        if (network == nullptr) throw std::invalid_argument("oarlock: the network is null");
+        const auto callbacks = detail::network_callbacks();
+        check(oar_config_use_network(handle(), &callbacks, network.get()));
+        (void)network.release(); /* the library destroys it */
+        return *this;
+    }
 
     /* Creates the store of an initial member of a new cluster. Call it once for each member. */
     void format(std::uint64_t server_id) const { check(oar_server_format(handle(), server_id)); }
@@ -237,8 +255,19 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
         check(oar_server_start(handle()));
     }
 
+    /* Opens another group, with the initial members and the flags of oar_group_options. */
+    void open_group(std::uint64_t group, Machine machine, const std::vector<std::uint64_t> &initial, std::uint32_t flags = 0) {
+        auto host = std::make_unique<Host>(std::move(machine));
+        const auto callbacks = host->callbacks();
+        Defaults<oar_group_options> o;
+        o.machine = &callbacks, o.machine_user_data = host.get(), o.flags = flags;
+        o.members = initial.data(), o.member_count = initial.size();
+        check(oar_server_open_group(handle(), group, &o));
+        (void)host.release(); /* the server destroys it */
+    }
+
     /* Waits until the server knows a leader, and has executed everything that was committed at that moment. */
-    void wait_ready(Timeout timeout = forever) { check(oar_server_wait_ready(handle(), timeout.count())); }
+    void wait_ready(Timeout timeout = forever, std::uint64_t group = 0) { check(oar_server_wait_group_ready(handle(), group, timeout.count())); }
     /* Waits until the server has stopped. Throws the reason, unless it was closed. */
     void wait_stopped(Timeout timeout = forever) {
         const oar_status status = oar_server_wait_stopped(handle(), timeout.count());
@@ -249,13 +278,13 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
     void close() { check(oar_server_close(handle())); }
 
     /* Waits until this server has executed everything that was acknowledged before the call. */
-    void barrier(Timeout timeout = forever) { check(oar_barrier(handle(), 0, timeout.count())); }
+    void barrier(Timeout timeout = forever, std::uint64_t group = 0) { check(oar_barrier(handle(), group, timeout.count())); }
     /* Takes a snapshot, and returns when it is durable. */
-    void snapshot(Timeout timeout = forever) { check(oar_server_snapshot(handle(), 0, timeout.count())); }
+    void snapshot(Timeout timeout = forever, std::uint64_t group = 0) { check(oar_server_snapshot(handle(), group, timeout.count())); }
     /* Role, leader, indexes and more, with the members of oarlock.h. */
-    Defaults<oar_group_info> group_info() const {
+    Defaults<oar_group_info> group_info(std::uint64_t group = 0) const {
         Defaults<oar_group_info> info;
-        check(oar_server_group_info(handle(), 0, &info));
+        check(oar_server_group_info(handle(), group, &info));
         return info;
     }
     /* The change that makes this server a voter. */

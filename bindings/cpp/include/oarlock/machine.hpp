@@ -205,10 +205,7 @@ class Host {
         return m;
     }
 
-  private:
-    static Host &of(void *host) noexcept { return *static_cast<Host *>(host); }
-
-    /* Runs a part of the state machine. An exception becomes a failure with its text. */
+    /* Runs code of the application. An exception becomes a failure with its text. */
     template <class F> static oar_status guarded(F &&run) noexcept {
         try {
             run();
@@ -219,6 +216,9 @@ class Host {
             return oar_fail("an exception that is not a std::exception");
         }
     }
+
+  private:
+    static Host &of(void *host) noexcept { return *static_cast<Host *>(host); }
 
     static oar_status apply(void *host, const oar_entry *entries, std::size_t count, oar_results *results) noexcept {
         return guarded([&] {

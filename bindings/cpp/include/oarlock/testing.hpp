@@ -123,6 +123,19 @@ inline std::string simulate(const Factory &factory, const Generator &command = {
     return checked(oar_sim_run, factory, command, query, options);
 }
 
+/* Runs oar_database_check. Set can_fail if the database overrides fail_next_write. */
+inline void check_database(OpenDatabase open, bool can_fail = false, const char *directory = nullptr) {
+    auto callbacks = oarlock::detail::database_callbacks();
+    if (!can_fail) callbacks.fail_next_write = nullptr;
+    check(oar_database_check(&callbacks, &open, directory));
+}
+
+/* Runs oar_network_check. */
+inline void check_network(Network &network) {
+    const auto callbacks = oarlock::detail::network_callbacks();
+    check(oar_network_check(&callbacks, &network));
+}
+
 } // namespace oarlock::testing
 
 #endif

@@ -1,0 +1,201 @@
+/* Several groups in one server. */
+#include "harness.h"
+
+static const uint64_t ids[] = {1, 2, 3};
+static struct machine machines[3][4]; /* by server and group */
+
+static oar_group_options options_of(struct machine *m, size_t members) {
+    oar_group_options o;
+    OAR_INIT(&o);
+    machine_init(m);
+    o.machine = &machine_full, o.machine_user_data = m, o.members = ids, o.member_count = members;
+    return o;
+}
+
+/* A server with groups 1 to 3. */
+static oar_server *with_groups(oar_config *config, uint64_t id, size_t members) {
+    machine_init(&machines[id - 1][1]);
+    oar_server *server = started(config, id, &machine_full, &machines[id - 1][1]);
+    for (uint64_t group = 2; group <= 3; group++) {
+        oar_group_options o = options_of(&machines[id - 1][group], members);
+        OK(oar_server_open_group(server, group, &o));
+    }
+    return server;
+}
+
+static oar_status propose_in(oar_server *server, uint64_t group, const char *command) {
+    oar_propose_options o;
+    OAR_INIT(&o);
+    o.group = group;
+    oar_status status = oar_server_wait_group_ready(server, group, PATIENCE);
+    return status != OAR_OK ? status : oar_propose(server, &o, command, strlen(command), PATIENCE, NULL, NULL);
+}
+
+static void restart(void) {
+    struct machine *m = machines[0];
+    oar_config *config = cluster(1, false);
+    for (long run = 1; run <= 2; run++) {
+        oar_server *server = with_groups(config, 1, run == 1 ? 1 : 0);
+        OK(propose_in(server, 1, "+1"));
+        OK(propose_in(server, 2, "+20"));
+        OK(propose_in(server, 3, "+300"));
+        OK(oar_server_snapshot(server, 3, PATIENCE));
+        OK(oar_server_free(server));
+        CHECK(m[1].sum == run && m[2].sum == 20 * run && m[3].sum == 300 * run && m[3].restored == run - 1);
+        CHECK(m[1].destroyed == 1 && m[2].destroyed == 1 && m[3].destroyed == 1);
+    }
+    /* A machine that does not start empty stops its own group only. */
+    machine_init(&m[1]);
+    oar_server *server = started(config, 1, &machine_full, &m[1]);
+    oar_group_options o = options_of(&m[2], 1);
+    m[2].sum = 40;
+    OK(oar_server_open_group(server, 2, &o));
+    SAYS(oar_server_wait_group_ready(server, 2, PATIENCE), OAR_ERR_FENCED, "results-2.json");
+    IS(propose_in(server, 3, "+1"), OAR_ERR_NO_GROUP);
+    OK(propose_in(server, 1, "+1"));
+    OK(oar_server_free(server));
+    OK(oar_config_free(config));
+}
+
+/* Two of three servers begin a group, and add the third. */
+static void members(void) {
+    oar_client_options o;
+    oar_client *client;
+    oar_identity who;
+    oar_change joins;
+    oar_order order;
+    char *address;
+    OAR_INIT(&o), OAR_INIT(&who), OAR_INIT(&joins), OAR_INIT(&order);
+    oar_config *config = cluster(3, false);
+    oar_server *s[3] = {with_groups(config, 1, 2), with_groups(config, 2, 2), with_groups(config, 3, 2)};
+    o.group = 2;
+    OK(oar_client_open(config, &o, &client));
+    OK(oar_client_propose(client, NULL, "+5", 2, PATIENCE, NULL, NULL));
+    CHECK(GET(machines[2][2].sum) == 0);
+    OK(oar_server_identity(s[2], &who));
+    OK(oar_config_value(config, "member.3.address", &address));
+    joins.kind = OAR_CHANGE_ADD_VOTER, joins.id = 3, joins.address = address;
+    memcpy(joins.store, who.store, sizeof joins.store);
+    order.changes = &joins, order.change_count = 1;
+    OK(oar_client_change_membership(client, &order, PATIENCE, NULL, NULL));
+    OK(oar_server_close(s[0]));
+    OK(oar_client_propose(client, NULL, "+2", 2, PATIENCE, NULL, NULL));
+    EVENTUALLY(GET(machines[2][2].sum) == 7);
+    CHECK(GET(machines[1][1].sum) == 0 && GET(machines[1][3].sum) == 0);
+    oar_free(address);
+    OK(oar_client_free(client));
+    for (int i = 0; i < 3; i++) OK(oar_server_free(s[i]));
+    OK(oar_config_free(config));
+}
+
+/* The same program on a replaced disk must not begin its groups again. */
+static void replaced(void) {
+    oar_group_info info;
+    OAR_INIT(&info);
+    oar_config *config = cluster(1, true);
+    set(config, "log.kind", "segments");
+    OK(oar_server_format_joining(config, 1));
+    oar_server *server = with_groups(config, 1, 1);
+    oar_group_options o = options_of(&machines[0][0], 1);
+    o.flags = OAR_OPEN_NEW_GROUP;
+    OK(oar_server_open_group(server, UINT64_MAX, &o));
+    OK(propose_in(server, UINT64_MAX, "+1"));
+    OK(oar_server_group_info(server, 2, &info));
+    CHECK(info.voters == 0 && info.term == 0);
+    OK(oar_server_free(server));
+    OK(oar_config_free(config));
+}
+
+static void *works(void *server) {
+    const uint32_t length = 0;
+    oar_work work;
+    for (OAR_INIT(&work);;) {
+        OK(oar_work_next(server, OAR_WORK_ALL, PATIENCE, &work));
+        if (work.kind == OAR_WORK_CLOSED) return NULL;
+        CHECK(work.kind == OAR_WORK_APPLY && work.group == work.entries[0].command_len);
+        OK(oar_work_done(server, work.id, OAR_OK, &length, sizeof length));
+    }
+}
+
+static void pulled(void) {
+    oar_server_options first;
+    oar_server *server;
+    oar_config *config = cluster(1, true);
+    oar_group_options o = options_of(machines[0], 1);
+    OAR_INIT(&first);
+    first.flags = OAR_SERVER_PULL, first.pull_flags = OAR_PULL_NO_SNAPSHOTS;
+    OK(oar_server_open(config, 1, &first, &server));
+    OK(oar_server_start(server));
+    SAYS(oar_server_open_group(server, 4, &o), OAR_ERR_ARGUMENT, "OAR_SERVER_PULL");
+    o.machine = NULL, o.pull_flags = OAR_PULL_NO_SNAPSHOTS;
+    OK(oar_server_open_group(server, 4, &o));
+    pthread_t worker = spawn(works, server);
+    OK(propose_in(server, 4, "four"));
+    OK(propose_in(server, 1, "1"));
+    OK(oar_server_close(server));
+    join(worker);
+    OK(oar_server_free(server));
+    OK(oar_config_free(config));
+}
+
+static void arguments(void) {
+    const uint64_t twice[] = {1, 1};
+    oar_config *config = cluster(1, false);
+    oar_server *server = opened(config, 1, &machine_full, &machines[0][1]);
+    oar_group_options good = options_of(&machines[0][2], 1), o = good;
+    IS(oar_server_open_group(NULL, 2, &o), OAR_ERR_HANDLE);
+    IS(oar_server_open_group(server, 2, NULL), OAR_ERR_ARGUMENT);
+    SAYS(oar_server_open_group(server, 2, &o), OAR_ERR_ORDER, "not started");
+    OK(oar_server_start(server));
+    SAYS(oar_server_open_group(server, 0, &o), OAR_ERR_ORDER, "group 1 is already open");
+    o.member_count = 2;
+    SAYS(oar_server_open_group(server, 2, &o), OAR_ERR_CONFIG, "initial members of group 2");
+    o.members = twice;
+    SAYS(oar_server_open_group(server, 2, &o), OAR_ERR_CONFIG, "twice");
+    o.members = NULL;
+    IS(oar_server_open_group(server, 2, &o), OAR_ERR_ARGUMENT);
+    o = good, o.machine = NULL;
+    IS(oar_server_open_group(server, 2, &o), OAR_ERR_ARGUMENT);
+    o.flags = 2;
+    IS(oar_server_open_group(server, 2, &o), OAR_ERR_FLAGS);
+    OK(oar_server_close(server));
+    IS(oar_server_open_group(server, 2, &good), OAR_ERR_CLOSED);
+    OK(oar_server_free(server));
+    set(config, "log.repair", "true");
+    server = started(config, 1, &machine_full, &machines[0][1]);
+    SAYS(oar_server_open_group(server, 2, &good), OAR_ERR_CONFIG, "log.repair");
+    OK(oar_server_free(server));
+    CHECK(machines[0][2].destroyed == 0);
+    OK(oar_config_free(config));
+}
+
+enum { OPENERS = 4, EACH = 100 };
+static struct machine many[OPENERS * EACH];
+static int tried, succeeded;
+
+static void *opens(void *server) {
+    for (int i = 0; i < EACH; i++) {
+        int n = ADD(tried);
+        oar_group_options o = options_of(&many[n - 1], 1);
+        oar_status status = oar_server_open_group(server, (uint64_t)n + 1, &o);
+        CHECK(status == OAR_OK || status == OAR_ERR_CLOSED || status == OAR_ERR_HANDLE);
+        if (status == OAR_OK) ADD(succeeded);
+    }
+    return NULL;
+}
+
+static void while_freed(void) {
+    pthread_t threads[OPENERS];
+    oar_server *server = single(&machine_full, machines[0]);
+    for (int i = 0; i < OPENERS; i++) threads[i] = spawn(opens, server);
+    EVENTUALLY(GET(succeeded) > 10);
+    OK(oar_server_free(server));
+    for (int i = 0; i < OPENERS; i++) join(threads[i]);
+    for (int i = 0; i < tried; i++) succeeded -= many[i].destroyed;
+    CHECK(succeeded == 0);
+}
+
+const struct phase groups_phases[] = {
+    {"groups.restart", restart}, {"groups.members", members},     {"groups.replaced", replaced},
+    {"groups.pulled", pulled},   {"groups.arguments", arguments}, {"groups.while-freed", while_freed}, {NULL, NULL},
+};

@@ -1,0 +1,48 @@
+/* Groups of a server other than the first one. */
+#include "internal.h"
+
+#include "_cgo_export.h"
+
+static oar_status check_options(const struct oar_server_object *s, const oar_group_options *o) {
+    if (s->in_cluster) return oar_failed(OAR_ERR_UNSUPPORTED, "a cluster in memory has one group: use oar_server_open with log.kind memory");
+    if (o->flags & ~OAR_OPEN_NEW_GROUP || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
+        return oar_failed(OAR_ERR_FLAGS, "flags %#x, pull_flags %#x or reserved of oar_group_options: unknown", o->flags, o->pull_flags);
+    if (o->member_count > 256 || (o->members == NULL && o->member_count > 0))
+        return oar_failed(OAR_ERR_ARGUMENT, "member_count of oar_group_options is %zu: members is NULL, or they are too many", o->member_count);
+    if ((o->machine == NULL) != (s->work != NULL))
+        return oar_failed(OAR_ERR_ARGUMENT, "machine of oar_group_options must be NULL if, and only if, the server has OAR_SERVER_PULL");
+    if (o->machine != NULL && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags without OAR_SERVER_PULL");
+    return OAR_OK;
+}
+
+static oar_status open_group(struct oar_server_object *s, uint64_t group, oar_group_options *o) {
+    struct oar_machine *m = NULL;
+    OAR_TRY(check_options(s, o));
+    if (o->machine != NULL) OAR_TRY(oar_machine_make(o->machine, o->machine_user_data, &m));
+    oar_status status = OAR_APART(oargo_server_open_group(s->go, group, o, m, &errand));
+    if (status == OAR_OK && m != NULL)
+        m->next = atomic_exchange(&s->more_machines, m); /* the list is read only when nobody uses the handle any more */
+    else
+        oar_machine_free(m);
+    return status;
+}
+
+oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_group_options *options) {
+    OAR_ENTER();
+    oar_group_options o;
+    OAR_TRY(oar_take(&o, sizeof o, options, "oar_group_options", sizeof o));
+    OAR_TRY(oar_may_wait());
+    struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
+    if (s == NULL) return OAR_ERR_HANDLE;
+    oar_status status = open_group(s, group == 0 ? OAR_GROUP_DEFAULT : group, &o);
+    oar_handle_leave(server);
+    return status;
+}
+
+void oar_groups_destroy(struct oar_server_object *s) {
+    for (struct oar_machine *m = atomic_exchange(&s->more_machines, NULL), *next; m != NULL; m = next) {
+        next = m->next;
+        oar_machine_destroy(m);
+        oar_machine_free(m);
+    }
+}

@@ -1,0 +1,95 @@
+package main
+
+/*
+#include "internal.h"
+*/
+import "C"
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"syscall"
+	"unsafe"
+)
+
+var errListen = errors.New("the application's network cannot listen")
+
+// hostNetwork is an oar_network. It implements config.Network.
+type hostNetwork struct{ part *C.struct_oar_part }
+
+// Listen implements config.Network.
+func (n hostNetwork) Listen(address string) (net.Listener, error) {
+	listener, err := socketOf(address, true, net.FileListener, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
+		return C.oar_part_listen(n.part, at, fd, text)
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%w on %s: %w", errListen, address, err)
+	}
+	return listener, nil
+}
+
+// Dial implements config.Network.
+func (n hostNetwork) Dial(ctx context.Context, address string) (conn net.Conn, err error) {
+	cancelled, cancel, err := os.Pipe()
+	if err != nil {
+		return nil, fmt.Errorf("connect to %s: %w", address, err)
+	}
+	defer cancelled.Close() //nolint:errcheck // a pipe without data to lose
+	defer cancel.Close()    //nolint:errcheck // the same
+	// The write fails only if the callback has returned.
+	defer context.AfterFunc(ctx, func() { _, _ = cancel.Write([]byte{1}) })()
+	conn, err = socketOf(address, false, net.FileConn, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
+		return C.oar_part_connect(n.part, at, C.int(cancelled.Fd()), fd, text)
+	})
+	if err != nil {
+		return nil, fmt.Errorf("connect to %s: %w", address, err)
+	}
+	return conn, nil
+}
+
+// socketOf calls a callback and takes over its socket.
+func socketOf[T any](
+	address string, listening bool, duplicate func(*os.File) (T, error), callback func(*C.char, *C.int, **C.char) C.oar_status,
+) (none T, _ error) {
+	var text *C.char
+	at, fd := C.CString(address), C.int(-1)
+	defer C.free(unsafe.Pointer(at))
+	if callback(at, &fd, &text) != C.OAR_OK {
+		defer C.free(unsafe.Pointer(text))
+		return none, errors.New(C.GoString(text))
+	}
+	kind, err := syscall.GetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_TYPE)
+	if err != nil { // it stays open: the number may be that of any file of the host
+		return none, fmt.Errorf("the callback returned file descriptor %d, which is not a socket: %w", fd, err)
+	}
+	file := os.NewFile(uintptr(fd), address)
+	defer file.Close() //nolint:errcheck // nothing was written to it
+	accepts, err := syscall.GetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_ACCEPTCONN)
+	switch {
+	case err != nil:
+		return none, err
+	case kind != syscall.SOCK_STREAM:
+		return none, errors.New("the callback returned a socket whose type is not SOCK_STREAM")
+	case listening && accepts == 0:
+		return none, errors.New("the callback returned a socket without calling listen() on it")
+	case !listening:
+		if _, err := syscall.Getpeername(int(fd)); err != nil {
+			return none, fmt.Errorf("the callback returned a socket that is not connected: %w", err)
+		}
+	}
+	return duplicate(file)
+}
+
+//export oargo_network_check
+func oargo_network_check(p *C.struct_oar_part, e *C.struct_oar_errand) {
+	apart(e, func() (status C.oar_status) {
+		defer caught(&status)
+		if broken := checkNetwork(hostNetwork{p}); broken != nil {
+			return checkFailed("network", broken)
+		}
+		return C.OAR_OK
+	})
+}

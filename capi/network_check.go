@@ -1,0 +1,132 @@
+//go:build cgo
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/transport"
+	"github.com/oarlock/oarlock/transport/tcp"
+	"github.com/oarlock/oarlock/transport/transporttest"
+)
+
+// networkCheck implements transporttest.Network and transporttest.T.
+type networkCheck struct {
+	network config.Network
+	used    sync.Map // addresses
+	broken  error
+}
+
+// checkNetwork returns the first broken rule. The suite needs a minute to notice that nothing arrives, and cannot say
+// why, so single connections are tried first.
+func checkNetwork(n config.Network) error {
+	c := &networkCheck{network: n}
+	c.broken = c.connections()
+	for _, story := range transporttest.Stories() {
+		if c.broken == nil {
+			story.Check(c, func() (transporttest.Network, error) { return c, nil })
+		}
+	}
+	return c.broken
+}
+
+func (*networkCheck) Helper()                             {}
+func (*networkCheck) Close() error                        { return nil }
+func (c *networkCheck) Errorf(format string, args ...any) { c.broken = fmt.Errorf(format, args...) }
+
+// listen listens on a new address. Its TCP port is free, in case that the host uses it.
+func (c *networkCheck) listen() (net.Listener, string, error) {
+	for {
+		free, err := net.Listen("tcp", "127.0.0.1:0")
+		if err == nil {
+			err = free.Close()
+		}
+		if err != nil {
+			return nil, "", err
+		}
+		address := free.Addr().String()
+		if _, used := c.used.LoadOrStore(address, true); !used {
+			listener, err := c.network.Listen(address)
+			return listener, address, err
+		}
+	}
+}
+
+// Open implements transporttest.Network.
+func (c *networkCheck) Open(local transport.Local) (transport.Transport, string, error) {
+	listener, address, err := c.listen()
+	if err != nil {
+		return nil, "", err
+	}
+	local.Address = address
+	t, err := tcp.New(tcp.Options{
+		Local: local, Listener: listener, Dial: c.network.Dial, BackoffMin: time.Millisecond, BackoffMax: 20 * time.Millisecond,
+	})
+	if err != nil {
+		return nil, "", errors.Join(err, listener.Close())
+	}
+	return t, address, nil
+}
+
+// connections checks that two addresses lead to different listeners, and that a server can restart.
+func (c *networkCheck) connections() error {
+	first, a, err := c.listen()
+	if err != nil {
+		return err
+	}
+	second, b, err := c.listen()
+	if err != nil {
+		return errors.Join(err, first.Close())
+	}
+	endFirst, endSecond := greet(first, a), greet(second, b)
+	if err := errors.Join(c.reach(a), c.reach(b), endFirst(), endSecond()); err != nil {
+		return err
+	}
+	if first, err = c.network.Listen(a); err != nil {
+		return fmt.Errorf("listen must work again after its socket was closed: %w", err)
+	}
+	endFirst = greet(first, a)
+	return errors.Join(c.reach(a), endFirst())
+}
+
+// greet sends the address on each connection, and closes it. The other side notices every failure.
+func greet(listener net.Listener, address string) (end func() error) {
+	var accepting sync.WaitGroup
+	accepting.Go(func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			_, _ = io.WriteString(conn, address)
+			_ = conn.Close()
+		}
+	})
+	return func() error {
+		defer accepting.Wait()
+		return listener.Close()
+	}
+}
+
+// reach expects what greet sends.
+func (c *networkCheck) reach(address string) error {
+	deadline := time.Now().Add(30 * time.Second)
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
+	conn, err := c.network.Dial(ctx, address)
+	if err != nil {
+		return err
+	}
+	limited := conn.SetDeadline(deadline)
+	got, err := io.ReadAll(io.LimitReader(conn, 100))
+	if err = errors.Join(limited, err, conn.Close()); err != nil {
+		return fmt.Errorf("a connection must pass on all bytes and their end: %w", err)
+	}
+	if string(got) != address {
+		return fmt.Errorf("a connection must reach the listener of its address: it has sent %q, but %q has arrived", address, got)
+	}
+	return nil
+}

@@ -1,0 +1,61 @@
+package main
+
+/*
+#include "internal.h"
+*/
+import "C"
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+)
+
+// part is a database or a network of the host. A configuration shares it with its servers and clients.
+type part struct {
+	c     *C.struct_oar_part
+	users atomic.Int64
+}
+
+func (p *part) isDatabase() bool { return p.c.database.open != nil }
+
+// parts are those that one configuration, server or client keeps alive.
+type parts []*part
+
+// release is called after the last callback of its caller has returned.
+func (list parts) release() {
+	for _, p := range list {
+		if p.users.Add(-1) == 0 {
+			C.oar_part_destroy(p.c)
+		}
+	}
+}
+
+// share returns the parts for a server or client that has copied the configuration before.
+func (b *configBox) share() parts {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, p := range b.parts {
+		p.users.Add(1)
+	}
+	return slices.Clone(b.parts)
+}
+
+//export oargo_config_use
+func oargo_config_use(h C.uintptr_t, c *C.struct_oar_part) (status C.oar_status) {
+	defer caught(&status)
+	b, p := configOf(h), &part{c: c}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if slices.ContainsFunc(b.parts, func(other *part) bool { return other.isDatabase() == p.isDatabase() }) {
+		return fail(fmt.Errorf("%w: a configuration takes only one database and one network", errOrder), C.OAR_ERR_ORDER)
+	}
+	if p.isDatabase() {
+		b.config.UseDatabase(databaseOpener(c))
+	} else {
+		b.config.UseNetwork(hostNetwork{c})
+	}
+	p.users.Add(1)
+	b.parts = append(b.parts, p)
+	return C.OAR_OK
+}

@@ -1,0 +1,47 @@
+package config
+
+import (
+	"fmt"
+
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Group describes a group other than the first one.
+type Group struct {
+	ID           raft.GroupID
+	StateMachine statemachine.StateMachine
+	// Founders are the initial voters, which must be members of the configuration. All of them must list the same ones.
+	// A server that is not listed waits until it is added to the group.
+	Founders []raft.ServerID
+	// New lets a store from FormatJoining or Restore take part in the bootstrap. Without it, such a store waits even if
+	// its server is listed: it may replace a lost disk. Never set it for a group that is older than the store.
+	New bool
+}
+
+// GroupOptions returns the argument of OpenGroup for a member's server, with the timing and the limits of the
+// configuration.
+func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
+	o := c.ServerOptions(m, g.StateMachine).Group
+	o.ID, o.Founders = g.ID, nil
+	if c.Log.Repair {
+		return o, c.wrong("log.repair", "a repair replaces the store only in the first group: set it to false to open group %d", g.ID)
+	}
+	var founders []raft.Member
+	for _, id := range g.Founders {
+		founder, err := c.Member(id)
+		if err != nil {
+			return o, fmt.Errorf("initial members of group %d: %w", g.ID, err)
+		}
+		if containsMember(founders, id) {
+			return o, fmt.Errorf("config: initial members of group %d: server %d is listed twice", g.ID, id)
+		}
+		founders = append(founders, raft.Member{ID: id, Address: founder.Address})
+	}
+	joins, err := c.joins(m)
+	if containsMember(founders, m.ID) && (!joins || g.New) {
+		o.Founders = sortedByID(founders)
+	}
+	return o, err
+}

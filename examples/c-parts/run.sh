@@ -1,0 +1,33 @@
+#!/bin/sh
+# Checks both parts. Then kills all servers twice while clients take tickets: none may be missing or be given twice.
+cd "$(dirname "$0")/../.." || exit 1
+echo '#include <sqlite3.h>' | gcc -E - >/dev/null 2>&1 || { echo "SQLite: skipped, there is no sqlite3.h (Debian: apt install libsqlite3-dev)"; exit 0; }
+lib=$PWD/build/lib
+work=$(mktemp -d -p /dev/shm 2>/dev/null || mktemp -d) || exit 1
+program=$(mktemp) || exit 1
+servers= clients=
+trap 'kill -9 $servers $clients 2>/dev/null; wait; rm -rf "$work" "$program"' EXIT
+gcc -Wall -Wextra -Werror -Ibindings/c/include examples/c-parts/*.c -L"$lib" -loarlock -lsqlite3 "-Wl,-rpath,$lib" -o "$program" || exit 1
+cd "$work" && TMPDIR=$work "$program" check && "$program" init || exit 1
+
+restart() {
+	[ -z "$servers" ] || { kill -9 $servers && wait $servers 2>/dev/null; }
+	servers=
+	for id in 1 2 3; do
+		"$program" serve $id &
+		servers="$servers $!"
+	done
+}
+restart
+mkfifo tickets || exit 1
+"$program" take 1 300 >taken.1 &
+clients=$!
+"$program" take 4 300 >tickets &
+clients="$clients $!"
+while read -r ticket; do
+	echo "$ticket"
+	case $ticket in 50 | 200) restart ;; esac
+done <tickets >taken.4
+wait $clients
+clients=
+seq 300 | diff - taken.1 && seq 300 | diff - taken.4 && [ "$("$program" take 4 1)" = 301 ] && [ "$("$program" take 2 1)" = 1 ]
