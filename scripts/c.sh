@@ -6,7 +6,7 @@
 # phases run at once.
 cd "$(dirname "$0")/.." || exit 1
 logs=build/test
-jobs=${TEST_JOBS:-4}
+jobs=${TEST_JOBS:-6}
 missing=0
 
 need() { # need WHAT WHERE-FROM
@@ -35,11 +35,12 @@ step() { # step NAME COMMAND...: its output is shown if it fails
 	exit 1
 }
 
+# The tests are not optimised: that would take longer than it saves. They become one object, to be linked twice.
 compile() { # compile FOLDER LIBRARY FLAGS: the tests into a folder, linked with the library of another
 	mkdir -p "$1" || exit 1
 	# shellcheck disable=SC2086
-	gcc -std=c99 -Wall -Wextra -Wpedantic -Werror -g -O1 $3 -Ibindings/c/include bindings/c/tests/*.c -L"$2" -loarlock "-Wl,-rpath,$PWD/$2" \
-		-lpthread -o "$1/tests"
+	gcc -std=c99 -Wall -Wextra -Wpedantic -Werror -g $3 "-DSOURCE_DIR=\"$PWD\"" -Ibindings/c/include bindings/c/tests/*.c -r -o "$1/tests.o" &&
+		gcc $3 "$1/tests.o" -L"$2" -loarlock "-Wl,-rpath,$PWD/$2" -lpthread -o "$1/tests"
 }
 
 plain() { # plain [NAME...]
@@ -48,23 +49,22 @@ plain() { # plain [NAME...]
 
 # Whose signals are whose depends on the order in which the library's parts are linked.
 static() {
-	gcc -std=c99 -g -O1 -Ibindings/c/include bindings/c/tests/*.c build/lib/liboarlock.a -lpthread -lm -ldl -o build/c/static &&
-		TEST_JOBS=$jobs build/c/static signals
+	gcc build/c/tests.o build/lib/liboarlock.a -lpthread -lm -ldl -o build/c/static && TEST_JOBS=$jobs build/c/static signals
 }
 
 # The tests look for ASAN_OPTIONS, too: what counts by the thousand counts by the hundred there.
 sanitized() {
-	sh scripts/lib.sh asan && compile build/c-asan build/lib-asan "-fsanitize=address -fno-omit-frame-pointer" || return 1
-	TEST_JOBS=$jobs ASAN_OPTIONS=detect_leaks=1:abort_on_error=0 build/c-asan/tests "$@"
+	compile build/c-asan build/lib-asan -fsanitize=address &&
+		TEST_JOBS=$jobs ASAN_OPTIONS=detect_leaks=1:abort_on_error=0 build/c-asan/tests "$@"
 }
 
 # What the headers for C++ do with memory is tested as well as what they answer.
 cpp() {
 	command -v g++ >/dev/null 2>&1 || { echo "C++ is skipped: there is no g++ (Debian: apt install g++)"; return; }
 	mkdir -p build/cpp || return 1
-	g++ -std=c++17 -Wall -Wextra -Wpedantic -Wshadow -Wconversion -Werror -g -O1 -fsanitize=address -fno-omit-frame-pointer -Ibindings/c/include \
+	g++ -std=c++17 -Wall -Wextra -Wpedantic -Wshadow -Wconversion -Werror -g1 -fsanitize=address -Ibindings/c/include \
 		-Ibindings/cpp/include bindings/cpp/tests/tests.cpp -Lbuild/lib-asan -loarlock "-Wl,-rpath,$PWD/build/lib-asan" -lpthread -o build/cpp/tests &&
-		ASAN_OPTIONS=detect_leaks=1 build/cpp/tests && sh bindings/c/tests/readme.sh cpp
+		ASAN_OPTIONS=detect_leaks=1 build/cpp/tests && PORT=4621 sh bindings/c/tests/readme.sh cpp
 }
 
 if [ "$1" = cpp ]; then
@@ -72,26 +72,42 @@ if [ "$1" = cpp ]; then
 	exit
 fi
 if [ $# -gt 0 ]; then
-	plain "$@" && sanitized "$@"
+	plain "$@" && sh scripts/lib.sh asan && sanitized "$@"
 	exit
 fi
-step header sh bindings/c/tests/header.sh
-step tests plain
-step static static
-step asan sanitized
-step cpp cpp
-# These mostly wait for processes, so they run at the same time.
-steps=
-port=4611
-for language in c rust node; do
-	(step "counter-$language" env PORT=$port sh bindings/c/tests/readme.sh "$language") &
-	steps="$steps $!"
-	port=$((port + 3))
+
+# Most tests wait for timers and processes, so four lanes run at the same time. A lane ends at its first failure.
+(
+	step tests plain
+	step static static
+	step header sh bindings/c/tests/header.sh
+	step install sh scripts/install-test.sh
+) &
+lanes=$!
+(
+	for language in c rust node; do
+		step "counter-$language" env PORT=4611 sh bindings/c/tests/readme.sh "$language"
+	done
+	step example sh examples/c-counter/run.sh
+	step parts sh examples/c-parts/run.sh
+) &
+lanes="$lanes $!"
+failed=0
+if (step asan-library sh scripts/lib.sh asan); then
+	(
+		step asan sanitized
+		step abi sh bindings/c/tests/abi.sh
+		step broken sh examples/c-broken/run.sh
+	) &
+	lanes="$lanes $!"
+	(
+		step cpp cpp
+		step languages sh examples/languages/run.sh
+	) || failed=1
+else
+	failed=1
+fi
+for lane in $lanes; do
+	wait "$lane" || failed=1
 done
-step languages sh examples/languages/run.sh
-for one in $steps; do
-	wait "$one" || exit 1
-done
-step example sh examples/c-counter/run.sh
-step broken sh examples/c-broken/run.sh
-step install sh scripts/install-test.sh
+exit "$failed"

@@ -37,8 +37,9 @@ if [ "$(diff "$table_of_go" "$signals/sigtab" | grep -c '^>')" -ne 4 ]; then
 fi
 printf '{"Replace": {"%s": "%s"}}\n' "$table_of_go" "$signals/sigtab" >"$signals/overlay.json" || exit 1
 
+tags=pebblegozstd
 build() { # build FLAGS...: Go's, with that table
-	"$go" build -overlay "$signals/overlay.json" -tags pebblegozstd -trimpath "$@"
+	"$go" build -overlay "$signals/overlay.json" -tags "$tags" -trimpath "$@"
 }
 
 shared() { # shared FOLDER LDFLAGS
@@ -84,7 +85,7 @@ if [ "$1" = arm64 ]; then
 	exit 0
 fi
 if [ "$1" = asan ]; then
-	export CGO_CFLAGS="-g -O1 -fsanitize=address -fno-omit-frame-pointer" CGO_LDFLAGS="-fsanitize=address"
+	tags=$tags,oarlockasan # with CGO_CFLAGS, Go would compile every package again that depends on net
 	shared build/lib-asan ""
 	exit 0
 fi

@@ -64,6 +64,28 @@ static void round_trips(void) {
     OK(oar_config_free(read));
 }
 
+/* Every key in docs/configuration.md, which is generated from the table of keys, can be set and read. */
+static void all_settings(void) {
+    static const char *const values[][2] = {{"duration", "7s"}, {"size", "7 MiB"}, {"count", "7"}, {"flag", "true"}, {"list", "a"}, {"text", "a"}};
+    char line[2048], table[32] = "", name[64], kind[16], key[128];
+    int count = 0;
+    oar_config *config = cluster(1, true);
+    FILE *page = fopen(SOURCE_DIR "/docs/configuration.md", "r");
+    CHECK(page != NULL);
+    while (fgets(line, sizeof line, page) != NULL) {
+        size_t i = 0;
+        (void)sscanf(line, "## `%*[[]%31[a-z]", table);
+        if (sscanf(line, "| `%63[a-z_0-9]` | %15s", name, kind) != 2 || strcmp(name, "id") == 0) continue;
+        (void)snprintf(key, sizeof key, "%s.%s", strcmp(table, "member") == 0 ? "member.1" : table, name);
+        while (i < 5 && strcmp(values[i][0], kind) != 0) i++;
+        set(config, key, values[i][1]);
+        is_set(config, key, values[i][1]);
+        count++;
+    }
+    CHECK(fclose(page) == 0 && count > 45);
+    OK(oar_config_free(config));
+}
+
 static void generate(void) {
     oar_config *c = BOGUS(oar_config, 5);
     SAYS(oar_config_generate(0, "d", 7000, &c), OAR_ERR_CONFIG, "0 members");
@@ -235,5 +257,5 @@ const struct phase config_phases[] = {
     {"config.clashes", clashes},         {"config.clash-of-what-was-set", clash_of_what_was_set},
     {"config.no-member", no_member},     {"config.clients-files", clients_files},
     {"config.parsing", parsing},         {"config.members", members},
-    {"config.threads", threads},         {NULL, NULL},
+    {"config.threads", threads},         {"config.all-settings", all_settings}, {NULL, NULL},
 };
