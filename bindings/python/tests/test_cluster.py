@@ -180,7 +180,7 @@ def test_what_makes_no_machines_is_refused_with_the_way_out(call):
     with pytest.raises(TypeError, match="not Counter: give the class Counter itself, or a function"):
         call(Counter())
     for wrong in (None, 7):
-        with pytest.raises(TypeError, match=f"at each call, not {type(wrong).__name__}: give a class or a function"):
+        with pytest.raises(TypeError, match=f"a new state machine, not {type(wrong).__name__}: give a class or a function"):
             call(wrong)
     for wrong in (None, Counter):
         with pytest.raises(TypeError, match=f"returned {type(wrong).__name__}: the machine must be an oarlock.StateMachine"):
