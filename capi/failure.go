@@ -25,14 +25,14 @@ import (
 
 // Reasons that only the C interface knows.
 var (
-	errPanic     = errors.New("a fault of the library")
-	errCancelled = errors.New("given up by the caller")
-	errOrder     = errors.New("not at this point")
-	errPending   = errors.New("it goes on")
+	errPanic     = errors.New("internal error of the library")
+	errCancelled = errors.New("cancelled by the caller")
+	errOrder     = errors.New("not allowed in this state")
+	errPending   = errors.New("still in progress")
 	errRefused   = errors.New("the other servers refuse this one")
 	errTimeout   = errors.New("timeout")
 	errMissing   = errors.New("there is no such server")
-	errSnapshot  = errors.New("the state machine did not give its snapshot")
+	errSnapshot  = errors.New("the state machine failed to take a snapshot")
 )
 
 // missing is the error about a server that there is not: it is no file.

@@ -11,13 +11,13 @@ static oar_status check_machine(const oar_state_machine *m) {
     if (m->apply == NULL || m->query == NULL)
         return oar_failed(OAR_ERR_ARGUMENT, "%s of oar_state_machine is NULL", m->apply == NULL ? "apply" : "query");
     if ((m->snapshot_write == NULL) != (m->restore == NULL))
-        return oar_failed(OAR_ERR_ARGUMENT, "snapshot_write and restore of oar_state_machine: one is NULL");
+        return oar_failed(OAR_ERR_ARGUMENT, "snapshot_write and restore of oar_state_machine: set both or neither");
     if (m->snapshot_write == NULL && m->snapshot_prepare != NULL)
         return oar_failed(OAR_ERR_ARGUMENT, "snapshot_prepare of oar_state_machine without snapshot_write");
     if ((m->next_due == NULL) != (m->expire == NULL))
-        return oar_failed(OAR_ERR_ARGUMENT, "next_due and expire of oar_state_machine: one is NULL");
+        return oar_failed(OAR_ERR_ARGUMENT, "next_due and expire of oar_state_machine: set both or neither");
     if ((m->load == NULL) != (m->commit == NULL))
-        return oar_failed(OAR_ERR_ARGUMENT, "load and commit of oar_state_machine: one is NULL");
+        return oar_failed(OAR_ERR_ARGUMENT, "load and commit of oar_state_machine: set both or neither");
     return OAR_OK;
 }
 
@@ -60,7 +60,7 @@ static oar_status check_options(const oar_server_options *o) {
     if (o->application_version != NULL && *o->application_version != 0 && (o->application == NULL || *o->application == 0))
         return oar_failed(OAR_ERR_ARGUMENT, "application_version is set without application: set the name too");
     if (o->flags & OAR_SERVER_PULL)
-        return o->machine == NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "a machine and OAR_SERVER_PULL: it is one or the other");
+        return o->machine == NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "machine must be NULL with OAR_SERVER_PULL");
     if (o->machine == NULL) return oar_failed(OAR_ERR_ARGUMENT, "machine of oar_server_options is NULL, without OAR_SERVER_PULL");
     if (o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags without OAR_SERVER_PULL");
     return OAR_OK;
@@ -123,7 +123,7 @@ oar_status oar_server_format_joining(oar_config *config, uint64_t server_id) {
 /* What starts and ends a server is the cluster's that it is in. */
 static oar_status own(const struct oar_server_object *s) {
     if (!s->in_cluster) return OAR_OK;
-    return oar_failed(OAR_ERR_ORDER, "this server is a cluster's, which starts, stops and frees it (oar_cluster_start, oar_cluster_stop)");
+    return oar_failed(OAR_ERR_ORDER, "this server belongs to an oar_cluster, which starts, stops and frees it (oar_cluster_start, oar_cluster_stop)");
 }
 
 /* The server's number on the Go side; 0 with the failure noted. */

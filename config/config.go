@@ -94,7 +94,7 @@ type Log struct {
 
 // Snapshots says when a server takes snapshots: the keys of [snapshots].
 type Snapshots struct {
-	// ReplayTime is how long the state machine may need to execute the log since the last snapshot.
+	// ReplayTime triggers a snapshot when the state machine has spent this time on the commands since the last one.
 	ReplayTime time.Duration
 	// LogBytes is how much log a server executes between two snapshots.
 	LogBytes int64

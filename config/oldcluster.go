@@ -62,7 +62,7 @@ func (s *Server) watchOldCluster(c *Config) {
 		cluster, err = raft.ParseClusterID(old.Cluster)
 	}
 	if err != nil {
-		s.logger.Warn("servers of the old cluster are not looked for", "file", path, "error", err)
+		s.logger.Warn("cannot check whether the old cluster still runs", "file", path, "error", err)
 		return
 	}
 	s.accepting.Go(func() {

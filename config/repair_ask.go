@@ -21,7 +21,7 @@ func (c *Config) othersClient(m Member) (*client.Client, error) {
 	addresses := c.ClientAddresses()
 	delete(addresses, m.ID)
 	if len(addresses) == 0 {
-		return nil, fmt.Errorf("%w: the configuration names no other server that could fill a new one", ErrNotRepaired)
+		return nil, fmt.Errorf("%w: the configuration names no other server from which to fetch the data", ErrNotRepaired)
 	}
 	dial, err := c.ClientDial(c.TLSFor(m))
 	if err != nil {

@@ -35,7 +35,7 @@ type restoredFrom struct {
 
 // RestoreOptions are the settings of Restore.
 type RestoreOptions struct {
-	// Until leaves out log entries after this one. 0: none. Only a backup with history has entries to leave out.
+	// Until is the last log entry to restore. 0 restores everything. It needs a backup with history.
 	Until raft.Index
 	// UntilTime leaves out log entries that were committed after this time, to within ten seconds.
 	UntilTime time.Time

@@ -124,13 +124,13 @@ func (s *Stopped) look() (err error) {
 	return nil
 }
 
-// NewerThan reports whether the log has everything that may have been acknowledged and that the other one has: by the
-// term of the last entry, and then by its index, as in an election.
+// NewerThan reports whether this log is newer than the other one. As in an election, it compares the terms of the last
+// entries first, and then their indexes.
 func (s *Stopped) NewerThan(o *Stopped) bool {
 	return s.LastTerm > o.LastTerm || s.LastTerm == o.LastTerm && s.Last > o.Last
 }
 
-// Backup writes everything that the server has, to the very end of its log.
+// Backup writes a backup of the server's state with its whole log, including entries that may not be committed.
 func (s *Stopped) Backup(to io.Writer) (backup.Info, error) {
 	return server.Salvage(s.log, s.snapshots, raft.DefaultGroup, to)
 }
@@ -197,7 +197,7 @@ func copyFile(from, to string) error {
 // would be removed.
 type readOnly string
 
-var errReadOnly = errors.New("config: the files of a stopped server are only read")
+var errReadOnly = errors.New("config: the files of a stopped server are read-only")
 
 func (d readOnly) List(dir string) (names []string, err error) {
 	entries, err := os.ReadDir(filepath.Join(string(d), dir))

@@ -291,7 +291,7 @@ static void flags_of_servers(void) {
     o.flags = OAR_SERVER_PULL, o.pull_flags = 64, o.machine = NULL;
     IS(take_server(&o), OAR_ERR_FLAGS);
     o.pull_flags = 0, o.machine = &m;
-    SAYS(take_server(&o), OAR_ERR_ARGUMENT, "one or the other");
+    SAYS(take_server(&o), OAR_ERR_ARGUMENT, "must be NULL with");
     o.flags = 0, o.machine = NULL;
     SAYS(take_server(&o), OAR_ERR_ARGUMENT, "machine");
     m.flags = 4;

@@ -249,7 +249,7 @@ class Library:
             try:
                 function = getattr(quick if name in QUICK else waiting, name)
             except AttributeError:
-                raise AbiError(f"{path} has no {name}: it is older than this package, or no liboarlock") from None
+                raise AbiError(f"{path} has no {name}: it is older than this package, or is not liboarlock") from None
             function.restype, function.argtypes = result, arguments
             setattr(self, name[4:], function)
         self.queue_next_now = quick.oar_queue_next  # without a timeout it does not wait
