@@ -30,6 +30,12 @@ func TestApplicationComesBackFromItsBackup(t *testing.T) {
 		_, err := node.Backup(ctx, to)
 		return err
 	}))
+	for range 2 {
+		count, err := m.Propose(ctx, node, "hello")
+		require.NoError(t, err)
+		require.Equal(t, 4, count)
+		require.NoError(t, node.SetBack(ctx, file, oarlock.SetBackOptions{}))
+	}
 	o := options(t, filepath.Join(dir, "new"), 1, freeAddress(t), m.New())
 	_, err = oarlock.Restore(o, file)
 	require.ErrorContains(t, err, "whose servers may still run", "the name is the old one")

@@ -19,6 +19,7 @@ var (
 	ErrBehind         = wire.ErrBehind         // the server did not execute in time what the query must include; another one may have
 	ErrBackup         = wire.ErrBackup         // the server cannot give a backup, or not the rest of one; another server may be able to
 	ErrSnapshot       = wire.ErrSnapshot       // the server could not take a snapshot, and runs on; the text says why
+	ErrSetBack        = wire.ErrSetBack        // the group cannot be set back to this backup; the text says why
 	ErrClosed         = wire.ErrClosed         // the server or the client is closed
 	ErrFenced         = wire.ErrFenced         // the replica has stopped after a failure, which the text names; the others continue
 	ErrNotReady       = wire.ErrNotReady       // the server waits for initial members, or to be added; the text says which

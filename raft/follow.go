@@ -44,7 +44,7 @@ func (n *Node) handleHeartbeatRequest(now time.Duration, m *Message) {
 	response := Message{
 		Type: MessageHeartbeatResponse, To: m.From, ToStore: m.FromStore, Term: n.hard.Term, Round: m.Round,
 		LastIndex: n.trail.last(), LastTerm: n.trail.lastTerm(), WantSnapshot: n.election.needSnapshot, Promise: n.promise(),
-		Applied: n.saysExecuted(), Full: n.full,
+		Applied: n.saysExecuted(), Full: n.full, KindMax: kindMax,
 	}
 	if n.electable() {
 		response.Priority = n.config.Priority

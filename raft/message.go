@@ -196,6 +196,9 @@ type Message struct {
 	// Full, in a HeartbeatResponse, reports that the sender's disk has no space left except the reserve. The sender
 	// still stores what the leader sends. A leader accepts nothing new from clients while no majority has space.
 	Full bool
+	// KindMax, in a HeartbeatResponse, is the highest kind of entry that the sender executes. Zero: the sender's version
+	// does not report it.
+	KindMax Kind
 	// Run, in a ReadIndexRequest, is Config.Run of the Node that asks. The response repeats it.
 	Run RunID
 

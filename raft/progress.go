@@ -33,6 +33,7 @@ type progress struct {
 	priority uint8
 	applied  Index         // what it said last that its state machine has executed; zero: it does not say it
 	noRoom   bool          // it said last that its store has no room beyond its reserve
+	kindMax  Kind          // the highest kind of entry that it executes, as it said last
 	run      RunID         // of the process that said it
 	promise  time.Duration // what it said of itself when it last confirmed one (lease.go); zero: nothing
 	lost     bool          // it came back with less than it had acknowledged

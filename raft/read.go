@@ -109,6 +109,7 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 	p.priority, p.promise = m.Priority, max(m.Promise, 0)
 	if m.Round >= p.round { // not the last words of a former run
 		p.applied, p.noRoom = m.Applied, m.Full
+		p.kindMax = m.KindMax
 	}
 	n.confirmed(p, m.Round)
 	if m.Match > p.match || p.state == ProgressProbe && m.Match+1 >= p.next && m.Match > 0 {

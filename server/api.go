@@ -46,7 +46,7 @@ func (s *Server) take(p Proposal, done Completion) *group {
 	var wake bool
 	switch {
 	case err != nil:
-	case p.Kind != raft.KindCommand && p.Kind != raft.KindSession:
+	case p.Kind != raft.KindCommand && p.Kind != raft.KindSession && p.Kind != raft.KindSetBack:
 		err = fmt.Errorf("%w: cannot propose an entry of kind %s", ErrMalformed, p.Kind)
 	case p.Keep && p.Session == 0:
 		err = fmt.Errorf("%w: the session is 0", ErrMalformed)

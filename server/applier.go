@@ -31,6 +31,7 @@ type applier struct {
 	membership raft.MembershipAt
 	through    raft.Index // the last entry that the machine has executed
 	gap        bool       // entries after index were not in the log any more: an installed snapshot is yet to be restored
+	upload     upload
 
 	// The batch under way, of a machine that takes batches.
 	entries   []statemachine.Entry
@@ -143,6 +144,9 @@ func (a *applier) waiter(w *[]waiting, b raft.Block, i raft.Index) Completion {
 }
 
 func (a *applier) entry(b raft.Block, i raft.Index, body []byte, done Completion) error {
+	if a.upload.ID != 0 && a.upload.due() <= b.Time() {
+		a.changeUpload(wire.Upload{})
+	}
 	if due, ok := a.sessions.nextDue(); ok && due <= b.Time() {
 		if err := a.flush(); err != nil {
 			answerUnknown(done, err)
@@ -155,6 +159,8 @@ func (a *applier) entry(b raft.Block, i raft.Index, body []byte, done Completion
 		return a.command(b, i, body, done)
 	case raft.KindSession:
 		return a.sessionEntry(b, i, body, done)
+	case raft.KindSetBack:
+		return a.setBackEntry(b, i, body, done)
 	case raft.KindClock:
 		return a.clock(b, i)
 	case raft.KindMembership:
@@ -341,9 +347,12 @@ func (a *applier) clock(b raft.Block, i raft.Index) error {
 	return nil
 }
 
-// nextDue is the earliest cluster time at which a session or something in the machine falls due.
+// nextDue is the earliest cluster time at which a session, an upload or something in the machine falls due.
 func (a *applier) nextDue() (int64, bool) {
 	due, ok := a.sessions.nextDue()
+	if d := a.upload.due(); a.upload.ID != 0 && (!ok || d < due) {
+		due, ok = d, true
+	}
 	if a.scheduled != nil {
 		if d, has := a.scheduled.NextDue(); has && (!ok || d < due) {
 			due, ok = d, true

@@ -14,7 +14,6 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/statemachine"
 )
 
 const (
@@ -182,9 +181,7 @@ func beginningOf(group raft.GroupID, birth raft.Birth) raft.SnapshotMeta {
 func (s *Server) describeBackup(b *openBackup, meta raft.SnapshotMeta) (err error) {
 	id := s.shared.identity
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: time.Now(), Snapshot: meta, Last: b.last}
-	if m, ok := s.group(b.group).replica.group.StateMachine.(statemachine.Identified); ok {
-		info.Application, info.Version = m.Application()
-	}
+	info.Application, info.Version = applicationOf(s.group(b.group).replica.group.StateMachine)
 	if times := s.backups.times.Load(); times != nil && b.last > meta.Index {
 		if info.Moments, err = (*times)(meta.Index, b.last); err != nil {
 			return err

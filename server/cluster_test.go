@@ -303,6 +303,8 @@ func (c *cluster) applied() bool {
 
 func machineOf(m statemachine.StateMachine) *ledger {
 	switch m := m.(type) {
+	case *watchedRestore:
+		return &m.ledger
 	case *ledger:
 		return m
 	case *batchLedger:

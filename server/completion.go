@@ -53,6 +53,7 @@ func lastWord(done Completion, err error) {
 
 // Proposal is an entry for the log. Kind KindCommand executes Command, in a session if Session is not 0. Kind
 // KindSession opens a session if Session is 0. Otherwise it ends that session or, with Keep, prevents it from expiring.
+// With KindSetBack, Command is a step of the method set_back (docs/client-protocol.md); use client.Client.SetBack.
 type Proposal struct {
 	Group    raft.GroupID
 	Kind     raft.Kind

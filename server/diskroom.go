@@ -234,7 +234,10 @@ func (r *Replica) roomDeadline() time.Duration {
 
 // writes reports whether a proposal is a new command, or what only new commands are for. Sessions that there are go
 // on: if they could not be kept they would expire, and a command whose answer was lost would be executed twice.
-func (p *proposal) writes() bool { return p.Kind == raft.KindCommand || p.Session == 0 }
+// checkStep decides about the steps of a set-back.
+func (p *proposal) writes() bool { return p.Kind == raft.KindCommand || p.opensSession() }
+
+func (p *proposal) opensSession() bool { return p.Kind == raft.KindSession && p.Session == 0 }
 
 // diskFull is what a client is told whose command is not taken.
 func (r *Replica) diskFull() error {

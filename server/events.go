@@ -33,6 +33,7 @@ const (
 	EventChangeGivenUp // a membership change failed; Index: its last entry; Err: why; Server: the new member that failed, or 0
 	EventTransferEnded // a transfer of leadership to Server has ended; Err: nil, ErrTransferFailed or ErrUnknown
 	EventRemoved       // this server was removed from the group; Index: the newest membership that it knows; Err: what to do
+	EventSetBack       // the entry at Index has replaced the state by that of a backup
 )
 
 var eventNames = [...]string{
@@ -40,7 +41,7 @@ var eventNames = [...]string{
 	EventSnapshotFetch: "snapshot fetch", EventInstalled: "installed", EventCompacted: "compacted", EventDropped: "dropped message",
 	EventTrouble: "trouble", EventFenced: "stopped after a failure", EventDroppedEvents: "dropped events",
 	EventSlowApply: "slow apply", EventChangeEnded: "membership change ended", EventChangeGivenUp: "membership change given up",
-	EventTransferEnded: "leadership transfer ended", EventRemoved: "removed",
+	EventTransferEnded: "leadership transfer ended", EventRemoved: "removed", EventSetBack: "set back to a backup",
 }
 
 // String returns the kind as the log shows it.

@@ -52,8 +52,14 @@ func (j *ApplyJob) Step() (done bool) {
 		}
 	}()
 	defer guard(func() string { return fmt.Sprintf("apply entries %d to %d", j.a.through+1, j.a.index) }, &j.err)
+	if j.err = j.a.broken; j.err != nil {
+		return done
+	}
 	j.a.begin(j.birth)
 	done, j.err = j.step()
+	if errors.Is(j.err, errSuperseded) {
+		j.gone, j.a.gap, j.err = true, true, nil
+	}
 	if j.err == nil {
 		j.err = j.a.flush()
 	}
@@ -82,6 +88,9 @@ func (j *ApplyJob) step() (done bool, err error) {
 	from := max(j.next, j.from, j.a.index+1)
 	if from >= j.to {
 		return true, nil
+	}
+	if j.a.gap && from > j.a.index+1 {
+		return true, errSuperseded
 	}
 	blocks, err := j.log.Blocks(j.a.group, from, j.to, applyReadBytes)
 	if errors.Is(err, persistentlog.ErrCompacted) {
@@ -140,6 +149,9 @@ func (r *Replica) dispatch() {
 	if r.apply.durable != nil {
 		// A durable machine must not be ahead of the log that would be loaded after a crash.
 		limit = min(limit, r.tail.saved)
+	}
+	if r.setBack.appended >= r.tail.saved || r.uploading() {
+		limit = min(limit, r.tail.saved) // a set-back and its trial read executed entries from the log
 	}
 	behind := false
 	for r.next < limit {

@@ -269,5 +269,8 @@ func (r *Replica) finishFetch(now time.Duration, j *FetchJob) {
 		r.node.InstallFailed(now, j.install.Snapshot, spoilt)
 		return
 	}
-	r.node.Installed(now, j.install.Snapshot)
+	meta := j.install.Snapshot
+	if !r.apply.upload.pin.replace(meta.Index, func() bool { return r.node.Installed(now, meta) }) {
+		r.fetch, r.setBack.fetched = j, j
+	}
 }

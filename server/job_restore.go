@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
@@ -24,6 +25,7 @@ type RestoreJob struct {
 	first     raft.Index        // at the start: the log's first entry
 	next      raft.Index        // at the start: the log's end
 	start     bool
+	tried     bool // a durable machine was found with the state of a trial
 
 	at      raft.Index // where the machine stands now
 	lost    error      // the state cannot be had from this server; only the leader's snapshot helps
@@ -74,6 +76,9 @@ func (j *RestoreJob) fromStart() error {
 		}
 	}
 	if j.pointer.IsZero() {
+		if j.tried {
+			return errors.New("the state machine holds the trial of a backup, and this server has no snapshot: empty the state machine's storage")
+		}
 		j.a.begin(j.birth)
 		if j.first > 1 {
 			return fmt.Errorf("%w: the log begins at %d, and there is no snapshot of the entries before", persistentlog.ErrDamaged, j.first)
@@ -91,7 +96,7 @@ func (j *RestoreJob) fromStart() error {
 // fallBack looks for another place from which the log goes on without a gap: where a durable machine was found, an older
 // snapshot, the very beginning.
 func (j *RestoreJob) fallBack(kept *keptMachine) error {
-	if kept != nil && kept.index+1 >= j.first {
+	if kept != nil && kept.index+1 >= j.first && (kept.upload.ID == 0 || kept.upload.ID >= uint64(j.first)) {
 		j.fromMachine(kept)
 		return nil
 	}
@@ -104,7 +109,7 @@ func (j *RestoreJob) fallBack(kept *keptMachine) error {
 			return err
 		}
 	}
-	if j.first == 1 && kept == nil { // a durable machine is new
+	if j.first == 1 && kept == nil && !j.tried { // a durable machine is new
 		j.a.begin(j.birth)
 		return nil
 	}
@@ -126,6 +131,11 @@ func (j *RestoreJob) from(meta raft.SnapshotMeta) error {
 		return fmt.Errorf("%w: index %d: %w", errBeforeMachine, meta.Index, err)
 	}
 	defer func() { _ = file.Close() }() // read only: a failure to close loses nothing
+	return j.fromStream(file, meta)
+}
+
+// fromStream restores the machine from a snapshot stream.
+func (j *RestoreJob) fromStream(file io.Reader, meta raft.SnapshotMeta) error {
 	r := bufio.NewReaderSize(file, snapshotBufferBytes)
 	at, images, err := readStateRecords(r)
 	if err != nil {
@@ -143,6 +153,7 @@ func (j *RestoreJob) from(meta raft.SnapshotMeta) error {
 	if err != nil {
 		return fmt.Errorf("restore at %d: %w", meta.Index, err)
 	}
+	a.setUpload(wire.Upload{})
 	a.gap = false
 	a.sessions.limits = limitsWithDefaults(meta.Limits)
 	a.sessions.restore(images)
@@ -158,6 +169,7 @@ type keptMachine struct {
 	at         wire.Applied
 	membership raft.Membership
 	sessions   []sessionImage
+	upload     wire.Upload
 }
 
 // loadMachine asks a durable machine where it stands: nil where it is new.
@@ -165,6 +177,10 @@ func (j *RestoreJob) loadMachine() (*keptMachine, error) {
 	index, records, err := j.a.durable.Load()
 	if err != nil {
 		return nil, fmt.Errorf("load the state machine: %w", err)
+	}
+	records, upload, tried, err := takeUploadRecords(records)
+	if j.tried = tried; tried || err != nil {
+		return nil, err
 	}
 	at, images, err := readRecords(records)
 	switch end := max(j.next, j.pointer.Index+1); {
@@ -184,7 +200,7 @@ func (j *RestoreJob) loadMachine() (*keptMachine, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load the state machine: %w", err)
 	}
-	return &keptMachine{index: raft.Index(index), at: at, membership: m, sessions: images}, nil
+	return &keptMachine{index: raft.Index(index), at: at, membership: m, sessions: images, upload: upload}, nil
 }
 
 // follows looks whether a durable machine has come to where it is by this very log: an older copy of the log may be long enough and
@@ -219,6 +235,7 @@ func (j *RestoreJob) fromMachine(kept *keptMachine) {
 		a.sessions.limits = limitsWithDefaults(j.pointer.Limits)
 	}
 	a.sessions.restore(kept.sessions)
+	a.setUpload(kept.upload)
 	a.index, a.term, a.time, a.chain = kept.index, raft.Term(kept.at.Term), kept.at.Time, kept.at.Chain
 	a.membership = raft.MembershipAt{Index: raft.Index(kept.at.MembershipIndex), Membership: kept.membership}
 	a.came()

@@ -132,6 +132,9 @@ func (r *Replica) carrySave(a *raft.Actions) {
 			return
 		}
 		r.snapshot.log.appended(b, r.group.SnapshotKeepBytes)
+		if b.Kind() == raft.KindSetBack {
+			r.setBack.appended = b.First()
+		}
 		blocks[i], p.next = b, b.Next()
 	}
 	r.built = r.built[:0]
@@ -144,7 +147,7 @@ func (r *Replica) complete(b raft.Block, m *raft.MembershipAt) (raft.Block, erro
 	meta := b.Meta()
 	meta.Chain = r.tail.chain
 	switch meta.Kind {
-	case raft.KindCommand, raft.KindSession:
+	case raft.KindCommand, raft.KindSession, raft.KindSetBack:
 		for k := range r.built {
 			if r.built[k].first == meta.First {
 				buf := r.built[k].buf

@@ -43,6 +43,10 @@ func (j *CaptureJob) Step() (done bool) {
 		j.soft = errNothingApplied
 		return done
 	}
+	if a.upload.ID != 0 {
+		j.soft = errUploading
+		return done
+	}
 	state, err := a.machine.Snapshot()
 	if err != nil {
 		j.soft = fmt.Errorf("snapshot after entry %d: %w", a.index, err)
@@ -234,6 +238,11 @@ func (r *Replica) finishCapture(j *CaptureJob) {
 	if r.fence != nil || j.err != nil {
 		r.fail(j.err)
 		(&WriteJob{image: j.image}).close()
+		return
+	}
+	if errors.Is(j.soft, errUploading) {
+		r.snapshot.running, r.snapshot.wanted = false, true
+		r.answerSnapshots(j.soft)
 		return
 	}
 	// What was executed before the capture is in it, and what was executed after it is given back later.

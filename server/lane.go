@@ -95,6 +95,8 @@ func (l *lane) do(j Job) {
 			}
 		case *RestoreJob:
 			l.breaks(j.a.unusable())
+		case *setBackJob:
+			l.breaks(j.err)
 		}
 		if done {
 			break

@@ -81,6 +81,9 @@ func (r *Replica) propose(now time.Duration, in *Inputs) {
 	blockBytesMax := min(r.shared.options.BlockBytesMax, blockBytesTarget)
 	for turn := 0; in.proposed < len(in.proposals) && (turn < turnBytesMax || !in.mayLeave); {
 		ps := in.proposals[in.proposed:]
+		if ps[0].Kind == raft.KindSetBack && !r.admitSetBack(in) {
+			continue
+		}
 		n, bytes := 1, raft.BlockHeaderSize
 		if ps[0].Kind == raft.KindCommand {
 			n = 0
@@ -92,7 +95,7 @@ func (r *Replica) propose(now time.Duration, in *Inputs) {
 				bytes += size
 			}
 		} else {
-			bytes += entrySize(len(wire.AppendSessionEntry(nil, sessionEntryOf(&ps[0]))))
+			bytes += entrySize(len(ps[0].body()))
 		}
 		if ps[0].writes() && r.node.ReadOnly() {
 			r.refuse(in, n, r.diskFull())
@@ -140,6 +143,14 @@ func (r *Replica) builtBytes() (bytes int64) {
 	return bytes
 }
 
+// body is the entry of a proposal that is not a command.
+func (p *proposal) body() []byte {
+	if p.Kind == raft.KindSetBack {
+		return p.Command
+	}
+	return wire.AppendSessionEntry(nil, sessionEntryOf(p))
+}
+
 // sessionEntryOf is the entry that a proposal of kind session asks for.
 func sessionEntryOf(p *proposal) wire.SessionEntry {
 	switch {
@@ -155,8 +166,8 @@ func sessionEntryOf(p *proposal) wire.SessionEntry {
 func (r *Replica) build(first raft.Index, ps []proposal, bytes int) {
 	buf := make([]byte, raft.BlockHeaderSize, bytes)
 	for i := range ps {
-		if ps[i].Kind == raft.KindSession {
-			buf = raft.AppendEntry(buf, wire.AppendSessionEntry(nil, sessionEntryOf(&ps[i])))
+		if ps[i].Kind != raft.KindCommand {
+			buf = raft.AppendEntry(buf, ps[i].body())
 		} else {
 			c := commandOf(&ps[i])
 			buf = wire.AppendCommand(raft.AppendEntryHeader(buf, c.Size()), c)

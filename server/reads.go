@@ -233,7 +233,7 @@ func (r *Replica) dispatchReads() {
 			kept = append(kept, b)
 			continue
 		}
-		if b.index <= r.applied {
+		if b.index <= r.applied && r.setBack.trials == 0 {
 			b.queries = r.confirmed(b.queries)
 		}
 		if len(b.queries) == 0 {

@@ -16,6 +16,8 @@ const (
 	keyApplied = 'a' // value: wire.Applied
 	keySession = 's' // session id; value: wire.Session
 	keyResult  = 'r' // session id, sequence; value: wire.Result
+	keyUpload  = 'u' // only while an upload is open; value: wire.Upload
+	keyTrial   = 't' // the state is that of a backup that was being tried, and must not be used; value: 1
 )
 
 // changes collects what a batch changes of the server's own state. A nil one collects nothing: it belongs to a machine

@@ -106,6 +106,7 @@ type Replica struct {
 	snapshot snapshotState
 	fetch    *FetchJob
 	room     roomView
+	setBack  setBackState
 
 	refusals map[raft.ServerID]raft.Refusal // told as events already: what each peer said last
 
@@ -164,6 +165,7 @@ func NewReplica(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) 
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
 	}
 	r := &Replica{shared: s, group: g, node: node, apply: newApplier(g.ID, g.StateMachine)}
+	r.apply.upload.history = logHistory(o.Log, g.ID)
 	if o.Answering != nil {
 		r.apply.answering = func(begins bool) { o.Answering(g.ID, begins) }
 	}

@@ -28,6 +28,7 @@ func (r *Replica) Turn(now time.Duration, in *Inputs) *Work {
 		r.refuseAll(in)
 		return r.stopped()
 	}
+	r.followSetBack(now)
 	r.takeRoom(now, in.room)
 	r.offerWritten(now)
 	for _, peer := range in.Unreachable {
@@ -136,6 +137,8 @@ func (r *Replica) finish(now time.Duration, j Job) {
 		}
 	case *QueryJob:
 		r.finishQuery(j)
+	case *setBackJob:
+		r.finishSetBack(j)
 	case *CaptureJob:
 		r.finishCapture(j)
 	case *MeasureJob:

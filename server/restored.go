@@ -60,6 +60,7 @@ type restorer struct {
 
 	meta     raft.SnapshotMeta
 	sessions []uint64 // that are open, by id
+	uploads  bool     // an upload may be open
 	next     raft.Index
 	term     raft.Term
 	time     int64
@@ -141,6 +142,12 @@ func (r *restorer) entries(from *backup.Reader) error {
 			return err
 		}
 	}
+	if r.uploads {
+		body := wire.AppendSetBack(nil, wire.SetBack{Op: wire.SetBackCancel})
+		if err := r.append(raft.KindSetBack, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body), 1); err != nil {
+			return err
+		}
+	}
 	for _, session := range r.sessions {
 		body := wire.AppendSessionEntry(nil, wire.SessionEntry{Op: wire.SessionClose, Session: session})
 		buf := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body)
@@ -162,6 +169,8 @@ func (r *restorer) entry(b raft.Block) error {
 	switch b.Kind() {
 	case raft.KindMembership:
 		return r.append(raft.KindNoOp, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil), 1)
+	case raft.KindSetBack:
+		r.uploads = true
 	case raft.KindSession:
 		for body := range b.Entries() {
 			e, err := wire.DecodeSessionEntry(body)

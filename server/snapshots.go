@@ -82,7 +82,7 @@ func (r *Replica) snapshotDue() time.Duration {
 	s := &r.snapshot
 	rested := s.begun + snapshotPause*s.took
 	switch {
-	case r.applied <= s.pointer:
+	case r.applied <= s.pointer, r.uploading():
 		return raft.Never
 	case s.wanted, s.logBytes >= max(r.group.SnapshotLogBytes, r.group.SnapshotKeepBytes):
 		return 0 // the log must not grow without end

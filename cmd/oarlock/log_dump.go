@@ -26,6 +26,9 @@ type entryView struct {
 	Command   []byte `json:"command,omitempty"`
 	Operation string `json:"operation,omitempty"`
 
+	Upload uint64 `json:"upload,omitempty"`
+	Offset uint64 `json:"offset,omitempty"`
+
 	Voters   []entryMember `json:"voters,omitempty"`
 	Outgoing []entryMember `json:"outgoing,omitempty"`
 	Learners []entryMember `json:"learners,omitempty"`
@@ -87,6 +90,10 @@ func (e *entryView) read(kind raft.Kind, index raft.Index, body []byte) error {
 			e.Operation = "keep"
 		}
 		return err
+	case raft.KindSetBack:
+		s, err := wire.DecodeSetBack(body)
+		e.Operation, e.Upload, e.Offset = s.Op.String(), s.Upload, s.Offset
+		return err
 	case raft.KindMembership:
 		m, err := wire.DecodeMembership(body)
 		e.Voters, e.Outgoing, e.Learners = entryMembers(m.Voters), entryMembers(m.Outgoing), entryMembers(m.Learners)
@@ -103,6 +110,10 @@ func (e *entryView) content() string {
 	switch {
 	case e.Error != "":
 		return fmt.Sprintf("%s: %q", e.Error, e.Body[:min(len(e.Body), contentMax)])
+	case e.Upload != 0:
+		return fmt.Sprintf("upload %d: %s", e.Upload, e.Operation)
+	case e.Kind == raft.KindSetBack.String():
+		return e.Operation + " an upload"
 	case e.Operation != "":
 		return fmt.Sprintf("%s session %d", e.Operation, e.Session)
 	case e.Voters != nil:

@@ -83,6 +83,9 @@ var (
 	// ErrDenied: the client lacks the right that the request needs; the text names it.
 	ErrDenied = errors.New("oarlock: permission denied")
 
+	// ErrSetBack: the group refuses a step of setting it back to a backup; the text says why.
+	ErrSetBack = errors.New("oarlock: cannot set back")
+
 	// ErrChangeImpossible: the change makes no sense for the membership that there is; the text says why.
 	ErrChangeImpossible = errors.New("oarlock: impossible membership change")
 	// ErrChangeMoved: the membership is not the one that the caller started from. Look at it again.
@@ -154,6 +157,7 @@ const (
 	CodeChangeMoved    Code = 305
 	CodeTransferTarget Code = 306
 	CodeDenied         Code = 307
+	CodeSetBack        Code = 308
 	CodeResultTooLarge Code = 400
 	CodeQuery          Code = 401
 )
@@ -165,6 +169,7 @@ var sentinels = [...]struct {
 }{
 	{CodeUnknown, ErrUnknown},
 	{CodeDenied, ErrDenied},
+	{CodeSetBack, ErrSetBack},
 	{CodeNotSent, ErrNotSent},
 	{CodeNotLeader, ErrNotLeader},
 	{CodeNoLeader, ErrNoLeader},

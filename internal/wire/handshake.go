@@ -12,10 +12,11 @@ import (
 const PeerMagic = "\xc1oarlock"
 
 // PeerVersionMin and PeerVersionMax are the versions of the protocol between servers that this program speaks. A
-// connection uses the highest one that both sides speak. Version 2 adds the fields applied and full to messages.
+// connection uses the highest one that both sides speak. Version 2 adds the fields applied and full to messages,
+// version 3 the field kind max.
 const (
 	PeerVersionMin = 1
-	PeerVersionMax = 2
+	PeerVersionMax = 3
 )
 
 // HandshakeBytesMax is the largest frame that either side reads before it knows who the other one is.

@@ -38,9 +38,10 @@ const (
 	fieldRun
 	fieldApplied // from version 2 of the protocol on
 	fieldFull    // flag, from version 2 on
+	fieldKindMax // from version 3 on
 	fieldsEnd
 
-	fieldLate = fieldPriority | fieldPromise | fieldRun | fieldApplied // numbers whose bits stand behind the fields that are none
+	fieldLate = fieldPriority | fieldPromise | fieldRun | fieldApplied | fieldKindMax // numbers whose bits stand behind the fields that are none
 
 	fieldFlags    = fieldReject | fieldForced | fieldWantSnapshot | fieldFull
 	fieldVersion2 = fieldApplied | fieldFull
@@ -55,6 +56,9 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 	at := len(dst)
 	dst = beginFrame(dst)
 	fields := messageFields(m)
+	if version < 3 {
+		fields &^= fieldKindMax
+	}
 	if version < 2 {
 		fields &^= fieldVersion2
 	}
@@ -159,6 +163,8 @@ func scalar(m *raft.Message, field uint32) uint64 {
 		return uint64(m.Applied)
 	case fieldFull:
 		return bit(m.Full)
+	case fieldKindMax:
+		return uint64(m.KindMax)
 	}
 	return 0
 }
@@ -205,6 +211,8 @@ func setScalar(m *raft.Message, field uint32, v uint64) {
 		m.Run = raft.RunID(v)
 	case fieldApplied:
 		m.Applied = raft.Index(v)
+	case fieldKindMax:
+		m.KindMax = raft.Kind(v)
 	}
 }
 
@@ -286,7 +294,7 @@ func (c *cursor) scalar(m *raft.Message, field uint32) {
 	case fieldReject, fieldForced:
 	case fieldTime, fieldPromise:
 		v = uint64(c.natural())
-	case fieldRefusal, fieldPriority:
+	case fieldRefusal, fieldPriority, fieldKindMax:
 		v = uint64(c.byte())
 	default:
 		v = c.uint()

@@ -149,7 +149,7 @@ func anyMessage(t *rapid.T) raft.Message {
 		Time: int64(number("time") >> 1), Refusal: raft.Refusal(rapid.Byte().Draw(t, "refusal")),
 		WantSnapshot: rapid.Bool().Draw(t, "wantSnapshot"), Priority: rapid.Byte().Draw(t, "priority"),
 		Promise: time.Duration(number("promise") >> 1), Run: raft.RunID(number("run")),
-		Applied: raft.Index(number("applied")), Full: rapid.Bool().Draw(t, "full"),
+		Applied: raft.Index(number("applied")), Full: rapid.Bool().Draw(t, "full"), KindMax: raft.Kind(rapid.Byte().Draw(t, "kind")),
 	}
 	m.First = m.PrevIndex + 1
 	m.Next = m.First

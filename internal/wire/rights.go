@@ -35,7 +35,7 @@ var methodRights = [MethodLast + 1]Right{
 	MethodPlanMembership: RightRead,
 	MethodPropose:        RightWrite, MethodSessionOpen: RightWrite, MethodSessionKeep: RightWrite, MethodSessionClose: RightWrite,
 	MethodChangeMembership: RightAdmin, MethodTransferLeadership: RightAdmin, MethodStepDown: RightAdmin,
-	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin,
+	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodSetBack: RightAdmin,
 }
 
 // Right returns the right that a client needs for the method.

@@ -1076,7 +1076,8 @@ OAR_API oar_status oar_client_free(oar_client *client);
     X(OAR_EVENT_CHANGE_ENDED, 14, "membership change ended")                                                           \
     X(OAR_EVENT_CHANGE_GIVEN_UP, 15, "membership change given up")                                                     \
     X(OAR_EVENT_TRANSFER_ENDED, 16, "leadership transfer ended")                                                       \
-    X(OAR_EVENT_REMOVED, 17, "removed")
+    X(OAR_EVENT_REMOVED, 17, "removed")                                                                                \
+    X(OAR_EVENT_SET_BACK, 18, "set back to a backup")
 
 enum oar_event_number {
 #define OAR_EVENT_MEMBER_(name, number, text) name = number,

@@ -131,6 +131,7 @@ class EventKind(enum.IntEnum):
     CHANGE_GIVEN_UP = 15
     TRANSFER_ENDED = 16
     REMOVED = 17
+    SET_BACK = 18
 
 
 class Role(enum.IntEnum):

@@ -114,7 +114,8 @@ func (c *Call) append(out, result []byte, err error) []byte {
 		return wire.AppendClientBytes(out, c.id, result)
 	case wire.MethodBackupRead:
 		return wire.AppendClientBytes(out, c.id, result)
-	case wire.MethodBackupOpen, wire.MethodSnapshot, wire.MethodMembers, wire.MethodChangeMembership, wire.MethodPlanMembership:
+	case wire.MethodBackupOpen, wire.MethodSnapshot, wire.MethodSetBack,
+		wire.MethodMembers, wire.MethodChangeMembership, wire.MethodPlanMembership:
 		return wire.AppendClientEncoded(out, c.id, result)
 	case wire.MethodSessionOpen:
 		session, err := wire.DecodeSessionID(result)

@@ -1,0 +1,208 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// SetBackOptions are the settings of SetBack. The zero value suits most callers.
+type SetBackOptions struct {
+	// DryRun only asks the leader whether it would begin. The state is not read, and nothing changes.
+	DryRun bool
+	// OtherCluster accepts a backup with another cluster id, such as one from before a recovery.
+	OtherCluster bool
+	// Progress, if it is set, is called after each part, on the goroutine of SetBack, with the bytes sent and their
+	// total.
+	Progress func(done, total int64)
+}
+
+const (
+	setBackPartBytes = 512 << 10
+	// setBackPatience is how long a step is repeated, for example during an election.
+	setBackPatience = 15 * time.Second
+	// restorePatience is the same for steps that wait while a server restores a large state.
+	restorePatience = 10 * time.Minute
+)
+
+// SetBack replaces the state of the running group by that of a backup, and returns the log entry that did it. All
+// writes before that entry that are not in the backup are lost, and all sessions end. Members stay; indexes, terms and
+// cluster time continue. All members must be reachable. config.SetBack does the same for a file.
+//
+// state is a backup.Reader, and info its Info. For a backup with history, both come from server.Replay.
+//
+// One server tries the state first. If its state machine cannot restore it, that server stops, and must be started
+// again. After an error the group's state is unchanged, unless the error matches ErrUnknown. SetBack follows changes of
+// the leader, and takes effect at most once. It ends with ctx; Close does not end it.
+func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader, o SetBackOptions) (raft.Index, error) {
+	meta := info.Snapshot
+	switch {
+	case info.Last != meta.Index || meta.Size <= 0:
+		return 0, fmt.Errorf("%w: the backup has log entries: execute them first, with server.Replay", ErrSetBack)
+	case meta.Group != c.group():
+		return 0, fmt.Errorf("%w: the backup is of group %d, and the client of group %d", ErrSetBack, meta.Group, c.group())
+	}
+	description, err := wire.EncodeClientValue(wire.SetBackState{
+		Application: info.Application, Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time,
+		Bytes: uint64(meta.Size), Checksum: meta.Checksum,
+	})
+	if err != nil {
+		return 0, err
+	}
+	s := &setBack{c: c, options: o, leader: stepLink{c: c}, description: description, total: meta.Size}
+	defer s.leader.close()
+	if err := s.check(ctx); err != nil {
+		return 0, unchanged(err)
+	}
+	if s.leader.cluster != info.Cluster && !o.OtherCluster {
+		return 0, fmt.Errorf("%w: the backup is of cluster %s, and this is cluster %s: if that is intended, "+
+			"allow it with --other-cluster, or OtherCluster in Go", ErrSetBack, info.Cluster, s.leader.cluster)
+	}
+	if o.DryRun {
+		return 0, nil
+	}
+	hash, err := s.prepare(ctx, state)
+	if err != nil {
+		return 0, unchanged(errors.Join(err, s.cancel(ctx)))
+	}
+	index, err := s.leader.repeat(ctx, restorePatience, wire.SetBack{Op: wire.SetBackFinish, Upload: s.upload, Hash: hash})
+	switch {
+	case err == nil:
+		return raft.Index(index), nil
+	case s.leader.unsure:
+		return 0, fmt.Errorf("%w: the cluster may have been set back; look at its data before you repeat this: %w", ErrUnknown, err)
+	}
+	return 0, unchanged(errors.Join(err, s.cancel(ctx)))
+}
+
+// unchanged is the error of a set-back that has certainly not happened, even if the outcome of a step is unknown.
+func unchanged(err error) error {
+	if errors.Is(err, ErrUnknown) {
+		err = errors.New(err.Error())
+	}
+	if !errors.Is(err, ErrSetBack) {
+		err = fmt.Errorf("%w: %w", ErrSetBack, err)
+	}
+	return fmt.Errorf("%w; the cluster's state was not changed", err)
+}
+
+// setBack is one call of SetBack.
+type setBack struct {
+	c           *Client
+	options     SetBackOptions
+	leader      stepLink
+	description []byte
+	total       int64
+	upload      uint64
+}
+
+func (s *setBack) check(ctx context.Context) error {
+	_, err := s.leader.repeat(ctx, setBackPatience, wire.SetBack{Op: wire.SetBackCheck, Upload: s.upload, Data: s.description})
+	return err
+}
+
+// prepare uploads the state, has it tried, and returns the hash of the trial.
+func (s *setBack) prepare(ctx context.Context, state io.Reader) (hash uint64, err error) {
+	trier, err := s.chooseTrier(ctx)
+	if err != nil {
+		return 0, err
+	}
+	begin := wire.SetBack{Op: wire.SetBackBegin, Hash: rand.Uint64(), Data: s.description}
+	if s.upload, err = s.leader.repeat(ctx, setBackPatience, begin); err != nil {
+		return 0, err
+	}
+	defer s.keepOpen(ctx)()
+	if err := s.send(ctx, state); err != nil {
+		return 0, err
+	}
+	if err := s.check(ctx); err != nil { // the trial may stop a server, so no other one must have failed meanwhile
+		return 0, err
+	}
+	link := stepLink{c: s.c, cluster: s.leader.cluster, only: trier.address}
+	defer link.close()
+	if hash, err = link.repeat(ctx, restorePatience, wire.SetBack{Op: wire.SetBackTry, Upload: s.upload, Data: s.description}); err != nil {
+		return 0, fmt.Errorf("the trial on server %d failed (if that server has stopped, start it again): %w", trier.server, err)
+	}
+	return hash, nil
+}
+
+// chooseTrier returns the server for the trial, after it has taken the snapshot with which it returns to the present.
+func (s *setBack) chooseTrier(ctx context.Context) (backupSource, error) {
+	servers, err := s.c.workingServers(ctx)
+	if err != nil {
+		return backupSource{}, err
+	}
+	// A follower may not have executed the end of an earlier upload yet.
+	for began := time.Now(); ; {
+		_, err := s.c.TakeSnapshot(ctx, servers[0].address)
+		if !errors.Is(err, ErrSnapshot) || time.Since(began) >= time.Second || !pause(ctx, stepPause) {
+			return servers[0], err
+		}
+	}
+}
+
+func (s *setBack) send(ctx context.Context, state io.Reader) error {
+	buf := make([]byte, max(1, min(setBackPartBytes, s.leader.conn.hello.CommandBytesMax-wire.SetBackOverhead)))
+	for sent := int64(0); sent < s.total; {
+		part := buf[:min(int64(len(buf)), s.total-sent)]
+		if _, err := io.ReadFull(state, part); err != nil {
+			return fmt.Errorf("read the state after %d of %d bytes: %w", sent, s.total, err)
+		}
+		step := wire.SetBack{Op: wire.SetBackPart, Upload: s.upload, Offset: uint64(sent), Data: part}
+		have, err := s.leader.repeat(ctx, setBackPatience, step)
+		if err != nil {
+			return err
+		}
+		if sent += int64(len(part)); have != uint64(sent) {
+			return fmt.Errorf("upload %d has %d bytes, but this client has sent %d", s.upload, have, sent)
+		}
+		if s.options.Progress != nil {
+			s.options.Progress(sent, s.total)
+		}
+	}
+	return nil
+}
+
+// keepOpen sends empty parts until stop is called. It does not wait long for their answers: a leader that runs the trial
+// itself appends them at once, and answers afterwards.
+func (s *setBack) keepOpen(ctx context.Context) (stop func()) {
+	const every = wire.UploadIdle / 6
+	ctx, cancel := context.WithCancel(ctx)
+	link := stepLink{c: s.c, cluster: s.leader.cluster}
+	var running sync.WaitGroup
+	running.Go(func() {
+		defer link.close()
+		for pause(ctx, every) {
+			brief, end := context.WithTimeout(ctx, every)
+			// If these fail until the upload is closed, the next step reports that.
+			_, _ = link.repeat(brief, every, wire.SetBack{Op: wire.SetBackPart, Upload: s.upload})
+			end()
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// cancel closes the upload, also after ctx has ended, so that the servers take snapshots again.
+func (s *setBack) cancel(ctx context.Context) error {
+	if s.upload == 0 {
+		return nil
+	}
+	ctx, end := context.WithTimeout(context.WithoutCancel(ctx), defaultDialTimeout)
+	defer end()
+	_, err := s.leader.repeat(ctx, setBackPatience, wire.SetBack{Op: wire.SetBackCancel, Upload: s.upload})
+	if err == nil || errors.Is(err, ErrSetBack) { // it is not open
+		return nil
+	}
+	return fmt.Errorf("upload %d could not be cancelled, and ends by itself after %v: %s", s.upload, wire.UploadIdle, err.Error())
+}

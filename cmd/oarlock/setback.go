@@ -1,0 +1,130 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
+)
+
+type setBackFlags struct {
+	options config.SetBackOptions
+	until   string
+	confirm string
+}
+
+func newRestore() *cobra.Command {
+	var f setBackFlags
+	c := &cobra.Command{
+		Use:   "restore CONFIG FILE",
+		Short: "Set a running cluster back to a backup",
+		Long: "Replaces the state of the running cluster by that of the backup in FILE. All writes that are not in the\n" +
+			"backup are lost: take a new backup first. The cluster keeps its id and its members, which must all be\n" +
+			"reachable. The command verifies FILE, and asks for the cluster's id before it changes anything.\n\n" +
+			"One server tries the backup first. If its state machine cannot restore it, that server stops, and the\n" +
+			"cluster keeps its state. Start the server again.\n\n" +
+			"If the cluster does not run any more, make a new one: `oarlock init CONFIG --from-backup FILE`.",
+		Args: args("CONFIG", "FILE"),
+		RunE: func(c *cobra.Command, a []string) error { return setBack(c.Context(), a[0], a[1], f) },
+	}
+	c.Flags().StringVar(&f.until, "until", "", "restore the state after this entry, or at this time (2026-01-31T14:05:00Z)")
+	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and ask the leader, but change nothing")
+	c.Flags().StringVar(&f.confirm, "confirm", "", "the cluster's id, as confirmation; without it, the command asks for the id")
+	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup that has another cluster id")
+	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a copy of the state (default: the system's temporary one)")
+	return c
+}
+
+func setBack(ctx context.Context, configPath, path string, f setBackFlags) (err error) {
+	until, err := (&restoreFlags{until: f.until}).options()
+	if err != nil {
+		return err
+	}
+	conf, err := loadConfig(configPath)
+	if err != nil {
+		return err
+	}
+	o := f.options
+	o.Until, o.UntilTime = until.Until, until.UntilTime
+	if o.Machine, err = machineFor(path); err != nil {
+		return err
+	}
+	c, err := newClient(conf, client.ReadLeader)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, c.Close()) }()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	o.Progress = (&backupProgress{next: time.Now().Add(progressPause)}).show
+	o.Confirm = func(info backup.Info) error {
+		if err := f.ask(conf.Cluster, info); err != nil {
+			return err
+		}
+		// Until now a signal just ended the command. From now on there is an upload to cancel.
+		signalled, stop := signalContext(ctx)
+		context.AfterFunc(signalled, func() { stop(); cancel() })
+		return nil
+	}
+	index, err := config.SetBack(ctx, c, path, o)
+	switch {
+	case errors.Is(err, client.ErrUnknown):
+		return withCode(exitNoResult, err)
+	case err != nil:
+		return err
+	case o.DryRun:
+		fmt.Println("dry run: nothing was changed")
+	default:
+		fmt.Printf("the cluster was set back by entry %d\n", index)
+	}
+	return nil
+}
+
+// machineFor returns a state machine for the entries of a backup, or nil if this program has none for them.
+func machineFor(path string) (machine statemachine.StateMachine, err error) {
+	err = backup.WithFile(path, func(from io.Reader) error {
+		r, err := backup.NewReader(from)
+		store := kv.New()
+		if name, _ := store.Application(); err == nil && r.Info().Application == name {
+			machine = store
+		}
+		return err
+	})
+	return machine, err
+}
+
+// ask describes the set-back, and waits for the cluster's id.
+func (f *setBackFlags) ask(cluster raft.ClusterID, info backup.Info) error {
+	fmt.Printf("backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
+	fmt.Printf("each server needs %s of disk space for its log, and as much for a snapshot\n", inBytes(info.Snapshot.Size))
+	fmt.Println("all writes that are not in this state will be lost")
+	given := f.confirm
+	if given == "" && f.options.DryRun {
+		return nil
+	}
+	if given == "" {
+		fmt.Printf("To confirm, type the id of the cluster, %s: ", cluster)
+		line, err := bufio.NewReader(os.Stdin).ReadString('\n')
+		if err != nil && line == "" {
+			return withCode(exitUsage, errors.New("not confirmed, nothing was changed; in a script, use --confirm"))
+		}
+		given = strings.TrimSpace(line)
+	}
+	if given != cluster.String() {
+		return withCode(exitUsage, fmt.Errorf("%q is not the id of the cluster, %s: nothing was changed", given, cluster))
+	}
+	return nil
+}

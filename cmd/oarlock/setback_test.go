@@ -1,0 +1,47 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/backup"
+)
+
+func TestRunningClusterIsSetBackOnlyAfterAConfirmation(t *testing.T) {
+	t.Parallel()
+	c, dir := startedCluster(t, 3), t.TempDir()
+	plain, history, cut := filepath.Join(dir, "plain"), filepath.Join(dir, "history"), filepath.Join(dir, "cut")
+	put := func(value string) { oarlock(t, "kv", "-c", c.path, "put", "key", value).succeeds(t) }
+	holds := func(value string) {
+		require.Contains(t, oarlock(t, "kv", "-c", c.path, "get", "key").succeeds(t), value)
+	}
+	confirm := "--confirm=" + c.conf.Cluster.String()
+	put("first")
+	oarlock(t, "backup", c.path, plain).succeeds(t)
+	put("second")
+	whole, err := os.ReadFile(plain)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(cut, whole[:len(whole)-1], 0o600))
+
+	oarlock(t, "restore", c.path, cut, confirm).fails(t, exitFailed, cut, "ends too early")
+	oarlock(t, "restore", c.path, plain).fails(t, exitUsage, "not confirmed")
+	oarlock(t, "restore", c.path, plain, "--confirm=yes").fails(t, exitUsage, "is not the id")
+	oarlock(t, "restore", c.path, plain, confirm, "--until=1").fails(t, exitFailed, "entry 1 is not in the backup")
+	require.Contains(t, oarlock(t, "restore", c.path, plain, confirm, "--dry-run").succeeds(t), "nothing was changed")
+	holds("second")
+	oarlock(t, "backup", c.path, history, "--history").succeeds(t)
+	second, err := backup.CheckFile(history)
+	require.NoError(t, err)
+	require.Contains(t, oarlock(t, "restore", c.path, plain, confirm).succeeds(t), "was set back by entry")
+	holds("first")
+
+	oarlock(t, "backup", c.path, history, "--history").succeeds(t)
+	oarlock(t, "restore", c.path, history, confirm, fmt.Sprint("--until=", second.Last)).succeeds(t)
+	holds("second")
+	c.nodes[1].kill()
+	require.Regexp(t, `set-back +\d+ +upload \d+: finish`, oarlock(t, "log", "dump", c.dataDir(1)).succeeds(t))
+}

@@ -1,0 +1,128 @@
+package config
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// SetBackOptions are the settings of SetBack. The zero value suits a backup without history.
+type SetBackOptions struct {
+	// Until and UntilTime choose an earlier state of a backup with history, as in RestoreOptions.
+	Until     raft.Index
+	UntilTime time.Time
+	// Machine executes the log entries of a backup with history. It must be new and empty, and not that of a server.
+	Machine statemachine.StateMachine
+	// Scratch is the directory for a temporary file with the state of Machine. Default: the system's temporary one.
+	Scratch string
+	// DryRun verifies the file, executes its entries and asks the leader, but changes nothing.
+	DryRun bool
+	// OtherCluster accepts a backup with another cluster id, such as one from before a recovery.
+	OtherCluster bool
+	// Confirm, if it is set, is called with the chosen state after these checks, also in a dry run. If it returns an
+	// error, nothing changes.
+	Confirm func(backup.Info) error
+	// Progress, if it is set, is called after each part of the upload, with the bytes sent and their total.
+	Progress func(done, total int64)
+}
+
+// SetBack replaces the state of the client's running cluster by that of a backup file, and returns the log entry that
+// did it. It verifies the whole file first. client.Client.SetBack describes the effects and the errors.
+func SetBack(ctx context.Context, c *client.Client, path string, o SetBackOptions) (raft.Index, error) {
+	if stat, err := os.Stat(path); err == nil && !stat.Mode().IsRegular() {
+		return 0, fmt.Errorf("config: %s is not a regular file: a set-back reads its backup twice, so write it to a file", path)
+	}
+	if _, err := backup.CheckFile(path); err != nil {
+		return 0, err
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return 0, fmt.Errorf("config: %w", err)
+	}
+	defer file.Close() //nolint:errcheck // it was only read from
+	info, state, err := o.state(file)
+	if err != nil {
+		return 0, fmt.Errorf("%s: %w", path, err)
+	}
+	defer state.Close() //nolint:errcheck // an error must not hide that the cluster was set back
+	if o.Confirm != nil {
+		if _, err := c.SetBack(ctx, info, state, client.SetBackOptions{DryRun: true, OtherCluster: o.OtherCluster}); err != nil {
+			return 0, err
+		}
+		if err := o.Confirm(info); err != nil {
+			return 0, err
+		}
+	}
+	return c.SetBack(ctx, info, state, client.SetBackOptions{DryRun: o.DryRun, OtherCluster: o.OtherCluster, Progress: o.Progress})
+}
+
+// state returns the chosen state of a backup as a snapshot stream.
+func (o SetBackOptions) state(file *os.File) (info backup.Info, state io.ReadCloser, err error) {
+	r, err := backup.NewReader(file)
+	if err != nil {
+		return info, nil, err
+	}
+	info = r.Info()
+	until := cmp.Or(o.Until, info.Last)
+	if !o.UntilTime.IsZero() {
+		if until, err = info.IndexAt(o.UntilTime); err != nil {
+			return info, nil, err
+		}
+	}
+	switch first := info.Snapshot.Index; {
+	case until < max(first, 1) || until > info.Last:
+		return info, nil, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d: use another backup",
+			until, max(first, 1), info.Last)
+	case until == first:
+		info.Last = until
+		return info, io.NopCloser(r), nil
+	case o.Machine == nil:
+		return info, nil, errors.New("it has log entries, which only its application can execute: give SetBack a Machine, or " +
+			"make a temporary cluster with `oarlock init --from-backup` and use a backup of that")
+	}
+	scratch, err := newScratchFile(o.Scratch)
+	if err != nil {
+		return info, nil, err
+	}
+	if info, err = server.Replay(file, until, o.Machine, scratch); err == nil {
+		_, err = scratch.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		return info, nil, errors.Join(err, scratch.Close())
+	}
+	return info, scratch, nil
+}
+
+// scratchFile is a temporary file. It loses its name at once, so that a process that is killed leaves no copy of the
+// data. If the system does not allow that, Close removes it.
+type scratchFile struct {
+	*os.File
+	named bool
+}
+
+func newScratchFile(dir string) (scratchFile, error) {
+	file, err := os.CreateTemp(dir, "oarlock-state-")
+	if err != nil {
+		return scratchFile{}, fmt.Errorf("%w: choose another scratch directory", err)
+	}
+	return scratchFile{File: file, named: os.Remove(file.Name()) != nil}, nil
+}
+
+// Close implements io.Closer.
+func (f scratchFile) Close() error {
+	err := f.File.Close()
+	if f.named {
+		err = errors.Join(err, os.Remove(f.Name()))
+	}
+	return err
+}

@@ -1,0 +1,106 @@
+package wire
+
+import (
+	"fmt"
+	"time"
+)
+
+// SetBackOp is a step of setting a group back to a backup (decision 47).
+type SetBackOp uint8
+
+// The steps, each with the fields of SetBack that it uses. The first four are log entries.
+const (
+	SetBackBegin  SetBackOp = 1 // Hash: a random number, the same in each attempt; Data: a SetBackState
+	SetBackPart   SetBackOp = 2 // Upload, Offset, Data
+	SetBackFinish SetBackOp = 3 // Upload; Hash: what the trial returned
+	SetBackCancel SetBackOp = 4 // Upload; in a log, 0 stands for whichever is open
+	SetBackCheck  SetBackOp = 5 // Upload: the caller's, or 0; Data: a SetBackState
+	SetBackTry    SetBackOp = 6 // Upload; Data: a SetBackState
+)
+
+// String returns the step's name.
+func (o SetBackOp) String() string {
+	if o < SetBackBegin || o > SetBackTry {
+		return fmt.Sprintf("step-%d", uint8(o))
+	}
+	return [...]string{"begin", "part", "finish", "cancel", "check", "try"}[o-1]
+}
+
+const (
+	// UploadIdle is the cluster time after which an upload without new parts is closed. It is part of the format:
+	// replicas with different values would diverge.
+	UploadIdle = time.Minute
+	// UploadLife is the cluster time after which every upload is closed. It is part of the format, too.
+	UploadLife = time.Hour
+	// SetBackOverhead is how much longer than its Data an encoded step is, at most.
+	SetBackOverhead = 34
+)
+
+// SetBack is one step: the parameter of the method set_back, and the body of an entry of kind set-back. It is a
+// MessagePack array of its five fields.
+type SetBack struct {
+	Op     SetBackOp
+	Upload uint64
+	Offset uint64
+	Hash   uint64
+	Data   []byte
+}
+
+// AppendSetBack appends the encoded step.
+func AppendSetBack(dst []byte, s SetBack) []byte {
+	dst = appendUint(appendArray(dst, 5), uint64(s.Op))
+	dst = appendUint(appendUint(appendUint(dst, s.Upload), s.Offset), s.Hash)
+	return appendBin(dst, s.Data)
+}
+
+// DecodeSetBack reads what AppendSetBack wrote. Data refers to b. An error matches ErrMalformed.
+func DecodeSetBack(b []byte) (SetBack, error) {
+	c := cursor{b: b}
+	c.array(5)
+	s := SetBack{Op: SetBackOp(c.byte()), Upload: c.uint(), Offset: c.uint(), Hash: c.uint(), Data: c.bin()}
+	if s.Op < SetBackBegin || s.Op > SetBackTry {
+		c.fail("unknown step")
+	}
+	if err := c.end("set-back step"); err != nil {
+		return SetBack{}, err
+	}
+	return s, nil
+}
+
+// SetBackState describes the snapshot stream to which a group is to be set back. No replicated state depends on it.
+type SetBackState struct {
+	Application string `msgpack:"application"`
+	Index       uint64 `msgpack:"index"`
+	Term        uint64 `msgpack:"term"`
+	Time        int64  `msgpack:"time"`
+	Bytes       uint64 `msgpack:"bytes"`
+	Checksum    uint32 `msgpack:"checksum"` // CRC32C
+}
+
+// AppendSetBackResult appends the result of a step, which is one integer.
+func AppendSetBackResult(dst []byte, result uint64) []byte { return appendUint(dst, result) }
+
+// Upload is an open upload, as a durable machine stores it: a MessagePack array of its six fields.
+type Upload struct {
+	ID    uint64 // the entry that began it; 0: none is open
+	Token uint64 // the random number of that entry
+	Bytes uint64 // of its parts so far
+	Hash  uint64 // of these parts
+	Time  int64  // cluster time of its latest entry
+	Began int64  // and of its first one
+}
+
+// AppendUpload appends the record of u.
+func AppendUpload(dst []byte, u Upload) []byte {
+	dst = appendUint(appendUint(appendArray(dst, 6), u.ID), u.Token)
+	dst = appendUint(appendUint(dst, u.Bytes), u.Hash)
+	return appendUint(appendUint(dst, uint64(u.Time)), uint64(u.Began))
+}
+
+// DecodeUpload reads what AppendUpload wrote. An error matches ErrMalformed.
+func DecodeUpload(b []byte) (Upload, error) {
+	c := cursor{b: b}
+	c.array(6)
+	u := Upload{ID: c.uint(), Token: c.uint(), Bytes: c.uint(), Hash: c.uint(), Time: c.natural(), Began: c.natural()}
+	return u, c.end("upload record")
+}

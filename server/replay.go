@@ -1,0 +1,110 @@
+package server
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Replay executes a backup with history on a new, empty state machine that no server uses. It writes the state after
+// the entry until to to, and returns its description. client.Client.SetBack takes both.
+func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
+	defer guard(func() string { return "execute the backup's entries" }, &err)
+	r, err := readBackupAt(from)
+	if err != nil {
+		return info, err
+	}
+	info = r.Info()
+	if until == 0 || until < info.Snapshot.Index || until > info.Last {
+		return info, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d", until, info.Snapshot.Index, info.Last)
+	}
+	name, version := applicationOf(machine)
+	if info.Application != "" && (name != info.Application || version != info.Version) {
+		return info, fmt.Errorf("the backup's entries are for %q version %q, and the state machine is %q version %q: use that program",
+			info.Application, info.Version, name, version)
+	}
+	a := newApplier(info.Snapshot.Group, machine)
+	a.upload.history = backupHistory(from)
+	if err := a.beginReplay(r); err != nil {
+		return info, err
+	}
+	for a.index < until {
+		b, err := r.Next()
+		if err == nil {
+			err = a.apply(b, b.ChainAfter(), until+1, new([]waiting))
+		}
+		if err == nil {
+			err = a.flush()
+		}
+		if err != nil {
+			return info, err
+		}
+	}
+	var sum streamSum
+	err = a.writeState(io.MultiWriter(to, &sum))
+	meta := &info.Snapshot
+	meta.Index, meta.Term, meta.Time, meta.Chain = a.index, a.term, a.time, a.chain
+	meta.Membership, meta.MembershipIndex = a.membership.Membership, a.membership.Index
+	meta.Size, meta.Checksum = sum.bytes, sum.checksum
+	info.Last, info.Application, info.Version, info.Moments = until, name, version, nil
+	return info, err
+}
+
+func readBackupAt(from io.ReaderAt) (*backup.Reader, error) {
+	return backup.NewReader(bufio.NewReaderSize(io.NewSectionReader(from, 0, math.MaxInt64), snapshotBufferBytes))
+}
+
+// backupHistory reads the entries of a backup once more, for a set-back among them.
+func backupHistory(file io.ReaderAt) pastEntries {
+	return func(from, _ raft.Index) func() (raft.Block, error) {
+		r, err := readBackupAt(file)
+		return func() (b raft.Block, _ error) {
+			for err == nil && b.Next() <= from {
+				b, err = r.Next()
+			}
+			return b, err
+		}
+	}
+}
+
+// beginReplay brings a new applier to the state with which a backup begins.
+func (a *applier) beginReplay(r *backup.Reader) error {
+	if a.durable != nil {
+		index, _, err := a.durable.Load()
+		if err != nil {
+			return fmt.Errorf("load the state machine: %w", err)
+		}
+		if index != 0 {
+			return fmt.Errorf("the state machine is at entry %d: give one with new, empty storage", index)
+		}
+	}
+	meta := r.Info().Snapshot
+	if meta.Index == 0 {
+		a.begin(&raft.Birth{Membership: meta.Membership, Limits: meta.Limits})
+		return nil
+	}
+	return (&RestoreJob{a: a}).fromStream(r, meta)
+}
+
+// writeState writes a snapshot stream without sessions.
+func (a *applier) writeState(to io.Writer) (err error) {
+	state, err := a.machine.Snapshot()
+	if err != nil {
+		return fmt.Errorf("snapshot after entry %d: %w", a.index, err)
+	}
+	defer func() { err = errors.Join(err, state.Close()) }()
+	buffered := bufio.NewWriterSize(to, snapshotBufferBytes)
+	if err := writeStateRecords(buffered, a.at(), nil); err != nil {
+		return err
+	}
+	if _, err := state.WriteTo(buffered); err != nil {
+		return err
+	}
+	return buffered.Flush()
+}

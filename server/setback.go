@@ -1,0 +1,128 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// setBackState is what a replica's turns know of set-backs.
+type setBackState struct {
+	appended raft.Index // the latest entry of that kind that was given to the log
+	reported raft.Index // the latest one that has replaced the state
+	trials   int        // in the apply lane
+	fetched  *FetchJob  // its snapshot is installed when the log is no longer pinned
+}
+
+// errUploading is why no snapshot is taken.
+var errUploading = errors.New("the group is being set back to a backup: try again when that has ended")
+
+func (r *Replica) uploading() bool { return r.apply.upload.open.Load() != 0 }
+
+// admitSetBack reports whether the next proposal, a step of a set-back, is to be appended. Otherwise it takes the
+// proposal and sees to its answer.
+func (r *Replica) admitSetBack(in *Inputs) bool {
+	p := &in.proposals[in.proposed]
+	s, state, err := decodeStep(p.Command)
+	if err == nil {
+		err = r.checkStep(s, state)
+	}
+	switch {
+	case err != nil, s.Op == wire.SetBackCheck:
+		result, err := setBackAnswer(uint64(r.commit), err)
+		r.answer(p.done, result, err)
+	case s.Op == wire.SetBackBegin, s.Op != wire.SetBackTry && s.Upload == r.apply.upload.open.Load():
+		return true
+	default:
+		if s.Data = nil; s.Op == wire.SetBackTry {
+			r.setBack.trials++
+		}
+		r.add(&setBackJob{
+			a: r.apply, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, pointer: r.snapshot.pointer,
+			step: s, state: state, done: p.done,
+		})
+	}
+	in.proposed++
+	return false
+}
+
+func decodeStep(body []byte) (s wire.SetBack, state wire.SetBackState, err error) {
+	if s, err = wire.DecodeSetBack(body); err != nil {
+		return s, state, err
+	}
+	first := s.Op == wire.SetBackBegin || s.Op == wire.SetBackCheck
+	if !first && s.Upload == 0 {
+		return s, state, fmt.Errorf("%w: the step %s names no upload", ErrMalformed, s.Op)
+	}
+	if first || s.Op == wire.SetBackTry {
+		if err := wire.DecodeClientValue(s.Data, &state); err != nil {
+			return s, state, fmt.Errorf("%w: the description of the state: %s", ErrMalformed, err.Error())
+		}
+	}
+	return s, state, nil
+}
+
+// checkStep returns why this server refuses a step now.
+func (r *Replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
+	switch open := r.apply.upload.open.Load(); {
+	case s.Op == wire.SetBackTry:
+		// The way back from a trial is the newest snapshot and the saved log.
+		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.next > r.tail.saved {
+			return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
+		}
+		return nil
+	case r.role != raft.RoleLeader:
+		return r.notLeader()
+	case len(s.Data) > 0 && r.node.ReadOnly():
+		return r.diskFull()
+	case s.Op != wire.SetBackBegin && s.Op != wire.SetBackCheck:
+		return nil
+	case s.Op == wire.SetBackCheck && open > s.Upload:
+		return otherUpload(open)
+	}
+	if err := r.checkState(state); err != nil {
+		return fmt.Errorf("%w: %w", ErrSetBack, err)
+	}
+	// A server that the last trial has just stopped still counts as reachable, but has not saved the new upload's entry.
+	if err := r.node.AllExecute(raft.KindSetBack, raft.Index(s.Upload)); err != nil {
+		return fmt.Errorf("%w: a set-back needs all members: %w", ErrBusy, err)
+	}
+	return nil
+}
+
+// checkState refuses a state that does not fit the group.
+func (r *Replica) checkState(state wire.SetBackState) error {
+	if name, _ := applicationOf(r.group.StateMachine); state.Application != "" && state.Application != name {
+		return fmt.Errorf("the backup is of the application %q, and the cluster runs %q: use another backup", state.Application, name)
+	}
+	if now := r.node.Status(); state.Index >= uint64(now.Next) || state.Term > uint64(now.Term) || state.Time > now.ClusterTime {
+		return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) is ahead of the cluster (%d, %d, %v): "+
+			"make a new cluster from it with `oarlock init --from-backup`",
+			state.Index, state.Term, time.Duration(state.Time), now.Next-1, now.Term, time.Duration(now.ClusterTime))
+	}
+	return nil
+}
+
+func applicationOf(m statemachine.StateMachine) (name, version string) {
+	if named, ok := m.(statemachine.Identified); ok {
+		return named.Application()
+	}
+	return "", ""
+}
+
+// followSetBack does what follows from the apply lane's work on a set-back.
+func (r *Replica) followSetBack(now time.Duration) {
+	s := &r.setBack
+	if j := s.fetched; j != nil {
+		s.fetched = nil
+		r.finishFetch(now, j)
+	}
+	if at := raft.Index(r.apply.upload.finished.Load()); at > s.reported {
+		s.reported, r.snapshot.wanted = at, true // otherwise a start restores the old state first, and then the new one
+		r.event(Event{Kind: EventSetBack, Index: at})
+	}
+}

@@ -1,0 +1,145 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"sync"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// upload is a state that arrives in log entries, to replace the group's (decision 47). Its bytes are only in the log.
+// No snapshot is taken while it is open, so a log that has its end has its beginning too.
+type upload struct {
+	wire.Upload               // replicated state
+	open        atomic.Uint64 // ID, for turns
+	finished    atomic.Uint64 // the latest entry that has replaced the state in this run, for turns
+	history     pastEntries   // from which the parts are read again
+	pin         logPin
+}
+
+// pastEntries reads executed entries again, from an index on: each call of next returns one more block.
+type pastEntries func(from, to raft.Index) (next func() (raft.Block, error))
+
+// logHistory reads from a log.
+func logHistory(log persistentlog.PersistentLog, group raft.GroupID) pastEntries {
+	return func(from, to raft.Index) func() (raft.Block, error) {
+		var blocks []raft.Block
+		return func() (b raft.Block, err error) {
+			if len(blocks) == 0 {
+				if blocks, err = log.Blocks(group, from, to, applyReadBytes); err != nil {
+					return b, fmt.Errorf("read entries from %d: %w", from, err)
+				}
+			}
+			b, blocks = blocks[0], blocks[1:]
+			from = b.Next()
+			return b, nil
+		}
+	}
+}
+
+// addPart counts a step if it is the next part of u. Repeated parts, and those of other uploads, are left out.
+func addPart(u *wire.Upload, b raft.Block, s wire.SetBack) bool {
+	if s.Op != wire.SetBackPart || s.Upload != u.ID || s.Offset != u.Bytes || len(s.Data) == 0 {
+		return false
+	}
+	u.Bytes += uint64(len(s.Data))
+	u.Hash = raft.ChainNext(u.Hash, b.Term(), b.Kind(), b.Time(), s.Data)
+	return true
+}
+
+// uploadReader reads the parts of an upload.
+type uploadReader struct {
+	next       func() (raft.Block, error)
+	want, read wire.Upload
+	part       []byte
+}
+
+// reader reads the open upload, whose parts are at or before the entry last.
+func (u *upload) reader(last raft.Index) io.Reader {
+	return &uploadReader{next: u.history(raft.Index(u.ID), last+1), want: u.Upload, read: wire.Upload{ID: u.ID}}
+}
+
+// Read implements io.Reader.
+func (r *uploadReader) Read(p []byte) (int, error) {
+	for len(r.part) == 0 {
+		if r.read.Bytes >= r.want.Bytes {
+			if r.read.Hash != r.want.Hash {
+				return 0, fmt.Errorf("%w: the entries from %d are not those that were executed", persistentlog.ErrDamaged, r.want.ID)
+			}
+			return 0, io.EOF
+		}
+		b, err := r.next()
+		if err != nil {
+			return 0, err
+		}
+		if b.Kind() != raft.KindSetBack {
+			continue
+		}
+		for body := range b.Entries() { // there is one
+			s, err := wire.DecodeSetBack(body)
+			if err != nil {
+				return 0, fmt.Errorf("entry %d: %w", b.First(), err)
+			}
+			if addPart(&r.read, b, s) {
+				r.part = s.Data
+			}
+		}
+	}
+	n := copy(p, r.part)
+	r.part = r.part[n:]
+	return n, nil
+}
+
+// streamSum computes the size and checksum of a snapshot stream.
+type streamSum struct {
+	bytes    int64
+	checksum uint32
+}
+
+// Write implements io.Writer.
+func (s *streamSum) Write(p []byte) (int, error) {
+	s.bytes += int64(len(p))
+	s.checksum = crc32.Update(s.checksum, crc32.MakeTable(crc32.Castagnoli), p)
+	return len(p), nil
+}
+
+// logPin keeps a fetched snapshot from replacing the log while the state machine is restored from that log.
+type logPin struct {
+	mu        sync.Mutex // never held while waiting: turns take it
+	held      bool
+	installed raft.Index
+}
+
+// errSuperseded means that a snapshot has replaced the log, and that the state machine is restored from it next.
+var errSuperseded = errors.New("a snapshot of the leader has replaced this server's log")
+
+// hold pins the log for a state machine that is at index. It returns false if that is too late.
+func (p *logPin) hold(index raft.Index) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.held = p.installed <= index
+	return p.held
+}
+
+func (p *logPin) release() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.held = false
+}
+
+// replace calls install, which reports whether it has installed the snapshot at index. If the log is pinned, it does
+// nothing and returns false.
+func (p *logPin) replace(index raft.Index, install func() bool) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.held && install() {
+		p.installed = index
+	}
+	return !p.held
+}
