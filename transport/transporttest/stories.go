@@ -139,6 +139,9 @@ func copiedBeforeReturn(c *script) error {
 		return fmt.Errorf("only %d of 501 appends arrived, although the network loses nothing", len(got))
 	}
 	for _, m := range got {
+		if m.Next == m.First {
+			continue // one of connectEntries that was still on its way
+		}
 		if len(m.Blocks) != 1 || m.Blocks[0].First() != m.First || !bytes.Equal(m.Blocks[0].Bytes(), blockOf(m.First, 50).Bytes()) {
 			return fmt.Errorf("the append from index %d arrived with other blocks: %+v", m.First, m.Blocks)
 		}
