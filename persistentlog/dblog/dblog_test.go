@@ -63,6 +63,9 @@ func must(t *testing.T, err error) {
 }
 
 func TestALogOnADatabaseKeepsThePromisesOfALog(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow under the race detector; the check with goroutines has its own test")
+	}
 	tables := make(map[string]*table)
 	must(t, dbtest.Check(dbtest.Options{
 		Dir: t.TempDir(),
@@ -115,9 +118,15 @@ func (s *store) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 	return true, nil
 }
 
-func TestDamageInTheDatabaseIsNeverTakenForData(t *testing.T) {
+func TestDamageInTheDatabaseIsNeverTakenForData(t *testing.T) { check(t, "Damage") }
+
+func TestReadersSeeOneMomentBesideASaver(t *testing.T) { check(t, "Readers") }
+
+// check runs the check of the suite whose name begins with a word.
+func check(t *testing.T, word string) {
+	t.Helper()
 	stories := logtest.Stories()
-	at := slices.IndexFunc(stories, func(s logtest.Story) bool { return strings.HasPrefix(s.Name, "Damage") })
+	at := slices.IndexFunc(stories, func(s logtest.Story) bool { return strings.HasPrefix(s.Name, word) })
 	stories[at].Check(t, func() (logtest.Store, error) { return newStore(new(table), 1) })
 }
 

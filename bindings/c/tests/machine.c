@@ -146,7 +146,7 @@ void machine_init(struct machine *m) {
 
 /* ---- Clusters ---- */
 
-static bool can_listen(int port) {
+static bool reserve(int port) {
     int one = 1, s = socket(AF_INET, SOCK_STREAM, 0);
     struct sockaddr_in at;
     memset(&at, 0, sizeof at);
@@ -157,6 +157,10 @@ static bool can_listen(int port) {
     (void)setsockopt(s, SOL_SOCKET, SO_REUSEADDR, &one, sizeof one);
     bool ok = bind(s, (struct sockaddr *)&at, sizeof at) == 0;
     (void)close(s);
+    /* The UDP port of the same number stays bound, so no other phase takes the port while a server is stopped. */
+    CHECK((s = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0)) >= 0);
+    ok = ok && bind(s, (struct sockaddr *)&at, sizeof at) == 0;
+    if (!ok) (void)close(s);
     return ok;
 }
 
@@ -166,7 +170,7 @@ int free_ports(int count) {
     if (next == 0) next = 10000 + (int)(getpid() * 37 % 22000);
     for (int found = 0, tries = 0; tries < 5000; tries++) {
         if (next > 32700) next = 10000, found = 0;
-        found = can_listen(next++) ? found + 1 : 0;
+        found = reserve(next++) ? found + 1 : 0;
         if (found == count) return next - count;
     }
     fail_at(__FILE__, __LINE__, "no %d free ports", count);
