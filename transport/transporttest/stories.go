@@ -18,6 +18,7 @@ func oneOfEach(a, b *server) []raft.Message {
 	}}
 	limits := raft.GroupLimits{SessionsMax: 10, SessionResultsMax: 20, SessionResultBytes: 30, SessionExpiryNanos: 40, ResultBytesMax: 50}
 	list := []raft.Message{
+		{Type: raft.MessageBirthRequest}, // not next to the other one, for which a late repetition would be taken
 		{Type: raft.MessagePreVoteRequest, Term: 4, LastIndex: 300, LastTerm: 3},
 		{Type: raft.MessagePreVoteResponse, Term: 4, Reject: true},
 		{Type: raft.MessageVoteRequest, Term: 4, LastIndex: 70_000, LastTerm: 3, Forced: true},
@@ -33,7 +34,6 @@ func oneOfEach(a, b *server) []raft.Message {
 			Group: 1, Index: 70_000, Term: 9, Time: 12, Chain: 1 << 63, Membership: members, MembershipIndex: 5,
 			Limits: limits, Size: 1 << 33, Checksum: 0xdeadbeef,
 		}},
-		{Type: raft.MessageBirthRequest},
 		{Type: raft.MessageBirthRequest, Birth: raft.Birth{Membership: members, Limits: limits}},
 		{Type: raft.MessageBirthResponse, Birth: raft.Birth{Membership: members, Limits: limits, Complete: true}},
 		{Type: raft.MessageRefusal, Term: 4, Refusal: raft.RefusalStranger},
@@ -99,7 +99,7 @@ func stayInOrder(c *script) error {
 			}
 		}
 		for i := 1; i < len(appends); i++ {
-			if appends[i].First < appends[i-1].First {
+			if appends[i].First < appends[i-1].First && len(appends[i-1].Blocks) > 0 { // empty: one of connectEntries
 				panic(fmt.Sprintf("the append from index %d arrived after the one from index %d", appends[i].First, appends[i-1].First))
 			}
 		}
@@ -116,13 +116,9 @@ func copiedBeforeReturn(c *script) error {
 		return err
 	}
 	b.forget()
-	blocks := make([]raft.Block, 1)
-	messages := make([]raft.Message, 1)
 	for i := raft.Index(1); i <= 500; i++ {
 		m := appendOf(a, b, i, 50)
-		blocks[0] = m.Blocks[0]
-		m.Blocks = blocks
-		messages[0] = m
+		messages, blocks := []raft.Message{m}, m.Blocks
 		a.Send(messages)
 		messages[0], blocks[0] = raft.Message{}, raft.Block{} // ours again
 	}
