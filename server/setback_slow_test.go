@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -141,5 +142,60 @@ func TestTrialWithoutAWayBackLeavesTheMachineAlone(t *testing.T) {
 		})
 		require.ErrorContains(t, err, "damaged")
 		require.Equal(t, "5", c.propose("it runs on"))
+	})
+}
+
+func TestDurableMachineThatCrashedInATrialDoesNotKeepTheBackup(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, durable).start()
+		taken, _ := c.mistaken()
+		m, want := c.leader(), c.agree()
+		_, err := c.setBack(taken, func() {
+			time.Sleep(time.Second)
+			m.disk.mu.Lock()
+			defer m.disk.mu.Unlock()
+			m.disk.breakAt = len(m.disk.steps) + 3 // after the backup and the server's own snapshot
+		})
+		require.ErrorContains(t, err, "the trial on server 1 failed")
+		m.crash(0)
+		m.disk.lose(1)
+		require.NotContains(t, string(m.disk.last().state), "mistake", "the storage holds the backup")
+		m.start()
+		c.leader()
+		require.Equal(t, want, c.agree())
+	})
+}
+
+// lateParts is a log that takes a second to save the parts of an upload on one server.
+type lateParts struct {
+	persistentlog.PersistentLog
+	on *atomic.Uint64
+}
+
+func (l lateParts) Save(updates []persistentlog.Update) error {
+	if who, err := l.Identity(); err == nil && uint64(who.Server) == l.on.Load() {
+		time.Sleep(time.Second)
+	}
+	return l.PersistentLog.Save(updates)
+}
+
+func TestSetBackWaitsUntilTheOwnLogHasItsParts(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var on atomic.Uint64
+		c := newCluster(t, 3, func(c *cluster) {
+			c.options = func(o *server.Options) { o.CommandBytesMax, o.Log = 256, lateParts{o.Log, &on} }
+		}).start()
+		taken, _ := c.mistaken()
+		c.agree()
+		behind := c.others(c.leader())[1] // the other one runs the trial
+		_, err := c.setBack(taken, func() {
+			time.Sleep(time.Millisecond)
+			on.Store(uint64(behind.id))
+		})
+		require.NoError(t, err)
+		require.Equal(t, "4", c.propose("after"))
+		on.Store(0)
+		c.agree()
+		require.NoError(t, behind.server.Err())
 	})
 }
