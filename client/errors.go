@@ -16,9 +16,9 @@ var (
 	ErrNoLeader       = wire.ErrNoLeader       // no leader is known: there is an election, or no majority
 	ErrBusy           = wire.ErrBusy           // a queue is full, or a membership change cannot begin yet: try again later
 	ErrDiskFull       = wire.ErrDiskFull       // no majority has disk space for new commands; reads still work
-	ErrBehind         = wire.ErrBehind         // the server did not execute in time what the query must include; another one may have
-	ErrBackup         = wire.ErrBackup         // the server cannot give a backup, or not the rest of one; another server may be able to
-	ErrSnapshot       = wire.ErrSnapshot       // the server could not take a snapshot, and runs on; the text says why
+	ErrBehind         = wire.ErrBehind         // the server is too far behind to answer the query; try another one
+	ErrBackup         = wire.ErrBackup         // the server cannot make or continue a backup; try another one
+	ErrSnapshot       = wire.ErrSnapshot       // the snapshot failed, and the text says why; the server keeps running
 	ErrSetBack        = wire.ErrSetBack        // the group cannot be set back to this backup; the text says why
 	ErrClosed         = wire.ErrClosed         // the server or the client is closed
 	ErrFenced         = wire.ErrFenced         // the replica has stopped after a failure, which the text names; the others continue

@@ -100,8 +100,10 @@ func (s *Server) rejoin(c *Config, r raft.Repair) {
 		if err == nil {
 			switch r.Next(at, true, nil) {
 			case raft.RepairDone:
-				err := removeDurably(filepath.Join(c.DataDir(s.Member), repairName))
-				s.logger.Info("repaired: the new store is a member", "store", r.New, "error", err)
+				if err := removeDurably(filepath.Join(c.DataDir(s.Member), repairName)); err != nil {
+					s.logger.Warn("cannot remove the file of a finished repair", "error", err)
+				}
+				s.logger.Info("repaired: the new store is a member", "store", r.New)
 				return
 			case raft.RepairStop:
 				s.logger.Error("the repaired store cannot become a member: the server was removed, or has another store",

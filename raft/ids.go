@@ -27,7 +27,7 @@ type RunID uint64
 // Term is Raft's logical clock: a number that only grows, with at most one leader in each (dissertation 3.3).
 type Term uint64
 
-// Index is the place of an entry in the log. The first entry has index 1; zero stands before the log.
+// Index is the position of an entry in the log. The first entry has index 1; zero means before the first entry.
 type Index uint64
 
 // SaveSeq numbers the saves that one run of a Node asks for, from 1 up, never reused in that run. Zero means none.
@@ -39,7 +39,7 @@ type Round uint64
 // ReadID identifies a pending read. The caller chooses it, and the Node returns it unchanged.
 type ReadID uint64
 
-// Kind says what an entry is for. A kind that a server does not know stops it from applying: it is never skipped.
+// Kind is the type of an entry. A server never skips an entry of an unknown kind: it stops applying the log there.
 type Kind uint8
 
 const (
@@ -47,9 +47,9 @@ const (
 	KindCommand Kind = 1
 	// KindNoOp is the empty entry that a leader appends at the start of its term (dissertation 3.6.2 and 6.4).
 	KindNoOp Kind = 2
-	// KindMembership holds a Membership, in force from the moment it stands in a log (dissertation 4.1).
+	// KindMembership holds a Membership, which takes effect as soon as it is appended to a log (dissertation 4.1).
 	KindMembership Kind = 3
-	// KindClock carries nothing but its block's cluster time, so that an idle group expires what is due.
+	// KindClock only advances cluster time, so that timers and sessions also expire in an idle group.
 	KindClock Kind = 4
 	// KindSession opens or closes a client session.
 	KindSession Kind = 5
@@ -57,7 +57,7 @@ const (
 	KindSetBack Kind = 6
 )
 
-// String returns the kind's name as it stands in traces and documents.
+// String returns the kind's name as traces and documents show it.
 func (k Kind) String() string {
 	switch k {
 	case KindCommand:

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// MessageType says what a Message is. Names are noun first, direction last.
+// MessageType is the type of a Message.
 type MessageType uint8
 
 const (
@@ -54,7 +54,7 @@ var messageNames = [...]string{
 	MessageReadIndexRequest: "ReadIndexRequest", MessageReadIndexResponse: "ReadIndexResponse",
 }
 
-// String returns the type's name as it stands in traces and documents.
+// String returns the type's name as traces and documents show it.
 func (t MessageType) String() string {
 	if int(t) < len(messageNames) && messageNames[t] != "" {
 		return messageNames[t]

@@ -166,7 +166,7 @@ func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
 }
 
 // Query reads from this server's state machine. By default, the result includes all writes that were acknowledged
-// before the call; consistency, at most one value, can ask for less. A server that is not leader first asks the leader
+// before the call; pass one Consistency to allow an older result. A server that is not leader first asks the leader
 // how much of the log it must have executed.
 //
 // After ErrNoLeader, ErrNotLeader or ErrBehind, another server may answer. A failed query has no effect. If ctx ends,

@@ -55,7 +55,7 @@ func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error
 	case b.offset:
 		return b.made[:b.part], nil
 	default:
-		return nil, fmt.Errorf("%w: a backup is read part by part: byte %d was expected, and %d asked for",
+		return nil, fmt.Errorf("%w: a backup must be read in order: expected offset %d, got %d",
 			ErrMalformed, b.offset+int64(b.part), offset)
 	}
 	b.made, b.offset, b.part = append(b.made[:0], b.made[b.part:]...), offset, 0

@@ -57,7 +57,7 @@ type openBackup struct {
 // BackupTimes returns when entries from first to last were committed, as far as that is known.
 type BackupTimes func(first, last raft.Index) ([]backup.Moment, error)
 
-// SetBackupTimes sets the function that tells backups with history when their entries were committed.
+// SetBackupTimes sets the source of the commit times that are recorded in backups with history.
 func (s *Server) SetBackupTimes(times BackupTimes) { s.backups.times.Store(&times) }
 
 // SubmitBackup begins a backup of a group and returns at once; done receives a wire.ClientBackup. The backup contains
@@ -156,7 +156,7 @@ func (s *Server) awaitLog(group raft.GroupID, index raft.Index) error {
 			return ErrClosed
 		}
 	}
-	return fmt.Errorf("entry %d was executed, and this server's log does not get it", index)
+	return fmt.Errorf("entry %d was executed, but was not saved to this server's log in time", index)
 }
 
 // backupFromBeginning is for a log that was never cut. It needs no snapshot.
@@ -205,7 +205,7 @@ func (s *Server) backupSnapshot(
 			}
 		}
 		if at < 0 || !history && list[at].Index < applied {
-			return meta, nil, errors.Join(fmt.Errorf("%w: this server has no snapshot to begin with",
+			return meta, nil, errors.Join(fmt.Errorf("%w: this server has no snapshot on which to base the backup",
 				ErrBackup), listErr)
 		}
 		if file, err = s.options.Snapshots.Open(list[at], 0); !errors.Is(err, persistentlog.ErrNoSnapshot) {
@@ -241,7 +241,7 @@ func (b *backups) reserve() (uint64, error) {
 		}
 	}
 	if making >= backupsMax {
-		return 0, fmt.Errorf("%w: this server makes %d backups already; one that is not read ends after %v",
+		return 0, fmt.Errorf("%w: this server is already making %d backups; an idle backup ends after %v",
 			ErrBusy, making, backupIdle)
 	}
 	for {

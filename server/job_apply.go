@@ -38,7 +38,7 @@ const applyReadBytes = 1 << 20
 // Lane implements Job.
 func (j *ApplyJob) Lane() Lane { return LaneApply }
 
-// Step implements Job. A step executes what the tail held, or reads and executes about a MiB.
+// Step implements Job. A step executes the entries that are in memory, or about 1 MiB of entries from the log.
 func (j *ApplyJob) Step() (done bool) {
 	done = true
 	if j.a.answering != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Shared has what the replicas of one server share, besides their parts.
+// Shared is the state that all replicas of one server share.
 type Shared struct {
 	options  Options
 	identity persistentlog.Identity

@@ -90,9 +90,9 @@ type ConcurrentQuerier interface {
 	ConcurrentQuery()
 }
 
-// Identified is for machines that name their application. A backup contains the name and the version. A server that was restored
-// from a backup starts only with a machine of the same name and, if log entries are to be executed, of the same version: another one
-// might give other results.
+// Identified is an optional interface for a state machine that has a name and a version. Backups record both. A server
+// that was restored from a backup refuses a state machine with another name. If the backup has log entries, it also
+// refuses another version, which might execute them differently.
 type Identified interface {
 	// Application returns the name and the version. With an empty name, nothing is compared.
 	Application() (name, version string)

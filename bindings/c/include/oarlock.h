@@ -112,7 +112,7 @@ extern "C" {
     X(OAR_ERR_VERSION, 207, 0u, "the two sides have no common version of the protocol")                                \
     X(OAR_ERR_REFUSED, 208, 8u, "the other servers refuse this one: unrecognized store, removed, or lost data")        \
     X(OAR_ERR_ADDRESS, 209, 1u, "cannot listen on the address: it is in use, or not of this machine")                  \
-    X(OAR_ERR_BEHIND, 210, 5u, "this server did not execute in time what the answer must include")                     \
+    X(OAR_ERR_BEHIND, 210, 5u, "this server is too far behind to answer the query")                     \
     X(OAR_ERR_CHANGE_IMPOSSIBLE, 211, 0u, "the change does not fit the current membership")                            \
     X(OAR_ERR_CHANGE_OPEN, 212, 1u, "another membership change is in progress")                                        \
     X(OAR_ERR_CHANGE_MOVED, 213, 0u, "the membership has changed: look at it again")                                   \
@@ -580,7 +580,7 @@ typedef struct oar_identity {
     uint32_t reserved;
     uint64_t server;             /* its id */
     unsigned char cluster[16];   /* the cluster's id */
-    unsigned char store[16];     /* its store's, which formatting creates */
+    unsigned char store[16];     /* the store's id, created by formatting */
 } oar_identity;
 
 /* Returns the ids of a server that was started. Its store id is needed to add it to a group. */
@@ -1356,10 +1356,10 @@ typedef struct oar_check_options {
     oar_generator command;             /* makes a valid command; the check damages some. NULL: random bytes */
     oar_generator query;               /* makes a query. NULL: command is used */
     void *user_data;                   /* the first argument of machine_new, command and query */
-    uint64_t seed;                     /* determines commands, queries and damage: 1 */
+    uint64_t seed;                     /* determines commands, queries and damage; default 1 */
     uint32_t commands;                 /* number of commands: 300 */
     uint32_t clusters;                 /* oar_sim_run: number of clusters: 20 */
-    uint64_t clusters_from;            /* oar_sim_run: the seed of the first cluster; the next one has seed + 1: 1 */
+    uint64_t clusters_from;            /* oar_sim_run: the seed of the first cluster, default 1; later ones count up */
 } oar_check_options;
 
 #define OAR_CHECK_SNAPSHOTS_VARY 1u      /* equal states may have different snapshots: do not compare these */
