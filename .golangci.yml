@@ -147,6 +147,10 @@ linters:
       # A test of the consensus module may time itself; it gives the module its time all the same.
       - path: _test\.go$
         linters: [forbidigo]
+      # These two packages are the replacement of the deprecated names, and are defined by them.
+      - path: ^(server/replicacore|client/clientcore)/
+        linters: [staticcheck]
+        text: SA1019
       # Commands and examples talk to people and end their own process.
       - path: ^(cmd|examples|sim/mutants)/
         linters: [forbidigo]

@@ -17,6 +17,8 @@ import (
 // The owner reports events with Start, Cancel, Connected, Disconnected, Received, Heard, Tick and Close. Each takes the
 // current time now, which must never decrease. Then the owner calls Actions and does what it returns. The same events
 // and the same seed give the same actions. Use a Core on one goroutine at a time. No method blocks.
+//
+// Deprecated: Use clientcore.Core.
 type Core struct {
 	o      CoreOptions
 	random *rand.Rand
@@ -61,6 +63,8 @@ type Core struct {
 }
 
 // CoreOptions are the settings of a Core. A zero field takes its default.
+//
+// Deprecated: Use clientcore.CoreOptions.
 type CoreOptions struct {
 	Group     raft.GroupID   // raft.DefaultGroup
 	Cluster   raft.ClusterID // zero: the cluster of the first server that answers
@@ -138,39 +142,9 @@ func (o CoreOptions) Validate() error {
 	return nil
 }
 
-// ConnID identifies a connection. The Core never uses an id twice.
-type ConnID uint64
-
-// Actions is what the owner of a Core must do, in the order of the fields. It is valid until the next event.
-type Actions struct {
-	// Hangups are connections, or attempts to connect, to close. The Core ignores further events of them.
-	Hangups []ConnID
-	// Dials are connections to make. Report Connected or Disconnected for each.
-	Dials []Dial
-	// Writable are connections that have something to write: get it with TakeOutput. A connection may be listed again
-	// before you have done that.
-	Writable []ConnID
-	// Dones are calls that have ended. Each call ends once.
-	Dones []Done
-}
-
-// Dial is a request to connect.
-type Dial struct {
-	Conn    ConnID
-	Address string
-}
-
-// Done is the result of a call.
-type Done struct {
-	// Tag is the tag that Start was given.
-	Tag any
-	// Result is the result of a command or query, or the encoded response to another operation. It is part of the message
-	// that Received was given: copy it before you reuse that memory.
-	Result []byte
-	Err    error
-}
-
 // NewCore returns a Core without connections. The error is that of CoreOptions.Validate.
+//
+// Deprecated: Use clientcore.NewCore.
 func NewCore(o CoreOptions) (*Core, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err

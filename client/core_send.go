@@ -9,6 +9,8 @@ import (
 )
 
 // Never is the Deadline of a Core that needs no Tick.
+//
+// Deprecated: Use clientcore.Never.
 const Never time.Duration = math.MaxInt64
 
 // pump ends an event: it sends what can be sent now, and asks for a connection if one is wanted.

@@ -3,6 +3,8 @@ package server
 import "sync/atomic"
 
 // Bound limits the bytes in a queue. Its counters may be read from any goroutine.
+//
+// Deprecated: Use replicacore.Bound.
 type Bound struct {
 	Max     int64
 	now     atomic.Int64

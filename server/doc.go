@@ -14,13 +14,14 @@
 //	default:                                  // not executed, and never will be
 //	}
 //
-// # Structure
+// # Where to begin
 //
-// A Replica is the copy of one group on one server. It has no goroutines and no clock. Its method Turn takes everything
-// that has arrived, and returns messages to send and Jobs to run, which save entries, execute commands, or take, fetch
-// and restore snapshots. A Server runs the turns and jobs of any number of replicas on a few goroutines. A simulator
-// can run the same replicas and jobs in any order.
+// Start a server with [Open] and [Options], call the methods of [Server], and watch it with [Status] and [Event].
+// Names that are marked as deprecated are for simulators, which use package replicacore.
 //
-// The replicas of a server never wait for the disk, the network or a state machine. If a save fails, all replicas of the
+// # Failures
+//
+// A replica is the copy of one group on one server.
+// Replicas never wait for the disk, the network or a state machine. If a save fails, all replicas of the
 // store stop. If a state machine panics, its replica stops. The process continues.
 package server

@@ -11,6 +11,8 @@ import (
 )
 
 // ApplyJob executes committed entries, and answers the calls that wait for them.
+//
+// Deprecated: Use replicacore.ApplyJob.
 type ApplyJob struct {
 	outcome
 	timed

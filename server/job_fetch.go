@@ -17,6 +17,8 @@ import (
 //
 // Step requests one chunk and waits for it. To have several requests in progress, do not call Step: call Want and Take
 // from several goroutines, until one of them reports the end.
+//
+// Deprecated: Use replicacore.FetchJob.
 type FetchJob struct {
 	outcome
 	transport transport.Transport

@@ -12,6 +12,8 @@ import (
 
 // FillJob reads log entries that are no longer in memory, for a follower that is behind. It may run at the same time as
 // all other jobs.
+//
+// Deprecated: Use replicacore.FillJob.
 type FillJob struct {
 	outcome
 	log    persistentlog.PersistentLog

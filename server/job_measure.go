@@ -11,6 +11,8 @@ import (
 
 // MeasureJob estimates how many bytes of log earlier runs of the server have left. It runs before the first snapshot of
 // a run.
+//
+// Deprecated: Use replicacore.MeasureJob.
 type MeasureJob struct {
 	outcome
 	log      persistentlog.PersistentLog

@@ -8,6 +8,8 @@ import (
 )
 
 // QueryJob executes queries that wait only for the state machine.
+//
+// Deprecated: Use replicacore.QueryJob.
 type QueryJob struct {
 	outcome
 	a       *applier

@@ -15,6 +15,8 @@ import (
 // RestoreJob restores the state machine from a snapshot, at the start of a replica or after a snapshot was fetched. If
 // the newest snapshot is damaged at the start, it uses an older one or none, as long as the log has all entries after
 // it.
+//
+// Deprecated: Use replicacore.RestoreJob.
 type RestoreJob struct {
 	outcome
 	a         *applier

@@ -11,6 +11,8 @@ import (
 
 // SaveJob makes a change of a replica durable. Run the SaveJobs of a replica in order. One call of PersistentLog.Save
 // may save several: pass it the results of Update, and its error to Finish.
+//
+// Deprecated: Use replicacore.SaveJob.
 type SaveJob struct {
 	outcome
 	log    persistentlog.PersistentLog

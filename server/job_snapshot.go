@@ -23,6 +23,8 @@ type snapshotImage struct {
 }
 
 // CaptureJob calls Snapshot of the state machine. Commands wait meanwhile.
+//
+// Deprecated: Use replicacore.CaptureJob.
 type CaptureJob struct {
 	outcome
 	timed
@@ -68,6 +70,8 @@ func (j *CaptureJob) Drop(why error) { j.err = why }
 var errNothingApplied = errors.New("nothing was executed yet")
 
 // WriteJob writes a captured state to a file, and makes it durable. Commands continue meanwhile.
+//
+// Deprecated: Use replicacore.WriteJob.
 type WriteJob struct {
 	outcome
 	timed
@@ -145,6 +149,8 @@ func (j *WriteJob) Drop(why error) {
 }
 
 // CompactJob deletes old log entries, and snapshots that are not needed any more.
+//
+// Deprecated: Use replicacore.CompactJob.
 type CompactJob struct {
 	outcome
 	log       persistentlog.PersistentLog

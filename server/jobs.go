@@ -8,6 +8,8 @@ import (
 // Job is work for which a Replica asks, and which may take long: it waits for a disk, the network or the state machine.
 // It has no goroutine. Call Step on any goroutine until it returns true. Then pass the job to the next turn in
 // Inputs.Finished. Jobs of one lane must be passed back in the order in which they finished.
+//
+// Deprecated: Use replicacore.Job.
 type Job interface {
 	// Lane returns the queue of the job.
 	Lane() Lane
@@ -21,8 +23,13 @@ type Job interface {
 
 // Lane is a queue of jobs of one replica. Run the jobs of a lane one at a time, in order, except in LaneFill, where any
 // order and any number at a time are allowed. Lanes are independent of each other.
+//
+// Deprecated: Use replicacore.Lane.
 type Lane uint8
 
+// The lanes.
+//
+// Deprecated: Use the constants of package replicacore.
 const (
 	// LaneSave is for SaveJob. One call of the log may execute several of them, also for different replicas.
 	LaneSave Lane = 0

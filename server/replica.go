@@ -12,6 +12,8 @@ import (
 )
 
 // Shared is the state that all replicas of one server share.
+//
+// Deprecated: Use replicacore.Shared.
 type Shared struct {
 	options  Options
 	identity persistentlog.Identity
@@ -23,6 +25,8 @@ type Shared struct {
 }
 
 // NewShared makes the Shared of a server. Open calls it itself. It is for programs that run a Replica themselves.
+//
+// Deprecated: Use replicacore.NewShared.
 func NewShared(o Options) (*Shared, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
@@ -45,6 +49,8 @@ func (s *Shared) Identity() persistentlog.Identity { return s.identity }
 
 // Replica is the copy of one group on one server. It has no goroutine and no clock, and does no I/O. Call Turn with
 // everything that has arrived, and do the Work that it returns. The same inputs always give the same work.
+//
+// Deprecated: Use replicacore.Replica.
 type Replica struct {
 	shared *Shared
 	group  GroupOptions
@@ -114,6 +120,8 @@ type Replica struct {
 }
 
 // Work is what the caller of Turn must do. It is valid until the next turn.
+//
+// Deprecated: Use replicacore.Work.
 type Work struct {
 	// Sends are messages to send now. You may copy them.
 	Sends []raft.Message
@@ -140,6 +148,8 @@ func (w *Work) reset() {
 
 // NewReplica loads a group from the log. now is the current time of the clock that is also used for Turn. The first
 // turn asks for a job that restores the state machine.
+//
+// Deprecated: Use replicacore.NewReplica.
 func NewReplica(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) {
 	if err := g.Validate(); err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/client/clientcore"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -15,7 +16,7 @@ type simClient struct {
 	w       *world
 	number  int
 	group   *groupOracle
-	core    *client.Core
+	core    *clientcore.Core
 	conns   []*conn
 	alarmAt time.Duration
 	known   [keysMax]uint32 // what it believes each register holds
@@ -35,7 +36,7 @@ func (c *simClient) apart(from *host) bool {
 
 func (w *world) newClient(number int, p ClientPlan) *simClient {
 	c := &simClient{w: w, number: number, group: w.oracle.groups[p.Group-1]}
-	o := client.CoreOptions{
+	o := clientcore.CoreOptions{
 		Group: p.Group, Sessionless: p.Sessionless, Seed: w.plan.Seed<<8 + uint64(number), SilenceMax: time.Second, DialTimeout: time.Second,
 		OutstandingMax: pick(w.people, 3, 100), OutstandingBytesMax: pick(w.people, 2000, 1<<20),
 	}
@@ -48,7 +49,7 @@ func (w *world) newClient(number int, p ClientPlan) *simClient {
 	if number%2 == 1 {
 		c.site = number/2%w.plan.Servers + 1
 	}
-	core, err := client.NewCore(o)
+	core, err := clientcore.NewCore(o)
 	if err != nil {
 		w.fail(checkAnswered, "client %d: %v", number, err)
 		return c
@@ -134,7 +135,7 @@ func (c *simClient) act() {
 	for _, d := range a.Dones {
 		d.Tag.(*op).answer(d.Result, d.Err)
 	}
-	if at := c.core.Deadline(); at != client.Never && (c.alarmAt == 0 || at < c.alarmAt) {
+	if at := c.core.Deadline(); at != clientcore.Never && (c.alarmAt == 0 || at < c.alarmAt) {
 		c.alarmAt = at
 		w.at(at, func() {
 			if c.alarmAt == at {
@@ -148,7 +149,7 @@ func (c *simClient) act() {
 	}
 }
 
-func (c *simClient) find(id client.ConnID) *conn {
+func (c *simClient) find(id clientcore.ConnID) *conn {
 	for _, k := range c.conns {
 		if k.id == id {
 			return k
@@ -157,7 +158,7 @@ func (c *simClient) find(id client.ConnID) *conn {
 	return nil
 }
 
-func (c *simClient) dial(d client.Dial) {
+func (c *simClient) dial(d clientcore.Dial) {
 	w := c.w
 	var server int
 	if _, err := fmt.Sscanf(d.Address, "s%d", &server); err != nil || server < 1 || server > len(w.hosts) {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/client/clientcore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -14,7 +14,7 @@ import (
 type conn struct {
 	w      *world
 	client *simClient
-	id     client.ConnID
+	id     clientcore.ConnID
 	host   *host
 	life   int // of the process that it leads to
 	open   bool

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 	"github.com/oarlock/oarlock/transport"
 )
 
@@ -20,7 +20,7 @@ const (
 )
 
 // startFetch runs a transfer once the one before, which was cancelled, has let go of its file.
-func (r *replica) startFetch(j *server.FetchJob) {
+func (r *replica) startFetch(j *replicacore.FetchJob) {
 	if r.fetch != nil {
 		if r.next != nil {
 			r.next.Drop(context.Canceled)
@@ -44,7 +44,7 @@ func (r *replica) startFetch(j *server.FetchJob) {
 }
 
 // ask sends one request, if one is wanted.
-func (r *replica) ask(j *server.FetchJob) {
+func (r *replica) ask(j *replicacore.FetchJob) {
 	h, w := r.h, r.h.w
 	if r.r.Err() != nil {
 		j.Drop(r.r.Err())
@@ -108,7 +108,7 @@ func (w *world) serveChunk(to, peer *host, request transport.ChunkRequest, answe
 			err = fmt.Errorf("%w: %w", transport.ErrChunkRefused, err)
 		} else if g := request.Snapshot.Group; g >= 1 && int(g) <= len(peer.replicas) {
 			in := &peer.replicas[g-1].in
-			in.Fetched = append(in.Fetched, server.Fetched{
+			in.Fetched = append(in.Fetched, replicacore.Fetched{
 				By: raft.Member{ID: to.id, Store: to.identity.Store}, Snapshot: request.Snapshot, Offset: chunk.Offset + int64(len(chunk.Bytes)),
 			})
 		}
@@ -139,7 +139,7 @@ func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error
 }
 
 // asked ends one of the askers; the last one ends the transfer.
-func (r *replica) asked(j *server.FetchJob) {
+func (r *replica) asked(j *replicacore.FetchJob) {
 	if r.asking--; r.asking > 0 {
 		return
 	}

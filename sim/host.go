@@ -9,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 )
 
 // host is one server: a store that outlives its processes, a clock, and while it is up the replicas of every group. It
@@ -54,7 +55,7 @@ type host struct {
 	startError               int           // the call of the next start that fails; odd: a read
 	startErrorOnce           bool          // the one after it succeeds
 
-	shared   *server.Shared
+	shared   *replicacore.Shared
 	replicas []*replica // by group, from 1
 	writer   writer
 	conns    []*conn
@@ -211,7 +212,7 @@ func (h *host) open() error {
 	if err != nil {
 		return err
 	}
-	h.shared, err = server.NewShared(server.Options{
+	h.shared, err = replicacore.NewShared(server.Options{
 		Log: h.store.log(), Snapshots: h.store.files, Transport: noTransport{}, Seed: p.Seed<<8 ^ uint64(h.number)<<4 ^ uint64(h.life)<<20,
 		CommandBytesMax: p.CommandBytesMax, BlockBytesMax: p.BlockBytesMax, FrameBytesMax: p.frameBytesMax(),
 		InflightBytesMax: p.InflightBytesMax, InflightMessagesMax: p.InflightMessagesMax, TailBytesMax: p.TailBytesMax,
@@ -242,7 +243,7 @@ func (h *host) open() error {
 		case p.Batches:
 			o.StateMachine = batchMachine{r.machine}
 		}
-		if r.r, err = server.NewReplica(h.shared, o, h.local()); err != nil {
+		if r.r, err = replicacore.NewReplica(h.shared, o, h.local()); err != nil {
 			return err
 		}
 		h.replicas = append(h.replicas, r)
@@ -333,7 +334,7 @@ func (h *host) noteCrash() {
 		h.w.saw(sawCrashInSave)
 	}
 	for _, r := range h.replicas {
-		if len(r.lanes[server.LaneSnapshot]) > 0 {
+		if len(r.lanes[replicacore.LaneSnapshot]) > 0 {
 			h.w.saw(sawCrashInSnapshot)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 )
 
 // oracle is what an observer of the whole cluster has seen since the beginning, crashes or not.
@@ -123,7 +123,7 @@ type seen struct {
 	look
 	bound raft.Index // the messages of this turn verify the log up to here
 	cut   bool       // its log was cut in this life
-	asked *server.FetchJob
+	asked *replicacore.FetchJob
 	ended bool
 }
 
@@ -201,7 +201,7 @@ func (h *host) write(call []queuedSave) error {
 }
 
 // saved notes that a save is durable.
-func (o *groupOracle) saved(r *replica, j *server.SaveJob) {
+func (o *groupOracle) saved(r *replica, j *replicacore.SaveJob) {
 	u := j.Update()
 	r.mirror.disk.apply(o, &u)
 	r.mirror.pending = r.mirror.pending[1:]
@@ -224,7 +224,7 @@ func (o *groupOracle) arriving(r *replica) {
 }
 
 // turned looks at a replica after a turn.
-func (o *groupOracle) turned(r *replica, work *server.Work) {
+func (o *groupOracle) turned(r *replica, work *replicacore.Work) {
 	w := o.w
 	if r.r.Err() != nil {
 		if len(work.Sends) > 0 || len(work.Jobs) > 0 {
@@ -235,7 +235,7 @@ func (o *groupOracle) turned(r *replica, work *server.Work) {
 	}
 	st := r.look()
 	for _, j := range work.Jobs {
-		if save, ok := j.(*server.SaveJob); ok {
+		if save, ok := j.(*replicacore.SaveJob); ok {
 			o.asked(r, &st, save.Update())
 		}
 	}

@@ -7,10 +7,11 @@ import (
 
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 )
 
 // reformed looks at what a turn shows of membership and leadership.
-func (o *groupOracle) reformed(r *replica, st *look, work *server.Work) {
+func (o *groupOracle) reformed(r *replica, st *look, work *replicacore.Work) {
 	for i := range work.Events {
 		switch e := &work.Events[i]; e.Kind {
 		case server.EventTrace:

@@ -4,14 +4,14 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 )
 
 // replica is one server's copy of one group, with what the shell keeps beside it: what has arrived, its lanes, its alarm.
 type replica struct {
 	h       *host
 	group   raft.GroupID
-	r       *server.Replica
+	r       *replicacore.Replica
 	machine *machine
 	oracle  *groupOracle
 	mirror  *mirror
@@ -21,23 +21,23 @@ type replica struct {
 	owed       map[*doorCall]bool // requests that it has not answered
 	owedWrites int                // how many of them wait for an entry of the log
 
-	in       server.Inputs
+	in       replicacore.Inputs
 	kept     raft.Index // its machine's own storage came so far
 	waiting  int64      // bytes of requests that have arrived since the last turn
 	poked    bool
 	alarmAt  time.Duration // true time of the earliest alarm that is set; 0: none
-	lanes    [5][]server.Job
-	fetch    *server.FetchJob
-	next     *server.FetchJob  // waits until the one before has let go of its file
-	read     uint64            // changes that a read here has seen, the most
-	fetches  int               // transfers that were begun since the last fault
-	taken    int               // snapshots, since the last fault
-	asking   int               // requests of fetch that are under way
-	outside  time.Duration     // since when, by its own clock, it leads without being a voter; 0: it does not
-	saves    int               // that are under way
-	restores int               // that are to be done
-	savedAt  time.Duration     // since when, by its own clock, it waits for the first of them
-	wants    []raft.Membership // that were asked for since its last turn
+	lanes    [5][]replicacore.Job
+	fetch    *replicacore.FetchJob
+	next     *replicacore.FetchJob // waits until the one before has let go of its file
+	read     uint64                // changes that a read here has seen, the most
+	fetches  int                   // transfers that were begun since the last fault
+	taken    int                   // snapshots, since the last fault
+	asking   int                   // requests of fetch that are under way
+	outside  time.Duration         // since when, by its own clock, it leads without being a voter; 0: it does not
+	saves    int                   // that are under way
+	restores int                   // that are to be done
+	savedAt  time.Duration         // since when, by its own clock, it waits for the first of them
+	wants    []raft.Membership     // that were asked for since its last turn
 }
 
 func (r *replica) begin() {
@@ -68,7 +68,7 @@ func (r *replica) turn() {
 		return
 	}
 	for _, j := range work.Jobs {
-		if save, ok := j.(*server.SaveJob); ok {
+		if save, ok := j.(*replicacore.SaveJob); ok {
 			h.writer.push(r, save)
 		}
 	}
@@ -110,15 +110,15 @@ func (r *replica) setAlarm(deadline time.Duration) {
 }
 
 // start queues a job in its lane. A lane runs one job at a time, but for fills, which overlap each other too.
-func (r *replica) start(j server.Job) {
+func (r *replica) start(j replicacore.Job) {
 	switch lane := j.Lane(); lane {
-	case server.LaneSave: // the writer has it
-	case server.LaneFill:
+	case replicacore.LaneSave: // the writer has it
+	case replicacore.LaneFill:
 		r.h.after(r.stepTime(j), func() { r.step(j, nil) })
-	case server.LaneFetch:
-		r.startFetch(j.(*server.FetchJob))
+	case replicacore.LaneFetch:
+		r.startFetch(j.(*replicacore.FetchJob))
 	default:
-		if _, ok := j.(*server.RestoreJob); ok {
+		if _, ok := j.(*replicacore.RestoreJob); ok {
 			r.restores++
 		}
 		r.lanes[lane] = append(r.lanes[lane], j)
@@ -128,7 +128,7 @@ func (r *replica) start(j server.Job) {
 	}
 }
 
-func (r *replica) runLane(lane server.Lane) {
+func (r *replica) runLane(lane replicacore.Lane) {
 	r.h.after(r.stepTime(r.lanes[lane][0]), func() {
 		r.step(r.lanes[lane][0], func() {
 			r.lanes[lane] = r.lanes[lane][1:]
@@ -140,7 +140,7 @@ func (r *replica) runLane(lane server.Lane) {
 }
 
 // stepTime is how long the next step of a job takes, which the job is told as by the shell.
-func (r *replica) stepTime(j server.Job) time.Duration {
+func (r *replica) stepTime(j replicacore.Job) time.Duration {
 	d := r.stepDelay(j)
 	if timed, ok := j.(interface{ Took(time.Duration) }); ok {
 		timed.Took(d)
@@ -148,24 +148,24 @@ func (r *replica) stepTime(j server.Job) time.Duration {
 	return d
 }
 
-func (r *replica) stepDelay(j server.Job) time.Duration {
+func (r *replica) stepDelay(j replicacore.Job) time.Duration {
 	h := r.h
 	d := upTo(h.w.jobs, h.w.plan.StepMax)
 	if r.r.Err() != nil {
 		return d
 	}
 	switch j.(type) {
-	case *server.ApplyJob, *server.QueryJob:
+	case *replicacore.ApplyJob, *replicacore.QueryJob:
 		if h.slowApply > 0 {
 			d = time.Duration(float64(d) * h.slowApply)
 		}
-		if _, applies := j.(*server.ApplyJob); applies {
+		if _, applies := j.(*replicacore.ApplyJob); applies {
 			d += max(0, h.applyHeldUntil-h.w.now)
 		}
 		return d
-	case *server.WriteJob, *server.CompactJob, *server.MeasureJob:
+	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.MeasureJob:
 		d *= 5
-	case *server.RestoreJob:
+	case *replicacore.RestoreJob:
 		if slow := h.w.plan.RestoreMax; slow > 0 && !h.w.calm {
 			return h.diskDelay(d) + upTo(h.w.jobs, slow)
 		}
@@ -185,7 +185,7 @@ func (h *host) diskDelay(d time.Duration) time.Duration {
 }
 
 // step does one step of a job; next is called when the job is done.
-func (r *replica) step(j server.Job, next func()) {
+func (r *replica) step(j replicacore.Job, next func()) {
 	h := r.h
 	if h.burn() {
 		return
@@ -200,7 +200,7 @@ func (r *replica) step(j server.Job, next func()) {
 			return
 		}
 		d := time.Duration(0)
-		if _, ok := j.(*server.ApplyJob); ok && h.store.disk.looks > looks {
+		if _, ok := j.(*replicacore.ApplyJob); ok && h.store.disk.looks > looks {
 			if d = h.diskDelay(0); h.slowDisk > 0 {
 				d = h.diskDelay(upTo(h.w.disks, h.w.plan.StepMax))
 			}
@@ -219,7 +219,7 @@ func (r *replica) step(j server.Job, next func()) {
 }
 
 // done ends a job behind its last step.
-func (r *replica) done(j server.Job, next func()) {
+func (r *replica) done(j replicacore.Job, next func()) {
 	if r.h.burn() {
 		return
 	}
@@ -230,8 +230,8 @@ func (r *replica) done(j server.Job, next func()) {
 }
 
 // finished gives a job back.
-func (r *replica) finished(j server.Job) {
-	if _, ok := j.(*server.RestoreJob); ok {
+func (r *replica) finished(j replicacore.Job) {
+	if _, ok := j.(*replicacore.RestoreJob); ok {
 		r.restores--
 	}
 	r.oracle.finished(r, j)
@@ -248,7 +248,7 @@ type writer struct {
 
 type queuedSave struct {
 	r *replica
-	j *server.SaveJob
+	j *replicacore.SaveJob
 }
 
 // cuts reports whether a save replaces what is on the disk.
@@ -257,7 +257,7 @@ func (q *queuedSave) cuts() bool {
 	return len(blocks) > 0 && blocks[0].First() < q.r.mirror.disk.next()
 }
 
-func (x *writer) push(r *replica, j *server.SaveJob) {
+func (x *writer) push(r *replica, j *replicacore.SaveJob) {
 	if r.saves++; r.saves == 1 {
 		r.savedAt = r.h.local()
 	}

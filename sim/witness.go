@@ -7,6 +7,7 @@ import (
 
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 	"github.com/oarlock/oarlock/transport"
 )
 
@@ -109,7 +110,7 @@ func (o *groupOracle) acknowledged(r *replica, m *raft.Message) {
 }
 
 // witness counts what a turn shows.
-func (o *groupOracle) witness(r *replica, st *look, work *server.Work) {
+func (o *groupOracle) witness(r *replica, st *look, work *replicacore.Work) {
 	w := o.w
 	if st.role == raft.RoleLeader && r.seen.role != raft.RoleLeader {
 		w.saw(sawElection)
@@ -203,9 +204,9 @@ func (o *groupOracle) wants(r *replica, request transport.ChunkRequest) {
 }
 
 // finished looks at a job that has ended.
-func (o *groupOracle) finished(r *replica, j server.Job) {
+func (o *groupOracle) finished(r *replica, j replicacore.Job) {
 	w := o.w
-	if _, ok := j.(*server.FillJob); ok {
+	if _, ok := j.(*replicacore.FillJob); ok {
 		w.saw(sawFill)
 		if r.seen.role != raft.RoleLeader {
 			w.saw(sawLateFillDropped)

@@ -42,7 +42,9 @@ var plan = []room{
 	{path: "server", floor: 4, may: []string{
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/logqueue", "internal/descriptors",
 	}},
-	{path: "server/replicatest", floor: 5, may: []string{"server", "raft", "statemachine", "persistentlog", "transport"}},
+	{path: "server/replicacore", floor: 4, may: []string{"server"}},
+	{path: "client/clientcore", floor: 4, may: []string{"client"}},
+	{path: "server/replicatest", floor: 5, may: []string{"server", "server/replicacore", "raft", "statemachine", "persistentlog", "transport"}},
 	{path: "server/servertest", floor: 5, never: []string{"testing"}, may: []string{
 		"server", "client", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "persistentlog/vfsdir", "transport", "transport/memnet",
 	}},
@@ -50,6 +52,7 @@ var plan = []room{
 	{path: "sim", floor: 5, may: []string{
 		"server", "client", "raft", "statemachine", "statemachine/kv", "statemachine/smtest", "statemachine/smtest/parts", "persistentlog", "transport",
 		"persistentlog/memlog", "persistentlog/seglog", "persistentlog/vfsdir", "transport/memnet", "internal/wire",
+		"server/replicacore", "client/clientcore",
 	}},
 	{path: "sim/mutants", floor: 6}, // it compiles package sim's tests and imports nothing
 	{path: "monitor", floor: 5, may: []string{"server", "raft"}},

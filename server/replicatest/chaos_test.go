@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 	"github.com/oarlock/oarlock/server/replicatest"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -55,7 +56,7 @@ type chaosServer struct {
 	member  *replicatest.Member // nil: it is down
 	upAt    time.Duration       // when it comes back
 	life    int
-	slow    map[server.Lane]bool
+	slow    map[replicacore.Lane]bool
 }
 
 func newChaos(t testing.TB, seed uint64) *chaos {
@@ -67,7 +68,7 @@ func newChaos(t testing.TB, seed uint64) *chaos {
 	for k := range members {
 		id := raft.ServerID(k + 1)
 		c.servers[k] = &chaosServer{
-			c: c, id: id, disk: vfs.NewCrashableMem(), box: new(box), slow: make(map[server.Lane]bool),
+			c: c, id: id, disk: vfs.NewCrashableMem(), box: new(box), slow: make(map[replicacore.Lane]bool),
 			log: memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}),
 		}
 	}
@@ -110,7 +111,7 @@ func (c *chaos) claims(m *raft.Message) {
 	}
 }
 
-func (c *chaos) stepDelay(id raft.ServerID, j server.Job) time.Duration {
+func (c *chaos) stepDelay(id raft.ServerID, j replicacore.Job) time.Duration {
 	if c.calm {
 		return 0
 	}
@@ -128,13 +129,13 @@ func (c *chaos) stepDelay(id raft.ServerID, j server.Job) time.Duration {
 }
 
 // done crashes servers at the moments at which something has happened on disk and nobody knows it yet.
-func (c *chaos) done(id raft.ServerID, j server.Job) {
+func (c *chaos) done(id raft.ServerID, j replicacore.Job) {
 	c.seen[fmt.Sprintf("%T", j)]++
 	p := 0.001
 	switch j.(type) {
-	case *server.WriteJob, *server.CompactJob, *server.CaptureJob:
+	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.CaptureJob:
 		p = 0.01
-	case *server.FetchJob, *server.RestoreJob:
+	case *replicacore.FetchJob, *replicacore.RestoreJob:
 		p = 0.1
 	}
 	if c.chance(p) {
@@ -322,8 +323,8 @@ func TestNothingThatGoesWrongLosesOrRepeatsACommandOrShowsAnOldState(t *testing.
 	t.Log(seen)
 	if seeds >= 15 {
 		for _, what := range []string{
-			"disk failed", "crash after *server.WriteJob", "crash after *server.FetchJob", "crash after *server.SaveJob",
-			"crash after *server.RestoreJob", "*server.FillJob", "session expired", "retry answered", "answered", "read", "refused", "unknown",
+			"disk failed", "crash after *replicacore.WriteJob", "crash after *replicacore.FetchJob", "crash after *replicacore.SaveJob",
+			"crash after *replicacore.RestoreJob", "*replicacore.FillJob", "session expired", "retry answered", "answered", "read", "refused", "unknown",
 			"too large",
 		} {
 			require.NotZero(t, seen[what], what)

@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 	"github.com/oarlock/oarlock/server/replicatest"
 )
 
@@ -62,8 +63,8 @@ func readAtANewLeader(t *testing.T, seed uint64) bool {
 
 	// One follower's disk is slow: it has entries that the others commit, and is not told so.
 	slow, told, cut := true, false, false
-	w.StepDelay = func(id raft.ServerID, j server.Job) time.Duration {
-		if _, saves := j.(*server.SaveJob); saves && id == next && slow {
+	w.StepDelay = func(id raft.ServerID, j replicacore.Job) time.Duration {
+		if _, saves := j.(*replicacore.SaveJob); saves && id == next && slow {
 			return 200 * time.Millisecond
 		}
 		return 0

@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 	"github.com/oarlock/oarlock/transport"
 )
 
@@ -35,10 +36,10 @@ type World struct {
 	Repeat float64
 	// StepDelay, if it is not nil, returns how much longer the next step of a job takes than its random delay. Use it
 	// for a slow disk or a slow machine.
-	StepDelay func(id raft.ServerID, j server.Job) time.Duration
+	StepDelay func(id raft.ServerID, j replicacore.Job) time.Duration
 	// Done, if it is not nil, is called with each job that has ended, before its replica receives it. It may stop
 	// servers.
-	Done func(id raft.ServerID, j server.Job)
+	Done func(id raft.ServerID, j replicacore.Job)
 	// Sent, if it is not nil, is called with each message that is sent, also if it is then lost.
 	Sent func(m *raft.Message)
 	// Cut reports whether all messages from one server to another are lost. If it is nil, no connection is cut.
@@ -64,27 +65,27 @@ func (w *World) note(format string, args ...any) {
 // Member is one replica with its log, its snapshots and its jobs.
 type Member struct {
 	world    *World
-	replica  *server.Replica
+	replica  *replicacore.Replica
 	options  server.Options
 	identity persistentlog.Identity
 	run      raft.RunID
-	in       server.Inputs
+	in       replicacore.Inputs
 	poked    bool
 	down     bool
-	lanes    map[server.Lane][]server.Job
+	lanes    map[replicacore.Lane][]replicacore.Job
 }
 
 // Start starts a server on options.Log and options.Snapshots, for options.Group. It uses the transport of the World. If
 // a server with the same id is running, it ends as in a crash.
 func (w *World) Start(options server.Options) (*Member, error) {
-	m := &Member{world: w, lanes: make(map[server.Lane][]server.Job)}
+	m := &Member{world: w, lanes: make(map[replicacore.Lane][]replicacore.Job)}
 	options.Transport = network{w: w}
-	shared, err := server.NewShared(options)
+	shared, err := replicacore.NewShared(options)
 	if err != nil {
 		return nil, err
 	}
 	m.options, m.identity = options, shared.Identity()
-	if m.replica, err = server.NewReplica(shared, options.Group, w.now); err != nil {
+	if m.replica, err = replicacore.NewReplica(shared, options.Group, w.now); err != nil {
 		return nil, err
 	}
 	w.count++
@@ -106,7 +107,7 @@ func (w *World) Stop(id raft.ServerID) {
 }
 
 // Replica returns the member's replica, for inspection.
-func (m *Member) Replica() *server.Replica { return m.replica }
+func (m *Member) Replica() *replicacore.Replica { return m.replica }
 
 // Propose submits a proposal.
 func (m *Member) Propose(p server.Proposal, done server.Completion) {
@@ -214,8 +215,8 @@ func (w *World) deliver(m raft.Message) {
 }
 
 // start queues a job in its lane. A lane runs one job at a time, but for fills, which overlap each other too.
-func (m *Member) start(j server.Job) {
-	if j.Lane() == server.LaneFill {
+func (m *Member) start(j replicacore.Job) {
+	if j.Lane() == replicacore.LaneFill {
 		m.world.after(m.stepDelay(j), func() { m.step(j, nil) })
 		return
 	}
@@ -225,7 +226,7 @@ func (m *Member) start(j server.Job) {
 	}
 }
 
-func (m *Member) runLane(lane server.Lane) {
+func (m *Member) runLane(lane replicacore.Lane) {
 	m.world.after(m.stepDelay(m.lanes[lane][0]), func() {
 		m.step(m.lanes[lane][0], func() {
 			m.lanes[lane] = m.lanes[lane][1:]
@@ -236,7 +237,7 @@ func (m *Member) runLane(lane server.Lane) {
 	})
 }
 
-func (m *Member) stepDelay(j server.Job) time.Duration {
+func (m *Member) stepDelay(j replicacore.Job) time.Duration {
 	d := m.world.delay()
 	if m.world.StepDelay != nil {
 		d += m.world.StepDelay(m.identity.Server, j)
@@ -245,7 +246,7 @@ func (m *Member) stepDelay(j server.Job) time.Duration {
 }
 
 // step does one step of a job; next is called when the job is done.
-func (m *Member) step(j server.Job, next func()) {
+func (m *Member) step(j replicacore.Job, next func()) {
 	if m.down {
 		return
 	}

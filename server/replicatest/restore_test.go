@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 )
 
 // calm is a world in which nothing goes wrong by itself.
@@ -57,8 +58,8 @@ func TestReplicaWhoseRestoreIsOvertakenByNewerSnapshotsRestoresTheNewest(t *test
 			slow = c.servers[1]
 		}
 		hold := false
-		c.world.StepDelay = func(id raft.ServerID, j server.Job) time.Duration {
-			if _, restore := j.(*server.RestoreJob); restore && id == slow.id && hold {
+		c.world.StepDelay = func(id raft.ServerID, j replicacore.Job) time.Duration {
+			if _, restore := j.(*replicacore.RestoreJob); restore && id == slow.id && hold {
 				hold = false
 				return 20 * time.Second
 			}
@@ -66,8 +67,8 @@ func TestReplicaWhoseRestoreIsOvertakenByNewerSnapshotsRestoresTheNewest(t *test
 		}
 		hold = true
 		fetched := 0
-		c.world.Done = func(id raft.ServerID, j server.Job) {
-			if _, ok := j.(*server.FetchJob); ok && id == slow.id {
+		c.world.Done = func(id raft.ServerID, j replicacore.Job) {
+			if _, ok := j.(*replicacore.FetchJob); ok && id == slow.id {
 				fetched++
 			}
 		}
@@ -94,8 +95,8 @@ func TestThoseWhoWaitForWhatASnapshotCoversAreAnswered(t *testing.T) {
 		c.fill(5)
 		old := c.leader()
 		slow := true
-		c.world.StepDelay = func(id raft.ServerID, j server.Job) time.Duration {
-			if slow && id == old.id && j.Lane() == server.LaneApply {
+		c.world.StepDelay = func(id raft.ServerID, j replicacore.Job) time.Duration {
+			if slow && id == old.id && j.Lane() == replicacore.LaneApply {
 				return 10 * time.Second
 			}
 			return 0

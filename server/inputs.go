@@ -1,0 +1,110 @@
+package server
+
+import (
+	"time"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Inputs has everything that arrived for a replica since its last turn.
+//
+// Deprecated: Use replicacore.Inputs.
+type Inputs struct {
+	Messages    []raft.Message
+	Finished    []Job
+	Unreachable []raft.Member // servers by ID and Store; a zero Store means all stores with this id
+	Fetched     []Fetched
+	proposals   []proposal
+	queries     []query
+	snapshots   []Completion // asked for by TakeSnapshot
+	orders      []order
+	stop        error                    // the replica is to end with this reason
+	room        *persistentlog.RoomState // news of the log's room
+	bytes       int64                    // of proposals, queries and blocks
+
+	mayWait  bool // proposals may be left for a later turn, if the replica has a use for that
+	mayLeave bool // those that are too much for one turn may be left for the next
+	proposed int  // how many proposals the turn has taken care of
+	asked    bool // the turn has taken care of the queries
+	ordered  int  // how many orders the turn has taken care of
+
+	since time.Duration // when the first of the proposals arrived; zero: nobody has looked at a clock
+}
+
+// Fetched reports how much of a snapshot another server has fetched from this one.
+//
+// Deprecated: Use replicacore.Fetched.
+type Fetched struct {
+	By       raft.Member // its ID and Store
+	Snapshot raft.SnapshotMeta
+	Offset   int64 // the bytes before this offset were fetched
+}
+
+// giveUp answers what a turn that ended half way did not take care of.
+func (in *Inputs) giveUp(why error) {
+	for ; in.proposed < len(in.proposals); in.proposed++ {
+		lastWord(in.proposals[in.proposed].done, why)
+	}
+	if !in.asked {
+		in.asked = true
+		for i := range in.queries {
+			lastWord(in.queries[i].done, why)
+		}
+	}
+	for ; in.ordered < len(in.orders); in.ordered++ {
+		lastWord(in.orders[in.ordered].done, why)
+	}
+	for _, done := range in.snapshots {
+		lastWord(done, why)
+	}
+	in.snapshots = in.snapshots[:0]
+}
+
+func (in *Inputs) empty() bool {
+	return len(in.Messages) == 0 && len(in.Finished) == 0 && len(in.Unreachable) == 0 && len(in.Fetched) == 0 && len(in.proposals) == 0 &&
+		len(in.queries) == 0 && len(in.snapshots) == 0 && len(in.orders) == 0 && in.stop == nil && in.room == nil
+}
+
+// Propose adds a proposal. It is for programs that run a Replica themselves.
+func (in *Inputs) Propose(p Proposal, done Completion) {
+	in.proposals = append(in.proposals, proposal{Proposal: p, done: done})
+}
+
+// Query adds a query. c must be valid. If leader is true, a server that is not leader refuses the query with
+// ErrNotLeader. It is for programs that run a Replica themselves.
+func (in *Inputs) Query(q []byte, c Consistency, leader bool, done Completion) {
+	in.queries = append(in.queries, query{query: q, consistency: c, leader: leader, done: done})
+}
+
+// Barrier adds a wait until the leader has executed everything that was acknowledged before. It is for programs that
+// run a Replica themselves.
+func (in *Inputs) Barrier(done Completion) {
+	in.queries = append(in.queries, query{leader: true, confirm: true, done: done})
+}
+
+// TakeSnapshot adds a request for a snapshot. It is for programs that run a Replica themselves.
+func (in *Inputs) TakeSnapshot(done Completion) { in.snapshots = append(in.snapshots, done) }
+
+// Room reports the free space of the log, which is valid until the next report. It is for programs that run a Replica
+// themselves.
+func (in *Inputs) Room(s persistentlog.RoomState) { in.room = &s }
+
+// Stop stops the replica with a reason. All waiting calls are answered. It is for programs that run a Replica
+// themselves.
+func (in *Inputs) Stop(why error) { in.stop = why }
+
+// Reset empties the inputs, and keeps their memory for reuse.
+func (in *Inputs) Reset() {
+	clear(in.Messages)
+	clear(in.Finished)
+	clear(in.proposals)
+	clear(in.queries)
+	clear(in.snapshots)
+	clear(in.orders)
+	clear(in.Fetched)
+	*in = Inputs{
+		Messages: in.Messages[:0], Finished: in.Finished[:0], Unreachable: in.Unreachable[:0], Fetched: in.Fetched[:0],
+		proposals: in.proposals[:0], queries: in.queries[:0], snapshots: in.snapshots[:0], orders: in.orders[:0],
+	}
+}
