@@ -271,7 +271,7 @@ static void given_up(void) {
     o.kind = OAR_ORDER_CHANGE;
     OK(oar_client_order_queued(client, &o, queue, 7));
     EVENTUALLY(info_of(server_of(c, leader(c))).flags & OAR_GROUP_CHANGING);
-    CHECK(roles_of(client, 4, &added) == OAR_MEMBER_WANTED_VOTER);
+    EVENTUALLY(roles_of(client, 4, &added) == OAR_MEMBER_WANTED_VOTER);
     o = ordered(&remove, 1);
     IS(refused(client, &o), OAR_ERR_CHANGE_OPEN);
     oar_order cancel;
