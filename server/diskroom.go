@@ -66,6 +66,14 @@ func (r *diskRoom) look() (state persistentlog.RoomState, err error) {
 	return state, err
 }
 
+// known returns the result of the last look, or nil if there is none.
+func (r *diskRoom) known() *persistentlog.RoomState {
+	if r == nil {
+		return nil
+	}
+	return r.latest.Load()
+}
+
 // entriesMin is for how many bytes of entries there is room beside the log from the beginning.
 const entriesMin = 4 << 20
 

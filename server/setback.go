@@ -87,6 +87,11 @@ func (r *Replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 	if err := r.checkState(state); err != nil {
 		return fmt.Errorf("%w: %w", ErrSetBack, err)
 	}
+	// Parts that fill the disk stay in the log until two snapshots follow them, and commands are refused meanwhile.
+	if room := r.shared.room.known(); s.Upload == 0 && room != nil && uint64(max(room.Free, 0))/2 < state.Bytes {
+		return fmt.Errorf("%w: the state has %d bytes, and each server needs twice that; %s has %d: free disk space first",
+			ErrSetBack, state.Bytes, room.Path, room.Free)
+	}
 	// A server that the last trial has just stopped still counts as reachable, but has not saved the new upload's entry.
 	if err := r.node.AllExecute(raft.KindSetBack, raft.Index(s.Upload)); err != nil {
 		return fmt.Errorf("%w: a set-back needs all members: %w", ErrBusy, err)

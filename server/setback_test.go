@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -324,5 +325,16 @@ func TestFullDiskRefusesPartsAndTakesTheCancel(t *testing.T) {
 		_, err := c.setBack(taken, func() { disks[1].set(fullDisk) })
 		require.ErrorIs(t, err, client.ErrDiskFull)
 		require.NoError(t, c.leader().server.TakeSnapshot(t.Context(), group), "the upload was cancelled")
+	})
+}
+
+func TestSetBackDoesNotBeginWithoutDiskSpaceForIt(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		disks := map[raft.ServerID]*room{}
+		c := newCluster(t, 1, onDisks(disks)).start()
+		taken, _ := c.mistaken()
+		disks[1].set(persistentlog.RoomState{Path: "/data", Free: 100})
+		_, err := c.setBack(taken, func() { t.Error("a part was sent") })
+		require.ErrorContains(t, err, "/data has 100: free disk space first")
 	})
 }
