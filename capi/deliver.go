@@ -69,7 +69,8 @@ func (d *deliverer) bring(a answer) {
 		return
 	}
 	d.waiting = append(d.waiting, a)
-	if d.gathering == 0 {
+	// An answer without an index comes from no batch. It must not wait for one, whose state machine may hang.
+	if d.gathering == 0 || a.index == 0 {
 		d.start()
 	}
 	d.mu.Unlock()
