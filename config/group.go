@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"path/filepath"
 
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -21,7 +22,7 @@ type Group struct {
 }
 
 // GroupOptions returns the argument of OpenGroup for a member's server, with the timing and the limits of the
-// configuration.
+// configuration. It notes in the data directory that the store has several groups, so that Repair refuses it.
 func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 	o := c.ServerOptions(m, g.StateMachine).Group
 	o.ID, o.Founders = g.ID, nil
@@ -39,9 +40,23 @@ func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 		}
 		founders = append(founders, raft.Member{ID: id, Address: founder.Address})
 	}
+	if err := c.markGroups(m); err != nil {
+		return o, err
+	}
 	joins, err := c.joins(m)
 	if containsMember(founders, m.ID) && (!joins || g.New) {
 		o.Founders = sortedByID(founders)
 	}
 	return o, err
+}
+
+func (c *Config) markGroups(m Member) error {
+	if c.Log.Kind == LogMemory {
+		return nil
+	}
+	path := filepath.Join(c.DataDir(m), groupsName)
+	if marked, err := exists(path); marked || err != nil {
+		return err
+	}
+	return writeDurably(path, "This store has several groups. `oarlock repair` does not replace it.\n")
 }

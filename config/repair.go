@@ -25,6 +25,7 @@ const (
 	repairName = "repair"  // the file of a repair that has begun: until the new store is a member
 	keptName   = "damaged" // the directory with what a repair has replaced; it is laid out like a data directory
 	damageName = "damage"  // the file in which a running server notes that its store is damaged
+	groupsName = "groups"  // the file that marks a store with several groups
 )
 
 // ErrNotRepaired means that a damaged store was not replaced, because no leader has allowed it. Nothing was changed. It
@@ -113,6 +114,13 @@ func (c *Config) damageIn(m Member, log persistentlog.PersistentLog) error {
 
 // repair replaces a store that is damaged.
 func (c *Config) repair(ctx context.Context, m Member) error {
+	if several, err := exists(filepath.Join(c.DataDir(m), groupsName)); err != nil {
+		return err
+	} else if several {
+		return fmt.Errorf("config: the store in %s has several groups, and a repair checks only the first: "+
+			"if every group has a majority without this server, join with a new data directory and replace the member in each group",
+			c.DataDir(m))
+	}
 	kept := filepath.Join(c.DataDir(m), keptName)
 	if there, err := exists(kept); err != nil {
 		return err

@@ -368,3 +368,14 @@ func TestServerWithoutOthersStartsAgainAfterItsStoreWasCorrected(t *testing.T) {
 	require.NoError(t, s.Close())
 	require.NoFileExists(t, path)
 }
+
+func TestStoreWithSeveralGroupsIsNotRepaired(t *testing.T) {
+	c := clusterOf(t, 3)
+	require.NoError(t, c.Format(1))
+	_, err := c.GroupOptions(c.Members[0], Group{ID: 2, StateMachine: kv.New(), Founders: []raft.ServerID{1}})
+	require.NoError(t, err)
+	dir := c.DataDir(c.Members[0])
+	require.NoError(t, os.WriteFile(filepath.Join(dir, damageName), []byte("a bit was flipped\n"), 0o600))
+	require.ErrorContains(t, c.Repair(t.Context(), 1), "has several groups")
+	require.NoDirExists(t, filepath.Join(dir, keptName))
+}
