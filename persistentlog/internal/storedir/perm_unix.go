@@ -61,7 +61,7 @@ func restrict(name string) func(vfs.File, error) (vfs.File, error) {
 		if err := os.Chmod(name, FileMode); err != nil {
 			return nil, errors.Join(err, file.Close())
 		}
-		return file, nil
+		return withYieldingSync(file), nil
 	}
 }
 
