@@ -90,6 +90,7 @@ type FrameReader struct {
 	bytesMax int
 	header   [FrameHeaderSize]byte
 	head     []byte // reused from frame to frame
+	longest  int    // of the bodies that have arrived: another one like it is read without a copy
 }
 
 const (
@@ -136,6 +137,7 @@ func (r *FrameReader) Next() (Frame, error) {
 		if f.Body, err = r.read(nil, body); err != nil {
 			return Frame{}, err
 		}
+		r.longest = max(r.longest, body)
 	}
 	return f, nil
 }
@@ -156,8 +158,8 @@ func (r *FrameReader) sizes() (head, body int, err error) {
 // read reads n bytes behind buf. It allocates in steps, each paid for by bytes that have arrived.
 func (r *FrameReader) read(buf []byte, n int) ([]byte, error) {
 	for len(buf) < n {
-		if cap(buf) < min(n, max(growFirstBytes, 4*len(buf))) {
-			grown := make([]byte, len(buf), min(n, max(growFirstBytes, 4*len(buf))))
+		if size := min(n, max(growFirstBytes, 4*len(buf), 2*r.longest)); cap(buf) < size {
+			grown := make([]byte, len(buf), size)
 			copy(grown, buf)
 			buf = grown
 		}
