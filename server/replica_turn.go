@@ -68,6 +68,7 @@ func (r *Replica) Turn(now time.Duration, in *Inputs) *Work {
 	r.tellReadOnly()
 	r.startSnapshot(now)
 	r.tail.evict()
+	r.tail.release(min(r.next, r.node.KeepFrom(now, r.group.ElectionTimeoutMax)))
 	if r.fence != nil {
 		return r.stopped()
 	}

@@ -154,17 +154,38 @@ func (t *tail) evict() { t.makeRoom(0) }
 // makeRoom is evict for what is about to come.
 func (t *tail) makeRoom(bytes int64) {
 	for t.head < len(t.blocks) && t.budget.bytes.Load()+bytes > t.budget.max && t.bytes+bytes > t.budget.share() {
-		front := t.blocks[t.head]
-		if front.block.Next() > t.saved {
+		if !t.dropFront(t.saved) {
 			break
 		}
-		t.add(-int64(front.block.Size()))
-		t.blocks[t.head] = chained{}
-		t.head++
 	}
+}
+
+// tailBytesKept is how much stays in a tail although nobody needs it now. A new leader sends it to followers that are
+// a little behind. With less, a small program collects garbage so often that writes get slower.
+const tailBytesKept = 4 << 20
+
+// release drops saved blocks before the index needed, as long as tailBytesKept remain.
+func (t *tail) release(needed raft.Index) {
+	for t.head < len(t.blocks) && t.bytes-int64(t.blocks[t.head].block.Size()) >= tailBytesKept {
+		if !t.dropFront(min(needed, t.saved)) {
+			break
+		}
+	}
+}
+
+// dropFront drops the oldest block if all its entries are before the index, and reports whether it did.
+func (t *tail) dropFront(before raft.Index) bool {
+	front := &t.blocks[t.head]
+	if front.block.Next() > before {
+		return false
+	}
+	t.add(-int64(front.block.Size()))
+	*front = chained{}
+	t.head++
 	if t.head > 32 && t.head > len(t.blocks)/2 {
 		n := copy(t.blocks, t.blocks[t.head:])
 		clear(t.blocks[n:])
 		t.blocks, t.head = t.blocks[:n], 0
 	}
+	return true
 }
