@@ -109,11 +109,14 @@ func (s *Server) submitQuery(group raft.GroupID, q query) {
 // takeQuery puts a query into its group's inbox, or answers it. It returns the group if that has to be given a turn.
 func (s *Server) takeQuery(group raft.GroupID, q query) *group {
 	g, err := s.find(group)
+	var wake bool
 	if err == nil {
-		err = g.inbox.query(q)
+		wake, err = g.inbox.query(q)
 	}
 	if err != nil {
 		q.done.Complete(nil, err)
+	}
+	if !wake {
 		return nil
 	}
 	return g

@@ -110,6 +110,9 @@ func (g *group) turn() {
 	g.turning.Lock()
 	defer g.turning.Unlock()
 	work := g.guarded(in)
+	if g.inbox.holdQueries(g.replica.confirming()) {
+		g.wake()
+	}
 	if g.inbox.hold(g.replica.Holds(), in) {
 		g.wake()
 	}

@@ -53,6 +53,8 @@ type inbox struct {
 	// holds: proposals wait for a turn that something else brings about (Replica.Holds).
 	holds bool
 	held  int64 // bytes of proposals among in
+	// confirming: so do linearizable reads (Replica.confirming).
+	confirming bool
 
 	now func() time.Duration // the clock of the turns; nil: there is none
 }
@@ -152,15 +154,25 @@ func (b *inbox) hold(holds bool, in *Inputs) (wake bool) {
 // size is what a query counts as, from the door until it is answered.
 func (q *query) size() int64 { return int64(len(q.query)) + entryOverhead }
 
-func (b *inbox) query(q query) error {
+// query takes a read; wake says whether a turn should follow for its sake.
+func (b *inbox) query(q query) (wake bool, err error) {
 	bytes := q.size()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err := b.admit(bytes, false); err != nil {
-		return err
+		return false, err
 	}
 	b.in.queries = append(b.in.queries, q)
-	return nil
+	return !b.confirming || q.consistency.Level != raft.Linearizable, nil
+}
+
+// holdQueries sets whether linearizable reads wait for a turn that something else brings about. wake says whether some
+// have arrived during this turn and must not wait.
+func (b *inbox) holdQueries(confirming bool) (wake bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.confirming = confirming
+	return !confirming && len(b.in.queries) > 0
 }
 
 // admitLocal accounts for a read that goes to the apply lane without a turn, and is given back by its job.

@@ -19,7 +19,8 @@ func TestInboxLetsGoOfTheBytesThatItDoesNotCountAnyMore(t *testing.T) {
 		_, err := b.propose(Proposal{Group: 1, Kind: raft.KindCommand, Command: make([]byte, 10)}, nil)
 		require.NoError(t, err)
 	}
-	require.NoError(t, b.query(query{query: make([]byte, 10)}))
+	_, refused := b.query(query{query: make([]byte, 10)})
+	require.NoError(t, refused)
 	in := b.drain()
 	in.proposed, in.asked = 1, true // the turn leaves two for the next
 	b.hold(false, in)

@@ -61,6 +61,12 @@ func (r *Replica) lease(now time.Duration, l *heldLease) (raft.Index, bool) {
 	return l.index, l.held
 }
 
+// confirming reports whether this leader waits for a round of heartbeats for reads. New linearizable reads need the next
+// round, so they need no turn of their own: an answer brings one, or the next heartbeat.
+func (r *Replica) confirming() bool {
+	return r.role == raft.RoleLeader && r.fence == nil && len(r.reads) > 0
+}
+
 // readPatience is how many of the longest election timeouts a read waits for entries that this server does not have yet.
 const readPatience = 2
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -275,5 +276,28 @@ func TestConsistencyThatSaysNothingIsRefused(t *testing.T) {
 		require.NoError(t, s.Barrier(t.Context(), group, server.Consistency{Level: server.Stale}))
 		st, _ := s.GroupStatus(group)
 		require.EqualValues(t, 2, st.Reads.Stale)
+	})
+}
+
+func TestReadThatArrivesDuringARoundGetsTheNextOne(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3).start()
+		c.propose("first")
+		leader := c.leader()
+		require.NoError(t, c.net.SetFaults(memnet.Faults{DelayMin: time.Millisecond, DelayMax: time.Millisecond}))
+		before, began := leader.status().Reads.Confirmed, time.Now()
+		answers := make(answered, 10)
+		for range cap(answers) {
+			leader.server.SubmitQuery(group, nil, answers)
+			synctest.Wait()
+		}
+		_, err := leader.query(server.Consistency{Level: server.Bounded, MinIndex: 1})
+		require.NoError(t, err)
+		require.Zero(t, time.Since(began), "a read that needs no round does not wait for one")
+		for range cap(answers) {
+			require.NoError(t, (<-answers).err)
+		}
+		require.Equal(t, 4*time.Millisecond, time.Since(began), "two round trips of virtual time")
+		require.Equal(t, before+2, leader.status().Reads.Confirmed, "nine reads share one turn")
 	})
 }
