@@ -35,7 +35,7 @@ type StateMachine interface {
 	// Restore replaces the state by that of a snapshot. On an error the replica stops, and the state machine is not used
 	// any more. If an error leaves it with only part of a state, Snapshot must fail from then on. Restore may be the first
 	// call on a new state machine. When a cluster is set back to a backup, the snapshot is older than the state, and
-// commands after a snapshot may arrive again, as they do after a restart.
+	// commands after a snapshot may arrive again, as they do after a restart.
 	Restore(snapshot io.Reader) error
 }
 
