@@ -41,8 +41,8 @@ func Restore(o Options, file string) (*Node, error) {
 // SetBackOptions are the settings of Node.SetBack. The zero value suits a file from Node.Backup.
 type SetBackOptions = config.SetBackOptions
 
-// SetBack replaces the state of the running cluster by that of a backup file. All writes that are not in the backup
-// are lost. The members stay, and all of them must be reachable.
+// SetBack replaces the state of the running cluster with the state in a backup file. All writes that are not in the
+// backup are lost. The members stay, and all of them must be reachable.
 //
 // One server tries the backup first. If its state machine cannot restore it, that server stops, and must be started
 // again. After an error the cluster's state is unchanged, unless the error matches client.ErrUnknown.

@@ -225,7 +225,7 @@ func rateKey(language string, clients int, way string) string {
 }
 
 func (b *bindingsTrial) report() report {
-	columns := []string{"clients", "way", "language", "ops/s", "of the first", "slowest", "fastest"}
+	columns := []string{"clients", "mode", "language", "ops/s", "÷ first language", "slowest", "fastest"}
 	var rows [][]string
 	for _, n := range b.clients {
 		for _, way := range ways {
@@ -243,7 +243,7 @@ func (b *bindingsTrial) report() report {
 			}
 		}
 	}
-	what := fmt.Sprintf("Turns of %g s, %d rounds; numbers are medians, *slowest* and *fastest* are single rounds. Commands and results have 8 bytes.\n\n", b.seconds, b.rounds)
+	what := fmt.Sprintf("Each run takes %g s, %d rounds; numbers are medians, *slowest* and *fastest* are single rounds. Commands and results have 8 bytes.\n\n", b.seconds, b.rounds)
 	return report{text: textTable(columns, rows, 3), markdown: what + markdownTable(columns, rows, 3), aims: b.aims()}
 }
 
@@ -261,7 +261,7 @@ const pythonClients = 256
 func (b *bindingsTrial) aims() (aims []aim) {
 	note := ""
 	if b.rounds < roundsForVerdict {
-		note = fmt.Sprintf("of %d rounds only, %d make a verdict", b.rounds, roundsForVerdict)
+		note = fmt.Sprintf("inconclusive: %d rounds only, at least %d are needed", b.rounds, roundsForVerdict)
 	}
 	share := func(language, of string, least float64) {
 		for _, n := range b.clients {

@@ -36,7 +36,7 @@ const memtables = 2
 const memoryFactor = 1.5
 
 func (t *trial) report(s seen) report {
-	columns := []string{"queue of the leader", "bound", "highest looked at", "highest counted", "refused", ""}
+	columns := []string{"queue of the leader", "bound", "sampled peak", "peak recorded by the queue", "refused", ""}
 	var rows [][]string
 	over := 0
 	for _, q := range s.Queues {
@@ -63,22 +63,22 @@ func (t *trial) report(s seen) report {
 	rest = append(rest,
 		[]string{"**allowed above idle**", "**" + mebibytes(allowed) + "**"},
 		[]string{"resident when idle", mebibytes(s.Idle)},
-		[]string{"highest resident", mebibytes(s.Peak)},
-		[]string{"of it live, at its highest, after a garbage collection", mebibytes(s.Live)},
-		[]string{"of it outside of the Go runtime, at its highest", mebibytes(s.Outside)},
+		[]string{"peak resident", mebibytes(s.Peak)},
+		[]string{"peak live heap after a garbage collection", mebibytes(s.Live)},
+		[]string{"peak outside the Go runtime", mebibytes(s.Outside)},
 		[]string{"**used above idle**", "**" + mebibytes(s.Peak-s.Idle) + "**"})
 	used := s.Peak - s.Idle
 	note := ""
 	if s.Led < s.Samples {
-		note = fmt.Sprintf("it led in %.0f %% of the time only", 100*float64(s.Led)/float64(max(s.Samples, 1)))
+		note = fmt.Sprintf("the server was leader only %.0f %% of the time", 100*float64(s.Led)/float64(max(s.Samples, 1)))
 	}
 	var r report
 	r.aims = []aim{
 		{what: "leader's queues stay within their bounds", got: fmt.Sprintf("%d of %d above", over, len(s.Queues)), want: "none above", met: over == 0, note: note},
-		{what: "leader's memory above what it takes when idle", got: mebibytes(used), want: "at most " + mebibytes(allowed), met: used <= allowed, note: note},
+		{what: "leader's memory above its idle level", got: mebibytes(used), want: "at most " + mebibytes(allowed), met: used <= allowed, note: note},
 	}
-	story := fmt.Sprintf("%s samples of the leader's status; %s commands of 64 KiB were answered, %s had no known outcome, %s were refused to the end;\n"+
-		"the client that does not read sent %s queries for 1 MiB each and was dropped %s times.",
+	story := fmt.Sprintf("%s samples of the leader's status; %s commands of 64 KiB were answered, %s had no known outcome, %s still failed as busy after retries;\n"+
+		"the client that does not read sent %s queries for 1 MiB each and was disconnected %s times.",
 		count(float64(s.Samples)), count(float64(t.storm.answered.Load())), count(float64(t.storm.unknown.Load())), count(float64(t.storm.refused.Load())),
 		count(float64(t.mute.sent.Load())), count(float64(t.mute.dropped.Load())))
 	what := []string{"the leader's memory", ""}

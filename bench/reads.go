@@ -207,7 +207,7 @@ func readOnce(ctx context.Context, c *client.Client, query []byte, consistency c
 }
 
 func (t *readTrial) report() report {
-	columns := []string{"callers", "reads from", "reads/s", "of the leader's", "slowest", "fastest"}
+	columns := []string{"callers", "reads from", "reads/s", "÷ leader, linearizable", "slowest", "fastest"}
 	var rows [][]string
 	var aims []aim
 	for _, n := range t.callers {
@@ -221,7 +221,7 @@ func (t *readTrial) report() report {
 			aims = append(aims, t.aim(n, median(t.rates[readRateKey(readWays[1], n)])/base))
 		}
 	}
-	what := fmt.Sprintf("Turns of %s, %d rounds; numbers are medians, *slowest* and *fastest* are single rounds. %d clients, whose callers wait for each answer.\n\n",
+	what := fmt.Sprintf("Each run takes %s, %d rounds; numbers are medians, *slowest* and *fastest* are single rounds. The callers share %d clients and wait for each answer.\n\n",
 		t.turn, t.rounds, readClients)
 	return report{text: textTable(columns, rows, 2), markdown: what + markdownTable(columns, rows, 2), aims: aims}
 }
@@ -232,10 +232,10 @@ func (t *readTrial) aim(callers int, ratio float64) aim {
 		want: fmt.Sprintf("at least %.1f where each server has a core", spreadAim), met: ratio >= spreadAim,
 	}
 	if cores := runtime.NumCPU(); cores < 4 {
-		a.note = fmt.Sprintf("of %d cores, which three servers and the clients share", cores)
+		a.note = fmt.Sprintf("three servers and the clients share %d cores", cores)
 	}
 	if t.rounds < roundsForVerdict {
-		a.note = fmt.Sprintf("of %d rounds only, %d make a verdict", t.rounds, roundsForVerdict)
+		a.note = fmt.Sprintf("inconclusive: %d rounds only, at least %d are needed", t.rounds, roundsForVerdict)
 	}
 	return a
 }

@@ -151,7 +151,7 @@ func (t *recoveryTrial) run() (_ report, err error) {
 // reopen fills a log, which is kept whole, and starts the members on it again and again, until one has applied all of
 // it and another command.
 func (t *recoveryTrial) reopen() (row, error) {
-	r := row{Name: fmt.Sprintf("start again with %s entries of 128 bytes", count(float64(t.entries))), PeerAim: reopenAim}
+	r := row{Name: fmt.Sprintf("restart with %s entries of 128 bytes", count(float64(t.entries))), PeerAim: reopenAim}
 	r.Values = make(map[string]float64)
 	options := rivals.Options{KeepLog: true, Election: sameElection}
 	took := map[string][]time.Duration{}
@@ -234,6 +234,6 @@ func (t *recoveryTrial) report(rows []row) report {
 	show := func(v float64) string { return milliseconds(time.Duration(v * 1e9)) }
 	c := comparison{what: "time", systems: t.systems, less: true, show: show, rows: rows}
 	r := compared(c)
-	r.markdown = fmt.Sprintf("Medians of %d. %s %s\n\n", t.rounds, versions(t.systems), howToRead()) + r.markdown
+	r.markdown = fmt.Sprintf("Medians of %d runs. %s %s\n\n", t.rounds, versions(t.systems), howToRead()) + r.markdown
 	return r
 }

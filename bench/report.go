@@ -61,7 +61,7 @@ func aimsMarkdown(aims []aim) string {
 		}
 		rows = append(rows, []string{a.what, a.got, a.want, verdict})
 	}
-	return "\n" + markdownTable([]string{"what counts", "measured", "aim", ""}, rows, 1)
+	return "\n" + markdownTable([]string{"metric", "measured", "aim", ""}, rows, 1)
 }
 
 // textTable lays out a table for a terminal: the first left columns are words, the others numbers.

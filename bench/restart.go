@@ -86,7 +86,7 @@ func (e *environment) restartAll(all []history, rounds int, oarlock string) (_ r
 }
 
 func (h history) String() string {
-	what := fmt.Sprintf("blocks of %d, snapshot %s behind", h.block, count(float64(h.behind)))
+	what := fmt.Sprintf("blocks of %d, %s entries after the snapshot", h.block, count(float64(h.behind)))
 	if h.behind < 0 {
 		what = fmt.Sprintf("blocks of %d, no snapshot: full replay", h.block)
 	}
@@ -144,7 +144,7 @@ func milliseconds(d time.Duration) string { return count(float64(d)/1e6) + " ms"
 func mebibytes[T ~int64 | ~uint64](n T) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
 
 func restartReport(all []restarted) report {
-	columns := []string{"three servers, log", "to the first read", "fastest", "slowest", "log blocks read", "all bytes read"}
+	columns := []string{"three servers, log", "time to first read", "fastest", "slowest", "log blocks read", "all bytes read"}
 	var rows [][]string
 	var r report
 	for _, one := range all {
@@ -160,9 +160,9 @@ func restartReport(all []restarted) report {
 		})
 	}
 	r.text = textTable(columns, rows, 1)
-	r.markdown = fmt.Sprintf("Medians of %d starts (%d of a full replay), each from a fresh copy of the same stores; %s keys. *Log blocks read* are counted by the log\n"+
-		"(`pebblelog.Stats`, the server that read most), *all bytes read* by the kernel for the process that read most: the newest\n"+
-		"write-ahead log, which is looked through and then replayed, the snapshot twice (it is checked before it is believed), tables and sockets.\n\n",
+	r.markdown = fmt.Sprintf("Medians of %d starts (%d of a full replay), each from a fresh copy of the same stores; %s keys. *Log blocks read* comes from\n"+
+		"`pebblelog.Stats` and *all bytes read* from the kernel, each for the server that read most. *All bytes read* includes the newest\n"+
+		"write-ahead log (scanned, then replayed), the snapshot (read twice: verified, then restored), tables and sockets.\n\n",
 		len(all[0].took), len(all[len(all)-1].took), count(float64(all[0].h.keys))) + markdownTable(columns, rows, 1)
 	return r
 }

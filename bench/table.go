@@ -100,7 +100,7 @@ func throughputReport(outcomes []outcome) report {
 	}
 	r := compared(rates, latency, memory)
 	r.text = textTable(columns, details(outcomes), 2) + "\n" + r.text
-	r.markdown = fmt.Sprintf("Medians of %s turns of %s; fdatasync took %s in the same minutes. %s %s\n\n", span(fewest, most),
+	r.markdown = fmt.Sprintf("Medians of %s runs of %s; fdatasync took %s during the measurement. %s %s\n\n", span(fewest, most),
 		seconds(outcomes[0].Turn), micros(median(fsyncs)), versions(systems), howToRead()) + r.markdown
 	r.charts = []chart{throughputChart(systems, rates)}
 	return r
@@ -137,7 +137,7 @@ func (o outcome) of(value func(system string) float64) map[string]float64 {
 
 // throughputChart draws each system's part of what the limit reaches.
 func throughputChart(systems []kind, rates comparison) chart {
-	c := chart{name: "libraries", title: "Operations a second, as a part of what the machine allows", unit: 1, unitIs: "limit"}
+	c := chart{name: "libraries", title: "Operations a second, as a fraction of the machine's limit", unit: 1, unitIs: "limit"}
 	for _, k := range systems {
 		if k.role != ruler {
 			c.series = append(c.series, k.title)

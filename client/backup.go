@@ -24,8 +24,8 @@ type BackupOptions struct {
 	// History makes earlier states restorable too. The backup then contains the older of the server's two snapshots and
 	// the log after it, instead of a new snapshot.
 	History bool
-	// BytesPerSecondMax limits how fast the backup is read, which leaves disk and network to the cluster. 0: no limit.
-	// Otherwise it is at least 64 KiB, because a server closes a backup that is not read for a minute.
+	// BytesPerSecondMax limits how fast the backup is read, to reduce the load on the cluster. 0 means no limit. The
+	// minimum is 64 KiB, because a server closes a backup that is not read for a minute.
 	BytesPerSecondMax int64
 	// Progress, if it is set, is called after each part: how many bytes were written, and about how many there will
 	// be. It is called on the goroutine of Backup.

@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Consistency sets how recent the state must be that a query reads. The zero value is Linearizable.
+// Consistency sets how up to date the result of a query must be. The zero value is Linearizable.
 type Consistency = raft.Consistency
 
 // The levels of consistency. docs/reads.md compares them.

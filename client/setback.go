@@ -16,7 +16,7 @@ import (
 
 // SetBackOptions are the settings of SetBack. The zero value suits most callers.
 type SetBackOptions struct {
-	// DryRun only asks the leader whether it would begin. The state is not read, and nothing changes.
+	// DryRun only asks the leader whether it would accept the backup. The state is not read, and nothing changes.
 	DryRun bool
 	// OtherCluster accepts a backup with another cluster id, such as one from before a recovery.
 	OtherCluster bool
@@ -33,22 +33,23 @@ const (
 	restorePatience = 10 * time.Minute
 )
 
-// SetBack replaces the state of the running group by that of a backup, and returns the log entry that did it. All
-// writes before that entry that are not in the backup are lost, and all sessions end. Members stay; indexes, terms and
-// cluster time continue. All members must be reachable. config.SetBack does the same for a file.
+// SetBack replaces the state of the running group with the state in a backup. It returns the index of the log entry
+// that replaced the state. All writes before that entry that are not in the backup are lost, and all sessions end.
+// Members stay; indexes, terms and cluster time continue. All members must be reachable. config.SetBack does the same
+// for a file.
 //
 // state is a backup.Reader, and info its Info. For a backup with history, both come from server.Replay.
 //
 // One server tries the state first. If its state machine cannot restore it, that server stops, and must be started
 // again. After an error the group's state is unchanged, unless the error matches ErrUnknown. SetBack follows changes of
-// the leader, and takes effect at most once. It ends with ctx; Close does not end it.
+// the leader, and takes effect at most once. Cancel ctx to stop it; Close does not stop it.
 func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader, o SetBackOptions) (raft.Index, error) {
 	meta := info.Snapshot
 	switch {
 	case info.Last != meta.Index || meta.Size <= 0:
 		return 0, fmt.Errorf("%w: the backup has log entries: execute them first, with server.Replay", ErrSetBack)
 	case meta.Group != c.group():
-		return 0, fmt.Errorf("%w: the backup is of group %d, and the client of group %d", ErrSetBack, meta.Group, c.group())
+		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrSetBack, meta.Group, c.group())
 	}
 	description, err := wire.EncodeClientValue(wire.SetBackState{
 		Application: info.Application, Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time,

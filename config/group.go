@@ -13,11 +13,12 @@ import (
 type Group struct {
 	ID           raft.GroupID
 	StateMachine statemachine.StateMachine
-	// Founders are the initial voters, which must be members of the configuration. All of them must list the same ones.
+	// Founders are the initial voters, which must be members of the configuration. Each must use the same list.
 	// A server that is not listed waits until it is added to the group.
 	Founders []raft.ServerID
 	// New lets a store from FormatJoining or Restore take part in the bootstrap. Without it, such a store waits even if
-	// its server is listed: it may replace a lost disk. Never set it for a group that is older than the store.
+	// its server is listed: it might be the replacement for a lost disk. Never set it for a group that is older than the
+	// store.
 	New bool
 }
 

@@ -11,7 +11,7 @@ import (
 type Metrics struct {
 	// Listen is the port or address of the monitoring port. Empty: there is none. "{id}" stands for the member's id.
 	Listen string
-	// Profiles allows profiles of the process on that port.
+	// Profiles enables the pprof endpoints on the monitoring port.
 	Profiles bool
 }
 

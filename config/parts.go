@@ -13,8 +13,8 @@ import (
 // logDatabase is the kind of a store that was formatted after UseDatabase. It is not a value of log.kind.
 const logDatabase = "database"
 
-// UseDatabase keeps the log in a database of the program, whatever kind of log on disk log.kind names. Call it before
-// you format, restore or open a server. Snapshots stay in the data directory.
+// UseDatabase keeps the log in the application's database instead of the on-disk log that log.kind selects. Call it
+// before you format, restore or open a server. Snapshots stay in the data directory.
 func (c *Config) UseDatabase(open dblog.Opener) { c.database = open }
 
 // checkDatabase refuses a store that is in a database while the configuration has none, and the reverse.
@@ -34,14 +34,14 @@ func (c *Config) checkDatabase(data string, found identity) error {
 // may be called from any goroutine. If the configuration has TLS, it runs over these connections.
 type Network interface {
 	Listen(address string) (net.Listener, error)
-	// Dial returns when ctx ends, at the latest.
+	// Dial must return when ctx is done.
 	Dial(ctx context.Context, address string) (net.Conn, error)
 }
 
-// UseNetwork makes servers and clients connect through n. The page for monitoring still uses TCP.
+// UseNetwork makes servers and clients connect through n. The monitoring page still uses TCP.
 func (c *Config) UseNetwork(n Network) { c.ownNetwork = n }
 
-// ClientDial is the function ClientDial on the network of this configuration.
+// ClientDial is like the package-level ClientDial, but uses the network of this configuration.
 func (c *Config) ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, error), error) {
 	files, err := openClientTLS(t)
 	if err != nil {

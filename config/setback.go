@@ -21,7 +21,7 @@ type SetBackOptions struct {
 	// Until and UntilTime choose an earlier state of a backup with history, as in RestoreOptions.
 	Until     raft.Index
 	UntilTime time.Time
-	// Machine executes the log entries of a backup with history. It must be new and empty, and not that of a server.
+	// Machine executes the log entries of a backup with history. It must be new and empty, and no server may use it.
 	Machine statemachine.StateMachine
 	// Scratch is the directory for a temporary file with the state of Machine. Default: the system's temporary one.
 	Scratch string
@@ -36,8 +36,9 @@ type SetBackOptions struct {
 	Progress func(done, total int64)
 }
 
-// SetBack replaces the state of the client's running cluster by that of a backup file, and returns the log entry that
-// did it. It verifies the whole file first. client.Client.SetBack describes the effects and the errors.
+// SetBack replaces the state of the client's running cluster with the state in a backup file. It returns the index of
+// the log entry that replaced the state. It verifies the whole file first. client.Client.SetBack describes the effects
+// and the errors.
 func SetBack(ctx context.Context, c *client.Client, path string, o SetBackOptions) (raft.Index, error) {
 	if stat, err := os.Stat(path); err == nil && !stat.Mode().IsRegular() {
 		return 0, fmt.Errorf("config: %s is not a regular file: a set-back reads its backup twice, so write it to a file", path)

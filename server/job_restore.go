@@ -115,7 +115,7 @@ func (j *RestoreJob) fallBack(kept *keptMachine) error {
 		j.a.begin(j.birth)
 		return nil
 	}
-	j.lost = errors.Join(fmt.Errorf("snapshot at %d cannot be read, and the log begins at %d", j.pointer.Index, j.first), j.damaged, listErr)
+	j.lost = errors.Join(fmt.Errorf("snapshot at %d cannot be read, and the state cannot be rebuilt from a log that begins at %d", j.pointer.Index, j.first), j.damaged, listErr)
 	return nil
 }
 

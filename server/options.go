@@ -64,7 +64,7 @@ type Options struct {
 	// Clients limits the resources that clients can use.
 	Clients ClientOptions
 
-	// SlowApplyMin is the duration of a step of the state machine that causes an EventSlowApply. Default: 250 ms.
+	// SlowApplyMin is how long a step of the state machine must take to cause an EventSlowApply. Default: 250 ms.
 	SlowApplyMin time.Duration
 
 	// Workers is the number of goroutines that run replicas. Default: GOMAXPROCS.
@@ -102,7 +102,7 @@ type GroupOptions struct {
 
 	// SnapshotReplayTime limits the time that a restart needs to execute the log again. A new snapshot is taken when
 	// the state machine has spent this time on the commands since the last one. Default: 1 s. The time between two
-	// snapshots is at least ten times that of taking one. It has no effect if the state machine is
+	// snapshots is at least ten times as long as taking one snapshot. It has no effect if the state machine is
 	// statemachine.Durable.
 	SnapshotReplayTime time.Duration
 	SnapshotLogBytes   int64 // a new snapshot is taken after so many bytes of log. Default: 256 MiB

@@ -12,8 +12,9 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Replay executes a backup with history on a new, empty state machine that no server uses. It writes the state after
-// the entry until to to, and returns its description. client.Client.SetBack takes both.
+// Replay executes a backup with history on a new, empty state machine that no server uses. It stops after the entry
+// with index until, writes the state to the writer, and returns a description of that state. Pass the state and the
+// description to client.Client.SetBack.
 func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
 	defer guard(func() string { return "execute the backup's entries" }, &err)
 	r, err := readBackupAt(from)

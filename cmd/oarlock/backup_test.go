@@ -55,7 +55,7 @@ func TestClusterComesBackFromABackupAfterAllDisksAreLost(t *testing.T) {
 	})
 	copied := filepath.Join(t.TempDir(), "cluster.toml") // as on another machine
 	require.NoError(t, elsewhere.Write(copied))
-	oarlock(t, "init", copied, "--member", "2", "--from-backup", file).fails(t, exitFailed, "the cluster has run: server 1 answers",
+	oarlock(t, "init", copied, "--member", "2", "--from-backup", file).fails(t, exitFailed, "the cluster already exists: server 1 answers",
 		"nothing was changed", "oarlock join")
 	c.join(2)
 	c.join(3)

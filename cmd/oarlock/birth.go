@@ -74,7 +74,7 @@ func refuseLost(conf *config.Config, members []config.Member, force bool) error 
 		}
 		for _, g := range a.status.Groups {
 			if g.Born {
-				return fmt.Errorf("the cluster has run: server %d answers at %s, %s; nothing was changed; %s",
+				return fmt.Errorf("the cluster already exists: server %d answers at %s, %s; nothing was changed; %s",
 					a.status.Server, a.address, storeOf(g.Membership.Membership, m.ID), wayOut)
 			}
 		}

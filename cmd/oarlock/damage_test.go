@@ -91,7 +91,7 @@ func TestLoneServerWithoutASoundSnapshotStopsWithItsReason(t *testing.T) {
 	e := oarlock(t, "node", c.path, "1")
 	require.Equal(t, exitStorage, e.code, "%s", e.errors)
 	for _, words := range []string{
-		"oarlock: server 1 stopped itself", "cannot be read, and the log begins at", filepath.Base(kept[len(kept)-1]),
+		"oarlock: server 1 stopped itself", "cannot be read, and the state cannot be rebuilt from a log that begins at", filepath.Base(kept[len(kept)-1]),
 		"persistentlog: damaged", "the group's only voter: put the snapshot's file back from a copy",
 	} {
 		require.Contains(t, e.errors, words)
@@ -115,7 +115,7 @@ func TestServerWithoutASoundSnapshotFetchesTheLeaders(t *testing.T) {
 		flipMiddle(t, path)
 	}
 	n := c.start(victim)
-	n.says("cannot be read, and the log begins at")
+	n.says("cannot be read, and the state cannot be rebuilt from a log that begins at")
 	eventually(t, "the status says so too", func() error {
 		if e := oarlock(t, "status", c.path); !strings.Contains(e.out, "waits for the leader's snapshot: snapshot at ") {
 			return errors.New(e.out)

@@ -24,9 +24,9 @@ func newDemoRecover(o *demoOptions) *cobra.Command {
 		Use:   "recover",
 		Short: "Lose the majority of a cluster, and get everything back",
 		Long: "Starts three `oarlock node` processes, and takes a backup while clients write. Then it kills all servers and\n" +
-			"deletes the data of two. It makes a new cluster from what the third one has, and another one from the backup,\n" +
-			"and checks that no acknowledged write is missing. Finally it deletes keys by mistake, and restores the state\n" +
-			"before that.\n\n" +
+			"deletes the data of two. It makes a new cluster from the third server's data and another from the backup,\n" +
+			"and checks that no acknowledged write is missing. Finally it simulates an accidental deletion of keys,\n" +
+			"and restores the state from before the deletion.\n\n" +
 			"Exit status 4: an acknowledged write was lost.",
 		Args: args(),
 		RunE: o.run((*demo).recoverCluster),

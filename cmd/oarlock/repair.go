@@ -13,8 +13,8 @@ func newRepair() *cobra.Command {
 	c := onConfig(&cobra.Command{
 		Use:   "repair [CONFIG] ID",
 		Short: "Replace the damaged store of a stopped server",
-		Long: "Replaces the store of server ID, if it is damaged or has lost acknowledged data, by a new one. Start the server\n" +
-			"then: it becomes a member again by itself, and the other servers send it the data.\n\n" +
+		Long: "Gives server ID a new store if its store is damaged or has lost acknowledged data. Then start the server.\n" +
+			"It rejoins the cluster automatically, and the other servers send it the data.\n\n" +
 			"The command first asks the leader, and changes nothing if no leader answers: without a majority of other servers, the\n" +
 			"store may be needed for `oarlock recover`. It deletes nothing: the old store stays in the directory `damaged` of\n" +
 			"the data directory.\n\n" +

@@ -33,12 +33,12 @@ var mistakes = []struct {
 	},
 	{
 		"LiveSnapshot", func() statemachine.StateMachine { return LiveSnapshot{New(), new(sync.Mutex)} },
-		"a snapshot is the state when it was captured: a snapshot that was written while later commands were executed has another state than when it was captured",
+		"a snapshot is the state when it was captured: later commands changed a snapshot that was already captured",
 		"a snapshot is the state when it was captured, and restores to it: the snapshot of server",
 	},
 	{
 		"LiveMap", func() statemachine.StateMachine { return LiveMap{New()} },
-		"a snapshot is the state when it was captured: a snapshot that was written while later commands were executed has another state than when it was captured",
+		"a snapshot is the state when it was captured: later commands changed a snapshot that was already captured",
 		"a snapshot is the state when it was captured, and restores to it: the snapshot of server",
 	},
 	{

@@ -10,10 +10,11 @@ package dblog
 // stored data is damaged.
 type Database interface {
 	// Write deletes the keys in the ranges and then stores the records, in one transaction. When it returns nil, this
-	// and all earlier transactions are durable. After an error the log calls only Close. Nobody changes the bytes later.
+	// and all earlier transactions are durable. After an error the log calls only Close. The log does not modify the bytes
+	// after the call.
 	Write(deleted []Range, records []Record) error
 	// Read returns the first records of a range, in order: at least one, unless the range has none. It should stop
-	// when their values have bytesWanted bytes. The log keeps the bytes, and does not change them.
+	// when their values total bytesWanted bytes. The log keeps the bytes, and does not change them.
 	Read(keys Range, bytesWanted int) ([]Record, error)
 	// Close is the last call.
 	Close() error

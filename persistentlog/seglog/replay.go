@@ -154,7 +154,7 @@ func (g *group) replay(seg *segment, it item, offset uint32) error {
 		g.index.append(seg, false, b.First(), place{count: uint32(b.Next() - b.First()), offset: offset, size: uint32(b.Size())})
 	case itemNothing:
 	default:
-		return fmt.Errorf("item of kind %d in a save", it.kind)
+		return fmt.Errorf("unexpected item of kind %d in a save", it.kind)
 	}
 	g.spine.Apply(u)
 	return nil

@@ -110,7 +110,7 @@ func (s *suite) compareCaptured(stream []byte, at int) error {
 	if err != nil {
 		return err
 	}
-	err = want.apart(got, "a snapshot that was written while later commands were executed has another state than when it was captured, %s", s.after(at))
+	err = want.apart(got, "later commands changed a snapshot that was already captured, %s", s.after(at))
 	if err != nil && at > 0 {
 		err = &located{step: s.script[at-1], hashes: hashesOf(want, got), err: err}
 	}

@@ -114,7 +114,7 @@ func travel(t *testing.T, live, fails bool) (*smtest.Report, int) {
 func TestALiveSnapshotIsFoundAndShrunkWithoutASecondGoroutine(t *testing.T) {
 	report, abroad := travel(t, true, false)
 	require.Len(t, report.Findings, 1)
-	require.Contains(t, report.Findings[0].Text, "a snapshot that was written while later commands were executed has another state than when it was captured")
+	require.Contains(t, report.Findings[0].Text, "later commands changed a snapshot that was already captured")
 	require.LessOrEqual(t, len(report.Findings[0].Script), 4)
 	require.Zero(t, abroad)
 }

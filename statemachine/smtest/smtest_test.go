@@ -106,7 +106,7 @@ func TestBrokenMachinesAreCaughtByName(t *testing.T) {
 		{"plain", "Query is random", "two machines in one state answer"},
 		{"plain", "Query panics", "panicked"},
 		{"plain", "Query gives its own state away", "commands after queries differ|changed the state|answer"},
-		{"plain", "snapshot is the live state", "has another state than when it was captured, "},
+		{"plain", "snapshot is the live state", "changed a snapshot that was already captured, "},
 		{"plain", "holds its lock until Close", "stuck after 5s in Apply of command"},
 		{"plain", "Close without WriteTo breaks it", "after Close of a snapshot that was not written"},
 		{"plain", "WriteTo hides the writer's error", "WriteTo returned no error"},

@@ -486,7 +486,7 @@ OAR_API oar_status oar_server_restore(oar_config *config, uint64_t server_id, co
 typedef struct oar_backup_info {
     uint32_t struct_size;
     uint32_t reserved;
-    uint64_t server;      /* from which it was taken */
+    uint64_t server;      /* the server that made the backup */
     uint64_t first_index; /* the last entry in its snapshot; 0: it begins with an empty state machine */
     uint64_t last_index;  /* its last entry; after a restore, the last entry that was restored */
     int64_t taken;        /* nanoseconds since 1970 (UTC), by the clock of that server */
@@ -1039,7 +1039,7 @@ OAR_API oar_status oar_client_backup(oar_client *client, const char *path, int64
 typedef struct oar_backup_options {
     uint32_t struct_size;
     uint32_t flags;  /* OAR_BACKUP_ bits */
-    uint64_t server; /* from which to take it; 0: the follower that is furthest, or the leader if there is none */
+    uint64_t server; /* the source server; 0: the most up-to-date follower, or the leader if there is none */
 } oar_backup_options;
 
 /* Takes the server's older snapshot and the log after it, so that every state in between can be restored. */
@@ -1145,9 +1145,9 @@ typedef struct oar_group_options {
     uint64_t result_bytes_max;         /* as in oar_server_options */
 } oar_group_options;
 
-/* A store from oar_server_format_joining or oar_server_restore may replace a lost disk, so it waits to be added even
- * if its server is listed. This flag lets it be an initial voter. Never set it for a group that is older than the
- * store: that can create a second, empty group with the same number. */
+/* A store from oar_server_format_joining or oar_server_restore might be the replacement for a lost disk, so it waits to
+ * be added even if its server is listed. This flag lets it be an initial voter. Never set it for a group that is older
+ * than the store: that can create a second, empty group with the same number. */
 #define OAR_OPEN_NEW_GROUP 1u
 
 /* Opens a group with a number above OAR_GROUP_DEFAULT. Call it after each oar_server_start. The group runs until the
@@ -1192,7 +1192,7 @@ typedef struct oar_database {
                         size_t record_count);
 
     /* Required. Returns the first records of a range with oar_records_add, in order: at least one, unless the range has
-     * none. Stop when their values have bytes_wanted bytes, or earlier. */
+     * none. Stop once their values total bytes_wanted bytes. You may stop earlier. */
     oar_status (*read)(void *db, const oar_key_range *range, size_t bytes_wanted, oar_records *records);
 
     /* Required. Releases db, even if it fails. Called once for each successful open. */
@@ -1210,7 +1210,7 @@ typedef struct oar_database {
 #define OAR_DATABASE_CREATE 1u /* the store is being formatted */
 
 /* Makes all later calls that format, restore or open a server with this configuration use the database. The callbacks
- * are copied. A store that was formatted with a database opens only with one, and the reverse. OAR_ERR_ORDER: the
+ * are copied. Open a store with a database if and only if it was formatted with one. OAR_ERR_ORDER: the
  * configuration already has a database. After a failure, destroy is not called. */
 OAR_API oar_status oar_config_use_database(oar_config *config, const oar_database *database, void *user_data);
 

@@ -24,7 +24,7 @@ class BackupInfo(NamedTuple):
     last_index: int
     """Its last entry. After ``restore``, the last entry that was restored."""
     taken: datetime
-    """When it was begun, by the clock of that server."""
+    """When the backup started, by the clock of that server."""
 
 
 def info_from(function: Any, *arguments: Any) -> BackupInfo:

@@ -41,7 +41,7 @@ class Network {
   public:
     virtual ~Network() = default;
     virtual int listen(const std::string &address) = 0;
-    /* It must not wait any longer when cancel_fd is readable. */
+    /* It must stop waiting when cancel_fd is readable. */
     virtual int connect(const std::string &address, int cancel_fd) = 0;
 };
 
