@@ -57,7 +57,7 @@ func (o Options) formatToJoin(ctx context.Context, addresses []string) (*config.
 		if m.ID != o.ID {
 			others = append(others, m)
 		} else if !o.ReplaceDisk {
-			return nil, fmt.Errorf("%w: server %d is a member at %s with store %s, and %s holds no store; mount its disk, "+
+			return nil, fmt.Errorf("%w: server %d is a member at %s with store %s, but %s holds no store; mount its disk, "+
 				"or, if the disk is lost, set Options.ReplaceDisk", ErrMemberExists, o.ID, m.Address, m.Store, o.Dir)
 		}
 	}

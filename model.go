@@ -38,7 +38,7 @@ func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) 
 	m := &Model[S, C, R]{apply: apply, reads: map[uint64]func(S){}}
 	state := reflect.TypeFor[S]()
 	if state.Kind() != reflect.Pointer && state.Kind() != reflect.Map {
-		panic(fmt.Sprintf("oarlock: NewModel: the state is a %s; apply could not change it: use a pointer or a map", state))
+		panic(fmt.Sprintf("oarlock: NewModel: the state is a %s, which apply cannot change: use a pointer or a map", state))
 	}
 	if err := checkTypes(state, reflect.TypeFor[C](), reflect.TypeFor[R]()); err != nil {
 		panic("oarlock: NewModel: " + err.Error())
@@ -191,10 +191,10 @@ func (m *modelMachine[S, C, R]) Restore(snapshot io.Reader) error {
 	}
 	var restored S
 	if err := msgpack.Unmarshal(state, &restored); err != nil {
-		return fmt.Errorf("oarlock: the snapshot is not that of this model: %w", err)
+		return fmt.Errorf("oarlock: the snapshot does not match this model: %w", err)
 	}
 	if reflect.ValueOf(restored).IsNil() {
-		return errors.New("oarlock: the snapshot is not that of this model: it holds no state")
+		return errors.New("oarlock: the snapshot does not match this model: it holds no state")
 	}
 	m.state = restored
 	return nil

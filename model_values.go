@@ -54,7 +54,7 @@ func (s storable) check(t reflect.Type, path string) error {
 		for i := range t.NumField() {
 			f := t.Field(i)
 			if !f.IsExported() {
-				return fmt.Errorf("%s.%s is not exported, so a snapshot would lose it; export it, or use a type with exported fields alone", path, f.Name)
+				return fmt.Errorf("%s.%s is not exported, so a snapshot would lose it; export it, or use a type with only exported fields", path, f.Name)
 			}
 			if tag := f.Tag.Get("msgpack"); tag != "" {
 				return fmt.Errorf("%s.%s has a msgpack tag, which could leave it out of snapshots; remove the tag", path, f.Name)

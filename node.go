@@ -65,7 +65,7 @@ func (o Options) mustBeNew(c *config.Config) error {
 	if err != nil || !made || c.Log.Kind == config.LogMemory {
 		return err
 	}
-	return fmt.Errorf("%w: %s: call Start to continue with it", ErrStoreExists, filepath.Clean(o.Dir))
+	return fmt.Errorf("%w: %s: call Start to use the existing store", ErrStoreExists, filepath.Clean(o.Dir))
 }
 
 // Start starts a server whose store exists, after Create, Join, Restore or `oarlock init`. It does not wait for a

@@ -105,7 +105,7 @@ func (o Options) among(members []Member) error {
 	if len(members) == 0 {
 		return nil
 	}
-	return fmt.Errorf("oarlock: Create: the members lack server %d at %s; give all servers the same list, with every server in it", o.ID, o.Address)
+	return fmt.Errorf("oarlock: Create: the member list does not include server %d at %s; give all servers the same list, with every server in it", o.ID, o.Address)
 }
 
 // fresh makes the configuration of a server that has no store yet, and of the members that it knows.
@@ -142,7 +142,7 @@ func (o Options) stored() (*config.Config, error) {
 		c = loaded
 	}
 	if o.Cluster != "" && clusterID(o.Cluster) != c.Cluster {
-		return nil, fmt.Errorf("oarlock: %s belongs to cluster %s, and Options.Cluster is %q", cmp.Or(c.Path(), o.Dir), c.Cluster, o.Cluster)
+		return nil, fmt.Errorf("oarlock: %s belongs to cluster %s, but Options.Cluster is %q", cmp.Or(c.Path(), o.Dir), c.Cluster, o.Cluster)
 	}
 	c = c.Clone()
 	return c, o.apply(c)

@@ -29,10 +29,10 @@ func (i Info) IndexAt(t time.Time) (raft.Index, error) {
 	first, last, ok := i.Reach()
 	switch {
 	case !ok:
-		return 0, fmt.Errorf("backup: the times of its entries are not recorded: give the last entry to restore instead, from %d to %d",
+		return 0, fmt.Errorf("backup: this backup does not record the times of its entries: give the last entry to restore instead, from %d to %d",
 			i.Snapshot.Index, i.Last)
 	case t.Before(first) || t.After(last):
-		return 0, fmt.Errorf("backup: it contains the states from %s to %s, but not of %s: use another backup",
+		return 0, fmt.Errorf("backup: this backup contains the states from %s to %s, but not the state at %s: use another backup",
 			first.Format(time.RFC3339), last.Format(time.RFC3339), t.Format(time.RFC3339))
 	}
 	var index raft.Index

@@ -23,7 +23,7 @@ func TestStateIsFoundByItsTime(t *testing.T) {
 	}
 	for _, seconds := range []int{-1, 101} {
 		_, err := info.IndexAt(at(seconds))
-		require.ErrorContains(t, err, "it contains the states from 2027-01-15T08:00:00Z to 2027-01-15T08:01:40Z, but not of")
+		require.ErrorContains(t, err, "this backup contains the states from 2027-01-15T08:00:00Z to 2027-01-15T08:01:40Z, but not the state at")
 	}
 	body, err := info.encode()
 	require.NoError(t, err)

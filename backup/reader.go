@@ -51,7 +51,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 	case n < len(head) || string(head[:len(magic)]) != magic:
 		return nil, ErrFormat
 	case version > formatVersion:
-		return nil, fmt.Errorf("%w: format %d, this version reads %d", ErrVersion, version, formatVersion)
+		return nil, fmt.Errorf("%w: format %d, but this version reads %d", ErrVersion, version, formatVersion)
 	case version != formatVersion:
 		return nil, fmt.Errorf("%w: format %d does not exist", ErrDamaged, version)
 	}
@@ -151,7 +151,7 @@ func (r *Reader) finish(body []byte) error {
 		return fmt.Errorf("%w: %s", ErrDamaged, err.Error()) // it may match io.EOF, which means something else here
 	}
 	if e.Checksum != r.before || r.at != r.info.Last {
-		return fmt.Errorf("%w: it was put together from two backups", ErrDamaged)
+		return fmt.Errorf("%w: it contains parts of two backups", ErrDamaged)
 	}
 	var more [1]byte
 	if n, err := io.ReadFull(r.from, more[:]); n > 0 {
@@ -206,5 +206,5 @@ func (r *Reader) fill(b []byte) error {
 func (r *Reader) cut() error { return fmt.Errorf("%w, after %d bytes", ErrCut, r.bytes) }
 
 func (r *Reader) misplaced(kind frameKind) error {
-	return fmt.Errorf("%w: the section before byte %d is of kind %d, which does not belong there", ErrDamaged, r.bytes, kind)
+	return fmt.Errorf("%w: the section before byte %d has the unexpected kind %d", ErrDamaged, r.bytes, kind)
 }

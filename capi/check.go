@@ -152,4 +152,4 @@ func (r *checkRun) generate(query bool, random *rand.Rand) []byte {
 }
 
 // errGenerator is why a check without commands ends.
-var errGenerator = errors.New("a command or query could not be made")
+var errGenerator = errors.New("a command or query could not be generated")

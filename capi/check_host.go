@@ -170,4 +170,4 @@ func (s *checkSnapshot) release() error {
 func (h *checkHost) load() (uint64, []statemachine.Record, error)     { return 0, nil, errNoStorage }
 func (h *checkHost) commit(uint64, []statemachine.Record, bool) error { return errNoStorage }
 
-var errNoStorage = errors.New("a check has no storage")
+var errNoStorage = errors.New("storage is not available during a check")

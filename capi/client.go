@@ -226,8 +226,8 @@ func configure(o *client.Options, c *config.Config) error {
 		o.Addresses = c.ClientAddresses()
 	}
 	if strings.Contains(c.TLS.Certificate+c.TLS.Key, "{id}") {
-		return fmt.Errorf("tls.certificate (%q) and tls.key (%q) of the configuration are the servers': a client needs files of its own, "+
-			"which the authorities have signed for a client. Set both keys to them, or give clients a file that names them", c.TLS.Certificate, c.TLS.Key)
+		return fmt.Errorf("tls.certificate (%q) and tls.key (%q) of the configuration name a server's files: a client needs its own "+
+			"signed client certificate and key. Set both keys to those files, or give clients a file that names them", c.TLS.Certificate, c.TLS.Key)
 	}
 	if err := o.Validate(); err != nil { // while there is no Dial, for which an address may be anything
 		return err

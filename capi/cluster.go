@@ -181,7 +181,7 @@ func oargo_cluster_leader(h C.uintptr_t, timeout C.int64_t, out *C.uint64_t, e *
 				return C.OAR_OK
 			}
 			if err := b.pause(ctx, ticker); err != nil {
-				return fail(fmt.Errorf("%w: %d of %d servers run, and none leads", err, len(b.alive()), len(b.all())), C.OAR_ERR_TIMEOUT)
+				return fail(fmt.Errorf("%w: %d of %d servers are running, but none is leader", err, len(b.alive()), len(b.all())), C.OAR_ERR_TIMEOUT)
 			}
 		}
 	})

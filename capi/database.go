@@ -97,7 +97,7 @@ func (d hostDatabase) Read(keys dblog.Range, bytesWanted int) (records []dblog.R
 		return nil, err
 	}
 	if found.incomplete {
-		return nil, fmt.Errorf("%w: read has ignored a failure of oar_records_add", errDatabase)
+		return nil, fmt.Errorf("%w: the read callback ignored a failure of oar_records_add", errDatabase)
 	}
 	for _, r := range takeRecords(unsafe.Slice((*byte)(found.bytes.at), int(found.bytes.len))) {
 		records = append(records, dblog.Record(r))

@@ -166,7 +166,7 @@ func (s *snapshotReader) left() error {
 		return s.failed
 	}
 	if n, err := io.Copy(io.Discard, s.r); n > 0 {
-		return fmt.Errorf("restore has left %d bytes of the snapshot unread: it has to read to the end, or to fail", n)
+		return fmt.Errorf("restore has left %d bytes of the snapshot unread: it must read to the end or return an error", n)
 	} else if err != nil {
 		return fmt.Errorf("%w: %w", errBehind, err)
 	}

@@ -123,10 +123,10 @@ func (c *networkCheck) reach(address string) error {
 	limited := conn.SetDeadline(deadline)
 	got, err := io.ReadAll(io.LimitReader(conn, 100))
 	if err = errors.Join(limited, err, conn.Close()); err != nil {
-		return fmt.Errorf("a connection must pass on all bytes and their end: %w", err)
+		return fmt.Errorf("a connection must deliver all bytes, followed by end of file: %w", err)
 	}
 	if string(got) != address {
-		return fmt.Errorf("a connection must reach the listener of its address: it has sent %q, but %q has arrived", address, got)
+		return fmt.Errorf("a connection must reach the listener of its address: sent %q, but received %q", address, got)
 	}
 	return nil
 }

@@ -41,7 +41,7 @@ func changeOf(body []byte) (c raft.MembershipChange, err error) {
 		c.Changes = append(c.Changes, one)
 	}
 	if r.short {
-		err = fmt.Errorf("%w: a change of %d bytes", server.ErrMalformed, len(body))
+		err = fmt.Errorf("%w: the encoded change is truncated after %d bytes", server.ErrMalformed, len(body))
 	}
 	return c, err
 }

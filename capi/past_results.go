@@ -114,8 +114,8 @@ func (p *pastResults) compare(entries []statemachine.Entry, results [][]byte) er
 		index, sum := entries[i].Index, crc32.Checksum(results[i], castagnoli)
 		if was, known := p.before[index]; known && was != sum {
 			p.end()
-			return fmt.Errorf("entry %d has another result than before the restart: the state machine did not start empty, or its results depend "+
-				"on more than the commands. At each start the log is executed again, on an empty state machine. One that keeps its state in a "+
+			return fmt.Errorf("entry %d has a different result than before the restart: the state machine did not start empty, or its results depend "+
+				"on more than the commands. At each start the log is executed again, on an empty state machine. A state machine that keeps its state in a "+
 				"file or a database must be durable (load and commit in C, oarlock.Durable in Python). To start once without this check, delete %s",
 				index, p.path())
 		}

@@ -350,7 +350,7 @@ func oargo_server_wait_stopped(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar
 			select {
 			case <-s.Done(): // select draws lots where both are ready, as with a timeout of 0
 			default:
-				return fail(fmt.Errorf("%w: the server runs", errTimeout), C.OAR_ERR_TIMEOUT)
+				return fail(fmt.Errorf("%w: the server is still running", errTimeout), C.OAR_ERR_TIMEOUT)
 			}
 		}
 		err := s.Err()

@@ -86,7 +86,7 @@ func (c *Client) openBackup(ctx context.Context, o BackupOptions) (*backupStream
 // explainRefusal adds what the text of a server cannot know.
 func explainRefusal(err error) error {
 	if unknownMethod(err) {
-		return fmt.Errorf("it runs a version without backups; update it, or name another server: %w", err)
+		return fmt.Errorf("the server's version does not support backups; update it, or name another server: %w", err)
 	}
 	return err
 }
@@ -156,7 +156,7 @@ func (s backupSource) rank() int {
 func oneCluster(fit []backupSource) error {
 	for _, s := range fit {
 		if s.cluster != fit[0].cluster {
-			return fmt.Errorf("client: %s belongs to cluster %s, and %s to cluster %s: name servers of one cluster only",
+			return fmt.Errorf("client: %s belongs to cluster %s, but %s to cluster %s: name servers of one cluster only",
 				fit[0].address, fit[0].cluster, s.address, s.cluster)
 		}
 	}

@@ -172,7 +172,7 @@ func TestBackupComesFromAFollowerThatKnowsHow(t *testing.T) {
 	require.NoError(t, err)
 	require.Positive(t, leader.served)
 	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 3})
-	require.ErrorContains(t, err, "server 3 at b: it runs a version without backups; update it")
+	require.ErrorContains(t, err, "server 3 at b: the server's version does not support backups; update it")
 	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 4})
 	require.ErrorIs(t, err, ErrBackup)
 	require.ErrorContains(t, err, "no room for a snapshot")

@@ -272,7 +272,7 @@ func (c *Client) fence(why error) {
 	}
 	defer func() {
 		if r := recover(); r != nil {
-			c.fenced = fmt.Errorf("%w; then: %v", why, r)
+			c.fenced = fmt.Errorf("%w; a panic followed: %v", why, r)
 		}
 	}()
 	c.fenced = why

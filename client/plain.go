@@ -49,7 +49,7 @@ func (c *Client) dialPlain(ctx context.Context, address string) (_ *plainConn, e
 		err = answer.ClientValue(&k.hello)
 	}
 	if err == nil && len(k.hello.Cluster) != len(raft.ClusterID{}) {
-		err = fmt.Errorf("%w: its answer names no cluster", ErrMalformed)
+		err = fmt.Errorf("%w: the server's answer has no valid cluster id", ErrMalformed)
 	}
 	if err == nil && !k.stop() {
 		err = context.Cause(ctx)

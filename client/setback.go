@@ -64,7 +64,7 @@ func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader,
 		return 0, unchanged(err)
 	}
 	if s.leader.cluster != info.Cluster && !o.OtherCluster {
-		return 0, fmt.Errorf("%w: the backup is of cluster %s, and this is cluster %s: if that is intended, "+
+		return 0, fmt.Errorf("%w: the backup belongs to cluster %s, but this is cluster %s: if that is intended, "+
 			"allow it with --other-cluster, or OtherCluster in Go", ErrSetBack, info.Cluster, s.leader.cluster)
 	}
 	if o.DryRun {
@@ -79,7 +79,7 @@ func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader,
 	case err == nil:
 		return raft.Index(index), nil
 	case s.leader.unsure:
-		return 0, fmt.Errorf("%w: the cluster may have been set back; look at its data before you repeat this: %w", ErrUnknown, err)
+		return 0, fmt.Errorf("%w: the cluster may have been set back; check its data before you try again: %w", ErrUnknown, err)
 	}
 	return 0, unchanged(errors.Join(err, s.cancel(ctx)))
 }
@@ -130,7 +130,7 @@ func (s *setBack) prepare(ctx context.Context, state io.Reader) (hash uint64, er
 	link := stepLink{c: s.c, cluster: s.leader.cluster, only: trier.address}
 	defer link.close()
 	if hash, err = link.repeat(ctx, restorePatience, wire.SetBack{Op: wire.SetBackTry, Upload: s.upload, Data: s.description}); err != nil {
-		return 0, fmt.Errorf("the trial on server %d failed (if that server has stopped, start it again): %w", trier.server, err)
+		return 0, fmt.Errorf("the trial restore on server %d failed (if that server has stopped, start it again): %w", trier.server, err)
 	}
 	return hash, nil
 }
@@ -205,5 +205,5 @@ func (s *setBack) cancel(ctx context.Context) error {
 	if err == nil || errors.Is(err, ErrSetBack) { // it is not open
 		return nil
 	}
-	return fmt.Errorf("upload %d could not be cancelled, and ends by itself after %v: %s", s.upload, wire.UploadIdle, err.Error())
+	return fmt.Errorf("upload %d could not be cancelled; it expires after %v: %s", s.upload, wire.UploadIdle, err.Error())
 }

@@ -37,7 +37,7 @@ func (l *stepLink) repeat(ctx context.Context, patience time.Duration, s wire.Se
 		case err == nil:
 			return result, nil
 		case unknownMethod(err):
-			return 0, fmt.Errorf("a server runs a version without set-backs; upgrade all servers: %w", err)
+			return 0, fmt.Errorf("a server runs a version that cannot set a cluster back; upgrade all servers: %w", err)
 		case code.Class() == wire.ClassUsage, code.Lasts(), time.Since(failed) >= patience:
 			return 0, err
 		case l.only != "" && !busy: // the step may be what has stopped the server

@@ -33,7 +33,7 @@ func (c *Client) TakeSnapshot(ctx context.Context, address string) (raft.Index, 
 		err = cause
 	}
 	if unknownMethod(err) {
-		err = fmt.Errorf("it runs a version that takes no snapshots on request; update it: %w", err)
+		err = fmt.Errorf("the server's version does not support snapshots on request; update it: %w", err)
 	}
-	return 0, fmt.Errorf("client: a snapshot of %s: %w", address, err)
+	return 0, fmt.Errorf("client: taking a snapshot on %s: %w", address, err)
 }

@@ -159,7 +159,7 @@ func progressOf(p wire.ClientProgress) (Progress, error) {
 		m.Silent = raft.Never
 	}
 	if len(p.Store) != len(m.Store) {
-		return m, fmt.Errorf("%w: server %d has a store id of %d bytes", wire.ErrMalformed, p.ID, len(p.Store))
+		return m, fmt.Errorf("%w: server %d has an invalid store id of %d bytes", wire.ErrMalformed, p.ID, len(p.Store))
 	}
 	copy(m.Store[:], p.Store)
 	return m, nil

@@ -26,7 +26,7 @@ func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Cons
 	case err != nil:
 		return Handle{}, err
 	case done == nil:
-		return Handle{}, fmt.Errorf("%w: a call without a Completion", ErrMalformed)
+		return Handle{}, fmt.Errorf("%w: the call has no Completion", ErrMalformed)
 	}
 	counted := &submission{done: done, all: &c.submitted, bytes: int64(len(body)) + submissionBytes}
 	if before := c.submitted.Add(counted.bytes) - counted.bytes; before > 0 && before+counted.bytes > c.o.SubmittedBytesMax {

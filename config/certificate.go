@@ -127,7 +127,7 @@ func (f *tlsFiles) unused(patience time.Duration) (why []error) {
 			fault = errors.Join(f.owner.faults(w.pair, f.trust, now)...)
 		}
 		if fault != nil && now.Sub(w.since) >= patience {
-			why = append(why, fmt.Errorf("the files of %s were replaced and cannot be used, the old ones stay in "+
+			why = append(why, fmt.Errorf("the files of %s were replaced but cannot be used, so the old ones stay in "+
 				"use: %w", w.what, fault))
 		}
 	}

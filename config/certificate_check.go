@@ -47,7 +47,7 @@ func (o certificateOwner) readPair(names TLS, content [][]byte) (*keyPair, error
 	pair, err := parsePair(names, content)
 	if err == nil && o.isServer() {
 		if err = isServer(pair.certificate.Leaf, o.cluster); err != nil {
-			return nil, fmt.Errorf("%s: %w; use a certificate that has it", names.Certificate, err)
+			return nil, fmt.Errorf("%s: %w; use a certificate that has this URI", names.Certificate, err)
 		}
 	}
 	return pair, err
@@ -63,7 +63,7 @@ func (o certificateOwner) faults(pair *keyPair, trust *authorities, now time.Tim
 			found = append(found, fmt.Errorf("%s has expired: it was valid until %s; replace the certificate and its key "+
 				"(no restart is needed)", nameOf(one), date(one.NotAfter)))
 		case now.Before(one.NotBefore):
-			found = append(found, fmt.Errorf("%s is not valid before %s, and the clock of this machine says %s: correct the "+
+			found = append(found, fmt.Errorf("%s is not valid before %s, but the clock of this machine shows %s: correct the "+
 				"clock, or use another certificate",
 				nameOf(one), date(one.NotBefore), date(now)))
 		}
@@ -89,8 +89,8 @@ func (o certificateOwner) faults(pair *keyPair, trust *authorities, now time.Tim
 	}
 	for _, c := range o.called {
 		if err := leaf.VerifyHostname(c.host); err != nil {
-			found = append(found, fmt.Errorf("%s does not name %q, where %s reach this server (%s), so they refuse it: "+
-				"%w; use a certificate that has it among its alternative names", nameOf(leaf), c.host, c.by, c.key, err))
+			found = append(found, fmt.Errorf("%s does not name %q, where %s reach this server (%s), so they refuse the certificate: "+
+				"%w; use a certificate that has this host among its alternative names", nameOf(leaf), c.host, c.by, c.key, err))
 		}
 	}
 	return found

@@ -77,8 +77,8 @@ func (w *certificateWatch) look() {
 	}
 	w.tell("tls.certificate.end", ends)
 	w.tell("tls.authorities.end", endOf(f.names.Authorities, current(used.trust.certs), now,
-		"add a new authority to the file on all servers and clients, then sign certificates with it; or remove this "+
-			"one if no certificate needs it"))
+		"add a new authority to the file on all servers and clients, then sign certificates with it; or remove "+
+			"this authority if no certificate needs it"))
 }
 
 // expiryMarks are when the end of a certificate is told: so long before it, but not before this part of its life is

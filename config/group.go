@@ -28,7 +28,7 @@ func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 	o := c.ServerOptions(m, g.StateMachine).Group
 	o.ID, o.Founders = g.ID, nil
 	if c.Log.Repair {
-		return o, c.wrong("log.repair", "a repair replaces the store only in the first group: set it to false to open group %d", g.ID)
+		return o, c.wrong("log.repair", "a repair replaces the store only in the first group: set this key to false to open group %d", g.ID)
 	}
 	var founders []raft.Member
 	for _, id := range g.Founders {

@@ -107,7 +107,7 @@ func (o oldCluster) trouble(ctx context.Context, n Network, cluster raft.Cluster
 		return nil
 	}
 	slices.Sort(running)
-	return fmt.Errorf("the old cluster %s still runs, with other data than this one: stop %s, and move their data directories away",
+	return fmt.Errorf("the old cluster %s still runs, and its data differs from this cluster's: stop %s, and move their data directories away",
 		cluster, strings.Join(running, " and "))
 }
 

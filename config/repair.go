@@ -100,7 +100,7 @@ func (c *Config) damageIn(m Member, log persistentlog.PersistentLog) error {
 	path := filepath.Join(c.DataDir(m), damageName)
 	text, err := os.ReadFile(path)
 	if err == nil {
-		return fmt.Errorf("%w, as an earlier start has found: %s", errOpens, bytes.TrimSpace(text))
+		return fmt.Errorf("%w (detected at an earlier start): %s", errOpens, bytes.TrimSpace(text))
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("config: %w", err)
@@ -117,7 +117,7 @@ func (c *Config) repair(ctx context.Context, m Member) error {
 	if several, err := exists(filepath.Join(c.DataDir(m), groupsName)); err != nil {
 		return err
 	} else if several {
-		return fmt.Errorf("config: the store in %s has several groups, and a repair checks only the first: "+
+		return fmt.Errorf("config: the store in %s has several groups, but a repair checks only the first: "+
 			"if every group has a majority without this server, join with a new data directory and replace the member in each group",
 			c.DataDir(m))
 	}

@@ -53,7 +53,7 @@ func (c *Config) mayRepair(ctx context.Context, m Member, r *raft.Repair, stores
 }
 
 // errUnknownStore means that a repair would replace a store that is not the damaged one.
-var errUnknownStore = errors.New("config: the cluster knows this server with another store")
+var errUnknownStore = errors.New("config: the cluster has a different store recorded for this server")
 
 // allowed asks once. A call that gets no answer ends early enough for ctx to see why.
 func allowed(ctx context.Context, cl *client.Client, r *raft.Repair, stores []raft.StoreID) error {
@@ -68,7 +68,7 @@ func allowed(ctx context.Context, cl *client.Client, r *raft.Repair, stores []ra
 		return fmt.Errorf("%w: server %d is not a member", errUnknownStore, r.Server)
 	}
 	if !slices.Contains(stores, member.Store) {
-		return fmt.Errorf("%w: it is %s. If nobody runs server %d on that store, replace it by hand",
+		return fmt.Errorf("%w: the recorded store is %s. If server %d is not running on that store, replace the store by hand",
 			errUnknownStore, member.Store, r.Server)
 	}
 	r.Old = member.Store

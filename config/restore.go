@@ -107,7 +107,7 @@ func (c *Config) mayRestore(m Member, info backup.Info) error {
 			"a restored cluster needs a new id, for instance %s", c.Cluster, newClusterID())
 	}
 	if info.Snapshot.Group != raft.DefaultGroup {
-		return fmt.Errorf("config: the backup holds group %d, and a configuration is for group %d: restore it with server.Restore",
+		return fmt.Errorf("config: the backup holds group %d, but a configuration is for group %d: restore it with server.Restore",
 			info.Snapshot.Group, raft.DefaultGroup)
 	}
 	if begun, err := exists(filepath.Join(c.DataDir(m), restoringName)); err != nil || begun {
@@ -143,7 +143,7 @@ func (c *Config) refuseLeftovers(m Member) error {
 		}
 		for _, entry := range entries {
 			if entry.Name() != "LOCK" && entry.Name() != lostFound {
-				return fmt.Errorf("config: %s is not empty, it holds %s: move its content away, or restore into another directory",
+				return fmt.Errorf("config: %s is not empty (it holds %s): move its content away, or restore into another directory",
 					dir, entry.Name())
 			}
 		}
@@ -207,7 +207,7 @@ func (c *Config) clearRestore(m Member) error {
 // begin an empty cluster.
 func (c *Config) undoRestore(m Member) error {
 	if err := c.clearRestore(m); err != nil {
-		return fmt.Errorf("%s holds an unfinished restore: repeat it: %w", c.DataDir(m), err)
+		return fmt.Errorf("%s holds an unfinished restore: repeat the restore: %w", c.DataDir(m), err)
 	}
 	for _, name := range []string{joinedName, restoringName} {
 		if err := ignoreMissing(os.Remove(filepath.Join(c.DataDir(m), name))); err != nil {
@@ -279,12 +279,12 @@ func (c *Config) checkRestored(m Member, machine statemachine.StateMachine) erro
 		switch {
 		case name == "": // it names no application
 		case name != from.Application:
-			return fmt.Errorf("config: %s was restored from a backup of the application %q, and this is %q: start that application",
+			return fmt.Errorf("config: %s was restored from a backup of the application %q, but this is %q: start the application that made the backup",
 				dir, from.Application, name)
 		case version != from.Version && from.Entries:
 			return fmt.Errorf("config: %s was restored from a backup of %s version %q with log entries, "+
 				"and version %q may execute them differently: "+
-				"start version %q first; you can update it then", dir, name, from.Version, version, from.Version)
+				"start version %q first; you can upgrade afterwards", dir, name, from.Version, version, from.Version)
 		}
 	}
 	return nil

@@ -165,8 +165,8 @@ func TestRestoredStateStartsOnlyWithItsApplication(t *testing.T) {
 func TestRestoreRemovesNothingThatItHasNotMade(t *testing.T) {
 	taken, _ := backupOf(t, false)
 	for _, one := range []struct{ name, words string }{
-		{filepath.Join(logName, "segments", "1.log"), "is not empty, it holds segments"}, // the identity file was lost
-		{filepath.Join(snapshotsName, "1", "1.partial"), "is not empty, it holds 1"},
+		{filepath.Join(logName, "segments", "1.log"), "is not empty (it holds segments"}, // the identity file was lost
+		{filepath.Join(snapshotsName, "1", "1.partial"), "is not empty (it holds 1"},
 		{joinedName, "was interrupted"},
 	} {
 		c := clusterOf(t, 1)

@@ -98,7 +98,7 @@ func (b *scrubber) end() error {
 	case <-b.ended:
 		return nil
 	case <-time.After(scrubEndMax):
-		return fmt.Errorf("%w: a read of the log does not return", server.ErrStuck)
+		return fmt.Errorf("%w: a read of the log is stuck", server.ErrStuck)
 	}
 }
 
@@ -113,6 +113,6 @@ func (s *Server) noteDamage(c *Config, damage error) {
 // foundDamage deals with damage that has not stopped the server yet.
 func (s *Server) foundDamage(c *Config, damage error) {
 	s.noteDamage(c, damage)
-	s.SetTrouble("damage", fmt.Errorf("the store is damaged, and the next start of the server replaces it: %w", damage))
+	s.SetTrouble("damage", fmt.Errorf("the store is damaged; the server replaces it at its next start: %w", damage))
 	s.foundBad.Store(true)
 }

@@ -41,7 +41,7 @@ type SetBackOptions struct {
 // and the errors.
 func SetBack(ctx context.Context, c *client.Client, path string, o SetBackOptions) (raft.Index, error) {
 	if stat, err := os.Stat(path); err == nil && !stat.Mode().IsRegular() {
-		return 0, fmt.Errorf("config: %s is not a regular file: a set-back reads its backup twice, so write it to a file", path)
+		return 0, fmt.Errorf("config: %s is not a regular file: the backup must be read twice, so write it to a file", path)
 	}
 	if _, err := backup.CheckFile(path); err != nil {
 		return 0, err
@@ -88,8 +88,8 @@ func (o SetBackOptions) state(file *os.File) (info backup.Info, state io.ReadClo
 		info.Last = until
 		return info, io.NopCloser(r), nil
 	case o.Machine == nil:
-		return info, nil, errors.New("it has log entries, which only its application can execute: give SetBack a Machine, or " +
-			"make a temporary cluster with `oarlock init --from-backup` and use a backup of that")
+		return info, nil, errors.New("the backup has log entries, which only its application can execute: give SetBack a Machine, or " +
+			"make a temporary cluster with `oarlock init --from-backup` and back up that cluster")
 	}
 	scratch, err := newScratchFile(o.Scratch)
 	if err != nil {

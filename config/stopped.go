@@ -50,7 +50,7 @@ func OpenStopped(dir, scratch string) (_ *Stopped, err error) {
 		return nil, fmt.Errorf("config: %w: %s holds no log", persistentlog.ErrNotFormatted, dir)
 	}
 	if found.kind == "" {
-		return nil, fmt.Errorf("config: %s: %w: its first line is unknown",
+		return nil, fmt.Errorf("config: %s: %w: its first line has an unknown format",
 			filepath.Join(dir, logName, identityName), persistentlog.ErrDamaged)
 	}
 	if err := Default().checkDatabase(dir, found); err != nil {

@@ -100,7 +100,7 @@ func (c *Config) clashes() []error {
 	var found []error
 	for _, b := range c.bounds() {
 		if b.need > b.room {
-			found = append(found, c.wrong(b.small, "%s%s must fit into %s: raise the second or lower the first", c.shown(b.small), b.reason, c.shown(b.large)))
+			found = append(found, c.wrong(b.small, "%s%s must fit into %s: raise the second value or lower the first", c.shown(b.small), b.reason, c.shown(b.large)))
 		}
 	}
 	low, high, beat := "timing.election_timeout_min", "timing.election_timeout_max", "timing.heartbeat_interval"
@@ -126,7 +126,7 @@ func (c *Config) clashes() []error {
 func (c *Config) members() []error {
 	var found []error
 	if c.Cluster.IsZero() {
-		found = append(found, c.wrong("cluster.id", "is missing; `oarlock init` writes a file with a new one"))
+		found = append(found, c.wrong("cluster.id", "is missing; `oarlock init` writes a file with a new id"))
 	}
 	if len(c.Members) == 0 {
 		found = append(found, c.wrong("member", "the file has no [[member]]"))
@@ -169,7 +169,7 @@ func (c *Config) addresses(m Member, owners map[string]string) []error {
 		case err != nil:
 			found = append(found, c.wrong(key, "%v", err))
 		case !a.wildcard && CheckAddress(a.value) != nil:
-			found = append(found, c.wrong(key, "other servers cannot reach %q; set listen to it, and address to the address that they use", a.value))
+			found = append(found, c.wrong(key, "other servers cannot reach %q; move this value to listen, and set address to one that they can reach", a.value))
 		case a.mine && owners[a.value] != "" && host != "" && (ip == nil || !ip.IsUnspecified()):
 			found = append(found, c.wrong(key, "%q is already used by %s", a.value, owners[a.value]))
 		}
@@ -220,7 +220,7 @@ func (c *Config) security() []error {
 		for _, name := range []string{listen, "client_address"} {
 			value, err := c.Value(memberKey(m.ID, name))
 			if err == nil && value != "" && !loopback(value) {
-				found = append(found, c.wrong(memberKey(m.ID, name), "other machines can reach %q, and there is no TLS: "+
+				found = append(found, c.wrong(memberKey(m.ID, name), "other machines can reach %q, but there is no TLS: "+
 					"fill in [tls], or set cluster.insecure = true if everybody on that network may read and write everything", value))
 			}
 		}

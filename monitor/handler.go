@@ -51,7 +51,7 @@ func Handler(s *server.Server, o Options) http.Handler {
 		})
 	}
 	routes.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		http.Error(w, fmt.Sprintf("no page %q; there are /, /metrics, /livez, /readyz, /status and /events", r.URL.Path), http.StatusNotFound)
+		http.Error(w, fmt.Sprintf("no page %q; the pages are /, /metrics, /livez, /readyz, /status and /events", r.URL.Path), http.StatusNotFound)
 	})
 	return readOnlyRoutes(routes)
 }

@@ -45,7 +45,7 @@ func TestRoutesAnswerAndNonsenseIsRefused(t *testing.T) {
 			{"POST", "/status", 405, "read-only"},
 			{"DELETE", "/", 405, "read-only"},
 			{"GET", "/nothing/../here", 307, ""},
-			{"GET", "/%00%ff", 404, "there are /, /metrics"},
+			{"GET", "/%00%ff", 404, "the pages are /, /metrics"},
 			{"GET", "/debug/pprof/heap", 403, "metrics.profiles = true"},
 		} {
 			code, body := ask(h, c.method, c.path)

@@ -56,7 +56,7 @@ func (o FilesOptions) Validate() error {
 		return fmt.Errorf("persistentlog: FilesOptions.PieceBytes is %d; use %d to %d", o.PieceBytes, pieceBytesMin, pieceBytesMax)
 	}
 	if o.SyncBytes < 0 {
-		return fmt.Errorf("persistentlog: FilesOptions.SyncBytes is %d, and must not be negative", o.SyncBytes)
+		return fmt.Errorf("persistentlog: FilesOptions.SyncBytes is %d, but must not be negative", o.SyncBytes)
 	}
 	return nil
 }

@@ -60,7 +60,7 @@ func encodeHeader(meta raft.SnapshotMeta, l layout) ([]byte, error) {
 	h = wire.AppendSnapshotMeta(h, meta)
 	record := len(h) - headerFixed
 	if int64(len(h)) > l.header-checksumBytes || l.header > headerBytes {
-		return nil, fmt.Errorf("the description of %d bytes does not fit in a header of %d bytes, at most %d", record, l.header, headerBytes)
+		return nil, fmt.Errorf("the description of %d bytes does not fit in a header of %d bytes (maximum header size: %d)", record, l.header, headerBytes)
 	}
 	binary.BigEndian.PutUint32(h[8:], uint32(l.piece))
 	binary.BigEndian.PutUint32(h[12:], uint32(l.header))
@@ -82,21 +82,21 @@ func readHeader(file File) (raft.SnapshotMeta, layout, error) {
 	}
 	fixed := make([]byte, headerFixed)
 	if size < headerFixed {
-		return raft.SnapshotMeta{}, layout{}, fmt.Errorf("%w: %d bytes are shorter than a header", ErrDamaged, size)
+		return raft.SnapshotMeta{}, layout{}, fmt.Errorf("%w: %d bytes are too few for a header", ErrDamaged, size)
 	}
 	if err := readFull(file, fixed, 0); err != nil {
 		return raft.SnapshotMeta{}, layout{}, err
 	}
 	if string(fixed[:8]) != headerMagic {
 		if string(fixed[:7]) == headerMagic[:7] && fixed[7] > headerMagic[7] {
-			return raft.SnapshotMeta{}, layout{}, fmt.Errorf("%w: snapshot file of version %d", ErrFormatVersion, fixed[7])
+			return raft.SnapshotMeta{}, layout{}, fmt.Errorf("%w: snapshot file has the unsupported version %d", ErrFormatVersion, fixed[7])
 		}
 		return raft.SnapshotMeta{}, layout{}, fmt.Errorf("%w: not a snapshot file", ErrDamaged)
 	}
 	l := layout{header: int64(binary.BigEndian.Uint32(fixed[12:])), piece: int64(binary.BigEndian.Uint32(fixed[8:]))}
 	record := int64(binary.BigEndian.Uint32(fixed[16:]))
 	if l.header > min(size, headerBytes) || headerFixed+record > l.header-checksumBytes || l.piece < pieceBytesMin || l.piece > pieceBytesMax {
-		return raft.SnapshotMeta{}, layout{}, fmt.Errorf("%w: header of %d bytes with a record of %d and pieces of %d", ErrDamaged, l.header, record, l.piece)
+		return raft.SnapshotMeta{}, layout{}, fmt.Errorf("%w: invalid sizes in the header: header %d, record %d, piece %d bytes", ErrDamaged, l.header, record, l.piece)
 	}
 	h := make([]byte, l.header)
 	if err := readFull(file, h, 0); err != nil {

@@ -16,7 +16,7 @@ func readFull(file File, b []byte, at int64) error {
 	case n == len(b):
 		return nil
 	case errors.Is(err, io.EOF):
-		return fmt.Errorf("%w: the file ends at %d", ErrDamaged, at+int64(n))
+		return fmt.Errorf("%w: the file ends too early, at byte %d", ErrDamaged, at+int64(n))
 	default:
 		return err
 	}

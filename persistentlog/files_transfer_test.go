@@ -152,7 +152,7 @@ func TestOneWriterAtATimeForAnIndex(t *testing.T) {
 	w, err := f.Create(meta(9))
 	require.NoError(t, err)
 	_, err = f.Create(transferOf(9, stream(1)))
-	require.ErrorContains(t, err, "being written")
+	require.ErrorContains(t, err, "another writer")
 	other, err := f.Create(meta(10))
 	require.NoError(t, err)
 	require.NoError(t, other.Abort(false))

@@ -55,7 +55,7 @@ func (f *Files) begin(meta raft.SnapshotMeta) (*fileWriter, error) {
 	defer f.mu.Unlock()
 	place := writing{meta.Group, meta.Index}
 	if f.active[place] {
-		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at %d: it is being written: abort that writer first", meta.Group, meta.Index)
+		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at %d: another writer is writing it: abort that writer first", meta.Group, meta.Index)
 	}
 	dir := groupDir(meta.Group)
 	if err := f.fs.Mkdir(dir); err != nil {
@@ -191,7 +191,7 @@ func (w *fileWriter) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	if w.transfer && int64(len(p)) > w.meta.Size-w.written {
-		w.err = w.files.failed("write", w.name, fmt.Errorf("%w: %d bytes at %d, and the stream ends at %d", ErrDamaged, len(p), w.written, w.meta.Size))
+		w.err = w.files.failed("write", w.name, fmt.Errorf("%w: received %d bytes at offset %d, but the stream ends at %d", ErrDamaged, len(p), w.written, w.meta.Size))
 		return 0, w.err
 	}
 	n := 0

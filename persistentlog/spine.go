@@ -33,7 +33,7 @@ func NewSpine(state State) (*Spine, error) {
 func checkState(s State) error {
 	switch {
 	case s.First == 0 || s.First > s.Next:
-		return fmt.Errorf("first log index is %d and next is %d", s.First, s.Next)
+		return fmt.Errorf("invalid log range: first index %d, next index %d", s.First, s.Next)
 	case s.First > s.Snapshot.Index+1:
 		return fmt.Errorf("first log index %d does not follow snapshot index %d: entries between them are missing", s.First, s.Snapshot.Index)
 	case s.Next <= s.Snapshot.Index:
@@ -41,7 +41,7 @@ func checkState(s State) error {
 	case s.Commit >= s.Next:
 		return fmt.Errorf("entry %d is committed, but the last log index is %d", s.Commit, s.Next-1)
 	case (s.First < s.Next) != (len(s.Trail) > 0):
-		return fmt.Errorf("log from %d to %d has %d runs of terms", s.First, s.Next, len(s.Trail))
+		return fmt.Errorf("log from %d to %d cannot have %d runs of terms", s.First, s.Next, len(s.Trail))
 	case len(s.Trail) > 0 && s.Trail[0].First != s.First:
 		return fmt.Errorf("first log index is %d, but the terms begin at %d", s.First, s.Trail[0].First)
 	}
@@ -52,7 +52,7 @@ func checkState(s State) error {
 	}
 	for i, b := range s.Memberships {
 		if b.Kind() != raft.KindMembership || b.First() < s.First || b.Next() > s.Next || i > 0 && b.First() < s.Memberships[i-1].Next() {
-			return fmt.Errorf("membership block of kind %s at %d in the log from %d to %d", b.Kind(), b.First(), s.First, s.Next)
+			return fmt.Errorf("membership block of kind %s at %d is invalid or out of order in the log from %d to %d", b.Kind(), b.First(), s.First, s.Next)
 		}
 	}
 	return nil

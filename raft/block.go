@@ -90,7 +90,7 @@ func ParseBlock(record []byte) (Block, error) {
 		return Block{}, err
 	}
 	if len(record) != BlockHeaderSize+size {
-		return Block{}, fmt.Errorf("%w: %d bytes, its header says %d", ErrBadBlock, len(record), BlockHeaderSize+size)
+		return Block{}, fmt.Errorf("%w: it has %d bytes, but its header says %d", ErrBadBlock, len(record), BlockHeaderSize+size)
 	}
 	if got, want := crc32.Checksum(record[7:], castagnoli), binary.BigEndian.Uint32(record[3:]); got != want {
 		return Block{}, fmt.Errorf("%w: group %d index %d: checksum %08x, want %08x", ErrBadBlock, meta.Group, meta.First, got, want)
@@ -114,7 +114,7 @@ func ParseBlock(record []byte) (Block, error) {
 // function verifies the fields, but not the checksum, which needs the whole block.
 func ParseBlockHeader(record []byte) (meta BlockMeta, size int, err error) {
 	if len(record) < BlockHeaderSize {
-		return meta, 0, fmt.Errorf("%w: %d bytes are shorter than a header", ErrBadBlock, len(record))
+		return meta, 0, fmt.Errorf("%w: %d bytes are too few for a header", ErrBadBlock, len(record))
 	}
 	h := record[:BlockHeaderSize]
 	if h[0] != 0x9b || h[2] != 0xce || h[7] != 0xcf || h[16] != 0xcf || h[25] != 0xcf || h[35] != 0xd3 ||
@@ -122,7 +122,7 @@ func ParseBlockHeader(record []byte) (meta BlockMeta, size int, err error) {
 		return meta, 0, fmt.Errorf("%w: not a block header", ErrBadBlock)
 	}
 	if h[1] != BlockVersion {
-		return meta, 0, fmt.Errorf("%w: format %d, this version reads %d", ErrBadBlock, h[1], BlockVersion)
+		return meta, 0, fmt.Errorf("%w: format %d, but this version reads %d", ErrBadBlock, h[1], BlockVersion)
 	}
 	meta = BlockMeta{
 		Group: GroupID(binary.BigEndian.Uint64(h[8:])),
@@ -146,15 +146,15 @@ func ParseBlockHeader(record []byte) (meta BlockMeta, size int, err error) {
 func (m BlockMeta) validate(size int) error {
 	switch {
 	case m.Group == 0 || m.First == 0 || m.Term == 0 || m.Kind == 0 || m.Kind > 127:
-		return fmt.Errorf("%w: group %d, index %d, term %d, kind %d", ErrBadBlock, m.Group, m.First, m.Term, m.Kind)
+		return fmt.Errorf("%w: invalid header: group %d, index %d, term %d, kind %d", ErrBadBlock, m.Group, m.First, m.Term, m.Kind)
 	case m.Time < 0:
 		return fmt.Errorf("%w: negative time %d", ErrBadBlock, m.Time)
 	case m.Count == 0 || m.Count > 1 && m.Kind != KindCommand:
-		return fmt.Errorf("%w: %d entries of kind %s", ErrBadBlock, m.Count, m.Kind)
+		return fmt.Errorf("%w: a block cannot have %d entries of kind %s", ErrBadBlock, m.Count, m.Kind)
 	case uint64(m.First)+uint64(m.Count) < uint64(m.First):
 		return fmt.Errorf("%w: index %d and %d entries overflow", ErrBadBlock, m.First, m.Count)
 	case int64(size) < 2*int64(m.Count):
-		return fmt.Errorf("%w: %d entries in %d bytes", ErrBadBlock, m.Count, size)
+		return fmt.Errorf("%w: %d entries cannot fit in %d bytes", ErrBadBlock, m.Count, size)
 	}
 	return nil
 }

@@ -46,7 +46,7 @@ var ErrChange = errors.New("raft: impossible change")
 // has none. The order of the changes does not matter. If two of them concern the same server, the result is an error.
 func (m Membership) After(changes []Change) (Membership, error) {
 	if m.Changing() {
-		return Membership{}, because(ErrChange, "another one is in progress")
+		return Membership{}, because(ErrChange, "another change is in progress")
 	}
 	w := Membership{Voters: slices.Clone(m.Voters), Learners: slices.Clone(m.Learners)}
 	for k, c := range changes {

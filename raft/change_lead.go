@@ -128,7 +128,7 @@ func (n *Node) mayBegin(c MembershipChange) (Membership, error) {
 	case !c.Cancel && len(c.Changes) == 0:
 		return Membership{}, because(ErrChange, "it contains no changes")
 	case c.Cancel && m.Joint():
-		return Membership{}, because(ErrChangeOpen, "it can no longer be cancelled, and completes by itself")
+		return Membership{}, because(ErrChangeOpen, "it can no longer be cancelled and will complete automatically")
 	case !c.Cancel && m.Holds(c.Changes):
 		return Membership{}, nil
 	case n.handing():

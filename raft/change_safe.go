@@ -11,7 +11,7 @@ import (
 // tooEarly says why nothing may be begun yet.
 func (n *Node) tooEarly(at MembershipAt) error {
 	if !n.ownTermCommitted() {
-		return because(ErrChangeEarly, "a majority has not confirmed it in term %d yet", n.hard.Term)
+		return because(ErrChangeEarly, "a majority has not confirmed the leader in term %d yet", n.hard.Term)
 	}
 	return because(ErrChangeEarly, "a majority has not saved the membership of entry %d yet", at.Index)
 }
@@ -62,7 +62,7 @@ func (n *Node) lacking(voters []Member, able func(Member) bool) string {
 		case p != nil && p.lost:
 			why = append(why, fmt.Sprintf("server %d has lost data (replace its store)", v.ID))
 		case n.hears(v):
-			why = append(why, fmt.Sprintf("server %d is installing a snapshot (wait until it has)", v.ID))
+			why = append(why, fmt.Sprintf("server %d is installing a snapshot (wait until it finishes)", v.ID))
 		case n.isNew():
 			why = append(why, fmt.Sprintf("server %d has not answered yet", v.ID))
 		default:

@@ -121,7 +121,7 @@ func TestChangeWaitsForTheTermsFirstCommit(t *testing.T) {
 	p.says(2, Message{Type: MessageVoteResponse, Term: 1})
 	early := p.h.change(changes(changeOf(ChangeRemove, 3)))
 	require.ErrorIs(t, early, ErrChangeEarly)
-	require.ErrorContains(t, early, "a majority has not confirmed it in term 1 yet")
+	require.ErrorContains(t, early, "a majority has not confirmed the leader in term 1 yet")
 	p.runFor(2 * time.Millisecond)
 	p.acks(2, 1)
 	require.NoError(t, p.h.change(changes(changeOf(ChangeRemove, 3))))
@@ -316,7 +316,7 @@ func TestChangeThatCouldStopTheGroupIsRefused(t *testing.T) {
 	p.says(3, Message{Type: MessageHeartbeatResponse, Term: 1, Round: 1})
 	q := p.h.node.lead.of(3, storeOf(3, 1))
 	q.state, q.offered = ProgressSnapshot, SnapshotMeta{Index: 1}
-	refused(p, changes(changeOf(ChangeRemove, 2)), ErrChangeUnsafe, "server 3 is installing a snapshot (wait until it has)")
+	refused(p, changes(changeOf(ChangeRemove, 2)), ErrChangeUnsafe, "server 3 is installing a snapshot (wait until it finishes)")
 	q.lost = true
 	refused(p, changes(changeOf(ChangeRemove, 2)), ErrChangeUnsafe, "server 3 has lost data (replace its store)")
 	q.state, q.lost = ProgressStream, false

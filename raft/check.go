@@ -24,7 +24,7 @@ func (n *Node) check() {
 	case t.lastTerm() > n.hard.Term:
 		n.breakRule("the log has a newer term than the server")
 	case n.role == RoleLeader && !n.votedForItself():
-		n.breakRule("a leader that did not vote for itself")
+		n.breakRule("the leader did not vote for itself")
 	case n.hard.Term < n.clock.seenTerm || n.commit < n.clock.seenCommit:
 		n.breakRule("the term or the commit index has decreased")
 	}

@@ -240,7 +240,7 @@ func (n *Node) Propose(now time.Duration, kind Kind, count uint32, bytes int) (I
 		return 0, ErrUncommittedFull
 	}
 	if count == 0 || count > 1 && kind != KindCommand {
-		n.breakRule("an empty proposal, or several entries of a kind that must be proposed alone")
+		n.breakRule("the proposal is empty, or has several entries of a kind that must be proposed alone")
 		return 0, ErrFault
 	}
 	first := n.trail.next

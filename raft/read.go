@@ -159,7 +159,7 @@ func (n *Node) confirmRounds() {
 		return
 	}
 	if !q.confirms(uint64(confirmed), value) {
-		n.breakRule("a round was confirmed without a quorum")
+		n.breakRule("a read round was confirmed without a quorum")
 		return
 	}
 	l.confirmed, l.excused, l.confirmedAt = confirmed, false, n.clock.now

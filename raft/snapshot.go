@@ -11,7 +11,7 @@ func (n *Node) Snapshotted(now time.Duration, meta SnapshotMeta) {
 	}
 	term, ok := n.trail.termAt(meta.Index)
 	if meta.Index > n.applied || meta.Index > n.commit || meta.Index >= n.saves.durable || !ok || term != meta.Term {
-		n.breakRule("a snapshot covers what is not applied, not committed or not saved")
+		n.breakRule("a snapshot covers entries that are not applied, not committed or not saved")
 		return
 	}
 	n.snapshot = meta
@@ -44,7 +44,7 @@ func (n *Node) dropOldMemberships() {
 // needsSnapshot turns to a snapshot for a member whose next entry is no longer in the log.
 func (n *Node) needsSnapshot(p *progress) {
 	if n.snapshot.IsZero() {
-		n.breakRule("the log was compacted and there is no snapshot")
+		n.breakRule("the log was compacted, but there is no snapshot")
 		return
 	}
 	n.offerSnapshot(p, n.snapshot)

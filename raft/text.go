@@ -54,7 +54,7 @@ func readID(data []byte, id *[16]byte) error {
 	}
 	numbers := strings.Split(strings.Trim(text, "[] \t\r\n"), ",")
 	if len(numbers) != len(id) {
-		return fmt.Errorf("id %s: neither a text nor %d numbers", text, len(id))
+		return fmt.Errorf("id %s: must be a string or an array of %d numbers", text, len(id))
 	}
 	var read [16]byte
 	for i, number := range numbers {
@@ -81,7 +81,7 @@ func readName[T interface {
 	if err != nil {
 		number, err := strconv.ParseUint(text, 10, 8)
 		if err != nil {
-			return fmt.Errorf("%s is neither a name nor a small number", text)
+			return fmt.Errorf("%s is neither a name nor a number from 0 to 255", text)
 		}
 		*to = T(number)
 		return nil

@@ -49,7 +49,7 @@ func (s *Server) take(p Proposal, done Completion) *group {
 	case p.Kind != raft.KindCommand && p.Kind != raft.KindSession && p.Kind != raft.KindSetBack:
 		err = fmt.Errorf("%w: cannot propose an entry of kind %s", ErrMalformed, p.Kind)
 	case p.Keep && p.Session == 0:
-		err = fmt.Errorf("%w: the session is 0", ErrMalformed)
+		err = fmt.Errorf("%w: the session must not be 0", ErrMalformed)
 	case len(p.Command) > s.options.CommandBytesMax:
 		err = s.tooLarge("a command", p.Command)
 	default:
@@ -304,7 +304,7 @@ func (s *Server) KeepSession(ctx context.Context, group raft.GroupID, session ui
 func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session uint64) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) {
 		if session == 0 { // this would open one
-			w.Complete(nil, fmt.Errorf("%w: the session is 0", ErrMalformed))
+			w.Complete(nil, fmt.Errorf("%w: the session must not be 0", ErrMalformed))
 			return
 		}
 		s.Submit(Proposal{Group: group, Kind: raft.KindSession, Session: session}, w)

@@ -93,7 +93,7 @@ func (a *applier) apply(b raft.Block, after uint64, to raft.Index, w *[]waiting)
 	case first == a.index+1 && b.Chain() != a.chain:
 		return fmt.Errorf("entry %d does not follow the entry before it: chain hash %016x, want %016x", first, b.Chain(), a.chain)
 	case b.Time() < a.time || b.Term() < a.term:
-		return fmt.Errorf("entry %d has term %d and time %d, after term %d and time %d", first, b.Term(), b.Time(), a.term, a.time)
+		return fmt.Errorf("term or time decreases: entry %d has term %d and time %d, after term %d and time %d", first, b.Term(), b.Time(), a.term, a.time)
 	}
 	i, from := b.First(), a.index+1
 	for body := range b.Entries() {
@@ -373,7 +373,7 @@ func (a *applier) query(q []byte) ([]byte, error) {
 		return nil, fmt.Errorf("%w: %w", ErrQuery, err)
 	}
 	if most := a.sessions.limits.ResultBytesMax; len(result) > int(most) {
-		return nil, fmt.Errorf("%w: it has %d bytes, and limits.result_bytes_max is %d", wire.ErrAnswerTooLarge, len(result), most)
+		return nil, fmt.Errorf("%w: it has %d bytes, but limits.result_bytes_max is %d", wire.ErrAnswerTooLarge, len(result), most)
 	}
 	return result, nil
 }

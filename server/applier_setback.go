@@ -36,7 +36,7 @@ func (a *applier) setBackEntry(b raft.Block, i raft.Index, body []byte, done Com
 		u.Time, result = b.Time(), u.Bytes
 		a.changeUpload(u)
 	default:
-		refused = fmt.Errorf("%w: no server has tried upload %d", ErrSetBack, u.ID)
+		refused = fmt.Errorf("%w: no server has made a trial restore of upload %d", ErrSetBack, u.ID)
 	}
 	a.took(b, i)
 	if done != nil {
@@ -53,7 +53,7 @@ func setBackAnswer(result uint64, refused error) ([]byte, error) {
 }
 
 func otherUpload(id uint64) error {
-	return fmt.Errorf("%w: another set-back is in progress since entry %d; if its client has ended, it is cancelled after %v",
+	return fmt.Errorf("%w: another set-back is in progress since entry %d; if its client has ended, that set-back is cancelled after %v",
 		ErrSetBack, id, wire.UploadIdle)
 }
 

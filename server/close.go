@@ -157,7 +157,7 @@ func (s *Server) shutDown(c *closer, parts bool) (failed error) {
 		g.wake()
 	}
 	for _, g := range groups {
-		c.waitFor(g.ended, "a turn of group %d has not ended", g.id)
+		c.waitFor(g.ended, "group %d is still processing events", g.id)
 	}
 	c.waitFor(after(s.clients.Close), "a client's connection was not closed")
 	if parts {
@@ -171,7 +171,7 @@ func (s *Server) shutDown(c *closer, parts bool) (failed error) {
 	s.elastic.close()
 	c.wait(after(s.elastic.done.Wait), func() []error { return busyIn(groups) })
 	s.alarm.close()
-	c.waitFor(after(s.scheduler.close), "a turn has not ended")
+	c.waitFor(after(s.scheduler.close), "a worker is still processing events")
 	s.chunks.close()
 	s.backups.close()
 	s.hub.close()

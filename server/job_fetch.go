@@ -152,7 +152,7 @@ func (j *FetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 		j.end(j.ctx.Err())
 		return
 	case err == nil && (chunk.Offset != request.Offset || n == 0 || n > int64(request.BytesMax)):
-		err = fmt.Errorf("%w: %d bytes at %d for a request of %d at %d", transport.ErrChunkRefused, n, chunk.Offset, request.BytesMax, request.Offset)
+		err = fmt.Errorf("%w: received %d bytes at offset %d, but requested %d at offset %d", transport.ErrChunkRefused, n, chunk.Offset, request.BytesMax, request.Offset)
 	}
 	if err != nil {
 		j.todo = append([]chunkRange{{request.Offset, end}}, j.todo...)

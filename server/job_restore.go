@@ -79,11 +79,11 @@ func (j *RestoreJob) fromStart() error {
 	}
 	if j.pointer.IsZero() {
 		if j.tried {
-			return errors.New("the state machine holds the trial of a backup, and this server has no snapshot: empty the state machine's storage")
+			return errors.New("the state machine holds a trial restore of a backup, but this server has no snapshot to return to: empty the state machine's storage")
 		}
 		j.a.begin(j.birth)
 		if j.first > 1 {
-			return fmt.Errorf("%w: the log begins at %d, and there is no snapshot of the entries before", persistentlog.ErrDamaged, j.first)
+			return fmt.Errorf("%w: the log begins at %d, but there is no snapshot of the earlier entries", persistentlog.ErrDamaged, j.first)
 		}
 		return nil
 	}
@@ -189,7 +189,7 @@ func (j *RestoreJob) loadMachine() (*keptMachine, error) {
 	case err != nil:
 		return nil, fmt.Errorf("load the state machine: %w", err)
 	case at.Index != index:
-		return nil, fmt.Errorf("the state machine is at entry %d and its records at %d: they were not saved in one transaction", index, at.Index)
+		return nil, fmt.Errorf("the state machine is at entry %d, but its records are at %d: they were not saved in one transaction", index, at.Index)
 	case raft.Index(index) >= end:
 		return nil, fmt.Errorf("the state machine is at entry %d, but the log ends at %d: its storage belongs to another log, or the log was put back to an older copy", index, end-1)
 	case index == 0:
@@ -223,7 +223,7 @@ func (j *RestoreJob) follows(index raft.Index, at wire.Applied) error {
 		return nil // it lags behind the log's beginning, or what it had was compacted
 	}
 	if uint64(term) != at.Term || chain != at.Chain {
-		return fmt.Errorf("the state machine is at %d with history %016x of term %d, and the log has %016x of term %d there: "+
+		return fmt.Errorf("the state machine is at %d with chain hash %016x of term %d, but the log has %016x of term %d there: "+
 			"its storage belongs to another log, or the log was put back to an older copy", index, at.Chain, at.Term, chain, term)
 	}
 	return nil

@@ -130,7 +130,7 @@ func (r *Replica) carrySave(a *raft.Actions) {
 			}
 		}
 		if !r.tail.append(b) {
-			r.fail(fmt.Errorf("entries from %d do not follow this log, which ends before %d: two logs that match by index and term differ", b.First(), r.tail.next))
+			r.fail(fmt.Errorf("entries from %d do not follow this log, which ends before %d: the logs differ although index and term match", b.First(), r.tail.next))
 			return
 		}
 		r.snapshot.log.appended(b, r.group.SnapshotKeepBytes)

@@ -66,7 +66,7 @@ func (j *setBackJob) answer() (result uint64, refused error) {
 		return 0, fmt.Errorf("%w: %w", ErrSetBack, err)
 	}
 	if err := a.exclusively(func() error { return j.try(state, own) }); err != nil {
-		j.err = fmt.Errorf("the trial of a backup failed; no data was changed, start this server again: %w", err)
+		j.err = fmt.Errorf("the trial restore of a backup failed; no data was changed; start this server again: %w", err)
 	}
 	return u.Hash, nil
 }
@@ -85,7 +85,7 @@ func (j *setBackJob) ownSnapshot() (raft.SnapshotMeta, error) {
 			return meta, err
 		}
 	}
-	return raft.SnapshotMeta{}, errors.Join(errors.New("a trial needs a snapshot of this server: take one before the upload"), err)
+	return raft.SnapshotMeta{}, errors.Join(errors.New("a trial restore needs a snapshot of this server: take one before the upload"), err)
 }
 
 // verified compares the upload with its description, and returns the machine's part of it.
@@ -105,7 +105,7 @@ func (j *setBackJob) verified() (io.Reader, error) {
 		return nil, fmt.Errorf("the upload is not a snapshot stream: %w", err)
 	}
 	if at.Index != want.Index || at.Term != want.Term || at.Time != want.Time {
-		return nil, fmt.Errorf("the upload, the state of entry %d, does not match its description: verify the backup", at.Index)
+		return nil, fmt.Errorf("the uploaded state (entry %d) does not match its description: verify the backup", at.Index)
 	}
 	return state, nil
 }
@@ -115,7 +115,7 @@ func (j *setBackJob) verified() (io.Reader, error) {
 func (j *setBackJob) try(state io.Reader, own raft.SnapshotMeta) error {
 	a := j.a
 	if err := a.restoreMachine(state, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
-		return fmt.Errorf("the state machine cannot restore it: %w", err)
+		return fmt.Errorf("the state machine cannot restore the backup: %w", err)
 	}
 	again := newApplier(a.group, a.machine)
 	again.upload.history = a.upload.history
@@ -126,7 +126,7 @@ func (j *setBackJob) try(state io.Reader, own raft.SnapshotMeta) error {
 	for !replay.Step() {
 	}
 	if replay.err == nil && (again.index != a.index || again.chain != a.chain) {
-		return fmt.Errorf("the log leads to entry %d with chain hash %016x, want %d with %016x", again.index, again.chain, a.index, a.chain)
+		return fmt.Errorf("replaying the log ends at entry %d with chain hash %016x, want %d with %016x", again.index, again.chain, a.index, a.chain)
 	}
 	return replay.err
 }

@@ -101,7 +101,7 @@ func reasonOf(err error) string {
 	return ""
 }
 
-var errUnknownChange = fmt.Errorf("%w: the leader has changed, and the next one continues the change; you may repeat the request", ErrUnknown)
+var errUnknownChange = fmt.Errorf("%w: the leader has changed, and the new leader continues the change; you may repeat the request", ErrUnknown)
 
 // followMembership keeps the newest membership that is committed, and those behind it. In a turn in which they have changed they are all
 // taken anew: one turn may cut some off and bring others.
@@ -158,7 +158,7 @@ func (r *Replica) noteGivenUp(g *raft.GaveUp) {
 func (r *Replica) inTheWay(m raft.Member) string {
 	if refused := r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalUnborn {
 		return "its store was formatted by `oarlock init`: stop it, move its data directory away, run `oarlock join`, and start it; " +
-			"its store then has another id"
+			"the new store has a different id"
 	}
 	for _, p := range r.shared.options.Transport.Status().Peers {
 		if p.ID == m.ID && p.Store == m.Store && !p.Connected {

@@ -192,7 +192,7 @@ func (o Options) Validate() error {
 		}
 	}
 	if o.InflightMessagesMax < 1 || o.TailBytesMax < 0 || o.Workers < 0 || o.CloseTimeout < 0 {
-		return fmt.Errorf("server: InflightMessagesMax (%d) must be positive, TailBytesMax (%d), Workers (%d) and CloseTimeout (%v) not negative",
+		return fmt.Errorf("server: InflightMessagesMax (%d) must be positive; TailBytesMax (%d), Workers (%d) and CloseTimeout (%v) must not be negative",
 			o.InflightMessagesMax, o.TailBytesMax, o.Workers, o.CloseTimeout)
 	}
 	if err := o.Clients.Validate(); err != nil {

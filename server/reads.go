@@ -311,7 +311,7 @@ func (r *Replica) readsDeadline() time.Duration {
 
 // behind says what a read would have had to see.
 func behind(index, applied raft.Index) error {
-	return fmt.Errorf("%w: the answer must include entry %d, and this server has executed %d", ErrBehind, index, applied)
+	return fmt.Errorf("%w: the answer must include entry %d, but this server has executed only up to %d", ErrBehind, index, applied)
 }
 
 // readCounters count reads; local ones are counted without a turn.

@@ -110,7 +110,7 @@ func readRecords(records []statemachine.Record) (at wire.Applied, images []sessi
 		}
 	}
 	if !known && len(records) > 0 {
-		return at, nil, fmt.Errorf("%d records, but none with their index", len(records))
+		return at, nil, fmt.Errorf("there are %d records, but the record of the applied index is missing", len(records))
 	}
 	return at, images, nil
 }
@@ -219,10 +219,10 @@ func readRecord(r io.Reader) ([]byte, error) {
 		}
 		size = uint64(binary.BigEndian.Uint32(head[1:]))
 	default:
-		return nil, fmt.Errorf("%w: snapshot: 0x%02x begins no record", wire.ErrMalformed, head[0])
+		return nil, fmt.Errorf("%w: snapshot: unexpected byte 0x%02x at the start of a record", wire.ErrMalformed, head[0])
 	}
 	if size > recordBytesMax {
-		return nil, fmt.Errorf("%w: snapshot: a record of %d bytes", wire.ErrMalformed, size)
+		return nil, fmt.Errorf("%w: snapshot: a record of %d bytes is too large", wire.ErrMalformed, size)
 	}
 	// The claim is not believed before the bytes are there: memory grows with what arrives.
 	record := make([]byte, 0, min(size, 64<<10))

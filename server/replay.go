@@ -27,7 +27,7 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	}
 	name, version := applicationOf(machine)
 	if info.Application != "" && (name != info.Application || version != info.Version) {
-		return info, fmt.Errorf("the backup's entries are for %q version %q, and the state machine is %q version %q: use that program",
+		return info, fmt.Errorf("the backup's entries are for %q version %q, but the state machine is %q version %q: use the program that made the backup",
 			info.Application, info.Version, name, version)
 	}
 	a := newApplier(info.Snapshot.Group, machine)
@@ -82,7 +82,7 @@ func (a *applier) beginReplay(r *backup.Reader) error {
 			return fmt.Errorf("load the state machine: %w", err)
 		}
 		if index != 0 {
-			return fmt.Errorf("the state machine is at entry %d: give one with new, empty storage", index)
+			return fmt.Errorf("the state machine is already at entry %d: use one with new, empty storage", index)
 		}
 	}
 	meta := r.Info().Snapshot

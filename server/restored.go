@@ -86,7 +86,7 @@ func (r *restorer) state(from *backup.Reader, meta raft.SnapshotMeta) (err error
 	state := bufio.NewReaderSize(from, snapshotBufferBytes)
 	at, images, err := readStateRecords(state)
 	if err != nil {
-		return fmt.Errorf("%w: the records before the state: %w", backup.ErrDamaged, err)
+		return fmt.Errorf("%w: reading the records before the state: %w", backup.ErrDamaged, err)
 	}
 	if at.Index != uint64(meta.Index) || at.Term != uint64(meta.Term) {
 		return fmt.Errorf("%w: its description names entry %d, but the state is that of entry %d",

@@ -19,7 +19,7 @@ type setBackState struct {
 }
 
 // errUploading is why no snapshot is taken.
-var errUploading = errors.New("the group is being set back to a backup: try again when that has ended")
+var errUploading = errors.New("the group is being set back to a backup: try again afterwards")
 
 func (r *Replica) uploading() bool { return r.apply.upload.open.Load() != 0 }
 
@@ -60,7 +60,7 @@ func decodeStep(body []byte) (s wire.SetBack, state wire.SetBackState, err error
 	}
 	if first || s.Op == wire.SetBackTry {
 		if err := wire.DecodeClientValue(s.Data, &state); err != nil {
-			return s, state, fmt.Errorf("%w: the description of the state: %s", ErrMalformed, err.Error())
+			return s, state, fmt.Errorf("%w: decoding the description of the state: %s", ErrMalformed, err.Error())
 		}
 	}
 	return s, state, nil
@@ -89,7 +89,7 @@ func (r *Replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 	}
 	// Parts that fill the disk stay in the log until two snapshots follow them, and commands are refused meanwhile.
 	if room := r.shared.room.known(); s.Upload == 0 && room != nil && uint64(max(room.Free, 0))/2 < state.Bytes {
-		return fmt.Errorf("%w: the state has %d bytes, and each server needs twice that; %s has %d: free disk space first",
+		return fmt.Errorf("%w: the state has %d bytes, and each server needs twice that, but %s has only %d available: free disk space first",
 			ErrSetBack, state.Bytes, room.Path, room.Free)
 	}
 	// A server that the last trial has just stopped still counts as reachable, but has not saved the new upload's entry.
@@ -102,11 +102,11 @@ func (r *Replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 // checkState refuses a state that does not fit the group.
 func (r *Replica) checkState(state wire.SetBackState) error {
 	if name, _ := applicationOf(r.group.StateMachine); state.Application != "" && state.Application != name {
-		return fmt.Errorf("the backup is of the application %q, and the cluster runs %q: use another backup", state.Application, name)
+		return fmt.Errorf("the backup is of the application %q, but the cluster runs %q: use another backup", state.Application, name)
 	}
 	if now := r.node.Status(); state.Index >= uint64(now.Next) || state.Term > uint64(now.Term) || state.Time > now.ClusterTime {
 		return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) is ahead of the cluster (%d, %d, %v): "+
-			"make a new cluster from it with `oarlock init --from-backup`",
+			"make a new cluster from the backup with `oarlock init --from-backup`",
 			state.Index, state.Term, time.Duration(state.Time), now.Next-1, now.Term, time.Duration(now.ClusterTime))
 	}
 	return nil

@@ -156,7 +156,7 @@ func TestDurableMachineThatCrashedInATrialDoesNotKeepTheBackup(t *testing.T) {
 			defer m.disk.mu.Unlock()
 			m.disk.breakAt = len(m.disk.steps) + 3 // after the backup and the server's own snapshot
 		})
-		require.ErrorContains(t, err, "the trial on server 1 failed")
+		require.ErrorContains(t, err, "the trial restore on server 1 failed")
 		m.crash(0)
 		m.disk.lose(1)
 		require.NotContains(t, string(m.disk.last().state), "mistake", "the storage holds the backup")

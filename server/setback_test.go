@@ -190,7 +190,7 @@ func TestBackupThatCannotBeRestoredStopsOneFollowerUntilItsRestart(t *testing.T)
 		var state bytes.Buffer
 		info, err := server.Replay(bytes.NewReader(taken), info.Last, new(alien), &state)
 		require.NoError(t, err)
-		for _, text := range []string{"the trial on server", "is unreachable"} {
+		for _, text := range []string{"the trial restore on server", "is unreachable"} {
 			_, err = c.operator().SetBack(t.Context(), info, bytes.NewReader(state.Bytes()), client.SetBackOptions{})
 			require.ErrorContains(t, err, text)
 			require.NotErrorIs(t, err, client.ErrUnknown)
@@ -280,7 +280,7 @@ func TestUploadNeedsATrialAndEndsWithoutItsClient(t *testing.T) {
 		_, err = m.step(wire.SetBack{Op: wire.SetBackPart, Upload: id, Data: []byte("junk")})
 		require.NoError(t, err)
 		_, err = m.step(wire.SetBack{Op: wire.SetBackFinish, Upload: id})
-		require.ErrorContains(t, err, "no server has tried")
+		require.ErrorContains(t, err, "no server has made a trial restore")
 		m.crash(0)
 		m.start()
 		_, err = c.leader().step(wire.SetBack{Op: wire.SetBackBegin, Hash: 8, Data: []byte{0x80}})
@@ -335,6 +335,6 @@ func TestSetBackDoesNotBeginWithoutDiskSpaceForIt(t *testing.T) {
 		taken, _ := c.mistaken()
 		disks[1].set(persistentlog.RoomState{Path: "/data", Free: 100})
 		_, err := c.setBack(taken, func() { t.Error("a part was sent") })
-		require.ErrorContains(t, err, "/data has 100: free disk space first")
+		require.ErrorContains(t, err, "/data has only 100 available: free disk space first")
 	})
 }

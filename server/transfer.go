@@ -43,7 +43,7 @@ func (r *Replica) orderTransfer(now time.Duration, o order) {
 func (r *Replica) transferRefusal(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrTransferOpen):
-		return fmt.Errorf("%w: it ends within %v; try again then", ErrTransferOpen, r.group.ElectionTimeoutMax)
+		return fmt.Errorf("%w: it ends within %v; try again afterwards", ErrTransferOpen, r.group.ElectionTimeoutMax)
 	case errors.Is(err, raft.ErrTransferTarget):
 		return fmt.Errorf("%w: %s", ErrTransferTarget, reasonOf(err))
 	}
@@ -157,7 +157,7 @@ func (r *Replica) refuseUnready(o order) bool {
 	if o.kind != orderTransfer || id == 0 || ready || !r.node.Answers() {
 		return false
 	}
-	r.answer(o.done, nil, fmt.Errorf("%w: server %d is still executing its log, and could not answer clients; "+
+	r.answer(o.done, nil, fmt.Errorf("%w: server %d is still executing its log, so it cannot answer clients; "+
 		"server %d stays leader; try again when server %d has caught up", ErrTransferFailed, id, r.shared.identity.Server, id))
 	return true
 }

@@ -36,10 +36,10 @@ func newBackup() *cobra.Command {
 		Short: "Back up a running cluster, or verify a backup",
 		Long: "Writes a backup of the running cluster to FILE, or to standard output if FILE is -. The backup\n" +
 			"contains every write that was acknowledged before the command began. FILE appears when the backup\n" +
-			"is complete and durable; an existing FILE is replaced then. Progress is printed on standard error.\n\n" +
+			"is complete and durable; until then, an existing FILE is kept. Progress is printed on standard error.\n\n" +
 			"A backup contains all data of the cluster, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
-			"`oarlock init CONFIG --from-backup FILE` makes the first server of a new cluster from it.",
+			"`oarlock init CONFIG --from-backup FILE` makes the first server of a new cluster from the backup.",
 		Args: func(c *cobra.Command, given []string) error {
 			most := 2
 			if f.check || f.info {

@@ -128,8 +128,8 @@ func TestBackupWithHistoryIsRestoredUntilAnEntry(t *testing.T) {
 	c := newTestCluster(t, 1)
 	for until, words := range map[string]string{
 		"1000000":              "entry 1000000 is not in the backup",
-		"2001-01-31T14:05:00Z": "it contains the states from 20",
-		"yesterday":            "neither an entry nor a time",
+		"2001-01-31T14:05:00Z": "this backup contains the states from 20",
+		"yesterday":            "neither an entry index nor a time",
 	} {
 		e := oarlock(t, "init", c.path, "--from-backup", file, "--until", until)
 		require.NotZero(t, e.code)
@@ -212,7 +212,7 @@ func TestServerOfAnOlderVersionSaysThatItHasNoBackups(t *testing.T) {
 	c.startBy(1, exec.Command(old, "node", c.path, "1"))
 	c.leader()
 	file := filepath.Join(t.TempDir(), "x.backup")
-	oarlock(t, "backup", c.path, file).fails(t, exitFailed, "it runs a version without backups; update it")
+	oarlock(t, "backup", c.path, file).fails(t, exitFailed, "the server's version does not support backups; update it")
 	require.NoFileExists(t, file)
 	oarlock(t, "kv", "-c", c.path, "put", "k", "unharmed").succeeds(t)
 }
@@ -221,7 +221,7 @@ func TestFailedRestoreRemovesTheConfigAndTheFolderThatItMade(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "cluster.toml")
-	oarlock(t, "init", path, "--from-backup", filepath.Join(dir, "missing")).fails(t, exitFailed, "removed "+path+" again")
+	oarlock(t, "init", path, "--from-backup", filepath.Join(dir, "missing")).fails(t, exitFailed, "removed "+path+", which")
 	left, err := os.ReadDir(dir)
 	require.NoError(t, err)
 	require.Empty(t, left)

@@ -38,12 +38,12 @@ func notFormatted(conf *config.Config, m config.Member) error {
 	case isThere(filepath.Join(conf.DataDir(m), "joined")):
 		return fmt.Errorf("%w; `oarlock join` was interrupted here: repeat %s", err, join)
 	case !m.Founder:
-		return fmt.Errorf("%w; run %s; if the server was a member and its disk is lost, then start it and run %s",
+		return fmt.Errorf("%w; run %s; if the server was a member and its disk is lost, also start it and run %s",
 			err, join, replace)
 	case grown(conf):
 		return fmt.Errorf("%w; if its disk is lost: run %s, start the server, then run %s", err, join, replace)
 	}
-	return fmt.Errorf("%w; if the cluster has run, the disk is lost: run %s, start the server, then run %s; "+
+	return fmt.Errorf("%w; if the cluster has run before, this server has lost its disk: run %s, start the server, then run %s; "+
 		"only if the cluster has never run: `oarlock init %s --member %d` makes a new, empty store",
 		err, join, replace, conf.Path(), m.ID)
 }

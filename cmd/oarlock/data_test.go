@@ -91,7 +91,7 @@ func TestStoreOfANewerFormatIsRefusedAndLeftAlone(t *testing.T) {
 	text += fmt.Sprintf("crc32c %08x\n", crc32.Checksum([]byte(text), crc32.MakeTable(crc32.Castagnoli)))
 	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	before := tree(t, c.dataDir(1))
-	oarlock(t, "node", c.path, "1").fails(t, exitServerConfig, path, "the store has format 2, this version reads 1", "install the version that wrote it")
+	oarlock(t, "node", c.path, "1").fails(t, exitServerConfig, path, "the store has format 2, but this version reads 1", "install the version that wrote it")
 	require.Equal(t, before, tree(t, c.dataDir(1)))
 }
 
@@ -99,7 +99,7 @@ func TestSecondNodeOnADirectoryIsRefusedWithTheProcessThatHasIt(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	second := oarlock(t, "node", c.path, "1")
-	second.fails(t, exitFailed, "in use", c.dataDir(1), "process "+strconv.Itoa(c.nodes[1].cmd.Process.Pid)+" has ", "stop it first")
+	second.fails(t, exitFailed, "in use", c.dataDir(1), "process "+strconv.Itoa(c.nodes[1].cmd.Process.Pid)+" has ", "stop the other server first")
 	p := promise{}
 	c.write(c.connect(), p, "after", 3, 0)
 	c.kept(c.connect(), p)

@@ -27,7 +27,7 @@ func newInit() *cobra.Command {
 		Short: "Create a configuration file and format data directories",
 		Long: "Formats the data directory of each member in CONFIG. If there is no such file, the command first writes one for\n" +
 			"a new cluster on this machine. It never changes a directory that holds a store.\n\n" +
-			"Never run this command for a cluster that has run. If a server has lost its disk, use `oarlock join`.\n\n" +
+			"Never run this command for a cluster that has already run. If a server has lost its disk, use `oarlock join`.\n\n" +
 			"For servers on several machines, copy the file to each machine and run `oarlock init CONFIG --member ID` there.",
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if backup.from == "" && backup.until != "" {

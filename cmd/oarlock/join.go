@@ -32,7 +32,7 @@ func newJoin() *cobra.Command {
 			"  oarlock member add      if no server ever had this id\n" +
 			"  oarlock member replace  if the server is a member and has lost its disk\n\n" +
 			"If CONFIG does not list the server, give its --address: the command adds it to the file. If there is no such\n" +
-			"file, give the address of a running server with --from: the command asks it for the cluster's id and members,\n" +
+			"file, give the address of a running server with --from: the command asks that server for the cluster's id and members,\n" +
 			"and writes the file.\n\n" +
 			"With TLS, --from is the client_address of a running server. --server-certificate, --server-key and\n" +
 			"--server-authorities name the new server's files. The command itself uses them too, unless you give it other\n" +
@@ -43,7 +43,7 @@ func newJoin() *cobra.Command {
 	c.Flags().StringVar(&f.listen, "listen", "", "address to listen on, if it differs from --address")
 	c.Flags().StringVar(&f.clientAddress, "client-address", "", "separate address for clients")
 	c.Flags().StringVar(&f.data, "data", "", "data directory, relative to CONFIG (default: next to the other members')")
-	c.Flags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to try to reach the server of --from")
+	c.Flags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to try to reach the server given with --from")
 	f.security.addFlags(c)
 	return c
 }
@@ -64,7 +64,7 @@ func join(path, word string, f joinFlags) error {
 	}
 	if err != nil {
 		if kept := file.takeBack(); kept != nil {
-			err = fmt.Errorf("%w (cannot remove member %d from %s again: %w; remove it by hand, then repeat the command)",
+			err = fmt.Errorf("%w (cannot remove member %d from %s: %w; remove it by hand, then repeat the command)",
 				err, id, path, kept)
 		}
 		return err
@@ -88,7 +88,7 @@ func join(path, word string, f joinFlags) error {
 func formatJoining(conf *config.Config, m config.Member) error {
 	err := conf.FormatJoining(m.ID)
 	if errors.Is(err, persistentlog.ErrFormatted) {
-		err = fmt.Errorf("%w; nothing was changed. If this is the store that the server has lost, move the directory away; "+
+		err = fmt.Errorf("%w; nothing was changed. If the directory holds the store that you are replacing, move the directory away; "+
 			"if it belongs to another server, choose another data directory", err)
 	}
 	if err != nil {
@@ -132,7 +132,7 @@ func (j joinFile) takeBack() error {
 	switch {
 	case err != nil:
 	case info.Size() != j.after:
-		err = errors.New("the file was changed meanwhile")
+		err = errors.New("the file was changed while this command was running")
 	case !j.fresh:
 		err = errors.Join(file.Truncate(j.before), file.Sync())
 	}
@@ -169,7 +169,7 @@ func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config
 	case absent == nil && f.describes(m): // as it is, too, where a join is repeated that was interrupted
 		return conf, joinFile{known: true}, joinAgain(conf, m, f)
 	case f.from != "":
-		return nil, file, withCode(exitUsage, fmt.Errorf("%s exists, and --from is only for a new file; %s", path, useOrRemove))
+		return nil, file, withCode(exitUsage, fmt.Errorf("%s exists, but --from is only for a new file; %s", path, useOrRemove))
 	case absent == nil:
 		return nil, file, withCode(exitUsage, fmt.Errorf("%s already lists member %d; "+
 			"leave out --address, --listen, --client-address and --data, or edit the file", path, id))
@@ -198,7 +198,7 @@ const useOrRemove = "leave out --from to use the file, or remove the file if no 
 func joinAgain(conf *config.Config, m config.Member, f joinFlags) error {
 	if f.from != "" {
 		if _, err := askAddress(conf, f.from, f.timeout); err != nil {
-			return fmt.Errorf("%s exists, and its cluster is not confirmed by the server at %s: %w; %s",
+			return fmt.Errorf("%s exists, but its cluster is not confirmed by the server at %s: %w; %s",
 				conf.Path(), f.from, err, useOrRemove)
 		}
 	}

@@ -31,7 +31,7 @@ func (s *security) addFlags(c *cobra.Command) {
 	f.StringVar(&s.files.Certificate, "server-certificate", "", "the new server's certificate (PEM file)")
 	f.StringVar(&s.files.Key, "server-key", "", "private key of --server-certificate (PEM file)")
 	f.StringVar(&s.files.Authorities, "server-authorities", "", "authorities that sign the cluster's certificates (PEM file)")
-	f.BoolVar(&s.insecure, "insecure", false, "let the new server accept other machines without TLS")
+	f.BoolVar(&s.insecure, "insecure", false, "let the new server accept connections from other machines without TLS")
 }
 
 // orClients completes the files of a server with those of --tls-certificate, --tls-key and --tls-authorities, and the
@@ -88,12 +88,12 @@ func (s *security) fits(conf *config.Config) error {
 			return err
 		}
 		if relative != name.has && name.value != name.has {
-			return withCode(exitUsage, fmt.Errorf("%s exists and has %q, not the file of %s; leave out the flag, or "+
+			return withCode(exitUsage, fmt.Errorf("%s exists and names %q, not the file given with %s; leave out the flag, or "+
 				"edit the file", conf.Path(), name.has, name.flag))
 		}
 	}
 	if s.insecure && !conf.Insecure {
-		return withCode(exitUsage, fmt.Errorf("%s exists and does not have cluster.insecure = true; leave out "+
+		return withCode(exitUsage, fmt.Errorf("%s exists but does not have cluster.insecure = true; leave out "+
 			"--insecure, or edit the file", conf.Path()))
 	}
 	return nil

@@ -28,7 +28,7 @@ func newKV() *cobra.Command {
 		Short: "Read and write the cluster's key-value store",
 		Long: "Reads and writes the key-value store that `oarlock node` serves. Reads are linearizable by default. A write is\n" +
 			"executed at most once, even if servers fail meanwhile.\n\n" +
-			"Exit status 1: there is no such key (get, delete), or it has another value (cas).\n" +
+			"Exit status 1: there is no such key (get, delete), or it has a different value (cas).\n" +
 			"Exit status 5: there was no result within --timeout, or the request was refused. The key may exist, and a write\n" +
 			"may have been executed.",
 		Args: subcommand, RunE: showHelp,

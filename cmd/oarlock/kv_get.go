@@ -29,9 +29,9 @@ func newGet(f *kvFlags) *cobra.Command {
 		Use: "get KEY", Short: "Print the value of a key", Args: args("KEY"),
 		Long: "Prints the value of KEY. --consistency sets how recent the value must be:\n\n" +
 			"  linearizable  includes every write that was acknowledged before the command began\n" +
-			"  lease         the same without a round of messages, if the clocks of the servers run at the same rate\n" +
+			"  lease         like linearizable, but without a round of messages; the servers' clocks must run at the same rate\n" +
 			"  bounded       is at most --max-age old, or includes the log entry --min-index, or both\n" +
-			"  stale         is what the answering server has",
+			"  stale         is the answering server's value, however old",
 	}
 	get.Flags().StringVar(&g.consistency, "consistency", client.Linearizable.String(), "linearizable, lease, bounded or stale")
 	get.Flags().DurationVar(&g.maxAge, "max-age", 0, "maximum staleness (with --consistency bounded)")

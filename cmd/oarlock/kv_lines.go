@@ -49,7 +49,7 @@ func newExport(f *kvFlags) *cobra.Command {
 			return lines.Encode(lineOf(pair))
 		})
 		if err = errors.Join(err, out.Flush()); err != nil {
-			return fmt.Errorf("the export is incomplete, it ends after %d keys: %w", count, err)
+			return fmt.Errorf("the export is incomplete: it ends after %d keys: %w", count, err)
 		}
 		return nil
 	})
@@ -81,10 +81,10 @@ func parseLine(line []byte) (pair kv.Pair, err error) {
 	d := json.NewDecoder(bytes.NewReader(line))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&l); err != nil {
-		return pair, fmt.Errorf("it is not a JSON object of a key and a value: %w", err)
+		return pair, fmt.Errorf("it is not a JSON object with a key and a value: %w", err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return pair, errors.New("there is something after the JSON object")
+		return pair, errors.New("there is extra text after the JSON object")
 	}
 	take := func(name string, text *string, binary []byte) []byte {
 		switch {
@@ -102,7 +102,7 @@ func parseLine(line []byte) (pair kv.Pair, err error) {
 	}
 	pair.Key, pair.Value = take("key", l.Key, l.KeyBase64), take("value", l.Value, l.ValueBase64)
 	if len(pair.Key) > kv.KeyBytesMax || len(pair.Value) > kv.ValueBytesMax {
-		err = errors.Join(err, fmt.Errorf("the key has %d bytes, of at most %d, and the value %d, of at most %d",
+		err = errors.Join(err, fmt.Errorf("the key or value is too large: the key has %d bytes (maximum %d), the value %d (maximum %d)",
 			len(pair.Key), kv.KeyBytesMax, len(pair.Value), kv.ValueBytesMax))
 	}
 	return pair, err
@@ -112,7 +112,7 @@ func newImport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
 		Use: "import FILE", Short: "Set keys from JSON Lines", Args: args("FILE"),
 		Long: "Sets the keys in FILE, or in standard input if FILE is -. Other keys stay as they are.\n\n" + aboutLines + "\n\n" +
-			"The command first checks all lines. If one is wrong, it writes nothing. If it fails later, it says which lines were\n" +
+			"The command first checks all lines. If a line is invalid, nothing is written. A later error reports which lines were\n" +
 			"written. You can then import the same file again.",
 	}
 	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this time, not counting time without a leader (0: never)")

@@ -70,7 +70,7 @@ func TestExportedKeysComeBackWhateverTheirBytes(t *testing.T) {
 
 func TestLineThatIsNoKeyWithAValueIsRefused(t *testing.T) {
 	for line, why := range map[string]string{
-		`{"key":"a","value":"b"} {}`:                                         "something after",
+		`{"key":"a","value":"b"} {}`:                                         "extra text after",
 		`{"key":"a","key_base64":"YQ==","value":"b"}`:                        `either "key" or "key_base64"`,
 		`{"key":"a","value":"b","ttl":5}`:                                    "unknown field",
 		`{"key":"a","value":"\ud800"}`:                                       "surrogate",

@@ -29,7 +29,7 @@ func newScan(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
 		Use: "scan [PREFIX]", Short: "List keys in order", Args: upTo("PREFIX"),
 		Long: "Lists the keys that begin with PREFIX, or all keys, in the order of their bytes. If there are more than --limit, the\n" +
-			"last line on standard error is the --after of the next page. Each page of up to 10000 keys or 1 MiB is linearizable.\n\n" +
+			"last line on standard error gives --after for the next page. Each page of up to 10000 keys or 1 MiB is linearizable.\n\n" +
 			"A key or value that is not printable text, or begins with a quotation mark, is written as a Go string: \"a\\x00b\".\n" +
 			"--after accepts both forms.",
 	}
@@ -155,7 +155,7 @@ func unquoted(text string) (string, error) {
 	}
 	key, err := strconv.Unquote(text)
 	if err != nil {
-		err = errors.New(`a key that begins with a quotation mark is written as a Go string, like "\"a\""`)
+		err = errors.New(`a key that begins with a quotation mark must be written as a Go string, like "\"a\""`)
 	}
 	return key, err
 }

@@ -23,13 +23,13 @@ func newLeader() *cobra.Command {
 	c := &cobra.Command{
 		Use: "leader", Short: "Show the leader, or transfer leadership",
 		Long: "If the leader fails, the other servers elect a new one. Transfer leadership before you stop the leader: then clients\n" +
-			"do not wait for an election. A server that receives SIGTERM does that by itself.",
+			"do not wait for an election. A server that receives SIGTERM transfers leadership automatically.",
 		Args: subcommand, RunE: showHelp,
 	}
 	show, transfer, down := &memberFlags{}, &memberFlags{}, &memberFlags{}
 	c.AddCommand(
 		show.groupCommand("show [CONFIG]", "Show the leader", func(g *groupCall, _ []string) error { return g.printLeader("", min(g.waits(), g.f.timeout)) }),
-		transfer.groupCommand("transfer [CONFIG] [ID]", "Transfer leadership to server ID, or to the best other server", func(g *groupCall, words []string) error {
+		transfer.groupCommand("transfer [CONFIG] [ID]", "Transfer leadership to server ID, or to the most suitable other voter", func(g *groupCall, words []string) error {
 			var to raft.ServerID
 			if len(words) > 0 {
 				id, err := parseServer(words[0])

@@ -154,7 +154,7 @@ func (o *outlook) nobody(path string) error {
 	alive, voters := o.available(most)
 	switch {
 	case len(alive) < voters/2+1:
-		return say("no majority: %d of %d voters are needed, and these are available: %v", voters/2+1, voters, alive)
+		return say("no majority: %d of %d voters are needed, but only these are available: %v", voters/2+1, voters, alive)
 	case named != 0:
 		return say("other servers report server %d as leader, but it did not confirm that to this command", named)
 	}

@@ -67,7 +67,7 @@ func TestCommandsSayThatThereIsNoMajorityAndWhoIsMissing(t *testing.T) {
 	})
 	words := []string{
 		"no leader", fmt.Sprintf("servers %v do not answer", down),
-		fmt.Sprintf("no majority: 2 of 3 voters are needed, and these are available: %v", []raft.ServerID{up}),
+		fmt.Sprintf("no majority: 2 of 3 voters are needed, but only these are available: %v", []raft.ServerID{up}),
 		"oarlock status " + c.path,
 	}
 	commands := [][]string{
@@ -90,7 +90,7 @@ func TestCommandsSayThatThereIsNoMajorityAndWhoIsMissing(t *testing.T) {
 		}
 	})
 	e := oarlock(t, "member", "list", c.path)
-	e.fails(t, exitFailed, append(words, fmt.Sprintf("the list is what server %d knows", up))...)
+	e.fails(t, exitFailed, append(words, fmt.Sprintf("the list comes from server %d", up))...)
 	require.Contains(t, e.out, "membership of entry 0, settled\n")
 	require.Contains(t, e.out, "does not answer")
 	e = oarlock(t, "kv", "-c", c.path, "--timeout", "5s", "put", "a", "b")

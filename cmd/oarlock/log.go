@@ -23,19 +23,19 @@ type logFlags struct {
 func newLog() *cobra.Command {
 	var f logFlags
 	c := &cobra.Command{
-		Use: "log", Short: "Look into the log of a stopped server", Args: subcommand, RunE: showHelp,
+		Use: "log", Short: "Inspect the log of a stopped server", Args: subcommand, RunE: showHelp,
 		Long: "Shows, verifies or compares the logs of stopped servers.\n\n" + aboutStopped,
 	}
 	c.PersistentFlags().StringVar(&f.scratch, "scratch", "", "directory for copies of the logs (default: the temporary directory)")
 	dump := &cobra.Command{
 		Use: "dump DATA_DIR", Short: "Print the entries of a log", Args: args("DATA_DIR"),
-		Long: "Prints what a server has: its snapshots, and each entry of its log with term, kind, size and content.\n\n" + aboutStopped +
+		Long: "Prints a server's snapshots, and each entry of its log with term, kind, size and content.\n\n" + aboutStopped +
 			"\n\n--json prints one object for each entry, on a line of its own: index, term, kind, time (cluster time in nanoseconds),\n" +
 			"chain (a hash of the log up to the entry), and by kind:\n\n" +
 			"  command      session, sequence (0 outside a session), and command in base64\n" +
 			"  session      operation (open, close, keep) and session\n" +
 			"  membership   voters, outgoing and learners: lists of id, store and address\n\n" +
-			"If the content of an entry cannot be read, error says why, and body has it in base64.",
+			"If the content of an entry cannot be read, the field error gives the reason, and body the content in base64.",
 		RunE: func(_ *cobra.Command, a []string) error {
 			return withStopped(a, f.scratch, func(s []*config.Stopped) error { return dumpLog(s[0], f) })
 		},
@@ -115,7 +115,7 @@ func verifyStopped(s *config.Stopped) error {
 		usable = usable || err == nil && meta.Index+1 >= first
 	}
 	if !usable {
-		say("the state", fmt.Errorf("the log begins with entry %d, and no snapshot before it can be used; the server needs a snapshot from another server", first))
+		say("the state", fmt.Errorf("the log begins with entry %d, but no snapshot before it can be used; the server needs a snapshot from another server", first))
 	}
 	if len(wrong) > 0 {
 		return withCode(exitFailed, fmt.Errorf("%s: %d of its parts are damaged; keep the directory, and replace the store", s.Dir, len(wrong)))

@@ -115,7 +115,7 @@ var memberVerbs = []memberVerb{
 		word: "remove", use: "remove [CONFIG] ID...", kind: raft.ChangeRemove,
 		short: "Remove servers",
 		long: "Removes servers. The leader can remove itself: it completes the change and transfers leadership. A removed server\n" +
-			"keeps running and reports its removal. Stop it, and keep its data directory until you are sure that nobody needs it.",
+			"keeps running and reports its removal. Stop it, and keep its data directory until you are sure that it is not needed.",
 		force: "remove the servers even if the cluster could lose its majority",
 	},
 	{
@@ -129,7 +129,7 @@ var memberVerbs = []memberVerb{
 	{
 		word: "replace", use: "replace [CONFIG] ID[@HOST:PORT]", kind: raft.ChangeReplace, newcomer: true,
 		short: "Replace the lost store of a server",
-		long: "Replaces the store that server ID has lost by the one that it uses now.\n\n" +
+		long: "Replaces the store that server ID has lost with its new store.\n\n" +
 			"Before this command, check that the server does not run on its old data directory. Move that directory away, format\n" +
 			"a new store with `oarlock join`, and start the server. The command fails while the old store is reachable.",
 		force: "replace the store even if the old one is reachable, or the cluster could lose its majority",
@@ -139,7 +139,7 @@ var memberVerbs = []memberVerb{
 		short: "Record the new address of a server",
 		long: "Records the address at which the other servers reach server ID.\n\n" +
 			"First change the server's `address` in its file, and start it there. The other servers try both addresses until this\n" +
-			"command has recorded the new one. Then correct the file on every machine.",
+			"command has recorded the new one. Afterwards, correct the file on every machine.",
 		force: "record the address even if the server does not answer there",
 	},
 }
@@ -184,18 +184,18 @@ func memberPlan() *cobra.Command {
 // changeFlags gives a command the flags of some kinds of change.
 func (f *memberFlags) changeFlags(c *cobra.Command, verbs ...memberVerb) {
 	is := func(ok func(memberVerb) bool) bool { return slices.ContainsFunc(verbs, ok) }
-	force := "show the plan of a command with --force"
+	force := "show the plan as if the change were made with --force"
 	if len(verbs) == 1 {
 		force = verbs[0].force
 	}
 	c.Flags().BoolVar(&f.force, "force", false, force)
-	c.Flags().Uint64Var(&f.from, "from", 0, "fail unless the membership is still that of log entry `ENTRY` (see member list)")
+	c.Flags().Uint64Var(&f.from, "from", 0, "fail if the membership is not the one in log entry `ENTRY` (see member list)")
 	if is(func(v memberVerb) bool { return v.newcomer }) {
 		c.Flags().StringVar(&f.store, "store", "", "id of the new server's store, instead of asking the server")
 		c.Flags().StringVar(&f.address, "address", "", "address of the new server, instead of ID@HOST:PORT")
 	}
 	if is(func(v memberVerb) bool { return v.kind == raft.ChangeAddVoter }) {
-		c.Flags().BoolVar(&f.learner, "learner", false, "add servers that receive the log and do not vote")
+		c.Flags().BoolVar(&f.learner, "learner", false, "add servers that receive the log but do not vote")
 	}
 }
 
@@ -241,7 +241,7 @@ func (g *groupCall) change(c raft.MembershipChange) error {
 		return err
 	})
 	if errors.Is(err, client.ErrUnknown) {
-		return fmt.Errorf("%w; the change may have begun, and then continues: see `oarlock member list %s`", err, g.conf.Path())
+		return fmt.Errorf("%w; the change may have begun, in which case it continues: see `oarlock member list %s`", err, g.conf.Path())
 	}
 	if err != nil {
 		return err

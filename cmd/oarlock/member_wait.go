@@ -30,7 +30,7 @@ func memberWait() *cobra.Command {
 	})
 	c.Long = "Waits until the named servers are ready, or all members if none is named. A server is ready when it answers, follows\n" +
 		"the leader, and has executed what the leader had committed. Then you may restart the next server.\n\n" +
-		"Exit status 1: a server was not ready within --timeout, or there is no leader. Do not restart another server then.\n" +
+		"Exit status 1: a server was not ready within --timeout, or there is no leader. If so, do not restart another server.\n" +
 		"The error names the server that is not ready; its log says why.\n\n" +
 		"Stop the old process before you run this command: otherwise the old process is reported as ready."
 	return c

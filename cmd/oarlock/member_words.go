@@ -71,7 +71,7 @@ func namedChanges(words []string) (list []namedChange, err error) {
 		}
 		if at != "" || id != words[i] {
 			if err := config.CheckAddress(at); err != nil {
-				return nil, fmt.Errorf("%q: after the @ must be the address of server %d, as HOST:PORT: %w", words[i], n.id, err)
+				return nil, fmt.Errorf("%q: the @ must be followed by the address of server %d, as HOST:PORT: %w", words[i], n.id, err)
 			}
 			n.address = at
 		}
@@ -112,7 +112,7 @@ func (f *memberFlags) fit(named []namedChange) error {
 		case len(newcomers) == 0:
 			return fmt.Errorf("%s applies only to a server that is added or replaced", flag.name)
 		default:
-			return fmt.Errorf("%s applies to one server, and you named %d; write ID@HOST:PORT for each, or add one server at a time",
+			return fmt.Errorf("%s applies to one server, but you named %d; write ID@HOST:PORT for each, or add one server at a time",
 				flag.name, len(newcomers))
 		}
 	}
@@ -227,7 +227,7 @@ func (g *groupCall) moves(n namedChange) error {
 		return nil
 	}
 	in, _ := g.conf.Member(n.id) // who is not in the file has no port for clients in it
-	status, err := g.there(n.id, n.address, in.ClientAddress, "use --force if it cannot be reached from here")
+	status, err := g.there(n.id, n.address, in.ClientAddress, "use --force if the server cannot be reached from here")
 	if err == nil && status.Store != own.Store {
 		err = fmt.Errorf("server %d at %s runs on store %s, but the member has store %s; correct the address, "+
 			"or use `oarlock member replace` if the server has lost its disk", n.id, n.address, status.Store, own.Store)

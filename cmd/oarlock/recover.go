@@ -33,11 +33,11 @@ func newRecover() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "recover DATA_DIR... [--to FILE]",
 		Short: "Save what is left of a cluster that has lost its majority",
-		Long: "Reads the data directories of stopped servers and shows which server has the newest log. It changes\n" +
+		Long: "Reads the data directories of stopped servers and shows which server has the newest log. The command changes\n" +
 			"nothing in them. With --to, it writes all data of that server to a backup file, after you have\n" +
 			"confirmed that the old servers will never start again. Then make a new cluster from the file with\n" +
 			"`oarlock init CONFIG --from-backup FILE`.\n\n" +
-			"Use it only if a majority of the servers is lost for good. Copy the data directories of all remaining\n" +
+			"Use this command only if a majority of the servers is permanently lost. Copy the data directories of all remaining\n" +
 			"servers to one machine, and name them all. The command reads a copy of each log, which it makes in\n" +
 			"--scratch. It writes no backup while a server of the cluster still answers.",
 		Args: func(c *cobra.Command, given []string) error {
@@ -84,7 +84,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	for _, s := range left {
 		if s.Cluster != left[0].Cluster {
-			return fmt.Errorf("%s belongs to cluster %s, and %s to cluster %s: name directories of one cluster",
+			return fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: name directories of one cluster",
 				left[0].Dir, left[0].Cluster, s.Dir, s.Cluster)
 		}
 	}
@@ -98,7 +98,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	if len(unreadable) > 0 && f.use == 0 {
 		return fmt.Errorf("nothing was written: %d of the directories cannot be read, and may hold acknowledged writes that "+
-			"server %d lacks; correct that, or save the state of this server anyway: --use %d",
+			"server %d lacks; make them readable, or save that server's state anyway: --use %d",
 			len(unreadable), best.Server, best.Server)
 	}
 	if err := refuseLiveCluster(ctx, left); err != nil {

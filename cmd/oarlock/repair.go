@@ -43,6 +43,6 @@ func newRepair() *cobra.Command {
 		fmt.Println("if its state machine has storage of its own, empty that first")
 		return nil
 	})
-	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for a leader that allows the repair")
+	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for the leader to allow the repair")
 	return c
 }

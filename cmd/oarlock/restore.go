@@ -22,7 +22,7 @@ type restoreFlags struct {
 }
 
 func (f *restoreFlags) add(c *cobra.Command) {
-	c.Flags().StringVar(&f.from, "from-backup", "", "make the first server of a new cluster from this file")
+	c.Flags().StringVar(&f.from, "from-backup", "", "make the first server of a new cluster from this backup file")
 	c.Flags().StringVar(&f.until, "until", "",
 		"with --from-backup: restore the state after this entry, or at this time (2026-01-31T14:05:00Z)")
 }
@@ -41,7 +41,7 @@ func (f *restoreFlags) options() (o config.RestoreOptions, err error) {
 			return o, nil
 		}
 	}
-	return o, withCode(exitUsage, fmt.Errorf("--until %q is neither an entry nor a time such as 2026-01-31T14:05:00Z",
+	return o, withCode(exitUsage, fmt.Errorf("--until %q is neither an entry index nor a time such as 2026-01-31T14:05:00Z",
 		f.until))
 }
 
@@ -79,7 +79,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 			if kept := os.Remove(path); kept != nil {
 				err = fmt.Errorf("%w (cannot remove %s, which this command wrote: %w)", err, path, kept)
 			} else {
-				err = fmt.Errorf("%w; removed %s again", err, path)
+				err = fmt.Errorf("%w; removed %s, which this command had written", err, path)
 			}
 		}
 		return fmt.Errorf("server %d: %w; nothing was changed", m.ID, err)

@@ -31,19 +31,19 @@ func newRestore() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "restore CONFIG FILE",
 		Short: "Set a running cluster back to a backup",
-		Long: "Replaces the state of the running cluster by that of the backup in FILE. All writes that are not in the\n" +
+		Long: "Replaces the state of the running cluster with the state of the backup in FILE. All writes that are not in the\n" +
 			"backup are lost: take a new backup first. The cluster keeps its id and its members, which must all be\n" +
 			"reachable. The command verifies FILE, and asks for the cluster's id before it changes anything.\n\n" +
-			"One server tries the backup first. If its state machine cannot restore it, that server stops, and the\n" +
-			"cluster keeps its state. Start the server again.\n\n" +
+			"One server restores the backup first, as a test. If its state machine fails, that server stops, and the\n" +
+			"cluster keeps its state. In that case, restart the server.\n\n" +
 			"If the cluster does not run any more, make a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: args("CONFIG", "FILE"),
 		RunE: func(c *cobra.Command, a []string) error { return setBack(c.Context(), a[0], a[1], f) },
 	}
 	c.Flags().StringVar(&f.until, "until", "", "restore the state after this entry, or at this time (2026-01-31T14:05:00Z)")
-	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and ask the leader, but change nothing")
+	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the cluster's id, as confirmation; without it, the command asks for the id")
-	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup that has another cluster id")
+	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
 	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a copy of the state (default: the system's temporary one)")
 	return c
 }

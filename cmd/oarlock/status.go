@@ -22,7 +22,7 @@ func newStatus() *cobra.Command {
 	c := onConfig(&cobra.Command{
 		Use:   "status [CONFIG]",
 		Short: "Show the state of every server",
-		Long: "Asks every server in CONFIG for its state. An empty NOTE means that all is well. Otherwise it says what is wrong,\n" +
+		Long: "Asks every server in CONFIG for its state. An empty NOTE means that all is well. Otherwise NOTE says what is wrong,\n" +
 			"and what to do. No majority is needed.\n\n" +
 			"Without a leader, a second table shows how far the log of each server goes, and why it does not become leader.\n\n" +
 			"Exit status 1: no server knows a leader, two servers report themselves as leader, or a server runs on a store that\n" +

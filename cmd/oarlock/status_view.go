@@ -16,7 +16,7 @@ const aboutStatusJSON = "--json prints an object with the list \"servers\". Each
 	"  error         why the server does not answer; empty if it does\n" +
 	"  store         the id of the store that the server runs on\n" +
 	"  stopping      true: the server was told to stop\n" +
-	"  version       of oarlock in the server's program; empty for old versions\n" +
+	"  version       the version of oarlock in the server's program; empty for old versions\n" +
 	"  groups        a list with one replicated log; a program of your own may have more\n\n" +
 	"Each group has:\n\n" +
 	"  group, role, term, leader, first, next, commit, applied\n" +

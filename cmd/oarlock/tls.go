@@ -30,7 +30,7 @@ func dialer(conf *config.Config) (func(context.Context, string) (net.Conn, error
 	case err != nil:
 		return nil, withCode(exitUsage, err)
 	case dial == nil && conf.TLS.Enabled():
-		return nil, withCode(exitUsage, fmt.Errorf("%s has TLS: name a client's files with --tls-certificate, "+
+		return nil, withCode(exitUsage, fmt.Errorf("%s uses TLS: name a client's files with --tls-certificate, "+
 			"--tls-key and --tls-authorities", conf.Path()))
 	case dial == nil:
 		return func(ctx context.Context, address string) (net.Conn, error) {

@@ -343,7 +343,7 @@ func (q *Queue) Trouble() error {
 		return fmt.Errorf("log lines are lost, %d since %s: %w: check what reads this server's log, or the disk that it is on",
 			q.owed.lines, q.owed.since.Format(time.RFC3339), q.owed.why)
 	case !q.began.IsZero() && time.Since(q.began) >= stuckMin:
-		return fmt.Errorf("nobody has read the log since %s, %d lines wait: check what reads this server's log",
+		return fmt.Errorf("nobody has read the log since %s (%d lines are queued): check what reads this server's log",
 			q.began.Format(time.RFC3339), len(q.lines)+1)
 	}
 	return nil

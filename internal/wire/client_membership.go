@@ -100,7 +100,7 @@ func (m ClientMembership) MembershipAt() (at raft.MembershipAt, err error) {
 func (c ClientMember) member() (raft.Member, error) {
 	m := raft.Member{ID: raft.ServerID(c.ID), Address: c.Address}
 	if len(c.Store) != len(m.Store) {
-		return m, fmt.Errorf("%w: server %d has a store id of %d bytes", ErrMalformed, c.ID, len(c.Store))
+		return m, fmt.Errorf("%w: server %d has an invalid store id of %d bytes", ErrMalformed, c.ID, len(c.Store))
 	}
 	copy(m.Store[:], c.Store)
 	return m, nil
@@ -207,14 +207,14 @@ func (c *rpcCursor) change() (raft.MembershipChange, error) {
 	}
 	for range n {
 		if c.array() != 4 {
-			return m, fmt.Errorf("%w: a change is [kind, id, store or nil, address]", ErrMalformed)
+			return m, fmt.Errorf("%w: a change must be [kind, id, store or nil, address]", ErrMalformed)
 		}
 		kind := string(c.bytes())
 		change := raft.Change{Member: raft.Member{ID: raft.ServerID(c.uint())}}
 		if !c.null() {
 			store := c.bytes()
 			if !c.bad && len(store) != len(change.Member.Store) {
-				return m, fmt.Errorf("%w: a store id has %d bytes, not %d", ErrMalformed, len(change.Member.Store), len(store))
+				return m, fmt.Errorf("%w: a store id must have %d bytes, not %d", ErrMalformed, len(change.Member.Store), len(store))
 			}
 			copy(change.Member.Store[:], store)
 		}
@@ -223,7 +223,7 @@ func (c *rpcCursor) change() (raft.MembershipChange, error) {
 			return m, nil
 		}
 		if len(change.Member.Address) > addressBytesMax {
-			return m, fmt.Errorf("%w: an address of %d bytes", ErrMalformed, len(change.Member.Address))
+			return m, fmt.Errorf("%w: an address of %d bytes is too long", ErrMalformed, len(change.Member.Address))
 		}
 		for k, name := range changeNames {
 			if name != "" && name == kind {

@@ -40,14 +40,14 @@ func (s *rpcScan) advance(b []byte, bytesMax int) (done bool, err error) {
 			return false, fmt.Errorf("%w: byte 0x%02x is not valid MessagePack", ErrMalformed, b[s.pos])
 		}
 		if s.pos == 0 && len(b) > 0 && b[0]&0xf0 != 0x90 && b[0] != 0xdc && b[0] != 0xdd {
-			return false, fmt.Errorf("%w: a message begins with an array, not with byte 0x%02x", ErrMalformed, b[0])
+			return false, fmt.Errorf("%w: a message must begin with an array, not with byte 0x%02x", ErrMalformed, b[0])
 		}
 		if t.size == 0 {
 			return false, nil
 		}
 		// Every value that is still to come needs one byte at least.
 		if t.size > uint64(bytesMax-s.pos) || t.children > uint64(bytesMax-s.pos) {
-			return false, fmt.Errorf("%w: a message may have %d bytes", ErrTooLarge, bytesMax)
+			return false, fmt.Errorf("%w: a message may have at most %d bytes", ErrTooLarge, bytesMax)
 		}
 		if s.known = s.pos + int(t.size); s.known > len(b) {
 			return false, nil
@@ -55,7 +55,7 @@ func (s *rpcScan) advance(b []byte, bytesMax int) (done bool, err error) {
 		s.pos += int(t.size)
 		if t.children > 0 {
 			if s.depth == rpcDepthMax {
-				return false, fmt.Errorf("%w: nested deeper than %d", ErrMalformed, rpcDepthMax)
+				return false, fmt.Errorf("%w: the message is nested deeper than %d levels", ErrMalformed, rpcDepthMax)
 			}
 			s.left[s.depth] = t.children
 			s.depth++

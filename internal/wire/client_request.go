@@ -183,14 +183,14 @@ func ParseClientRequest(raw []byte) (r ClientRequest, answerable bool, err error
 	case !c.bad && n == 3 && kind == 2:
 		r.Notification = true
 	default:
-		return r, false, fmt.Errorf("%w: a request is [0, id, method, params]", ErrMalformed)
+		return r, false, fmt.Errorf("%w: a request must be [0, id, method, params]", ErrMalformed)
 	}
 	if c.bad {
-		return r, false, fmt.Errorf("%w: a request's id is an integer of 32 bits", ErrMalformed)
+		return r, false, fmt.Errorf("%w: a request's id must be a 32-bit integer", ErrMalformed)
 	}
 	name := c.bytes()
 	if c.bad {
-		return r, true, fmt.Errorf("%w: a method is named by a string", ErrMalformed)
+		return r, true, fmt.Errorf("%w: the method name must be a string", ErrMalformed)
 	}
 	method, ok := methodOf(name)
 	if !ok {
@@ -224,7 +224,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		}
 		id := c.bytes()
 		if !c.bad && len(id) != len(r.Cluster) {
-			return fmt.Errorf("%w: a cluster id has %d bytes, not %d", ErrMalformed, len(r.Cluster), len(id))
+			return fmt.Errorf("%w: a cluster id must have %d bytes, not %d", ErrMalformed, len(r.Cluster), len(id))
 		}
 		copy(r.Cluster[:], id)
 		return nil
@@ -241,7 +241,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.Session, r.Sequence, r.Floor = c.uint(), c.uint(), c.uint()
 		r.Body = c.bytes()
 		if r.Indexed && !c.bool() && !c.bad {
-			return fmt.Errorf("%w: the sixth parameter of propose is true, or is left out", ErrMalformed)
+			return fmt.Errorf("%w: the sixth parameter of propose must be true or omitted", ErrMalformed)
 		}
 	case MethodQuery:
 		r.Body = c.bytes()
@@ -272,13 +272,13 @@ func (r *ClientRequest) parseConsistency(c *rpcCursor) error {
 	if c.token().kind != rpcArray {
 		level := c.uint()
 		if level > uint64(raft.Stale) {
-			return fmt.Errorf("%w: consistency is 0 (linearizable), 1 (stale) or an array, not %d", ErrMalformed, level)
+			return fmt.Errorf("%w: consistency must be 0 (linearizable), 1 (stale) or an array, not %d", ErrMalformed, level)
 		}
 		r.Consistency.Level = raft.Level(level)
 		return nil
 	}
 	if n := c.array(); !c.bad && n != consistencyParams {
-		return fmt.Errorf("%w: a consistency has %d elements, not %d", ErrMalformed, consistencyParams, n)
+		return fmt.Errorf("%w: a consistency must have %d elements, not %d", ErrMalformed, consistencyParams, n)
 	}
 	level, age := c.uint(), c.uint()
 	r.Consistency.MinIndex = raft.Index(c.uint())
@@ -287,7 +287,7 @@ func (r *ClientRequest) parseConsistency(c *rpcCursor) error {
 		return nil
 	}
 	if level > math.MaxUint8 || age > math.MaxInt64 {
-		return fmt.Errorf("%w: a consistency of level %d with an age of %d ns", ErrMalformed, level, age)
+		return fmt.Errorf("%w: consistency level %d or maximum age %d ns is out of range", ErrMalformed, level, age)
 	}
 	r.Consistency.Level, r.Consistency.MaxAge = raft.Level(level), time.Duration(age)
 	if err := r.Consistency.Validate(); err != nil {

@@ -119,7 +119,7 @@ func ParseClientResponse(raw []byte) (r ClientResponse, err error) {
 		c.bad = true
 	}
 	if c.bad || len(c.b) != 0 {
-		return ClientResponse{}, fmt.Errorf("%w: a response is [1, id, error, result]", ErrMalformed)
+		return ClientResponse{}, fmt.Errorf("%w: a response must be [1, id, error, result]", ErrMalformed)
 	}
 	return r, nil
 }

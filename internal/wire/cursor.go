@@ -128,7 +128,7 @@ func (c *cursor) bool() bool {
 // array reads the head of an array of exactly n values.
 func (c *cursor) array(n int) {
 	if c.arrayUpTo(n) != n {
-		c.fail("array of another length")
+		c.fail("array has the wrong length")
 	}
 }
 
@@ -198,7 +198,7 @@ func (c *cursor) str(most int) string {
 			n, least = int(binary.BigEndian.Uint16(p)), 1<<8
 		}
 	default:
-		c.fail("not a string, or too long a one")
+		c.fail("value is not a string, or is too long")
 		return ""
 	}
 	if n < least {

@@ -150,7 +150,7 @@ func (r *FrameReader) sizes() (head, body int, err error) {
 	}
 	headBytes, bodyBytes := uint64(binary.BigEndian.Uint32(h[8:])), uint64(binary.BigEndian.Uint32(h[12:]))
 	if total := FrameHeaderSize + headBytes + bodyBytes; total > uint64(r.bytesMax) {
-		return 0, 0, fmt.Errorf("%w: frame of %d bytes, at most %d are read here", ErrMalformed, total, r.bytesMax)
+		return 0, 0, fmt.Errorf("%w: frame of %d bytes exceeds the limit of %d", ErrMalformed, total, r.bytesMax)
 	}
 	return int(headBytes), int(bodyBytes), nil
 }

@@ -276,7 +276,7 @@ const (
 // returns how many there are.
 func (c *cursor) handshake(f Frame, typ FrameType, n int) (has int) {
 	if f.Type != typ || len(f.Body) != 0 {
-		c.fail("another frame than the handshake's")
+		c.fail("expected a handshake frame")
 	}
 	if has = c.arrayUpTo(handshakeValuesMost); has < n {
 		c.fail("too few values")

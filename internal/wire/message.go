@@ -318,13 +318,13 @@ func (c *cursor) checkMessage(m *raft.Message, fields uint32, blocks int) {
 	case fields&fieldSnapshot != 0 && (m.Type != raft.MessageSnapshotOffer || snapshotIsEmpty(&m.Snapshot)):
 		c.fail("an unexpected snapshot")
 	case fields&fieldSnapshot != 0 && m.Snapshot.Group != m.Group:
-		c.fail("a snapshot of another group")
+		c.fail("the snapshot belongs to a different group")
 	case m.Type == raft.MessageSnapshotOffer && m.Snapshot.IsZero():
-		c.fail("an offer without a snapshot")
+		c.fail("the snapshot offer has no snapshot")
 	case fields&fieldBirth != 0 && (!births || birthIsEmpty(&m.Birth)):
 		c.fail("an unexpected bootstrap record")
 	case m.First > m.Next || fields&fieldBlocks == 0 && m.First != m.Next:
-		c.fail("a range without its blocks")
+		c.fail("the range of entries is invalid or has no blocks")
 	case fields&fieldBlocks != 0 && (!appends || blocks == 0 || m.First == m.Next):
 		c.fail("unexpected blocks")
 	case fields&fieldBlocks != 0 && m.First != m.PrevIndex+1:
@@ -335,7 +335,7 @@ func (c *cursor) checkMessage(m *raft.Message, fields uint32, blocks int) {
 // decodeBlocks takes count blocks off body, which must hold nothing else.
 func decodeBlocks(body []byte, count int, m *raft.Message) error {
 	if count > len(body)/raft.BlockHeaderSize {
-		return fmt.Errorf("%w: message: %d blocks in %d bytes", ErrMalformed, count, len(body))
+		return fmt.Errorf("%w: message: %d blocks cannot fit in %d bytes", ErrMalformed, count, len(body))
 	}
 	if count > 0 {
 		m.Blocks = make([]raft.Block, 0, count)
@@ -355,14 +355,14 @@ func decodeBlocks(body []byte, count int, m *raft.Message) error {
 			return fmt.Errorf("%w: message: %w", ErrMalformed, err)
 		}
 		if b.Group() != m.Group || b.First() != next || b.Term() > m.Term {
-			return fmt.Errorf("%w: message for group %d, term %d: block of group %d, index %d, term %d; index %d was next",
+			return fmt.Errorf("%w: message for group %d, term %d: unexpected block of group %d, index %d, term %d; expected index %d",
 				ErrMalformed, m.Group, m.Term, b.Group(), b.First(), b.Term(), next)
 		}
 		next, body = b.Next(), body[end:]
 		m.Blocks = append(m.Blocks, b)
 	}
 	if next != m.Next || len(body) != 0 {
-		return fmt.Errorf("%w: message: blocks end at index %d of %d, with %d bytes left", ErrMalformed, next, m.Next, len(body))
+		return fmt.Errorf("%w: message: blocks end at index %d (expected %d), with %d bytes left", ErrMalformed, next, m.Next, len(body))
 	}
 	var err error
 	m.Memberships, err = DecodeMemberships(m.Blocks)

@@ -24,11 +24,11 @@ const (
 func CheckMembership(m raft.Membership) error {
 	for _, list := range [...][]raft.Member{m.Voters, m.Outgoing, m.Learners} {
 		if len(list) > MembersMax {
-			return fmt.Errorf("wire: a membership lists %d servers, at most %d are possible", len(list), MembersMax)
+			return fmt.Errorf("wire: a membership lists %d servers, but the maximum is %d", len(list), MembersMax)
 		}
 		for _, member := range list {
 			if len(member.Address) > AddressBytesMax {
-				return fmt.Errorf("wire: the address of server %d has %d bytes, at most %d are possible",
+				return fmt.Errorf("wire: the address of server %d has %d bytes, but the maximum is %d",
 					member.ID, len(member.Address), AddressBytesMax)
 			}
 		}
@@ -139,7 +139,7 @@ func DecodeTrail(b []byte) ([]raft.TermRun, error) {
 	c.record(2)
 	n := c.arrayUpTo(math.MaxInt32)
 	if n%2 != 0 {
-		c.fail("half a term run")
+		c.fail("the list of terms has an index without a term")
 		n = 0
 	}
 	trail := make([]raft.TermRun, 0, n/2)
@@ -147,7 +147,7 @@ func DecodeTrail(b []byte) ([]raft.TermRun, error) {
 	for range n / 2 {
 		run := raft.TermRun{First: raft.Index(c.uint()), Term: raft.Term(c.uint())}
 		if run.First <= before.First || run.Term <= before.Term {
-			c.fail("term runs do not rise")
+			c.fail("the list of terms is not in increasing order")
 			break
 		}
 		trail = append(trail, run)
@@ -186,7 +186,7 @@ func appendLimits(dst []byte, l raft.GroupLimits) []byte {
 func (c *cursor) record(n int) {
 	c.array(n)
 	if version := c.uint(); version != recordVersion {
-		c.fail("of a version that this program does not read")
+		c.fail("unsupported record version")
 	}
 }
 

@@ -100,7 +100,7 @@ func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) (blocks
 		}
 		b = b.Clip(from, to)
 		if n := len(blocks); n > 0 && b.Chain() != blocks[n-1].ChainAfter() {
-			return nil, storedir.Damaged(l.dir, id, from, "the chain hash does not continue that of the entry before")
+			return nil, storedir.Damaged(l.dir, id, from, "the chain hash does not follow from the previous entry")
 		}
 		blocks = append(blocks, b)
 		if from = b.Next(); from == to || b.Size() >= maxBytes {
@@ -131,7 +131,7 @@ func (l *Log) openBlock(r Record, id raft.GroupID, index raft.Index) (raft.Block
 	case b.First() > index || !bytes.Equal(r.Key, key(kindBlock, b.Group(), b.Next()-1)):
 		return b, l.missing(id, index)
 	case b.Term() != s.TermAt(index) || b.Term() != s.TermAt(b.Next()-1):
-		return b, storedir.Damaged(l.dir, id, index, "the database has a block of term %d that was replaced", b.Term())
+		return b, storedir.Damaged(l.dir, id, index, "the database still has a replaced block of term %d", b.Term())
 	}
 	return b, nil
 }

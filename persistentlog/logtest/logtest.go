@@ -154,7 +154,7 @@ func Subtests[S Runner[S]](t S, factory Factory) {
 	}
 }
 
-var errNotOffered = errors.New("the store does not offer it")
+var errNotOffered = errors.New("the store does not support this feature")
 
 func notOffered(what string) error { return fmt.Errorf("%w: %s", errNotOffered, what) }
 

@@ -101,7 +101,7 @@ func (m *model) compacted(through raft.Index) { m.firstMax = max(m.firstMax, min
 // checkState compares what Load returned and learns where the log begins now.
 func (m *model) checkState(got persistentlog.State) error {
 	if got.First < m.firstMin || got.First > m.firstMax || got.First > got.Next {
-		return fmt.Errorf("the log begins at %d and ends before %d, want a beginning from %d to %d", got.First, got.Next, m.firstMin, m.firstMax)
+		return fmt.Errorf("the log begins at %d and ends before %d, want a first index from %d to %d", got.First, got.Next, m.firstMin, m.firstMax)
 	}
 	want := persistentlog.State{
 		Birth: m.birth, Hard: m.hard, Commit: m.commit, First: got.First, Next: m.next(), Snapshot: m.snapshot,
@@ -163,7 +163,7 @@ func (m *model) checkBlocks(blocks []raft.Block, from, to raft.Index) error {
 		case b.Next() > to || b.Next() > m.next():
 			return fmt.Errorf("a block covers %d to %d, past %d", b.First(), b.Next(), min(to, m.next()))
 		case b.First() < m.base:
-			return fmt.Errorf("a block begins at %d, and %d was dropped by an installed snapshot", b.First(), m.base-1)
+			return fmt.Errorf("a block begins at %d, but entry %d was dropped by an installed snapshot", b.First(), m.base-1)
 		case b.Chain() != m.chainBefore(next):
 			return fmt.Errorf("the chain hash before %d is %x, want %x", next, b.Chain(), m.chainBefore(next))
 		}
@@ -172,7 +172,7 @@ func (m *model) checkBlocks(blocks []raft.Block, from, to raft.Index) error {
 			return fmt.Errorf("the block from %d to %d cannot be read: %w", b.First(), b.Next(), err)
 		}
 		if parsed.Meta() != b.Meta() {
-			return fmt.Errorf("the block says %+v and its bytes %+v", b.Meta(), parsed.Meta())
+			return fmt.Errorf("the block's metadata is %+v, but its bytes decode to %+v", b.Meta(), parsed.Meta())
 		}
 		for body := range parsed.Entries() {
 			want := m.at(next)

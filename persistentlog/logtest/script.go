@@ -271,7 +271,7 @@ func (s *script) refused(id raft.GroupID, from, to raft.Index, want error) error
 	case errors.Is(err, want):
 		return nil
 	case err == nil:
-		return fmt.Errorf("blocks of group %d from %d are %d blocks, want error %q", id, from, len(blocks), want) //nolint:errorlint // the wanted one is no cause
+		return fmt.Errorf("reading group %d from %d returned %d blocks, want error %q", id, from, len(blocks), want) //nolint:errorlint // the wanted one is no cause
 	}
 	return fmt.Errorf("blocks of group %d from %d, want error %q: %w", id, from, want, err) //nolint:errorlint // the wanted one is no cause
 }
@@ -299,7 +299,7 @@ func (s *script) checkRead(id raft.GroupID, m *model, blocks []raft.Block, from,
 	size := 0
 	for i, b := range blocks {
 		if b.Group() != id {
-			return fmt.Errorf("a block of group %d", b.Group())
+			return fmt.Errorf("got a block of the wrong group, %d", b.Group())
 		}
 		if i > 0 && size >= maxBytes {
 			return fmt.Errorf("%d blocks were returned, although the first %d already have %d bytes", len(blocks), i, size)

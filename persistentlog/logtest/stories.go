@@ -27,7 +27,7 @@ func emptyStore(s *script) error {
 			return err
 		}
 		if err := s.save(); err != nil {
-			return fmt.Errorf("of nothing: %w", err)
+			return fmt.Errorf("empty save: %w", err)
 		}
 		if err := s.compact(9, 0); err != nil {
 			return err

@@ -156,7 +156,7 @@ func (h *history) checkLoad(id raft.GroupID, state persistentlog.State) error {
 		return err
 	}
 	if !h.has(id, state.Next, state.Chain) {
-		return fmt.Errorf("the chain hash is %x at the end %d, where it never had this value", state.Chain, state.Next)
+		return fmt.Errorf("the chain hash is %x at the log's end, %d, but no save produced that hash there", state.Chain, state.Next)
 	}
 	return nil
 }
@@ -179,7 +179,7 @@ func (h *history) checkBlocks(id raft.GroupID, blocks []raft.Block, from, to raf
 		next, chain = b.Next(), b.ChainAfter()
 	}
 	if !h.has(id, next, chain) {
-		return fmt.Errorf("the chain hash before %[2]d is %[1]x, which it never was", chain, next)
+		return fmt.Errorf("the chain hash before %[2]d is %[1]x, but no save produced that hash there", chain, next)
 	}
 	return nil
 }

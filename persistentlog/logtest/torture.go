@@ -166,9 +166,9 @@ func (t *torture) noted() {
 func (t *torture) excused(what string, err error) error {
 	switch {
 	case errors.Is(err, persistentlog.ErrDamaged):
-		return fmt.Errorf("%s: nothing is damaged: %w", what, err)
+		return fmt.Errorf("%s: damage was reported although nothing is damaged: %w", what, err)
 	case !t.victim.Tripped():
-		return fmt.Errorf("%s: nothing was wrong: %w", what, err)
+		return fmt.Errorf("%s: failed although no fault was injected: %w", what, err)
 	}
 	return nil
 }

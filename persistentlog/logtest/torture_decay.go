@@ -175,7 +175,7 @@ func (t *torture) staysLost(s *script, disk Victim) error {
 		return fmt.Errorf("a log that has lost its end does not open again, although there is no new damage: %w", err)
 	}
 	if !s.saysLost() {
-		err = errors.New("a log that has lost its end does not say so any more")
+		err = errors.New("a log that has lost its end no longer reports the loss")
 	}
 	return errors.Join(err, s.log.Close())
 }

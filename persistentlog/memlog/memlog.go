@@ -159,9 +159,9 @@ func (l *Log) find(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.B
 	first, next := g.spine.First(), g.spine.Next()
 	switch {
 	case from < first:
-		return nil, fmt.Errorf("memlog: group %d: %w: index %d, the log begins at %d: send a snapshot", id, persistentlog.ErrCompacted, from, first)
+		return nil, fmt.Errorf("memlog: group %d: %w: index %d: the log begins only at %d: send a snapshot", id, persistentlog.ErrCompacted, from, first)
 	case from >= next || from >= to:
-		return nil, fmt.Errorf("memlog: group %d: %w: range %d to %d, the log ends before %d", id, persistentlog.ErrUnavailable, from, to, next)
+		return nil, fmt.Errorf("memlog: group %d: %w: range %d to %d was requested, but the log ends before %d", id, persistentlog.ErrUnavailable, from, to, next)
 	}
 	at := sort.Search(len(g.blocks), func(i int) bool { return g.blocks[i].Next() > from })
 	var found []raft.Block

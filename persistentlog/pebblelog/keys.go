@@ -129,7 +129,7 @@ func parseLogRecord(b []byte) (r logRecord, err error) {
 		v[i] = binary.BigEndian.Uint64(at[1:])
 	}
 	if v[0] != logRecordVersion {
-		return r, fmt.Errorf("a log record of version %d, this version reads %d", v[0], logRecordVersion)
+		return r, fmt.Errorf("the log record has version %d, but this program reads version %d", v[0], logRecordVersion)
 	}
 	return logRecord{
 		first: raft.Index(v[1]), next: raft.Index(v[2]), commit: raft.Index(v[3]),

@@ -260,7 +260,7 @@ func (r *groupReader) runs(from, to raft.Index) (trail []raft.TermRun, err error
 		return nil, err
 	}
 	if len(trail) == 0 {
-		return nil, r.log.damaged(r.id, from, "no term run holds the index")
+		return nil, r.log.damaged(r.id, from, "no term is recorded for the index")
 	}
 	return trail, nil
 }
@@ -329,7 +329,7 @@ func (r *groupReader) lastBlock(s *persistentlog.Spine) (raft.Block, error) {
 
 func checkEnd(b raft.Block, s *persistentlog.Spine) error {
 	if b.Next() != s.Next() {
-		return fmt.Errorf("the last block ends before %d, but the log before %d", b.Next(), s.Next())
+		return fmt.Errorf("the last block ends before %d, but the log ends before %d", b.Next(), s.Next())
 	}
 	if first, last := s.TermAt(max(b.First(), s.First())), s.TermAt(b.Next()-1); first != b.Term() || last != b.Term() {
 		return fmt.Errorf("the last block has term %d, but its entries in the log have the terms %d to %d", b.Term(), first, last)

@@ -149,7 +149,7 @@ func (l *Log) checkStore(identity []byte) error {
 		return err
 	}
 	if !bytes.Equal(inside, identity) {
-		return l.damaged(0, 0, "the database belongs to another store than the identity file says")
+		return l.damaged(0, 0, "the database and the identity file belong to different stores")
 	}
 	record, err := l.read(makeKey(0, kindSaves, 0))
 	if err != nil {

@@ -230,7 +230,7 @@ func TestAnIdentityThatWasChangedIsDamage(t *testing.T) {
 	editIdentity(t, mem, func(s string) string { return strings.Replace(s, "server 7", "server 8", 1) }, true)
 	_, err := Open(testDir, testOptions(mem))
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
-	require.ErrorContains(t, err, "another store", "the checksum matches and the database says otherwise")
+	require.ErrorContains(t, err, "different stores", "the checksum matches and the database says otherwise")
 }
 
 func TestSaveNumbersRiseAndAreNeverUsedTwice(t *testing.T) {

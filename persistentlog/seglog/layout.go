@@ -59,7 +59,7 @@ func parseHeader(b []byte) (h header, err error) {
 		return h, errors.New("the checksum of the header is wrong")
 	}
 	if b[7] != FormatVersion {
-		return h, fmt.Errorf("%w: a segment of version %d, this version reads %d", persistentlog.ErrFormatVersion, b[7], FormatVersion)
+		return h, fmt.Errorf("%w: the segment has version %d, but this version reads %d", persistentlog.ErrFormatVersion, b[7], FormatVersion)
 	}
 	h.number, h.salt = binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])
 	copy(h.store[:], b[24:40])
@@ -236,7 +236,7 @@ func (p batch) each(do func(it item, offset int) error) error {
 // numbers reads an item that is count numbers.
 func (it item) numbers(count int) ([]uint64, error) {
 	if len(it.data) != 8*count {
-		return nil, fmt.Errorf("%w: an item of kind %d with %d bytes", errBadBatch, it.kind, len(it.data))
+		return nil, fmt.Errorf("%w: an item of kind %d has the wrong length, %d bytes", errBadBatch, it.kind, len(it.data))
 	}
 	values := make([]uint64, count)
 	for i := range values {

@@ -201,7 +201,7 @@ func (r *recovery) readSeal(seg, next *segment) error {
 		return storedir.Damaged(seg.path, 0, 0, "offset %d: the seal of the segment: %w", h.sealOffset, err)
 	}
 	if h.before != seg.number || h.sealSize > batchBytesMax || h.sealOffset > 1<<40 {
-		return wrong(fmt.Errorf("according to the next segment, this is segment %d", h.before))
+		return wrong(fmt.Errorf("the next segment's header, which refers to segment %d, does not match this segment", h.before))
 	}
 	raw := make([]byte, h.sealSize)
 	if err := l.readAt(seg, raw, int64(h.sealOffset)); isTooShort(err) {
@@ -275,7 +275,7 @@ func (r *recovery) places(seg *segment) error {
 			case itemPlaces, itemMovedPlace:
 				return r.log.group(it.group).index.addPart(seg, it)
 			}
-			return fmt.Errorf("%w: item of kind %d in a seal", errBadBatch, it.kind)
+			return fmt.Errorf("%w: unexpected item of kind %d in a seal", errBadBatch, it.kind)
 		})
 	}
 	if err != nil {
@@ -299,7 +299,7 @@ func (r *recovery) apply(b batch, begin int64, raw []byte) error {
 	l, head := r.log, r.log.head()
 	switch {
 	case (b.kind == batchCheckpoint) != (begin == headerSize):
-		return fmt.Errorf("%w: batch of kind %d", errBadBatch, b.kind)
+		return fmt.Errorf("%w: unexpected batch of kind %d", errBadBatch, b.kind)
 	case b.number <= r.number:
 		return fmt.Errorf("%w: save %d follows save %d", errBadBatch, b.number, r.number)
 	}

@@ -17,14 +17,14 @@ func (l *Log) restore(b batch) error {
 		if it.kind == itemGroup {
 			v, err := it.numbers(3)
 			if err != nil || n > 0 && it.group <= ids[n-1] {
-				return fmt.Errorf("%w: group %d in a checkpoint", errBadBatch, it.group)
+				return fmt.Errorf("%w: group %d in a checkpoint is invalid or out of order", errBadBatch, it.group)
 			}
 			ids = append(ids, it.group)
 			states = append(states, persistentlog.State{First: raft.Index(v[0]), Next: raft.Index(v[1]), Commit: raft.Index(v[2])})
 			return nil
 		}
 		if n == 0 || it.group != ids[n-1] {
-			return fmt.Errorf("%w: item of kind %d of group %d", errBadBatch, it.kind, it.group)
+			return fmt.Errorf("%w: unexpected item of kind %d of group %d", errBadBatch, it.kind, it.group)
 		}
 		return restoreItem(&states[n-1], it)
 	})
@@ -64,7 +64,7 @@ func restoreItem(s *persistentlog.State, it item) (err error) {
 		}
 		s.Memberships = append(s.Memberships, b)
 	default:
-		return fmt.Errorf("%w: item of kind %d in a checkpoint", errBadBatch, it.kind)
+		return fmt.Errorf("%w: unexpected item of kind %d in a checkpoint", errBadBatch, it.kind)
 	}
 	if err != nil {
 		return fmt.Errorf("%w: group %d: %w", errBadBatch, it.group, err)

@@ -94,7 +94,7 @@ func (l *Log) validate(updates []persistentlog.Update) error {
 		}
 	}
 	if bytes > batchBytesMax/2 {
-		return fmt.Errorf("%w: %d bytes of blocks in one save, at most %d", persistentlog.ErrBadUpdate, bytes, batchBytesMax/2)
+		return fmt.Errorf("%w: %d bytes of blocks in one save exceed the limit of %d", persistentlog.ErrBadUpdate, bytes, batchBytesMax/2)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()

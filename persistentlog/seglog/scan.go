@@ -132,4 +132,4 @@ func (l *Log) readHeader(seg *segment) (h header, err error) {
 	return h, nil
 }
 
-var errNoHeader = errors.New("no header of this segment")
+var errNoHeader = errors.New("the segment has no valid header")

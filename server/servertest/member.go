@@ -308,7 +308,7 @@ func (m *member) end(end func(*server.Server) error) error {
 // reopen makes of a log that is not used any more the one that the next process finds.
 func (m *member) reopen() { m.log = m.log.CrashCopy(0) }
 
-var errPower = errors.New("servertest: the power is gone")
+var errPower = errors.New("servertest: simulated power failure")
 
 // crash makes the log refuse everything before it copies the disk: what the server acknowledges until it has ended is then
 // what was durable before, as with a real power cut.

@@ -123,7 +123,7 @@ func (s *source) restore(into *state) error {
 		if head[0] != snapshotVersion && string(head[2:]) == snapshotName {
 			return fmt.Errorf("%w: version %d, but this program reads version %d; use a newer program", ErrBadSnapshot, head[0], snapshotVersion)
 		}
-		return fmt.Errorf("%w: it begins with % x, which is not the header of such a snapshot", ErrBadSnapshot, head)
+		return fmt.Errorf("%w: it begins with % x, which is not the header of a kv snapshot", ErrBadSnapshot, head)
 	}
 	count := s.number(0xcf, 8)
 	last, first := "", true
@@ -183,7 +183,7 @@ func (s *source) bin(b []byte, sizeMax uint64) []byte {
 		s.bad("unexpected byte %#x at the start of a bin value", tag)
 	}
 	if size > sizeMax {
-		s.bad("a bin value has %d bytes, at most %d are allowed", size, sizeMax)
+		s.bad("a bin value has %d bytes, but at most %d are allowed", size, sizeMax)
 	}
 	if s.err != nil {
 		return b

@@ -121,7 +121,7 @@ func lend(batch []step) ([]statemachine.Entry, [][]byte) {
 func (m *subject) settle(what string, batch []step, entries []statemachine.Entry, results [][]byte, want *recording) error {
 	for i, st := range batch {
 		if w := want.results[st.number]; string(results[i]) != string(w) {
-			return st.here(fmt.Errorf("%s: the result of %s is %s, alone it was %s", what, st, parts.Shown(results[i]), parts.Shown(w)))
+			return st.here(fmt.Errorf("%s: the result of %s is %s, but outside a batch it was %s", what, st, parts.Shown(results[i]), parts.Shown(w)))
 		}
 		if string(entries[i].Command) != string(st.entry.Command) {
 			return st.here(breaks(promiseBytes, fmt.Errorf("%s changed the bytes of %s, which it shares with the log", what, st)))

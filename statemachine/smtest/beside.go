@@ -63,7 +63,7 @@ func (s *suite) writeLater(at, ahead int, start func(write func())) error {
 	if err = errors.Join(<-written, err); err != nil {
 		return fmt.Errorf("while a snapshot was being written: %w", err)
 	}
-	if err := s.want.final.apart(rest, "the final state, without and with a snapshot that was written meanwhile"); err != nil {
+	if err := s.want.final.apart(rest, "writing a snapshot while commands were executed changed the final state"); err != nil {
 		return err
 	}
 	return s.compareCaptured(buf.Bytes(), at)
@@ -80,7 +80,7 @@ func (m *subject) playBeside(steps []step) (state, error) {
 			return state{}, st.here(err)
 		}
 		if want := m.suite.want.results[st.number]; !bytes.Equal(want, result) {
-			return state{}, st.here(fmt.Errorf("%s gives %s, without the snapshot %s", st, parts.Shown(result), parts.Shown(want)))
+			return state{}, st.here(fmt.Errorf("%s gives %s, but without the snapshot it gives %s", st, parts.Shown(result), parts.Shown(want)))
 		}
 	}
 	return m.state()

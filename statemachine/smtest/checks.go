@@ -198,7 +198,7 @@ func (s *suite) queryAfter(half int) error {
 		}
 	}
 	if err := one.finish(half); err != nil {
-		return fmt.Errorf("commands after queries differ from those without: %w", err)
+		return fmt.Errorf("commands behave differently after queries: %w", err)
 	}
 	return s.queryAndKeep(half)
 }

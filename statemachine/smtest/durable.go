@@ -124,7 +124,7 @@ func (s *suite) checkDurable() error {
 		}
 		line = append(line, next)
 	}
-	return s.want.final.apart(line[len(line)-1].state, "after the last command, and five crashes")
+	return s.want.final.apart(line[len(line)-1].state, "the final state differs after five crashes")
 }
 
 // clockPending reports whether the first run had a clock entry that comes next.

@@ -73,5 +73,5 @@ func (s *suite) restoreAndRepeat(m *subject, st step) error {
 	if !bytes.Equal(results[0], results[1]) {
 		return st.parted(fmt.Errorf("its result is %s; without the restored snapshot it is %s", parts.Shown(results[1]), parts.Shown(results[0])), states[0], states[1])
 	}
-	return states[0].apart(states[1], "the states without and with the restored snapshot")
+	return states[0].apart(states[1], "restoring the snapshot leads to a different state")
 }

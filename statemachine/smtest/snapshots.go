@@ -95,7 +95,7 @@ func (s *suite) restoreAndGoOn(stream []byte, at, used int) error {
 		return err
 	}
 	if _, hashed := m.machine.(statemachine.Hasher); !hashed && !s.options.SnapshotsVary && !bytes.Equal(stream, again) {
-		err := state{stream: stream}.apart(state{stream: again}, "the snapshot and a new snapshot of the restored state")
+		err := state{stream: stream}.apart(state{stream: again}, "the snapshot and a new snapshot of the restored state differ")
 		if at > 0 {
 			err = &located{step: s.script[at-1], hashes: hashesOf(state{stream: stream}, state{stream: again}), err: err}
 		}
@@ -132,7 +132,7 @@ func (s *suite) secondGeneration(at int) error {
 	if err != nil {
 		return err
 	}
-	return s.want.final.apart(got, "the state after the last command")
+	return s.want.final.apart(got, "the state after the last command differs")
 }
 
 // heir returns a machine that was restored from another one's snapshot, which it took after n steps.

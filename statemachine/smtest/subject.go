@@ -118,7 +118,7 @@ func (m *subject) apply(s step) ([]byte, error) {
 		return nil, breaks(promiseBytes, fmt.Errorf("Apply changed the bytes of %s, which it shares with the log", s))
 	}
 	if b, ok := m.machine.(statemachine.BoundedResults); ok && len(result) > b.ResultBytesMax() {
-		return nil, breaks(promiseBound, fmt.Errorf("Apply of %s: %w: %d bytes, and it returns %d",
+		return nil, breaks(promiseBound, fmt.Errorf("Apply of %s: %w: the result has %d bytes, but the limit is %d",
 			s, statemachine.ErrResultTooLong, len(result), b.ResultBytesMax()))
 	}
 	own := bytes.Clone(result)

@@ -19,7 +19,7 @@ const chunkTimeout = time.Second
 func (e *Endpoint) FetchChunk(ctx context.Context, from raft.Member, request transport.ChunkRequest) (transport.Chunk, error) {
 	request.BytesMax = min(request.BytesMax, transport.ChunkBytesMax)
 	if request.BytesMax < 1 || request.Offset < 0 {
-		return transport.Chunk{}, fmt.Errorf("memnet: a chunk of %d bytes at offset %d was asked for", request.BytesMax, request.Offset)
+		return transport.Chunk{}, fmt.Errorf("memnet: invalid request for a chunk of %d bytes at offset %d", request.BytesMax, request.Offset)
 	}
 	meta, err := wire.DecodeSnapshotMeta(wire.AppendSnapshotMeta(nil, request.Snapshot))
 	if err != nil {

@@ -61,7 +61,7 @@ func (e *Endpoint) Start(handler transport.Handler) error {
 	case e.started:
 		return fmt.Errorf("memnet: Start was called twice")
 	case id.id == 0:
-		return fmt.Errorf("memnet: server id 0")
+		return fmt.Errorf("memnet: the server id must not be 0")
 	case n.endpoints[id] != nil:
 		return fmt.Errorf("memnet: server %d is running already; close its transport first", id.id)
 	}
@@ -83,7 +83,7 @@ func (e *Endpoint) Send(messages []raft.Message) {
 		m := &messages[i]
 		got, size, err := n.pass(m, shared)
 		if err == nil && m.From != e.local.Server {
-			err = fmt.Errorf("memnet: a message from server %d", m.From)
+			err = fmt.Errorf("memnet: the message names a different sender, server %d", m.From)
 		}
 		if err != nil {
 			n.fail(fmt.Errorf("server %d sends %s to server %d: %w", e.local.Server, m.Type, m.To, err))

@@ -280,7 +280,7 @@ func TestMessageThatWouldNotSurviveItsEncodingIsToldOf(t *testing.T) {
 		m := beat(1, 2, 1)
 		m.First, m.Next = 5, 9
 		e.Send([]raft.Message{m})
-		require.ErrorContains(t, n.Err(), "a range without its blocks")
+		require.ErrorContains(t, n.Err(), "the range of entries is invalid or has no blocks")
 		require.NoError(t, e.Close())
 	})
 }

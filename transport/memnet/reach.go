@@ -35,7 +35,7 @@ func (n *Network) reach(e *Endpoint, w who) (*Endpoint, error) {
 			return to, nil
 		}
 		if err == nil {
-			err = fmt.Errorf("%w: server %d has store %s and not %s", transport.ErrUnreachable, w.id, to.local.Store, w.store)
+			err = fmt.Errorf("%w: server %d has store %s, not %s", transport.ErrUnreachable, w.id, to.local.Store, w.store)
 		}
 		failed = err
 	}

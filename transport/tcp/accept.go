@@ -130,7 +130,7 @@ func (t *Transport) greet(conn net.Conn, first []byte) (*session, error) {
 		return nil, err
 	}
 	if string(magic) != wire.PeerMagic {
-		return nil, fmt.Errorf("%w: a server does not begin with % x", wire.ErrMalformed, magic)
+		return nil, fmt.Errorf("%w: the first bytes, % x, are not a server's handshake", wire.ErrMalformed, magic)
 	}
 	reader := &switchReader{r: conn}
 	frames := wire.NewFrameReader(reader, wire.HandshakeBytesMax)

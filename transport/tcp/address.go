@@ -29,7 +29,7 @@ func nowhere(host string) bool {
 
 func checkLength(address string) error {
 	if len(address) > transport.AddressBytesMax {
-		return fmt.Errorf("the address has %d bytes, and the maximum is %d", len(address), transport.AddressBytesMax)
+		return fmt.Errorf("the address has %d bytes, but the maximum is %d", len(address), transport.AddressBytesMax)
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ func TestAddressIsWhereOthersCanReachAServer(t *testing.T) {
 		":7101":               "other servers cannot reach ",
 		"0.0.0.0:7101":        "other servers cannot reach ",
 		"[::]:7101":           "other servers cannot reach ",
-		strings.Repeat("a", transport.AddressBytesMax) + ":7101": "1029 bytes, and the maximum is 1024",
+		strings.Repeat("a", transport.AddressBytesMax) + ":7101": "1029 bytes, but the maximum is 1024",
 	} {
 		require.ErrorContains(t, tcp.CheckAddress(address), says, address)
 		require.ErrorContains(t, plain.CheckAddress(address), says, address)

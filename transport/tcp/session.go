@@ -159,7 +159,7 @@ func (s *session) chunk(f wire.Frame) error {
 		return err
 	}
 	if r.BytesMax < 1 || r.BytesMax > transport.ChunkBytesMax {
-		return fmt.Errorf("%w: request for a chunk of %d bytes, and the maximum is %d", wire.ErrMalformed, r.BytesMax, transport.ChunkBytesMax)
+		return fmt.Errorf("%w: request for a chunk of %d bytes, but the maximum is %d", wire.ErrMalformed, r.BytesMax, transport.ChunkBytesMax)
 	}
 	chunk, err := s.serveChunk(transport.ChunkRequest{Snapshot: r.Snapshot, Offset: r.Offset, BytesMax: r.BytesMax})
 	if err == nil && (chunk.Offset != r.Offset || len(chunk.Bytes) > r.BytesMax) {

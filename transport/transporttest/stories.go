@@ -139,7 +139,7 @@ func copiedBeforeReturn(c *script) error {
 			continue // one of connectEntries that was still on its way
 		}
 		if len(m.Blocks) != 1 || m.Blocks[0].First() != m.First || !bytes.Equal(m.Blocks[0].Bytes(), blockOf(m.First, 50).Bytes()) {
-			return fmt.Errorf("the append from index %d arrived with other blocks: %+v", m.First, m.Blocks)
+			return fmt.Errorf("the append from index %d arrived with different blocks: %+v", m.First, m.Blocks)
 		}
 	}
 	return nil
@@ -153,7 +153,7 @@ func largestBlocks(c *script) error {
 	room := blockBytesMax - raft.BlockHeaderSize - 5
 	m := appendOf(a, b, 10, room)
 	if m.Blocks[0].Size() != blockBytesMax {
-		return fmt.Errorf("the suite made a block of %d bytes", m.Blocks[0].Size())
+		return fmt.Errorf("the suite made a block of the wrong size, %d bytes", m.Blocks[0].Size())
 	}
 	err = until("a block of the largest size", func() { a.Send([]raft.Message{m}) },
 		func() bool { return b.count(raft.MessageAppendRequest) > 0 })
@@ -161,7 +161,7 @@ func largestBlocks(c *script) error {
 		return err
 	}
 	if got := b.received(raft.MessageAppendRequest)[0].Blocks[0]; !bytes.Equal(got.Bytes(), m.Blocks[0].Bytes()) {
-		return fmt.Errorf("a block of %d bytes arrived with other bytes", m.Blocks[0].Size())
+		return fmt.Errorf("a block of %d bytes arrived with different content", m.Blocks[0].Size())
 	}
 	return nil
 }
@@ -222,7 +222,7 @@ func fullReceiver(c *script) error {
 		return err
 	}
 	if n := blocked.Load(); n > 1 || b.count(raft.MessageAppendRequest) > 0 {
-		return fmt.Errorf("%d appends were delivered while one blocked", n-1)
+		return fmt.Errorf("%d appends were delivered while the handler was blocked in an earlier append", n-1)
 	}
 	b.release()
 	return until("appends after the receiver has room again", func() { a.Send([]raft.Message{appendOf(a, b, 60, 100)}) },

@@ -50,7 +50,7 @@ func onlyPeers(c *script) error {
 		}
 	}
 	if peers := a.Status().Peers; len(peers) != 1 || peers[0].ID != 3 || peers[0].Store != third.local.Store {
-		return fmt.Errorf("status names the peers %+v", peers)
+		return fmt.Errorf("status lists the wrong peers: %+v", peers)
 	}
 	c.introduce()
 	b.forget()
@@ -105,7 +105,7 @@ func panickingHandler(c *script) error {
 	defer cancel()
 	_, err = fetch(ctx, a, b, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
 	if err == nil || ctx.Err() != nil {
-		return fmt.Errorf("the chunk of a handler that panicked: %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("fetching a chunk from a handler that panics must fail without a timeout, got %v", err) //nolint:errorlint // a report of what came, not a cause
 	}
 	return connect(a, b)
 }
@@ -161,7 +161,7 @@ func chunksArrive(c *script) error {
 			return fmt.Errorf("received a chunk of %d bytes at offset %d instead of %d at %d", len(chunk.Bytes), chunk.Offset, most, len(got))
 		}
 		if from := <-froms; from.ID != a.local.Server || from.Store != a.local.Store {
-			return fmt.Errorf("the chunk was requested by server %d, store %s, according to the handler, but was requested by server %d, store %s",
+			return fmt.Errorf("the handler saw a chunk request from server %d, store %s, want server %d, store %s",
 				from.ID, from.Store, a.local.Server, a.local.Store)
 		}
 		got = append(got, chunk.Bytes...)
@@ -185,11 +185,11 @@ func chunkRefused(c *script) error {
 	other.Index = 4711
 	_, err = fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: other, BytesMax: 10})
 	if !errors.Is(err, transport.ErrChunkRefused) || !strings.Contains(err.Error(), "no snapshot at index 4711") {
-		return fmt.Errorf("a refused chunk is reported as %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("a refused chunk returned the wrong error: %v", err) //nolint:errorlint // a report of what came, not a cause
 	}
 	_, err = a.FetchChunk(context.Background(), raft.Member{ID: 77}, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
 	if !errors.Is(err, transport.ErrUnreachable) {
-		return fmt.Errorf("a chunk of an unknown peer is reported as %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("a chunk of an unknown peer returned the wrong error: %v", err) //nolint:errorlint // a report of what came, not a cause
 	}
 	chunk, err := fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
 	if err != nil || string(chunk.Bytes) != "bytes" || !chunk.Last {

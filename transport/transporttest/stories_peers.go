@@ -70,7 +70,7 @@ func sharedID(c *script) error {
 		}
 	}
 	if peers := a.Status().Peers; len(peers) != 2 || peers[0].Store != old.local.Store || peers[1].Store != fresh.local.Store {
-		return fmt.Errorf("status names the peers %+v", peers)
+		return fmt.Errorf("status lists the wrong peers: %+v", peers)
 	}
 	return oneOfTwoIsGone(a, old, fresh)
 }
@@ -121,7 +121,7 @@ func visitorIsAnswered(c *script) error {
 	a.onChunk(shelf("bytes").serve)
 	chunk, err := fetch(context.Background(), b, a, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 100})
 	if err != nil || string(chunk.Bytes) != "bytes" {
-		return fmt.Errorf("a chunk for a server without peers: %q, %v", chunk.Bytes, err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("a server without peers failed to fetch a chunk: got %q, %v", chunk.Bytes, err) //nolint:errorlint // a report of what came, not a cause
 	}
 	b.SetPeers([]raft.Member{a.member})
 	if err := errors.Join(reach(b, a), reach(a, b)); err != nil {
@@ -188,7 +188,7 @@ func movedPeer(c *script) error {
 		return fmt.Errorf("with both addresses, the old one first: %w", err)
 	}
 	if peers := a.Status().Peers; len(peers) != 1 || !peers[0].Connected {
-		return fmt.Errorf("status names the peers %+v", peers)
+		return fmt.Errorf("status lists the wrong peers: %+v", peers)
 	}
 	a.SetPeers([]raft.Member{moved.member, b.member})
 	if err := reach(a, moved); err != nil {
@@ -201,7 +201,7 @@ func movedPeer(c *script) error {
 	moved.SetPeers([]raft.Member{a.member})
 	a.SetPeers([]raft.Member{b.member})
 	if err := errors.Join(reach(moved, a), reach(a, moved)); err != nil {
-		return fmt.Errorf("answered by a server that knows only its old address: %w", err)
+		return fmt.Errorf("exchanging messages with a server that knows only its old address: %w", err)
 	}
 	return nil
 }

@@ -263,7 +263,7 @@ static void misuse(void) {
     CHECK(s == NULL);
     OK(oar_cluster_stop(c, 1)); /* what does not run */
     OK(oar_cluster_crash(c, 0));
-    SAYS(oar_cluster_leader(c, 0, &id), OAR_ERR_TIMEOUT, "0 of 3 servers run");
+    SAYS(oar_cluster_leader(c, 0, &id), OAR_ERR_TIMEOUT, "0 of 3 servers are running");
     CHECK(id == 0);
     OK(oar_cluster_start(c, 2));
     OK(oar_cluster_start(c, 0)); /* the others */

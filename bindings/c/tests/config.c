@@ -180,7 +180,7 @@ static void clients_files(void) {
     set(c, "tls.certificate", "cert-{id}.pem");
     set(c, "tls.key", "key-{id}.pem");
     set(c, "tls.authorities", "ca.pem");
-    SAYS(oar_client_open(c, NULL, &client), OAR_ERR_CONFIG, "a client needs files of its own");
+    SAYS(oar_client_open(c, NULL, &client), OAR_ERR_CONFIG, "a client needs its own signed client certificate");
     set(c, "tls.certificate", "mine.pem");
     set(c, "tls.key", "mine.key");
     SAYS(oar_client_open(c, NULL, &client), OAR_ERR_NOT_FOUND, "mine.pem");

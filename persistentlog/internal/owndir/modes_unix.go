@@ -102,7 +102,7 @@ func takeBack(root *os.Root, path string, entry fs.DirEntry, owner int) error {
 	case 0: // root could change it anyway, and nobody else can take it back
 		return nil
 	default:
-		return refuse("%s belongs to user %d, the store to user %d, and other users could write to its directory: "+
+		return refuse("%s belongs to user %d, not to the store's owner (user %d), and other users could write to its directory: "+
 			"find out who created the file, and remove it", place, its, owner)
 	}
 }

@@ -44,11 +44,11 @@ func CheckReadable(updates []persistentlog.Update) (err error) {
 func (k Kind) CheckRange(group raft.GroupID, first, next, from, to raft.Index) error {
 	switch {
 	case from < first:
-		return fmt.Errorf("%w: group %d begins at %d, asked for %d", persistentlog.ErrCompacted, group, first, from)
+		return fmt.Errorf("%w: group %d begins at %d, but index %d was requested", persistentlog.ErrCompacted, group, first, from)
 	case from >= next:
-		return fmt.Errorf("%w: group %d ends before %d, asked for %d", persistentlog.ErrUnavailable, group, next, from)
+		return fmt.Errorf("%w: group %d ends before %d, but index %d was requested", persistentlog.ErrUnavailable, group, next, from)
 	case from >= to:
-		return fmt.Errorf("%w: group %d: no entries from %d up to %d", persistentlog.ErrUnavailable, group, from, to)
+		return fmt.Errorf("%w: group %d: the requested range from %d up to %d is empty", persistentlog.ErrUnavailable, group, from, to)
 	}
 	return nil
 }

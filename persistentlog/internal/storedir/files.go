@@ -63,7 +63,7 @@ func Exists(f vfs.FS, path string) (bool, error) {
 const zerosBytes = 256 << 10
 
 // ErrStopped is the error of Pace.Prepare when the log was closed.
-var ErrStopped = errors.New("closed meanwhile")
+var ErrStopped = errors.New("the log was closed during the operation")
 
 // WriteZeros makes a file of zeros that is written and synced all the way: a sync of a file that grows has to record its
 // new length and the blocks it got, preallocated or not, and a sync within written blocks only writes the data. It is synced

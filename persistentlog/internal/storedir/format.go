@@ -67,7 +67,7 @@ func (k Kind) vacant(dir string, names, own []string) error {
 		}
 	}
 	if foreign != "" && (!slices.Contains(own, foreign) || !unfinished) {
-		return fmt.Errorf("%s: format %s: the directory is not empty, it has %s (use an empty directory)", k.Name, dir, foreign)
+		return fmt.Errorf("%s: format %s: the directory is not empty: it contains %s (use an empty directory)", k.Name, dir, foreign)
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func (k Kind) Lock(f vfs.FS, dir string) (io.Closer, error) {
 func (k Kind) notLocked(dir string, err error) error {
 	var busy *owndir.InUseError
 	if errors.As(err, &busy) {
-		return fmt.Errorf("%w: %s: %w (a directory serves one server: stop it first, or use another directory)",
+		return fmt.Errorf("%w: %s: %w (a directory serves one server: stop the other server first, or use another directory)",
 			persistentlog.ErrInUse, dir, err)
 	}
 	return fmt.Errorf("%s: %s cannot be written: %w", k.Name, dir, err)

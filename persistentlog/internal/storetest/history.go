@@ -144,7 +144,7 @@ func (h *History) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) err
 	want, tried := h.want[id], h.tried[id]
 	// Compaction need not be durable.
 	if want.next > 0 && got.first > want.first {
-		return fmt.Errorf("the log begins at %d, and only what is before %d was dropped", got.first, want.first)
+		return fmt.Errorf("the log begins at %d, but only entries before %d were dropped", got.first, want.first)
 	}
 	got.first, want.first, tried.first = 0, 0, 0
 	want.next, tried.next = max(want.next, 1), max(tried.next, 1) // a group that was never saved

@@ -215,7 +215,7 @@ func (h *History) fill(l persistentlog.PersistentLog, d *SmallDisk, plain Opener
 	_, _ = room.Look(entriesUnderWay) // after it the reserve is whole
 	state, err := room.Look(entriesUnderWay)
 	if err != nil || state.Reserve < state.ReserveMax || state.Reserve == 0 {
-		return fmt.Errorf("the reserve is not whole: %+v, %w", state, err)
+		return fmt.Errorf("the reserve is incomplete: %+v, %w", state, err)
 	}
 	before := d.Taken()
 	d.TakeAllIn(h.RNG.IntN(150))
@@ -230,11 +230,11 @@ func (h *History) fill(l persistentlog.PersistentLog, d *SmallDisk, plain Opener
 	select {
 	case <-alarm: // at once, but the write may be one of a goroutine of the log
 	case <-time.After(time.Minute):
-		return errors.New("a write found no room, and nobody was told")
+		return errors.New("a write ran out of space, but the store raised no alarm")
 	}
 	// The log itself may have freed a file since: then the reserve is whole again.
 	if state, err = room.Look(entriesUnderWay); err != nil || !state.Full && state.Reserve < state.ReserveMax {
-		return fmt.Errorf("the disk is full, and is not said to be: %+v, %w", state, err)
+		return fmt.Errorf("the disk is full, but the store does not report it: %+v, %w", state, err)
 	}
 	left := d.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: h.RNG.IntN(101), RNG: h.RNG})
 	if err := h.Check(func() (persistentlog.PersistentLog, error) { return plain(left) }); err != nil {
@@ -251,7 +251,7 @@ func (h *History) failSync(l persistentlog.PersistentLog, d *SmallDisk) error {
 	d.FailSyncs(nil)
 	again := l.Save([]persistentlog.Update{{Group: 9, Hard: &raft.HardState{Term: 2}}})
 	if !errors.Is(err, persistentlog.ErrFenced) || !errors.Is(again, persistentlog.ErrFenced) {
-		return fmt.Errorf("saves after a sync that found no room: %w, then %w", err, again)
+		return fmt.Errorf("after a sync ran out of space, both saves must return ErrFenced: got %w and %w", err, again)
 	}
 	return nil
 }

@@ -102,7 +102,7 @@ func (s *Store) CrashInSave(updates []persistentlog.Update, seed uint64) error {
 }
 
 // ErrDisk is the error of a disk that fails.
-var ErrDisk = errors.New("the disk gave up")
+var ErrDisk = errors.New("simulated disk failure")
 
 // FailNextSave lets every sync fail from now on.
 func (s *Store) FailNextSave() error {

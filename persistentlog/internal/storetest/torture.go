@@ -71,7 +71,7 @@ func (h *History) live(mem *vfs.MemFS, seed uint64, life int, open Opener) (left
 		}
 	}
 	if !lost.Load() {
-		return nil, cfg, errors.New("the disk is there and the store failed")
+		return nil, cfg, errors.New("the store failed although the disk did not")
 	}
 	return left, cfg, nil
 }

@@ -154,7 +154,7 @@ func (k *connection) request(raw []byte) error {
 	}
 	if r.Method == wire.MethodPropose && r.Session == 0 && r.Sequence|r.Floor != 0 {
 		// A client that has lost its session's id: a retry would be executed again.
-		err := fmt.Errorf("%w: a sequence or a floor without a session", wire.ErrMalformed)
+		err := fmt.Errorf("%w: a sequence number or floor requires a session", wire.ErrMalformed)
 		k.respond(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
 		return nil
 	}
@@ -164,7 +164,7 @@ func (k *connection) request(raw []byte) error {
 		return k.cold(&r)
 	case wire.MethodSessionClose, wire.MethodSessionKeep:
 		if r.Session == 0 { // as a proposal it would open a session
-			err := fmt.Errorf("%w: %s: the session is 0", wire.ErrMalformed, r.Method)
+			err := fmt.Errorf("%w: %s: the session must not be 0", wire.ErrMalformed, r.Method)
 			k.respond(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
 			return nil
 		}
