@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// Backup writes a backup of the cluster to a writer. It contains all writes acknowledged before the call. The cluster
-// continues to serve. backup.CreateFile writes a file that appears only when it is complete:
+// Backup writes a backup of the cluster to a writer. The backup contains all writes acknowledged before the call. The
+// cluster continues to serve. backup.CreateFile writes a file that appears only when it is complete:
 //
 //	err := backup.CreateFile("daily.backup", func(to io.Writer) error {
 //		_, err := node.Backup(ctx, to)
@@ -22,8 +22,8 @@ func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
 
 // Restore starts the first server of a new cluster with the state of a backup file; the others Join it. Choose a new
 // name for Options.Cluster, because servers of the old cluster may still run. Call Restore once, and Start from then
-// on. The error matches ErrStoreExists if Dir holds a store. After an error Dir is as it was; a Restore that was
-// interrupted can be repeated.
+// on. The error matches ErrStoreExists if Dir holds a store. After an error Dir is unchanged. You can repeat an
+// interrupted Restore.
 func Restore(o Options, file string) (*Node, error) {
 	if err := o.check(true); err != nil {
 		return nil, err
@@ -44,8 +44,8 @@ type SetBackOptions = config.SetBackOptions
 // SetBack replaces the state of the running cluster with the state in a backup file. All writes that are not in the
 // backup are lost. The members stay, and all of them must be reachable.
 //
-// One server tries the backup first. If its state machine cannot restore it, that server stops, and must be started
-// again. After an error the cluster's state is unchanged, unless the error matches client.ErrUnknown.
+// One server test-restores the backup first. If its state machine cannot restore the backup, that server stops and must
+// be restarted. After an error the cluster's state is unchanged, unless the error matches client.ErrUnknown.
 func (n *Node) SetBack(ctx context.Context, file string, o SetBackOptions) error {
 	_, err := config.SetBack(ctx, n.client, file, o)
 	return err

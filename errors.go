@@ -22,7 +22,7 @@ var (
 	ErrNoStore = persistentlog.ErrNotFormatted
 	// ErrStoreExists reports that Create found a store: use Start.
 	ErrStoreExists = persistentlog.ErrFormatted
-	// ErrMemberExists reports that Join found a member with this id and another store. See Options.ReplaceDisk.
+	// ErrMemberExists reports that Join found a member with this id but a different store. See Options.ReplaceDisk.
 	ErrMemberExists = errors.New("oarlock: the id belongs to a member with another store")
 )
 

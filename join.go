@@ -13,7 +13,7 @@ import (
 
 // Join starts a server and adds it to a running cluster. Pass the addresses of one or more of its servers. It
 // returns when the server is a voter. You may call it at every start: an existing member simply restarts. If ctx ends
-// first, call Join again. The error matches ErrMemberExists if the cluster knows the id with another store: see
+// first, call Join again. The error matches ErrMemberExists if a member already has this id with a different store: see
 // Options.ReplaceDisk.
 func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
 	if err := o.check(true); err != nil {

@@ -88,8 +88,8 @@ func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 	return a.Result, nil
 }
 
-// Read calls read with the node's state, which is as recent as for Node.Query. Commands wait meanwhile: copy what you
-// need, keep no reference, change nothing.
+// Read calls read with the node's state, which is as recent as for Node.Query. Commands are blocked while read runs.
+// Copy the data you need; do not modify the state or keep references to it.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
 	m.mu.Lock()
 	m.readSeq++

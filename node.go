@@ -112,8 +112,8 @@ func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return n.client.Propose(ctx, command)
 }
 
-// Query reads from this node's state machine. The answer includes all writes acknowledged before the call, unless a
-// Consistency asks for less. It waits for a leader until ctx ends. An error has no effect on the state; call again.
+// Query reads from this node's state machine. The answer includes all writes acknowledged before the call, unless you
+// pass a weaker Consistency. It waits for a leader until ctx ends. An error has no effect on the state; call again.
 func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consistency) (result []byte, err error) {
 	err = patiently(ctx, func() (err error) {
 		result, err = n.server.Query(ctx, raft.DefaultGroup, query, consistency...)
@@ -122,7 +122,7 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consisten
 	return result, err
 }
 
-// TransferLeadership moves leadership to a voter, or to the best one if to is 0, before maintenance.
+// TransferLeadership moves leadership to a voter, or to the best voter if to is 0. Use it before maintenance.
 func (n *Node) TransferLeadership(ctx context.Context, to ServerID) error {
 	return n.client.TransferLeadership(ctx, to)
 }

@@ -42,8 +42,8 @@ type Options struct {
 	file *config.Config // what Load has read
 }
 
-// TLS names the files of a node's certificate, its key, and the authorities that the certificates of all servers and
-// clients are signed by. All are PEM files. docs/operations.md says which names a certificate needs.
+// TLS names three PEM files: the node's certificate, its key, and the certificate authorities for all servers and
+// clients. docs/operations.md says which names a certificate needs.
 type TLS struct{ Certificate, Key, Authorities string }
 
 // Load reads a cluster file and returns the options of one of its servers. Set Machine before you pass them to Start.

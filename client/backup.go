@@ -27,8 +27,8 @@ type BackupOptions struct {
 	// BytesPerSecondMax limits how fast the backup is read, to reduce the load on the cluster. 0 means no limit. The
 	// minimum is 64 KiB, because a server closes a backup that is not read for a minute.
 	BytesPerSecondMax int64
-	// Progress, if it is set, is called after each part: how many bytes were written, and about how many there will
-	// be. It is called on the goroutine of Backup.
+	// Progress, if it is set, is called after each part with the bytes written and the estimated total. It is called on
+	// the goroutine of Backup.
 	Progress func(done, total int64)
 }
 
@@ -36,11 +36,11 @@ type BackupOptions struct {
 const backupLeaderMax = 10 * time.Second
 
 // Backup writes a backup of the group to a writer. It contains every write that was acknowledged before the call. The
-// servers continue to serve. It needs a leader, for which it waits up to 10 s, and memory for a few MiB.
+// servers continue to serve. Backup waits up to 10 s for a leader, and uses a few MiB of memory.
 //
-// After an error, what was written is not a complete backup: begin again. If the connection is lost, Backup tries to
-// reconnect for 45 s, and continues where it stopped. Backup ends with ctx; Close does not end it. backup.CreateFile
-// writes a file safely, and config.Config.Restore makes the first server of a new cluster from it.
+// After an error, the output is incomplete: start a new backup. If the connection is lost, Backup tries to
+// reconnect for 45 s, and continues where it stopped. Cancel ctx to stop Backup; Close does not stop it.
+// backup.CreateFile writes a file safely, and config.Config.Restore makes the first server of a new cluster from it.
 func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (backup.Info, error) {
 	if rate := o.BytesPerSecondMax; rate != 0 && rate < backupRateMin {
 		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)

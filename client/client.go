@@ -40,8 +40,8 @@ type Options struct {
 	Addresses map[raft.ServerID]string
 	// Group is the group for all calls. Default: raft.DefaultGroup.
 	Group raft.GroupID
-	// Cluster is the id of the cluster. The client refuses all others. If it is zero, the client accepts the cluster of
-	// the first server that answers.
+	// Cluster is the id of the cluster. The client refuses servers of other clusters. If Cluster is zero, the client
+	// accepts the cluster of the first server that answers.
 	Cluster raft.ClusterID
 	// Dial connects to an address. Default: plain TCP. Use config.ClientDial for TLS. It is called on its own
 	// goroutine, and must return when ctx ends.
@@ -49,15 +49,15 @@ type Options struct {
 
 	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
 	ReadFrom ReadFrom
-	// Sessionless uses no session. Then more than 256 proposals can wait at the same time, but a proposal whose connection
-	// is lost ends with ErrUnknown.
+	// Sessionless disables the session. This way more than 256 proposals can wait at the same time, but a proposal
+	// whose connection is lost ends with ErrUnknown.
 	Sessionless bool
 	// OutstandingMax is the maximum number of unanswered proposals without a session, and of unanswered queries.
 	// Default: 1024 each. Further calls wait. A session allows 256 proposals.
 	OutstandingMax int
 	// OutstandingBytesMax is the maximum size of all unanswered proposals together. Default: 12 MiB.
 	OutstandingBytesMax int
-	// SubmittedBytesMax is the maximum memory of unanswered calls of Submit, which returns ErrBusy for further ones.
+	// SubmittedBytesMax limits the memory used by unanswered Submit calls. Above the limit, Submit returns ErrBusy.
 	// Default: 256 MiB. Methods that wait are not limited.
 	SubmittedBytesMax int64
 	// ResponseBytesMax is the maximum size of an answer. Default: 4 MiB. A longer one closes the connection.
@@ -65,7 +65,7 @@ type Options struct {
 	// DialTimeout is the time limit for connecting, up to the server's first answer. Default: 3 s.
 	DialTimeout time.Duration
 	// SilenceMax is how long a server may leave calls and pings unanswered before its connection is closed. Default: 3
-	// s. The client asks other servers long before that.
+	// s. The client asks other servers long before this timeout.
 	SilenceMax time.Duration
 	// BackoffMin and BackoffMax limit the pause after all servers have failed. Default: 10 ms and 250 ms.
 	BackoffMin, BackoffMax time.Duration
@@ -133,7 +133,7 @@ type Client struct {
 	running sync.WaitGroup
 }
 
-// New returns a client. It connects with the first call, and opens a session with the first Propose.
+// New returns a client. It connects on the first call, and opens a session on the first Propose.
 func New(o Options) (*Client, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
@@ -166,7 +166,7 @@ func New(o Options) (*Client, error) {
 
 // Propose executes a command at most once, and returns its result. It retries until ctx ends, so give ctx a deadline.
 // Do not change command until it returns. The package comment shows what an error means. If ctx ends, the error also
-// matches that of ctx.
+// matches ctx.Err().
 func (c *Client) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return c.call(ctx, OpPropose, command)
 }
@@ -178,8 +178,9 @@ func (c *Client) Query(ctx context.Context, query []byte, consistency ...Consist
 	return c.call(ctx, OpQuery, query, consistency...)
 }
 
-// Seen returns the highest log index that an answer to this client has included, or 0. A Bounded query of another
-// client with this MinIndex sees at least the same state. Commands that end with an error do not increase it.
+// Seen returns the highest log index reflected in any answer to this client, or 0. Another client can pass it as
+// MinIndex of a Bounded query to read a state at least as recent. Commands that end with an error do not increase the
+// index.
 func (c *Client) Seen() raft.Index {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -73,7 +73,7 @@ type CoreOptions struct {
 	ByID map[raft.ServerID]string
 	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
 	ReadFrom ReadFrom
-	// Sessionless uses no session: a proposal whose connection is lost is not repeated, and ends with ErrUnknown.
+	// Sessionless disables the session: a proposal whose connection is lost is not repeated, and ends with ErrUnknown.
 	Sessionless bool
 	// OutstandingMax is the maximum number of unanswered proposals outside of a session, and of unanswered queries.
 	// Default: 1024 each. Further calls wait. A session allows 256 proposals.
@@ -83,7 +83,7 @@ type CoreOptions struct {
 	// DialTimeout is the time limit for connecting, up to the server's first answer. Default: 3 s.
 	DialTimeout time.Duration
 	// SilenceMax is how long a server may leave calls and pings unanswered before its connection is closed. Default: 3
-	// s. The core asks other servers long before that.
+	// s. The core asks other servers long before this timeout.
 	SilenceMax time.Duration
 	// BackoffMin and BackoffMax limit the pause after all servers have failed. Default: 10 ms and 250 ms. The pause
 	// doubles each time, and has a random part.
@@ -142,7 +142,7 @@ func (o CoreOptions) Validate() error {
 	return nil
 }
 
-// NewCore returns a Core without connections. The error is that of CoreOptions.Validate.
+// NewCore returns a Core without connections. Any error comes from CoreOptions.Validate.
 //
 // Deprecated: Use clientcore.NewCore.
 func NewCore(o CoreOptions) (*Core, error) {
@@ -174,7 +174,7 @@ func NewCore(o CoreOptions) (*Core, error) {
 }
 
 // Start begins a call. When the call ends, which may be at once, Actions.Dones reports it with tag. Do not change body
-// until then. consistency is only for OpQuery, and at most one value.
+// until then. consistency applies only to OpQuery; pass at most one value.
 func (c *Core) Start(now time.Duration, op Op, body []byte, tag any, consistency ...Consistency) Handle {
 	c.turn(now)
 	k := c.newCall(op)

@@ -9,12 +9,12 @@ type ConnID uint64
 //
 // Deprecated: Use clientcore.Actions.
 type Actions struct {
-	// Hangups are connections, or attempts to connect, to close. The Core ignores further events of them.
+	// Hangups are connections, or attempts to connect, to close. The Core ignores further events for them.
 	Hangups []ConnID
 	// Dials are connections to make. Report Connected or Disconnected for each.
 	Dials []Dial
 	// Writable are connections that have something to write: get it with TakeOutput. A connection may be listed again
-	// before you have done that.
+	// before you have taken its output.
 	Writable []ConnID
 	// Dones are calls that have ended. Each call ends once.
 	Dones []Done

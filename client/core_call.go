@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// Op is the kind of a call that Submit begins. Each kind does what the method of Client with its name does.
+// Op is the kind of a call that Submit begins. Each kind corresponds to the Client method of the same name.
 type Op uint8
 
 const (

@@ -25,8 +25,8 @@ const (
 	// ReadLeader sends queries to the leader. A Stale query goes to the server that the client is connected to.
 	ReadLeader ReadFrom = 0
 	// ReadAny sends queries to a random server, over a separate connection, and spreads the load of many clients. After
-	// some minutes, or if the server fails, the client chooses another one. Every consistency is possible: a server that
-	// is not leader first asks the leader what it must have executed.
+	// some minutes, or if the server fails, the client chooses another one. Every consistency level works: a non-leader
+	// first asks the leader for the read index.
 	ReadAny ReadFrom = 1
 )
 
@@ -176,5 +176,5 @@ func (c *Core) moveOn(r *route) {
 	}
 }
 
-// Seen returns the highest log index that an answer to this client has included. See Client.Seen.
+// Seen returns the highest log index reflected in any answer to this client. See Client.Seen.
 func (c *Core) Seen() raft.Index { return c.seen }

@@ -24,7 +24,7 @@ var (
 	ErrFenced         = wire.ErrFenced         // the replica has stopped after a failure, which the text names; the others continue
 	ErrNotReady       = wire.ErrNotReady       // the server waits for initial members, or to be added; the text says which
 	ErrNoGroup        = wire.ErrNoGroup        // the server does not have that group
-	ErrSessionExpired = wire.ErrSessionExpired // the session was not used for too long, or there were too many newer ones
+	ErrSessionExpired = wire.ErrSessionExpired // the session was idle for too long, or there were too many newer ones
 	ErrSequence       = wire.ErrSequence       // the number is outside of the session's window, or the session keeps too many results
 	ErrChangeOpen     = wire.ErrChangeOpen     // another membership change is in progress
 	ErrChangeUnsafe   = wire.ErrChangeUnsafe   // the change could cost the group its majority; Forced skips this check
@@ -44,5 +44,5 @@ var (
 	ErrTransferTarget   = wire.ErrTransferTarget   // the chosen server cannot become leader, or no other one can
 )
 
-// ErrStuck is matched by what Close returns when a connection does not end in time. Close may then be called again.
+// ErrStuck means that Close timed out waiting for a connection to end. You may call Close again.
 var ErrStuck = errors.New("client: close: a connection did not end in time")

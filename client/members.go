@@ -14,7 +14,7 @@ import (
 //
 // Check errors in this order:
 //
-//   - ErrUnknown: the change may have begun, and then continues. Members shows the result.
+//   - ErrUnknown: the change may have begun; if so, it continues. Members shows the result.
 //   - ErrChangeGivenUp: a new server did not catch up, or the change was cancelled. The group has its old members.
 //   - ErrChangeImpossible, ErrChangeOpen, ErrChangeMoved, ErrChangeUnsafe, ErrNotSent: nothing was changed.
 func (c *Client) ChangeMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipAt, error) {
@@ -26,7 +26,7 @@ func (c *Client) ChangeMembership(ctx context.Context, change raft.MembershipCha
 }
 
 // PlanMembership returns what ChangeMembership would do now, without changing anything. If the leader would refuse the
-// change, the plan's Refused says why. If that matches ErrBusy, the reason is temporary: try again.
+// change, the plan's Refused says why. If Refused matches ErrBusy, the reason is temporary: try again.
 func (c *Client) PlanMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipPlan, error) {
 	raw, err := c.call(ctx, OpPlanMembership, AppendChange(nil, change))
 	if err != nil {
@@ -35,7 +35,8 @@ func (c *Client) PlanMembership(ctx context.Context, change raft.MembershipChang
 	return ParsePlan(raw)
 }
 
-// Members returns the committed membership, at a moment after the call began. It shows a change that is in progress.
+// Members returns the committed membership as of some moment after the call began. It shows a change that is in
+// progress.
 func (c *Client) Members(ctx context.Context) (raft.MembershipAt, error) {
 	raw, err := c.call(ctx, OpMembers, nil)
 	if err != nil {

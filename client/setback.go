@@ -40,9 +40,9 @@ const (
 //
 // state is a backup.Reader, and info its Info. For a backup with history, both come from server.Replay.
 //
-// One server tries the state first. If its state machine cannot restore it, that server stops, and must be started
-// again. After an error the group's state is unchanged, unless the error matches ErrUnknown. SetBack follows changes of
-// the leader, and takes effect at most once. Cancel ctx to stop it; Close does not stop it.
+// One server test-restores the state first. If its state machine cannot restore the state, that server stops and must
+// be restarted. After an error the group's state is unchanged, unless the error matches ErrUnknown. SetBack follows
+// changes of the leader, and takes effect at most once. Cancel ctx to stop it; Close does not stop it.
 func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader, o SetBackOptions) (raft.Index, error) {
 	meta := info.Snapshot
 	switch {

@@ -8,12 +8,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// TakeSnapshot makes the server at address take a snapshot now, and returns the last log entry that it includes. It
+// TakeSnapshot makes the server at address take a snapshot now, and returns the index of the snapshot's last entry. It
 // waits until the snapshot is durable, which can take long for a large state. If the newest snapshot is up to date, the
 // server takes none. No leader is needed. If the error matches ErrSnapshot, the snapshot failed, but the server keeps
 // running.
-//
-// If the error matches ErrSnapshot, the server could not take one, and runs on.
 func (c *Client) TakeSnapshot(ctx context.Context, address string) (raft.Index, error) {
 	k, err := c.dialPlain(ctx, address)
 	if err != nil {

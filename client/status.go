@@ -37,10 +37,10 @@ type GroupStatus struct {
 	Term raft.Term
 	// Leader is the leader of that term, or 0 if the server knows none.
 	Leader raft.ServerID
-	// LeaderAddress is the address of the leader for clients if the server knows it, otherwise the one for other servers.
+	// LeaderAddress is the leader's client address if known, otherwise its peer address.
 	// It is empty if neither is known.
 	LeaderAddress string
-	// First and Next limit the log: it holds the entries from First to Next - 1.
+	// First and Next are the bounds of the log: it holds the entries from First to Next - 1.
 	First, Next raft.Index
 	// Commit is the last entry that the server knows to be committed. Applied is the last one that its state machine has
 	// executed.
@@ -51,7 +51,7 @@ type GroupStatus struct {
 	Missing []raft.ServerID
 	// Fenced is the failure after which the replica stopped. It is empty if the replica runs.
 	Fenced string
-	// Refusal says why another server rejects messages of this one, and what to do. It is empty if none does.
+	// Refusal says why another server rejects this server's messages, and what to do. It is empty if none does.
 	Refusal string
 	// Membership is the newest membership that the server knows. It is committed if its index is at most Commit.
 	// Client.Members returns the committed one.
@@ -63,15 +63,15 @@ type GroupStatus struct {
 	// Transferring is true while this leader transfers leadership. Successor is the new leader, or 0 until one is chosen.
 	Transferring bool
 	Successor    raft.ServerID
-	// Priority is the server's priority in the configuration. Leadership goes to a higher one.
+	// Priority is the server's priority in the configuration. Leadership moves to a server with a higher priority.
 	Priority uint8
 	// Progress has the state of the other members. Only a leader reports it.
 	Progress []Progress
 	// LostData is true if the server's store has lost data that the server had acknowledged. The server does not vote
 	// until its store is replaced. Refusal says what to do.
 	LostData bool
-	// NoSnapshot says why the server cannot restore its state machine from its own disk, and therefore waits for the
-	// leader's snapshot. It is empty if the server can.
+	// NoSnapshot says why the server cannot restore its state machine from its own disk. Such a server waits for the
+	// leader's snapshot. NoSnapshot is empty otherwise.
 	NoSnapshot string
 	// LastTerm is the term of the last log entry. Elections compare logs by LastTerm, then by Next. It is 0 for old
 	// versions of the server.
@@ -96,8 +96,8 @@ type Progress struct {
 	CaughtUp bool
 	// Left is true if the server has been removed, and the leader is still notifying it.
 	Left bool
-	// Applied is the last entry that the member's state machine has executed, or 0 if that is not known. Executing is true
-	// if it is behind what was committed an election timeout ago, for example after a restart.
+	// Applied is the last entry that the member's state machine has executed, or 0 if that is not known. Executing is
+	// true if Applied is below the commit index of an election timeout ago, for example after a restart.
 	Applied   raft.Index
 	Executing bool
 }

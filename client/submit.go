@@ -13,11 +13,11 @@ type Completion interface {
 }
 
 // Submit begins a call without waiting for its answer, which goes to done. op selects the kind of call and its errors.
-// consistency is only for OpQuery, and at most one value. Do not change body until done was called.
+// consistency applies only to OpQuery; pass at most one value. Do not change body until done is called.
 //
-// The call has no deadline: it ends when it is answered, by Cancel or by Close. If the error of Submit matches
-// ErrMalformed, or ErrBusy because too much is unanswered (Options.SubmittedBytesMax), the call did not begin, and done is
-// not called. Any other error is a bug of this package: the client has stopped, and done may have been called.
+// The call has no deadline: it ends when it is answered, by Cancel or by Close. If Submit's error matches ErrMalformed
+// or ErrBusy (Options.SubmittedBytesMax is reached), the call did not begin, and done is not called. Any other error is
+// a bug of this package: the client has stopped, and done may have been called.
 func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Consistency) (Handle, error) {
 	_, err := oneConsistency(op, consistency)
 	switch {
@@ -55,8 +55,8 @@ func (s *submission) Complete(result []byte, err error) {
 	s.done.Complete(result, err)
 }
 
-// Cancel ends a call. Its error matches cause, and ErrUnknown if the command may have been sent, otherwise ErrNotSent.
-// Cancel does nothing if the call has ended.
+// Cancel ends a call. The call's error matches cause. It also matches ErrUnknown if the command may have been sent,
+// otherwise ErrNotSent. Cancel does nothing if the call has ended.
 func (c *Client) Cancel(h Handle, cause error) error { return c.cancel(h, cause) }
 
 // ended is a call whose Completion is to be told once the client's lock is free.

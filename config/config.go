@@ -54,26 +54,26 @@ type Member struct {
 	// ClientAddress is a separate address for clients. Without it, clients use Address. With TLS, clients cannot connect
 	// without it.
 	ClientAddress string
-	// Data is the data directory. A relative path starts at the folder of the configuration file.
+	// Data is the data directory. A relative path is resolved against the folder of the configuration file.
 	Data string
 	// Founder is true for the initial members of the cluster, and false for a server that was added later.
 	Founder bool
-	// Priority attracts leadership: a leader transfers leadership to a voter with a higher priority when that one has
-	// caught up.
+	// Priority sets the preferred leader: leadership moves to a voter with a higher priority once that voter has caught
+	// up.
 	Priority uint8
 }
 
 // Timing has the timeouts and intervals of a server: the keys of [timing].
 type Timing struct {
-	// ElectionTimeoutMin and ElectionTimeoutMax limit the random time without a leader after which a server starts an
-	// election.
+	// ElectionTimeoutMin and ElectionTimeoutMax bound the random election timeout: how long a server waits for a leader
+	// before it starts an election.
 	ElectionTimeoutMin time.Duration
 	ElectionTimeoutMax time.Duration
 	// HeartbeatInterval is how often an idle leader sends heartbeats: at most a third of ElectionTimeoutMin.
 	HeartbeatInterval time.Duration
 	// CloseTimeout is the longest time that Server.Close takes.
 	CloseTimeout time.Duration
-	// JoinTimeout is how long a new voter may be unreachable before the membership change is given up.
+	// JoinTimeout is how long a new voter may be unreachable before the membership change is aborted.
 	JoinTimeout time.Duration
 	// ClockDriftPPM is the maximum difference, in millionths, between the rates of any two servers' clocks. 0 turns lease
 	// reads off.
@@ -88,13 +88,14 @@ type Log struct {
 	CacheBytes    int
 	OpenFilesMax  int
 	SegmentBytes  int
-	// Repair lets a server replace its own store if that is damaged: see Config.Repair.
+	// Repair lets a server replace its own store if the store is damaged: see Config.Repair.
 	Repair bool
 }
 
 // Snapshots says when a server takes snapshots: the keys of [snapshots].
 type Snapshots struct {
-	// ReplayTime triggers a snapshot when the state machine has spent this time on the commands since the last one.
+	// ReplayTime triggers a snapshot when the state machine has spent this much time executing commands since the last
+	// snapshot.
 	ReplayTime time.Duration
 	// LogBytes is how much log a server executes between two snapshots.
 	LogBytes int64
@@ -172,7 +173,7 @@ func Load(path string) (*Config, error) {
 }
 
 // Parse reads and validates the content of a configuration file. Errors name path, and relative paths in the content
-// start at its folder. Nothing is read from path.
+// are resolved against the folder of path. Nothing is read from path.
 func Parse(path string, content []byte) (*Config, error) {
 	c := Default()
 	c.path = path
@@ -210,7 +211,7 @@ func (c *Config) Member(id raft.ServerID) (Member, error) {
 		id, strings.Join(known, ", "))}
 }
 
-// ClientAddresses returns the address of each member for clients, as client.Options.Addresses takes them.
+// ClientAddresses returns each member's client address, for use as client.Options.Addresses.
 func (c *Config) ClientAddresses() map[raft.ServerID]string {
 	addresses := make(map[raft.ServerID]string, len(c.Members))
 	for _, m := range c.Members {
@@ -233,7 +234,7 @@ func (c *Config) TLSFor(m Member) TLS {
 	return TLS{Certificate: name(c.TLS.Certificate), Key: name(c.TLS.Key), Authorities: name(c.TLS.Authorities)}
 }
 
-// Founders returns the initial members of the cluster, sorted by id, as server.GroupOptions takes them. It returns none
+// Founders returns the initial members of the cluster, sorted by id, for use in server.GroupOptions. It returns none
 // for a member that was added later.
 func (c *Config) Founders(m Member) []raft.Member {
 	if !m.Founder {

@@ -18,7 +18,7 @@ const joinedName = "joined"
 const joinedText = "This server joins an existing cluster: it never bootstraps one, whatever the configuration says.\n"
 
 // FormatJoining creates the store of a server that joins an existing cluster: a new member, or a member that has lost
-// its disk, even if it is an initial one. The server then waits until it is added or its store is replaced
+// its disk, even if it was an initial member. The server then waits until it is added or its store is replaced
 // (client.Client.ChangeMembership). If FormatJoining is interrupted, call it again: Format refuses the directory.
 func (c *Config) FormatJoining(id raft.ServerID) error {
 	m, err := c.Member(id)
@@ -103,8 +103,8 @@ func writeDurably(path, text string) error {
 	return nil
 }
 
-// AddMember adds a member with Founder = false to the configuration. If that came from a file, AddMember also appends
-// the member to the file.
+// AddMember adds a member with Founder = false to the configuration. If the configuration came from a file, AddMember
+// also appends the member to the file.
 func (c *Config) AddMember(m Member) error {
 	m.Founder = false
 	next := c.Clone()

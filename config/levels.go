@@ -109,8 +109,9 @@ func (l Levels) Of(part string) slog.Level {
 	return l.otherwise
 }
 
-// Handler returns a handler that passes a log line to next if its component has that level. The attribute "component"
-// of the logger or the line names the component. Lines without it have the level for all others.
+// Handler returns a handler that passes a log line to next if the line's level is enabled for its component. The
+// attribute "component" of the logger or the line names the component. Lines without this attribute use the default
+// level.
 func (l Levels) Handler(next slog.Handler) slog.Handler {
 	return &levelHandler{levels: l, next: next}
 }

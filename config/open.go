@@ -106,8 +106,8 @@ type Server struct {
 // logger may be nil. Use Levels.Handler to honour OARLOCK_LOG. The server never waits for the logger: if it is too slow
 // or fails, lines are lost, and their number is logged later.
 //
-// The error matches persistentlog.ErrNotFormatted if there is no store in the data directory. Then check that its disk
-// is mounted, before you call Format.
+// The error matches persistentlog.ErrNotFormatted if there is no store in the data directory. In that case, check that
+// the disk is mounted before you call Format.
 func (c *Config) OpenServer(id raft.ServerID, machine statemachine.StateMachine, logger *slog.Logger) (*Server, error) {
 	return c.OpenServerWith(id, machine, logger, nil)
 }

@@ -44,10 +44,10 @@ type storePair struct {
 	New string `json:"new"`
 }
 
-// Repair replaces the damaged store of a member whose server is stopped. It first asks the leader, until ctx ends:
-// without a majority of other servers, the damaged store may be needed to recover the cluster. Then it moves the store
-// into the directory `damaged` of the data directory, and formats a new one. When the server is started, the others
-// fill the new store.
+// Repair replaces the damaged store of a member whose server is stopped. It first asks the leader for permission, and
+// retries until ctx ends. Without a majority of other servers, the damaged store may be needed to recover the cluster.
+// If the leader agrees, Repair moves the store into the directory `damaged` of the data directory, and formats a new
+// one. When the server is started, the others fill the new store.
 //
 // Repair never deletes anything. It refuses a store that is not damaged, one that the cluster does not know, and a second
 // repair while the directory `damaged` exists. If no leader allows the repair, the error matches ErrNotRepaired.

@@ -39,17 +39,16 @@ type RestoreOptions struct {
 	Until raft.Index
 	// UntilTime leaves out log entries that were committed after this time, to within ten seconds.
 	UntilTime time.Time
-	// File, if it is set, is a file in the data directory to which the configuration is written, before the restore
-	// is complete.
+	// File optionally names a file in the data directory. Restore writes the configuration to it before finishing.
 	File string
 }
 
-// Restore makes the data directory of a member from a backup. The member becomes the first server of a new cluster, the
-// one of this configuration; the others join it, even those that the configuration lists as initial members. The
-// cluster id must not be that of the backup, because servers of the old cluster may still run.
+// Restore makes the data directory of a member from a backup. The member becomes the first server of the new cluster
+// that this configuration describes. All other servers must join it, even those listed as initial members. The cluster
+// id must differ from the backup's, because servers of the old cluster may still run.
 //
-// It returns the backup's description, with the last entry that was restored. After an error the directory is as it
-// was before. A restore that was interrupted can be repeated; until then the server does not start.
+// It returns the backup's description, with the last entry that was restored. After an error the directory is
+// unchanged. If a restore is interrupted, the server does not start until you repeat the restore.
 func (c *Config) Restore(id raft.ServerID, from io.Reader, o RestoreOptions) (info backup.Info, err error) {
 	m, err := c.Member(id)
 	if err != nil {
@@ -82,7 +81,7 @@ func (c *Config) Restore(id raft.ServerID, from io.Reader, o RestoreOptions) (in
 	return info, c.endRestore(m, info)
 }
 
-// RestoreFile is Restore from a file. Errors name it.
+// RestoreFile is Restore from a file. Errors name the file.
 func (c *Config) RestoreFile(id raft.ServerID, path string, o RestoreOptions) (info backup.Info, err error) {
 	err = backup.WithFile(path, func(from io.Reader) error {
 		info, err = c.Restore(id, from, o)

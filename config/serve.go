@@ -18,7 +18,8 @@ import (
 )
 
 // ServerOptions returns the options of a member's server as the configuration sets them. Log, Snapshots, Transport and
-// the loggers are not set: use it to run a server with your own, for example in tests. Otherwise use OpenServer.
+// the loggers are not set. Use ServerOptions if you supply these parts yourself, for example in tests. Otherwise use
+// OpenServer.
 func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) server.Options {
 	z := c.Sizes
 	addresses := make(map[raft.ServerID]string, len(c.Members))

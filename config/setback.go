@@ -23,7 +23,8 @@ type SetBackOptions struct {
 	UntilTime time.Time
 	// Machine executes the log entries of a backup with history. It must be new and empty, and no server may use it.
 	Machine statemachine.StateMachine
-	// Scratch is the directory for a temporary file with the state of Machine. Default: the system's temporary one.
+	// Scratch is the directory for a temporary file with the state of Machine. Default: the system's temporary
+	// directory.
 	Scratch string
 	// DryRun verifies the file, executes its entries and asks the leader, but changes nothing.
 	DryRun bool

@@ -24,8 +24,8 @@ type Stopped struct {
 	persistentlog.Identity
 	// Dir is the data directory.
 	Dir string
-	// LastTerm and Last are the term and the index of the last log entry. Commit is how far the server knew the log
-	// to be committed.
+	// LastTerm and Last are the term and the index of the last log entry. Commit is the last commit index known to the
+	// server.
 	LastTerm     raft.Term
 	Last, Commit raft.Index
 	// Lost says that the store has lost entries which the server had acknowledged.
@@ -135,7 +135,7 @@ func (s *Stopped) Backup(to io.Writer) (backup.Info, error) {
 	return server.Salvage(s.log, s.snapshots, raft.DefaultGroup, to)
 }
 
-// Close removes the copy of the log. The server may be started again then.
+// Close removes the copy of the log. Afterwards you can restart the server.
 func (s *Stopped) Close() (err error) {
 	if s.log != nil {
 		err = s.log.Close()

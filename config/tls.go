@@ -16,15 +16,15 @@ import (
 // must not have it: it would allow the client to connect to the servers' own ports.
 func ServerURI(cluster raft.ClusterID) string { return "oarlock://" + cluster.String() + "/server" }
 
-// ServerTLS reads a member's TLS files. It returns the TLS settings for accepting other servers, for connecting to
-// them, and for accepting clients. Without TLS all three are nil. You need them only to run a server without
-// OpenServer.
+// ServerTLS reads a member's TLS files. It returns three TLS configurations: for accepting other servers, for
+// connecting to them, and for accepting clients. Without TLS all three are nil. You need them only to run a server
+// without OpenServer.
 //
-// Both sides of a connection must show a certificate that an authority in the file has signed. A server's certificate
+// Both sides of a connection must present a certificate signed by an authority in the file. A server's certificate
 // must have ServerURI, and the host name or address at which it is reached.
 //
-// A renewed certificate is used from the next connection on. The authorities are those that the file had when ServerTLS
-// was called; OpenServer also uses new ones. The error is an *Error.
+// A renewed certificate is used from the next connection on. The authorities are fixed when ServerTLS is called;
+// OpenServer reloads them too. The error is an *Error.
 func (c *Config) ServerTLS(m Member) (accept, dial, clients *tls.Config, err error) {
 	files, err := c.openTLS(m)
 	if err != nil || files == nil {
@@ -47,8 +47,8 @@ func (c *Config) openTLS(m Member) (*tlsFiles, error) {
 // ClientTLS reads a client's TLS files and returns the TLS settings for connecting to servers. It returns nil if t is
 // empty. "{id}" in file names is not replaced.
 //
-// A renewed certificate is used from the next connection on. The authorities are those that the file had when ClientTLS
-// was called; ClientDial also uses new ones.
+// A renewed certificate is used from the next connection on. The authorities are fixed when ClientTLS is called;
+// ClientDial reloads them too.
 func ClientTLS(t TLS) (*tls.Config, error) {
 	files, err := openClientTLS(t)
 	if err != nil || files == nil {
@@ -60,8 +60,8 @@ func ClientTLS(t TLS) (*tls.Config, error) {
 // ClientDial returns a function for client.Options.Dial that connects with the TLS files of t. If t is empty, it
 // returns nil, and the client uses plain TCP.
 //
-// Renewed files are used from the next connection on. If new files cannot be used, the old ones stay in use, and errors
-// of connections say so.
+// Renewed files are used from the next connection on. If new files cannot be used, the old ones stay in use, and
+// connection errors mention this.
 func ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, error), error) {
 	return new(Config).ClientDial(t)
 }

@@ -40,11 +40,11 @@ type writing struct {
 type FilesOptions struct {
 	// FS replaces the directory of OpenFiles, for tests. Default: the file system of the machine.
 	FS FS
-	// PieceBytes is the number of bytes for which a snapshot has one checksum. Default: 256 KiB. It affects only new
+	// PieceBytes is the number of snapshot bytes covered by each checksum. Default: 256 KiB. It affects only new
 	// snapshots.
 	PieceBytes int
-	// SyncBytes is the number of bytes after which a snapshot is written to the disk while it grows, so that a sync of
-	// the log never waits long. Default: 4 MiB.
+	// SyncBytes is how many bytes of a snapshot are written between flushes to disk. This keeps a snapshot from
+	// delaying the log's syncs for long. Default: 4 MiB.
 	SyncBytes int
 	// Logger receives warnings about the permissions of the directory. Default: nil, which logs nothing.
 	Logger *slog.Logger

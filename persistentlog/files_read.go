@@ -106,7 +106,7 @@ func (r *fileReader) Close() error {
 	return errors.Join(err, r.files.unpin(r.name))
 }
 
-// Open reads a committed snapshot from an offset on, which may be its size.
+// Open reads a committed snapshot from the given offset. The offset may equal the snapshot's size.
 func (f *Files) Open(meta raft.SnapshotMeta, offset int64) (io.ReadCloser, error) {
 	if offset < 0 || offset > meta.Size {
 		return nil, fmt.Errorf("persistentlog: snapshot of group %d at %d: cannot read at offset %d, it has only %d bytes", meta.Group, meta.Index, offset, meta.Size)

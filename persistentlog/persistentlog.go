@@ -36,7 +36,7 @@ type PersistentLog interface {
 	// Load returns the durable state of a group. For a group that was never saved, First and Next are 1, everything else
 	// is zero, and there is no error.
 	//
-	// If data is missing or damaged that a completed Save contained, Load must not ignore that: it returns an error that
+	// If data from a completed Save is missing or damaged, Load must report the loss: it returns an error that
 	// matches ErrDamaged, or, if only the end of the log is missing, sets State.Hard.Lost. It drops the incomplete data of
 	// a Save that was interrupted.
 	Load(group raft.GroupID) (State, error)
@@ -46,8 +46,8 @@ type PersistentLog interface {
 	Save(updates []Update) error
 
 	// Blocks returns blocks with the entries from index from to index to - 1, in order and without gaps. The first block
-	// begins exactly at from, and the last one does not go past to (see Block.Clip). Blocks stops after the block with
-	// which it has maxBytes bytes, and returns at least one block. If to is past the end of the log, it stops at the end.
+	// begins exactly at from, and the last one does not go past to (see Block.Clip). Blocks stops once the total size
+	// reaches maxBytes, and returns at least one block. If to is past the end of the log, it stops at the end.
 	//
 	// All blocks are from the same state of the log, even if Save changes it meanwhile: each block's chain hash continues
 	// that of the one before.
@@ -57,8 +57,9 @@ type PersistentLog interface {
 	Blocks(group raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error)
 
 	// Compact removes the entries of a group up to and including through. It need not be durable when Compact returns, and
-	// the log may keep some of these entries if Load and Blocks both see them. The server has saved a snapshot pointer at
-	// or past through before. If the entries are already removed, Compact does nothing.
+	// the log may keep some of these entries if Load and Blocks both see them. Before the call, the server has already
+	// saved a snapshot pointer whose index is at least through. If the entries are already removed, Compact does
+	// nothing.
 	Compact(group raft.GroupID, through raft.Index) error
 
 	// Destroy removes all data of a group durably. If there is no such group, it does nothing.
@@ -77,8 +78,8 @@ type Identity struct {
 
 // Update is one atomic change of a group. A field that is nil, empty or zero changes nothing.
 //
-// Save must refuse an update that breaks one of these rules with ErrBadUpdate, before it writes anything of the call.
-// This is a bug of the caller. Validate checks the rules:
+// Save must refuse an update that breaks one of these rules with ErrBadUpdate, before it writes any update of that
+// call. Such an update is a bug in the caller. Validate checks the rules:
 //
 //   - The term, the commit index and the index of the snapshot never decrease. There is one vote in a term.
 //   - Hard.Lost never becomes false again. A complete Birth never changes.
@@ -95,8 +96,8 @@ type Update struct {
 	Blocks []raft.Block
 	// Snapshot replaces the pointer to the newest snapshot. The snapshot's file is already durable.
 	Snapshot *raft.SnapshotMeta
-	// Installed is true if Snapshot came from another server. Then remove the whole log of the group in the same atomic
-	// change. The log continues at Snapshot.Index + 1, with Blocks if there are any.
+	// Installed is true if Snapshot came from another server. In that case, remove the whole log of the group in the
+	// same atomic change. The log continues at Snapshot.Index + 1, with Blocks if there are any.
 	Installed bool
 	// Commit is an index that is known to be committed, or 0.
 	Commit raft.Index
@@ -106,14 +107,14 @@ type Update struct {
 type State struct {
 	// Birth is the last saved record of the group's bootstrap. It has no voters if there is none.
 	Birth raft.Birth
-	// Hard has the last saved term and vote. A log may find out in another way that acknowledged saves are missing at its
-	// end. Then it sets Hard.Lost for every group, even a new one, at this start and all later ones. The server does not
-	// vote or acknowledge entries in such a group.
+	// Hard has the last saved term and vote. If the log itself detects that acknowledged saves are missing at its end,
+	// it sets Hard.Lost for every group, even a new one, at this start and all later ones. The server does not vote or
+	// acknowledge entries in such a group.
 	Hard raft.HardState
-	// Commit is the last saved Update.Commit. An installed snapshot reduces it to its index.
+	// Commit is the last saved Update.Commit. An installed snapshot reduces it to the snapshot's index.
 	Commit raft.Index
-	// First and Next limit the log: it holds the entries from First to Next - 1. Both are 1 for a new group, and
-	// Snapshot.Index + 1 after an installed snapshot.
+	// First and Next are the bounds of the log: it holds the entries from First to Next - 1. Both are 1 for a new
+	// group, and Snapshot.Index + 1 after an installed snapshot.
 	First, Next raft.Index
 	// Trail has the terms of the entries from First to Next - 1. Its first run begins at First.
 	Trail []raft.TermRun

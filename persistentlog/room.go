@@ -10,8 +10,8 @@ type Roomy interface {
 	Room() Room
 }
 
-// Room manages the disk space of a log, including a reserve: space that the log occupies in advance, and releases when
-// it or a snapshot needs it.
+// Room manages the disk space of a log, including a reserve: space that the log preallocates, and releases when a log
+// write or a snapshot needs room.
 //
 // Its methods may be called from any goroutine, may wait for the disk, and return before the log is closed.
 type Room interface {
@@ -19,9 +19,9 @@ type Room interface {
 	// server may need for snapshots and for entries that it is receiving. An error means that the space is not known now.
 	// It does not stop the server.
 	Look(besides int64) (RoomState, error)
-	// Spend is called before the server writes the given number of bytes to the log or to a snapshot. It releases part of
-	// the reserve if necessary. If the error matches ErrNoRoom, the server does not write the snapshot. It writes to the
-	// log in any case.
+	// Spend is called before the server writes the given number of bytes to the log or to a snapshot. It releases part
+	// of the reserve if necessary. If the error matches ErrNoRoom, the server does not write the snapshot. Log writes
+	// proceed regardless of the error.
 	Spend(bytes int64) error
 }
 
@@ -43,7 +43,8 @@ type RoomState struct {
 	Free int64
 	// Reserve is the current size of the reserve, ReserveMax its intended size.
 	Reserve, ReserveMax int64
-	// Full is true if there is no free space except the reserve. It becomes false only when there is clearly more.
+	// Full is true if there is no free space except the reserve. It becomes false only when free space is well above
+	// that level.
 	Full bool
 	// Missing is how much space must be freed to clear Full. If only Low is set, it is the space needed to clear Low.
 	Missing int64

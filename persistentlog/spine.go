@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Spine keeps the small state of one group for an implementation of PersistentLog: the limits of the log, the terms of
+// Spine keeps the small state of one group for an implementation of PersistentLog: the bounds of the log, the terms of
 // its entries, its memberships, and the records beside the log. It checks the rules of Update. The zero value is a
 // group that was never saved.
 //

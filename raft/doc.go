@@ -28,8 +28,8 @@ Report each event with a method of Node. Each takes the current time now, which 
 # Actions
 
 After any number of events, which form a turn, call [Node.Actions] and do what it returns, in the order of its fields.
-Report messages and completions first, then Tick if Deadline has come, then proposals and reads: then a burst of events
-needs only one save, and one message for each peer.
+Report messages and completions first, then Tick if Deadline has come, then proposals and reads. With this order, a
+burst of events needs only one save, and one message for each peer.
 
 A Node does not keep the bytes of commands. Blocks of a received message are part of the save of the same turn. What a
 leader sends is a range of indexes: the server adds the blocks, from memory or from its log.

@@ -16,7 +16,7 @@ import (
 //
 // Check errors in this order:
 //
-//   - ErrUnknown: the change may have begun, and then continues. Repeat the call, or see Members.
+//   - ErrUnknown: the change may have begun; if so, it continues. Repeat the call, or see Members.
 //   - ErrChangeGivenUp: a new server did not catch up, or the change was cancelled. The group has its old members.
 //   - ErrChangeImpossible, ErrChangeOpen, ErrChangeMoved, ErrChangeUnsafe: nothing was changed.
 //   - ErrBusy that matches raft.ErrChangeEarly: nothing was changed. The leader is not ready yet; try again soon.
@@ -24,13 +24,14 @@ func (s *Server) ChangeMembership(ctx context.Context, group raft.GroupID, chang
 	return awaitValue(ctx, s, ErrUnknown, ParseMembership, func(w *waiter) { s.SubmitChange(group, change, w) })
 }
 
-// PlanMembership returns what ChangeMembership would do now, without changing anything. Only the leader knows. If it
-// would refuse the change, the plan's Refused says why; if that matches ErrBusy, try again soon.
+// PlanMembership returns what ChangeMembership would do now, without changing anything. Only the leader can answer. If
+// it would refuse the change, the plan's Refused says why; if Refused matches ErrBusy, try again soon.
 func (s *Server) PlanMembership(ctx context.Context, group raft.GroupID, change raft.MembershipChange) (raft.MembershipPlan, error) {
 	return awaitValue(ctx, s, ErrNotSent, ParsePlan, func(w *waiter) { s.SubmitPlan(group, change, w) })
 }
 
-// Members returns the committed membership, at a moment after the call began. It shows a change that is in progress.
+// Members returns the committed membership as of some moment after the call began. It shows a change that is in
+// progress.
 func (s *Server) Members(ctx context.Context, group raft.GroupID) (raft.MembershipAt, error) {
 	return awaitValue(ctx, s, ErrNotSent, ParseMembership, func(w *waiter) { s.SubmitMembers(group, w) })
 }
@@ -40,7 +41,7 @@ func (s *Server) Members(ctx context.Context, group raft.GroupID) (raft.Membersh
 // does nothing.
 //
 // It takes at most an election timeout. After ErrTransferFailed, ErrTransferTarget and ErrTransferOpen, this server is
-// still leader. After ErrUnknown it is not, and the new leader is not known yet.
+// still leader. After ErrUnknown it is no longer leader, and the new leader is not known yet.
 func (s *Server) TransferLeadership(ctx context.Context, group raft.GroupID, to raft.ServerID) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) { s.SubmitTransfer(group, to, w) })
 	return err
@@ -146,7 +147,7 @@ func (in *Inputs) ChangeMembership(c raft.MembershipChange, done Completion) {
 	in.orders = append(in.orders, order{kind: orderChange, change: c, done: done})
 }
 
-// PlanMembership adds a question for the plan of a membership change. Read the result with ParsePlan. It is for
+// PlanMembership adds a request to plan a membership change. Read the result with ParsePlan. It is for
 // programs that run a Replica themselves.
 func (in *Inputs) PlanMembership(c raft.MembershipChange, done Completion) {
 	in.orders = append(in.orders, order{kind: orderPlan, change: c, done: done})

@@ -152,7 +152,7 @@ func awaitValue[T any](ctx context.Context, s *Server, lost error, parse func([]
 
 // Propose executes a command outside of a session, and returns its result. Only the leader accepts commands. Propose
 // tries once: if the error matches ErrUnknown, the command may have been executed, and proposing it again may execute
-// it twice. Use a session to prevent that. If ctx ends, the error matches that of ctx.
+// it twice. Use a session to prevent that. If ctx ends, the error matches ctx.Err().
 func (s *Server) Propose(ctx context.Context, group raft.GroupID, command []byte) ([]byte, error) {
 	return s.ProposeIn(ctx, Proposal{Group: group, Command: command})
 }
@@ -169,11 +169,11 @@ func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
 }
 
 // Query reads from this server's state machine. By default, the result includes all writes that were acknowledged
-// before the call; pass one Consistency to allow an older result. A server that is not leader first asks the leader
-// how much of the log it must have executed.
+// before the call; pass one Consistency to allow an older result. A non-leader first asks the leader for the read
+// index: the last entry to execute before answering.
 //
 // After ErrNoLeader, ErrNotLeader or ErrBehind, another server may answer. A failed query has no effect. If ctx ends,
-// the error matches ErrNotSent and that of ctx.
+// the error matches ErrNotSent and ctx.Err().
 func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consistency ...Consistency) ([]byte, error) {
 	c, err := oneConsistency(consistency)
 	if err != nil {

@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SubmitBackupRead reads the part of an open backup that begins at offset. That must be the next part, or the latest
-// one, to read it again. An empty part means that the backup is complete.
+// SubmitBackupRead reads the part of an open backup that begins at offset. Request either the next part or, to retry,
+// the most recent one. An empty part means that the backup is complete.
 func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, done Completion) {
 	s.lendBackupPart(group, number, offset, func(part []byte, err error) { done.Complete(bytes.Clone(part), err) })
 }

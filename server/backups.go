@@ -61,8 +61,8 @@ type BackupTimes func(first, last raft.Index) ([]backup.Moment, error)
 func (s *Server) SetBackupTimes(times BackupTimes) { s.backups.times.Store(&times) }
 
 // SubmitBackup begins a backup of a group and returns at once; done receives a wire.ClientBackup. The backup contains
-// everything that was acknowledged before. With history it begins with the older of the snapshots that are kept, and
-// the log follows.
+// everything that was acknowledged before the call. With history, it contains the older retained snapshot and the log
+// after it.
 func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion) {
 	number, err := s.backups.reserve()
 	if err != nil {

@@ -15,8 +15,9 @@ type ClientOptions struct {
 	// MiB. At the limit, the server stops reading from the connection until it has answered some.
 	OutstandingMax      int
 	OutstandingBytesMax int
-	// UnreadBytesMax limits the answers of one connection that the client has not read yet. Default: 16 MiB. At half of
-	// it, the server stops reading from the connection. A long result that would exceed it is replaced by an error.
+	// UnreadBytesMax limits the answers of one connection that the client has not read yet. Default: 16 MiB. At half
+	// this limit, the server stops reading from the connection. A long result that would exceed it is replaced by an
+	// error.
 	UnreadBytesMax int
 	// RequestTimeout is the time limit for the first request of a connection, and for each further 64 KiB of a request.
 	// Default: 10 s.
@@ -25,8 +26,8 @@ type ClientOptions struct {
 	IdleTimeout time.Duration
 	// WriteTimeout is the time limit for a client to read 256 KiB of answers. Default: 10 s.
 	WriteTimeout time.Duration
-	// FilesReserved is the number of file descriptors that clients cannot use. Default: 512, but at most half of those
-	// of the process. The log, snapshots, other servers and the application need them.
+	// FilesReserved is the number of file descriptors that clients cannot use. Default: 512, but at most half of the
+	// process's limit. The log, snapshots, other servers and the application need them.
 	FilesReserved int
 	// Authorizer decides what each client may do. If it is nil, every client may do everything.
 	Authorizer Authorizer

@@ -14,8 +14,9 @@ import (
 var ErrStuck = errors.New("server: close: not complete")
 
 // Close stops the server, in at most Options.CloseTimeout. If the server is leader, it first transfers leadership to
-// the best other voter. For that it waits up to two of the longest election timeouts, and if all others are still
-// behind after a restart, up to three quarters of CloseTimeout. Clients with sessions then see no error.
+// the best other voter. It waits up to twice the maximum election timeout for the transfer. If all other voters are
+// still catching up after a restart, it waits up to three quarters of CloseTimeout. Clients with sessions then see no
+// error.
 //
 // Waiting calls are answered: proposals with ErrUnknown, calls that have not begun with a refusal. Then Close closes
 // the log and the transport.

@@ -52,8 +52,9 @@ func lastWord(done Completion, err error) {
 }
 
 // Proposal is an entry for the log. Kind KindCommand executes Command, in a session if Session is not 0. Kind
-// KindSession opens a session if Session is 0. Otherwise it ends that session or, with Keep, prevents it from expiring.
-// With KindSetBack, Command is a step of the method set_back (docs/client-protocol.md); use client.Client.SetBack.
+// KindSession opens a session if Session is 0. If Session is not 0, KindSession ends that session, or keeps it alive if
+// Keep is set. With KindSetBack, Command is a step of the method set_back (docs/client-protocol.md); use
+// client.Client.SetBack.
 type Proposal struct {
 	Group    raft.GroupID
 	Kind     raft.Kind
@@ -61,7 +62,7 @@ type Proposal struct {
 	Sequence uint64
 	Floor    uint64 // the lowest sequence that the client still waits for
 	Keep     bool   // KindSession: the session stays open
-	// Command must not change until Complete was called.
+	// Command must not change until Complete is called.
 	Command []byte
 }
 

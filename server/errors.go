@@ -20,7 +20,7 @@ var (
 	ErrNotReady       = wire.ErrNotReady       // the server waits for initial members, or to be added; the text says which
 	ErrNoGroup        = wire.ErrNoGroup        // the server does not have that group
 	ErrNotSent        = wire.ErrNotSent        // the call ended before anything was sent
-	ErrSessionExpired = wire.ErrSessionExpired // the session was not used for too long, or there were too many newer ones
+	ErrSessionExpired = wire.ErrSessionExpired // the session was idle for too long, or there were too many newer ones
 	ErrSequence       = wire.ErrSequence       // the number is outside of the session's window, or the session keeps too many results
 	ErrChangeOpen     = wire.ErrChangeOpen     // another membership change is in progress
 	ErrChangeUnsafe   = wire.ErrChangeUnsafe   // the change could cost the group its majority; Forced skips this check
@@ -42,6 +42,6 @@ var (
 )
 
 // NotLeaderError is an ErrNotLeader that can name the leader. Leader is the leader's raft.ServerID, or 0 if it is
-// unknown. Address is a string: the leader's address for clients if the answering server knows it, otherwise its
-// address for servers, or empty if neither is known.
+// unknown. Address is a string: the leader's client address if the answering server knows it, otherwise its peer
+// address, or empty if neither is known.
 type NotLeaderError = wire.NotLeaderError

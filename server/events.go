@@ -24,10 +24,10 @@ const (
 	EventDropped                            // a message from Server was ignored; Err: why
 	EventTrouble                            // Err: a problem that the server retries, or that an operator must solve
 	EventFenced                             // the replica has stopped after a failure; Err: why
-	EventDroppedEvents                      // Dropped: so many events were lost, because the subscriber was too slow
+	EventDroppedEvents                      // Dropped: how many events were lost, because the subscriber was too slow
 	// EventSlowApply means that the state machine is slow. Executing the entries up to Index took Elapsed, which is at
-	// least Options.SlowApplyMin. If a call takes longer than an election timeout, the event comes repeatedly until the
-	// call returns: then Index is the entry that is being executed, and Err describes the effects.
+	// least Options.SlowApplyMin. If a call takes longer than an election timeout, the event repeats until the call
+	// returns. In these events, Index is the entry that is being executed, and Err describes the effects.
 	EventSlowApply
 	EventChangeEnded   // a membership change is complete; Index: its last entry. Only the leader reports it.
 	EventChangeGivenUp // a membership change failed; Index: its last entry; Err: why; Server: the new member that failed, or 0

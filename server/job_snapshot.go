@@ -169,9 +169,9 @@ const snapshotsKept = 2
 // Lane implements Job.
 func (j *CompactJob) Lane() Lane { return LaneSnapshot }
 
-// Step implements Job. It compacts the log only up to the older one of the two snapshots that are kept, after it has
-// read that snapshot again. So if the newest one is damaged, the log continues the older one without a gap. Old files
-// are removed last.
+// Step implements Job. It compacts the log only up to the older of the two retained snapshots, and rereads that
+// snapshot first. So if the newest one is damaged, the log continues the older one without a gap. Old files are removed
+// last.
 func (j *CompactJob) Step() (done bool) {
 	done = true
 	defer guard(func() string { return "compact" }, &j.err)

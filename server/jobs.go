@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// Job is work for which a Replica asks, and which may take long: it waits for a disk, the network or the state machine.
+// Job is work requested by a Replica. It may be slow, because it waits for a disk, the network or the state machine.
 // It has no goroutine. Call Step on any goroutine until it returns true. Then pass the job to the next turn in
 // Inputs.Finished. Jobs of one lane must be passed back in the order in which they finished.
 //

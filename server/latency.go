@@ -38,8 +38,8 @@ type durationStatus struct {
 	Buckets [durationBuckets]uint64
 }
 
-// Limit returns the upper limit of a bucket: 25 µs for the first one, and twice that of the one before for each other. ok
-// is false for the last one, which has no limit.
+// Limit returns the upper limit of a bucket: 25 µs for the first one, and twice that of the one before for each
+// remaining server. ok is false for the last one, which has no limit.
 func (durationStatus) Limit(bucket int) (limit time.Duration, ok bool) {
 	if bucket < 0 || bucket >= durationBuckets-1 {
 		return 0, false

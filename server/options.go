@@ -79,33 +79,34 @@ type GroupOptions struct {
 	ID raft.GroupID
 	// StateMachine is the application. Only the server may call it from now on.
 	StateMachine statemachine.StateMachine
-	// Founders are the initial voters of a new group, with their addresses and without stores. All of them must list the
-	// same ones. After the bootstrap they are not used any more. Leave it empty for a server that joins an existing group.
+	// Founders are the initial voters of a new group, with their addresses and without stores. Every initial voter must
+	// use the same list. The list is ignored after the bootstrap. Leave it empty for a server that joins an existing
+	// group.
 	Founders []raft.Member
-	// Limits are the limits of a new group. Those of the initial voter with the lowest id apply to all servers. Zero
-	// fields have defaults: 10,000 sessions, 256 results and 32 MiB of results for each, an expiry after 1 h, results of
-	// at most 2 MiB.
+	// Limits are the limits of a new group. All servers use the limits set on the initial voter with the lowest id.
+	// Zero fields have defaults: 10,000 sessions, 256 results and 32 MiB of results for each, an expiry after 1 h,
+	// results of at most 2 MiB.
 	Limits raft.GroupLimits
 
 	ElectionTimeoutMin time.Duration // 300 ms
 	ElectionTimeoutMax time.Duration // 600 ms
 	HeartbeatInterval  time.Duration // 60 ms
 
-	// Priority attracts leadership: a leader transfers it to a voter with a higher priority when that one has caught up.
-	// It does not affect elections. 0 is the lowest.
+	// Priority sets the preferred leader: leadership moves to a voter with a higher priority once that voter has caught
+	// up. It does not affect elections. 0 is the lowest.
 	Priority uint8
 	// ClockDriftPPM is the maximum difference, in millionths, between the rates of any two servers' clocks. 0 turns lease
 	// reads off. Set the same value on all servers.
 	ClockDriftPPM uint32
-	// JoinTimeout is how long a new voter may be unreachable before the membership change is given up. Default: 30 s.
+	// JoinTimeout is how long a new voter may be unreachable before the membership change is aborted. Default: 30 s.
 	JoinTimeout time.Duration
 
 	// SnapshotReplayTime limits the time that a restart needs to execute the log again. A new snapshot is taken when
-	// the state machine has spent this time on the commands since the last one. Default: 1 s. The time between two
-	// snapshots is at least ten times as long as taking one snapshot. It has no effect if the state machine is
-	// statemachine.Durable.
+	// the state machine has spent this much time executing commands since the last snapshot. Default: 1 s. The time
+	// between two snapshots is at least ten times as long as taking one snapshot. It has no effect if the state machine
+	// is statemachine.Durable.
 	SnapshotReplayTime time.Duration
-	SnapshotLogBytes   int64 // a new snapshot is taken after so many bytes of log. Default: 256 MiB
+	SnapshotLogBytes   int64 // a new snapshot is taken after this many bytes of log. Default: 256 MiB
 	SnapshotKeepBytes  int64 // log that is kept from before the newest snapshot, for followers that are behind. Default: 1 GiB
 }
 

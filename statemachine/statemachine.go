@@ -3,7 +3,7 @@
 //
 // All servers execute the same commands in the same order, and must get the same state and the same results. So the
 // state must depend only on the commands: use no clock except Entry.Time, no random numbers, no iteration order of a
-// map, and no I/O that could give another result on another server. Package smtest checks that.
+// map, and no I/O that could give a different result on another server. Package smtest checks that.
 package statemachine
 
 import (
@@ -13,8 +13,8 @@ import (
 
 // StateMachine is the application. A new one is empty in each process run; the server restores its state.
 //
-// All methods of one state machine are called on one goroutine at a time, which may change. Only Snapshot.WriteTo and
-// Snapshot.Close run at the same time as other methods.
+// All methods of one state machine are called one at a time, but not always on the same goroutine. Only
+// Snapshot.WriteTo and Snapshot.Close run at the same time as other methods.
 type StateMachine interface {
 	// Apply executes a committed command and returns its result, which may be nil. Commands arrive in the order of the
 	// log, each once. The caller owns the result.
@@ -32,10 +32,10 @@ type StateMachine interface {
 	// server tries again later.
 	Snapshot() (Snapshot, error)
 
-	// Restore replaces the state by that of a snapshot. On an error the replica stops, and the state machine is not used
-	// any more. If an error leaves it with only part of a state, Snapshot must fail from then on. Restore may be the first
-	// call on a new state machine. When a cluster is set back to a backup, the snapshot is older than the state, and
-	// commands after a snapshot may arrive again, as they do after a restart.
+	// Restore replaces the state with the state in a snapshot. On an error the replica stops, and the state machine is
+	// not used any more. If an error leaves the state partly restored, Snapshot must fail from then on. Restore may
+	// be the first call on a new state machine. When a cluster is set back to a backup, the snapshot is older than the
+	// current state. Commands after a snapshot may arrive again, as they do after a restart.
 	Restore(snapshot io.Reader) error
 }
 
@@ -72,7 +72,7 @@ type BatchApplier interface {
 // appends an entry to the log when a timer is due, and then every server calls Expire with the time of that entry.
 //
 // Commands and queries may arrive between the time at which a timer is due and the call of Expire. Apply and Query
-// should therefore treat what is due as expired, too.
+// should therefore treat anything that is due as already expired.
 type Scheduled interface {
 	// NextDue returns the cluster time of the next timer. ok is false if there is none. The result must depend only on the
 	// state. The server calls it after each batch of commands.
@@ -84,7 +84,7 @@ type Scheduled interface {
 }
 
 // ConcurrentQuerier is an optional interface for a state machine whose Query may run on several goroutines, at the same
-// time as Apply. A query then sees all entries that it must see, and possibly later ones.
+// time as Apply. A query then sees all entries that its consistency level requires, and possibly later ones.
 type ConcurrentQuerier interface {
 	// ConcurrentQuery marks the state machine. It is never called.
 	ConcurrentQuery()
@@ -116,9 +116,9 @@ type Durable interface {
 	// in any order. The server applies the entries after that index. If the log does not have them any more, it restores a
 	// snapshot. If the index is past the end of the log, the server does not start.
 	Load() (index uint64, records []Record, err error)
-	// ApplyDurable executes the entries, of which there may be none, and sets results[i] to the result of entries[i]. It
-	// must store the new state, the index through and the records that changes returns in one transaction. That includes
-	// what Expire has done since the last call.
+	// ApplyDurable executes the entries, of which there may be none, and sets results[i] to the result of entries[i].
+	// It must store three things in one transaction: the new state, the index given as through, and the records
+	// returned by changes. The state includes the effects of Expire since the last call.
 	//
 	// Call changes exactly once, even without entries: after all results are set, before the commit, and on the same
 	// goroutine. The transaction may become durable later, but only as a whole and in order.

@@ -59,8 +59,8 @@ type Handler interface {
 	// losses. If store is zero, it means every store with the peer's id. Unreachable does not block.
 	Unreachable(peer raft.ServerID, store raft.StoreID)
 
-	// ServeChunk answers a peer's FetchChunk. The ID and Store of from name that peer. ServeChunk may wait for the disk,
-	// and is called once at a time for each connection. The peer receives the text of an error, which matches
+	// ServeChunk answers a peer's FetchChunk. The ID and Store of from name that peer. ServeChunk may wait for the
+	// disk. Calls for one connection never overlap. The peer receives the text of an error, which matches
 	// ErrChunkRefused.
 	ServeChunk(from raft.Member, request ChunkRequest) (Chunk, error)
 }
@@ -73,16 +73,17 @@ type TroubleHandler interface {
 	PeerTrouble(peer raft.ServerID, store raft.StoreID, trouble error)
 }
 
-// Local describes the server that a Transport belongs to. The Transport tells it to other servers when it connects.
+// Local describes the server that a Transport belongs to. The Transport sends this description to other servers when it
+// connects.
 type Local struct {
 	Cluster raft.ClusterID
 	Server  raft.ServerID
 	Store   raft.StoreID
 	Run     raft.RunID
-	// Address is the address of this server for other servers, at most AddressBytesMax bytes. They use it to answer even
+	// Address is where other servers reach this one, at most AddressBytesMax bytes. They use it to answer even
 	// if this server is not among their peers. If it is empty, only servers that have this one as a peer can answer.
 	Address string
-	// ClientAddress is the address of this server for clients, if it differs from Address. The other servers tell it to
+	// ClientAddress is where clients reach this server, if it differs from Address. The other servers pass it on to
 	// clients.
 	ClientAddress string
 	// FrameBytesMax is the largest frame that this server reads. BlockBytesMax is the largest block that it sends. Two
@@ -94,7 +95,7 @@ type Local struct {
 // AddressBytesMax is the maximum length of Local.Address and Local.ClientAddress.
 const AddressBytesMax = 1024
 
-// ClientAddresser is an optional interface of a Transport that learns the addresses of other servers for clients.
+// ClientAddresser is an optional interface of a Transport that learns the client addresses of other servers.
 type ClientAddresser interface {
 	// ClientAddress returns the Local.ClientAddress of a connected server, or an empty string if it is not known. It may
 	// be called from any goroutine, and does not block.

@@ -26,5 +26,5 @@ type (
 // Never is the Deadline of a Core that needs no Tick.
 const Never = client.Never
 
-// NewCore returns a Core without connections. The error is that of CoreOptions.Validate.
+// NewCore returns a Core without connections. Any error comes from CoreOptions.Validate.
 func NewCore(o CoreOptions) (*Core, error) { return client.NewCore(o) }

@@ -116,7 +116,7 @@ func create(open Opener, place Place, first Record) (err error) {
 }
 
 // Open opens a store, and never creates one. The error matches ErrNotFormatted, ErrFormatVersion, ErrInUse or
-// ErrDamaged of package persistentlog in these cases.
+// ErrDamaged of package persistentlog where one of them applies.
 func Open(dir string, open Opener, options Options) (_ *Log, err error) {
 	private := options.FS == nil
 	options = options.withDefaults()

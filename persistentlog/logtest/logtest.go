@@ -35,15 +35,15 @@ type Store interface {
 
 // Crasher is an optional interface of a Store that can simulate a power failure.
 type Crasher interface {
-	// Crash loses everything that no completed call made durable. The suite does not use the open log any more, and does
-	// not close it: release its resources. No call is running.
+	// Crash discards all data except what completed calls made durable. The suite does not use the open log any more,
+	// and does not close it: release its resources. No call is running.
 	Crash() error
 }
 
 // SaveCrasher is an optional interface of a Store that can simulate a power failure during a Save.
 type SaveCrasher interface {
 	// CrashInSave calls Save on the open log, and loses power meanwhile, at a moment that seed determines. Otherwise it
-	// does the same as Crash. The error is not that of Save, but one of the simulation itself.
+	// does the same as Crash. The error reports a failure of the simulation itself, not of Save.
 	CrashInSave(updates []persistentlog.Update, seed uint64) error
 }
 
@@ -68,7 +68,7 @@ const (
 	FlippedBit Damage = 1
 	// LostTail cuts off the newest part of what completed Saves wrote.
 	LostTail Damage = 2
-	// LostRecord removes one record that a completed Save wrote and others follow.
+	// LostRecord removes one record of a completed Save from the middle of the log.
 	LostRecord Damage = 3
 )
 

@@ -15,8 +15,8 @@ import (
 type Victim interface {
 	Store
 
-	// FailCall makes one later call to the file system fail: the nth, counted from 0, of those that write, or of those
-	// that only read if reads is true. Calls of the next Open count too.
+	// FailCall makes the nth file system call from now fail, counting from 0. It counts read-only calls if reads is
+	// true, and writing calls otherwise. Calls of the next Open count too.
 	FailCall(n int, reads bool)
 	// CutPower simulates a power failure before the nth later call that writes. All calls after it fail.
 	CutPower(n int, seed uint64)
@@ -75,8 +75,8 @@ func (t Toll) String() string {
 // Torture checks a log with random calls, failing disks, power failures and damaged files. seed determines all of them.
 // It returns an error for the first of these rules that the log breaks:
 //
-//   - A store that is not damaged opens. Each group has the result of all completed calls. Of a call that did not
-//     complete, a group has the first updates or none.
+//   - A store that is not damaged opens. Each group has the result of all completed calls. If a call did not complete,
+//     each group has a prefix of its updates, possibly empty.
 //   - Errors match ErrDamaged only if there is damage.
 //   - If there is damage, Open or a later read returns an error that matches ErrDamaged, or Load sets Hard.Lost for every
 //     group, even a new one. Only damage without any effect may stay unnoticed, and, after a power failure, the loss of the

@@ -92,7 +92,7 @@ type fault struct {
 	err error
 }
 
-// Fail makes the nth next call of a method fail with err, once. 1 is the next call, and 0 cancels an earlier Fail.
+// Fail makes the nth call of a method from now fail with err, once. 1 is the next call, and 0 cancels an earlier Fail.
 // After a failed write, all further writes fail with an error that matches ErrFenced and err.
 func (l *Log) Fail(call Call, n int, err error) {
 	l.mu.Lock()

@@ -27,7 +27,7 @@ func (d *Disk) Identity() persistentlog.Identity { return d.identity }
 // Open returns the log with its durable data. The error matches persistentlog.ErrInUse while a log is open.
 func (d *Disk) Open() (persistentlog.PersistentLog, error) { return d.OpenLog() }
 
-// OpenLog is Open, and returns the type that can simulate failures.
+// OpenLog is like Open, but returns the concrete type, which can simulate failures.
 func (d *Disk) OpenLog() (*Log, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -6,7 +6,7 @@
 // A store is a directory. The file identity has the ids of the store, LOCK keeps a second process out, and pebble is
 // the database. Every record of a group has the key (group, kind, index), big endian, so the records of a group are
 // together and its blocks are in order. A block is one record, as the leader encoded it. The terms (the trail), the
-// memberships and the limits of the log are in separate records, which change in the same batches. So Load reads only
+// memberships and the bounds of the log are in separate records, which change in the same batches. So Load reads only
 // those records and the last block. docs/format.md describes the bytes.
 //
 // # Writes

@@ -58,8 +58,8 @@ type group struct {
 }
 
 // Open opens a store. The error matches ErrNotFormatted, ErrFormatVersion, ErrInUse, ErrTailLost or ErrDamaged of
-// package persistentlog in these cases. It never creates a store, so a missing disk cannot be mistaken for a new
-// server.
+// package persistentlog where one of them applies. Open never creates a store, so a missing disk cannot be mistaken for
+// a new server.
 func Open(dir string, options Options) (_ *Log, err error) {
 	if err := options.Validate(); err != nil {
 		return nil, err

@@ -10,7 +10,7 @@ import (
 )
 
 // Compact implements persistentlog.PersistentLog. The entries are removed from the disk with a later Save of any group,
-// or with Close, so it needs no sync.
+// or with Close, so Compact needs no sync.
 func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	if err := l.usable(); err != nil {
 		return err

@@ -6,7 +6,7 @@
 // A store is a directory. The file identity has the ids of the store, LOCK keeps a second process out, and witness
 // records the newest acknowledged save. The directory segments contains the log.
 //
-// A segment begins with a header and a checkpoint. The checkpoint is the small state of every group: the limits of the
+// A segment begins with a header and a checkpoint. The checkpoint is the small state of every group: the bounds of the
 // log, terms, memberships, term and vote, bootstrap record, and snapshot pointer. So older segments are needed only for
 // their blocks. After the checkpoint there is one batch for each Save. A full segment ends with a seal, which names the
 // next segment and lists the positions of the segment's live blocks. So Open reads only the seals and the newest

@@ -16,7 +16,7 @@ import (
 // Options are the settings of a store. The zero value has all defaults.
 type Options struct {
 	// SegmentBytes is the size of a segment. A larger save gets a longer one. Default 64 MiB, from 64 KiB to 1 GiB.
-	// If segments are prepared, the first one has a 32nd of that, and each next one twice as much as the one before.
+	// If segments are prepared, the first one has 1/32 of this size, and the size doubles with each further segment.
 	SegmentBytes int
 	// PrepareSegments is the number of segments that are filled with zeros in advance, which makes syncs faster. Default
 	// 1, or 0 if FS is set. A negative value turns it off.

@@ -40,7 +40,7 @@ type World struct {
 	// Done, if it is not nil, is called with each job that has ended, before its replica receives it. It may stop
 	// servers.
 	Done func(id raft.ServerID, j replicacore.Job)
-	// Sent, if it is not nil, is called with each message that is sent, also if it is then lost.
+	// Sent, if it is not nil, is called with each message that is sent, even if it is then lost.
 	Sent func(m *raft.Message)
 	// Cut reports whether all messages from one server to another are lost. If it is nil, no connection is cut.
 	Cut func(from, to raft.ServerID) bool

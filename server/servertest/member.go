@@ -127,8 +127,8 @@ func (c *Cluster) Server(id raft.ServerID) *server.Server {
 	return m.server
 }
 
-// Machine returns the state machine of a server as it was last started. The server may still use it: look at it after
-// Settle while nothing is proposed, or while the server is down.
+// Machine returns the state machine created at a server's latest start. The server may still be using it: inspect it
+// only after Settle while nothing is proposed, or while the server is down.
 func (c *Cluster) Machine(id raft.ServerID) statemachine.StateMachine {
 	m, err := c.member(id)
 	if err != nil {

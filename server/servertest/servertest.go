@@ -171,7 +171,7 @@ func (c *Cluster) Close() error {
 	return errors.Join(append(all, c.network.Err())...)
 }
 
-// IDs returns the ids of all servers, also of those that do not run.
+// IDs returns the ids of all servers, including stopped ones.
 func (c *Cluster) IDs() []raft.ServerID {
 	var all []raft.ServerID
 	for _, m := range c.all() {

@@ -94,8 +94,8 @@ func (s *summing) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Restore replaces the state by that of a snapshot. If it fails, the state is unchanged, and the error is that of the
-// reader or matches ErrBadSnapshot.
+// Restore replaces the state with the state in a snapshot. If it fails, the state is unchanged, and the error is that
+// of the reader or matches ErrBadSnapshot.
 func (m *Machine) Restore(stream io.Reader) error {
 	s := &source{in: bufio.NewReaderSize(stream, 64<<10)}
 	next := newState()

@@ -22,7 +22,7 @@ const (
 // Deprecated: use parts.SnapshotTries.
 const SnapshotTries = parts.SnapshotTries
 
-// Damage returns a command with an error that a client could make, and says what was changed.
+// Damage returns the command corrupted as a faulty client might send it, and says what was changed.
 //
 // Deprecated: use parts.Damage.
 func Damage(r *rand.Rand, command []byte) (damaged []byte, how string) {
@@ -34,7 +34,7 @@ func Damage(r *rand.Rand, command []byte) (damaged []byte, how string) {
 // Deprecated: use parts.Difference.
 func Difference(a, b []byte) string { return parts.Difference(a, b) }
 
-// Generated calls generate, and returns a panic of one of the functions in Options as an error.
+// Generated calls generate. If a function in Options panics, Generated returns the panic as an error.
 //
 // Deprecated: use parts.Generated.
 func Generated(generate func()) (err error) { return parts.Generated(generate) }

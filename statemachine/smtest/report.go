@@ -39,13 +39,13 @@ type Finding struct {
 	Check string `json:"check"`
 	// Text says what happened instead.
 	Text string `json:"text"`
-	// Command is the command with which it happened, or nil.
+	// Command is the command that triggered the problem, or nil.
 	Command *Command `json:"command,omitempty"`
 	// Hashes are the hashes of two states that should be equal, in hexadecimal. It is empty if the states do not differ.
 	Hashes []string `json:"hashes,omitempty"`
-	// Script has the few commands that repeat the problem, in order.
+	// Script has the few commands that reproduce the problem, in order.
 	Script []Command `json:"script,omitempty"`
-	// Repeat has the options that repeat the problem, as Go code.
+	// Repeat has the options that reproduce the problem, as Go code.
 	Repeat string `json:"repeat,omitempty"`
 	// Story says what happened in a simulated cluster, one line for each event. It is empty for Check.
 	Story string `json:"story,omitempty"`

@@ -55,7 +55,7 @@ type Options struct {
 	// a new state machine on the same storage.
 	Reopen func(machine statemachine.StateMachine) (statemachine.StateMachine, error)
 	// SnapshotsUnchecked allows Restore to accept a damaged byte. Servers check snapshots themselves. Restore must always
-	// notice a missing end.
+	// detect a truncated snapshot.
 	SnapshotsUnchecked bool
 	// SnapshotsVary allows equal states to have different snapshots, for example in the order of a map. States are then
 	// compared with StateHash or, without it, by the answers to queries.
@@ -146,8 +146,8 @@ func Run(t T, factory func() statemachine.StateMachine, options Options) {
 	}
 }
 
-// Check is Run, and returns the result as a value. The error is only for invalid options. Check may be called on any
-// goroutine.
+// Check is like Run, but returns the result as a value. The error is only for invalid options. Check may be called on
+// any goroutine.
 func Check(factory func() statemachine.StateMachine, options Options) (*Report, error) {
 	if err := options.Validate(); err != nil {
 		return nil, err

@@ -106,7 +106,7 @@ type served struct {
 }
 
 // ask has the other side serve a chunk. It holds the link's serving token, which goes back when the handler has
-// returned, also if nobody waits for it any more.
+// returned, even if nobody waits for it any more.
 func (e *Endpoint) ask(ctx context.Context, to *Endpoint, l *link, request transport.ChunkRequest) (transport.Chunk, error) {
 	n := e.network
 	n.mu.Lock()

@@ -38,7 +38,7 @@ type Options struct {
 	HandshakeTimeout time.Duration
 	// KeepaliveInterval is how often a message is sent on a connection that is idle. Default: 1 s.
 	KeepaliveInterval time.Duration
-	// IdleTimeout is how long nothing may arrive on a connection before it is closed. Default: 5 s.
+	// IdleTimeout is how long a connection may receive nothing before it is closed. Default: 5 s.
 	IdleTimeout time.Duration
 	// BackoffMin and BackoffMax limit the pause between two attempts to connect. Default: 20 ms and 1 s. The pause
 	// doubles after each failure, and has a random part.
@@ -52,7 +52,7 @@ type Options struct {
 	// PeerConnectionsMax is the maximum number of connections from other servers. Default: 4,096.
 	PeerConnectionsMax int
 
-	// VisitorsMax is the maximum number of servers that are answered although they are not peers. Default: 64.
+	// VisitorsMax is the maximum number of non-peer servers that the Transport answers. Default: 64.
 	// VisitorTimeout is how long idle connections to them stay open. Default: 30 s.
 	VisitorsMax    int
 	VisitorTimeout time.Duration

@@ -18,8 +18,8 @@
  *   - Bytes: they have a pointer and a length. With length 0, the pointer may be NULL. The library reads bytes that you
  *     pass before the function returns. Release bytes that you receive through `void **` or `char **` with oar_free. If
  *     you pass NULL there, you do not receive them.
- *   - Structs: initialise each one with OAR_INIT(&options), also those that the library fills in. It sets struct_size,
- *     and all other members to 0, which means their default. Reserved members and unknown flags must be 0, or the
+ *   - Structs: initialise each one with OAR_INIT(&options), including those that the library fills in. It sets
+ *     struct_size, and all other members to 0 (their default). Reserved members and unknown flags must be 0, or the
  *     function returns OAR_ERR_FLAGS. Later versions only add members at the end, except to oar_entry, which never
  *     changes.
  *   - Time: durations are in nanoseconds. OAR_FOREVER waits without a limit, and 0 does not wait. Other negative values
@@ -55,15 +55,15 @@ extern "C" {
 
 /* ---- Versions ---------------------------------------------------------------------------------------------------- */
 
-/* The version of the ABI that this header describes. A library works with every header that has the same major
- * number and not a higher minor number. */
+/* The version of the ABI that this header describes. A library works with every header that has the same major number
+ * and the same or a lower minor number. */
 #define OAR_ABI_MAJOR 1
 #define OAR_ABI_MINOR 2
 
 /* ---- Statuses ---------------------------------------------------------------------------------------------------- */
 
 /* The class of a status, as bits. Check OAR_CLASS_MAYBE_COMMITTED first: if it is set, the command may have been
- * executed, or may be later, and proposing it again without a session could execute it twice. If neither it nor
+ * executed, or may be later, and proposing it again without a session could execute it twice. If neither that bit nor
  * OAR_CLASS_APPLIED is set, this attempt was not executed and never will be.
  *
  * The class describes one attempt. If an earlier attempt may have been executed, a later refusal does not change
@@ -205,7 +205,7 @@ OAR_API const char *oar_last_error(void);
 typedef struct oar_error_detail {
     uint32_t struct_size;
     oar_status status;           /* what the function returned */
-    oar_status cause;            /* the reason of an unknown outcome or of a timeout; otherwise the same as status */
+    oar_status cause;            /* the reason for an unknown outcome or of a timeout; otherwise the same as status */
     uint32_t class_bits;         /* OAR_CLASS_ bits of status, and OAR_CLASS_FATAL of cause */
     uint64_t leader;             /* with OAR_CLASS_REDIRECT: the id of the leader; 0: not known */
     const char *leader_address;  /* its address for clients, or empty; valid as long as oar_last_error */
@@ -261,8 +261,8 @@ OAR_API oar_status oar_config_new(oar_config **config);
  * OAR_ERR_NOT_FOUND: there is no such file. */
 OAR_API oar_status oar_config_load_file(const char *path, oar_config **config);
 
-/* Reads a configuration from a text. Errors name path, and relative paths in the text start at the folder of path.
- * If path is NULL, they start at the current folder. */
+/* Reads a configuration from a text. Errors name path, and relative paths in the text are resolved against the folder
+ * of path. If path is NULL, they are resolved against the current folder. */
 OAR_API oar_status oar_config_parse(const char *text, size_t text_len, const char *path, oar_config **config);
 
 /* Returns the configuration of a new cluster on this machine, with a random cluster id. The servers have the ids 1
@@ -283,15 +283,15 @@ OAR_API oar_status oar_config_value(oar_config *config, const char *key, char **
 /* Checks the whole configuration. The error lists everything that is wrong. */
 OAR_API oar_status oar_config_validate(oar_config *config);
 
-/* Writes the ids of the members to ids, at most `room` of them, and their number to *count. If room is 0, ids may be
+/* Writes up to `room` member ids to ids, and the number of members to *count. If room is 0, ids may be
  * NULL. */
 OAR_API oar_status oar_config_members(oar_config *config, uint64_t *ids, size_t room, size_t *count);
 
 /* Returns the configuration as TOML. */
 OAR_API oar_status oar_config_dump(oar_config *config, char **toml);
 
-/* Writes the configuration to a new file. It never overwrites a file: OAR_ERR_EXISTS. From now on, relative paths
- * start at the folder of the file. */
+/* Writes the configuration to a new file. It never overwrites a file: OAR_ERR_EXISTS. From now on, relative paths are
+ * resolved against the folder of the file. */
 OAR_API oar_status oar_config_write_file(oar_config *config, const char *path);
 
 /* Releases the configuration. Servers and clients keep what they need of it. NULL is allowed. */
@@ -323,9 +323,9 @@ typedef struct oar_record {
  *
  * All servers must get the same state and the same results from the same commands. So the state must depend only on
  * the commands: use no clock except oar_entry.time, no random numbers, no addresses, no environment, and no I/O that
- * could give another result on another server.
+ * could give a different result on another server.
  *
- * Threads: the callbacks are called one at a time, on a thread of the library that may change. Two exceptions:
+ * Threads: the callbacks are called one at a time, on a library thread (not always the same one). Two exceptions:
  * snapshot_write and snapshot_release run on another thread while commands are executed, and with
  * OAR_MACHINE_CONCURRENT_QUERIES query runs on several threads.
  *
@@ -345,14 +345,14 @@ typedef struct oar_state_machine {
      * the text. */
     oar_status (*apply)(void *user_data, const oar_entry *entries, size_t count, oar_results *results);
 
-    /* Required. Reads from the state with oar_buf_append, and must not change it. After a failure the caller
-     * receives OAR_ERR_QUERY with the text. */
+    /* Required. Reads from the state without changing it, and returns the answer with oar_buf_append. After a failure
+     * the caller receives OAR_ERR_QUERY with the text. */
     oar_status (*query)(void *user_data, const void *query, size_t query_len, oar_buf *answer);
 
     /* Captures the current state. Commands wait until it returns, so it must be quick. *snapshot is passed to
      * snapshot_write and snapshot_release. After a failure the server tries again later.
      *
-     * Set snapshot_write and restore together with this callback, or none of them. Without them, the log grows
+     * Set this callback, snapshot_write and restore together, or none of the three. Without them, the log grows
      * forever, and a restart executes all of it again. */
     oar_status (*snapshot_prepare)(void *user_data, void **snapshot);
 
@@ -363,15 +363,15 @@ typedef struct oar_state_machine {
     /* Releases a capture. Called exactly once for each, after snapshot_write or instead of it. It may be NULL. */
     void (*snapshot_release)(void *user_data, void *snapshot);
 
-    /* Replaces the state by that of a snapshot. Read it with oar_reader_read to its end: if bytes are left, OAR_OK
-     * counts as a failure. After a failure the replica stops, and the state machine is not used any more. If a
+    /* Replaces the state with the state in a snapshot. Read it with oar_reader_read to its end: if bytes are left,
+     * OAR_OK counts as a failure. After a failure the replica stops, and the state machine is not used any more. If a
      * failure leaves only part of a state, snapshot_prepare must fail from then on. It is simplest to read into a
      * new state, and to use it only at the end. */
     oar_status (*restore)(void *user_data, oar_reader *reader);
 
-    /* Optional, for timers; set both or none. If a timer is due at some time, next_due returns a value other than 0,
-     * and sets *time to that cluster time. It must depend only on the state. expire executes what is due at `time`.
-     * If next_due does not return a later time afterwards, the replica stops. */
+    /* Optional, for timers; set both or none. If a timer is pending, next_due returns nonzero and sets *time to the
+     * cluster time at which it is due. It must depend only on the state. expire executes what is due at `time`. If
+     * next_due does not return a later time afterwards, the replica stops. */
     int (*next_due)(void *user_data, int64_t *time);
     oar_status (*expire)(void *user_data, uint64_t index, int64_t time);
 
@@ -389,10 +389,10 @@ typedef struct oar_state_machine {
      * load is the first call after a start. It sets *index to the index of the last stored commit (0: the storage is
      * new), and returns all stored records with oar_records_add, in any order.
      *
-     * commit stores all changes of apply, expire and restore since the last commit, `index` and the records in one
-     * transaction. With OAR_COMMIT_ALL, which is set after restore, delete all records that are not in the list. commit
-     * is also called if the state has not changed. After a crash the storage may have the state of an earlier commit,
-     * but never a part of one. A failure stops the replica. */
+     * commit stores three things in one transaction: `index`, the records, and all changes made by apply, expire and
+     * restore since the last commit. With OAR_COMMIT_ALL, which is set after restore, delete all records that are not
+     * in the list. commit is also called if the state has not changed. After a crash the storage may have the state of
+     * an earlier commit, but never a part of one. A failure stops the replica. */
     oar_status (*load)(void *user_data, uint64_t *index, oar_records *records);
     oar_status (*commit)(void *user_data, uint64_t index, uint32_t flags, const oar_record *records, size_t record_count);
 } oar_state_machine;
@@ -400,9 +400,9 @@ typedef struct oar_state_machine {
 #define OAR_COMMIT_ALL 1u /* the records replace those that were stored */
 
 #define OAR_MACHINE_CONCURRENT_QUERIES 1u /* query may run on several threads, at the same time as apply */
-/* Commands may have other results when they are executed again after a restart. Without this flag, another result stops
- * the replica: it usually means that the machine did not start empty. A new version of the program may have other
- * results (oar_server_options.program). Programs compiled for ABI 1.1 are not checked. */
+/* Commands may have different results when they are executed again after a restart. Without this flag, a different
+ * result stops the replica: it usually means that the machine did not start empty. A new version of the program may
+ * have different results (oar_server_options.program). Programs compiled for ABI 1.1 are not checked. */
 #define OAR_MACHINE_RESULTS_VARY 2u
 
 /* Returns OAR_ERR_STATE_MACHINE, and attaches a text, which is copied. Use it to return a failure from a callback. */
@@ -454,13 +454,14 @@ typedef struct oar_server_options {
      * with those of the same version (see OAR_MACHINE_RESULTS_VARY). 0: the library detects if the executable or a
      * shared library of the process was replaced. Set it if the state machine is in other files, such as scripts. */
     uint64_t program;
-    /* Since ABI 1.2. The length of the longest result that a command can have, also in earlier versions of the program. If
-     * it is small, `apply` gets hundreds of commands at once, not 16, from a client that sends them without waiting for
-     * results. A longer result stops the replica. 0: not known. It has no effect on machines with their own storage. */
+    /* Since ABI 1.2. The length of the longest result that a command can have, including in earlier versions of the
+     * program. If it is small, `apply` gets hundreds of commands at once, not 16, from a client that sends them without
+     * waiting for results. A longer result stops the replica. 0: not known. It has no effect on machines with their own
+     * storage. */
     uint64_t result_bytes_max;
     /* Since ABI 1.2. Optional. The name and the version of the application, which backups contain. A server that was
-     * restored from such a backup does not start with another name. If it has log entries to execute, it does not start
-     * with another version either. A server without a name is not checked. Both texts are copied. */
+     * restored from such a backup does not start if the name differs. If it has log entries to execute, the version
+     * must match too. A server without a name is not checked. Both texts are copied. */
     const char *application;
     const char *application_version;
 } oar_server_options;
@@ -523,10 +524,10 @@ OAR_API oar_status oar_server_wait_stopped(oar_server *server, int64_t timeout);
 
 /* Stops the server, within the configuration's timing.close_timeout.
  *
- * If the server is leader, it first transfers leadership, which takes up to two of the longest election timeouts. If
+ * If the server is leader, it first transfers leadership, which takes up to twice the maximum election timeout. If
  * all other servers are still executing their logs, it keeps serving until one is ready, for up to three quarters of
- * close_timeout. Then waiting calls end: with OAR_ERR_UNKNOWN if their command may be executed, otherwise with
- * OAR_ERR_CLOSED.
+ * close_timeout. Then waiting calls end: with OAR_ERR_UNKNOWN if their command may have been or may still be executed,
+ * otherwise with OAR_ERR_CLOSED.
  *
  * After OAR_OK, no callback runs, and only destroy and log_destroy are still called. With OAR_SERVER_PULL, it waits
  * for work that threads have fetched. If something hangs, the error names it, and you may call this again. If the
@@ -592,7 +593,7 @@ OAR_API oar_status oar_server_status_json(oar_server *server, char **json);
 /* Returns the metrics of the server in the text format of Prometheus (docs/monitoring.md). */
 OAR_API oar_status oar_server_metrics(oar_server *server, char **text);
 
-/* Takes a snapshot of this server's state, and returns when it is durable. OAR_ERR_PENDING: the timeout has ended,
+/* Takes a snapshot of this server's state, and returns when it is durable. OAR_ERR_PENDING: the timeout expired,
  * and the snapshot continues. OAR_ERR_SNAPSHOT: a callback failed; the server continues without this snapshot.
  * OAR_ERR_UNSUPPORTED: the state machine has no snapshots. */
 OAR_API oar_status oar_server_snapshot(oar_server *server, uint64_t group, int64_t timeout);
@@ -620,8 +621,8 @@ typedef struct oar_query_options {
     uint64_t min_index;    /* OAR_BOUNDED: an entry's index; 0: any */
 } oar_query_options;
 
-/* How recent the state must be that a query reads. You may ask any server: one that is not leader asks the leader
- * what it must have executed, and waits until it has. OAR_ERR_BEHIND: it did not in time. */
+/* How recent a query's answer must be. You may ask any server: a non-leader asks the leader for the read
+ * index, and executes the log up to that index first. OAR_ERR_BEHIND: the server did not catch up in time. */
 #define OAR_LINEARIZABLE 0u /* includes every write that was acknowledged before the query began */
 #define OAR_STALE 1u        /* what this server has, however old; needs no other server */
 #define OAR_LEASE 2u        /* like OAR_LINEARIZABLE without a round of messages, if the clocks of the servers differ by
@@ -647,7 +648,7 @@ OAR_API oar_status oar_barrier(oar_server *server, uint64_t group, int64_t timeo
 OAR_API oar_status oar_barrier_at(oar_server *server, const oar_query_options *options, int64_t timeout);
 
 /* Sessions. In a session, a command that you propose again with the same sequence is executed only once. A session
- * expires when it is not used for limits.session_expiry of cluster time; oar_session_keep prevents that. Closing a
+ * expires when it is idle for limits.session_expiry of cluster time; oar_session_keep prevents that. Closing a
  * session that has ended does nothing. After the timeout: OAR_ERR_UNKNOWN. */
 OAR_API oar_status oar_session_open(oar_server *server, uint64_t group, int64_t timeout, uint64_t *session);
 OAR_API oar_status oar_session_keep(oar_server *server, uint64_t group, uint64_t session, int64_t timeout);
@@ -677,27 +678,28 @@ typedef struct oar_completion {
  * returns. It must be quick and must not wait, because the whole group waits for it. */
 typedef void (*oar_completion_callback)(void *user_data, const oar_completion *completion);
 
-/* The same without waiting. After OAR_OK, the callback is called exactly once. After an error, it is never called. */
+/* Asynchronous forms with a callback. After OAR_OK, the callback is called exactly once. After an error, it is never
+ * called. */
 OAR_API oar_status oar_propose_async(oar_server *server, const oar_propose_options *options, const void *command,
                                      size_t command_len, oar_completion_callback callback, void *user_data);
 OAR_API oar_status oar_query_async(oar_server *server, const oar_query_options *options, const void *query,
                                    size_t query_len, oar_completion_callback callback, void *user_data);
 
-/* The same without waiting. The result arrives in a queue, with the same tag. Use this if the program has its own
- * event loop or runtime. OAR_ERR_CLOSED: the queue is closed, and nothing was proposed. */
+/* Asynchronous forms. The result arrives in a queue, with the same tag. Use this if the program has its
+ * own event loop or runtime. OAR_ERR_CLOSED: the queue is closed, and nothing was proposed. */
 OAR_API oar_status oar_propose_queued(oar_server *server, const oar_propose_options *options, const void *command,
                                       size_t command_len, oar_queue *queue, uint64_t tag);
 OAR_API oar_status oar_query_queued(oar_server *server, const oar_query_options *options, const void *query,
                                     size_t query_len, oar_queue *queue, uint64_t tag);
 
-/* The same without waiting. Wait for the result with oar_call_wait. */
+/* Asynchronous forms with a call handle. Wait for the result with oar_call_wait. */
 OAR_API oar_status oar_propose_start(oar_server *server, const oar_propose_options *options, const void *command,
                                      size_t command_len, oar_call **call);
 OAR_API oar_status oar_query_start(oar_server *server, const oar_query_options *options, const void *query,
                                    size_t query_len, oar_call **call);
 
 /* Waits for the result of a call, and returns its status. OAR_ERR_PENDING: there is none yet, because the timeout
- * has ended (cause OAR_ERR_TIMEOUT), or a signal handler without SA_RESTART ran on this thread (cause
+ * expired (cause OAR_ERR_TIMEOUT), or a signal handler without SA_RESTART ran on this thread (cause
  * OAR_ERR_INTERRUPTED); wait again. The result is returned once. After that: OAR_ERR_ORDER. */
 OAR_API oar_status oar_call_wait(oar_call *call, int64_t timeout, void **result, size_t *result_len);
 
@@ -730,9 +732,9 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 /* ---- Work (pull) ------------------------------------------------------------------------------------------------- */
 
 /* With OAR_SERVER_PULL, threads of the program execute the state machine: they fetch a piece of work, do it, and
- * report it with oar_work_done. Its order is the same as that of the callbacks: one piece of work at a time, but
- * snapshots are written and released at the same time as other work. Use a second thread for these two kinds, or
- * commands wait while a snapshot is written.
+ * report it with oar_work_done. Work arrives in the same order as callbacks would: one piece of work at a time, but
+ * snapshots are written and released at the same time as other work. Use a second thread for writing and releasing
+ * snapshots, or commands wait while a snapshot is written.
  *
  * All threads together must fetch every kind that the flags below enable. Otherwise the server waits forever. */
 #define OAR_WORK_APPLY 1u             /* entries, entry_count: execute; done with the results, see oar_work_done */
@@ -756,7 +758,7 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_PULL_DURABLE 16u           /* the machine has its own storage: LOAD, COMMIT */
 #define OAR_PULL_RESULTS_REPEAT 32u    /* the opposite of OAR_MACHINE_RESULTS_VARY: another result stops the replica */
 
-/* A piece of work. Comments name the kinds that use a member. */
+/* A piece of work. Comments name the kinds that use each field. */
 typedef struct oar_work {
     uint32_t struct_size;
     uint32_t kind;             /* one OAR_WORK_ bit */
@@ -787,8 +789,8 @@ OAR_API oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t tim
  * - OAR_WORK_APPLY: the lengths of all results as 32-bit numbers, followed by all results.
  * - OAR_WORK_LOAD: the stored index as a 64-bit number. Then, for each record, the lengths of its key and its value as
  *   32-bit numbers, the key and the value.
- * Numbers are in the machine's byte order. With another status, data is the text of the failure, which has the same
- * effect as that of the callback.
+ * Numbers are in the machine's byte order. With another status, data is the text of the failure. The effect is the same
+ * as if the corresponding callback had failed.
  *
  * OAR_ERR_ARGUMENT: data is invalid, and you must report the work again. OAR_ERR_ORDER: this thread has not fetched
  * such work. */
@@ -819,7 +821,7 @@ typedef struct oar_change {
 #define OAR_CHANGE_REPLACE 6u     /* replace the store of a server that has lost its disk */
 #define OAR_CHANGE_ADDRESS 7u     /* record a new address of a member */
 
-/* A request to change or show members, or to change the leader. Comments name the kinds that use a member. Functions
+/* A request to change or show members, or to change the leader. Comments name the kinds that use each field. Functions
  * that wait set the kind themselves. */
 typedef struct oar_order {
     uint32_t struct_size;
@@ -850,19 +852,19 @@ typedef struct oar_order {
 /* Changes the members, and waits until the new membership is committed. Read *result with oar_membership_read. Only
  * the leader accepts it: OAR_ERR_NOT_LEADER. You may repeat the call with the same changes.
  *
- *   OAR_ERR_UNKNOWN               the change may have begun, and then continues; repeat the call
+ *   OAR_ERR_UNKNOWN               the change may have begun; if so, it continues; repeat the call
  *   OAR_ERR_CHANGE_GIVEN_UP       a new server did not catch up; the group has its old members
  *   OAR_ERR_CHANGE_IMPOSSIBLE, _OPEN, _MOVED, _UNSAFE, OAR_ERR_BUSY
  *                                 nothing was changed; after OAR_ERR_BUSY, try again soon */
 OAR_API oar_status oar_change_membership(oar_server *server, const oar_order *order, int64_t timeout, void **result,
                                          size_t *result_len);
 
-/* Returns what the same order would do now, without changing anything. Read *result with oar_plan_read. If the
- * leader would refuse the change, the plan says why. */
+/* Returns what oar_change_membership would do with this request now, without changing anything. Read *result with
+ * oar_plan_read. If the leader would refuse the change, the plan says why. */
 OAR_API oar_status oar_plan_membership(oar_server *server, const oar_order *order, int64_t timeout, void **result,
                                        size_t *result_len);
 
-/* Returns the committed membership, at a moment after the call began. Read *result with oar_membership_read. */
+/* Returns the committed membership as of some moment after the call began. Read *result with oar_membership_read. */
 OAR_API oar_status oar_members(oar_server *server, uint64_t group, int64_t timeout, void **result, size_t *result_len);
 
 /* Transfers leadership from this server to the voter `to`, or to the best other voter if `to` is 0, and waits until
@@ -873,14 +875,15 @@ OAR_API oar_status oar_transfer_leadership(oar_server *server, uint64_t group, u
 /* Makes this server step down as leader, even if no other server can take over. */
 OAR_API oar_status oar_step_down(oar_server *server, uint64_t group, int64_t timeout);
 
-/* The same without waiting, as for proposals. Cancelling the call does not undo a change that has begun. */
+/* Asynchronous forms of these requests. They work like those for proposals. Cancelling the call does not undo a change
+ * that has begun. */
 OAR_API oar_status oar_order_async(oar_server *server, const oar_order *order, oar_completion_callback callback, void *user_data);
 OAR_API oar_status oar_order_queued(oar_server *server, const oar_order *order, oar_queue *queue, uint64_t tag);
 OAR_API oar_status oar_order_start(oar_server *server, const oar_order *order, oar_call **call);
 
-/* Memberships and plans are returned as bytes. Read them with the functions below, which never wait, also in
- * callbacks. OAR_ERR_MALFORMED: the bytes are invalid. OAR_ERR_NOT_FOUND: there is no member with this number.
- * Strings point into the bytes, and are valid as long as those. */
+/* Memberships and plans are returned as bytes. Read them with the functions below, which never wait and are allowed in
+ * callbacks. OAR_ERR_MALFORMED: the bytes are invalid. OAR_ERR_NOT_FOUND: there is no member with this number. Strings
+ * point into the bytes, and are valid as long as the bytes are. */
 typedef struct oar_membership {
     uint32_t struct_size;
     uint32_t flags;     /* OAR_MEMBERSHIP_ bits */
@@ -962,8 +965,8 @@ typedef struct oar_client_options {
     int64_t backoff_min;             /* the first pause after all servers have failed: 10 ms */
     int64_t backoff_max;             /* the longest pause: 250 ms */
     int64_t close_timeout;           /* time limit of oar_client_close: 1 s */
-    /* Since ABI 1.2. The maximum memory of unfinished calls of functions that end in _async, _queued and _start: 256 MiB.
-     * Above it these functions return OAR_ERR_BUSY. Functions that wait for the result wait longer. */
+    /* Since ABI 1.2. The maximum memory for unfinished _async, _queued and _start calls; default 256 MiB. Above the
+     * limit, these functions return OAR_ERR_BUSY. Functions that wait for the result wait longer. */
     uint64_t waiting_bytes_max;
 } oar_client_options;
 
@@ -979,7 +982,7 @@ OAR_API oar_status oar_client_open(oar_config *config, const oar_client_options 
 
 /* Like the functions for a server, but these find the leader, and retry until the timeout. Then the status is
  * OAR_ERR_UNKNOWN or OAR_ERR_NOT_SENT, with cause OAR_ERR_TIMEOUT. Proposals are part of the client's own session,
- * and are executed at most once. options may be NULL. A client uses only their timeout, consistency, max_age and
+ * and are executed at most once. options may be NULL. A client uses only the options timeout, consistency, max_age and
  * min_index. */
 OAR_API oar_status oar_client_propose(oar_client *client, const oar_propose_options *options, const void *command,
                                       size_t command_len, int64_t timeout, void **result, size_t *result_len);
@@ -995,9 +998,9 @@ OAR_API oar_status oar_client_propose_queued(oar_client *client, const oar_propo
 OAR_API oar_status oar_client_query_queued(oar_client *client, const oar_query_options *options, const void *query,
                                            size_t query_len, oar_queue *queue, uint64_t tag);
 
-/* Since ABI 1.2. The same for `count` commands or queries at once, which costs far less than as many calls. They follow each
- * other in memory, with their lengths in `lengths`, and have the tags `tag`, `tag` + 1 and so on. After OAR_OK, each has
- * exactly one completion, also if the client refuses it (OAR_ERR_BUSY). After an error, none was begun. */
+/* Since ABI 1.2. Submits `count` commands or queries at once, which costs far less than separate calls. They are
+ * contiguous in memory, with their lengths in `lengths`, and have the tags `tag`, `tag` + 1 and so on. After OAR_OK,
+ * each has exactly one completion, even if the client refuses it (OAR_ERR_BUSY). After an error, none was begun. */
 OAR_API oar_status oar_client_propose_batch(oar_client *client, const oar_propose_options *options, const void *commands,
                                             const size_t *lengths, size_t count, oar_queue *queue, uint64_t tag);
 OAR_API oar_status oar_client_query_batch(oar_client *client, const oar_query_options *options, const void *queries,
@@ -1008,7 +1011,7 @@ OAR_API oar_status oar_client_propose_start(oar_client *client, const oar_propos
 OAR_API oar_status oar_client_query_start(oar_client *client, const oar_query_options *options, const void *query,
                                           size_t query_len, oar_call **call);
 
-/* Returns the highest log index that an answer to this client has included, or 0. Later queries of this client with
+/* Returns the highest log index reflected in any answer to this client, or 0. Later queries of this client with
  * OAR_BOUNDED include at least as much, on any server. Pass it as min_index to a query of another client for the
  * same effect. */
 OAR_API oar_status oar_client_seen(oar_client *client, uint64_t *index);
@@ -1173,7 +1176,7 @@ typedef struct oar_key_range {
  * Keys have 1 to 64 bytes. Values are not empty, and may be as large as sizes.block_bytes_max. The library adds
  * checksums, and notices lost writes. Snapshots stay in the data directory.
  *
- * The callbacks of one open database are called one at a time, on a thread of the library that may change. They may
+ * The callbacks of one open database are called one at a time, on a library thread (not always the same one). They may
  * block. Their arguments are valid until they return. To fail, return oar_fail("what and why"). If the stored data is
  * damaged, call oar_fail and return OAR_ERR_DAMAGED: log.repair then replaces the store. */
 typedef struct oar_database {
@@ -1235,9 +1238,9 @@ typedef struct oar_network {
      * socket. After a failure, oar_server_start returns OAR_ERR_ADDRESS. */
     oar_status (*listen)(void *user_data, const char *address, int *fd);
 
-    /* Required. Returns a connected socket. After a failure the library tries again later. If it has to wait, it must
-     * also poll cancel_fd, and fail when that is readable: the attempt has timed out, or a close is waiting for it. Do
-     * not read or close cancel_fd. */
+    /* Required. Returns a connected socket. After a failure the library tries again later. If the callback has to wait,
+     * it must also poll cancel_fd, and fail when cancel_fd is readable: the attempt has timed out, or a close is
+     * waiting for it. Do not read or close cancel_fd. */
     oar_status (*connect)(void *user_data, const char *address, int cancel_fd, int *fd);
 
     /* Optional. As in oar_database. */
@@ -1263,7 +1266,7 @@ OAR_API oar_status oar_network_check(const oar_network *network, void *user_data
 
 /* Creates a new, empty state machine: *machine_user_data is the user_data of its callbacks, and destroy releases it.
  * Each call must return a separate one: with a shared state, a test finds no differences. `number` is the id of the
- * server that starts or, in a check or a simulation, counts the machines from 1. It is called on the thread that
+ * starting server. In a check or a simulation, it counts the machines from 1. The factory is called on the thread that
  * called the library. If it fails with oar_fail, that call returns OAR_ERR_STATE_MACHINE, and destroy is not called. */
 typedef oar_status (*oar_machine_factory)(void *user_data, uint64_t number, void **machine_user_data);
 
@@ -1314,7 +1317,7 @@ OAR_API oar_status oar_cluster_client(oar_cluster *cluster, const oar_client_opt
  * not run, it does nothing. If something hangs, the error names it, and you may call this again. */
 OAR_API oar_status oar_cluster_stop(oar_cluster *cluster, uint64_t server_id);
 
-/* The same, but with a power failure: data that was not synced is lost. */
+/* Like oar_cluster_stop, but simulates a power failure: data that was not synced is lost. */
 OAR_API oar_status oar_cluster_crash(oar_cluster *cluster, uint64_t server_id);
 
 /* Cuts the network between the listed servers and all others, in both directions. Servers on the same side still
@@ -1363,20 +1366,20 @@ typedef struct oar_check_options {
 } oar_check_options;
 
 #define OAR_CHECK_SNAPSHOTS_VARY 1u      /* equal states may have different snapshots: do not compare these */
-#define OAR_CHECK_SNAPSHOTS_UNCHECKED 2u /* restore may accept a damaged byte, but not a missing end */
+#define OAR_CHECK_SNAPSHOTS_UNCHECKED 2u /* restore may accept a damaged byte, but not truncation */
 
 /* Checks a state machine by calling it directly. It takes milliseconds; run it with every change.
- * OAR_ERR_CHECK_FAILED: the state machine breaks a rule. oar_last_error() says which one and with which command, and
- * has the few commands and the seed that repeat it. *report has more as JSON, also with OAR_OK. report may be NULL.
+ * OAR_ERR_CHECK_FAILED: the state machine breaks a rule. oar_last_error() names the rule and the command, and lists a
+ * few commands and a seed that reproduce the failure. *report has more as JSON, also with OAR_OK. report may be NULL.
  *
  * "final" in the report is the hash of the state after the last command. It must be the same in every process, on
  * every machine and in every version of the program that runs in one cluster. Compare it with a fixed value in a
  * test, to find dependencies on the environment that all state machines in one process share. */
 OAR_API oar_status oar_state_machine_check(const oar_check_options *options, char **report);
 
-/* Does the same, and if that finds nothing, runs simulated clusters of the state machine: servers crash, restart and
- * restore snapshots, while clients retry commands. It takes seconds; run it before a release. The seed repeats a
- * cluster exactly. The report contains what happened. */
+/* Runs oar_state_machine_check and, if the check passes, runs simulated clusters of the state machine: servers crash,
+ * restart and restore snapshots, while clients retry commands. It takes seconds; run it before a release. The seed
+ * repeats a cluster exactly. The report contains what happened. */
 OAR_API oar_status oar_sim_run(const oar_check_options *options, char **report);
 
 #ifdef __cplusplus

@@ -18,7 +18,7 @@ class BackupInfo(NamedTuple):
     """Describes a backup. Every state from ``first_index`` to ``last_index`` can be restored."""
 
     server: int
-    """The server from which it was taken."""
+    """The server that made the backup."""
     first_index: int
     """The last entry in its snapshot, or 0 if it begins with an empty state machine."""
     last_index: int

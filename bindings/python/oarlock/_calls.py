@@ -27,7 +27,7 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a bas
     """
 
     index: int = 0
-    """The log index that the answer of a server includes, also after ResultTooLarge and QueryError."""
+    """The log index reflected in a server's answer. It is set even after ResultTooLarge and QueryError."""
     read: Optional[Callable[[bytes], Any]] = None  # makes the value of the library's bytes; None: they are it
     caller: Optional[Caller] = None  # while under way: kept from the collector: closing it would end the call
 
@@ -55,7 +55,7 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a bas
 
 
 class OrderFuture(CallFuture):
-    """The result of a change of members or leadership that has not completed yet: a Membership, a MembershipPlan or
+    """The result of a pending membership or leadership change: a Membership, a MembershipPlan or
     None."""
 
     def cancel(self) -> bool:
@@ -171,8 +171,8 @@ class Caller:
     def query(
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE
     ) -> bytes:
-        """Reads from the state machine. ``consistency`` sets how recent the state must be. A server that is not leader
-        first asks the leader what it must have executed."""
+        """Reads from the state machine. ``consistency`` sets how recent the state must be. A non-leader first asks the
+        leader for the read index."""
         start = query_options(consistency, max(0, nanoseconds(timeout)))
         return self._call(self._functions.query, self._functions.query_start, start, as_bytes(request, "a request"), timeout)
 

@@ -147,7 +147,7 @@ class Client(Governor):
         appears when it is complete and durable. ``oarlock.restore`` creates the first server of a new cluster from it.
 
         With ``history``, it contains the server's older snapshot and the log after it, so that every state in between
-        can be restored. ``server`` is the server to take it from; by default, the follower that is furthest.
+        can be restored. ``server`` is the source server; the default is the most up-to-date follower.
         """
         options = BackupOptions(flags=BACKUP_HISTORY if history else 0, server=server)
         function, name = _abi.library().client_backup_with, path_bytes(path)
@@ -160,7 +160,7 @@ class Client(Governor):
 
     @property
     def seen(self) -> int:
-        """The highest log index that an answer to this client has included, or 0. Pass it to
+        """The highest log index reflected in any answer to this client, or 0. Pass it to
         ``Consistency.bounded(min_index=...)`` of another client, which then sees at least the same state."""
         try:
             return _abi.number_from(_abi.library().client_seen, self._handle.number)

@@ -219,7 +219,7 @@ class Cluster(Generic[Machine]):
 
     @property
     def servers(self) -> list[int]:
-        """The ids of all servers, also of those that do not run."""
+        """The ids of all servers, including stopped ones."""
         return list(range(1, self._servers + 1))
 
     def start(self, server: Optional[ServerOrId] = None) -> None:
@@ -266,12 +266,12 @@ class Cluster(Generic[Machine]):
         return Member(change.id, change.address.decode(), bytes(change.store))
 
     def server(self, server_id: int) -> Server:
-        """Returns a server as it was last started. Closing it is the same as ``stop``."""
+        """Returns the most recently started instance of a server. Closing it is the same as ``stop``."""
         return Server._of(self._run(server_id), server_id, self)
 
     def machine(self, server: ServerOrId) -> Machine:
-        """Returns the state machine of a server as it was last started. Its threads may still use it: look at it after
-        ``settle`` while nothing is proposed, or while the server is stopped."""
+        """Returns the state machine created at a server's latest start. The server may still be using it: inspect it
+        only after ``settle`` while nothing is proposed, or while the server is stopped."""
         return cast(Machine, self._run(_id(server)).machine)
 
     def _run(self, server_id: int) -> _Run:

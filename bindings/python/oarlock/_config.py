@@ -47,8 +47,8 @@ class Config:
 
     @classmethod
     def parse(cls, text: str, path: Optional[Path] = None) -> Config:
-        """Reads a configuration from a text. Errors name ``path``, and relative paths in the text start at its
-        folder."""
+        """Reads a configuration from a text. Errors name ``path``, and relative paths in the text are resolved against
+        its folder."""
         raw, where = text.encode(), None if path is None else path_bytes(path)
         return cls._of(_abi.handle_from(_abi.library().config_parse, raw, len(raw), where))
 

@@ -1,4 +1,4 @@
-"""How recent the state must be that a query reads."""
+"""How recent a query's answer must be."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ._status import Level
 
 @dataclass(frozen=True)
 class Consistency:
-    """How recent the state must be that a query reads: ``Consistency.LINEARIZABLE``, which is the default, ``LEASE``,
+    """How recent a query's answer must be: ``Consistency.LINEARIZABLE``, which is the default, ``LEASE``,
     ``STALE`` or ``Consistency.bounded(...)``::
 
         client.query(b"x", consistency=Consistency.bounded(max_age=0.5))

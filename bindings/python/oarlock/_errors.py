@@ -48,7 +48,7 @@ class Error(Exception):
     code: int
     """The status, an oarlock.Status."""
     cause: int
-    """The reason of an unknown outcome or of a timeout; otherwise the same as ``code``."""
+    """The reason for an unknown outcome or of a timeout; otherwise the same as ``code``."""
     class_bits: int
     leader: int
     """The id of the leader, if another server is leader and this one knows it; otherwise 0."""
@@ -179,13 +179,13 @@ class Exists(Error):
 
 
 class TimeoutError(Error, builtins.TimeoutError):
-    """The timeout has ended. For a proposal, the exception is also an UnknownOutcome or a NotSent."""
+    """The timeout expired. For a proposal, the exception is also an UnknownOutcome or a NotSent."""
 
     status = Status.ERR_TIMEOUT
 
 
 class Pending(TimeoutError):
-    """The timeout has ended, but the operation continues."""
+    """The timeout expired, but the operation continues."""
 
     status = Status.ERR_PENDING
 
@@ -197,7 +197,7 @@ class UnknownOutcome(Error):
 
 
 class ProposalTimeout(UnknownOutcome, TimeoutError):
-    """The timeout has ended after the command was sent. It may have been executed, or may be later."""
+    """The timeout expired after the command was sent. It may have been executed, or may be later."""
 
     status = Status.ERR_UNKNOWN
 
@@ -209,7 +209,7 @@ class NotSent(Error):
 
 
 class NotSentTimeout(NotSent, TimeoutError):
-    """The timeout has ended before anything was sent."""
+    """The timeout expired before anything was sent."""
 
     status = Status.ERR_NOT_SENT
 

@@ -36,7 +36,7 @@ class Governor(Caller):
         ``expected`` is the ``index`` of the current membership, as ``members`` returns it: if it has changed,
         ChangeMoved is raised. ``forced`` makes the change even if the group could lose its majority; otherwise
         ChangeUnsafe is raised. ChangeGivenUp means that a new server did not catch up, and the group has its old
-        members. Busy means that the leader cannot begin yet; a client waits for that.
+        members. Busy means that the leader cannot begin yet; a client waits until it can.
         """
         return self._order(self._change(changes, expected, forced), membership_of, timeout)
 
@@ -64,7 +64,7 @@ class Governor(Caller):
         return self._order_future(self._change(changes, expected, forced, _abi_orders.ORDER_PLAN), plan_of, timeout)
 
     def members(self, timeout: Optional[float] = None) -> Membership:
-        """Returns the committed membership, at a moment after the call began."""
+        """Returns the committed membership as of some moment after the call began."""
         return self._order(ordered(_abi_orders.ORDER_MEMBERS), membership_of, timeout)
 
     def members_future(self, timeout: Optional[float] = None) -> OrderFuture:

@@ -51,7 +51,7 @@ class StateMachine:
 
     All servers must get the same state and the same results from the same commands. So the state must depend only on
     the commands: use no clock except ``Entry.time``, no random numbers, no ``hash()`` of a string, no order of a set,
-    and no I/O that could give another result on another server.
+    and no I/O that could give a different result on another server.
 
     All methods except ``write_snapshot`` are called one at a time, on one thread. They must not wait for the library:
     such calls raise WouldDeadlock. If ``apply``, ``restore`` or ``expire`` raises an exception, the replica stops, and
@@ -59,13 +59,13 @@ class StateMachine:
     """
 
     results_vary: ClassVar[bool] = False
-    """Set this if a command may have another result when the same program executes it again. Results are then not compared
-    after a restart."""
+    """Set this if a command may have a different result when the same program executes it again. Results are then not
+    compared after a restart."""
 
     result_bytes_max: ClassVar[Optional[int]] = None
-    """The length of the longest result that a command can have, also in earlier versions of the program. If it is small,
-    ``apply_batch`` gets hundreds of commands at once, not 16, from a client that sends them without waiting for results.
-    A longer result stops the replica. It has no effect on a ``Durable``."""
+    """The length of the longest result that a command can have, including in earlier versions of the program. If it is
+    small, ``apply_batch`` gets hundreds of commands at once, not 16, from a client that sends them without waiting for
+    results. A longer result stops the replica. It has no effect on a ``Durable``."""
 
     def apply(self, entry: Entry) -> Optional[bytes]:
         """Executes a command and returns its result. None is an empty result."""
@@ -95,8 +95,8 @@ class StateMachine:
         raise NotImplementedError
 
     def restore(self, reader: BinaryIO) -> None:
-        """Replaces the state by that of a snapshot. Read the snapshot to its end: if a part is left, the restore has
-        failed.
+        """Replaces the state with the state in a snapshot. Read the snapshot to its end: if a part is left, the restore
+        has failed.
 
         If it raises an exception, the replica stops, and the state machine is not used any more. If an exception leaves
         only part of a state, ``snapshot`` or ``prepare_snapshot`` must raise from then on. It is simplest to read into
@@ -152,7 +152,7 @@ class Durable(StateMachine):
         raise NotImplementedError
 
     def commit(self, index: int, records: list[tuple[bytes, Optional[bytes]]], replace: bool) -> None:
-        """Stores all changes since the last ``commit``, ``index`` and the records in one transaction. A record with the
+        """Stores ``index``, the records and all changes since the last ``commit`` in one transaction. A record with the
         value None deletes its key. If ``replace`` is true, which it is after ``restore``, delete all records that are
         not in the list. After a crash the storage may have the state of an earlier ``commit``, but never a part of one.
         An exception stops the replica."""

@@ -16,14 +16,14 @@ class Member(NamedTuple):
 
     id: int
     address: str = ""
-    """Its address for other servers."""
+    """Where other servers reach it."""
     store: bytes = b""
-    """The id of its store, 16 bytes. ``store.hex()`` is the written form. ``Server.member`` returns that of a running
-    server."""
+    """The id of its store, 16 bytes. ``store.hex()`` is the written form. ``Server.member`` returns the store id of a
+    running server."""
 
 
 class Membership(NamedTuple):
-    """The members of a group. During a change, the wanted ones are those after it."""
+    """The members of a group. During a change, the wanted members are the target of the change."""
 
     index: int  # type: ignore[assignment]  # it hides a method of tuples, which nobody wants here
     """Its log entry, for ``expected`` of a change; 0 for the initial membership."""

@@ -29,13 +29,14 @@ class Finding(NamedTuple):
     text: str
     """What happened, with the traceback of an exception."""
     command: Optional[Command]
-    """The command with which it happened, or None."""
+    """The command that triggered the problem, or None."""
     hashes: list[str]
     """The hashes of two states that should be equal. Empty if the states do not differ."""
     script: list[Command]
-    """The few commands that repeat the problem, in order."""
+    """The few commands that reproduce the problem, in order."""
     seed: int
-    """The seed that repeats the problem: ``seed``, or ``clusters_from`` with ``clusters=1`` for a simulated cluster."""
+    """The seed that reproduces the problem: ``seed``, or ``clusters_from`` with ``clusters=1`` for a simulated
+    cluster."""
     clustered: bool
     """It happened in a simulated cluster."""
     story: str
@@ -72,7 +73,7 @@ class Report(NamedTuple):
 
 
 class CheckFailed(Error, AssertionError):
-    """A state machine breaks a rule. The text says which one and with which command, and ``report`` has more.
+    """A state machine breaks a rule. The text names the rule and the command, and ``report`` has the details.
     ``__cause__`` is the exception that the state machine has raised, if any."""
 
     status = Status.ERR_CHECK_FAILED

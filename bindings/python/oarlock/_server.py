@@ -57,7 +57,7 @@ class GroupInfo(NamedTuple):
     removed: bool
     """This server has been removed from the group."""
     transferring: bool
-    """This server is leader, and transfers leadership."""
+    """This server is leader, and is transferring leadership."""
     successor: int
     """The new leader, or 0 if it is not chosen yet."""
     lease: bool
@@ -65,7 +65,7 @@ class GroupInfo(NamedTuple):
     storage_hung: bool
     """The disk has completed no save for an election timeout."""
     priority: int
-    """The priority of this server. Leadership goes to a higher one."""
+    """The priority of this server. Leadership moves to a server with a higher priority."""
     apply_hung: bool = False
     """The state machine has executed no entry for an election timeout."""
 
@@ -203,7 +203,7 @@ class Server(Governor):
     methods may be called on any thread.
 
     Backups contain ``application`` and ``application_version``. A server that was restored from such a backup does not
-    start with another name. If it has log entries to execute, it does not start with another version either.
+    start if the name differs. If it has log entries to execute, the version must match too.
     """
 
     def __init__(
@@ -276,8 +276,8 @@ class Server(Governor):
     def propose_future(
         self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0
     ) -> CallFuture:
-        """Like ``propose``, but returns a future. It raises an immediate refusal, such as Busy. A state machine may
-        call it."""
+        """Like ``propose``, but returns a future. An immediate refusal, such as Busy, is raised directly. A state
+        machine may call this method."""
         if session or sequence or floor:
             return self._propose_future(command, timeout, session=session, sequence=sequence, floor=floor)
         return self._propose_future(command, timeout)
@@ -288,8 +288,8 @@ class Server(Governor):
         self._beside(_abi.library().barrier_at, query_options(consistency, 0), nanoseconds(timeout))
 
     def member(self, address: str = "") -> Member:
-        """Returns this server as a Member, for ``add_voter`` and other changes. ``address`` is its address for other
-        servers. The server must have been started."""
+        """Returns this server as a Member, for ``add_voter`` and other changes. ``address`` is where other servers
+        reach it. The server must have been started."""
         i = _abi_orders.IdentityStruct()
         self._direct(lambda: _abi.check(_abi.library().server_identity(self._handle.number, _abi.byref(i))))
         return Member(i.server, address, bytes(i.store))
@@ -339,7 +339,8 @@ class Server(Governor):
         )  # fmt: skip
 
     def events(self, log_levels: Optional[str] = None, room: int = 0) -> Events:
-        """Subscribes to events, with log_levels also to log lines. Up to ``room`` events can wait, 1,024 by default."""
+        """Subscribes to events, and to log lines if ``log_levels`` is set. Up to ``room`` events can wait, 1,024 by
+        default."""
         return self._direct(lambda: Events(self._handle.number, log_levels, room))
 
     def close(self) -> None:

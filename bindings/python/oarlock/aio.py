@@ -170,7 +170,7 @@ class Client:
 
     @property
     def seen(self) -> int:
-        """The highest log index that an answer to this client has included, or 0."""
+        """The highest log index reflected in any answer to this client, or 0."""
         return self._client.seen
 
     async def members(self, timeout: Optional[float] = None) -> Membership:

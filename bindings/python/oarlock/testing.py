@@ -40,11 +40,11 @@ def check_state_machine(
     purpose, because clients may send invalid ones. ``query`` is the same for queries; without it, commands are used as
     queries.
 
-    ``seed``, from 1, determines commands, queries and damage. ``commands`` is their number.
+    ``seed``, from 1, determines commands, queries and damage. ``commands`` is the number of commands.
 
     States are compared with ``state_hash``, or by their snapshots. Set ``snapshots_vary`` if equal states may have
     different snapshots. Set ``snapshots_unchecked`` if ``restore`` may accept a damaged byte; it must never accept a
-    missing end.
+    truncated snapshot.
 
     All methods are called on this thread. An exception of the state machine is reported as a broken rule, with the
     exception as ``__cause__``. Exceptions of ``machine``, ``command``, ``query``, ``next_due`` and ``state_hash`` are
@@ -72,6 +72,7 @@ def simulate(
 ) -> Report:
     """Runs ``check_state_machine`` and, if that finds nothing, simulated clusters of the state machine: servers crash,
     restart and restore snapshots, while clients retry commands. It takes seconds; run it before a release.
-    ``clusters`` is their number, and ``clusters_from`` the seed of the first one. A seed repeats a cluster exactly."""
+    ``clusters`` is the number of clusters, and ``clusters_from`` the seed of the first one. A seed repeats a cluster
+    exactly."""
     settings = {"seed": seed, "commands": commands, "clusters": clusters, "clusters_from": clusters_from}
     return run("sim_run", machine, command, query, {"flags": _flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads)

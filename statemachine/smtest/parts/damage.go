@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 )
 
-// Damage returns b with an error that a client could make, and says what was changed.
+// Damage returns b corrupted as a faulty client might send it, and says what was changed.
 func Damage(r *rand.Rand, b []byte) ([]byte, string) {
 	b = bytes.Clone(b)
 	kind := r.IntN(4)

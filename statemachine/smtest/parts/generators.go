@@ -12,7 +12,7 @@ import (
 // errGenerator is about a generator that panicked.
 var errGenerator = errors.New("smtest: a generator failed")
 
-// Generated calls generate, and returns a panic of one of the functions in Options as an error.
+// Generated calls generate. If a function in Options panics, Generated returns the panic as an error.
 func Generated(generate func()) (err error) {
 	defer func() {
 		p := recover()
@@ -26,7 +26,7 @@ func Generated(generate func()) (err error) {
 	return nil
 }
 
-// Generate calls one of the generators in smtest.Options. name is that of the option. Use it within Generated.
+// Generate calls one of the generators in smtest.Options. name is the option's name. Use it within Generated.
 func Generate(name string, from func(*rand.Rand) []byte, r *rand.Rand) []byte {
 	defer func() {
 		if p := recover(); p != nil {
