@@ -41,6 +41,22 @@ func onConfig(c *cobra.Command, run func(c *cobra.Command, path string, rest []s
 	return c
 }
 
+// configAndFileArgs checks the arguments [CONFIG] FILE.
+func configAndFileArgs(c *cobra.Command, given []string) error {
+	if len(given) == 0 || len(given) == 1 && strings.HasSuffix(given[0], ".toml") {
+		return args("FILE")(c, nil)
+	}
+	return args([]string{"CONFIG", "FILE"}[:min(len(given), 2)]...)(c, given)
+}
+
+// configAndFile returns the arguments that configAndFileArgs has checked.
+func configAndFile(given []string) (path, file string) {
+	if len(given) == 1 {
+		return defaultConfig, given[0]
+	}
+	return given[0], given[1]
+}
+
 // serverWord is what stands for a server in arguments: 4 or 4@10.0.0.4:4501.
 var serverWord = regexp.MustCompile(`^[0-9]+(@|$)`)
 

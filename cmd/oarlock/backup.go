@@ -41,23 +41,15 @@ func newBackup() *cobra.Command {
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
 			"`oarlock init CONFIG --from-backup FILE` makes the first server of a new cluster from the backup.",
 		Args: func(c *cobra.Command, given []string) error {
-			most := 2
-			if f.check || f.info {
-				most = 1
+			if (f.check || f.info) && len(given) > 1 {
+				return args("FILE")(c, given)
 			}
-			if len(given) == 0 || len(given) == 1 && strings.HasSuffix(given[0], ".toml") {
-				return args("FILE")(c, nil)
-			}
-			return args([]string{"CONFIG", "FILE"}[:min(len(given), most)]...)(c, given)
+			return configAndFileArgs(c, given)
 		},
 		RunE: func(c *cobra.Command, a []string) error {
-			file := a[len(a)-1]
+			path, file := configAndFile(a)
 			if f.check || f.info {
 				return describeBackup(file, f.check)
-			}
-			path := defaultConfig
-			if len(a) == 2 {
-				path = a[0]
 			}
 			return takeBackup(c.Context(), path, file, f)
 		},

@@ -29,7 +29,7 @@ type setBackFlags struct {
 func newRestore() *cobra.Command {
 	var f setBackFlags
 	c := &cobra.Command{
-		Use:   "restore CONFIG FILE",
+		Use:   "restore [CONFIG] FILE",
 		Short: "Set a running cluster back to a backup",
 		Long: "Replaces the state of the running cluster with the state of the backup in FILE. All writes that are not in the\n" +
 			"backup are lost: take a new backup first. The cluster keeps its id and its members, which must all be\n" +
@@ -37,8 +37,11 @@ func newRestore() *cobra.Command {
 			"One server restores the backup first, as a test. If its state machine fails, that server stops, and the\n" +
 			"cluster keeps its state. In that case, restart the server.\n\n" +
 			"If the cluster does not run any more, make a new one: `oarlock init CONFIG --from-backup FILE`.",
-		Args: args("CONFIG", "FILE"),
-		RunE: func(c *cobra.Command, a []string) error { return setBack(c.Context(), a[0], a[1], f) },
+		Args: configAndFileArgs,
+		RunE: func(c *cobra.Command, a []string) error {
+			path, file := configAndFile(a)
+			return setBack(c.Context(), path, file, f)
+		},
 	}
 	c.Flags().StringVar(&f.until, "until", "", "restore the state after this entry, or at this time (2026-01-31T14:05:00Z)")
 	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")

@@ -28,6 +28,7 @@ func TestRunningClusterIsSetBackOnlyAfterAConfirmation(t *testing.T) {
 	require.NoError(t, os.WriteFile(cut, whole[:len(whole)-1], 0o600))
 
 	oarlock(t, "restore", c.path, cut, confirm).fails(t, exitFailed, cut, "ends too early")
+	oarlock(t, "restore", c.path).fails(t, exitUsage, "FILE is missing")
 	oarlock(t, "restore", c.path, plain).fails(t, exitUsage, "not confirmed")
 	oarlock(t, "restore", c.path, plain, "--confirm=yes").fails(t, exitUsage, "is not the id")
 	oarlock(t, "restore", c.path, plain, confirm, "--until=1").fails(t, exitFailed, "entry 1 is not in the backup")
