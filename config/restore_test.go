@@ -152,7 +152,7 @@ func TestRestoredStateStartsOnlyWithItsApplication(t *testing.T) {
 	_, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 	require.NoError(t, err)
 	_, err = c.OpenServer(1, otherStore{kv.New(), "billing", "1"}, nil)
-	require.ErrorContains(t, err, `restored from a backup of the application "oarlock kv", and this is "billing"`)
+	require.ErrorContains(t, err, `restored from a backup of the application "oarlock kv", but this is "billing"`)
 	_, err = c.OpenServer(1, otherStore{kv.New(), "oarlock kv", "2"}, nil)
 	require.ErrorContains(t, err, `start version "1" first`)
 	for _, version := range []string{"1", "2"} {

@@ -95,7 +95,7 @@ func (s *suite) restoreAndGoOn(stream []byte, at, used int) error {
 		return err
 	}
 	if _, hashed := m.machine.(statemachine.Hasher); !hashed && !s.options.SnapshotsVary && !bytes.Equal(stream, again) {
-		err := state{stream: stream}.apart(state{stream: again}, "the snapshot and a new snapshot of the restored state differ")
+		err := state{stream: stream}.apart(state{stream: again}, "the snapshot and a new snapshot of the restored state")
 		if at > 0 {
 			err = &located{step: s.script[at-1], hashes: hashesOf(state{stream: stream}, state{stream: again}), err: err}
 		}
