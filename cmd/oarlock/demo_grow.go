@@ -22,8 +22,8 @@ func newDemoGrow(o *demoOptions) *cobra.Command {
 		Use:   "grow",
 		Short: "Grow a cluster from one server to five and shrink it again, under load",
 		Long: "Starts a cluster of one server, and writes unique keys. Meanwhile it adds four servers with `oarlock join` and\n" +
-			"`oarlock member add`, and then removes all but one of the new ones. It checks that no call fails and that the\n" +
-			"last server has every acknowledged write, and prints how long writes paused.",
+			"`oarlock member add`, and then removes the first server and three of the new ones. It checks that no call\n" +
+			"fails and that the last server has every acknowledged write, and prints how long writes paused.",
 		Args: args(),
 		RunE: o.run((*demo).growAndShrink),
 	})

@@ -273,7 +273,7 @@ func (s *script) refused(id raft.GroupID, from, to raft.Index, want error) error
 	case err == nil:
 		return fmt.Errorf("reading group %d from %d returned %d blocks, want error %q", id, from, len(blocks), want) //nolint:errorlint // the wanted one is no cause
 	}
-	return fmt.Errorf("blocks of group %d from %d, want error %q: %w", id, from, want, err) //nolint:errorlint // the wanted one is no cause
+	return fmt.Errorf("blocks of group %d from %d: want error %q, got: %w", id, from, want, err) //nolint:errorlint // the wanted one is no cause
 }
 
 // read calls Blocks and checks the answer in every respect.

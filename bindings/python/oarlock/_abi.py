@@ -329,14 +329,14 @@ def handle_from(function: Any, *arguments: Any) -> int:
 
 
 def bytes_from(function: Any, *arguments: Any) -> bytes:
-    """Calls what hands out bytes."""
+    """Calls a C function that outputs a buffer, and returns its bytes."""
     at, length = c_void_p(), c_size_t()
     check(function(*arguments, byref(at), byref(length)))
     return taken(at, length.value)
 
 
 def text_from(function: Any, *arguments: Any) -> str:
-    """Calls what hands out a text."""
+    """Calls a C function that outputs a string, and returns it."""
     at = c_void_p()
     check(function(*arguments, byref(at)))
     return text_at(at)
