@@ -32,7 +32,7 @@ func (b *builder) build(with *bug) (string, error) {
 	binary := filepath.Join(b.dir, name+".test")
 	args := append([]string{"test", "-c", "-vet=off", "-p", "1", "-ldflags", "-s -w", "-o", binary}, overlay...)
 	c := exec.Command(b.tool, append(args, "./sim")...)
-	c.Dir, c.Env = b.root, append(os.Environ(), "GOMAXPROCS=1")
+	c.Dir, c.Env = b.root, append(os.Environ(), "GOMAXPROCS=1", "GOGC=off", "GOMEMLIMIT=1GiB") // memory in exchange for time
 	if out, err := c.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%s does not compile: %w\n%s", name, err, out)
 	}
