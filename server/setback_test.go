@@ -218,7 +218,7 @@ func TestSetBackRefusesWhatDoesNotFit(t *testing.T) {
 		for text, change := range map[string]func(*backup.Info){
 			`application "other"`: func(i *backup.Info) { i.Application = "other" },
 			"--other-cluster":     func(i *backup.Info) { i.Cluster[3]++ },
-			"belongs to group 2":          func(i *backup.Info) { i.Snapshot.Group = 2 },
+			"belongs to group 2":  func(i *backup.Info) { i.Snapshot.Group = 2 },
 			"has log entries":     func(i *backup.Info) { i.Last++ },
 			"(entry 900,":         func(i *backup.Info) { i.Snapshot.Index, i.Last = 900, 900 },
 			"term 90,":            func(i *backup.Info) { i.Snapshot.Term = 90 },
