@@ -232,8 +232,8 @@ func TestOlderSnapshotGivesWayWhereThereIsNoRoomForAThird(t *testing.T) {
 				state = persistentlog.RoomState{Low: true, Free: 10, Reserve: 10}
 			}
 			disks[1].set(state)
+			disks[1].refuse(persistentlog.ErrNoRoom) // first: with little room, the next command starts a snapshot
 			c.propose("c")
-			disks[1].refuse(persistentlog.ErrNoRoom)
 			require.Error(t, m.server.TakeSnapshot(t.Context(), group))
 			if tight {
 				require.Equal(t, before[:1], m.list(), "the older one went before the new one was begun")
