@@ -14,12 +14,12 @@ static long resident(void) { /* bytes */
 }
 
 static void one_life(oar_config *config, bool everything) {
+    machine.sum = 0; /* before the server restores it */
     oar_server *server = started(config, 1, &machine_full, &machine);
     oar_client *client = NULL;
     oar_events *events = NULL;
     oar_queue *queue = NULL;
     oar_call *call = NULL;
-    machine.sum = 0;
     if (everything) {
         oar_completion c;
         size_t n;
