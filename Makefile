@@ -97,7 +97,7 @@ torture: tools ## RUNS (2000) random runs of each log on a disk that fails, lose
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)"
 	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestTortured -v -tortures=$(RUNS) -seed=$(FROM)
 
-bench: tools ## speed and memory beside etcd, other libraries and the aims, in 20 minutes; rewrites docs/performance.md
+bench: tools ## speed and memory beside etcd, other libraries and the aims, in 25 minutes; rewrites docs/performance.md
 	cd bench && $(GO) run . -markdown ../docs/performance.md
 
 bench-bindings: lib ## one counter in Go, C, C++ and Python side by side; rewrites its part of docs/performance.md
