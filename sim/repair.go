@@ -18,6 +18,7 @@ type repair struct {
 	done  []bool // by group: nothing is left to do
 	over  []bool // by group: the old store is no member any more, and the new one is none
 	asked []int  // by group: how often something was asked; only the latest answer counts
+	lost  bool   // the answer to its first change was lost, so that it asked again while the change was open
 }
 
 // plantRepairs decides whether servers repair themselves, and damages some stores for them.
@@ -128,6 +129,9 @@ func (p *repair) replace(g int, r *replica, at raft.MembershipAt) {
 	case raft.RepairDone:
 		p.done[g] = true
 		p.w.saw(sawRepaired)
+		if !p.joined(g) { // a change that is open may be given up, and nobody would ask again
+			p.w.fail(checkRepaired, "group %d: server %v has ended its repair before it was a member", p.w.oracle.groups[g].group, p.heir)
+		}
 	case raft.RepairStop:
 		p.done[g], p.over[g] = true, true
 	default:
@@ -138,9 +142,21 @@ func (p *repair) replace(g int, r *replica, at raft.MembershipAt) {
 			return
 		}
 		r.wants = append(r.wants, after...)
-		r.in.ChangeMembership(c, p.answer(g, func([]byte, error) { p.later(g) }))
+		then := func([]byte, error) { p.later(g) }
+		if !p.lost {
+			p.lost, then = true, func([]byte, error) {}
+			p.w.after(p.w.plan.ElectionTimeoutMin/16, func() { p.ask(g) })
+		}
+		r.in.ChangeMembership(c, p.answer(g, then))
 		r.poke()
 	}
+}
+
+// joined reports whether a finished change has made the new store a member of a group.
+func (p *repair) joined(g int) bool {
+	return slices.ContainsFunc(p.w.oracle.groups[g].memberships, func(at raft.MembershipAt) bool {
+		return !at.Membership.Changing() && p.heir.in(at.Membership.Members())
+	})
 }
 
 // answer returns the Completion of a request to a group's leader. If that one crashes, the next one is asked.
@@ -182,9 +198,7 @@ func (w *world) repaired() string {
 			return sprintf("server %v has a damaged store, and has not replaced it", p.old)
 		}
 		for g, o := range w.oracle.groups {
-			if p.heir != nil && !p.over[g] && !slices.ContainsFunc(o.memberships, func(at raft.MembershipAt) bool {
-				return !at.Membership.Changing() && p.heir.in(at.Membership.Members())
-			}) {
+			if p.heir != nil && !p.over[g] && !p.joined(g) {
 				return sprintf("group %d: server %v has replaced its damaged store, and was never a member", o.group, p.heir)
 			}
 		}
