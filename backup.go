@@ -20,10 +20,10 @@ func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
 	return n.client.Backup(ctx, to, client.BackupOptions{})
 }
 
-// Restore starts the first server of a new cluster with the state of a backup file; the others Join it. Choose a new
-// name for Options.Cluster, because servers of the old cluster may still run. Call Restore once, and Start from then
-// on. The error matches ErrStoreExists if Dir holds a store. After an error Dir is unchanged. You can repeat an
-// interrupted Restore.
+// Restore starts the first server of a new cluster from a backup file; the other servers then call Join. Use a new
+// Options.Cluster name, because servers of the old cluster may still be running. Call Restore once, and Start from then
+// on. The error matches ErrStoreExists if Dir already contains a store. On error, Dir is unchanged. An interrupted
+// Restore can be repeated.
 func Restore(o Options, file string) (*Node, error) {
 	if err := o.check(true); err != nil {
 		return nil, err
@@ -38,11 +38,11 @@ func Restore(o Options, file string) (*Node, error) {
 	return start(o, c, nil)
 }
 
-// SetBackOptions are the settings of Node.SetBack. The zero value suits a file from Node.Backup.
+// SetBackOptions configures Node.SetBack. The zero value works for a file written by Node.Backup.
 type SetBackOptions = config.SetBackOptions
 
 // SetBack replaces the state of the running cluster with the state in a backup file. All writes that are not in the
-// backup are lost. The members stay, and all of them must be reachable.
+// backup are lost. The membership does not change, and all members must be reachable.
 //
 // One server test-restores the backup first. If its state machine cannot restore the backup, that server stops and must
 // be restarted. After an error the cluster's state is unchanged, unless the error matches client.ErrUnknown.

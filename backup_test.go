@@ -38,7 +38,7 @@ func TestApplicationComesBackFromItsBackup(t *testing.T) {
 	}
 	o := options(t, filepath.Join(dir, "new"), 1, freeAddress(t), m.New())
 	_, err = oarlock.Restore(o, file)
-	require.ErrorContains(t, err, "whose servers may still run", "the name is the old one")
+	require.ErrorContains(t, err, "whose servers may still be running", "the name is the old one")
 	o.Cluster += " restored"
 	_, err = oarlock.Restore(o, filepath.Join(dir, "none"))
 	require.Error(t, err)

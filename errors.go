@@ -7,23 +7,23 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// The errors that a program may want to tell apart, with errors.Is.
+// Errors that callers can test for with errors.Is.
 var (
 	// ErrBusy reports that a queue is full. Nothing was executed; try again later.
 	ErrBusy = wire.ErrBusy
-	// ErrTooLarge reports a command or query above sizes.command_bytes_max, 2 MiB by default. Nothing was executed.
+	// ErrTooLarge reports a command or query over sizes.command_bytes_max (default 2 MiB). Nothing was executed.
 	ErrTooLarge = wire.ErrTooLarge
 	// ErrClosed reports a call on a node that was closed.
 	ErrClosed = wire.ErrClosed
-	// ErrStopped reports that this node stopped because its disk or its state machine failed; the text says why. The other
-	// servers continue.
+	// ErrStopped reports that this node stopped because its disk or its state machine failed; the message gives the
+	// cause. The other servers keep running.
 	ErrStopped = wire.ErrFenced
-	// ErrNoStore reports that the data directory holds no store: it is new, or its disk is not mounted.
+	// ErrNoStore reports that the data directory contains no store: it is new, or its disk is not mounted.
 	ErrNoStore = persistentlog.ErrNotFormatted
-	// ErrStoreExists reports that Create found a store: use Start.
+	// ErrStoreExists reports that Create found an existing store. Use Start instead.
 	ErrStoreExists = persistentlog.ErrFormatted
 	// ErrMemberExists reports that Join found a member with this id but a different store. See Options.ReplaceDisk.
-	ErrMemberExists = errors.New("oarlock: the id belongs to a member with another store")
+	ErrMemberExists = errors.New("oarlock: the id belongs to a member with a different store")
 )
 
 // errNotProposed: a command could not even be encoded.

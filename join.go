@@ -11,10 +11,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Join starts a server and adds it to a running cluster. Pass the addresses of one or more of its servers. It
-// returns when the server is a voter. You may call it at every start: an existing member simply restarts. If ctx ends
-// first, call Join again. The error matches ErrMemberExists if a member already has this id with a different store: see
-// Options.ReplaceDisk.
+// Join starts a server, adds it to a running cluster, and returns once it is a voter. Pass the addresses of one or more
+// existing servers. Join is safe to call at every start: an existing member simply restarts. If ctx is done before the
+// server is a voter, call Join again. The error matches ErrMemberExists if a member already has this id with a
+// different store; see Options.ReplaceDisk.
 func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
 	if err := o.check(true); err != nil {
 		return nil, err
@@ -115,8 +115,8 @@ func (n *Node) becomeVoter(ctx context.Context, o Options) error {
 	})
 }
 
-// Remove removes a server that will not come back. It refuses if the cluster could stop afterwards, for example because
-// too many of the remaining servers are unreachable.
+// Remove permanently removes a server from the cluster. It fails if the removal could leave the cluster without a
+// quorum, for example because too many of the remaining servers are unreachable.
 func (n *Node) Remove(ctx context.Context, id ServerID) error {
 	_, err := n.client.ChangeMembership(ctx, raft.MembershipChange{
 		Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: Member{ID: id}}},

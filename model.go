@@ -13,10 +13,10 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// A Model makes a state machine from a Go value S, commands of type C and results of type R. Commands, results and
-// snapshots are MessagePack, with the names of exported fields, so that other languages can propose commands, too.
+// A Model builds a state machine from a Go state of type S, commands of type C and results of type R. All three are
+// encoded as MessagePack, keyed by exported field name, so programs in other languages can propose commands too.
 type Model[S, C, R any] struct {
-	// Query answers Node.Query and package client. Optional: programs that hold a Node use Read.
+	// Query handles queries from Node.Query and package client. It is optional: with a Node, you can use Read.
 	Query func(state S, query []byte) ([]byte, error)
 
 	empty []byte
@@ -29,11 +29,11 @@ type Model[S, C, R any] struct {
 	readSeq uint64
 }
 
-// NewModel returns a model. S is a pointer or a map; every node starts with its own copy of empty. apply executes one
-// command. If it returns an error, it must not have changed the state; the caller receives the error as a *Refused.
+// NewModel returns a model. S must be a pointer or a map; each node starts with a copy of empty. apply executes one
+// command. If apply returns an error, it must leave the state unchanged; the proposer receives a *Refused.
 //
-// NewModel panics if S, C or R has parts that a snapshot would lose: unexported fields, interfaces, functions, channels,
-// and pointers inside of S.
+// NewModel panics if S, C or R contains anything that a snapshot would lose: unexported fields, interfaces, functions,
+// channels, and pointers inside S.
 func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) (R, error)) *Model[S, C, R] {
 	m := &Model[S, C, R]{apply: apply, reads: map[uint64]func(S){}}
 	state := reflect.TypeFor[S]()
@@ -44,14 +44,14 @@ func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) 
 		panic("oarlock: NewModel: " + err.Error())
 	}
 	if reflect.ValueOf(empty).IsNil() {
-		panic(fmt.Sprintf("oarlock: NewModel: the empty state is a nil %s; apply needs one that it can change", state))
+		panic(fmt.Sprintf("oarlock: NewModel: the empty state is a nil %s; pass a non-nil value that apply can modify", state))
 	}
 	var err error
 	if m.empty, err = msgpack.Marshal(empty); err != nil {
-		panic("oarlock: NewModel: the empty state: " + err.Error())
+		panic("oarlock: NewModel: cannot encode the empty state: " + err.Error())
 	}
 	if _, err := rand.Read(m.word[:]); err != nil {
-		panic("oarlock: NewModel: no random numbers: " + err.Error())
+		panic("oarlock: NewModel: cannot read random bytes: " + err.Error())
 	}
 	return m
 }
@@ -60,12 +60,12 @@ func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) 
 func (m *Model[S, C, R]) New() StateMachine {
 	machine := &modelMachine[S, C, R]{model: m}
 	if err := msgpack.Unmarshal(m.empty, &machine.state); err != nil {
-		panic("oarlock: Model.New: the empty state: " + err.Error()) // NewModel has encoded it
+		panic("oarlock: Model.New: cannot decode the empty state: " + err.Error()) // NewModel has encoded it
 	}
 	return machine
 }
 
-// Propose executes a command. to is a *Node, a *client.Client or a *servertest.Cluster.
+// Propose executes a command on the cluster. The argument to is a *Node, a *client.Client or a *servertest.Cluster.
 func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 	Propose(ctx context.Context, command []byte) ([]byte, error)
 }, command C,
@@ -88,7 +88,7 @@ func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 	return a.Result, nil
 }
 
-// Read calls read with the node's state, which is as recent as for Node.Query. Commands are blocked while read runs.
+// Read calls read with the node's state, with the same consistency as Node.Query. Commands are blocked while read runs.
 // Copy the data you need; do not modify the state or keep references to it.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
 	m.mu.Lock()
@@ -117,7 +117,7 @@ func (m *Model[S, C, R]) asked(query []byte) (read func(S), ok bool) {
 	return read, true
 }
 
-// Refused is the error with which a model's apply function refused a command. The command was executed, with no effect.
+// Refused reports that a model's apply function returned an error. The command was executed but had no effect.
 type Refused struct{ Reason string }
 
 // Error returns the reason.
@@ -194,7 +194,7 @@ func (m *modelMachine[S, C, R]) Restore(snapshot io.Reader) error {
 		return fmt.Errorf("oarlock: the snapshot does not match this model: %w", err)
 	}
 	if reflect.ValueOf(restored).IsNil() {
-		return errors.New("oarlock: the snapshot does not match this model: it holds no state")
+		return errors.New("oarlock: the snapshot does not match this model: it contains no state")
 	}
 	m.state = restored
 	return nil

@@ -37,10 +37,10 @@ func (s storable) check(t reflect.Type, path string) error {
 	s.seen[t] = true
 	switch t.Kind() {
 	case reflect.Interface, reflect.Func, reflect.Chan, reflect.UnsafePointer, reflect.Complex64, reflect.Complex128, reflect.Uintptr:
-		return fmt.Errorf("%s is a %s, which a snapshot cannot hold; use a concrete type", path, t.Kind())
+		return fmt.Errorf("%s is a %s, which a snapshot cannot store; use a concrete type", path, t.Kind())
 	case reflect.Pointer:
 		if !s.pointers {
-			return fmt.Errorf("%s is a pointer inside of the state, and snapshots do not preserve shared pointers; store the value itself", path)
+			return fmt.Errorf("%s is a pointer inside the state, and snapshots do not preserve shared pointers; store the value itself", path)
 		}
 		return s.check(t.Elem(), path)
 	case reflect.Slice, reflect.Array:

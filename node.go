@@ -28,7 +28,7 @@ type Node struct {
 	ended     chan struct{} // closed when Close begins
 }
 
-// Open starts server id of a cluster file. It is short for Load, then Start with Machine set.
+// Open starts the server with the given id from a cluster file. It calls Load, sets Machine, and calls Start.
 func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 	o, err := Load(file, id)
 	if err != nil {
@@ -38,10 +38,10 @@ func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 	return Start(o)
 }
 
-// Create starts a server of a new cluster. Call it once on each initial server, with the same members; without
-// members the cluster has one server, and others Join. The error matches ErrStoreExists if Dir holds a store.
+// Create starts a server of a new cluster. Call it once on each initial server, with the same members. With no members,
+// it creates a one-server cluster that others can Join. The error matches ErrStoreExists if Dir contains a store.
 //
-// Do not call Create at every start: after the loss of a disk it would begin a second, empty cluster.
+// Do not call Create at every start: if the disk is lost, it would create a second, empty cluster.
 func Create(o Options, members ...Member) (*Node, error) {
 	if err := errors.Join(o.check(true), o.among(members)); err != nil {
 		return nil, err
@@ -68,8 +68,8 @@ func (o Options) mustBeNew(c *config.Config) error {
 	return fmt.Errorf("%w: %s: call Start to use the existing store", ErrStoreExists, filepath.Clean(o.Dir))
 }
 
-// Start starts a server whose store exists, after Create, Join, Restore or `oarlock init`. It does not wait for a
-// leader. The error matches ErrNoStore if Dir holds no store.
+// Start starts a server from an existing store, created by Create, Join, Restore or `oarlock init`. It does not wait
+// for a leader. The error matches ErrNoStore if Dir contains no store.
 func Start(o Options) (*Node, error) {
 	if err := o.check(false); err != nil {
 		return nil, err
@@ -106,14 +106,14 @@ func start(o Options, c *config.Config, others []string) (*Node, error) {
 	return n, nil
 }
 
-// Propose executes a command on the cluster and returns the result of Apply. It works on every node, waits for a leader,
-// and executes the command at most once. It retries until ctx ends; see NotApplied for errors.
+// Propose executes a command on the cluster and returns the result of Apply. It works on every node, waits for a
+// leader, and executes the command at most once. It retries until ctx is done; see NotApplied for errors.
 func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return n.client.Propose(ctx, command)
 }
 
 // Query reads from this node's state machine. The answer includes all writes acknowledged before the call, unless you
-// pass a weaker Consistency. It waits for a leader until ctx ends. An error has no effect on the state; call again.
+// pass a weaker Consistency. It waits for a leader until ctx is done. A failed query is always safe to retry.
 func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consistency) (result []byte, err error) {
 	err = patiently(ctx, func() (err error) {
 		result, err = n.server.Query(ctx, raft.DefaultGroup, query, consistency...)
@@ -122,14 +122,14 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consisten
 	return result, err
 }
 
-// TransferLeadership moves leadership to a voter, or to the best voter if to is 0. Use it before maintenance.
+// TransferLeadership makes the given voter leader, or the most suitable voter if to is 0. Use it before maintenance.
 func (n *Node) TransferLeadership(ctx context.Context, to ServerID) error {
 	return n.client.TransferLeadership(ctx, to)
 }
 
-// Close transfers leadership, ends all calls and releases everything, in at most timing.close_timeout, 10 s by default.
-// The server remains a member; restart it with Start. If something does not end in time, the error names it, and Close
-// may be called again. Otherwise a second Close returns what the first one returned.
+// Close transfers leadership, ends pending calls and releases all resources within timing.close_timeout (default 10 s).
+// The server remains a member; restart it with Start. On a timeout, the error identifies the stuck component and you
+// may call Close again. In all other cases, a second Close returns the same result as the first.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() { close(n.ended) })
 	n.closing.Lock()
@@ -145,14 +145,14 @@ func (n *Node) Close() error {
 	return err
 }
 
-// Done is closed when the node has stopped: by Close, or because its disk or its state machine failed.
+// Done returns a channel that is closed when the node stops, after Close or a disk or state machine failure.
 func (n *Node) Done() <-chan struct{} { return n.server.Done() }
 
-// Err returns why the node has stopped, ErrClosed after Close, and nil while it runs.
+// Err returns nil while the node is running, ErrClosed after Close, and otherwise the failure that stopped it.
 func (n *Node) Err() error { return n.server.Err() }
 
-// Server returns the underlying server. Use it for sessions, asynchronous proposals, plans of membership changes and
-// further groups. It belongs to the node; do not close it.
+// Server returns the underlying server. Use it for sessions, asynchronous proposals, planning membership changes and
+// additional groups. The node owns the server; do not close it.
 func (n *Node) Server() *server.Server { return n.server.Server }
 
 // ownAddress stands for the node's own server among the addresses of its client. No host has such a name.

@@ -13,15 +13,15 @@
 //
 // # State machines
 //
-// [NewModel] suits a state of up to some 100 MiB. For anything else, write the four methods of a [StateMachine]:
+// Use [NewModel] for a state of up to about 100 MiB. Otherwise, implement the four methods of [StateMachine]:
 //
 //	Apply(entry Entry) (result []byte)             // execute a command
 //	Query(query []byte) (result []byte, err error) // read, change nothing
 //	Snapshot() (Snapshot, error)                   // capture the state
 //	Restore(snapshot io.Reader) error              // replace the state
 //
-// The state must depend on the commands alone: no time.Now (use Entry.Time), no random numbers, no map order, no outside
-// I/O. A machine starts empty in every process. Package statemachine/smtest checks a machine against these rules.
+// The state must depend only on the commands, not on time.Now (use Entry.Time), random numbers, map order or external
+// I/O. A state machine starts empty in every process. Package statemachine/smtest checks these rules.
 //
 // # Outcomes
 //
@@ -32,12 +32,12 @@
 //	default:                      // unknown: it may have been executed, or may be later
 //	}
 //
-// Propose retries by itself until ctx ends and executes the command at most once. A second call is a second command.
+// Propose retries until ctx is done and executes the command at most once. Calling it again proposes a new command.
 //
 // # Other packages
 //
-// client calls a cluster from another process. server/servertest runs a cluster in memory for tests. config reads and
-// writes cluster files. server, persistentlog and transport are for programs that replace a part, or run many groups.
+// Package client calls a cluster remotely, server/servertest runs one in memory for tests, and config reads and writes
+// cluster files. Use server, persistentlog and transport to replace a component or run many groups.
 package oarlock
 
 import (
@@ -45,33 +45,33 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A StateMachine is the application: Apply, Query, Snapshot, Restore. Package statemachine documents each method, and
-// optional ones for batches, timers and machines with storage of their own.
+// A StateMachine is the replicated application: Apply, Query, Snapshot and Restore. Package statemachine documents
+// these methods, and optional ones for batches, timers and state machines that have their own storage.
 type StateMachine = statemachine.StateMachine
 
-// An Entry is a committed command with its Index, Term and Time. Time is cluster time in nanoseconds, the only clock that
-// a state machine may use.
+// An Entry is a committed command with its Index, Term and Time. Time is cluster time: the nanoseconds during which the
+// cluster has had a leader. It is the only clock that a state machine may use.
 type Entry = statemachine.Entry
 
-// A Snapshot is a captured state: WriteTo and Close. See Encoded.
+// A Snapshot is a point-in-time view of the state, with the methods WriteTo and Close. See Encoded.
 type Snapshot = statemachine.Snapshot
 
-// Encoded returns a Snapshot of a state that is encoded already. state must not change afterwards.
+// Encoded returns a Snapshot of an already encoded state. The caller must not modify state afterwards.
 func Encoded(state []byte) Snapshot { return statemachine.Encoded(state) }
 
-// A ServerID names a server: 1, 2, 3. An id is never used again for another server.
+// A ServerID identifies a server, for example 1, 2 or 3. Never reuse an id for a different server.
 type ServerID = raft.ServerID
 
-// A Member is a server of the cluster: ID and Address. Store is filled in by the cluster.
+// A Member describes a server of the cluster. Set ID and Address; the cluster fills in Store.
 type Member = raft.Member
 
-// Consistency says how recent the answer to a query must be. Its fields are Level, and for Bounded MaxAge and MinIndex.
+// Consistency specifies how recent a query's answer must be. Set Level and, for Bounded, MaxAge or MinIndex.
 type Consistency = raft.Consistency
 
 // The levels of Consistency.
 const (
-	Linearizable = raft.Linearizable // all writes acknowledged before the query; the default
-	Lease        = raft.Lease        // the same while clocks keep their rate; no message to other servers
-	Bounded      = raft.Bounded      // all writes older than MaxAge, and all up to MinIndex
-	Stale        = raft.Stale        // whatever this node has
+	Linearizable = raft.Linearizable // sees all writes acknowledged before the query; the default
+	Lease        = raft.Lease        // linearizable if clock drift is bounded; sends no messages
+	Bounded      = raft.Bounded      // sees all writes older than MaxAge and all entries up to MinIndex
+	Stale        = raft.Stale        // sees this node's local state, however old
 )

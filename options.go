@@ -17,33 +17,33 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Options describe a node. Machine is always required; Cluster, ID, Dir and Address are for Create and Join. Start needs
-// ID and Dir, and takes the rest from the data directory.
+// Options configures a node. Machine is always required. Create and Join also require Cluster, ID, Dir and Address.
+// Start requires ID and Dir, and reads the rest from the data directory.
 type Options struct {
-	Cluster string       // name shared by all servers and by no other cluster, or the id in a cluster file
-	ID      ServerID     // never given to another server
+	Cluster string       // unique cluster name, the same on all servers; or the id from a cluster file
+	ID      ServerID     // this server's id; never reuse it for a different server
 	Dir     string       // data directory; never share it between processes or run a copy of it
 	Address string       // host:port where the other servers reach this one
-	Machine StateMachine // a new one for each node
+	Machine StateMachine // each node needs a new instance
 
-	Listen        string       // where to listen, if that is not Address
+	Listen        string       // address to listen on, if different from Address
 	ClientAddress string       // separate listener for package client; required with TLS
-	TLS           TLS          // none: plain TCP
+	TLS           TLS          // the zero value means plain TCP
 	Insecure      bool         // accept connections from other machines without TLS
 	Logger        *slog.Logger // slog.Default() if nil; slog.New(slog.DiscardHandler) silences it
 
-	// ReplaceDisk lets Join create a new store for an id that is already a member with another store. Set it only if the
-	// old disk is lost, not if it is merely unmounted: the old store must never be used again.
+	// ReplaceDisk lets Join create a new store for an id that is already a member with a different store. Set it only
+	// if the old disk is lost, not if it is merely unmounted: the old store must never be used again.
 	ReplaceDisk bool
 
-	// Settings are other keys of a cluster file, as text: "timing.heartbeat_interval": "60ms". See package config.
+	// Settings sets other cluster file keys, such as "timing.heartbeat_interval": "60ms". See package config.
 	Settings map[string]string
 
 	file *config.Config // what Load has read
 }
 
-// TLS names three PEM files: the node's certificate, its key, and the certificate authorities for all servers and
-// clients. docs/operations.md says which names a certificate needs.
+// TLS holds the paths of three PEM files: the node's certificate, its key, and the certificate authorities for all
+// servers and clients. docs/operations.md lists the names that a certificate must contain.
 type TLS struct{ Certificate, Key, Authorities string }
 
 // Load reads a cluster file and returns the options of one of its servers. Set Machine before you pass them to Start.
@@ -105,7 +105,7 @@ func (o Options) among(members []Member) error {
 	if len(members) == 0 {
 		return nil
 	}
-	return fmt.Errorf("oarlock: Create: the member list does not include server %d at %s; give all servers the same list, with every server in it", o.ID, o.Address)
+	return fmt.Errorf("oarlock: Create: the member list does not include server %d at %s; pass the same complete list on every server", o.ID, o.Address)
 }
 
 // fresh makes the configuration of a server that has no store yet, and of the members that it knows.

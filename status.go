@@ -13,15 +13,15 @@ import (
 type Status struct {
 	ID       ServerID            `json:"id"`
 	Role     string              `json:"role"`   // leader, follower, candidate, learner, removed or stopped
-	Leader   ServerID            `json:"leader"` // 0: none known
+	Leader   ServerID            `json:"leader"` // 0 if no leader is known
 	Term     uint64              `json:"term"`
 	Commit   uint64              `json:"commit"`   // last entry known to be committed
 	Applied  uint64              `json:"applied"`  // last entry that the state machine has executed
-	Members  map[ServerID]string `json:"members"`  // where the other servers reach each of them
-	Problems []string            `json:"problems"` // problems that an operator must solve, and how; empty if healthy
+	Members  map[ServerID]string `json:"members"`  // each member's address for Raft traffic
+	Problems []string            `json:"problems"` // problems that need an operator, with advice; empty if healthy
 }
 
-// Status returns what this node knows now, without waiting.
+// Status returns this node's current view of the cluster. It does not block.
 func (n *Node) Status() Status {
 	s := Status{ID: n.id, Members: map[ServerID]string{}, Problems: []string{}}
 	g, ok := n.server.GroupStatus(raft.DefaultGroup)
@@ -39,10 +39,10 @@ func (n *Node) Status() Status {
 		s.Problems = append(s.Problems, g.Refusal)
 	}
 	if g.NoSnapshot != nil {
-		s.Problems = append(s.Problems, "waits for a snapshot from the leader: "+g.NoSnapshot.Error())
+		s.Problems = append(s.Problems, "waiting for a snapshot from the leader: "+g.NoSnapshot.Error())
 	}
 	if g.StorageHung {
-		s.Problems = append(s.Problems, "the disk has completed nothing for an election timeout")
+		s.Problems = append(s.Problems, "the disk has not completed any operation within an election timeout")
 	}
 	return s
 }
@@ -70,8 +70,8 @@ func role(id ServerID, g server.GroupStatus) string {
 // watchedEvents is how many events may wait for a Watch. Every event only leads to a new look, so that none is missed.
 const watchedEvents = 64
 
-// Watch returns a channel that receives the Status now and after each change of leader, members or health. A slow reader
-// gets the latest one only. The channel is closed when ctx ends or the node stops.
+// Watch returns a channel that receives the current Status, then a new one whenever the leader, members or health
+// change. A slow reader gets only the latest Status. The channel is closed when ctx is done or the node stops.
 func (n *Node) Watch(ctx context.Context) <-chan Status {
 	out := make(chan Status)
 	events := n.server.Events(watchedEvents)
@@ -109,10 +109,10 @@ func same(a, b Status) bool {
 	return reflect.DeepEqual(a, b)
 }
 
-// WhileLeader calls run each time this node becomes leader and has applied all earlier writes, and cancels run's context
-// when it stops leading. It returns when ctx ends, when the node stops, or when run fails while the node leads. For a
-// moment, run may be active on two nodes. So send term with each request to an outside system, and let that system
-// refuse older terms.
+// WhileLeader calls run each time this node becomes leader and has applied all earlier writes. It cancels run's context
+// when the node loses leadership. It returns when ctx is done, the node stops, or run fails while the node is leader.
+// Because run may briefly be active on two nodes, use term as a fencing token: send it with each request to an external
+// system, and have that system reject older terms.
 func (n *Node) WhileLeader(ctx context.Context, run func(ctx context.Context, term uint64) error) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()

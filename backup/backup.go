@@ -1,6 +1,6 @@
-// Package backup reads and writes backups: one file, or stream, with the state of one group and what identifies it.
-// A client takes one from a running cluster (client.Client.Backup), and package config makes the first server of a new
-// cluster from it (config.Config.Restore). docs/format.md describes the format.
+// Package backup reads and writes backups. A backup is a single file or stream that contains one group's state and the
+// metadata that identifies it. Use client.Client.Backup to back up a running cluster, and config.Config.Restore to
+// create the first server of a new cluster from a backup. docs/format.md describes the format.
 package backup
 
 import (
@@ -15,32 +15,34 @@ import (
 // Info describes a backup.
 type Info struct {
 	Cluster raft.ClusterID
-	Server  raft.ServerID // the server from which it was taken
-	Taken   time.Time     // when it was begun, by the clock of that server
+	Server  raft.ServerID // the server from which the backup was taken
+	Taken   time.Time     // when the backup started, by that server's clock
 	// Application and Version name the program that was backed up. They are empty unless its state machine implements
 	// statemachine.Identified.
 	Application, Version string
-	// Snapshot describes the state: the group, the last entry that it contains, the members at that entry. Its index
-	// is 0 if the backup begins with an empty state machine, and the log follows from its first entry on.
+	// Snapshot describes the saved state: its group, the last entry it includes, and the membership at that entry.
+	// Snapshot.Index is 0 if the backup starts from an empty state machine and contains the log from the first entry.
 	Snapshot raft.SnapshotMeta
-	// Last is the last log entry that the backup contains: Snapshot.Index, unless log entries follow the state. Every
-	// state from Snapshot.Index to Last can be restored.
+	// Last is the index of the last log entry in the backup. It equals Snapshot.Index unless log entries follow the
+	// snapshot. Every state from Snapshot.Index to Last can be restored.
 	Last raft.Index
-	// Moments say when entries were committed, if the backup has history and the server knows it. See IndexAt.
+	// Moments records when entries were committed. It is set only if the backup includes log entries and the server
+	// recorded their commit times. See IndexAt.
 	Moments []Moment
-	// Bytes is the length of the backup. It is known after the backup was written, or read to its end.
+	// Bytes is the size of the backup. It is set once the backup has been completely written or read.
 	Bytes int64
 }
 
 // Errors of this package. Check for them with errors.Is.
 var (
-	// ErrDamaged: bytes of the backup were changed or are missing.
+	// ErrDamaged reports that the backup is corrupt or incomplete.
 	ErrDamaged = errors.New("backup: damaged")
-	// ErrCut: the backup ends too early, because writing or copying it was interrupted. It also matches ErrDamaged.
+	// ErrCut reports that the backup is truncated because writing or copying it was interrupted. It also matches
+	// ErrDamaged.
 	ErrCut = fmt.Errorf("%w: it ends too early", ErrDamaged)
-	// ErrFormat: the file is not a backup of oarlock.
+	// ErrFormat reports that the file is not an oarlock backup.
 	ErrFormat = errors.New("backup: not a backup of oarlock")
-	// ErrVersion: the backup was written by a newer version of oarlock. Read it with that version.
+	// ErrVersion reports that the backup was written by a newer version of oarlock. Read it with that version.
 	ErrVersion = errors.New("backup: written by a newer version of oarlock")
 )
 
@@ -104,7 +106,7 @@ func decodeInfo(body []byte) (Info, error) {
 	last := raft.Index(d.Last)
 	if len(d.Cluster) != len(raft.ClusterID{}) || snapshot.Group == 0 || last < snapshot.Index || last == 0 ||
 		snapshot.Index == 0 && snapshot.Size != 0 {
-		return Info{}, fmt.Errorf("%w: its description is invalid", ErrDamaged)
+		return Info{}, fmt.Errorf("%w: the metadata is invalid", ErrDamaged)
 	}
 	return Info{
 		Cluster: raft.ClusterID(d.Cluster), Server: raft.ServerID(d.Server), Taken: time.Unix(0, d.Taken).UTC(),

@@ -26,7 +26,7 @@ func Check(from io.Reader) (Info, error) {
 	return r.Info(), nil
 }
 
-// CheckFile is Check for a file. The error names it.
+// CheckFile is like Check but reads from a file. Errors include the file's path.
 func CheckFile(path string) (info Info, err error) {
 	err = WithFile(path, func(from io.Reader) error {
 		info, err = Check(from)
@@ -59,9 +59,9 @@ func named(path string, err error) error {
 	return fmt.Errorf("%s: %w%s", path, err, hint)
 }
 
-// CreateFile calls write to fill a new file that only its owner can read. The file gets its name only after write has
-// succeeded and the data is durable. CreateFile replaces an existing backup of that name, but no other file. After an
-// error, no partial file remains.
+// CreateFile calls write to fill a new file that only its owner can read. The file appears at path only after write has
+// succeeded and the data is durable. CreateFile replaces an existing backup at path, but refuses to overwrite any other
+// kind of file. After an error, no partial file remains.
 func CreateFile(path string, write func(to io.Writer) error) (err error) {
 	dir, name := filepath.Split(path)
 	if err := mayReplace(path); err != nil {
@@ -86,7 +86,7 @@ func CreateFile(path string, write func(to io.Writer) error) (err error) {
 	}
 	if err = errors.Join(err, file.Close()); err != nil {
 		if errors.Is(err, syscall.ENOSPC) {
-			err = fmt.Errorf("%w; free space there, or write the backup elsewhere; %s was not changed", err, path)
+			err = fmt.Errorf("%w; free up space on that disk, or write the backup elsewhere; %s was not changed", err, path)
 		}
 		return err
 	}
@@ -123,7 +123,7 @@ func mayReplace(path string) error {
 		return fmt.Errorf("backup: %w", err)
 	}
 	if !stat.Mode().IsRegular() {
-		return fmt.Errorf("backup: %s is not a regular file: name another one, or use a pipe", path)
+		return fmt.Errorf("backup: %s is not a regular file: choose a different path, or use a pipe", path)
 	}
 	err = WithFile(path, func(from io.Reader) error {
 		var head [len(magic)]byte
@@ -133,7 +133,7 @@ func mayReplace(path string) error {
 		return nil
 	})
 	if errors.Is(err, ErrFormat) {
-		return fmt.Errorf("backup: %s exists and is not a backup: it was not changed; name another file", path)
+		return fmt.Errorf("backup: %s exists and is not a backup: it was not changed; choose a different path", path)
 	}
 	return err
 }

@@ -14,8 +14,8 @@ type Moment struct {
 	Time  time.Time
 }
 
-// Reach returns the first and the last time to which the state can be restored. ok is false if the backup has no such
-// times.
+// Reach returns the earliest and latest times to which the state can be restored. ok is false if the backup cannot be
+// restored by time.
 func (i Info) Reach() (first, last time.Time, ok bool) {
 	if len(i.Moments) == 0 {
 		return first, last, false
@@ -29,10 +29,11 @@ func (i Info) IndexAt(t time.Time) (raft.Index, error) {
 	first, last, ok := i.Reach()
 	switch {
 	case !ok:
-		return 0, fmt.Errorf("backup: this backup does not record the times of its entries: give the last entry to restore instead, from %d to %d",
+		return 0, fmt.Errorf("backup: this backup does not record the times of its entries: specify the last entry "+
+			"to restore instead, from %d to %d",
 			i.Snapshot.Index, i.Last)
 	case t.Before(first) || t.After(last):
-		return 0, fmt.Errorf("backup: this backup contains the states from %s to %s, but not the state at %s: use another backup",
+		return 0, fmt.Errorf("backup: this backup covers the period from %s to %s, which does not include %s: use another backup",
 			first.Format(time.RFC3339), last.Format(time.RFC3339), t.Format(time.RFC3339))
 	}
 	var index raft.Index

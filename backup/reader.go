@@ -12,9 +12,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Reader reads a backup: first the state with Read, up to io.EOF, then the log entries with Next, up to io.EOF. Only
-// then is the backup known to be complete. Every byte is verified before it is returned. It needs memory for one
-// frame.
+// Reader reads a backup. Call Read until io.EOF to get the state, then Next until io.EOF to get the log entries. Only
+// then is the backup known to be complete. Reader verifies every byte before returning it, and buffers one frame of the
+// file at a time.
 type Reader struct {
 	from   io.Reader
 	info   Info
@@ -37,7 +37,7 @@ type Reader struct {
 	ended bool
 }
 
-// NewReader reads the description of a backup.
+// NewReader reads a backup's metadata and returns a Reader for its contents.
 func NewReader(from io.Reader) (*Reader, error) {
 	r := &Reader{from: from}
 	var head [len(magic) + 1]byte
@@ -69,7 +69,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 	return r, nil
 }
 
-// Info returns the backup's description. Bytes is known after Next has returned io.EOF.
+// Info returns the backup's metadata. Info.Bytes is set once Next has returned io.EOF.
 func (r *Reader) Info() Info { return r.info }
 
 // Read implements io.Reader. It reads the bytes of the snapshot.
@@ -87,7 +87,7 @@ func (r *Reader) Read(p []byte) (int, error) {
 		}
 		r.piece, r.state, r.crc = body, r.state+int64(len(body)), crc32.Update(r.crc, castagnoli, body)
 		if r.state > r.info.Snapshot.Size {
-			return 0, fmt.Errorf("%w: the state is longer than the backup's description says", ErrDamaged)
+			return 0, fmt.Errorf("%w: the state is longer than the backup's metadata specifies", ErrDamaged)
 		}
 	}
 	n := copy(p, r.piece)

@@ -12,8 +12,8 @@ import (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Writer writes a backup. Call Write for the state, then WriteBlock for the log entries, then Close. It needs memory
-// for one frame. After an error, discard the output.
+// Writer writes a backup. Call Write for the state, then WriteBlock for the log entries, then Close. Writer buffers one
+// frame of the file at a time. After an error, discard the output.
 type Writer struct {
 	to     io.Writer
 	info   Info
@@ -26,8 +26,8 @@ type Writer struct {
 	buf    []byte
 }
 
-// NewWriter begins a backup. info.Snapshot has the exact size and checksum of the state that follows, and info.Last
-// the last entry.
+// NewWriter starts a backup. info.Snapshot must specify the exact size and checksum of the state to be written, and
+// info.Last must be the index of the last entry.
 func NewWriter(to io.Writer, info Info) (*Writer, error) {
 	w := &Writer{to: to, info: info, at: info.Snapshot.Index, chain: info.Snapshot.Chain}
 	w.info.Bytes = 0
@@ -75,7 +75,7 @@ func (w *Writer) WriteBlock(b raft.Block) error {
 	return nil
 }
 
-// Close ends the backup and returns its description. It does not close the underlying writer.
+// Close completes the backup and returns its metadata. It does not close the underlying writer.
 func (w *Writer) Close() (Info, error) {
 	if err := w.checkState(); err != nil {
 		return Info{}, err

@@ -145,7 +145,7 @@ func (t *backupTrial) restore() error {
 		return err
 	}
 	if machine.Count() < t.executed {
-		return fmt.Errorf("%d commands were restored, and %d executed before the backup", machine.Count(), t.executed)
+		return fmt.Errorf("only %d commands were restored, but %d were executed before the backup", machine.Count(), t.executed)
 	}
 	t.note("restore", spent, "", "", "")
 	return nil

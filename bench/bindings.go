@@ -115,7 +115,7 @@ func (b *bindingsTrial) command(name, conf, library, python string) (*exec.Cmd, 
 		command.Env = append(os.Environ(), "OARLOCK_LIBRARY="+filepath.Join(library, "liboarlock.so.1"), "PYTHONPATH=../bindings/python")
 		return command, nil
 	}
-	return nil, fmt.Errorf("-languages: there is no counter in %q; there are Go, C, C++ and Python", name)
+	return nil, fmt.Errorf("-languages: unknown language %q; choose from Go, C, C++ and Python", name)
 }
 
 // compiled returns the command of a program that it compiles.
@@ -125,7 +125,7 @@ func (b *bindingsTrial) compiled(source, conf, library, compiler string, flags .
 		"-loarlock", "-Wl,-rpath,"+library, "-o", program)...)
 	compile.Stderr = os.Stderr
 	if err := compile.Run(); err != nil {
-		return nil, fmt.Errorf("compiling bindings/%s (make lib builds what it links): %w", source, err)
+		return nil, fmt.Errorf("compiling bindings/%s (run `make lib` first to build the library): %w", source, err)
 	}
 	return exec.Command(program, conf), nil
 }
@@ -145,7 +145,7 @@ func (p *counterProcess) start() (err error) {
 	}
 	line, err := p.answers.ReadString('\n')
 	if err == nil && strings.TrimSpace(line) != "ready" {
-		err = fmt.Errorf("it says %q", line)
+		err = fmt.Errorf("the counter program printed %q instead of \"ready\"", line)
 	}
 	return err
 }
@@ -164,7 +164,7 @@ func (p *counterProcess) turn(seconds float64, clients int, way string) (float64
 	}
 	var answered, took float64
 	if _, err := fmt.Sscan(line, &answered, &took); err != nil {
-		return 0, fmt.Errorf("it says %q: %w", line, err)
+		return 0, fmt.Errorf("cannot parse the counter program's output %q: %w", line, err)
 	}
 	return answered / took, nil
 }

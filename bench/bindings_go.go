@@ -56,7 +56,7 @@ type counters struct {
 
 func runCounter(args []string) error {
 	if len(args) < 1 {
-		return errors.New("a counter is started by the part bindings")
+		return errors.New("this subcommand is internal; run the bindings benchmark instead")
 	}
 	conf, err := config.Load(args[0])
 	if err != nil {

@@ -41,7 +41,7 @@ func proposeFromOutside(c *config.Config, turn time.Duration, clients int) (_ fl
 	case <-ended:
 		return rate, load.failure
 	case <-ctx.Done():
-		return 0, errors.New("the counter does not answer proposals from outside")
+		return 0, errors.New("the counter does not answer proposals from an external client")
 	}
 }
 

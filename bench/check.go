@@ -77,7 +77,7 @@ func (h history) check(c *config.Config) (found findings, err error) {
 		return found, err
 	}
 	if !ok || !bytes.Equal(got, want) {
-		return found, fmt.Errorf("%s holds %q (there: %t), and %q was written", key, got, ok, want)
+		return found, fmt.Errorf("key %s has the value %q (found: %t), but %q was written", key, got, ok, want)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
@@ -86,7 +86,7 @@ func (h history) check(c *config.Config) (found findings, err error) {
 	}
 	count, err := kv.DecodeCount(value)
 	if found.keys = count; err == nil && found.keys != min(h.keys, h.entries) {
-		err = fmt.Errorf("%d keys, and %d were written", found.keys, min(h.keys, h.entries))
+		err = fmt.Errorf("found %d keys, but %d were written", found.keys, min(h.keys, h.entries))
 	}
 	return found, err
 }

@@ -98,7 +98,7 @@ func run(args []string) error {
 		}
 	}
 	if len(chosen) == 0 {
-		return fmt.Errorf("there is no part %q; there are %s, and without a name all but bindings run", name, partNames())
+		return fmt.Errorf("unknown benchmark %q; choose from %s, or omit the name to run all except bindings", name, partNames())
 	}
 	e := &environment{}
 	f := flag.NewFlagSet("bench "+name, flag.ContinueOnError)
@@ -115,7 +115,7 @@ func run(args []string) error {
 		return err
 	}
 	if f.NArg() > 0 {
-		return fmt.Errorf("%q is not understood; flags come behind the part's name, -h lists them", f.Arg(0))
+		return fmt.Errorf("unexpected argument %q; put flags after the benchmark name (-h lists them)", f.Arg(0))
 	}
 	return e.run(chosen, runs)
 }

@@ -98,7 +98,7 @@ func (m *memberProcess) tell(line string) (s seen, err error) {
 		err = json.Unmarshal(answer, &s)
 	}
 	if err != nil {
-		err = fmt.Errorf("member %d, asked for %s: %w", m.id, line, err)
+		err = fmt.Errorf("member %d: request %s failed: %w", m.id, line, err)
 	}
 	return s, err
 }
@@ -142,7 +142,7 @@ func (t *trial) run(bounds func(*config.Config)) (_ report, err error) {
 		t.members = append(t.members, process)
 	}
 	if err := preload(t.config); err != nil {
-		return report{}, fmt.Errorf("before the storm: %w", err)
+		return report{}, fmt.Errorf("preloading the cluster: %w", err)
 	}
 	leader, err := t.takeFollowerDown()
 	if err != nil {
@@ -170,7 +170,7 @@ func (t *trial) takeFollowerDown() (leader *memberProcess, err error) {
 		}
 	}
 	if leader == nil || follower < 0 {
-		return nil, errors.New("there was a leader a moment ago and now there is none")
+		return nil, errors.New("the cluster unexpectedly lost its leader")
 	}
 	down := t.members[follower]
 	t.members = append(t.members[:follower], t.members[follower+1:]...)

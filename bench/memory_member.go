@@ -82,7 +82,7 @@ const watchEvery = 2 * time.Millisecond
 
 func runMember(args []string) error {
 	if len(args) < 2 {
-		return errors.New("a member is started by the part memory")
+		return errors.New("this subcommand is internal; run the memory benchmark instead")
 	}
 	c, err := config.Load(args[0])
 	if err != nil {
@@ -136,7 +136,7 @@ func (w *watcher) answer(line string, machine *slowMachine) error {
 		w.seen.Peak, _ = memoryField("VmHWM:")
 		return err
 	default:
-		return fmt.Errorf("%q is no line that a member understands", line)
+		return fmt.Errorf("unknown request %q to a member process", line)
 	}
 	return nil
 }

@@ -180,7 +180,7 @@ func (h history) start(oarlock, dir string) (s started, err error) {
 	}
 	got, ok, err := kv.DecodeGet(answer)
 	if err == nil && (!ok || !bytes.Equal(got, want)) {
-		err = fmt.Errorf("%s holds %q, and %q was written", key, got, want)
+		err = fmt.Errorf("key %s has the value %q, but %q was written", key, got, want)
 	}
 	return s, err
 }

@@ -201,7 +201,7 @@ func readOnce(ctx context.Context, c *client.Client, query []byte, consistency c
 	}
 	value, found, err := kv.DecodeGet(answer)
 	if err == nil && (!found || !bytes.Equal(value, readValue)) && consistency.Level != client.Stale {
-		err = fmt.Errorf("read %q, and %q was written", value, readValue)
+		err = fmt.Errorf("read %q, but %q was written", value, readValue)
 	}
 	return err
 }

@@ -57,12 +57,12 @@ func recovery(s recoverable, o order) (answer, error) {
 		}
 		for all := s.Applied(); all[len(all)-1] < all[0]; all = s.Applied() {
 			if time.Since(began) > startTimeout {
-				return answer{}, fmt.Errorf("the new member has applied %d of %d commands", all[len(all)-1], all[0])
+				return answer{}, fmt.Errorf("the new member did not catch up in time: it applied %d of %d commands", all[len(all)-1], all[0])
 			}
 			time.Sleep(time.Millisecond)
 		}
 		if rivals.Restored() == before {
-			return answer{}, errors.New("the new member got the log, and no snapshot")
+			return answer{}, errors.New("the new member caught up from the log instead of from a snapshot")
 		}
 	}
 	return answer{Took: time.Since(began), Count: applied(s)}, nil
@@ -161,7 +161,7 @@ func (t *recoveryTrial) reopen() (row, error) {
 			a := assignment{Dir: filepath.Join(t.dir, "log-"+k.name), Options: options}
 			up, err := t.with(k, a, func(w *worker, up answer) error {
 				if round > 0 && up.Count < uint64(t.entries) {
-					return fmt.Errorf("%s has %d commands, and %d were written", k.name, up.Count, t.entries)
+					return fmt.Errorf("%s has %d commands, but %d were written", k.name, up.Count, t.entries)
 				}
 				if round > 0 {
 					return nil

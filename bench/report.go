@@ -117,7 +117,7 @@ func between(page, name, content string) (string, error) {
 	before, rest, ok := strings.Cut(page, begin)
 	_, after, ok2 := strings.Cut(rest, end)
 	if !ok || !ok2 {
-		return "", fmt.Errorf("the marks %q and %q are not there", begin, end)
+		return "", fmt.Errorf("the markers %q and %q are missing", begin, end)
 	}
 	return before + begin + "\n\n" + strings.TrimSpace(content) + "\n\n" + end + after, nil
 }

@@ -43,7 +43,8 @@ func restart(f *flag.FlagSet) func(*environment) (report, error) {
 			return report{}, err
 		}
 		if *behind < 0 || *behind >= *entries || *keys < 1 || *rounds < 1 || *size < 48 {
-			return report{}, fmt.Errorf("-entries %d, -behind %d, -keys %d, -rounds %d, -bytes %d: no such log", *entries, *behind, *keys, *rounds, *size)
+			return report{}, fmt.Errorf("-entries %d, -behind %d, -keys %d, -rounds %d, -bytes %d: -behind must be "+
+				"from 0 to -entries minus 1, -keys and -rounds at least 1, and -bytes at least 48", *entries, *behind, *keys, *rounds, *size)
 		}
 		var all []history
 		for _, block := range shapes {
@@ -122,7 +123,7 @@ func (e *environment) restartOne(h history, rounds int, oarlock, dir string) (r 
 				r.found, err = h.check(c)
 			}
 			if err != nil {
-				return r, fmt.Errorf("the stores that were prepared: %w", err)
+				return r, fmt.Errorf("checking the prepared stores: %w", err)
 			}
 		} else {
 			s, err := h.start(oarlock, at)

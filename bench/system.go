@@ -100,7 +100,7 @@ func chosenKinds(names []string) (chosen []kind, err error) {
 	}
 	for _, n := range names {
 		if !slices.Contains(all, n) {
-			return nil, fmt.Errorf("there is no system %q; there are %s", n, strings.Join(all, ", "))
+			return nil, fmt.Errorf("unknown system %q; choose from %s", n, strings.Join(all, ", "))
 		}
 	}
 	return chosen, nil

@@ -121,7 +121,7 @@ func parseLoads(writes, readers string) (loads []load, err error) {
 		bytes, err1 := strconv.Atoi(size)
 		n, err2 := strconv.Atoi(clients)
 		if !ok || err1 != nil || err2 != nil || bytes < 0 || n < 1 {
-			return nil, fmt.Errorf("-writes: %q is not bytes x clients, such as 128x256", field)
+			return nil, fmt.Errorf("-writes: %q must have the form BYTESxCLIENTS, such as 128x256", field)
 		}
 		loads = append(loads, load{Bytes: bytes, Clients: n})
 	}
@@ -143,7 +143,7 @@ func numbers(flag, list string, least int) ([]int, error) {
 		}
 		n, err := strconv.Atoi(field)
 		if err != nil || n < least {
-			return nil, fmt.Errorf("%s: %q is not a number from %d on", flag, field, least)
+			return nil, fmt.Errorf("%s: %q must be a number of at least %d", flag, field, least)
 		}
 		all = append(all, n)
 	}

@@ -96,7 +96,7 @@ func (w *worker) answer(patience time.Duration) (a answer, err error) {
 	late := time.AfterFunc(patience, func() { _ = w.process.Process.Kill() }) // the answer is then an error
 	defer late.Stop()
 	if err = w.answers.Decode(&a); err != nil {
-		return a, fmt.Errorf("%s: no answer after %s at most: %w", w.kind.name, patience, err)
+		return a, fmt.Errorf("%s: no answer within %s: %w", w.kind.name, patience, err)
 	}
 	if a.Failed != "" {
 		err = fmt.Errorf("%s: %s", w.kind.name, a.Failed)
@@ -118,7 +118,7 @@ func (w *worker) end() error {
 func runWorker(args []string) error {
 	var a assignment
 	if len(args) != 1 {
-		return errors.New("a worker is started by this program")
+		return errors.New("this subcommand is internal; the benchmarks start their own workers")
 	}
 	if err := json.Unmarshal([]byte(args[0]), &a); err != nil {
 		return err
@@ -165,11 +165,11 @@ func carryOut(s System, o order) (answer, error) {
 	case doFill, doSnapshot, doJoin:
 		r, ok := s.(recoverable)
 		if !ok {
-			return answer{}, errors.New("it has no snapshots")
+			return answer{}, errors.New("this system does not support snapshots")
 		}
 		return recovery(r, o)
 	}
-	return answer{}, fmt.Errorf("%q is no order", o.Do)
+	return answer{}, fmt.Errorf("unknown worker request %q", o.Do)
 }
 
 // work has clients ask a system for a tenth of the time unmeasured, and then measured.

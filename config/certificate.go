@@ -127,7 +127,7 @@ func (f *tlsFiles) unused(patience time.Duration) (why []error) {
 			fault = errors.Join(f.owner.faults(w.pair, f.trust, now)...)
 		}
 		if fault != nil && now.Sub(w.since) >= patience {
-			why = append(why, fmt.Errorf("the files of %s were replaced but cannot be used, so the old ones stay in "+
+			why = append(why, fmt.Errorf("the %s files were replaced but cannot be used, so the old ones stay in "+
 				"use: %w", w.what, fault))
 		}
 	}
@@ -256,7 +256,7 @@ func readAuthorities(name string, content []byte) (*authorities, error) {
 		a.pool.AddCert(one)
 	}
 	if len(a.certs) == 0 {
-		return nil, errors.Join(fmt.Errorf("authorities: %s has no certificate in PEM form", name), wrong)
+		return nil, errors.Join(fmt.Errorf("authorities: %s contains no certificate in PEM format", name), wrong)
 	}
 	return a, nil
 }

@@ -63,8 +63,8 @@ func (o certificateOwner) faults(pair *keyPair, trust *authorities, now time.Tim
 			found = append(found, fmt.Errorf("%s has expired: it was valid until %s; replace the certificate and its key "+
 				"(no restart is needed)", nameOf(one), date(one.NotAfter)))
 		case now.Before(one.NotBefore):
-			found = append(found, fmt.Errorf("%s is not valid before %s, but the clock of this machine shows %s: correct the "+
-				"clock, or use another certificate",
+			found = append(found, fmt.Errorf("%s is not valid before %s, but the clock of this machine shows %s: "+
+				"correct the clock, or use a different certificate",
 				nameOf(one), date(one.NotBefore), date(now)))
 		}
 	}
@@ -89,8 +89,9 @@ func (o certificateOwner) faults(pair *keyPair, trust *authorities, now time.Tim
 	}
 	for _, c := range o.called {
 		if err := leaf.VerifyHostname(c.host); err != nil {
-			found = append(found, fmt.Errorf("%s does not name %q, where %s reach this server (%s), so they refuse the certificate: "+
-				"%w; use a certificate that has this host among its alternative names", nameOf(leaf), c.host, c.by, c.key, err))
+			found = append(found, fmt.Errorf("%s is not valid for %q, the host at which %s reach this server (%s), "+
+				"so they refuse the certificate: %w; use a certificate that lists this host in its subject "+
+				"alternative names", nameOf(leaf), c.host, c.by, c.key, err))
 		}
 	}
 	return found

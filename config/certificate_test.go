@@ -394,7 +394,7 @@ func TestServerSaysAtItsStartWhatOthersWillRefuse(t *testing.T) {
 		"server only":    {func(c *x509.Certificate) { c.ExtKeyUsage = c.ExtKeyUsage[:1] }, []string{"lacks the extended key usage clientAuth", "extendedKeyUsage = serverAuth, clientAuth"}},
 		"client only":    {func(c *x509.Certificate) { c.ExtKeyUsage = c.ExtKeyUsage[1:] }, []string{"lacks the extended key usage serverAuth"}},
 		"any use":        {func(c *x509.Certificate) { c.ExtKeyUsage = nil }, nil},
-		"another's name": {func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.IPv4(10, 0, 0, 1)} }, []string{`does not name "127.0.0.1"`, "member.1.address", "valid for 10.0.0.1"}},
+		"another's name": {func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.IPv4(10, 0, 0, 1)} }, []string{`is not valid for "127.0.0.1"`, "member.1.address", "valid for 10.0.0.1"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newOneServer(t)
@@ -411,7 +411,7 @@ func TestServerSaysAtItsStartWhatOthersWillRefuse(t *testing.T) {
 	t.Run("names for clients", func(t *testing.T) {
 		s := newOneServer(t)
 		s.conf.Members[0].ClientAddress = "db.example:7102"
-		require.Contains(t, s.after(s.watch(), 0), `does not name "db.example", where clients reach this server (member.1.client_address)`)
+		require.Contains(t, s.after(s.watch(), 0), `is not valid for "db.example", the host at which clients reach this server (member.1.client_address)`)
 		s.conf.Members[0].ClientAddress = "0.0.0.0:7102"
 		require.Empty(t, s.after(s.watch(), 0), "nobody calls it that")
 	})
@@ -466,7 +466,7 @@ func TestTLSFilesThatCannotBeReadAreMistakesOfTheConfiguration(t *testing.T) {
 	_, err = ClientDial(s.names)
 	require.ErrorContains(t, err, s.names.Key)
 	_, err = ClientDial(TLS{Certificate: "c.pem"})
-	require.ErrorContains(t, err, "name all three")
+	require.ErrorContains(t, err, "specify all three")
 	dial, err := ClientDial(TLS{})
 	require.NoError(t, err)
 	require.Nil(t, dial)

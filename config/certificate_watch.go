@@ -97,7 +97,7 @@ func endOf(file string, certs []*x509.Certificate, now time.Time, remedy string)
 	c := earliest(certs)
 	left := c.NotAfter.Sub(now)
 	if left < 0 {
-		return fmt.Errorf("%s: %s has expired on %s; %s", file, nameOf(c), date(c.NotAfter), remedy)
+		return fmt.Errorf("%s: %s has expired: it was valid until %s; %s", file, nameOf(c), date(c.NotAfter), remedy)
 	}
 	for _, m := range expiryMarks {
 		if mark := min(m.before, c.NotAfter.Sub(c.NotBefore)/m.part); left <= mark {

@@ -15,15 +15,15 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Config is the configuration of a cluster, as in its file. Make one with Load, Parse, Generate or Default. It has no
-// locks: do not change it after other goroutines have started to use it. [Keys] describes the settings.
+// Config is the contents of a cluster's configuration file. Create one with Load, Parse, Generate or Default. Config is
+// not synchronized: do not modify it once other goroutines are using it. [Keys] describes the settings.
 type Config struct {
-	// Cluster is the cluster's random id. Servers with different ids refuse each other.
+	// Cluster is the cluster's random id. Servers reject connections from servers with a different cluster id.
 	Cluster raft.ClusterID
-	// Insecure allows servers to accept connections from other machines without TLS. Everybody who reaches a server can
-	// then read and write everything.
+	// Insecure allows servers to accept connections from other machines without TLS. Anyone who can reach a server can
+	// then read and write all data.
 	Insecure bool
-	// Members are the servers, in the order of the file.
+	// Members are the servers, in the order in which the file lists them.
 	Members []Member
 
 	Timing    Timing
@@ -45,16 +45,16 @@ type Config struct {
 
 // Member is one server of the cluster.
 type Member struct {
-	// ID is the server's number, from 1. Never give it to another server.
+	// ID identifies the server and must be at least 1. Never reuse it for a different server.
 	ID raft.ServerID
 	// Address is the host and port at which the other servers reach this one.
 	Address string
 	// Listen is the address that the server listens on, if it differs from Address.
 	Listen string
-	// ClientAddress is a separate address for clients. Without it, clients use Address. With TLS, clients cannot connect
-	// without it.
+	// ClientAddress is a separate address for clients. If it is empty, clients use Address. With TLS, clients can
+	// connect only if ClientAddress is set.
 	ClientAddress string
-	// Data is the data directory. A relative path is resolved against the folder of the configuration file.
+	// Data is the data directory. A relative path is resolved against the directory of the configuration file.
 	Data string
 	// Founder is true for the initial members of the cluster, and false for a server that was added later.
 	Founder bool
@@ -63,24 +63,24 @@ type Member struct {
 	Priority uint8
 }
 
-// Timing has the timeouts and intervals of a server: the keys of [timing].
+// Timing holds a server's timeouts and intervals. It corresponds to the [timing] table.
 type Timing struct {
 	// ElectionTimeoutMin and ElectionTimeoutMax bound the random election timeout: how long a server waits for a leader
 	// before it starts an election.
 	ElectionTimeoutMin time.Duration
 	ElectionTimeoutMax time.Duration
-	// HeartbeatInterval is how often an idle leader sends heartbeats: at most a third of ElectionTimeoutMin.
+	// HeartbeatInterval is how often an idle leader sends heartbeats. It must be at most a third of ElectionTimeoutMin.
 	HeartbeatInterval time.Duration
-	// CloseTimeout is the longest time that Server.Close takes.
+	// CloseTimeout limits how long Server.Close may take.
 	CloseTimeout time.Duration
 	// JoinTimeout is how long a new voter may be unreachable before the membership change is aborted.
 	JoinTimeout time.Duration
-	// ClockDriftPPM is the maximum difference, in millionths, between the rates of any two servers' clocks. 0 turns lease
-	// reads off.
+	// ClockDriftPPM is the maximum difference, in parts per million, between the rates of any two servers' clocks. Zero
+	// disables lease reads.
 	ClockDriftPPM uint32
 }
 
-// Log selects the log of a server, and sizes it: the keys of [log].
+// Log selects and tunes a server's log implementation. It corresponds to the [log] table.
 type Log struct {
 	// Kind is LogPebble, LogSegments or LogMemory.
 	Kind          string
@@ -92,18 +92,18 @@ type Log struct {
 	Repair bool
 }
 
-// Snapshots says when a server takes snapshots: the keys of [snapshots].
+// Snapshots controls when a server takes snapshots. It corresponds to the [snapshots] table.
 type Snapshots struct {
 	// ReplayTime triggers a snapshot when the state machine has spent this much time executing commands since the last
 	// snapshot.
 	ReplayTime time.Duration
-	// LogBytes is how much log a server executes between two snapshots.
+	// LogBytes triggers a snapshot when the server has applied this many bytes of log since the last snapshot.
 	LogBytes int64
-	// KeepBytes is how much log before the newest snapshot is kept for followers that are behind or restart.
+	// KeepBytes is the number of log bytes to retain before the latest snapshot, for lagging or restarting followers.
 	KeepBytes int64
 }
 
-// Sizes limits what is in memory and in messages: the keys of [sizes].
+// Sizes limits memory use and message sizes. It corresponds to the [sizes] table.
 type Sizes struct {
 	CommandBytesMax           int
 	BlockBytesMax             int
@@ -119,18 +119,19 @@ type Sizes struct {
 	UnappliedServerBytesMax   int
 }
 
-// TLS names the PEM files for TLS between servers and with clients. In each name, "{id}" stands for the member's id.
-// Set all three or none.
+// TLS holds the paths of the PEM files that secure server and client connections. In each path, "{id}" is replaced by
+// the member's id. Set all three paths or none.
 type TLS struct {
 	Certificate string
 	Key         string
 	Authorities string
 }
 
-// Enabled reports whether all three files are named.
+// Enabled reports whether all three paths are set.
 func (t TLS) Enabled() bool { return t.Certificate != "" && t.Key != "" && t.Authorities != "" }
 
-// Default returns a Config with all defaults, without a cluster id and without members. Generate is for a new cluster.
+// Default returns a Config with default settings, no cluster id and no members. To configure a new cluster, use
+// Generate.
 func Default() *Config {
 	const kib, mib = 1 << 10, 1 << 20
 	return &Config{
@@ -156,10 +157,10 @@ func Default() *Config {
 	}
 }
 
-// The kinds of log.
+// Values for Log.Kind.
 const (
-	LogSegments = "segments" // the default: durable, in files of its own
-	LogPebble   = "pebble"   // durable, on Pebble
+	LogSegments = "segments" // the default: durable, stored in segment files
+	LogPebble   = "pebble"   // durable, stored in a Pebble database
 	LogMemory   = "memory"   // for experiments: loses everything when the process ends
 )
 
@@ -172,8 +173,8 @@ func Load(path string) (*Config, error) {
 	return Parse(path, content)
 }
 
-// Parse reads and validates the content of a configuration file. Errors name path, and relative paths in the content
-// are resolved against the folder of path. Nothing is read from path.
+// Parse parses and validates the contents of a configuration file. It does not read path, which is used only in error
+// messages and to resolve relative paths against the file's directory.
 func Parse(path string, content []byte) (*Config, error) {
 	c := Default()
 	c.path = path
@@ -234,8 +235,8 @@ func (c *Config) TLSFor(m Member) TLS {
 	return TLS{Certificate: name(c.TLS.Certificate), Key: name(c.TLS.Key), Authorities: name(c.TLS.Authorities)}
 }
 
-// Founders returns the initial members of the cluster, sorted by id, for use in server.GroupOptions. It returns none
-// for a member that was added later.
+// Founders returns the initial members of the cluster, sorted by id, for use in server.GroupOptions. The result is
+// empty if m was added after bootstrap.
 func (c *Config) Founders(m Member) []raft.Member {
 	if !m.Founder {
 		return nil

@@ -1,11 +1,11 @@
 // Package config reads the configuration file of a cluster, and opens servers with it. One TOML file describes the
-// whole cluster, and every server reads the same file: a program only says which member it is.
+// whole cluster, and every server reads the same file. A program only specifies which member to run.
 //
 //	c, err := config.Load("cluster.toml")
 //	s, err := c.OpenServer(1, machine, slog.Default())
 //
-// [Generate] makes the configuration of a new cluster, and [Config.Format] its data directories.
+// [Generate] creates the configuration for a new cluster, and [Config.Format] creates its data directories.
 //
-// [Keys] lists all settings with their defaults; docs/configuration.md has the same list. Errors name the setting as
-// the file does. An error of [Load] contains everything that is wrong with the file; each part is an *[Error].
+// [Keys] lists all settings with their defaults; docs/configuration.md has the same list. Errors refer to a setting by
+// its key in the file. [Load] reports all problems in a file together, each as an *[Error].
 package config

@@ -22,7 +22,8 @@ func asUTF8(content []byte) ([]byte, *Error) {
 	for line, rest := 1, content; len(rest) > 0; line++ {
 		text, after, _ := bytes.Cut(rest, []byte("\n"))
 		if !utf8.Valid(text) {
-			return nil, &Error{Line: line, Text: fmt.Sprintf("%q is not UTF-8: the file has another encoding, such as Windows-1252 or Latin-1%s", text, way)}
+			return nil, &Error{Line: line, Text: fmt.Sprintf("%q is not UTF-8: the file uses a different encoding, "+
+				"such as Windows-1252 or Latin-1%s", text, way)}
 		}
 		rest = after
 	}
@@ -54,9 +55,9 @@ func syntaxText(text string, content []byte, line, column int) string {
 	for _, r := range string(at) {
 		switch {
 		case strings.ContainsRune("“”„‟‘’‚‛«»", r):
-			return fmt.Sprintf("%s; the line has a typographic quote (%c): write \"", text, r)
+			return fmt.Sprintf("%s; the line contains a typographic quote (%c): replace it with \"", text, r)
 		case r >= utf8.RuneSelf && unicode.IsSpace(r):
-			return fmt.Sprintf("%s; the line has a special space character (%U): write a normal space", text, r)
+			return fmt.Sprintf("%s; the line contains a special space character (%U): replace it with a normal space", text, r)
 		}
 	}
 	return text

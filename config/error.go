@@ -8,13 +8,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Error is one thing that is wrong with a configuration.
+// Error describes one problem in a configuration.
 type Error struct {
-	File string // the file, or empty
-	Line int    // the line in it, from 1, or 0
-	Key  string // the key, or empty
+	File string // path of the file; empty if unknown
+	Line int    // line number, starting at 1; 0 if unknown
+	Key  string // key of the setting; may be empty
 	Text string // what is wrong, and what to do
-	Err  error  // the cause, for errors.Is and errors.As, or nil. Text includes its message
+	Err  error  // underlying error, or nil; its message is already part of Text
 }
 
 // Unwrap returns Err.

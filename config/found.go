@@ -70,8 +70,8 @@ func (c *Config) logKind(m Member) (string, error) {
 		return found.kind, nil
 	}
 	if c.Log.Kind == LogMemory {
-		return "", c.wrong("log.kind", "%s holds a store of server %d, which a log in memory would ignore: "+
-			"set log.kind to %q, or use another data directory",
+		return "", c.wrong("log.kind", "%s holds a store of server %d, which an in-memory log would ignore: set "+
+			"log.kind to %q, or use a different data directory",
 			c.DataDir(m), found.server, found.kind)
 	}
 	if found.kind == "" {
@@ -95,8 +95,8 @@ func (c *Config) refuseHidden(m Member) error {
 	if err != nil || len(snapshots) == 0 {
 		return err
 	}
-	return c.wrong(memberKey(m.ID, "data"), "%s holds snapshots of a server, but no log: check that the disk with the log is mounted "+
-		"(to start with a new store, move the directory away)",
+	return c.wrong(memberKey(m.ID, "data"), "%s contains snapshots but no log: check that the disk with the log is "+
+		"mounted (to start with a new store, move the directory away)",
 		c.DataDir(m))
 }
 
@@ -129,6 +129,6 @@ func (c *Config) refuseElsewhere(m Member) error {
 	if at < 0 {
 		return nil
 	}
-	return c.wrong(memberKey(m.ID, "data"), "there is no store in %s, but %s holds the store of server %d: "+
-		"set data to that directory (if nobody needs that store any more, move it away first)", data, candidates[at], m.ID)
+	return c.wrong(memberKey(m.ID, "data"), "there is no store in %s, but %s holds the store of server %d: set data "+
+		"to that directory (if that store is no longer needed, move it away first)", data, candidates[at], m.ID)
 }

@@ -98,7 +98,7 @@ func TestFounderIsNotFormattedBesideSnapshotsWithoutTheirLog(t *testing.T) {
 	group := filepath.Join(data, "snapshots", strings.Repeat("0", 15)+"1")
 	require.NoError(t, os.MkdirAll(group, 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(group, "0000000000000005-1.snapshot"), nil, 0o600))
-	require.ErrorContains(t, c.Format(1), data+" holds snapshots of a server, but no log")
+	require.ErrorContains(t, c.Format(1), data+" contains snapshots but no log")
 	require.NoError(t, c.FormatJoining(1), "the data of a server that joins comes from the others")
 }
 

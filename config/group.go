@@ -9,26 +9,26 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Group describes a group other than the first one.
+// Group describes an additional Raft group, beyond the default group that OpenServer starts.
 type Group struct {
 	ID           raft.GroupID
 	StateMachine statemachine.StateMachine
-	// Founders are the initial voters, which must be members of the configuration. Each must use the same list.
-	// A server that is not listed waits until it is added to the group.
+	// Founders are the initial voters, which must be members of the configuration. Every initial voter must use the
+	// same list. A server that is not listed waits until it is added to the group.
 	Founders []raft.ServerID
-	// New lets a store from FormatJoining or Restore take part in the bootstrap. Without it, such a store waits even if
-	// its server is listed: it might be the replacement for a lost disk. Never set it for a group that is older than the
-	// store.
+	// New allows a store created by FormatJoining or Restore to take part in bootstrapping the group. By default such a
+	// store waits to be added even if Founders lists its server, because it might be the replacement for a lost disk.
+	// Never set New for a group that existed before the store was created.
 	New bool
 }
 
-// GroupOptions returns the argument of OpenGroup for a member's server, with the timing and the limits of the
-// configuration. It notes in the data directory that the store has several groups, so that Repair refuses it.
+// GroupOptions returns the options to pass to OpenGroup on member m's server, using the configured timing and limits.
+// It also records in the data directory that the store contains several groups; Repair rejects such a store.
 func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 	o := c.ServerOptions(m, g.StateMachine).Group
 	o.ID, o.Founders = g.ID, nil
 	if c.Log.Repair {
-		return o, c.wrong("log.repair", "a repair replaces the store only in the first group: set this key to false to open group %d", g.ID)
+		return o, c.wrong("log.repair", "repair supports only the first group: set this key to false to open group %d", g.ID)
 	}
 	var founders []raft.Member
 	for _, id := range g.Founders {

@@ -19,7 +19,8 @@ const joinedText = "This server joins an existing cluster: it never bootstraps o
 
 // FormatJoining creates the store of a server that joins an existing cluster: a new member, or a member that has lost
 // its disk, even if it was an initial member. The server then waits until it is added or its store is replaced
-// (client.Client.ChangeMembership). If FormatJoining is interrupted, call it again: Format refuses the directory.
+// (client.Client.ChangeMembership). If FormatJoining is interrupted, call it again; Format rejects the partly formatted
+// directory.
 func (c *Config) FormatJoining(id raft.ServerID) error {
 	m, err := c.Member(id)
 	if err != nil {
@@ -65,8 +66,8 @@ func (c *Config) mayFound(m Member) error {
 	if made, err := c.formatted(m); err != nil || made {
 		return err
 	}
-	return c.wrong(memberKey(m.ID, "data"), "`oarlock join` was interrupted in %s: repeat it; "+
-		"or, to bootstrap a new cluster with this server, remove the file %s there first", c.DataDir(m), joinedName)
+	return c.wrong(memberKey(m.ID, "data"), "`oarlock join` was interrupted in %s: run it again; or, to bootstrap a "+
+		"new cluster with this server, remove the file %s from that directory first", c.DataDir(m), joinedName)
 }
 
 func exists(path string) (bool, error) {

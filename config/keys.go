@@ -21,14 +21,14 @@ const (
 	Duration Kind = "duration" // "300ms"
 	Count    Kind = "count"    // 256
 	Flag     Kind = "flag"     // true or false
-	List     Kind = "list"     // for Set and Value "one, two"; in a file ["one", "two"]
+	List     Kind = "list"     // "one, two" for Set and Value; in a file, ["one", "two"]
 )
 
 // Key describes one setting.
 type Key struct {
 	Name    string // table and key, like "timing.heartbeat_interval" or "member.address"
 	Kind    Kind
-	Default string // as Set takes it; empty if there is none
+	Default string // in the format that Set accepts; empty if there is none
 	Doc     string // what the setting means, in Markdown
 }
 
@@ -140,9 +140,9 @@ func keyNames() []string {
 	return names
 }
 
-// Set changes one setting, given as text: Set("timing.close_timeout", "5s"). The key of a member contains its id, like
-// "member.2.address"; if there is no such member, Set adds it. The error is an *Error. Call Validate after the last
-// Set: it finds settings that contradict each other.
+// Set changes one setting, given as text: Set("timing.close_timeout", "5s"). A member's keys include its id, as in
+// "member.2.address"; Set adds the member if it does not exist. The error is an *Error. Call Validate after the last
+// Set to detect settings that contradict each other.
 func (c *Config) Set(key, value string) error {
 	if text := c.set(key, value); text != "" {
 		return &Error{Key: key, Text: text}
@@ -189,7 +189,7 @@ func (c *Config) target(key string, add bool) (s setting, at any, wrong string) 
 	number, name, _ := strings.Cut(rest, ".")
 	id, err := strconv.ParseUint(number, 10, 64)
 	if err != nil || id == 0 {
-		return s, nil, "the key of a member contains its id, like \"member.1.address\""
+		return s, nil, "a member key must include the member's id, like \"member.1.address\""
 	}
 	s, ok := settingsByName["member."+name]
 	if !ok || s.memberAt == nil {
@@ -284,7 +284,7 @@ func assignText(at any, value string) string {
 	case *raft.ClusterID:
 		id, err := raft.ParseClusterID(value)
 		if err != nil {
-			return err.Error() + "; `oarlock init` makes one"
+			return err.Error() + "; `oarlock init` generates a cluster id"
 		}
 		*p = id
 	}

@@ -13,13 +13,13 @@ import (
 // LevelsVariable names the environment variable that LevelsFromEnvironment reads.
 const LevelsVariable = "OARLOCK_LOG"
 
-// ComponentKey is the attribute of a log line that names the component: "raft", "server", "tcp", "pebble" or "seglog".
+// ComponentKey is the log attribute that identifies the component: "raft", "server", "tcp", "pebble" or "seglog".
 const ComponentKey = "component"
 
 // serverKey is the attribute of a log line that names the server that wrote it.
 const serverKey = "server"
 
-// LevelOff is above all levels of log lines: nothing is logged.
+// LevelOff disables logging. It is higher than every other level.
 const LevelOff = slog.Level(1 << 20)
 
 // Levels holds a log level for each component of a server. The zero value logs info and above. It is safe for
@@ -63,7 +63,8 @@ func ParseLevels(list string) (Levels, error) {
 		case item == "":
 			return Levels{}, fmt.Errorf("%q has an empty item", list)
 		case named && part == "":
-			return Levels{}, fmt.Errorf("%q has no component before \"=\"; write a level for all components alone, like \"info\"", item)
+			return Levels{}, fmt.Errorf("%q has no component before \"=\"; to set the level of all components, "+
+				"write only the level, like \"info\"", item)
 		case !ok:
 			return Levels{}, fmt.Errorf("%q: %q is not a level (%s)%s", item, name, strings.Join(levelNames, ", "), didYouMean(name, levelNames))
 		case named && twice, !named && general != "":
@@ -81,8 +82,8 @@ func ParseLevels(list string) (Levels, error) {
 	return levels, nil
 }
 
-// Check returns an error if l has a level for a component that is not in the list. ParseLevels accepts any name,
-// because an application may have components of its own. Use Check to find misspelled ones.
+// Check returns an error if l sets a level for a component that is not listed in parts. Use it to catch misspelled
+// names: ParseLevels accepts any name, because applications may define their own components.
 func (l Levels) Check(parts ...string) error {
 	named := slices.Sorted(maps.Keys(l.parts))
 	for _, part := range named {
@@ -110,8 +111,8 @@ func (l Levels) Of(part string) slog.Level {
 }
 
 // Handler returns a handler that passes a log line to next if the line's level is enabled for its component. The
-// attribute "component" of the logger or the line names the component. Lines without this attribute use the default
-// level.
+// component is taken from the "component" attribute of the logger or of the line. Lines without this attribute use the
+// default level.
 func (l Levels) Handler(next slog.Handler) slog.Handler {
 	return &levelHandler{levels: l, next: next}
 }

@@ -5,15 +5,15 @@ import (
 	"slices"
 )
 
-// Logging says how `oarlock node` writes its log: the keys of [logging].
+// Logging configures the log output of `oarlock node`. It corresponds to the [logging] table.
 type Logging struct {
 	// Format is LogText or LogJSON.
 	Format string
-	// Levels are the levels as ParseLevels reads them.
+	// Levels lists the log levels, in the format that ParseLevels accepts.
 	Levels string
 }
 
-// The formats of a log.
+// Values for Logging.Format.
 const (
 	LogText = "text"
 	LogJSON = "json"

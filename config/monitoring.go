@@ -7,9 +7,10 @@ import (
 	"github.com/oarlock/oarlock/monitor"
 )
 
-// Metrics configures the monitoring port of a server: the keys of [metrics].
+// Metrics configures a server's monitoring port. It corresponds to the [metrics] table.
 type Metrics struct {
-	// Listen is the port or address of the monitoring port. Empty: there is none. "{id}" stands for the member's id.
+	// Listen is the port or address to listen on. If it is empty, the monitoring port is disabled. "{id}" is replaced
+	// by the member's id.
 	Listen string
 	// Profiles enables the pprof endpoints on the monitoring port.
 	Profiles bool

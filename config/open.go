@@ -29,10 +29,10 @@ import (
 )
 
 // Format creates the store of an initial member of a new cluster, in the member's data directory. Call it once for each
-// member. It never changes a directory that holds a store: the error then matches persistentlog.ErrFormatted. A log in
-// memory needs no Format.
+// member. If the directory already contains a store, Format changes nothing and the error matches
+// persistentlog.ErrFormatted. An in-memory log does not need formatting.
 //
-// Never call Format for a cluster that has run: a server that has lost its disk needs FormatJoining.
+// Never call Format for a cluster that has already run. If a server has lost its disk, use FormatJoining.
 func (c *Config) Format(id raft.ServerID) error {
 	m, err := c.Member(id)
 	if err != nil || c.Log.Kind == LogMemory {
@@ -103,8 +103,8 @@ type Server struct {
 // OpenServer starts the member with the given id: it opens the member's data directory and listeners, and replicates
 // machine in the group raft.DefaultGroup. Call Close to stop the server.
 //
-// logger may be nil. Use Levels.Handler to honour OARLOCK_LOG. The server never waits for the logger: if it is too slow
-// or fails, lines are lost, and their number is logged later.
+// logger may be nil. Use Levels.Handler to honour OARLOCK_LOG. The server never blocks on the logger. If the logger is
+// too slow or fails, the server drops lines and later logs how many it dropped.
 //
 // The error matches persistentlog.ErrNotFormatted if there is no store in the data directory. In that case, check that
 // the disk is mounted before you call Format.
@@ -112,8 +112,9 @@ func (c *Config) OpenServer(id raft.ServerID, machine statemachine.StateMachine,
 	return c.OpenServerWith(id, machine, logger, nil)
 }
 
-// OpenServerWith is OpenServer with a function that may change options before the server starts, such as those that no
-// file can set. Log, Snapshots and Transport are set after tune and cannot be changed.
+// OpenServerWith is like OpenServer, but calls tune to adjust the options before the server starts. Use it for options
+// that the configuration file cannot set. Log, Snapshots and Transport are set after tune returns, so tune cannot
+// change them.
 func (c *Config) OpenServerWith(
 	id raft.ServerID, machine statemachine.StateMachine, logger *slog.Logger, tune func(*server.Options),
 ) (_ *Server, err error) {
@@ -168,7 +169,7 @@ func (c *Config) OpenServerWith(
 	s.Server = opened
 	close(s.ready)
 	if err := c.forgetRestored(m); err != nil {
-		s.logger.Warn("the next start compares the application with that of the backup again", "error", err)
+		s.logger.Warn("cannot clear the restore marker; the next start will again check that the application matches the backup", "error", err)
 	}
 	if s.clients != nil {
 		s.accepting.Go(s.acceptClients)
@@ -289,7 +290,7 @@ func (c *Config) openTransport(s *Server, log persistentlog.PersistentLog, logge
 	options.Local.ClientAddress = dialable(s.Member.ClientAddress)
 	var run [8]byte
 	if _, err := rand.Read(run[:]); err != nil {
-		return nil, fmt.Errorf("config: no random run id: %w", err)
+		return nil, fmt.Errorf("config: cannot generate a random run id: %w", err)
 	}
 	options.Local.Run = raft.RunID(binary.BigEndian.Uint64(run[:]))
 	if options.Listener, err = s.listen(c.network(), cmp.Or(s.Member.Listen, s.Member.Address), files.forServers()); err != nil {

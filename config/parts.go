@@ -21,17 +21,17 @@ func (c *Config) UseDatabase(open dblog.Opener) { c.database = open }
 func (c *Config) checkDatabase(data string, found identity) error {
 	switch {
 	case c.database == nil && found.kind == logDatabase:
-		return fmt.Errorf("config: the log of %s is in a database of the application, and only the application can open it "+
-			"(UseDatabase in Go, oar_config_use_database in C)", data)
+		return fmt.Errorf("config: the log of %s is in the application's database, and only the application can "+
+			"open it (UseDatabase in Go, oar_config_use_database in C)", data)
 	case c.database != nil && found.kind != logDatabase && found.kind != "":
-		return fmt.Errorf("config: %s holds a store of the kind %q, but the application keeps the log in its database: "+
-			"let the application format a new store in another directory", data, found.kind)
+		return fmt.Errorf("config: %s holds a store of the kind %q, but the application keeps the log in its "+
+			"database: let the application format a new store in a different directory", data, found.kind)
 	}
 	return nil
 }
 
-// Network replaces TCP. Its methods receive the addresses of the configuration, which have the form host:port, and
-// may be called from any goroutine. If the configuration has TLS, it runs over these connections.
+// Network is a replacement for TCP. Its methods receive the host:port addresses from the configuration and may be
+// called from any goroutine. If TLS is configured, it is layered on top of the Network's connections.
 type Network interface {
 	Listen(address string) (net.Listener, error)
 	// Dial must return when ctx is done.

@@ -10,8 +10,9 @@ import (
 // small because commands are few large pieces without pointers, doubles.
 const garbagePercent = 50
 
-// OwnProcess tunes the garbage collector for a process that mainly runs a server, like `oarlock node`: less memory for
-// more CPU time. It affects the whole process. It does nothing if GOGC or GOMEMLIMIT is set in the environment.
+// OwnProcess tunes the garbage collector for a process that mainly runs a server, like `oarlock node`. It reduces
+// memory use at the cost of CPU time. It affects the whole process. It does nothing if GOGC or GOMEMLIMIT is set in the
+// environment.
 func OwnProcess() {
 	if os.Getenv("GOGC") == "" && os.Getenv("GOMEMLIMIT") == "" {
 		debug.SetGCPercent(garbagePercent)

@@ -91,7 +91,7 @@ func (c *Config) pairs(content []byte) (top []pair, members []memberTable, err e
 		case unstable.ArrayTable:
 			table, inMember = key+".", true
 			if key != "member" {
-				return nil, nil, &Error{File: c.path, Line: lineOf(offset), Key: key, Text: "only [[member]] has double brackets"}
+				return nil, nil, &Error{File: c.path, Line: lineOf(offset), Key: key, Text: "only [[member]] may use double brackets"}
 			}
 			members = append(members, memberTable{line: lineOf(offset)})
 		case unstable.KeyValue:
@@ -196,7 +196,7 @@ func (c *Config) readMember(m memberTable) []error {
 		}
 		id = n
 		if other, taken := c.lines[memberKey(raft.ServerID(id), "id")]; taken {
-			fail(p.line, p.key, fmt.Sprintf("member %d is already on line %d: give each server its own id", id, other))
+			fail(p.line, p.key, fmt.Sprintf("member %d is already defined on line %d: give each server a unique id", id, other))
 			return wrong
 		}
 		c.lines[memberKey(raft.ServerID(id), "id")] = p.line
@@ -242,7 +242,7 @@ func (c *Config) take(key string, p pair) (wrong string) {
 		return fmt.Sprintf("must be written as %s", examples[s.kind])
 	}
 	if line := c.lines[key]; line > 0 { // "timing.close_timeout" in quotes is another key to TOML, and the same one here
-		return fmt.Sprintf("is already on line %d", line)
+		return fmt.Sprintf("is already set on line %d", line)
 	}
 	if wrong := c.set(key, p.decimal()); wrong != "" {
 		return wrong

@@ -28,8 +28,8 @@ const (
 	groupsName = "groups"  // the file that marks a store with several groups
 )
 
-// ErrNotRepaired means that a damaged store was not replaced, because no leader has allowed it. Nothing was changed. It
-// may be allowed later, when more servers run.
+// ErrNotRepaired reports that a damaged store was not replaced because no leader approved the repair. Nothing was
+// changed. A later attempt may succeed once more servers are running.
 var ErrNotRepaired = errors.New("config: the damaged store was not replaced")
 
 // errHealthy means that there is nothing to repair.
@@ -44,15 +44,15 @@ type storePair struct {
 	New string `json:"new"`
 }
 
-// Repair replaces the damaged store of a member whose server is stopped. It first asks the leader for permission, and
-// retries until ctx ends. Without a majority of other servers, the damaged store may be needed to recover the cluster.
-// If the leader agrees, Repair moves the store into the directory `damaged` of the data directory, and formats a new
-// one. When the server is started, the others fill the new store.
+// Repair replaces the damaged store of a stopped server. It first asks the leader for permission, retrying until ctx is
+// done. Permission is required because, if the other servers do not form a majority, the damaged store may be needed to
+// recover the cluster. If the leader agrees, Repair moves the store to the `damaged` subdirectory of the data directory
+// and formats a new store. Once started, the server receives its data from the other servers.
 //
-// Repair never deletes anything. It refuses a store that is not damaged, one that the cluster does not know, and a second
-// repair while the directory `damaged` exists. If no leader allows the repair, the error matches ErrNotRepaired.
+// Repair never deletes anything. It fails if the store is not damaged, if the membership does not list the store, or if
+// `damaged` still exists from an earlier repair. If no leader allows the repair, the error matches ErrNotRepaired.
 //
-// After a repair, empty the state machine's own storage, if it has any.
+// After a repair, clear the state machine's own storage, if it has any.
 func (c *Config) Repair(ctx context.Context, id raft.ServerID) error {
 	m, err := c.Member(id)
 	if err != nil {
@@ -125,8 +125,8 @@ func (c *Config) repair(ctx context.Context, m Member) error {
 	if there, err := exists(kept); err != nil {
 		return err
 	} else if there {
-		return fmt.Errorf("%w: %s holds the store that an earlier repair has replaced: "+
-			"move it away or delete it if nobody needs it, then start the server again", ErrNotRepaired, kept)
+		return fmt.Errorf("%w: %s still contains the damaged store from an earlier repair: move it away or delete "+
+			"it if it is no longer needed, then start the server again", ErrNotRepaired, kept)
 	}
 	stores, err := storesNamed(c.logDir(m))
 	if err != nil {

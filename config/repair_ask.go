@@ -21,7 +21,7 @@ func (c *Config) othersClient(m Member) (*client.Client, error) {
 	addresses := c.ClientAddresses()
 	delete(addresses, m.ID)
 	if len(addresses) == 0 {
-		return nil, fmt.Errorf("%w: the configuration names no other server from which to fetch the data", ErrNotRepaired)
+		return nil, fmt.Errorf("%w: the configuration lists no other server from which to fetch the data", ErrNotRepaired)
 	}
 	dial, err := c.ClientDial(c.TLSFor(m))
 	if err != nil {
@@ -82,7 +82,7 @@ func allowed(ctx context.Context, cl *client.Client, r *raft.Repair, stores []ra
 	if plan.Refused != nil {
 		return plan.Refused
 	}
-	return errors.New("another change of the membership is in progress")
+	return errors.New("another membership change is in progress")
 }
 
 // rejoin has the leader replace the old store by the new one, on which the server runs now.
@@ -101,12 +101,13 @@ func (s *Server) rejoin(c *Config, r raft.Repair) {
 			switch r.Next(at, true, nil) {
 			case raft.RepairDone:
 				if err := removeDurably(filepath.Join(c.DataDir(s.Member), repairName)); err != nil {
-					s.logger.Warn("cannot remove the file of a finished repair", "error", err)
+					s.logger.Warn("cannot remove the marker file of a completed repair", "error", err)
 				}
 				s.logger.Info("repaired: the new store is a member", "store", r.New)
 				return
 			case raft.RepairStop:
-				s.logger.Error("the repaired store cannot become a member: the server was removed, or has another store",
+				s.logger.Error("the repaired store cannot become a member: the server was removed, or the "+
+					"membership lists a different store for it",
 					"store", r.New, "old", r.Old)
 				return
 			default:
@@ -135,8 +136,8 @@ func (s *Server) watchStore(c *Config, log persistentlog.PersistentLog) {
 	if err = errors.Join(err, lookErr); err != nil {
 		s.SetTrouble("repair", err)
 	} else if there {
-		s.SetTrouble("repair", fmt.Errorf("%s holds the damaged store that was replaced: delete it when nobody needs it; "+
-			"until then, the server does not repair itself again", kept))
+		s.SetTrouble("repair", fmt.Errorf("%s holds the damaged store that was replaced: delete it when it is no "+
+			"longer needed; until then, the server cannot repair itself again", kept))
 	}
 	s.accepting.Go(func() {
 		<-s.Done()

@@ -40,9 +40,9 @@ func (c *Config) openSoundStore(
 	case !errors.Is(err, persistentlog.ErrDamaged):
 		return log, snapshots, err
 	case !c.Log.Repair && c.database != nil:
-		return nil, nil, fmt.Errorf("%w. To replace the store by a new one, which the other servers fill: set log.repair", err)
+		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: set log.repair", err)
 	case !c.Log.Repair:
-		return nil, nil, fmt.Errorf("%w. To replace the store by a new one, which the other servers fill: oarlock repair %s %d",
+		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: oarlock repair %s %d",
 			err, c.named(), m.ID)
 	}
 	s.logger.Warn("the store is damaged; asking the leader whether it may be replaced", "error", err)
@@ -50,7 +50,7 @@ func (c *Config) openSoundStore(
 	_, begun, lookErr := c.begunRepair(m)
 	switch {
 	case failed == nil:
-		s.logger.Warn("the damaged store was replaced; the other servers fill the new one", "data", c.DataDir(m))
+		s.logger.Warn("the damaged store was replaced; the new store will receive its data from the other servers", "data", c.DataDir(m))
 		return c.openStore(s, false, logger)
 	case begun || lookErr != nil: // a part of the store may have been moved, and the next start goes on with it
 		return nil, nil, errors.Join(failed, lookErr)
@@ -107,7 +107,7 @@ func (s *Server) expectDamage(repair bool, machine statemachine.StateMachine) {
 	}
 }
 
-// CloseNow is Close without a transfer of leadership: see server.Server. Call Close afterwards.
+// CloseNow is like Close but does not transfer leadership; see server.Server. You must still call Close afterwards.
 func (s *Server) CloseNow() error {
 	if err := s.scrubber.end(); err != nil {
 		return err

@@ -254,7 +254,7 @@ func TestRepairRefusesWhatItMustNotReplace(t *testing.T) {
 	kept := filepath.Join(r.c.DataDir(m), keptName)
 	r.flipIn(2, "log/identity", random)
 	require.NoError(t, os.Mkdir(kept, 0o700))
-	require.ErrorContains(t, r.c.Repair(t.Context(), 2), "an earlier repair has replaced")
+	require.ErrorContains(t, r.c.Repair(t.Context(), 2), "the damaged store from an earlier repair")
 	require.NoError(t, os.Remove(kept))
 
 	// Another store has taken its place.

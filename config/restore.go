@@ -33,22 +33,23 @@ type restoredFrom struct {
 	Entries     bool   `json:"entries"` // log entries are to be executed
 }
 
-// RestoreOptions are the settings of Restore.
+// RestoreOptions configures Restore.
 type RestoreOptions struct {
-	// Until is the last log entry to restore. 0 restores everything. It needs a backup with history.
+	// Until is the index of the last log entry to restore; 0 restores everything. Restoring an earlier state requires a
+	// backup with history, that is, one that includes the log.
 	Until raft.Index
-	// UntilTime leaves out log entries that were committed after this time, to within ten seconds.
+	// UntilTime excludes log entries committed after this time. It is accurate to within ten seconds.
 	UntilTime time.Time
-	// File optionally names a file in the data directory. Restore writes the configuration to it before finishing.
+	// File, if set, is a path in the data directory to which Restore writes the configuration before it finishes.
 	File string
 }
 
-// Restore makes the data directory of a member from a backup. The member becomes the first server of the new cluster
-// that this configuration describes. All other servers must join it, even those listed as initial members. The cluster
-// id must differ from the backup's, because servers of the old cluster may still run.
+// Restore creates a member's data directory from a backup. The member becomes the first server of the new cluster that
+// this configuration describes. All other servers must join it, even those listed as initial members. The cluster id
+// must differ from the backup's, because servers of the old cluster may still be running.
 //
-// It returns the backup's description, with the last entry that was restored. After an error the directory is
-// unchanged. If a restore is interrupted, the server does not start until you repeat the restore.
+// Restore returns the backup's Info, with Last set to the last entry restored. On error, the directory is unchanged. If
+// a restore is interrupted, the server does not start until you repeat the restore.
 func (c *Config) Restore(id raft.ServerID, from io.Reader, o RestoreOptions) (info backup.Info, err error) {
 	m, err := c.Member(id)
 	if err != nil {
@@ -81,7 +82,7 @@ func (c *Config) Restore(id raft.ServerID, from io.Reader, o RestoreOptions) (in
 	return info, c.endRestore(m, info)
 }
 
-// RestoreFile is Restore from a file. Errors name the file.
+// RestoreFile is like Restore but reads the backup from a file. Errors include the file's path.
 func (c *Config) RestoreFile(id raft.ServerID, path string, o RestoreOptions) (info backup.Info, err error) {
 	err = backup.WithFile(path, func(from io.Reader) error {
 		info, err = c.Restore(id, from, o)
@@ -99,14 +100,15 @@ func newClusterID() (id raft.ClusterID) {
 // mayRestore refuses before anything is changed.
 func (c *Config) mayRestore(m Member, info backup.Info) error {
 	if c.Log.Kind == LogMemory {
-		return c.wrong("log.kind", "a log in memory cannot be restored: choose %q or %q", LogPebble, LogSegments)
+		return c.wrong("log.kind", "cannot restore into an in-memory log: choose %q or %q", LogPebble, LogSegments)
 	}
 	if info.Cluster == c.Cluster {
-		return c.wrong("cluster", "%s is the cluster that was backed up, whose servers may still run: "+
-			"a restored cluster needs a new id, for instance %s", c.Cluster, newClusterID())
+		return c.wrong("cluster", "%s is the id of the cluster that was backed up, whose servers may still be "+
+			"running: a restored cluster needs a new id, for instance %s", c.Cluster, newClusterID())
 	}
 	if info.Snapshot.Group != raft.DefaultGroup {
-		return fmt.Errorf("config: the backup holds group %d, but a configuration is for group %d: restore it with server.Restore",
+		return fmt.Errorf("config: the backup contains group %d, but a configuration can restore only group %d: "+
+			"restore it with server.Restore",
 			info.Snapshot.Group, raft.DefaultGroup)
 	}
 	if begun, err := exists(filepath.Join(c.DataDir(m), restoringName)); err != nil || begun {
@@ -118,8 +120,8 @@ func (c *Config) mayRestore(m Member, info backup.Info) error {
 	}
 	for _, other := range c.Members {
 		if found, there, err := storeIn(c.DataDir(other)); err == nil && there && found.cluster == c.Cluster {
-			return fmt.Errorf("config: cluster %s exists already: %s holds the store of server %d; "+
-				"restore only one server, and let the others join it", c.Cluster, c.DataDir(other), found.server)
+			return fmt.Errorf("config: cluster %s already exists: %s holds the store of server %d; restore only one "+
+				"server, and let the others join it", c.Cluster, c.DataDir(other), found.server)
 		}
 	}
 	if err := c.mayFound(m); err != nil {
@@ -142,7 +144,8 @@ func (c *Config) refuseLeftovers(m Member) error {
 		}
 		for _, entry := range entries {
 			if entry.Name() != "LOCK" && entry.Name() != lostFound {
-				return fmt.Errorf("config: %s is not empty (it holds %s): move its content away, or restore into another directory",
+				return fmt.Errorf("config: %s is not empty (it contains %s): move its contents away, or restore "+
+					"into a different directory",
 					dir, entry.Name())
 			}
 		}
@@ -278,7 +281,8 @@ func (c *Config) checkRestored(m Member, machine statemachine.StateMachine) erro
 		switch {
 		case name == "": // it names no application
 		case name != from.Application:
-			return fmt.Errorf("config: %s was restored from a backup of the application %q, but this is %q: start the application that made the backup",
+			return fmt.Errorf("config: %s was restored from a backup of the application %q, but this application is "+
+				"%q: start the application that made the backup",
 				dir, from.Application, name)
 		case version != from.Version && from.Entries:
 			return fmt.Errorf("config: %s was restored from a backup of %s version %q with log entries, "+

@@ -104,10 +104,10 @@ func TestRestoreThatFailsLeavesNothingAndSaysWhy(t *testing.T) {
 	}
 	require.Subset(t, files(t, dir), before)
 	_, err := old.Restore(1, bytes.NewReader(taken), RestoreOptions{})
-	require.ErrorContains(t, err, "is the cluster that was backed up, whose servers may still run")
+	require.ErrorContains(t, err, "is the id of the cluster that was backed up, whose servers may still be running")
 	c.Log.Kind = LogMemory
 	_, err = c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
-	require.ErrorContains(t, err, "a log in memory cannot be restored")
+	require.ErrorContains(t, err, "cannot restore into an in-memory log")
 	c.Log.Kind = LogPebble
 	_, err = c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 	require.NoError(t, err, "after all that it can be restored")
@@ -152,7 +152,7 @@ func TestRestoredStateStartsOnlyWithItsApplication(t *testing.T) {
 	_, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 	require.NoError(t, err)
 	_, err = c.OpenServer(1, otherStore{kv.New(), "billing", "1"}, nil)
-	require.ErrorContains(t, err, `restored from a backup of the application "oarlock kv", but this is "billing"`)
+	require.ErrorContains(t, err, `restored from a backup of the application "oarlock kv", but this application is "billing"`)
 	_, err = c.OpenServer(1, otherStore{kv.New(), "oarlock kv", "2"}, nil)
 	require.ErrorContains(t, err, `start version "1" first`)
 	for _, version := range []string{"1", "2"} {
@@ -165,8 +165,8 @@ func TestRestoredStateStartsOnlyWithItsApplication(t *testing.T) {
 func TestRestoreRemovesNothingThatItHasNotMade(t *testing.T) {
 	taken, _ := backupOf(t, false)
 	for _, one := range []struct{ name, words string }{
-		{filepath.Join(logName, "segments", "1.log"), "is not empty (it holds segments"}, // the identity file was lost
-		{filepath.Join(snapshotsName, "1", "1.partial"), "is not empty (it holds 1"},
+		{filepath.Join(logName, "segments", "1.log"), "is not empty (it contains segments"}, // the identity file was lost
+		{filepath.Join(snapshotsName, "1", "1.partial"), "is not empty (it contains 1"},
 		{joinedName, "was interrupted"},
 	} {
 		c := clusterOf(t, 1)

@@ -11,16 +11,16 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// Rights names clients by their certificates, and limits what they may do: the keys of [rights]. Write includes Read, and
-// Admin includes both. If all three are empty, every client may do everything. Otherwise a client that is not named may
-// do nothing.
+// Rights grants permissions to clients, which are identified by the names in their certificates. It corresponds to the
+// [rights] table. Write includes Read, and Admin includes both. If all three lists are empty, every client has full
+// access. Otherwise, unlisted clients have no access.
 type Rights struct {
 	Read  []string
 	Write []string
 	Admin []string
 }
 
-// Limited reports whether any client is named.
+// Limited reports whether access is restricted, that is, whether any client is listed.
 func (r Rights) Limited() bool { return len(r.Read)+len(r.Write)+len(r.Admin) > 0 }
 
 // everyClient stands for all certificates that an authority has signed.
@@ -108,14 +108,15 @@ func (c *Config) rights() []error {
 		names []string
 	}{{"rights.read", c.Rights.Read}, {"rights.write", c.Rights.Write}, {"rights.admin", c.Rights.Admin}} {
 		if len(list.names) > 0 && !c.TLS.Enabled() {
-			found = append(found, c.wrong(list.key, "needs TLS: without certificates, servers cannot distinguish clients; fill in [tls]"))
+			found = append(found, c.wrong(list.key, "needs TLS: without certificates, servers cannot distinguish "+
+				"clients; configure [tls]"))
 		}
 		for _, name := range list.names {
 			switch {
 			case strings.TrimSpace(name) == "" || strings.Contains(name, ","):
 				found = append(found, c.wrong(list.key, "%q: a name cannot be empty or contain a comma", name))
 			case owners[name] != "":
-				found = append(found, c.wrong(list.key, "%q is already in %s: name each client once, with its highest right", name, owners[name]))
+				found = append(found, c.wrong(list.key, "%q is already in %s: list each client once, under its highest permission", name, owners[name]))
 			}
 			owners[name] = list.key
 		}

@@ -102,7 +102,7 @@ func TestNamesOfClientsAreReadFromAListAndWrittenBack(t *testing.T) {
 		`read = ["one", 2]`:                   `rights.read: must be written as a list of names without commas, like ["one", "two"]`,
 		`read = ["one, two"]`:                 "without commas",
 		`read = [""]`:                         "without commas",
-		"read = [\"one\"]\nadmin = [\"one\"]": `rights.admin: "one" is already in rights.read: name each client once, with its highest right`,
+		"read = [\"one\"]\nadmin = [\"one\"]": `rights.admin: "one" is already in rights.read: list each client once, under its highest permission`,
 	} {
 		_, err := Parse("c.toml", []byte(strings.Split(text, "read = [")[0]+wrong))
 		require.ErrorContains(t, err, message, wrong)

@@ -49,7 +49,7 @@ func TestFileInAnotherEncodingIsNamedWithTheWayOut(t *testing.T) {
 		"UTF-16 without its mark":   {inUTF16(three, binary.LittleEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
 		"UTF-16 BE without a mark":  {inUTF16(three, binary.BigEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
 		"UTF-32":                    {[]byte("\xff\xfe\x00\x00[\x00\x00\x00"), "c.toml: the file is in UTF-32; save it as UTF-8"},
-		"a code page, in a comment": {[]byte("[cluster]\n# f\xfcr M\xfcnchen\n"), `c.toml:2: "# f\xfcr M\xfcnchen" is not UTF-8: the file has another encoding, such as Windows-1252 or Latin-1; save it as UTF-8`},
+		"a code page, in a comment": {[]byte("[cluster]\n# f\xfcr M\xfcnchen\n"), `c.toml:2: "# f\xfcr M\xfcnchen" is not UTF-8: the file uses a different encoding, such as Windows-1252 or Latin-1; save it as UTF-8`},
 	} {
 		_, err := Parse("c.toml", c.content)
 		require.ErrorContains(t, err, c.want, name)
@@ -91,10 +91,10 @@ member = [
 		{"insecure = false", `insecure = "no"`, `c.toml:2: cluster.insecure: must be written as true or false`},
 		{"id = 0b10, ", "", "c.toml:11: member: has no id"},
 		{"founder = false", "fonder = false", `c.toml:12: member.fonder: unknown key; did you mean "member.founder"?`},
-		{"id = 0x3", "id = 0x1", "c.toml:12: member.id: member 1 is already on line 10"},
+		{"id = 0x3", "id = 0x1", "c.toml:12: member.id: member 1 is already defined on line 10"},
 		{"priority = 0o7", "priority = 0x100", "c.toml:11: member.priority: 256 is out of range"},
 		{"127.0.0.1:7102", "127.0.0.1:7101", "c.toml:11: member.2.address: "},
-		{"'50ms'", "'50ms'\n\"timing.heartbeat_interval\" = '60ms'", "c.toml:4: timing.heartbeat_interval: is already on line 3"},
+		{"'50ms'", "'50ms'\n\"timing.heartbeat_interval\" = '60ms'", "c.toml:4: timing.heartbeat_interval: is already set on line 3"},
 		{"  # the first\n", "  1,\n", "write each member as [[member]]"},
 	} {
 		require.Equal(t, 1, strings.Count(form, mistake.old), mistake.old)
@@ -120,9 +120,9 @@ func TestDurationMayHaveSpacesAsSizesMay(t *testing.T) {
 
 func TestTypographicCharactersAreNamed(t *testing.T) {
 	for text, want := range map[string]string{
-		"[cluster]\nid =\u00a01\n": "c.toml:2: unexpected character '\\u00a0'; the line has a special space character (U+00A0): write a normal space",
-		"[cluster]\nid = “x”\n":    "c.toml:2: unexpected character '“'; the line has a typographic quote (“): write \"",
-		"[cluster]\nid = \"x”\n":   "the line has a typographic quote (”): write \"",
+		"[cluster]\nid =\u00a01\n": "c.toml:2: unexpected character '\\u00a0'; the line contains a special space character (U+00A0): replace it with a normal space",
+		"[cluster]\nid = “x”\n":    "c.toml:2: unexpected character '“'; the line contains a typographic quote (“): replace it with \"",
+		"[cluster]\nid = \"x”\n":   "the line contains a typographic quote (”): replace it with \"",
 		"[cluster]\nü = 3\n":       "c.toml:2: unexpected character 'ü'",
 	} {
 		_, err := Parse("c.toml", []byte(text))

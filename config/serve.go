@@ -17,9 +17,8 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// ServerOptions returns the options of a member's server as the configuration sets them. Log, Snapshots, Transport and
-// the loggers are not set. Use ServerOptions if you supply these parts yourself, for example in tests. Otherwise use
-// OpenServer.
+// ServerOptions returns the configured options for member m's server. Log, Snapshots, Transport and the loggers are not
+// set. Use ServerOptions if you supply these components yourself, for example in tests. Otherwise use OpenServer.
 func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) server.Options {
 	z := c.Sizes
 	addresses := make(map[raft.ServerID]string, len(c.Members))
@@ -156,7 +155,7 @@ func (s *Server) serveClient(conn net.Conn) {
 	<-s.ready
 	if s.Server == nil {
 		if err := conn.Close(); err != nil {
-			s.logger.Debug("client's connection", "error", err)
+			s.logger.Debug("cannot close a client connection", "error", err)
 		}
 		return
 	}
@@ -170,9 +169,9 @@ func (s *Server) acceptClients() {
 	}
 }
 
-// Close stops the server and closes what OpenServer opened. A leader first transfers leadership. Close takes at most
-// timing.close_timeout: if something hangs for longer, the error names it and matches server.ErrStuck, and you may call
-// Close again.
+// Close stops the server and closes everything that OpenServer opened. A leader first transfers leadership. Close
+// returns within timing.close_timeout. On a timeout, the error matches server.ErrStuck and identifies the stuck
+// component, and you may call Close again.
 func (s *Server) Close() error {
 	s.closeMu.Lock()
 	defer s.closeMu.Unlock()
@@ -207,9 +206,9 @@ func (s *Server) watchCertificates() {
 	go s.certificates.run(s.Done(), s.watched)
 }
 
-// LookAtCertificates checks the server's TLS files at once, and reports problems in the log and as events. You need not
-// call it: the server reads the files at each new connection. A program may call it on SIGHUP, to check renewed files.
-// Without TLS it does nothing.
+// LookAtCertificates checks the server's TLS files immediately and reports problems in the log and as events. Calling
+// it is optional, because the server reads the files at each new connection. A program may call it on SIGHUP, to check
+// renewed files. Without TLS it does nothing.
 func (s *Server) LookAtCertificates() {
 	if s.certificates != nil {
 		s.certificates.look()

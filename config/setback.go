@@ -16,24 +16,24 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// SetBackOptions are the settings of SetBack. The zero value suits a backup without history.
+// SetBackOptions configures SetBack. The zero value works for a backup without history (log entries).
 type SetBackOptions struct {
 	// Until and UntilTime choose an earlier state of a backup with history, as in RestoreOptions.
 	Until     raft.Index
 	UntilTime time.Time
 	// Machine executes the log entries of a backup with history. It must be new and empty, and no server may use it.
 	Machine statemachine.StateMachine
-	// Scratch is the directory for a temporary file with the state of Machine. Default: the system's temporary
+	// Scratch is the directory for a temporary file that stores the state of Machine. Default: the system's temporary
 	// directory.
 	Scratch string
-	// DryRun verifies the file, executes its entries and asks the leader, but changes nothing.
+	// DryRun verifies the file, executes its entries and checks that the leader would accept it, but changes nothing.
 	DryRun bool
-	// OtherCluster accepts a backup with another cluster id, such as one from before a recovery.
+	// OtherCluster accepts a backup with a different cluster id, such as one from before a recovery.
 	OtherCluster bool
-	// Confirm, if it is set, is called with the chosen state after these checks, also in a dry run. If it returns an
-	// error, nothing changes.
+	// Confirm, if set, is called with a description of the selected state after the checks listed under DryRun, even in
+	// a dry run. If it returns an error, SetBack changes nothing.
 	Confirm func(backup.Info) error
-	// Progress, if it is set, is called after each part of the upload, with the bytes sent and their total.
+	// Progress, if set, is called after each uploaded chunk with the number of bytes sent so far and the total size.
 	Progress func(done, total int64)
 }
 
@@ -89,8 +89,9 @@ func (o SetBackOptions) state(file *os.File) (info backup.Info, state io.ReadClo
 		info.Last = until
 		return info, io.NopCloser(r), nil
 	case o.Machine == nil:
-		return info, nil, errors.New("the backup has log entries, which only its application can execute: give SetBack a Machine, or " +
-			"make a temporary cluster with `oarlock init --from-backup` and back up that cluster")
+		return info, nil, errors.New("the backup has log entries, which only its application can execute: set " +
+			"SetBackOptions.Machine, or create a temporary cluster with `oarlock init --from-backup` and back up " +
+			"that cluster")
 	}
 	scratch, err := newScratchFile(o.Scratch)
 	if err != nil {

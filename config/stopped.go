@@ -28,7 +28,7 @@ type Stopped struct {
 	// server.
 	LastTerm     raft.Term
 	Last, Commit raft.Index
-	// Lost says that the store has lost entries which the server had acknowledged.
+	// Lost reports whether the store has lost entries that the server had acknowledged.
 	Lost bool
 	// Members are the members that the server knew when it stopped.
 	Members []raft.Member
@@ -39,8 +39,8 @@ type Stopped struct {
 	held      []io.Closer
 }
 
-// OpenStopped opens a data directory and copies its log into a new folder of scratch, which needs room for it. The
-// caller calls Close. The error matches persistentlog.ErrInUse if the server runs.
+// OpenStopped opens a data directory and copies its log into a new subdirectory of scratch, which must have enough free
+// space. The caller must call Close. The error matches persistentlog.ErrInUse if the server is running.
 func OpenStopped(dir, scratch string) (_ *Stopped, err error) {
 	found, there, err := storeIn(dir)
 	if err != nil {

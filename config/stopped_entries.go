@@ -13,14 +13,14 @@ import (
 // stoppedReadBytes is how much of a log is in memory while it is read.
 const stoppedReadBytes = 1 << 20
 
-// First returns the first entry that the log still has. If the log is empty, it is Last + 1.
+// First returns the index of the first entry still in the log, or Last + 1 if the log is empty.
 func (s *Stopped) First() (raft.Index, error) {
 	loaded, err := s.log.Load(raft.DefaultGroup)
 	return loaded.First, s.named(err)
 }
 
-// Blocks passes the log entries in the range [from, to) to the function each, in order. It verifies that every block
-// has a correct checksum and continues the previous one. If the function returns an error, Blocks stops.
+// Blocks calls each, in order, for the blocks of log entries in the range [from, to). It verifies that every block has
+// a correct checksum and follows on from the previous block. Blocks stops if the callback returns an error.
 func (s *Stopped) Blocks(from, to raft.Index, each func(raft.Block) error) error {
 	var chain uint64
 	var term raft.Term
@@ -43,7 +43,7 @@ func (s *Stopped) Blocks(from, to raft.Index, each func(raft.Block) error) error
 	return nil
 }
 
-// Snapshots returns the snapshots of the server, the newest first. The error names those whose description is damaged.
+// Snapshots returns the server's snapshots, newest first. The error lists any snapshots whose metadata is damaged.
 func (s *Stopped) Snapshots() ([]raft.SnapshotMeta, error) {
 	return s.snapshots.List(raft.DefaultGroup)
 }

@@ -12,19 +12,19 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ServerURI returns the URI that a server's certificate must have among its alternative names. A client's certificate
-// must not have it: it would allow the client to connect to the servers' own ports.
+// ServerURI returns the URI that a server's certificate must list as a subject alternative name. A client's certificate
+// must not list this URI, or the client could connect to the ports reserved for traffic between servers.
 func ServerURI(cluster raft.ClusterID) string { return "oarlock://" + cluster.String() + "/server" }
 
 // ServerTLS reads a member's TLS files. It returns three TLS configurations: for accepting other servers, for
 // connecting to them, and for accepting clients. Without TLS all three are nil. You need them only to run a server
 // without OpenServer.
 //
-// Both sides of a connection must present a certificate signed by an authority in the file. A server's certificate
-// must have ServerURI, and the host name or address at which it is reached.
+// Both sides of a connection must present a certificate signed by an authority in tls.authorities. A server's
+// certificate must list both ServerURI and the host name or address used to reach the server.
 //
-// A renewed certificate is used from the next connection on. The authorities are fixed when ServerTLS is called;
-// OpenServer reloads them too. The error is an *Error.
+// A renewed certificate takes effect for new connections. ServerTLS reads the certificate authorities only once,
+// whereas OpenServer also reloads them. The error is an *Error.
 func (c *Config) ServerTLS(m Member) (accept, dial, clients *tls.Config, err error) {
 	files, err := c.openTLS(m)
 	if err != nil || files == nil {
@@ -47,8 +47,8 @@ func (c *Config) openTLS(m Member) (*tlsFiles, error) {
 // ClientTLS reads a client's TLS files and returns the TLS settings for connecting to servers. It returns nil if t is
 // empty. "{id}" in file names is not replaced.
 //
-// A renewed certificate is used from the next connection on. The authorities are fixed when ClientTLS is called;
-// ClientDial reloads them too.
+// A renewed certificate takes effect for new connections. ClientTLS reads the certificate authorities only once,
+// whereas ClientDial also reloads them.
 func ClientTLS(t TLS) (*tls.Config, error) {
 	files, err := openClientTLS(t)
 	if err != nil || files == nil {
@@ -60,8 +60,8 @@ func ClientTLS(t TLS) (*tls.Config, error) {
 // ClientDial returns a function for client.Options.Dial that connects with the TLS files of t. If t is empty, it
 // returns nil, and the client uses plain TCP.
 //
-// Renewed files are used from the next connection on. If new files cannot be used, the old ones stay in use, and
-// connection errors mention this.
+// Renewed files take effect for new connections. If new files cannot be used, the old ones stay in use, and connection
+// errors mention this.
 func ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, error), error) {
 	return new(Config).ClientDial(t)
 }
@@ -71,8 +71,8 @@ func openClientTLS(t TLS) (*tlsFiles, error) {
 		return nil, nil
 	}
 	if !t.Enabled() {
-		return nil, &Error{Text: fmt.Sprintf("a client needs a certificate (%q), its key (%q) and the authorities (%q): "+
-			"name all three",
+		return nil, &Error{Text: fmt.Sprintf("a client needs a certificate (%q), its key (%q) and the authorities "+
+			"(%q): specify all three",
 			t.Certificate, t.Key, t.Authorities)}
 	}
 	return openTLSFiles(t, certificateOwner{}, time.Now, func(_ string, err error) error {
@@ -124,7 +124,7 @@ func (o certificateOwner) configs(pair *keyPair, trust *authorities) (accept, cl
 	if o.isServer() {
 		verify := func(state tls.ConnectionState) error {
 			if len(state.PeerCertificates) == 0 {
-				return errors.New("the other side has no certificate")
+				return errors.New("the peer presented no certificate")
 			}
 			return isServer(state.PeerCertificates[0], o.cluster)
 		}

@@ -176,7 +176,7 @@ func TestTLSFilesThatCannotServeAreNamed(t *testing.T) {
 
 	c.TLS.Authorities = c.TLS.Key
 	_, _, _, err = c.ServerTLS(c.Members[0])
-	require.ErrorContains(t, err, "has no certificate in PEM form")
+	require.ErrorContains(t, err, "contains no certificate in PEM format")
 
 	c.TLS.Key = filepath.Join(ca.dir, "none.key")
 	_, _, _, err = c.ServerTLS(c.Members[0])

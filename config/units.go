@@ -32,12 +32,12 @@ func parseSize(text string) (int64, error) {
 			}
 		}
 		if unit == 0 {
-			return 0, fmt.Errorf("%q is not a size: write a whole number and B, KiB, MiB, GiB or TiB, like \"64 MiB\"", text)
+			return 0, fmt.Errorf("%q is not a size: write a whole number followed by B, KiB, MiB, GiB or TiB, like \"64 MiB\"", text)
 		}
 	}
 	n, err := strconv.ParseInt(strings.ReplaceAll(digits, "_", ""), 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("%q is not a size: write a whole number and B, KiB, MiB, GiB or TiB, like \"64 MiB\"", text)
+		return 0, fmt.Errorf("%q is not a size: write a whole number followed by B, KiB, MiB, GiB or TiB, like \"64 MiB\"", text)
 	}
 	if n > math.MaxInt64/unit {
 		return 0, fmt.Errorf("%q is too large", text)
@@ -55,7 +55,7 @@ func formatSize(n int64) string {
 	return strconv.FormatInt(n, 10) + " B"
 }
 
-var errDuration = errors.New("write a number and ns, us, ms, s, m or h, like \"300ms\"")
+var errDuration = errors.New("write a number followed by ns, us, ms, s, m or h, like \"300ms\"")
 
 // unspaced leaves out the spaces of "300 ms" and "1 h 30 m": those between a number and letters.
 func unspaced(text string) string {

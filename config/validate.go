@@ -19,8 +19,8 @@ const (
 	frameOverhead = 4 << 10
 )
 
-// Validate returns an error with everything that is wrong with the configuration, and nil if it can be used. Load and
-// Parse have already called it. Call it after Set.
+// Validate returns an error that lists every problem in the configuration, or nil if it is valid. Load and Parse call
+// Validate automatically; call it yourself after Set.
 func (c *Config) Validate() error {
 	return errors.Join(errors.Join(c.ranges()...), errors.Join(c.clashes()...), errors.Join(c.members()...), errors.Join(c.security()...), errors.Join(c.rights()...),
 		c.monitoring(), c.logging())
@@ -60,8 +60,8 @@ func (c *Config) bounds() []bound {
 	const block, header = "sizes.block_bytes_max", raft.BlockHeaderSize
 	return []bound{
 		{"sizes.command_bytes_max", int64(s.CommandBytesMax) + entryOverhead + header, " with its headers", block, int64(s.BlockBytesMax)},
-		{block, int64(s.BlockBytesMax) + frameOverhead, " with the frame's own fields", "sizes.frame_bytes_max", int64(s.FrameBytesMax)},
-		{"limits.result_bytes_max", int64(l.ResultBytesMax) + frameOverhead, " with the frame's own fields", "sizes.frame_bytes_max", int64(s.FrameBytesMax)},
+		{block, int64(s.BlockBytesMax) + frameOverhead, " plus frame overhead", "sizes.frame_bytes_max", int64(s.FrameBytesMax)},
+		{"limits.result_bytes_max", int64(l.ResultBytesMax) + frameOverhead, " plus frame overhead", "sizes.frame_bytes_max", int64(s.FrameBytesMax)},
 		{"sizes.frame_bytes_max", int64(s.FrameBytesMax), "", "sizes.inflight_bytes_max", int64(s.InflightBytesMax)},
 		{"sizes.inflight_bytes_max", int64(s.InflightBytesMax), "", "sizes.uncommitted_bytes_max", int64(s.UncommittedBytesMax)},
 		{block, int64(s.BlockBytesMax), "", "sizes.inbox_bytes_max", int64(s.InboxBytesMax)},
@@ -111,7 +111,7 @@ func (c *Config) clashes() []error {
 		found = append(found, c.wrong(beat, "%s must be at most a third of %s, so that one lost heartbeat does not start an election", c.shown(beat), c.shown(low)))
 	}
 	if join := "timing.join_timeout"; c.Timing.JoinTimeout < c.Timing.ElectionTimeoutMax {
-		found = append(found, c.wrong(join, "%s must be at least %s, so that a short delay does not end the change", c.shown(join), c.shown(high)))
+		found = append(found, c.wrong(join, "%s must be at least %s, so that a short delay does not abort a membership change", c.shown(join), c.shown(high)))
 	}
 	if c.database != nil && c.Log.Kind == LogMemory {
 		found = append(found, c.wrong("log.kind", "the application keeps the log in its database, not in memory: remove this key"))
@@ -135,7 +135,8 @@ func (c *Config) members() []error {
 	owners := make(map[string]string) // address: the key that has it
 	for _, m := range c.Members {
 		if m.ID == 0 || ids[m.ID] {
-			found = append(found, c.wrong("member", "two members have the id %d, or the id is 0: give each server its own id, from 1", m.ID))
+			found = append(found, c.wrong("member", "two members have the id %d, or the id is 0: give each server a "+
+				"unique id of at least 1", m.ID))
 		}
 		ids[m.ID] = true
 		found = append(found, c.addresses(m, owners)...)
@@ -220,8 +221,9 @@ func (c *Config) security() []error {
 		for _, name := range []string{listen, "client_address"} {
 			value, err := c.Value(memberKey(m.ID, name))
 			if err == nil && value != "" && !loopback(value) {
-				found = append(found, c.wrong(memberKey(m.ID, name), "other machines can reach %q, but there is no TLS: "+
-					"fill in [tls], or set cluster.insecure = true if everybody on that network may read and write everything", value))
+				found = append(found, c.wrong(memberKey(m.ID, name), "other machines can reach %q, but there is no "+
+					"TLS: configure [tls], or set cluster.insecure = true if everyone on that network is allowed to "+
+					"read and write all data", value))
 			}
 		}
 	}

@@ -13,19 +13,19 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Generate returns the configuration of a new cluster on this machine. The servers have the ids 1 to members,
-// consecutive ports of 127.0.0.1 from portFirst, and the data directories dir/1, dir/2 and so on. Nothing is written to
-// disk: call Write, then Format for each member.
+// Generate returns the configuration of a new cluster on this machine. The servers are numbered from 1, listen on
+// consecutive ports of 127.0.0.1 starting at portFirst, and use the data directories dir/1, dir/2 and so on. Nothing is
+// written to disk: call Write, then Format for each member.
 func Generate(members int, dir string, portFirst int) (*Config, error) {
 	if members < 1 || members > 99 {
-		return nil, fmt.Errorf("config: %d members: a new cluster has 1 to 99; 3 or 5 are usual", members)
+		return nil, fmt.Errorf("config: %d members: a new cluster must have 1 to 99 members; 3 or 5 is typical", members)
 	}
 	if portFirst < 1 || portFirst+members-1 > 65535 {
-		return nil, fmt.Errorf("config: ports %d to %d: use ports from 1 to 65535", portFirst, portFirst+members-1)
+		return nil, fmt.Errorf("config: ports %d to %d are out of range: use ports from 1 to 65535", portFirst, portFirst+members-1)
 	}
 	c := Default()
 	if _, err := rand.Read(c.Cluster[:]); err != nil {
-		return nil, fmt.Errorf("config: no random cluster id: %w", err)
+		return nil, fmt.Errorf("config: cannot generate a random cluster id: %w", err)
 	}
 	for i := range members {
 		c.Members = append(c.Members, Member{
@@ -38,8 +38,8 @@ func Generate(members int, dir string, portFirst int) (*Config, error) {
 	return c, c.Validate()
 }
 
-// Write writes the configuration to a new file that only its owner can read. It never overwrites a file: the error then
-// matches fs.ErrExist.
+// Write writes the configuration to a new file that only its owner can read. If the file exists, Write leaves it
+// unchanged and the error matches fs.ErrExist.
 func (c *Config) Write(path string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, os.ErrExist) {

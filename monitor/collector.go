@@ -9,8 +9,9 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// Collector returns the metrics of a server, for a registry of your own. The server may be in use, and collectors of
-// several servers may share a registry: each metric has the label server. Collecting waits for no disk and no network.
+// Collector returns a collector of the server's metrics for your own Prometheus registry. It is safe to use while the
+// server is running. Collectors for several servers can share a registry, because every metric has a "server" label.
+// Collection never blocks on disk or network I/O.
 func Collector(s *server.Server) prometheus.Collector {
 	return &collector{server: s, id: strconv.FormatUint(uint64(s.Status().Identity.Server), 10)}
 }

@@ -16,16 +16,16 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// Options are the settings of a Handler.
+// Options configures a Handler.
 type Options struct {
-	// Profiles serves the profiles of the process at /debug/pprof/. They slow the server down while they are taken, and
-	// show the command line of the process.
+	// Profiles enables the pprof endpoints at /debug/pprof/. Taking a profile slows the server down, and the endpoints
+	// expose the process's command line.
 	Profiles bool
 }
 
-// Handler serves the page, the metrics, the status and the health of a server. It needs no TLS and no password, because
-// it changes nothing; but everybody who reaches it can read addresses and errors of the cluster. It keeps a subscription
-// to the server's events until the server stops.
+// Handler serves a server's monitoring page, metrics, status and health checks. It is read-only and requires neither
+// TLS nor a password, so anyone who can reach it can see the cluster's addresses and errors. The handler stays
+// subscribed to the server's events until the server stops.
 func Handler(s *server.Server, o Options) http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(Collector(s), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
@@ -70,7 +70,7 @@ func readOnlyRoutes(next http.Handler) http.Handler {
 		header.Set("Cache-Control", "no-store")
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
 			header.Set("Allow", "GET, HEAD")
-			http.Error(w, fmt.Sprintf("%s is not allowed: everything here is read-only", strings.ToUpper(r.Method)), http.StatusMethodNotAllowed)
+			http.Error(w, fmt.Sprintf("%s is not allowed: all endpoints are read-only", strings.ToUpper(r.Method)), http.StatusMethodNotAllowed)
 			return
 		}
 		next.ServeHTTP(w, r)

@@ -10,9 +10,9 @@ import (
 	"unicode"
 )
 
-// JSON encodes a status: keys in snake_case, errors and names as text, ids of many bytes in hex, durations in
-// nanoseconds, and times as RFC 3339 writes them. The result has every exported field, so new fields appear by
-// themselves.
+// JSON encodes a status value as JSON. Keys are in snake_case, errors and named constants are strings, multi-byte ids
+// are hexadecimal, durations are in nanoseconds, and times are in RFC 3339 format. Every exported field is included, so
+// new fields appear automatically.
 func JSON(status any) ([]byte, error) { return json.Marshal(snake(reflect.ValueOf(status))) }
 
 func snake(v reflect.Value) any {

@@ -34,8 +34,8 @@ func listed(m *metric) *metric {
 
 // Of the server.
 var (
-	info     = gauge("info", "Always 1. The labels name the cluster, the store and the version of the server.", "cluster", "store", "version")
-	troubles = gauge("troubles", "Problems that an operator must solve. The status names them.")
+	info     = gauge("info", "Always 1. The labels identify the server's cluster, store and version.", "cluster", "store", "version")
+	troubles = gauge("troubles", "Number of problems that need an operator. The server's status lists them.")
 	latency  = listed(&metric{
 		name: "oarlock_stage_seconds", labels: []string{"stage"},
 		help: "Duration of each stage of a command: queue, disk, replication (which includes disk), apply.",
@@ -51,9 +51,9 @@ var (
 
 // Of the disk that the log is on.
 var (
-	diskFree    = gauge("disk_free_bytes", "Free disk space at the log, without the reserve.")
+	diskFree    = gauge("disk_free_bytes", "Free space on the log's disk, excluding the reserve.")
 	diskReserve = gauge("disk_reserve_bytes", "Disk space that the log keeps in reserve.")
-	diskMissing = gauge("disk_missing_bytes", "Disk space to free to clear oarlock_disk_full or, if that is 0, oarlock_disk_low.")
+	diskMissing = gauge("disk_missing_bytes", "Disk space that must be freed to clear oarlock_disk_full or, if the disk is not full, oarlock_disk_low.")
 	diskLow     = gauge("disk_low", "1 if the disk may soon be full.")
 	diskFull    = gauge("disk_full", "1 if there is no free space except the reserve.")
 )
@@ -66,8 +66,8 @@ var (
 	receivedMessages   = counter("received_messages", "Messages received from other servers.")
 	receivedBytes      = counter("received_bytes", "Bytes received from other servers.")
 	droppedMessages    = counter("dropped_messages", "Messages to other servers that were not sent: a queue was full or a connection was lost.")
-	sendQueue          = gauge("send_queue_bytes", "Bytes that wait to be sent to other servers.")
-	refusedConnections = counter("refused_connections", "Connections of other servers that were refused.")
+	sendQueue          = gauge("send_queue_bytes", "Bytes waiting to be sent to other servers.")
+	refusedConnections = counter("refused_connections", "Connections from other servers that were refused.")
 )
 
 // queueMetrics describe the queues inbox (received), uncommitted (appended by a leader) and unapplied (committed).
@@ -93,8 +93,8 @@ var (
 	hasLeader       = gauge("has_leader", "1 if this server knows a leader.", "group")
 	stopped         = gauge("stopped", "1 if the replica has stopped after a failure.", "group")
 	readOnly        = gauge("read_only", "1 if this leader refuses new commands because no majority has disk space.", "group")
-	storageHung     = gauge("storage_hung", "1 if the disk has completed nothing for an election timeout.", "group")
-	applyHung       = gauge("apply_hung_seconds", "How long the state machine has executed nothing although it has work; 0 if it makes progress.", "group")
+	storageHung     = gauge("storage_hung", "1 if the disk has not completed any operation within an election timeout.", "group")
+	applyHung       = gauge("apply_hung_seconds", "How long the state machine has been stalled with work pending; 0 if it is making progress.", "group")
 	term            = gauge("term", "Current term.", "group")
 	firstIndex      = gauge("first_index", "First entry in the log.", "group")
 	lastIndex       = gauge("last_index", "Last entry in the log.", "group")
@@ -106,7 +106,7 @@ var (
 	commands        = counter("commands", "Commands that the state machine has executed.", "group")
 	reads           = counter("reads", "Queries by consistency.", "group", "consistency")
 	sessions        = gauge("sessions", "Open client sessions.", "group")
-	members         = gauge("members", "Members that this server knows, by role: voter or learner.", "group", "role")
+	members         = gauge("members", "Members known to this server, by role: voter or learner.", "group", "role")
 	inboxLost       = counter("inbox_lost_messages", "Received messages that were dropped because the inbox was full.", "group")
 )
 

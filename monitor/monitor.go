@@ -1,6 +1,6 @@
-// Package monitor shows what a server does: as Prometheus metrics, as JSON, and as a page for browsers. A server that
-// is opened with a configuration file serves all of it at the address in metrics.listen. An application can serve it on
-// its own port, or add the metrics to its own registry:
+// Package monitor exposes a server's state as Prometheus metrics, as JSON and as a web page. A server opened from a
+// configuration file serves all three at the address in metrics.listen. An application can also serve them on its own
+// port, or add the metrics to its own registry:
 //
 //	http.Handle("/oarlock/", http.StripPrefix("/oarlock", monitor.Handler(node.Server(), monitor.Options{})))
 //	prometheus.MustRegister(monitor.Collector(node.Server()))
@@ -18,7 +18,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// Text returns the metrics of a server in the text format of Prometheus.
+// Text returns a server's metrics in the Prometheus text format.
 func Text(s *server.Server) ([]byte, error) {
 	registry := prometheus.NewRegistry()
 	if err := registry.Register(Collector(s)); err != nil {

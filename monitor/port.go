@@ -17,8 +17,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// Address returns the address that a setting like metrics.listen stands for. A port alone is open on this machine only:
-// "7190" and ":7190" are 127.0.0.1:7190.
+// Address converts a setting such as metrics.listen to a listen address. A port without a host binds to the loopback
+// interface: both "7190" and ":7190" become 127.0.0.1:7190.
 func Address(setting string) (string, error) {
 	if !strings.Contains(setting, ":") {
 		setting = ":" + setting
@@ -45,7 +45,8 @@ const (
 	troubleName = "metrics.listen"
 )
 
-// Port serves a Handler at an address of its own while the server runs. It never stops the server.
+// Port serves a Handler on a dedicated address while the server is running. A failure of the Port never stops the
+// server.
 type Port struct {
 	server *server.Server
 	web    *http.Server
@@ -57,9 +58,9 @@ type Port struct {
 	at net.Addr
 }
 
-// OpenPort serves h at an address, as Address reads it. If another program has the port, that is no error: the server
-// runs nevertheless, its status and its log name the problem, and the port is tried again until it is free. logger may be
-// nil.
+// OpenPort serves h at address, which is interpreted by Address. OpenPort does not fail if the port is already in use.
+// Instead, the server keeps running and reports the problem in its status and log, and the Port retries until it can
+// listen. logger may be nil.
 func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Logger) (*Port, error) {
 	address, err := Address(address)
 	if err != nil {
@@ -82,7 +83,7 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 			}
 		}
 		if err := p.web.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			s.SetTrouble(troubleName, fmt.Errorf("metrics are not served any more at %s: %w; restart the server", address, err))
+			s.SetTrouble(troubleName, fmt.Errorf("metrics are no longer served at %s: %w; restart the server", address, err))
 		}
 	})
 	return p, nil
@@ -110,7 +111,7 @@ func (p *Port) Addr() net.Addr {
 	return p.at
 }
 
-// Close ends all connections and frees the port.
+// Close closes all connections and releases the port.
 func (p *Port) Close() error {
 	p.stop()
 	err := p.web.Close()

@@ -22,7 +22,7 @@ type question struct {
 	err      error
 }
 
-var errStopping = errors.New("the server was told to stop")
+var errStopping = errors.New("the server is shutting down")
 
 func (r *readiness) check(ctx context.Context) error {
 	q := r.ask()

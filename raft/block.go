@@ -90,7 +90,7 @@ func ParseBlock(record []byte) (Block, error) {
 		return Block{}, err
 	}
 	if len(record) != BlockHeaderSize+size {
-		return Block{}, fmt.Errorf("%w: it has %d bytes, but its header says %d", ErrBadBlock, len(record), BlockHeaderSize+size)
+		return Block{}, fmt.Errorf("%w: the block has %d bytes, but its header specifies %d", ErrBadBlock, len(record), BlockHeaderSize+size)
 	}
 	if got, want := crc32.Checksum(record[7:], castagnoli), binary.BigEndian.Uint32(record[3:]); got != want {
 		return Block{}, fmt.Errorf("%w: group %d index %d: checksum %08x, want %08x", ErrBadBlock, meta.Group, meta.First, got, want)
@@ -152,7 +152,7 @@ func (m BlockMeta) validate(size int) error {
 	case m.Count == 0 || m.Count > 1 && m.Kind != KindCommand:
 		return fmt.Errorf("%w: a block cannot have %d entries of kind %s", ErrBadBlock, m.Count, m.Kind)
 	case uint64(m.First)+uint64(m.Count) < uint64(m.First):
-		return fmt.Errorf("%w: index %d and %d entries overflow", ErrBadBlock, m.First, m.Count)
+		return fmt.Errorf("%w: first index %d plus %d entries overflows the index range", ErrBadBlock, m.First, m.Count)
 	case int64(size) < 2*int64(m.Count):
 		return fmt.Errorf("%w: %d entries cannot fit in %d bytes", ErrBadBlock, m.Count, size)
 	}

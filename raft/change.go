@@ -73,7 +73,7 @@ func (m *Membership) apply(c Change) error {
 	switch c.Kind {
 	case ChangeAddVoter, ChangeAddLearner, ChangeReplace:
 		if c.Member.ID == 0 || c.Member.Store.IsZero() {
-			return errors.New("the id of the server or of its store is missing")
+			return errors.New("the server id or the store id is missing")
 		}
 	default:
 		if !isMember {
@@ -115,7 +115,7 @@ func (m *Membership) add(c Change, voter, learner int) error {
 	case learner >= 0 && m.Learners[learner].Store == c.Member.Store:
 		return errors.New("it is already a learner; leave out this change")
 	case voter >= 0 || learner >= 0:
-		return errors.New("the id belongs to another store; if that store is lost, replace it")
+		return errors.New("a member with this id already exists with a different store; if that store is lost, replace it")
 	}
 	if c.Kind == ChangeAddVoter {
 		m.Voters = append(m.Voters, c.Member)

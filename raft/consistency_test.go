@@ -23,12 +23,12 @@ func TestConsistencyIsRefusedWhereItSaysNothingThatCanBeKept(t *testing.T) {
 		require.NoError(t, good.Validate(), "%v", good)
 	}
 	for want, bad := range map[string]raft.Consistency{
-		"unknown level: level-4":         {Level: 4},
-		"must not be negative":           {Level: raft.Bounded, MaxAge: -1},
-		"needs MaxAge or MinIndex":       {Level: raft.Bounded},
-		"are only for bounded, not for ": {MaxAge: time.Second},
-		"not for stale":                  {Level: raft.Stale, MinIndex: 7},
-		"not for lease":                  {Level: raft.Lease, MaxAge: time.Second},
+		"unknown level: level-4":               {Level: 4},
+		"must not be negative":                 {Level: raft.Bounded, MaxAge: -1},
+		"needs MaxAge or MinIndex":             {Level: raft.Bounded},
+		"apply only to level bounded, not to ": {MaxAge: time.Second},
+		"not for stale":                        {Level: raft.Stale, MinIndex: 7},
+		"not for lease":                        {Level: raft.Lease, MaxAge: time.Second},
 	} {
 		require.ErrorContains(t, bad.Validate(), want)
 	}

@@ -1,48 +1,50 @@
 /*
 Package raft is the consensus algorithm of oarlock. It does no I/O, reads no clock and starts no goroutine: a [Node]
-receives events as method calls, and returns what the server must do. The same events with the same seed always give the
-same result. Applications use package oarlock or server instead.
+receives events as method calls, and returns the actions that the server must take. The same events and seed always give
+the same result. Applications use package oarlock or server instead.
 
 # Events
 
-Report each event with a method of Node. Each takes the current time now, which never decreases during a process run:
+Report each event by calling a Node method. Most take the current time, now, which must never decrease within a process
+run:
 
 	Step           a message arrived from another server
 	Tick           time has passed; call it at Deadline
-	Propose        append commands, or entries of a session
+	Propose        append commands or session entries
 	ReadIndex      begin a linearizable read; Lease answers at once if the leader has a lease
 	ChangeMembership, TransferLeadership, StepDown, PlanMembership
-	               requests of an administrator
-	Saved          a save is durable
+	               admin requests
+	Saved          a save (an atomic disk write that the Node requested) is durable
 	Applied        the state machine has executed the log up to an index
-	Filled         a read of old entries for a follower has ended
-	Snapshotted    the file of a snapshot that this server has taken is durable
-	Compacted      the first part of the log was removed
-	Installed      the file of a snapshot from another server is durable
+	Filled         a read of old entries for a follower has completed
+	Snapshotted    a snapshot taken by this server is durable
+	Compacted      a prefix of the log was removed
+	Installed      a snapshot fetched from another server is durable
 	InstallFailed  a snapshot could not be fetched
-	Fetched        another member has fetched a part of a snapshot
-	NeedSnapshot   the state machine cannot be restored from the local disk, or can again
-	CacheFrom      the first index that the server has in memory
+	Fetched        another member has fetched a snapshot chunk
+	NeedSnapshot   the state machine cannot be restored from the local disk, or that condition has cleared
+	CacheFrom      reports the first log index that the server has cached in memory
 	Unreachable    messages to another server were lost
 
 # Actions
 
-After any number of events, which form a turn, call [Node.Actions] and do what it returns, in the order of its fields.
-Report messages and completions first, then Tick if Deadline has come, then proposals and reads. With this order, a
-burst of events needs only one save, and one message for each peer.
+A turn is a batch of events followed by a call to [Node.Actions]. Perform the returned actions in field order. Within a
+turn, report messages and completions first, then call Tick if Deadline has passed, then submit proposals and reads.
+In this order, a burst of events needs only one save and one message per peer.
 
-A Node does not keep the bytes of commands. Blocks of a received message are part of the save of the same turn. What a
-leader sends is a range of indexes: the server adds the blocks, from memory or from its log.
+A Node does not retain command payloads. The blocks in a received message go into that turn's save. A leader's outgoing
+message specifies only a range of indexes; the server attaches the blocks from memory or from its log.
 
 # Rules for a server that uses a Node
 
  1. Use a Node on one goroutine at a time.
- 2. Send messages without Wait at once, even before the save of the same turn. Send the others when the save that they
-    name, and every earlier save, is durable. After a failed save, stop the replica and send nothing that waits for it.
+ 2. If a message's Wait field is not set, send the message immediately, even before that turn's save. Otherwise, hold it
+    until the save specified by Wait and all earlier saves are durable. If a save fails, stop the replica and do not
+    send any message that is waiting for that save.
  3. Save in order, and report Saved in order. Saved(n) also reports all saves before n.
- 4. Apply the entries up to Commit in order. Answer a read after its index was applied.
- 5. Send an AppendRequest only with its whole range. Otherwise drop it.
- 6. Set FromStore and FromRun of a received message to what the connection has proved.
+ 4. Apply the entries up to Commit in order. Answer a read only after its read index has been applied.
+ 5. Send an AppendRequest only if you can attach every entry in its range. Otherwise drop it.
+ 6. Set FromStore and FromRun on a received message to the peer identity that the connection established.
 
 # Words
 
@@ -52,33 +54,35 @@ Code, messages and documents use these terms:
 	store         the data directory of a server, identified by a StoreID
 	group         one replicated log with its state machine; a server may have many
 	replica       one server's copy of one group
-	entry         one place in the log: its index, term, kind and cluster time, and for a command its bytes
-	block         consecutive entries of one term, encoded once, and saved and sent like that
+	entry         one log record: an index, term, kind and cluster time, plus the payload if it is a command
+	block         consecutive entries of one term, encoded once and then stored and sent in that form
 	term          a number that increases with each election; a term has at most one leader
 	leader        the server that appends entries; followers copy its log
 	candidate     a server that asks for votes; a pre-candidate first asks whether it would get them
-	voter         a member that counts for majorities; a learner receives the log, and does not count
-	quorum        a majority of the voters; during a change of the membership, one of the old and one of the new voters
-	bootstrap     the start of a group: all initial members save the first membership before there is a leader. In code,
-	              this is the birth, and the initial members are the founders
-	commit        an entry is committed when a quorum has saved it and the leader knows that; it is never lost or changed
-	apply         let the state machine execute committed entries, in order
-	save          one atomic change on disk, with a number; a message that depends on it waits until it is durable
-	new member    a server that receives the log until it has caught up and may vote; in code, newcomer
-	wanted        the voters and learners after a change of the membership that is in progress
-	transfer      the leader lets another server, the successor, become leader
-	promise       a voter does not vote for another server for some time; a leader with promises of a quorum has a lease
-	hard state    the term that a server has seen, and its vote in it
-	snapshot      a file with the state after an entry; it replaces the log up to there
-	compact       remove the first part of the log, which is in a snapshot; truncate: remove the last part, which the
-	              leader replaces
-	trail         the terms of all entries in the log; a Node keeps nothing else of it
+	voter         a member that counts toward a quorum; a learner receives the log but does not count
+	quorum        a majority of the voters; during a membership change, majorities of both the old and the new voters
+	bootstrap     the start of a group: all initial members save the first membership before there is a leader. The code
+	              calls this "birth", and the initial members "founders"
+	commit        an entry is committed once the leader knows that a quorum has saved the log up to it or beyond,
+	              ending in an entry of the leader's own term; a committed entry is never lost or changed
+	apply         execute committed entries on the state machine, in order
+	save          a numbered, atomic write to disk; a message that depends on a save is held until it is durable
+	new member    a server that is catching up on the log before it may vote; "newcomer" in the code
+	wanted        the target voters and learners of the membership change in progress
+	transfer      the leader passes leadership to another server, called the successor
+	promise       a voter's commitment not to vote for another server for a period; a leader that has promises from a
+	              quorum holds a lease
+	hard state    the latest term that a server has seen, and its vote in that term
+	snapshot      a file that contains the state as of an entry; it replaces the log up to that entry
+	compact       remove a prefix of the log that a snapshot covers
+	truncate      remove a suffix of the log, which the leader's entries replace
+	trail         the terms of all entries in the log; this is the only part of the log that a Node keeps
 	tail          the server's cache of recent blocks
-	progress      what a leader knows of another member: Probe (it looks for the last common entry), Stream or Snapshot
-	round         heartbeats to all members, with a number; answers of a quorum prove that the leader was still leader
-	              when it sent them
-	cluster time  the time during which the group had a leader, in nanoseconds; the only clock of a state machine
-	session       the numbered commands of a client, with their results, so that a repeated command is not executed again
+	progress      a member's replication state on the leader: Probe (finding the last common entry), Stream or Snapshot
+	round         a numbered set of heartbeats to all members; responses from a quorum prove that the sender was still
+	              leader when it sent the heartbeats
+	cluster time  the total time for which the group has had a leader, in nanoseconds; a state machine's only clock
+	session       a client's numbered commands and their results, kept so that a retried command is not executed twice
 	fence         stop a replica, or all replicas on a store, after a failure
 
 # Sections of the dissertation
@@ -92,10 +96,10 @@ Code, messages and documents use these terms:
 	                                                   change_safe.go
 	4.2.2     leaders and servers that were removed    election.go (mayLead), removed.go
 	5         snapshots                                snapshot.go
-	6.2, 6.4  leader without a quorum, ReadIndex       read.go, clock.go; at other servers ask.go
+	6.2, 6.4  leader without a quorum, ReadIndex       read.go, clock.go; ask.go on non-leaders
 	6.4.1     leases                                   lease.go
 	9.6       pre-vote                                 election.go
-	10.2.1    leader writes beside replication         saves.go, replicate.go
+	10.2.1    leader writes while it replicates        saves.go, replicate.go
 
 docs/divergence.md lists the differences from the dissertation.
 */

@@ -18,7 +18,7 @@ func (n *Node) AllExecute(kind Kind, saved Index) error {
 		case !n.hears(m):
 			return fmt.Errorf("server %d is unreachable: start it, or remove it from the group", m.ID)
 		case max(n.lead.of(m.ID, m.Store).kindMax, KindSession) < kind:
-			return fmt.Errorf("server %d has not reported that it executes %s entries: upgrade it", m.ID, kind)
+			return fmt.Errorf("server %d has not reported that it supports %s entries: upgrade it", m.ID, kind)
 		case n.lead.of(m.ID, m.Store).match < saved:
 			return fmt.Errorf("server %d has not saved entry %d: check its disk and its network", m.ID, saved)
 		}

@@ -132,7 +132,7 @@ func (m Membership) Validate() error {
 				return errors.New("membership has a member with id 0")
 			}
 			if i > 0 && list[i-1].ID >= member.ID {
-				return fmt.Errorf("membership lists server %d after server %d", member.ID, list[i-1].ID)
+				return fmt.Errorf("membership lists server %d after server %d, but ids must be unique and ascending", member.ID, list[i-1].ID)
 			}
 		}
 	}
@@ -144,9 +144,9 @@ func (m Membership) Validate() error {
 	}
 	switch {
 	case !m.Changing() && len(m.Outgoing)+len(m.WantedLearners) > 0:
-		return errors.New("membership is joint or has wanted learners, but no change is in progress")
+		return errors.New("membership is joint or has target learners, but no change is in progress")
 	case m.Joint() && !slices.EqualFunc(m.Voters, m.WantedVoters, Member.same):
-		return errors.New("the voters of a joint membership are not the wanted voters")
+		return errors.New("the voters of a joint membership differ from the target voters of the change")
 	case m.Joint():
 		return disjoint(m.Outgoing, m.Learners)
 	}
@@ -157,7 +157,7 @@ func (m Membership) Validate() error {
 func disjoint(voters, learners []Member) error {
 	for _, l := range learners {
 		if indexOf(voters, l.ID) >= 0 {
-			return fmt.Errorf("membership has server %d as a voter and as a learner", l.ID)
+			return fmt.Errorf("membership lists server %d as both a voter and a learner", l.ID)
 		}
 	}
 	return nil

@@ -110,7 +110,7 @@ func (n *Node) checkState(s State) error {
 	case t.next > t.first && (len(t.runs) == 0 || t.runs[0].First != t.first || t.runs[0].Term == 0):
 		return fmt.Errorf("raft: State.Trail does not begin at the first entry of the log, %d", t.first)
 	case t.lastTerm() > s.Hard.Term:
-		return fmt.Errorf("raft: the log ends in term %d, but the saved term is %d", t.lastTerm(), s.Hard.Term)
+		return fmt.Errorf("raft: the log ends in term %d, which is later than the saved term %d", t.lastTerm(), s.Hard.Term)
 	case len(s.Birth.Membership.Voters) == 0 && (t.next > 1 || s.Hard.Term > 0) && s.Snapshot.IsZero():
 		return fmt.Errorf("raft: the log has entries, but the bootstrap record is missing")
 	}

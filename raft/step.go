@@ -104,13 +104,13 @@ func (n *Node) refuse(m *Message, reason Refusal) {
 func (n *Node) inspect(m *Message) error {
 	switch {
 	case m.Group != n.config.Group:
-		return fmt.Errorf("it is for group %d", m.Group)
+		return fmt.Errorf("the message is for a different group (%d)", m.Group)
 	case m.To != n.config.ID || m.From == 0 || m.From == n.config.ID && !n.isOtherStore(m):
-		return fmt.Errorf("it is from server %d to server %d", m.From, m.To)
+		return fmt.Errorf("the message is misaddressed: from server %d to server %d", m.From, m.To)
 	case !m.ToStore.IsZero() && m.ToStore != n.config.Store:
-		return fmt.Errorf("it is for store %s", m.ToStore)
+		return fmt.Errorf("the message is for a different store (%s)", m.ToStore)
 	case m.Term == 0 && m.Type != MessageBirthRequest && m.Type != MessageBirthResponse && m.Type != MessageRefusal:
-		return fmt.Errorf("a %s without a term", m.Type)
+		return fmt.Errorf("the %s message has no term", m.Type)
 	case m.Term > termMax:
 		return fmt.Errorf("term %d is invalid", m.Term)
 	case m.LastTerm > termMax || max(m.Commit, m.LastIndex, m.Match, m.HintIndex) > indexMax:
@@ -154,16 +154,16 @@ const (
 
 func (n *Node) inspectAppend(m *Message) error {
 	if m.PrevIndex >= indexMax || m.First != m.PrevIndex+1 || m.Next < m.First || m.Next > indexMax || m.PrevTerm > m.Term {
-		return fmt.Errorf("an append of %d to %d after index %d, term %d", m.First, m.Next, m.PrevIndex, m.PrevTerm)
+		return fmt.Errorf("append request has an invalid range or term: entries %d to %d after index %d, term %d", m.First, m.Next, m.PrevIndex, m.PrevTerm)
 	}
 	at, term, memberships := m.First, m.PrevTerm, 0
 	for _, b := range m.Blocks {
 		if b.Group() != m.Group || b.First() != at || b.Next() <= at || b.Term() < term || b.Term() > m.Term || b.IsBlank() {
-			return fmt.Errorf("an append with a block at %d, term %d, after index %d, term %d", b.First(), b.Term(), at-1, term)
+			return fmt.Errorf("append request has an invalid block at index %d, term %d, after index %d, term %d", b.First(), b.Term(), at-1, term)
 		}
 		if b.Kind() == KindMembership {
 			if memberships >= len(m.Memberships) || m.Memberships[memberships].Index != at {
-				return fmt.Errorf("a membership entry at %d that was not decoded", at)
+				return fmt.Errorf("the membership entry at index %d was not decoded", at)
 			}
 			if err := m.Memberships[memberships].Membership.Validate(); err != nil {
 				return err
@@ -173,7 +173,7 @@ func (n *Node) inspectAppend(m *Message) error {
 		at, term = b.Next(), b.Term()
 	}
 	if at != m.Next || memberships != len(m.Memberships) {
-		return fmt.Errorf("an append up to %d whose blocks end at %d", m.Next, at)
+		return fmt.Errorf("append request does not match its contents: its range ends at %d, its blocks end at %d", m.Next, at)
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func (n *Node) inspectOffer(m *Message) error {
 	s := m.Snapshot
 	if s.Group != m.Group || s.Index == 0 || s.Index >= indexMax || s.Term == 0 || s.Term > m.Term || s.MembershipIndex > s.Index ||
 		s.Size < 0 || s.Time < 0 {
-		return fmt.Errorf("an offer of a snapshot at index %d, term %d", s.Index, s.Term)
+		return fmt.Errorf("invalid snapshot offer at index %d, term %d", s.Index, s.Term)
 	}
 	return s.Membership.Validate()
 }

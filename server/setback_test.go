@@ -258,7 +258,7 @@ func TestNoStepIsAppendedWhileALearnerRunsAnOlderVersion(t *testing.T) {
 		}})
 		require.NoError(t, err)
 		_, err = c.setBack(taken, func() {})
-		require.ErrorContains(t, err, "server 2 has not reported that it executes set-back entries")
+		require.ErrorContains(t, err, "server 2 has not reported that it supports set-back entries")
 		for op := range wire.SetBackTry + 2 {
 			for upload := range uint64(2) {
 				_, err = c.leader().step(wire.SetBack{Op: op, Upload: upload, Data: []byte{0x80}})

@@ -28,7 +28,7 @@ type Clusters struct {
 // Validate returns an error for the first invalid setting.
 func (c Clusters) Validate() error {
 	if c.Runs < 0 {
-		return fmt.Errorf("sim: Clusters.Runs is %d, and must not be negative", c.Runs)
+		return fmt.Errorf("sim: Clusters.Runs is %d, but must not be negative", c.Runs)
 	}
 	return nil
 }

@@ -143,7 +143,7 @@ func electedByMajority(r *replica, st *look) error {
 		return r.oracle.given[given{ballot{v.Store, st.term}, who}]
 	}
 	if in := r.mirror.now.membership(); !decides(in, voted) {
-		return fmt.Errorf("it is leader of term %d without votes of a majority of %s", st.term, describeMembership(in))
+		return fmt.Errorf("the server is leader of term %d without votes from a majority of %s", st.term, describeMembership(in))
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func committedForever(r *replica, st *look) error {
 			continue
 		case i < raft.Index(len(o.committed)) && o.committed[i] != 0:
 			if o.committed[i] != chain {
-				return fmt.Errorf("other entries were committed up to index %d", i)
+				return fmt.Errorf("different entries were already committed up to index %d", i)
 			}
 			continue
 		}
@@ -176,7 +176,7 @@ func leaderCompleteness(r *replica, st *look) error {
 	}
 	for term, index := range r.oracle.committedBy {
 		if term < st.term && index > 0 && !r.mirror.now.holds(index, r.oracle.committed[index]) {
-			return fmt.Errorf("it is leader of term %d, but lacks entry %d, which was committed in term %d", st.term, index, term)
+			return fmt.Errorf("the server is leader of term %d, but lacks entry %d, which was committed in term %d", st.term, index, term)
 		}
 	}
 	return nil
@@ -188,7 +188,7 @@ func commitOnQuorum(r *replica, st *look) error {
 	}
 	term, chain, ok := r.mirror.now.at(st.commit)
 	if !ok || term != st.term {
-		return fmt.Errorf("it is leader of term %d, but commits entry %d of term %d by counting", st.term, st.commit, term)
+		return fmt.Errorf("the server is leader of term %d, but commits entry %d of term %d by counting replicas", st.term, st.commit, term)
 	}
 	if !r.onMajority(st.commit, chain) {
 		return fmt.Errorf("entry %d is not on the disks of a majority of %s", st.commit, describeMembership(r.mirror.now.membership()))
@@ -244,7 +244,7 @@ func monotonic(r *replica, st *look) error {
 
 func indexOrder(_ *replica, st *look) error {
 	if st.first > st.snapshot+1 || st.snapshot > st.applied || st.applied > st.commit || st.commit >= st.next {
-		return fmt.Errorf("beginning %d, snapshot %d, applied %d, commit %d, end %d", st.first, st.snapshot, st.applied, st.commit, st.next)
+		return fmt.Errorf("indexes are out of order: first %d, snapshot %d, applied %d, commit %d, next %d", st.first, st.snapshot, st.applied, st.commit, st.next)
 	}
 	return nil
 }
@@ -298,7 +298,7 @@ func queuesBounded(r *replica, st *look) error {
 		{"are in all tails", tails, p.TailBytesMax, all + unsaved},
 	} {
 		if q.is > int64(q.atMost+q.besides) {
-			return fmt.Errorf("%d bytes %s, bound %d", q.is, q.name, q.atMost)
+			return fmt.Errorf("%d bytes %s, which exceeds the limit of %d", q.is, q.name, q.atMost)
 		}
 	}
 	return nil
@@ -312,7 +312,8 @@ func waitersDropped(r *replica, st *look) error {
 		committed = int(st.commit - at)
 	}
 	if st.role != raft.RoleLeader && r.owedWrites > committed {
-		return fmt.Errorf("it is not leader, but %d callers wait for entries of its log, of which %d are committed and not applied", r.owedWrites, committed)
+		return fmt.Errorf("the server is not leader, but %d callers are still waiting for log entries, while only "+
+			"%d entries are committed and not yet applied", r.owedWrites, committed)
 	}
 	return nil
 }

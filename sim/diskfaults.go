@@ -49,7 +49,7 @@ const sectorBytes = 512
 var (
 	errDisk  = errors.New("sim: the disk failed")
 	errFull  = fmt.Errorf("%w: %w", errDisk, syscall.ENOSPC)
-	errPower = errors.New("sim: the power is gone")
+	errPower = errors.New("sim: power failure")
 )
 
 // change counts a call that changes something and says whether it still comes to pass.

@@ -34,7 +34,7 @@ func (c *conn) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-var errNothingThere = fmt.Errorf("sim: nothing has arrived")
+var errNothingThere = fmt.Errorf("sim: no data to read yet")
 
 // lost ends a connection at both ends. The client may not hear of it.
 func (c *conn) lost() {

@@ -121,7 +121,7 @@ func (w *world) serveChunk(to, peer *host, request transport.ChunkRequest, answe
 func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error) {
 	meta := request.Snapshot
 	if request.Offset < 0 || request.Offset >= meta.Size || request.BytesMax <= 0 {
-		return transport.Chunk{}, errors.New("no such part")
+		return transport.Chunk{}, errors.New("the requested snapshot chunk is out of range")
 	}
 	file, err := h.store.files.Open(meta, request.Offset)
 	if err != nil {

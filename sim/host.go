@@ -384,4 +384,4 @@ func (h *host) again(downFor time.Duration) {
 	}
 }
 
-var errStopped = errors.New("sim: the server stops with its store")
+var errStopped = errors.New("sim: the server stopped because its store failed")

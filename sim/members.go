@@ -201,7 +201,7 @@ func (o *groupOracle) snapshotMembership(r *replica, s *raft.SnapshotMeta) {
 // membershipInForce holds what a replica goes by against what is in its log.
 func membershipInForce(r *replica, st *look) error {
 	if in := r.mirror.now.membership(); !in.Equal(st.membership) {
-		return fmt.Errorf("it uses the membership %s, but the last one in its log is %s", describeMembership(st.membership), describeMembership(in))
+		return fmt.Errorf("the server uses the membership %s, but the last one in its log is %s", describeMembership(st.membership), describeMembership(in))
 	}
 	return nil
 }

@@ -78,7 +78,7 @@ func leadsOutside(r *replica, st *look) error {
 		r.outside = now
 	}
 	if d := now - r.outside; d > 2*r.h.w.plan.ElectionTimeoutMax {
-		return fmt.Errorf("it is still leader %v after the membership without it was committed", d)
+		return fmt.Errorf("the server is still leader %v after a membership that excludes it was committed", d)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func hungLeads(r *replica, st *look) error {
 		r.savedAt = r.h.local()
 	}
 	if d := r.h.local() - r.savedAt; d > 3*r.h.w.plan.ElectionTimeoutMax {
-		return fmt.Errorf("it is still leader, although none of its saves has completed for %v", d)
+		return fmt.Errorf("the server is still leader, although none of its disk writes has completed for %v", d)
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ func leaseHolds(r *replica, st *look) error {
 		o.w.saw(sawLease)
 	}
 	if o.termMax > st.term {
-		return fmt.Errorf("it is leader of term %d with a lease, but server %v is leader of term %d", st.term, o.w.hosts[o.leaders[o.termMax]-1], o.termMax)
+		return fmt.Errorf("the server is leader of term %d with a lease, but server %v is leader of term %d", st.term, o.w.hosts[o.leaders[o.termMax]-1], o.termMax)
 	}
 	return nil
 }

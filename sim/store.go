@@ -181,7 +181,7 @@ func (s *store) mend() {
 	}
 }
 
-var errDecayed = fmt.Errorf("%w: a bit has decayed", persistentlog.ErrDamaged)
+var errDecayed = fmt.Errorf("%w: simulated bit rot", persistentlog.ErrDamaged)
 
 // decay damages something that was promised to be kept, and reports whether there was anything. In segments that is a bit
 // somewhere, which may have been of no use any more.

@@ -1,13 +1,14 @@
-// Package slim starts a server with few dependencies: the log of segments, snapshots in files, and TCP. Packages
-// oarlock and config also need Pebble and a parser for configuration files. A program that imports only slim contains
-// neither.
+// Package slim starts a server with few dependencies. It uses the segment-file log, file-based snapshots and TCP.
+// Packages oarlock and config also depend on Pebble and a configuration file parser; a program that imports only slim
+// links neither.
 //
 //	err := slim.Format(dir, cluster, 1) // once, on each new server
 //	server, err := slim.Open(slim.Options{Dir: dir, Listener: listener, Server: server.Options{
 //		Group: server.GroupOptions{ID: raft.DefaultGroup, StateMachine: machine, Founders: members},
 //	}})
 //
-// The data directory has the same layout as with config, so you can write a configuration file for it later.
+// The data directory has the same layout as the one that package config creates, so you can write a configuration file
+// for it later.
 package slim
 
 import (
@@ -32,18 +33,18 @@ import (
 
 // Options describe a server. Dir, Listener and Server.Group are required.
 type Options struct {
-	// Dir is the data directory that Format has made. It belongs to one running server.
+	// Dir is a data directory created by Format. Only one running server may use it.
 	Dir string
-	// Listener accepts connections of other servers and of clients. The server owns it and closes it, also if Open fails.
-	// For TLS, wrap it with tls.NewListener and set Dial. Without TLS, everybody who can connect can read and write
-	// everything.
+	// Listener accepts connections from other servers and from clients. The server owns it and closes it, even if Open
+	// fails. For TLS, wrap it with tls.NewListener and set Dial. Without TLS, anyone who can connect can read and write
+	// all data.
 	Listener net.Listener
 	// Address is the address at which other servers reach this one. Default: the address of Listener. Set it if
 	// Listener listens on all interfaces.
 	Address string
 	// Dial connects to another server. It defaults to TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Server has all other options. Open sets its Log, Snapshots and Transport.
+	// Server holds all other options. Open sets its Log, Snapshots and Transport.
 	Server server.Options
 }
 
@@ -68,7 +69,7 @@ type Server struct {
 	releaseErr error
 }
 
-// Open starts the server of a data directory. The error matches persistentlog.ErrNotFormatted if the directory has no
+// Open starts a server from its data directory. The error matches persistentlog.ErrNotFormatted if the directory has no
 // store. Call Close when the server is no longer needed.
 func Open(o Options) (_ *Server, err error) {
 	if o.Listener == nil {
@@ -118,7 +119,7 @@ func (o Options) transport(s *Server, log *seglog.Log, logger *slog.Logger) (*tc
 	}
 	var run [8]byte
 	if _, err := rand.Read(run[:]); err != nil {
-		return nil, fmt.Errorf("slim: no random run id: %w", err)
+		return nil, fmt.Errorf("slim: cannot generate a random run id: %w", err)
 	}
 	return tcp.New(tcp.Options{
 		Local: transport.Local{
@@ -147,8 +148,8 @@ func (s *Server) serveClient(conn net.Conn) {
 	_ = conn.Close() // the server did not open, and Open says why
 }
 
-// Close stops the server and releases everything, in at most Options.Server.CloseTimeout. If something hangs, the error
-// names it and matches server.ErrStuck, and you may call Close again.
+// Close stops the server and releases all resources within Options.Server.CloseTimeout. On a timeout, the error matches
+// server.ErrStuck and identifies the stuck component, and you may call Close again.
 func (s *Server) Close() error {
 	err := s.Server.Close()
 	if errors.Is(err, server.ErrStuck) {

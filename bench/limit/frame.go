@@ -46,7 +46,7 @@ func readFrame(in *bufio.Reader, buf []byte) ([]byte, error) {
 	}
 	size := int(binary.LittleEndian.Uint32(head))
 	if size < frameHeaderBytes-4 || size > frameBytesMax {
-		return nil, fmt.Errorf("%w: %d bytes", errFrame, size)
+		return nil, fmt.Errorf("%w: invalid size of %d bytes", errFrame, size)
 	}
 	if cap(buf) < 4+size {
 		buf = make([]byte, (4+size)*5/4)
@@ -56,7 +56,7 @@ func readFrame(in *bufio.Reader, buf []byte) ([]byte, error) {
 		return nil, err
 	}
 	if crc32.Checksum(buf[8:], castagnoli) != binary.LittleEndian.Uint32(buf[4:]) {
-		return nil, fmt.Errorf("%w: checksum", errFrame)
+		return nil, fmt.Errorf("%w: checksum mismatch", errFrame)
 	}
 	return buf, nil
 }

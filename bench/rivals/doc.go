@@ -93,7 +93,7 @@ func await(what string, done func() error) error {
 			return nil
 		}
 		if time.Now().After(deadline) {
-			return fmt.Errorf("%s: not after %s: %w", what, startTimeout, err)
+			return fmt.Errorf("%s: timed out after %s: %w", what, startTimeout, err)
 		}
 		time.Sleep(time.Millisecond)
 	}

@@ -95,7 +95,7 @@ func (c *dragonboatRaft) findLeader() error {
 			return nil
 		}
 	}
-	return errors.New("no member leads")
+	return errors.New("no member is leader")
 }
 
 // request waits for a result, and tries again what was certainly not done.

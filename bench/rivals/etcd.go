@@ -68,7 +68,7 @@ func (c *etcdRaft) findLeader() error {
 			return nil
 		}
 	}
-	return errors.New("no member leads")
+	return errors.New("no member is leader")
 }
 
 func (c *etcdRaft) Propose(command []byte) error {
@@ -160,7 +160,7 @@ func (c *etcdRaft) Snapshot() error {
 	return await("taking snapshots", func() error {
 		for i, m := range c.members {
 			if m.snapshotNow.Load() {
-				return fmt.Errorf("member %d has none", i+1)
+				return fmt.Errorf("member %d has not taken a snapshot yet", i+1)
 			}
 		}
 		return nil

@@ -78,7 +78,7 @@ func (m *etcdMember) snapshot(conf *raftpb.ConfState) error {
 	index := m.applied.Load()
 	made, err := m.memory.CreateSnapshot(index, conf, data.Bytes())
 	if err != nil {
-		return fmt.Errorf("a snapshot at %d: %w", index, err)
+		return fmt.Errorf("snapshot at index %d: %w", index, err)
 	}
 	if err := errors.Join(m.disk.SaveSnap(made), m.disk.Release(made)); err != nil {
 		return err

@@ -109,7 +109,7 @@ func (c *hashicorpRaft) findLeader() error {
 			return nil
 		}
 	}
-	return errors.New("no member leads")
+	return errors.New("no member is leader")
 }
 
 // atLeader tries again at another leader when there is a new one.

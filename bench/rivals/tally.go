@@ -93,7 +93,7 @@ func (t *Tally) Restore(r io.Reader) error {
 	}
 	padding := int64(binary.BigEndian.Uint64(header[12:]))
 	if n, err := io.CopyN(io.Discard, r, padding); err != nil {
-		return fmt.Errorf("a snapshot ends after %d of %d bytes: %w", n, padding, err)
+		return fmt.Errorf("the snapshot is truncated after %d of %d bytes: %w", n, padding, err)
 	}
 	t.fold = binary.BigEndian.Uint32(header[8:])
 	t.count.Store(binary.BigEndian.Uint64(header[:]))

@@ -13,7 +13,7 @@ import (
 // defaultConfig is the configuration file of a command that is not given one.
 const defaultConfig = "cluster.toml"
 
-const aboutConfig = "CONFIG is the cluster's configuration file. Without it, the command uses " + defaultConfig + "."
+const aboutConfig = "CONFIG is the cluster's configuration file. If it is omitted, the command uses " + defaultConfig + "."
 
 // describeConfig adds to the help of each command that accepts CONFIG what it is.
 func describeConfig(c *cobra.Command) {

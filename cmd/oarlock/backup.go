@@ -34,12 +34,12 @@ func newBackup() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "backup [CONFIG] FILE",
 		Short: "Back up a running cluster, or verify a backup",
-		Long: "Writes a backup of the running cluster to FILE, or to standard output if FILE is -. The backup\n" +
-			"contains every write that was acknowledged before the command began. FILE appears when the backup\n" +
-			"is complete and durable; until then, an existing FILE is kept. Progress is printed on standard error.\n\n" +
-			"A backup contains all data of the cluster, unencrypted. Encrypt it with a tool of your choice:\n" +
+		Long: "Writes a backup of the running cluster to FILE, or to standard output if FILE is -. The backup contains\n" +
+			"every write that was acknowledged before the command began. FILE is created or replaced only after the\n" +
+			"backup is complete and durable. Progress is printed on standard error.\n\n" +
+			"A backup contains all of the cluster's data, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
-			"`oarlock init CONFIG --from-backup FILE` makes the first server of a new cluster from the backup.",
+			"`oarlock init CONFIG --from-backup FILE` creates the first server of a new cluster from the backup.",
 		Args: func(c *cobra.Command, given []string) error {
 			if (f.check || f.info) && len(given) > 1 {
 				return args("FILE")(c, given)
@@ -56,7 +56,7 @@ func newBackup() *cobra.Command {
 	}
 	c.Flags().Uint64Var(&f.server, "server", 0, "id of the server to take the backup from (default: a follower)")
 	c.Flags().BoolVar(&f.history, "history", false, "include the log, so that earlier states can be restored")
-	c.Flags().Uint32Var(&f.rate, "max-rate", 0, "read at most this many `MiB` a second (default: no limit)")
+	c.Flags().Uint32Var(&f.rate, "max-rate", 0, "read at most this many `MiB` per second (default: no limit)")
 	c.Flags().BoolVar(&f.check, "check", false, "verify every byte of FILE; needs no cluster")
 	c.Flags().BoolVar(&f.info, "info", false, "print what FILE contains, without verifying all of it")
 	c.MarkFlagsMutuallyExclusive("check", "info")
@@ -159,7 +159,7 @@ func describeBackup(path string, whole bool) error {
 	}
 	fmt.Fprintf(w, "voters\t%s\n", strings.Join(members, ", "))
 	if info.Last > info.Snapshot.Index {
-		fmt.Fprintf(w, "entries\t%d to %d: each state in between can be restored\n", info.Snapshot.Index, info.Last)
+		fmt.Fprintf(w, "entries\t%d to %d: the state at any of them can be restored\n", info.Snapshot.Index, info.Last)
 		if first, last, ok := info.Reach(); ok {
 			fmt.Fprintf(w, "times\t%s to %s\n", first.Format(time.RFC3339), last.Format(time.RFC3339))
 		}

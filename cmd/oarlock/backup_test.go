@@ -116,7 +116,7 @@ func TestBackupWithHistoryIsRestoredUntilAnEntry(t *testing.T) {
 		return err
 	})
 	oarlock(t, "backup", old.path, file, "--history").succeeds(t)
-	require.Contains(t, oarlock(t, "backup", "--info", file).succeeds(t), "each state in between can be restored")
+	require.Contains(t, oarlock(t, "backup", "--info", file).succeeds(t), "the state at any of them can be restored")
 	for until, want := range map[uint64]string{uint64(good.Commit): "good\n", 0: "mistake\n"} {
 		var flags []string
 		if until != 0 {
@@ -128,7 +128,7 @@ func TestBackupWithHistoryIsRestoredUntilAnEntry(t *testing.T) {
 	c := newTestCluster(t, 1)
 	for until, words := range map[string]string{
 		"1000000":              "entry 1000000 is not in the backup",
-		"2001-01-31T14:05:00Z": "this backup contains the states from 20",
+		"2001-01-31T14:05:00Z": "this backup covers the period from 20",
 		"yesterday":            "neither an entry index nor a time",
 	} {
 		e := oarlock(t, "init", c.path, "--from-backup", file, "--until", until)
@@ -168,7 +168,7 @@ func TestBadBackupsAndWrongPlacesAreRefusedAndNothingChanges(t *testing.T) {
 		require.NoFileExists(t, fresh)
 		require.NoFileExists(t, filepath.Join(dir, "data", "1", "log", "identity"))
 	}
-	oarlock(t, "init", old.path, "--from-backup", file).fails(t, exitFailed, "is the cluster that was backed up",
+	oarlock(t, "init", old.path, "--from-backup", file).fails(t, exitFailed, "is the id of the cluster that was backed up",
 		"nothing was changed")
 	other := startedCluster(t, 1)
 	oarlock(t, "init", other.path, "--from-backup", file).fails(t, exitFailed, "already formatted",
@@ -193,7 +193,7 @@ func TestFullDiskLeavesNeitherHalfABackupNorHalfAServer(t *testing.T) {
 		return e
 	}
 	e := run("backup", c.path, filepath.Join(small, "x.backup"))
-	e.fails(t, exitFailed, "no space left on device", "free space there", "x.backup was not changed")
+	e.fails(t, exitFailed, "no space left on device", "free up space on that disk", "x.backup was not changed")
 	require.Contains(t, e.out, "left: \n")
 
 	file := filepath.Join(dir, "x.backup")

@@ -30,7 +30,7 @@ func grown(conf *config.Config) bool {
 // notFormatted says what to do where a member has no store. For a member of a cluster that has run that is never init:
 // a founder which is all the founders that there are would found another history.
 func notFormatted(conf *config.Config, m config.Member) error {
-	err := fmt.Errorf("%w: %s (if there was a store before, check that its disk is mounted)",
+	err := fmt.Errorf("%w: %s (if the server has run before, check that its disk is mounted)",
 		persistentlog.ErrNotFormatted, conf.DataDir(m))
 	join := fmt.Sprintf("`oarlock join %s %d`", conf.Path(), m.ID)
 	replace := fmt.Sprintf("`oarlock member replace %s %d`", conf.Path(), m.ID)
@@ -38,13 +38,13 @@ func notFormatted(conf *config.Config, m config.Member) error {
 	case isThere(filepath.Join(conf.DataDir(m), "joined")):
 		return fmt.Errorf("%w; `oarlock join` was interrupted here: repeat %s", err, join)
 	case !m.Founder:
-		return fmt.Errorf("%w; run %s; if the server was a member and its disk is lost, also start it and run %s",
+		return fmt.Errorf("%w; run %s; if the server was a member and its disk is lost, then start the server and run %s",
 			err, join, replace)
 	case grown(conf):
 		return fmt.Errorf("%w; if its disk is lost: run %s, start the server, then run %s", err, join, replace)
 	}
-	return fmt.Errorf("%w; if the cluster has run before, this server has lost its disk: run %s, start the server, then run %s; "+
-		"only if the cluster has never run: `oarlock init %s --member %d` makes a new, empty store",
+	return fmt.Errorf("%w; if the cluster has run before, this server has lost its disk: run %s, start the server, "+
+		"then run %s; only if the cluster has never run: `oarlock init %s --member %d` creates a new, empty store",
 		err, join, replace, conf.Path(), m.ID)
 }
 
@@ -60,8 +60,8 @@ func refuseLost(conf *config.Config, members []config.Member, force bool) error 
 		"then run `oarlock member replace %s %d`", m.ID, conf.Path(), m.ID, conf.Path(), m.ID)
 	if i := slices.IndexFunc(members, func(m config.Member) bool { return !m.Founder }); i >= 0 && !force {
 		id := members[i].ID
-		return fmt.Errorf("member %d of %s has founder = false, so it joins a running cluster: "+
-			"format it with `oarlock join %s %d`; nothing was changed", id, conf.Path(), conf.Path(), id)
+		return fmt.Errorf("member %d of %s has founder = false, so it must join a running cluster: format it with "+
+			"`oarlock join %s %d`; nothing was changed", id, conf.Path(), conf.Path(), id)
 	}
 	if grown(conf) && !force {
 		return fmt.Errorf("%s lists members with founder = false, so the cluster has run, and `oarlock init` could create a "+
@@ -86,8 +86,8 @@ func refuseLost(conf *config.Config, members []config.Member, force bool) error 
 func storeOf(m raft.Membership, id raft.ServerID) string {
 	for _, one := range m.Members() {
 		if one.ID == id {
-			return fmt.Sprintf("and knows server %d with store %s", id, one.Store)
+			return fmt.Sprintf("and its membership lists server %d with store %s", id, one.Store)
 		}
 	}
-	return fmt.Sprintf("and server %d is not a member now", id)
+	return fmt.Sprintf("and server %d is not currently a member", id)
 }

@@ -19,7 +19,7 @@ func TestInitOfAFounderIsRefusedWhileAnotherServerKnowsThatTheClusterHasRun(t *t
 	c.nodes[lost].kill()
 	require.NoError(t, os.RemoveAll(c.dataDir(lost)))
 	way := []string{
-		"the cluster already exists: server ", " answers at ", "and knows server " + word(lost) + " with store " + store.String(), "nothing was changed",
+		"the cluster already exists: server ", " answers at ", "and its membership lists server " + word(lost) + " with store " + store.String(), "nothing was changed",
 		fmt.Sprintf("`oarlock join %s %d`", c.path, lost), fmt.Sprintf("`oarlock member replace %s %d`", c.path, lost),
 	}
 	for _, args := range [][]string{

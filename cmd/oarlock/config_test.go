@@ -27,12 +27,12 @@ func TestConfigThatCannotWorkIsRefusedWithItsLineAndTheWayOut(t *testing.T) {
 		old, with string
 		words     []string
 	}{
-		"two members of one id":  {"id = 2", "id = 1", []string{"member 1 is already on line", "give each server its own id"}},
+		"two members of one id":  {"id = 2", "id = 1", []string{"member 1 is already defined on line", "give each server a unique id"}},
 		"an address twice":       {`"127.0.0.1:4502"`, `"127.0.0.1:4501"`, []string{`"127.0.0.1:4501" is already used by member.1.address`}},
 		"no port":                {`"127.0.0.1:4502"`, `"localhost"`, []string{`"localhost" is not an address: missing port`, `write host:port, like "10.0.0.7:7101"`}},
 		"a port that is none":    {`"127.0.0.1:4502"`, `"127.0.0.1:http"`, []string{`port "http" is not a number from 1 to 65535`}},
 		"nowhere to be reached":  {`"127.0.0.1:4502"`, `"0.0.0.0:4502"`, []string{`other servers cannot reach "0.0.0.0:4502"`, "move this value to listen"}},
-		"off the loopback":       {`"127.0.0.1:4502"`, `"192.0.2.7:4502"`, []string{"there is no TLS", "fill in [tls], or set cluster.insecure = true"}},
+		"off the loopback":       {`"127.0.0.1:4502"`, `"192.0.2.7:4502"`, []string{"there is no TLS", "configure [tls], or set cluster.insecure = true"}},
 		"heartbeat too slow":     {`# heartbeat_interval = "60ms"`, `heartbeat_interval = "700ms"`, []string{"timing.heartbeat_interval (700ms, line 10)", "timing.election_timeout_min (300ms, the default)"}},
 		"elections all at once":  {`# election_timeout_max = "600ms"`, `election_timeout_max = "300ms"`, []string{"timing.election_timeout_max (300ms, line 9) must be longer than timing.election_timeout_min"}},
 		"an unknown key":         {`# heartbeat_interval = "60ms"`, `heartbeat_intervall = "60ms"`, []string{"unknown key", `did you mean "timing.heartbeat_interval"?`}},

@@ -71,7 +71,7 @@ func TestDirectoryThatIsNotThisServersIsRefusedByName(t *testing.T) {
 		e := node()
 		e.fails(t, exitServerConfig, "not formatted: "+c.dataDir(1), "check that its disk is mounted",
 			"run `oarlock join "+c.path+" 1`", "then run `oarlock member replace "+c.path+" 1`; ",
-			"only if the cluster has never run: `oarlock init "+c.path+" --member 1` makes a new, empty store")
+			"only if the cluster has never run: `oarlock init "+c.path+" --member 1` creates a new, empty store")
 		require.Less(t, strings.Index(e.errors, "oarlock join"), strings.Index(e.errors, "oarlock init"), "what loses nothing comes first")
 		require.NoDirExists(t, filepath.Join(c.dataDir(1), "log", "segments"), "a refusal makes nothing")
 		require.NoError(t, os.MkdirAll(c.dataDir(1), 0o700))

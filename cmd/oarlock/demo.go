@@ -26,9 +26,9 @@ func newDemo() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "demo",
 		Short: "Kill leaders of a three-server cluster under load, and check that nothing is lost",
-		Long: "Starts three `oarlock node` processes on this machine, and writes unique keys. Meanwhile it kills the leader\n" +
-			"three times and a follower once, with SIGKILL, and restarts them. Then it reads every acknowledged key, and\n" +
-			"compares the states of all servers.\n\n" +
+		Long: "Starts three `oarlock node` processes on this machine and writes unique keys to them. During the writes,\n" +
+			"the demo kills the leader three times and a follower once with SIGKILL, restarting the server each time.\n" +
+			"Then it reads back every acknowledged key and compares the states of all servers.\n\n" +
 			"Exit status 4: an acknowledged write was lost, or the states differ.",
 		Args: args(),
 		RunE: o.run((*demo).loseServers),

@@ -21,9 +21,10 @@ func newDemoGrow(o *demoOptions) *cobra.Command {
 	return o.strictFlag(&cobra.Command{
 		Use:   "grow",
 		Short: "Grow a cluster from one server to five and shrink it again, under load",
-		Long: "Starts a cluster of one server, and writes unique keys. Meanwhile it adds four servers with `oarlock join` and\n" +
-			"`oarlock member add`, and then removes the first server and three of the new ones. It checks that no call\n" +
-			"fails and that the last server has every acknowledged write, and prints how long writes paused.",
+		Long: "Starts a single-server cluster and writes unique keys to it. During the writes, the demo adds four\n" +
+			"servers with `oarlock join` and `oarlock member add`, and then removes the first server and three of the\n" +
+			"new ones. It checks that no call fails and that the remaining server has every acknowledged write, and\n" +
+			"prints how long writes paused.",
 		Args: args(),
 		RunE: o.run((*demo).growAndShrink),
 	})
@@ -31,7 +32,7 @@ func newDemoGrow(o *demoOptions) *cobra.Command {
 
 // growAndShrink takes a cluster from one server over five to another one, under load.
 func (d *demo) growAndShrink(ctx context.Context) error {
-	d.view.title("oarlock demo grow: from one server to five, and to another single one")
+	d.view.title("oarlock demo grow: from one server to five, then down to one of the new servers")
 	if err := d.open(ctx, 1, "one server: a log on disk, TCP for clients and other servers"); err != nil {
 		return err
 	}

@@ -22,11 +22,11 @@ import (
 func newDemoRecover(o *demoOptions) *cobra.Command {
 	return &cobra.Command{
 		Use:   "recover",
-		Short: "Lose the majority of a cluster, and get everything back",
-		Long: "Starts three `oarlock node` processes, and takes a backup while clients write. Then it kills all servers and\n" +
-			"deletes the data of two. It makes a new cluster from the third server's data and another from the backup,\n" +
-			"and checks that no acknowledged write is missing. Finally it simulates an accidental deletion of keys,\n" +
-			"and restores the state from before the deletion.\n\n" +
+		Short: "Lose two of a demo cluster's three servers, then recover all data",
+		Long: "Starts three `oarlock node` processes and takes a backup while clients write. Then it kills all servers\n" +
+			"and deletes the data of two of them. It creates one new cluster from the third server's data and another\n" +
+			"from the backup, and checks that no acknowledged write is missing. Finally it simulates an accidental\n" +
+			"deletion of keys, and restores the state from before the deletion.\n\n" +
 			"Exit status 4: an acknowledged write was lost.",
 		Args: args(),
 		RunE: o.run((*demo).recoverCluster),
@@ -129,7 +129,7 @@ func (d *demo) loseMajority(ctx context.Context) (file string, err error) {
 			return "", err
 		}
 		if p != survivor {
-			d.view.kill("SIGKILL server %d, and its data is deleted", p.member.ID)
+			d.view.kill("SIGKILL server %d and delete its data", p.member.ID)
 			if err := os.RemoveAll(d.cluster.conf.DataDir(p.member)); err != nil {
 				return "", err
 			}

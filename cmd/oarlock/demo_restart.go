@@ -25,7 +25,7 @@ func newDemoRestart(o *demoOptions) *cobra.Command {
 
 // restartServers restarts every server in turn, a leader wherever there is one to choose, under load.
 func (d *demo) restartServers(ctx context.Context) error {
-	d.view.title("oarlock demo restart: restart every server, and no client gets an error")
+	d.view.title("oarlock demo restart: restart every server without client errors")
 	if err := d.open(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
 		return err
 	}

@@ -78,7 +78,7 @@ func checkTimes(c *cobra.Command) error {
 		case d < 0:
 			return withCode(exitUsage, fmt.Errorf("--%s %v is negative", name, d))
 		case d == 0 && name == "timeout":
-			return withCode(exitUsage, errors.New("--timeout 0s leaves no time for an answer"))
+			return withCode(exitUsage, errors.New("--timeout 0s leaves no time for an answer; use a positive duration"))
 		}
 	}
 	return nil

@@ -25,8 +25,8 @@ func newInit() *cobra.Command {
 	c := onConfig(&cobra.Command{
 		Use:   "init [CONFIG]",
 		Short: "Create a configuration file and format data directories",
-		Long: "Formats the data directory of each member in CONFIG. If there is no such file, the command first writes one for\n" +
-			"a new cluster on this machine. It never changes a directory that holds a store.\n\n" +
+		Long: "Formats the data directory of each member in CONFIG. If CONFIG does not exist, the command first creates\n" +
+			"it for a new cluster on this machine. It never changes a directory that already contains a store.\n\n" +
 			"Never run this command for a cluster that has already run. If a server has lost its disk, use `oarlock join`.\n\n" +
 			"For servers on several machines, copy the file to each machine and run `oarlock init CONFIG --member ID` there.",
 	}, func(c *cobra.Command, path string, _ []string) error {
@@ -70,9 +70,9 @@ func newInit() *cobra.Command {
 		return nil
 	})
 	backup.add(c)
-	c.Flags().IntVar(&members, "members", 3, "number of servers in a new file")
-	c.Flags().IntVar(&port, "port", 4501, "port of the first server in a new file")
-	c.Flags().StringVar(&data, "data", "data", "parent of the data directories in a new file, relative to the file")
+	c.Flags().IntVar(&members, "members", 3, "number of servers, when creating CONFIG")
+	c.Flags().IntVar(&port, "port", 4501, "port of the first server, when creating CONFIG")
+	c.Flags().StringVar(&data, "data", "data", "parent of the data directories, relative to CONFIG, when creating CONFIG")
 	c.Flags().Uint64Var(&only, "member", 0, "format only the member with this id")
 	c.Flags().BoolVar(&force, "force", false, "format even if CONFIG lists members with founder = false, a sign that the cluster has already run")
 	return c
@@ -84,7 +84,7 @@ func loadOrGenerate(c *cobra.Command, path string, members int, data string, por
 	if !errors.Is(err, os.ErrNotExist) {
 		for _, name := range []string{"members", "port", "data"} {
 			if err == nil && c.Flags().Changed(name) {
-				err = fmt.Errorf("%s exists; --%s applies only to a new file", path, name)
+				err = fmt.Errorf("%s exists; --%s applies only when creating a new file", path, name)
 			}
 		}
 		return conf, false, withCode(exitUsage, err)

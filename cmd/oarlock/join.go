@@ -31,18 +31,18 @@ func newJoin() *cobra.Command {
 		Long: "Formats the data directory of server ID. Then start the server with `oarlock node`, and run:\n\n" +
 			"  oarlock member add      if no server ever had this id\n" +
 			"  oarlock member replace  if the server is a member and has lost its disk\n\n" +
-			"If CONFIG does not list the server, give its --address: the command adds it to the file. If there is no such\n" +
-			"file, give the address of a running server with --from: the command asks that server for the cluster's id and members,\n" +
-			"and writes the file.\n\n" +
-			"With TLS, --from is the client_address of a running server. --server-certificate, --server-key and\n" +
-			"--server-authorities name the new server's files. The command itself uses them too, unless you give it other\n" +
-			"ones with --tls-certificate, --tls-key and --tls-authorities.",
+			"If CONFIG does not list the server, pass --address, and the command adds the server to CONFIG. If CONFIG\n" +
+			"does not exist, pass the address of a running server with --from. The command then fetches the cluster\n" +
+			"id and the members from that server and creates CONFIG.\n\n" +
+			"With TLS, --from must be the client_address of a running server. --server-certificate, --server-key and\n" +
+			"--server-authorities specify the new server's TLS files. The command also uses these files for its own\n" +
+			"connection, unless you pass --tls-certificate, --tls-key and --tls-authorities.",
 	}, func(_ *cobra.Command, path string, rest []string) error { return join(path, rest[0], f) })
-	c.Flags().StringVar(&f.from, "from", "", "HOST:PORT of a running server; CONFIG is created from what it reports")
+	c.Flags().StringVar(&f.from, "from", "", "HOST:PORT of a running server to query when creating CONFIG")
 	c.Flags().StringVar(&f.address, "address", "", "address where other servers will reach the new one (HOST:PORT)")
 	c.Flags().StringVar(&f.listen, "listen", "", "address to listen on, if it differs from --address")
 	c.Flags().StringVar(&f.clientAddress, "client-address", "", "separate address for clients")
-	c.Flags().StringVar(&f.data, "data", "", "data directory, relative to CONFIG (default: next to the other members')")
+	c.Flags().StringVar(&f.data, "data", "", "data directory, relative to CONFIG (default: next to the other members' directories)")
 	c.Flags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to try to reach the server given with --from")
 	f.security.addFlags(c)
 	return c
@@ -80,7 +80,7 @@ func join(path, word string, f joinFlags) error {
 	} else {
 		fmt.Printf("then add it: oarlock member add %s %d\n", path, m.ID)
 	}
-	fmt.Printf("on a machine whose file does not list it, write %d@%s instead of %d\n", m.ID, m.Address, m.ID)
+	fmt.Printf("on a machine whose configuration file does not list this server, write %d@%s instead of %d\n", m.ID, m.Address, m.ID)
 	return nil
 }
 
@@ -88,8 +88,8 @@ func join(path, word string, f joinFlags) error {
 func formatJoining(conf *config.Config, m config.Member) error {
 	err := conf.FormatJoining(m.ID)
 	if errors.Is(err, persistentlog.ErrFormatted) {
-		err = fmt.Errorf("%w; nothing was changed. If the directory holds the store that you are replacing, move the directory away; "+
-			"if it belongs to another server, choose another data directory", err)
+		err = fmt.Errorf("%w; nothing was changed. If the directory contains the store that you are replacing, move "+
+			"the directory away; if it belongs to another server, choose a different data directory", err)
 	}
 	if err != nil {
 		return fmt.Errorf("server %d: %w", m.ID, err)
@@ -102,8 +102,8 @@ func formatJoining(conf *config.Config, m config.Member) error {
 func refuseRunning(conf *config.Config, id raft.ServerID, address string, timeout time.Duration) error {
 	status, err := askAddress(conf, address, min(timeout, probeTimeout))
 	if err == nil && status.Server == id {
-		return fmt.Errorf("server %d is running at %s; give a new server an id that no server ever had; "+
-			"to give server %d a new disk, stop it first", id, address, id)
+		return fmt.Errorf("server %d is running at %s; a new server needs an id that has never been used; to give "+
+			"server %d a new disk, stop it first", id, address, id)
 	}
 	return nil // nobody of that id is there, which is what is to be found out
 }
@@ -148,7 +148,8 @@ func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config
 	conf, err = config.Load(path)
 	if errors.Is(err, os.ErrNotExist) {
 		if f.from == "" {
-			return nil, file, withCode(exitUsage, fmt.Errorf("%w; copy the cluster's file here, or name a running server with --from", err))
+			return nil, file, withCode(exitUsage, fmt.Errorf("%w; copy the cluster's configuration file to this "+
+				"machine, or specify a running server with --from", err))
 		}
 		return newJoinConfig(path, id, f)
 	}
@@ -169,12 +170,12 @@ func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config
 	case absent == nil && f.describes(m): // as it is, too, where a join is repeated that was interrupted
 		return conf, joinFile{known: true}, joinAgain(conf, m, f)
 	case f.from != "":
-		return nil, file, withCode(exitUsage, fmt.Errorf("%s exists, but --from is only for a new file; %s", path, useOrRemove))
+		return nil, file, withCode(exitUsage, fmt.Errorf("%s exists, but --from is only for creating a new file; %s", path, useOrRemove))
 	case absent == nil:
 		return nil, file, withCode(exitUsage, fmt.Errorf("%s already lists member %d; "+
 			"leave out --address, --listen, --client-address and --data, or edit the file", path, id))
 	case f.address == "":
-		return nil, file, withCode(exitUsage, fmt.Errorf("%s does not list member %d; give its --address to add it", path, id))
+		return nil, file, withCode(exitUsage, fmt.Errorf("%s does not list member %d; pass its --address to add it", path, id))
 	}
 	m = f.member(conf, id)
 	if err := refuseRunning(conf, id, cmp.Or(m.ClientAddress, m.Address), f.timeout); err != nil {
@@ -198,7 +199,7 @@ const useOrRemove = "leave out --from to use the file, or remove the file if no 
 func joinAgain(conf *config.Config, m config.Member, f joinFlags) error {
 	if f.from != "" {
 		if _, err := askAddress(conf, f.from, f.timeout); err != nil {
-			return fmt.Errorf("%s exists, but its cluster is not confirmed by the server at %s: %w; %s",
+			return fmt.Errorf("%s exists, but the server at %s did not confirm that it belongs to the same cluster: %w; %s",
 				conf.Path(), f.from, err, useOrRemove)
 		}
 	}
@@ -233,7 +234,8 @@ func newJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Config, 
 		f.address = cmp.Or(f.address, old.Address)
 	}
 	if f.address == "" {
-		return nil, file, withCode(exitUsage, fmt.Errorf("the cluster of the server at %s has no member %d; give its --address", f.from, id))
+		return nil, file, withCode(exitUsage, fmt.Errorf("the server at %s reports that its cluster has no member "+
+			"%d; pass --address to add a new server", f.from, id))
 	}
 	m := f.member(conf, id)
 	conf.Members = append(withoutMember(conf.Members, id), m)
@@ -248,8 +250,8 @@ func newJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Config, 
 	}
 	file.did = fmt.Sprintf("wrote %s: cluster %s, %d members", path, conf.Cluster, len(conf.Members))
 	if conf.Insecure {
-		file.did += "\nthe file has cluster.insecure = true: without TLS, everybody who reaches a server can read and write " +
-			"everything"
+		file.did += "\nthe file has cluster.insecure = true: without TLS, anyone who can reach a server can read " +
+			"and write all data"
 	}
 	file.after, err = fileSize(path)
 	return conf, file, err
@@ -302,8 +304,8 @@ func configFrom(f joinFlags) (*config.Config, error) {
 		}
 	}
 	if len(conf.Members) == 0 {
-		return nil, fmt.Errorf("server %d at %s does not know the members yet: it is not a member itself, or the cluster has not "+
-			"been bootstrapped; name another server with --from", status.Server, f.from)
+		return nil, fmt.Errorf("server %d at %s does not know the members yet: it is not a member itself, or the "+
+			"cluster has not been bootstrapped; specify a different server with --from", status.Server, f.from)
 	}
 	if clientTLS.Enabled() {
 		addClientAddresses(conf, status.Server, f.from, clientAddresses)

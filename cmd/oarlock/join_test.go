@@ -24,7 +24,7 @@ func TestJoinUnderTheIDOfAServerThatRunsIsRefused(t *testing.T) {
 	path, door := filepath.Join(dir, "two.toml"), c.member(1).Address
 	wrong := []string{"join", path, "1", "--from", door, "--address", anAddress(t)}
 	for range 2 { // nothing stays that a second one would meet
-		oarlock(t, wrong...).fails(t, exitFailed, "server 1 is running at "+door, "an id that no server ever had", "to give server 1 a new disk, stop it first")
+		oarlock(t, wrong...).fails(t, exitFailed, "server 1 is running at "+door, "an id that has never been used", "to give server 1 a new disk, stop it first")
 	}
 	left, err := os.ReadDir(dir)
 	require.NoError(t, err)
@@ -77,7 +77,7 @@ func TestJoinThatFailsLeavesTheFileAsItWas(t *testing.T) {
 	// The data directory is another server's, and then one that cannot be.
 	address := anAddress(t)
 	e := oarlock(t, "join", c.path, "5", "--address", address, "--data", filepath.Join("data", "4"))
-	e.fails(t, exitFailed, "server 5", "already formatted", "nothing was changed", "choose another data directory")
+	e.fails(t, exitFailed, "server 5", "already formatted", "nothing was changed", "choose a different data directory")
 	require.Empty(t, e.out)
 	inTheWay := filepath.Join(dir, "file")
 	require.NoError(t, os.WriteFile(inTheWay, nil, 0o600))

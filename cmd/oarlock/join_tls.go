@@ -30,7 +30,7 @@ func (s *security) addFlags(c *cobra.Command) {
 	f := c.Flags()
 	f.StringVar(&s.files.Certificate, "server-certificate", "", "the new server's certificate (PEM file)")
 	f.StringVar(&s.files.Key, "server-key", "", "private key of --server-certificate (PEM file)")
-	f.StringVar(&s.files.Authorities, "server-authorities", "", "authorities that sign the cluster's certificates (PEM file)")
+	f.StringVar(&s.files.Authorities, "server-authorities", "", "certificate authorities that sign the cluster's certificates (PEM file)")
 	f.BoolVar(&s.insecure, "insecure", false, "let the new server accept connections from other machines without TLS")
 }
 
@@ -61,7 +61,7 @@ func (s *security) apply(conf *config.Config, m config.Member, path string) erro
 		return nil
 	}
 	if _, _, _, err := conf.ServerTLS(m); err != nil {
-		return withCode(exitUsage, fmt.Errorf("%w; name the new server's own files with %s", err, nameServerFiles))
+		return withCode(exitUsage, fmt.Errorf("%w; specify the new server's TLS files with %s", err, nameServerFiles))
 	}
 	for _, name := range []*string{&conf.TLS.Certificate, &conf.TLS.Key, &conf.TLS.Authorities} {
 		relative, err := fromFolderOf(path, *name)
@@ -88,12 +88,12 @@ func (s *security) fits(conf *config.Config) error {
 			return err
 		}
 		if relative != name.has && name.value != name.has {
-			return withCode(exitUsage, fmt.Errorf("%s exists and names %q, not the file given with %s; leave out the flag, or "+
-				"edit the file", conf.Path(), name.has, name.flag))
+			return withCode(exitUsage, fmt.Errorf("%s exists and specifies %q, not the file given with %s; leave "+
+				"out the flag, or edit the file", conf.Path(), name.has, name.flag))
 		}
 	}
 	if s.insecure && !conf.Insecure {
-		return withCode(exitUsage, fmt.Errorf("%s exists but does not have cluster.insecure = true; leave out "+
+		return withCode(exitUsage, fmt.Errorf("%s exists but does not set cluster.insecure = true; leave out "+
 			"--insecure, or edit the file", conf.Path()))
 	}
 	return nil
@@ -129,9 +129,9 @@ func explainTLS(err error) error {
 	case errors.As(err, &plain):
 		return fmt.Errorf("%w; the server does not use TLS: leave out the TLS files", err)
 	case clientTLS.Enabled() && ended:
-		return fmt.Errorf("%w; with TLS, only the client_address of a server answers", err)
+		return fmt.Errorf("%w; with TLS, use the server's client_address", err)
 	case !clientTLS.Enabled() && (ended || errors.Is(err, client.ErrMalformed)):
-		return fmt.Errorf("%w; if the cluster uses TLS, name the new server's files with %s", err, nameServerFiles)
+		return fmt.Errorf("%w; if the cluster uses TLS, specify the new server's TLS files with %s", err, nameServerFiles)
 	}
 	return err
 }

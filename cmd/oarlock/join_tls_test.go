@@ -24,7 +24,7 @@ func TestJoinCallsServersWithAClientsCertificateWhereTheFileHasTheServers(t *tes
 		"--tls-certificate", client.Certificate, "--tls-key", client.Key, "--tls-authorities", client.Authorities,
 	}
 	oarlock(t, append(join, "--server-certificate", client.Certificate)...).
-		fails(t, exitUsage, "exists and names", "not the file given with --server-certificate")
+		fails(t, exitUsage, "exists and specifies", "not the file given with --server-certificate")
 	oarlock(t, join...).succeeds(t)
 	c.reload()
 	require.Equal(t, files.servers, c.conf.TLS)

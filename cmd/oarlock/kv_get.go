@@ -31,13 +31,13 @@ func newGet(f *kvFlags) *cobra.Command {
 			"  linearizable  includes every write that was acknowledged before the command began\n" +
 			"  lease         like linearizable, but without a round of messages; the servers' clocks must run at the same rate\n" +
 			"  bounded       is at most --max-age old, or includes the log entry --min-index, or both\n" +
-			"  stale         is the answering server's value, however old",
+			"  stale         is the local value of the server that answers, with no limit on its age",
 	}
 	get.Flags().StringVar(&g.consistency, "consistency", client.Linearizable.String(), "linearizable, lease, bounded or stale")
 	get.Flags().DurationVar(&g.maxAge, "max-age", 0, "maximum staleness (with --consistency bounded)")
-	get.Flags().Uint64Var(&g.minIndex, "min-index", 0, "last log entry that the value must include (with --consistency bounded)")
+	get.Flags().Uint64Var(&g.minIndex, "min-index", 0, "minimum log index that the value must reflect (with --consistency bounded)")
 	get.Flags().BoolVar(&g.any, "any", false, "read from any server, not only from the leader")
-	get.Flags().BoolVar(&g.showIndex, "show-index", false, "also print the last log entry that the value includes, for --min-index")
+	get.Flags().BoolVar(&g.showIndex, "show-index", false, "also print the log index that the value reflects, for use with --min-index")
 	get.RunE = func(cmd *cobra.Command, a []string) error {
 		consistency, err := g.parse()
 		if err != nil {

@@ -27,8 +27,8 @@ type kvLine struct {
 	ValueBase64 []byte  `json:"value_base64,omitempty"`
 }
 
-const aboutLines = "Each line is a JSON object with \"key\" and \"value\". Keys and values that are not UTF-8 are in base64, as \"key_base64\" and\n" +
-	"\"value_base64\"."
+const aboutLines = "Each line is a JSON object with \"key\" and \"value\". Keys and values that are not UTF-8 are\n" +
+	"base64-encoded in the fields \"key_base64\" and \"value_base64\"."
 
 func newExport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
@@ -75,13 +75,13 @@ func lineOf(pair kv.Pair) (l kvLine) {
 // parseLine reads a line, and says what is wrong with it.
 func parseLine(line []byte) (pair kv.Pair, err error) {
 	if !utf8.Valid(line) {
-		return pair, errors.New(`it is not UTF-8; write other bytes as "key_base64" and "value_base64"`)
+		return pair, errors.New(`the line is not UTF-8; use "key_base64" and "value_base64" for binary data`)
 	}
 	var l kvLine
 	d := json.NewDecoder(bytes.NewReader(line))
 	d.DisallowUnknownFields()
 	if err := d.Decode(&l); err != nil {
-		return pair, fmt.Errorf("it is not a JSON object with a key and a value: %w", err)
+		return pair, fmt.Errorf("the line is not a JSON object with a key and a value: %w", err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
 		return pair, errors.New("there is extra text after the JSON object")
@@ -89,12 +89,12 @@ func parseLine(line []byte) (pair kv.Pair, err error) {
 	take := func(name string, text *string, binary []byte) []byte {
 		switch {
 		case (text == nil) == (binary == nil):
-			err = errors.Join(err, fmt.Errorf("it needs either %q or %q", name, name+"_base64"))
+			err = errors.Join(err, fmt.Errorf("the object needs either %q or %q", name, name+"_base64"))
 		case text == nil:
 			return binary
 		case strings.ContainsRune(*text, utf8.RuneError) && !bytes.ContainsRune(line, utf8.RuneError) &&
 			!bytes.Contains(bytes.ToLower(line), []byte(`\ufffd`)):
-			err = errors.Join(err, fmt.Errorf("%q has half of a surrogate pair, which is not a character", name))
+			err = errors.Join(err, fmt.Errorf("%q contains half of a surrogate pair, which is not valid Unicode", name))
 		default:
 			return []byte(*text)
 		}
@@ -111,11 +111,11 @@ func parseLine(line []byte) (pair kv.Pair, err error) {
 func newImport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
 		Use: "import FILE", Short: "Set keys from JSON Lines", Args: args("FILE"),
-		Long: "Sets the keys in FILE, or in standard input if FILE is -. Other keys stay as they are.\n\n" + aboutLines + "\n\n" +
-			"The command first checks all lines. If a line is invalid, nothing is written. A later error reports which lines were\n" +
-			"written. You can then import the same file again.",
+		Long: "Imports keys from FILE, or from standard input if FILE is -. Other keys are not changed.\n\n" + aboutLines + "\n\n" +
+			"The command first checks all lines. If a line is invalid, nothing is written. If a write fails, the\n" +
+			"error reports which lines were written. You can then import the same file again.",
 	}
-	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this time, not counting time without a leader (0: never)")
+	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this duration, excluding periods without a leader (0: never)")
 	c.RunE = func(cmd *cobra.Command, a []string) (err error) {
 		file, done, err := openLines(a[0])
 		if err != nil {

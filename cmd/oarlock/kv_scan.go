@@ -28,10 +28,11 @@ func newScan(f *kvFlags) *cobra.Command {
 	s := &scanFlags{}
 	c := &cobra.Command{
 		Use: "scan [PREFIX]", Short: "List keys in order", Args: upTo("PREFIX"),
-		Long: "Lists the keys that begin with PREFIX, or all keys, in the order of their bytes. If there are more than --limit, the\n" +
-			"last line on standard error gives --after for the next page. Each page of up to 10000 keys or 1 MiB is linearizable.\n\n" +
-			"A key or value that is not printable text, or begins with a quotation mark, is written as a Go string: \"a\\x00b\".\n" +
-			"--after accepts both forms.",
+		Long: "Lists the keys that begin with PREFIX, or all keys, in byte order. If there are more keys than --limit,\n" +
+			"the last line on standard error shows the --after value to continue with. Keys are fetched in pages of\n" +
+			"up to 10000 keys or 1 MiB; each page is a separate linearizable read.\n\n" +
+			"A key or value that is not printable text, or begins with a quotation mark, is printed as a quoted Go\n" +
+			"string: \"a\\x00b\". --after accepts both forms.",
 	}
 	c.Flags().IntVar(&s.limit, "limit", 1000, "maximum number of keys (0: all)")
 	c.Flags().StringVar(&s.after, "after", "", "list only the keys after this one")

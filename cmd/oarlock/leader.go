@@ -22,8 +22,9 @@ type leaderView struct {
 func newLeader() *cobra.Command {
 	c := &cobra.Command{
 		Use: "leader", Short: "Show the leader, or transfer leadership",
-		Long: "If the leader fails, the other servers elect a new one. Transfer leadership before you stop the leader: then clients\n" +
-			"do not wait for an election. A server that receives SIGTERM transfers leadership automatically.",
+		Long: "If the leader fails, the other servers elect a new one. Transfer leadership before you stop the leader,\n" +
+			"so that clients do not have to wait for an election. A server that receives SIGTERM transfers leadership\n" +
+			"automatically.",
 		Args: subcommand, RunE: showHelp,
 	}
 	show, transfer, down := &memberFlags{}, &memberFlags{}, &memberFlags{}

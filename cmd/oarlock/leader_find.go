@@ -156,7 +156,7 @@ func (o *outlook) nobody(path string) error {
 	case len(alive) < voters/2+1:
 		return say("no majority: %d of %d voters are needed, but only these are available: %v", voters/2+1, voters, alive)
 	case named != 0:
-		return say("other servers report server %d as leader, but it did not confirm that to this command", named)
+		return say("other servers report server %d as leader, but it did not confirm its leadership to this command", named)
 	}
 	return say("a majority is available, so an election may be under way")
 }
@@ -271,7 +271,7 @@ func (g *groupCall) asked(address string, since time.Time) (at atLeader, err err
 		}
 		a := askedMember{status: at.status}
 		if at.group, _ = a.group(); !a.leads() {
-			return at, errors.New("it is not leader any more")
+			return at, errors.New("the server is no longer the leader")
 		}
 		at.recent = asked.Sub(since)
 		// A follower answers each heartbeat. A leader that no quorum answers for an election timeout steps down, so that is

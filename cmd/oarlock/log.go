@@ -30,23 +30,25 @@ func newLog() *cobra.Command {
 	dump := &cobra.Command{
 		Use: "dump DATA_DIR", Short: "Print the entries of a log", Args: args("DATA_DIR"),
 		Long: "Prints a server's snapshots, and each entry of its log with term, kind, size and content.\n\n" + aboutStopped +
-			"\n\n--json prints one object for each entry, on a line of its own: index, term, kind, time (cluster time in nanoseconds),\n" +
-			"chain (a hash of the log up to the entry), and by kind:\n\n" +
+			"\n\n--json prints one object per entry, one per line. Every object has the fields index, term, kind, time\n" +
+			"(cluster time in nanoseconds) and chain (a hash of the log up to the entry). The other fields depend on\n" +
+			"the kind:\n\n" +
 			"  command      session, sequence (0 outside a session), and command in base64\n" +
 			"  session      operation (open, close, keep) and session\n" +
 			"  membership   voters, outgoing and learners: lists of id, store and address\n\n" +
-			"If the content of an entry cannot be read, the field error gives the reason, and body the content in base64.",
+			"If the content of an entry cannot be decoded, the \"error\" field gives the reason and the \"body\"\n" +
+			"field contains the content in base64.",
 		RunE: func(_ *cobra.Command, a []string) error {
 			return withStopped(a, f.scratch, func(s []*config.Stopped) error { return dumpLog(s[0], f) })
 		},
 	}
-	dump.Flags().Uint64Var(&f.from, "from", 0, "first entry to print (default: the first that the log has)")
-	dump.Flags().Uint64Var(&f.to, "to", 0, "last entry to print (default: the last that the log has)")
+	dump.Flags().Uint64Var(&f.from, "from", 0, "first entry to print (default: the first in the log)")
+	dump.Flags().Uint64Var(&f.to, "to", 0, "last entry to print (default: the last in the log)")
 	dump.Flags().BoolVar(&f.asJSON, "json", false, "print one JSON object for each entry")
 	verify := &cobra.Command{
 		Use: "verify DATA_DIR", Short: "Verify all checksums of a log and its snapshots", Args: args("DATA_DIR"),
 		Long: "Reads the whole log and all snapshots of a server, and verifies their checksums.\n\n" + aboutStopped +
-			"\n\nExit status 1: something is damaged or missing. The output names it.",
+			"\n\nExit status 1: data is damaged or missing. The output shows which data.",
 		RunE: func(_ *cobra.Command, a []string) error {
 			return withStopped(a, f.scratch, func(s []*config.Stopped) error { return verifyStopped(s[0]) })
 		},
@@ -102,7 +104,7 @@ func verifyStopped(s *config.Stopped) error {
 	}
 	say(what, s.Blocks(first, s.Last+1, func(raft.Block) error { return nil }))
 	if s.Lost {
-		say("the end of the log", errors.New("acknowledged entries are missing; the server does not vote any more: replace its store"))
+		say("the end of the log", errors.New("acknowledged entries are missing; the server no longer votes: replace its store"))
 	}
 	list, err := s.Snapshots()
 	if err != nil {
@@ -115,10 +117,11 @@ func verifyStopped(s *config.Stopped) error {
 		usable = usable || err == nil && meta.Index+1 >= first
 	}
 	if !usable {
-		say("the state", fmt.Errorf("the log begins with entry %d, but no snapshot before it can be used; the server needs a snapshot from another server", first))
+		say("the state", fmt.Errorf("the log begins with entry %d, but no usable snapshot covers the earlier "+
+			"entries; the server needs a snapshot from another server", first))
 	}
 	if len(wrong) > 0 {
-		return withCode(exitFailed, fmt.Errorf("%s: %d of its parts are damaged; keep the directory, and replace the store", s.Dir, len(wrong)))
+		return withCode(exitFailed, fmt.Errorf("%s: the store is damaged (failed checks: %d); keep the directory, and replace the store", s.Dir, len(wrong)))
 	}
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 // diffLogs prints the first entry at which two logs differ.
 func diffLogs(a, b *config.Stopped) error {
 	if a.Cluster != b.Cluster {
-		return fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: name directories of one cluster", a.Dir, a.Cluster, b.Dir, b.Cluster)
+		return fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: all directories must belong to the same cluster", a.Dir, a.Cluster, b.Dir, b.Cluster)
 	}
 	from, err := a.First()
 	if err != nil {
@@ -32,7 +32,7 @@ func diffLogs(a, b *config.Stopped) error {
 	case err != nil:
 		return err
 	case before:
-		fmt.Printf("the logs differ before entry %d, the first that both still have\n", from)
+		fmt.Printf("the logs differ before entry %d, the first entry that both still contain\n", from)
 	case at == 0:
 		fmt.Printf("entries %d to %d are equal\n", from, last)
 		for _, s := range []*config.Stopped{a, b} {
@@ -56,7 +56,8 @@ func diffLogs(a, b *config.Stopped) error {
 		}
 	}
 	if before || at <= min(a.Commit, b.Commit) {
-		return withCode(exitFailed, errors.New("the servers have different committed entries: stop the cluster, keep all data directories, and report this"))
+		return withCode(exitFailed, errors.New("the servers have different committed entries: stop the cluster, "+
+			"keep all data directories, and report this as a bug"))
 	}
 	return withCode(exitFailed, fmt.Errorf("the logs differ from entry %d on; this is normal for entries that are not committed: "+
 		"the next leader replaces them", at))

@@ -206,7 +206,7 @@ func describeStopped(out *bufio.Writer, s *config.Stopped, first raft.Index) err
 		return err
 	}
 	if first > s.Last {
-		_, err = fmt.Fprintf(out, "the log is empty; it continues with entry %d\n", first)
+		_, err = fmt.Fprintf(out, "the log is empty; the next entry will be %d\n", first)
 		return err
 	}
 	_, err = fmt.Fprintf(out, "entries %d to %d, known to be committed up to %d\n", first, s.Last, s.Commit)

@@ -103,7 +103,7 @@ func TestDamageInAStoppedServerIsNamedByItsOwnPath(t *testing.T) {
 	require.NotEmpty(t, snapshots)
 	flip(t, snapshots[0], 50_000)
 	text, err := printed(t, newLog(), "verify", data)
-	require.ErrorContains(t, err, data+": 1 of its parts")
+	require.ErrorContains(t, err, data+": the store is damaged (failed checks: 1)")
 	require.Regexp(t, `snapshot of entry \d+: .*damaged`, text)
 
 	segments, err := filepath.Glob(filepath.Join(data, "log", "segments", "*"))

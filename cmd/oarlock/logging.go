@@ -67,7 +67,7 @@ func (l *serverLog) reload() {
 		levels, err = fileLevels(conf)
 	}
 	if err != nil {
-		l.Warn("the log levels stay as they are", config.ComponentKey, "server", "error", err)
+		l.Warn("cannot reload the log levels; keeping the current levels", config.ComponentKey, "server", "error", err)
 		return
 	}
 	l.levels.Store(&levels)

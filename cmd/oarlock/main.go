@@ -28,9 +28,9 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "oarlock",
 		Short: "Run and manage the servers of a replicated log",
-		Long: "Runs the servers of a replicated key-value store, and manages clusters. One TOML file describes all members of a\n" +
-			"cluster. `oarlock init` writes it and formats the data directories.\n\n" +
-			"OARLOCK_LOG sets the log level of servers, also for single components: OARLOCK_LOG=raft=debug,info",
+		Long: "Runs the servers of a replicated key-value store, and manages clusters. One TOML file describes all\n" +
+			"members of a cluster. `oarlock init` writes this file and formats the data directories.\n\n" +
+			"OARLOCK_LOG sets the log level of a server, globally or per component: OARLOCK_LOG=raft=debug,info",
 		Version: version(), SilenceUsage: true, SilenceErrors: true,
 		Args: subcommand, RunE: showHelp,
 	}
@@ -86,7 +86,7 @@ func showHelp(c *cobra.Command, _ []string) error { return c.Help() }
 func loadConfig(path string) (*config.Config, error) {
 	c, err := config.Load(path)
 	if errors.Is(err, os.ErrNotExist) {
-		err = fmt.Errorf("%w; name the cluster's configuration file, or create a new cluster with `oarlock init %s`", err, path)
+		err = fmt.Errorf("%w; specify the cluster's configuration file, or create a new cluster with `oarlock init %s`", err, path)
 	}
 	return c, withCode(exitUsage, err)
 }

@@ -169,8 +169,8 @@ func TestWrongWordsEndWithTheStatusOfUsageAndSayWhatWasMeant(t *testing.T) {
 		{[]string{"cluster", path, "4"}, []string{`N "4" is not a number from 1 to 3`, "the number of members"}},
 		{[]string{"status", filepath.Join(dir, "none.toml")}, []string{"none.toml: no such file", "create a new cluster with `oarlock init"}},
 		{[]string{"init", filepath.Join(dir, "new.toml"), "--member", "2"}, []string{"new.toml does not exist", "--member needs an existing file"}},
-		{[]string{"init", path, "--port", "99"}, []string{"exists", "--port applies only to a new file"}},
-		{[]string{"init", filepath.Join(dir, "big.toml"), "--members", "100"}, []string{"100 members", "3 or 5 are usual"}},
+		{[]string{"init", path, "--port", "99"}, []string{"exists", "--port applies only when creating a new file"}},
+		{[]string{"init", filepath.Join(dir, "big.toml"), "--members", "100"}, []string{"100 members", "3 or 5 is typical"}},
 		{[]string{"demo", "--keys", "0"}, []string{"--keys (0)", "must be positive"}},
 	} {
 		code := exitUsage

@@ -82,9 +82,9 @@ func newMember() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "member",
 		Short: "Show and change the members of a cluster",
-		Long: "A change is made completely or not at all. A new voter receives the log first, and votes when it has\n" +
-			"caught up. If it does not catch up, the cluster keeps its old members. You may repeat a command: it succeeds if\n" +
-			"the whole change is already made. `oarlock member plan` shows in advance what a change does.\n\n" + severalChanges,
+		Long: "Membership changes are atomic. A new voter first receives the log, and starts voting once it has caught\n" +
+			"up. If it does not catch up, the membership stays unchanged. It is safe to repeat a command: it succeeds\n" +
+			"if the whole change has already been made. Use `oarlock member plan` to preview a change.\n\n" + severalChanges,
 		Args: subcommand, RunE: showHelp,
 	}
 	c.AddCommand(memberList(), memberWait(), memberPlan(), memberCancel())
@@ -106,9 +106,9 @@ var memberVerbs = []memberVerb{
 	{
 		word: "add", use: "add [CONFIG] ID[@HOST:PORT]...", kind: raft.ChangeAddVoter, newcomer: true,
 		short: "Add servers that `oarlock join` has formatted",
-		long: "Adds servers. Format each one with `oarlock join` and start it first: the command asks it for the id of its store.\n" +
-			"If CONFIG does not list a server, write its address too: 4@10.0.0.4:4501. New servers vote when they have caught\n" +
-			"up. With --learner, they receive the log and do not vote.",
+		long: "Adds servers. First format each server with `oarlock join` and start it, because this command asks the\n" +
+			"server for its store id. If CONFIG does not list a server, append its address: 4@10.0.0.4:4501. New\n" +
+			"servers start voting once they have caught up. With --learner, they receive the log but do not vote.",
 		force: "add the servers even if the cluster could lose its majority",
 	},
 	{
@@ -120,32 +120,34 @@ var memberVerbs = []memberVerb{
 	},
 	{
 		word: "promote", use: "promote [CONFIG] ID...", kind: raft.ChangePromote,
-		short: "Make learners voters", force: "promote the servers even if the cluster could lose its majority",
+		short: "Promote learners to voters", force: "promote the servers even if the cluster could lose its majority",
 	},
 	{
 		word: "demote", use: "demote [CONFIG] ID...", kind: raft.ChangeDemote,
-		short: "Make voters learners", force: "demote the servers even if the cluster could lose its majority",
+		short: "Demote voters to learners", force: "demote the servers even if the cluster could lose its majority",
 	},
 	{
 		word: "replace", use: "replace [CONFIG] ID[@HOST:PORT]", kind: raft.ChangeReplace, newcomer: true,
 		short: "Replace the lost store of a server",
-		long: "Replaces the store that server ID has lost with its new store.\n\n" +
-			"Before this command, check that the server does not run on its old data directory. Move that directory away, format\n" +
-			"a new store with `oarlock join`, and start the server. The command fails while the old store is reachable.",
+		long: "Updates the membership so that server ID uses a new store (data directory) in place of the one it lost.\n\n" +
+			"Before you run this command, make sure that the server is not running on its old data directory. Move\n" +
+			"that directory away, format a new store with `oarlock join`, and start the server. The command fails\n" +
+			"while the old store is reachable.",
 		force: "replace the store even if the old one is reachable, or the cluster could lose its majority",
 	},
 	{
 		word: "address", use: "address [CONFIG] ID ADDRESS", kind: raft.ChangeAddress,
 		short: "Record the new address of a server",
 		long: "Records the address at which the other servers reach server ID.\n\n" +
-			"First change the server's `address` in its file, and start it there. The other servers try both addresses until this\n" +
-			"command has recorded the new one. Afterwards, correct the file on every machine.",
+			"First change the server's `address` in its configuration file, and start the server at the new address.\n" +
+			"The other servers try both addresses until this command has recorded the new one. Afterwards, update the\n" +
+			"configuration file on every machine.",
 		force: "record the address even if the server does not answer there",
 	},
 }
 
 // severalChanges says how the commands for changes are combined.
-const severalChanges = "To make several changes as one, write them one after the other:\n\n" +
+const severalChanges = "To make several changes atomically, list them in one command:\n\n" +
 	"  oarlock member remove cluster.toml 4 demote 3"
 
 func memberChange(v memberVerb) *cobra.Command {
@@ -174,7 +176,7 @@ func memberPlan() *cobra.Command {
 		}
 		return g.plan(raft.MembershipChange{Changes: changes, From: f.expected(), Forced: f.force})
 	})
-	c.Long = "CHANGE is what you write after `oarlock member` to make the change, without CONFIG:\n\n" +
+	c.Long = "CHANGE consists of the arguments that you would pass to `oarlock member`, without CONFIG:\n\n" +
 		"  oarlock member plan cluster.toml add 4 5 remove 1\n\n" +
 		"--learner applies to all servers that are added. Exit status 1: the cluster would refuse the change now."
 	f.changeFlags(c, memberVerbs...)
@@ -189,9 +191,9 @@ func (f *memberFlags) changeFlags(c *cobra.Command, verbs ...memberVerb) {
 		force = verbs[0].force
 	}
 	c.Flags().BoolVar(&f.force, "force", false, force)
-	c.Flags().Uint64Var(&f.from, "from", 0, "fail if the membership is not the one in log entry `ENTRY` (see member list)")
+	c.Flags().Uint64Var(&f.from, "from", 0, "fail unless the current membership was set by log entry `ENTRY` (see member list)")
 	if is(func(v memberVerb) bool { return v.newcomer }) {
-		c.Flags().StringVar(&f.store, "store", "", "id of the new server's store, instead of asking the server")
+		c.Flags().StringVar(&f.store, "store", "", "store id of the new server (default: ask the server)")
 		c.Flags().StringVar(&f.address, "address", "", "address of the new server, instead of ID@HOST:PORT")
 	}
 	if is(func(v memberVerb) bool { return v.kind == raft.ChangeAddVoter }) {
@@ -231,7 +233,8 @@ func (g *groupCall) change(c raft.MembershipChange) error {
 	}
 	for _, one := range c.Changes {
 		if one.Kind == raft.ChangeAddVoter && !g.f.json {
-			fmt.Fprintf(os.Stderr, "if the change is accepted, server %d receives the log, and votes when it has caught up\n", one.Member.ID)
+			fmt.Fprintf(os.Stderr, "if the change is accepted, server %d receives the log first and starts voting "+
+				"once it has caught up\n", one.Member.ID)
 		}
 	}
 	var at raft.MembershipAt

@@ -120,7 +120,7 @@ func TestServerWhoseDirectoryIsGoneIsReplacedUnderItsID(t *testing.T) {
 	c.start(lost)
 	c.answers(lost)
 	taken := oarlock(t, "member", "add", c.path, word(lost))
-	taken.fails(t, exitFailed, fmt.Sprintf("if the change is accepted, server %d receives the log", lost), "the id belongs to another store; if that store is lost, replace it")
+	taken.fails(t, exitFailed, fmt.Sprintf("if the change is accepted, server %d receives the log", lost), "a member with this id already exists with a different store; if that store is lost, replace it")
 	oarlock(t, "member", "replace", c.path, word(lost)).succeeds(t)
 	c.caughtUp(lost, c.leader())
 	require.Equal(t, voters(1, 2, 3), c.roles())
@@ -241,8 +241,8 @@ func TestChangesThatCannotBeAreRefusedInWords(t *testing.T) {
 		{exitFailed, []string{"member", "plan", c.path, "address", "9", "a:1"}, []string{"server 9: it is not a member"}},
 		{exitUsage, []string{"member", "remove", c.path, "3@a:1"}, []string{`ID "3@a:1" is not a positive whole number`}},
 		{exitUsage, []string{"member", "add", c.path, "9@a:1", "--address", "b:1"}, []string{"server 9 has two addresses: a:1", "b:1"}},
-		{exitUsage, []string{"member", "add", c.path, "8", "9", "--store", store}, []string{"--store applies to one server, but you named 2"}},
-		{exitUsage, []string{"member", "plan", c.path, "add", "8", "replace", "3", "--address", "a:1"}, []string{"--address applies to one server, but you named 2"}},
+		{exitUsage, []string{"member", "add", c.path, "8", "9", "--store", store}, []string{"--store applies to one server, but you specified 2"}},
+		{exitUsage, []string{"member", "plan", c.path, "add", "8", "replace", "3", "--address", "a:1"}, []string{"--address applies to one server, but you specified 2"}},
 		{exitUsage, []string{"member", "plan", c.path, "remove", "3", "--store", store}, []string{"--store applies only to a server that is added or replaced"}},
 		{exitUsage, []string{"member", "plan", c.path, "replace", "3", "--learner"}, []string{"--learner applies only to servers that are added"}},
 		{exitUsage, []string{"member", "add", c.path, "zwei"}, []string{`ID "zwei" is not a positive whole number`}},

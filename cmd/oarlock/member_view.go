@@ -94,8 +94,9 @@ func memberList() *cobra.Command {
 	})
 	c.Long = "Asks the leader for the members. If there is no leader, the command prints what the other servers know, and exits\n" +
 		"with status 1.\n\n" +
-		"The first line names the log entry of the membership; entry 0 is the initial one. Give this number to --from of a\n" +
-		"command that changes members: the command then fails if the membership has changed since."
+		"The first line shows the index of the log entry that set the membership; 0 means the initial membership.\n" +
+		"Pass this index as --from to a command that changes members, and that command fails if the membership\n" +
+		"has changed in the meantime."
 	return c
 }
 
@@ -316,7 +317,7 @@ func printPlan(p raft.MembershipPlan, v planView) error {
 		fmt.Printf("step %d: %s\n", i+1, s)
 	}
 	if len(p.Stages) == 0 && p.Refused == nil {
-		fmt.Println("nothing to do: the change is already made")
+		fmt.Println("nothing to do: the change has already been made")
 	}
 	fmt.Println(spareWords("before", p.Before))
 	fmt.Println(spareWords("during", p.During))

@@ -28,10 +28,11 @@ func memberWait() *cobra.Command {
 		}
 		return g.waitReady(ids)
 	})
-	c.Long = "Waits until the named servers are ready, or all members if none is named. A server is ready when it answers, follows\n" +
-		"the leader, and has executed what the leader had committed. Then you may restart the next server.\n\n" +
-		"Exit status 1: a server was not ready within --timeout, or there is no leader. If so, do not restart another server.\n" +
-		"The error names the server that is not ready; its log says why.\n\n" +
+	c.Long = "Waits until the given servers are ready (default: all members). A server is ready when it responds,\n" +
+		"follows the leader, and has applied the entries that the leader had committed. It is then safe to\n" +
+		"restart the next server.\n\n" +
+		"Exit status 1: a server was not ready within --timeout, or there is no leader. If so, do not restart\n" +
+		"another server. The error shows which server is not ready; see that server's log for the reason.\n\n" +
 		"Stop the old process before you run this command: otherwise the old process is reported as ready."
 	return c
 }
@@ -147,14 +148,14 @@ func (g *groupCall) level(at *atLeader, m raft.Member) (one readyMember, why *no
 		return readyMember{}, &notReady{server: m.ID, what: what, detail: fmt.Sprintf(format, args...)}
 	}
 	if in, err := g.conf.Member(m.ID); g.conf.TLS.Enabled() && (err != nil || in.ClientAddress == "") {
-		_, why := no("cannot be asked", ": with TLS, clients need its client_address, which %s does not have", g.conf.Path())
+		_, why := no("cannot be queried", ": with TLS, clients need its client_address, which is missing from %s", g.conf.Path())
 		why.final = true
 		return one, why
 	}
 	for began := time.Now(); ; pause(g.ctx, g.conf.Timing.HeartbeatInterval) {
 		status, err := askAddress(g.conf, address, askTime)
 		if errors.Is(err, client.ErrCluster) || err == nil && status.Server != m.ID {
-			return no("does not run", ": %v", wrongServer(m.ID, address, status, err))
+			return no("is not running", ": %v", wrongServer(m.ID, address, status, err))
 		}
 		if err != nil {
 			return no("does not answer", " at %s: %v", address, err)
@@ -164,7 +165,7 @@ func (g *groupCall) level(at *atLeader, m raft.Member) (one readyMember, why *no
 		case status.Stopping:
 			return no("is stopping, but still answers", "")
 		case status.Store != m.Store:
-			return no("runs on the wrong store", ": %s, but the member has %s; check its data directory", status.Store, m.Store)
+			return no("runs on the wrong store", ": %s, but the membership lists %s; check its data directory", status.Store, m.Store)
 		case !there || !group.Born:
 			return no("has not joined the cluster yet", "")
 		case group.Fenced != "":

@@ -87,7 +87,7 @@ func namedChanges(words []string) (list []namedChange, err error) {
 		list = append(list, n)
 	}
 	if len(list) == 0 {
-		return nil, errors.New("name at least one server")
+		return nil, errors.New("specify at least one server")
 	}
 	return list, nil
 }
@@ -112,7 +112,7 @@ func (f *memberFlags) fit(named []namedChange) error {
 		case len(newcomers) == 0:
 			return fmt.Errorf("%s applies only to a server that is added or replaced", flag.name)
 		default:
-			return fmt.Errorf("%s applies to one server, but you named %d; write ID@HOST:PORT for each, or add one server at a time",
+			return fmt.Errorf("%s applies to one server, but you specified %d; write ID@HOST:PORT for each, or add one server at a time",
 				flag.name, len(newcomers))
 		}
 	}
@@ -220,7 +220,7 @@ func (g *groupCall) moves(n namedChange) error {
 	own, known := at.Membership.Member(n.id)
 	for _, m := range at.Membership.Members() {
 		if m.Address == n.address && m.ID != n.id {
-			return fmt.Errorf("%s is already the address of server %d; give server %d another one", n.address, m.ID, n.id)
+			return fmt.Errorf("%s is already the address of server %d; give server %d a different address", n.address, m.ID, n.id)
 		}
 	}
 	if g.f.force || !known || own.Address == n.address { // what is so already, or no member, the leader says
@@ -229,7 +229,7 @@ func (g *groupCall) moves(n namedChange) error {
 	in, _ := g.conf.Member(n.id) // who is not in the file has no port for clients in it
 	status, err := g.there(n.id, n.address, in.ClientAddress, "use --force if the server cannot be reached from here")
 	if err == nil && status.Store != own.Store {
-		err = fmt.Errorf("server %d at %s runs on store %s, but the member has store %s; correct the address, "+
+		err = fmt.Errorf("server %d at %s runs on store %s, but the membership lists store %s; correct the address, "+
 			"or use `oarlock member replace` if the server has lost its disk", n.id, n.address, status.Store, own.Store)
 	}
 	return err

@@ -21,10 +21,12 @@ func newNode() *cobra.Command {
 	c := onConfig(&cobra.Command{
 		Use:   "node [CONFIG] ID",
 		Short: "Run one server of the key-value store",
-		Long: "Runs server ID of the key-value store until SIGINT or SIGTERM. If you have an application of your own, run its\n" +
-			"program on every server instead.\n\n" +
-			"On SIGHUP, the server checks its TLS files at once. It also uses renewed files without a signal.\n\n" +
-			"Exit status 3: the store or the state machine failed; read the log before you restart the server.\n" +
+		Long: "Runs server ID of the key-value store until SIGINT or SIGTERM. To replicate your own state machine, run\n" +
+			"your application on every server instead of this command.\n\n" +
+			"On SIGHUP, the server checks its TLS files immediately. Renewed files are also picked up without a\n" +
+			"signal.\n\n" +
+			"Exit status 3: the store or the state machine failed; read the server's log output before you restart\n" +
+			"the server.\n" +
 			"Exit status 64: the command line is wrong.\n" +
 			"Exit status 78: the configuration, a certificate or the data directory cannot be used.",
 	}, func(c *cobra.Command, path string, rest []string) error {
@@ -46,7 +48,7 @@ func newNode() *cobra.Command {
 		defer stop()
 		return runMembers(ctx, conf, []config.Member{m})
 	})
-	c.Flags().BoolVar(&format, "init", false, "format the data directory first; fails if it holds a store")
+	c.Flags().BoolVar(&format, "init", false, "format the data directory first; fails if it already contains a store")
 	return c
 }
 
@@ -77,7 +79,7 @@ func newCluster() *cobra.Command {
 		defer stop()
 		return runMembers(ctx, conf, conf.Members[:n])
 	})
-	c.Flags().BoolVar(&format, "init", false, "format the data directories first; fails if one holds a store")
+	c.Flags().BoolVar(&format, "init", false, "format the data directories first; fails if any already contains a store")
 	return c
 }
 

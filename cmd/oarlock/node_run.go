@@ -83,7 +83,7 @@ func (r *runningServer) run() error {
 				return withCode(exitStorage, fmt.Errorf("server %d stopped itself: %w", r.member.ID, err))
 			}
 		}
-		r.logger.Warn("opening the server again, to repair its store", config.ComponentKey, "server", "server", uint64(r.member.ID))
+		r.logger.Warn("reopening the server to repair its store", config.ComponentKey, "server", "server", uint64(r.member.ID))
 		r.mu.Lock()
 		r.now = nil
 		r.mu.Unlock()

@@ -59,7 +59,7 @@ func TestServerWhoseLogNobodyReadsWorksOnAndEnds(t *testing.T) {
 	c.write(c.connect(), kept, "key", 10, 0)
 	eventually(t, "the status says so", func() error {
 		notes, _ := c.notes()
-		if !strings.Contains(notes["1"], "nobody has read the log since") {
+		if !strings.Contains(notes["1"], "log output has been blocked since") {
 			return fmt.Errorf("it says %q", notes["1"])
 		}
 		return nil

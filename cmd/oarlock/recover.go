@@ -32,14 +32,15 @@ func newRecover() *cobra.Command {
 	var f recoverFlags
 	c := &cobra.Command{
 		Use:   "recover DATA_DIR... [--to FILE]",
-		Short: "Save what is left of a cluster that has lost its majority",
-		Long: "Reads the data directories of stopped servers and shows which server has the newest log. The command changes\n" +
-			"nothing in them. With --to, it writes all data of that server to a backup file, after you have\n" +
-			"confirmed that the old servers will never start again. Then make a new cluster from the file with\n" +
+		Short: "Recover the data of a cluster that has lost its majority",
+		Long: "Reads the data directories of stopped servers and shows which server has the newest log. The directories\n" +
+			"are not modified. With --to, the command writes all of that server's data to a backup file, after you\n" +
+			"have confirmed that the old servers will never start again. Then create a new cluster from the file with\n" +
 			"`oarlock init CONFIG --from-backup FILE`.\n\n" +
-			"Use this command only if a majority of the servers is permanently lost. Copy the data directories of all remaining\n" +
-			"servers to one machine, and name them all. The command reads a copy of each log, which it makes in\n" +
-			"--scratch. It writes no backup while a server of the cluster still answers.",
+			"Use this command only if a majority of the servers is permanently lost. Copy the data directories of all\n" +
+			"remaining servers to one machine, and pass them all as arguments. The command copies each log to\n" +
+			"--scratch and reads the copy. It refuses to write a backup while any server of the cluster still\n" +
+			"responds.",
 		Args: func(c *cobra.Command, given []string) error {
 			if len(given) == 0 {
 				return args("DATA_DIR")(c, given)
@@ -52,8 +53,8 @@ func newRecover() *cobra.Command {
 	c.Flags().StringVar(&f.scratch, "scratch", "",
 		"directory for copies of the logs (default: the directory of --to, or the temporary directory)")
 	c.Flags().Uint64Var(&f.use, "use",
-		0, "use the server with this id, even if another one has a newer log, or its own store has lost data")
-	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id, as confirmation; without it, the command asks for the id")
+		0, "recover from the server with this id, even if its log is not the newest or it has lost data")
+	c.Flags().StringVar(&f.confirm, "confirm", "", "confirm with the old cluster's id instead of being prompted for it")
 	return c
 }
 
@@ -84,7 +85,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	for _, s := range left {
 		if s.Cluster != left[0].Cluster {
-			return fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: name directories of one cluster",
+			return fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: all directories must belong to the same cluster",
 				left[0].Dir, left[0].Cluster, s.Dir, s.Cluster)
 		}
 	}
@@ -97,8 +98,8 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		return nil
 	}
 	if len(unreadable) > 0 && f.use == 0 {
-		return fmt.Errorf("nothing was written: %d of the directories cannot be read, and may hold acknowledged writes that "+
-			"server %d lacks; make them readable, or save that server's state anyway: --use %d",
+		return fmt.Errorf("nothing was written: %d of the directories cannot be read, and may contain acknowledged "+
+			"writes that server %d lacks; make them readable, or save that server's state anyway: --use %d",
 			len(unreadable), best.Server, best.Server)
 	}
 	if err := refuseLiveCluster(ctx, left); err != nil {
@@ -115,7 +116,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		return err
 	}
 	fmt.Printf("wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.to)
-	fmt.Printf("make a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.to)
+	fmt.Printf("create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.to)
 	return nil
 }
 
@@ -131,8 +132,8 @@ func refuseLiveCluster(ctx context.Context, left []*config.Stopped) error {
 		return nil
 	}
 	slices.Sort(running)
-	return fmt.Errorf("servers of the cluster are still running: %s; nothing was written. If the cluster has a leader, "+
-		"use `oarlock backup`. Otherwise stop these servers, and name their data directories too",
+	return fmt.Errorf("servers of the cluster are still running: %s; nothing was written. If the cluster has a "+
+		"leader, use `oarlock backup`. Otherwise stop these servers, and pass their data directories too",
 		strings.Join(slices.Compact(running), ", "))
 }
 

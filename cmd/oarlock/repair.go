@@ -13,12 +13,12 @@ func newRepair() *cobra.Command {
 	c := onConfig(&cobra.Command{
 		Use:   "repair [CONFIG] ID",
 		Short: "Replace the damaged store of a stopped server",
-		Long: "Gives server ID a new store if its store is damaged or has lost acknowledged data. Then start the server.\n" +
-			"It rejoins the cluster automatically, and the other servers send it the data.\n\n" +
-			"The command first asks the leader, and changes nothing if no leader answers: without a majority of other servers, the\n" +
-			"store may be needed for `oarlock recover`. It deletes nothing: the old store stays in the directory `damaged` of\n" +
-			"the data directory.\n\n" +
-			"With log.repair = true in CONFIG, servers do the same by themselves.",
+		Long: "Gives server ID a new store if its store is damaged or has lost acknowledged data. Start the server\n" +
+			"afterwards. It rejoins the cluster automatically, and the other servers send it the data.\n\n" +
+			"The command first asks the leader for permission, and changes nothing if no leader answers: if the other\n" +
+			"servers do not form a majority, `oarlock recover` may need the damaged store. Nothing is deleted. The\n" +
+			"old store is moved to the `damaged` subdirectory of the data directory.\n\n" +
+			"With log.repair = true in CONFIG, servers repair their stores automatically.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkTimes(c); err != nil {
 			return err
@@ -40,7 +40,7 @@ func newRepair() *cobra.Command {
 		}
 		fmt.Printf("moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))
 		fmt.Printf("start it: oarlock node %s %d\n", path, m.ID)
-		fmt.Println("if its state machine has storage of its own, empty that first")
+		fmt.Println("if the state machine has its own storage, clear that storage before you start the server")
 		return nil
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for the leader to allow the repair")

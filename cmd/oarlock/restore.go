@@ -22,7 +22,7 @@ type restoreFlags struct {
 }
 
 func (f *restoreFlags) add(c *cobra.Command) {
-	c.Flags().StringVar(&f.from, "from-backup", "", "make the first server of a new cluster from this backup file")
+	c.Flags().StringVar(&f.from, "from-backup", "", "create the first server of a new cluster from this backup file")
 	c.Flags().StringVar(&f.until, "until", "",
 		"with --from-backup: restore the state after this entry, or at this time (2026-01-31T14:05:00Z)")
 }
@@ -90,7 +90,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 		fmt.Printf("application: %s, version %s\n", info.Application, info.Version)
 	}
 	fmt.Printf("start it: oarlock node %s %d\n", path, m.ID)
-	fmt.Printf("then let the others join: oarlock join %s ID\n", path)
+	fmt.Printf("then, for each other server: oarlock join %s ID\n", path)
 	fmt.Println("never start a server of the old cluster again")
 	return nil
 }

@@ -30,13 +30,13 @@ func newRestore() *cobra.Command {
 	var f setBackFlags
 	c := &cobra.Command{
 		Use:   "restore [CONFIG] FILE",
-		Short: "Set a running cluster back to a backup",
+		Short: "Roll a running cluster back to a backup",
 		Long: "Replaces the state of the running cluster with the state of the backup in FILE. All writes that are not in the\n" +
 			"backup are lost: take a new backup first. The cluster keeps its id and its members, which must all be\n" +
 			"reachable. The command verifies FILE, and asks for the cluster's id before it changes anything.\n\n" +
 			"One server restores the backup first, as a test. If its state machine fails, that server stops, and the\n" +
 			"cluster keeps its state. In that case, restart the server.\n\n" +
-			"If the cluster does not run any more, make a new one: `oarlock init CONFIG --from-backup FILE`.",
+			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
 			path, file := configAndFile(a)
@@ -45,9 +45,10 @@ func newRestore() *cobra.Command {
 	}
 	c.Flags().StringVar(&f.until, "until", "", "restore the state after this entry, or at this time (2026-01-31T14:05:00Z)")
 	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")
-	c.Flags().StringVar(&f.confirm, "confirm", "", "the cluster's id, as confirmation; without it, the command asks for the id")
+	c.Flags().StringVar(&f.confirm, "confirm", "", "confirm with the cluster's id instead of being prompted for it")
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
-	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a copy of the state (default: the system's temporary one)")
+	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a copy of the state (default: the "+
+		"system's temporary directory)")
 	return c
 }
 
@@ -112,7 +113,7 @@ func machineFor(path string) (machine statemachine.StateMachine, err error) {
 // ask describes the set-back, and waits for the cluster's id.
 func (f *setBackFlags) ask(cluster raft.ClusterID, info backup.Info) error {
 	fmt.Printf("backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
-	fmt.Printf("each server needs %s of disk space for its log, and as much for a snapshot\n", inBytes(info.Snapshot.Size))
+	fmt.Printf("each server needs %s of disk space for its log, and the same amount for a snapshot\n", inBytes(info.Snapshot.Size))
 	fmt.Println("all writes that are not in this state will be lost")
 	given := f.confirm
 	if given == "" && f.options.DryRun {

@@ -22,9 +22,10 @@ func newStatus() *cobra.Command {
 	c := onConfig(&cobra.Command{
 		Use:   "status [CONFIG]",
 		Short: "Show the state of every server",
-		Long: "Asks every server in CONFIG for its state. An empty NOTE means that all is well. Otherwise NOTE says what is wrong,\n" +
-			"and what to do. No majority is needed.\n\n" +
-			"Without a leader, a second table shows how far the log of each server goes, and why it does not become leader.\n\n" +
+		Long: "Asks every server in CONFIG for its state. The NOTE column is empty for a healthy server; otherwise it\n" +
+			"describes the problem and what to do. The command works without a majority.\n\n" +
+			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +
+			"elected.\n\n" +
 			"Exit status 1: no server knows a leader, two servers report themselves as leader, or a server runs on a store that\n" +
 			"the others do not recognize.\n\n" + aboutStatusJSON,
 	}, func(c *cobra.Command, path string, _ []string) error {
@@ -85,7 +86,7 @@ func printStatus(conf *config.Config, timeout time.Duration, asJSON bool) error 
 		return fmt.Errorf("no server of %s knows a leader: writes and linearizable reads are unavailable", conf.Path())
 	}
 	if len(disputed) > 0 {
-		return fmt.Errorf("the servers of %s may have two histories: see their NOTE for what to do", conf.Path())
+		return fmt.Errorf("the servers of %s may have diverged into two histories: see the NOTE column for what to do", conf.Path())
 	}
 	return nil
 }

@@ -46,7 +46,7 @@ func TestStatusShowsASecondHistoryUnderOneName(t *testing.T) {
 		}
 		return nil
 	})
-	oarlock(t, "status", c.path).fails(t, exitFailed, "the servers of "+c.path+" may have two histories", "NOTE")
+	oarlock(t, "status", c.path).fails(t, exitFailed, "the servers of "+c.path+" may have diverged into two histories", "NOTE")
 	c.nodes[1].kill()
 	notes, code := c.notes()
 	require.Zero(t, code)

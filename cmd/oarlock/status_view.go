@@ -12,21 +12,21 @@ import (
 
 // aboutStatusJSON describes statusView.
 const aboutStatusJSON = "--json prints an object with the list \"servers\". Each server has:\n\n" +
-	"  id, address   as in CONFIG; address is the one for clients\n" +
+	"  id, address   as in CONFIG; address is the client address\n" +
 	"  error         why the server does not answer; empty if it does\n" +
 	"  store         the id of the store that the server runs on\n" +
-	"  stopping      true: the server was told to stop\n" +
+	"  stopping      true: the server is shutting down\n" +
 	"  version       the version of oarlock in the server's program; empty for old versions\n" +
-	"  groups        a list with one replicated log; a program of your own may have more\n\n" +
+	"  groups        the server's Raft groups: one, unless your application opens more\n\n" +
 	"Each group has:\n\n" +
 	"  group, role, term, leader, first, next, commit, applied\n" +
-	"                the columns of the table; leader is 0 if the server knows none\n" +
-	"  bootstrapped  false: the server waits for other initial members, or to be added\n" +
-	"  removed       true: the server is not a member any more\n" +
-	"  stopped       why the server's replica has stopped after a failure; empty if it runs\n" +
-	"  notes         the parts of NOTE, as text for people\n" +
-	"  last_term     the term of the last log entry, next - 1; absent if the log is empty\n" +
-	"  election      without a leader: who has voted for the server, or why it starts no election"
+	"                the columns of the table; leader is 0 if the server knows of no leader\n" +
+	"  bootstrapped  false: the server is waiting for other initial members, or to be added\n" +
+	"  removed       true: the server is no longer a member\n" +
+	"  stopped       why the server's replica has stopped after a failure; empty if it is running\n" +
+	"  notes         the messages in the NOTE column, as human-readable text\n" +
+	"  last_term     the term of the last log entry (index next - 1); absent if the log is empty\n" +
+	"  election      if there is no leader: which servers voted for this one, or why it does not start an election"
 
 // statusView is what `oarlock status` prints. Its JSON is a promise to scripts (docs/operations.md): names stay and
 // keep their meaning.

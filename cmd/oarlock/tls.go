@@ -20,7 +20,7 @@ func addTLSFlags(c *cobra.Command) {
 	f := c.PersistentFlags()
 	f.StringVar(&clientTLS.Certificate, "tls-certificate", "", "client certificate, for a cluster with TLS (PEM file)")
 	f.StringVar(&clientTLS.Key, "tls-key", "", "private key of --tls-certificate (PEM file)")
-	f.StringVar(&clientTLS.Authorities, "tls-authorities", "", "authorities that signed the servers' certificates (PEM file)")
+	f.StringVar(&clientTLS.Authorities, "tls-authorities", "", "certificate authorities that signed the servers' certificates (PEM file)")
 }
 
 // dialer returns how a client reaches the servers of conf: plain TCP, or TLS with the files of the flags.
@@ -30,8 +30,8 @@ func dialer(conf *config.Config) (func(context.Context, string) (net.Conn, error
 	case err != nil:
 		return nil, withCode(exitUsage, err)
 	case dial == nil && conf.TLS.Enabled():
-		return nil, withCode(exitUsage, fmt.Errorf("%s uses TLS: name a client's files with --tls-certificate, "+
-			"--tls-key and --tls-authorities", conf.Path()))
+		return nil, withCode(exitUsage, fmt.Errorf("%s uses TLS: specify the client's TLS files with "+
+			"--tls-certificate, --tls-key and --tls-authorities", conf.Path()))
 	case dial == nil:
 		return func(ctx context.Context, address string) (net.Conn, error) {
 			return new(net.Dialer).DialContext(ctx, "tcp", address)
@@ -72,8 +72,8 @@ func clientsCanConnect(conf *config.Config) error {
 	if !conf.TLS.Enabled() || slices.ContainsFunc(conf.Members, reachable) {
 		return nil
 	}
-	const text = "is missing: with [tls], it is the only address for clients; " +
-		"add client_address = \"HOST:PORT\" to each [[member]], with a separate port"
+	const text = "is missing: with [tls], clients can connect only to this address; add client_address = " +
+		"\"HOST:PORT\" to each [[member]], with a separate port"
 	return withCode(exitUsage, &config.Error{File: conf.Path(), Key: "member.client_address", Text: text})
 }
 

@@ -26,8 +26,8 @@ const (
 )
 
 var (
-	errFull = errors.New("the log is not read fast enough")
-	errExit = errors.New("the log's handler has ended its goroutine")
+	errFull = errors.New("the log output is not read fast enough")
+	errExit = errors.New("the log handler terminated its goroutine")
 )
 
 // Handler passes records on to another handler without waiting for it. Handlers that were derived from one another
@@ -222,7 +222,7 @@ func (q *Queue) notice() line {
 func write(l line) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			err = fmt.Errorf("the log's handler panicked: %v", r)
+			err = fmt.Errorf("the log handler panicked: %v", r)
 		}
 	}()
 	return l.to.Handle(l.ctx, l.record)
@@ -340,10 +340,12 @@ func (q *Queue) Trouble() error {
 	defer q.mu.Unlock()
 	switch {
 	case q.owed.lines > 0:
-		return fmt.Errorf("log lines are lost, %d since %s: %w: check what reads this server's log, or the disk that it is on",
+		return fmt.Errorf("log lines are lost, %d since %s: %w: check the process that reads this server's log "+
+			"output, or the disk that stores it",
 			q.owed.lines, q.owed.since.Format(time.RFC3339), q.owed.why)
 	case !q.began.IsZero() && time.Since(q.began) >= stuckMin:
-		return fmt.Errorf("nobody has read the log since %s (%d lines are queued): check what reads this server's log",
+		return fmt.Errorf("log output has been blocked since %s (%d lines are queued): check the process that reads "+
+			"this server's log output",
 			q.began.Format(time.RFC3339), len(q.lines)+1)
 	}
 	return nil

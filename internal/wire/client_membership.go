@@ -203,7 +203,7 @@ func (c *rpcCursor) change() (raft.MembershipChange, error) {
 	var m raft.MembershipChange
 	n := c.array()
 	if n > changesMax {
-		return m, fmt.Errorf("%w: %d changes at once; the maximum is %d", ErrMalformed, n, changesMax)
+		return m, fmt.Errorf("%w: too many changes in one request (%d); the maximum is %d", ErrMalformed, n, changesMax)
 	}
 	for range n {
 		if c.array() != 4 {

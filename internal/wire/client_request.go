@@ -194,7 +194,7 @@ func ParseClientRequest(raw []byte) (r ClientRequest, answerable bool, err error
 	}
 	method, ok := methodOf(name)
 	if !ok {
-		return r, true, fmt.Errorf("%w: no method %.40q in version %d", ErrMalformed, name, ClientVersion)
+		return r, true, fmt.Errorf("%w: no method %.40q in protocol version %d", ErrMalformed, name, ClientVersion)
 	}
 	r.Method = method
 	// Parameters that we do not know are refused and never skipped: their sender meant something by them.
@@ -278,7 +278,7 @@ func (r *ClientRequest) parseConsistency(c *rpcCursor) error {
 		return nil
 	}
 	if n := c.array(); !c.bad && n != consistencyParams {
-		return fmt.Errorf("%w: a consistency must have %d elements, not %d", ErrMalformed, consistencyParams, n)
+		return fmt.Errorf("%w: a consistency array must have %d elements, not %d", ErrMalformed, consistencyParams, n)
 	}
 	level, age := c.uint(), c.uint()
 	r.Consistency.MinIndex = raft.Index(c.uint())

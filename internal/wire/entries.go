@@ -197,7 +197,7 @@ func DecodeApplied(b []byte) (Applied, error) {
 	c := cursor{b: b}
 	c.array(8)
 	if v := c.uint(); c.why == "" && v != AppliedVersion {
-		return Applied{}, fmt.Errorf("%w: state record has version %d, but this version reads %d", ErrMalformed, v, AppliedVersion)
+		return Applied{}, fmt.Errorf("%w: state record has version %d, but this release reads version %d", ErrMalformed, v, AppliedVersion)
 	}
 	a := Applied{Index: c.uint(), Term: c.uint(), Time: c.natural(), Chain: c.uint(), MembershipIndex: c.uint()}
 	a.Membership = c.bin()

@@ -347,7 +347,7 @@ func decodeBlocks(body []byte, count int, m *raft.Message) error {
 			return fmt.Errorf("%w: message: %w", ErrMalformed, err)
 		}
 		if size > len(body)-raft.BlockHeaderSize {
-			return fmt.Errorf("%w: message: block at index %d is cut short", ErrMalformed, meta.First)
+			return fmt.Errorf("%w: message: block at index %d is truncated", ErrMalformed, meta.First)
 		}
 		end := raft.BlockHeaderSize + size
 		b, err := raft.ParseBlock(body[:end:end])

@@ -61,7 +61,7 @@ func (h *hunt) run() error {
 	h.checkSound()
 	for _, s := range h.suspects {
 		if !s.failed && !s.done() {
-			h.errs = append(h.errs, fmt.Errorf("%s survives %d seeds: a hole in the simulator, or no bug", s.name, h.o.runs))
+			h.errs = append(h.errs, fmt.Errorf("%s survives %d seeds: either the simulator cannot detect it, or the patch is not a bug", s.name, h.o.runs))
 		}
 	}
 	return errors.Join(h.errs...)
@@ -178,7 +178,7 @@ func (h *hunt) checkSound() {
 			work = append(work, func() error {
 				f, err := seek(binary, h.b.root, h.start(k)+from, h.start(k)+min(from+piece, most), h.tick)
 				if err == nil && f != nil {
-					err = fmt.Errorf("without any bug seed %d breaks check %d, %s: %s", f.Seed, f.Check, f.Name, f.Text)
+					err = fmt.Errorf("with no bug injected, seed %d fails check %d, %s: %s", f.Seed, f.Check, f.Name, f.Text)
 				}
 				return err
 			})

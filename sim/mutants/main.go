@@ -52,7 +52,7 @@ func main() {
 
 func run(o options) error {
 	if o.runs < 1 || o.runs > startGap || o.starts < 1 || o.workers < 1 {
-		return fmt.Errorf("-runs must be from 1 to %d, -starts and -workers at least 1", startGap)
+		return fmt.Errorf("-runs must be from 1 to %d, and -starts and -workers must be at least 1", startGap)
 	}
 	root, err := moduleRoot(o.goTool)
 	if err != nil {
@@ -64,7 +64,7 @@ func run(o options) error {
 	}
 	bugs = slices.DeleteFunc(bugs, func(b bug) bool { return !chosen(o.only, b.name) })
 	if len(bugs) == 0 {
-		return fmt.Errorf("no bug of %s matches %q", bugsDir, o.only)
+		return fmt.Errorf("no bug in %s matches %q", bugsDir, o.only)
 	}
 	dir := filepath.Join(root, buildDir)
 	if err := os.RemoveAll(dir); err != nil {
@@ -103,7 +103,7 @@ func moduleRoot(tool string) (string, error) {
 	}
 	file := strings.TrimSpace(string(out))
 	if filepath.Base(file) != "go.mod" {
-		return "", errors.New("this is not a directory of the module")
+		return "", errors.New("the current directory is not inside the Go module")
 	}
 	return filepath.Dir(file), nil
 }

@@ -44,7 +44,7 @@ func readBugs(dir string) ([]bug, error) {
 		bugs = append(bugs, b)
 	}
 	if len(bugs) == 0 {
-		return nil, fmt.Errorf("%s holds no bugs", dir)
+		return nil, fmt.Errorf("%s contains no bug patches", dir)
 	}
 	return bugs, nil
 }
@@ -70,7 +70,7 @@ func parseBug(name, text string) (bug, error) {
 		}
 	}
 	if b.title == "" || b.source == "" || rest == "" {
-		return b, fmt.Errorf("it needs a sentence, a line %q and an edit", sourceMark)
+		return b, fmt.Errorf("a patch needs a title sentence, a %q line and an edit", sourceMark)
 	}
 	file, inEdit := "", false
 	for line := range strings.Lines(fileMark + rest) {

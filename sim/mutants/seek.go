@@ -60,7 +60,7 @@ func seek(binary, root string, from, to uint64, seed func()) (*find, error) {
 			ended = true
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%s says %q: %w", binary, lines.Text(), err)
+			return nil, fmt.Errorf("%s printed the unexpected line %q: %w", binary, lines.Text(), err)
 		}
 	}
 	late.Stop()
@@ -71,7 +71,7 @@ func seek(binary, root string, from, to uint64, seed func()) (*find, error) {
 	case hangs:
 		return &find{Seed: at, Name: "the run does not end", Text: fmt.Sprintf("within %v", seedTimeout)}, nil
 	case err != nil || !ended:
-		return nil, fmt.Errorf("%s ended at seed %d: %w", binary, at, err)
+		return nil, fmt.Errorf("%s exited unexpectedly at seed %d: %w", binary, at, err)
 	}
 	return nil, nil
 }

@@ -76,7 +76,7 @@ def test_a_restore_leaves_out_the_entries_after_an_index(history):
 def test_a_restore_takes_only_a_time_that_the_backup_contains(history):
     config, path, info, _, time = history
     for limit, text in (
-        (datetime(2001, 2, 3, 6, tzinfo=timezone(timedelta(hours=2))), "not the state at 2001-02-03T04:00:00Z"),
+        (datetime(2001, 2, 3, 6, tzinfo=timezone(timedelta(hours=2))), "does not include 2001-02-03T04:00:00Z"),
         (datetime.fromtimestamp(0, timezone.utc), "no backup contains"),
         (datetime.now(), "time zone"),
     ):
