@@ -16,30 +16,34 @@ const documentation = "../docs/configuration.md"
 
 var tableDocs = map[string]string{
 	"cluster": "",
-	"timing": "Set the election timeout well above the network's round trip plus the slowest usual sync of a disk, and the heartbeat\n" +
-		"interval to a fifth of it.",
+	"timing": "Set the election timeout well above the sum of the network round-trip time and the slowest disk sync that you normally\n" +
+		"see. Set the heartbeat interval to a fifth of the election timeout.",
 	"log":     "",
 	"logging": "",
-	"metrics": "A server opens this port in addition to the others. If it is taken, the server runs without it, says so in its status, and\n" +
-		"tries again. **Everybody who reaches it can read the addresses, errors and figures of the cluster,** but not its data.",
+	"metrics": "Monitoring uses a separate port. If that port is already in use, the server runs without it, reports the problem in its\n" +
+		"status, and keeps retrying. **Anyone who can connect to the port can read the cluster's addresses, errors and metrics,**\n" +
+		"but not its data.",
 	"snapshots": "",
-	"limits": "**Changes here have no effect on an existing cluster.** All servers must apply the same limits, so the initial member with\n" +
-		"the lowest id sets them when the cluster is bootstrapped.",
-	"sizes": "If one of these queues is full, the server refuses new requests as *busy*; it drops nothing that it has accepted. A command\n" +
-		"must fit into a block, a block into a frame, a frame into `inflight_bytes_max`, and that into\n" +
-		"`uncommitted_bytes_max`.",
-	"tls": "Set all three keys or none. Without TLS, servers listen on the loopback only, unless `cluster.insecure = true`. With TLS,\n" +
-		"clients connect to `client_address` only, and `oarlock node` refuses a file in which no member has one.\n\n" +
-		"[A cluster with TLS](operations.md#a-cluster-with-tls) says what the certificates need, and how to make and renew them.",
-	"rights": "A client shows a certificate. These lists limit what it may do. **If all are empty, every client may do everything.**\n" +
-		"Otherwise a client that no list names can only connect. `\"*\"` stands for all clients.\n\n" +
-		"A name is compared as a whole with the certificate's alternative names (`DNS`, `URI`, `email`, `IP`). The common name\n" +
-		"counts only if the certificate has none of these. Servers' certificates may do everything.\n\n" +
+	"limits": "**Changing these settings has no effect on an existing cluster.** All servers must apply the same limits, so the values\n" +
+		"are fixed at bootstrap. They are taken from the initial member with the lowest id.",
+	"sizes": "These settings limit the sizes of messages and queues. When a queue is full, the server refuses new requests as *busy*;\n" +
+		"it never drops a request that it has accepted. Each of these limits must fit within the next: `command_bytes_max`,\n" +
+		"`block_bytes_max`, `frame_bytes_max`, `inflight_bytes_max`, `uncommitted_bytes_max`.",
+	"tls": "Set either all three keys or none. Without TLS, servers listen only on the loopback interface, unless\n" +
+		"`cluster.insecure = true`. With TLS, clients can connect only to a `client_address`, so `oarlock node` requires at least\n" +
+		"one member to have that setting.\n\n" +
+		"[A cluster with TLS](operations.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
+		"renew certificates.",
+	"rights": "These lists grant access to clients based on the names in their certificates. **If all lists are empty, every client has\n" +
+		"full access.** Otherwise, a client that is not listed can connect but do nothing else. `\"*\"` matches all clients.\n\n" +
+		"A listed name must match one of the certificate's subject alternative names (`DNS`, `URI`, `email`, `IP`) in full. The\n" +
+		"common name is used only if the certificate has no such names. Server certificates always have full access.\n\n" +
 		"```toml\n[rights]\nread = [\"dashboard\"]\nwrite = [\"shop.example\", \"spiffe://example/billing\"]\nadmin = [\"ops\"]\n```\n\n" +
 		"`openssl x509 -in FILE -noout -subject -ext subjectAltName` shows the names of a certificate.\n\n" +
-		"**Change the file of every server,** and restart the servers one by one: each uses its own file. Versions without\n" +
-		"`[rights]` refuse a file with names in it, so update all servers and clients first.",
-	"member": "One `[[member]]` for each server.",
+		"**Update the configuration file on every server,** because each server enforces the rights in its own copy. Then restart\n" +
+		"the servers one by one. Versions that do not support `[rights]` reject a file that lists any names here, so upgrade all\n" +
+		"servers and clients first.",
+	"member": "Add one `[[member]]` table for each server.",
 }
 
 // document writes docs/configuration.md from the table of keys.
@@ -51,11 +55,13 @@ One TOML file describes a cluster. ` + "`oarlock init`" + ` writes it, and every
 
 | Value | Notation |
 |---|---|
-| size | a whole number with a binary unit, ` + "`\"64 MiB\"`" + `; without a unit, bytes |
-| duration | a number with a unit, ` + "`\"300ms\"`" + ` |
+| size | an integer with a binary unit, such as ` + "`\"64 MiB\"`" + `; a number without a unit is in bytes |
+| duration | a number with a unit, such as ` + "`\"300ms\"`" + ` |
 
-An unknown key is an error that names the nearest known one. If two settings conflict, the error names both, with their
-values and lines. The environment variable ` + "`OARLOCK_LOG`" + ` sets [what is logged](operations.md#read-the-log).
+An unknown key causes an error that suggests the closest valid key. If two settings conflict, the error shows both,
+with their values and line numbers.
+
+The environment variable ` + "`OARLOCK_LOG`" + ` sets [what is logged](operations.md#read-the-log).
 
 This page is generated from the table of keys in package ` + "`config`" + `: ` + "`go test ./config -run Documentation -update`" + `.
 `)
