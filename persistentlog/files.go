@@ -36,9 +36,10 @@ type writing struct {
 	index raft.Index
 }
 
-// FilesOptions are the settings of Files. A zero field takes its default.
+// FilesOptions configures Files. Fields left at zero use their defaults.
 type FilesOptions struct {
-	// FS replaces the directory of OpenFiles, for tests. Default: the file system of the machine.
+	// FS, if set, is used instead of the directory passed to OpenFiles, for tests. Default: the operating system's file
+	// system.
 	FS FS
 	// PieceBytes is the number of snapshot bytes covered by each checksum. Default: 256 KiB. It affects only new
 	// snapshots.
@@ -50,10 +51,10 @@ type FilesOptions struct {
 	Logger *slog.Logger
 }
 
-// Validate returns an error that names the first invalid setting.
+// Validate returns an error that describes the first invalid setting.
 func (o FilesOptions) Validate() error {
 	if o.PieceBytes != 0 && (o.PieceBytes < pieceBytesMin || o.PieceBytes > pieceBytesMax) {
-		return fmt.Errorf("persistentlog: FilesOptions.PieceBytes is %d; use %d to %d", o.PieceBytes, pieceBytesMin, pieceBytesMax)
+		return fmt.Errorf("persistentlog: FilesOptions.PieceBytes is %d, must be between %d and %d", o.PieceBytes, pieceBytesMin, pieceBytesMax)
 	}
 	if o.SyncBytes < 0 {
 		return fmt.Errorf("persistentlog: FilesOptions.SyncBytes is %d, but must not be negative", o.SyncBytes)
@@ -64,8 +65,8 @@ func (o FilesOptions) Validate() error {
 // ErrNoSnapshot means that there is no such committed snapshot. It matches fs.ErrNotExist too.
 var ErrNoSnapshot = fmt.Errorf("persistentlog: no such snapshot: %w", fs.ErrNotExist)
 
-// OpenFiles opens a directory with snapshots, and creates it if necessary. It removes incomplete snapshots that a crash
-// has left. The error matches ErrInUse if the directory is already open, in this process or another one.
+// OpenFiles opens a snapshot directory, creating it if necessary, and removes incomplete snapshots left by a crash. The
+// error matches ErrInUse if this or another process already has the directory open.
 func OpenFiles(dir string, options FilesOptions) (*Files, error) {
 	if err := options.Validate(); err != nil {
 		return nil, err
@@ -162,7 +163,8 @@ func (f *Files) describe(s *stored, group raft.GroupID) (err error) {
 		return f.failed("read the header of", s.name, err)
 	}
 	if s.meta.Group != group || s.meta.Index != s.index {
-		return f.failed("read the header of", s.name, fmt.Errorf("%w: it contains group %d, index %d", ErrDamaged, s.meta.Group, s.meta.Index))
+		return f.failed("read the header of", s.name, fmt.Errorf("%w: the header specifies group %d, index %d, which "+
+			"does not match the file's path", ErrDamaged, s.meta.Group, s.meta.Index))
 	}
 	if s.suffix != suffixWhole {
 		return nil
@@ -203,7 +205,7 @@ func (f *Files) find(meta raft.SnapshotMeta) (stored, error) {
 	return stored{}, fmt.Errorf("%w: group %d, index %d, %d bytes", ErrNoSnapshot, meta.Group, meta.Index, meta.Size)
 }
 
-// List returns a group's committed snapshots, newest first. The error names snapshots that cannot be read.
+// List returns a group's committed snapshots, newest first. Unreadable snapshots are omitted and reported in the error.
 func (f *Files) List(group raft.GroupID) ([]raft.SnapshotMeta, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -228,7 +230,8 @@ func (f *Files) List(group raft.GroupID) ([]raft.SnapshotMeta, error) {
 	return metas, errors.Join(damaged...)
 }
 
-// Remove deletes a snapshot's files. An open file is deleted when it is closed. A file that is being written is kept.
+// Remove deletes a snapshot's files. If a file is open for reading, deletion is deferred until it is closed. A file
+// that is still being written is not deleted.
 func (f *Files) Remove(meta raft.SnapshotMeta) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
 )
 
-// FS is the part of a file system that Files needs. Tests and simulators can implement it. Names are relative to the
-// directory of the snapshots, and have the form "group" or "group/file". Files calls the methods from any goroutine.
+// FS is the set of file system operations that Files needs. Tests and simulators can implement it. Names are relative
+// to the snapshot directory and have the form "group" or "group/file". Files may call the methods from any goroutine.
 type FS interface {
 	// Mkdir creates a directory. If it exists, Mkdir does nothing. The directory is durable after SyncDir(".").
 	Mkdir(name string) error
@@ -24,11 +24,11 @@ type FS interface {
 	Create(name string) (File, error)
 	// Open opens a file for reading, and also for writing if write is true. It must not follow symbolic links.
 	Open(name string, write bool) (File, error)
-	// Rename renames a file within its directory. The new name is not in use.
+	// Rename renames a file within its directory. The caller guarantees that the new name does not exist.
 	Rename(from, to string) error
 	// Remove deletes a file that is not open.
 	Remove(name string) error
-	// SyncDir makes the names in a directory durable.
+	// SyncDir makes a directory's entries durable.
 	SyncDir(dir string) error
 	// Close closes the directory. Open files stay open.
 	Close() error
@@ -67,7 +67,7 @@ func openDisk(dir string, logger *slog.Logger) (FS, error) {
 	if changed, err := owndir.TakeBack(dir); err != nil {
 		logger.Warn("persistentlog: other users can write to the snapshots", "dir", dir, "error", err)
 	} else if changed {
-		logger.Info("persistentlog: removed the group's write permission for the snapshots", "dir", dir)
+		logger.Info("persistentlog: removed group write permission from the snapshot directory", "dir", dir)
 	}
 	lock, err := owndir.Acquire(dir)
 	if busy := new(owndir.InUseError); errors.As(err, &busy) {
@@ -129,7 +129,7 @@ func (d diskFS) Open(name string, write bool) (File, error) {
 	}
 	after, err := f.Stat()
 	if err == nil && !os.SameFile(before, after) {
-		err = fmt.Errorf("%s was replaced while it was opened", name)
+		err = fmt.Errorf("%s was replaced while it was being opened", name)
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())

@@ -60,7 +60,7 @@ func encodeHeader(meta raft.SnapshotMeta, l layout) ([]byte, error) {
 	h = wire.AppendSnapshotMeta(h, meta)
 	record := len(h) - headerFixed
 	if int64(len(h)) > l.header-checksumBytes || l.header > headerBytes {
-		return nil, fmt.Errorf("the description of %d bytes does not fit in a header of %d bytes (maximum header size: %d)", record, l.header, headerBytes)
+		return nil, fmt.Errorf("snapshot metadata of %d bytes does not fit in a header of %d bytes (maximum header size: %d)", record, l.header, headerBytes)
 	}
 	binary.BigEndian.PutUint32(h[8:], uint32(l.piece))
 	binary.BigEndian.PutUint32(h[12:], uint32(l.header))
@@ -68,7 +68,7 @@ func encodeHeader(meta raft.SnapshotMeta, l layout) ([]byte, error) {
 	h = h[:l.header-checksumBytes]
 	h = binary.BigEndian.AppendUint32(h, crc32.Checksum(h, castagnoli))
 	if _, err := wire.DecodeSnapshotMeta(h[headerFixed : headerFixed+record]); err != nil {
-		return nil, fmt.Errorf("the description could not be read back: %w", err)
+		return nil, fmt.Errorf("the encoded snapshot metadata cannot be decoded: %w", err)
 	}
 	return h, nil
 }
@@ -82,7 +82,7 @@ func readHeader(file File) (raft.SnapshotMeta, layout, error) {
 	}
 	fixed := make([]byte, headerFixed)
 	if size < headerFixed {
-		return raft.SnapshotMeta{}, layout{}, fmt.Errorf("%w: %d bytes are too few for a header", ErrDamaged, size)
+		return raft.SnapshotMeta{}, layout{}, fmt.Errorf("%w: the file is too short to contain a header (%d bytes)", ErrDamaged, size)
 	}
 	if err := readFull(file, fixed, 0); err != nil {
 		return raft.SnapshotMeta{}, layout{}, err

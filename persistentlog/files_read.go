@@ -16,7 +16,7 @@ func readFull(file File, b []byte, at int64) error {
 	case n == len(b):
 		return nil
 	case errors.Is(err, io.EOF):
-		return fmt.Errorf("%w: the file ends too early, at byte %d", ErrDamaged, at+int64(n))
+		return fmt.Errorf("%w: unexpected end of file at byte %d", ErrDamaged, at+int64(n))
 	default:
 		return err
 	}
@@ -109,7 +109,8 @@ func (r *fileReader) Close() error {
 // Open reads a committed snapshot from the given offset. The offset may equal the snapshot's size.
 func (f *Files) Open(meta raft.SnapshotMeta, offset int64) (io.ReadCloser, error) {
 	if offset < 0 || offset > meta.Size {
-		return nil, fmt.Errorf("persistentlog: snapshot of group %d at %d: cannot read at offset %d, it has only %d bytes", meta.Group, meta.Index, offset, meta.Size)
+		return nil, fmt.Errorf("persistentlog: snapshot of group %d at index %d: read offset %d is out of range (the "+
+			"snapshot has %d bytes)", meta.Group, meta.Index, offset, meta.Size)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()

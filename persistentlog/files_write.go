@@ -29,10 +29,11 @@ type fileWriter struct {
 	done     bool
 }
 
-// Create begins a snapshot or resumes a transfer.
+// Create starts writing a new snapshot, or resumes an interrupted transfer from another server. See Snapshots.Create.
 func (f *Files) Create(meta raft.SnapshotMeta) (SnapshotWriter, error) {
 	if meta.Group == 0 || meta.Index == 0 || meta.Size < 0 {
-		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at %d with %d bytes: group and index must not be 0, and the size must not be negative", meta.Group, meta.Index, meta.Size)
+		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at index %d with %d bytes: group and "+
+			"index must not be 0, and the size must not be negative", meta.Group, meta.Index, meta.Size)
 	}
 	w, err := f.begin(meta)
 	if err != nil {
@@ -55,15 +56,16 @@ func (f *Files) begin(meta raft.SnapshotMeta) (*fileWriter, error) {
 	defer f.mu.Unlock()
 	place := writing{meta.Group, meta.Index}
 	if f.active[place] {
-		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at %d: another writer is writing it: abort that writer first", meta.Group, meta.Index)
+		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at index %d: another writer is already "+
+			"open for this snapshot; abort that writer first", meta.Group, meta.Index)
 	}
 	dir := groupDir(meta.Group)
 	if err := f.fs.Mkdir(dir); err != nil {
-		return nil, f.failed("make the directory of", dir, err)
+		return nil, f.failed("create the directory for", dir, err)
 	}
 	// Also when it was there: nobody knows whether the run that made it came to sync it.
 	if err := f.fs.SyncDir("."); err != nil {
-		return nil, f.failed("sync the directory above", dir, err)
+		return nil, f.failed("sync the parent directory of", dir, err)
 	}
 	files, err := f.scan(meta.Group)
 	if err != nil {
@@ -191,7 +193,8 @@ func (w *fileWriter) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	if w.transfer && int64(len(p)) > w.meta.Size-w.written {
-		w.err = w.files.failed("write", w.name, fmt.Errorf("%w: received %d bytes at offset %d, but the stream ends at %d", ErrDamaged, len(p), w.written, w.meta.Size))
+		w.err = w.files.failed("write", w.name, fmt.Errorf("%w: received %d bytes at offset %d, which exceeds the "+
+			"snapshot size of %d bytes", ErrDamaged, len(p), w.written, w.meta.Size))
 		return 0, w.err
 	}
 	n := 0

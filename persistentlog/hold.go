@@ -8,8 +8,9 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
 )
 
-// Hold locks the log or the snapshots in a directory, so that no server can open them. Use it to read the files of a
-// stopped server, and close the result to unlock them. The error matches ErrInUse if a server has the directory open.
+// Hold locks a log or snapshot directory so that no server can open it. Use Hold before reading the files of a stopped
+// server, and close the returned Closer to release the lock. The error matches ErrInUse if a server has the directory
+// open.
 func Hold(dir string) (io.Closer, error) {
 	lock, err := owndir.Acquire(dir)
 	if busy := new(owndir.InUseError); errors.As(err, &busy) {

@@ -1,9 +1,9 @@
-// Package persistentlog defines how a server stores its log. Package seglog is the default implementation.
-// Package pebblelog stores the log in Pebble, and memlog in memory, for tests. If you write your own, check it with
-// package logtest.
+// Package persistentlog defines how a server stores its log. Package seglog is the default implementation. Package
+// pebblelog stores the log in Pebble, and package memlog keeps it in memory for tests. If you write your own
+// implementation, test it with package logtest.
 //
-// A server has one PersistentLog for all its groups, so that they share syncs. It keeps snapshots in separate files:
-// Files in this package stores them for every log.
+// All groups on a server share one PersistentLog, so a single sync can cover writes from many groups. Snapshots are
+// stored separately by Files, which works with every log implementation.
 package persistentlog
 
 import (
@@ -14,18 +14,20 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// PersistentLog stores the logs of all groups of one server. It does not interpret the entries in the blocks.
+// PersistentLog stores the logs of all groups on one server. It stores entries in blocks (encoded runs of consecutive
+// entries) and does not interpret them.
 //
-// Goroutines: Save is called by one goroutine at a time. Load, Blocks and Compact are called by other goroutines, at
-// the same time as Save and each other. Destroy is never called at the same time as another method for the same group.
-// Close is called once, after all other calls have returned.
+// Concurrency: calls to Save never overlap. Load, Blocks and Compact are called from other goroutines, concurrently
+// with Save and with each other. Destroy never overlaps with another call for the same group. Close is called once,
+// after all other calls have returned.
 //
-// Bytes: nobody ever changes the bytes of a block. The log may keep the blocks that Save receives. The caller may keep
-// the blocks that Blocks and Load return, so the log must not reuse their memory.
+// Memory: the bytes of a block are immutable. The log may retain the blocks passed to Save. The caller may retain the
+// blocks returned by Blocks and Load, so the log must not reuse their memory.
 //
-// Errors: after an error of Save, Destroy or Compact, or an error that matches ErrDamaged, the server stops all
-// replicas on this log, and calls only Close. It never repeats a failed Save: after a failed fsync, a successful one
-// proves nothing (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
+// Errors: if Save, Destroy or Compact fails, or any error matches ErrDamaged, the server stops all replicas that use
+// this log and then calls only Close. The server never retries a failed Save, because once an fsync has failed, a later
+// successful fsync does not prove that the data was written (Rebello et al., "Can Applications Recover from fsync
+// Failures?", ATC 2020).
 type PersistentLog interface {
 	// Identity returns the ids with which the store was formatted.
 	Identity() (Identity, error)
@@ -36,68 +38,73 @@ type PersistentLog interface {
 	// Load returns the durable state of a group. For a group that was never saved, First and Next are 1, everything else
 	// is zero, and there is no error.
 	//
-	// If data from a completed Save is missing or damaged, Load must report the loss: it returns an error that
-	// matches ErrDamaged, or, if only the end of the log is missing, sets State.Hard.Lost. It drops the incomplete data of
-	// a Save that was interrupted.
+	// If data from a completed Save is missing or damaged, Load must report the loss, either by returning an error that
+	// matches ErrDamaged or, if only the end of the log is missing, by setting State.Hard.Lost. Incomplete data from an
+	// interrupted Save is discarded.
 	Load(group raft.GroupID) (State, error)
 
-	// Save stores all updates with one sync. When it returns nil, they are durable. After a crash, Load must see each
-	// update either completely or not at all. A group may have several updates in one call: apply them in their order.
+	// Save stores all updates with one sync. When it returns nil, the updates are durable. After a crash, Load must see
+	// each update either completely or not at all. One call may contain several updates for the same group; they must
+	// be applied in order.
 	Save(updates []Update) error
 
-	// Blocks returns blocks with the entries from index from to index to - 1, in order and without gaps. The first block
-	// begins exactly at from, and the last one does not go past to (see Block.Clip). Blocks stops once the total size
-	// reaches maxBytes, and returns at least one block. If to is past the end of the log, it stops at the end.
+	// Blocks returns blocks that contain the entries in the range [from, to), in order and without gaps. The first
+	// block must begin exactly at the start of the range, and the last block must not extend past its end (see
+	// Block.Clip). Blocks stops early when the total size reaches maxBytes or the log ends, but returns at least one
+	// block.
 	//
-	// All blocks are from the same state of the log, even if Save changes it meanwhile: each block's chain hash continues
-	// that of the one before.
+	// The result must be a consistent view of the log, even during a concurrent Save: each block's chain hash must
+	// continue from the previous block.
 	//
-	// The error matches ErrCompacted if from is before the first entry of the log, ErrUnavailable if from is past the last
-	// one or the range is empty, and ErrDamaged if the stored data is damaged.
+	// The error matches ErrCompacted if the range starts before the first log entry, ErrUnavailable if the range is
+	// empty or starts after the last entry, and ErrDamaged if the stored data is damaged.
 	Blocks(group raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error)
 
-	// Compact removes the entries of a group up to and including through. It need not be durable when Compact returns, and
-	// the log may keep some of these entries if Load and Blocks both see them. Before the call, the server has already
-	// saved a snapshot pointer whose index is at least through. If the entries are already removed, Compact does
-	// nothing.
+	// Compact removes a group's entries up to and including the given index. The removal need not be durable when
+	// Compact returns. The log may keep some of these entries, provided that both Load and Blocks report them. The
+	// server calls Compact only after saving a pointer to a snapshot that covers the entries. If the entries were
+	// already removed, Compact does nothing.
 	Compact(group raft.GroupID, through raft.Index) error
 
 	// Destroy removes all data of a group durably. If there is no such group, it does nothing.
 	Destroy(group raft.GroupID) error
 
-	// Close closes the log. What Save stored stays durable.
+	// Close closes the log. Saved data remains durable.
 	Close() error
 }
 
-// Identity has the ids of a store, which never change: those of its cluster, its server and the store itself.
+// Identity identifies a store by its cluster id, server id and store id. It never changes.
 type Identity struct {
 	Cluster raft.ClusterID
 	Server  raft.ServerID
 	Store   raft.StoreID
 }
 
-// Update is one atomic change of a group. A field that is nil, empty or zero changes nothing.
+// Update is one atomic change to a group's state. Fields that are nil, empty or zero are ignored.
 //
-// Save must refuse an update that breaks one of these rules with ErrBadUpdate, before it writes any update of that
-// call. Such an update is a bug in the caller. Validate checks the rules:
+// An update that violates one of the following rules is a bug in the caller. Save must reject it with ErrBadUpdate
+// before writing any update from the same call. Use Validate to check the rules:
 //
-//   - The term, the commit index and the index of the snapshot never decrease. There is one vote in a term.
-//   - Hard.Lost never becomes false again. A complete Birth never changes.
-//   - Blocks have no gaps, their terms never decrease, and they replace no entry that is committed or in the snapshot.
-//   - A snapshot that the server has taken itself ends in the log, with the term that the log has there.
+//   - The term, the commit index and the snapshot index never decrease. Once cast, a vote never changes within a term.
+//   - Hard.Lost is never cleared. A complete bootstrap record (Birth) never changes.
+//   - Blocks have no gaps, their terms never decrease, and they never overwrite an entry that is committed or covered
+//     by the snapshot.
+//   - The index and term of a snapshot taken by this server match an entry in the log.
 type Update struct {
 	Group raft.GroupID
-	// Hard replaces term and vote.
+	// Hard replaces the stored term and vote.
 	Hard *raft.HardState
-	// Birth replaces the record of the group's bootstrap.
+	// Birth replaces the group's bootstrap record.
 	Birth *raft.Birth
-	// Blocks continue the log, in order and without gaps. If the first one begins before the end of the log, it replaces
-	// all entries from there on. In a new log the first block begins at 1, after an installed snapshot at its index + 1.
+	// Blocks are appended to the log, in order and without gaps. If the first block begins before the end of the log,
+	// all existing entries from that index on are removed first. A new log starts at index 1. After a snapshot is
+	// installed, the log starts at the snapshot's index + 1.
 	Blocks []raft.Block
-	// Snapshot replaces the pointer to the newest snapshot. The snapshot's file is already durable.
+	// Snapshot replaces the snapshot pointer, which is the metadata of the newest snapshot. The snapshot file is
+	// already durable.
 	Snapshot *raft.SnapshotMeta
-	// Installed is true if Snapshot came from another server. In that case, remove the whole log of the group in the
-	// same atomic change. The log continues at Snapshot.Index + 1, with Blocks if there are any.
+	// Installed is true if Snapshot was received from another server. Save must then discard the group's entire log as
+	// part of the same atomic change. The log restarts at Snapshot.Index + 1, where Blocks, if any, are appended.
 	Installed bool
 	// Commit is an index that is known to be committed, or 0.
 	Commit raft.Index
@@ -105,34 +112,35 @@ type Update struct {
 
 // State is the durable state of a group, as Load returns it.
 type State struct {
-	// Birth is the last saved record of the group's bootstrap. It has no voters if there is none.
+	// Birth is the group's last saved bootstrap record. If none was saved, its list of voters is empty.
 	Birth raft.Birth
-	// Hard has the last saved term and vote. If the log itself detects that acknowledged saves are missing at its end,
-	// it sets Hard.Lost for every group, even a new one, at this start and all later ones. The server does not vote or
-	// acknowledge entries in such a group.
+	// Hard contains the last saved term and vote. If the log detects that acknowledged saves are missing from its end,
+	// it sets Hard.Lost for every group, including new groups, and keeps doing so after every restart. The server does
+	// not vote or acknowledge entries in a group that has Hard.Lost set.
 	Hard raft.HardState
-	// Commit is the last saved Update.Commit. An installed snapshot reduces it to the snapshot's index.
+	// Commit is the last saved Update.Commit. Installing a snapshot lowers it to the snapshot's index if it was higher.
 	Commit raft.Index
 	// First and Next are the bounds of the log: it holds the entries from First to Next - 1. Both are 1 for a new
 	// group, and Snapshot.Index + 1 after an installed snapshot.
 	First, Next raft.Index
-	// Trail has the terms of the entries from First to Next - 1. Its first run begins at First.
+	// Trail lists the terms of the entries from First to Next - 1, as runs of entries with the same term. The first run
+	// begins at First.
 	Trail []raft.TermRun
-	// Memberships are the blocks of the log with a membership, in order.
+	// Memberships lists the log's membership blocks, in index order.
 	Memberships []raft.Block
-	// Snapshot is the last saved pointer.
+	// Snapshot is the last saved Update.Snapshot.
 	Snapshot raft.SnapshotMeta
-	// Time is the cluster time of the last block, and Chain the chain hash after its last entry. If the log is empty, both
-	// are those of the snapshot.
+	// Time is the cluster time of the last block, and Chain is the chain hash after the last entry. If the log is
+	// empty, both are taken from the snapshot.
 	Time  int64
 	Chain uint64
 }
 
-// SaveBytesMax is the maximum size of all blocks in one call of Save, so that a log can build the call in memory. Only
-// a single block may be larger.
+// SaveBytesMax is the maximum total size of the blocks in one call to Save, so a log can safely buffer a whole call in
+// memory. The limit may be exceeded only by a call that contains a single block.
 const SaveBytesMax = 4 << 20
 
-// Errors of a PersistentLog. An implementation wraps them, names the affected path or group, and says what to do.
+// Errors returned by a PersistentLog. Implementations wrap them, adding the affected path or group and recovery advice.
 var (
 	// ErrDamaged means that data of a completed Save is missing or damaged.
 	ErrDamaged = errors.New("persistentlog: damaged")
@@ -159,44 +167,46 @@ var (
 	ErrBadUpdate = errors.New("persistentlog: update breaks the log's rules")
 )
 
-// Snapshots stores snapshots. Files implements it for every log. It is an interface so that a simulator can replace it.
-// All methods may be called from any goroutine.
+// Snapshots stores snapshots. Files is the implementation used with every log; the interface exists so that a simulator
+// can replace it. All methods may be called from any goroutine.
 type Snapshots interface {
-	// Create begins to write a snapshot. If meta.Size and meta.Checksum are zero, the server is taking the snapshot, and
-	// Commit determines both. Otherwise the snapshot comes from another server: Create continues an earlier transfer of
-	// the same snapshot (SnapshotMeta.Same) if there is one, and removes all other unfinished transfers of the group.
-	// There is one writer at a time for each group and index.
+	// Create starts writing a snapshot. Only one writer may be open at a time for a given group and index.
+	//
+	// If meta.Size and meta.Checksum are zero, this server is taking the snapshot, and Commit computes both values.
+	// Otherwise the snapshot is being transferred from another server. Create then resumes an earlier transfer of the
+	// same snapshot (see SnapshotMeta.Same), if any, and removes the group's other unfinished transfers.
 	Create(meta raft.SnapshotMeta) (SnapshotWriter, error)
 
-	// Open reads a committed snapshot from the given offset. The error matches ErrNoSnapshot if there is none. If the
-	// content is damaged, Read returns an error that matches ErrDamaged, at the latest with the last byte. A snapshot is
-	// not removed while it is open.
+	// Open returns a reader for a committed snapshot, starting at offset. The error matches ErrNoSnapshot if the
+	// snapshot does not exist. If the content is damaged, Read returns an error that matches ErrDamaged no later than
+	// when it reaches the last byte. A snapshot is never removed while it is open.
 	Open(meta raft.SnapshotMeta, offset int64) (io.ReadCloser, error)
 
 	// List returns the committed snapshots of a group, newest first. It checks their headers, but not their content. If a
 	// header is damaged, List leaves the snapshot out, and returns the others together with an error.
 	List(group raft.GroupID) ([]raft.SnapshotMeta, error)
 
-	// Remove deletes a committed snapshot, or an unfinished transfer of it. If the snapshot is open, it is deleted when it
-	// is closed. If there is none, Remove does nothing.
+	// Remove deletes a snapshot, whether it is committed or only partly transferred. If the snapshot is open, deletion
+	// is deferred until it is closed. If the snapshot does not exist, Remove does nothing.
 	Remove(meta raft.SnapshotMeta) error
 }
 
 // SnapshotWriter writes one snapshot. Use it on one goroutine at a time.
 type SnapshotWriter interface {
 	io.Writer
-	// Offset returns the number of bytes that are already written: a transfer continues there.
+	// Offset returns the number of bytes written so far. An interrupted transfer resumes at this offset.
 	Offset() int64
-	// Commit makes the snapshot durable, and returns its meta with Size and Checksum. If a transfer does not have the
-	// expected size and checksum, Commit deletes it, and returns an error that matches ErrDamaged.
+	// Commit makes the snapshot durable and returns its metadata with Size and Checksum filled in. If a transferred
+	// snapshot does not have the expected size and checksum, Commit deletes it and returns an error that matches
+	// ErrDamaged.
 	Commit() (raft.SnapshotMeta, error)
-	// Abort ends the writing without a snapshot. If keep is true, a transfer can continue later. Everything else is
-	// deleted.
+	// Abort stops writing without committing the snapshot. If keep is true and the snapshot is being transferred from
+	// another server, the partial data is kept so that the transfer can resume. Otherwise the data is deleted.
 	Abort(keep bool) error
 }
 
-// OpenBlock decodes a stored block and verifies its checksum. It is for implementations of a log. The block refers to
-// the bytes of record. The error matches ErrDamaged.
+// OpenBlock is a helper for log implementations that decodes a stored block and verifies its checksum. The block shares
+// memory with record. Any error matches ErrDamaged.
 func OpenBlock(record []byte) (raft.Block, error) {
 	b, err := raft.ParseBlock(record)
 	if err != nil {

@@ -2,22 +2,22 @@ package persistentlog
 
 import "errors"
 
-// Roomy is an optional interface of a PersistentLog whose disk can become full. With it, the servers refuse new
-// commands while a majority of them has no disk space, and accept them again later. Without it, a full disk makes Save
-// fail, and the server stops.
+// Roomy is an optional interface for a PersistentLog whose disk can fill up. If the log implements it, the cluster
+// rejects new commands while a majority of servers are out of disk space, and resumes when space is freed. Otherwise a
+// full disk makes Save fail, which stops the server.
 type Roomy interface {
-	// Room returns the Room of the log. The server calls it once, after it has opened the log.
+	// Room returns the log's disk space manager. The server calls it once, after opening the log.
 	Room() Room
 }
 
-// Room manages the disk space of a log, including a reserve: space that the log preallocates, and releases when a log
-// write or a snapshot needs room.
+// Room manages a log's disk space. This includes a reserve: space that the log preallocates and then releases when a
+// log write or a snapshot would not otherwise fit.
 //
-// Its methods may be called from any goroutine, may wait for the disk, and return before the log is closed.
+// The methods may be called from any goroutine and may block on disk I/O. All calls finish before the log is closed.
 type Room interface {
-	// Look returns how much space there is, and adapts the size of the reserve. besides is the number of bytes that the
-	// server may need for snapshots and for entries that it is receiving. An error means that the space is not known now.
-	// It does not stop the server.
+	// Look reports the available disk space and adjusts the size of the reserve. The besides argument is the number of
+	// additional bytes that the server may need for snapshots and incoming entries. An error means that the available
+	// space is currently unknown; it does not stop the server.
 	Look(besides int64) (RoomState, error)
 	// Spend is called before the server writes the given number of bytes to the log or to a snapshot. It releases part
 	// of the reserve if necessary. If the error matches ErrNoRoom, the server does not write the snapshot. Log writes
@@ -25,23 +25,23 @@ type Room interface {
 	Spend(bytes int64) error
 }
 
-// RoomAlarm is an optional interface of a Room that can report a full disk at once.
+// RoomAlarm is an optional interface for a Room that can report a full disk without waiting for the next call to Look.
 type RoomAlarm interface {
-	// Alarm returns a channel that receives a value when a write of the log has found the disk full and has used the
-	// reserve. The server then calls Look at once.
+	// Alarm returns a channel that receives a value when a log write hits a full disk and uses the reserve. The server
+	// then calls Look immediately.
 	Alarm() <-chan struct{}
 }
 
 // ErrNoRoom means that the remaining disk space is reserved for the log.
-var ErrNoRoom = errors.New("persistentlog: no room on the disk")
+var ErrNoRoom = errors.New("persistentlog: not enough disk space")
 
-// RoomState has the result of Room.Look. All sizes are in bytes.
+// RoomState is the result of Room.Look. All sizes are in bytes.
 type RoomState struct {
-	// Path is the directory of the log. Space must be freed on its file system.
+	// Path is the log directory. It tells the operator on which file system to free space.
 	Path string
-	// Free is the free space, without the reserve.
+	// Free is the free space, not counting the reserve.
 	Free int64
-	// Reserve is the current size of the reserve, ReserveMax its intended size.
+	// Reserve is the current size of the reserve, and ReserveMax is its target size.
 	Reserve, ReserveMax int64
 	// Full is true if there is no free space except the reserve. It becomes false only when free space is well above
 	// that level.

@@ -8,17 +8,17 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Spine keeps the small state of one group for an implementation of PersistentLog: the bounds of the log, the terms of
-// its entries, its memberships, and the records beside the log. It checks the rules of Update. The zero value is a
-// group that was never saved.
+// Spine is a helper for PersistentLog implementations. It tracks one group's metadata: the log bounds, entry terms and
+// memberships, and the records stored alongside the log, such as the term and vote. It also checks the rules documented
+// on Update. The zero value represents a group that was never saved.
 //
-// Methods that only read may be called at the same time. For all others, use a lock.
+// Read-only methods may be called concurrently. All other methods require external locking.
 type Spine struct {
 	state State // First of 0 stands for 1; Time and Chain stay zero: State fills them in from the last block
 }
 
-// NewSpine returns the Spine of a group that was loaded from the disk. It does not use Time and Chain of state. The
-// error matches ErrDamaged if the parts of state contradict each other.
+// NewSpine returns a Spine for a group state that was loaded from disk. It ignores state.Time and state.Chain. The
+// error matches ErrDamaged if state is inconsistent.
 func NewSpine(state State) (*Spine, error) {
 	if err := checkState(state); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
@@ -41,9 +41,9 @@ func checkState(s State) error {
 	case s.Commit >= s.Next:
 		return fmt.Errorf("entry %d is committed, but the last log index is %d", s.Commit, s.Next-1)
 	case (s.First < s.Next) != (len(s.Trail) > 0):
-		return fmt.Errorf("log from %d to %d cannot have %d runs of terms", s.First, s.Next, len(s.Trail))
+		return fmt.Errorf("the log from %d to %d has an invalid number of term runs: %d", s.First, s.Next, len(s.Trail))
 	case len(s.Trail) > 0 && s.Trail[0].First != s.First:
-		return fmt.Errorf("first log index is %d, but the terms begin at %d", s.First, s.Trail[0].First)
+		return fmt.Errorf("first log index is %d, but the recorded terms begin at index %d", s.First, s.Trail[0].First)
 	}
 	for i, run := range s.Trail {
 		if run.First >= s.Next || run.Term == 0 || i > 0 && (run.First <= s.Trail[i-1].First || run.Term <= s.Trail[i-1].Term) {
@@ -73,14 +73,14 @@ func (s *Spine) Commit() raft.Index { return s.state.Commit }
 // Hard returns the last saved term and vote.
 func (s *Spine) Hard() raft.HardState { return s.state.Hard }
 
-// Birth returns the record of the group's bootstrap. It has no voters if none was saved.
+// Birth returns the group's bootstrap record. If none was saved, its list of voters is empty.
 func (s *Spine) Birth() raft.Birth { return s.state.Birth }
 
-// Trail returns the terms of the entries in the log. It is valid until the next change of the Spine. Do not modify it.
+// Trail returns the terms of the log's entries. The slice is valid until the Spine changes, and must not be modified.
 func (s *Spine) Trail() []raft.TermRun { return s.state.Trail }
 
-// Memberships returns the blocks of the log with a membership. It is valid until the next change of the Spine. Do not
-// modify it.
+// Memberships returns the log's membership blocks. The slice is valid until the Spine changes, and must not be
+// modified.
 func (s *Spine) Memberships() []raft.Block { return s.state.Memberships }
 
 // TermAt returns the term of an entry in the log, or of the last entry in the snapshot. It returns 0 for all other
@@ -97,8 +97,8 @@ func (s *Spine) TermAt(index raft.Index) raft.Term {
 	return 0
 }
 
-// State returns the result of PersistentLog.Load. last is the last block of the log (see Block.Clip). It is not used if
-// the log is empty.
+// State builds the value that PersistentLog.Load should return. Pass the log's final block as last (see Block.Clip);
+// the argument is ignored if the log is empty.
 func (s *Spine) State(last raft.Block) State {
 	state := s.state
 	state.First, state.Next = s.First(), s.Next()
@@ -120,7 +120,7 @@ func (s *Spine) Clone() *Spine {
 	return &c
 }
 
-// Apply carries out an update that has passed Validate.
+// Apply applies an update, which must have passed Validate.
 func (s *Spine) Apply(u Update) {
 	s.prepare()
 	if u.Hard != nil {
@@ -148,9 +148,9 @@ func (s *Spine) Apply(u Update) {
 	}
 }
 
-// Compact removes the entries up to and including through, as PersistentLog.Compact does. If the log keeps some of
-// these entries, pass a smaller index. The error matches ErrBadUpdate if the snapshot does not contain all removed
-// entries.
+// Compact removes the entries up to and including the given index, like PersistentLog.Compact. An implementation that
+// keeps some of the entries should pass the last index that it actually removes. The error matches ErrBadUpdate if the
+// snapshot does not cover all removed entries.
 func (s *Spine) Compact(through raft.Index) error {
 	s.prepare()
 	if through < s.state.First {

@@ -6,10 +6,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Validate checks all updates of one Save. Call it before you write anything, so that a refused Save changes nothing.
-// Each update is checked against the state after the earlier updates of its group. The function spine returns a group's
-// Spine, or nil for a group that was never saved; Validate does not change it. The error matches ErrBadUpdate and names
-// the group and the rule.
+// Validate checks all updates passed to one Save. Call it before writing anything, so that a rejected Save has no
+// effect. Each update is checked against the state produced by the preceding updates for its group.
+//
+// The spine callback must return the group's Spine, or nil if the group was never saved. Validate does not modify the
+// Spine. The error matches ErrBadUpdate and identifies the group and the violated rule.
 func Validate(updates []Update, spine func(raft.GroupID) *Spine) error {
 	if len(updates) == 1 {
 		return validateOne(spine(updates[0].Group), updates[0])
@@ -51,10 +52,11 @@ func validateOne(s *Spine, u Update) error {
 	return s.Validate(u)
 }
 
-// Validate returns an error that matches ErrBadUpdate and names the first rule of Update that u breaks.
+// Validate checks u against the rules documented on Update. The error matches ErrBadUpdate and describes the first
+// violation.
 func (s *Spine) Validate(u Update) error {
 	if u.Group == 0 {
-		return badUpdate(u, "the group id is 0")
+		return badUpdate(u, "the group id must not be 0")
 	}
 	if err := s.validateRecords(u); err != nil {
 		return err
@@ -89,7 +91,7 @@ func (s *Spine) validateRecords(u Update) error {
 		case h.Term < old.Term:
 			return badUpdate(u, "the term decreases from %d to %d", old.Term, h.Term)
 		case old.Lost && !h.Lost:
-			return badUpdate(u, "Hard.Lost becomes false again")
+			return badUpdate(u, "Hard.Lost must not be cleared once it is set")
 		case h.Term == old.Term && old.Vote != 0 && h.Vote != old.Vote:
 			return badUpdate(u, "the vote of term %d changes from server %d to %d", h.Term, old.Vote, h.Vote)
 		case h.Term == old.Term && old.Vote != 0 && h.VoteStore != old.VoteStore:
@@ -99,11 +101,11 @@ func (s *Spine) validateRecords(u Update) error {
 	if b, old := u.Birth, s.state.Birth; b != nil {
 		switch {
 		case len(b.Membership.Voters) == 0:
-			return badUpdate(u, "Birth has no voters")
+			return badUpdate(u, "the bootstrap record (Birth) has no voters")
 		case len(old.Membership.Voters) > 0 && !old.Same(*b):
-			return badUpdate(u, "a second Birth differs from the first")
+			return badUpdate(u, "the bootstrap record (Birth) differs from the one already saved")
 		case old.Complete && !b.Complete:
-			return badUpdate(u, "a complete Birth becomes incomplete")
+			return badUpdate(u, "a complete bootstrap record (Birth) must not become incomplete")
 		}
 	}
 	return nil
@@ -127,10 +129,10 @@ func (s *Spine) validateBlocks(u Update, first, next raft.Index) (raft.Index, er
 	} else {
 		before = s.TermAt(from - 1)
 		if from <= s.state.Commit {
-			return 0, badUpdate(u, "blocks replace entries from %d, but %d is committed", from, s.state.Commit)
+			return 0, badUpdate(u, "blocks replace entries from %d, but entry %d is committed", from, s.state.Commit)
 		}
 		if from <= s.state.Snapshot.Index {
-			return 0, badUpdate(u, "blocks replace entries from %d, but the snapshot contains %d", from, s.state.Snapshot.Index)
+			return 0, badUpdate(u, "blocks replace entries from %d, but the snapshot covers entries through %d", from, s.state.Snapshot.Index)
 		}
 	}
 	for i, b := range u.Blocks {
@@ -140,9 +142,9 @@ func (s *Spine) validateBlocks(u Update, first, next raft.Index) (raft.Index, er
 		case b.Group() != u.Group:
 			return 0, badUpdate(u, "the block at %d belongs to group %d", b.First(), b.Group())
 		case i > 0 && b.First() != u.Blocks[i-1].Next():
-			return 0, badUpdate(u, "the block at %d does not continue the one before, which ends before %d", b.First(), u.Blocks[i-1].Next())
+			return 0, badUpdate(u, "the block at %d is not contiguous with the previous block, which ends before %d", b.First(), u.Blocks[i-1].Next())
 		case b.Term() < before:
-			return 0, badUpdate(u, "the block at %d has term %d after term %d", b.First(), b.Term(), before)
+			return 0, badUpdate(u, "the block at %d has term %d, which is lower than the preceding term %d", b.First(), b.Term(), before)
 		}
 		before = b.Term()
 	}

@@ -63,7 +63,7 @@ func TestChangeThatIsGivenUpSaysWhyTheNewcomerIsNotHeardOf(t *testing.T) {
 		}
 		require.Contains(t, add(4, raft.StoreID{9}, 4), fmt.Sprintf("this is server 4 with store %s, but store %s was expected", raft.StoreID{4}, raft.StoreID{9}))
 		require.Contains(t, add(9, raft.StoreID{4}, 4), "this is server 4, not server 9")
-		require.Contains(t, add(7, raft.StoreID{7}, 7), "connection refused: server 7 does not listen")
+		require.Contains(t, add(7, raft.StoreID{7}, 7), "connection refused: server 7 is not listening")
 
 		// A founder that was formatted as one, and not as one that joins.
 		fresh.crash(1)

@@ -2,17 +2,18 @@ package statemachine
 
 import "errors"
 
-// BoundedResults is an optional interface for machines with a BatchApplier whose results are short, such as counters
-// and ids. It makes batches larger for clients that send many commands without waiting for results.
+// BoundedResults is an optional interface for a BatchApplier whose results are short, such as counters or ids. It
+// allows larger batches for clients that send many commands without waiting for the results.
 //
-// A server must know how many bytes of results a session holds before executing the session's next command. Without
-// BoundedResults it must expect long results, so each batch contains only a few commands of such a client.
+// Before executing a session's next command, the server must know how many bytes of results are stored for that
+// session. Without BoundedResults, the server must assume that results are long, so it can put only a few commands from
+// each session in a batch.
 type BoundedResults interface {
 	// ResultBytesMax returns the maximum length of a result, including results of earlier versions of the machine. It
 	// must always return the same number. A longer result stops the replica with ErrResultTooLong.
 	ResultBytesMax() int
 }
 
-// ErrResultTooLong means that a replica stopped because a result exceeded ResultBytesMax. Correct
-// that number, or remove the method, and start the server again.
+// ErrResultTooLong means that a replica stopped because a result exceeded ResultBytesMax. Increase the value that
+// ResultBytesMax returns, or remove the method, and restart the server.
 var ErrResultTooLong = errors.New("statemachine: a result is longer than ResultBytesMax")

@@ -1,9 +1,9 @@
 // Package statemachine defines the interface between oarlock and an application: four methods, and optional interfaces
 // for special needs.
 //
-// All servers execute the same commands in the same order, and must get the same state and the same results. So the
-// state must depend only on the commands: use no clock except Entry.Time, no random numbers, no iteration order of a
-// map, and no I/O that could give a different result on another server. Package smtest checks that.
+// A state machine must be deterministic: all servers execute the same commands in the same order, and must arrive at
+// the same state and results. Do not depend on any clock other than Entry.Time, on random numbers, on map iteration
+// order, or on I/O whose outcome could differ between servers. Package smtest tests for determinism.
 package statemachine
 
 import (
@@ -11,59 +11,65 @@ import (
 	"io"
 )
 
-// StateMachine is the application. A new one is empty in each process run; the server restores its state.
+// StateMachine is the application that the cluster replicates. Each time the process starts, the state machine begins
+// empty and the server restores its state.
 //
-// All methods of one state machine are called one at a time, but not always on the same goroutine. Only
-// Snapshot.WriteTo and Snapshot.Close run at the same time as other methods.
+// Methods are called one at a time, but not always on the same goroutine. Only Snapshot.WriteTo and Snapshot.Close run
+// concurrently with other methods, unless the state machine implements ConcurrentQuerier.
 type StateMachine interface {
-	// Apply executes a committed command and returns its result, which may be nil. Commands arrive in the order of the
-	// log, each once. The caller owns the result.
+	// Apply executes a committed command and returns its result, which may be nil. Each command is applied once, in log
+	// order. The caller owns the result.
 	//
-	// Apply has no error: to refuse a command, leave the state unchanged and return a result that says so. If Apply
-	// panics, the replica stops. It executes the same entry again after a restart, because no entry may be skipped.
+	// Apply cannot return an error. To reject a command, leave the state unchanged and report the rejection in the
+	// result. If Apply panics, the replica stops. After a restart, the replica executes the same entry again, because
+	// entries cannot be skipped.
 	Apply(entry Entry) (result []byte)
 
 	// Query reads from the state and must not change it. query is valid until Query returns. The caller owns the result.
 	// An error is returned to the client and has no other effect.
 	Query(query []byte) (result []byte, err error)
 
-	// Snapshot captures the current state. Commands wait until it returns, so return quickly: use copy on write, a
-	// persistent data structure, the snapshot of a database or, if the state is small, a copy. If it returns an error, the
-	// server tries again later.
+	// Snapshot captures the current state. It blocks commands while it runs, so it should return quickly: use
+	// copy-on-write, a persistent data structure, a database snapshot or, if the state is small, a full copy. If
+	// Snapshot returns an error, the server retries later.
 	Snapshot() (Snapshot, error)
 
-	// Restore replaces the state with the state in a snapshot. On an error the replica stops, and the state machine is
-	// not used any more. If an error leaves the state partly restored, Snapshot must fail from then on. Restore may
-	// be the first call on a new state machine. When a cluster is set back to a backup, the snapshot is older than the
-	// current state. Commands after a snapshot may arrive again, as they do after a restart.
+	// Restore replaces the state with the contents of a snapshot. It may be the first call on a new state machine. The
+	// snapshot may be older than the current state, as happens when a cluster is set back to a backup. Commands that
+	// follow the snapshot may be delivered again, as they are after a restart.
+	//
+	// If Restore returns an error, the replica stops and no longer uses the state machine. If the error leaves the
+	// state partly restored, all later calls to Snapshot must fail.
 	Restore(snapshot io.Reader) error
 }
 
 // Entry is a committed command.
 type Entry struct {
-	// Index is the position in the log. It increases, but not always by 1: the log has other entries too.
+	// Index is the entry's position in the log. Indexes increase but may have gaps, because not every log entry is a
+	// command.
 	Index uint64
 	// Term is the term of the leader that received the command.
 	Term uint64
-	// Time is the cluster time in nanoseconds. It is the same on all servers and never decreases. It begins with the
-	// cluster, and stands still while there is no leader, so it is not the time of day. It is the only clock that a state
-	// machine may use.
+	// Time is the cluster time in nanoseconds, the only clock that a state machine may use. It is the same on all
+	// servers and never decreases. It is not wall-clock time: it starts when the cluster is created and pauses while
+	// there is no leader.
 	Time int64
-	// Command has the bytes that were proposed. They are valid until Apply returns. Do not modify them, and copy what you
-	// keep.
+	// Command contains the proposed bytes. They are valid only until Apply returns. Do not modify them, and copy any
+	// that you need to retain.
 	Command []byte
 }
 
-// Snapshot is a captured state. WriteTo writes it, and must not include later changes. It is called at most once, on
-// another goroutine, while commands are executed. Close is called exactly once, after WriteTo or instead of it.
+// Snapshot is a point-in-time view of the state. WriteTo serializes that view and must not include later changes.
+// WriteTo is called at most once, on a separate goroutine, while commands continue to execute. Close is called exactly
+// once, either after WriteTo or instead of it.
 type Snapshot interface {
 	WriteTo(w io.Writer) (int64, error)
 	Close() error
 }
 
-// BatchApplier is an optional interface for a state machine that executes many commands faster together. ApplyBatch is
-// called instead of Apply, and sets results[i] to the result of entries[i]. Both slices are valid until it returns. The
-// caller owns the results.
+// BatchApplier is an optional interface for a state machine that executes commands faster in batches. ApplyBatch is
+// called instead of Apply, and must set results[i] to the result of entries[i]. Both slices are valid only during the
+// call. The caller owns the results.
 type BatchApplier interface {
 	ApplyBatch(entries []Entry, results [][]byte)
 }
@@ -77,24 +83,24 @@ type Scheduled interface {
 	// NextDue returns the cluster time of the next timer. ok is false if there is none. The result must depend only on the
 	// state. The server calls it after each batch of commands.
 	NextDue() (nanos int64, ok bool)
-	// Expire executes all timers that are due at the cluster time nanos. If NextDue still returns nanos or less
-	// afterwards, the replica stops with ErrStillDue. For a Durable state machine, Expire is part of the transaction of
-	// the next ApplyDurable, which follows at once with the same index.
+	// Expire fires all timers that are due at the cluster time nanos. If NextDue afterwards still returns a time at or
+	// before nanos, the replica stops with ErrStillDue. For a Durable state machine, Expire is immediately followed by
+	// ApplyDurable with the same index, whose transaction must include the changes made by Expire.
 	Expire(index uint64, nanos int64)
 }
 
 // ConcurrentQuerier is an optional interface for a state machine whose Query may run on several goroutines, at the same
 // time as Apply. A query then sees all entries that its consistency level requires, and possibly later ones.
 type ConcurrentQuerier interface {
-	// ConcurrentQuery marks the state machine. It is never called.
+	// ConcurrentQuery is a marker method. It is never called.
 	ConcurrentQuery()
 }
 
-// Identified is an optional interface for a state machine that has a name and a version. Backups record both. A server
-// that was restored from a backup refuses a state machine with another name. If the backup has log entries, it also
-// refuses another version, which might execute them differently.
+// Identified is an optional interface for a state machine that has a name and a version, both of which are recorded in
+// backups. A server restored from a backup rejects a state machine with a different name. If the backup contains log
+// entries, the server also rejects a different version, because that version might execute the entries differently.
 type Identified interface {
-	// Application returns the name and the version. With an empty name, nothing is compared.
+	// Application returns the state machine's name and version. An empty name disables the comparison with the backup.
 	Application() (name, version string)
 }
 
@@ -105,45 +111,46 @@ type Hasher interface {
 	StateHash() uint64
 }
 
-// Durable is an optional interface for a state machine with storage of its own, such as a database, so that a start
-// does not restore the whole state from a snapshot. ApplyDurable is called instead of Apply and ApplyBatch, and
-// RestoreDurable instead of Restore. Load is the first call.
+// Durable is an optional interface for a state machine that persists its own state, for example in a database. It
+// avoids restoring the whole state from a snapshot at every start. The server calls Load first, and uses ApplyDurable
+// instead of Apply and ApplyBatch, and RestoreDurable instead of Restore.
 //
-// The state machine also stores records of the server, such as sessions, in the same transaction as its state. It must
-// not interpret them.
+// The state machine must also store records on behalf of the server, such as client sessions, in the same transaction
+// as its own state. It must treat these records as opaque.
 type Durable interface {
-	// Load returns the index that the last durable transaction has reached, or 0 for new storage, and all stored records
-	// in any order. The server applies the entries after that index. If the log does not have them any more, it restores a
-	// snapshot. If the index is past the end of the log, the server does not start.
+	// Load returns the index stored by the last durable transaction (0 for new storage) and all stored records, in any
+	// order. The server then applies the entries after that index, or restores a snapshot if those entries have been
+	// compacted. If the index is past the end of the log, the server refuses to start.
 	Load() (index uint64, records []Record, err error)
-	// ApplyDurable executes the entries, of which there may be none, and sets results[i] to the result of entries[i].
-	// It must store three things in one transaction: the new state, the index given as through, and the records
-	// returned by changes. The state includes the effects of Expire since the last call.
+	// ApplyDurable executes entries, which may be empty, and sets results[i] to the result of entries[i]. It must store
+	// three things in one transaction: the new state, the index in the through argument, and the records returned by
+	// the changes callback. The new state includes the effects of any Expire since the previous call.
 	//
-	// Call changes exactly once, even without entries: after all results are set, before the commit, and on the same
-	// goroutine. The transaction may become durable later, but only as a whole and in order.
+	// Call the changes callback exactly once, even if there are no entries. Call it on the same goroutine, after
+	// setting all results and before committing. Transactions need not be durable when ApplyDurable returns, but must
+	// become durable atomically and in order.
 	//
 	// entries, results and the records are valid until ApplyDurable returns. The caller owns the results. If ApplyDurable
 	// returns an error or does not call changes, the replica stops.
 	ApplyDurable(entries []Entry, results [][]byte, through uint64, changes func() []Record) error
-	// RestoreDurable replaces the state and all records, and sets the index, in one transaction. The transaction may
-	// become durable later, but only as a whole.
+	// RestoreDurable replaces the state, all records and the stored index in one transaction. The transaction must be
+	// atomic, but need not be durable when RestoreDurable returns.
 	RestoreDurable(snapshot io.Reader, index uint64, records []Record) error
 }
 
-// Record is a key with its value, which the state machine stores for the server. In a list of changes, a nil Value
-// deletes the key.
+// Record is a key-value pair that the state machine stores on behalf of the server. In a list of changes, a nil Value
+// means that the key must be deleted.
 type Record struct {
 	Key   []byte
 	Value []byte
 }
 
-// ErrStillDue stops a replica whose NextDue did not advance after Expire. Otherwise the leader would append entries
-// forever.
+// ErrStillDue means that a replica stopped because NextDue did not advance after Expire. Without this check, the leader
+// would append timer entries forever.
 var ErrStillDue = errors.New("statemachine: NextDue is still due after Expire")
 
-// Broken is a value for panic in a state machine that cannot continue. The replica stops, and reports Err without a
-// stack trace. Adapters for other languages use it.
+// Broken is a panic value for a state machine that cannot continue. Panicking with a *Broken stops the replica, which
+// reports Err without a stack trace. The bindings for other languages use it.
 type Broken struct {
 	Err error
 }

@@ -8,11 +8,11 @@ import (
 	"strings"
 )
 
-// AddressChecker is an optional interface of a Transport that can check the form of an address. A server then refuses
-// membership changes with invalid addresses.
+// AddressChecker is an optional interface for a Transport that can validate address syntax. If it is implemented, the
+// server rejects membership changes that contain an invalid address.
 type AddressChecker interface {
-	// CheckAddress returns an error that names the address if it can never be used. It does not connect. It may be called
-	// from any goroutine, and does not block.
+	// CheckAddress returns an error if address can never be valid. The error message includes the address. CheckAddress
+	// does not connect or block, and may be called from any goroutine.
 	CheckAddress(address string) error
 }
 
@@ -39,7 +39,7 @@ func splitAddress(address string) (host string, err error) {
 		return "", fmt.Errorf("port %q is not a number from 1 to 65535", port)
 	}
 	if strings.ContainsAny(host, " \t/") {
-		return "", fmt.Errorf("%q is not a host", host)
+		return "", fmt.Errorf("%q is not a valid host", host)
 	}
 	return host, nil
 }

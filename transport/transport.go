@@ -1,5 +1,5 @@
-// Package transport defines the network between servers. Package tcp implements it for production, and package memnet
-// in memory, for tests. If you write your own, check it with package transporttest.
+// Package transport defines how servers communicate. Package tcp is the production implementation, and package memnet
+// is an in-memory implementation for tests. If you write your own implementation, test it with package transporttest.
 package transport
 
 import (
@@ -9,67 +9,73 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Transport carries messages between the servers of a cluster, for all groups of one server. It may lose, repeat, delay
-// and reorder messages. It must not change them, and must name the server that sent them.
+// Transport carries messages between the servers of a cluster. All groups on a server share one Transport. It may lose,
+// duplicate, delay and reorder messages, but it must not alter them and must identify their sender correctly.
 type Transport interface {
-	// Start begins to deliver messages to handler. It is called once, before every other method except Close.
+	// Start begins delivering messages to handler. It is called once. No method other than Close is called before
+	// Start.
 	Start(handler Handler) error
 
-	// Send sends each message to the server with its To and ToStore. It never blocks. If a message cannot be queued, it is
-	// dropped, and Handler.Unreachable is called.
+	// Send sends each message to the server identified by the message's To and ToStore fields. It never blocks. A
+	// message that cannot be queued is dropped, and Handler.Unreachable is called.
 	//
-	// The receiver is a peer with that id and store, or a peer with that id whose store is not known (zero). If ToStore is
-	// zero, it is the peer without a store, or the only peer with that id. A server that is not a peer but has connected
-	// to this one receives messages too, at its Local.Address: it may be new, or the peers may be out of date.
+	// The receiver is the peer whose id equals To and whose store either equals ToStore or is unknown (zero). If
+	// ToStore is zero, the receiver is the peer with that id and an unknown store, or else the only peer with that id.
+	// Send must also reach a server that has connected to this one without being a peer, using that server's
+	// Local.Address. Such a server may be a new member, or the peer list may be out of date.
 	//
-	// Send copies the messages, but not the bytes of their blocks: they never change. It may be called from any goroutine.
-	// Messages from one goroutine that have the same lane are sent in order.
+	// Send copies the messages but not the bytes of their blocks, which are immutable. It may be called from any
+	// goroutine. Messages from one goroutine are sent in order within each lane (traffic class): append requests use
+	// one lane, and all other messages use another.
 	Send(messages []raft.Message)
 
 	// SetPeers replaces the list of servers that Send and FetchChunk can reach. It closes connections to servers that are
 	// not in the list any more. It may be called from any goroutine.
 	//
-	// Two peers may have the same id and different stores, while one replaces the other. One peer may be listed with two
-	// addresses, while its address changes: use the one that answers. If the store of a peer is zero, accept any store.
+	// While a server's store is being replaced, two peers may have the same id but different stores. While a peer's
+	// address is changing, the peer may be listed with two addresses; the Transport must use whichever responds. A zero
+	// store matches any store.
 	SetPeers(peers []raft.Member)
 
-	// FetchChunk asks a peer for part of a snapshot, and waits for it. The ID and the Store of from select the peer as in
-	// Send. Use a separate connection, so that snapshots do not delay entries, votes or heartbeats. Return an error at
-	// once if the peer is not connected or the connection is lost: the caller tries again. It may be called from several
-	// goroutines at the same time.
+	// FetchChunk requests part of a snapshot from a peer and waits for the response. from.ID and from.Store select the
+	// peer, as in Send. Implementations must use a separate connection so that snapshots do not delay entries, votes or
+	// heartbeats. If the peer is not connected or the connection is lost, FetchChunk must fail immediately; the caller
+	// retries. It may be called concurrently.
 	FetchChunk(ctx context.Context, from raft.Member, request ChunkRequest) (Chunk, error)
 
 	// Status returns counters, and the state of the connections to each peer.
 	Status() Status
 
-	// Close closes all connections and ends all goroutines. It waits until no method of the handler is running, and calls
-	// none afterwards. The handler makes sure that a blocked Receive returns.
+	// Close closes all connections and stops all goroutines. It waits for running handler methods to return, and no
+	// handler method is called afterwards. The handler is responsible for unblocking any blocked Receive.
 	Close() error
 }
 
-// Handler receives what a Transport delivers. The server implements it.
+// Handler receives messages and events from a Transport. The server implements it.
 type Handler interface {
-	// Receive is called with messages of one connection, in order, on a goroutine of that connection. The Transport has
-	// set FromStore and FromRun. Receive keeps the blocks of the messages, but not the slice. Several connections call it
-	// at the same time. It may block while the server is overloaded, but only for an AppendRequest with blocks: then the
-	// Transport stops reading that connection.
+	// Receive delivers messages from one connection, in order, on that connection's goroutine. Calls for different
+	// connections may run concurrently. The Transport must set FromStore and FromRun before the call. Receive retains
+	// the messages' blocks, but not the slice.
+	//
+	// Receive may block while the server is overloaded, but only on an AppendRequest that carries entries. The
+	// Transport stops reading from that connection until Receive returns.
 	Receive(messages []raft.Message)
 
-	// Unreachable is called when messages to a peer were dropped, or its connection was lost. One call may report several
-	// losses. If store is zero, it means every store with the peer's id. Unreachable does not block.
+	// Unreachable is called when messages to a peer were dropped or the connection to it was lost. One call may cover
+	// several losses. If store is zero, the call applies to all peers with that server id. Unreachable does not block.
 	Unreachable(peer raft.ServerID, store raft.StoreID)
 
-	// ServeChunk answers a peer's FetchChunk. The ID and Store of from name that peer. ServeChunk may wait for the
-	// disk. Calls for one connection never overlap. The peer receives the text of an error, which matches
-	// ErrChunkRefused.
+	// ServeChunk handles a FetchChunk request from the peer identified by from.ID and from.Store. It may block on disk
+	// I/O. Calls for one connection never overlap. If ServeChunk fails, the peer's FetchChunk returns an error that
+	// matches ErrChunkRefused and includes the original error text.
 	ServeChunk(from raft.Member, request ChunkRequest) (Chunk, error)
 }
 
-// TroubleHandler is an optional interface of a Handler that wants to know about lasting problems of the network.
+// TroubleHandler is an optional interface that a Handler implements to be notified of persistent network problems.
 type TroubleHandler interface {
-	// PeerTrouble is called when a lasting problem with the connections to or from a peer begins or changes. trouble says
-	// what is wrong and what to check. It is nil when the problem has ended. PeerTrouble does not block.
-	// PeerStatus.Trouble has the same text.
+	// PeerTrouble is called when a persistent problem with the connections to or from a peer begins, changes or is
+	// resolved. trouble describes the problem and what to check, or is nil once the problem is resolved. The same text
+	// appears in PeerStatus.Trouble. PeerTrouble does not block.
 	PeerTrouble(peer raft.ServerID, store raft.StoreID, trouble error)
 }
 
@@ -80,8 +86,9 @@ type Local struct {
 	Server  raft.ServerID
 	Store   raft.StoreID
 	Run     raft.RunID
-	// Address is where other servers reach this one, at most AddressBytesMax bytes. They use it to answer even
-	// if this server is not among their peers. If it is empty, only servers that have this one as a peer can answer.
+	// Address is the address at which other servers reach this server, at most AddressBytesMax bytes long. It lets them
+	// reply even if this server is not in their peer list. If Address is empty, only servers that list this server as a
+	// peer can reply.
 	Address string
 	// ClientAddress is where clients reach this server, if it differs from Address. The other servers pass it on to
 	// clients.
@@ -111,9 +118,9 @@ type VisitTeller interface {
 
 // ChunkRequest asks for part of a snapshot.
 type ChunkRequest struct {
-	Snapshot raft.SnapshotMeta // the peer must have exactly this snapshot (SnapshotMeta.Same)
-	Offset   int64             // the first byte
-	BytesMax int               // the maximum length of the answer, which may be shorter
+	Snapshot raft.SnapshotMeta // the snapshot to read; the peer's copy must match exactly (SnapshotMeta.Same)
+	Offset   int64             // offset of the first requested byte
+	BytesMax int               // maximum number of bytes to return; the chunk may be shorter
 }
 
 // ChunkBytesMax is the largest chunk that a transport carries.
@@ -122,39 +129,39 @@ const ChunkBytesMax = 1 << 20
 // Chunk is part of a snapshot.
 type Chunk struct {
 	Offset int64
-	Bytes  []byte // the receiver may keep them
+	Bytes  []byte // the chunk's data; the receiver may retain the slice
 	Last   bool   // true for the last chunk of the snapshot
 }
 
-// Status has the state of a Transport. Its counters begin when the Transport starts.
+// Status describes the state of a Transport. Counters are cumulative since the Transport started.
 type Status struct {
 	Peers           []PeerStatus // sorted by id, then by store
 	SentMessages    uint64
 	SentBytes       uint64
-	Received        uint64 // messages
+	Received        uint64 // number of messages received
 	ReceivedBytes   uint64
-	DroppedMessages uint64 // messages that were never sent, because a queue was full or a connection was lost
-	QueuedBytes     int64  // now in queues for sending
-	QueuedBytesMax  int64  // the maximum of QueuedBytes
-	RefusedConns    uint64 // refused connections: invalid data, a different cluster, too many
+	DroppedMessages uint64 // messages dropped because a queue was full or a connection was lost
+	QueuedBytes     int64  // bytes currently in the send queues
+	QueuedBytesMax  int64  // upper limit for QueuedBytes
+	RefusedConns    uint64 // connections refused for invalid data, a wrong cluster id or a connection limit
 }
 
-// PeerStatus has the state of the connections to one peer.
+// PeerStatus describes the connections to one peer.
 type PeerStatus struct {
 	ID        raft.ServerID
-	Store     raft.StoreID // as in SetPeers; if that was zero, the store that answered last
-	Address   string       // if SetPeers listed several, the one in use, or the one used last
+	Store     raft.StoreID // the store passed to SetPeers or, if that was zero, the last store to respond
+	Address   string       // the peer's address; if SetPeers listed several, the most recently used
 	Connected bool         // the connection for votes and heartbeats is open
 	Visitor   bool         // the server is not a peer, but has connected to this one
-	Error     string       // why it is not connected; otherwise empty
-	Trouble   string       // a lasting problem of the network between the two, and what to check; otherwise empty
+	Error     string       // why the peer is not connected; empty if it is connected
+	Trouble   string       // description of a persistent network problem and what to check; empty if none
 }
 
-// Errors of FetchChunk and of a closed Transport.
+// Errors returned by FetchChunk and by a closed Transport.
 var (
 	// ErrUnreachable means that there is no connection to the peer now.
 	ErrUnreachable = errors.New("transport: peer is unreachable")
-	// ErrChunkRefused means that the peer refused to send the chunk. The text has its reason.
+	// ErrChunkRefused means that the peer refused to send the chunk. The error message includes the peer's reason.
 	ErrChunkRefused = errors.New("transport: peer refused the chunk")
 	// ErrClosed means that the Transport was closed.
 	ErrClosed = errors.New("transport: closed")

@@ -42,7 +42,7 @@ var networkFaults = map[string]string{
 	"large packets vanish": `
 on_two ip link set vb mtu 1000
 on_two ip route replace 10.77.0.0/24 dev vb src 10.77.0.2 advmss 1460
-waits "^1 .*heartbeats to server 2 arrive, but" "^2 .*heartbeats of server 1 arrive, but its entries do not"
+waits "^1 .*heartbeats to server 2 arrive, but" "^2 .*heartbeats from server 1 arrive, but its entries do not"
 on_two ip link set vb mtu 1500
 well
 echo "seen and gone"

@@ -1,32 +1,35 @@
-// Package dblog implements PersistentLog on a database with ordered keys that you provide, such as SQLite, RocksDB or
-// LMDB. Implement Database, and check it with package dbtest.
+// Package dblog implements PersistentLog on top of an ordered key-value database that you provide, such as SQLite,
+// RocksDB or LMDB. Implement Database, and test the implementation with package dbtest.
 //
-// The log has a directory like every other log, with the identity, the lock and the witness. So it notices a database
-// that is empty, belongs to another store, or has lost completed writes. Every record has a checksum.
+// Like the other logs, dblog keeps three files in a directory: the store's identity, a lock file, and the witness,
+// which records the last acknowledged save. These files let it detect a database that is empty, belongs to a different
+// store, or has lost completed writes. Every record has a checksum.
 package dblog
 
-// Database stores values under keys, which it orders as bytes.Compare does. Keys have at most 64 bytes. Neither keys
-// nor values are empty. The log calls one method at a time. An error should match persistentlog.ErrDamaged if the
-// stored data is damaged.
+// Database is a key-value store whose keys are sorted in bytes.Compare order. Keys are at most 64 bytes long. Keys and
+// values are never empty. The log never calls methods concurrently. If the stored data is damaged, methods should
+// return an error that matches persistentlog.ErrDamaged.
 type Database interface {
 	// Write deletes the keys in the ranges and then stores the records, in one transaction. When it returns nil, this
 	// and all earlier transactions are durable. After an error the log calls only Close. The log does not modify the bytes
 	// after the call.
 	Write(deleted []Range, records []Record) error
-	// Read returns the first records of a range, in order: at least one, unless the range has none. It should stop
-	// when their values total bytesWanted bytes. The log keeps the bytes, and does not change them.
+	// Read returns records from the start of the range, in key order. It must return at least one record unless the
+	// range is empty, and should stop once the total size of the values reaches bytesWanted. The log retains the
+	// returned bytes but does not modify them.
 	Read(keys Range, bytesWanted int) ([]Record, error)
-	// Close is the last call.
+	// Close closes the database. No method is called afterwards.
 	Close() error
 }
 
-// Range has the keys from From up to, and not including, To. From is smaller than To.
+// Range is the half-open key range [From, To). From is less than To.
 type Range struct{ From, To []byte }
 
-// Record is a key with its value.
+// Record is a key-value pair.
 type Record struct{ Key, Value []byte }
 
-// Place identifies the database of one store. Keep its files in Dir, or use Name for a table of a larger database.
+// Place identifies the database of one store. Either keep the database files in Dir, or use Name as a table name in a
+// shared database.
 type Place struct {
 	// Dir is an existing directory that only this database uses.
 	Dir string

@@ -24,9 +24,9 @@ const databaseName = "database"
 
 // Options are the settings of a log.
 type Options struct {
-	// Logger receives failures. Default: nothing is logged.
+	// Logger is used to log failures. Default: nothing is logged.
 	Logger *slog.Logger
-	// FS is the file system, for tests. Default: that of the operating system.
+	// FS overrides the file system, for tests. Default: the operating system's file system.
 	FS vfs.FS
 }
 
@@ -115,8 +115,8 @@ func create(open Opener, place Place, first Record) (err error) {
 	return db.Write(nil, []Record{first})
 }
 
-// Open opens a store, and never creates one. The error matches ErrNotFormatted, ErrFormatVersion, ErrInUse or
-// ErrDamaged of package persistentlog where one of them applies.
+// Open opens an existing store; it never creates one. Depending on the cause, the error may match ErrNotFormatted,
+// ErrFormatVersion, ErrInUse or ErrDamaged from package persistentlog.
 func Open(dir string, open Opener, options Options) (_ *Log, err error) {
 	private := options.FS == nil
 	options = options.withDefaults()
@@ -159,7 +159,7 @@ func (l *Log) open(open Opener, options Options) (err error) {
 		return l.fence.Check()
 	}
 	if lost != nil {
-		options.Logger.Error("acknowledged saves are missing in the database", "error", lost)
+		options.Logger.Error("acknowledged saves are missing from the database", "error", lost)
 		seen, _ := l.witness.Newest()
 		l.head.number = max(l.head.number, seen)
 	}
@@ -201,7 +201,8 @@ func (l *Log) readGroups() error {
 	case l.head.number == 0:
 		return storedir.Damaged(l.dir, 0, 0, "the database is empty or has lost its first record")
 	case l.head.store != l.identity.Store:
-		return fmt.Errorf("dblog: %s is store %s, but the database belongs to store %s (open the database of this store)",
+		return fmt.Errorf("dblog: %s contains store %s, but the database belongs to store %s (use the database that "+
+			"was created with this directory)",
 			l.dir, l.identity.Store, l.head.store)
 	case l.head.sum != sum:
 		return storedir.Damaged(l.dir, 0, 0, "the database has lost a record, or has stored only a part of a transaction")

@@ -28,7 +28,8 @@ func (l *Log) records(keys Range, bytesWanted int) iter.Seq2[Record, error] {
 			}
 			for _, r := range found {
 				if len(r.Key) != keyBytes || bytes.Compare(r.Key, keys.From) < 0 || bytes.Compare(r.Key, keys.To) >= 0 {
-					yield(Record{}, storedir.Damaged(l.dir, 0, 0, "the database returned key %.64x for the range %x", r.Key, keys))
+					yield(Record{}, storedir.Damaged(l.dir, 0, 0, "the database returned key %.64x, which is not a "+
+						"valid key in the requested range %x", r.Key, keys))
 					return
 				}
 				if !yield(r, nil) {
@@ -131,11 +132,12 @@ func (l *Log) openBlock(r Record, id raft.GroupID, index raft.Index) (raft.Block
 	case b.First() > index || !bytes.Equal(r.Key, key(kindBlock, b.Group(), b.Next()-1)):
 		return b, l.missing(id, index)
 	case b.Term() != s.TermAt(index) || b.Term() != s.TermAt(b.Next()-1):
-		return b, storedir.Damaged(l.dir, id, index, "the database still has a replaced block of term %d", b.Term())
+		return b, storedir.Damaged(l.dir, id, index, "the database still contains a block from term %d that should "+
+			"have been overwritten", b.Term())
 	}
 	return b, nil
 }
 
 func (l *Log) missing(id raft.GroupID, index raft.Index) error {
-	return storedir.Damaged(l.dir, id, index, "the entry is missing in the database")
+	return storedir.Damaged(l.dir, id, index, "the entry is missing from the database")
 }

@@ -125,7 +125,7 @@ func (l *Log) commit(t *transaction) error {
 	return l.fence.Do("write", l.witness.Path(), func() error { return l.witness.Note(l.head.number, 0) })
 }
 
-// Compact implements persistentlog.PersistentLog. It is durable when it returns.
+// Compact implements persistentlog.PersistentLog. The removal is durable when Compact returns.
 func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -25,7 +25,8 @@ func Block(group raft.GroupID, first raft.Index, term raft.Term, kind raft.Kind,
 	return raft.NewBlock(meta, buf)
 }
 
-// Body returns a command that is unique for its group, index and term. It has size bytes, or more if that is too short.
+// Body returns a command that is unique to the given group, index and term. The command is size bytes long, or longer
+// if needed to make it unique.
 func Body(group raft.GroupID, index raft.Index, term raft.Term, size int) []byte {
 	body := fmt.Appendf(make([]byte, 0, max(size, 32)), "%d/%d/%d/", group, index, term)
 	x := uint64(group)<<48 ^ uint64(index)<<20 ^ uint64(term)
@@ -39,8 +40,8 @@ func Body(group raft.GroupID, index raft.Index, term raft.Term, size int) []byte
 // Builder makes consecutive blocks with correct indexes, times and chain hashes.
 type Builder struct {
 	Group  raft.GroupID
-	Next   raft.Index // where the next block begins
-	Chain  uint64     // the chain hash before it
+	Next   raft.Index // first index of the next block
+	Chain  uint64     // chain hash before the next block
 	Blocks []raft.Block
 }
 
@@ -62,7 +63,7 @@ func (b *Builder) Single(term raft.Term, kind raft.Kind) *Builder {
 	return b.add(term, kind, body)
 }
 
-// Update returns an update of the group with all blocks so far.
+// Update returns an update that contains all blocks added so far.
 func (b *Builder) Update() persistentlog.Update {
 	return persistentlog.Update{Group: b.Group, Blocks: b.Blocks}
 }

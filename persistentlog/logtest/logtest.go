@@ -1,11 +1,12 @@
-// Package logtest checks an implementation of persistentlog.PersistentLog against the comments of that interface: with
-// crashes, reopening and random operations and, if your Store supports them, with failing writes and damaged data.
+// Package logtest is a conformance suite for implementations of persistentlog.PersistentLog. It tests the documented
+// behavior of that interface using crashes, reopening and random operations. If your Store can simulate failed writes
+// and damaged data, the suite tests those too.
 //
 //	func TestMyLog(t *testing.T) {
 //		logtest.Subtests(t, func() (logtest.Store, error) { return newMyStore(t.TempDir()) })
 //	}
 //
-// The package does not import testing, so that other programs can use it.
+// The package does not import testing, so it can also be used outside of go test.
 package logtest
 
 import (
@@ -23,27 +24,30 @@ type T interface {
 	Errorf(format string, args ...any)
 }
 
-// Store is a place for one log that can be closed and opened again, such as a directory. If it also implements Crasher,
-// SaveCrasher, Failer or Damager, the suite checks more. Otherwise it logs which checks it has left out.
+// Store is the storage behind one log, such as a directory. It outlives the log, so the log can be closed and reopened.
+// Implement Crasher, SaveCrasher, Failer or Damager to enable additional checks. The suite logs the checks that it
+// skips.
 type Store interface {
 	// Identity returns the ids with which the store was formatted.
 	Identity() persistentlog.Identity
-	// Open opens the log with its durable data. At first the store is formatted and empty. Later, Open is called after the
-	// log was closed or the store crashed.
+	// Open opens the log with its durable data. On the first call, the store is formatted and empty. Later calls follow
+	// a Close of the log or a simulated crash.
 	Open() (persistentlog.PersistentLog, error)
 }
 
 // Crasher is an optional interface of a Store that can simulate a power failure.
 type Crasher interface {
-	// Crash discards all data except what completed calls made durable. The suite does not use the open log any more,
-	// and does not close it: release its resources. No call is running.
+	// Crash discards all data that was not made durable by a completed call. It must also release the open log's
+	// resources, because the suite neither uses nor closes that log afterwards. No log method is running when Crash is
+	// called.
 	Crash() error
 }
 
 // SaveCrasher is an optional interface of a Store that can simulate a power failure during a Save.
 type SaveCrasher interface {
-	// CrashInSave calls Save on the open log, and loses power meanwhile, at a moment that seed determines. Otherwise it
-	// does the same as Crash. The error reports a failure of the simulation itself, not of Save.
+	// CrashInSave calls Save on the open log and simulates a power failure during the call, at a point chosen by seed.
+	// In all other respects it behaves like Crash. It returns an error only if the simulation itself fails, not if Save
+	// does.
 	CrashInSave(updates []persistentlog.Update, seed uint64) error
 }
 
@@ -55,8 +59,8 @@ type Failer interface {
 
 // Damager is an optional interface of a Store that can damage its data.
 type Damager interface {
-	// Damage changes the stored data at a place that seed determines. No log is open. It returns false if the store cannot
-	// be damaged in this way, or could not notice it.
+	// Damage corrupts the stored data at a position chosen by seed. It is called only while the log is closed. It
+	// returns false if the store cannot simulate or cannot detect this kind of damage.
 	Damage(kind Damage, seed uint64) (bool, error)
 }
 
@@ -66,16 +70,16 @@ type Damage uint8
 const (
 	// FlippedBit inverts one bit in a record that a completed Save wrote.
 	FlippedBit Damage = 1
-	// LostTail cuts off the newest part of what completed Saves wrote.
+	// LostTail truncates the log, removing the most recent data written by completed Saves.
 	LostTail Damage = 2
 	// LostRecord removes one record of a completed Save from the middle of the log.
 	LostRecord Damage = 3
 )
 
-// Factory returns a new, formatted and empty store. Several may be in use at the same time.
+// Factory returns a new store that is formatted and empty. The suite may use several stores at the same time.
 type Factory func() (Store, error)
 
-// Story is one check of the suite. Its name is a statement about the log that must be true.
+// Story is one check in the suite. Its name states the property of the log that it verifies.
 type Story struct {
 	Name string
 	tell func(factory Factory) error
@@ -86,7 +90,7 @@ func (s Story) Check(t T, factory Factory) {
 	t.Helper()
 	switch err := s.guarded(factory); {
 	case errors.Is(err, errNotOffered):
-		t.Logf("%s: left out: %v", s.Name, err)
+		t.Logf("%s: skipped: %v", s.Name, err)
 	case err != nil:
 		t.Errorf("%s: %v", s.Name, err)
 	}

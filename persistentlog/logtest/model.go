@@ -118,11 +118,11 @@ func (m *model) checkState(got persistentlog.State) error {
 		want.Time, want.Chain = e.time, e.chain
 	}
 	if len(got.Memberships) != len(want.Memberships) {
-		return fmt.Errorf("%d memberships in the log from %d to %d, want %d", len(got.Memberships), got.First, got.Next, len(want.Memberships))
+		return fmt.Errorf("got %d memberships in the log from %d to %d, want %d", len(got.Memberships), got.First, got.Next, len(want.Memberships))
 	}
 	for i, b := range got.Memberships {
 		if err := m.checkBlocks([]raft.Block{b}, b.First(), want.Memberships[i].First()+1); err != nil || b.First() != want.Memberships[i].First() {
-			return fmt.Errorf("membership at %d, want one at %d: %w", b.First(), want.Memberships[i].First(), err)
+			return fmt.Errorf("got a membership at index %d, want one at index %d: %w", b.First(), want.Memberships[i].First(), err)
 		}
 	}
 	got.Memberships, want.Memberships = nil, nil
@@ -161,7 +161,7 @@ func (m *model) checkBlocks(blocks []raft.Block, from, to raft.Index) error {
 		case b.First() != next:
 			return fmt.Errorf("a block begins at %d, want %d", b.First(), next)
 		case b.Next() > to || b.Next() > m.next():
-			return fmt.Errorf("a block covers %d to %d, past %d", b.First(), b.Next(), min(to, m.next()))
+			return fmt.Errorf("the block from %d to %d extends past the expected end %d", b.First(), b.Next(), min(to, m.next()))
 		case b.First() < m.base:
 			return fmt.Errorf("a block begins at %d, but entry %d was dropped by an installed snapshot", b.First(), m.base-1)
 		case b.Chain() != m.chainBefore(next):

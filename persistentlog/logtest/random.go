@@ -95,7 +95,7 @@ func (s *script) play(st step) (what string, err error) {
 		return "crash", ignoreNotOffered(s.crash())
 	case st.what < 97:
 		updates := s.draw(draw)
-		return "crash within the save of " + describe(updates), ignoreNotOffered(s.tryCrashInSave(updates, draw.Uint64()))
+		return "crash during the save of " + describe(updates), ignoreNotOffered(s.tryCrashInSave(updates, draw.Uint64()))
 	}
 	return fmt.Sprintf("destroy of group %d", id), s.destroy(id)
 }

@@ -92,7 +92,7 @@ func (s *script) reload() error {
 		return err
 	}
 	if err := s.verify(); err != nil {
-		return fmt.Errorf("after it was closed and opened: %w", err)
+		return fmt.Errorf("after closing and reopening: %w", err)
 	}
 	switch err := s.crash(); {
 	case errors.Is(err, errNotOffered):
@@ -302,12 +302,12 @@ func (s *script) checkRead(id raft.GroupID, m *model, blocks []raft.Block, from,
 			return fmt.Errorf("got a block of the wrong group, %d", b.Group())
 		}
 		if i > 0 && size >= maxBytes {
-			return fmt.Errorf("%d blocks were returned, although the first %d already have %d bytes", len(blocks), i, size)
+			return fmt.Errorf("size limit exceeded: %d blocks were returned, although the first %d already total %d bytes", len(blocks), i, size)
 		}
 		size += b.Size()
 	}
 	if end := blocks[len(blocks)-1].Next(); end < to && size < maxBytes {
-		return fmt.Errorf("the returned blocks end before %d and have %d bytes, although more would fit", end, size)
+		return fmt.Errorf("too few blocks: they end before index %d and total %d bytes, although more would fit", end, size)
 	}
 	return nil
 }

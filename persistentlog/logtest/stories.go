@@ -233,7 +233,7 @@ func replacement(s *script) error {
 				return err
 			}
 			if err := s.verifyGroup(id, s.groups[id]); err != nil {
-				return fmt.Errorf("after a replacement from %d on: %w", from, err)
+				return fmt.Errorf("after overwriting entries from index %d: %w", from, err)
 			}
 			// What was cut must not come back below what is appended next.
 			if err := s.save(s.append(id).Commands(20, 3).Update()); err != nil {

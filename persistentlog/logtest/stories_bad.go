@@ -80,20 +80,20 @@ func (s *script) badUpdates(id, compacted raft.GroupID) []badCase {
 		one("blocks with a hole between them", hole.Update()),
 		one("blocks of another group", stranger),
 		one("a blank block", blank),
-		one("blocks before the log", (&Builder{Group: compacted, Next: 1}).Commands(8, 1).Update()),
-		one("blocks in place of committed entries", s.from(id, 9).Commands(8, 1).Update()),
+		one("blocks before the first log index", (&Builder{Group: compacted, Next: 1}).Commands(8, 1).Update()),
+		one("blocks that overwrite committed entries", s.from(id, 9).Commands(8, 1).Update()),
 		one("blocks with a lower term", s.append(id).Commands(6, 1).Update()),
-		one("blocks with a lower term than others of the same update", s.append(id).Commands(9, 1).Commands(8, 1).Update()),
-		one("an installed snapshot without a name", persistentlog.Update{Group: id, Installed: true}),
+		one("blocks with decreasing terms within one update", s.append(id).Commands(9, 1).Commands(8, 1).Update()),
+		one("Installed set without Snapshot", persistentlog.Update{Group: id, Installed: true}),
 		one("a gap after an installed snapshot", persistentlog.Update{
 			Group: id, Snapshot: &installed, Installed: true, Blocks: afterInstall.Commands(8, 1).Blocks,
 		}),
-		one("a block over an installed snapshot", persistentlog.Update{
+		one("a block that overlaps an installed snapshot", persistentlog.Update{
 			Group: id, Snapshot: &installed, Installed: true, Blocks: beforeInstall.Commands(8, 1).Blocks,
 		}),
 		one("a snapshot of another group", persistentlog.Update{Group: id, Snapshot: &foreign}),
 		one("a snapshot after the end of the log", persistentlog.Update{Group: id, Snapshot: &beyond}),
-		one("a snapshot of another term", persistentlog.Update{Group: id, Snapshot: &wrongTerm}),
+		one("a snapshot with the wrong term", persistentlog.Update{Group: id, Snapshot: &wrongTerm}),
 		one("a snapshot without an index", persistentlog.Update{Group: id, Snapshot: &nowhere}),
 		one("an older snapshot", persistentlog.Update{Group: id, Snapshot: s.taken(id, 5)}),
 		one("a lower commit index", persistentlog.Update{Group: id, Commit: 8}),
@@ -101,7 +101,7 @@ func (s *script) badUpdates(id, compacted raft.GroupID) []badCase {
 		one("a lower term", persistentlog.Update{Group: id, Hard: &raft.HardState{Term: 6}}),
 		one("a second vote", persistentlog.Update{Group: id, Hard: &raft.HardState{Term: 7, Vote: 3}}),
 		one("a vote that was withdrawn", persistentlog.Update{Group: id, Hard: &raft.HardState{Term: 7}}),
-		one("another bootstrap record", persistentlog.Update{Group: id, Birth: otherBirth}),
+		one("a different bootstrap record", persistentlog.Update{Group: id, Birth: otherBirth}),
 		one("a bootstrap record that is no longer complete", persistentlog.Update{Group: id, Birth: incomplete}),
 		one("a bootstrap record without voters", persistentlog.Update{Group: 5, Birth: &raft.Birth{}}),
 		{"a lost log that is no longer marked as lost", []persistentlog.Update{
@@ -110,7 +110,7 @@ func (s *script) badUpdates(id, compacted raft.GroupID) []badCase {
 		{"a lower term than in an earlier update of the same save", []persistentlog.Update{
 			{Group: id, Hard: &raft.HardState{Term: 9}}, {Group: id, Hard: &raft.HardState{Term: 8}},
 		}},
-		{"another vote than in an earlier update of the same save", []persistentlog.Update{
+		{"a vote that differs from an earlier update of the same save", []persistentlog.Update{
 			{Group: id, Hard: &raft.HardState{Term: 9, Vote: 1}}, {Group: id, Commit: 10}, {Group: id, Hard: &raft.HardState{Term: 9, Vote: 2}},
 		}},
 		{"a lower commit index than in an earlier update of the same save", []persistentlog.Update{{Group: id, Commit: 11}, {Group: id, Commit: 10}}},
@@ -147,18 +147,18 @@ func (s *script) failOnce(round int) error {
 		}
 	}
 	if err := failer.FailNextSave(); err != nil {
-		return fmt.Errorf("fail the next save: %w", err)
+		return fmt.Errorf("FailNextSave: %w", err)
 	}
 	updates := []persistentlog.Update{s.from(1, 18).Commands(9, 5).Update(), s.append(2).Commands(9, 5, 5).Update()}
 	err := s.log.Save(updates)
 	if err == nil || errors.Is(err, persistentlog.ErrBadUpdate) {
-		return fmt.Errorf("a save on a failing disk returned %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("a save on a failing disk returned %v, want a write error", err) //nolint:errorlint // a report of what came, not a cause
 	}
 	again := s.append(2).Commands(10, 6).Update()
 	for call, err := range map[string]error{
-		"save":                     s.log.Save([]persistentlog.Update{again}),
-		"save of the failed again": s.log.Save(updates),
-		"destroy":                  s.log.Destroy(1),
+		"save":                   s.log.Save([]persistentlog.Update{again}),
+		"retry of the same save": s.log.Save(updates),
+		"destroy":                s.log.Destroy(1),
 	} {
 		if !errors.Is(err, persistentlog.ErrFenced) {
 			return fmt.Errorf("%s after a failed save returned %v, want an error that matches %q", call, err, persistentlog.ErrFenced) //nolint:errorlint // a report of what came, not a cause
@@ -205,7 +205,7 @@ func (s *script) settle(updates []persistentlog.Update) error {
 			}
 		}
 		if !settled {
-			return fmt.Errorf("group %d holds neither all of an unfinished update nor none of it (%s): %w", id, describe(sequence), err)
+			return fmt.Errorf("group %d: an interrupted update (%s) must be stored completely or not at all: %w", id, describe(sequence), err)
 		}
 	}
 	return s.verify()

@@ -110,14 +110,14 @@ func (s *script) unfinished(term raft.Term) []persistentlog.Update {
 func (s *script) crashInSave(updates []persistentlog.Update, seed uint64) error {
 	crasher, ok := s.store.(SaveCrasher)
 	if !ok {
-		return notOffered("crashes within a save")
+		return notOffered("crashes during a save")
 	}
 	for _, u := range updates {
 		s.hold(u.Blocks)
 	}
 	s.log = nil
 	if err := crasher.CrashInSave(updates, seed); err != nil {
-		return fmt.Errorf("crash in a save: %w", err)
+		return fmt.Errorf("crash during a save: %w", err)
 	}
 	if err := s.open(); err != nil {
 		return err

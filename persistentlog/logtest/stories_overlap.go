@@ -156,7 +156,7 @@ func (h *history) checkLoad(id raft.GroupID, state persistentlog.State) error {
 		return err
 	}
 	if !h.has(id, state.Next, state.Chain) {
-		return fmt.Errorf("the chain hash is %x at the log's end, %d, but no save produced that hash there", state.Chain, state.Next)
+		return fmt.Errorf("the log ends with chain hash %x before index %d, but no save produced that hash there", state.Chain, state.Next)
 	}
 	return nil
 }
@@ -168,10 +168,10 @@ func (h *history) checkBlocks(id raft.GroupID, blocks []raft.Block, from, to raf
 	next, chain := from, blocks[0].Chain()
 	for _, b := range blocks {
 		if b.First() != next || b.Next() > to || b.Group() != id {
-			return fmt.Errorf("a block of group %d from %d to %d, want one of group %d at %d", b.Group(), b.First(), b.Next(), id, next)
+			return fmt.Errorf("got a block of group %d from %d to %d, want a block of group %d starting at %d", b.Group(), b.First(), b.Next(), id, next)
 		}
 		if b.Chain() != chain || !h.has(id, next, chain) {
-			return fmt.Errorf("the chain hash %x before %d belongs to another history", b.Chain(), next)
+			return fmt.Errorf("the chain hash %x before index %d belongs to a different version of the log", b.Chain(), next)
 		}
 		if _, err := raft.ParseBlock(b.Bytes()); err != nil {
 			return err

@@ -10,52 +10,52 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Victim is a Store for Torture. It can simulate a disk that fails, loses power and damages its files. Keep the files
-// in memory: Torture needs thousands of runs.
+// Victim is the Store that Torture tests. It simulates disk errors, power failures and file corruption. Implementations
+// should keep their files in memory, because Torture needs thousands of runs.
 type Victim interface {
 	Store
 
-	// FailCall makes the nth file system call from now fail, counting from 0. It counts read-only calls if reads is
-	// true, and writing calls otherwise. Calls of the next Open count too.
+	// FailCall makes the nth file system call from now fail, counting from 0. If reads is true, only read-only calls
+	// are counted; otherwise only writing calls are. The count includes calls made by the next Open.
 	FailCall(n int, reads bool)
-	// CutPower simulates a power failure before the nth later call that writes. All calls after it fail.
+	// CutPower schedules a power failure before the nth writing call from now. All calls after the power failure fail.
 	CutPower(n int, seed uint64)
-	// Tripped reports whether the failure of FailCall or CutPower has happened.
+	// Tripped reports whether the failure scheduled by FailCall or CutPower has occurred.
 	Tripped() bool
 
-	// Kill simulates the end of the process that has the log open. Everything that it wrote is kept, but it writes nothing
-	// more. Kill cancels FailCall and CutPower, as do LosePower and Closed.
+	// Kill simulates killing the process that has the log open. Everything written so far is kept, and nothing more is
+	// written. Kill, LosePower and Closed all cancel any failure scheduled by FailCall or CutPower.
 	Kill() error
-	// LosePower simulates a power failure now, or at the moment of CutPower if that has happened. seed determines which of
-	// the unsynced data is lost.
+	// LosePower simulates a power failure. If the failure scheduled by CutPower has already occurred, it uses the state
+	// of the disk at that moment. seed determines which unsynced data is lost.
 	LosePower(seed uint64) error
 	// Closed is called after the log was closed without an error.
 	Closed()
 
-	// Copy returns another disk with the same content. No log is open.
+	// Copy returns an independent disk with the same contents. It is called only while the log is closed.
 	Copy() (Victim, error)
 	// Files returns the names of all files of the store, always in the same order.
 	Files() ([]string, error)
-	// HoldsSaves reports whether Save writes to this file. After a power failure, the end of such a file may be missing
-	// unnoticed. In all other files, the log must notice missing data.
+	// HoldsSaves reports whether Save writes to the named file. After a power failure, the log is not required to
+	// detect that the end of such a file is missing. It must detect missing data in all other files.
 	HoldsSaves(name string) bool
 	// Edit replaces the content of a file durably. If edit is nil, Edit removes the file.
 	Edit(name string, edit func(content []byte) []byte) error
 }
 
-// Toll counts what calls of Torture have done.
+// Toll contains statistics from one or more calls to Torture.
 type Toll struct {
 	Runs, Lives, Saves, Opens            int
-	Closed, Killed, PowerLost, PowerCuts int // how often the log ended in each way; PowerCuts: during a call
-	Failed                               int // calls that were made to fail
+	Closed, Killed, PowerLost, PowerCuts int // process runs by how they ended; PowerCuts: power lost mid-call
+	Failed                               int // calls with an injected failure
 	Unfinished, Kept                     int // saves that did not complete, and how many of them were durable
 	Damages                              int // damaged copies of the disk that were checked
-	Refused, Read                        int // damage that Open reported, and that a later call reported
+	Refused, Read                        int // damage reported by Open, and by a later call
 	Lost                                 int // damage that Load reported with Hard.Lost
-	Harmless, Healed                     int // damage without effect, and loss of the last saves after a power failure
+	Harmless, Healed                     int // damage with no effect; last saves lost after a power failure
 }
 
-// Add adds the numbers of o.
+// Add adds the counters in o to t.
 func (t *Toll) Add(o Toll) {
 	t.Runs, t.Lives, t.Saves, t.Opens = t.Runs+o.Runs, t.Lives+o.Lives, t.Saves+o.Saves, t.Opens+o.Opens
 	t.Closed, t.Killed, t.PowerLost, t.PowerCuts = t.Closed+o.Closed, t.Killed+o.Killed, t.PowerLost+o.PowerLost, t.PowerCuts+o.PowerCuts
@@ -65,23 +65,24 @@ func (t *Toll) Add(o Toll) {
 	t.Harmless, t.Healed = t.Harmless+o.Harmless, t.Healed+o.Healed
 }
 
-// String returns all numbers in one line.
+// String formats all counters on one line.
 func (t Toll) String() string {
-	return fmt.Sprintf("%d runs, %d lives (%d closed, %d killed, %d without power, %d of these in a call), %d saves (%d unfinished, of which %d kept), "+
-		"%d opens, %d failed calls; %d damaged copies: %d refused, %d noticed later, %d lost, %d harmless, %d healed", t.Runs, t.Lives, t.Closed, t.Killed,
+	return fmt.Sprintf("%d runs, %d process runs (%d closed, %d killed, %d lost power, %d of these during a call), "+
+		"%d saves (%d unfinished, of which %d kept), %d opens, %d failed calls; %d damaged copies: %d refused, "+
+		"%d detected later, %d lost, %d harmless, %d healed", t.Runs, t.Lives, t.Closed, t.Killed,
 		t.PowerLost, t.PowerCuts, t.Saves, t.Unfinished, t.Kept, t.Opens, t.Failed, t.Damages, t.Refused, t.Read, t.Lost, t.Harmless, t.Healed)
 }
 
-// Torture checks a log with random calls, failing disks, power failures and damaged files. seed determines all of them.
-// It returns an error for the first of these rules that the log breaks:
+// Torture tests a log with random calls, disk errors, power failures and damaged files, all determined by seed. It
+// returns an error as soon as the log violates one of these rules:
 //
-//   - A store that is not damaged opens. Each group has the result of all completed calls. If a call did not complete,
-//     each group has a prefix of its updates, possibly empty.
+//   - An undamaged store opens, and each group reflects all completed calls. If a call was interrupted, each group
+//     reflects a prefix, possibly empty, of its updates in that call.
 //   - Errors match ErrDamaged only if there is damage.
-//   - If there is damage, Open or a later read returns an error that matches ErrDamaged, or Load sets Hard.Lost for every
-//     group, even a new one. Only damage without any effect may stay unnoticed, and, after a power failure, the loss of the
-//     last saves.
-//   - The log still reports the damage after more saves, and after it was opened again.
+//   - Damage is reported: either Open or a later read returns an error that matches ErrDamaged, or Load sets Hard.Lost
+//     for every group, including new ones. The only exceptions are damage that has no effect, and the loss of the last
+//     saves after a power failure.
+//   - The log still reports the damage after further saves and after reopening.
 //   - Nothing panics.
 func Torture(factory func() (Victim, error), seed uint64) (toll Toll, err error) {
 	t := &torture{draw: rand.New(rand.NewPCG(seed, 4)), earlier: make(map[string][]byte)}

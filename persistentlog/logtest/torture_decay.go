@@ -83,7 +83,7 @@ func (t *torture) damage(name string, content []byte, used int) (what string, ba
 	case 0:
 		return "removal", anyNumber, nil
 	case 1:
-		return fmt.Sprintf("a cut at %d", at), anyNumber, b[:at]
+		return fmt.Sprintf("truncation at byte %d", at), anyNumber, b[:at]
 	case 2:
 		from := at &^ 511
 		to := min(from+512<<t.draw.IntN(4), len(b))
@@ -102,7 +102,7 @@ func (t *torture) damage(name string, content []byte, used int) (what string, ba
 		return "garbage at the end", 0, b
 	case 5:
 		if old, ok := t.earlier[name]; ok {
-			return "an earlier content", anyNumber, old
+			return "rollback to an earlier version", anyNumber, old
 		}
 	}
 	b[at] ^= 1 << t.draw.IntN(8)
@@ -169,13 +169,13 @@ func (t *torture) staysLost(s *script, disk Victim) error {
 		return t.late(s, "save", err)
 	}
 	if err := s.log.Close(); err != nil {
-		return fmt.Errorf("close a log that has lost its end: %w", err)
+		return fmt.Errorf("close a log that has lost acknowledged saves: %w", err)
 	}
 	if s.log, err = disk.Open(); err != nil {
-		return fmt.Errorf("a log that has lost its end does not open again, although there is no new damage: %w", err)
+		return fmt.Errorf("a log that has lost acknowledged saves cannot be reopened, although there is no new damage: %w", err)
 	}
 	if !s.saysLost() {
-		err = errors.New("a log that has lost its end no longer reports the loss")
+		err = errors.New("a log that has lost acknowledged saves no longer reports the loss")
 	}
 	return errors.Join(err, s.log.Close())
 }
@@ -194,7 +194,7 @@ func (t *torture) goOn(s *script, disk Victim, name string, harmless bool) error
 		s.record(updates)
 	}
 	var err error
-	what := "end of a life"
+	what := "simulated crash"
 	switch t.draw.IntN(3) {
 	case 0:
 		what, err = "close", s.log.Close()
@@ -214,7 +214,7 @@ func (t *torture) goOn(s *script, disk Victim, name string, harmless bool) error
 			t.toll.Read++
 			return nil
 		}
-		return fmt.Errorf("opened once more: %w", err)
+		return fmt.Errorf("after reopening: %w", err)
 	}
 	options := make(map[raft.GroupID][]*model)
 	for id, m := range s.groups {
@@ -223,7 +223,7 @@ func (t *torture) goOn(s *script, disk Victim, name string, harmless bool) error
 	_, noticed, err := s.match(options)
 	if err != nil {
 		_ = s.log.Close()
-		return fmt.Errorf("after more was saved and it was opened again: %w", err)
+		return fmt.Errorf("after further saves and reopening: %w", err)
 	}
 	if noticed != nil {
 		return t.late(s, "read", noticed)

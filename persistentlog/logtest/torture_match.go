@@ -66,7 +66,7 @@ func (s *script) match(options map[raft.GroupID][]*model) (chosen map[raft.Group
 		delete(found, id)
 	}
 	for id := range found {
-		return nil, nil, fmt.Errorf("group %d was never saved", id)
+		return nil, nil, fmt.Errorf("the log lists group %d, which was never saved", id)
 	}
 	return chosen, noticed, nil
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// HoldSyncs makes Save and Compact return before their changes are durable, until Sync is called. A simulated crash
-// loses changes that are not durable. Destroy and Close call Sync themselves.
+// HoldSyncs makes Save and Compact return without making their changes durable. The changes become durable at the next
+// Sync; until then, a simulated crash can lose them. Destroy and Close call Sync implicitly.
 func (l *Log) HoldSyncs() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -24,9 +24,9 @@ func (l *Log) Sync() {
 	}
 }
 
-// CrashCopy returns a new log with the data that a power failure would leave now: everything that is durable, and some
-// of the later updates, in order. seed determines how many. The original log does not change. To simulate a crash, do
-// not use it any more.
+// CrashCopy returns a new log with the data that would survive a power failure now: all durable data, plus a prefix of
+// the unsynced updates whose length is chosen by seed. The original log is unchanged. To simulate a crash, stop using
+// the original and continue with the copy.
 func (l *Log) CrashCopy(seed uint64) *Log {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -45,7 +45,7 @@ func (l *Log) CrashCopy(seed uint64) *Log {
 	return c
 }
 
-// Reopen returns a new log with the durable data of this one, which must be closed, like a restarted process.
+// Reopen simulates a process restart: it returns a new log with the durable data of l. Close l first.
 func (l *Log) Reopen() (*Log, error) {
 	l.mu.RLock()
 	closed := l.closed
@@ -77,13 +77,13 @@ func (l *Log) sync() {
 type Call uint8
 
 const (
-	// CallSave is Save. After a crash, the first updates of a failed Save may be there, as on a real disk.
+	// CallSave selects Save. As on a real disk, the first updates of a failed Save may survive a crash.
 	CallSave Call = 1
-	// CallBlocks is Blocks. The log stops only if the error matches ErrDamaged.
+	// CallBlocks selects Blocks. The failure stops the log only if the error matches ErrDamaged.
 	CallBlocks Call = 2
-	// CallCompact is Compact.
+	// CallCompact selects Compact.
 	CallCompact Call = 3
-	// CallDestroy is Destroy. The group keeps its data.
+	// CallDestroy selects Destroy. A failed Destroy leaves the group's data intact.
 	CallDestroy Call = 4
 )
 
@@ -92,8 +92,8 @@ type fault struct {
 	err error
 }
 
-// Fail makes the nth call of a method from now fail with err, once. 1 is the next call, and 0 cancels an earlier Fail.
-// After a failed write, all further writes fail with an error that matches ErrFenced and err.
+// Fail makes the nth call to a method from now fail with err, once. Pass n = 1 for the next call, or n = 0 to cancel an
+// earlier Fail. After a failed write, all further writes return an error that matches both ErrFenced and err.
 func (l *Log) Fail(call Call, n int, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

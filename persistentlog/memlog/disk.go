@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// Disk keeps the data of one log while a test closes, crashes and opens it again. It implements logtest.Store. Its
-// methods may be called from any goroutine.
+// Disk holds a log's data across closes, simulated crashes and reopens. It implements logtest.Store and is safe for
+// concurrent use.
 type Disk struct {
 	identity persistentlog.Identity
 
@@ -43,7 +43,7 @@ func (d *Disk) OpenLog() (*Log, error) {
 	return log, nil
 }
 
-// Crash simulates a power failure. Do not use the open log any more. Some changes that were not durable may be kept.
+// Crash simulates a power failure. Some unsynced changes may survive. Do not use the previously opened log afterwards.
 func (d *Disk) Crash() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -51,7 +51,7 @@ func (d *Disk) Crash() error {
 	return d.crash(d.seed)
 }
 
-// CrashInSave simulates a power failure during a Save of updates. seed determines how much of it is kept.
+// CrashInSave simulates a power failure while saving updates. seed determines how many of the updates survive.
 func (d *Disk) CrashInSave(updates []persistentlog.Update, seed uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -78,7 +78,7 @@ func (d *Disk) FailNextSave() error {
 
 var (
 	errNoLog = errors.New("memlog: no log was opened on this disk")
-	errWrite = errors.New("memlog: the disk failed")
+	errWrite = errors.New("memlog: simulated disk failure")
 )
 
 func (d *Disk) crash(seed uint64) error {

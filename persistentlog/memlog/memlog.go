@@ -1,5 +1,5 @@
-// Package memlog implements PersistentLog in memory, for tests and simulations. It keeps everything only until the
-// process ends. It can simulate a power failure and failing writes: see CrashCopy, HoldSyncs and Fail.
+// Package memlog implements PersistentLog in memory, for tests and simulations. All data is lost when the process
+// exits. To simulate power failures and failed writes, see CrashCopy, HoldSyncs and Fail.
 package memlog
 
 import (
@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Log is a PersistentLog in memory. Its methods may be called from any goroutine. Make one with New, or with Disk.Open.
+// Log is an in-memory PersistentLog. It is safe for concurrent use. Create one with New or Disk.Open.
 type Log struct {
 	identity persistentlog.Identity
 
@@ -159,7 +159,7 @@ func (l *Log) find(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.B
 	first, next := g.spine.First(), g.spine.Next()
 	switch {
 	case from < first:
-		return nil, fmt.Errorf("memlog: group %d: %w: index %d: the log begins only at %d: send a snapshot", id, persistentlog.ErrCompacted, from, first)
+		return nil, fmt.Errorf("memlog: group %d: %w: index %d is before the first log index %d: send a snapshot", id, persistentlog.ErrCompacted, from, first)
 	case from >= next || from >= to:
 		return nil, fmt.Errorf("memlog: group %d: %w: range %d to %d was requested, but the log ends before %d", id, persistentlog.ErrUnavailable, from, to, next)
 	}
@@ -188,7 +188,7 @@ func (l *Log) blocksFault() error {
 	return err
 }
 
-// Compact implements persistentlog.PersistentLog. It removes exactly the entries up to through.
+// Compact implements persistentlog.PersistentLog. It removes all entries up to and including the given index.
 func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -214,7 +214,7 @@ func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	return nil
 }
 
-// Destroy implements persistentlog.PersistentLog. It also makes everything durable that was saved before.
+// Destroy implements persistentlog.PersistentLog. It also makes all earlier saves durable.
 func (l *Log) Destroy(id raft.GroupID) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -80,7 +80,7 @@ func (s *blockScan) collect(from, to raft.Index, maxBytes int) (blocks []raft.Bl
 			if err := r.failed(from); err != nil {
 				return nil, err
 			}
-			return nil, r.log.damaged(r.id, from, "no block contains the index, although the log continues up to %d", s.next)
+			return nil, r.log.damaged(r.id, from, "no block contains this entry, although the log extends to index %d (exclusive)", s.next)
 		}
 		s.budget = maxBytes - collected
 		whole, err := r.block(at, s.take)
@@ -100,7 +100,8 @@ func (s *blockScan) collect(from, to raft.Index, maxBytes int) (blocks []raft.Bl
 			return nil, err
 		}
 		if len(blocks) > 0 && b.Chain() != chain {
-			return nil, r.log.damaged(r.id, from, "chain hash %016x does not follow %016x: an earlier entry differs from the one that was saved",
+			return nil, r.log.damaged(r.id, from, "the block's chain hash is %016x, want %016x: an earlier entry "+
+				"differs from the one that was saved",
 				b.Chain(), chain)
 		}
 		blocks = append(blocks, b)
@@ -124,7 +125,7 @@ func (s *blockScan) check(whole, part raft.Block, from, to raft.Index) error {
 		s.trail = s.trail[1:]
 	}
 	if s.trail[0].Term != whole.Term() || len(s.trail) > 1 && s.trail[1].First < to {
-		return r.log.damaged(r.id, from, "the block at %d has term %d, but the log has the terms %v", whole.First(), whole.Term(), s.trail)
+		return r.log.damaged(r.id, from, "the block at %d has term %d, which does not match the terms recorded for the log, %v", whole.First(), whole.Term(), s.trail)
 	}
 	return nil
 }

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// Close implements persistentlog.PersistentLog. It takes at most Options.CloseTimeout: if the disk hangs for longer,
-// the error names the calls that have not returned. A second Close does nothing.
+// Close implements persistentlog.PersistentLog. It waits at most Options.CloseTimeout for the disk. On timeout, the
+// error lists the file system calls that are still in progress. A second Close does nothing.
 func (l *Log) Close() error {
 	if l.closed.Swap(true) {
 		return nil

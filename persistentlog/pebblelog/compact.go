@@ -14,8 +14,8 @@ type compaction struct {
 	keys   []key      // runs and memberships
 }
 
-// Compact implements persistentlog.PersistentLog. The entries are removed from the disk with a later Save of any group,
-// or with Close, so Compact needs no sync.
+// Compact implements persistentlog.PersistentLog. It does not sync: the removal is written to disk by a later Save for
+// any group, or by Close.
 func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	if err := l.usable(); err != nil {
 		return err
@@ -109,7 +109,7 @@ func appendCompaction(batch *pebble.Batch, id raft.GroupID, g *group, c compacti
 // Destroy implements persistentlog.PersistentLog.
 func (l *Log) Destroy(id raft.GroupID) error {
 	if id == 0 {
-		return fmt.Errorf("%w: the group id is 0", persistentlog.ErrBadUpdate)
+		return fmt.Errorf("%w: the group id must not be 0", persistentlog.ErrBadUpdate)
 	}
 	l.writer.Lock()
 	defer l.writer.Unlock()

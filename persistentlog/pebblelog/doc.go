@@ -3,22 +3,23 @@
 //
 // # Files
 //
-// A store is a directory. The file identity has the ids of the store, LOCK keeps a second process out, and pebble is
-// the database. Every record of a group has the key (group, kind, index), big endian, so the records of a group are
-// together and its blocks are in order. A block is one record, as the leader encoded it. The terms (the trail), the
-// memberships and the bounds of the log are in separate records, which change in the same batches. So Load reads only
-// those records and the last block. docs/format.md describes the bytes.
+// A store is a directory. The file "identity" contains the store's ids, "LOCK" excludes other processes, and the
+// subdirectory "pebble" contains the database. Keys have the form (group, kind, index) in big-endian order, so a
+// group's records are adjacent and its blocks are sorted by index. Each block is one record, stored as the leader
+// encoded it. The entry terms, memberships and log bounds are separate records that are updated in the same batches as
+// the blocks. Load therefore reads only those records and the last block. docs/format.md specifies the on-disk format.
 //
 // # Writes
 //
-// Every write gets the next save number, is one Pebble batch, and is synced before the next one begins. Nothing is
-// written without a sync. Compact only marks entries: the next batch removes them. Because of this order, Open can
-// distinguish an interrupted write from damage. If a record of the write-ahead log cannot be read and another one
-// follows it, the first one had been synced, so durable data is lost.
+// Every write is one Pebble batch with a sequential save number, and is synced before the next write begins. There are
+// no unsynced writes: Compact only marks entries, and the next batch removes them. This ordering lets Open distinguish
+// an interrupted write from damage. If an unreadable record in the write-ahead log is followed by another record, the
+// unreadable record must have been synced, so durable data has been lost.
 //
 // # Failed writes
 //
-// Pebble uses a file system (fence.go) that remembers the first failure. After it nothing more reaches the disk, not
-// even the removal of a file. So the directory stays as a crash at that moment would have left it, and every Save
-// returns persistentlog.ErrFenced with the cause. Pebble alone would end the process, or continue and report success.
+// On its own, Pebble reacts to a failed write by terminating the process, or by continuing and reporting success. This
+// package therefore gives Pebble a file system wrapper (fence.go) that blocks all changes, including file removals,
+// after the first failure. The directory remains as a crash at that moment would have left it, and every Save returns
+// persistentlog.ErrFenced with the cause.
 package pebblelog

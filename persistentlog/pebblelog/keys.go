@@ -74,11 +74,11 @@ func sealOf(k, record []byte) uint32 {
 func unseal(k, sealed []byte) ([]byte, error) {
 	at := len(sealed) - sealSize
 	if at < 0 {
-		return nil, fmt.Errorf("%d bytes are too short for a record", len(sealed))
+		return nil, fmt.Errorf("the record is too short (%d bytes)", len(sealed))
 	}
 	record := sealed[:at]
 	if sealed[at] != 0xce || binary.BigEndian.Uint32(sealed[at+1:]) != sealOf(k, record) {
-		return nil, fmt.Errorf("checksum of %d bytes does not match", len(record))
+		return nil, fmt.Errorf("the checksum of a %d-byte record does not match", len(record))
 	}
 	return record, nil
 }
@@ -118,7 +118,7 @@ func (r logRecord) append(dst []byte) []byte {
 
 func parseLogRecord(b []byte) (r logRecord, err error) {
 	if len(b) != logRecordSize || b[0] != 0x90|logRecordFields {
-		return r, fmt.Errorf("%d bytes are not a log record", len(b))
+		return r, fmt.Errorf("malformed log record (%d bytes)", len(b))
 	}
 	var v [logRecordFields]uint64
 	for i := range v {
@@ -144,7 +144,7 @@ func appendUint64(dst []byte, v uint64) []byte {
 
 func parseUint64(b []byte) (uint64, error) {
 	if len(b) != 9 || b[0] != 0xcf {
-		return 0, fmt.Errorf("%d bytes are not a number", len(b))
+		return 0, fmt.Errorf("malformed number (%d bytes)", len(b))
 	}
 	return binary.BigEndian.Uint64(b[1:]), nil
 }

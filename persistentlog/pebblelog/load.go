@@ -179,7 +179,7 @@ func (l *Log) readGroup(id raft.GroupID) (stored storedGroup, err error) {
 	}
 	if !found {
 		if r.it.First() {
-			return storedGroup{}, l.damaged(id, 0, "the record with the limits of the log is missing")
+			return storedGroup{}, l.damaged(id, 0, "the record that stores the log's bounds is missing")
 		}
 		return storedGroup{}, r.failed(0)
 	}
@@ -194,7 +194,7 @@ func (l *Log) readGroup(id raft.GroupID) (stored storedGroup, err error) {
 		return storedGroup{}, err
 	}
 	if uint64(len(state.Trail)) != record.runs || uint64(len(state.Memberships)) != record.memberships {
-		return storedGroup{}, l.damaged(id, 0, "%d term runs and %d memberships, must be %d and %d",
+		return storedGroup{}, l.damaged(id, 0, "found %d term runs and %d memberships, want %d and %d",
 			len(state.Trail), len(state.Memberships), record.runs, record.memberships)
 	}
 	stored.has = record.has
@@ -216,7 +216,7 @@ func (r *groupReader) records(state *persistentlog.State, has uint64) error {
 		decode func([]byte) error
 	}{
 		{kindHard, hasHard, "term and vote", func(b []byte) (err error) { state.Hard, err = wire.DecodeHardState(b); return }},
-		{kindBirth, hasBirth, "birth", func(b []byte) (err error) { state.Birth, err = wire.DecodeBirth(b); return }},
+		{kindBirth, hasBirth, "bootstrap record", func(b []byte) (err error) { state.Birth, err = wire.DecodeBirth(b); return }},
 		{kindSnapshot, hasSnapshot, "snapshot pointer", func(b []byte) (err error) { state.Snapshot, err = wire.DecodeSnapshotMeta(b); return }},
 	} {
 		record, found, err := r.small(one.kind)
@@ -224,7 +224,7 @@ func (r *groupReader) records(state *persistentlog.State, has uint64) error {
 			return err
 		}
 		if found != (has&one.bit != 0) {
-			return r.log.damaged(r.id, 0, "%s: found %t, must be %t", one.name, found, !found)
+			return r.log.damaged(r.id, 0, "%s: record present: got %t, want %t", one.name, found, !found)
 		}
 		if found {
 			if err := one.decode(record); err != nil {
@@ -301,7 +301,7 @@ func (r *groupReader) block(index raft.Index, room func(size int) []byte) (raft.
 		return raft.Block{}, r.log.damaged(r.id, index, "%w", err)
 	}
 	if b.Group() != r.id || b.First() != index {
-		return raft.Block{}, r.log.damaged(r.id, index, "the block with this key is of group %d index %d", b.Group(), b.First())
+		return raft.Block{}, r.log.damaged(r.id, index, "this key contains the wrong block, that of group %d index %d", b.Group(), b.First())
 	}
 	return b, nil
 }
@@ -315,7 +315,7 @@ func (r *groupReader) lastBlock(s *persistentlog.Spine) (raft.Block, error) {
 		if err := r.failed(s.Next() - 1); err != nil {
 			return raft.Block{}, err
 		}
-		return raft.Block{}, r.log.damaged(r.id, s.Next()-1, "the log has the entries %d to %d, but no block", s.First(), s.Next())
+		return raft.Block{}, r.log.damaged(r.id, s.Next()-1, "the log should contain entries %d to %d, but no block is stored", s.First(), s.Next())
 	}
 	b, err := r.block(index, nil)
 	if err != nil {
@@ -332,7 +332,7 @@ func checkEnd(b raft.Block, s *persistentlog.Spine) error {
 		return fmt.Errorf("the last block ends before %d, but the log ends before %d", b.Next(), s.Next())
 	}
 	if first, last := s.TermAt(max(b.First(), s.First())), s.TermAt(b.Next()-1); first != b.Term() || last != b.Term() {
-		return fmt.Errorf("the last block has term %d, but its entries in the log have the terms %d to %d", b.Term(), first, last)
+		return fmt.Errorf("the last block has term %d, but the log records terms %d to %d for its entries", b.Term(), first, last)
 	}
 	for _, m := range s.Memberships() {
 		if m.Term() != s.TermAt(m.First()) {

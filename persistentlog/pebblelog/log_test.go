@@ -295,7 +295,7 @@ func TestFileIsPreparedAfterAFullDiskHasRoomAgain(t *testing.T) {
 	disk := storetest.NewSmallDisk(mem, 9<<20+1000, 1)
 	s := startSpare(newFenceFS(disk, newFence(slog.New(slog.NewTextHandler(logged, nil)))), storetest.Dir, 1<<20)
 	defer s.close()
-	require.Contains(t, <-logged, "no file prepared")
+	require.Contains(t, <-logged, "cannot preallocate")
 	require.NoError(t, mem.Remove(others))
 	s.follows(1 << 20)
 	require.Eventually(t, func() bool { return s.longerThan(0) }, 10*time.Second, time.Millisecond)

@@ -57,9 +57,9 @@ type group struct {
 	has   uint64               // hasHard, hasBirth, hasSnapshot
 }
 
-// Open opens a store. The error matches ErrNotFormatted, ErrFormatVersion, ErrInUse, ErrTailLost or ErrDamaged of
-// package persistentlog where one of them applies. Open never creates a store, so a missing disk cannot be mistaken for
-// a new server.
+// Open opens an existing store. It never creates one, so a server with a missing disk cannot be mistaken for a new
+// server. Depending on the cause, the error may match ErrNotFormatted, ErrFormatVersion, ErrInUse, ErrTailLost or
+// ErrDamaged from package persistentlog.
 func Open(dir string, options Options) (_ *Log, err error) {
 	if err := options.Validate(); err != nil {
 		return nil, err
@@ -178,7 +178,7 @@ func (l *Log) writeOpened() error {
 		return err
 	}
 	if err := errors.Join(l.witness.Note(number, l.salt), l.witness.Sync()); err != nil {
-		l.fence.Fail("note in", l.witness.Path(), err)
+		l.fence.Fail("record the save in", l.witness.Path(), err)
 	}
 	return l.fence.Check()
 }
@@ -188,7 +188,7 @@ func (l *Log) writeOpened() error {
 func (l *Log) askWitness() error {
 	lost, err := l.witness.Judge(l.place(), l.number.Load())
 	if err != nil {
-		l.fence.Fail("note in", l.witness.Path(), err)
+		l.fence.Fail("record the save in", l.witness.Path(), err)
 		return err
 	}
 	if lost != nil {
@@ -220,7 +220,8 @@ func (l *Log) read(k key) (record []byte, err error) {
 // Identity implements persistentlog.PersistentLog.
 func (l *Log) Identity() (persistentlog.Identity, error) { return l.identity, nil }
 
-// SaveNumber returns the number of the newest durable save. It increases with each save, and no number is used twice.
+// SaveNumber returns the sequence number of the last durable save. Numbers increase with each save and are never
+// reused.
 func (l *Log) SaveNumber() uint64 { return l.number.Load() }
 
 // openPebble opens the database. Damage makes Pebble panic in places; that is an error here.

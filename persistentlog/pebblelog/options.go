@@ -13,25 +13,25 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// Options are the settings of a store. The zero value has all defaults.
+// Options configures a store. Fields left at zero use their defaults.
 type Options struct {
-	// MemtableBytes is how much is collected in memory before it is written to a table. There may be two such buffers at
-	// once. Default 64 MiB, from 1 MiB to 1 GiB.
+	// MemtableBytes is the size of a memtable, which buffers writes in memory until they are flushed to a table file.
+	// Two memtables may exist at once. Default: 64 MiB. Range: 1 MiB to 1 GiB.
 	MemtableBytes int
-	// CacheBytes is the size of the cache of table blocks, from which slow followers are served. Default 8 MiB, at least 1
-	// MiB.
+	// CacheBytes is the size of Pebble's block cache, which serves reads for lagging followers. Default: 8 MiB.
+	// Minimum: 1 MiB.
 	CacheBytes int
-	// OpenFilesMax is the maximum number of open table files. Default 256, at least 16.
+	// OpenFilesMax is the maximum number of open table files. Default: 256. Minimum: 16.
 	OpenFilesMax int
-	// CloseTimeout is the time limit of Close. Default 10 s.
+	// CloseTimeout is the maximum time that Close waits for the disk. Default: 10 s.
 	CloseTimeout time.Duration
-	// WALPrepareBytes is how much of each file of the write-ahead log is filled with zeros in advance, which makes syncs
-	// faster. The first files get less. Default: slightly more than MemtableBytes, or nothing if FS is set. A negative value
-	// turns it off.
+	// WALPrepareBytes is the number of bytes of each write-ahead log file to zero-fill in advance, which speeds up
+	// syncs. A smaller amount is used for the first few files. A negative value disables zero-filling.
+	// Default: slightly more than MemtableBytes, or disabled if FS is set.
 	WALPrepareBytes int
 	// Logger receives log lines. Default: nothing is logged.
 	Logger *slog.Logger
-	// FS is the file system, for tests. Default: that of the operating system.
+	// FS overrides the file system, for tests. Default: the operating system's file system.
 	FS vfs.FS
 }
 
@@ -79,7 +79,7 @@ func orDefault(value, otherwise int) int {
 	return value
 }
 
-// Validate returns an error that names all invalid settings.
+// Validate returns an error that lists all invalid settings.
 func (o Options) Validate() error {
 	var errs []error
 	within := func(name string, value, low, high int) {

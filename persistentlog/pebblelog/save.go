@@ -86,7 +86,7 @@ func (l *Log) finish(number uint64, built error) error {
 		return err
 	}
 	if err := errors.Join(l.witness.Note(number, l.salt), l.fs.used.noted()); err != nil {
-		l.fence.Fail("note in", l.witness.Path(), err)
+		l.fence.Fail("record the save in", l.witness.Path(), err)
 	}
 	if err := l.fence.Check(); err != nil {
 		return err

@@ -32,7 +32,7 @@ func (s saves) append(dst []byte) []byte {
 
 func parseSaves(b []byte) (s saves, err error) {
 	if len(b) != savesSize || b[0] != 0x93 || b[1] != 0xcf || b[10] != 0xcf || b[19] != 0xcf {
-		return s, fmt.Errorf("%d bytes are not a range of saves", len(b))
+		return s, fmt.Errorf("malformed range of save numbers (%d bytes)", len(b))
 	}
 	return saves{binary.BigEndian.Uint64(b[2:]), binary.BigEndian.Uint64(b[11:]), binary.BigEndian.Uint64(b[20:])}, nil
 }
@@ -43,9 +43,9 @@ func (s saves) check() error {
 	case s.gap == gapUnknown:
 		return fmt.Errorf("the record of the saves' sequence numbers is damaged")
 	case s.gap != 0:
-		return fmt.Errorf("the saves after save %d are missing, but there are later ones", s.gap)
+		return fmt.Errorf("the saves after save %d are missing, although later saves are present", s.gap)
 	case s.before != 0:
-		return fmt.Errorf("the saves up to save %d are missing, but there are later ones", s.before)
+		return fmt.Errorf("the saves up to save %d are missing, although later saves are present", s.before)
 	}
 	return nil
 }

@@ -73,7 +73,7 @@ func TestAManifestThatLostItsLastEditsBringsBackNoOlderVote(t *testing.T) {
 	}
 	_, err := Open(testDir, testOptions(killed))
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
-	require.ErrorContains(t, err, "are missing, but there are later ones")
+	require.ErrorContains(t, err, "are missing, although later saves are present")
 }
 
 // TestASaveThatIsMissingInTheMiddleIsDamage takes single saves out of a store, or their order.

@@ -78,7 +78,7 @@ func (s *spare) run() {
 				default:
 				}
 				// Not a failure of the store: it goes on with files that grow, only slower. A full disk must not fence it.
-				s.fs.fence.logger.Warn("pebblelog: no file prepared for the write-ahead log", "dir", s.dir, "error", err)
+				s.fs.fence.logger.Warn("pebblelog: cannot preallocate a write-ahead log file", "dir", s.dir, "error", err)
 				continue
 			}
 			s.mu.Lock()
@@ -121,9 +121,9 @@ func (s *spare) take(name string) (file vfs.File, ok bool) {
 	file, err := inner.ReuseForWrite(inner.PathJoin(s.dir, spareName), name, walCategory)
 	if err != nil {
 		// Nothing is lost yet: a plain file is created in its place, and if that fails too the fence goes up.
-		s.fs.fence.logger.Warn("pebblelog: prepared file not usable", "dir", s.dir, "error", err)
+		s.fs.fence.logger.Warn("pebblelog: cannot use the preallocated write-ahead log file", "dir", s.dir, "error", err)
 		if removed := inner.Remove(name); removed != nil && !errors.Is(removed, fs.ErrNotExist) {
-			s.fs.fence.logger.Warn("pebblelog: prepared file not removed", "path", name, "error", removed)
+			s.fs.fence.logger.Warn("pebblelog: cannot remove the preallocated write-ahead log file", "path", name, "error", removed)
 		}
 	}
 	s.wake()

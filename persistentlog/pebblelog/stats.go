@@ -1,22 +1,22 @@
 package pebblelog
 
-// Stats has counters since the store was opened, and its current sizes.
+// Stats contains a store's current sizes and its counters, which start when the store is opened.
 type Stats struct {
-	Saves      uint64 // calls of Save that wrote
+	Saves      uint64 // Save calls that wrote to disk
 	Syncs      uint64 // syncs of the write-ahead log
-	SaveNumber uint64 // number of the newest durable save
+	SaveNumber uint64 // sequence number of the last durable save
 	BytesSaved uint64 // size of the blocks passed to Save
-	BytesRead  uint64 // size of the blocks and memberships that Load and Blocks have read; blocks are always read whole
+	BytesRead  uint64 // bytes of blocks and memberships read by Load and Blocks, which read whole blocks
 
-	MemtableBytes    int64 // memory of memtables, including those that readers still hold
-	CacheBytes       int64 // memory of the block cache
+	MemtableBytes    int64 // memory used by memtables, including those still held by readers
+	CacheBytes       int64 // memory used by the block cache
 	WALBytes         int64 // disk space of the write-ahead log, including files kept for reuse
 	DiskBytes        int64 // disk space of the whole database
-	Tables           int64 // files of flushed data
-	MemtablesWaiting int64 // memtables waiting to be flushed; a Save that would make a third one waits
+	Tables           int64 // number of table files
+	MemtablesWaiting int64 // memtables waiting to be flushed; Save blocks rather than create a third
 	Fenced           error // the failure after which the store refuses writes, or nil
 
-	// FromReserve is how many writes found the disk full and were repeated with room from the reserve.
+	// FromReserve is the number of writes that hit a full disk and were retried using reserved space.
 	FromReserve uint64
 }
 

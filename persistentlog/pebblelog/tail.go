@@ -41,7 +41,7 @@ const (
 func drawSalt() (uint32, error) {
 	var b [saltSize]byte
 	if _, err := rand.Read(b[:]); err != nil {
-		return 0, fmt.Errorf("pebblelog: salt: %w", err)
+		return 0, fmt.Errorf("pebblelog: generate salt: %w", err)
 	}
 	return binary.LittleEndian.Uint32(b[:]) | 1, nil
 }
@@ -83,7 +83,8 @@ func checkTail(f vfs.FS, dir string, salt uint32) (err error) {
 			return fmt.Errorf("pebblelog: %s: %w", path, err)
 		}
 		if begin, found := s.piece(piece[:n], at); found {
-			return fmt.Errorf("%w: %s is damaged at offset %d: a record that was saved later begins at %d%s",
+			return fmt.Errorf("%w: %s is damaged at offset %d: this is not an interrupted write, because a record "+
+				"that was saved later begins at %d%s",
 				persistentlog.ErrDamaged, path, s.broken, begin, storedir.DamagedWayOut)
 		}
 		if s.ended || n < walBlockSize {

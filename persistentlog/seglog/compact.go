@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Compact implements persistentlog.PersistentLog. The entries are removed from the disk with a later Save of any group,
-// or with Close, so Compact needs no sync.
+// Compact implements persistentlog.PersistentLog. It does not sync: the removal is written to disk by a later Save for
+// any group, or by Close.
 func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	if err := l.usable(); err != nil {
 		return err
@@ -131,7 +131,7 @@ func (l *Log) addMoved(updates []persistentlog.Update) {
 		}
 		b, err := persistentlog.OpenBlock(record)
 		if err != nil || b.Group() != w.id || b.First() != w.first {
-			c.fail(l, w, fmt.Errorf("a block of group %d index %d: %w", b.Group(), b.First(), err))
+			c.fail(l, w, fmt.Errorf("invalid or unexpected block (group %d index %d): %w", b.Group(), b.First(), err))
 			return
 		}
 		offset := o.item(itemMoved, w.id, record)

@@ -1,29 +1,30 @@
-// Package seglog is the default PersistentLog. It writes the blocks of all groups of a server to segments: files that
-// are written from front to back, in the order of the saves. A Save is one write and one fdatasync.
+// Package seglog is the default PersistentLog. It appends the blocks of all groups on a server to segment files, in the
+// order in which they are saved. Each Save takes one write and one fdatasync.
 //
 // # Files
 //
-// A store is a directory. The file identity has the ids of the store, LOCK keeps a second process out, and witness
-// records the newest acknowledged save. The directory segments contains the log.
+// A store is a directory. The file "identity" contains the store's ids, "LOCK" excludes other processes, and "witness"
+// records the last acknowledged save. The subdirectory "segments" contains the log.
 //
-// A segment begins with a header and a checkpoint. The checkpoint is the small state of every group: the bounds of the
-// log, terms, memberships, term and vote, bootstrap record, and snapshot pointer. So older segments are needed only for
-// their blocks. After the checkpoint there is one batch for each Save. A full segment ends with a seal, which names the
-// next segment and lists the positions of the segment's live blocks. So Open reads only the seals and the newest
-// segment. docs/format.md describes the bytes.
+// A segment begins with a header and a checkpoint. The checkpoint contains every group's metadata: log bounds, entry
+// terms, memberships, current term and vote, bootstrap record and snapshot pointer. Older segments are therefore needed
+// only for their blocks. The checkpoint is followed by one batch per Save. A full segment ends with a seal, a record
+// that identifies the next segment and lists the positions of the blocks that are still in use (live). As a result,
+// Open needs to read only the seals and the newest segment. docs/format.md specifies the on-disk format.
 //
 // # The end of the log
 //
-// A batch is synced before the next one is written. So if a batch cannot be read and more data follows it, the batch
-// had been durable, and the store is damaged. If nothing follows it, a crash interrupted the write, unless the witness
-// shows that the batch had been durable. Files are reused, but old data in them is never mistaken for a batch, because
-// each batch contains the random salt of its segment.
+// Each batch is synced before the next is written. If an unreadable batch is followed by more data, it must have been
+// durable, so the store is damaged. An unreadable batch at the very end is treated as a write interrupted by a crash,
+// unless the witness file shows that the batch was durable. Segment files are reused, but stale data is never mistaken
+// for a valid batch, because each batch contains its segment's random salt.
 //
 // # Old segments
 //
-// The oldest segment is reused as a new one when it contains no live block. Later segments must wait for it, because
-// their blocks may replace blocks of earlier segments. If a group that does not compact its log keeps old segments in
-// use, and most of the stored data is garbage, each Save copies some of that group's blocks to the newest segment.
+// The oldest segment is recycled once it contains no live blocks. Segments are recycled strictly in order, because
+// blocks in a later segment may supersede blocks in an earlier one. A group that does not compact its log can therefore
+// keep old segments in use. If that happens and most of the stored data is garbage, each Save copies some of that
+// group's blocks to the newest segment.
 //
 // # Failed writes
 //

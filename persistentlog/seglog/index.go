@@ -205,7 +205,7 @@ func (x *index) check(first, next raft.Index) (at raft.Index, err error) {
 		return 0, nil
 	}
 	if x.partHolding(first) < 0 {
-		return first, fmt.Errorf("no block contains the index, although the log continues up to %d", next)
+		return first, fmt.Errorf("no block contains this entry, although the log extends to index %d (exclusive)", next)
 	}
 	x.walk(first, next, func(f found) bool {
 		if f.next < f.end || f.end == next && f.next != next {
@@ -231,7 +231,7 @@ func (p *part) appendTo(buf []byte) []byte {
 // addPart reads a part from a seal and adds its blocks.
 func (x *index) addPart(seg *segment, it item) error {
 	if len(it.data) < 8 || len(it.data)%16 != 8 {
-		return fmt.Errorf("%w: a list of block positions has %d bytes, not 8 plus a multiple of 16", errBadBatch, len(it.data))
+		return fmt.Errorf("%w: a list of block positions has invalid length %d, want 8 plus a multiple of 16 bytes", errBadBatch, len(it.data))
 	}
 	base := raft.Index(binary.BigEndian.Uint64(it.data))
 	for b := it.data[8:]; len(b) > 0; b = b[16:] {

@@ -155,7 +155,7 @@ func parseBatch(b []byte, salt uint64, offset int64) (batch, error) {
 		}
 	}
 	if len(rest) >= batchAlign || len(bytes.Trim(rest, "\x00")) != 0 {
-		return batch{}, fmt.Errorf("%w: there are %d bytes after the last of %d items", errBadBatch, len(rest), p.count)
+		return batch{}, fmt.Errorf("%w: %d unexpected bytes after the last of %d items", errBadBatch, len(rest), p.count)
 	}
 	return p, nil
 }
@@ -205,7 +205,7 @@ func endItem(buf []byte, at int) []byte {
 
 func splitItem(b []byte) (it item, rest []byte, err error) {
 	if len(b) < itemHeaderSize {
-		return it, nil, fmt.Errorf("%w: %d bytes are too short for an item", errBadBatch, len(b))
+		return it, nil, fmt.Errorf("%w: truncated item (%d bytes)", errBadBatch, len(b))
 	}
 	size := int64(binary.BigEndian.Uint32(b[4:]))
 	if b[1] != 0 || b[2] != 0 || b[3] != 0 || size > int64(len(b)-itemHeaderSize) {

@@ -31,7 +31,7 @@ func (r *recovery) nextMissing(seal batch) error {
 		}
 	}
 	return storedir.Damaged(r.log.fs.PathJoin(r.log.segments, segmentName(number)), 0, 0,
-		"the file is missing or damaged: according to %s, it is the next segment", head.path)
+		"the file is missing or damaged, although %s lists it as the next segment", head.path)
 }
 
 // firstMissing is where blocks must have been that no segment has: the file before the oldest one that there is.

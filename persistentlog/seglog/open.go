@@ -137,14 +137,14 @@ func fill(dir string, identity persistentlog.Identity, options Options) (err err
 func drawSalt(random io.Reader) (uint64, error) {
 	var b [8]byte
 	if _, err := io.ReadFull(random, b[:]); err != nil {
-		return 0, fmt.Errorf("salt of a segment: %w", err)
+		return 0, fmt.Errorf("generate segment salt: %w", err)
 	}
 	return binary.BigEndian.Uint64(b[:]) | 1, nil // never zero, which is what an unused file holds
 }
 
-// Open opens a store. The error matches ErrNotFormatted, ErrFormatVersion, ErrInUse, ErrTailLost or ErrDamaged of
-// package persistentlog where one of them applies. Open never creates a store, so a missing disk cannot be mistaken for
-// a new server.
+// Open opens an existing store. It never creates one, so a server with a missing disk cannot be mistaken for a new
+// server. Depending on the cause, the error may match ErrNotFormatted, ErrFormatVersion, ErrInUse, ErrTailLost or
+// ErrDamaged from package persistentlog.
 func Open(dir string, options Options) (_ *Log, err error) {
 	if err := options.Validate(); err != nil {
 		return nil, err
@@ -198,11 +198,12 @@ func (l *Log) open() (err error) {
 // Identity implements persistentlog.PersistentLog.
 func (l *Log) Identity() (persistentlog.Identity, error) { return l.identity, nil }
 
-// SaveNumber returns the number of the newest durable save. It increases with each save, and no number is used twice.
+// SaveNumber returns the sequence number of the last durable save. Numbers increase with each save and are never
+// reused.
 func (l *Log) SaveNumber() uint64 { return l.number.Load() }
 
-// Close implements persistentlog.PersistentLog. It takes at most Options.CloseTimeout: if the disk hangs for longer,
-// the error names the calls that have not returned. A second Close does nothing.
+// Close implements persistentlog.PersistentLog. It waits at most Options.CloseTimeout for the disk. On timeout, the
+// error lists the file system calls that are still in progress. A second Close does nothing.
 func (l *Log) Close() error {
 	if l.closed.Swap(true) {
 		return nil

@@ -13,21 +13,23 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// Options are the settings of a store. The zero value has all defaults.
+// Options configures a store. Fields left at zero use their defaults.
 type Options struct {
-	// SegmentBytes is the size of a segment. A larger save gets a longer one. Default 64 MiB, from 64 KiB to 1 GiB.
-	// If segments are prepared, the first one has 1/32 of this size, and the size doubles with each further segment.
+	// SegmentBytes is the size of a segment file. A segment exceeds this size if a single save would not otherwise fit.
+	// If PrepareSegments is enabled, the first segment is 1/32 of this size, and each new segment doubles until the
+	// full size is reached. Default: 64 MiB. Range: 64 KiB to 1 GiB.
 	SegmentBytes int
-	// PrepareSegments is the number of segments that are filled with zeros in advance, which makes syncs faster. Default
-	// 1, or 0 if FS is set. A negative value turns it off.
+	// PrepareSegments is the number of segments to zero-fill in advance, which speeds up syncs. A negative value
+	// disables zero-filling. Default: 1, or disabled if FS is set.
 	PrepareSegments int
-	// CloseTimeout is the time limit of Close. Default 10 s.
+	// CloseTimeout is the maximum time that Close waits for the disk. Default: 10 s.
 	CloseTimeout time.Duration
 	// Logger receives log lines. Default: nothing is logged.
 	Logger *slog.Logger
-	// FS is the file system, for tests. Default: that of the operating system.
+	// FS overrides the file system, for tests. Default: the operating system's file system.
 	FS vfs.FS
-	// Random is the source of random numbers, for simulations. Default: that of the operating system.
+	// Random overrides the source of randomness, for simulations. Default: the operating system's random number
+	// generator.
 	Random io.Reader
 	// Now is the clock, for simulations. Default: time.Now.
 	Now func() time.Time
@@ -87,7 +89,7 @@ func (o Options) prepareAt(room int64) int64 {
 	return room / 2
 }
 
-// Validate returns an error that names all invalid settings.
+// Validate returns an error that lists all invalid settings.
 func (o Options) Validate() error {
 	var errs []error
 	if n := o.SegmentBytes; n != 0 && (n < segmentBytesMin || n > segmentBytesMax) {

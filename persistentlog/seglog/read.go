@@ -152,7 +152,8 @@ func (r *reading) blocks(from, to raft.Index, maxBytes int) (blocks []raft.Block
 				return nil, err
 			}
 			if len(blocks) > 0 && part.Chain() != chain {
-				return nil, r.damaged(f, "chain hash %016x does not follow %016x: an earlier entry differs from the one that was saved", part.Chain(), chain)
+				return nil, r.damaged(f, "the block's chain hash is %016x, want %016x: an earlier entry differs from "+
+					"the one that was saved", part.Chain(), chain)
 			}
 			blocks = append(blocks, part)
 			from = part.Next()
@@ -177,7 +178,7 @@ func (r *reading) block(f found, record []byte, from, to raft.Index) (raft.Block
 		return raft.Block{}, r.damaged(f, "%w", err)
 	}
 	if whole.Group() != r.id || whole.First() != f.first || whole.Next() != f.next {
-		return raft.Block{}, r.damaged(f, "there is a block of group %d from %d to %d instead", whole.Group(), whole.First(), whole.Next())
+		return raft.Block{}, r.damaged(f, "found the wrong block (group %d, entries %d to %d)", whole.Group(), whole.First(), whole.Next())
 	}
 	part := whole.Clip(from, to)
 	if from >= to || part.First() != from || part.Next() != to {
@@ -187,7 +188,7 @@ func (r *reading) block(f found, record []byte, from, to raft.Index) (raft.Block
 		r.trail = r.trail[1:]
 	}
 	if r.trail[0].Term != whole.Term() || len(r.trail) > 1 && r.trail[1].First < to {
-		return raft.Block{}, r.damaged(f, "the block has term %d, but the log has the terms %v", whole.Term(), r.trail)
+		return raft.Block{}, r.damaged(f, "the block has term %d, which does not match the terms recorded for the log, %v", whole.Term(), r.trail)
 	}
 	return part, nil
 }

@@ -86,7 +86,7 @@ func (r *recovery) chain(numbers []uint64) error {
 	l := r.log
 	n := len(numbers)
 	if n == 0 {
-		return l.damaged("there is no segment")
+		return l.damaged("no segment files found")
 	}
 	before := func() bool { return n > 1 && numbers[n-2] == numbers[n-1]-1 }
 	top, err := r.open(numbers[n-1])
@@ -198,7 +198,7 @@ func (r *recovery) unsealed(top *segment, sealErr error) error {
 func (r *recovery) readSeal(seg, next *segment) error {
 	l, h := r.log, r.headers[next]
 	wrong := func(err error) error {
-		return storedir.Damaged(seg.path, 0, 0, "offset %d: the seal of the segment: %w", h.sealOffset, err)
+		return storedir.Damaged(seg.path, 0, 0, "offset %d: invalid seal (end-of-segment record): %w", h.sealOffset, err)
 	}
 	if h.before != seg.number || h.sealSize > batchBytesMax || h.sealOffset > 1<<40 {
 		return wrong(fmt.Errorf("the next segment's header, which refers to segment %d, does not match this segment", h.before))
@@ -218,7 +218,7 @@ func (r *recovery) readSeal(seg, next *segment) error {
 		return wrong(errors.Join(err, errBadBatch))
 	}
 	if named, err := it.numbers(2); err != nil || named[0] != next.number || named[1] != next.salt {
-		return wrong(errors.Join(err, errors.New("it names a different segment as the next one")))
+		return wrong(errors.Join(err, errors.New("the seal refers to a different next segment")))
 	}
 	r.seals[seg] = raw
 	seg.used = int64(h.sealOffset) + int64(h.sealSize)
@@ -279,7 +279,7 @@ func (r *recovery) places(seg *segment) error {
 		})
 	}
 	if err != nil {
-		return storedir.Damaged(seg.path, 0, 0, "the seal of the segment: %w", err)
+		return storedir.Damaged(seg.path, 0, 0, "invalid seal (end-of-segment record): %w", err)
 	}
 	return nil
 }
@@ -301,7 +301,7 @@ func (r *recovery) apply(b batch, begin int64, raw []byte) error {
 	case (b.kind == batchCheckpoint) != (begin == headerSize):
 		return fmt.Errorf("%w: unexpected batch of kind %d", errBadBatch, b.kind)
 	case b.number <= r.number:
-		return fmt.Errorf("%w: save %d follows save %d", errBadBatch, b.number, r.number)
+		return fmt.Errorf("%w: save %d is out of order after save %d", errBadBatch, b.number, r.number)
 	}
 	seen, sum := l.witness.Newest()
 	if seen > r.number && r.number > 0 && seen < b.number && !l.witness.HasLost() {
@@ -329,7 +329,8 @@ func (r *recovery) end(s *scan) error {
 		return fmt.Errorf("seglog: %s: %w", head.path, err)
 	}
 	if found {
-		return storedir.Damaged(head.path, 0, 0, "offset %d: the data is damaged: a batch that was saved later begins at %d", s.at, at)
+		return storedir.Damaged(head.path, 0, 0, "offset %d: the data is damaged: a batch that was saved later "+
+			"begins at %d, so this is not an interrupted write", s.at, at)
 	}
 	return r.judge()
 }

@@ -76,7 +76,7 @@ func restoreItem(s *persistentlog.State, it item) (err error) {
 func ownBlock(it item) (raft.Block, error) {
 	b, err := raft.ParseBlock(append([]byte(nil), it.data...))
 	if err != nil || b.Group() != it.group {
-		return raft.Block{}, fmt.Errorf("%w: group %d: block of group %d: %w", errBadBatch, it.group, b.Group(), err)
+		return raft.Block{}, fmt.Errorf("%w: group %d: invalid or unexpected block of group %d: %w", errBadBatch, it.group, b.Group(), err)
 	}
 	return b, nil
 }
@@ -148,7 +148,7 @@ func (g *group) replay(seg *segment, it item, offset uint32) error {
 			return err
 		}
 		if b.First() > g.spine.Next() || b.First() < g.spine.First() {
-			return fmt.Errorf("a block at %d does not belong to the log from %d to %d", b.First(), g.spine.First(), g.spine.Next())
+			return fmt.Errorf("the block at %d is outside the log's range, %d to %d", b.First(), g.spine.First(), g.spine.Next())
 		}
 		u.Blocks = []raft.Block{b}
 		g.index.append(seg, false, b.First(), place{count: uint32(b.Next() - b.First()), offset: offset, size: uint32(b.Size())})

@@ -199,7 +199,7 @@ func (l *Log) append(seg *segment, b []byte) error {
 
 // acknowledge tells the witness that a save is durable.
 func (l *Log) acknowledge(number uint64, sum uint32) error {
-	if err := l.fence.Do("note in", l.witness.Path(), func() error { return l.witness.Note(number, sum) }); err != nil {
+	if err := l.fence.Do("record the save in", l.witness.Path(), func() error { return l.witness.Note(number, sum) }); err != nil {
 		return err
 	}
 	l.number.Store(number)
@@ -254,7 +254,7 @@ func (g *group) cut(first raft.Index) {
 // Destroy implements persistentlog.PersistentLog.
 func (l *Log) Destroy(id raft.GroupID) error {
 	if id == 0 {
-		return fmt.Errorf("%w: the group id is 0", persistentlog.ErrBadUpdate)
+		return fmt.Errorf("%w: the group id must not be 0", persistentlog.ErrBadUpdate)
 	}
 	l.writer.Lock()
 	defer l.writer.Unlock()

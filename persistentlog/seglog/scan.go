@@ -126,7 +126,7 @@ func (l *Log) readHeader(seg *segment) (h header, err error) {
 		return h, fmt.Errorf("%w: %w", errNoHeader, err)
 	}
 	if h.number != seg.number || h.store != l.identity.Store {
-		return h, fmt.Errorf("%w: it is segment %d of store %s", errNoHeader, h.number, h.store)
+		return h, fmt.Errorf("%w: the header belongs to segment %d of store %s", errNoHeader, h.number, h.store)
 	}
 	seg.salt = h.salt
 	return h, nil

@@ -87,7 +87,7 @@ func newSpares(l *Log, names []string) *spares {
 // remove deletes a file that is of no use. That it does not go is no failure of the store: it is tried again at the next Open.
 func (l *Log) remove(path string) {
 	if err := l.fs.Remove(path); err != nil {
-		l.options.Logger.Warn("seglog: file not removed", "path", path, "error", err)
+		l.options.Logger.Warn("seglog: cannot remove file", "path", path, "error", err)
 	}
 }
 
@@ -103,7 +103,7 @@ func (s *spares) run() {
 			if err := s.make(); err != nil {
 				if !errors.Is(err, storedir.ErrStopped) {
 					// Not a failure of the store: it goes on with files that grow, only slower. A full disk must not fence it.
-					s.log.options.Logger.Warn("seglog: no segment prepared", "dir", s.log.segments, "error", err)
+					s.log.options.Logger.Warn("seglog: cannot preallocate a segment", "dir", s.log.segments, "error", err)
 				}
 				break
 			}

@@ -1,20 +1,20 @@
 package seglog
 
-// Stats has counters since the store was opened, and its current sizes.
+// Stats contains a store's current sizes and its counters, which start when the store is opened.
 type Stats struct {
-	Saves      uint64 // calls of Save that wrote
+	Saves      uint64 // Save calls that wrote to disk
 	Syncs      uint64 // syncs of segments
-	SaveNumber uint64 // number of the newest durable save
+	SaveNumber uint64 // sequence number of the last durable save
 	BytesSaved uint64 // size of the blocks passed to Save
 	BytesMoved uint64 // size of the blocks that were copied to free an old segment
 	BytesRead  uint64 // size of the blocks that Load and Blocks have read; blocks are always read whole
 
-	Segments  int   // files of the log, spare ones not counted
-	UsedBytes int64 // bytes used in these files
+	Segments  int   // number of segment files, excluding spares
+	UsedBytes int64 // bytes used in the segment files
 	LiveBytes int64 // size of the blocks that are still part of the log
 	Fenced    error // the failure after which the store refuses writes, or nil
 
-	// FromReserve is how many writes found the disk full and were repeated with room from the reserve.
+	// FromReserve is the number of writes that hit a full disk and were retried using reserved space.
 	FromReserve uint64
 }
 

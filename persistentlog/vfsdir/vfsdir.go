@@ -1,5 +1,5 @@
-// Package vfsdir stores the snapshots of persistentlog.Files on a file system of Pebble (vfs.FS). Tests use it to
-// simulate crashes and failures of one disk with both the log and the snapshots.
+// Package vfsdir lets persistentlog.Files store snapshots on a Pebble vfs.FS. Tests use it to put the log and the
+// snapshots on the same simulated disk, so that crashes and failures affect both.
 package vfsdir
 
 import (

@@ -2,16 +2,17 @@ package kv
 
 import "math"
 
-// These limits are the same on every server and in every version, because they decide the result of a command.
+// Size limits. They affect the results of commands, so they are the same on every server and in every version.
 const (
-	// KeyBytesMax is the longest allowed key.
+	// KeyBytesMax is the maximum length of a key.
 	KeyBytesMax = 4 << 10
-	// ValueBytesMax is the longest allowed value. With the default limits of a server, a key and value of full length fit
-	// into a command and into the result of a query.
+	// ValueBytesMax is the maximum length of a value. With the default server limits, a key and a value of maximum
+	// length fit together in one command or query result.
 	ValueBytesMax = 1 << 20
-	// ScanBytesMax limits the keys and values that one Scan returns. It returns at least one pair, even if that is larger.
+	// ScanBytesMax limits the total size of the keys and values returned by one Scan. The first pair is returned even
+	// if it exceeds the limit.
 	ScanBytesMax = 1 << 20
-	// ScanLimitMax is the highest number of pairs that one Scan returns.
+	// ScanLimitMax is the maximum number of key-value pairs returned by one Scan.
 	ScanLimitMax = 10_000
 )
 
@@ -39,11 +40,10 @@ type command struct {
 	ttl      int64 // nanoseconds, 0 for ever
 }
 
-// Put encodes a command that sets a key, which does not expire.
+// Put encodes a command that sets key to value, with no expiry.
 func Put(key, value []byte) []byte { return PutExpiring(key, value, 0) }
 
-// PutExpiring encodes a command that sets a key, which expires after ttl nanoseconds of cluster time. With 0, it does
-// not expire.
+// PutExpiring is like Put, but the key expires after ttl nanoseconds of cluster time. A ttl of 0 means no expiry.
 func PutExpiring(key, value []byte, ttl int64) []byte {
 	b := make([]byte, 0, 24+len(key)+len(value))
 	b = appendArray(b, 4)
@@ -62,14 +62,14 @@ func Append(key, value []byte) []byte {
 	return appendBin(b, value)
 }
 
-// CompareAndSet encodes a command that sets a key if its current value is expected. If expected is nil, the key must
-// not exist. If it is empty but not nil, the current value must be empty.
+// CompareAndSet encodes a command that sets key to value if the current value equals expected. A nil expected requires
+// that the key does not exist. An empty, non-nil expected requires that the current value is empty.
 func CompareAndSet(key, expected, value []byte) []byte {
 	return CompareAndSetExpiring(key, expected, value, 0)
 }
 
-// CompareAndSetExpiring is CompareAndSet for a key that expires after ttl nanoseconds of cluster time. With expected
-// nil, it takes a lock that is released automatically.
+// CompareAndSetExpiring is like CompareAndSet, but the key expires after ttl nanoseconds of cluster time. Pass nil as
+// expected to acquire a lock that is released automatically.
 func CompareAndSetExpiring(key, expected, value []byte, ttl int64) []byte {
 	b := make([]byte, 0, 29+len(key)+len(expected)+len(value))
 	b = appendArray(b, 5)
@@ -88,8 +88,8 @@ func Delete(key []byte) []byte {
 	return appendBin(b, key)
 }
 
-// CompareAndDelete encodes a command that deletes a key if its value is expected. Use it to release a lock only if you
-// still hold it.
+// CompareAndDelete encodes a command that deletes key if its value equals expected. Use it to release a lock only if
+// you still hold it.
 func CompareAndDelete(key, expected []byte) []byte {
 	b := make([]byte, 0, 16+len(key)+len(expected))
 	b = appendArray(b, 3)
@@ -154,9 +154,9 @@ func Get(key []byte) []byte {
 	return appendBin(b, key)
 }
 
-// Scan encodes a query for at most limit keys, with their values, from the key from up to but not including to. If to
-// is nil, the range has no end. The result says whether there are more keys: then scan again from the last key with a
-// zero byte appended.
+// Scan encodes a query for up to limit key-value pairs in the range [from, to). A nil upper bound means that the range
+// is unbounded. The result indicates whether more keys remain. To fetch them, append a zero byte to the last returned
+// key and scan again from there.
 func Scan(from, to []byte, limit int) []byte {
 	b := make([]byte, 0, 20+len(from)+len(to))
 	b = appendArray(b, 4)
@@ -166,8 +166,9 @@ func Scan(from, to []byte, limit int) []byte {
 	return appendInt(b, int64(limit))
 }
 
-// Count encodes a query for the number of keys from the key from up to but not including to. If to is nil, the range
-// has no end. Counting all keys takes no time; a part is counted key by key, without delaying commands.
+// Count encodes a query for the number of keys in the range [from, to). A nil upper bound means that the range is
+// unbounded. Counting the whole store takes constant time. Counting a smaller range visits each key in it, but does not
+// delay commands.
 func Count(from, to []byte) []byte {
 	b := make([]byte, 0, 16+len(from)+len(to))
 	b = appendArray(b, 3)

@@ -1,5 +1,5 @@
-// Package kv is a key-value store as a state machine, with keys that can expire. The oarlock command serves it. It is
-// also an example of all optional interfaces of package statemachine except Durable.
+// Package kv implements a key-value state machine with optional key expiry. It is the state machine that the oarlock
+// command serves. It also demonstrates all optional interfaces of package statemachine except Durable.
 //
 // Commands and queries are MessagePack arrays. The functions of this package (Put, Get, ...) encode them; from other
 // languages, use any MessagePack library. Encode keys and values as bin (str is accepted too), and integers in any
@@ -19,8 +19,8 @@
 //	HashOf            [4]                              [0, hash (8 bytes), count]
 //
 // The result of a command is always [code, number]. If the code is CodeBadCommand, CodeUnknownCommand or CodeTooLarge,
-// the command has changed nothing. Scan and Count include from and exclude to; if to is nil, the range has no end. Keys
-// are ordered by their bytes.
+// the command had no effect. Scan and Count cover the range [from, to); a nil upper bound means that the range is
+// unbounded. Keys are sorted bytewise.
 //
 // A ttl is the lifetime of a key in nanoseconds of cluster time; 0 means that the key does not expire. Put and
 // CompareAndSet replace the ttl of a key, Append keeps it. All servers delete an expired key at the same log entry, so

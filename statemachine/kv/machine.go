@@ -37,8 +37,8 @@ func deadlineLess(a, b deadline) bool {
 	return a.key < b.key
 }
 
-// Machine is the key-value store. Query, Len and Bytes may be called from any goroutine at any time. Package
-// statemachine says who may call the other methods.
+// Machine is the key-value store. Query, Len and Bytes may be called from any goroutine at any time. The other methods
+// follow the concurrency rules of package statemachine.
 type Machine struct {
 	mu    sync.RWMutex // held for writing by whoever changes state; the apply goroutine reads without it
 	state *state
@@ -69,7 +69,8 @@ func newState() *state {
 	return &state{items: btree.NewG(degree, itemLess), dues: btree.NewG(degree, deadlineLess)}
 }
 
-// Application names the store in backups. The version changes when a command would be executed differently.
+// Application returns the name and version that are recorded in backups. The version changes whenever the behavior of a
+// command changes.
 func (m *Machine) Application() (name, version string) { return "oarlock kv", "1" }
 
 // ConcurrentQuery declares that Query may run at the same time as Apply and other queries.
@@ -82,15 +83,15 @@ func (m *Machine) Len() int {
 	return m.state.items.Len()
 }
 
-// Bytes returns the approximate memory that the state takes, with the overhead of its trees.
+// Bytes returns the approximate memory usage of the state, including data structure overhead.
 func (m *Machine) Bytes() int64 {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	return m.state.bytes
 }
 
-// StateHash returns a hash of all keys with their values and expiry times. It takes no time. It detects accidental
-// differences between servers; it is not cryptographic.
+// StateHash returns a hash of all keys, values and expiry times, in constant time. The hash detects accidental
+// divergence between servers; it is not cryptographic.
 func (m *Machine) StateHash() uint64 { return m.state.hash }
 
 // Apply executes one command. The package comment describes commands and results.
@@ -105,7 +106,7 @@ func (m *Machine) Apply(entry statemachine.Entry) []byte {
 // waited 60 µs instead of 5.
 const lockedEntriesMax = 32
 
-// ApplyBatch executes many commands. The results share one allocation.
+// ApplyBatch executes a batch of commands. The results share one allocation.
 func (m *Machine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

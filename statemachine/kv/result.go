@@ -9,7 +9,7 @@ import (
 // Code is the first value of every result.
 type Code uint8
 
-// The codes of results. Later versions may add codes, but do not change these.
+// Result codes. Later versions may add codes, but existing codes never change.
 const (
 	CodeOK             Code = 0
 	CodeNotFound       Code = 1 // Get: the key does not exist
@@ -28,7 +28,8 @@ var (
 	ErrTooLarge = errors.New("kv: key or value too large")
 	// ErrBadQuery means that the query is malformed or unknown.
 	ErrBadQuery = errors.New("kv: malformed query")
-	// ErrBadResult means that the bytes are not the result of such a command or query.
+	// ErrBadResult means that the bytes passed to a Decode function are not a valid result of the corresponding command
+	// or query.
 	ErrBadResult = errors.New("kv: malformed result")
 )
 
@@ -59,7 +60,7 @@ func decodeCommand(result []byte) (int64, error) {
 	case CodeTooLarge:
 		return 0, ErrTooLarge
 	}
-	return 0, fmt.Errorf("%w: code %d is newer than this client", ErrBadResult, code)
+	return 0, fmt.Errorf("%w: result code %d is unknown to this client version", ErrBadResult, code)
 }
 
 // clip keeps an error readable whatever the bytes were.
@@ -68,7 +69,7 @@ func clip(b []byte) []byte { return b[:min(len(b), 32)] }
 func decodeFlag(result []byte) (bool, error) {
 	n, err := decodeCommand(result)
 	if err == nil && n > 1 {
-		err = fmt.Errorf("%w: %d is neither 0 nor 1", ErrBadResult, n)
+		err = fmt.Errorf("%w: got %d, want 0 or 1", ErrBadResult, n)
 	}
 	return n == 1, err
 }

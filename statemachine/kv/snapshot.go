@@ -94,8 +94,8 @@ func (s *summing) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Restore replaces the state with the state in a snapshot. If it fails, the state is unchanged, and the error is that
-// of the reader or matches ErrBadSnapshot.
+// Restore replaces the state with the contents of a snapshot. On failure, the state is unchanged, and the error either
+// wraps the reader's error or matches ErrBadSnapshot.
 func (m *Machine) Restore(stream io.Reader) error {
 	s := &source{in: bufio.NewReaderSize(stream, 64<<10)}
 	next := newState()
@@ -143,7 +143,7 @@ func (s *source) restore(into *state) error {
 	}
 	if s.err == nil {
 		if _, err := s.in.ReadByte(); err == nil {
-			return fmt.Errorf("%w: there are bytes after its end", ErrBadSnapshot)
+			return fmt.Errorf("%w: unexpected bytes after the end of the snapshot", ErrBadSnapshot)
 		} else if err != io.EOF {
 			return fmt.Errorf("kv: reading a snapshot: %w", err)
 		}
@@ -206,7 +206,7 @@ func (s *source) due() int64 {
 		s.bad("unexpected byte %#x at the start of a time", tag)
 	}
 	if v > 1<<63-1 {
-		s.bad("time %d", v)
+		s.bad("time %d is out of range", v)
 	}
 	return int64(v)
 }
@@ -242,7 +242,7 @@ func (s *source) fill(b []byte) {
 	switch {
 	case err == nil:
 	case errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
-		s.bad("it ends early")
+		s.bad("unexpected end of data")
 	default:
 		s.err = fmt.Errorf("kv: reading a snapshot: %w", err)
 	}

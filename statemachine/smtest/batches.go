@@ -80,7 +80,7 @@ func (s *suite) inBatches(keeping bool) error {
 	if err != nil {
 		return err
 	}
-	if err := s.want.final.apart(final, "the same commands, one by one and in batches, leave different states"); err != nil {
+	if err := s.want.final.apart(final, "applying the same commands one by one and in batches produces different states"); err != nil {
 		return err
 	}
 	return m.untouched()

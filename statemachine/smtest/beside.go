@@ -32,7 +32,7 @@ func (s *suite) checkSnapshotBesideApply() error {
 }
 
 // errBeside is about a failure that needs two goroutines. It is not looked for again, to shrink it.
-var errBeside = errors.New("only if WriteTo runs on another goroutine than Apply")
+var errBeside = errors.New("the following failure occurs only if Snapshot.WriteTo and Apply run on different goroutines")
 
 // writeLater captures the state after at commands, and writes it after ahead of them. start calls the function that does, at
 // once or while the rest is executed.
@@ -50,7 +50,7 @@ func (s *suite) writeLater(at, ahead int, start func(write func())) error {
 		return err
 	}
 	if _, err := m.playBeside(s.script[at:ahead]); err != nil {
-		return fmt.Errorf("while a captured snapshot was not written yet: %w", err)
+		return fmt.Errorf("between capturing a snapshot and writing it: %w", err)
 	}
 	var buf bytes.Buffer
 	written := make(chan error, 1)
@@ -80,7 +80,7 @@ func (m *subject) playBeside(steps []step) (state, error) {
 			return state{}, st.here(err)
 		}
 		if want := m.suite.want.results[st.number]; !bytes.Equal(want, result) {
-			return state{}, st.here(fmt.Errorf("%s gives %s, but without the snapshot it gives %s", st, parts.Shown(result), parts.Shown(want)))
+			return state{}, st.here(fmt.Errorf("%s returns %s, but without the snapshot it returns %s", st, parts.Shown(result), parts.Shown(want)))
 		}
 	}
 	return m.state()

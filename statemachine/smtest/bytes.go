@@ -26,7 +26,7 @@ func (s *suite) blame(with func() error, without func() error, blamed func(error
 }
 
 func byChance(err error) error {
-	return breaks(promiseSame, fmt.Errorf("%w (not in every run: the machine depends on randomness or on timing)", err))
+	return breaks(promiseSame, fmt.Errorf("%w (the failure is intermittent: the machine depends on randomness or on timing)", err))
 }
 
 // replay executes the script with a new machine that is set up by set, and compares all of it with the first run.

@@ -76,7 +76,8 @@ func (s *suite) checkEffect() error {
 	}
 	after, err := m.snapshot()
 	if err == nil && bytes.Equal(before, after) {
-		err = fmt.Errorf("none of %s changed the state: give Options.Command or Options.Examples, commands that the machine understands",
+		err = fmt.Errorf("none of %s changed the state: give Options.Command or Options.Examples that the machine "+
+			"accepts as valid",
 			count(len(s.script), "command"))
 	}
 	return err
@@ -187,7 +188,7 @@ func (s *suite) queryAfter(half int) error {
 			return err
 		}
 		if aFailed != bFailed || string(a) != string(b) {
-			return fmt.Errorf("two machines in one state answer the query %s with %s (error: %t) and %s (error: %t)", parts.Shown(q), parts.Shown(a), aFailed, parts.Shown(b), bFailed)
+			return fmt.Errorf("two machines in the same state answer the query %s differently: %s (error: %t) and %s (error: %t)", parts.Shown(q), parts.Shown(a), aFailed, parts.Shown(b), bFailed)
 		}
 		after, err := one.state()
 		if err != nil {
@@ -311,7 +312,7 @@ func (s *suite) checkConcurrentQuery() error {
 			start := func() { once.Do(func() { started <- struct{}{} }) }
 			defer start()
 			var err error
-			failed[i] = gone("Query beside Apply")
+			failed[i] = gone("Query concurrent with Apply")
 			for n := i; !stop.Load() && err == nil; n++ {
 				_, _, err = m.query(queries[n%len(queries)])
 				start()

@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// Names of promises in the findings of this suite and of package sim.
+// Rule names that appear in findings from this suite and from package sim.
 //
 // Deprecated: use the constants of package parts.
 const (
@@ -17,19 +17,19 @@ const (
 	PromiseInTime   = parts.PromiseInTime
 )
 
-// SnapshotTries is how often a suite calls Snapshot before it reports an error.
+// SnapshotTries is the number of times a suite tries Snapshot before reporting an error.
 //
 // Deprecated: use parts.SnapshotTries.
 const SnapshotTries = parts.SnapshotTries
 
-// Damage returns the command corrupted as a faulty client might send it, and says what was changed.
+// Damage corrupts a command as a faulty client might, and returns the result with a description of the change.
 //
 // Deprecated: use parts.Damage.
 func Damage(r *rand.Rand, command []byte) (damaged []byte, how string) {
 	return parts.Damage(r, command)
 }
 
-// Difference says where two snapshots differ.
+// Difference describes where two snapshots differ.
 //
 // Deprecated: use parts.Difference.
 func Difference(a, b []byte) string { return parts.Difference(a, b) }
@@ -39,14 +39,14 @@ func Difference(a, b []byte) string { return parts.Difference(a, b) }
 // Deprecated: use parts.Generated.
 func Generated(generate func()) (err error) { return parts.Generated(generate) }
 
-// Made calls factory, and returns an error if its result cannot be used.
+// Made returns a new state machine from factory, or an error if factory panics or returns nil.
 //
 // Deprecated: use parts.Made.
 func Made(factory func() statemachine.StateMachine) (machine statemachine.StateMachine, err error) {
 	return parts.Made(factory)
 }
 
-// PanicText returns the text of a recovered panic, with its place in the code.
+// PanicText formats a recovered panic value with its source location.
 //
 // Deprecated: use parts.PanicText.
 func PanicText(p any) string { return parts.PanicText(p) }
@@ -63,7 +63,7 @@ func TakeSnapshot(machine statemachine.StateMachine) (snapshot statemachine.Snap
 	return parts.TakeSnapshot(machine)
 }
 
-// Unanswered returns the text for a report in which all queries have failed.
+// Unanswered returns the message to report when every query has failed.
 //
 // Deprecated: use parts.Unanswered.
 func Unanswered(err error) string { return parts.Unanswered(err) }

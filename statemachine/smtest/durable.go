@@ -41,7 +41,7 @@ func (m *subject) load() (index uint64, records map[string]string, err error) {
 // reopen crashes the machine and opens its storage again.
 func (m *subject) reopen() error {
 	if m.suite.options.Reopen == nil {
-		return errors.New("the machine is Durable, so Options.Reopen must be set: the check simulates crashes with it")
+		return errors.New("the machine is Durable, so Options.Reopen must be set: the check uses it to simulate crashes")
 	}
 	m.suite.at("Options.Reopen")
 	var machine statemachine.StateMachine
@@ -220,11 +220,11 @@ func (m *subject) crash(line []boundary, floor uint64) ([]boundary, error) {
 		return nil, err
 	}
 	if index < floor {
-		return nil, fmt.Errorf("Load returned index %d, after index %d at an earlier start: a completed transaction was lost", index, floor)
+		return nil, fmt.Errorf("Load returned index %d, lower than index %d at an earlier start: a completed transaction was lost", index, floor)
 	}
 	at := slices.IndexFunc(line, func(b boundary) bool { return b.through == index })
 	if at < 0 {
-		return nil, fmt.Errorf("Load returned index %d, at which no transaction ended: a transaction was saved in part", index)
+		return nil, fmt.Errorf("Load returned index %d, at which no transaction ended: a transaction was only partly saved", index)
 	}
 	found := line[at]
 	if !maps.Equal(records, found.records) {
@@ -237,7 +237,7 @@ func (m *subject) crash(line []boundary, floor uint64) ([]boundary, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := found.state.apart(got, "Load returned index %d, but the state is not that of this index", index); err != nil {
+	if err := found.state.apart(got, "Load returned index %d, but the state does not match that index", index); err != nil {
 		return nil, err
 	}
 	return line[:at+1], nil
@@ -274,7 +274,7 @@ func (s *suite) checkRestoreDurable() error {
 		return nil
 	}
 	if err := s.restoreAndCrash(stream[:len(stream)/2], snapshotAt, false); err != nil {
-		return fmt.Errorf("from a stream that ends early: %w", err)
+		return fmt.Errorf("restoring from a truncated stream: %w", err)
 	}
 	return nil
 }
@@ -305,7 +305,7 @@ func (s *suite) restoreAndCrash(stream []byte, to boundary, good bool) error {
 		return broken
 	}
 	if good != (failed == nil) {
-		return fmt.Errorf("RestoreDurable returned %v", failed) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("RestoreDurable returned %v, but must succeed for a complete snapshot and fail for a truncated one", failed) //nolint:errorlint // a report of what came, not a cause
 	}
 	// Not everything need be durable yet; but what is there is one of these, whole.
 	line := []boundary{{records: map[string]string{}, state: empty}, old}

@@ -122,7 +122,7 @@ func TestALiveSnapshotIsFoundAndShrunkWithoutASecondGoroutine(t *testing.T) {
 func TestWhatOnlyASecondGoroutineShowsIsFoundAndNotTriedAgain(t *testing.T) {
 	report, abroad := travel(t, false, true)
 	require.Len(t, report.Findings, 1)
-	require.Contains(t, report.Findings[0].Text, "only if WriteTo runs on another goroutine than Apply: while a snapshot was being written: lost abroad")
+	require.Contains(t, report.Findings[0].Text, "only if Snapshot.WriteTo and Apply run on different goroutines: while a snapshot was being written: lost abroad")
 	require.Len(t, report.Findings[0].Script, 300)
 	require.Equal(t, 1, abroad)
 	report, abroad = travel(t, false, false)

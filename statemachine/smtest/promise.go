@@ -53,7 +53,7 @@ func (c check) promise(err error) string {
 var errRefused = errors.New("Snapshot returned an error")
 
 func refused(err error) error {
-	return breaks(parts.PromiseSnapshot, fmt.Errorf("%w each time that it was tried: %w", errRefused, err))
+	return breaks(parts.PromiseSnapshot, fmt.Errorf("%w on every attempt: %w", errRefused, err))
 }
 
 // refusalsMax is how many snapshots in a row may be refused, each as often as it was tried, until one is tried once only: a machine

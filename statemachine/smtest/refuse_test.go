@@ -60,7 +60,7 @@ func TestASnapshotThatIsNeverTakenIsAFindingOfThatName(t *testing.T) {
 			report := reluctance(t, withHash, refuse)
 			require.NotEmpty(t, report.Findings, what)
 			require.Equal(t, parts.PromiseSnapshot, report.Findings[0].Check, what)
-			require.Contains(t, report.Findings[0].Text, "Snapshot returned an error each time that it was tried: later")
+			require.Contains(t, report.Findings[0].Text, "Snapshot returned an error on every attempt: later")
 			require.LessOrEqual(t, len(report.Findings[0].Script), 4, "%s", &report.Findings[0])
 		}
 	}

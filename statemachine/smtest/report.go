@@ -11,16 +11,16 @@ import (
 
 // Report is the result of Check. It can be encoded as JSON.
 type Report struct {
-	// Checks is the number of checked rules, Commands the number of commands.
+	// Checks is the number of rules checked, and Commands is the number of commands used.
 	Checks   int `json:"checks"`
 	Commands int `json:"commands"`
-	// Final is the hash of the state after the last command, in hexadecimal, or empty if there is none. It must be the
-	// same in every process, on every machine and in every version of the program that runs in one cluster. Compare it
-	// with a fixed value in a test, to find dependencies on the environment.
+	// Final is the hexadecimal hash of the state after the last command, or empty if no hash is available. It must be
+	// identical across all processes, hosts and program versions in a cluster. Compare it with a constant in a test to
+	// detect dependencies on the environment.
 	Final string `json:"final,omitempty"`
-	// Findings are the broken rules. There are none if the state machine has passed.
+	// Findings lists the rule violations. It is empty if the state machine passed.
 	Findings []Finding `json:"findings,omitempty"`
-	// Unchecked says what could not be checked, and how to change that.
+	// Unchecked lists what could not be checked and how to enable those checks.
 	Unchecked []string `json:"unchecked,omitempty"`
 }
 
@@ -33,27 +33,27 @@ func (r *Report) Err() error {
 	return errors.Join(all...)
 }
 
-// Finding is a rule that the state machine breaks.
+// Finding describes a rule that the state machine violates.
 type Finding struct {
-	// Check is the rule.
+	// Check is the name of the violated rule.
 	Check string `json:"check"`
-	// Text says what happened instead.
+	// Text describes the violation.
 	Text string `json:"text"`
 	// Command is the command that triggered the problem, or nil.
 	Command *Command `json:"command,omitempty"`
 	// Hashes are the hashes of two states that should be equal, in hexadecimal. It is empty if the states do not differ.
 	Hashes []string `json:"hashes,omitempty"`
-	// Script has the few commands that reproduce the problem, in order.
+	// Script is a short sequence of commands that reproduces the problem.
 	Script []Command `json:"script,omitempty"`
-	// Repeat has the options that reproduce the problem, as Go code.
+	// Repeat is Go source code for the options that reproduce the problem.
 	Repeat string `json:"repeat,omitempty"`
-	// Story says what happened in a simulated cluster, one line for each event. It is empty for Check.
+	// Story is the event trace of a simulated cluster, one event per line. It is empty in findings from smtest.Check.
 	Story string `json:"story,omitempty"`
 }
 
 // Command is a command that was part of a check.
 type Command struct {
-	Number int    `json:"number"` // its place in the script, from 0
+	Number int    `json:"number"` // zero-based position in the command sequence
 	Index  uint64 `json:"index"`
 	Term   uint64 `json:"term"`
 	Time   int64  `json:"time"` // cluster time in nanoseconds
@@ -61,11 +61,11 @@ type Command struct {
 	Hex    string `json:"hex"`
 	// Text is the command as a quoted string, if all its bytes are printable.
 	Text string `json:"text,omitempty"`
-	// Damage says how the suite damaged the command, or is empty.
+	// Damage describes how the suite deliberately corrupted the command. It is empty for an unmodified command.
 	Damage string `json:"damage,omitempty"`
 }
 
-// NewCommand returns a Command for an entry, with its position in the script.
+// NewCommand returns the Command for entry e. number is its position in the command sequence.
 func NewCommand(number int, e statemachine.Entry) Command {
 	return Command{
 		Number: number, Index: e.Index, Term: e.Term, Time: e.Time, Bytes: append([]byte{}, e.Command...),
@@ -73,7 +73,7 @@ func NewCommand(number int, e statemachine.Entry) Command {
 	}
 }
 
-// String returns the command in one line.
+// String formats the command on one line.
 func (c Command) String() string {
 	text := fmt.Sprintf("command %d (index %d, time %d): %s", c.Number, c.Index, c.Time, parts.Shown(c.Bytes))
 	if c.Damage != "" {
@@ -88,7 +88,7 @@ const (
 	scriptLast  = 16
 )
 
-// String returns the finding as a short text, without the story.
+// String returns a short description of the finding, without the event trace in Story.
 func (f *Finding) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: %s", f.Check, f.Text)
@@ -103,7 +103,7 @@ func (f *Finding) String() string {
 			case left <= 0 || i < scriptFirst || i >= scriptFirst+left:
 				fmt.Fprintf(&b, "\n    %s", c)
 			case i == scriptFirst:
-				fmt.Fprintf(&b, "\n    … %s between: the finding's Script has all of them", count(left, "more command"))
+				fmt.Fprintf(&b, "\n    … %s omitted: the finding's Script has all of them", count(left, "more command"))
 			}
 		}
 	}

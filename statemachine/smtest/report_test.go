@@ -190,9 +190,9 @@ func TestALongScriptIsShownWithTheCommandsAtItsEnd(t *testing.T) {
 		f.Script = append(f.Script, smtest.NewCommand(i, statemachine.Entry{Command: fmt.Append(nil, i)}))
 	}
 	text := f.String()
-	require.Contains(t, text, "    command 3 (index 0, time 0): \"3\"\n    … 1 more command between: the finding's Script has all of them\n    command 5 ")
+	require.Contains(t, text, "    command 3 (index 0, time 0): \"3\"\n    … 1 more command omitted: the finding's Script has all of them\n    command 5 ")
 	require.Contains(t, text, "command 20 ")
 	f.Script = f.Script[1:]
-	require.NotContains(t, f.String(), "between")
+	require.NotContains(t, f.String(), "omitted")
 	require.Equal(t, 22, strings.Count(f.String(), "\n")+1)
 }

@@ -54,7 +54,7 @@ func newScript(o Options) []step {
 	return steps
 }
 
-// Generators returns the functions that make commands and queries as o says.
+// Generators returns the command and query generators configured by o.
 func (o Options) Generators() (command, query func(r *rand.Rand) []byte) { return o.command, o.query }
 
 func (o Options) command(r *rand.Rand) []byte {

@@ -1,5 +1,5 @@
-// Package smtest checks a state machine against the rules of package statemachine. A state machine that breaks one of
-// them would make the servers of a cluster differ, or stop them.
+// Package smtest checks a state machine against the rules of package statemachine. Violating these rules causes
+// replicas to diverge or stop.
 //
 //	func TestMachine(t *testing.T) {
 //		smtest.Run(t, func() statemachine.StateMachine { return mine.New() }, smtest.Options{
@@ -7,11 +7,11 @@
 //		})
 //	}
 //
-// The checks take milliseconds: run them after each change, also with -race, which finds memory that a snapshot or a
-// query shares with Apply. Before a release, also run sim.Check, which simulates clusters of the state machine.
-// docs/simulation.md describes both.
+// The checks take milliseconds, so run them after every change. Run them with -race too, to detect memory that a
+// snapshot or a query shares with Apply. Before a release, also run sim.Check, which tests the state machine in
+// simulated clusters. docs/simulation.md describes both suites.
 //
-// The package does not import testing, so that other programs can use it.
+// The package does not import testing, so it can also be used outside of go test.
 package smtest
 
 import (
@@ -32,38 +32,40 @@ type T interface {
 	Logf(format string, args ...any)
 }
 
-// Options say how to check a state machine. Set Command, or at least Examples: most state machines refuse the random
-// bytes that are used otherwise.
+// Options configures the checks. Set Command, or at least Examples. Otherwise the suite uses random bytes as commands,
+// which most state machines reject.
 type Options struct {
 	// Command returns a valid command. It must use no randomness except r. The suite damages some commands on purpose,
 	// because clients may send invalid ones.
 	Command func(r *rand.Rand) []byte
 	// Examples are valid commands, which the suite uses and combines if Command is nil.
 	Examples [][]byte
-	// Query returns a valid query. Without it, QueryExamples are used, or commands.
+	// Query returns a valid query. If Query is nil, the suite uses QueryExamples. If that is empty too, it uses
+	// commands as queries.
 	Query func(r *rand.Rand) []byte
 	// QueryExamples are valid queries. They are used if Query is nil.
 	QueryExamples [][]byte
-	// Commands is the number of commands: 300 if zero.
+	// Commands is the number of commands to generate. Default: 300.
 	Commands int
-	// Seed determines commands, queries and damage: 1 if zero. The same seed repeats a run exactly.
+	// Seed determines the commands, queries and injected corruption. The same seed reproduces a run exactly.
+	// Default: 1.
 	Seed uint64
-	// Pass is called between two runs of the same commands, which must give the same result. With testing/synctest, let it
-	// sleep for a day, to find state machines that use the clock.
+	// Pass lets time pass between two runs of the same commands, which must produce the same results. To detect a state
+	// machine that reads the clock, run under testing/synctest and have Pass sleep for a day.
 	Pass func()
 	// Reopen is required for a Durable state machine. It simulates a crash of machine, without calling Close, and returns
 	// a new state machine on the same storage.
 	Reopen func(machine statemachine.StateMachine) (statemachine.StateMachine, error)
-	// SnapshotsUnchecked allows Restore to accept a damaged byte. Servers check snapshots themselves. Restore must always
-	// detect a truncated snapshot.
+	// SnapshotsUnchecked allows Restore to accept a snapshot that contains a corrupted byte. This is safe because
+	// servers verify snapshot checksums themselves. Restore must still detect a truncated snapshot.
 	SnapshotsUnchecked bool
-	// SnapshotsVary allows equal states to have different snapshots, for example in the order of a map. States are then
-	// compared with StateHash or, without it, by the answers to queries.
+	// SnapshotsVary allows equal states to produce different snapshots, for example because of map iteration order.
+	// States are then compared by StateHash or, if that is not implemented, by query results.
 	SnapshotsVary bool
-	// Timeout is the time limit for each check: 60 seconds if zero.
+	// Timeout is the time limit for each check. Default: 60 s.
 	Timeout time.Duration
-	// Inline makes all calls on the goroutine that called Check, one after the other, for a state machine that belongs to
-	// one thread. If a call never returns, Check does not return either.
+	// Inline makes all calls sequentially on the goroutine that called Check. Use it for a state machine that is bound
+	// to one thread. In this mode, Check hangs if a call never returns.
 	Inline bool
 }
 
@@ -75,7 +77,8 @@ func (o Options) Validate() error {
 	return nil
 }
 
-// Start runs f on a new goroutine or, if Inline is set, at once. It is for packages that extend this suite.
+// Start runs f on a new goroutine, or synchronously if Inline is set. It is intended for packages that extend this
+// suite.
 func (o Options) Start(f func()) {
 	if o.Inline {
 		f()
@@ -128,9 +131,9 @@ var checks = []check{
 	{"RestoreDurable is one transaction", false, (*suite).checkRestoreDurable, false},
 }
 
-// Run checks the state machines that factory makes, and reports each broken rule as an error of t. factory must return
-// a new, empty state machine each time, with its own storage if it has any. If a state machine implements io.Closer, it
-// is closed.
+// Run checks the state machines created by factory and reports each rule violation through t.Errorf. Every call to
+// factory must return a new, empty state machine that shares no storage with the others. Run closes state machines that
+// implement io.Closer.
 func Run(t T, factory func() statemachine.StateMachine, options Options) {
 	t.Helper()
 	report, err := Check(factory, options)
@@ -146,8 +149,8 @@ func Run(t T, factory func() statemachine.StateMachine, options Options) {
 	}
 }
 
-// Check is like Run, but returns the result as a value. The error is only for invalid options. Check may be called on
-// any goroutine.
+// Check is like Run, but returns a Report. Rule violations are listed in the report; an error is returned only for
+// invalid options. Check may be called from any goroutine.
 func Check(factory func() statemachine.StateMachine, options Options) (*Report, error) {
 	if err := options.Validate(); err != nil {
 		return nil, err
@@ -179,11 +182,11 @@ func Check(factory func() statemachine.StateMachine, options Options) (*Report, 
 		report.Findings = append(report.Findings, s.shrink(c, err))
 		s.script, s.broken = script, spot{}
 		if errors.Is(err, errSlow) {
-			report.Unchecked = append(report.Unchecked, "the rules after this one: Options.Timeout had passed")
+			report.Unchecked = append(report.Unchecked, "the remaining rules: Options.Timeout was exceeded")
 			break
 		}
 		if c.first {
-			report.Unchecked = append(report.Unchecked, "the other rules: they depend on the broken one")
+			report.Unchecked = append(report.Unchecked, "the other rules: they depend on the rule that failed")
 			break
 		}
 	}

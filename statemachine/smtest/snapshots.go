@@ -85,7 +85,7 @@ func (s *suite) restoreAndGoOn(stream []byte, at, used int) error {
 	}
 	failed, err := m.restore(&dribble{rest: stream}, s.through(at), nil)
 	if err = errors.Join(err, failed); err != nil {
-		return fmt.Errorf("from a reader that returns a few bytes at a time: %w", err)
+		return fmt.Errorf("restoring from a reader that returns a few bytes at a time: %w", err)
 	}
 	if at > 0 {
 		m.now = s.script[at-1].entry.Time
@@ -200,7 +200,7 @@ func (s *suite) closeUnwritten(at int) error {
 	return nil
 }
 
-var errWriter = errors.New("this writer fails")
+var errWriter = errors.New("injected write error")
 
 // failing fails after it has taken so many bytes.
 type failing struct{ room int }
@@ -333,8 +333,8 @@ func (s *suite) refuse(what string, stream io.Reader, advice string) error {
 }
 
 // wayOut is what a machine may do that fails to restore.
-const wayOut = "build the new state separately, and replace the old state at the end; or have Snapshot return an error from then on, " +
-	"which means that the machine must not be used any more"
+const wayOut = "build the new state separately, and replace the old state at the end; or have Snapshot return an " +
+	"error from then on, to mark the machine as unusable"
 
 // disused asks a machine whether it says of itself that it is not to be used any more.
 func (m *subject) disused() (bool, error) {

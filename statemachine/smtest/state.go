@@ -149,7 +149,7 @@ func (s state) differs(o state) string {
 		}
 	}
 	if s.hasDue != o.hasDue || s.due != o.due {
-		return fmt.Sprintf("NextDue %d, %t and %d, %t", s.due, s.hasDue, o.due, o.hasDue)
+		return fmt.Sprintf("NextDue returned (%d, %t) and (%d, %t)", s.due, s.hasDue, o.due, o.hasDue)
 	}
 	return ""
 }

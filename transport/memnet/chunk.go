@@ -14,8 +14,8 @@ import (
 // chunkTimeout is how long a request for a chunk, or its answer, that was lost goes unnoticed.
 const chunkTimeout = time.Second
 
-// FetchChunk implements transport.Transport. Faults affect the request and its answer. If one is lost, the error
-// matches transport.ErrUnreachable after a second.
+// FetchChunk implements transport.Transport. Simulated faults apply to both the request and the response. If either is
+// lost, FetchChunk fails after one second with an error that matches transport.ErrUnreachable.
 func (e *Endpoint) FetchChunk(ctx context.Context, from raft.Member, request transport.ChunkRequest) (transport.Chunk, error) {
 	request.BytesMax = min(request.BytesMax, transport.ChunkBytesMax)
 	if request.BytesMax < 1 || request.Offset < 0 {
@@ -141,7 +141,7 @@ func (e *Endpoint) serve(from raft.Member, request transport.ChunkRequest) (chun
 	defer e.recovered("ServeChunk", &err)
 	chunk, err = e.handler.ServeChunk(from, request)
 	if err == nil && (chunk.Offset != request.Offset || len(chunk.Bytes) > request.BytesMax) {
-		err = fmt.Errorf("received %d bytes at offset %d instead of %d at %d",
+		err = fmt.Errorf("received %d bytes at offset %d, but requested up to %d bytes at offset %d",
 			len(chunk.Bytes), chunk.Offset, request.BytesMax, request.Offset)
 	}
 	if err != nil {

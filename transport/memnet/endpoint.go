@@ -63,7 +63,7 @@ func (e *Endpoint) Start(handler transport.Handler) error {
 	case id.id == 0:
 		return fmt.Errorf("memnet: the server id must not be 0")
 	case n.endpoints[id] != nil:
-		return fmt.Errorf("memnet: server %d is running already; close its transport first", id.id)
+		return fmt.Errorf("memnet: server %d is already running; close its transport first", id.id)
 	}
 	e.started, e.handler = true, handler
 	n.endpoints[id] = e
@@ -83,10 +83,10 @@ func (e *Endpoint) Send(messages []raft.Message) {
 		m := &messages[i]
 		got, size, err := n.pass(m, shared)
 		if err == nil && m.From != e.local.Server {
-			err = fmt.Errorf("memnet: the message names a different sender, server %d", m.From)
+			err = fmt.Errorf("memnet: the message's From field is server %d, which is not the sender", m.From)
 		}
 		if err != nil {
-			n.fail(fmt.Errorf("server %d sends %s to server %d: %w", e.local.Server, m.Type, m.To, err))
+			n.fail(fmt.Errorf("server %d cannot send %s to server %d: %w", e.local.Server, m.Type, m.To, err))
 		}
 		n.mu.Lock()
 		if err != nil || !e.sendOne(m, got, size) {
@@ -168,8 +168,8 @@ func (e *Endpoint) Status() transport.Status {
 	return s
 }
 
-// Close implements transport.Transport. Do not call it from a method of the handler. Messages that were sent before
-// still arrive.
+// Close implements transport.Transport. Do not call it from a handler method. Messages already sent are still
+// delivered.
 func (e *Endpoint) Close() error {
 	n := e.network
 	n.mu.Lock()

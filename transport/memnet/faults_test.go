@@ -265,7 +265,7 @@ func TestAServerIsOnTheNetworkOnce(t *testing.T) {
 	n := memnet.New(1)
 	e, _ := cluster(t, n, 1)
 	twin := n.Transport(transport.Local{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{1}, Run: 2})
-	require.ErrorContains(t, twin.Start(&recorder{}), "running already")
+	require.ErrorContains(t, twin.Start(&recorder{}), "already running")
 	require.NoError(t, e[1].Close())
 	require.NoError(t, twin.Start(&recorder{}))
 	require.NoError(t, twin.Close())

@@ -29,31 +29,32 @@ type listener struct {
 // backlogMax is how many connections wait to be accepted before Dial waits too.
 const backlogMax = 128
 
-// Listen returns a listener for clients of a server. It is independent of the server's transport. A server has one at a
-// time.
+// Listen returns a listener for client connections to a server. The listener is independent of the server's transport.
+// Each server can have only one open listener.
 func (n *Network) Listen(id raft.ServerID) (net.Listener, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.listeners[id] != nil {
-		return nil, fmt.Errorf("memnet: server %d listens already", id)
+		return nil, fmt.Errorf("memnet: server %d is already listening", id)
 	}
 	l := &listener{network: n, id: id, backlog: make(chan *conn, backlogMax), done: make(chan struct{})}
 	n.listeners[id] = l
 	return l, nil
 }
 
-// Dial connects a client to the listener of a server. Faults and cuts do not affect the connection. Deadlines work.
+// Dial connects a client to a server's listener. The connection supports deadlines and is not affected by Faults, Cut
+// or Partition.
 func (n *Network) Dial(ctx context.Context, id raft.ServerID) (net.Conn, error) {
 	n.mu.Lock()
 	l := n.listeners[id]
 	n.mu.Unlock()
 	if l == nil {
-		return nil, fmt.Errorf("memnet: connection refused: server %d does not listen", id)
+		return nil, fmt.Errorf("memnet: connection refused: server %d is not listening", id)
 	}
 	client, server := newConns(address("memnet:client"), address(Address(id)))
 	select {
 	case <-l.done:
-		return nil, fmt.Errorf("memnet: connection refused: server %d does not listen", id)
+		return nil, fmt.Errorf("memnet: connection refused: server %d is not listening", id)
 	default:
 	}
 	select {
@@ -65,13 +66,13 @@ func (n *Network) Dial(ctx context.Context, id raft.ServerID) (net.Conn, error) 
 		}
 		return client, nil
 	case <-l.done:
-		return nil, fmt.Errorf("memnet: connection refused: server %d does not listen", id)
+		return nil, fmt.Errorf("memnet: connection refused: server %d is not listening", id)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-// DialAddress is Dial with the result of Address. Use it for client.Options.Dial.
+// DialAddress is like Dial, but takes an address returned by Address. Use it as client.Options.Dial.
 func (n *Network) DialAddress(ctx context.Context, text string) (net.Conn, error) {
 	id, err := serverAt(text)
 	if err != nil {
@@ -85,12 +86,12 @@ func serverAt(address string) (raft.ServerID, error) {
 	number, ok := strings.CutPrefix(address, "memnet:")
 	id, err := strconv.ParseUint(number, 10, 64)
 	if !ok || err != nil || id == 0 {
-		return 0, fmt.Errorf("memnet: %q is not an address of this network; they have the form %q", address, Address(1))
+		return 0, fmt.Errorf("memnet: %q is not an address of this network; addresses have the form %q", address, Address(1))
 	}
 	return raft.ServerID(id), nil
 }
 
-// CheckAddress implements transport.AddressChecker. Only results of Address are valid.
+// CheckAddress implements transport.AddressChecker. It accepts only addresses returned by Address.
 func (*Endpoint) CheckAddress(address string) error {
 	_, err := serverAt(address)
 	return err

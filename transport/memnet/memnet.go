@@ -1,6 +1,5 @@
-// Package memnet implements a network in memory, for tests and simulations. It has transports between servers, with
-// random faults that a seed determines, and connections for clients. It works with testing/synctest, so that delays
-// take no real time.
+// Package memnet implements an in-memory network for tests and simulations. It provides server-to-server transports
+// with seeded random faults, as well as client connections. Under testing/synctest, simulated delays take no real time.
 //
 // Messages are encoded and decoded, as on a real network. SetEncode turns that off.
 package memnet
@@ -16,15 +15,16 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Faults are the faults of the network for messages in one direction between two servers. All probabilities are between
-// 0 and 1. With the zero value, each message arrives once, in order and without delay.
+// Faults configures the simulated faults for messages in one direction between two servers. All probabilities are
+// between 0 and 1. With the zero value, each message arrives once, in order and without delay.
 type Faults struct {
 	Loss      float64 // probability that a message is lost
 	Duplicate float64 // probability that a message arrives twice
-	// DelayMin and DelayMax limit the random delay of a message. Messages of one connection stay in order.
+	// DelayMin and DelayMax bound the random delay of each message. This delay does not reorder messages on a
+	// connection.
 	DelayMin, DelayMax time.Duration
-	// Reorder is the probability that a message is delayed further, by up to ReorderDelay (10 ms if zero), and that later
-	// messages overtake it.
+	// Reorder is the probability that a message gets an extra delay of up to ReorderDelay (default: 10 ms), during
+	// which later messages can overtake it.
 	Reorder      float64
 	ReorderDelay time.Duration
 }
@@ -44,9 +44,9 @@ func (f Faults) validate() error {
 // way leads from one server to another.
 type way struct{ from, to raft.ServerID }
 
-// Network connects servers and clients. Its methods may be called from any goroutine. The faults of a message depend
-// only on the seed, its sender, its receiver and how many messages were sent between them before, not on the timing of
-// other servers.
+// Network connects servers and clients. It is safe for concurrent use. The faults applied to a message depend only on
+// the seed, the sender, the receiver and the number of earlier messages between the two. The timing of other servers
+// has no effect.
 type Network struct {
 	seed uint64
 
@@ -68,15 +68,15 @@ func New(seed uint64) *Network {
 	}
 }
 
-// SetEncode turns the encoding of messages on or off. It is on by default. Without it, tests are faster, and receivers
-// share the bytes of blocks with senders.
+// SetEncode enables or disables message encoding, which is enabled by default. Disabling it speeds up tests; receivers
+// then share block memory with senders.
 func (n *Network) SetEncode(encode bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.shared = !encode
 }
 
-// SetFaults sets the faults between all servers, except where SetFaultsBetween was called.
+// SetFaults sets the faults for all links except those configured with SetFaultsBetween.
 func (n *Network) SetFaults(f Faults) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -98,11 +98,11 @@ func (n *Network) SetFaultsBetween(from, to raft.ServerID, f Faults) error {
 	return nil
 }
 
-// Cut loses all messages from one server to another, including those that are on their way, until Mend or Heal. The
-// other direction still works.
+// Cut drops all messages from one server to another, including messages in flight, until Mend or Heal is called. The
+// opposite direction is not affected.
 func (n *Network) Cut(from, to raft.ServerID) { n.setCut(from, to, true) }
 
-// Mend ends a Cut.
+// Mend undoes a Cut.
 func (n *Network) Mend(from, to raft.ServerID) { n.setCut(from, to, false) }
 
 func (n *Network) setCut(from, to raft.ServerID, cut bool) {
@@ -115,8 +115,8 @@ func (n *Network) setCut(from, to raft.ServerID, cut bool) {
 	delete(n.cuts, way{from, to})
 }
 
-// Partition cuts the connections between servers of different sides, in both directions, and restores those within each
-// side. It does not affect servers that are in no side.
+// Partition splits the network into the given sides. It cuts the links between different sides in both directions and
+// restores the links within each side. Servers that are not listed are unaffected.
 func (n *Network) Partition(sides ...[]raft.ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -135,7 +135,7 @@ func (n *Network) Partition(sides ...[]raft.ServerID) {
 	}
 }
 
-// Heal ends every Cut and Partition. Faults stay.
+// Heal undoes every Cut and Partition. The configured Faults remain in effect.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -158,11 +158,11 @@ func (n *Network) fail(err error) {
 	}
 }
 
-// Transport returns a new transport for a server. Close the old one before you start the next one with the same id and
-// store. FrameBytesMax and BlockBytesMax of local default to 8 MiB and 4 MiB.
+// Transport returns a new transport for a server. Before starting it, close any earlier transport with the same server
+// id and store. local.FrameBytesMax defaults to 8 MiB, and local.BlockBytesMax to 4 MiB.
 //
-// If local.Address is empty, other servers reach this one by its id and store, whatever address they have for it.
-// Otherwise they must have that address.
+// If local.Address is empty, messages are routed to this server by id and store, regardless of the address in the
+// sender's peer list. Otherwise the address in the peer list must match local.Address.
 func (n *Network) Transport(local transport.Local) *Endpoint {
 	if local.FrameBytesMax == 0 {
 		local.FrameBytesMax = 8 << 20

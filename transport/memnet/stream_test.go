@@ -56,13 +56,13 @@ func TestConnectionHoldsBackAWriterThatNobodyReads(t *testing.T) {
 func TestDialIsRefusedWhereNobodyListens(t *testing.T) {
 	n := memnet.New(1)
 	_, err := n.Dial(t.Context(), 1)
-	require.ErrorContains(t, err, "server 1 does not listen")
+	require.ErrorContains(t, err, "server 1 is not listening")
 	_, err = n.DialAddress(t.Context(), "127.0.0.1:80")
 	require.ErrorContains(t, err, "not an address of this network")
 	l, err := n.Listen(1)
 	require.NoError(t, err)
 	_, err = n.Listen(1)
-	require.ErrorContains(t, err, "listens already")
+	require.ErrorContains(t, err, "is already listening")
 
 	waiting, err := n.Dial(t.Context(), 1)
 	require.NoError(t, err)

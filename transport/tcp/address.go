@@ -16,7 +16,7 @@ func CheckAddress(address string) error {
 	case err != nil:
 		return err
 	case nowhere(host):
-		return fmt.Errorf("other servers cannot reach %q; write a host that they can connect to, like \"10.0.0.7:7101\"", address)
+		return fmt.Errorf("other servers cannot reach %q; specify a host that they can connect to, like \"10.0.0.7:7101\"", address)
 	}
 	return checkLength(address)
 }
@@ -34,7 +34,7 @@ func checkLength(address string) error {
 	return nil
 }
 
-// CheckAddress implements transport.AddressChecker. If Options.Dial is set, any address is valid that is not empty or
+// CheckAddress implements transport.AddressChecker. If Options.Dial is set, it rejects only addresses that are empty or
 // too long.
 func (t *Transport) CheckAddress(address string) error {
 	switch {

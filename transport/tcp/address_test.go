@@ -22,7 +22,7 @@ func TestAddressIsWhereOthersCanReachAServer(t *testing.T) {
 		"10.0.0.7:99999":      `port "99999" is not a number from 1 to 65535`,
 		"10.0.0.7:http":       "is not a number from 1 to 65535",
 		"http://10.0.0.7:7:1": "not an address",
-		"a b:7101":            `"a b" is not a host`,
+		"a b:7101":            `"a b" is not a valid host`,
 		":7101":               "other servers cannot reach ",
 		"0.0.0.0:7101":        "other servers cannot reach ",
 		"[::]:7101":           "other servers cannot reach ",

@@ -263,14 +263,14 @@ func TestSettingsThatClashAreNamed(t *testing.T) {
 	good := tcp.Options{Local: local(1), Listener: listener}
 	require.NoError(t, good.Validate())
 	for text, spoil := range map[string]func(*tcp.Options){
-		"Listener":                          func(o *tcp.Options) { o.Listener = nil },
-		"server id":                         func(o *tcp.Options) { o.Local.Server = 0 },
-		"BlockBytesMax 2097152":             func(o *tcp.Options) { o.Local.BlockBytesMax = 2 << 20 },
-		"EntriesBytesMax 1 is below":        func(o *tcp.Options) { o.EntriesBytesMax = 1 },
-		"IdleTimeout 1s is below":           func(o *tcp.Options) { o.IdleTimeout = time.Second },
-		"BackoffMax 1ms is below":           func(o *tcp.Options) { o.BackoffMax = time.Millisecond },
-		"KeepaliveInterval is negative":     func(o *tcp.Options) { o.KeepaliveInterval = -1 },
-		"FrameBytesMax 2147483647 is above": func(o *tcp.Options) { o.Local.FrameBytesMax = 1<<31 - 1 },
+		"Listener":                           func(o *tcp.Options) { o.Listener = nil },
+		"server id":                          func(o *tcp.Options) { o.Local.Server = 0 },
+		"BlockBytesMax 2097152":              func(o *tcp.Options) { o.Local.BlockBytesMax = 2 << 20 },
+		"EntriesBytesMax 1 must be at least": func(o *tcp.Options) { o.EntriesBytesMax = 1 },
+		"IdleTimeout 1s must be at least":    func(o *tcp.Options) { o.IdleTimeout = time.Second },
+		"BackoffMax 1ms must be at least":    func(o *tcp.Options) { o.BackoffMax = time.Millisecond },
+		"KeepaliveInterval is negative":      func(o *tcp.Options) { o.KeepaliveInterval = -1 },
+		"FrameBytesMax 2147483647 must not":  func(o *tcp.Options) { o.Local.FrameBytesMax = 1<<31 - 1 },
 	} {
 		o := good
 		spoil(&o)

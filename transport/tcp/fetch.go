@@ -23,7 +23,8 @@ type fetched struct {
 // end answers the fetch. It is called once, by whoever took it out of the lane's fetches.
 func (f *fetch) end(chunk transport.Chunk, err error) { f.answer <- fetched{chunk, err} }
 
-// FetchChunk implements transport.Transport. If there is no connection, it fails at once: wait before you try again.
+// FetchChunk implements transport.Transport. It fails immediately if the peer is not connected, so callers should wait
+// before retrying.
 func (t *Transport) FetchChunk(ctx context.Context, from raft.Member, request transport.ChunkRequest) (transport.Chunk, error) {
 	if t.ctx.Err() != nil {
 		return transport.Chunk{}, transport.ErrClosed
@@ -64,7 +65,7 @@ func (l *lane) ask(request transport.ChunkRequest) (uint64, *fetch, error) {
 		ID: l.fetchSeq, Snapshot: request.Snapshot, Offset: request.Offset, BytesMax: request.BytesMax,
 	})
 	if l.queued > 0 && l.queued+len(frame) > l.bytesMax {
-		return 0, nil, fmt.Errorf("%w: too many requests for chunks are waiting", transport.ErrUnreachable)
+		return 0, nil, fmt.Errorf("%w: too many snapshot chunk requests are queued", transport.ErrUnreachable)
 	}
 	f := &fetch{request: request, answer: make(chan fetched, 1)}
 	l.fetches[l.fetchSeq] = f
@@ -116,7 +117,7 @@ func (l *lane) chunkCame(frame wire.Frame) error {
 		return nil // whoever asked has gone
 	}
 	if c.Offset != f.request.Offset || len(c.Bytes) > f.request.BytesMax {
-		err = fmt.Errorf("%w: received a chunk of %d bytes at offset %d instead of %d at %d",
+		err = fmt.Errorf("%w: received a chunk of %d bytes at offset %d, but requested up to %d bytes at offset %d",
 			wire.ErrMalformed, len(c.Bytes), c.Offset, f.request.BytesMax, f.request.Offset)
 		f.end(transport.Chunk{}, fmt.Errorf("%w: %w", transport.ErrUnreachable, err))
 		return err

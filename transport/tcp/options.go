@@ -12,53 +12,56 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Options are the settings of a Transport. Set Local and Listener. Other zero fields take their defaults.
+// Options configures a Transport. Local and Listener are required. Other fields left at zero use their defaults.
 type Options struct {
 	// Local describes this server. Its FrameBytesMax and BlockBytesMax default to 8 MiB and 4 MiB.
 	Local transport.Local
 
-	// Listener accepts connections of other servers and of clients. The Transport closes it. For TLS, wrap it with
-	// tls.NewListener, and set Dial.
+	// Listener accepts connections from other servers and from clients. The Transport closes it. For TLS, wrap the
+	// listener with tls.NewListener and also set Dial.
 	Listener net.Listener
-	// Dial connects to the address of another server. Default: TCP. ctx ends after HandshakeTimeout, or when the
-	// Transport closes.
+	// Dial connects to another server. ctx is cancelled after HandshakeTimeout or when the Transport closes.
+	// Default: plain TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Clients is called on a new goroutine with each connection that is not from a server. The function reads the
-	// connection from its first byte, and must close it, even after the Transport was closed. A client must send its
-	// first byte within HandshakeTimeout. Default: nil, which closes these connections.
+	// Clients is called on a new goroutine for each accepted connection that is not from a server. The function can
+	// read the stream from its very first byte, and is responsible for closing the connection, even after the Transport
+	// is closed. A client must send its first byte within HandshakeTimeout. If Clients is nil (the default), client
+	// connections are closed.
 	Clients func(conn net.Conn)
 
-	// ControlBytesMax, EntriesBytesMax and ChunksBytesMax limit the bytes that wait for sending on the three
-	// connections to each peer. Default: 8 MiB, 64 MiB and 1 MiB. Further messages are dropped.
+	// ControlBytesMax, EntriesBytesMax and ChunksBytesMax limit the size of the send queues for the three connections
+	// to each peer. Messages that do not fit are dropped. Defaults: 8 MiB, 64 MiB and 1 MiB, respectively.
 	ControlBytesMax int
 	EntriesBytesMax int
 	ChunksBytesMax  int
 
-	// HandshakeTimeout is the time limit for connecting, and then for the handshake. Default: 5 s each.
+	// HandshakeTimeout is the time limit for connecting and, separately, for the handshake. Default: 5 s.
 	HandshakeTimeout time.Duration
-	// KeepaliveInterval is how often a message is sent on a connection that is idle. Default: 1 s.
+	// KeepaliveInterval is the interval between keepalive messages on an idle connection. Default: 1 s.
 	KeepaliveInterval time.Duration
-	// IdleTimeout is how long a connection may receive nothing before it is closed. Default: 5 s.
+	// IdleTimeout is how long a connection may go without receiving data before it is closed. Default: 5 s.
 	IdleTimeout time.Duration
-	// BackoffMin and BackoffMax limit the pause between two attempts to connect. Default: 20 ms and 1 s. The pause
-	// doubles after each failure, and has a random part.
+	// BackoffMin and BackoffMax bound the delay between connection attempts. The delay doubles after each failure and
+	// includes random jitter. Defaults: 20 ms and 1 s.
 	BackoffMin time.Duration
 	BackoffMax time.Duration
 
-	// PendingMax and PendingPerSourceMax limit the accepted connections that have not sent anything yet. Default: 1,024
-	// in all, and 256 from one IP address. Further ones are closed at once.
+	// PendingMax and PendingPerSourceMax limit the number of accepted connections that have not yet identified
+	// themselves as a client or a server. Connections over the limit are closed immediately. Defaults: 1,024 in total,
+	// and 256 per IP address.
 	PendingMax          int
 	PendingPerSourceMax int
 	// PeerConnectionsMax is the maximum number of connections from other servers. Default: 4,096.
 	PeerConnectionsMax int
 
-	// VisitorsMax is the maximum number of non-peer servers that the Transport answers. Default: 64.
-	// VisitorTimeout is how long idle connections to them stay open. Default: 30 s.
+	// VisitorsMax is the maximum number of visitors that the Transport replies to. A visitor is a connected server that
+	// is not in the peer list. Default: 64.
+	//
+	// VisitorTimeout is how long an idle connection to a visitor stays open. Default: 30 s.
 	VisitorsMax    int
 	VisitorTimeout time.Duration
 
-	// Logger receives lines about opened, lost and refused connections, at a limited rate. Default: nil, which logs
-	// nothing.
+	// Logger receives rate-limited messages about opened, lost and refused connections. Default: nothing is logged.
 	Logger *slog.Logger
 }
 
@@ -101,7 +104,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Validate returns an error that names the first invalid setting, or two that contradict each other.
+// Validate returns an error that describes the first invalid setting or pair of conflicting settings.
 func (o Options) Validate() error {
 	o = o.withDefaults()
 	if o.Listener == nil {
@@ -139,16 +142,16 @@ func (o Options) Validate() error {
 	case len(o.Local.ClientAddress) > min(transport.AddressBytesMax, wire.AddressBytesMax):
 		return fmt.Errorf("tcp: Local.ClientAddress has %d bytes, but the maximum is %d", len(o.Local.ClientAddress), transport.AddressBytesMax)
 	case o.Local.FrameBytesMax > 1<<30:
-		return fmt.Errorf("tcp: FrameBytesMax %d is above 1 GiB", o.Local.FrameBytesMax)
+		return fmt.Errorf("tcp: FrameBytesMax %d must not exceed 1 GiB", o.Local.FrameBytesMax)
 	case o.Local.BlockBytesMax > o.Local.FrameBytesMax-wire.FrameOverheadMax:
 		return fmt.Errorf("tcp: BlockBytesMax %d and %d bytes of overhead do not fit into FrameBytesMax %d",
 			o.Local.BlockBytesMax, wire.FrameOverheadMax, o.Local.FrameBytesMax)
 	case o.EntriesBytesMax < o.Local.FrameBytesMax:
-		return fmt.Errorf("tcp: EntriesBytesMax %d is below FrameBytesMax %d", o.EntriesBytesMax, o.Local.FrameBytesMax)
+		return fmt.Errorf("tcp: EntriesBytesMax %d must be at least FrameBytesMax %d", o.EntriesBytesMax, o.Local.FrameBytesMax)
 	case o.IdleTimeout < 2*o.KeepaliveInterval:
-		return fmt.Errorf("tcp: IdleTimeout %s is below twice KeepaliveInterval %s", o.IdleTimeout, o.KeepaliveInterval)
+		return fmt.Errorf("tcp: IdleTimeout %s must be at least twice KeepaliveInterval %s", o.IdleTimeout, o.KeepaliveInterval)
 	case o.BackoffMax < o.BackoffMin:
-		return fmt.Errorf("tcp: BackoffMax %s is below BackoffMin %s", o.BackoffMax, o.BackoffMin)
+		return fmt.Errorf("tcp: BackoffMax %s must be at least BackoffMin %s", o.BackoffMax, o.BackoffMin)
 	}
 	return nil
 }

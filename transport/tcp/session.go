@@ -48,7 +48,7 @@ func (s *session) serve() error {
 		s.t.refuse(source(s.conn), err)
 		return err
 	}
-	s.t.logRefusal("connection of peer ended", source(s.conn), fmt.Errorf("server %d, connection for %s: %w", s.peer.Server, s.lane, err))
+	s.t.logRefusal("connection from peer ended", source(s.conn), fmt.Errorf("server %d, connection for %s: %w", s.peer.Server, s.lane, err))
 	return err
 }
 
@@ -131,7 +131,7 @@ func (s *session) message(f wire.Frame, m *raft.Message) error {
 		return err
 	}
 	if m.From != s.peer.Server || m.To != s.t.options.Local.Server {
-		return fmt.Errorf("%w: message from server %d to server %d on a connection of server %d to server %d",
+		return fmt.Errorf("%w: message from server %d to server %d arrived on the connection from server %d to server %d",
 			wire.ErrMalformed, m.From, m.To, s.peer.Server, s.t.options.Local.Server)
 	}
 	if (m.Type == raft.MessageAppendRequest) != (s.lane == wire.LaneEntries) {
@@ -163,7 +163,7 @@ func (s *session) chunk(f wire.Frame) error {
 	}
 	chunk, err := s.serveChunk(transport.ChunkRequest{Snapshot: r.Snapshot, Offset: r.Offset, BytesMax: r.BytesMax})
 	if err == nil && (chunk.Offset != r.Offset || len(chunk.Bytes) > r.BytesMax) {
-		err = fmt.Errorf("tcp: the server read %d bytes at offset %d instead of %d at %d",
+		err = fmt.Errorf("tcp: the server read %d bytes at offset %d, but the request was for up to %d bytes at offset %d",
 			len(chunk.Bytes), chunk.Offset, r.BytesMax, r.Offset)
 	}
 	if err != nil {

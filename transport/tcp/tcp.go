@@ -1,14 +1,16 @@
-// Package tcp implements the network between servers with TCP, or with TLS. docs/format.md describes the frames.
+// Package tcp implements the server-to-server transport over TCP, optionally with TLS. docs/format.md specifies the
+// wire format.
 //
 // A server opens three connections to each peer, so that entries and snapshots do not delay votes and heartbeats. Each
-// has its own queue:
+// connection has its own send queue:
 //
-//	control   votes, heartbeats, responses, and all other messages without blocks
-//	entries   append requests with blocks
+//	control   votes, heartbeats, responses, and all other messages except append requests
+//	entries   append requests
 //	chunks    requests for parts of snapshots, and their answers
 //
-// Except for chunks, a peer answers on its own connections to this server. A server that has connected but is not a
-// peer is a visitor: it is answered as long as it stays connected.
+// Chunk responses return on the connection that carried the request. A peer sends all other responses over its own
+// outgoing connections. A server that connects without being in the peer list is called a visitor, and receives
+// responses for as long as it stays connected.
 package tcp
 
 import (
@@ -71,8 +73,8 @@ var (
 	_ transport.VisitTeller    = (*Transport)(nil)
 )
 
-// New returns a Transport, which does nothing before Start. It owns options.Listener from now on, unless it returns an
-// error.
+// New returns a Transport that is inactive until Start is called. On success, the Transport takes ownership of
+// options.Listener.
 func New(options Options) (*Transport, error) {
 	if err := options.Validate(); err != nil {
 		return nil, err
@@ -151,10 +153,10 @@ func (t *Transport) Send(messages []raft.Message) {
 // unsendable says why a message would make the peer close the connection: a mistake of the caller.
 func (t *Transport) unsendable(m *raft.Message) string {
 	if m.From != t.options.Local.Server {
-		return "it is not from this server"
+		return "the From field is not this server's id"
 	}
 	if len(m.Blocks) > 0 && m.Type != raft.MessageAppendRequest {
-		return "blocks in a message that is not an AppendRequest"
+		return "only an AppendRequest may contain blocks"
 	}
 	for i := range m.Blocks {
 		if m.Blocks[i].IsBlank() {
@@ -186,8 +188,8 @@ func (t *Transport) Status() transport.Status {
 	return s
 }
 
-// Close implements transport.Transport. It waits for running methods of the handler, so the caller must make a blocked
-// Receive return. Do not call it from the handler. Connections that were passed to Options.Clients stay open.
+// Close implements transport.Transport. It waits for running handler methods to return, so the caller must unblock any
+// blocked Receive. Do not call Close from the handler. Connections that were passed to Options.Clients stay open.
 func (t *Transport) Close() error {
 	t.mu.Lock()
 	if t.closed {

@@ -68,8 +68,8 @@ func (t *Transport) passClaims(w who) {
 	}
 }
 
-// ClientAddress implements transport.ClientAddresser, also for this server. If two stores have the same server id, it
-// uses the one that connected last.
+// ClientAddress implements transport.ClientAddresser. It also accepts this server's own id. If two stores have the same
+// server id, it returns the address of the store that connected most recently.
 func (t *Transport) ClientAddress(server raft.ServerID) (address string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

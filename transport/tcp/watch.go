@@ -177,7 +177,8 @@ func (v *view) trouble(kind troubleKind) error {
 	mtu := fmt.Sprintf("check that large packets pass between the two machines, in both directions (`ping -M do -s 1472 %s`)", host)
 	switch kind {
 	case troubleCut:
-		return fmt.Errorf("no connection with server %d at %s: %s: check that it runs, and check the network between the two servers", v.id, v.address, oneLine(v.err))
+		return fmt.Errorf("no connection with server %d at %s: %s: check that it is running, and check the network "+
+			"between the two servers", v.id, v.address, oneLine(v.err))
 	case troubleCannotReach:
 		return fmt.Errorf("server %d reaches this server, but this server does not reach it at %s: %s: "+
 			"check firewalls and routes in this direction, and the address of server %d", v.id, v.address, oneLine(v.err), v.id)
@@ -187,7 +188,7 @@ func (v *view) trouble(kind troubleKind) error {
 	case troubleLargeTo:
 		return fmt.Errorf("heartbeats to server %d arrive, but connections that carry entries or snapshots break: %s: %s", v.id, oneLine(v.broken), mtu)
 	case troubleLargeFrom:
-		return fmt.Errorf("heartbeats of server %d arrive, but its entries do not: %s", v.id, mtu)
+		return fmt.Errorf("heartbeats from server %d arrive, but its entries do not: %s", v.id, mtu)
 	}
 	return nil
 }
@@ -210,13 +211,13 @@ func (t *Transport) tellTrouble(p *peer, v *view, kind troubleKind) {
 	}
 	t.mu.Unlock()
 	if trouble == nil {
-		t.log.Info("trouble with peer has ended", "peer", v.id)
+		t.log.Info("network problem with peer resolved", "peer", v.id)
 	}
 	if h, ok := t.handler.(transport.TroubleHandler); ok {
 		defer t.recovered("PeerTrouble", v.id, nil)
 		h.PeerTrouble(v.id, v.store, trouble)
 	} else if trouble != nil {
-		t.log.Warn("trouble with peer", "peer", v.id, "error", trouble)
+		t.log.Warn("network problem with peer", "peer", v.id, "error", trouble)
 	}
 }
 

@@ -111,7 +111,7 @@ func TestPathThatLosesLargePacketsIsNamedAtBothEnds(t *testing.T) {
 		replicates(transports[0], 100, 30*time.Second)
 		require.Empty(t, handlers[0].told(), "what is small passes")
 		replicates(transports[0], 50_000, 60*time.Second)
-		for k, words := range []string{"heartbeats to server 2 arrive, but", "heartbeats of server 1 arrive, but its entries do not"} {
+		for k, words := range []string{"heartbeats to server 2 arrive, but", "heartbeats from server 1 arrive, but its entries do not"} {
 			told := handlers[k].told()
 			require.Len(t, told, 1, "it is told once")
 			require.Contains(t, told[0], words)

@@ -112,7 +112,7 @@ func until(what string, again func(), done func() bool) error {
 			}
 			select {
 			case <-deadline.C:
-				return fmt.Errorf("timed out after %s, waiting for this: %s", patience, what)
+				return fmt.Errorf("timed out after %s waiting for %s", patience, what)
 			case <-ticker.C:
 			}
 		}
@@ -124,14 +124,14 @@ func nothing() {}
 // connect sends heartbeats from a to b until one arrives, so that what follows is not lost to a connection that is
 // still being made.
 func connect(a, b *server) error {
-	return until(fmt.Sprintf("a heartbeat from server %d at server %d", a.local.Server, b.local.Server),
+	return until(fmt.Sprintf("a heartbeat from server %d to reach server %d", a.local.Server, b.local.Server),
 		func() { a.Send([]raft.Message{heartbeat(a, b, 1)}) },
 		func() bool { return b.count(raft.MessageHeartbeatRequest) > 0 })
 }
 
 // connectEntries is connect for the lane of append requests.
 func connectEntries(a, b *server) error {
-	return until(fmt.Sprintf("an append from server %d at server %d", a.local.Server, b.local.Server),
+	return until(fmt.Sprintf("an append from server %d to reach server %d", a.local.Server, b.local.Server),
 		func() { a.Send([]raft.Message{emptyAppend(a, b)}) },
 		func() bool { return b.count(raft.MessageAppendRequest) > 0 })
 }

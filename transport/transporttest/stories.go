@@ -177,7 +177,7 @@ func otherStore(c *script) error {
 	b.forget()
 	wrong, right := heartbeat(a, b, 10), heartbeat(a, b, 11)
 	wrong.ToStore, right.ToStore = raft.StoreID{9}, b.local.Store
-	err = until("a heartbeat that names the right store", func() { a.Send([]raft.Message{wrong, right}) },
+	err = until("a heartbeat addressed to the correct store", func() { a.Send([]raft.Message{wrong, right}) },
 		func() bool { return b.count(raft.MessageHeartbeatRequest) > 2 })
 	if err != nil {
 		return err
@@ -207,7 +207,7 @@ func fullReceiver(c *script) error {
 			}
 		}
 	})
-	err = until("an append that fills the receiver", func() { a.Send([]raft.Message{appendOf(a, b, 9, 1000)}) },
+	err = until("an append that blocks the receiver", func() { a.Send([]raft.Message{appendOf(a, b, 9, 1000)}) },
 		func() bool { return blocked.Load() > 0 })
 	if err != nil {
 		return err
@@ -225,7 +225,7 @@ func fullReceiver(c *script) error {
 		return fmt.Errorf("%d appends were delivered while the handler was blocked in an earlier append", n-1)
 	}
 	b.release()
-	return until("appends after the receiver has room again", func() { a.Send([]raft.Message{appendOf(a, b, 60, 100)}) },
+	return until("appends after the receiver was unblocked", func() { a.Send([]raft.Message{appendOf(a, b, 60, 100)}) },
 		func() bool { return b.count(raft.MessageAppendRequest) > 0 })
 }
 

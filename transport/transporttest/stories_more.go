@@ -79,7 +79,7 @@ func startedAgain(c *script) error {
 	}
 	for _, m := range a.received(raft.MessageHeartbeatRequest) {
 		if m.FromRun != again.local.Run || m.FromStore != again.local.Store {
-			return fmt.Errorf("message of run %d, store %s; the sender has run %d, store %s",
+			return fmt.Errorf("the message is marked with run %d, store %s, but its sender has run %d, store %s",
 				m.FromRun, m.FromStore, again.local.Run, again.local.Store)
 		}
 	}
@@ -93,10 +93,10 @@ func panickingHandler(c *script) error {
 	}
 	var once sync.Once
 	b.onReceive(func([]raft.Message) {
-		once.Do(func() { panic("the suite's handler panics once") })
+		once.Do(func() { panic("deliberate panic in the suite's Receive handler") })
 	})
 	b.onChunk(func(raft.Member, transport.ChunkRequest) (transport.Chunk, error) {
-		panic("the suite's handler panics at chunks")
+		panic("deliberate panic in the suite's ServeChunk handler")
 	})
 	if err := connect(a, b); err != nil {
 		return err
@@ -158,7 +158,7 @@ func chunksArrive(c *script) error {
 			return err
 		}
 		if chunk.Offset != int64(len(got)) || len(chunk.Bytes) == 0 || len(chunk.Bytes) > min(most, transport.ChunkBytesMax) {
-			return fmt.Errorf("received a chunk of %d bytes at offset %d instead of %d at %d", len(chunk.Bytes), chunk.Offset, most, len(got))
+			return fmt.Errorf("received a chunk of %d bytes at offset %d, but requested up to %d bytes at offset %d", len(chunk.Bytes), chunk.Offset, most, len(got))
 		}
 		if from := <-froms; from.ID != a.local.Server || from.Store != a.local.Store {
 			return fmt.Errorf("the handler saw a chunk request from server %d, store %s, want server %d, store %s",
@@ -170,7 +170,7 @@ func chunksArrive(c *script) error {
 		}
 	}
 	if !bytes.Equal(got, bytesOf) {
-		return fmt.Errorf("the %d received bytes are not the %d bytes of the snapshot", len(got), len(bytesOf))
+		return fmt.Errorf("the %d received bytes do not match the snapshot (%d bytes)", len(got), len(bytesOf))
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func chunkRefused(c *script) error {
 	}
 	_, err = a.FetchChunk(context.Background(), raft.Member{ID: 77}, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
 	if !errors.Is(err, transport.ErrUnreachable) {
-		return fmt.Errorf("a chunk of an unknown peer returned the wrong error: %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("fetching a chunk from an unknown peer returned the wrong error: %v", err) //nolint:errorlint // a report of what came, not a cause
 	}
 	chunk, err := fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
 	if err != nil || string(chunk.Bytes) != "bytes" || !chunk.Last {
@@ -233,7 +233,7 @@ func fetchCancelled(c *script) error {
 	select {
 	case err := <-ended:
 		if !errors.Is(err, context.Canceled) {
-			return fmt.Errorf("a cancelled fetch returned %v", err) //nolint:errorlint // a report of what came, not a cause
+			return fmt.Errorf("a cancelled fetch returned %v, want context.Canceled", err) //nolint:errorlint // a report of what came, not a cause
 		}
 	case <-time.After(patience):
 		return fmt.Errorf("a cancelled fetch did not return")
@@ -315,7 +315,7 @@ func closeWithTraffic(c *script) error {
 	b.Send([]raft.Message{heartbeat(b, a, 3)})
 	b.SetPeers(nil)
 	if _, err := b.FetchChunk(context.Background(), raft.Member{ID: 1}, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 1}); !errors.Is(err, transport.ErrClosed) {
-		closing = errors.Join(closing, fmt.Errorf("FetchChunk after Close returned %v", err)) //nolint:errorlint // a report of what came, not a cause
+		closing = errors.Join(closing, fmt.Errorf("FetchChunk after Close returned %v, want ErrClosed", err)) //nolint:errorlint // a report of what came, not a cause
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -19,7 +19,7 @@ func meant(a, b *server, round raft.Round) raft.Message {
 // reach sends heartbeats that name a store until one arrives.
 func reach(a, b *server) error {
 	b.forget()
-	return until(fmt.Sprintf("a heartbeat from server %d at server %d, store %s", a.local.Server, b.local.Server, b.local.Store),
+	return until(fmt.Sprintf("a heartbeat from server %d to reach server %d, store %s", a.local.Server, b.local.Server, b.local.Store),
 		func() { a.Send([]raft.Message{meant(a, b, 1)}) },
 		func() bool { return b.count(raft.MessageHeartbeatRequest) > 0 })
 }
@@ -44,12 +44,12 @@ func sharedID(c *script) error {
 			return err
 		}
 		if m := way[1].received(raft.MessageHeartbeatRequest)[0]; m.FromStore != way[0].local.Store {
-			return fmt.Errorf("a message from store %s arrived as one from store %s", way[0].local.Store, m.FromStore)
+			return fmt.Errorf("a message from store %s was attributed to store %s", way[0].local.Store, m.FromStore)
 		}
 	}
 	old.forget()
 	fresh.forget()
-	err = until("messages to both", func() { a.Send([]raft.Message{meant(a, old, 10), meant(a, fresh, 20)}) }, func() bool {
+	err = until("messages to reach both stores", func() { a.Send([]raft.Message{meant(a, old, 10), meant(a, fresh, 20)}) }, func() bool {
 		return old.count(raft.MessageHeartbeatRequest) > 3 && fresh.count(raft.MessageHeartbeatRequest) > 3
 	})
 	if err != nil {
@@ -66,7 +66,7 @@ func sharedID(c *script) error {
 	for _, s := range []*server{old, fresh} {
 		chunk, err := fetch(context.Background(), a, s, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 100})
 		if err != nil || string(chunk.Bytes) != string(s.local.Store[:]) {
-			return fmt.Errorf("store %s returned %x, %v", s.local.Store, chunk.Bytes, err) //nolint:errorlint // a report of what came, not a cause
+			return fmt.Errorf("fetching a chunk from store %s returned %x, %v; want that store's id", s.local.Store, chunk.Bytes, err) //nolint:errorlint // a report of what came, not a cause
 		}
 	}
 	if peers := a.Status().Peers; len(peers) != 2 || peers[0].Store != old.local.Store || peers[1].Store != fresh.local.Store {
@@ -93,7 +93,7 @@ func oneOfTwoIsGone(a, old, fresh *server) error {
 		return err
 	}
 	if n := a.unreachedStore(fresh); n > 0 {
-		return fmt.Errorf("the other store of the id was reported unreachable")
+		return fmt.Errorf("a running store was reported unreachable after a different store with the same server id was closed")
 	}
 	a.SetPeers([]raft.Member{fresh.member})
 	fresh.forget()
@@ -116,7 +116,7 @@ func visitorIsAnswered(c *script) error {
 		return err
 	}
 	if err := reach(b, a); err != nil {
-		return fmt.Errorf("the answer of a server without peers: %w", err)
+		return fmt.Errorf("replying from a server with an empty peer list: %w", err)
 	}
 	a.onChunk(shelf("bytes").serve)
 	chunk, err := fetch(context.Background(), b, a, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 100})
@@ -125,14 +125,14 @@ func visitorIsAnswered(c *script) error {
 	}
 	b.SetPeers([]raft.Member{a.member})
 	if err := errors.Join(reach(b, a), reach(a, b)); err != nil {
-		return fmt.Errorf("after it became a peer: %w", err)
+		return fmt.Errorf("after the connected server was added as a peer: %w", err)
 	}
 	b.SetPeers(nil)
 	if err := errors.Join(reach(a, b), reach(b, a)); err != nil {
-		return fmt.Errorf("after it was removed from the peers: %w", err)
+		return fmt.Errorf("after the connected server was removed from the peer list: %w", err)
 	}
 	a.SetPeers(nil)
-	if err := until("the report that the connection of the visitor has ended", nothing, func() bool { return len(b.Status().Peers) == 0 }); err != nil {
+	if err := until("a disconnected non-peer server to disappear from Status", nothing, func() bool { return len(b.Status().Peers) == 0 }); err != nil {
 		return err
 	}
 	b.forget()

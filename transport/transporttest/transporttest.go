@@ -1,11 +1,11 @@
-// Package transporttest checks an implementation of transport.Transport against the comments of that interface and of
-// transport.Handler.
+// Package transporttest is a conformance suite for implementations of transport.Transport. It tests the documented
+// behavior of that interface and of transport.Handler.
 //
 //	func TestMyTransport(t *testing.T) {
 //		transporttest.Subtests(t, func() (transporttest.Network, error) { return newMyNetwork(), nil })
 //	}
 //
-// The package does not import testing, so that other programs can use it.
+// The package does not import testing, so it can also be used outside of go test.
 package transporttest
 
 import (
@@ -24,9 +24,11 @@ type T interface {
 
 // Network makes transports that can reach each other. It must not lose messages.
 type Network interface {
-	// Open returns a new transport for the server that local describes, and the address at which the others reach it. Set
-	// local.Address to it. The suite starts and closes the transport. It may open a server again after that, with another
-	// run id; the address may change. Two servers with the same id and different stores may be open at the same time.
+	// Open returns a new transport for the server described by local, and the address at which other servers can reach
+	// it. The transport must use that address as its Local.Address. The suite starts and closes the transport.
+	//
+	// The suite may reopen a closed server with a different run id, in which case the address may change. Two servers
+	// with the same id but different stores may be open at the same time.
 	Open(local transport.Local) (t transport.Transport, address string, err error)
 	// Close is called after all transports were closed.
 	Close() error
@@ -35,7 +37,7 @@ type Network interface {
 // Factory returns a new network.
 type Factory func() (Network, error)
 
-// Story is one check of the suite. Its name is a statement about the transport that must be true.
+// Story is one check in the suite. Its name states the property of the transport that it verifies.
 type Story struct {
 	Name string
 	tell func(*script) error
@@ -83,7 +85,7 @@ func (s Story) guarded(factory Factory) (err error) {
 	}()
 	network, err := factory()
 	if err != nil {
-		return fmt.Errorf("making a network: %w", err)
+		return fmt.Errorf("creating a network: %w", err)
 	}
 	c := &script{network: network}
 	defer func() { err = errors.Join(err, c.end()) }()

@@ -1,5 +1,5 @@
-// Package dbtest checks an implementation of dblog.Database: first by calling it directly, then with the conformance
-// suite of logs.
+// Package dbtest tests an implementation of dblog.Database. It first calls the database directly, and then runs the log
+// conformance suite (package logtest) on top of it.
 package dbtest
 
 import (
@@ -19,17 +19,19 @@ import (
 
 // Options describe the database to check.
 type Options struct {
-	// Open opens it. The check creates about a hundred databases.
+	// Open opens a database. Check creates about a hundred databases.
 	Open dblog.Opener
-	// Dir is an empty directory for their files. The caller removes it.
+	// Dir is an empty directory for the database files. The caller must remove it afterwards.
 	Dir string
-	// Crash is called instead of Close, and loses what a power failure would. Without it, durability is not checked.
+	// Crash simulates a power failure: it is called instead of Close and must discard data that is not durable. If
+	// Crash is nil, durability is not checked.
 	Crash func(dblog.Database)
-	// FailNextWrite makes the next Write fail at a step that seed determines. Without it, atomicity is not checked.
+	// FailNextWrite makes the next Write fail at a step chosen by seed. If FailNextWrite is nil, atomicity is not
+	// checked.
 	FailNextWrite func(db dblog.Database, seed uint64)
 }
 
-// Check returns an error that describes the first broken rule.
+// Check runs the tests. It returns an error that describes the first rule the database violates, or nil.
 func Check(o Options) error {
 	if err := checkRules(o); err != nil {
 		return err
@@ -139,4 +141,4 @@ func (s failingStore) CrashInSave(updates []persistentlog.Update, seed uint64) e
 	return s.Crash()
 }
 
-var errNoFailure = errors.New("a write that was made to fail has reported success")
+var errNoFailure = errors.New("a write reported success despite an injected failure")

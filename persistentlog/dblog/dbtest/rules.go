@@ -135,7 +135,7 @@ func (p *probe) compare() error {
 					return err
 				}
 				if !slices.EqualFunc(got, want[:min(len(want), max(len(got), 1))], same) {
-					return fmt.Errorf("the range %x has the records %x, but a read of %d bytes returned %.64x",
+					return fmt.Errorf("range %x contains the records %x, but a read of %d bytes returned %.64x",
 						between(from, to), want, bytesWanted, got)
 				}
 			}

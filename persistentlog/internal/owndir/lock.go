@@ -1,5 +1,6 @@
-// Package owndir keeps a directory its owner's. One opener at a time has it, whatever path names it: relative,
-// absolute, through a symbolic link or through a bind mount. Other users cannot write to it.
+// Package owndir provides exclusive access to a directory. Only one caller at a time can lock the directory, whether it
+// is reached by a relative path, an absolute path, a symbolic link or a bind mount. The package also prevents other
+// users from writing to the directory.
 package owndir
 
 import (
@@ -12,7 +13,7 @@ import (
 	"sync"
 )
 
-// LockName is the file in the directory that other processes see locked.
+// LockName is the name of the lock file that excludes other processes from the directory.
 const LockName = "LOCK"
 
 // held are the directories that this process has open. The lock of a file does not do: on Unix it belongs to the
@@ -23,17 +24,17 @@ var held struct {
 	dirs []*Hold
 }
 
-// Hold keeps a directory for its holder within this process.
+// Hold is an in-process lock on a directory. It does not exclude other processes.
 type Hold struct {
 	path string
 	dir  *os.File // open, so that the directory's number is not given to another one
 	info fs.FileInfo
 }
 
-// InUseError says that a directory is open already.
+// InUseError reports that a directory is already open.
 type InUseError struct {
-	Path    string // by which this process has opened it; empty: another process has it
-	Process int    // the other process; 0: the system does not tell
+	Path    string // path under which this process opened the directory; empty if another process has it open
+	Process int    // id of the other process, or 0 if unknown
 }
 
 // Error implements error.
@@ -47,8 +48,9 @@ func (e *InUseError) Error() string {
 	return "another process has it open"
 }
 
-// Take holds a directory. The error is an *InUseError if this process holds it. Nothing in the directory is touched,
-// because to open and close its lock file would end the lock of a holder in this process.
+// Take locks a directory within this process. The error is an *InUseError if this process already holds the directory.
+// Take accesses no file in the directory, because opening and closing the lock file would release any file lock that
+// this process holds on it.
 func Take(dir string) (*Hold, error) {
 	file, err := os.Open(dir)
 	if err != nil {
@@ -74,7 +76,7 @@ func Take(dir string) (*Hold, error) {
 	return h, nil
 }
 
-// Close gives the directory back.
+// Close releases the in-process lock.
 func (h *Hold) Close() error {
 	held.Lock()
 	defer held.Unlock()
@@ -86,14 +88,14 @@ func (h *Hold) Close() error {
 	return h.dir.Close()
 }
 
-// Lock is a directory that no other opener has, in this process or another one.
+// Lock is an exclusive lock on a directory, effective both within this process and across processes.
 type Lock struct {
 	hold *Hold
 	file *os.File
 	once sync.Once
 }
 
-// Acquire locks a directory. The error is an *InUseError if somebody has it.
+// Acquire locks a directory. The error is an *InUseError if the directory is already locked.
 func Acquire(dir string) (*Lock, error) {
 	hold, err := Take(dir)
 	if err != nil {
@@ -106,8 +108,8 @@ func Acquire(dir string) (*Lock, error) {
 	return &Lock{hold: hold, file: file}, nil
 }
 
-// Close unlocks the directory. The file stays: to remove it would let two openers lock two files of that name. A second
-// Close does nothing.
+// Close unlocks the directory. It leaves the lock file in place, because removing it would allow two processes to lock
+// different files with the same name. A second Close does nothing.
 func (l *Lock) Close() (err error) {
 	l.once.Do(func() { err = errors.Join(l.file.Close(), l.hold.Close()) })
 	return err

@@ -33,8 +33,8 @@ func lockFile(path string) (*os.File, error) {
 	return nil, errors.Join(err, file.Close())
 }
 
-// Holder returns the process that has locked the file of that name, 0 where the system does not tell. The caller holds
-// the directory (Take): closing the file ends every lock that this process has on it.
+// Holder returns the id of the process that has locked the file at path, or 0 if unknown. The caller must hold the
+// directory (see Take), because Holder opens and closes the file, which releases all of this process's locks on it.
 func Holder(path string) int {
 	file, err := os.Open(path)
 	if err != nil {

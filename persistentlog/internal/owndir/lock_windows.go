@@ -24,5 +24,5 @@ func lockFile(path string) (*os.File, error) {
 	return os.NewFile(uintptr(handle), path), nil
 }
 
-// Holder is unknown: the system does not tell.
+// Holder always returns 0, because Windows does not report which process holds a lock.
 func Holder(string) int { return 0 }

@@ -59,7 +59,7 @@ func TestDirectoryThatAChmodDoesNotMakeSafeIsRefused(t *testing.T) {
 		{"all can write", false, func(dir string) error { return os.Chmod(dir, 0o777) }, "every user can write to it"},
 		{"a link among the files", false, func(dir string) error {
 			return os.Symlink("/etc/passwd", filepath.Join(dir, "LOCK"))
-		}, "LOCK is not a file of a store"},
+		}, "LOCK is not a regular file"},
 		{"a file of another user", true, func(dir string) error {
 			return os.Chown(filepath.Join(dir, "pebble", "000001.log"), 12345, -1)
 		}, "000001.log belongs to user 12345"},

@@ -19,13 +19,12 @@ const (
 	halfMode fs.FileMode = 0o720
 )
 
-// TakeBack takes all permissions on a directory, and on everything in it, from other users, if its group can write to
-// it. The kubelet gives such permissions to a pod's fsGroup each time that it mounts a volume. It reports whether it
-// changed anything.
+// TakeBack makes a group-writable directory private: it removes all group and other permissions from the directory and
+// its contents. This is needed on Kubernetes, where the kubelet grants a pod's fsGroup write access each time it mounts
+// a volume. TakeBack reports whether it changed anything.
 //
-// It refuses where a chmod does not make the directory safe: where every user could have changed the files, where
-// another user owns them, and where somebody has put a link or a file of another user among them. The error then
-// matches fs.ErrPermission.
+// TakeBack returns an error that matches fs.ErrPermission if chmod cannot make the directory safe: that is, if the
+// directory is world-writable, is owned by a different user, or contains a link or another user's file.
 func TakeBack(dir string) (changed bool, err error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -63,8 +62,8 @@ func TakeBack(dir string) (changed bool, err error) {
 		return true, err
 	}
 	if info, err = root.Stat("."); err == nil && info.Mode()&othersWrite != 0 {
-		err = refuse("%s keeps mode %#o after chmod: correct the mount options of its file system, "+
-			"or use a directory on another one", dir, info.Mode().Perm())
+		err = refuse("%s still has mode %#o after chmod: correct the mount options of its file system, or use a "+
+			"different file system", dir, info.Mode().Perm())
 	}
 	return true, err
 }
@@ -93,8 +92,8 @@ func takeBack(root *os.Root, path string, entry fs.DirEntry, owner int) error {
 	case info.IsDir():
 		mode = dirMode
 	case !info.Mode().IsRegular():
-		return refuse("%s is not a file of a store (%s), and other users could write to its directory: "+
-			"find out who created it, and remove it", place, info.Mode())
+		return refuse("%s is not a regular file (%s), and other users could write to its directory: find out who "+
+			"created it, and remove it", place, info.Mode())
 	}
 	switch its := ownerOf(info); its {
 	case owner, os.Geteuid():

@@ -1,4 +1,5 @@
 package owndir
 
-// TakeBack has nothing to do: access lists are inherited from the directory above, and the mode bits say nothing.
+// TakeBack does nothing on Windows, where access control lists are inherited from the parent directory and mode bits do
+// not control access.
 func TakeBack(string) (changed bool, err error) { return false, nil }

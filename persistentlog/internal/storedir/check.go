@@ -8,10 +8,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// DamagedWayOut ends every message about damage.
-const DamagedWayOut = " (keep the directory for inspection, format a new store in another one, and replace the member's store with it)"
+// DamagedWayOut is the recovery advice appended to every error about damaged data.
+const DamagedWayOut = " (keep the directory for inspection, format a new store in a different directory, and replace " +
+	"the member's store with the new one)"
 
-// Damaged makes an ErrDamaged that names the group and the index, where there are any, the place, and the way out.
+// Damaged returns an error that matches ErrDamaged. The message includes the group and index (if nonzero), the location
+// of the damage, and recovery advice.
 func Damaged(place string, group raft.GroupID, index raft.Index, format string, args ...any) error {
 	where := place
 	if group != 0 {
@@ -23,8 +25,9 @@ func Damaged(place string, group raft.GroupID, index raft.Index, format string, 
 	return fmt.Errorf("%w: %s: %w%s", persistentlog.ErrDamaged, where, fmt.Errorf(format, args...), DamagedWayOut)
 }
 
-// CheckReadable refuses births and snapshot pointers that Load could not read back, because they hold what cannot be: a
-// negative size, an address without end. Both are rare, so reading them back costs nothing.
+// CheckReadable rejects bootstrap records and snapshot pointers that Load would fail to decode because of an invalid
+// value, such as a negative size or an overlong address. Both kinds of record are rarely saved, so the cost of a test
+// decode is negligible.
 func CheckReadable(updates []persistentlog.Update) (err error) {
 	for _, u := range updates {
 		if u.Birth != nil {
@@ -40,13 +43,13 @@ func CheckReadable(updates []persistentlog.Update) (err error) {
 	return nil
 }
 
-// CheckRange compares what Blocks is asked for with a log from first up to next.
+// CheckRange validates the range [from, to) passed to Blocks against a log that contains the entries [first, next).
 func (k Kind) CheckRange(group raft.GroupID, first, next, from, to raft.Index) error {
 	switch {
 	case from < first:
-		return fmt.Errorf("%w: group %d begins at %d, but index %d was requested", persistentlog.ErrCompacted, group, first, from)
+		return fmt.Errorf("%w: the log of group %d begins at %d, but index %d was requested", persistentlog.ErrCompacted, group, first, from)
 	case from >= next:
-		return fmt.Errorf("%w: group %d ends before %d, but index %d was requested", persistentlog.ErrUnavailable, group, next, from)
+		return fmt.Errorf("%w: the log of group %d ends before %d, but index %d was requested", persistentlog.ErrUnavailable, group, next, from)
 	case from >= to:
 		return fmt.Errorf("%w: group %d: the requested range from %d up to %d is empty", persistentlog.ErrUnavailable, group, from, to)
 	}

@@ -1,4 +1,4 @@
-// Package storedir is what every log that lives in a directory has, whatever it keeps there: the file that says whose the
-// directory is, the lock, modes for the owner alone, the fence that goes up at the first failed write, and the witness of the
-// log's end. All of it goes through a vfs.FS, so that a simulated disk can stand beneath.
+// Package storedir contains the code shared by all directory-based logs: the identity file, the directory lock,
+// owner-only permissions, the Fence that blocks writes after the first failure, and the Witness that records the last
+// acknowledged save. File access goes through a vfs.FS so that tests can substitute a simulated disk.
 package storedir

@@ -14,11 +14,11 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// Fence remembers the first failure of a store, for good. After it nothing may reach the disk and nothing may be
-// reported as durable: what a failed fsync left in the kernel's cache is unknown, and a second fsync that succeeds proves
-// nothing (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
+// Fence permanently records a store's first failure. After a failure, the store must not write to disk or report
+// anything as durable: a failed fsync leaves the kernel's cache in an unknown state, so a later successful fsync does
+// not prove that the data was written (Rebello et al., "Can Applications Recover from fsync Failures?", ATC 2020).
 //
-// It may be used by any goroutine.
+// A Fence is safe for concurrent use.
 type Fence struct {
 	name   string
 	logger *slog.Logger
@@ -31,16 +31,16 @@ type Fence struct {
 	inFlight []*Operation
 }
 
-// Operation is a call into the file system that has not returned.
+// Operation is a file system call in progress.
 type Operation struct {
 	name, path string
 	since      time.Time
 }
 
-// NewFence returns the fence of a store that has not failed.
+// NewFence returns a Fence with no recorded failure.
 func (k Kind) NewFence(logger *slog.Logger) *Fence { return &Fence{name: k.Name, logger: logger} }
 
-// Fail puts the fence up. Only the first failure counts.
+// Fail marks the store as failed, which blocks further writes. Only the first failure is recorded.
 func (f *Fence) Fail(op, path string, err error) {
 	f.mu.Lock()
 	first := f.cause == nil
@@ -57,7 +57,7 @@ func (f *Fence) Fail(op, path string, err error) {
 // Down reports whether the store has failed.
 func (f *Fence) Down() bool { return f.down.Load() }
 
-// Check returns an error that matches ErrFenced and the first failure, or nil.
+// Check returns nil if the store has not failed. Otherwise the error matches both ErrFenced and the first failure.
 func (f *Fence) Check() error {
 	if !f.down.Load() {
 		return nil
@@ -71,7 +71,7 @@ func (f *Fence) Check() error {
 	return fmt.Errorf("%w: %w (%s, then start the server again)", persistentlog.ErrFenced, f.cause, wayOut)
 }
 
-// Begin notes that a call into the file system is under way; End takes the note away.
+// Begin records the start of a file system call. Pass the result to End when the call returns.
 func (f *Fence) Begin(op, path string) *Operation {
 	o := &Operation{name: op, path: path, since: time.Now()}
 	f.mu.Lock()
@@ -80,7 +80,7 @@ func (f *Fence) Begin(op, path string) *Operation {
 	return o
 }
 
-// End says that a call has come back.
+// End records that a call registered with Begin has returned.
 func (f *Fence) End(o *Operation) {
 	f.mu.Lock()
 	if at := slices.Index(f.inFlight, o); at >= 0 {
@@ -89,8 +89,8 @@ func (f *Fence) End(o *Operation) {
 	f.mu.Unlock()
 }
 
-// Do makes one call that changes something, unless the fence is up, and puts it up if the call fails. The error matches
-// ErrFenced.
+// Do runs call, which modifies the file system, unless the store has already failed. If call fails, Do marks the store
+// as failed. In both cases the error matches ErrFenced.
 func (f *Fence) Do(op, path string, call func() error) error {
 	if f.down.Load() {
 		return f.Check()
@@ -105,19 +105,19 @@ func (f *Fence) Do(op, path string, call func() error) error {
 	return nil
 }
 
-// Idle reports that no call into the file system is under way.
+// Idle reports whether all file system calls have returned.
 func (f *Fence) Idle() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return len(f.inFlight) == 0
 }
 
-// Stuck names the calls that have not come back from the kernel.
+// Stuck returns a description of the file system calls that are still in progress.
 func (f *Fence) Stuck() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.inFlight) == 0 {
-		return "no call into the file system is in progress"
+		return "no file system call is in progress"
 	}
 	var names []string
 	for _, o := range f.inFlight {
@@ -126,8 +126,8 @@ func (f *Fence) Stuck() string {
 	return strings.Join(names, "; ")
 }
 
-// WithTimeout runs shut, which closes a store, and returns when it is done or after a time, with the calls that have not come
-// back by then.
+// WithTimeout runs shut, which closes a store, and waits up to timeout for it to finish. On timeout, the error lists
+// the file system calls that are still in progress.
 func (f *Fence) WithTimeout(dir string, timeout time.Duration, shut func() error) error {
 	f.closing.Store(true)
 	done := make(chan error, 1)
@@ -138,11 +138,11 @@ func (f *Fence) WithTimeout(dir string, timeout time.Duration, shut func() error
 	case err := <-done:
 		return err
 	case <-timer.C:
-		return fmt.Errorf("%s: close %s: not complete after %s: %s", f.name, dir, timeout, f.Stuck())
+		return fmt.Errorf("%s: close %s: timed out after %s: %s", f.name, dir, timeout, f.Stuck())
 	}
 }
 
-// Closed makes the error of a Close that failed.
+// Closed adds the package name and directory to an error from closing the store. It returns nil if err is nil.
 func (f *Fence) Closed(dir string, err error) error {
 	if err != nil {
 		return fmt.Errorf("%s: close %s: %w", f.name, dir, err)

@@ -21,12 +21,12 @@ func ReadSmallFile(f vfs.FS, path string) (b []byte, err error) {
 	defer func() { err = errors.Join(err, file.Close()) }()
 	b, err = io.ReadAll(io.LimitReader(file, identityBytesMax+1))
 	if err == nil && len(b) > identityBytesMax {
-		err = fmt.Errorf("%w: more than %d bytes", persistentlog.ErrDamaged, identityBytesMax)
+		err = fmt.Errorf("%w: the file is larger than the limit of %d bytes", persistentlog.ErrDamaged, identityBytesMax)
 	}
 	return b, err
 }
 
-// WriteFile writes and syncs a file and the directory that it is in.
+// WriteFile writes a file, then syncs the file and its directory.
 func WriteFile(f vfs.FS, dir, name string, b []byte) error {
 	file, err := f.Create(f.PathJoin(dir, name), vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -42,7 +42,7 @@ func WriteFile(f vfs.FS, dir, name string, b []byte) error {
 	return SyncDir(f, dir)
 }
 
-// SyncDir makes the names in a directory durable.
+// SyncDir makes a directory's entries durable.
 func SyncDir(f vfs.FS, dir string) error {
 	d, err := f.OpenDir(dir)
 	if err != nil {
@@ -51,7 +51,7 @@ func SyncDir(f vfs.FS, dir string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-// Exists reports whether there is a file or directory of that name.
+// Exists reports whether a file or directory exists at path.
 func Exists(f vfs.FS, path string) (bool, error) {
 	_, err := f.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -62,13 +62,16 @@ func Exists(f vfs.FS, path string) (bool, error) {
 
 const zerosBytes = 256 << 10
 
-// ErrStopped is the error of Pace.Prepare when the log was closed.
+// ErrStopped is returned by Pace.Prepare if the log is closed before the file is complete.
 var ErrStopped = errors.New("the log was closed during the operation")
 
-// WriteZeros makes a file of zeros that is written and synced all the way: a sync of a file that grows has to record its
-// new length and the blocks it got, preallocated or not, and a sync within written blocks only writes the data. It is synced
-// in pieces, so that no sync of a Save has to wait behind all of it. Before each piece it calls next, if that is not nil, with
-// how much is written, and ends with its error. A file that is not finished is removed, except after ErrStopped.
+// WriteZeros creates a file of the given size, fills it with zeros and syncs it. This speeds up later syncs:
+// overwriting existing blocks flushes only data, whereas a growing file, even a preallocated one, must also record its
+// new length and blocks.
+//
+// The file is synced in pieces so that a concurrent Save never waits for the whole file. If next is not nil, it is
+// called before each piece with the number of bytes written so far; an error from next aborts the write and is
+// returned. An incomplete file is removed unless the error is ErrStopped.
 func WriteZeros(f vfs.FS, path string, size int64, next func(done int64) error) (err error) {
 	file, err := f.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {

@@ -15,8 +15,9 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
 )
 
-// Claim makes the directory of a new store if need be, and locks it. It refuses one that holds a store or anything that
-// is not an interrupted Format's own; own are the names of what a Format makes besides the identity.
+// Claim creates the directory for a new store if necessary, and locks it. It fails if the directory contains a store,
+// or anything other than the leftovers of an interrupted Format. own lists the names that Format creates in addition to
+// the identity file.
 func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 	names, err := f.List(dir)
 	made := errors.Is(err, fs.ErrNotExist)
@@ -56,7 +57,7 @@ func (k Kind) vacant(dir string, names, own []string) error {
 	for _, name := range names {
 		switch name {
 		case IdentityName:
-			return fmt.Errorf("%w: %s (start the server with it, or use another directory)", persistentlog.ErrFormatted, dir)
+			return fmt.Errorf("%w: %s (start the server with the existing store, or use another directory)", persistentlog.ErrFormatted, dir)
 		case IdentityUnfinished:
 			unfinished = true
 		case LockName:
@@ -85,7 +86,7 @@ func (k Kind) syncParents(f vfs.FS, dir string) error {
 	}
 }
 
-// Finish gives the identity its name, the last step of a Format.
+// Finish renames the temporary identity file to its final name. This is the last step of Format.
 func Finish(f vfs.FS, dir string) error {
 	if err := f.Rename(f.PathJoin(dir, IdentityUnfinished), f.PathJoin(dir, IdentityName)); err != nil {
 		return err
@@ -93,9 +94,9 @@ func Finish(f vfs.FS, dir string) error {
 	return SyncDir(f, dir)
 }
 
-// CheckFormatted returns an error that matches ErrNotFormatted unless there is a store, and one that matches ErrDamaged
-// if there was one: only a Format that was interrupted leaves a witness without an identity, and it leaves an
-// unfinished one.
+// CheckFormatted returns nil if dir contains a store. The error matches ErrNotFormatted if there is no store, or
+// ErrDamaged if a store has lost its identity file. A witness file without an identity file indicates such a loss,
+// unless the temporary identity file of an interrupted Format is present.
 func (k Kind) CheckFormatted(f vfs.FS, dir string) error {
 	var there [3]bool
 	for i, name := range [...]string{IdentityName, IdentityUnfinished, WitnessName} {
@@ -115,8 +116,8 @@ func (k Kind) CheckFormatted(f vfs.FS, dir string) error {
 	return nil
 }
 
-// ReadIdentity reads the identity file; text is its content. It makes the file's name durable: a Format that was killed may have given
-// it and not synced it, and a power cut must not take it away when something rests on the store.
+// ReadIdentity returns the decoded identity file and its raw text. It also syncs the directory: Format may have been
+// killed between renaming the file and syncing, and a power failure must not undo the rename once the store is in use.
 func (k Kind) ReadIdentity(f vfs.FS, dir string) (id persistentlog.Identity, text []byte, err error) {
 	path := f.PathJoin(dir, IdentityName)
 	if err := SyncDir(f, dir); err != nil {
@@ -150,8 +151,8 @@ func (l storeLock) Close() error {
 	return err
 }
 
-// Lock takes the lock of the directory, whatever path names it. The error matches ErrInUse if somebody has it, in this
-// process or another one.
+// Lock locks the directory, regardless of the path used to reach it. The error matches ErrInUse if this or another
+// process already holds the lock.
 func (k Kind) Lock(f vfs.FS, dir string) (io.Closer, error) {
 	var lock storeLock
 	var err error
@@ -182,7 +183,7 @@ func (k Kind) Lock(f vfs.FS, dir string) (io.Closer, error) {
 func (k Kind) notLocked(dir string, err error) error {
 	var busy *owndir.InUseError
 	if errors.As(err, &busy) {
-		return fmt.Errorf("%w: %s: %w (a directory serves one server: stop the other server first, or use another directory)",
+		return fmt.Errorf("%w: %s: %w (servers cannot share a directory: stop the other server first, or use another directory)",
 			persistentlog.ErrInUse, dir, err)
 	}
 	return fmt.Errorf("%s: %s cannot be written: %w", k.Name, dir, err)

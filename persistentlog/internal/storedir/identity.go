@@ -15,39 +15,39 @@ import (
 
 // Names of the files that every store has.
 const (
-	// IdentityName is the file without which a directory is no store.
+	// IdentityName is the name of the identity file, which marks a directory as a store.
 	IdentityName = "identity"
-	// IdentityUnfinished is what it is called while a Format is under way.
+	// IdentityUnfinished is the temporary name of the identity file while Format is running.
 	IdentityUnfinished = "identity.tmp"
-	// LockName is the file that is held while a store is open.
+	// LockName is the name of the file that is locked while a store is open.
 	LockName = owndir.LockName
 
 	identityBytesMax = 4 << 10
 	titlePrefix      = "oarlock "
 )
 
-// Kind is a kind of log in a directory.
+// Kind describes a directory-based log implementation.
 type Kind struct {
-	// Name is the package's, for errors.
+	// Name is the implementation's package name, used in error messages.
 	Name string
-	// Title is the first line of its identity files; it begins with "oarlock ". It never changes.
+	// Title is the first line of the identity file. It begins with "oarlock " and must never change.
 	Title string
-	// Version is the format that is written, and the only one that is read.
+	// Version is the format version that the implementation writes. No other version can be read.
 	Version int
 }
 
 // castagnoli is the polynomial of all checksums on disk.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// EncodeIdentity lays out the identity file: lines of text, so that an operator can read whose a directory is, and a
-// CRC32C of all lines before the last.
+// EncodeIdentity returns the contents of the identity file. The file is plain text so that an operator can see which
+// server a directory belongs to. The last line is a CRC32C of the preceding lines.
 func (k Kind) EncodeIdentity(id persistentlog.Identity) []byte {
 	text := fmt.Sprintf("%s\nversion %d\ncluster %s\nserver %d\nstore %s\n", k.Title, k.Version, id.Cluster, id.Server, id.Store)
 	return fmt.Appendf(nil, "%scrc32c %08x\n", text, crc32.Checksum([]byte(text), castagnoli))
 }
 
-// DecodeIdentity reads an identity file. The first two lines and the last one are the same in every version, so that a file
-// of a later one, or of another kind of log, is told from a damaged one.
+// DecodeIdentity parses an identity file. The first two lines and the last line have the same layout in every format
+// version, so a file from a newer version or a different log implementation is not mistaken for a damaged file.
 func (k Kind) DecodeIdentity(b []byte) (id persistentlog.Identity, err error) {
 	text := string(b)
 	last := strings.LastIndex(text, "crc32c ")
@@ -57,7 +57,7 @@ func (k Kind) DecodeIdentity(b []byte) (id persistentlog.Identity, err error) {
 	lines := strings.Split(strings.TrimSuffix(text[:last], "\n"), "\n")
 	value := func(line int, name string) string {
 		if err == nil && (line >= len(lines) || !strings.HasPrefix(lines[line], name+" ")) {
-			err = fmt.Errorf("%w: line %d is not %q", persistentlog.ErrDamaged, line+1, name)
+			err = fmt.Errorf("%w: line %d does not begin with %q", persistentlog.ErrDamaged, line+1, name)
 		}
 		if err != nil {
 			return ""
@@ -65,7 +65,7 @@ func (k Kind) DecodeIdentity(b []byte) (id persistentlog.Identity, err error) {
 		return strings.TrimPrefix(lines[line], name+" ")
 	}
 	if lines[0] != k.Title && strings.HasPrefix(lines[0], titlePrefix) {
-		return id, fmt.Errorf("the store has the kind %q, not %q (set log.kind to the kind of the store)", lines[0], k.Title)
+		return id, fmt.Errorf("the store is of kind %q, not %q (set log.kind to match the store)", lines[0], k.Title)
 	}
 	version := value(1, "version")
 	if err != nil || lines[0] != k.Title {
@@ -90,11 +90,11 @@ func (k Kind) DecodeIdentity(b []byte) (id persistentlog.Identity, err error) {
 	return id, k.checkIdentity(id)
 }
 
-// NewIdentity returns the identity with a random store id if it has none.
+// NewIdentity returns id, with a random store id filled in if id.Store is zero.
 func (k Kind) NewIdentity(id persistentlog.Identity) (persistentlog.Identity, error) {
 	if id.Store.IsZero() {
 		if _, err := rand.Read(id.Store[:]); err != nil {
-			return id, fmt.Errorf("%s: store id: %w", k.Name, err)
+			return id, fmt.Errorf("%s: generate store id: %w", k.Name, err)
 		}
 	}
 	return id, k.checkIdentity(id)

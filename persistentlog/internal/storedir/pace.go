@@ -7,22 +7,22 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Pace lets a file be prepared as fast as the log is written. Prepared at once, 64 MiB of zeros make every save wait that comes
-// meanwhile.
+// Pace throttles the zero-filling of a spare file to the rate at which the log is written. Writing 64 MiB of zeros in
+// one burst would delay every concurrent save.
 type Pace struct {
 	written atomic.Int64 // bytes of the log so far
 	mark    atomic.Int64 // how many of them somebody waits for
 	reached chan struct{}
 }
 
-// NewPace returns the pace of a log that is opened.
+// NewPace returns a Pace for a newly opened log.
 func NewPace() *Pace {
 	p := &Pace{reached: make(chan struct{}, 1)}
 	p.mark.Store(math.MaxInt64)
 	return p
 }
 
-// Wrote notes that the log has so many bytes more.
+// Wrote records that the log has grown by the given number of bytes.
 func (p *Pace) Wrote(bytes int64) {
 	if p == nil || p.written.Add(bytes) < p.mark.Load() {
 		return
@@ -33,9 +33,10 @@ func (p *Pace) Wrote(bytes int64) {
 	}
 }
 
-// Prepare writes a file of zeros that the log can do without. The file is finished when the log has grown by during bytes. That
-// can take days, in which others may fill the disk, so the free space is checked before each piece. Only one goroutine may call
-// Prepare. The error matches ErrStopped if stop was closed.
+// Prepare creates a zero-filled spare file, which is an optimization only. Writing is paced to finish by the time the
+// log has grown by the number of bytes given in during. That can take days, and other processes may fill the disk in
+// the meantime, so Prepare checks the free space before writing each piece. Only one goroutine may call Prepare. The
+// error matches ErrStopped if stop is closed.
 func (p *Pace) Prepare(f vfs.FS, path string, size, during int64, stop <-chan struct{}) error {
 	began := p.written.Load()
 	return WriteZeros(f, path, size, func(done int64) error {

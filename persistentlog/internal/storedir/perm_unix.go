@@ -17,7 +17,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
 )
 
-// Modes of what a store makes: the data is its owner's alone.
+// Permissions for the files and directories that a store creates. Only the owner has access.
 const (
 	DirMode  fs.FileMode = 0o700
 	FileMode fs.FileMode = 0o600
@@ -27,7 +27,7 @@ const (
 // application's data.
 type private struct{ vfs.FS }
 
-// PrivateFS returns the file system with modes for the owner alone.
+// PrivateFS wraps inner so that new files and directories are accessible only to their owner.
 func PrivateFS(inner vfs.FS) vfs.FS { return private{inner} }
 
 func (p private) Unwrap() vfs.FS { return p.FS }
@@ -65,15 +65,15 @@ func restrict(name string) func(vfs.File, error) (vfs.File, error) {
 	}
 }
 
-// CheckModes takes a directory back that its group can write to, refuses one that is not safe after that, and warns of
-// one that others can read.
+// CheckModes checks the permissions of dir. It makes a group-writable directory private, returns an error if that would
+// not make the directory safe, and logs a warning if other users can read the directory.
 func (k Kind) CheckModes(dir string, logger *slog.Logger) error {
 	changed, err := owndir.TakeBack(dir)
 	if err != nil {
 		return fmt.Errorf("%s: %w", k.Name, err)
 	}
 	if changed {
-		logger.Info(k.Name+": removed the group's write permission for the store", "dir", dir)
+		logger.Info(k.Name+": removed group write permission from the store", "dir", dir)
 		return nil
 	}
 	info, err := os.Stat(dir)

@@ -10,16 +10,17 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// Modes of what a store makes: the data is its owner's alone.
+// Permissions for the files and directories that a store creates. Only the owner has access.
 const (
 	DirMode  fs.FileMode = 0o700
 	FileMode fs.FileMode = 0o600
 )
 
-// PrivateFS changes nothing: access lists are inherited from the directory above, and the mode bits say nothing.
+// PrivateFS returns inner unchanged on Windows, where access control lists are inherited from the parent directory and
+// mode bits do not control access.
 func PrivateFS(inner vfs.FS) vfs.FS { return inner }
 
-// CheckModes has nothing to look at.
+// CheckModes does nothing on Windows.
 func (k Kind) CheckModes(string, *slog.Logger) error { return nil }
 
 func isLocked(err error) bool {

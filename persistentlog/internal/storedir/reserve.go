@@ -15,8 +15,9 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// ReserveName is the file that says how large a store's reserve is to be; those that are the reserve have a number
-// behind this name. All may be removed at any time: they are made again when there is room.
+// ReserveName is the name of the file that records the target size of a store's disk space reserve. The files that
+// occupy the reserved space have the same name with a numeric suffix. All of these files can be removed at any time;
+// they are recreated when space is available.
 const ReserveName = "reserve"
 
 const (
@@ -38,7 +39,8 @@ const (
 	reserveMark = "oarlock reserve\n"
 )
 
-// Reserve is the persistentlog.Room of a store in a directory.
+// Reserve is disk space that a store preallocates and releases when the disk fills up. It implements
+// persistentlog.Room.
 type Reserve struct {
 	fs   vfs.FS
 	dir  string
@@ -64,8 +66,8 @@ type Reserve struct {
 	failedAt time.Time // when that was
 }
 
-// NewReserve returns the reserve of the store in dir, or nil where the file system does not tell what is free. work
-// is how many bytes the store's own background work may need at any time.
+// NewReserve returns the reserve for the store in dir, or nil if the file system does not report free space. work is
+// the number of bytes that the store's background work may need at any time.
 func NewReserve(f vfs.FS, dir string, work int64) *Reserve {
 	if _, err := f.GetDiskUsage(dir); errors.Is(err, vfs.ErrUnsupported) {
 		return nil
@@ -75,14 +77,15 @@ func NewReserve(f vfs.FS, dir string, work int64) *Reserve {
 	return r
 }
 
-// SetWork changes how many bytes the store's own background work may need. It counts from the next look on.
+// SetWork sets the number of bytes that the store's background work may need. The new value takes effect at the next
+// free space check.
 func (r *Reserve) SetWork(bytes int64) {
 	if r != nil {
 		r.work.Store(bytes)
 	}
 }
 
-// Room returns the reserve as a log's PersistentLog.Room does: nil where there is none.
+// Room returns r as a persistentlog.Room, or a nil interface if r is nil. Logs use it to implement persistentlog.Roomy.
 func (r *Reserve) Room() persistentlog.Room {
 	if r == nil {
 		return nil
@@ -90,7 +93,7 @@ func (r *Reserve) Room() persistentlog.Room {
 	return r
 }
 
-// Shorts returns how many writes of the log found no room at first.
+// Shorts returns the number of log writes whose first attempt failed because the disk was full.
 func (r *Reserve) Shorts() uint64 {
 	if r == nil {
 		return 0
@@ -319,7 +322,7 @@ func writeNoise(file vfs.File, size int64) error {
 func spacious(f vfs.FS, dir string, size int64) error {
 	usage, err := f.GetDiskUsage(dir)
 	if free := clamp(usage.AvailBytes); err == nil && free < 2*size {
-		return fmt.Errorf("%w: %d bytes are free in %s", persistentlog.ErrNoRoom, free, dir)
+		return fmt.Errorf("%w: only %d bytes are free in %s", persistentlog.ErrNoRoom, free, dir)
 	}
 	return nil
 }

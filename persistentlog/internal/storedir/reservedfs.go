@@ -27,8 +27,8 @@ type reservedFS struct {
 	fence   *Fence
 }
 
-// WithReserve returns f for the log's own files: a write that finds no room there uses the reserve. Without a
-// reserve it is f.
+// WithReserve wraps f for use with essential log files: a write that fails because the disk is full is retried with
+// space released from the reserve. If r is nil, WithReserve returns f.
 func WithReserve(f vfs.FS, r *Reserve, fence *Fence) vfs.FS {
 	if r == nil {
 		return f
@@ -36,7 +36,7 @@ func WithReserve(f vfs.FS, r *Reserve, fence *Fence) vfs.FS {
 	return &reservedFS{FS: f, reserve: r, fence: fence}
 }
 
-// WithoutReserve returns the file system for files that the log can do without.
+// WithoutReserve undoes WithReserve. Use the result for optional files, which must not consume the reserve.
 func WithoutReserve(f vfs.FS) vfs.FS {
 	if reserved, ok := f.(*reservedFS); ok {
 		return reserved.FS
@@ -44,7 +44,7 @@ func WithoutReserve(f vfs.FS) vfs.FS {
 	return f
 }
 
-// IsNoRoom reports whether an error says that the disk, or the share of it that the user may have, is full.
+// IsNoRoom reports whether err indicates a full disk or an exceeded disk quota.
 func IsNoRoom(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, errQuota) }
 
 // insist runs a call, and repeats it where it fails for want of room.

@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// WitnessName is the file that says, outside of the log, how far the log has come.
+// WitnessName is the name of the file that records the last acknowledged save separately from the log.
 const WitnessName = "witness"
 
 const (
@@ -26,13 +26,15 @@ const (
 	witnessSyncEvery = time.Second
 )
 
-// Witness is a small file of two slots that are written in turns: the number of the newest save that was reported as
-// durable, and a checksum of it. A log whose end was lost after it had been acknowledged reads like one that was never
-// longer; it is behind its witness then. The slot is written before the save is reported, so nothing that a killed
-// process acknowledged is missing in it. It is synced at most once a second and on Close, so a power cut may take that
-// last second from it: it is then behind the log, which says nothing.
+// Witness detects the loss of acknowledged saves at the end of a log. The log alone cannot reveal such a loss, because
+// a truncated log looks like a valid shorter one. The witness is a small file that records the number and checksum of
+// the last acknowledged save, alternating between two slots. A log that ends before that save has lost data.
 //
-// It belongs to whoever writes the log; one goroutine at a time, but for Sync.
+// The slot is written before the save is acknowledged, so the witness is up to date even if the process is killed. The
+// file is synced at most once a second and on Close, so a power failure may lose the last second of updates. The
+// witness then lags behind the log, which is not an error.
+//
+// Only the log's writer uses the Witness. Except for Sync, its methods must not be called concurrently.
 type Witness struct {
 	file   vfs.File
 	path   string
@@ -47,7 +49,7 @@ type Witness struct {
 	buf    [witnessBytes]byte
 }
 
-// CreateWitness makes the file, durably. A sum of 0 stands for one that is not known.
+// CreateWitness creates and syncs the witness file. A sum of 0 means that the checksum is unknown.
 func CreateWitness(f vfs.FS, dir string, store raft.StoreID, number uint64, sum uint32) error {
 	b := make([]byte, 2*witnessSlotBytes)
 	putWitness(b, witnessMagic, store, number, sum)
@@ -63,7 +65,8 @@ func putWitness(b []byte, magic string, store raft.StoreID, number uint64, sum u
 	binary.BigEndian.PutUint32(b[36:], crc32.Checksum(b[:36], castagnoli))
 }
 
-// OpenWitness reads the file. now is the clock by which it is synced. That there is no file is damage.
+// OpenWitness opens and reads the witness file. now is the clock used to schedule syncs. If the file is missing, the
+// error matches ErrDamaged.
 func (k Kind) OpenWitness(f vfs.FS, dir string, store raft.StoreID, now func() time.Time) (_ *Witness, err error) {
 	w := &Witness{path: f.PathJoin(dir, WitnessName), store: store, now: now}
 	switch there, err := Exists(f, w.path); { // OpenReadWrite would make it
@@ -94,7 +97,7 @@ func (w *Witness) read() error {
 			continue // a write that a power cut tore; the other slot holds the one before
 		}
 		if !bytes.Equal(b[8:24], w.store[:]) {
-			return Damaged(w.path, 0, 0, "it belongs to store %x, but this is store %s", b[8:24], w.store)
+			return Damaged(w.path, 0, 0, "the file belongs to store %x, but this is store %s", b[8:24], w.store)
 		}
 		w.lost = w.lost || magic == witnessLostMagic
 		if number := binary.BigEndian.Uint64(b[24:]); !found || number > w.number {
@@ -102,18 +105,19 @@ func (w *Witness) read() error {
 		}
 	}
 	if !found {
-		return Damaged(w.path, 0, 0, "both of its checksums are wrong")
+		return Damaged(w.path, 0, 0, "neither of the file's two records has a valid checksum")
 	}
 	return nil
 }
 
-// Newest returns what was noted last.
+// Newest returns the number and checksum of the most recently recorded save.
 func (w *Witness) Newest() (number uint64, sum uint32) { return w.number, w.sum }
 
-// Path returns the file's name.
+// Path returns the path of the witness file.
 func (w *Witness) Path() string { return w.path }
 
-// Check compares a log whose newest save has a number with the witness. The error matches ErrTailLost.
+// Check returns an error that matches ErrTailLost if number, the last save found in the log, is lower than the last
+// save recorded in the witness.
 func (w *Witness) Check(place string, number uint64) error {
 	if number >= w.number {
 		return nil
@@ -121,14 +125,17 @@ func (w *Witness) Check(place string, number uint64) error {
 	return w.Lost(place, "the log ends with save %d, but save %d was acknowledged", number, w.number)
 }
 
-// Judge is Check for a log that can be read to its end: lost says that its end is missing, now or at some earlier start. That is written
-// down, durably, before Judge returns, because a log that is written to again passes what it had lost in time. The newest number
-// must not be given to another save. What an earlier start has written down is written again: its sync may have failed, and then it is
-// seen and not durable.
+// Judge is like Check, but also remembers a loss across restarts. Use it for a log that is readable to its end. lost is
+// non-nil if acknowledged saves were found to be missing, at this start or an earlier one. The caller must not reuse
+// the number returned by Newest for a new save.
+//
+// Judge records the loss durably before it returns; otherwise new saves would eventually overtake the witness and hide
+// the loss. It also rewrites a loss recorded at an earlier start, because a failed sync may have left that record
+// readable but not durable.
 func (w *Witness) Judge(place string, number uint64) (lost, err error) {
 	lost = w.Check(place, number)
 	if lost == nil && w.lost {
-		lost = w.Lost(place, "an earlier start has found that acknowledged saves are missing")
+		lost = w.Lost(place, "acknowledged saves were found to be missing at an earlier start")
 	}
 	if lost == nil {
 		return nil, nil
@@ -145,16 +152,16 @@ func (w *Witness) Judge(place string, number uint64) (lost, err error) {
 	return lost, nil
 }
 
-// HasLost reports whether the store was found to have lost its end.
+// HasLost reports whether acknowledged saves were ever found to be missing from the end of the log.
 func (w *Witness) HasLost() bool { return w.lost }
 
-// Lost makes an error that matches ErrTailLost.
+// Lost returns an error that matches ErrTailLost.
 func (w *Witness) Lost(place, format string, args ...any) error {
 	return fmt.Errorf("%w: %s: %s, according to %s; this server does not vote or acknowledge entries any more%s",
 		persistentlog.ErrTailLost, place, fmt.Sprintf(format, args...), w.path, DamagedWayOut)
 }
 
-// Note writes that a save is durable, before anybody else is told.
+// Note records that a save is durable. Call it before acknowledging the save.
 func (w *Witness) Note(number uint64, sum uint32) error {
 	slot := 1 - w.newest
 	magic := witnessMagic
@@ -174,8 +181,8 @@ func (w *Witness) Note(number uint64, sum uint32) error {
 	return w.sync()
 }
 
-// Sync makes durable what was noted before the call. Any goroutine may call it until Close, also while another one notes: of a slot that
-// is being written the other one is whole.
+// Sync makes all earlier calls to Note durable. It may be called from any goroutine until Close, even concurrently with
+// Note: while one slot is being written, the other remains intact.
 func (w *Witness) Sync() error { return w.file.SyncData() }
 
 func (w *Witness) sync() error {
@@ -186,7 +193,7 @@ func (w *Witness) sync() error {
 	return w.file.SyncData()
 }
 
-// Close syncs what was noted, if the store is whole, and closes the file.
+// Close closes the witness file. If whole is true, meaning that the store has not failed, it syncs the file first.
 func (w *Witness) Close(whole bool) error {
 	var err error
 	if whole {

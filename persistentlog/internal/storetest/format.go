@@ -10,9 +10,9 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// KilledFormats kills a process before each of the calls by which it formats a store. The next process has the directory as the
-// operating system shows it: it opens the store that it finds, or repeats the format, and saves something. A power cut must not take that
-// away. It returns how often a process was killed.
+// KilledFormats tests recovery from an interrupted format by simulating a process kill before each file system call in
+// turn. After each kill, a new process sees the directory including unsynced changes. It opens the store, formatting
+// again if necessary, and saves data that must then survive a power failure. KilledFormats returns the number of kills.
 func KilledFormats(format func(vfs.FS) error, open Opener) (kills int, err error) {
 	for ; ; kills++ {
 		mem := vfs.NewCrashableMem()
@@ -57,11 +57,11 @@ func settleAndCut(mem *vfs.MemFS, format func(vfs.FS) error, open Opener) error 
 		return err
 	}
 	if l, err = open(left); err != nil {
-		return fmt.Errorf("after a power cut: %w", err)
+		return fmt.Errorf("after a power failure: %w", err)
 	}
 	state, err := l.Load(1)
 	if err == nil && (state.Next != w.Next || state.Hard.Lost) {
-		err = fmt.Errorf("after a power cut the log ends before %d, must be %d (lost: %t)", state.Next, w.Next, state.Hard.Lost)
+		err = fmt.Errorf("after a power failure the next log index is %d, want %d (lost: %t)", state.Next, w.Next, state.Hard.Lost)
 	}
 	return errors.Join(err, l.Close())
 }

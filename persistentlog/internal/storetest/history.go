@@ -10,14 +10,16 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// History saves to three groups, truncates, compacts and installs, as a seed says, until a Save fails, and remembers
-// what each group must hold: want after the last Save that succeeded, tried after the one that failed.
+// History runs a seeded random sequence of saves, truncations, compactions and snapshot installations on three groups,
+// until a Save fails. It tracks two expected states per group: the state after the last successful Save, and the state
+// if the failed Save took effect.
 type History struct {
 	RNG         *rand.Rand
 	writers     map[raft.GroupID]*Writer
 	blocks      map[raft.GroupID][]raft.Block // as saved, truncated at whole blocks
 	want, tried map[raft.GroupID]expectation
-	// Crashing says that the picture of the disk is being taken or was: a Save that returns now may have synced too late.
+	// Crashing reports whether the disk's crash image is being captured or has been captured. A Save that returns after
+	// that point may be missing from the image.
 	Crashing func() bool
 }
 
@@ -27,7 +29,7 @@ type expectation struct {
 	chain       uint64
 }
 
-// NewHistory returns what a seed says.
+// NewHistory returns the History for the given seed.
 func NewHistory(seed uint64) *History {
 	return &History{
 		RNG: rand.New(rand.NewPCG(seed, 3)), writers: map[raft.GroupID]*Writer{}, blocks: map[raft.GroupID][]raft.Block{},
@@ -35,7 +37,7 @@ func NewHistory(seed uint64) *History {
 	}
 }
 
-// Step does one call. It reports the call's error.
+// Step performs the next operation on l and returns its error.
 func (h *History) Step(l persistentlog.PersistentLog) error {
 	id := raft.GroupID(1 + h.RNG.IntN(3))
 	if h.RNG.IntN(12) == 0 && h.want[id].next > 1 {
@@ -120,8 +122,8 @@ func termAt(s persistentlog.State, at raft.Index) (term raft.Term) {
 	return term
 }
 
-// Check opens what a crash left and compares every group: what was promised is there, whole; beyond it only all of what
-// the last Save tried.
+// Check opens the log after a crash and verifies every group. All acknowledged saves must be intact, and the last
+// attempted Save must be either fully present or absent.
 func (h *History) Check(open func() (persistentlog.PersistentLog, error)) error {
 	l, err := open()
 	if err != nil {
@@ -144,7 +146,7 @@ func (h *History) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) err
 	want, tried := h.want[id], h.tried[id]
 	// Compaction need not be durable.
 	if want.next > 0 && got.first > want.first {
-		return fmt.Errorf("the log begins at %d, but only entries before %d were dropped", got.first, want.first)
+		return fmt.Errorf("the log begins at %d, but only entries before %d were compacted", got.first, want.first)
 	}
 	got.first, want.first, tried.first = 0, 0, 0
 	want.next, tried.next = max(want.next, 1), max(tried.next, 1) // a group that was never saved
@@ -164,7 +166,7 @@ func (h *History) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) err
 	return nil
 }
 
-// Settle makes what the crash left the beginning of the next life.
+// Settle adopts the state of l after a crash as the expected state for the next process run.
 func (h *History) Settle(l persistentlog.PersistentLog) error {
 	for id := raft.GroupID(1); id <= 3; id++ {
 		state, err := l.Load(id)

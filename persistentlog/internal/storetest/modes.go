@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 )
 
-// ShareWithGroup gives the group all permissions on a directory and what is in it, as the kubelet does for a pod's
+// ShareWithGroup grants full group permissions on a directory and its contents, as the kubelet does for a pod's
 // fsGroup.
 func ShareWithGroup(dir string) error {
 	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
@@ -21,7 +21,7 @@ func ShareWithGroup(dir string) error {
 	})
 }
 
-// CheckOwnersAlone returns an error that names the first file on which anybody but the owner has permissions.
+// CheckOwnersAlone returns an error for the first file under dir that has group or other permissions.
 func CheckOwnersAlone(dir string) error {
 	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -29,7 +29,7 @@ func CheckOwnersAlone(dir string) error {
 		}
 		info, err := entry.Info()
 		if err == nil && info.Mode().Perm()&0o077 != 0 {
-			err = fmt.Errorf("%s has mode %v", path, info.Mode())
+			err = fmt.Errorf("%s has mode %v, want owner-only permissions", path, info.Mode())
 		}
 		return err
 	})

@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 )
 
-// OtherNames returns further paths of a directory: relative to the working directory, through itself, and through
-// symbolic links to it and to the directory above, which it makes in an empty directory.
+// OtherNames returns alternative paths to dir: a relative path, a path with redundant elements, and paths through
+// symbolic links to dir and to its parent. The symbolic links are created in links, which must be an empty directory.
 func OtherNames(dir, links string) ([]string, error) {
 	here, err := os.Getwd()
 	if err != nil {

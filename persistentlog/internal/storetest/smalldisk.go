@@ -17,7 +17,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SmallDisk is a disk in memory that can be full. Like a real one it takes the part of a write that fits.
+// SmallDisk is an in-memory disk with limited capacity. Like a real disk, it performs a partial write if the data does
+// not all fit.
 type SmallDisk struct {
 	*vfs.MemFS
 	total int64
@@ -30,34 +31,34 @@ type SmallDisk struct {
 	sync   error // what syncs return
 }
 
-// NewSmallDisk returns a disk of total bytes with the files of mem.
+// NewSmallDisk returns a disk that is backed by mem and has a capacity of total bytes.
 func NewSmallDisk(mem *vfs.MemFS, total int64, seed uint64) *SmallDisk {
 	return &SmallDisk{MemFS: mem, total: total, rng: rand.New(rand.NewPCG(seed, 8)), until: -1}
 }
 
-// TakeAllIn has other processes take all that is free just before a write: the n-th from now that makes a file of the
-// log longer.
+// TakeAllIn simulates other processes using up all free space. This happens just before the nth write from now that
+// extends a log file.
 func (d *SmallDisk) TakeAllIn(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.until = n
 }
 
-// Taken returns how often others have taken all.
+// Taken returns the number of times that TakeAllIn has filled the disk.
 func (d *SmallDisk) Taken() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.taken
 }
 
-// Free has the others give everything back.
+// Free releases all space that was used up by TakeAllIn.
 func (d *SmallDisk) Free() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.others = 0
 }
 
-// FailSyncs has syncs of files return an error.
+// FailSyncs makes file syncs fail with err.
 func (d *SmallDisk) FailSyncs(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -80,7 +81,7 @@ func (d *SmallDisk) used(dir string) (bytes int64) {
 	return bytes
 }
 
-// GetDiskUsage says what is free.
+// GetDiskUsage reports the free space on the simulated disk.
 func (d *SmallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -94,7 +95,7 @@ func (d *SmallDisk) wrap(name string, file vfs.File, err error) (vfs.File, error
 	return &smallDiskFile{File: file, disk: d, name: name}, nil
 }
 
-// Create makes a file.
+// Create creates a file.
 func (d *SmallDisk) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	file, err := d.MemFS.Create(name, c)
 	return d.wrap(name, file, err)
@@ -106,7 +107,7 @@ func (d *SmallDisk) OpenReadWrite(name string, c vfs.DiskWriteCategory, opts ...
 	return d.wrap(name, file, err)
 }
 
-// ReuseForWrite opens a file under another name.
+// ReuseForWrite renames a file and opens it for writing.
 func (d *SmallDisk) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	file, err := d.MemFS.ReuseForWrite(from, to, c)
 	return d.wrap(to, file, err)
@@ -174,9 +175,10 @@ func (f *smallDiskFile) synced(sync func() error) error {
 	return sync()
 }
 
-// LifeOnFullDisk runs a random history on a disk that others fill completely in the middle of writes, some of which are
-// cut short by it. The log has to go on with its reserve, say at once that the disk is full, open again while it is, and
-// keep all that it promised through a crash. In the end a sync finds no room: that is final, as any failed sync is.
+// LifeOnFullDisk runs a random History while simulated processes fill the disk, which causes some partial writes. The
+// log must keep working from its reserve, report the full disk immediately, reopen while the disk is full, and preserve
+// all acknowledged saves across a crash. Finally a sync fails for lack of space, which must stop the log like any other
+// failed sync.
 func LifeOnFullDisk(mem *vfs.MemFS, seed uint64, open, plain Opener) error {
 	h, d := NewHistory(seed), NewSmallDisk(mem, 64<<20, seed)
 	for life := range 3 {

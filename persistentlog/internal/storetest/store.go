@@ -1,5 +1,6 @@
-// Package storetest is what the tests of logs in directories share: a disk in memory that loses power and fails on demand, and
-// random histories that know what each group must hold. It imports no log.
+// Package storetest provides test helpers for directory-based logs: an in-memory disk that simulates power failures and
+// I/O errors, and random operation sequences that track the expected state of each group. It imports no log
+// implementation.
 package storetest
 
 import (
@@ -14,15 +15,15 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Identity is what stores of tests are formatted with.
+// Identity is the identity that test stores are formatted with.
 var Identity = persistentlog.Identity{
 	Cluster: raft.ClusterID{0xc1, 15: 1}, Server: 7, Store: raft.StoreID{0x57, 15: 2},
 }
 
-// Dir is where they are.
+// Dir is the directory of a test store.
 const Dir = "/data/store"
 
-// Store is a logtest.Store on a disk in memory that loses power, fails and decays on demand.
+// Store is a logtest.Store on an in-memory disk that can simulate power failures, I/O errors and data corruption.
 type Store struct {
 	// Mem is the disk.
 	Mem  *vfs.MemFS
@@ -32,12 +33,12 @@ type Store struct {
 	mu   sync.Mutex
 }
 
-// New returns a store on a formatted disk of its own; open opens the log on a file system.
+// New returns a Store that uses a copy of the formatted disk mem. open opens the log on a given file system.
 func New(mem *vfs.MemFS, open func(vfs.FS) (persistentlog.PersistentLog, error)) *Store {
 	return &Store{Mem: mem.CrashClone(vfs.CrashCloneCfg{}), open: open}
 }
 
-// Identity is what it was formatted with.
+// Identity returns the identity that the store was formatted with.
 func (s *Store) Identity() persistentlog.Identity { return Identity }
 
 // Open opens the log.
@@ -65,7 +66,8 @@ func (s *Store) setHook(hook func(errorfs.Op) error) {
 	s.hook = hook
 }
 
-// Crash goes on with what was synced. The old log is closed on the old disk, so that nothing of it leaks.
+// Crash switches to a copy of the disk that contains only synced data. The old log is closed on the old disk to avoid
+// leaking its resources.
 func (s *Store) Crash() error { return s.crashTo(s.Mem.CrashClone(vfs.CrashCloneCfg{})) }
 
 func (s *Store) crashTo(mem *vfs.MemFS) error {
@@ -75,8 +77,8 @@ func (s *Store) crashTo(mem *vfs.MemFS) error {
 	return err
 }
 
-// CrashInSave takes the picture of the disk that the crash leaves before one of the save's calls into the file system, or
-// after the last, with some part of what was not synced.
+// CrashInSave simulates a crash during a Save. It captures the disk before one of the save's file system calls, or
+// after the last call, and keeps a random subset of the unsynced data.
 func (s *Store) CrashInSave(updates []persistentlog.Update, seed uint64) error {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	cfg := vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(101), RNG: rng}
@@ -101,10 +103,10 @@ func (s *Store) CrashInSave(updates []persistentlog.Update, seed uint64) error {
 	return s.crashTo(left)
 }
 
-// ErrDisk is the error of a disk that fails.
+// ErrDisk is the error returned by a simulated disk failure.
 var ErrDisk = errors.New("simulated disk failure")
 
-// FailNextSave lets every sync fail from now on.
+// FailNextSave makes all subsequent syncs fail.
 func (s *Store) FailNextSave() error {
 	s.setHook(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileSyncData || op.Kind == errorfs.OpFileSync {
@@ -115,7 +117,7 @@ func (s *Store) FailNextSave() error {
 	return nil
 }
 
-// OneAtATime makes an injector of a function that is not safe for several goroutines.
+// OneAtATime returns an Injector that serializes calls to inject, so inject need not be safe for concurrent use.
 func OneAtATime(inject func(errorfs.Op) error) errorfs.Injector {
 	var mu sync.Mutex
 	return errorfs.InjectorFunc(func(op errorfs.Op) error {

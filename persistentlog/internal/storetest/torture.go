@@ -13,12 +13,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Opener opens the log that is tested on a file system.
+// Opener opens the log under test on the given file system.
 type Opener func(vfs.FS) (persistentlog.PersistentLog, error)
 
-// Torture runs one random history of three lives on a formatted disk. Each ends before a random call into the file system, with
-// a random part of what was not synced left behind. What was promised must then be there. Lives open with open, and what
-// a crash left is looked at with plain.
+// Torture runs a random History across three simulated process runs on a formatted disk. Each run crashes before a
+// random file system call, keeping a random subset of the unsynced data. All acknowledged saves must survive. open
+// opens the log for each run, and plain opens it for verification after a crash.
 func Torture(mem *vfs.MemFS, seed uint64, open, plain Opener) error {
 	mem = mem.CrashClone(vfs.CrashCloneCfg{})
 	h := NewHistory(seed)
@@ -36,7 +36,7 @@ func Torture(mem *vfs.MemFS, seed uint64, open, plain Opener) error {
 			err = h.Settle(l)
 		}
 		if err != nil {
-			return fmt.Errorf("seed %d, process run %d: opened once more: %w", seed, life, err)
+			return fmt.Errorf("seed %d, process run %d: reopen: %w", seed, life, err)
 		}
 	}
 	return nil
@@ -71,14 +71,14 @@ func (h *History) live(mem *vfs.MemFS, seed uint64, life int, open Opener) (left
 		}
 	}
 	if !lost.Load() {
-		return nil, cfg, errors.New("the store failed although the disk did not")
+		return nil, cfg, errors.New("the store failed although no disk failure was injected")
 	}
 	return left, cfg, nil
 }
 
-// LifeWithFailure lets one call that changes something fail in the life of a store: number at, none if it is negative. Everything
-// after it succeeds on the disk, and nothing may be reported as saved. end is called in the end of a life that went well, before
-// Close. It returns how many such calls there were.
+// LifeWithFailure runs a store and injects one failure into the mutating file system call whose number is given by at.
+// A negative value injects no failure. Later calls succeed on the disk, but the store must not acknowledge any more
+// saves. If the run succeeds, end is called before Close. LifeWithFailure returns the number of mutating calls.
 func LifeWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persistentlog.PersistentLog) error) (calls int, err error) {
 	f := errorfs.Wrap(mem, OneAtATime(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpFileClose && op.Kind != errorfs.OpFilePreallocate {
@@ -99,7 +99,7 @@ func LifeWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persis
 		}
 		if err != nil {
 			if fenced := l.Save([]persistentlog.Update{{Group: 9, Hard: &raft.HardState{Term: 1}}}); !errors.Is(fenced, persistentlog.ErrFenced) || !errors.Is(fenced, ErrDisk) {
-				return calls, fmt.Errorf("a save after call %d failed: %w", at, fenced)
+				return calls, fmt.Errorf("after call %d failed, Save must return ErrFenced with the cause, got: %w", at, fenced)
 			}
 		}
 		err = errors.Join(err, l.Close())
@@ -110,7 +110,7 @@ func LifeWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persis
 	// What was reported as saved is there, on the disk as it is and on what a crash would have left of it.
 	for _, disk := range []*vfs.MemFS{mem.CrashClone(vfs.CrashCloneCfg{}), mem} {
 		if err := h.Check(func() (persistentlog.PersistentLog, error) { return plain(disk) }); err != nil {
-			return calls, fmt.Errorf("call %d failed: %w", at, err)
+			return calls, fmt.Errorf("after an injected failure in call %d: %w", at, err)
 		}
 	}
 	return calls, nil

@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// Victim is a logtest.Victim on a disk in memory.
+// Victim is a logtest.Victim on an in-memory disk.
 type Victim struct {
 	mem  *vfs.MemFS
 	open Opener
@@ -29,12 +29,12 @@ type Victim struct {
 	dead    bool       // nothing reaches the disk any more
 }
 
-// NewVictim returns a victim on a copy of a formatted disk; open opens the log on a file system.
+// NewVictim returns a Victim that uses a copy of the formatted disk mem. open opens the log on a given file system.
 func NewVictim(mem *vfs.MemFS, open Opener) *Victim {
 	return &Victim{mem: mem.CrashClone(vfs.CrashCloneCfg{}), open: open}
 }
 
-// Identity is what it was formatted with.
+// Identity returns the identity that the store was formatted with.
 func (v *Victim) Identity() persistentlog.Identity { return Identity }
 
 // before is called before every call into the file system.
@@ -82,7 +82,7 @@ func (v *Victim) prepare(n int, kind errorfs.OpReadWrite, trouble func(op errorf
 	}
 }
 
-// FailCall makes one call fail.
+// FailCall makes the nth file system call from now fail. See logtest.Victim.
 func (v *Victim) FailCall(n int, reads bool) {
 	kind := errorfs.OpIsWrite
 	if reads {
@@ -91,7 +91,7 @@ func (v *Victim) FailCall(n int, reads bool) {
 	v.prepare(n, kind, func(errorfs.Op) error { return ErrDisk })
 }
 
-// CutPower makes the power go before a call.
+// CutPower schedules a power failure before the nth writing call from now.
 func (v *Victim) CutPower(n int, seed uint64) {
 	v.prepare(n, errorfs.OpIsWrite, func(errorfs.Op) error {
 		v.cut, v.dead = v.left(seed), true
@@ -105,20 +105,20 @@ func (v *Victim) left(seed uint64) *vfs.MemFS {
 	return v.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(101), RNG: rng})
 }
 
-// Tripped reports whether what was prepared has happened.
+// Tripped reports whether the failure scheduled by FailCall or CutPower has occurred.
 func (v *Victim) Tripped() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.tripped
 }
 
-// Kill ends the process.
+// Kill simulates killing the process that has the log open.
 func (v *Victim) Kill() error {
 	v.bury()
 	return nil
 }
 
-// LosePower takes what was not synced.
+// LosePower simulates a power failure. seed determines which unsynced data is lost.
 func (v *Victim) LosePower(seed uint64) error {
 	v.mu.Lock()
 	cut := v.cut
@@ -143,7 +143,7 @@ func (v *Victim) bury() {
 	v.Closed()
 }
 
-// Closed says that the log was closed.
+// Closed records that the log was closed.
 func (v *Victim) Closed() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -184,8 +184,8 @@ func (v *Victim) list(dir string) (files []string, err error) {
 	return files, nil
 }
 
-// HoldsSaves reports whether a file is the newest one of a write-ahead log, or the newest segment: the one before it, where a crash came
-// while another was begun.
+// HoldsSaves reports whether name is the newest write-ahead log file or one of the two newest segments. The
+// second-newest segment is included because a crash may have interrupted the switch to a new segment.
 func (v *Victim) HoldsSaves(name string) bool {
 	files, err := v.Files()
 	if err != nil {
@@ -205,7 +205,7 @@ func (v *Victim) HoldsSaves(name string) bool {
 	return false
 }
 
-// Edit replaces a file's content; nil removes it.
+// Edit replaces a file's contents with the result of edit. If edit is nil, the file is removed.
 func (v *Victim) Edit(name string, edit func([]byte) []byte) error {
 	path := v.mem.PathJoin(Dir, name)
 	file, err := v.mem.Open(path)

@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Commands makes a block of count commands of size bytes.
+// Commands returns a block that contains count commands, each size bytes long.
 func Commands(group raft.GroupID, first raft.Index, term raft.Term, chain uint64, count, size int) raft.Block {
 	buf := make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+count*(size+3))
 	body := make([]byte, size)
@@ -20,7 +20,7 @@ func Commands(group raft.GroupID, first raft.Index, term raft.Term, chain uint64
 	}, buf)
 }
 
-// Writer makes blocks that follow one another.
+// Writer generates consecutive blocks.
 type Writer struct {
 	Group raft.GroupID
 	Next  raft.Index
@@ -28,17 +28,17 @@ type Writer struct {
 	Chain uint64
 }
 
-// NewWriter begins at index 1 and term 1.
+// NewWriter returns a Writer that starts at index 1 and term 1.
 func NewWriter(group raft.GroupID) *Writer { return &Writer{Group: group, Next: 1, Term: 1} }
 
-// Block makes the next block: count commands of size bytes.
+// Block returns the next block, which contains count commands, each size bytes long.
 func (w *Writer) Block(count, size int) raft.Block {
 	b := Commands(w.Group, w.Next, w.Term, w.Chain, count, size)
 	w.Next, w.Chain = b.Next(), b.ChainAfter()
 	return b
 }
 
-// Update makes the next block an update.
+// Update is like Block, but wraps the block in an update.
 func (w *Writer) Update(count, size int) persistentlog.Update {
 	return persistentlog.Update{Group: w.Group, Blocks: []raft.Block{w.Block(count, size)}}
 }

@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 )
 
-// Damage returns b corrupted as a faulty client might send it, and says what was changed.
+// Damage corrupts b as a faulty client might, and returns the result with a description of the change.
 func Damage(r *rand.Rand, b []byte) ([]byte, string) {
 	b = bytes.Clone(b)
 	kind := r.IntN(4)
@@ -19,7 +19,7 @@ func Damage(r *rand.Rand, b []byte) ([]byte, string) {
 		b[r.IntN(len(b))] ^= 1 << r.IntN(8)
 		return b, "with a flipped bit"
 	case 2:
-		return append(b, byte(r.Uint32())), "with a byte too many"
+		return append(b, byte(r.Uint32())), "with an extra byte"
 	}
 	return RandomBytes(r, 12), "random bytes"
 }

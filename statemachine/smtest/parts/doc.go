@@ -1,3 +1,3 @@
-// Package parts has what the suites for state machines share: smtest, which runs one machine, and sim, which runs
-// clusters. Users of these suites do not need it.
+// Package parts contains code shared by the two state machine test suites: smtest, which tests a single machine, and
+// sim, which simulates clusters. Users of those suites do not need to import it.
 package parts

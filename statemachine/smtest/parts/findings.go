@@ -2,13 +2,13 @@ package parts
 
 import "fmt"
 
-// Unanswered returns the text for a report in which all queries have failed, the last one with err.
+// Unanswered returns the message to report when every query has failed. err is the error from the last query.
 func Unanswered(err error) string {
-	return fmt.Sprintf("results of queries: all queries failed, the last one with %q; give Options.Query or Options.QueryExamples: "+
-		"valid queries", err)
+	return fmt.Sprintf("results of queries: all queries failed, the last one with %q; give Options.Query or "+
+		"Options.QueryExamples that the machine accepts as valid", err)
 }
 
-// Difference says where two snapshots differ.
+// Difference describes where two snapshots differ.
 func Difference(a, b []byte) string {
 	at := 0
 	for at < min(len(a), len(b)) && a[at] == b[at] {

@@ -26,7 +26,8 @@ func Generated(generate func()) (err error) {
 	return nil
 }
 
-// Generate calls one of the generators in smtest.Options. name is the option's name. Use it within Generated.
+// Generate calls a generator function from smtest.Options; name identifies the option in error messages. Call Generate
+// only from a function passed to Generated, which converts a generator's panic to an error.
 func Generate(name string, from func(*rand.Rand) []byte, r *rand.Rand) []byte {
 	defer func() {
 		if p := recover(); p != nil {
@@ -36,7 +37,7 @@ func Generate(name string, from func(*rand.Rand) []byte, r *rand.Rand) []byte {
 	return from(r)
 }
 
-// Made calls factory, and returns an error if its result cannot be used.
+// Made returns a new state machine from factory, or an error if factory panics or returns nil.
 func Made(factory func() statemachine.StateMachine) (machine statemachine.StateMachine, err error) {
 	defer func() {
 		if p := recover(); p != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// PanicText returns the text of a recovered panic, with its place in the code.
+// PanicText formats a recovered panic value with its source location.
 func PanicText(p any) string {
 	var broken *statemachine.Broken
 	if err, ok := p.(error); ok && errors.As(err, &broken) {

@@ -1,6 +1,6 @@
 package parts
 
-// The names of promises that more than one suite checks.
+// Names of the rules that are checked by more than one suite.
 const (
 	PromiseSnapshot = "a snapshot can be taken, at the latest when it is tried again"
 	PromiseFactory  = "the factory makes a new machine each time"

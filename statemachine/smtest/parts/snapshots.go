@@ -2,7 +2,7 @@ package parts
 
 import "github.com/oarlock/oarlock/statemachine"
 
-// SnapshotTries is how often a suite calls Snapshot before it reports an error.
+// SnapshotTries is the number of times a suite tries Snapshot before reporting an error.
 const SnapshotTries = 12
 
 // TakeSnapshot calls Snapshot, and tries again a few times if it fails.
@@ -10,7 +10,7 @@ func TakeSnapshot(machine statemachine.StateMachine) (snapshot statemachine.Snap
 	return TrySnapshot(machine, SnapshotTries)
 }
 
-// TrySnapshot calls Snapshot at most tries times, until it succeeds.
+// TrySnapshot calls Snapshot until it succeeds, up to the given number of tries.
 func TrySnapshot(machine statemachine.StateMachine, tries int64) (snapshot statemachine.Snapshot, err error) {
 	for range tries {
 		if snapshot, err = machine.Snapshot(); err == nil {

@@ -14,7 +14,7 @@ const (
 	hexMax  = 48
 )
 
-// Printable returns b quoted if all of it can be printed.
+// Printable returns b as a quoted string if all of its characters are printable, or an empty string otherwise.
 func Printable(b []byte) string {
 	if len(b) == 0 || unprintable(b) > 0 || strings.ContainsRune(string(b), utf8.RuneError) {
 		return ""
