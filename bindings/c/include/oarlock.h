@@ -1,40 +1,48 @@
 /*
  * oarlock.h: the C interface of liboarlock, a replicated log for applications.
  *
- * An application implements an oar_state_machine (apply, query, snapshot, restore), and opens an oar_server with it on
- * each machine. All servers of a cluster execute the same commands in the same order. A process without a server uses
- * an oar_client.
+ * An application implements an oar_state_machine (apply, query, snapshot, restore) and runs it in an oar_server on each
+ * host. All servers in a cluster execute the same commands in the same order. A process that does not run a server
+ * accesses the cluster through an oar_client.
  *
- * These rules hold for every function, unless its comment says otherwise:
+ * These rules apply to every function, unless its comment says otherwise:
  *
- *   - Threads: you may call every function from any thread, even while another thread closes the same handle.
+ *   - Threads: you may call any function from any thread, even while another thread is closing the same handle.
  *   - Errors: a function that can fail returns an oar_status; OAR_OK is 0. oar_last_error() and oar_last_error_detail()
- *     describe the last failure of the calling thread. Output parameters come last. After a failure, pointers and
- *     handles in them are NULL, and lengths are 0.
- *   - Handles: oar_config, oar_server, oar_client, oar_call, oar_queue, oar_events and oar_cluster are numbers, not
- *     addresses. If a handle is NULL, freed or of another type, the function returns OAR_ERR_HANDLE and does not crash.
- *     If another thread frees a handle during a call, the call fails before the free returns. All other pointers must
- *     be valid.
- *   - Bytes: they have a pointer and a length. With length 0, the pointer may be NULL. The library reads bytes that you
- *     pass before the function returns. Release bytes that you receive through `void **` or `char **` with oar_free. If
- *     you pass NULL there, you do not receive them.
- *   - Structs: initialise each one with OAR_INIT(&options), including those that the library fills in. It sets
- *     struct_size, and all other members to 0 (their default). Reserved members and unknown flags must be 0, or the
- *     function returns OAR_ERR_FLAGS. Later versions only add members at the end, except to oar_entry, which never
- *     changes.
- *   - Time: durations are in nanoseconds. OAR_FOREVER waits without a limit, and 0 does not wait. Other negative values
- *     are OAR_ERR_ARGUMENT.
- *   - Callbacks: user_data is their first argument. A callback must not leave with a C++ exception or longjmp. It must
- *     not wait for the library: functions with a timeout, functions that end in _start, and functions that start,
- *     close, free or inspect a server or a client return OAR_ERR_WOULD_DEADLOCK in a callback. Functions that end in
- *     _async and _queued are allowed.
- *   - fork(): in a forked child, every function returns OAR_ERR_FORKED. exec and posix_spawn work. As long as the child
- *     runs, it keeps the listening ports of its parent occupied.
+ *     describe the last failure on the calling thread. Output parameters come last. On failure, output pointers and
+ *     handles are set to NULL, and output lengths to 0.
+ *   - Handles: pointers to oar_config, oar_server, oar_client, oar_call, oar_queue, oar_events and oar_cluster are
+ *     opaque handles, not memory addresses. If a handle is NULL, already freed or of the wrong type, the function
+ *     returns OAR_ERR_HANDLE instead of crashing. If another thread frees a handle while a call is using it, the call
+ *     fails before the free function returns. All other pointers must be valid.
+ *   - Buffers: a buffer is passed as a pointer and a length. If the length is 0, the pointer may be NULL. The library
+ *     does not access an input buffer after the function returns. Release buffers returned through `void **` or
+ *     `char **` with oar_free. Pass NULL for such a parameter to discard the output.
+ *   - Structs: initialise every struct with OAR_INIT(&options), including structs that the library fills in. OAR_INIT
+ *     sets struct_size and zeroes all other fields; 0 selects a field's default. Reserved fields and undefined flag
+ *     bits must be 0, or the function returns OAR_ERR_FLAGS. Later versions only append fields to a struct. oar_entry,
+ *     oar_record and oar_key_range have no struct_size and never change.
+ *   - Time: durations are in nanoseconds. A timeout of OAR_FOREVER waits indefinitely, and a timeout of 0 does not
+ *     wait. Any other negative value is rejected with OAR_ERR_ARGUMENT.
+ *   - Callbacks: the first argument of a callback is your user_data. A callback must not exit through a C++ exception
+ *     or longjmp, and must not make blocking calls into the library. Inside a callback, the following return
+ *     OAR_ERR_WOULD_DEADLOCK: functions that take a timeout, functions whose names end in _start, and functions that
+ *     start, close, free or inspect a server or a client. Functions whose names end in _async or _queued are allowed.
+ *   - fork(): in a forked child, every function returns OAR_ERR_FORKED. exec and posix_spawn work normally. A child
+ *     that keeps running without calling exec holds its parent's listening ports open.
  *   - Process: the library prints nothing, and reads no environment variables except those of the Go runtime. The Go
- *     runtime handles SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and SIGURG, and passes signals that are not its own to the
- *     handlers that were installed before the library was loaded. Install later handlers with SA_ONSTACK.
+ *     runtime installs handlers for SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and SIGURG. It forwards signals that are not meant
+ *     for it to the handlers that were installed before the library was loaded. If you install a handler for one of
+ *     these signals later, use SA_ONSTACK.
  *
- * Linux with glibc 2.34 or later, 64 bit. Compiles as C89 to C23 and as C++98 to C++20. MIT licence.
+ * Terms used in this file:
+ *
+ *   - Group: one Raft group, with its own log, state machine, members and leader. A server runs one or more groups.
+ *   - Replica: one server's instance of a group.
+ *   - Store: a server's persistent data. Formatting creates the store and gives it a unique id.
+ *   - Cluster time: a clock that is replicated through the log, so every server sees the same time for an entry.
+ *
+ * Requires 64-bit Linux with glibc 2.34 or later. Compiles as C89 to C23 and as C++98 to C++20. MIT licence.
  */
 #ifndef OARLOCK_H
 #define OARLOCK_H
@@ -55,28 +63,27 @@ extern "C" {
 
 /* ---- Versions ---------------------------------------------------------------------------------------------------- */
 
-/* The version of the ABI that this header describes. A library works with every header that has the same major number
- * and the same or a lower minor number. */
+/* The ABI version that this header describes. A library is compatible with any header that has the same major version
+ * and the same or a lower minor version. */
 #define OAR_ABI_MAJOR 1
 #define OAR_ABI_MINOR 2
 
 /* ---- Statuses ---------------------------------------------------------------------------------------------------- */
 
-/* The class of a status, as bits. Check OAR_CLASS_MAYBE_COMMITTED first: if it is set, the command may have been
- * executed, or may be later, and proposing it again without a session could execute it twice. If neither that bit nor
- * OAR_CLASS_APPLIED is set, this attempt was not executed and never will be.
+/* Status class bits, as returned by oar_status_class. Check OAR_CLASS_MAYBE_COMMITTED first: if it is set, the command
+ * may have been executed or may still be, so proposing it again without a session could execute it twice. If neither
+ * that bit nor OAR_CLASS_APPLIED is set, this attempt was not executed and never will be.
  *
- * The class describes one attempt. If an earlier attempt may have been executed, a later refusal does not change
- * that. In a session you may always propose the same sequence again: it is executed once. */
-#define OAR_CLASS_RETRYABLE 1u       /* the same call may succeed later, or with REDIRECT at another server */
-#define OAR_CLASS_MAYBE_COMMITTED 2u /* the outcome of a proposal is not known */
-#define OAR_CLASS_REDIRECT 4u        /* ask another server; the detail may name it */
-#define OAR_CLASS_FATAL 8u           /* this server does not work until somebody acts; read the text */
+ * The class describes a single attempt: a rejected retry says nothing about the outcome of an earlier attempt. Within a
+ * session, it is always safe to retry with the same sequence number, because the command is executed only once. */
+#define OAR_CLASS_RETRYABLE 1u       /* the same call may succeed later or, if REDIRECT is set, on a different server */
+#define OAR_CLASS_MAYBE_COMMITTED 2u /* the outcome of the proposal is unknown */
+#define OAR_CLASS_REDIRECT 4u        /* try a different server; oar_error_detail identifies the leader, if known */
+#define OAR_CLASS_FATAL 8u           /* the server is unusable until an operator intervenes; see oar_last_error() */
 #define OAR_CLASS_APPLIED 16u        /* the command was executed */
 
-/* Every status: X(name, number, class, text). Numbers from 1 are for wrong usage, from 100 for the flow of calls,
- * from 200 for the cluster, from 300 for storage, from 400 for the state machine, from 500 for the library. A number
- * never changes its meaning. */
+/* All status codes, as X(name, number, class, text). The numbers are grouped: 1-99 API misuse, 1xx timeouts and flow
+ * control, 2xx cluster, 3xx storage, 4xx state machine, 5xx internal errors. The meaning of a number never changes. */
 #define OAR_STATUS_LIST(X)                                                                                             \
     X(OAR_OK, 0, 0u, "success")                                                                                        \
     X(OAR_ERR_ARGUMENT, 1, 0u, "invalid argument")                                                                     \
@@ -139,7 +146,7 @@ extern "C" {
     X(OAR_ERR_CHECK_FAILED, 406, 0u, "the state machine breaks a rule; the text and the report say which one")         \
     X(OAR_ERR_INTERNAL, 500, 2u, "a bug of the library; please report it with its text")
 
-/* A status is one of the numbers below. */
+/* A status code: OAR_OK or one of the OAR_ERR_ values in OAR_STATUS_LIST. */
 typedef int32_t oar_status;
 
 enum oar_status_number {
@@ -154,24 +161,24 @@ enum oar_status_number {
 typedef struct oar_config oar_config; /* the configuration of a cluster */
 typedef struct oar_server oar_server; /* a server in this process */
 typedef struct oar_client oar_client; /* a client of a cluster */
-typedef struct oar_call oar_call;     /* a proposal or a query that was started */
-typedef struct oar_queue oar_queue;   /* results of calls, for a thread of the program */
-typedef struct oar_events oar_events; /* events of a server, for a thread of the program */
-typedef struct oar_cluster oar_cluster; /* a cluster in memory, for tests */
+typedef struct oar_call oar_call;     /* an asynchronous proposal, query or admin request */
+typedef struct oar_queue oar_queue;   /* a queue that delivers call results to an application thread */
+typedef struct oar_events oar_events; /* a subscription that delivers server events to an application thread */
+typedef struct oar_cluster oar_cluster; /* an in-memory cluster for tests */
 
-/* These five are not handles. They are valid during the callback or the work that received them, on one thread at a
- * time. */
-typedef struct oar_records oar_records; /* receives stored records */
-typedef struct oar_results oar_results; /* receives the results of a batch */
-typedef struct oar_buf oar_buf;         /* receives one answer */
-typedef struct oar_writer oar_writer;   /* receives a snapshot */
-typedef struct oar_reader oar_reader;   /* returns a snapshot */
+/* The next five types are ordinary pointers, not handles. Each is valid only during the callback or work item that it
+ * was passed to, and must be used by only one thread at a time. */
+typedef struct oar_records oar_records; /* collects the records that a load or read callback returns */
+typedef struct oar_results oar_results; /* collects the results of a batch of commands */
+typedef struct oar_buf oar_buf;         /* collects the answer to a query */
+typedef struct oar_writer oar_writer;   /* output stream for writing a snapshot */
+typedef struct oar_reader oar_reader;   /* input stream for reading a snapshot */
 
 #define OAR_FOREVER ((int64_t)-1)
 #define OAR_SECOND ((int64_t)1000000000)
 #define OAR_MILLISECOND ((int64_t)1000000)
 
-/* Sets all members of a struct to their defaults. */
+/* Initialises a struct: sets struct_size, and sets all other fields to their defaults. */
 #define OAR_INIT(p) oar_init_((p), sizeof *(p))
 static __inline__ void oar_init_(void *at, size_t size) {
     uint32_t struct_size;
@@ -180,72 +187,75 @@ static __inline__ void oar_init_(void *at, size_t size) {
     memcpy(at, &struct_size, sizeof struct_size);
 }
 
-/* The group of a server that has only one. Where a function takes a group, 0 means this one. */
+/* The id of the group that every server runs by default. Passing 0 as a group id also selects this group. */
 #define OAR_GROUP_DEFAULT ((uint64_t)1)
 
 /* ---- Library ----------------------------------------------------------------------------------------------------- */
 
-/* The version of the library, such as "1.0.0". The string is static. Works after fork. */
+/* Returns the library version as a static string, such as "1.0.0". May be called in a forked child. */
 OAR_API const char *oar_version(void);
 
-/* Checks that the library fits the header with which the program was compiled. Call OAR_CHECK_ABI() first. */
+/* Checks that the loaded library is compatible with the header that the program was compiled against. Call
+ * OAR_CHECK_ABI() before any other function. */
 OAR_API oar_status oar_check_abi(uint32_t abi_major, uint32_t abi_minor);
 #define OAR_CHECK_ABI() oar_check_abi(OAR_ABI_MAJOR, OAR_ABI_MINOR)
 
-/* The name of a status ("OAR_ERR_BUSY"), its meaning as a text, and its OAR_CLASS_ bits. The strings are static. For
- * an unknown number the text is "unknown status", and the class OAR_CLASS_MAYBE_COMMITTED. Works after fork. */
+/* These functions return the name of a status ("OAR_ERR_BUSY"), its description, and its OAR_CLASS_ bits. The strings
+ * are static. For an unknown status, they return "unknown status" and OAR_CLASS_MAYBE_COMMITTED. They may be called in
+ * a forked child. */
 OAR_API const char *oar_status_name(oar_status status);
 OAR_API const char *oar_status_text(oar_status status);
 OAR_API uint32_t oar_status_class(oar_status status);
 
-/* The text of the last failure on this thread: what is wrong and what to do. It is empty if there was none, and
- * valid until the next failure on this thread. */
+/* Returns the error message for the last failure on this thread, or an empty string if nothing has failed. The message
+ * says what is wrong and what to do. It is valid until the next failure on this thread. */
 OAR_API const char *oar_last_error(void);
 
 typedef struct oar_error_detail {
     uint32_t struct_size;
-    oar_status status;           /* what the function returned */
-    oar_status cause;            /* the reason for an unknown outcome or of a timeout; otherwise the same as status */
-    uint32_t class_bits;         /* OAR_CLASS_ bits of status, and OAR_CLASS_FATAL of cause */
-    uint64_t leader;             /* with OAR_CLASS_REDIRECT: the id of the leader; 0: not known */
-    const char *leader_address;  /* its address for clients, or empty; valid as long as oar_last_error */
-    int32_t system_error;        /* the errno of the operating system, or 0 */
+    oar_status status;           /* the status that the function returned */
+    oar_status cause;            /* underlying reason for an unknown outcome or a timeout; otherwise equal to status */
+    uint32_t class_bits;         /* OAR_CLASS_ bits of status, plus OAR_CLASS_FATAL if cause is fatal */
+    uint64_t leader;             /* if OAR_CLASS_REDIRECT is set, the leader's id, or 0 if unknown */
+    const char *leader_address;  /* the leader's client address, or empty; valid until this thread's next failure */
+    int32_t system_error;        /* errno value from the operating system, or 0 */
     uint32_t reserved;
 } oar_error_detail;
 
-/* The last failure on this thread, as numbers. */
+/* Fills in *detail with machine-readable information about the last failure on this thread. */
 OAR_API oar_status oar_last_error_detail(oar_error_detail *detail);
 
-/* Releases memory that the library has returned. NULL is allowed. Works after fork. */
+/* Releases memory returned by the library. NULL is allowed. May be called in a forked child. */
 OAR_API void oar_free(void *memory);
 
 typedef struct oar_runtime_options {
     uint32_t struct_size;
-    int32_t gc_percent;         /* GOGC of the Go runtime; its default is 100 */
-    int64_t memory_bytes_soft;  /* GOMEMLIMIT of the Go runtime, a soft limit */
-    int32_t processors;         /* GOMAXPROCS of the Go runtime: threads that run at the same time */
-    uint32_t flags;             /* 0 */
+    int32_t gc_percent;         /* garbage collection target (GOGC); the Go runtime's default is 100 */
+    int64_t memory_bytes_soft;  /* soft memory limit of the Go runtime (GOMEMLIMIT) */
+    int32_t processors;         /* maximum number of threads that run Go code at once (GOMAXPROCS) */
+    uint32_t flags;             /* must be 0 */
 } oar_runtime_options;
 
-/* Changes settings of the Go runtime for this process. Members that are 0 change nothing. The Go runtime reads GOGC,
- * GOMEMLIMIT and GOMAXPROCS only when the library is loaded; this function also works later. */
+/* Changes Go runtime settings for this process. A field that is 0 leaves its setting unchanged. Unlike the environment
+ * variables GOGC, GOMEMLIMIT and GOMAXPROCS, which are read only when the library is loaded, this function works at any
+ * time. */
 OAR_API oar_status oar_runtime_configure(const oar_runtime_options *options);
 
 typedef struct oar_counts {
     uint32_t struct_size;
-    uint32_t goroutines;  /* of the Go runtime */
-    uint32_t configs;     /* open handles of each type */
+    uint32_t goroutines;  /* number of goroutines in the Go runtime */
+    uint32_t configs;     /* number of open oar_config handles; the next fields count the other handle types */
     uint32_t servers;
     uint32_t clients;
-    uint32_t calls;       /* handles of calls, and calls without a handle that have not ended */
+    uint32_t calls;       /* open oar_call handles, plus pending calls that have no handle */
     uint32_t queues;
     uint32_t events;
-    uint64_t bytes;       /* C memory of the library, without what you must free */
-    uint32_t clusters;    /* their servers count as servers too */
+    uint64_t bytes;       /* C memory allocated by the library, excluding buffers that the caller must free */
+    uint32_t clusters;    /* open oar_cluster handles; their servers are included in `servers` */
     uint32_t reserved;
 } oar_counts;
 
-/* Counts open handles and memory, for tests that look for leaks. */
+/* Reports the number of open handles and the memory in use, so that tests can detect leaks. */
 OAR_API oar_status oar_debug_counts(oar_counts *counts);
 
 /* Closes all servers and clients within the timeout, for example before a plug-in is unloaded. You must still free
@@ -254,162 +264,173 @@ OAR_API oar_status oar_shutdown(int64_t timeout);
 
 /* ---- Configuration ----------------------------------------------------------------------------------------------- */
 
-/* Returns a configuration with all defaults, without a cluster id and without members. */
+/* Creates a configuration with default settings, no cluster id and no members. */
 OAR_API oar_status oar_config_new(oar_config **config);
 
-/* Reads the configuration file of a cluster. The error lists everything that is wrong, with line numbers.
- * OAR_ERR_NOT_FOUND: there is no such file. */
+/* Reads a cluster's configuration file. If the file is invalid, the error message lists every problem with its line
+ * number. Returns OAR_ERR_NOT_FOUND if the file does not exist. */
 OAR_API oar_status oar_config_load_file(const char *path, oar_config **config);
 
-/* Reads a configuration from a text. Errors name path, and relative paths in the text are resolved against the folder
- * of path. If path is NULL, they are resolved against the current folder. */
+/* Parses a configuration from a string. `path` is the file name to show in error messages. Relative paths in the
+ * configuration are resolved against the directory that contains `path`, or against the current directory if `path` is
+ * NULL. */
 OAR_API oar_status oar_config_parse(const char *text, size_t text_len, const char *path, oar_config **config);
 
-/* Returns the configuration of a new cluster on this machine, with a random cluster id. The servers have the ids 1
- * to `members`, consecutive ports of 127.0.0.1 from port_first, and data directories in data_dir.
+/* Generates the configuration for a new local cluster with a random cluster id. The servers get the ids 1 to `members`,
+ * consecutive ports on 127.0.0.1 starting at port_first, and data directories under data_dir.
  *
- * Generate a configuration only once: write it with oar_config_write_file, and call oar_server_format for each
- * member. Later starts load the file. */
+ * Generate the configuration only once: save it with oar_config_write_file, and call oar_server_format for each member.
+ * On later runs, load the saved file. */
 OAR_API oar_status oar_config_generate(uint32_t members, const char *data_dir, uint16_t port_first, oar_config **config);
 
-/* Changes one setting, named as in the file: "timing.heartbeat_interval" to "60ms". The key of a member contains its
- * id: "member.2.address". Settings that contradict each other are reported by oar_config_validate, and when the
- * configuration is used. */
+/* Changes one setting. Keys and values are the same as in the configuration file, for example
+ * "timing.heartbeat_interval" and "60ms". Keys for a member's settings include its id, as in "member.2.address".
+ * Conflicts between settings are not reported until you call oar_config_validate or use the configuration. */
 OAR_API oar_status oar_config_set(oar_config *config, const char *key, const char *value);
 
 /* Returns the value of a setting, as text that oar_config_set accepts. */
 OAR_API oar_status oar_config_value(oar_config *config, const char *key, char **value);
 
-/* Checks the whole configuration. The error lists everything that is wrong. */
+/* Validates the whole configuration. The error message lists every problem found. */
 OAR_API oar_status oar_config_validate(oar_config *config);
 
-/* Writes up to `room` member ids to ids, and the number of members to *count. If room is 0, ids may be
- * NULL. */
+/* Writes up to `room` member ids to the array `ids`, and sets *count to the total number of members. If `room` is 0,
+ * `ids` may be NULL. */
 OAR_API oar_status oar_config_members(oar_config *config, uint64_t *ids, size_t room, size_t *count);
 
 /* Returns the configuration as TOML. */
 OAR_API oar_status oar_config_dump(oar_config *config, char **toml);
 
-/* Writes the configuration to a new file. It never overwrites a file: OAR_ERR_EXISTS. From now on, relative paths are
- * resolved against the folder of the file. */
+/* Writes the configuration to a new file. Returns OAR_ERR_EXISTS rather than overwriting an existing file. After this
+ * call, relative paths in the configuration are resolved against the file's directory. */
 OAR_API oar_status oar_config_write_file(oar_config *config, const char *path);
 
-/* Releases the configuration. Servers and clients keep what they need of it. NULL is allowed. */
+/* Releases the configuration. Servers and clients that were opened with it are not affected. NULL is allowed. */
 OAR_API oar_status oar_config_free(oar_config *config);
 
 /* ---- State machine ----------------------------------------------------------------------------------------------- */
 
-/* A committed command. This struct never changes, because callbacks receive arrays of it. */
+/* A committed command. The layout of this struct will never change, because it is passed to callbacks in arrays. */
 typedef struct oar_entry {
-    uint64_t index;       /* the position in the log; it increases, but not always by 1 */
+    uint64_t index;       /* log index; always increasing, but there may be gaps */
     uint64_t term;        /* the term of the leader that received the command */
-    int64_t time;         /* cluster time in nanoseconds, which never decreases; the only clock a state machine may use */
-    const void *command;  /* valid until the callback returns; do not modify it. NULL if empty */
+    int64_t time;         /* cluster time in nanoseconds; never decreases. The only clock a state machine may use */
+    const void *command;  /* read-only, and valid until the callback returns; NULL if the command is empty */
     size_t command_len;
     uint64_t reserved;
 } oar_entry;
 
-/* A key and a value that the library stores in the storage of a state machine. This struct never changes, because
- * callbacks receive arrays of it. */
+/* A key-value pair that the library asks the application to store (see oar_state_machine.commit and
+ * oar_database.write). The layout of this struct will never change, because it is passed to callbacks in arrays. */
 typedef struct oar_record {
     const void *key;
     size_t key_len;
-    const void *value;    /* NULL: delete the key. An empty value is not NULL */
+    const void *value;    /* NULL means delete the key; an empty value has a non-NULL pointer */
     size_t value_len;
     uint64_t reserved;
 } oar_record;
 
-/* The application, as callbacks that the library calls.
+/* The callbacks that implement the application's state machine.
  *
- * All servers must get the same state and the same results from the same commands. So the state must depend only on
- * the commands: use no clock except oar_entry.time, no random numbers, no addresses, no environment, and no I/O that
- * could give a different result on another server.
+ * The state machine must be deterministic: the same commands must produce the same state and the same results on every
+ * server. Do not depend on random numbers, memory addresses, the environment, any clock other than oar_entry.time, or
+ * I/O whose result could differ between servers.
  *
- * Threads: the callbacks are called one at a time, on a library thread (not always the same one). Two exceptions:
- * snapshot_write and snapshot_release run on another thread while commands are executed, and with
- * OAR_MACHINE_CONCURRENT_QUERIES query runs on several threads.
+ * Threads: the callbacks are called one at a time, on a library thread (not always the same one). There are two
+ * exceptions. snapshot_write and snapshot_release run on a separate thread, concurrently with commands. If
+ * OAR_MACHINE_CONCURRENT_QUERIES is set, query may run on several threads at once.
  *
- * A callback returns OAR_OK, or another status if it fails. Return oar_fail("what and why") to add a text. The
- * comment of each callback says what a failure causes. */
+ * A callback returns OAR_OK on success and any other status on failure. To include an error message, return
+ * oar_fail("what and why"). The effect of a failure is described with each callback. */
 typedef struct oar_state_machine {
     uint32_t struct_size;
     uint32_t flags; /* OAR_MACHINE_ bits */
 
-    /* Required. Executes `count` committed commands in the order of the log. Add one result for each with
-     * oar_results_add, or in pieces with oar_results_append and oar_results_end. Missing results at the end are
-     * empty.
+    /* Required. Executes `count` committed commands in log order. Add one result per command, either with
+     * oar_results_add or in pieces with oar_results_append and oar_results_end. If you add fewer than `count` results,
+     * the remaining commands get empty results.
      *
-     * A command has the bytes that a client has sent: it may be invalid or empty, with a NULL pointer. Refuse it
-     * with a result, not with a failure. After a failure the replica stops, because no entry may be skipped. Callers
-     * that wait receive OAR_ERR_UNKNOWN with cause OAR_ERR_STATE_MACHINE, and later ones OAR_ERR_FENCED, both with
-     * the text. */
+     * A command contains whatever bytes the client sent, so it may be invalid, or empty with a NULL pointer. Report an
+     * invalid command in its result; do not fail the callback. If apply fails, the replica stops, because entries
+     * cannot be skipped. Pending calls then fail with OAR_ERR_UNKNOWN (cause OAR_ERR_STATE_MACHINE), and later calls
+     * with OAR_ERR_FENCED. Both errors include your message. */
     oar_status (*apply)(void *user_data, const oar_entry *entries, size_t count, oar_results *results);
 
-    /* Required. Reads from the state without changing it, and returns the answer with oar_buf_append. After a failure
-     * the caller receives OAR_ERR_QUERY with the text. */
+    /* Required. Reads the state without changing it, and writes the answer with oar_buf_append. If this callback fails,
+     * the caller receives OAR_ERR_QUERY with your error message. */
     oar_status (*query)(void *user_data, const void *query, size_t query_len, oar_buf *answer);
 
-    /* Captures the current state. Commands wait until it returns, so it must be quick. *snapshot is passed to
-     * snapshot_write and snapshot_release. After a failure the server tries again later.
+    /* Captures a point-in-time view of the state in *snapshot, which the library then passes to snapshot_write and
+     * snapshot_release. Commands are blocked until this callback returns, so it must be quick. If it fails, the server
+     * tries again later.
      *
-     * Set this callback, snapshot_write and restore together, or none of the three. Without them, the log grows
-     * forever, and a restart executes all of it again. */
+     * To support snapshots, set snapshot_prepare, snapshot_write and restore; otherwise leave all three NULL. Without
+     * snapshots, the log grows forever and is replayed in full at every restart. */
     oar_status (*snapshot_prepare)(void *user_data, void **snapshot);
 
-    /* Writes the captured state with oar_writer_write, which waits if the disk is slow. Called at most once for each
-     * capture. */
+    /* Writes the captured state with oar_writer_write, which blocks if the disk is slow. Called at most once for each
+     * snapshot. */
     oar_status (*snapshot_write)(void *user_data, void *snapshot, oar_writer *writer);
 
-    /* Releases a capture. Called exactly once for each, after snapshot_write or instead of it. It may be NULL. */
+    /* Optional. Releases the state that snapshot_prepare captured. Called exactly once for each snapshot, either after
+     * snapshot_write or, if the snapshot is never written, instead of it. */
     void (*snapshot_release)(void *user_data, void *snapshot);
 
-    /* Replaces the state with the state in a snapshot. Read it with oar_reader_read to its end: if bytes are left,
-     * OAR_OK counts as a failure. After a failure the replica stops, and the state machine is not used any more. If a
-     * failure leaves only part of a state, snapshot_prepare must fail from then on. It is simplest to read into a
-     * new state, and to use it only at the end. */
+    /* Replaces the state with the contents of a snapshot. Read the entire snapshot with oar_reader_read: leaving bytes
+     * unread is a failure, even if you return OAR_OK. If restore fails, the replica stops and no longer uses the state
+     * machine.
+     *
+     * If a failure leaves the state partly restored, all later calls to snapshot_prepare must fail. The simplest way to
+     * avoid this is to read into a new state object and swap it in at the end. */
     oar_status (*restore)(void *user_data, oar_reader *reader);
 
-    /* Optional, for timers; set both or none. If a timer is pending, next_due returns nonzero and sets *time to the
-     * cluster time at which it is due. It must depend only on the state. expire executes what is due at `time`. If
-     * next_due does not return a later time afterwards, the replica stops. */
+    /* Optional, for timers; set both or neither. If a timer is pending, next_due returns nonzero and sets *time to the
+     * cluster time at which the earliest timer is due. Its result must depend only on the state. expire runs all timers
+     * that are due at `time`. Afterwards, next_due must report a later time or no timer; otherwise the replica
+     * stops. */
     int (*next_due)(void *user_data, int64_t *time);
     oar_status (*expire)(void *user_data, uint64_t index, int64_t time);
 
-    /* Optional. A hash of the state. Servers that have executed the same entries must return the same hash. */
+    /* Optional. Returns a hash of the state. Servers that have executed the same entries must return the same hash. */
     uint64_t (*state_hash)(void *user_data);
 
-    /* Optional. Releases user_data. Called exactly once, after all other callbacks, by the oar_server_free that
-     * returns OAR_OK. It is not called if oar_server_open has failed. */
+    /* Optional. Releases user_data. Called exactly once, after all other callbacks, during the successful call to
+     * oar_server_free. It is not called if oar_server_open fails. */
     void (*destroy)(void *user_data);
 
-    /* Since ABI 1.2. Optional; set both or none. They are for a machine with its own storage, such as SQLite, RocksDB or a
-     * file. After a restart the machine continues with the stored state. The library has a few records that must be
-     * stored in the same transaction as the state, so that both always have the same index.
+    /* Since ABI 1.2. Optional; set both or neither. Use these callbacks if the state machine persists its own state,
+     * for example in SQLite, RocksDB or a file. After a restart, it then resumes from the stored state. The library
+     * gives you a few bookkeeping records to store in the same transaction as the state, so that the records and the
+     * state always reflect the same log index.
      *
-     * load is the first call after a start. It sets *index to the index of the last stored commit (0: the storage is
-     * new), and returns all stored records with oar_records_add, in any order.
+     * load is the first callback after the server starts. It sets *index to the index of the last stored commit, or to
+     * 0 if the storage is new, and passes all stored records to oar_records_add, in any order.
      *
      * commit stores three things in one transaction: `index`, the records, and all changes made by apply, expire and
-     * restore since the last commit. With OAR_COMMIT_ALL, which is set after restore, delete all records that are not
-     * in the list. commit is also called if the state has not changed. After a crash the storage may have the state of
-     * an earlier commit, but never a part of one. A failure stops the replica. */
+     * restore since the last commit. If `flags` includes OAR_COMMIT_ALL, as it does after a restore, also delete every
+     * stored record that is not in `records`. commit is called even if the state has not changed. A crash may roll the
+     * storage back to an earlier commit, but must never leave a partial commit.
+     *
+     * If either callback fails, the replica stops. */
     oar_status (*load)(void *user_data, uint64_t *index, oar_records *records);
     oar_status (*commit)(void *user_data, uint64_t index, uint32_t flags, const oar_record *records, size_t record_count);
 } oar_state_machine;
 
-#define OAR_COMMIT_ALL 1u /* the records replace those that were stored */
+#define OAR_COMMIT_ALL 1u /* the given records replace all previously stored records */
 
 #define OAR_MACHINE_CONCURRENT_QUERIES 1u /* query may run on several threads, at the same time as apply */
-/* Commands may have different results when they are executed again after a restart. Without this flag, a different
- * result stops the replica: it usually means that the machine did not start empty. A new version of the program may
- * have different results (oar_server_options.program). Programs compiled for ABI 1.1 are not checked. */
+/* Allows a command to return a different result when it is replayed after a restart. Without this flag, a different
+ * result stops the replica, because it usually means that the state machine did not start empty. Results are not
+ * compared across program versions (see oar_server_options.program), or in programs compiled for ABI 1.1. */
 #define OAR_MACHINE_RESULTS_VARY 2u
 
-/* Returns OAR_ERR_STATE_MACHINE, and attaches a text, which is copied. Use it to return a failure from a callback. */
+/* Records a copy of `text` as the current callback's error message, and returns OAR_ERR_STATE_MACHINE. To fail a
+ * callback, write `return oar_fail("...")`. */
 OAR_API oar_status oar_fail(const char *text);
 
-/* Add the results of a batch. They fail only with OAR_ERR_NO_MEMORY, or with OAR_ERR_ARGUMENT if there are more
- * results than entries. */
+/* These functions record command results in the apply callback. oar_results_add adds a complete result.
+ * oar_results_append adds bytes to the current result, and oar_results_end completes it. They fail only with
+ * OAR_ERR_NO_MEMORY or OAR_ERR_ARGUMENT, for example if you add more results than there are entries. */
 OAR_API oar_status oar_results_add(oar_results *results, const void *result, size_t result_len);
 OAR_API oar_status oar_results_append(oar_results *results, const void *piece, size_t piece_len);
 OAR_API oar_status oar_results_end(oar_results *results);
@@ -417,14 +438,15 @@ OAR_API oar_status oar_results_end(oar_results *results);
 /* Appends bytes to an answer. */
 OAR_API oar_status oar_buf_append(oar_buf *buf, const void *bytes, size_t bytes_len);
 
-/* Adds a stored record in `load`, or in `read` of a database. */
+/* Passes one stored record to the library. Call it from oar_state_machine.load or oar_database.read. */
 OAR_API oar_status oar_records_add(oar_records *records, const void *key, size_t key_len, const void *value, size_t value_len);
 
 /* Writes the next bytes of a snapshot. If it fails, return its status from snapshot_write. */
 OAR_API oar_status oar_writer_write(oar_writer *writer, const void *bytes, size_t bytes_len);
 
-/* Reads the next bytes of a snapshot into buffer, and sets *got to their number. *got is smaller than buffer_len
- * only at the end of the snapshot. Check it if you expect more bytes. */
+/* Reads the next bytes of a snapshot into buffer, and sets *got to the number of bytes read. *got is less than
+ * buffer_len only at the end of the snapshot. A short read is not an error, so check *got to detect a truncated
+ * snapshot. */
 OAR_API oar_status oar_reader_read(oar_reader *reader, void *buffer, size_t buffer_len, size_t *got);
 
 /* ---- Server ------------------------------------------------------------------------------------------------------ */
@@ -432,110 +454,124 @@ OAR_API oar_status oar_reader_read(oar_reader *reader, void *buffer, size_t buff
 typedef struct oar_log_record {
     uint32_t struct_size;
     int32_t level;           /* -4 debug, 0 info, 4 warning, 8 error */
-    const char *component;   /* "server", "raft", "tcp" ... */
+    const char *component;   /* source of the message, such as "server", "raft" or "tcp" */
     const char *text;        /* the message and its attributes, in one line */
 } oar_log_record;
 
 typedef struct oar_server_options {
     uint32_t struct_size;
     uint32_t flags;                     /* OAR_SERVER_ bits */
-    const oar_state_machine *machine;   /* it is copied. NULL with OAR_SERVER_PULL */
+    const oar_state_machine *machine;   /* the callbacks, which are copied; must be NULL if OAR_SERVER_PULL is set */
     void *machine_user_data;
-    uint32_t pull_flags;                /* with OAR_SERVER_PULL: OAR_PULL_ bits */
-    uint32_t reserved;                  /* 0 */
-    /* Optional. Receives log lines, on one thread of the library at a time. It never delays the server. The record is
-     * valid until it returns. log_levels is a list like "raft=debug,tcp=off,info"; NULL means "info". log_destroy releases
-     * log_user_data after the last line. */
+    uint32_t pull_flags;                /* OAR_PULL_ bits; requires OAR_SERVER_PULL */
+    uint32_t reserved;                  /* must be 0 */
+    /* Optional. Receives log messages, one at a time, on a library thread. A slow callback never delays the server. The
+     * record is valid until the callback returns. log_levels sets the level for each component, as in
+     * "raft=debug,tcp=off,info"; NULL means "info". log_destroy is called after the last message to release
+     * log_user_data. */
     void (*log)(void *log_user_data, const oar_log_record *record);
     void *log_user_data;
     void (*log_destroy)(void *log_user_data);
     const char *log_levels;
-    /* Since ABI 1.2. Identifies the version of the program, with any number. After a restart, results are compared only
-     * with those of the same version (see OAR_MACHINE_RESULTS_VARY). 0: the library detects if the executable or a
-     * shared library of the process was replaced. Set it if the state machine is in other files, such as scripts. */
+    /* Since ABI 1.2. An arbitrary number that identifies the program version. When commands are replayed after a
+     * restart, their results are compared with the earlier results only if the version is unchanged (see
+     * OAR_MACHINE_RESULTS_VARY). If this field is 0, the library assumes a new version whenever the executable or one
+     * of its shared libraries has been replaced. Set it if the state machine's code lives elsewhere, such as in
+     * scripts. */
     uint64_t program;
-    /* Since ABI 1.2. The length of the longest result that a command can have, including in earlier versions of the
-     * program. If it is small, `apply` gets hundreds of commands at once, not 16, from a client that sends them without
-     * waiting for results. A longer result stops the replica. 0: not known. It has no effect on machines with their own
-     * storage. */
+    /* Since ABI 1.2. The maximum size of a command's result in this or any earlier version of the program, or 0 if
+     * unknown. A longer result stops the replica. A small limit allows larger batches: `apply` can then receive
+     * hundreds of a client's pipelined commands at once, instead of 16. Ignored if the state machine persists its own
+     * state (load and commit). */
     uint64_t result_bytes_max;
-    /* Since ABI 1.2. Optional. The name and the version of the application, which backups contain. A server that was
-     * restored from such a backup does not start if the name differs. If it has log entries to execute, the version
-     * must match too. A server without a name is not checked. Both texts are copied. */
+    /* Since ABI 1.2. Optional. The application's name and version, which are recorded in backups. A server restored
+     * from such a backup refuses to start if its application name differs from the recorded name. If the server has log
+     * entries to replay, the version must match too. The check is skipped if `application` is not set. Both strings are
+     * copied. */
     const char *application;
     const char *application_version;
 } oar_server_options;
 
-#define OAR_SERVER_PULL 1u /* threads of the program execute the state machine: see oar_work_next */
+#define OAR_SERVER_PULL 1u /* pull mode: application threads run the state machine; see oar_work_next */
 
-/* Creates the store of an initial member of a new cluster, in its data directory. Call it once for each member. It
- * never changes an existing store: OAR_ERR_FORMATTED. Do not use it for a cluster that has run: a server that has
- * lost its disk needs oar_server_format_joining. */
+/* Creates the store for an initial member of a new cluster, in that member's data directory. Call it once for each
+ * member. If a store already exists, returns OAR_ERR_FORMATTED and leaves the store unchanged.
+ *
+ * Never use this function for a cluster that has already run. For a server that has lost its disk, use
+ * oar_server_format_joining. */
 OAR_API oar_status oar_server_format(oar_config *config, uint64_t server_id);
 
-/* Creates the store of a server that joins an existing cluster: a new member, or a member that has lost its disk.
- * Start the server, then add it or replace its store with oar_change_membership. The server must run during that
- * change. */
+/* Creates the store for a server that will join an existing cluster: either a new member or a member that has lost its
+ * disk. Next, start the server, and call oar_change_membership to add it or to replace its old store. The server must
+ * be running during the membership change. */
 OAR_API oar_status oar_server_format_joining(oar_config *config, uint64_t server_id);
 
-/* Creates the store of a member from a backup file. The member becomes the first server of a new cluster, and the other
- * servers join it. The cluster id in the configuration must differ from that of the backup. OAR_ERR_FORMATTED: there is
- * already a store. OAR_ERR_DAMAGED: the file is damaged. After a failure the data directory is unchanged. */
+/* Creates a member's store from a backup file. The member becomes the first server of a new cluster, which the other
+ * servers then join. The cluster id in the configuration must differ from the cluster id in the backup.
+ *
+ * Returns OAR_ERR_FORMATTED if a store already exists, or OAR_ERR_DAMAGED if the backup file is damaged. On failure,
+ * the data directory is left unchanged. */
 OAR_API oar_status oar_server_restore(oar_config *config, uint64_t server_id, const char *path);
 
-/* Since ABI 1.2. Every state of a backup from first_index to last_index can be restored. */
+/* Since ABI 1.2. Describes a backup. The backup can be restored to any log index from first_index to last_index. */
 typedef struct oar_backup_info {
     uint32_t struct_size;
     uint32_t reserved;
     uint64_t server;      /* the server that made the backup */
-    uint64_t first_index; /* the last entry in its snapshot; 0: it begins with an empty state machine */
-    uint64_t last_index;  /* its last entry; after a restore, the last entry that was restored */
-    int64_t taken;        /* nanoseconds since 1970 (UTC), by the clock of that server */
+    uint64_t first_index; /* last index covered by the backup's snapshot; 0 if it starts from an empty state */
+    uint64_t last_index;  /* last index in the backup; after a restore, the last index that was restored */
+    int64_t taken;        /* time of the backup on that server's clock, in nanoseconds since the Unix epoch */
 } oar_backup_info;
 
-/* Since ABI 1.2. Selects an earlier state of a backup with history. Set at most one of the two limits. */
+/* Since ABI 1.2. Options for a point-in-time restore from a backup taken with OAR_BACKUP_HISTORY. Set at most one of
+ * until_index and until_time. */
 typedef struct oar_restore_options {
     uint32_t struct_size;
-    uint32_t flags;       /* 0 */
-    uint64_t until_index; /* leaves out the entries after this one */
-    int64_t until_time;   /* leaves out those committed after this time, to within 10 s; nanoseconds since 1970 (UTC) */
+    uint32_t flags;       /* must be 0 */
+    uint64_t until_index; /* restore entries up to and including this index */
+    int64_t until_time;   /* restore entries committed up to this time, in nanoseconds since the Unix epoch; accurate to
+                           * within 10 s */
 } oar_restore_options;
 
-/* Since ABI 1.2. Like oar_server_restore. options and info may be NULL. OAR_ERR_ARGUMENT: the backup does not contain
- * the selected state; the text says which states it contains. */
+/* Since ABI 1.2. Like oar_server_restore, but can restore to an earlier point, and describes the backup in *info.
+ * options and info may be NULL. Returns OAR_ERR_ARGUMENT if the backup does not cover the requested point; the error
+ * message gives the range that it covers. */
 OAR_API oar_status oar_server_restore_with(oar_config *config, uint64_t server_id, const oar_restore_options *options,
                                            const char *path, oar_backup_info *info);
 
-/* Prepares a server for a member of the configuration, which is checked and copied. It opens no files and no ports
- * yet. */
+/* Creates a server for the member `server_id`. The configuration is validated and copied. No files or ports are opened
+ * until oar_server_start. */
 OAR_API oar_status oar_server_open(oar_config *config, uint64_t server_id, const oar_server_options *options,
                                    oar_server **server);
 
-/* Opens the data directory and the ports, and starts the server. It does not wait until the state machine is
- * restored. With OAR_SERVER_PULL, threads may already wait in oar_work_next. After a failure you may call it again. */
+/* Opens the data directory and the ports, and starts the server. It does not wait for the state machine to be restored.
+ * In pull mode (OAR_SERVER_PULL), threads may already be waiting in oar_work_next. If this call fails, you may retry
+ * it. */
 OAR_API oar_status oar_server_start(oar_server *server);
 
-/* Waits until the server knows a leader, and has executed everything that was committed at that moment.
- * OAR_ERR_REFUSED: the other servers refuse this one. OAR_ERR_FENCED: it has stopped after a failure. */
+/* Waits until the server knows the leader and has executed all entries that were committed at that point. Returns
+ * OAR_ERR_REFUSED if the other servers reject this server, or OAR_ERR_FENCED if it has stopped after a failure. */
 OAR_API oar_status oar_server_wait_ready(oar_server *server, int64_t timeout);
 
-/* Waits until the server has stopped, and returns the reason: OAR_ERR_CLOSED after oar_server_close. */
+/* Waits until the server has stopped, and returns the reason as a status. After a normal shutdown with
+ * oar_server_close, the status is OAR_ERR_CLOSED. */
 OAR_API oar_status oar_server_wait_stopped(oar_server *server, int64_t timeout);
 
-/* Stops the server, within the configuration's timing.close_timeout.
+/* Stops the server, waiting at most timing.close_timeout. Does nothing if the server is already closed.
  *
- * If the server is leader, it first transfers leadership, which takes up to twice the maximum election timeout. If
- * all other servers are still executing their logs, it keeps serving until one is ready, for up to three quarters of
- * close_timeout. Then waiting calls end: with OAR_ERR_UNKNOWN if their command may have been or may still be executed,
- * otherwise with OAR_ERR_CLOSED.
+ * A leader first transfers leadership, which takes up to twice the maximum election timeout. If all other servers are
+ * still replaying their logs, the leader keeps serving until one of them is ready, for up to three quarters of
+ * close_timeout. Pending calls then fail with OAR_ERR_UNKNOWN if their command may have been executed or may still be,
+ * and with OAR_ERR_CLOSED otherwise. In pull mode (OAR_SERVER_PULL), this function also waits for work items that have
+ * already been fetched.
  *
- * After OAR_OK, no callback runs, and only destroy and log_destroy are still called. With OAR_SERVER_PULL, it waits
- * for work that threads have fetched. If something hangs, the error names it, and you may call this again. If the
- * server is already closed, it does nothing. */
+ * Once it returns OAR_OK, no callback is running, and none will be called again except destroy and log_destroy. If the
+ * shutdown times out, the error message says what is blocking it, and you may retry the call. */
 OAR_API oar_status oar_server_close(oar_server *server);
 
-/* Closes the server if necessary, waits until calls on other threads have returned, calls destroy and log_destroy,
- * and releases the handle. If something hangs, the error names it, and the handle stays valid. NULL is allowed. */
+/* Closes the server if necessary, waits for calls on other threads to return, calls destroy and log_destroy, and
+ * releases the handle. If the shutdown times out, the error message says what is blocking it, and the handle stays
+ * valid. NULL is allowed. */
 OAR_API oar_status oar_server_free(oar_server *server);
 
 /* Values of oar_group_info.role. */
@@ -546,32 +582,32 @@ OAR_API oar_status oar_server_free(oar_server *server);
 
 typedef struct oar_group_info {
     uint32_t struct_size;
-    uint32_t role;           /* OAR_ROLE_ */
+    uint32_t role;           /* an OAR_ROLE_ value */
     uint64_t group;
     uint64_t term;
-    uint64_t leader;         /* its id; 0: not known */
+    uint64_t leader;         /* the leader's id, or 0 if unknown */
     uint64_t commit_index;
     uint64_t applied_index;
     uint64_t last_index;
-    uint64_t snapshot_index; /* the last entry in the newest snapshot */
-    uint64_t sessions;       /* open */
-    uint64_t commands;       /* executed since the server started */
-    uint32_t fenced;         /* 1: the replica has stopped after a failure */
-    uint32_t voters;         /* in the current membership */
+    uint64_t snapshot_index; /* last index covered by the newest snapshot */
+    uint64_t sessions;       /* number of open sessions */
+    uint64_t commands;       /* number of commands executed since the server started */
+    uint32_t fenced;         /* 1 if the replica has stopped after a failure */
+    uint32_t voters;         /* number of voters in the current membership */
     uint32_t learners;
-    uint32_t refused;        /* 1: the other servers refuse this one; oar_server_status_json says why */
-    uint64_t membership_index; /* the entry of the current membership; committed if at most commit_index */
-    uint64_t successor;      /* with OAR_GROUP_TRANSFERRING: the new leader; 0: not chosen yet */
+    uint32_t refused;        /* 1 if the other servers reject this server; oar_server_status_json gives the reason */
+    uint64_t membership_index; /* log index of the current membership, which is committed if this is <= commit_index */
+    uint64_t successor;      /* target of the leadership transfer (OAR_GROUP_TRANSFERRING); 0 if not yet chosen */
     uint32_t flags;          /* OAR_GROUP_ bits */
-    uint32_t priority;       /* of this server; leadership goes to a higher one */
+    uint32_t priority;       /* this server's priority; leadership moves to a voter with a higher priority */
 } oar_group_info;
 
 #define OAR_GROUP_CHANGING 1u      /* a membership change is in progress */
 #define OAR_GROUP_REMOVED 2u       /* this server has been removed from the group */
-#define OAR_GROUP_TRANSFERRING 4u  /* this server is leader, and transfers leadership */
-#define OAR_GROUP_LEASE 8u         /* this server is leader, and answers OAR_LEASE without messages */
-#define OAR_GROUP_STORAGE_HUNG 16u /* the disk has completed no save for an election timeout */
-#define OAR_GROUP_APPLY_HUNG 32u   /* the state machine has executed no entry for an election timeout */
+#define OAR_GROUP_TRANSFERRING 4u  /* this server is the leader and is transferring leadership */
+#define OAR_GROUP_LEASE 8u         /* this server holds the leader lease, so it answers OAR_LEASE queries locally */
+#define OAR_GROUP_STORAGE_HUNG 16u /* the disk is stalled: no log write has completed for an election timeout */
+#define OAR_GROUP_APPLY_HUNG 32u   /* the state machine is stalled: no entry was executed for an election timeout */
 
 /* Returns the state of a group on this server, without waiting for disk or network. */
 OAR_API oar_status oar_server_group_info(oar_server *server, uint64_t group, oar_group_info *info);
@@ -579,351 +615,384 @@ OAR_API oar_status oar_server_group_info(oar_server *server, uint64_t group, oar
 typedef struct oar_identity {
     uint32_t struct_size;
     uint32_t reserved;
-    uint64_t server;             /* its id */
+    uint64_t server;             /* the server's id */
     unsigned char cluster[16];   /* the cluster's id */
-    unsigned char store[16];     /* the store's id, created by formatting */
+    unsigned char store[16];     /* the store's id, assigned when the store was formatted */
 } oar_identity;
 
-/* Returns the ids of a server that was started. Its store id is needed to add it to a group. */
+/* Returns the server, cluster and store ids. The server must have been started. You need the store id to add the server
+ * to a group. */
 OAR_API oar_status oar_server_identity(oar_server *server, oar_identity *identity);
 
-/* Returns the complete state of the server as JSON: groups, queues and their limits, counters, network. */
+/* Returns the server's full status as JSON, including groups, queues and their limits, counters and network state. */
 OAR_API oar_status oar_server_status_json(oar_server *server, char **json);
 
-/* Returns the metrics of the server in the text format of Prometheus (docs/monitoring.md). */
+/* Returns the server's metrics in the Prometheus text format (see docs/monitoring.md). */
 OAR_API oar_status oar_server_metrics(oar_server *server, char **text);
 
-/* Takes a snapshot of this server's state, and returns when it is durable. OAR_ERR_PENDING: the timeout expired,
- * and the snapshot continues. OAR_ERR_SNAPSHOT: a callback failed; the server continues without this snapshot.
- * OAR_ERR_UNSUPPORTED: the state machine has no snapshots. */
+/* Takes a snapshot of this server's state, and waits until the snapshot is durable. Errors:
+ *   - OAR_ERR_PENDING: the timeout expired; the snapshot continues in the background.
+ *   - OAR_ERR_SNAPSHOT: a snapshot callback failed; the server keeps running without this snapshot.
+ *   - OAR_ERR_UNSUPPORTED: the state machine does not support snapshots. */
 OAR_API oar_status oar_server_snapshot(oar_server *server, uint64_t group, int64_t timeout);
 
 /* ---- Proposals and queries --------------------------------------------------------------------------------------- */
 
 typedef struct oar_propose_options {
     uint32_t struct_size;
-    uint32_t flags;     /* 0 */
+    uint32_t flags;     /* must be 0 */
     uint64_t group;
-    uint64_t session;   /* 0: no session */
-    uint64_t sequence;  /* in a session: a new number for each command, from 1; a retry uses the same */
-    uint64_t floor;     /* in a session: the lowest sequence whose result you still need */
-    int64_t timeout;    /* only for _async, _queued and _start; 0: OAR_FOREVER */
+    uint64_t session;   /* session id from oar_session_open, or 0 for no session */
+    uint64_t sequence;  /* the command's sequence number in the session, starting at 1; reuse it only to retry */
+    uint64_t floor;     /* lowest sequence number in the session whose result you still need */
+    int64_t timeout;    /* used only by the _async, _queued and _start functions; 0 means OAR_FOREVER */
 } oar_propose_options;
 
 typedef struct oar_query_options {
     uint32_t struct_size;
-    uint32_t flags;        /* 0 */
+    uint32_t flags;        /* must be 0 */
     uint64_t group;
     uint32_t consistency;  /* OAR_LINEARIZABLE, OAR_STALE, OAR_LEASE or OAR_BOUNDED */
-    uint32_t reserved;     /* 0 */
+    uint32_t reserved;     /* must be 0 */
     int64_t timeout;       /* as in oar_propose_options */
-    int64_t max_age;       /* OAR_BOUNDED: nanoseconds; 0: any */
-    uint64_t min_index;    /* OAR_BOUNDED: an entry's index; 0: any */
+    int64_t max_age;       /* for OAR_BOUNDED: maximum staleness in nanoseconds, or 0 for no limit */
+    uint64_t min_index;    /* for OAR_BOUNDED: log index that the answer must reflect, or 0 for no minimum */
 } oar_query_options;
 
-/* How recent a query's answer must be. You may ask any server: a non-leader asks the leader for the read
- * index, and executes the log up to that index first. OAR_ERR_BEHIND: the server did not catch up in time. */
-#define OAR_LINEARIZABLE 0u /* includes every write that was acknowledged before the query began */
-#define OAR_STALE 1u        /* what this server has, however old; needs no other server */
-#define OAR_LEASE 2u        /* like OAR_LINEARIZABLE without a round of messages, if the clocks of the servers differ by
-                             * at most timing.clock_drift_ppm; if that is 0, the same as OAR_LINEARIZABLE */
-#define OAR_BOUNDED 3u      /* includes every write that was acknowledged longer than max_age ago, or the log up to
-                             * min_index, or both; set at least one of them */
+/* Consistency levels, which determine how up to date a query's answer must be. You may query any server. If the level
+ * requires it, a non-leader obtains the read index from the leader and executes its log up to that index before
+ * answering. The query fails with OAR_ERR_BEHIND if the server does not catch up in time. */
+#define OAR_LINEARIZABLE 0u /* reflects every write that was acknowledged before the query began */
+#define OAR_STALE 1u        /* reads this server's local state, however old, without contacting other servers */
+#define OAR_LEASE 2u        /* like OAR_LINEARIZABLE, but uses the leader's lease to avoid a heartbeat round. Assumes
+                             * that the servers' clock rates differ by at most timing.clock_drift_ppm. If that setting
+                             * is 0, this level is the same as OAR_LINEARIZABLE */
+#define OAR_BOUNDED 3u      /* reflects every write acknowledged more than max_age ago, and every entry up to min_index;
+                             * set one or both of these options */
 
-/* Executes a command, and returns its result. It tries once, on this server: OAR_ERR_NOT_LEADER if it is not leader.
- * An oar_client finds the leader and retries. After the timeout: OAR_ERR_UNKNOWN with cause OAR_ERR_TIMEOUT. With a
- * timeout of 0 nothing is proposed: OAR_ERR_NOT_SENT. options may be NULL. */
+/* Proposes a command, waits until it has been executed, and returns its result. This function makes a single attempt on
+ * this server; use an oar_client to find the leader and retry automatically. options may be NULL. Errors include:
+ *   - OAR_ERR_NOT_LEADER: this server is not the leader.
+ *   - OAR_ERR_UNKNOWN with cause OAR_ERR_TIMEOUT: the timeout expired.
+ *   - OAR_ERR_NOT_SENT: the timeout was 0, so nothing was proposed. */
 OAR_API oar_status oar_propose(oar_server *server, const oar_propose_options *options, const void *command,
                                size_t command_len, int64_t timeout, void **result, size_t *result_len);
 
-/* Reads from the state machine. OAR_ERR_TIMEOUT after the timeout. options may be NULL. */
+/* Runs a read-only query on the state machine. Returns OAR_ERR_TIMEOUT if the timeout expires. options may be NULL. */
 OAR_API oar_status oar_query(oar_server *server, const oar_query_options *options, const void *query, size_t query_len,
                              int64_t timeout, void **answer, size_t *answer_len);
 
-/* Waits until this server has executed everything that was acknowledged before the call. */
+/* Waits until this server has executed every command that was acknowledged before the call. */
 OAR_API oar_status oar_barrier(oar_server *server, uint64_t group, int64_t timeout);
 
-/* Waits until this server has executed everything that a query with these options must include, for example up to
- * min_index. options may be NULL. Its timeout member is not used. */
+/* Waits until this server's state is recent enough to answer a query with the given options, for example until it has
+ * executed the log up to min_index. options may be NULL. options->timeout is ignored. */
 OAR_API oar_status oar_barrier_at(oar_server *server, const oar_query_options *options, int64_t timeout);
 
-/* Sessions. In a session, a command that you propose again with the same sequence is executed only once. A session
- * expires when it is idle for limits.session_expiry of cluster time; oar_session_keep prevents that. Closing a
- * session that has ended does nothing. After the timeout: OAR_ERR_UNKNOWN. */
+/* Sessions make retries safe: within a session, a command that you propose again with the same sequence number is
+ * executed only once. A session expires after being idle for limits.session_expiry, measured in cluster time; call
+ * oar_session_keep to keep it alive. Closing an expired or closed session does nothing. All three functions return
+ * OAR_ERR_UNKNOWN if the timeout expires. */
 OAR_API oar_status oar_session_open(oar_server *server, uint64_t group, int64_t timeout, uint64_t *session);
 OAR_API oar_status oar_session_keep(oar_server *server, uint64_t group, uint64_t session, int64_t timeout);
 OAR_API oar_status oar_session_close(oar_server *server, uint64_t group, uint64_t session, int64_t timeout);
 
-/* The result of a call. It is valid until the callback returns. From a queue, it is valid until the next
- * oar_queue_next or oar_queue_free of that queue. */
+/* The result of an asynchronous call. A completion passed to a callback is valid until the callback returns. A
+ * completion taken from a queue is valid until the next oar_queue_next or oar_queue_free call on that queue. */
 typedef struct oar_completion {
     uint32_t struct_size;
     oar_status status;
     oar_status cause;       /* as in oar_error_detail */
     uint32_t reserved;
-    uint64_t tag;           /* as passed to _queued */
+    uint64_t tag;           /* the tag that was passed to the _queued function */
     const void *result;
     size_t result_len;
-    const char *text;       /* the text of a failure, otherwise empty */
+    const char *text;       /* the error message; empty on success */
     uint64_t leader;        /* as in oar_error_detail */
     const char *leader_address;
     int32_t system_error;
     uint32_t class_bits;
-    uint64_t index;         /* the log entry of the command, or the last entry that the queried state includes, also with
-                             * OAR_ERR_RESULT_TOO_LARGE and OAR_ERR_QUERY. 0: not known. Pass it as min_index to a later
-                             * query, which then sees at least the same state */
+    uint64_t index;         /* the command's log index or, for a query, the last index reflected in the answer; 0 if
+                             * unknown. Set even if status is OAR_ERR_RESULT_TOO_LARGE or OAR_ERR_QUERY. Pass it as
+                             * min_index to make a later query see a state that is at least as recent */
 } oar_completion;
 
-/* Called exactly once for each call that returned OAR_OK, on a thread of the library, possibly before that call
- * returns. It must be quick and must not wait, because the whole group waits for it. */
+/* Called exactly once for each _async call that returned OAR_OK, possibly before that call returns. It runs on a
+ * library thread or on the calling thread. It must return quickly and must not block, because it holds up the whole
+ * group. */
 typedef void (*oar_completion_callback)(void *user_data, const oar_completion *completion);
 
-/* Asynchronous forms with a callback. After OAR_OK, the callback is called exactly once. After an error, it is never
- * called. */
+/* Asynchronous variants that deliver the result to a callback. If the function returns OAR_OK, the callback is called
+ * exactly once. Otherwise the callback is never called. */
 OAR_API oar_status oar_propose_async(oar_server *server, const oar_propose_options *options, const void *command,
                                      size_t command_len, oar_completion_callback callback, void *user_data);
 OAR_API oar_status oar_query_async(oar_server *server, const oar_query_options *options, const void *query,
                                    size_t query_len, oar_completion_callback callback, void *user_data);
 
-/* Asynchronous forms. The result arrives in a queue, with the same tag. Use this if the program has its
- * own event loop or runtime. OAR_ERR_CLOSED: the queue is closed, and nothing was proposed. */
+/* Asynchronous variants that deliver the result to a queue, identified by `tag`. Use them if the program has its own
+ * event loop or runtime. If the queue is closed, they return OAR_ERR_CLOSED and submit nothing. */
 OAR_API oar_status oar_propose_queued(oar_server *server, const oar_propose_options *options, const void *command,
                                       size_t command_len, oar_queue *queue, uint64_t tag);
 OAR_API oar_status oar_query_queued(oar_server *server, const oar_query_options *options, const void *query,
                                     size_t query_len, oar_queue *queue, uint64_t tag);
 
-/* Asynchronous forms with a call handle. Wait for the result with oar_call_wait. */
+/* Asynchronous variants that return a call handle. Wait for the result with oar_call_wait. */
 OAR_API oar_status oar_propose_start(oar_server *server, const oar_propose_options *options, const void *command,
                                      size_t command_len, oar_call **call);
 OAR_API oar_status oar_query_start(oar_server *server, const oar_query_options *options, const void *query,
                                    size_t query_len, oar_call **call);
 
-/* Waits for the result of a call, and returns its status. OAR_ERR_PENDING: there is none yet, because the timeout
- * expired (cause OAR_ERR_TIMEOUT), or a signal handler without SA_RESTART ran on this thread (cause
- * OAR_ERR_INTERRUPTED); wait again. The result is returned once. After that: OAR_ERR_ORDER. */
+/* Waits for a call to complete, and returns its status and result. The result can be retrieved only once; further
+ * attempts return OAR_ERR_ORDER.
+ *
+ * OAR_ERR_PENDING means that the call is still in progress and you should wait again. Either the timeout expired (cause
+ * OAR_ERR_TIMEOUT), or a signal handler installed without SA_RESTART ran on this thread (cause OAR_ERR_INTERRUPTED). */
 OAR_API oar_status oar_call_wait(oar_call *call, int64_t timeout, void **result, size_t *result_len);
 
-/* Ends a call with OAR_ERR_UNKNOWN or OAR_ERR_NOT_SENT and cause OAR_ERR_CANCELLED, unless it already has a result. */
+/* Cancels a call, unless it has already completed. A cancelled call completes with OAR_ERR_UNKNOWN or OAR_ERR_NOT_SENT,
+ * and its cause is OAR_ERR_CANCELLED. */
 OAR_API oar_status oar_call_cancel(oar_call *call);
 
-/* Releases the handle. A call that has no result yet is cancelled, also for threads that wait for it. NULL is
- * allowed. */
+/* Releases the handle. If the call is still pending, it is cancelled, which wakes any threads that are waiting for it.
+ * NULL is allowed. */
 OAR_API oar_status oar_call_free(oar_call *call);
 
 /* ---- Completion queues ------------------------------------------------------------------------------------------- */
 
 OAR_API oar_status oar_queue_new(oar_queue **queue);
 
-/* Waits for at least one completion, and returns up to `most`. completion_size is sizeof(oar_completion). Only one
- * thread at a time may call it for a queue. OAR_ERR_CLOSED: oar_queue_close was called, and the queue is empty. */
+/* Waits for at least one completion, writes up to `most` completions to the array, and sets *count to the number
+ * written. Pass sizeof(oar_completion) as completion_size. Only one thread at a time may call this function on a given
+ * queue. Returns OAR_ERR_CLOSED once the queue has been closed and drained. */
 OAR_API oar_status oar_queue_next(oar_queue *queue, int64_t timeout, oar_completion *completions, size_t completion_size,
                                   size_t most, size_t *count);
 
-/* Since ABI 1.2. Returns a file descriptor for poll, epoll and event loops: it is readable while oar_queue_next would return
- * at once. It belongs to the queue: do not read, write or close it, and stop watching it before oar_queue_free. */
+/* Since ABI 1.2. Returns a file descriptor for use with poll, epoll or an event loop. The descriptor is readable
+ * whenever oar_queue_next would not block. The queue owns the descriptor: do not read, write or close it, and stop
+ * watching it before you call oar_queue_free. */
 OAR_API oar_status oar_queue_fd(oar_queue *queue, int *fd);
 
-/* Makes oar_queue_next return OAR_ERR_CLOSED when all calls of the queue have completed and were taken. */
+/* Closes the queue to new calls. Once all pending calls have completed and their completions have been retrieved,
+ * oar_queue_next returns OAR_ERR_CLOSED. */
 OAR_API oar_status oar_queue_close(oar_queue *queue);
 
-/* Releases the queue. No thread may still read completions of it. Later completions are dropped. NULL is allowed. */
+/* Releases the queue. Make sure that no thread is still using completions taken from it. Completions that arrive later
+ * are dropped. NULL is allowed. */
 OAR_API oar_status oar_queue_free(oar_queue *queue);
 
 /* ---- Work (pull) ------------------------------------------------------------------------------------------------- */
 
-/* With OAR_SERVER_PULL, threads of the program execute the state machine: they fetch a piece of work, do it, and
- * report it with oar_work_done. Work arrives in the same order as callbacks would: one piece of work at a time, but
- * snapshots are written and released at the same time as other work. Use a second thread for writing and releasing
- * snapshots, or commands wait while a snapshot is written.
+/* In pull mode (OAR_SERVER_PULL), application threads run the state machine instead of receiving callbacks. A thread
+ * fetches a work item with oar_work_next, performs it, and completes it with oar_work_done. Items arrive one at a time,
+ * in the order in which the callbacks would be called, except that snapshots are written and released concurrently with
+ * other work. Use a second thread to write and release snapshots; otherwise commands are blocked while a snapshot is
+ * written.
  *
- * All threads together must fetch every kind that the flags below enable. Otherwise the server waits forever. */
-#define OAR_WORK_APPLY 1u             /* entries, entry_count: execute; done with the results, see oar_work_done */
-#define OAR_WORK_QUERY 2u             /* data: the query; done with the answer */
-#define OAR_WORK_SNAPSHOT_PREPARE 4u  /* capture; the capture is named by this work's id from then on */
-#define OAR_WORK_SNAPSHOT_WRITE 8u    /* snapshot, writer: write that capture */
-#define OAR_WORK_SNAPSHOT_RELEASE 16u /* snapshot: forget that capture */
-#define OAR_WORK_RESTORE 32u          /* reader: replace the state */
-#define OAR_WORK_STATE_HASH 64u       /* done with 8 bytes: a number in the machine's byte order */
-#define OAR_WORK_NEXT_DUE 128u        /* done with the time of the next timer in 8 bytes, or with no bytes */
-#define OAR_WORK_EXPIRE 256u          /* index, time: execute what is due at that time */
-#define OAR_WORK_LOAD 512u            /* done with the stored index and records, see oar_work_done */
-#define OAR_WORK_COMMIT 1024u         /* index, flags (OAR_COMMIT_ALL), records, record_count: store them with the state */
+ * Every kind of work that your OAR_PULL_ flags enable must be fetched by at least one thread, or the server waits
+ * forever.
+ *
+ * In the comments below, names in backquotes are oar_work fields, and "return" means pass as data to oar_work_done. */
+#define OAR_WORK_APPLY 1u             /* execute `entries`; return their results (see oar_work_done) */
+#define OAR_WORK_QUERY 2u             /* run the query in `data`; return the answer */
+#define OAR_WORK_SNAPSHOT_PREPARE 4u  /* capture the state; later items refer to this snapshot by this item's `id` */
+#define OAR_WORK_SNAPSHOT_WRITE 8u    /* write the captured state identified by `snapshot` to `writer` */
+#define OAR_WORK_SNAPSHOT_RELEASE 16u /* release the captured state identified by `snapshot` */
+#define OAR_WORK_RESTORE 32u          /* replace the state with the snapshot read from `reader` */
+#define OAR_WORK_STATE_HASH 64u       /* return the state hash as a 64-bit integer in native byte order */
+#define OAR_WORK_NEXT_DUE 128u        /* return the next timer's due time (8 bytes), or no data if there is no timer */
+#define OAR_WORK_EXPIRE 256u          /* run the timers that are due at `time`, as log entry `index` */
+#define OAR_WORK_LOAD 512u            /* return the stored index and records (see oar_work_done) */
+#define OAR_WORK_COMMIT 1024u         /* store `index` and `records` with the state; check `flags` for OAR_COMMIT_ALL */
 #define OAR_WORK_ALL 2047u
-#define OAR_WORK_CLOSED 0x80000000u   /* there is no more work; do not report it */
+#define OAR_WORK_CLOSED 0x80000000u   /* there is no more work; do not call oar_work_done for this item */
 
 #define OAR_PULL_CONCURRENT_QUERIES 1u /* several threads may fetch queries, at the same time as other work */
-#define OAR_PULL_NO_SNAPSHOTS 2u       /* the machine has no snapshots */
-#define OAR_PULL_STATE_HASH 4u         /* the machine has a state hash */
-#define OAR_PULL_SCHEDULED 8u          /* the machine has timers: NEXT_DUE, EXPIRE */
-#define OAR_PULL_DURABLE 16u           /* the machine has its own storage: LOAD, COMMIT */
-#define OAR_PULL_RESULTS_REPEAT 32u    /* the opposite of OAR_MACHINE_RESULTS_VARY: another result stops the replica */
+#define OAR_PULL_NO_SNAPSHOTS 2u       /* the state machine does not support snapshots */
+#define OAR_PULL_STATE_HASH 4u         /* the state machine provides a state hash; enables STATE_HASH work */
+#define OAR_PULL_SCHEDULED 8u          /* the state machine uses timers; enables NEXT_DUE and EXPIRE work */
+#define OAR_PULL_DURABLE 16u           /* the state machine persists its own state; enables LOAD and COMMIT work */
+#define OAR_PULL_RESULTS_REPEAT 32u    /* stop the replica if a command returns a different result when replayed after a
+                                        * restart (the opposite of OAR_MACHINE_RESULTS_VARY) */
 
-/* A piece of work. Comments name the kinds that use each field. */
+/* A work item. Each field's comment begins with the OAR_WORK_ kinds that use the field. */
 typedef struct oar_work {
     uint32_t struct_size;
     uint32_t kind;             /* one OAR_WORK_ bit */
-    uint64_t id;               /* names the work in oar_work_done */
+    uint64_t id;               /* identifies this item; pass it to oar_work_done */
     uint64_t group;
-    const oar_entry *entries;  /* APPLY: the entries, followed in memory by their commands, in order and without gaps */
+    const oar_entry *entries;  /* APPLY: the entries; their commands follow the array contiguously, in order */
     size_t entry_count;
-    const void *data;          /* QUERY: the query. APPLY: the piece of memory, which begins with the entries */
+    const void *data;          /* QUERY: the query. APPLY: the buffer that holds the entries and then their commands */
     size_t data_len;
-    uint64_t snapshot;         /* SNAPSHOT_WRITE, SNAPSHOT_RELEASE */
-    oar_writer *writer;        /* SNAPSHOT_WRITE: until it is done */
-    oar_reader *reader;        /* RESTORE: until it is done */
-    uint64_t index;            /* EXPIRE: the clock entry's. COMMIT: what LOAD is to return */
+    uint64_t snapshot;         /* SNAPSHOT_WRITE, SNAPSHOT_RELEASE: id of the item that captured the snapshot */
+    oar_writer *writer;        /* SNAPSHOT_WRITE: the output stream, valid until oar_work_done */
+    oar_reader *reader;        /* RESTORE: the input stream, valid until oar_work_done */
+    uint64_t index;            /* EXPIRE: index of the entry that advanced cluster time.
+                                * COMMIT: the index to store, which a later LOAD must return */
     int64_t time;              /* EXPIRE: cluster time */
-    const oar_record *records; /* COMMIT. This member and the next ones are from ABI 1.2 */
+    const oar_record *records; /* COMMIT: the records to store. This and the following fields require ABI 1.2 */
     size_t record_count;
-    uint32_t flags;            /* COMMIT */
+    uint32_t flags;            /* COMMIT: OAR_COMMIT_ALL or 0 */
     uint32_t reserved;
 } oar_work;
 
-/* Waits for the next piece of work of one of the `kinds`. It is valid until you report it with oar_work_done. Until
- * then, the rules for callbacks apply to this thread. Threads may call it before oar_server_start. OAR_ERR_TIMEOUT:
- * there is none. After oar_server_close, it returns the remaining OAR_WORK_SNAPSHOT_RELEASE, and then
- * OAR_WORK_CLOSED. */
+/* Waits for the next work item that matches `kinds`, a mask of OAR_WORK_ bits. The item is valid until you complete it
+ * with oar_work_done. Until then, this thread is subject to the same restrictions as a callback. Returns
+ * OAR_ERR_TIMEOUT if no item arrives in time.
+ *
+ * You may call this function before oar_server_start. After oar_server_close, it returns any remaining
+ * OAR_WORK_SNAPSHOT_RELEASE items, followed by OAR_WORK_CLOSED. */
 OAR_API oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oar_work *work);
 
-/* Reports a piece of work, once, on the thread that fetched it. With OAR_OK, data is what the kind requires:
- * - OAR_WORK_APPLY: the lengths of all results as 32-bit numbers, followed by all results.
- * - OAR_WORK_LOAD: the stored index as a 64-bit number. Then, for each record, the lengths of its key and its value as
- *   32-bit numbers, the key and the value.
- * Numbers are in the machine's byte order. With another status, data is the text of the failure. The effect is the same
- * as if the corresponding callback had failed.
+/* Completes a work item. Call it once, on the thread that fetched the item. If `status` is OAR_OK, `data` contains the
+ * output that the item's kind requires. Two kinds have structured output, with integers in native byte order:
+ *   - OAR_WORK_APPLY: the lengths of all results as 32-bit integers, followed by the concatenated results.
+ *   - OAR_WORK_LOAD: the stored index as a 64-bit integer, followed by the records. Each record consists of a 32-bit
+ *     key length, a 32-bit value length, the key and the value.
  *
- * OAR_ERR_ARGUMENT: data is invalid, and you must report the work again. OAR_ERR_ORDER: this thread has not fetched
- * such work. */
+ * For any other `status`, `data` is the error message, and the effect is the same as if the corresponding callback had
+ * failed.
+ *
+ * Returns OAR_ERR_ARGUMENT if `data` is invalid; you must then call this function again for the same item. Returns
+ * OAR_ERR_ORDER if this thread has no unfinished item with this id. */
 OAR_API oar_status oar_work_done(oar_server *server, uint64_t id, oar_status status, const void *data, size_t data_len);
 
-/* Ends all work of the server as if it were closed. Use it when the program exits, and its threads do not run any
- * more. */
+/* Abandons all of the server's work items, as if the server had been closed. Use it when the program is exiting and its
+ * worker threads are no longer running. */
 OAR_API oar_status oar_work_abandon(oar_server *server);
 
 /* ---- Members and leadership -------------------------------------------------------------------------------------- */
 
-/* A change of one member. Several changes in one oar_order are made together, or none of them. A new voter receives
- * the log first, and votes when it has caught up. The change continues if the leader fails. */
+/* A change to one member. The changes in one oar_order are atomic: either all of them take effect or none does. A new
+ * voter first receives the log, and starts voting once it has caught up. A change in progress survives a leader
+ * failure. */
 typedef struct oar_change {
-    uint32_t struct_size;      /* the same in all changes of an array */
-    uint32_t kind;             /* OAR_CHANGE_ */
-    uint64_t id;               /* of the server */
+    uint32_t struct_size;      /* must be the same for every element of an array */
+    uint32_t kind;             /* an OAR_CHANGE_ value */
+    uint64_t id;               /* id of the server to add, change or remove */
     unsigned char store[16];   /* ADD_VOTER, ADD_LEARNER, REPLACE: the store's id (oar_server_identity) */
-    const char *address;       /* ADD_VOTER, ADD_LEARNER, ADDRESS: its address for other servers; REPLACE: the same,
-                                * or NULL if it does not change */
+    const char *address;       /* ADD_VOTER, ADD_LEARNER, ADDRESS, REPLACE: the address at which other servers reach
+                                * this server. For REPLACE, NULL keeps the current address */
 } oar_change;
 
 #define OAR_CHANGE_ADD_VOTER 1u   /* add a server as a voter, or make a learner a voter */
-#define OAR_CHANGE_ADD_LEARNER 2u /* add a server that receives the log and does not vote */
+#define OAR_CHANGE_ADD_LEARNER 2u /* add a server that receives the log but does not vote */
 #define OAR_CHANGE_PROMOTE 3u     /* make a learner a voter */
 #define OAR_CHANGE_DEMOTE 4u      /* make a voter a learner */
 #define OAR_CHANGE_REMOVE 5u
 #define OAR_CHANGE_REPLACE 6u     /* replace the store of a server that has lost its disk */
-#define OAR_CHANGE_ADDRESS 7u     /* record a new address of a member */
+#define OAR_CHANGE_ADDRESS 7u     /* change a member's address */
 
-/* A request to change or show members, or to change the leader. Comments name the kinds that use each field. Functions
- * that wait set the kind themselves. */
+/* An admin request, which changes or lists the members, or moves leadership. Each field's comment begins with the
+ * OAR_ORDER_ kinds that use the field. */
 typedef struct oar_order {
     uint32_t struct_size;
-    uint32_t kind;              /* OAR_ORDER_; 0 with a function that has a kind */
+    uint32_t kind;              /* an OAR_ORDER_ value; may be 0 for blocking functions, which imply the kind */
     uint64_t group;
-    const oar_change *changes;  /* CHANGE, PLAN; NULL with OAR_ORDER_CANCEL. Read before the function returns */
+    const oar_change *changes;  /* CHANGE, PLAN: the changes, which are copied; NULL if OAR_ORDER_CANCEL is set */
     size_t change_count;        /* at most 256 */
-    uint64_t from;              /* CHANGE, PLAN: fail with OAR_ERR_CHANGE_MOVED unless this is the index of the current
-                                 * membership; OAR_FROM_BIRTH: the initial one; 0: any */
-    uint64_t to;                /* TRANSFER: the id of the new leader; 0: the best other voter */
+    uint64_t from;              /* CHANGE, PLAN: expected index of the current membership; on a mismatch, the request
+                                 * fails with OAR_ERR_CHANGE_MOVED. Use OAR_FROM_BIRTH to expect the initial membership,
+                                 * or 0 to skip the check */
+    uint64_t to;                /* TRANSFER: id of the new leader, or 0 to let the leader choose the best voter */
     uint32_t flags;             /* CHANGE, PLAN: OAR_ORDER_FORCED, or OAR_ORDER_CANCEL */
-    uint32_t reserved;          /* 0 */
+    uint32_t reserved;          /* must be 0 */
     int64_t timeout;            /* as in oar_propose_options */
 } oar_order;
 
-#define OAR_ORDER_CHANGE 1u    /* the answer is a membership */
-#define OAR_ORDER_PLAN 2u      /* the answer is a plan */
-#define OAR_ORDER_MEMBERS 3u   /* the answer is a membership */
-#define OAR_ORDER_TRANSFER 4u  /* the answer is empty */
-#define OAR_ORDER_STEP_DOWN 5u /* the answer is empty */
+#define OAR_ORDER_CHANGE 1u    /* change the members; the result is the new membership */
+#define OAR_ORDER_PLAN 2u      /* dry run of a change; the result is a plan */
+#define OAR_ORDER_MEMBERS 3u   /* list the members; the result is the committed membership */
+#define OAR_ORDER_TRANSFER 4u  /* transfer leadership; the result is empty */
+#define OAR_ORDER_STEP_DOWN 5u /* make the leader step down; the result is empty */
 
-/* For oar_order.from: the initial membership of the group. Its index is 0, but 0 in `from` means any membership. */
+/* Value of oar_order.from that stands for the group's initial membership. That membership's actual index, 0, cannot be
+ * used, because 0 in `from` disables the check. */
 #define OAR_FROM_BIRTH 1u
 
 #define OAR_ORDER_FORCED 1u /* make the change even if the group could lose its majority */
-#define OAR_ORDER_CANCEL 2u /* cancel the current change while new servers catch up; without changes */
+#define OAR_ORDER_CANCEL 2u /* cancel a change whose new servers are still catching up; change_count must be 0 */
 
-/* Changes the members, and waits until the new membership is committed. Read *result with oar_membership_read. Only
- * the leader accepts it: OAR_ERR_NOT_LEADER. You may repeat the call with the same changes.
- *
- *   OAR_ERR_UNKNOWN               the change may have begun; if so, it continues; repeat the call
- *   OAR_ERR_CHANGE_GIVEN_UP       a new server did not catch up; the group has its old members
- *   OAR_ERR_CHANGE_IMPOSSIBLE, _OPEN, _MOVED, _UNSAFE, OAR_ERR_BUSY
- *                                 nothing was changed; after OAR_ERR_BUSY, try again soon */
+/* Changes the membership, and waits until the new membership is committed. Decode *result with oar_membership_read. It
+ * is safe to repeat the call with the same changes. Errors:
+ *   - OAR_ERR_NOT_LEADER: this server is not the leader.
+ *   - OAR_ERR_UNKNOWN: the change may have started, in which case it continues. Repeat the call.
+ *   - OAR_ERR_CHANGE_GIVEN_UP: a new server did not catch up, so the group keeps its old members.
+ *   - OAR_ERR_CHANGE_IMPOSSIBLE, OAR_ERR_CHANGE_OPEN, OAR_ERR_CHANGE_MOVED, OAR_ERR_CHANGE_UNSAFE: the request was
+ *     rejected, and nothing was changed.
+ *   - OAR_ERR_BUSY: nothing was changed. Try again shortly. */
 OAR_API oar_status oar_change_membership(oar_server *server, const oar_order *order, int64_t timeout, void **result,
                                          size_t *result_len);
 
-/* Returns what oar_change_membership would do with this request now, without changing anything. Read *result with
- * oar_plan_read. If the leader would refuse the change, the plan says why. */
+/* Performs a dry run of oar_change_membership: returns a plan that describes what the request would do now, without
+ * changing anything. Decode *result with oar_plan_read. If the leader would reject the change, the plan gives the
+ * reason. */
 OAR_API oar_status oar_plan_membership(oar_server *server, const oar_order *order, int64_t timeout, void **result,
                                        size_t *result_len);
 
-/* Returns the committed membership as of some moment after the call began. Read *result with oar_membership_read. */
+/* Returns the committed membership, using a linearizable read. Decode *result with oar_membership_read. */
 OAR_API oar_status oar_members(oar_server *server, uint64_t group, int64_t timeout, void **result, size_t *result_len);
 
-/* Transfers leadership from this server to the voter `to`, or to the best other voter if `to` is 0, and waits until
- * this server has stepped down. If `to` is already leader, it does nothing. Proposals wait meanwhile, and are not
- * lost. After OAR_ERR_TRANSFER_FAILED, _TARGET and _OPEN, this server is still leader. */
+/* Transfers leadership from this server to the voter `to`, and waits until this server has stepped down. If `to` is 0,
+ * the leader chooses the best successor. If `to` is already the leader, the call does nothing. Proposals made during
+ * the transfer are delayed, not lost. If the call fails with OAR_ERR_TRANSFER_FAILED, OAR_ERR_TRANSFER_TARGET or
+ * OAR_ERR_TRANSFER_OPEN, this server is still the leader. */
 OAR_API oar_status oar_transfer_leadership(oar_server *server, uint64_t group, uint64_t to, int64_t timeout);
 
 /* Makes this server step down as leader, even if no other server can take over. */
 OAR_API oar_status oar_step_down(oar_server *server, uint64_t group, int64_t timeout);
 
-/* Asynchronous forms of these requests. They work like those for proposals. Cancelling the call does not undo a change
- * that has begun. */
+/* Submit an admin request asynchronously. These functions work like oar_propose_async, oar_propose_queued and
+ * oar_propose_start. Cancelling the call does not undo a change that has already started. */
 OAR_API oar_status oar_order_async(oar_server *server, const oar_order *order, oar_completion_callback callback, void *user_data);
 OAR_API oar_status oar_order_queued(oar_server *server, const oar_order *order, oar_queue *queue, uint64_t tag);
 OAR_API oar_status oar_order_start(oar_server *server, const oar_order *order, oar_call **call);
 
-/* Memberships and plans are returned as bytes. Read them with the functions below, which never wait and are allowed in
- * callbacks. OAR_ERR_MALFORMED: the bytes are invalid. OAR_ERR_NOT_FOUND: there is no member with this number. Strings
- * point into the bytes, and are valid as long as the bytes are. */
+/* Memberships and plans are returned as encoded buffers. Decode them with the functions below, which never block and
+ * may be called from callbacks. The functions return OAR_ERR_MALFORMED if the buffer is invalid, or OAR_ERR_NOT_FOUND
+ * if `number`, a zero-based position, is out of range. Returned strings point into the buffer, and are valid as long as
+ * the buffer is. */
 typedef struct oar_membership {
     uint32_t struct_size;
     uint32_t flags;     /* OAR_MEMBERSHIP_ bits */
-    uint64_t index;     /* its log entry, for oar_order.from; 0 for the initial membership, and in the stages of a plan */
-    uint32_t members;   /* how many there are for oar_member_read */
-    uint32_t voters;    /* of them */
+    uint64_t index;     /* log index, for use in oar_order.from; 0 for the initial membership and for plan stages */
+    uint32_t members;   /* number of members; read each with oar_member_read */
+    uint32_t voters;    /* number of members that are voters */
     uint32_t learners;
     uint32_t reserved;
 } oar_membership;
 
 #define OAR_MEMBERSHIP_CHANGING 1u /* a change is in progress */
-#define OAR_MEMBERSHIP_JOINT 2u    /* a majority of the voters and a majority of the outgoing voters must agree */
+#define OAR_MEMBERSHIP_JOINT 2u    /* joint consensus: decisions need majorities of both the new and old voters */
 
 typedef struct oar_member {
     uint32_t struct_size;
     uint32_t roles;            /* OAR_MEMBER_ bits */
     uint64_t id;
     unsigned char store[16];
-    const char *address;       /* valid as long as the bytes */
+    const char *address;       /* points into the result buffer */
 } oar_member;
 
 #define OAR_MEMBER_VOTER 1u
-#define OAR_MEMBER_OUTGOING 2u        /* votes until the current change has ended */
+#define OAR_MEMBER_OUTGOING 2u        /* an old voter, which votes until the current change completes */
 #define OAR_MEMBER_LEARNER 4u
-#define OAR_MEMBER_WANTED_VOTER 8u    /* votes when the current change has ended */
-#define OAR_MEMBER_WANTED_LEARNER 16u /* is a learner when it has ended */
+#define OAR_MEMBER_WANTED_VOTER 8u    /* will be a voter when the current change completes */
+#define OAR_MEMBER_WANTED_LEARNER 16u /* will be a learner when the current change completes */
 
 OAR_API oar_status oar_membership_read(const void *result, size_t result_len, oar_membership *membership);
 OAR_API oar_status oar_member_read(const void *result, size_t result_len, uint32_t number, oar_member *member);
 
 typedef struct oar_plan {
     uint32_t struct_size;
-    oar_status refused;        /* why the leader would refuse the change now; OAR_OK: it would not */
-    const char *refused_text;  /* empty with OAR_OK */
-    uint32_t committed;        /* 1: the current membership is committed */
-    uint32_t stages;           /* the number of steps of the change; 0: it is already made */
-    uint32_t members;          /* how many there are for oar_plan_member_read, in any of the memberships */
-    int32_t before;            /* how many more reachable voters may fail now without a loss of the majority; */
-    int32_t during;            /* during the change, in its most critical step; */
-    int32_t after;             /* and after it. Negative: how many are missing for a majority */
+    oar_status refused;        /* error with which the leader would reject the change now, or OAR_OK */
+    const char *refused_text;  /* message for that error; empty if `refused` is OAR_OK */
+    uint32_t committed;        /* 1 if the current membership is committed */
+    uint32_t stages;           /* number of steps in the change; 0 if the change is already in effect */
+    uint32_t members;          /* number of members across all stages; read each with oar_plan_member_read */
+    int32_t before;            /* current fault tolerance: how many more reachable voters can fail without losing the
+                                * majority. A value of -n means that the group is n voters short of a majority */
+    int32_t during;            /* fault tolerance at the weakest stage of the change */
+    int32_t after;             /* fault tolerance after the change */
 } oar_plan;
 
 typedef struct oar_plan_member {
@@ -932,21 +1001,21 @@ typedef struct oar_plan_member {
     uint64_t id;
     unsigned char store[16];
     const char *address;
-    int64_t silent;            /* nanoseconds since its last answer; negative: none yet */
-    uint64_t behind;           /* entries that it does not have yet; 0 if that is not known */
+    int64_t silent;            /* nanoseconds since the member last responded to the leader; negative if it never has */
+    uint64_t behind;           /* number of log entries that the member lacks, or 0 if unknown */
 } oar_plan_member;
 
 #define OAR_PLAN_VOTES 1u
 #define OAR_PLAN_LEARNS 2u
 #define OAR_PLAN_WILL_VOTE 4u
 #define OAR_PLAN_WILL_LEARN 8u
-#define OAR_PLAN_HEARD 16u /* has answered within the last election timeout */
+#define OAR_PLAN_HEARD 16u /* the member is reachable: it responded within the last election timeout */
 
 OAR_API oar_status oar_plan_read(const void *result, size_t result_len, oar_plan *plan);
 OAR_API oar_status oar_plan_member_read(const void *result, size_t result_len, uint32_t number, oar_plan_member *member);
 
-/* Returns one membership of a plan, for oar_membership_read. Number 0 is the current one, and 1 to `stages` are the
- * steps of the change. *stage points into the bytes of the plan. */
+/* Returns the membership at one stage of a plan; decode it with oar_membership_read. Stage 0 is the current membership,
+ * and stages 1 to oar_plan.stages are the steps of the change. *stage points into the plan's buffer. */
 OAR_API oar_status oar_plan_stage(const void *result, size_t result_len, uint32_t number, const void **stage, size_t *stage_len);
 
 /* ---- Client ------------------------------------------------------------------------------------------------------ */
@@ -954,36 +1023,41 @@ OAR_API oar_status oar_plan_stage(const void *result, size_t result_len, uint32_
 typedef struct oar_client_options {
     uint32_t struct_size;
     uint32_t flags;                  /* OAR_CLIENT_ bits */
-    const char *servers;             /* addresses, separated by commas; NULL: those in the configuration */
+    const char *servers;             /* comma-separated server addresses, or NULL to use the configuration's
+                                      * addresses */
     uint64_t group;
-    uint32_t outstanding_max;        /* unanswered calls; further ones wait. 1024, in a session 256 */
-    uint32_t reserved;               /* 0 */
-    uint64_t outstanding_bytes_max;  /* bytes of unanswered proposals: 12 MiB */
-    uint64_t response_bytes_max;     /* the longest answer: 4 MiB */
-    int64_t dial_timeout;            /* time limit for connecting, with the first answer: 3 s */
-    int64_t silence_max;             /* how long a server may leave calls unanswered: 3 s */
-    int64_t backoff_min;             /* the first pause after all servers have failed: 10 ms */
-    int64_t backoff_max;             /* the longest pause: 250 ms */
-    int64_t close_timeout;           /* time limit of oar_client_close: 1 s */
-    /* Since ABI 1.2. The maximum memory for unfinished _async, _queued and _start calls; default 256 MiB. Above the
-     * limit, these functions return OAR_ERR_BUSY. Functions that wait for the result wait longer. */
+    uint32_t outstanding_max;        /* maximum number of pending queries and, separately, of pending proposals; further
+                                      * calls wait. Default: 1024. A session allows 256 proposals */
+    uint32_t reserved;               /* must be 0 */
+    uint64_t outstanding_bytes_max;  /* maximum total size of pending proposals. Default: 12 MiB */
+    uint64_t response_bytes_max;     /* maximum size of a response. Default: 4 MiB */
+    int64_t dial_timeout;            /* time limit for connecting and receiving the first response. Default: 3 s */
+    int64_t silence_max;             /* how long a server may be unresponsive before the client closes the connection.
+                                      * Default: 3 s */
+    int64_t backoff_min;             /* initial retry delay after all servers have failed. Default: 10 ms */
+    int64_t backoff_max;             /* maximum retry delay. Default: 250 ms */
+    int64_t close_timeout;           /* time limit for oar_client_close. Default: 1 s */
+    /* Since ABI 1.2. Maximum memory used by pending _async, _queued and _start calls. Default: 256 MiB. At the limit,
+     * these functions return OAR_ERR_BUSY. Blocking functions are not subject to the limit; they simply wait. */
     uint64_t waiting_bytes_max;
 } oar_client_options;
 
-#define OAR_CLIENT_SESSIONLESS 1u /* no session: a lost connection leaves proposals unknown */
-#define OAR_CLIENT_READ_ANY 2u    /* send queries to any server, not to the leader */
+#define OAR_CLIENT_SESSIONLESS 1u /* do not use a session; if the connection is lost, the outcome of pending proposals
+                                   * is unknown */
+#define OAR_CLIENT_READ_ANY 2u    /* send queries to any server, not only to the leader */
 
-/* Opens a client of the cluster in config, or of the addresses in options. One of the two may be NULL. The client
- * connects with the first call.
+/* Opens a client for the cluster described by config, or for the addresses in options->servers. Either config or
+ * options may be NULL, but not both. The client connects on first use.
  *
- * With TLS, a client needs its own certificate: set "tls.certificate" and "tls.key" with oar_config_set, or load a
- * file that names them. Renewed files are used from the next connection on. */
+ * If the cluster uses TLS, the client needs its own certificate: set "tls.certificate" and "tls.key" with
+ * oar_config_set or in the configuration file. If you renew the certificate and key files, new connections use them
+ * automatically. */
 OAR_API oar_status oar_client_open(oar_config *config, const oar_client_options *options, oar_client **client);
 
-/* Like the functions for a server, but these find the leader, and retry until the timeout. Then the status is
- * OAR_ERR_UNKNOWN or OAR_ERR_NOT_SENT, with cause OAR_ERR_TIMEOUT. Proposals are part of the client's own session,
- * and are executed at most once. options may be NULL. A client uses only the options timeout, consistency, max_age and
- * min_index. */
+/* Like oar_propose, oar_query and their variants, but these functions find the leader and retry until the timeout
+ * expires. On timeout, the status is OAR_ERR_UNKNOWN or OAR_ERR_NOT_SENT, with cause OAR_ERR_TIMEOUT. Proposals use a
+ * session that the client manages, so each is executed at most once. options may be NULL. A client uses only the fields
+ * timeout, consistency, max_age and min_index. */
 OAR_API oar_status oar_client_propose(oar_client *client, const oar_propose_options *options, const void *command,
                                       size_t command_len, int64_t timeout, void **result, size_t *result_len);
 OAR_API oar_status oar_client_query(oar_client *client, const oar_query_options *options, const void *query,
@@ -998,9 +1072,10 @@ OAR_API oar_status oar_client_propose_queued(oar_client *client, const oar_propo
 OAR_API oar_status oar_client_query_queued(oar_client *client, const oar_query_options *options, const void *query,
                                            size_t query_len, oar_queue *queue, uint64_t tag);
 
-/* Since ABI 1.2. Submits `count` commands or queries at once, which costs far less than separate calls. They are
- * contiguous in memory, with their lengths in `lengths`, and have the tags `tag`, `tag` + 1 and so on. After OAR_OK,
- * each has exactly one completion, even if the client refuses it (OAR_ERR_BUSY). After an error, none was begun. */
+/* Since ABI 1.2. Submits `count` commands or queries at once, which is much cheaper than separate calls. Pass them
+ * concatenated in one buffer, with their lengths in `lengths`. Their completions are tagged `tag`, `tag` + 1 and so on.
+ * If the function returns OAR_OK, every item produces exactly one completion, even an item that the client rejects with
+ * OAR_ERR_BUSY. If the function fails, nothing was submitted. */
 OAR_API oar_status oar_client_propose_batch(oar_client *client, const oar_propose_options *options, const void *commands,
                                             const size_t *lengths, size_t count, oar_queue *queue, uint64_t tag);
 OAR_API oar_status oar_client_query_batch(oar_client *client, const oar_query_options *options, const void *queries,
@@ -1011,14 +1086,14 @@ OAR_API oar_status oar_client_propose_start(oar_client *client, const oar_propos
 OAR_API oar_status oar_client_query_start(oar_client *client, const oar_query_options *options, const void *query,
                                           size_t query_len, oar_call **call);
 
-/* Returns the highest log index reflected in any answer to this client, or 0. Later queries of this client with
- * OAR_BOUNDED include at least as much, on any server. Pass it as min_index to a query of another client for the
- * same effect. */
+/* Returns the highest log index reflected in any response to this client, or 0 if there is none. This client's later
+ * OAR_BOUNDED queries reflect at least that index, whichever server answers them. To give a different client the same
+ * guarantee, pass the index as min_index in its queries. */
 OAR_API oar_status oar_client_seen(oar_client *client, uint64_t *index);
 
-/* Like the functions for a server, but these find the leader, and retry if that is safe. A step-down and a transfer
- * without a named server are not repeated. If an earlier attempt may have changed something, the status is
- * OAR_ERR_UNKNOWN, and the cause is that of the last attempt. The group in an order must be 0. */
+/* Like the admin functions for a server, but these functions find the leader and retry when it is safe. A step-down, or
+ * a leadership transfer with no explicit target, is not retried. If an earlier attempt may have taken effect, the
+ * status is OAR_ERR_UNKNOWN, and the cause is the error from the last attempt. oar_order.group must be 0. */
 OAR_API oar_status oar_client_change_membership(oar_client *client, const oar_order *order, int64_t timeout, void **result,
                                                 size_t *result_len);
 OAR_API oar_status oar_client_plan_membership(oar_client *client, const oar_order *order, int64_t timeout, void **result,
@@ -1031,29 +1106,33 @@ OAR_API oar_status oar_client_order_async(oar_client *client, const oar_order *o
 OAR_API oar_status oar_client_order_queued(oar_client *client, const oar_order *order, oar_queue *queue, uint64_t tag);
 OAR_API oar_status oar_client_order_start(oar_client *client, const oar_order *order, oar_call **call);
 
-/* Returns the state of the server that the client is connected to, and the members of the group, as JSON. */
+/* These functions return JSON: the status of the server that the client is connected to, and the group's members,
+ * respectively. */
 OAR_API oar_status oar_client_status_json(oar_client *client, int64_t timeout, char **json);
 OAR_API oar_status oar_client_members_json(oar_client *client, int64_t timeout, char **json);
 
-/* Writes a backup of the cluster to a file, with every write that was acknowledged before the call. The file
- * appears when it is complete and durable. It replaces an existing file. The cluster continues to serve. */
+/* Writes a backup of the cluster to a file. The backup includes every write that was acknowledged before the call. The
+ * file appears at `path` only once it is complete and durable, and replaces any existing file. The cluster keeps
+ * serving requests during the backup. */
 OAR_API oar_status oar_client_backup(oar_client *client, const char *path, int64_t timeout);
 
 typedef struct oar_backup_options {
     uint32_t struct_size;
     uint32_t flags;  /* OAR_BACKUP_ bits */
-    uint64_t server; /* the source server; 0: the most up-to-date follower, or the leader if there is none */
+    uint64_t server; /* server to back up; 0 selects the most up-to-date follower, or the leader if there is none */
 } oar_backup_options;
 
-/* Takes the server's older snapshot and the log after it, so that every state in between can be restored. */
+/* Backs up the server's older snapshot and all later log entries, so that you can restore to any point since that
+ * snapshot. */
 #define OAR_BACKUP_HISTORY 1u
 
-/* Since ABI 1.2. Like oar_client_backup. options and info may be NULL. */
+/* Since ABI 1.2. Like oar_client_backup, but takes options and describes the backup in *info. options and info may be
+ * NULL. */
 OAR_API oar_status oar_client_backup_with(oar_client *client, const oar_backup_options *options, const char *path,
                                           int64_t timeout, oar_backup_info *info);
 
-/* Closes the client. Calls end with OAR_ERR_UNKNOWN if they were sent, otherwise with OAR_ERR_CLOSED. If the client
- * is already closed, it does nothing. */
+/* Closes the client. Pending calls fail with OAR_ERR_UNKNOWN if they were already sent, and with OAR_ERR_CLOSED
+ * otherwise. Does nothing if the client is already closed. */
 OAR_API oar_status oar_client_close(oar_client *client);
 
 /* Closes the client if necessary, and releases the handle. NULL is allowed. */
@@ -1061,7 +1140,7 @@ OAR_API oar_status oar_client_free(oar_client *client);
 
 /* ---- Events ------------------------------------------------------------------------------------------------------ */
 
-/* X(name, number, text). The comments of oar_event say which members each event uses. */
+/* All event kinds, as X(name, number, text). See oar_event for the fields that each kind uses. */
 #define OAR_EVENT_LIST(X)                                                                                              \
     X(OAR_EVENT_LOG, 1, "log")                                                                                         \
     X(OAR_EVENT_ROLE, 2, "role")                                                                                       \
@@ -1091,19 +1170,22 @@ enum oar_event_number {
 
 typedef struct oar_event {
     uint32_t struct_size;
-    uint32_t kind;       /* OAR_EVENT_; ignore unknown numbers, which newer versions may add */
+    uint32_t kind;       /* an OAR_EVENT_ value; ignore unknown values, which newer versions may add */
     uint64_t group;
-    uint64_t term;       /* ROLE, LEADER */
-    uint64_t index;      /* MEMBERSHIP, SNAPSHOT, SNAPSHOT_FETCH, COMPACTED, SLOW_APPLY, CHANGE_..., REMOVED: an entry */
-    uint64_t server;     /* ROLE, LEADER: the leader, or 0; SNAPSHOT_FETCH, DROPPED_MESSAGE: the other server;
-                          * CHANGE_GIVEN_UP: the new server that failed, or 0; TRANSFER_ENDED: the chosen leader;
-                          * REMOVED: this server */
-    uint32_t role;       /* ROLE: OAR_ROLE_ */
+    uint64_t term;       /* ROLE, LEADER: the current term */
+    uint64_t index;      /* MEMBERSHIP, SNAPSHOT, SNAPSHOT_FETCH, COMPACTED, SLOW_APPLY, CHANGE_ENDED, CHANGE_GIVEN_UP,
+                          * REMOVED: the log index that the event refers to */
+    uint64_t server;     /* ROLE, LEADER: the leader's id, or 0 if unknown
+                          * SNAPSHOT_FETCH, DROPPED_MESSAGE: the peer's id
+                          * CHANGE_GIVEN_UP: id of the new server that failed to catch up, or 0
+                          * TRANSFER_ENDED: id of the transfer's target
+                          * REMOVED: this server's id */
+    uint32_t role;       /* ROLE: the new role, an OAR_ROLE_ value */
     uint32_t reserved;
-    uint64_t dropped;    /* DROPPED_EVENTS: how many */
-    int64_t elapsed;        /* SLOW_APPLY: the duration; with a text: the duration so far */
-    const char *text;       /* what failed or what to do, or the line of LOG; may be empty. Valid until the next
-                             * oar_events_next of this handle */
+    uint64_t dropped;    /* DROPPED_EVENTS: number of events dropped */
+    int64_t elapsed;        /* SLOW_APPLY: how long apply took or, if `text` is not empty, how long it has run so far */
+    const char *text;       /* an error message, advice or, for LOG, the log line; may be empty. Valid until the next
+                             * oar_events_next call on this handle */
     const char *component;  /* LOG: as in oar_log_record */
     int32_t level;          /* LOG: as in oar_log_record */
     uint32_t reserved2;
@@ -1111,18 +1193,18 @@ typedef struct oar_event {
 
 typedef struct oar_events_options {
     uint32_t struct_size;
-    uint32_t flags;          /* 0 */
-    uint32_t room;           /* how many events can wait: 1024, at least 2 */
-    uint32_t reserved;       /* 0 */
-    const char *log_levels;  /* log lines to send as OAR_EVENT_LOG, as in oar_server_options; NULL: none */
+    uint32_t flags;          /* must be 0 */
+    uint32_t room;           /* capacity of the event queue, at least 2. Default: 1024 */
+    uint32_t reserved;       /* must be 0 */
+    const char *log_levels;  /* log levels to deliver as OAR_EVENT_LOG (see oar_server_options), or NULL for none */
 } oar_events_options;
 
-/* Subscribes to the events of a server, beginning with its start. If too many are waiting, events are dropped, and
- * OAR_EVENT_DROPPED_EVENTS follows with their number. options may be NULL. */
+/* Subscribes to a server's events. To receive all events, subscribe before you start the server. If the event queue is
+ * full, events are dropped, and a later OAR_EVENT_DROPPED_EVENTS event reports how many. options may be NULL. */
 OAR_API oar_status oar_events_open(oar_server *server, const oar_events_options *options, oar_events **events);
 
-/* Waits for the next event. Only one thread at a time may call it for a subscription. OAR_ERR_CLOSED: the server is
- * closed, and all events were taken. */
+/* Waits for the next event. Only one thread at a time may call this function on a given subscription. Returns
+ * OAR_ERR_CLOSED once the server is closed and all events have been retrieved. */
 OAR_API oar_status oar_events_next(oar_events *events, int64_t timeout, oar_event *event);
 
 /* Ends the subscription. NULL is allowed. */
@@ -1130,41 +1212,47 @@ OAR_API oar_status oar_events_free(oar_events *events);
 
 /* ---- Several groups ---------------------------------------------------------------------------------------------- */
 
-/* Since ABI 1.2. Each group has its own state machine, log entries, members and leader. The groups of a server share
- * its store, its syncs, its connections and the settings of its configuration. Callbacks of different groups may run
- * at the same time. If a state machine fails, only its group stops: oar_server_wait_stopped waits for all of them. */
+/* Since ABI 1.2. Options for running an additional Raft group on a server. Each group has its own state machine, log
+ * entries, members and leader. All groups on a server share the store, disk syncs, connections and configuration.
+ * Callbacks for different groups may run concurrently. If a state machine fails, only its group stops;
+ * oar_server_wait_stopped waits until all groups have stopped. */
 typedef struct oar_group_options {
     uint32_t struct_size;
     uint32_t flags;                    /* OAR_OPEN_ bits */
-    const oar_state_machine *machine;  /* it is copied. NULL if the server has OAR_SERVER_PULL: see oar_work.group */
+    const oar_state_machine *machine;  /* the callbacks, which are copied. Must be NULL in pull mode (OAR_SERVER_PULL),
+                                        * where oar_work.group identifies the group */
     void *machine_user_data;
-    uint32_t pull_flags;               /* with OAR_SERVER_PULL: OAR_PULL_ bits */
-    uint32_t reserved;                 /* 0 */
-    /* The ids of the initial voters, which must be members of the configuration. The group begins when all of them have
-     * opened it with the same list. After that, the list is only checked, and may be empty. A server that is not listed
-     * waits until oar_change_membership adds it to this group. */
+    uint32_t pull_flags;               /* OAR_PULL_ bits; requires OAR_SERVER_PULL */
+    uint32_t reserved;                 /* must be 0 */
+    /* The ids of the initial voters, which must all appear in the configuration. The group is bootstrapped once all of
+     * these servers have opened it with the same list. After bootstrap, the list is only checked, and may be empty. A
+     * server that is not listed waits until oar_change_membership adds it to this group. */
     const uint64_t *members;
     size_t member_count;
     uint64_t result_bytes_max;         /* as in oar_server_options */
 } oar_group_options;
 
-/* A store from oar_server_format_joining or oar_server_restore might be the replacement for a lost disk, so it waits to
- * be added even if its server is listed. This flag lets it be an initial voter. Never set it for a group that is older
- * than the store: that can create a second, empty group with the same number. */
+/* Lets a server be an initial voter of a new group even though its store was created by oar_server_format_joining or
+ * oar_server_restore. Such a store might be replacing a lost disk, so by default the server waits to be added even if
+ * it is listed in `members`. Never set this flag for a group that existed before the store was created: doing so can
+ * create a second, empty group with the same id. */
 #define OAR_OPEN_NEW_GROUP 1u
 
-/* Opens a group with a number above OAR_GROUP_DEFAULT. Call it after each oar_server_start. The group runs until the
- * server is closed. After a failure, destroy is not called. OAR_ERR_ORDER: the group is already open. OAR_ERR_CONFIG:
- * the members are invalid, or log.repair is set. OAR_ERR_UNSUPPORTED: the server belongs to an oar_cluster. */
+/* Opens an additional group, whose id must be greater than OAR_GROUP_DEFAULT. Call it after every oar_server_start. The
+ * group runs until the server is closed. If this call fails, the state machine's destroy callback is not called.
+ * Errors:
+ *   - OAR_ERR_ORDER: the group is already open.
+ *   - OAR_ERR_CONFIG: the member list is invalid, or log.repair is set.
+ *   - OAR_ERR_UNSUPPORTED: the server belongs to an oar_cluster. */
 OAR_API oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_group_options *options);
 
-/* Like oar_server_wait_ready, which waits only for OAR_GROUP_DEFAULT. */
+/* Like oar_server_wait_ready, but waits for the given group instead of OAR_GROUP_DEFAULT. */
 OAR_API oar_status oar_server_wait_group_ready(oar_server *server, uint64_t group, int64_t timeout);
 
 /* ---- The log in your database ------------------------------------------------------------------------------------ */
 
-/* The keys from `from` up to, and not including, `to`. Keys are ordered as by memcmp, and a key comes before longer
- * ones that begin with it. This struct never changes, because callbacks receive arrays of it. */
+/* The half-open key range [from, to). Keys are compared with memcmp, and a prefix sorts before any longer key. The
+ * layout of this struct will never change, because it is passed to callbacks in arrays. */
 typedef struct oar_key_range {
     const void *from;
     size_t from_len;
@@ -1172,183 +1260,206 @@ typedef struct oar_key_range {
     size_t to_len;
 } oar_key_range;
 
-/* Since ABI 1.2. A database with ordered keys, such as SQLite, RocksDB or LMDB, in which the library keeps the log.
- * Keys have 1 to 64 bytes. Values are not empty, and may be as large as sizes.block_bytes_max. The library adds
- * checksums, and notices lost writes. Snapshots stay in the data directory.
+/* Since ABI 1.2. Callbacks that store the Raft log in an ordered key-value database, such as SQLite, RocksDB or LMDB.
+ * Keys are 1 to 64 bytes long. Values are never empty, and may be as large as sizes.block_bytes_max. The library adds
+ * checksums and detects lost writes. Snapshots are still stored in the data directory.
  *
- * The callbacks of one open database are called one at a time, on a library thread (not always the same one). They may
- * block. Their arguments are valid until they return. To fail, return oar_fail("what and why"). If the stored data is
- * damaged, call oar_fail and return OAR_ERR_DAMAGED: log.repair then replaces the store. */
+ * For each open database, the callbacks are called one at a time, on a library thread (not always the same one). A
+ * callback may block, and its arguments are valid until it returns. To fail, return oar_fail("what and why"). If the
+ * stored data is damaged, call oar_fail but return OAR_ERR_DAMAGED, so that the server replaces the store if log.repair
+ * is enabled. */
 typedef struct oar_database {
     uint32_t struct_size;
-    uint32_t flags; /* 0 */
+    uint32_t flags; /* must be 0 */
 
-    /* Required. Opens the database of one store, and sets *db for the other callbacks. With OAR_DATABASE_CREATE it must
-     * be empty. Keep its files in `directory`, which exists for this purpose. Or use a table of a larger database,
-     * named after `name`: the id of the store as 32 hexadecimal digits. */
+    /* Required. Opens the database for one store, and sets *db, which is passed to the other callbacks. If `flags`
+     * includes OAR_DATABASE_CREATE, the opened database must be empty. Either keep the database files in `directory`,
+     * which the library provides for this purpose, or use a table in a larger database and derive the table name from
+     * `name`. `name` is the store id as 32 hexadecimal digits. */
     oar_status (*open)(void *user_data, const char *directory, const char *name, uint32_t flags, void **db);
 
-    /* Required. Deletes the keys in the ranges and then stores the records, in one transaction. A record replaces one
-     * with the same key. Return OAR_OK only when this and all earlier transactions survive a power failure. After a
-     * failure all groups of the server stop with cause OAR_ERR_STORAGE, and only close is called. */
+    /* Required. Deletes the keys in the `deleted` ranges and then stores the records, all in one transaction. A record
+     * overwrites any existing record with the same key. Return OAR_OK only once this transaction and all earlier ones
+     * would survive a power failure. If write fails, all groups on the server stop with cause OAR_ERR_STORAGE, and the
+     * only further call on this database is close. */
     oar_status (*write)(void *db, const oar_key_range *deleted, size_t deleted_count, const oar_record *records,
                         size_t record_count);
 
-    /* Required. Returns the first records of a range with oar_records_add, in order: at least one, unless the range has
-     * none. Stop once their values total bytes_wanted bytes. You may stop earlier. */
+    /* Required. Passes the records in `range` to oar_records_add in key order, starting with the first. Stop once their
+     * values total bytes_wanted bytes. You may stop earlier, but must add at least one record unless the range is
+     * empty. */
     oar_status (*read)(void *db, const oar_key_range *range, size_t bytes_wanted, oar_records *records);
 
-    /* Required. Releases db, even if it fails. Called once for each successful open. */
+    /* Required. Closes the database. It must release db even if it returns an error. Called once for each successful
+     * open. */
     oar_status (*close)(void *db);
 
     /* Optional. Releases user_data. Called once, when the configuration and all its servers and clients are freed. */
     void (*destroy)(void *user_data);
 
-    /* Optional, and called only by oar_database_check. crash is called instead of close, and loses what a power
-     * failure would. fail_next_write makes the next write fail at a step that `seed` determines. */
+    /* Optional fault injection, used only by oar_database_check. crash is called instead of close, and must discard any
+     * data that a power failure would lose. fail_next_write makes the next write fail at a step chosen by `seed`. */
     void (*crash)(void *db);
     void (*fail_next_write)(void *db, uint64_t seed);
 } oar_database;
 
 #define OAR_DATABASE_CREATE 1u /* the store is being formatted */
 
-/* Makes all later calls that format, restore or open a server with this configuration use the database. The callbacks
- * are copied. Open a store with a database if and only if it was formatted with one. OAR_ERR_ORDER: the
- * configuration already has a database. After a failure, destroy is not called. */
+/* Stores the log in the given database for every server that is later formatted, restored or opened with this
+ * configuration. The callbacks are copied. A store that was formatted with a database must be opened with one, and a
+ * store formatted without a database must be opened without one.
+ *
+ * Returns OAR_ERR_ORDER if the configuration already has a database. If this call fails, destroy is not called. */
 OAR_API oar_status oar_config_use_database(oar_config *config, const oar_database *database, void *user_data);
 
-/* Runs the conformance suite of logs, with about a hundred new databases and thousands of writes. Their files are in a
- * temporary folder in `directory` (NULL: that of the system). It checks durability only with crash, and atomicity only
- * with fail_next_write. It does not call destroy. OAR_ERR_CHECK_FAILED: oar_last_error() names the broken rule. */
+/* Runs the log conformance suite against your database callbacks. The suite creates about a hundred databases and
+ * performs thousands of writes, in a temporary directory under `directory` (or under the system's temporary directory
+ * if `directory` is NULL). It checks durability only if you provide crash, and atomicity only if you provide
+ * fail_next_write. It does not call destroy. If a check fails, the function returns OAR_ERR_CHECK_FAILED, and
+ * oar_last_error() describes the violated rule. */
 OAR_API oar_status oar_database_check(const oar_database *database, void *user_data, const char *directory);
 
 /* ---- Your own connections ---------------------------------------------------------------------------------------- */
 
-/* Since ABI 1.2. Creates the sockets of servers and clients, for example Unix sockets or connections through a proxy.
- * For anything that is not a socket, pass its bytes through a Unix socket. Addresses keep the form host:port, and you
- * decide what they mean. If the configuration has TLS, it runs over these connections.
+/* Since ABI 1.2. Callbacks that create the sockets for servers and clients, for example to use Unix sockets or connect
+ * through a proxy. To use a transport that is not socket-based, relay its data through a Unix socket. Addresses must
+ * still have the form host:port, but you decide how to interpret them. If TLS is configured, it runs on top of these
+ * connections.
  *
- * The callbacks run on threads of the library, several at the same time. After OAR_OK, *fd belongs to the library. It
- * must be a socket of type SOCK_STREAM in AF_UNIX, AF_INET or AF_INET6. To fail, return oar_fail("what and why"). */
+ * The callbacks run on library threads, possibly concurrently. When a callback returns OAR_OK, the library takes
+ * ownership of *fd, which must be a SOCK_STREAM socket in the AF_UNIX, AF_INET or AF_INET6 family. To fail, return
+ * oar_fail("what and why"). */
 typedef struct oar_network {
     uint32_t struct_size;
-    uint32_t flags; /* 0 */
+    uint32_t flags; /* must be 0 */
 
-    /* Required for servers. Returns a socket on which listen() was called. The library never deletes the file of a Unix
-     * socket. After a failure, oar_server_start returns OAR_ERR_ADDRESS. */
+    /* Required for servers. Sets *fd to a socket on which you have called listen(). The library never deletes Unix
+     * socket files. If this callback fails, oar_server_start returns OAR_ERR_ADDRESS. */
     oar_status (*listen)(void *user_data, const char *address, int *fd);
 
-    /* Required. Returns a connected socket. After a failure the library tries again later. If the callback has to wait,
-     * it must also poll cancel_fd, and fail when cancel_fd is readable: the attempt has timed out, or a close is
-     * waiting for it. Do not read or close cancel_fd. */
+    /* Required. Sets *fd to a connected socket. If this callback fails, the library tries again later. While it blocks,
+     * the callback must also poll cancel_fd, and fail as soon as cancel_fd becomes readable. That happens when the
+     * attempt times out, or when the server or client is closing. Do not read or close cancel_fd. */
     oar_status (*connect)(void *user_data, const char *address, int cancel_fd, int *fd);
 
-    /* Optional. As in oar_database. */
+    /* Optional. Releases user_data, like oar_database.destroy. */
     void (*destroy)(void *user_data);
 } oar_network;
 
-/* Makes all servers and clients that are opened later with this configuration use the network. The callbacks are
- * copied. OAR_ERR_ORDER: the configuration already has a network. After a failure, destroy is not called. */
+/* Uses the given network for every server and client that is later opened with this configuration. The callbacks are
+ * copied. Returns OAR_ERR_ORDER if the configuration already has a network. If this call fails, destroy is not
+ * called. */
 OAR_API oar_status oar_config_use_network(oar_config *config, const oar_network *network, void *user_data);
 
-/* Runs the conformance suite of transports. Its addresses are 127.0.0.1 with ports that are free. It does not call
- * destroy. OAR_ERR_CHECK_FAILED: oar_last_error() names the broken rule. */
+/* Runs the transport conformance suite against your network callbacks, using free ports on 127.0.0.1 as addresses. It
+ * does not call destroy. If a check fails, the function returns OAR_ERR_CHECK_FAILED, and oar_last_error() describes
+ * the violated rule. */
 OAR_API oar_status oar_network_check(const oar_network *network, void *user_data);
 
 /* ---- For tests: a cluster in memory ------------------------------------------------------------------------------ */
 
-/* A cluster in one process, with disks and a network in memory, for the tests of an application. It runs real servers,
- * with threads and in real time, but without ports and files.
+/* An oar_cluster runs a whole cluster in one process, for testing an application. It runs real servers on real threads
+ * and in real time, but keeps the disks and the network in memory, so it needs no ports or files.
  *
- * The servers have the ids 1, 2, 3 and so on. oar_cluster_server returns an ordinary oar_server. You must not open, start,
- * close or free it: OAR_ERR_ORDER. In callbacks, functions of a cluster return OAR_ERR_WOULD_DEADLOCK, except
- * oar_cluster_split, _cut and _heal. */
+ * Server ids are 1, 2, 3 and so on. oar_cluster_server returns an ordinary oar_server, but the cluster owns that
+ * server: trying to start, close or free it returns OAR_ERR_ORDER. Inside a callback, all oar_cluster functions return
+ * OAR_ERR_WOULD_DEADLOCK, except oar_cluster_split, oar_cluster_cut and oar_cluster_heal. */
 
-/* Creates a new, empty state machine: *machine_user_data is the user_data of its callbacks, and destroy releases it.
- * Each call must return a separate one: with a shared state, a test finds no differences. `number` is the id of the
- * starting server. In a check or a simulation, it counts the machines from 1. The factory is called on the thread that
- * called the library. If it fails with oar_fail, that call returns OAR_ERR_STATE_MACHINE, and destroy is not called. */
+/* Creates a new, empty state machine, and sets *machine_user_data to the user_data for its callbacks. The destroy
+ * callback releases it later. Each call must create an independent instance, because a test cannot detect divergence
+ * between instances that share state. In an oar_cluster, `number` is the id of the server being started. In a check or
+ * a simulation, it is an instance counter that starts at 1.
+ *
+ * The factory runs on the thread that called the library. If the factory fails with oar_fail, the library call returns
+ * OAR_ERR_STATE_MACHINE, and destroy is not called. */
 typedef oar_status (*oar_machine_factory)(void *user_data, uint64_t number, void **machine_user_data);
 
 typedef struct oar_cluster_options {
     uint32_t struct_size;
     uint32_t flags;                    /* OAR_CLUSTER_ bits */
-    uint32_t servers;                  /* 1 to 9; default 3 */
-    uint32_t pull_flags;               /* with OAR_CLUSTER_PULL: OAR_PULL_ bits */
+    uint32_t servers;                  /* number of servers, from 1 to 9. Default: 3 */
+    uint32_t pull_flags;               /* OAR_PULL_ bits; requires OAR_CLUSTER_PULL */
     const oar_state_machine *machine;  /* the callbacks, which are copied */
-    oar_machine_factory machine_new;   /* called at each start of a server */
+    oar_machine_factory machine_new;   /* creates a state machine each time a server starts */
     void *machine_new_user_data;
-    oar_config *config;                /* for timing, snapshots, limits, sizes and priorities. NULL: defaults with short timeouts */
+    oar_config *config;                /* supplies the timing, snapshot, limit, size and priority settings; NULL selects
+                                        * the defaults, with short timeouts */
 } oar_cluster_options;
 
-#define OAR_CLUSTER_PULL 1u /* threads of the program execute the state machines: see oar_work_next */
+#define OAR_CLUSTER_PULL 1u /* pull mode: application threads run the state machines; see oar_work_next */
 
-/* Creates a cluster, which copies its configuration. No server runs yet. */
+/* Creates a cluster without starting its servers. The configuration is copied. */
 OAR_API oar_status oar_cluster_new(const oar_cluster_options *options, oar_cluster **cluster);
 
-/* Starts a server with the data on its disk, or all that do not run if server_id is 0. It does not wait for the
- * state machine. OAR_ERR_ORDER: it already runs. OAR_ERR_NOT_FOUND, here and below: the cluster has no such server. */
+/* Starts a server from the data on its in-memory disk. If server_id is 0, starts every server that is not running. It
+ * does not wait for the state machine to be restored. Returns OAR_ERR_ORDER if the server is already running. This
+ * function and those below return OAR_ERR_NOT_FOUND for an unknown server id. */
 OAR_API oar_status oar_cluster_start(oar_cluster *cluster, uint64_t server_id);
 
-/* Returns the handle of a server that was started, even if it has stopped. It is valid until the server is started
- * again or the cluster is freed. With OAR_CLUSTER_PULL, start threads for it after each start. */
+/* Returns the handle of a server that has been started, even if the server has since stopped. The handle is valid until
+ * the server is restarted or the cluster is freed. In pull mode (OAR_CLUSTER_PULL), start worker threads for the new
+ * handle after every start. */
 OAR_API oar_status oar_cluster_server(oar_cluster *cluster, uint64_t server_id, oar_server **server);
 
-/* Creates one more server with an empty disk, and fills in *change for oar_client_change_membership, with kind
- * OAR_CHANGE_ADD_VOTER. Start the server first. A cluster has at most 16 servers: OAR_ERR_ORDER. */
+/* Creates an additional server with an empty disk, and fills in *change as an OAR_CHANGE_ADD_VOTER change. To add the
+ * server to the group, start it, and then pass the change to oar_client_change_membership. Returns OAR_ERR_ORDER if the
+ * cluster already has the maximum of 16 servers. */
 OAR_API oar_status oar_cluster_add(oar_cluster *cluster, oar_change *change);
 
-/* Gives a stopped server an empty disk with a new store, and fills in *change for oar_client_change_membership, with
- * kind OAR_CHANGE_REPLACE. OAR_ERR_ORDER: the server runs. */
+/* Replaces a stopped server's disk with one that holds a new, empty store. Fills in *change as an OAR_CHANGE_REPLACE
+ * change to pass to oar_client_change_membership. Returns OAR_ERR_ORDER if the server is running. */
 OAR_API oar_status oar_cluster_replace(oar_cluster *cluster, uint64_t server_id, oar_change *change);
 
 /* Waits until a majority agrees on a leader, and returns its id. The leader may change at any time. */
 OAR_API oar_status oar_cluster_leader(oar_cluster *cluster, int64_t timeout, uint64_t *server_id);
 
-/* Waits until all running members have executed every command that was acknowledged before the call. OAR_ERR_FENCED:
- * one of them has stopped after a failure. */
+/* Waits until all running members have executed every command that was acknowledged before the call. Returns
+ * OAR_ERR_FENCED if a member has stopped after a failure. */
 OAR_API oar_status oar_cluster_settle(oar_cluster *cluster, int64_t timeout);
 
-/* Opens a client of the cluster. Free it with oar_client_free, before or after the cluster. Cuts of the network do
- * not affect it. options may be NULL; their member `servers` must be NULL. */
+/* Opens a client for the cluster. Free it with oar_client_free, either before or after freeing the cluster. Network
+ * partitions do not affect the client. options may be NULL; otherwise options->servers must be NULL. */
 OAR_API oar_status oar_cluster_client(oar_cluster *cluster, const oar_client_options *options, oar_client **client);
 
-/* Stops a server like oar_server_close, or all if server_id is 0, and destroys its state machine. If a server does
- * not run, it does nothing. If something hangs, the error names it, and you may call this again. */
+/* Stops a server as oar_server_close does, and destroys its state machine. If server_id is 0, stops all servers.
+ * Stopping a server that is not running does nothing. If the shutdown times out, the error message says what is
+ * blocking it, and you may retry the call. */
 OAR_API oar_status oar_cluster_stop(oar_cluster *cluster, uint64_t server_id);
 
 /* Like oar_cluster_stop, but simulates a power failure: data that was not synced is lost. */
 OAR_API oar_status oar_cluster_crash(oar_cluster *cluster, uint64_t server_id);
 
-/* Cuts the network between the listed servers and all others, in both directions. Servers on the same side still
- * reach each other. */
+/* Partitions the network between the listed servers and all others, in both directions. Servers on the same side can
+ * still reach each other. */
 OAR_API oar_status oar_cluster_split(oar_cluster *cluster, const uint64_t *server_ids, size_t count);
 
-/* Loses all messages from one server to another. The other direction still works. */
+/* Drops all messages from server `from` to server `to`. The opposite direction is not affected. */
 OAR_API oar_status oar_cluster_cut(oar_cluster *cluster, uint64_t from, uint64_t to);
 
-/* Ends all cuts of the network. */
+/* Restores full connectivity, undoing every oar_cluster_split and oar_cluster_cut. */
 OAR_API oar_status oar_cluster_heal(oar_cluster *cluster);
 
-/* Stops all servers, destroys their state machines, and releases the handle. Waiting calls end first. If something
- * hangs, the error names it, and the handle stays valid. NULL is allowed. */
+/* Stops all servers, destroys their state machines, and releases the handle. Blocked calls return before the handle is
+ * released. If the shutdown times out, the error message says what is blocking it, and the handle stays valid. NULL is
+ * allowed. */
 OAR_API oar_status oar_cluster_free(oar_cluster *cluster);
 
 /* ---- For tests: checking a state machine ------------------------------------------------------------------------- */
 
-/* These two functions check a state machine: the same commands must give the same results and the same state, a
- * restored snapshot must be equal to the captured state, and queries must change nothing.
+/* oar_state_machine_check and oar_sim_run verify that a state machine follows three rules: the same commands produce
+ * the same results and state, restoring a snapshot reproduces the captured state, and queries do not change the state.
  *
- * All callbacks run on the calling thread, one after the other. If a callback never returns, neither does the check.
+ * All callbacks run sequentially on the calling thread. If a callback hangs, so does the check.
  *
- * States are compared with state_hash or, without it, by the bytes of their snapshots. A state machine without
- * snapshot_write and restore cannot be checked: OAR_ERR_ARGUMENT.
+ * States are compared using state_hash if it is set, and by their snapshot bytes otherwise. Both functions return
+ * OAR_ERR_ARGUMENT if the state machine lacks snapshot_write and restore.
  *
- * If a callback returns OAR_ERR_CANCELLED, the check ends and returns that. Every other failure of a callback counts
- * as a broken rule, except that query may refuse a query. */
+ * If a callback returns OAR_ERR_CANCELLED, the check stops and returns that status. Any other callback failure fails
+ * the check, except that the query callback may reject a query. */
 
-/* Makes a command or a query with oar_buf_append. It must depend only on `random`, so that the same seed repeats a
- * check: use no rand(), clock or static variable. If it fails with oar_fail, the check returns that. */
+/* Generates a command or a query, and writes it to `made` with oar_buf_append. The output must depend only on `random`,
+ * so that a check can be reproduced from its seed: do not use rand(), a clock or a static variable. If the generator
+ * fails with oar_fail, the check returns that error. */
 typedef oar_status (*oar_generator)(void *user_data, uint64_t random, oar_buf *made);
 
 typedef struct oar_check_options {
@@ -1356,30 +1467,34 @@ typedef struct oar_check_options {
     uint32_t flags;                    /* OAR_CHECK_ bits */
     const oar_state_machine *machine;  /* the callbacks */
     oar_machine_factory machine_new;   /* creates a state machine, which is destroyed before the check ends */
-    oar_generator command;             /* makes a valid command; the check damages some. NULL: random bytes */
-    oar_generator query;               /* makes a query. NULL: command is used */
+    oar_generator command;             /* generates a valid command, or NULL to use random bytes. The check deliberately
+                                        * corrupts some of the commands */
+    oar_generator query;               /* generates a query, or NULL to use the `command` generator */
     void *user_data;                   /* the first argument of machine_new, command and query */
-    uint64_t seed;                     /* determines commands, queries and damage; default 1 */
-    uint32_t commands;                 /* number of commands: 300 */
-    uint32_t clusters;                 /* oar_sim_run: number of clusters: 20 */
-    uint64_t clusters_from;            /* oar_sim_run: the seed of the first cluster, default 1; later ones count up */
+    uint64_t seed;                     /* random seed for commands, queries and corruption. Default: 1 */
+    uint32_t commands;                 /* number of commands to generate. Default: 300 */
+    uint32_t clusters;                 /* number of clusters that oar_sim_run simulates. Default: 20 */
+    uint64_t clusters_from;            /* seed for the first cluster in oar_sim_run, incremented for each further
+                                        * cluster. Default: 1 */
 } oar_check_options;
 
-#define OAR_CHECK_SNAPSHOTS_VARY 1u      /* equal states may have different snapshots: do not compare these */
-#define OAR_CHECK_SNAPSHOTS_UNCHECKED 2u /* restore may accept a damaged byte, but not truncation */
+#define OAR_CHECK_SNAPSHOTS_VARY 1u      /* do not compare snapshots, because equal states may be encoded differently */
+#define OAR_CHECK_SNAPSHOTS_UNCHECKED 2u /* restore need not detect corrupted bytes, but must still detect truncation */
 
-/* Checks a state machine by calling it directly. It takes milliseconds; run it with every change.
- * OAR_ERR_CHECK_FAILED: the state machine breaks a rule. oar_last_error() names the rule and the command, and lists a
- * few commands and a seed that reproduce the failure. *report has more as JSON, also with OAR_OK. report may be NULL.
+/* Checks a state machine by calling it directly. The check takes milliseconds, so run it after every code change. If
+ * the state machine violates a rule, the function returns OAR_ERR_CHECK_FAILED. oar_last_error() then identifies the
+ * rule and the offending command, and gives a short command sequence and a seed that reproduce the failure. Whether the
+ * check passes or fails, *report receives a detailed JSON report. report may be NULL.
  *
- * "final" in the report is the hash of the state after the last command. It must be the same in every process, on
- * every machine and in every version of the program that runs in one cluster. Compare it with a fixed value in a
- * test, to find dependencies on the environment that all state machines in one process share. */
+ * The report's "final" field is the state hash after the last command. It must be the same in every process, on every
+ * host, and in all program versions that run together in one cluster. Compare it with a constant in your test. This
+ * catches dependencies on the environment, which the check alone misses because all of its state machines run in the
+ * same process. */
 OAR_API oar_status oar_state_machine_check(const oar_check_options *options, char **report);
 
-/* Runs oar_state_machine_check and, if the check passes, runs simulated clusters of the state machine: servers crash,
- * restart and restore snapshots, while clients retry commands. It takes seconds; run it before a release. The seed
- * repeats a cluster exactly. The report contains what happened. */
+/* Runs oar_state_machine_check and, if that passes, runs the state machine in simulated clusters, where servers crash,
+ * restart and restore snapshots while clients retry commands. The simulation takes seconds; run it before a release.
+ * Each cluster's run is exactly reproducible from its seed. *report summarises the runs. */
 OAR_API oar_status oar_sim_run(const oar_check_options *options, char **report);
 
 #ifdef __cplusplus

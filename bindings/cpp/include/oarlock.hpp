@@ -1,18 +1,21 @@
 /*
- * oarlock.hpp: liboarlock for C++17, in headers only. Link with the C library: -loarlock.
+ * oarlock.hpp: a header-only C++17 wrapper for liboarlock. Link with the C library: -loarlock.
  *
- * An application derives from oarlock::StateMachine, and opens an oarlock::Server with it on each machine. All servers
- * of a cluster execute the same commands in the same order. A process without a server uses an oarlock::Client.
+ * An application derives a class from oarlock::StateMachine and runs it in an oarlock::Server on each host. All servers
+ * in a cluster execute the same commands in the same order. A process that does not run a server accesses the cluster
+ * through an oarlock::Client.
  *
- *   - Errors are exceptions: oarlock::Error, with the status of oarlock.h and what to do.
- *   - A state machine may throw. The exception never leaves your code: its text becomes the reason of the failure.
- *     Other callbacks must not throw: std::terminate ends the process.
- *   - Bytes that you pass are a view (oarlock::Bytes) of any string, vector or array. They are read before the function
- *     returns.
- *   - Objects own what they have opened, can be moved, and release it at the end of their scope.
- *   - For everything else, call the functions of oarlock.h with handle(), and pass their status to oarlock::check.
+ *   - Errors are thrown as oarlock::Error, which carries a status code from oarlock.h and a message that says what to
+ *     do.
+ *   - A state machine, Database or Network may throw. The wrapper catches the exception and reports a failure with the
+ *     exception's message. Completion and log callbacks must not throw; if they do, std::terminate ends the process.
+ *   - Input data is passed as oarlock::Bytes, a view of any string, vector or array. The library does not access the
+ *     data after the function returns.
+ *   - Objects own their resources, are movable, and release the resources when destroyed.
+ *   - For features without a C++ wrapper, pass handle() to the C function in oarlock.h, and pass the returned status to
+ *     oarlock::check.
  *
- * Needs exceptions and RTTI. For tests, include <oarlock/testing.hpp>.
+ * Requires exceptions and RTTI. For tests, include <oarlock/testing.hpp>.
  */
 #ifndef OARLOCK_HPP
 #define OARLOCK_HPP

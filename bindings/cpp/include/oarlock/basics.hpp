@@ -1,4 +1,4 @@
-/* What all parts of oarlock.hpp share: bytes, time, errors, handles and structs. */
+/* Basic types used throughout oarlock.hpp: bytes, timeouts, errors, handles and C structs. */
 #ifndef OARLOCK_BASICS_HPP
 #define OARLOCK_BASICS_HPP
 
@@ -15,8 +15,8 @@
 
 namespace oarlock {
 
-/* A view of bytes that somebody else owns: a std::string_view that can also be made from every container of bytes with
- * contiguous memory, such as std::vector<unsigned char>. */
+/* A non-owning view of bytes. It is a std::string_view that can also be constructed from any contiguous container of
+ * bytes, such as std::vector<unsigned char>. */
 class Bytes : public std::string_view {
     template <class C>
     using byte_of = std::remove_cv_t<std::remove_pointer_t<decltype(std::data(std::declval<const C &>()))>>;
@@ -35,7 +35,7 @@ class Bytes : public std::string_view {
 using Timeout = std::chrono::nanoseconds;
 inline constexpr Timeout forever{OAR_FOREVER};
 
-/* A failure. what() says what is wrong and what to do. */
+/* The exception thrown when a library call fails. what() says what is wrong and what to do. */
 class Error : public std::runtime_error {
   public:
     Error(const oar_error_detail &d, const char *text)
@@ -44,30 +44,31 @@ class Error : public std::runtime_error {
           class_bits_(d.class_bits) {}
 
     oar_status status;
-    oar_status cause;           /* the reason of an unknown outcome or of a timeout; otherwise the same as status */
-    std::uint64_t leader;       /* its id, if another server is leader and it is known; otherwise 0 */
-    std::string leader_address; /* for clients */
+    oar_status cause;           /* underlying reason for an unknown outcome or a timeout; otherwise equal to status */
+    std::uint64_t leader;       /* the leader's id if a different server is known to be the leader; otherwise 0 */
+    std::string leader_address; /* the leader's client address, or empty */
     int system_error;           /* errno, or 0 */
 
-    /* The command may have been executed, or may be later. Check this first. Do not propose it again without a session. */
+    /* The command may have been executed or may still be. Check this first. If it is true, do not propose the command
+     * again without a session. */
     bool maybe_committed() const noexcept { return (class_bits_ & OAR_CLASS_MAYBE_COMMITTED) != 0; }
     /* The command was executed, but its result is lost. */
     bool applied() const noexcept { return (class_bits_ & OAR_CLASS_APPLIED) != 0; }
     /* The same call may succeed later. */
     bool retryable() const noexcept { return (class_bits_ & OAR_CLASS_RETRYABLE) != 0; }
-    /* The server does not work until somebody acts. */
+    /* The server is unusable until an operator intervenes. */
     bool fatal() const noexcept { return (class_bits_ & OAR_CLASS_FATAL) != 0; }
 
   private:
     std::uint32_t class_bits_;
 };
 
-/* A struct of oarlock.h with all members at their defaults. */
+/* A C struct from oarlock.h with all fields initialised to their defaults. */
 template <class T> struct Defaults : T {
     Defaults() noexcept { OAR_INIT(static_cast<T *>(this)); }
 };
 
-/* Throws an Error if a function of oarlock.h has failed on this thread. */
+/* Throws an Error unless `status` is OAR_OK. Call it on the thread that called the C function. */
 inline void check(oar_status status) {
     if (status == OAR_OK) return;
     Defaults<oar_error_detail> detail;
@@ -77,7 +78,7 @@ inline void check(oar_status status) {
     throw Error(detail, nullptr);
 }
 
-/* Owns a handle of oarlock.h, such as Handle<oar_events, oar_events_free>. */
+/* Owns a C handle and frees it on destruction. Example: Handle<oar_events, oar_events_free>. */
 template <class T, oar_status (*Free)(T *)> class Handle {
   public:
     Handle() noexcept = default;
@@ -87,10 +88,10 @@ template <class T, oar_status (*Free)(T *)> class Handle {
         std::swap(handle_, other.handle_);
         return *this;
     }
-    ~Handle() { (void)Free(handle_); } /* a handle that cannot be freed stays valid: see Server::close */
+    ~Handle() { (void)Free(handle_); } /* if Free fails, the C handle stays open; see Server::close */
 
     T *get() const noexcept { return handle_; }
-    /* For functions that return a handle: oar_events_open(..., events.out()). */
+    /* Frees the current handle, and returns an output parameter for a new one: oar_events_open(..., events.out()). */
     T **out() noexcept {
         (void)Free(std::exchange(handle_, nullptr));
         return &handle_;
@@ -100,7 +101,7 @@ template <class T, oar_status (*Free)(T *)> class Handle {
     T *handle_ = nullptr;
 };
 
-/* Takes over memory that the library has returned. */
+/* Owns a buffer returned by the library. */
 class Returned {
   public:
     Returned() noexcept = default;
@@ -113,11 +114,11 @@ class Returned {
     std::size_t len = 0;
 };
 
-/* The text that a function returns through a `char **`. */
+/* Calls a C function that has a `char **` output parameter, and returns the output as a string. */
 template <class F> std::string text_of(F &&call) {
     char *text = nullptr;
     const oar_status status = call(&text);
-    const std::unique_ptr<char, void (*)(void *)> owned(text, oar_free); /* a check returns its report with a failure, too */
+    const std::unique_ptr<char, void (*)(void *)> owned(text, oar_free); /* a failed check also returns a report */
     check(status);
     return text;
 }

@@ -21,14 +21,14 @@ class Config {
         check(oar_config_load_file(path.c_str(), c.config_.out()));
         return c;
     }
-    /* Returns the configuration of a new cluster on this machine, with servers 1 to `members`. */
+    /* Generates the configuration for a new local cluster with server ids 1 to `members`. */
     static Config generate(std::uint32_t members, const std::string &data_dir, std::uint16_t port_first) {
         Config c(nullptr);
         check(oar_config_generate(members, data_dir.c_str(), port_first, c.config_.out()));
         return c;
     }
 
-    /* Changes one setting, named as in the file: set("timing.heartbeat_interval", "60ms"). */
+    /* Changes one setting, using its key in the configuration file: set("timing.heartbeat_interval", "60ms"). */
     Config &set(const std::string &key, const std::string &value) {
         check(oar_config_set(handle(), key.c_str(), value.c_str()));
         return *this;
@@ -40,7 +40,7 @@ class Config {
     std::string toml() const {
         return text_of([&](char **text) { return oar_config_dump(handle(), text); });
     }
-    /* Writes a new file. It never overwrites one. */
+    /* Writes the configuration to a new file. Throws if the file already exists. */
     void write(const std::string &path) const { check(oar_config_write_file(handle(), path.c_str())); }
 
     /* Keeps the log in your database. Call it before you format, restore or open a server. */
@@ -66,7 +66,7 @@ class Config {
     void format_joining(std::uint64_t server_id) const { check(oar_server_format_joining(handle(), server_id)); }
     /* Creates the store of a member from a backup. */
     void restore(std::uint64_t server_id, const std::string &path) const { check(oar_server_restore(handle(), server_id, path.c_str())); }
-    /* The same for an earlier state of a backup with history. */
+    /* Restores to an earlier point in a backup that was taken with OAR_BACKUP_HISTORY. */
     Defaults<oar_backup_info> restore(std::uint64_t server_id, const std::string &path, const oar_restore_options &options) const {
         Defaults<oar_backup_info> info;
         check(oar_server_restore_with(handle(), server_id, &options, path.c_str(), &info));
@@ -80,12 +80,12 @@ class Config {
     Handle<oar_config, oar_config_free> config_;
 };
 
-/* The result of a call that did not wait. It is valid until the callback returns. */
+/* The result of an asynchronous call. It is valid until the callback returns. */
 class Completion {
   public:
     explicit Completion(const oar_completion &c) noexcept : result(c.result, c.result_len), index(c.index), c_(c) {}
     bool ok() const noexcept { return c_.status == OAR_OK; }
-    /* Why the call has failed. */
+    /* Returns the error of a failed call. */
     Error error() const {
         Defaults<oar_error_detail> d;
         d.status = c_.status, d.cause = c_.cause, d.class_bits = c_.class_bits;
@@ -100,15 +100,17 @@ class Completion {
     const oar_completion &c_;
 };
 
-/* Called once for each call that did not throw, on a thread of the library. It must be quick, and must not wait or throw. */
+/* Completion callback, called once for each asynchronous call that did not throw. It runs on a library thread or on the
+ * calling thread. It must return quickly, and must not block or throw. */
 using Done = std::function<void(const Completion &)>;
 
-/* Options, with the members of oarlock.h. `timeout` is only for functions that do not wait. */
+/* Option structs; see oarlock.h for their fields. The `timeout` field applies only to asynchronous calls. */
 using ProposeOptions = Defaults<oar_propose_options>;
 using QueryOptions = Defaults<oar_query_options>;
 using ClientOptions = Defaults<oar_client_options>;
 
-/* A change of one member, and a request with several of them, with the members of oarlock.h. */
+/* A Change modifies one member. An Order is an admin request, which can contain several changes. See oarlock.h for
+ * their fields. */
 using Change = Defaults<oar_change>;
 using Order = Defaults<oar_order>;
 
@@ -119,24 +121,25 @@ struct Member {
     std::string address;
 };
 
-/* What servers and clients have in common. */
+/* The operations shared by Server and Client. */
 template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync, auto OrderStart> class Calls {
   public:
-    /* Executes a command, and returns its result. A client finds the leader and retries until the timeout. A server tries
-     * once: OAR_ERR_NOT_LEADER if it is not leader. */
+    /* Executes a command, and returns its result. A Client finds the leader and retries until the timeout expires. A
+     * Server makes a single attempt, which fails with OAR_ERR_NOT_LEADER if it is not the leader. */
     std::string propose(Bytes command, Timeout timeout = forever, const ProposeOptions &options = {}) {
         Returned result;
         check(Propose(self(), &options, command.data(), command.size(), timeout.count(), &result.data, &result.len));
         return result.str();
     }
-    /* Reads from the state machine. The answer is linearizable, unless options.consistency says something else. */
+    /* Queries the state machine. The read is linearizable unless options.consistency selects a different level. */
     std::string query(Bytes query, Timeout timeout = forever, const QueryOptions &options = {}) {
         Returned answer;
         check(Query(self(), &options, query.data(), query.size(), timeout.count(), &answer.data, &answer.len));
         return answer.str();
     }
 
-    /* The same without waiting. If they throw, `done` is never called. */
+    /* Asynchronous variants of propose and query that pass the result to `done`. If they throw, `done` is never
+     * called. */
     void propose_async(Bytes command, Done done, const ProposeOptions &options = {}) {
         begin(std::move(done), [&](void *held) {
             return ProposeAsync(self(), &options, command.data(), command.size(), completed, held);
@@ -146,7 +149,7 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
         begin(std::move(done), [&](void *held) { return QueryAsync(self(), &options, query.data(), query.size(), completed, held); });
     }
 
-    /* The same, with a std::future that has the result or throws the Error. */
+    /* Asynchronous variants that return a std::future, whose get() returns the result or throws an Error. */
     std::future<std::string> propose_future(Bytes command, const ProposeOptions &options = {}) {
         return future_of([&](Done done) { propose_async(command, std::move(done), options); });
     }
@@ -154,15 +157,15 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
         return future_of([&](Done done) { query_async(query, std::move(done), options); });
     }
 
-    /* Returns the committed members. */
+    /* Returns the committed membership. */
     std::vector<Member> members(Timeout timeout = forever) { return members_in(ordered(OAR_ORDER_MEMBERS, {}, timeout)); }
-    /* Makes all changes together, or none, and returns the members when the change is committed. */
+    /* Applies the changes atomically, waits until they are committed, and returns the new membership. */
     std::vector<Member> change_membership(const std::vector<Change> &changes, Timeout timeout = forever, Order order = {}) {
         const std::vector<oar_change> list(changes.begin(), changes.end());
         order.changes = list.data(), order.change_count = list.size();
         return members_in(ordered(OAR_ORDER_CHANGE, order, timeout));
     }
-    /* Moves leadership to the voter `to`, or to the best other one. */
+    /* Transfers leadership to the voter `to`. If `to` is 0, the leader chooses the best successor. */
     void transfer_leadership(std::uint64_t to = 0, Timeout timeout = forever) {
         Order order;
         order.to = to;
@@ -180,7 +183,7 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
     template <class F> static void begin(Done done, F &&call) {
         auto held = std::make_unique<Done>(std::move(done));
         check(call(held.get()));
-        (void)held.release(); /* completed deletes it */
+        (void)held.release(); /* completed() deletes it */
     }
     template <class F> static std::future<std::string> future_of(F &&call) {
         auto promise = std::make_shared<std::promise<std::string>>(); /* a std::function must be copyable */
@@ -202,7 +205,7 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
         order.timeout = timeout == forever ? 0 : timeout.count();
         check(OrderStart(self(), &order, call.out()));
         oar_status status;
-        do { /* a signal can end the wait */
+        do { /* a signal can interrupt the wait */
             status = oar_call_wait(call.get(), OAR_FOREVER, &result.data, &result.len);
         } while (status == OAR_ERR_PENDING);
         check(status);
@@ -221,21 +224,21 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
     }
 };
 
-/* Receives a log line, on one thread of the library at a time. It must not throw. */
+/* Receives log messages, one at a time, on a library thread. It must not throw. */
 using Log = std::function<void(const oar_log_record &)>;
 
 struct ServerOptions {
-    Log log;                   /* without one, nothing is logged */
+    Log log;                   /* if empty, nothing is logged */
     std::string log_levels;    /* such as "raft=debug,tcp=off,info" */
     std::uint64_t program = 0; /* as in oar_server_options */
     std::string application{}, application_version{}; /* for backups, as in oar_server_options */
 };
 
-/* A server in this process. It runs from its construction until close, or until the end of its scope. */
+/* A server in this process. It starts on construction and runs until it is closed or destroyed. */
 class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, oar_query_async, oar_order_start> {
   public:
-    /* Opens the data directory and the ports, and starts the server. It does not wait until the state machine is
-     * restored. `machine` is a std::unique_ptr or std::shared_ptr, which the server keeps until it is freed. */
+    /* Opens the data directory and the ports, and starts the server. It does not wait for the state machine to be
+     * restored. `machine` is a std::unique_ptr or std::shared_ptr, which the server holds for its own lifetime. */
     Server(const Config &config, std::uint64_t server_id, Machine machine, ServerOptions options = {}) {
         auto host = std::make_unique<Host>(std::move(machine));
         auto log = std::make_unique<Log>(std::move(options.log));
@@ -250,12 +253,12 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
             if (!options.log_levels.empty()) o.log_levels = options.log_levels.c_str();
         }
         check(oar_server_open(config.handle(), server_id, &o, server_.out()));
-        (void)host.release(); /* the server destroys both from now on */
+        (void)host.release(); /* the server now owns host and log */
         if (o.log != nullptr) (void)log.release();
         check(oar_server_start(handle()));
     }
 
-    /* Opens another group, with the initial members and the flags of oar_group_options. */
+    /* Opens an additional group. `initial` lists its initial voters. See oar_group_options for details and flags. */
     void open_group(std::uint64_t group, Machine machine, const std::vector<std::uint64_t> &initial, std::uint32_t flags = 0) {
         auto host = std::make_unique<Host>(std::move(machine));
         const auto callbacks = host->callbacks();
@@ -266,28 +269,30 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
         (void)host.release(); /* the server destroys it */
     }
 
-    /* Waits until the server knows a leader, and has executed everything that was committed at that moment. */
+    /* Waits until the server knows the leader and has executed all entries that were committed at that point. */
     void wait_ready(Timeout timeout = forever, std::uint64_t group = 0) { check(oar_server_wait_group_ready(handle(), group, timeout.count())); }
-    /* Waits until the server has stopped. Throws the reason, unless it was closed. */
+    /* Waits until the server has stopped. Returns normally if it was closed; otherwise throws the error that stopped
+     * it. */
     void wait_stopped(Timeout timeout = forever) {
         const oar_status status = oar_server_wait_stopped(handle(), timeout.count());
         if (status != OAR_ERR_CLOSED) check(status);
     }
-    /* Stops the server. If something hangs, the Error names it, and you may call this again. A server whose state machine
-     * hangs at the end of its scope keeps running. */
+    /* Stops the server. If the shutdown times out, the Error says what is blocking it, and you may retry the call. The
+     * destructor cannot report this error: if the state machine is hung during destruction, the server keeps
+     * running. */
     void close() { check(oar_server_close(handle())); }
 
     /* Waits until this server has executed everything that was acknowledged before the call. */
     void barrier(Timeout timeout = forever, std::uint64_t group = 0) { check(oar_barrier(handle(), group, timeout.count())); }
     /* Takes a snapshot, and returns when it is durable. */
     void snapshot(Timeout timeout = forever, std::uint64_t group = 0) { check(oar_server_snapshot(handle(), group, timeout.count())); }
-    /* Role, leader, indexes and more, with the members of oarlock.h. */
+    /* Returns the group's state on this server, including role, leader and log indexes. See oar_group_info. */
     Defaults<oar_group_info> group_info(std::uint64_t group = 0) const {
         Defaults<oar_group_info> info;
         check(oar_server_group_info(handle(), group, &info));
         return info;
     }
-    /* The change that makes this server a voter. */
+    /* Returns a Change that adds this server as a voter. Pass it to change_membership. */
     Change joining(const char *address) const {
         Defaults<oar_identity> identity;
         check(oar_server_identity(handle(), &identity));
@@ -303,31 +308,31 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
     Handle<oar_server, oar_server_free> server_;
 };
 
-/* A client of a cluster. It connects with the first call. */
+/* A cluster client. It connects on first use. */
 class Client : public Calls<Client, oar_client_propose, oar_client_query, oar_client_propose_async, oar_client_query_async, oar_client_order_start> {
   public:
     explicit Client(const Config &config, const ClientOptions &options = {}) {
         check(oar_client_open(config.handle(), &options, client_.out()));
     }
-    /* `servers` are addresses, separated by commas. */
+    /* `servers` is a comma-separated list of addresses. */
     explicit Client(const std::string &servers, ClientOptions options = {}) {
         options.servers = servers.c_str();
         check(oar_client_open(nullptr, &options, client_.out()));
     }
-    /* Takes over a client that was opened with oarlock.h. */
+    /* Takes ownership of a client that was opened through the C API. */
     explicit Client(oar_client *client) noexcept : client_(client) {}
 
     /* Waits until the leader has executed everything that was acknowledged before the call. */
     void barrier(Timeout timeout = forever) { check(oar_client_barrier(handle(), timeout.count())); }
     /* Writes a backup of the cluster to a file. */
     void backup(const std::string &path, Timeout timeout = forever) { check(oar_client_backup(handle(), path.c_str(), timeout.count())); }
-    /* The same with history, or from a chosen server. */
+    /* Writes a backup, with options to include history or choose the source server. */
     Defaults<oar_backup_info> backup(const std::string &path, const oar_backup_options &options, Timeout timeout = forever) {
         Defaults<oar_backup_info> info;
         check(oar_client_backup_with(handle(), &options, path.c_str(), timeout.count(), &info));
         return info;
     }
-    /* Ends all calls. */
+    /* Closes the client. All pending calls fail. */
     void close() { check(oar_client_close(handle())); }
 
     oar_client *handle() const noexcept { return client_.get(); }

@@ -1,4 +1,4 @@
-/* State machines in C++, and the functions through which the library calls them. */
+/* The C++ state machine interface, and its adapter to the C callbacks. */
 #ifndef OARLOCK_MACHINE_HPP
 #define OARLOCK_MACHINE_HPP
 
@@ -15,13 +15,13 @@ namespace oarlock {
 struct Entry {
     explicit Entry(const oar_entry &e) noexcept : index(e.index), term(e.term), time(e.time), command(e.command, e.command_len) {}
 
-    std::uint64_t index;           /* the position in the log; it increases, but not always by 1 */
-    std::uint64_t term;            /* of the leader that received the command */
+    std::uint64_t index;           /* log index; always increasing, but there may be gaps */
+    std::uint64_t term;            /* the term of the leader that received the command */
     std::chrono::nanoseconds time; /* cluster time, which never decreases: the only clock a state machine may use */
-    Bytes command;                 /* valid until apply returns. It may be invalid or empty */
+    Bytes command;                 /* may be malformed or empty; the view is valid until apply returns */
 };
 
-/* Receives a snapshot. */
+/* Output stream for writing a snapshot. */
 class Writer {
   public:
     explicit Writer(oar_writer *writer) noexcept : writer_(writer) {}
@@ -33,17 +33,17 @@ class Writer {
     oar_writer *writer_;
 };
 
-/* Returns a snapshot. */
+/* Input stream for reading a snapshot. */
 class Reader {
   public:
     explicit Reader(oar_reader *reader) noexcept : reader_(reader) {}
-    /* Reads up to `size` bytes, and returns their number, which is smaller only at the end of the snapshot. */
+    /* Reads up to `size` bytes, and returns the number read. A short read occurs only at the end of the snapshot. */
     std::size_t read(void *buffer, std::size_t size) {
         std::size_t got = 0;
         check(failed = oar_reader_read(reader_, buffer, size, &got));
         return got;
     }
-    /* Returns everything that was not read yet. */
+    /* Reads and returns the rest of the snapshot. */
     std::string rest() {
         std::string all;
         for (std::size_t had = 0, step = 4096;; step *= 2) {
@@ -60,76 +60,78 @@ class Reader {
     oar_reader *reader_;
 };
 
-/* Writes a captured state. */
+/* A function that writes the state captured by StateMachine::snapshot. */
 using Snapshot = std::function<void(Writer &)>;
 
-/* The application.
+/* Base class for the application's state machine.
  *
- * All servers must get the same state and the same results from the same commands. So the state must depend only on the
- * commands: use no clock except Entry::time, no random numbers, no addresses, no environment, and no order of an
- * unordered container.
+ * The state machine must be deterministic: the same commands must produce the same state and the same results on every
+ * server. Do not depend on random numbers, memory addresses, the environment, any clock other than Entry::time, or the
+ * iteration order of an unordered container.
  *
- * It starts empty each time its server starts, and the log is executed again. If yours keeps its state in a file or a
- * database, it must also derive from Durable.
+ * The state machine must be empty each time its server starts, because the server replays the log. If yours keeps its
+ * state in a file or a database, it must also derive from Durable.
  *
- * Its functions are called one at a time, on a thread of the library that may change. Only a Snapshot runs on another
- * thread while commands are executed. In all of them, functions that wait for the library fail with
- * OAR_ERR_WOULD_DEADLOCK. */
+ * Member functions are called one at a time, on a library thread (not always the same one). Only the Snapshot function
+ * runs on a separate thread, concurrently with commands. Inside any of these functions, blocking library calls fail
+ * with OAR_ERR_WOULD_DEADLOCK. */
 class StateMachine {
   public:
     virtual ~StateMachine() = default;
 
-    /* Executes a command, and returns its result. Refuse an invalid command with a result. After an exception the
-     * replica stops, because no entry may be skipped. */
+    /* Executes a command, and returns its result. Report an invalid command in the result; do not throw. If apply
+     * throws, the replica stops, because entries cannot be skipped. */
     virtual std::string apply(const Entry &entry) = 0;
 
-    /* Reads from the state, and must not change it. The caller receives the text of an exception, with OAR_ERR_QUERY. */
+    /* Reads the state without changing it. If query throws, the caller receives OAR_ERR_QUERY with the exception's
+     * message. */
     virtual std::string query(Bytes query) = 0;
 
-    /* Captures the current state, in a function that writes it later on another thread. Commands wait until snapshot
-     * returns, so it must be quick. Copy the state into the function: `return [copy = state](Writer &to) { ... };`.
-     * After an exception the server tries again later. */
+    /* Captures the current state, and returns a function that will write it later on a separate thread. Capture the
+     * state by value: `return [copy = state](Writer &to) { ... };`. Commands are blocked until snapshot returns, so it
+     * must be quick. If it throws, the server tries again later. */
     virtual Snapshot snapshot() = 0;
 
-    /* Replaces the state by that of a snapshot. Read it to its end. After an exception the replica stops. */
+    /* Replaces the state with the contents of a snapshot. It must read the entire snapshot. If it throws, the replica
+     * stops. */
     virtual void restore(Reader &reader) = 0;
 };
 
-/* ---- Optional parts: derive your state machine from these, too ---------------------------------------------------- */
+/* ---- Optional base classes for a state machine ------------------------------------------------------------------- */
 
-/* Timers that run by cluster time. Both functions depend only on the state. */
+/* Adds timers driven by cluster time (see Entry::time). Both functions must depend only on the state. */
 class Timers {
   public:
     virtual ~Timers() = default;
-    /* The time of the next timer. */
+    /* Returns the time at which the next timer is due, or std::nullopt if there is no timer. */
     virtual std::optional<std::chrono::nanoseconds> next_due() const noexcept = 0;
-    /* Executes what is due at `time`. Afterwards, next_due must return a later time. */
+    /* Runs all timers that are due at `time`. Afterwards, next_due must return a later time or std::nullopt. */
     virtual void expire(std::uint64_t index, std::chrono::nanoseconds time) = 0;
 };
 
-/* A hash of the state. Servers that have executed the same entries must return the same one. */
+/* Provides a hash of the state. Servers that have executed the same entries must return the same hash. */
 class Hashed {
   public:
     virtual ~Hashed() = default;
     virtual std::uint64_t state_hash() const noexcept = 0;
 };
 
-/* query may run on several threads, at the same time as apply. */
+/* Allows query to run on several threads, concurrently with apply. */
 struct ConcurrentQueries {};
 
-/* A command may have another result when the same program executes it again after a restart. */
+/* Allows a command to return a different result when the same program version replays it after a restart. */
 struct ResultsVary {};
 
-/* A key and a value that the library keeps in the storage of a state machine. */
+/* A key-value pair that the library asks a Durable state machine or a Database to store. */
 struct Record {
     explicit Record(const oar_record &r) noexcept : key(r.key, r.key_len) {
         if (r.value != nullptr) value = Bytes(r.value, r.value_len);
     }
     Bytes key;
-    std::optional<Bytes> value; /* without a value: delete the key */
+    std::optional<Bytes> value; /* std::nullopt means delete the key */
 };
 
-/* The records of a commit: `for (const oarlock::Record &r : records)`. */
+/* The records to store in one transaction. Iterate with `for (const oarlock::Record &r : records)`. */
 class Records {
   public:
     class iterator {
@@ -152,21 +154,21 @@ class Records {
     std::size_t count_;
 };
 
-/* A state machine with its own storage, such as SQLite, RocksDB or a file. After a restart it continues with the stored
- * state. After a crash the storage may have the state of an earlier commit, but never a part of one. After an exception
- * the replica stops. */
+/* Base class for a state machine that persists its own state, for example in SQLite, RocksDB or a file, and resumes
+ * from that state after a restart. A crash may roll the storage back to an earlier commit, but must never leave a
+ * partial commit. If load or commit throws, the replica stops. */
 class Durable {
   public:
     virtual ~Durable() = default;
-    /* The first call after a start. Passes all stored records to `add`, and returns the index of the last commit (0: the
-     * storage is new). */
+    /* Called first when the server starts. Passes all stored records to `add`, and returns the index of the last
+     * commit, or 0 if the storage is new. */
     virtual std::uint64_t load(const std::function<void(Bytes key, Bytes value)> &add) = 0;
-    /* Stores all changes since the last commit, `index` and the records in one transaction. If `all` is set, the records
-     * replace those that were stored. */
+    /* Stores `index`, the records, and all state changes since the last commit in one transaction. If `all` is true,
+     * `records` replaces all previously stored records. */
     virtual void commit(std::uint64_t index, const Records &records, bool all) = 0;
 };
 
-/* A std::unique_ptr or std::shared_ptr of a state machine. */
+/* Holds a state machine. Converts implicitly from a std::unique_ptr or std::shared_ptr. */
 class Machine {
   public:
     template <class M> Machine(std::shared_ptr<M> machine) : pointer(std::move(machine)) {
@@ -182,16 +184,16 @@ class Machine {
     template <class Part, class M> static constexpr bool found = std::is_base_of_v<Part, M> == std::is_convertible_v<M *, Part *>;
 };
 
-/* ---- How the library calls them ------------------------------------------------------------------------------------ */
+/* ---- Adapter to the C callbacks ---------------------------------------------------------------------------------- */
 
-/* A state machine with its optional parts, as the user_data of its callbacks. */
+/* Wraps a state machine and its optional base classes. A Host is the user_data of the C callbacks. */
 class Host {
   public:
     explicit Host(Machine machine)
         : machine_(std::move(machine.pointer)), timers_(dynamic_cast<Timers *>(machine_.get())),
           hashed_(dynamic_cast<Hashed *>(machine_.get())), durable_(dynamic_cast<Durable *>(machine_.get())) {}
 
-    /* The callbacks that this state machine has. */
+    /* Returns the C callbacks for the features that this state machine implements. */
     Defaults<oar_state_machine> callbacks() const {
         Defaults<oar_state_machine> m;
         if (dynamic_cast<ConcurrentQueries *>(machine_.get()) != nullptr) m.flags |= OAR_MACHINE_CONCURRENT_QUERIES;
@@ -205,7 +207,7 @@ class Host {
         return m;
     }
 
-    /* Runs code of the application. An exception becomes a failure with its text. */
+    /* Runs application code, and converts any exception into a failure status with the exception's message. */
     template <class F> static oar_status guarded(F &&run) noexcept {
         try {
             run();

@@ -1,4 +1,5 @@
-/* Your own database for the log, and your own connections. oar_database and oar_network in oarlock.h have the rules. */
+/* Interfaces for custom log storage and custom connections. See oar_database and oar_network in oarlock.h for the
+ * requirements. */
 #ifndef OARLOCK_PARTS_HPP
 #define OARLOCK_PARTS_HPP
 
@@ -8,7 +9,7 @@
 
 namespace oarlock {
 
-/* The keys from `from` up to, and not including, `to`, in the order of std::string. */
+/* The half-open key range [from, to). Keys are ordered like std::string values. */
 struct KeyRange {
     explicit KeyRange(const oar_key_range &r) noexcept : from(r.from, r.from_len), to(r.to, r.to_len) {}
     Bytes from, to;
@@ -20,32 +21,35 @@ class Damaged : public std::runtime_error {
     using std::runtime_error::runtime_error;
 };
 
-/* The open database of one store. One function is called at a time. The destructor closes it. */
+/* An open database that holds one server's log. Its member functions are called one at a time. The destructor must
+ * close the database. */
 class Database {
   public:
     virtual ~Database() = default;
-    /* Deletes the ranges and then stores the records, in one durable transaction. After an exception the server stops. */
+    /* Deletes the ranges and then stores the records, in one durable transaction. If it throws, the server stops. */
     virtual void write(const std::vector<KeyRange> &deleted, const Records &records) = 0;
-    /* Passes the records of a range to `add` in order, until it returns false. */
+    /* Passes the records in `range` to `add` in key order, stopping when `add` returns false. */
     virtual void read(KeyRange range, const std::function<bool(Bytes key, Bytes value)> &add) = 0;
 
-    /* Optional, for testing::check_database. crash precedes the destructor, and loses what a power failure would. */
+    /* Optional fault injection for testing::check_database. crash is called just before the destructor, and must
+     * discard any data that a power failure would lose. */
     virtual void crash() noexcept {}
     virtual void fail_next_write(std::uint64_t /* seed */) noexcept {}
 };
 
 using OpenDatabase = std::function<std::unique_ptr<Database>(const std::string &directory, const std::string &name, bool create)>;
 
-/* Returns sockets, which then belong to the library, or throws. It is called on several threads at the same time. */
+/* Creates sockets for servers and clients. Each function returns a socket, which the library then owns, or throws on
+ * failure. The functions may be called from several threads at once. */
 class Network {
   public:
     virtual ~Network() = default;
     virtual int listen(const std::string &address) = 0;
-    /* It must stop waiting when cancel_fd is readable. */
+    /* Returns a connected socket. It must stop waiting and throw as soon as cancel_fd becomes readable. */
     virtual int connect(const std::string &address, int cancel_fd) = 0;
 };
 
-/* How the library calls them. */
+/* Adapters to the C callbacks. */
 namespace detail {
 
 template <class F> oar_status guarded_database(F &&run) noexcept {
@@ -61,7 +65,7 @@ template <class F> oar_status guarded_database(F &&run) noexcept {
     return damaged ? OAR_ERR_DAMAGED : status;
 }
 
-/* Their user_data is an OpenDatabase. */
+/* Returns C callbacks whose user_data is an OpenDatabase. */
 inline Defaults<oar_database> database_callbacks() {
     Defaults<oar_database> d;
     d.open = [](void *open, const char *directory, const char *name, std::uint32_t flags, void **db) noexcept {
@@ -89,7 +93,7 @@ inline Defaults<oar_database> database_callbacks() {
     return d;
 }
 
-/* Their user_data is a Network. */
+/* Returns C callbacks whose user_data is a Network. */
 inline Defaults<oar_network> network_callbacks() {
     Defaults<oar_network> n;
     n.listen = [](void *network, const char *address, int *fd) noexcept {

@@ -1,4 +1,4 @@
-/* For tests in C++: a cluster in memory, and checks of a state machine. */
+/* C++ test support: an in-memory cluster and state machine checks. */
 #ifndef OARLOCK_TESTING_HPP
 #define OARLOCK_TESTING_HPP
 
@@ -11,7 +11,7 @@ namespace oarlock::testing {
 /* Creates a new, empty state machine: `[] { return std::make_unique<Counter>(); }`. */
 using Factory = std::function<Machine()>;
 
-/* Calls a factory for the library. */
+/* Adapts a Factory to oar_machine_factory. */
 inline oar_status machine_new(void *factory, std::uint64_t, void **machine) noexcept {
     try {
         *machine = new Host((*static_cast<const Factory *>(factory))());
@@ -23,10 +23,10 @@ inline oar_status machine_new(void *factory, std::uint64_t, void **machine) noex
     }
 }
 
-/* A cluster in this process, with disks and a network in memory. It runs real servers, with the ids 1, 2, 3 and so on. */
+/* An in-process cluster of real servers with in-memory disks and networking. Server ids are 1, 2, 3 and so on. */
 class Cluster {
   public:
-    /* Starts the servers. A state machine is created at each start of a server. */
+    /* Starts the servers. `factory` creates a new state machine each time a server starts. */
     explicit Cluster(Factory factory, std::uint32_t servers = 3) : factory_(std::make_unique<Factory>(std::move(factory))) {
         const auto callbacks = Host((*factory_)()).callbacks();
         Defaults<oar_cluster_options> o;
@@ -35,16 +35,16 @@ class Cluster {
         start();
     }
 
-    /* Starts a server with the data on its disk, or all that do not run. */
+    /* Starts a server from the data on its disk. If server_id is 0, starts every server that is not running. */
     void start(std::uint64_t server_id = 0) { check(oar_cluster_start(handle(), server_id)); }
-    /* Stops a server, or all. */
+    /* Stops a server, or all servers if server_id is 0. */
     void stop(std::uint64_t server_id = 0) { check(oar_cluster_stop(handle(), server_id)); }
-    /* The same with a power failure: data that was not synced is lost. */
+    /* Like stop, but simulates a power failure: data that was not synced is lost. */
     void crash(std::uint64_t server_id = 0) { check(oar_cluster_crash(handle(), server_id)); }
 
-    /* Cuts the network between the listed servers and all others. */
+    /* Partitions the network between the listed servers and all others. */
     void split(std::initializer_list<std::uint64_t> server_ids) { check(oar_cluster_split(handle(), server_ids.begin(), server_ids.size())); }
-    /* Ends all cuts of the network. */
+    /* Removes all network partitions. */
     void heal() { check(oar_cluster_heal(handle())); }
 
     /* Takes a snapshot of a server's state, and returns when it is durable. */
@@ -76,13 +76,14 @@ class Cluster {
     Handle<oar_cluster, oar_cluster_free> cluster_;
 };
 
-/* Makes a valid command or query. It must depend only on `random`, so that the same seed repeats a check. */
+/* Generates a valid command or query. The output must depend only on `random`, so that a check can be reproduced from
+ * its seed. */
 using Generator = std::function<std::string(std::uint64_t random)>;
 
-/* Settings of a check, with the members of oarlock.h: seed, commands, clusters and others. */
+/* Options for a check, such as seed, commands and clusters. See oar_check_options in oarlock.h. */
 using CheckOptions = Defaults<oar_check_options>;
 
-/* What check_state_machine and simulate have in common. */
+/* Shared implementation of check_state_machine and simulate. */
 template <class F> std::string checked(F run, const Factory &factory, const Generator &command, const Generator &query, CheckOptions options) {
     struct Made {
         const Factory &factory;
@@ -112,13 +113,14 @@ template <class F> std::string checked(F run, const Factory &factory, const Gene
     return text_of([&](char **report) { return run(&options, report); });
 }
 
-/* Checks that a state machine is deterministic, that its snapshots are complete, and that queries change nothing. Returns
- * the report as JSON. An Error with OAR_ERR_CHECK_FAILED says which rule is broken, and by which commands. */
+/* Checks that a state machine is deterministic, that its snapshots are complete, and that queries do not change its
+ * state. Returns the report as JSON. If the check fails, throws an Error with status OAR_ERR_CHECK_FAILED, whose
+ * message identifies the violated rule and the commands involved. */
 inline std::string check_state_machine(const Factory &factory, const Generator &command = {}, const Generator &query = {}, const CheckOptions &options = {}) {
     return checked(oar_state_machine_check, factory, command, query, options);
 }
 
-/* Does the same, and then runs simulated clusters of the state machine, whose servers crash and restart. */
+/* Runs check_state_machine, and then runs the state machine in simulated clusters whose servers crash and restart. */
 inline std::string simulate(const Factory &factory, const Generator &command = {}, const Generator &query = {}, const CheckOptions &options = {}) {
     return checked(oar_sim_run, factory, command, query, options);
 }
