@@ -14,7 +14,7 @@ static oar_status backup(oar_client *client, const oar_backup_options *options, 
     oar_backup_info made = {.struct_size = sizeof made};
     OAR_TRY(give_info(info, &made));
     if (options != NULL) OAR_TRY(oar_take(&o, sizeof o, options, "oar_backup_options", sizeof o));
-    if (o.flags & ~OAR_BACKUP_HISTORY) return oar_failed(OAR_ERR_FLAGS, "flags of oar_backup_options is %#x: unknown", o.flags);
+    if (o.flags & ~OAR_BACKUP_HISTORY) return oar_failed(OAR_ERR_FLAGS, "oar_backup_options.flags (%#x) contains an unknown flag", o.flags);
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_may_wait());
@@ -42,7 +42,7 @@ static oar_status restore(oar_config *config, uint64_t server_id, const oar_rest
     oar_backup_info restored = {.struct_size = sizeof restored};
     OAR_TRY(give_info(info, &restored));
     if (options != NULL) OAR_TRY(oar_take(&o, sizeof o, options, "oar_restore_options", sizeof o));
-    if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "flags of oar_restore_options is %#x: unknown", o.flags);
+    if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_restore_options.flags (%#x) contains an unknown flag", o.flags);
     if (o.until_index != 0 && o.until_time != 0)
         return oar_failed(OAR_ERR_ARGUMENT, "oar_restore_options has both until_index and until_time: set only one");
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");

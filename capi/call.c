@@ -10,7 +10,7 @@ atomic_uint oar_calls_under_way;
 
 struct oar_call_object *oar_call_new(enum oar_call_way way, const void *body, size_t body_len) {
     if (body == NULL && body_len > 0) {
-        oar_failed(OAR_ERR_ARGUMENT, "NULL with a length of %zu", body_len);
+        oar_failed(OAR_ERR_ARGUMENT, "the data pointer is NULL, but its length is %zu", body_len);
         return NULL;
     }
     size_t size = sizeof(struct oar_call_object) + body_len;
@@ -116,7 +116,7 @@ void oar_call_fail(struct oar_call_object *call, const struct oar_failure *f) {
 oar_status oar_answer_place(void **result, size_t *result_len) {
     if (result != NULL) *result = NULL;
     if (result_len != NULL) *result_len = 0;
-    return (result == NULL) == (result_len == NULL) ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "one of the answer's two pointers is NULL");
+    return (result == NULL) == (result_len == NULL) ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "the result and length output pointers must both be set or both be NULL");
 }
 
 bool oar_call_await(struct oar_call_object *call, const struct timespec *deadline, bool interruptible, bool *interrupted) {
@@ -149,7 +149,7 @@ oar_status oar_call_answer(struct oar_call_object *call, void **result, size_t *
 static oar_status time_over(const struct oar_call_object *call) {
     if (!call->proposes) return oar_failed(OAR_ERR_TIMEOUT, "timed out before the answer arrived");
     return oar_failed_by(OAR_ERR_UNKNOWN, OAR_ERR_TIMEOUT, "timed out before the result arrived; the request may "
-                                                           "have been executed, or may be later");
+                                                           "have been executed, or may still be");
 }
 
 oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void **result, size_t *result_len) {
@@ -201,7 +201,7 @@ oar_status oar_call_wait(oar_call *handle, int64_t timeout, void **result, size_
     bool interrupted = false;
     if (!oar_call_await(call, &deadline, true, &interrupted)) {
         status = oar_failed_by(OAR_ERR_PENDING, interrupted ? OAR_ERR_INTERRUPTED : OAR_ERR_TIMEOUT,
-                               "there is no answer yet; the call continues");
+                               "no result yet: the call is still in progress");
     } else {
         if (!atomic_load(&call->completed)) {
             status = given_up(call);

@@ -28,7 +28,7 @@ void oar_check_release(struct oar_machine *m) {
 oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, struct oar_buf *made, char **text) {
     oar_callback_enter();
     oar_status status = (query ? c->query : c->command)(c->user_data, random, made);
-    oar_said(text, oar_callback_leave(), status, query ? "query of oar_check_options" : "command of oar_check_options");
+    oar_said(text, oar_callback_leave(), status, query ? "oar_check_options.query" : "oar_check_options.command");
     return status;
 }
 
@@ -36,11 +36,11 @@ oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, 
 
 static oar_status check_options(const oar_check_options *o) {
     if (o->flags & ~(OAR_CHECK_SNAPSHOTS_VARY | OAR_CHECK_SNAPSHOTS_UNCHECKED))
-        return oar_failed(OAR_ERR_FLAGS, "flags of oar_check_options is %#x: unknown", o->flags);
+        return oar_failed(OAR_ERR_FLAGS, "oar_check_options.flags (%#x) contains an unknown flag", o->flags);
     if (o->machine == NULL || o->machine_new == NULL)
-        return oar_failed(OAR_ERR_ARGUMENT, "%s of oar_check_options is NULL", o->machine == NULL ? "machine" : "machine_new");
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_check_options.%s is NULL", o->machine == NULL ? "machine" : "machine_new");
     if (o->commands > 1000000 || o->clusters > 1000000)
-        return oar_failed(OAR_ERR_ARGUMENT, "%u commands and %u clusters: a million of each at most", o->commands, o->clusters);
+        return oar_failed(OAR_ERR_ARGUMENT, "too many commands (%u) or clusters (%u): the maximum is a million of each", o->commands, o->clusters);
     if (o->clusters_from > UINT64_MAX - 1000000) /* they count up from it */
         return oar_failed(OAR_ERR_ARGUMENT, "clusters_from is %llu; the maximum is UINT64_MAX - 1000000",
                           (unsigned long long)o->clusters_from);
@@ -54,7 +54,7 @@ static oar_status take_vtable(struct oar_check *c, const oar_state_machine *vtab
     c->vtable.struct_size = sizeof c->vtable;
     oar_machine_free(m);
     if (c->vtable.snapshot_write != NULL) return OAR_OK;
-    return oar_failed(OAR_ERR_ARGUMENT, "snapshot_write and restore of oar_state_machine are NULL: states are compared by snapshots");
+    return oar_failed(OAR_ERR_ARGUMENT, "the check compares states using snapshots: set snapshot_write and restore in oar_state_machine");
 }
 
 static oar_status run(const oar_check_options *options, char **report, bool clusters) {

@@ -18,7 +18,7 @@ import (
 )
 
 // errCheck is what a machine that breaks a promise is told as.
-var errCheck = errors.New("the state machine breaks a promise")
+var errCheck = errors.New("the state machine failed the check")
 
 // checkRun is one call of oar_state_machine_check or oar_sim_run. The suites run on the goroutine that C has called, and so on its
 // thread.
@@ -91,7 +91,7 @@ func (r *checkRun) check(o *C.oar_check_options, clusters bool) (*checkReport, e
 		return report, nil
 	}
 	if len(report.Findings) > 0 {
-		report.note("clusters, because the machine fails alone")
+		report.note("simulated clusters, because the state machine already failed the standalone check")
 		return report, nil
 	}
 	from, runs := max(uint64(o.clusters_from), 1), uint64(o.clusters)

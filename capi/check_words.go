@@ -30,11 +30,11 @@ var words = map[string]string{
 	"Options.SnapshotsVary": "OAR_CHECK_SNAPSHOTS_VARY", "SnapshotsVary": "OAR_CHECK_SNAPSHOTS_VARY",
 	"Options.SnapshotsUnchecked": "OAR_CHECK_SNAPSHOTS_UNCHECKED", "SnapshotsUnchecked": "OAR_CHECK_SNAPSHOTS_UNCHECKED",
 	// Several that go together.
-	"implement Hasher": "have a state_hash", "implement statemachine.Hasher": "have a state_hash", "statemachine: NextDue": "next_due",
-	"give Options.Query": "give queries", "give Options.Query or Options.QueryExamples": "give queries", "give Options.Command": "give commands",
-	"give Options.Command or Options.Examples": "give commands", "give Options.Command, a generator": "give a generator of commands",
-	"have Snapshot return an error": "have the capture of a snapshot fail",
-	"ApplyBatch equals Apply":       "a batch equals its commands one by one",
+	"implement Hasher": "implement state_hash", "implement statemachine.Hasher": "implement state_hash", "statemachine: NextDue": "next_due",
+	"give Options.Query": "provide queries", "give Options.Query or Options.QueryExamples": "provide queries", "give Options.Command": "provide commands",
+	"give Options.Command or Options.Examples": "provide commands", "give Options.Command, a generator": "provide a command generator",
+	"have Snapshot return an error": "return an error when capturing a snapshot",
+	"ApplyBatch equals Apply":       "applying a batch equals applying its commands one by one",
 }
 
 var (

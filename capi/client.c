@@ -9,9 +9,9 @@ oar_status oar_client_take(oar_client_options *o, const oar_client_options *opti
         OAR_TRY(oar_take(o, sizeof *o, options, "oar_client_options", OAR_UP_TO(oar_client_options, waiting_bytes_max)));
     if (o->waiting_bytes_max == 0) o->waiting_bytes_max = (uint64_t)256 << 20;
     if (o->flags & ~(OAR_CLIENT_SESSIONLESS | OAR_CLIENT_READ_ANY) || o->reserved != 0)
-        return oar_failed(OAR_ERR_FLAGS, "flags %#x or reserved of oar_client_options: unknown", o->flags);
+        return oar_failed(OAR_ERR_FLAGS, "oar_client_options: unknown bit in flags (%#x), or reserved is not 0", o->flags);
     if (o->dial_timeout < 0 || o->silence_max < 0 || o->backoff_min < 0 || o->backoff_max < 0 || o->close_timeout < 0)
-        return oar_failed(OAR_ERR_ARGUMENT, "a duration of oar_client_options is negative");
+        return oar_failed(OAR_ERR_ARGUMENT, "durations in oar_client_options must not be negative");
     return OAR_OK;
 }
 

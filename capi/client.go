@@ -226,8 +226,8 @@ func configure(o *client.Options, c *config.Config) error {
 		o.Addresses = c.ClientAddresses()
 	}
 	if strings.Contains(c.TLS.Certificate+c.TLS.Key, "{id}") {
-		return fmt.Errorf("tls.certificate (%q) and tls.key (%q) of the configuration name a server's files: a client needs its own "+
-			"signed client certificate and key. Set both keys to those files, or give clients a file that names them", c.TLS.Certificate, c.TLS.Key)
+		return fmt.Errorf("tls.certificate (%q) and tls.key (%q) refer to a server's files, but a client needs its own "+
+			"signed client certificate and key: point both settings at the client's files, or use a separate configuration file for clients", c.TLS.Certificate, c.TLS.Key)
 	}
 	if err := o.Validate(); err != nil { // while there is no Dial, for which an address may be anything
 		return err
@@ -294,7 +294,7 @@ func (b *clientBox) close() error {
 	err := b.client.Close()
 	switch {
 	case !b.answers.end(over):
-		return errors.Join(fmt.Errorf("%w: a completion callback does not return", server.ErrStuck), err)
+		return errors.Join(fmt.Errorf("%w: a completion callback has not returned", server.ErrStuck), err)
 	case errors.Is(err, client.ErrStuck):
 		return err
 	}

@@ -45,16 +45,16 @@ oar_status oar_machine_user(oar_machine_factory factory, void *user_data, uint64
 
 static oar_status check_options(oar_cluster_options *o) {
     if (o->flags & ~OAR_CLUSTER_PULL || o->pull_flags & ~OAR_PULL_ALL)
-        return oar_failed(OAR_ERR_FLAGS, "flags %#x or pull_flags %#x of oar_cluster_options: unknown", o->flags, o->pull_flags);
+        return oar_failed(OAR_ERR_FLAGS, "oar_cluster_options: unknown bit in flags (%#x) or pull_flags (%#x)", o->flags, o->pull_flags);
     if (o->servers == 0) o->servers = 3;
     if (o->servers > SERVERS_FIRST_MAX)
-        return oar_failed(OAR_ERR_ARGUMENT, "a cluster of %u servers: the number must be from 1 to %d", o->servers, SERVERS_FIRST_MAX);
+        return oar_failed(OAR_ERR_ARGUMENT, "cannot create a cluster of %u servers: the number must be from 1 to %d", o->servers, SERVERS_FIRST_MAX);
     bool pull = (o->flags & OAR_CLUSTER_PULL) != 0;
     if (pull && (o->machine != NULL || o->machine_new != NULL))
         return oar_failed(OAR_ERR_ARGUMENT, "machine and machine_new must be NULL with OAR_CLUSTER_PULL");
-    if (!pull && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags without OAR_CLUSTER_PULL");
+    if (!pull && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags requires OAR_CLUSTER_PULL");
     if (!pull && (o->machine == NULL || o->machine_new == NULL))
-        return oar_failed(OAR_ERR_ARGUMENT, "%s of oar_cluster_options is NULL, without OAR_CLUSTER_PULL", o->machine == NULL ? "machine" : "machine_new");
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_cluster_options.%s is required unless OAR_CLUSTER_PULL is set", o->machine == NULL ? "machine" : "machine_new");
     return OAR_OK;
 }
 
@@ -140,7 +140,7 @@ static oar_status fill(struct oar_cluster_object *c, uint64_t id, struct oar_ser
 static oar_status start(struct oar_cluster_object *c, uint64_t id) {
     struct server_place *p = &c->places[id - 1];
     if (c->freeing) return oar_failed(OAR_ERR_CLOSED, "the cluster is being freed");
-    if (p->runs) return oar_failed(OAR_ERR_ORDER, "server %llu was started already (oar_cluster_stop)", (unsigned long long)id);
+    if (p->runs) return oar_failed(OAR_ERR_ORDER, "server %llu is already running; call oar_cluster_stop first", (unsigned long long)id);
     forget(p);
     struct oar_server_object *s = oar_alloc(sizeof *s);
     if (s == NULL) return OAR_ERR_NO_MEMORY;
@@ -179,7 +179,7 @@ static oar_status stop(struct oar_cluster_object *c, uint64_t id, bool power_cut
 
 static oar_status known(const struct oar_cluster_object *c, uint64_t server_id, uint64_t least) {
     if (server_id >= least && server_id <= c->servers) return OAR_OK;
-    return oar_failed(OAR_ERR_NOT_FOUND, "the cluster has no server %llu, its servers are 1 to %u", (unsigned long long)server_id,
+    return oar_failed(OAR_ERR_NOT_FOUND, "the cluster has no server %llu; valid ids are 1 to %u", (unsigned long long)server_id,
                       c->servers);
 }
 
@@ -223,7 +223,7 @@ static oar_status added(struct oar_cluster_object *c, uint64_t replace, oar_chan
     char *address = NULL;
     if (c->freeing) return oar_failed(OAR_ERR_CLOSED, "the cluster is being freed");
     if (replace != 0 && c->places[replace - 1].runs)
-        return oar_failed(OAR_ERR_ORDER, "server %llu still runs; call oar_cluster_stop first", (unsigned long long)replace);
+        return oar_failed(OAR_ERR_ORDER, "server %llu is still running; call oar_cluster_stop first", (unsigned long long)replace);
     OAR_TRY(OAR_GO(oargo_cluster_add(c->go, replace, change, &address)));
     struct server_place *p = &c->places[change->id - 1];
     if (p->address == NULL) {
@@ -298,7 +298,7 @@ oar_status oar_cluster_server(oar_cluster *cluster, uint64_t server_id, oar_serv
     if (c == NULL) return OAR_ERR_HANDLE;
     oar_status status = known(c, server_id, 1);
     if (status == OAR_OK && (*server = atomic_load(&c->places[server_id - 1].handle)) == NULL)
-        status = oar_failed(OAR_ERR_ORDER, "server %llu was not started (oar_cluster_start)", (unsigned long long)server_id);
+        status = oar_failed(OAR_ERR_ORDER, "server %llu was not started; call oar_cluster_start first", (unsigned long long)server_id);
     oar_handle_leave(cluster);
     return status;
 }
@@ -337,7 +337,7 @@ oar_status oar_cluster_client(oar_cluster *cluster, const oar_client_options *op
     *client = NULL;
     oar_client_options o;
     OAR_TRY(oar_client_take(&o, options));
-    if (o.servers != NULL) return oar_failed(OAR_ERR_ARGUMENT, "servers of oar_client_options must be NULL for a client of an oar_cluster");
+    if (o.servers != NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_client_options.servers must be NULL for a client of an oar_cluster");
     OAR_TRY(oar_may_wait());
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
@@ -350,7 +350,7 @@ oar_status oar_cluster_client(oar_cluster *cluster, const oar_client_options *op
 
 oar_status oar_cluster_split(oar_cluster *cluster, const uint64_t *server_ids, size_t count) {
     OAR_ENTER();
-    if (server_ids == NULL && count > 0) return oar_failed(OAR_ERR_ARGUMENT, "server_ids is NULL with a count of %zu", count);
+    if (server_ids == NULL && count > 0) return oar_failed(OAR_ERR_ARGUMENT, "server_ids is NULL, but count is %zu", count);
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_cluster_split(c->go, (uint64_t *)(uintptr_t)server_ids, count));

@@ -214,7 +214,7 @@ func (b *clusterBox) settle(ctx context.Context) error {
 				goal = max(st.Applied, 1)
 				continue
 			}
-			why = "no server leads"
+			why = "there is no leader"
 		}
 		if err := b.pause(ctx, ticker); err != nil {
 			return fmt.Errorf("%w: %s", err, why)
@@ -237,7 +237,7 @@ func (b *clusterBox) behind(goal raft.Index) (why string, err error) {
 			return "", fmt.Errorf("%w: server %d: %w", server.ErrFenced, id, st.Fenced)
 		case ok && st.Applied < goal && outside(s, &st):
 		case !ok || st.Applied < goal:
-			why = fmt.Sprintf("server %d has applied %d entries of %d", id, st.Applied, goal)
+			why = fmt.Sprintf("server %d has applied only %d of %d entries", id, st.Applied, goal)
 		}
 	}
 	return why, nil

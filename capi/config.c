@@ -43,7 +43,7 @@ oar_status oar_config_parse(const char *toml, size_t toml_len, const char *path,
     uintptr_t go = 0;
     OAR_ENTER();
     OAR_TRY(place(config, "config"));
-    if (toml == NULL && toml_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "text is NULL with a length of %zu", toml_len);
+    if (toml == NULL && toml_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "text is NULL, but text_len is %zu", toml_len);
     return made(OAR_GO(oargo_config_parse((char *)(uintptr_t)toml, toml_len, (char *)(uintptr_t)path, &go)), &go, config);
 }
 

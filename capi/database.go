@@ -138,6 +138,6 @@ func oargo_database_check(p *C.struct_oar_part, directory *C.char, e *C.struct_o
 
 // checkFailed notes a broken rule, whatever errors it has caused.
 func checkFailed(what string, broken error) C.oar_status {
-	text := fmt.Sprintf("the %s fails the check: %v", what, broken)
+	text := fmt.Sprintf("the %s failed the check: %v", what, broken)
 	return failure{status: C.OAR_ERR_CHECK_FAILED, cause: C.OAR_ERR_CHECK_FAILED, text: text}.note()
 }

@@ -25,11 +25,11 @@ import (
 
 // Reasons that only the C interface knows.
 var (
-	errPanic     = errors.New("internal error of the library")
+	errPanic     = errors.New("internal library error")
 	errCancelled = errors.New("cancelled by the caller")
 	errOrder     = errors.New("not allowed in this state")
 	errPending   = errors.New("still in progress")
-	errRefused   = errors.New("the other servers refuse this one")
+	errRefused   = errors.New("the other servers refuse this server")
 	errTimeout   = errors.New("timeout")
 	errMissing   = errors.New("there is no such server")
 	errSnapshot  = errors.New("the state machine failed to take a snapshot")

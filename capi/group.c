@@ -4,14 +4,14 @@
 #include "_cgo_export.h"
 
 static oar_status check_options(const struct oar_server_object *s, const oar_group_options *o) {
-    if (s->in_cluster) return oar_failed(OAR_ERR_UNSUPPORTED, "a cluster in memory has one group: use oar_server_open with log.kind memory");
+    if (s->in_cluster) return oar_failed(OAR_ERR_UNSUPPORTED, "an oar_cluster supports only one group: for more, use oar_server_open with log.kind set to memory");
     if (o->flags & ~OAR_OPEN_NEW_GROUP || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
-        return oar_failed(OAR_ERR_FLAGS, "flags %#x, pull_flags %#x or reserved of oar_group_options: unknown", o->flags, o->pull_flags);
+        return oar_failed(OAR_ERR_FLAGS, "oar_group_options: unknown bit in flags (%#x) or pull_flags (%#x), or reserved is not 0", o->flags, o->pull_flags);
     if (o->member_count > 256 || (o->members == NULL && o->member_count > 0))
-        return oar_failed(OAR_ERR_ARGUMENT, "member_count of oar_group_options is %zu: members is NULL, or they are too many", o->member_count);
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_group_options.member_count is %zu, but must be at most 256, or 0 if members is NULL", o->member_count);
     if ((o->machine == NULL) != (s->work != NULL))
-        return oar_failed(OAR_ERR_ARGUMENT, "machine of oar_group_options must be NULL if, and only if, the server has OAR_SERVER_PULL");
-    if (o->machine != NULL && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags without OAR_SERVER_PULL");
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_group_options.machine must be NULL if the server uses OAR_SERVER_PULL, and is required otherwise");
+    if (o->machine != NULL && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags requires OAR_SERVER_PULL");
     return OAR_OK;
 }
 

@@ -56,7 +56,7 @@ void *oar_handle_new(enum oar_type type, void *object) {
     pthread_mutex_lock(&mutex);
     if (free_places == NULL && !more_places()) {
         pthread_mutex_unlock(&mutex);
-        oar_failed(OAR_ERR_NO_MEMORY, "no memory for another handle");
+        oar_failed(OAR_ERR_NO_MEMORY, "out of memory allocating a handle");
         return NULL;
     }
     struct place *p = free_places;

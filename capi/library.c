@@ -8,7 +8,7 @@ const char *oar_version(void) { return OAR_VERSION; }
 oar_status oar_check_abi(uint32_t abi_major, uint32_t abi_minor) {
     OAR_ENTER();
     if (abi_major == OAR_ABI_MAJOR && abi_minor <= OAR_ABI_MINOR) return OAR_OK;
-    return oar_failed(OAR_ERR_ABI, "compiled for ABI %u.%u, and the library (%s) has %d.%d", abi_major, abi_minor, OAR_VERSION,
+    return oar_failed(OAR_ERR_ABI, "the program was compiled for ABI %u.%u, but the library (%s) provides ABI %d.%d", abi_major, abi_minor, OAR_VERSION,
                       OAR_ABI_MAJOR, OAR_ABI_MINOR);
 }
 
@@ -46,9 +46,9 @@ oar_status oar_runtime_configure(const oar_runtime_options *options) {
     OAR_ENTER();
     oar_runtime_options o;
     OAR_TRY(oar_take(&o, sizeof o, options, "oar_runtime_options", sizeof o));
-    if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "flags of oar_runtime_options is %#x, must be 0", o.flags);
+    if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_runtime_options.flags is %#x, but must be 0", o.flags);
     if (o.gc_percent < 0 || o.memory_bytes_soft < 0 || o.processors < 0 || o.processors > 4096)
-        return oar_failed(OAR_ERR_ARGUMENT, "a member of oar_runtime_options is negative, or processors above 4096");
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_runtime_options: fields must not be negative, and processors must be at most 4096");
     return OAR_GO(oargo_runtime_configure(o.gc_percent, o.memory_bytes_soft, o.processors));
 }
 

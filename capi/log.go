@@ -73,7 +73,7 @@ func (b *logBox) put(l *logLine) {
 		return
 	}
 	if b.dropped > 0 && cap(b.lines)-len(b.lines) >= 2 {
-		b.lines <- &logLine{level: slog.LevelWarn, component: "server", text: fmt.Sprintf("%d lines were not logged: the callback is too slow", b.dropped)}
+		b.lines <- &logLine{level: slog.LevelWarn, component: "server", text: fmt.Sprintf("%d lines were not logged: the log callback is too slow", b.dropped)}
 		b.dropped = 0
 	}
 	if b.dropped == 0 {

@@ -8,13 +8,13 @@
 /* ---- Bytes that grow ---- */
 
 oar_status oar_bytes_append(struct oar_bytes *b, const void *piece, size_t piece_len) {
-    if (piece == NULL && piece_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "NULL with a length of %zu", piece_len);
+    if (piece == NULL && piece_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "the data pointer is NULL, but its length is %zu", piece_len);
     if (piece_len > b->cap - b->len) {
-        if (piece_len > SIZE_MAX / 4 - b->len) return oar_failed(OAR_ERR_NO_MEMORY, "no memory for %zu bytes", piece_len);
+        if (piece_len > SIZE_MAX / 4 - b->len) return oar_failed(OAR_ERR_NO_MEMORY, "out of memory allocating %zu bytes", piece_len);
         size_t cap = b->cap < 128 ? 256 : 2 * b->cap;
         if (cap < b->len + piece_len) cap = b->len + piece_len;
         unsigned char *larger = realloc(b->at, cap);
-        if (larger == NULL) return oar_failed(OAR_ERR_NO_MEMORY, "no memory for %zu bytes", cap);
+        if (larger == NULL) return oar_failed(OAR_ERR_NO_MEMORY, "out of memory allocating %zu bytes", cap);
         b->at = larger;
         b->cap = cap;
     }
@@ -34,9 +34,9 @@ oar_status oar_results_append(oar_results *results, const void *piece, size_t pi
     OAR_ENTER();
     if (results == NULL) return oar_failed(OAR_ERR_ARGUMENT, "results is NULL");
     if (results->ended == results->count)
-        return oar_failed(OAR_ERR_ARGUMENT, "more results than the batch has entries (%zu)", results->count);
+        return oar_failed(OAR_ERR_ARGUMENT, "cannot add more results than the batch has entries (%zu)", results->count);
     if (piece_len > UINT32_MAX - (results->bytes.len - results->begins))
-        return oar_failed(OAR_ERR_ARGUMENT, "a result of more than 4 GiB");
+        return oar_failed(OAR_ERR_ARGUMENT, "the result exceeds the limit of 4 GiB");
     return oar_bytes_append(&results->bytes, piece, piece_len);
 }
 
@@ -44,7 +44,7 @@ oar_status oar_results_end(oar_results *results) {
     OAR_ENTER();
     if (results == NULL) return oar_failed(OAR_ERR_ARGUMENT, "results is NULL");
     if (results->ended == results->count)
-        return oar_failed(OAR_ERR_ARGUMENT, "more results than the batch has entries (%zu)", results->count);
+        return oar_failed(OAR_ERR_ARGUMENT, "cannot add more results than the batch has entries (%zu)", results->count);
     results->lengths[results->ended++] = (uint32_t)(results->bytes.len - results->begins);
     results->begins = results->bytes.len;
     return OAR_OK;
@@ -63,8 +63,8 @@ oar_status oar_buf_append(oar_buf *buf, const void *bytes, size_t bytes_len) {
 
 static oar_status add_record(oar_records *records, const void *key, size_t key_len, const void *value, size_t value_len) {
     uint32_t lengths[2] = {(uint32_t)key_len, (uint32_t)value_len};
-    if (key_len > UINT32_MAX || value_len > UINT32_MAX) return oar_failed(OAR_ERR_ARGUMENT, "a record of more than 4 GiB");
-    if ((key == NULL && key_len > 0) || (value == NULL && value_len > 0)) return oar_failed(OAR_ERR_ARGUMENT, "NULL with a length");
+    if (key_len > UINT32_MAX || value_len > UINT32_MAX) return oar_failed(OAR_ERR_ARGUMENT, "the record's key or value exceeds the limit of 4 GiB");
+    if ((key == NULL && key_len > 0) || (value == NULL && value_len > 0)) return oar_failed(OAR_ERR_ARGUMENT, "key or value is NULL, but its length is not 0");
     OAR_TRY(oar_bytes_append(&records->bytes, lengths, sizeof lengths));
     OAR_TRY(oar_bytes_append(&records->bytes, key, key_len));
     return oar_bytes_append(&records->bytes, value, value_len);
@@ -82,7 +82,7 @@ oar_status oar_records_add(oar_records *records, const void *key, size_t key_len
 oar_status oar_writer_write(oar_writer *writer, const void *bytes, size_t bytes_len) {
     OAR_ENTER();
     if (writer == NULL || (bytes == NULL && bytes_len > 0)) return oar_failed(OAR_ERR_ARGUMENT, "writer or bytes is NULL");
-    if (writer->failed != OAR_OK) return oar_failed(writer->failed, "a write of this snapshot failed before");
+    if (writer->failed != OAR_OK) return oar_failed(writer->failed, "an earlier write to this snapshot failed");
     if (bytes_len > 0) writer->failed = OAR_GO(oargo_writer_write(writer->go, (void *)(uintptr_t)bytes, bytes_len));
     return writer->failed;
 }
@@ -114,7 +114,7 @@ oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, si
     if (count > r->cap) {
         uint32_t *larger = realloc(r->lengths, count * sizeof *larger);
         if (larger == NULL) {
-            *text = strdup("no memory for the results of a batch");
+            *text = strdup("out of memory allocating the results of a batch");
             return OAR_ERR_NO_MEMORY;
         }
         r->lengths = larger;

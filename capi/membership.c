@@ -32,7 +32,7 @@ struct plan_member_piece {
     uint32_t flags, address;
 };
 
-static oar_status malformed(const char *what) { return oar_failed(OAR_ERR_MALFORMED, "these bytes are not a valid %s", what); }
+static oar_status malformed(const char *what) { return oar_failed(OAR_ERR_MALFORMED, "the buffer does not contain a valid %s", what); }
 
 /* Copies what stands at a place, if it is inside. */
 static bool copy(void *to, size_t size, const void *from, size_t len, size_t at) {
@@ -62,7 +62,7 @@ static bool plan(struct plan_head *h, const void *result, size_t len) {
 
 static oar_status number_in(uint32_t number, uint32_t count, const char *what) {
     if (number < count) return OAR_OK;
-    return oar_failed(OAR_ERR_NOT_FOUND, "there is no %s %u, they are 0 to %lld", what, number, (long long)count - 1);
+    return oar_failed(OAR_ERR_NOT_FOUND, "there is no %s %u; the valid range is 0 to %lld", what, number, (long long)count - 1);
 }
 
 oar_status oar_membership_read(const void *result, size_t result_len, oar_membership *out) {

@@ -90,7 +90,7 @@ func (c *networkCheck) connections() error {
 		return err
 	}
 	if first, err = c.network.Listen(a); err != nil {
-		return fmt.Errorf("listen must work again after its socket was closed: %w", err)
+		return fmt.Errorf("cannot listen on the same address again after closing the previous socket: %w", err)
 	}
 	endFirst = greet(first, a)
 	return errors.Join(c.reach(a), endFirst())
@@ -126,7 +126,7 @@ func (c *networkCheck) reach(address string) error {
 		return fmt.Errorf("a connection must deliver all bytes, followed by end of file: %w", err)
 	}
 	if string(got) != address {
-		return fmt.Errorf("a connection must reach the listener of its address: sent %q, but received %q", address, got)
+		return fmt.Errorf("a connection must reach the listener for the requested address: sent %q, but received %q", address, got)
 	}
 	return nil
 }

@@ -15,10 +15,10 @@ static oar_status take_change(oar_change *to, const oar_order *o, size_t i) {
     const unsigned char *at = (const unsigned char *)o->changes + i * (size_t)stride;
     memcpy(&size, at, sizeof size);
     if (i > 0 && size != stride)
-        return oar_failed(OAR_ERR_STRUCT_SIZE, "struct_size of change %zu is %u, and that of the first one %u", i, size, stride);
+        return oar_failed(OAR_ERR_STRUCT_SIZE, "changes[%zu].struct_size is %u, but must equal changes[0].struct_size (%u)", i, size, stride);
     OAR_TRY(oar_take(to, sizeof *to, at, "oar_change", sizeof *to));
     if (to->kind < OAR_CHANGE_ADD_VOTER || to->kind > OAR_CHANGE_ADDRESS)
-        return oar_failed(OAR_ERR_UNSUPPORTED, "kind %u of oar_change is not in this version", to->kind);
+        return oar_failed(OAR_ERR_UNSUPPORTED, "oar_change.kind %u is not supported by this library version", to->kind);
     if (to->address != NULL && strnlen(to->address, ADDRESS_MAX + 1) > ADDRESS_MAX)
         return oar_failed(OAR_ERR_ARGUMENT, "the address of server %llu is longer than %d bytes", (unsigned long long)to->id, ADDRESS_MAX);
     return OAR_OK;
@@ -50,23 +50,23 @@ static oar_status append_changes(struct oar_bytes *b, const oar_order *o) {
 
 static oar_status check_kind(oar_order *o, uint32_t kind) {
     if (o->kind == 0) o->kind = kind;
-    if (o->kind == 0 || o->kind > OAR_ORDER_STEP_DOWN) return oar_failed(OAR_ERR_ARGUMENT, "kind of oar_order is %u: unknown", o->kind);
-    if (kind != 0 && o->kind != kind) return oar_failed(OAR_ERR_ARGUMENT, "kind of oar_order is %s here", names[o->kind]);
+    if (o->kind == 0 || o->kind > OAR_ORDER_STEP_DOWN) return oar_failed(OAR_ERR_ARGUMENT, "oar_order.kind %u is not a known request kind", o->kind);
+    if (kind != 0 && o->kind != kind) return oar_failed(OAR_ERR_ARGUMENT, "oar_order.kind is %s, which does not match this function: set it to 0", names[o->kind]);
     return OAR_OK;
 }
 
 static oar_status check_order(const oar_order *o) {
     bool changes = o->kind == OAR_ORDER_CHANGE || o->kind == OAR_ORDER_PLAN, cancel = (o->flags & OAR_ORDER_CANCEL) != 0;
     if (o->flags & ~(OAR_ORDER_FORCED | OAR_ORDER_CANCEL) || o->reserved != 0)
-        return oar_failed(OAR_ERR_FLAGS, "flags %#x or reserved of oar_order: unknown", o->flags);
+        return oar_failed(OAR_ERR_FLAGS, "oar_order: unknown bit in flags (%#x), or reserved is not 0", o->flags);
     if (!changes && (o->flags != 0 || o->change_count != 0 || o->from != 0))
         return oar_failed(OAR_ERR_ARGUMENT, "changes, from and flags must not be set with %s", names[o->kind]);
-    if (o->kind != OAR_ORDER_TRANSFER && o->to != 0) return oar_failed(OAR_ERR_ARGUMENT, "to with %s", names[o->kind]);
+    if (o->kind != OAR_ORDER_TRANSFER && o->to != 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_order.to must not be set with %s", names[o->kind]);
     if (changes && o->change_count > 0 && o->changes == NULL)
-        return oar_failed(OAR_ERR_ARGUMENT, "changes of oar_order is NULL with a count of %zu", o->change_count);
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_order.changes is NULL, but change_count is %zu", o->change_count);
     if (changes && cancel != (o->change_count == 0))
-        return oar_failed(OAR_ERR_ARGUMENT, cancel ? "changes with OAR_ORDER_CANCEL" : "an order without changes");
-    if (o->change_count > CHANGES_MAX) return oar_failed(OAR_ERR_ARGUMENT, "%zu changes: %d at most", o->change_count, CHANGES_MAX);
+        return oar_failed(OAR_ERR_ARGUMENT, cancel ? "change_count must be 0 with OAR_ORDER_CANCEL" : "the request must contain at least one change");
+    if (o->change_count > CHANGES_MAX) return oar_failed(OAR_ERR_ARGUMENT, "too many changes (%zu): the maximum is %d", o->change_count, CHANGES_MAX);
     return oar_check_timeout(o->timeout);
 }
 

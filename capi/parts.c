@@ -6,16 +6,16 @@
 static oar_status take_database(struct oar_part *p, const oar_database *database) {
     const oar_database *d = &p->database;
     OAR_TRY(oar_take(&p->database, sizeof *d, database, "oar_database", sizeof *d));
-    if (d->flags != 0) return oar_failed(OAR_ERR_FLAGS, "flags of oar_database must be 0");
+    if (d->flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_database.flags must be 0");
     const char *missing = !d->open ? "open" : !d->write ? "write" : !d->read ? "read" : !d->close ? "close" : NULL;
-    return missing == NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "%s of oar_database is NULL", missing);
+    return missing == NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "oar_database.%s is NULL", missing);
 }
 
 static oar_status take_network(struct oar_part *p, const oar_network *network) {
     const oar_network *n = &p->network;
     OAR_TRY(oar_take(&p->network, sizeof *n, network, "oar_network", sizeof *n));
-    if (n->flags != 0) return oar_failed(OAR_ERR_FLAGS, "flags of oar_network must be 0");
-    return n->connect != NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "connect of oar_network is NULL");
+    if (n->flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_network.flags must be 0");
+    return n->connect != NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "oar_network.connect is NULL");
 }
 
 static oar_status use(oar_config *config, const struct oar_part *part) {
@@ -102,7 +102,7 @@ void oar_part_fail_next_write(struct oar_part *p, uintptr_t db, uint64_t seed) {
 }
 
 oar_status oar_part_listen(struct oar_part *p, const char *address, int *fd, char **text) {
-    return CALLED("listen", p->network.listen ? p->network.listen(p->user_data, address, fd) : oar_fail("listen of oar_network is NULL"));
+    return CALLED("listen", p->network.listen ? p->network.listen(p->user_data, address, fd) : oar_fail("oar_network.listen is NULL"));
 }
 
 oar_status oar_part_connect(struct oar_part *p, const char *address, int cancel_fd, int *fd, char **text) {

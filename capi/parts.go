@@ -48,7 +48,7 @@ func oargo_config_use(h C.uintptr_t, c *C.struct_oar_part) (status C.oar_status)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if slices.ContainsFunc(b.parts, func(other *part) bool { return other.isDatabase() == p.isDatabase() }) {
-		return fail(fmt.Errorf("%w: a configuration takes only one database and one network", errOrder), C.OAR_ERR_ORDER)
+		return fail(fmt.Errorf("%w: a configuration's database and network can each be set only once", errOrder), C.OAR_ERR_ORDER)
 	}
 	if p.isDatabase() {
 		b.config.UseDatabase(databaseOpener(c))

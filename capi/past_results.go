@@ -115,7 +115,7 @@ func (p *pastResults) compare(entries []statemachine.Entry, results [][]byte) er
 		if was, known := p.before[index]; known && was != sum {
 			p.end()
 			return fmt.Errorf("entry %d has a different result than before the restart: the state machine did not start empty, or its results depend "+
-				"on more than the commands. At each start the log is executed again, on an empty state machine. A state machine that keeps its state in a "+
+				"on more than the commands. The log is replayed at each start, which requires an empty state. A state machine that keeps its state in a "+
 				"file or a database must be durable (load and commit in C, oarlock.Durable in Python). To start once without this check, delete %s",
 				index, p.path())
 		}

@@ -148,7 +148,7 @@ oar_status oar_queue_next(oar_queue *handle, int64_t timeout, oar_completion *co
     OAR_ENTER();
     if (count != NULL) *count = 0;
     if (completions == NULL || count == NULL || most == 0)
-        return oar_failed(OAR_ERR_ARGUMENT, "completions or count is NULL, or most is 0");
+        return oar_failed(OAR_ERR_ARGUMENT, "completions and count must not be NULL, and `most` must be at least 1");
     if (completion_size < OAR_UP_TO(oar_completion, index) || completion_size > 4096 || completion_size % 8 != 0)
         return oar_failed(OAR_ERR_STRUCT_SIZE, "completion_size is %zu, must be sizeof(oar_completion)", completion_size);
     OAR_TRY(oar_check_timeout(timeout));

@@ -71,8 +71,8 @@ static oar_status charge(struct oar_client_object *c, struct oar_call_object *ca
         return OAR_OK;
     }
     (void)atomic_fetch_sub(&c->waiting_bytes, call->size);
-    return oar_failed(OAR_ERR_BUSY, "unanswered calls use %llu bytes, and the limit is %llu (waiting_bytes_max): propose again "
-                                    "when some have ended", before, (unsigned long long)c->waiting_bytes_max);
+    return oar_failed(OAR_ERR_BUSY, "too many pending calls: they use %llu of %llu bytes (waiting_bytes_max); retry "
+                                    "when some have completed", before, (unsigned long long)c->waiting_bytes_max);
 }
 
 oar_status oar_request_submit(void *object, enum oar_type type, const struct oar_request *request,
@@ -89,7 +89,7 @@ oar_status oar_request_submit(void *object, enum oar_type type, const struct oar
     }
     struct oar_server_object *s = object;
     switch (atomic_load(&s->state)) {
-    case OAR_OPENED: return oar_failed(OAR_ERR_ORDER, "the server was not started (oar_server_start)");
+    case OAR_OPENED: return oar_failed(OAR_ERR_ORDER, "the server was not started; call oar_server_start first");
     case OAR_CLOSED_ONE: return oar_failed(OAR_ERR_CLOSED, "the server is closed");
     default: arrive(&s->door, type, s->go, call); return OAR_OK;
     }
@@ -205,7 +205,7 @@ static oar_status propose_request(struct oar_request *r, const oar_propose_optio
     r->body_len = len;
     if (options == NULL) return OAR_OK;
     OAR_TRY(oar_take(&o, sizeof o, options, "oar_propose_options", sizeof o));
-    if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "flags of oar_propose_options is %#x, must be 0", o.flags);
+    if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_propose_options.flags is %#x, but must be 0", o.flags);
     OAR_TRY(oar_check_timeout(o.timeout));
     if (o.group != 0) r->group = o.group;
     r->session = o.session;
@@ -213,20 +213,20 @@ static oar_status propose_request(struct oar_request *r, const oar_propose_optio
     r->floor = o.floor;
     r->timeout = o.timeout > 0 ? o.timeout : 0;
     if (o.session == 0 && (o.sequence != 0 || o.floor != 0))
-        return oar_failed(OAR_ERR_ARGUMENT, "a sequence or floor without a session");
+        return oar_failed(OAR_ERR_ARGUMENT, "sequence and floor must be 0 unless session is set");
     if (o.session != 0 && (o.sequence == 0 || o.floor > o.sequence))
-        return oar_failed(OAR_ERR_ARGUMENT, "sequence is %llu and floor %llu: sequence must be at least 1, and at least floor",
+        return oar_failed(OAR_ERR_ARGUMENT, "sequence (%llu) must be at least 1 and not less than floor (%llu)",
                           (unsigned long long)o.sequence, (unsigned long long)o.floor);
     return OAR_OK;
 }
 
 static oar_status check_consistency(const oar_query_options *o) {
     if (o->consistency > OAR_BOUNDED)
-        return oar_failed(OAR_ERR_UNSUPPORTED, "consistency %u is not in this version (OAR_LINEARIZABLE, OAR_STALE, OAR_LEASE, OAR_BOUNDED)",
+        return oar_failed(OAR_ERR_UNSUPPORTED, "consistency %u is not supported: use OAR_LINEARIZABLE, OAR_STALE, OAR_LEASE or OAR_BOUNDED",
                           o->consistency);
-    if (o->max_age < 0) return oar_failed(OAR_ERR_ARGUMENT, "max_age is %lld, and must not be negative", (long long)o->max_age);
+    if (o->max_age < 0) return oar_failed(OAR_ERR_ARGUMENT, "max_age is %lld, but must not be negative", (long long)o->max_age);
     bool bounds = o->max_age != 0 || o->min_index != 0;
-    if (o->consistency != OAR_BOUNDED && bounds) return oar_failed(OAR_ERR_ARGUMENT, "max_age or min_index without OAR_BOUNDED");
+    if (o->consistency != OAR_BOUNDED && bounds) return oar_failed(OAR_ERR_ARGUMENT, "max_age and min_index require consistency OAR_BOUNDED");
     if (o->consistency == OAR_BOUNDED && !bounds)
         return oar_failed(OAR_ERR_ARGUMENT, "OAR_BOUNDED needs max_age or min_index, but neither is set; use OAR_STALE for a read without a limit");
     return OAR_OK;
@@ -239,7 +239,7 @@ static oar_status query_request(struct oar_request *r, const oar_query_options *
     r->body_len = len;
     if (options == NULL) return OAR_OK;
     OAR_TRY(oar_take(&o, sizeof o, options, "oar_query_options", OAR_UP_TO(oar_query_options, max_age)));
-    if (o.flags != 0 || o.reserved != 0) return oar_failed(OAR_ERR_FLAGS, "flags and reserved of oar_query_options must be 0");
+    if (o.flags != 0 || o.reserved != 0) return oar_failed(OAR_ERR_FLAGS, "oar_query_options: flags and reserved must be 0");
     OAR_TRY(oar_check_timeout(o.timeout));
     if (o.group != 0) r->group = o.group;
     r->timeout = o.timeout > 0 ? o.timeout : 0;
@@ -251,7 +251,7 @@ static oar_status query_request(struct oar_request *r, const oar_query_options *
 
 static oar_status of_client(const struct oar_request *r, uint64_t group) {
     if (group != 0) return oar_failed(OAR_ERR_ARGUMENT, "group must be 0: a client's group is set by oar_client_open");
-    if (r->session != 0) return oar_failed(OAR_ERR_ARGUMENT, "a client has a session of its own");
+    if (r->session != 0) return oar_failed(OAR_ERR_ARGUMENT, "session must be 0: a client manages its own session");
     return OAR_OK;
 }
 
@@ -353,7 +353,7 @@ oar_status oar_session_open(oar_server *server, uint64_t group, int64_t timeout,
     void *result = NULL;
     size_t result_len = 0;
     OAR_TRY(oar_request_wait(server, OAR_SERVER, &r, timeout, &result, &result_len));
-    oar_status status = result_len == sizeof *session ? OAR_OK : oar_failed(OAR_ERR_INTERNAL, "a session id of %zu bytes", result_len);
+    oar_status status = result_len == sizeof *session ? OAR_OK : oar_failed(OAR_ERR_INTERNAL, "the returned session id is %zu bytes long, expected 8", result_len);
     if (status == OAR_OK) memcpy(session, result, sizeof *session);
     free(result);
     return status;

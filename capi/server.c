@@ -7,17 +7,17 @@
 
 static oar_status check_machine(const oar_state_machine *m) {
     if (m->flags & ~(OAR_MACHINE_CONCURRENT_QUERIES | OAR_MACHINE_RESULTS_VARY))
-        return oar_failed(OAR_ERR_FLAGS, "flags of oar_state_machine is %#x: unknown", m->flags);
+        return oar_failed(OAR_ERR_FLAGS, "oar_state_machine.flags (%#x) contains an unknown flag", m->flags);
     if (m->apply == NULL || m->query == NULL)
-        return oar_failed(OAR_ERR_ARGUMENT, "%s of oar_state_machine is NULL", m->apply == NULL ? "apply" : "query");
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine.%s is NULL", m->apply == NULL ? "apply" : "query");
     if ((m->snapshot_write == NULL) != (m->restore == NULL))
-        return oar_failed(OAR_ERR_ARGUMENT, "snapshot_write and restore of oar_state_machine: set both or neither");
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: set both snapshot_write and restore, or neither");
     if (m->snapshot_write == NULL && m->snapshot_prepare != NULL)
-        return oar_failed(OAR_ERR_ARGUMENT, "snapshot_prepare of oar_state_machine without snapshot_write");
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: snapshot_prepare requires snapshot_write");
     if ((m->next_due == NULL) != (m->expire == NULL))
-        return oar_failed(OAR_ERR_ARGUMENT, "next_due and expire of oar_state_machine: set both or neither");
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: set both next_due and expire, or neither");
     if ((m->load == NULL) != (m->commit == NULL))
-        return oar_failed(OAR_ERR_ARGUMENT, "load and commit of oar_state_machine: set both or neither");
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: set both load and commit, or neither");
     return OAR_OK;
 }
 
@@ -56,13 +56,13 @@ void oar_server_object_free(struct oar_server_object *s) {
 
 static oar_status check_options(const oar_server_options *o) {
     if (o->flags & ~OAR_SERVER_PULL || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
-        return oar_failed(OAR_ERR_FLAGS, "flags %#x, pull_flags %#x or reserved of oar_server_options: unknown", o->flags, o->pull_flags);
+        return oar_failed(OAR_ERR_FLAGS, "oar_server_options: unknown bit in flags (%#x) or pull_flags (%#x), or reserved is not 0", o->flags, o->pull_flags);
     if (o->application_version != NULL && *o->application_version != 0 && (o->application == NULL || *o->application == 0))
         return oar_failed(OAR_ERR_ARGUMENT, "application_version is set without application: set the name too");
     if (o->flags & OAR_SERVER_PULL)
         return o->machine == NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "machine must be NULL with OAR_SERVER_PULL");
-    if (o->machine == NULL) return oar_failed(OAR_ERR_ARGUMENT, "machine of oar_server_options is NULL, without OAR_SERVER_PULL");
-    if (o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags without OAR_SERVER_PULL");
+    if (o->machine == NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_server_options.machine is required unless OAR_SERVER_PULL is set");
+    if (o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags requires OAR_SERVER_PULL");
     return OAR_OK;
 }
 
@@ -123,7 +123,7 @@ oar_status oar_server_format_joining(oar_config *config, uint64_t server_id) {
 /* What starts and ends a server is the cluster's that it is in. */
 static oar_status own(const struct oar_server_object *s) {
     if (!s->in_cluster) return OAR_OK;
-    return oar_failed(OAR_ERR_ORDER, "this server belongs to an oar_cluster, which starts, stops and frees it (oar_cluster_start, oar_cluster_stop)");
+    return oar_failed(OAR_ERR_ORDER, "this server belongs to an oar_cluster: use oar_cluster_start, oar_cluster_stop or oar_cluster_free instead");
 }
 
 /* The server's number on the Go side; 0 with the failure noted. */
@@ -262,9 +262,9 @@ oar_status oar_events_open(oar_server *server, const oar_events_options *options
     *events = NULL;
     oar_events_options o = {.struct_size = sizeof o};
     if (options != NULL) OAR_TRY(oar_take(&o, sizeof o, options, "oar_events_options", sizeof o));
-    if (o.flags != 0 || o.reserved != 0) return oar_failed(OAR_ERR_FLAGS, "flags and reserved of oar_events_options must be 0");
+    if (o.flags != 0 || o.reserved != 0) return oar_failed(OAR_ERR_FLAGS, "oar_events_options: flags and reserved must be 0");
     if (o.room == 0) o.room = 1024;
-    if (o.room < 2 || o.room > 1 << 24) return oar_failed(OAR_ERR_ARGUMENT, "room for %u events: it must be from 2 to 2^24", o.room);
+    if (o.room < 2 || o.room > 1 << 24) return oar_failed(OAR_ERR_ARGUMENT, "oar_events_options.room is %u, but must be from 2 to 2^24", o.room);
     struct oar_events_object *e = oar_alloc(sizeof *e);
     if (e == NULL) return OAR_ERR_NO_MEMORY;
     uintptr_t go = enter(server);

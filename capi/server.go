@@ -149,7 +149,7 @@ func (s *serverBox) running() (*running, error) {
 	case <-s.stopped:
 		return nil, server.ErrClosed
 	default:
-		return nil, fmt.Errorf("%w: the server was not started (oar_server_start)", errOrder)
+		return nil, fmt.Errorf("%w: the server was not started; call oar_server_start first", errOrder)
 	}
 }
 
@@ -168,7 +168,7 @@ func (s *serverBox) start() error {
 	case s.closed:
 		return server.ErrClosed
 	case s.started.Load() != nil:
-		return fmt.Errorf("%w: the server was started already", errOrder)
+		return fmt.Errorf("%w: the server was already started", errOrder)
 	}
 	events := server.NewSubscription(eventsPumped)
 	opened, err := s.source(s.machine, slog.New(s.handler()), func(o *server.Options) {
@@ -218,11 +218,11 @@ func (s *serverBox) close() error {
 		s.groups.close()
 	}
 	if !s.answers.end(over) {
-		return fmt.Errorf("%w: a completion callback does not return", server.ErrStuck)
+		return fmt.Errorf("%w: a completion callback has not returned", server.ErrStuck)
 	}
 	s.endEvents()
 	if !s.log.close(over) {
-		return fmt.Errorf("%w: the log callback does not return", server.ErrStuck)
+		return fmt.Errorf("%w: the log callback has not returned", server.ErrStuck)
 	}
 	s.closed = true // also if a part has ended badly: that is told once
 	return failed
@@ -328,7 +328,7 @@ func (r *ready) look(s *running, group raft.GroupID) (bool, error) {
 			r.index = st.Next - 1
 		}
 	}
-	r.why = fmt.Sprintf("server %d leads; %d of %d entries are applied", r.leader, st.Applied, r.index)
+	r.why = fmt.Sprintf("server %d is leader, but this server has applied only %d of %d entries", r.leader, st.Applied, r.index)
 	return st.Applied >= r.index, nil
 }
 

@@ -102,14 +102,14 @@ oar_status oar_last_error_detail(oar_error_detail *detail) {
 
 oar_status oar_may_wait(void) {
     if (mine != NULL && mine->callbacks > 0)
-        return oar_failed(OAR_ERR_WOULD_DEADLOCK, "a callback must not wait for the library, which may be waiting for it; "
-                                                  "the functions ending in _async and _queued do not wait");
+        return oar_failed(OAR_ERR_WOULD_DEADLOCK, "a callback must not wait for the library, because that could deadlock; "
+                                                  "use the non-blocking _async and _queued functions instead");
     return OAR_OK;
 }
 
 oar_status oar_check_timeout(int64_t timeout) {
     if (timeout >= OAR_FOREVER) return OAR_OK;
-    return oar_failed(OAR_ERR_ARGUMENT, "a timeout of %lld: it must be 0 or more, or OAR_FOREVER", (long long)timeout);
+    return oar_failed(OAR_ERR_ARGUMENT, "invalid timeout %lld: it must be non-negative or OAR_FOREVER", (long long)timeout);
 }
 
 void oar_callback_enter(void) {
@@ -140,7 +140,7 @@ static oar_status check_size(const void *s, const char *name, size_t first, size
     if (s == NULL) return oar_failed(OAR_ERR_ARGUMENT, "the %s is NULL", name);
     memcpy(size, s, sizeof *size);
     if (*size >= first && *size % 4 == 0 && *size <= first + 4096) return OAR_OK;
-    return oar_failed(OAR_ERR_STRUCT_SIZE, "struct_size of an %s is %u, must be %zu (OAR_INIT sets it)", name, *size, now);
+    return oar_failed(OAR_ERR_STRUCT_SIZE, "%s.struct_size is %u, but must be %zu: initialise the struct with OAR_INIT", name, *size, now);
 }
 
 oar_status oar_take(void *to, size_t size, const void *from, const char *name, size_t first) {
@@ -148,7 +148,7 @@ oar_status oar_take(void *to, size_t size, const void *from, const char *name, s
     OAR_TRY(check_size(from, name, first, size, &theirs));
     for (size_t i = size; i < theirs; i++)
         if (((const unsigned char *)from)[i] != 0)
-            return oar_failed(OAR_ERR_STRUCT_SIZE, "an %s of %u bytes sets members that this version (%zu bytes) does not have", name, theirs, size);
+            return oar_failed(OAR_ERR_STRUCT_SIZE, "%s (%u bytes) sets fields beyond the %zu bytes that this library version supports", name, theirs, size);
     memset(to, 0, size);
     memcpy(to, from, theirs < size ? theirs : size);
     return OAR_OK;
@@ -159,7 +159,7 @@ oar_status oar_give(void *to, const void *from, size_t size, const char *name, s
     OAR_TRY(check_size(to, name, first, size, &theirs));
     for (size_t i = size; i < theirs; i++) /* of a later version, whose OAR_INIT has zeroed it; or what a forgotten one left there */
         if (((const unsigned char *)to)[i] != 0)
-            return oar_failed(OAR_ERR_STRUCT_SIZE, "struct_size of an %s is %u, must be %zu (OAR_INIT sets it)", name, theirs, size);
+            return oar_failed(OAR_ERR_STRUCT_SIZE, "%s.struct_size is %u, but must be %zu: initialise the struct with OAR_INIT", name, theirs, size);
     memset(to, 0, theirs);
     memcpy(to, from, theirs < size ? theirs : size);
     memcpy(to, &theirs, sizeof theirs);
@@ -168,7 +168,7 @@ oar_status oar_give(void *to, const void *from, size_t size, const char *name, s
 
 static void *counted(void *memory, size_t bytes) {
     if (memory == NULL) {
-        oar_failed(OAR_ERR_NO_MEMORY, "no memory for %zu bytes", bytes);
+        oar_failed(OAR_ERR_NO_MEMORY, "out of memory allocating %zu bytes", bytes);
         return NULL;
     }
     atomic_fetch_add_explicit(&oar_bytes_held, bytes, memory_order_relaxed);

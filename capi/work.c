@@ -24,7 +24,7 @@ void oar_work_queue_free(struct oar_work_queue *q) {
 }
 
 static oar_status no_pull(void) {
-    return oar_failed(OAR_ERR_ORDER, "this server was opened with callbacks, not with OAR_SERVER_PULL");
+    return oar_failed(OAR_ERR_ORDER, "this function requires OAR_SERVER_PULL, but the server was opened with callbacks");
 }
 
 /* Whether work is failed and not handed out. What was captured has to be released in any case but an abandoned one. */
@@ -132,7 +132,7 @@ static oar_status next(struct oar_work_queue *q, uint32_t kinds, int64_t timeout
         work->kind = OAR_WORK_CLOSED;
         return OAR_OK;
     }
-    if (item == NULL) return oar_failed(OAR_ERR_TIMEOUT, "there is no work");
+    if (item == NULL) return oar_failed(OAR_ERR_TIMEOUT, "timed out waiting for work");
     oar_callback_enter();
     return OAR_OK;
 }
@@ -143,7 +143,7 @@ oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oa
     OAR_INIT(&work);
     OAR_TRY(oar_give(out, &work, sizeof work, "oar_work", OAR_UP_TO(oar_work, records)));
     if ((kinds & OAR_WORK_ALL) == 0 || (kinds & ~OAR_WORK_ALL) != 0)
-        return oar_failed(OAR_ERR_FLAGS, "kinds is %#x, must be made of OAR_WORK_ bits", kinds);
+        return oar_failed(OAR_ERR_FLAGS, "kinds is %#x, but must be a combination of OAR_WORK_ bits", kinds);
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_may_wait());
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
@@ -210,7 +210,7 @@ static oar_status take_out(struct oar_work_queue *q, uint64_t id, oar_status sta
     if (said == OAR_ERR_ORDER)
         return oar_failed(said, "this thread has no unfinished work with id %llu", (unsigned long long)id);
     if (said != OAR_OK)
-        return oar_failed(said, "work %llu: %zu bytes are not a valid answer for this kind of work", (unsigned long long)id, data_len);
+        return oar_failed(said, "work item %llu: the data (%zu bytes) is not valid output for this kind of work", (unsigned long long)id, data_len);
     return OAR_OK;
 }
 
@@ -239,7 +239,7 @@ static oar_status done(const oar_server *server, struct oar_work_queue *q, uint6
 
 oar_status oar_work_done(oar_server *server, uint64_t id, oar_status status, const void *data, size_t data_len) {
     OAR_ENTER();
-    if (data == NULL && data_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "NULL with a length of %zu", data_len);
+    if (data == NULL && data_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "the data pointer is NULL, but its length is %zu", data_len);
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) {
         owes_nothing(server); /* freed meanwhile: a release waits for nobody */

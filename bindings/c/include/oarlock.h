@@ -17,7 +17,7 @@
  *     fails before the free function returns. All other pointers must be valid.
  *   - Buffers: a buffer is passed as a pointer and a length. If the length is 0, the pointer may be NULL. The library
  *     does not access an input buffer after the function returns. Release buffers returned through `void **` or
- *     `char **` with oar_free. Pass NULL for such a parameter to discard the output.
+ *     `char **` with oar_free. To discard a result or an answer, pass NULL for both its pointer and its length.
  *   - Structs: initialise every struct with OAR_INIT(&options), including structs that the library fills in. OAR_INIT
  *     sets struct_size and zeroes all other fields; 0 selects a field's default. Reserved fields and undefined flag
  *     bits must be 0, or the function returns OAR_ERR_FLAGS. Later versions only append fields to a struct. oar_entry,
@@ -87,64 +87,64 @@ extern "C" {
 #define OAR_STATUS_LIST(X)                                                                                             \
     X(OAR_OK, 0, 0u, "success")                                                                                        \
     X(OAR_ERR_ARGUMENT, 1, 0u, "invalid argument")                                                                     \
-    X(OAR_ERR_HANDLE, 2, 0u, "invalid handle: freed, or of another type")                                              \
+    X(OAR_ERR_HANDLE, 2, 0u, "invalid handle: already freed, or of the wrong type")                                    \
     X(OAR_ERR_STRUCT_SIZE, 3, 0u, "invalid struct_size: use OAR_INIT")                                                 \
-    X(OAR_ERR_FLAGS, 4, 0u, "unknown flag, or a reserved member that is not 0")                                        \
+    X(OAR_ERR_FLAGS, 4, 0u, "an unknown flag or a reserved field is set")                                              \
     X(OAR_ERR_CONFIG, 5, 0u, "invalid configuration")                                                                  \
     X(OAR_ERR_ORDER, 6, 0u, "called too early, too late or twice")                                                     \
     X(OAR_ERR_WOULD_DEADLOCK, 7, 0u, "not allowed in a callback: the call would wait forever")                         \
     X(OAR_ERR_FORKED, 8, 8u, "the library does not work in a forked child; use exec or posix_spawn")                   \
-    X(OAR_ERR_ABI, 9, 0u, "the library does not fit the header: older, or another major version")                      \
+    X(OAR_ERR_ABI, 9, 0u, "the library is older than the header, or has a different major version")                    \
     X(OAR_ERR_NO_MEMORY, 10, 1u, "out of memory; nothing was changed")                                                 \
-    X(OAR_ERR_TOO_LARGE, 11, 0u, "larger than the server's limits allow")                                              \
-    X(OAR_ERR_MALFORMED, 12, 0u, "the server cannot read the request")                                                 \
+    X(OAR_ERR_TOO_LARGE, 11, 0u, "the request exceeds the server's size limit")                                        \
+    X(OAR_ERR_MALFORMED, 12, 0u, "malformed request or data")                                                          \
     X(OAR_ERR_UNSUPPORTED, 13, 0u, "not supported by this version or state machine")                                   \
     X(OAR_ERR_NOT_FOUND, 14, 0u, "no such file or member")                                                             \
     X(OAR_ERR_EXISTS, 15, 0u, "the file already exists")                                                               \
     X(OAR_ERR_TIMEOUT, 100, 1u, "timeout; nothing was changed")                                                        \
-    X(OAR_ERR_UNKNOWN, 101, 2u, "outcome unknown: the command may have been executed, or may be later")                \
-    X(OAR_ERR_NOT_SENT, 102, 1u, "ended before anything was sent")                                                     \
+    X(OAR_ERR_UNKNOWN, 101, 2u, "outcome unknown: the command may have been executed, or may still be")                \
+    X(OAR_ERR_NOT_SENT, 102, 1u, "the call ended before the request was sent")                                         \
     X(OAR_ERR_BUSY, 103, 1u, "a queue is full, or a membership change cannot begin yet: try again later")              \
     X(OAR_ERR_CLOSED, 104, 0u, "closed")                                                                               \
     X(OAR_ERR_INTERRUPTED, 105, 1u, "interrupted by a signal")                                                         \
-    X(OAR_ERR_PENDING, 106, 2u, "not complete yet: wait again, and do not begin another one")                          \
+    X(OAR_ERR_PENDING, 106, 2u, "the operation is still in progress: wait again instead of resubmitting it")           \
     X(OAR_ERR_CANCELLED, 107, 0u, "cancelled by the caller")                                                           \
     X(OAR_ERR_NOT_LEADER, 200, 5u, "another server is leader")                                                         \
     X(OAR_ERR_NO_LEADER, 201, 1u, "there is no leader at the moment")                                                  \
     X(OAR_ERR_NOT_READY, 202, 1u, "the server is not ready yet")                                                       \
-    X(OAR_ERR_NO_GROUP, 203, 0u, "this server does not have that group")                                               \
+    X(OAR_ERR_NO_GROUP, 203, 0u, "the group is not open on this server")                                               \
     X(OAR_ERR_SESSION_EXPIRED, 204, 0u, "the session does not exist or has expired")                                   \
-    X(OAR_ERR_SEQUENCE, 205, 0u, "the sequence is outside of the session's window")                                    \
+    X(OAR_ERR_SEQUENCE, 205, 0u, "the sequence number is outside the session's window")                                \
     X(OAR_ERR_CLUSTER, 206, 0u, "the server belongs to a different cluster")                                           \
-    X(OAR_ERR_VERSION, 207, 0u, "the two sides have no common version of the protocol")                                \
-    X(OAR_ERR_REFUSED, 208, 8u, "the other servers refuse this one: unrecognized store, removed, or lost data")        \
-    X(OAR_ERR_ADDRESS, 209, 1u, "cannot listen on the address: it is in use, or not of this machine")                  \
-    X(OAR_ERR_BEHIND, 210, 5u, "this server is too far behind to answer the query")                     \
-    X(OAR_ERR_CHANGE_IMPOSSIBLE, 211, 0u, "the change does not fit the current membership")                            \
+    X(OAR_ERR_VERSION, 207, 0u, "the two sides have no protocol version in common")                                    \
+    X(OAR_ERR_REFUSED, 208, 8u, "peers reject this server: it was removed, lost data or has an unrecognized store")    \
+    X(OAR_ERR_ADDRESS, 209, 1u, "cannot listen on the address: it is in use or is not a local address")                \
+    X(OAR_ERR_BEHIND, 210, 5u, "this server is too far behind to answer the query")                                    \
+    X(OAR_ERR_CHANGE_IMPOSSIBLE, 211, 0u, "the change is not valid for the current membership")                        \
     X(OAR_ERR_CHANGE_OPEN, 212, 1u, "another membership change is in progress")                                        \
-    X(OAR_ERR_CHANGE_MOVED, 213, 0u, "the membership has changed: look at it again")                                   \
+    X(OAR_ERR_CHANGE_MOVED, 213, 0u, "the membership has changed since it was read: read it again")                    \
     X(OAR_ERR_CHANGE_UNSAFE, 214, 1u, "the change could cost the group its majority; force skips this check")          \
-    X(OAR_ERR_CHANGE_GIVEN_UP, 215, 1u, "a new server did not catch up, or it was cancelled: nothing was changed") \
-    X(OAR_ERR_TRANSFER_TARGET, 216, 1u, "the chosen server cannot become leader now, or no other one can")             \
+    X(OAR_ERR_CHANGE_GIVEN_UP, 215, 1u, "the change was abandoned: it was cancelled or a new server did not catch up") \
+    X(OAR_ERR_TRANSFER_TARGET, 216, 1u, "the transfer target cannot become leader now, or no voter is eligible")       \
     X(OAR_ERR_TRANSFER_OPEN, 217, 1u, "another leadership transfer is in progress")                                    \
-    X(OAR_ERR_TRANSFER_FAILED, 218, 1u, "the other server did not take over in time; the old leader stays leader")     \
-    X(OAR_ERR_DISK_FULL, 219, 1u, "no majority of the servers has disk space for new commands; reads still work")      \
-    X(OAR_ERR_DENIED, 220, 0u, "the client's certificate lacks a right, which the text names")                         \
+    X(OAR_ERR_TRANSFER_FAILED, 218, 1u, "the transfer target did not take over in time; the leader is unchanged")      \
+    X(OAR_ERR_DISK_FULL, 219, 1u, "too few servers have disk space to commit new commands; reads still work")          \
+    X(OAR_ERR_DENIED, 220, 0u, "the client's certificate lacks the required permission")                               \
     X(OAR_ERR_STORAGE, 300, 8u, "the log or its disk failed")                                                          \
-    X(OAR_ERR_NOT_FORMATTED, 301, 0u, "there is no store in the directory: check that its disk is mounted") \
+    X(OAR_ERR_NOT_FORMATTED, 301, 0u, "there is no store in the directory: check that its disk is mounted")            \
     X(OAR_ERR_FORMATTED, 302, 0u, "there is already a store in the directory")                                         \
     X(OAR_ERR_IN_USE, 303, 1u, "another process has the store open")                                                   \
     X(OAR_ERR_DAMAGED, 304, 8u, "the store is damaged")                                                                \
-    X(OAR_ERR_FORMAT_VERSION, 305, 0u, "a newer version wrote the store")                                              \
-    X(OAR_ERR_IO, 306, 1u, "the operating system refused a file or a connection")                                      \
+    X(OAR_ERR_FORMAT_VERSION, 305, 0u, "the store was written by a newer version of oarlock")                          \
+    X(OAR_ERR_IO, 306, 1u, "a file or network operation failed")                                                       \
     X(OAR_ERR_STATE_MACHINE, 400, 8u, "the state machine failed")                                                      \
     X(OAR_ERR_FENCED, 401, 8u, "the replica has stopped after a failure")                                              \
-    X(OAR_ERR_RESULT_TOO_LARGE, 402, 16u, "executed, but the result was longer than the limit and is lost")            \
+    X(OAR_ERR_RESULT_TOO_LARGE, 402, 16u, "the command was executed, but its result was too large to return")          \
     X(OAR_ERR_QUERY, 403, 0u, "the state machine returned an error for the query")                                     \
     X(OAR_ERR_ANSWER_TOO_LARGE, 404, 0u, "the query's answer is longer than the limit")                                \
-    X(OAR_ERR_SNAPSHOT, 405, 1u, "the state machine could not take a snapshot; the replica still runs")                \
-    X(OAR_ERR_CHECK_FAILED, 406, 0u, "the state machine breaks a rule; the text and the report say which one")         \
-    X(OAR_ERR_INTERNAL, 500, 2u, "a bug of the library; please report it with its text")
+    X(OAR_ERR_SNAPSHOT, 405, 1u, "the state machine could not take a snapshot; the replica keeps running")             \
+    X(OAR_ERR_CHECK_FAILED, 406, 0u, "the check failed; the error message and report identify the violated rule")      \
+    X(OAR_ERR_INTERNAL, 500, 2u, "internal library error; please report it along with the error message")
 
 /* A status code: OAR_OK or one of the OAR_ERR_ values in OAR_STATUS_LIST. */
 typedef int32_t oar_status;
@@ -1023,8 +1023,7 @@ OAR_API oar_status oar_plan_stage(const void *result, size_t result_len, uint32_
 typedef struct oar_client_options {
     uint32_t struct_size;
     uint32_t flags;                  /* OAR_CLIENT_ bits */
-    const char *servers;             /* comma-separated server addresses, or NULL to use the configuration's
-                                      * addresses */
+    const char *servers;             /* comma-separated server addresses, or NULL to use the configured ones */
     uint64_t group;
     uint32_t outstanding_max;        /* maximum number of pending queries and, separately, of pending proposals; further
                                       * calls wait. Default: 1024. A session allows 256 proposals */

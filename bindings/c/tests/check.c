@@ -194,7 +194,7 @@ static void passes(void) {
     o.command = NULL;
     o.query = command;
     OK(run(oar_state_machine_check, &o, NONE, &report)); /* of random bytes, which it says */
-    HAS(report, "random bytes; give commands");
+    HAS(report, "random bytes; provide commands");
     oar_free(report);
 }
 
@@ -246,7 +246,7 @@ static void finds(void) {
     oar_free(report);
     IS(run(oar_sim_run, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED); /* alone is enough */
     CHECK(report != NULL);
-    HAS(report, "clusters, because the machine fails alone");
+    HAS(report, "clusters, because the state machine already failed the standalone check");
     oar_free(report);
     IS(run(oar_state_machine_check, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED);
     CHECK(strcmp(first, report) == 0);
@@ -255,7 +255,7 @@ static void finds(void) {
     SAYS(run(oar_state_machine_check, &o, STOPS, NULL), OAR_ERR_CHECK_FAILED, "left 1 bytes of the snapshot unread");
     SAYS(run(oar_state_machine_check, &o, STUCK_CLOCK, NULL), OAR_ERR_CHECK_FAILED, "next_due is still due after expire");
     /* In words of this header; the machine's own stay. */
-    SAYS(run(oar_state_machine_check, &o, HALF, NULL), OAR_ERR_CHECK_FAILED, "have the capture of a snapshot fail from then on");
+    SAYS(run(oar_state_machine_check, &o, HALF, NULL), OAR_ERR_CHECK_FAILED, "return an error when capturing a snapshot from then on");
     HAS(oar_last_error(), "\"Restore: too short\"");
     o.flags = 0;
     SAYS(run(oar_state_machine_check, &o, NONE, NULL), OAR_ERR_CHECK_FAILED, "set OAR_CHECK_SNAPSHOTS_UNCHECKED");
@@ -364,17 +364,17 @@ static void misuse(void) {
     CHECK(report == NULL);                                                                                             \
     SAYS(oar_sim_run(&o, &report), status, part)
     WRONG(o.flags = 4, OAR_ERR_FLAGS, "flags");
-    WRONG(o.machine = NULL, OAR_ERR_ARGUMENT, "machine of");
+    WRONG(o.machine = NULL, OAR_ERR_ARGUMENT, ".machine is");
     WRONG(o.machine_new = NULL, OAR_ERR_ARGUMENT, "machine_new");
     WRONG(o.commands = UINT32_MAX, OAR_ERR_ARGUMENT, "commands");
     WRONG(o.clusters_from = UINT64_MAX, OAR_ERR_ARGUMENT, "clusters_from");
     WRONG(o.struct_size = 8, OAR_ERR_STRUCT_SIZE, "oar_check_options");
     vtable.snapshot_write = NULL, vtable.snapshot_prepare = NULL, vtable.restore = NULL;
-    WRONG(o.machine = &vtable, OAR_ERR_ARGUMENT, "compared by snapshots");
+    WRONG(o.machine = &vtable, OAR_ERR_ARGUMENT, "compares states using snapshots");
     vtable = tally, vtable.query = NULL;
     WRONG(o.machine = &vtable, OAR_ERR_ARGUMENT, "query");
     vtable = tally, vtable.flags = 8;
-    WRONG(o.machine = &vtable, OAR_ERR_FLAGS, "flags of oar_state_machine");
+    WRONG(o.machine = &vtable, OAR_ERR_FLAGS, "oar_state_machine.flags");
     machine_init(&m);
     server = single(&machine_plain, &m);
     o = options(), the.tries = true;

@@ -267,7 +267,7 @@ static void misuse(void) {
     CHECK(id == 0);
     OK(oar_cluster_start(c, 2));
     OK(oar_cluster_start(c, 0)); /* the others */
-    SAYS(oar_cluster_start(c, 2), OAR_ERR_ORDER, "server 2 was started already");
+    SAYS(oar_cluster_start(c, 2), OAR_ERR_ORDER, "server 2 is already running");
     OK(oar_cluster_start(c, 0));
     SAYS(oar_cluster_start(c, 4), OAR_ERR_NOT_FOUND, "1 to 3");
     IS(oar_cluster_stop(c, 4), OAR_ERR_NOT_FOUND);
@@ -331,7 +331,7 @@ static void wrong_options(void) {
     WRONG(o.flags = OAR_CLUSTER_PULL, OAR_ERR_ARGUMENT, "must be NULL with");
     WRONG((o.flags = OAR_CLUSTER_PULL, o.machine = NULL), OAR_ERR_ARGUMENT, "must be NULL with");
     WRONG((o.flags = OAR_CLUSTER_PULL, o.machine = NULL, o.machine_new = NULL, o.pull_flags = 64), OAR_ERR_FLAGS, "pull_flags");
-    WRONG(o.machine = NULL, OAR_ERR_ARGUMENT, "machine of");
+    WRONG(o.machine = NULL, OAR_ERR_ARGUMENT, ".machine is");
     WRONG(o.machine_new = NULL, OAR_ERR_ARGUMENT, "machine_new");
     WRONG(o.config = BOGUS(oar_config, 16), OAR_ERR_HANDLE, "oar_config");
     m.apply = NULL;
@@ -480,7 +480,7 @@ static void stuck(void) {
     struct machine *m = &machines[id][0];
     EVENTUALLY(gate_inside(&m->gate) == 1);
     IS(oar_cluster_stop(c, id), OAR_ERR_TIMEOUT);
-    SAYS(oar_cluster_start(c, id), OAR_ERR_ORDER, "started already");
+    SAYS(oar_cluster_start(c, id), OAR_ERR_ORDER, "already running");
     IS(oar_cluster_free(c), OAR_ERR_TIMEOUT); /* the others may be stuck in it, too */
     CHECK(counts().clusters == 1 && m->destroyed == 0);
     for (int k = 1; k <= N; k++) gate_open(&machines[k][0].gate);

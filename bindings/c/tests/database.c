@@ -171,7 +171,7 @@ static void arguments(void) {
     IS(oar_config_use_database(config, NULL, tables), OAR_ERR_ARGUMENT);
     SAYS(oar_database_check(&d, tables, "nowhere"), OAR_ERR_NOT_FOUND, "nowhere");
     d.read = NULL;
-    SAYS(oar_config_use_database(config, &d, tables), OAR_ERR_ARGUMENT, "read of");
+    SAYS(oar_config_use_database(config, &d, tables), OAR_ERR_ARGUMENT, "oar_database.read");
     d.flags = 1;
     IS(oar_database_check(&d, tables, NULL), OAR_ERR_FLAGS);
     d.struct_size = 8;

@@ -171,7 +171,7 @@ static void snapshot_fails(void) {
 static void no_snapshots(void) {
     begin();
     add(server, 1, 1);
-    SAYS(oar_server_snapshot(server, 0, PATIENCE), OAR_ERR_UNSUPPORTED, "no snapshots");
+    SAYS(oar_server_snapshot(server, 0, PATIENCE), OAR_ERR_UNSUPPORTED, "does not support snapshots");
     add(server, 1, 2);
     IS(oar_server_snapshot(server, 3, OAR_SECOND), OAR_ERR_NO_GROUP);
     end();

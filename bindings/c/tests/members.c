@@ -145,7 +145,7 @@ static void grows(void) {
     for (uint64_t id = 1; id <= 4; id++) CHECK(GET(machines[id][0].sum) == 10);
 
     uint64_t lost = leader(c) % 4 + 1;
-    SAYS(oar_cluster_replace(c, lost, &again), OAR_ERR_ORDER, "runs");
+    SAYS(oar_cluster_replace(c, lost, &again), OAR_ERR_ORDER, "still running");
     OK(oar_cluster_crash(c, lost));
     OK(oar_cluster_replace(c, lost, &again));
     CHECK(again.kind == OAR_CHANGE_REPLACE && again.id == lost);

@@ -52,7 +52,7 @@ static void sound(void) {
 static void broken(void) {
     static const char *const says[] = {
         [NO_SOCKET] = "not a socket", [DATAGRAMS] = "SOCK_STREAM", [NOT_LISTENING] = "without calling listen", [NOT_CONNECTED] = "not connected",
-        [ONE_PATH] = "listener of its address", [KEEPS_FILE] = "must work again", [REFUSES] = "the proxy refuses",
+        [ONE_PATH] = "listener for the requested address", [KEEPS_FILE] = "same address again", [REFUSES] = "the proxy refuses",
     };
     int files = 0;
     for (fault = NO_SOCKET; fault <= REFUSES; fault++) {
@@ -70,9 +70,9 @@ static void arguments(void) {
     OK(oar_config_use_network(config, &n, &fault));
     IS(oar_config_use_network(config, &n, &fault), OAR_ERR_ORDER);
     oar_server *server = opened(config, 1, &machine_full, machines);
-    SAYS(oar_server_start(server), OAR_ERR_ADDRESS, "listen of oar_network is NULL");
+    SAYS(oar_server_start(server), OAR_ERR_ADDRESS, "oar_network.listen is NULL");
     n.connect = NULL;
-    SAYS(oar_config_use_network(config, &n, &fault), OAR_ERR_ARGUMENT, "connect of");
+    SAYS(oar_config_use_network(config, &n, &fault), OAR_ERR_ARGUMENT, "oar_network.connect");
     n.flags = 1;
     IS(oar_network_check(&n, &fault), OAR_ERR_FLAGS);
     IS(oar_network_check(NULL, &fault), OAR_ERR_ARGUMENT);

@@ -234,7 +234,7 @@ static oar_status take_change(const void *s) {
 static void flags_of_orders(void) {
     oar_order o;
     OAR_INIT(&o);
-    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "without changes");
+    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "at least one change");
     o.change_count = 1;
     SAYS(take_order(&o), OAR_ERR_ARGUMENT, "NULL");
     o.changes = changes;
@@ -248,7 +248,7 @@ static void flags_of_orders(void) {
     TAKEN(take_change, changes[0]);
     TAKEN(take_order, o);
     o.change_count = 2; /* the second one has no size */
-    SAYS(take_order(&o), OAR_ERR_STRUCT_SIZE, "change 1");
+    SAYS(take_order(&o), OAR_ERR_STRUCT_SIZE, "changes[1]");
     changes[1] = changes[0], changes[1].id = 9;
     OK(take_order(&o));
     o.flags = 4;
@@ -258,7 +258,7 @@ static void flags_of_orders(void) {
     o.flags = 0, o.reserved = 1;
     IS(take_order(&o), OAR_ERR_FLAGS);
     o.reserved = 0, o.to = 1;
-    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "to with");
+    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "oar_order.to must not");
     o.to = 0, o.kind = OAR_ORDER_PLAN;
     SAYS(take_order(&o), OAR_ERR_ARGUMENT, "OAR_ORDER_PLAN");
     o.kind = 6;

@@ -78,7 +78,7 @@ def test_a_right_machine_passes_and_the_report_says_what_was_looked_at():
     assert min(report.changes, report.snapshots, report.restores, report.queries, report.faults) > 0
     with pytest.raises(CheckFailed, match="none of 300 commands changed the state") as caught:
         check(Sum, None)
-    assert any("random bytes; give commands" in line for line in caught.value.report.unchecked)
+    assert any("random bytes; provide commands" in line for line in caught.value.report.unchecked)
     assert check(Sum, [b"1", b"22", b"x"]).findings == []
 
 
@@ -266,12 +266,12 @@ def mistakes():
             writer.write(b" " * (Varies.written % 3))
             super().snapshot(writer)
 
-    yield Borders, "a batch equals its commands one by one"
+    yield Borders, "applying a batch equals applying its commands one by one"
     yield Short, r"apply of \d+ commands .* failed, which would stop every replica: Traceback"
     yield Blind, "state_hash tells states apart"
     yield Late, "next_due is still due after expire"
     yield Undamaged, "was restored without an error"
-    yield Half, "left a changed state behind .*have the capture of a snapshot fail from then on"
+    yield Half, "left a changed state behind .*return an error when capturing a snapshot from then on"
     yield Varies, "set snapshots_vary=True"
     for method in ("apply", "snapshot", "restore", "expire"):
         yield type("Machine", (Sum,), {method: refusing}), OWN  # its words stay what they are, and so it stays the cause
@@ -288,7 +288,7 @@ def test_a_report_speaks_of_what_there_is_in_python_and_leaves_the_words_of_the_
     finding = caught.value.report.findings[0]
     for text in (str(caught.value), finding.check, finding.text, str(finding), *caught.value.report.unchecked):
         theirs = re.sub(r'(?s)Traceback.*?\n\w+Error: .*?(\n|$)|"[^"]*"', "", text)
-        assert not GO.search(theirs.replace("the state machine breaks a promise", "")), theirs
+        assert not GO.search(theirs.replace("the state machine failed the check", "")), theirs
         assert not re.search(r"\bhost\b", text)
     if said == OWN:
         assert isinstance(caught.value.__cause__, RuntimeError)
@@ -505,4 +505,4 @@ def test_snapshots_may_vary_where_it_is_said():
     with pytest.raises(CheckFailed, match="set snapshots_vary=True"):
         check(VariesUnhashed)
     report = check(VariesUnhashed, snapshots_vary=True)
-    assert any("have a state_hash" in line for line in report.unchecked)
+    assert any("implement state_hash" in line for line in report.unchecked)

@@ -91,7 +91,7 @@ def test_servers_are_started_and_stopped_by_the_cluster(cluster):
     cluster.server(1).wait_ready(PATIENCE)
     server.close()  # of a run that is over: the new one goes on
     cluster.server(1).wait_ready(PATIENCE)
-    with pytest.raises(oarlock.UsageError, match="was started already"):
+    with pytest.raises(oarlock.UsageError, match="is already running"):
         cluster.start(1)
     for call in (cluster.start, cluster.stop, cluster.crash):
         with pytest.raises(oarlock.NotFound, match="1 to 3"):

@@ -71,7 +71,7 @@ def test_a_cluster_grows_by_a_learner_that_is_promoted_and_a_voter_and_shrinks()
 def test_a_server_whose_disk_is_lost_is_replaced(cluster):
     assert cluster.propose(b"5") == b"5"
     lost = cluster.leader()
-    with pytest.raises(oarlock.UsageError, match="runs"):
+    with pytest.raises(oarlock.UsageError, match="still running"):
         cluster.replace(lost)
     cluster.crash(lost)
     assert cluster.propose(b"1") == b"6"
@@ -128,7 +128,7 @@ def test_refusals_have_classes_of_their_own(cluster):
         client.remove(3, 0)
     with pytest.raises(oarlock.UsageError, match="16"):
         client.add_voter(Member(9, "host:1", b"short"), PATIENCE)
-    with pytest.raises(oarlock.UsageError, match="without changes"):
+    with pytest.raises(oarlock.UsageError, match="at least one change"):
         client.change_membership([], PATIENCE)
     client.close()
     with pytest.raises(oarlock.Closed):

@@ -173,7 +173,7 @@ class Machine {
   public:
     template <class M> Machine(std::shared_ptr<M> machine) : pointer(std::move(machine)) {
         static_assert(found<Timers, M> && found<Hashed, M> && found<Durable, M> && found<ConcurrentQueries, M> && found<ResultsVary, M>,
-                      "derive publicly from each part of a state machine: class Mine : public StateMachine, public Durable");
+                      "derive publicly from each state machine base class: class Mine : public StateMachine, public Durable");
         if (pointer == nullptr) throw std::invalid_argument("oarlock: the state machine is null");
     }
     template <class M> Machine(std::unique_ptr<M> machine) : Machine(std::shared_ptr<M>(std::move(machine))) {}
@@ -215,7 +215,7 @@ class Host {
         } catch (const std::exception &e) {
             return oar_fail(e.what());
         } catch (...) {
-            return oar_fail("an exception that is not a std::exception");
+            return oar_fail("the callback threw an exception that is not a std::exception");
         }
     }
 
@@ -239,7 +239,7 @@ class Host {
     static oar_status prepare(void *host, void **snapshot) noexcept {
         return guarded([&] {
             auto captured = std::make_unique<Snapshot>(of(host).machine_->snapshot());
-            if (*captured == nullptr) throw std::logic_error("snapshot has returned an empty function");
+            if (*captured == nullptr) throw std::logic_error("snapshot() returned an empty function");
             *snapshot = captured.release();
         });
     }

@@ -71,7 +71,7 @@ inline Defaults<oar_database> database_callbacks() {
     d.open = [](void *open, const char *directory, const char *name, std::uint32_t flags, void **db) noexcept {
         return guarded_database([&] {
             *db = (*static_cast<OpenDatabase *>(open))(directory, name, (flags & OAR_DATABASE_CREATE) != 0).release();
-            if (*db == nullptr) throw std::logic_error("the opened database is null");
+            if (*db == nullptr) throw std::logic_error("the OpenDatabase function returned null");
         });
     };
     d.write = [](void *db, const oar_key_range *deleted, std::size_t ranges, const oar_record *records, std::size_t count) noexcept {

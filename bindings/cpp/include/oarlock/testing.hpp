@@ -19,7 +19,7 @@ inline oar_status machine_new(void *factory, std::uint64_t, void **machine) noex
     } catch (const std::exception &e) {
         return oar_fail(e.what());
     } catch (...) {
-        return oar_fail("an exception that is not a std::exception");
+        return oar_fail("the callback threw an exception that is not a std::exception");
     }
 }
 
@@ -95,7 +95,7 @@ template <class F> std::string checked(F run, const Factory &factory, const Gene
             } catch (const std::exception &e) {
                 return oar_fail(e.what());
             } catch (...) {
-                return oar_fail("an exception that is not a std::exception");
+                return oar_fail("the callback threw an exception that is not a std::exception");
             }
         }
     } made{factory, command, query};
