@@ -21,26 +21,30 @@ type BackupOptions struct {
 	// Server is the server that makes the backup. 0 selects the most up-to-date follower, or the leader if there is no
 	// follower.
 	Server raft.ServerID
-	// History makes earlier states restorable too. The backup then contains the older of the server's two snapshots and
-	// the log after it, instead of a new snapshot.
+	// History also allows earlier states to be restored. Instead of a new snapshot, the backup then contains the older
+	// of the server's two retained snapshots and all log entries after it.
 	History bool
 	// BytesPerSecondMax limits how fast the backup is read, to reduce the load on the cluster. 0 means no limit. The
 	// minimum is 64 KiB, because a server closes a backup that is not read for a minute.
 	BytesPerSecondMax int64
-	// Progress, if it is set, is called after each part with the bytes written and the estimated total. It is called on
-	// the goroutine of Backup.
+	// Progress, if not nil, is called after each chunk with the number of bytes written so far and the estimated total.
+	// It runs on the goroutine that called Backup.
 	Progress func(done, total int64)
 }
 
 // backupLeaderMax is how long Backup waits for a leader.
 const backupLeaderMax = 10 * time.Second
 
-// Backup writes a backup of the group to a writer. It contains every write that was acknowledged before the call. The
-// servers continue to serve. Backup waits up to 10 s for a leader, and uses a few MiB of memory.
+// Backup streams a backup of the group to the given writer while the cluster keeps serving requests. The backup
+// contains every write that was acknowledged before the call. Backup waits up to 10 s for a leader and uses a few MiB
+// of memory.
 //
-// After an error, the output is incomplete: start a new backup. If the connection is lost, Backup tries to
-// reconnect for 45 s, and continues where it stopped. Cancel ctx to stop Backup; Close does not stop it.
-// backup.CreateFile writes a file safely, and config.Config.Restore makes the first server of a new cluster from it.
+// If the connection is lost, Backup tries to reconnect for 45 s and resumes where it stopped. If Backup returns an
+// error, the output is incomplete and you must start a new backup. To abort a backup, cancel ctx; closing the Client
+// does not abort it.
+//
+// Use backup.CreateFile to write the backup to a file safely, and config.Config.Restore to initialize the first server
+// of a new cluster from it.
 func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (backup.Info, error) {
 	if rate := o.BytesPerSecondMax; rate != 0 && rate < backupRateMin {
 		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)

@@ -1,17 +1,17 @@
-// Package client sends commands and queries to a cluster. It finds the leader, retries, and uses one connection for the
-// calls of many goroutines.
+// Package client sends commands and queries to a cluster. A Client finds the leader, retries failed requests, and
+// multiplexes the calls of many goroutines over one connection.
 //
 //	c, err := client.New(client.Options{Servers: []string{"one.example:7400", "two.example:7400"}})
 //	result, err := c.Propose(ctx, command)
 //	switch {
-//	case err == nil: // executed, once; result is that of the state machine
+//	case err == nil: // executed exactly once; result comes from the state machine
 //	case errors.Is(err, client.ErrUnknown): // may have been executed, or may be later
-//	case errors.Is(err, client.ErrResultTooLarge): // executed
+//	case errors.Is(err, client.ErrResultTooLarge): // executed, but the result was discarded
 //	default: // not executed, and never will be
 //	}
 //
-// To reach a server in the same process without a network, let Options.Dial return one end of a net.Pipe, and pass the
-// other one to Server.ServeConn.
+// To reach a server in the same process without using the network, have Options.Dial return one end of a net.Pipe and
+// pass the other end to Server.ServeConn.
 package client
 
 import (
@@ -33,45 +33,47 @@ import (
 
 // Options are the settings of a Client. A zero field takes its default.
 type Options struct {
-	// Servers are the addresses of some servers, as host:port. The client learns the others from them. At least one
-	// address is required, here or in Addresses.
+	// Servers lists the host:port addresses of one or more servers, from which the client discovers the rest of the
+	// cluster. At least one address is required, either here or in Addresses.
 	Servers []string
 	// Addresses maps server ids to client addresses. Use it for servers that accept clients at a separate address.
 	Addresses map[raft.ServerID]string
-	// Group is the group for all calls. Default: raft.DefaultGroup.
+	// Group is the Raft group to which all calls are sent. Default: raft.DefaultGroup.
 	Group raft.GroupID
-	// Cluster is the id of the cluster. The client refuses servers of other clusters. If Cluster is zero, the client
-	// accepts the cluster of the first server that answers.
+	// Cluster is the expected cluster id. The client rejects servers that belong to a different cluster. If Cluster is
+	// zero, the client adopts the cluster id of the first server that responds.
 	Cluster raft.ClusterID
-	// Dial connects to an address. Default: plain TCP. Use config.ClientDial for TLS. It is called on its own
-	// goroutine, and must return when ctx ends.
+	// Dial opens a connection to address. It is called on a separate goroutine and must return when ctx is done.
+	// Default: plain TCP. For TLS, use config.ClientDial.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 
 	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
 	ReadFrom ReadFrom
-	// Sessionless disables the session. This way more than 256 proposals can wait at the same time, but a proposal
-	// whose connection is lost ends with ErrUnknown.
+	// Sessionless disables the client session, which servers use to deduplicate retried proposals. Without a session,
+	// more than 256 proposals can be in flight at once, but they fail with ErrUnknown if the connection is lost.
 	Sessionless bool
-	// OutstandingMax is the maximum number of unanswered proposals without a session, and of unanswered queries.
-	// Default: 1024 each. Further calls wait. A session allows 256 proposals.
+	// OutstandingMax is the maximum number of queries in flight and, counted separately, of proposals in flight.
+	// Further calls wait. Default: 1024. With a session, proposals are limited to 256 instead.
 	OutstandingMax int
-	// OutstandingBytesMax is the maximum size of all unanswered proposals together. Default: 12 MiB.
+	// OutstandingBytesMax limits the total size of the proposals in flight. Default: 12 MiB.
 	OutstandingBytesMax int
-	// SubmittedBytesMax limits the memory used by unanswered Submit calls. Above the limit, Submit returns ErrBusy.
-	// Default: 256 MiB. Methods that wait are not limited.
+	// SubmittedBytesMax limits the memory used by pending Submit calls. Above the limit, Submit returns ErrBusy. The
+	// limit does not apply to blocking methods such as Propose. Default: 256 MiB.
 	SubmittedBytesMax int64
-	// ResponseBytesMax is the maximum size of an answer. Default: 4 MiB. A longer one closes the connection.
+	// ResponseBytesMax is the maximum size of a response. The client closes the connection if a response is larger.
+	// Default: 4 MiB.
 	ResponseBytesMax int
-	// DialTimeout is the time limit for connecting, up to the server's first answer. Default: 3 s.
+	// DialTimeout is the time limit for connecting to a server and receiving its first response. Default: 3 s.
 	DialTimeout time.Duration
-	// SilenceMax is how long a server may leave calls and pings unanswered before its connection is closed. Default: 3
-	// s. The client asks other servers long before this timeout.
+	// SilenceMax is how long a server may leave calls and pings unanswered before the client closes the connection. The
+	// client starts trying other servers well before this timeout. Default: 3 s.
 	SilenceMax time.Duration
-	// BackoffMin and BackoffMax limit the pause after all servers have failed. Default: 10 ms and 250 ms.
+	// BackoffMin and BackoffMax bound the delay between retries, which grows each time all servers have been tried
+	// without success. Default: 10 ms and 250 ms.
 	BackoffMin, BackoffMax time.Duration
-	// CloseTimeout is the time limit of Close. Default: 1 s.
+	// CloseTimeout is how long Close waits for connections to shut down. Default: 1 s.
 	CloseTimeout time.Duration
-	// Seed determines random pauses and the first server. Default: a random number.
+	// Seed seeds the retry jitter and the choice of the first server to contact. Default: a random number.
 	Seed uint64
 }
 
@@ -112,8 +114,8 @@ func (o Options) checkAddresses() error {
 	return nil
 }
 
-// Client is a client of one group. Its methods may be called from any goroutine. Proposals that wait at the same time
-// may be executed in any order. A proposal that begins after another one has returned is executed after it.
+// Client sends commands and queries to one Raft group. It is safe for concurrent use. Concurrent proposals may be
+// executed in any order, but a proposal made after an earlier proposal has returned is executed after it.
 type Client struct {
 	o     Options
 	start time.Time
@@ -164,31 +166,35 @@ func New(o Options) (*Client, error) {
 	return c, nil
 }
 
-// Propose executes a command at most once, and returns its result. It retries until ctx ends, so give ctx a deadline.
-// Do not change command until it returns. The package comment shows what an error means. If ctx ends, the error also
-// matches ctx.Err().
+// Propose executes a command at most once and returns its result. It retries until ctx is done, so give ctx a deadline.
+// Do not modify command until Propose returns.
+//
+// An error does not always mean that the command was not executed; the package comment shows how to tell. If ctx is
+// done first, the error also matches ctx.Err().
 func (c *Client) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return c.call(ctx, OpPropose, command)
 }
 
-// Query reads from the state machine. By default, the result includes all writes that were acknowledged before the
-// call; pass one Consistency to allow an older result. With Bounded, a client never sees an older state than in
-// earlier answers. Query retries until ctx ends. An error of the state machine matches ErrQuery.
+// Query reads from the state machine. By default, the result reflects all writes that were acknowledged before the
+// call. To accept an older result, pass a Consistency (at most one). A Bounded query never returns an older state than
+// this client has already seen.
+//
+// Query retries until ctx is done. If the state machine returns an error, Query's error matches ErrQuery.
 func (c *Client) Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error) {
 	return c.call(ctx, OpQuery, query, consistency...)
 }
 
-// Seen returns the highest log index reflected in any answer to this client, or 0. Another client can pass it as
-// MinIndex of a Bounded query to read a state at least as recent. Commands that end with an error do not increase the
-// index.
+// Seen returns the highest log index reflected in any response to this client, or 0 if there is none yet. Another
+// client can pass this index as the MinIndex of a Bounded query to read a state that is at least as recent. Failed
+// commands do not advance the index.
 func (c *Client) Seen() raft.Index {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.core.Seen()
 }
 
-// QueryLocal reads the state of the server that the client is connected to, however old it is. It is short for Query
-// with Stale, and needs no leader.
+// QueryLocal reads from the server that the client is connected to, whose state may be arbitrarily stale. It is
+// shorthand for Query with consistency Stale and works without a leader.
 func (c *Client) QueryLocal(ctx context.Context, query []byte) ([]byte, error) {
 	return c.call(ctx, OpQueryLocal, query)
 }
@@ -325,8 +331,9 @@ func (c *Client) act() {
 	}
 }
 
-// Close closes the client and its session. Calls that were sent end with ErrUnknown, others with ErrClosed. If a
-// connection does not end within CloseTimeout, the error matches ErrStuck. A second Close does nothing.
+// Close closes the client and its session. Pending calls fail with ErrUnknown if they may have taken effect, and with
+// ErrClosed otherwise. If a connection does not shut down within CloseTimeout, Close returns an error that matches
+// ErrStuck. Calling Close again only waits for any remaining connections.
 func (c *Client) Close() error {
 	err := c.guarded(func() {
 		if c.closed {

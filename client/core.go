@@ -11,12 +11,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Core is the logic of a client, without goroutines, clock or sockets, so that a simulator can run it. Applications use
-// Client.
+// Core implements the client's protocol logic without goroutines, clocks or sockets, so that a simulator can drive it.
+// Applications should use Client.
 //
-// The owner reports events with Start, Cancel, Connected, Disconnected, Received, Heard, Tick and Close. Each takes the
-// current time now, which must never decrease. Then the owner calls Actions and does what it returns. The same events
-// and the same seed give the same actions. Use a Core on one goroutine at a time. No method blocks.
+// The caller reports events with Start, Cancel, Connected, Disconnected, Received, Heard, Tick and Close. Each of these
+// methods takes the current time, which must never decrease. The caller then calls Actions and performs the returned
+// actions. The same events and seed always produce the same actions. No method blocks. A Core is not safe for
+// concurrent use.
 //
 // Deprecated: Use clientcore.Core.
 type Core struct {
@@ -66,27 +67,31 @@ type Core struct {
 //
 // Deprecated: Use clientcore.CoreOptions.
 type CoreOptions struct {
-	Group     raft.GroupID   // raft.DefaultGroup
-	Cluster   raft.ClusterID // zero: the cluster of the first server that answers
-	Addresses []string       // where servers are; at least one here or in ByID
+	// Group is the Raft group to which all calls are sent. Default: raft.DefaultGroup.
+	Group raft.GroupID
+	// Cluster is the expected cluster id. If it is zero, the Core adopts the id of the first server that responds.
+	Cluster raft.ClusterID
+	// Addresses lists server addresses. At least one address is required, either here or in ByID.
+	Addresses []string
 	// ByID maps server ids to client addresses. Use it for servers that accept clients at a separate address.
 	ByID map[raft.ServerID]string
 	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
 	ReadFrom ReadFrom
-	// Sessionless disables the session: a proposal whose connection is lost is not repeated, and ends with ErrUnknown.
+	// Sessionless disables the client session. If the connection is lost, proposals in flight then fail with ErrUnknown
+	// instead of being retried.
 	Sessionless bool
-	// OutstandingMax is the maximum number of unanswered proposals outside of a session, and of unanswered queries.
-	// Default: 1024 each. Further calls wait. A session allows 256 proposals.
+	// OutstandingMax is the maximum number of queries in flight and, counted separately, of proposals in flight.
+	// Further calls wait. Default: 1024. With a session, proposals are limited to 256 instead.
 	OutstandingMax int
-	// OutstandingBytesMax is the maximum size of all unanswered proposals together. Default: 12 MiB.
+	// OutstandingBytesMax limits the total size of the proposals in flight. Default: 12 MiB.
 	OutstandingBytesMax int
-	// DialTimeout is the time limit for connecting, up to the server's first answer. Default: 3 s.
+	// DialTimeout is the time limit for connecting to a server and receiving its first response. Default: 3 s.
 	DialTimeout time.Duration
-	// SilenceMax is how long a server may leave calls and pings unanswered before its connection is closed. Default: 3
-	// s. The core asks other servers long before this timeout.
+	// SilenceMax is how long a server may leave calls and pings unanswered before the client closes the connection. The
+	// client starts trying other servers well before this timeout. Default: 3 s.
 	SilenceMax time.Duration
-	// BackoffMin and BackoffMax limit the pause after all servers have failed. Default: 10 ms and 250 ms. The pause
-	// doubles each time, and has a random part.
+	// BackoffMin and BackoffMax bound the delay between retries. The delay includes random jitter and doubles each time
+	// all servers have been tried without success. Default: 10 ms and 250 ms.
 	BackoffMin, BackoffMax time.Duration
 	// Seed determines all random choices.
 	Seed uint64
@@ -142,7 +147,7 @@ func (o CoreOptions) Validate() error {
 	return nil
 }
 
-// NewCore returns a Core without connections. Any error comes from CoreOptions.Validate.
+// NewCore returns a Core that has no connections yet. It fails only if CoreOptions.Validate fails.
 //
 // Deprecated: Use clientcore.NewCore.
 func NewCore(o CoreOptions) (*Core, error) {
@@ -173,8 +178,8 @@ func NewCore(o CoreOptions) (*Core, error) {
 	return c, nil
 }
 
-// Start begins a call. When the call ends, which may be at once, Actions.Dones reports it with tag. Do not change body
-// until then. consistency applies only to OpQuery; pass at most one value.
+// Start begins a call. When the call completes, possibly immediately, its result and tag appear in Actions.Dones. Do
+// not modify body until then. consistency applies only to OpQuery; pass at most one value.
 func (c *Core) Start(now time.Duration, op Op, body []byte, tag any, consistency ...Consistency) Handle {
 	c.turn(now)
 	k := c.newCall(op)
@@ -200,9 +205,9 @@ func (c *Core) Start(now time.Duration, op Op, body []byte, tag any, consistency
 	return h
 }
 
-// Cancel ends a call with an error that matches cause, for example the error of a context. The error also matches
-// ErrUnknown if a proposal may have been sent, and contains the last reason why the call was not answered. Cancel does
-// nothing if the call has ended.
+// Cancel fails a pending call with an error that matches cause, typically a context's error. The error also matches
+// ErrUnknown if the call is a proposal that may have been sent. Its message includes the reason why the last attempt
+// failed. Cancel does nothing if the call has already completed.
 func (c *Core) Cancel(now time.Duration, h Handle, cause error) {
 	c.turn(now)
 	k := h.call
@@ -213,15 +218,15 @@ func (c *Core) Cancel(now time.Duration, h Handle, cause error) {
 	c.pump()
 }
 
-// Tick reports that time has passed. Call it at Deadline.
+// Tick advances the Core's clock and handles expired timeouts. Call it at the time that Deadline returns.
 func (c *Core) Tick(now time.Duration) {
 	c.turn(now)
 	c.checkLinks()
 	c.pump()
 }
 
-// Close ends every call: with ErrUnknown if its command may have been executed, otherwise with ErrClosed. It asks the
-// server to end the session, without waiting for the answer. Later calls end with ErrClosed.
+// Close fails all pending calls: with ErrUnknown if the command may have been executed, and with ErrClosed otherwise.
+// It asks the server to close the session but does not wait for the response. Later calls fail with ErrClosed.
 func (c *Core) Close(now time.Duration) {
 	c.turn(now)
 	if c.closed {
@@ -270,7 +275,7 @@ func (c *Core) endAll(why error) {
 	}
 }
 
-// Actions returns what to do after the events since the last call of Actions.
+// Actions returns the work that has accumulated since the previous call to Actions. The caller must perform it.
 func (c *Core) Actions() *Actions {
 	c.dropTaken()
 	c.done = true
@@ -287,8 +292,8 @@ func (c *Core) dropTaken() {
 	}
 }
 
-// TakeOutput returns the bytes to write to a connection. The Core keeps spare and overwrites it with later output. If
-// there is nothing to write or no such connection, TakeOutput returns nil and does not keep spare.
+// TakeOutput returns the bytes to write to a connection. The Core takes ownership of spare and reuses it as the next
+// output buffer. If there is nothing to write or conn is unknown, TakeOutput returns nil and does not retain spare.
 func (c *Core) TakeOutput(conn ConnID, spare []byte) []byte {
 	l := c.find(conn)
 	if l == nil || len(l.out) == 0 {

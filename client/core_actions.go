@@ -5,18 +5,19 @@ package client
 // Deprecated: Use clientcore.ConnID.
 type ConnID uint64
 
-// Actions is what the owner of a Core must do, in the order of the fields. It is valid until the next event.
+// Actions lists the work that the caller must perform for a Core. Process the fields in the order in which they are
+// declared. The contents are valid until the next event is reported to the Core.
 //
 // Deprecated: Use clientcore.Actions.
 type Actions struct {
-	// Hangups are connections, or attempts to connect, to close. The Core ignores further events for them.
+	// Hangups lists the connections to close and the dials to abort. The Core ignores further events for them.
 	Hangups []ConnID
-	// Dials are connections to make. Report Connected or Disconnected for each.
+	// Dials lists the connections to open. Report each outcome with Core.Connected or Core.Disconnected.
 	Dials []Dial
-	// Writable are connections that have something to write: get it with TakeOutput. A connection may be listed again
-	// before you have taken its output.
+	// Writable lists the connections with pending output, which Core.TakeOutput returns. A connection may be listed
+	// again before you have taken its output.
 	Writable []ConnID
-	// Dones are calls that have ended. Each call ends once.
+	// Dones lists the calls that have completed. Each call is reported exactly once.
 	Dones []Done
 }
 
@@ -34,8 +35,8 @@ type Dial struct {
 type Done struct {
 	// Tag is the tag that Start was given.
 	Tag any
-	// Result is the result of a command or query, or the encoded response to another operation. It is part of the message
-	// that Received was given: copy it before you reuse that memory.
+	// Result is the result of a command or query, or the encoded response for any other operation. It aliases the
+	// message passed to Core.Received, so copy it before you reuse the message's buffer.
 	Result []byte
 	Err    error
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Received reports a response. The Core does not keep r, but Done.Result may refer to its bytes.
+// Received delivers a server's response to the Core. The Core does not retain r, but Done.Result may alias its bytes.
 func (c *Core) Received(now time.Duration, conn ConnID, r *wire.ClientResponse) {
 	c.turn(now)
 	l := c.find(conn)

@@ -7,31 +7,33 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// Op is the kind of a call that Submit begins. Each kind corresponds to the Client method of the same name.
+// Op selects the operation that Submit performs. Each Op corresponds to the Client method of the same name.
 type Op uint8
 
 const (
-	// OpPropose is Client.Propose; the body is the command.
+	// OpPropose corresponds to Client.Propose. The body is the command.
 	OpPropose Op = 1
-	// OpQuery is Client.Query; the body is the query.
+	// OpQuery corresponds to Client.Query. The body is the query.
 	OpQuery Op = 2
-	// OpQueryLocal is Client.QueryLocal; the body is the query.
+	// OpQueryLocal corresponds to Client.QueryLocal. The body is the query.
 	OpQueryLocal Op = 3
-	// OpBarrier is Client.Barrier, without a body.
+	// OpBarrier corresponds to Client.Barrier. It takes no body.
 	OpBarrier Op = 4
-	// OpStatus is Client.Status, without a body. The result is the map that docs/client-protocol.md describes.
+	// OpStatus corresponds to Client.Status. It takes no body. The result is the encoded status map described in
+	// docs/client-protocol.md.
 	OpStatus Op = 5
-	// OpMembers is Client.Members, without a body. Read the result with ParseMembership.
+	// OpMembers corresponds to Client.Members. It takes no body. Decode the result with ParseMembership.
 	OpMembers Op = 6
 
-	// OpChangeMembership is Client.ChangeMembership. Make the body with AppendChange, and read the result with
-	// ParseMembership.
+	// OpChangeMembership corresponds to Client.ChangeMembership. Encode the body with AppendChange and decode the
+	// result with ParseMembership.
 	OpChangeMembership Op = 7
-	// OpPlanMembership is Client.PlanMembership. Make the body with AppendChange, and read the result with ParsePlan.
+	// OpPlanMembership corresponds to Client.PlanMembership. Encode the body with AppendChange and decode the result
+	// with ParsePlan.
 	OpPlanMembership Op = 8
-	// OpTransferLeadership is Client.TransferLeadership. Make the body with AppendTransfer.
+	// OpTransferLeadership corresponds to Client.TransferLeadership. Encode the body with AppendTransfer.
 	OpTransferLeadership Op = 9
-	// OpStepDown is Client.StepDown, without a body.
+	// OpStepDown corresponds to Client.StepDown. It takes no body.
 	OpStepDown Op = 10
 
 	// The core's own requests.
@@ -128,7 +130,7 @@ type call struct {
 	before, after *call
 }
 
-// Handle identifies a call for Cancel. The zero Handle identifies none.
+// Handle identifies a call so that it can be cancelled. The zero Handle does not refer to any call.
 type Handle struct {
 	call *call
 	life uint32

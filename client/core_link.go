@@ -65,8 +65,8 @@ func (c *Core) Connected(now time.Duration, conn ConnID) {
 	c.pump()
 }
 
-// Disconnected reports that a Dial failed, or that a connection ended, and why. The outcome of calls that were sent
-// over it and not answered is now unknown.
+// Disconnected reports that a Dial failed or a connection was closed; why is the cause. The outcome of any call that
+// was in flight on the connection is now unknown.
 func (c *Core) Disconnected(now time.Duration, conn ConnID, why error) {
 	c.turn(now)
 	if l := c.find(conn); l != nil {
@@ -75,7 +75,8 @@ func (c *Core) Disconnected(now time.Duration, conn ConnID, why error) {
 	c.pump()
 }
 
-// Heard reports that a connection works although no complete message has arrived: some bytes were received or sent.
+// Heard reports that some bytes were sent or received on a connection. This tells the Core that the connection is alive
+// even though no complete message has arrived.
 func (c *Core) Heard(now time.Duration, conn ConnID) {
 	c.turn(now)
 	if l := c.find(conn); l != nil {

@@ -12,10 +12,15 @@ type Consistency = raft.Consistency
 
 // The levels of consistency. docs/reads.md compares them.
 const (
-	Linearizable = raft.Linearizable // the state includes every write that was acknowledged before the query began
-	Stale        = raft.Stale        // the state that the answering server has, however old
-	Lease        = raft.Lease        // like Linearizable if the servers' clocks run at the same rate; needs no messages
-	Bounded      = raft.Bounded      // the state is at most MaxAge old, or includes the log up to MinIndex, or both
+	// Linearizable reads reflect every write that was acknowledged before the query began. This is the default.
+	Linearizable = raft.Linearizable
+	// Stale reads return the local state of the responding server, which may be arbitrarily out of date.
+	Stale = raft.Stale
+	// Lease reads rely on the leader's lease instead of a heartbeat round. They are linearizable provided that the
+	// servers' clocks run at the same rate.
+	Lease = raft.Lease
+	// Bounded reads return a state that is at most MaxAge old, or includes the log up to MinIndex, or both.
+	Bounded = raft.Bounded
 )
 
 // ReadFrom selects the servers that answer queries.
@@ -24,9 +29,9 @@ type ReadFrom uint8
 const (
 	// ReadLeader sends queries to the leader. A Stale query goes to the server that the client is connected to.
 	ReadLeader ReadFrom = 0
-	// ReadAny sends queries to a random server, over a separate connection, and spreads the load of many clients. After
-	// some minutes, or if the server fails, the client chooses another one. Every consistency level works: a non-leader
-	// first asks the leader for the read index.
+	// ReadAny sends queries to a randomly chosen server over a separate connection, which spreads the read load of many
+	// clients across the cluster. The client switches servers every few minutes, or when its server fails. All
+	// consistency levels are supported, because a follower asks the leader for the read index when necessary.
 	ReadAny ReadFrom = 1
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// Never is the Deadline of a Core that needs no Tick.
+// Never is returned by Core.Deadline when no call to Tick is needed.
 //
 // Deprecated: Use clientcore.Never.
 const Never time.Duration = math.MaxInt64

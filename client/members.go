@@ -8,14 +8,14 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ChangeMembership changes the members of the group, and returns the new membership when it is committed. The change is
-// made completely or not at all. New voters receive the log first and vote when they have caught up, so a change can
-// take long. It continues if the leader fails. You may repeat the call with the same change.
+// ChangeMembership changes the group's members and returns the new membership once it is committed. The change is
+// atomic and continues if the leader fails. It can take a long time, because new voters must catch up on the log before
+// they may vote. It is safe to retry the call with the same change.
 //
 // Check errors in this order:
 //
-//   - ErrUnknown: the change may have begun; if so, it continues. Members shows the result.
-//   - ErrChangeGivenUp: a new server did not catch up, or the change was cancelled. The group has its old members.
+//   - ErrUnknown: the change may have started, in which case it continues. Call Members to see the outcome.
+//   - ErrChangeGivenUp: a new server did not catch up, or the change was cancelled. The members are unchanged.
 //   - ErrChangeImpossible, ErrChangeOpen, ErrChangeMoved, ErrChangeUnsafe, ErrNotSent: nothing was changed.
 func (c *Client) ChangeMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipAt, error) {
 	raw, err := c.call(ctx, OpChangeMembership, AppendChange(nil, change))
@@ -25,8 +25,9 @@ func (c *Client) ChangeMembership(ctx context.Context, change raft.MembershipCha
 	return ParseMembership(raw)
 }
 
-// PlanMembership returns what ChangeMembership would do now, without changing anything. If the leader would refuse the
-// change, the plan's Refused says why. If Refused matches ErrBusy, the reason is temporary: try again.
+// PlanMembership is a dry run of ChangeMembership: it reports what the change would do without applying it. If the
+// leader would refuse the change, the plan's Refused field holds the reason. A reason that matches ErrBusy is
+// temporary, so try again.
 func (c *Client) PlanMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipPlan, error) {
 	raw, err := c.call(ctx, OpPlanMembership, AppendChange(nil, change))
 	if err != nil {
@@ -35,8 +36,7 @@ func (c *Client) PlanMembership(ctx context.Context, change raft.MembershipChang
 	return ParsePlan(raw)
 }
 
-// Members returns the committed membership as of some moment after the call began. It shows a change that is in
-// progress.
+// Members returns the committed membership, including any change in progress. The read is linearizable.
 func (c *Client) Members(ctx context.Context) (raft.MembershipAt, error) {
 	raw, err := c.call(ctx, OpMembers, nil)
 	if err != nil {
@@ -45,30 +45,32 @@ func (c *Client) Members(ctx context.Context) (raft.MembershipAt, error) {
 	return ParseMembership(raw)
 }
 
-// TransferLeadership transfers leadership to the voter to, or to the best other voter if to is 0. It returns when the
-// old leader has stepped down. Proposals wait meanwhile, and are not lost. If to is already leader, it does nothing.
+// TransferLeadership transfers leadership to the given voter, or to the most suitable other voter if to is 0. It
+// returns once the old leader has stepped down. Proposals are delayed during the transfer but are not lost. If the
+// target is already the leader, the call does nothing.
 //
-// If the error matches ErrUnknown, leadership may have been transferred. Otherwise the old leader is still leader:
-// ErrTransferFailed means that the other server did not take over in time, ErrTransferTarget that it cannot lead, and
-// ErrTransferOpen that another transfer is in progress.
+// If the error matches ErrUnknown, leadership may have been transferred. After any other error, the leader is
+// unchanged: ErrTransferFailed means that the target did not take over in time, ErrTransferTarget that the target
+// cannot become leader, and ErrTransferOpen that another transfer is in progress.
 func (c *Client) TransferLeadership(ctx context.Context, to raft.ServerID) error {
 	_, err := c.call(ctx, OpTransferLeadership, AppendTransfer(nil, to))
 	return err
 }
 
-// StepDown makes the leader step down, even if no other server can take over. If the answer is lost, the error matches
-// ErrUnknown, and the call is not repeated.
+// StepDown makes the leader step down, even if no other server can take over. If the response is lost, StepDown returns
+// ErrUnknown instead of retrying, because a retry could depose the next leader too.
 func (c *Client) StepDown(ctx context.Context) error {
 	_, err := c.call(ctx, OpStepDown, nil)
 	return err
 }
 
-// AppendChange appends the encoded change to dst: the body of OpChangeMembership and OpPlanMembership.
+// AppendChange encodes change as the body of an OpChangeMembership or OpPlanMembership call and appends it to dst.
 func AppendChange(dst []byte, change raft.MembershipChange) []byte {
 	return wire.AppendClientChange(dst, change)
 }
 
-// AppendTransfer appends the body of OpTransferLeadership to dst. to is the new leader, or 0 for the best other voter.
+// AppendTransfer encodes the body of an OpTransferLeadership call and appends it to dst. Pass the id of the new leader,
+// or 0 to select the most suitable other voter.
 func AppendTransfer(dst []byte, to raft.ServerID) []byte {
 	return binary.BigEndian.AppendUint64(dst, uint64(to))
 }

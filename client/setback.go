@@ -18,10 +18,10 @@ import (
 type SetBackOptions struct {
 	// DryRun only asks the leader whether it would accept the backup. The state is not read, and nothing changes.
 	DryRun bool
-	// OtherCluster accepts a backup with another cluster id, such as one from before a recovery.
+	// OtherCluster allows a backup with a different cluster id, such as a backup taken before a disaster recovery.
 	OtherCluster bool
-	// Progress, if it is set, is called after each part, on the goroutine of SetBack, with the bytes sent and their
-	// total.
+	// Progress, if not nil, is called after each chunk with the number of bytes sent so far and the total. It runs on
+	// the goroutine that called SetBack.
 	Progress func(done, total int64)
 }
 
@@ -33,16 +33,17 @@ const (
 	restorePatience = 10 * time.Minute
 )
 
-// SetBack replaces the state of the running group with the state in a backup. It returns the index of the log entry
-// that replaced the state. All writes before that entry that are not in the backup are lost, and all sessions end.
-// Members stay; indexes, terms and cluster time continue. All members must be reachable. config.SetBack does the same
-// for a file.
+// SetBack rolls a running group back to the state in a backup and returns the index of the log entry that replaced the
+// state. Earlier writes that are not in the backup are lost, and all sessions are closed. The membership is unchanged,
+// and log indexes, terms and cluster time keep increasing. All members must be reachable.
 //
-// state is a backup.Reader, and info its Info. For a backup with history, both come from server.Replay.
+// Pass a backup.Reader as state and the result of its Info method as info. For a backup with history, obtain both from
+// server.Replay. To restore directly from a file, use config.SetBack.
 //
-// One server test-restores the state first. If its state machine cannot restore the state, that server stops and must
-// be restarted. After an error the group's state is unchanged, unless the error matches ErrUnknown. SetBack follows
-// changes of the leader, and takes effect at most once. Cancel ctx to stop it; Close does not stop it.
+// One server first restores the state as a test. If its state machine fails to do so, that server stops and must be
+// restarted. If SetBack returns an error that does not match ErrUnknown, the group's state is unchanged. SetBack
+// continues across leader changes and takes effect at most once. To abort it, cancel ctx; closing the Client does not
+// abort it.
 func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader, o SetBackOptions) (raft.Index, error) {
 	meta := info.Snapshot
 	switch {

@@ -8,10 +8,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// TakeSnapshot makes the server at address take a snapshot now, and returns the index of the snapshot's last entry. It
-// waits until the snapshot is durable, which can take long for a large state. If the newest snapshot is up to date, the
-// server takes none. No leader is needed. If the error matches ErrSnapshot, the snapshot failed, but the server keeps
-// running.
+// TakeSnapshot makes the server at address take a snapshot and returns the last log index that the snapshot covers. It
+// blocks until the snapshot is durable, which can take a long time if the state is large. If the server's latest
+// snapshot is already up to date, no new snapshot is taken. No leader is needed. If the error matches ErrSnapshot, the
+// snapshot failed but the server keeps running.
 func (c *Client) TakeSnapshot(ctx context.Context, address string) (raft.Index, error) {
 	k, err := c.dialPlain(ctx, address)
 	if err != nil {

@@ -13,18 +13,18 @@ import (
 // Status is the state of one server.
 type Status struct {
 	Server raft.ServerID
-	// Cluster is the id of the server's cluster. It is zero for old versions of the server.
+	// Cluster is the id of the server's cluster, or zero if the server's version is too old to report it.
 	Cluster raft.ClusterID
-	// Store is the id of the store in the server's data directory. It is zero for old versions of the server.
+	// Store identifies the server's data directory. It is zero if the server's version is too old to report it.
 	Store raft.StoreID
-	// Groups has the server's replicas, one for each group.
+	// Groups contains the status of each group that the server hosts.
 	Groups []GroupStatus
-	// Troubles are problems of the whole server that an operator must solve, such as a certificate that expires. Each text
-	// says what to do.
+	// Troubles lists server-wide problems that need an operator's attention, such as an expiring certificate. Each
+	// message says what to do.
 	Troubles []string
-	// Stopping is true if the server was told to close. It keeps serving until another server can lead.
+	// Stopping is true if the server is shutting down. A leader keeps serving until another server can take over.
 	Stopping bool
-	// Version is the version of oarlock in the server's program. It is empty for old versions.
+	// Version is the oarlock version that the server runs, or empty if that version is too old to report it.
 	Version string
 }
 
@@ -35,69 +35,72 @@ type GroupStatus struct {
 	Role string
 	// Term is the server's current term.
 	Term raft.Term
-	// Leader is the leader of that term, or 0 if the server knows none.
+	// Leader is the leader of the current term, or 0 if unknown.
 	Leader raft.ServerID
 	// LeaderAddress is the leader's client address if known, otherwise its peer address.
 	// It is empty if neither is known.
 	LeaderAddress string
 	// First and Next are the bounds of the log: it holds the entries from First to Next - 1.
 	First, Next raft.Index
-	// Commit is the last entry that the server knows to be committed. Applied is the last one that its state machine has
-	// executed.
+	// Commit is the highest log index that the server knows to be committed. Applied is the highest index that its
+	// state machine has executed.
 	Commit, Applied raft.Index
-	// Born is true when the group is bootstrapped on this server. Before that, the server cannot take part in elections.
+	// Born is true once the group has been bootstrapped on this server. Until then, the server takes no part in
+	// elections.
 	Born bool
-	// Missing are the initial members that the server has not reached yet. The bootstrap waits for them.
+	// Missing lists the initial members that the server must still reach before bootstrap can complete.
 	Missing []raft.ServerID
-	// Fenced is the failure after which the replica stopped. It is empty if the replica runs.
+	// Fenced describes the failure that stopped the replica. It is empty while the replica is running.
 	Fenced string
-	// Refusal says why another server rejects this server's messages, and what to do. It is empty if none does.
+	// Refusal explains why a peer is rejecting this server's messages and how to fix that. It is normally empty.
 	Refusal string
-	// Membership is the newest membership that the server knows. It is committed if its index is at most Commit.
-	// Client.Members returns the committed one.
+	// Membership is the latest membership known to the server. It is committed only if its index is at most Commit. Use
+	// Client.Members to get the committed membership.
 	Membership raft.MembershipAt
 	// Removed is true if the server was a member and has been removed.
 	Removed bool
 	// StorageHung is true if the server's disk has not completed an operation for an election timeout.
 	StorageHung bool
-	// Transferring is true while this leader transfers leadership. Successor is the new leader, or 0 until one is chosen.
+	// Transferring is true while this server is transferring leadership. Successor is the target of the transfer, or 0
+	// if no target has been chosen yet.
 	Transferring bool
 	Successor    raft.ServerID
 	// Priority is the server's priority in the configuration. Leadership moves to a server with a higher priority.
 	Priority uint8
-	// Progress has the state of the other members. Only a leader reports it.
+	// Progress contains the replication progress of the other members. Only a leader reports it.
 	Progress []Progress
 	// LostData is true if the server's store has lost data that the server had acknowledged. The server does not vote
 	// until its store is replaced. Refusal says what to do.
 	LostData bool
-	// NoSnapshot says why the server cannot restore its state machine from its own disk. Such a server waits for the
-	// leader's snapshot. NoSnapshot is empty otherwise.
+	// NoSnapshot is normally empty. If the server cannot restore its state machine from local storage, NoSnapshot gives
+	// the reason, and the server waits for a snapshot from the leader.
 	NoSnapshot string
-	// LastTerm is the term of the last log entry. Elections compare logs by LastTerm, then by Next. It is 0 for old
-	// versions of the server.
+	// LastTerm is the term of the last log entry, or 0 if the server's version is too old to report it. Elections
+	// compare logs by LastTerm first, then by Next.
 	LastTerm raft.Term
-	// Election describes the server's election: which servers have answered its request for votes, or why it starts no
-	// election. It is empty if there is a leader, and for old versions of the server.
+	// Election describes which peers have responded to this server's vote requests, or why this server is not starting
+	// an election. It is empty if there is a leader or if the server's version is too old to report it.
 	Election string
 }
 
-// Progress is what a leader knows about another member.
+// Progress is the leader's view of a member's replication progress.
 type Progress struct {
 	ID    raft.ServerID
 	Store raft.StoreID
-	// State is how the leader sends the log: probe (it looks for the last common entry), stream (entries as they come) or
-	// snapshot (the member fetches a snapshot first).
+	// State is the replication mode: "probe" while the leader searches for the last matching entry, "stream" while it
+	// sends entries as they are appended, or "snapshot" while the member fetches a snapshot.
 	State string
-	// Match is the last entry that the member is known to have saved.
+	// Match is the highest log index that the member is known to have persisted.
 	Match raft.Index
 	// Silent is the time since the member's last answer, or raft.Never if it has not answered this leader.
 	Silent time.Duration
 	// CaughtUp is true if a new member has received enough of the log to become a voter.
 	CaughtUp bool
-	// Left is true if the server has been removed, and the leader is still notifying it.
+	// Left is true if the server has been removed from the group and the leader is still notifying it of the removal.
 	Left bool
-	// Applied is the last entry that the member's state machine has executed, or 0 if that is not known. Executing is
-	// true if Applied is below the commit index of an election timeout ago, for example after a restart.
+	// Applied is the highest log index that the member's state machine has executed, or 0 if unknown. Executing is true
+	// if the state machine is lagging, for example after a restart: it has not yet executed all entries that were
+	// committed one election timeout ago.
 	Applied   raft.Index
 	Executing bool
 }

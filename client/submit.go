@@ -5,19 +5,21 @@ import (
 	"sync/atomic"
 )
 
-// Completion receives the answer of a call that Submit began. Complete is called exactly once, on any goroutine,
-// possibly before Submit returns. It must not block, because other calls wait for it. It may call Submit and Cancel,
-// but not Close. It may keep result.
+// Completion receives the outcome of a call started by Submit. Complete is called exactly once, on an arbitrary
+// goroutine, possibly before Submit returns. It must not block, because that would delay other calls. It may retain
+// result, and it may call Submit and Cancel but not Close.
 type Completion interface {
 	Complete(result []byte, err error)
 }
 
-// Submit begins a call without waiting for its answer, which goes to done. op selects the kind of call and its errors.
-// consistency applies only to OpQuery; pass at most one value. Do not change body until done is called.
+// Submit starts a call asynchronously and delivers the outcome to done. The call behaves like the Client method that op
+// corresponds to and fails with the same errors. consistency applies only to OpQuery; pass at most one value. Do not
+// modify body until done is called. The call has no deadline: it stays pending until a response arrives or you call
+// Cancel or Close.
 //
-// The call has no deadline: it ends when it is answered, by Cancel or by Close. If Submit's error matches ErrMalformed
-// or ErrBusy (Options.SubmittedBytesMax is reached), the call did not begin, and done is not called. Any other error is
-// a bug of this package: the client has stopped, and done may have been called.
+// If Submit returns ErrMalformed, or ErrBusy because Options.SubmittedBytesMax was reached, the call was not started
+// and done is not called. Any other error indicates a bug in this package; the client has then stopped, and done may
+// have been called.
 func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Consistency) (Handle, error) {
 	_, err := oneConsistency(op, consistency)
 	switch {
@@ -55,8 +57,8 @@ func (s *submission) Complete(result []byte, err error) {
 	s.done.Complete(result, err)
 }
 
-// Cancel ends a call. The call's error matches cause. It also matches ErrUnknown if the command may have been sent,
-// otherwise ErrNotSent. Cancel does nothing if the call has ended.
+// Cancel fails a pending call with an error that matches cause. The error also matches ErrUnknown if the command may
+// have been sent, and ErrNotSent otherwise. Cancel does nothing if the call has already completed.
 func (c *Client) Cancel(h Handle, cause error) error { return c.cancel(h, cause) }
 
 // ended is a call whose Completion is to be told once the client's lock is free.

@@ -10,73 +10,74 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ChangeMembership changes the members of a group, and returns the new membership when it is committed. The change is
-// made completely or not at all. Only the leader accepts it. New voters receive the log first, and vote when they have
-// caught up. You may repeat the call with the same change.
+// ChangeMembership changes a group's members and returns the new membership once it is committed. It must be called on
+// the leader. The change is atomic. New voters must catch up on the log before they may vote. It is safe to retry the
+// call with the same change.
 //
 // Check errors in this order:
 //
-//   - ErrUnknown: the change may have begun; if so, it continues. Repeat the call, or see Members.
-//   - ErrChangeGivenUp: a new server did not catch up, or the change was cancelled. The group has its old members.
+//   - ErrUnknown: the change may have started, in which case it continues. Retry, or call Members to see the outcome.
+//   - ErrChangeGivenUp: a new server did not catch up, or the change was cancelled. The members are unchanged.
 //   - ErrChangeImpossible, ErrChangeOpen, ErrChangeMoved, ErrChangeUnsafe: nothing was changed.
 //   - ErrBusy that matches raft.ErrChangeEarly: nothing was changed. The leader is not ready yet; try again soon.
 func (s *Server) ChangeMembership(ctx context.Context, group raft.GroupID, change raft.MembershipChange) (raft.MembershipAt, error) {
 	return awaitValue(ctx, s, ErrUnknown, ParseMembership, func(w *waiter) { s.SubmitChange(group, change, w) })
 }
 
-// PlanMembership returns what ChangeMembership would do now, without changing anything. Only the leader can answer. If
-// it would refuse the change, the plan's Refused says why; if Refused matches ErrBusy, try again soon.
+// PlanMembership is a dry run of ChangeMembership: it reports what the change would do without applying it. It must be
+// called on the leader. If the change would be refused, the plan's Refused field holds the reason. A reason that
+// matches ErrBusy is temporary, so try again soon.
 func (s *Server) PlanMembership(ctx context.Context, group raft.GroupID, change raft.MembershipChange) (raft.MembershipPlan, error) {
 	return awaitValue(ctx, s, ErrNotSent, ParsePlan, func(w *waiter) { s.SubmitPlan(group, change, w) })
 }
 
-// Members returns the committed membership as of some moment after the call began. It shows a change that is in
-// progress.
+// Members returns the committed membership, including any change in progress. The read is linearizable.
 func (s *Server) Members(ctx context.Context, group raft.GroupID) (raft.MembershipAt, error) {
 	return awaitValue(ctx, s, ErrNotSent, ParseMembership, func(w *waiter) { s.SubmitMembers(group, w) })
 }
 
-// TransferLeadership transfers leadership from this server to the voter to, or to the best other voter if to is 0. It
-// returns when this server has stepped down. Proposals wait meanwhile, and are not lost. If to is already leader, it
-// does nothing.
+// TransferLeadership transfers leadership from this server to the given voter, or to the most suitable other voter if
+// to is 0. It returns once this server has stepped down. Proposals are delayed during the transfer but are not lost. If
+// the target is already the leader, the call does nothing.
 //
-// It takes at most an election timeout. After ErrTransferFailed, ErrTransferTarget and ErrTransferOpen, this server is
-// still leader. After ErrUnknown it is no longer leader, and the new leader is not known yet.
+// The transfer takes at most one election timeout. If the error matches ErrTransferFailed, ErrTransferTarget or
+// ErrTransferOpen, this server is still the leader. If it matches ErrUnknown, either ctx was done first, or this server
+// has lost leadership and does not know the new leader yet.
 func (s *Server) TransferLeadership(ctx context.Context, group raft.GroupID, to raft.ServerID) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) { s.SubmitTransfer(group, to, w) })
 	return err
 }
 
-// StepDown makes this server step down as leader, even if no other server can take over. Then there is no leader until
-// the next election.
+// StepDown makes this server step down as leader. If no other server can take over, it steps down anyway, and the group
+// has no leader until the next election.
 func (s *Server) StepDown(ctx context.Context, group raft.GroupID) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) { s.SubmitStepDown(group, w) })
 	return err
 }
 
-// SubmitChange is ChangeMembership without waiting. Read the result that done receives with ParseMembership.
+// SubmitChange is the asynchronous form of ChangeMembership. Use ParseMembership to decode the result passed to done.
 func (s *Server) SubmitChange(group raft.GroupID, change raft.MembershipChange, done Completion) {
 	change.Changes = slices.Clone(change.Changes)
 	s.submitOrder(group, order{kind: orderChange, change: change, done: done})
 }
 
-// SubmitPlan is PlanMembership without waiting. Read the result that done receives with ParsePlan.
+// SubmitPlan is the asynchronous form of PlanMembership. Use ParsePlan to decode the result passed to done.
 func (s *Server) SubmitPlan(group raft.GroupID, change raft.MembershipChange, done Completion) {
 	change.Changes = slices.Clone(change.Changes)
 	s.submitOrder(group, order{kind: orderPlan, change: change, done: done})
 }
 
-// SubmitTransfer is TransferLeadership without waiting. done receives no result.
+// SubmitTransfer is the asynchronous form of TransferLeadership. The result passed to done is always nil.
 func (s *Server) SubmitTransfer(group raft.GroupID, to raft.ServerID, done Completion) {
 	s.submitOrder(group, order{kind: orderTransfer, to: to, done: done})
 }
 
-// SubmitStepDown is StepDown without waiting. done receives no result.
+// SubmitStepDown is the asynchronous form of StepDown. The result passed to done is always nil.
 func (s *Server) SubmitStepDown(group raft.GroupID, done Completion) {
 	s.submitOrder(group, order{kind: orderStepDown, done: done})
 }
 
-// SubmitMembers is Members without waiting. Read the result that done receives with ParseMembership.
+// SubmitMembers is the asynchronous form of Members. Use ParseMembership to decode the result passed to done.
 func (s *Server) SubmitMembers(group raft.GroupID, done Completion) {
 	g, err := s.find(group)
 	if err != nil {
@@ -86,8 +87,8 @@ func (s *Server) SubmitMembers(group raft.GroupID, done Completion) {
 	s.SubmitBarrier(group, g.replica.MembersAfter(done))
 }
 
-// MembersAfter returns a Completion for Inputs.Barrier. It passes the committed membership to done, for
-// ParseMembership. It is for programs that run a Replica themselves.
+// MembersAfter returns a Completion to pass to Inputs.Barrier. When the barrier completes, done receives the committed
+// membership, which ParseMembership decodes. Only programs that drive a Replica directly need this method.
 func (r *Replica) MembersAfter(done Completion) Completion { return membersAsked{r, done} }
 
 // membersAsked answers with the members once the moment has come from which on the answer is linearizable.
@@ -141,24 +142,24 @@ const (
 // ordersMax is how many orders of a kind may be under way in a group. They are a person's, or a tool's.
 const ordersMax = 64
 
-// ChangeMembership adds a membership change to the inputs. Read the result with ParseMembership. It is for programs
-// that run a Replica themselves.
+// ChangeMembership queues a membership change. Decode the result with ParseMembership. Only programs that drive a
+// Replica directly need this method.
 func (in *Inputs) ChangeMembership(c raft.MembershipChange, done Completion) {
 	in.orders = append(in.orders, order{kind: orderChange, change: c, done: done})
 }
 
-// PlanMembership adds a request to plan a membership change. Read the result with ParsePlan. It is for
-// programs that run a Replica themselves.
+// PlanMembership queues a dry run of a membership change. Decode the result with ParsePlan. Only programs that drive a
+// Replica directly need this method.
 func (in *Inputs) PlanMembership(c raft.MembershipChange, done Completion) {
 	in.orders = append(in.orders, order{kind: orderPlan, change: c, done: done})
 }
 
-// TransferLeadership adds a transfer of leadership. It is for programs that run a Replica themselves.
+// TransferLeadership queues a leadership transfer. Only programs that drive a Replica directly need this method.
 func (in *Inputs) TransferLeadership(to raft.ServerID, done Completion) {
 	in.orders = append(in.orders, order{kind: orderTransfer, to: to, done: done})
 }
 
-// StepDown adds a request to step down as leader. It is for programs that run a Replica themselves.
+// StepDown queues a request to step down as leader. Only programs that drive a Replica directly need this method.
 func (in *Inputs) StepDown(done Completion) {
 	in.orders = append(in.orders, order{kind: orderStepDown, done: done})
 }

@@ -8,21 +8,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Submit begins a proposal without waiting for it. done receives the result or an error, as Propose returns them. It is
-// the fastest way to have many proposals in progress.
+// Submit is the asynchronous form of Propose: it returns immediately and passes the result or error to done. It is the
+// most efficient way to keep many proposals in flight.
 func (s *Server) Submit(p Proposal, done Completion) {
 	if g := s.take(p, done); g != nil {
 		g.wake()
 	}
 }
 
-// Submission is a Proposal for SubmitBatch, with the receiver of its answer.
+// Submission is one element of a SubmitBatch call: a Proposal and the Completion that receives its outcome.
 type Submission struct {
 	Proposal Proposal
 	Done     Completion
 }
 
-// SubmitBatch calls Submit for all elements of batch, in order. You may reuse batch when it returns.
+// SubmitBatch submits each element of batch in order, as Submit would. You may reuse the slice after the call returns.
 func (s *Server) SubmitBatch(batch []Submission) {
 	var last *group
 	for i := range batch {
@@ -69,7 +69,7 @@ func (s *Server) tooLarge(what string, body []byte) error {
 	return fmt.Errorf("%w: %s of %d bytes; the limit, sizes.command_bytes_max, is %d", ErrTooLarge, what, len(body), s.options.CommandBytesMax)
 }
 
-// SubmitQuery is Query without waiting: done receives the result. Do not change q until then.
+// SubmitQuery is the asynchronous form of Query. Do not modify q until done has received the result.
 func (s *Server) SubmitQuery(group raft.GroupID, q []byte, done Completion, consistency ...Consistency) {
 	c, err := oneConsistency(consistency)
 	switch {
@@ -150,15 +150,15 @@ func awaitValue[T any](ctx context.Context, s *Server, lost error, parse func([]
 	return parse(result)
 }
 
-// Propose executes a command outside of a session, and returns its result. Only the leader accepts commands. Propose
-// tries once: if the error matches ErrUnknown, the command may have been executed, and proposing it again may execute
-// it twice. Use a session to prevent that. If ctx ends, the error matches ctx.Err().
+// Propose executes a command without a session and returns its result. It must be called on the leader and does not
+// retry. If the error matches ErrUnknown, the command may have been executed, so proposing it again could execute it
+// twice. To retry safely, use ProposeIn. If ctx is done first, the error matches ctx.Err().
 func (s *Server) Propose(ctx context.Context, group raft.GroupID, command []byte) ([]byte, error) {
 	return s.ProposeIn(ctx, Proposal{Group: group, Command: command})
 }
 
-// ProposeIn is Propose in a session: you may repeat it with the same sequence number, and the command is executed only
-// once.
+// ProposeIn is like Propose but uses the session specified in p. If you retry with the same sequence number, the
+// command is still executed only once.
 func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
 	return s.await(ctx, ErrUnknown, func(w *waiter) {
 		p.Kind, p.Command = raft.KindCommand, w.keep(ctx, p.Command)
@@ -168,12 +168,12 @@ func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
 	})
 }
 
-// Query reads from this server's state machine. By default, the result includes all writes that were acknowledged
-// before the call; pass one Consistency to allow an older result. A non-leader first asks the leader for the read
-// index: the last entry to execute before answering.
+// Query reads from this server's state machine. By default, the result reflects all writes that were acknowledged
+// before the call: a follower asks the leader for the read index and executes the log up to that index before it
+// answers. To accept an older result, pass a Consistency (at most one).
 //
-// After ErrNoLeader, ErrNotLeader or ErrBehind, another server may answer. A failed query has no effect. If ctx ends,
-// the error matches ErrNotSent and ctx.Err().
+// A failed query has no effect. If the error matches ErrNoLeader, ErrNotLeader or ErrBehind, the query may succeed on a
+// different server. If ctx is done first, the error matches ErrNotSent and ctx.Err().
 func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consistency ...Consistency) ([]byte, error) {
 	c, err := oneConsistency(consistency)
 	if err != nil {
@@ -194,8 +194,8 @@ func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consis
 	return g.queryHere(q)
 }
 
-// SubmitLocal is QueryLocal without waiting: done receives the result. Do not change q until then. The error matches
-// ErrNotReady if the server has not restored its state yet.
+// SubmitLocal is the asynchronous form of QueryLocal. Do not modify q until done has received the result. The error
+// matches ErrNotReady if the server has not restored its state yet.
 func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
 	g, err := s.local(group, q)
 	if err == nil {
@@ -209,9 +209,9 @@ func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
 	done.Complete(nil, err)
 }
 
-// QueryLocal returns the job that reads this replica's own state. Put it into the replica's apply lane, and pass it
-// back like every other job. If the replica has applied nothing yet, ok is false, and done is not called. This method
-// is for programs that run a Replica themselves. With a Server, use SubmitLocal.
+// QueryLocal returns a Job that queries this replica's local state. Run the job in the LaneApply queue and return it in
+// Inputs.Finished, like any other job. If the replica has not applied any entries yet, ok is false and done is not
+// called. Only programs that drive a Replica directly need this method. With a Server, use SubmitLocal.
 func (r *Replica) QueryLocal(q []byte, done Completion) (j Job, ok bool) {
 	if r.apply.progress.Load() == 0 {
 		return nil, false
@@ -232,7 +232,7 @@ func (r *Replica) localQuery(q []byte, done Completion) *QueryJob {
 	}
 }
 
-// QueryLocal reads the current state of this server, however old it is. It needs no leader.
+// QueryLocal reads this server's local state, which may be arbitrarily stale. It works without a leader.
 func (s *Server) QueryLocal(ctx context.Context, group raft.GroupID, q []byte) ([]byte, error) {
 	return s.await(ctx, ErrNotSent, func(w *waiter) { s.SubmitLocal(group, w.keep(ctx, q), w) })
 }
@@ -265,14 +265,14 @@ func (g *group) queryHere(q []byte) (result []byte, err error) {
 	return g.replica.apply.query(q)
 }
 
-// Barrier waits until this server has executed everything that a Query with the same consistency must include. Its
-// errors are those of Query.
+// Barrier waits until this server's state machine is recent enough to answer a Query with the given consistency. It
+// returns the same errors as Query.
 func (s *Server) Barrier(ctx context.Context, group raft.GroupID, consistency ...Consistency) error {
 	_, err := s.await(ctx, ErrNotSent, func(w *waiter) { s.SubmitBarrier(group, w, consistency...) })
 	return err
 }
 
-// SubmitBarrier is Barrier without waiting: done is called when Barrier would return.
+// SubmitBarrier is the asynchronous form of Barrier: done is called when Barrier would return.
 func (s *Server) SubmitBarrier(group raft.GroupID, done Completion, consistency ...Consistency) {
 	c, err := oneConsistency(consistency)
 	if err != nil {
@@ -292,7 +292,7 @@ func (s *Server) OpenSession(ctx context.Context, group raft.GroupID) (uint64, e
 // SessionID decodes the result of a Proposal that opened a session.
 func SessionID(result []byte) (uint64, error) { return wire.DecodeSessionID(result) }
 
-// KeepSession prevents a session from expiring.
+// KeepSession keeps a session alive by resetting its expiry timer.
 func (s *Server) KeepSession(ctx context.Context, group raft.GroupID, session uint64) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) {
 		s.Submit(Proposal{Group: group, Kind: raft.KindSession, Session: session, Keep: true}, w)
@@ -300,7 +300,7 @@ func (s *Server) KeepSession(ctx context.Context, group raft.GroupID, session ui
 	return err
 }
 
-// CloseSession ends a session. If it has ended, CloseSession does nothing.
+// CloseSession closes a session. It does nothing if the session is already closed or has expired.
 func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session uint64) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) {
 		if session == 0 { // this would open one

@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SubmitBackupRead reads the part of an open backup that begins at offset. Request either the next part or, to retry,
-// the most recent one. An empty part means that the backup is complete.
+// SubmitBackupRead reads the chunk at offset from the backup identified by number and passes it to done. Chunks must be
+// read in order, but the most recent chunk may be requested again. An empty chunk marks the end of the backup.
 func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, done Completion) {
 	s.lendBackupPart(group, number, offset, func(part []byte, err error) { done.Complete(bytes.Clone(part), err) })
 }

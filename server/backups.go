@@ -54,15 +54,15 @@ type openBackup struct {
 	expires *time.Timer
 }
 
-// BackupTimes returns when entries from first to last were committed, as far as that is known.
+// BackupTimes returns the known commit times of the log entries from first to last.
 type BackupTimes func(first, last raft.Index) ([]backup.Moment, error)
 
 // SetBackupTimes sets the source of the commit times that are recorded in backups with history.
 func (s *Server) SetBackupTimes(times BackupTimes) { s.backups.times.Store(&times) }
 
-// SubmitBackup begins a backup of a group and returns at once; done receives a wire.ClientBackup. The backup contains
-// everything that was acknowledged before the call. With history, it contains the older retained snapshot and the log
-// after it.
+// SubmitBackup starts a backup of a group asynchronously; done receives an encoded wire.ClientBackup. The backup
+// contains every write that was acknowledged before the call. If history is true, the backup consists of the older of
+// the two retained snapshots and all log entries after it.
 func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion) {
 	number, err := s.backups.reserve()
 	if err != nil {

@@ -14,9 +14,9 @@ type Bound struct {
 
 // BoundStatus is the state of a queue with a size limit.
 type BoundStatus struct {
-	Bytes     int64  // queued now
-	BytesPeak int64  // the maximum since the start
-	BytesMax  int64  // the limit
+	Bytes     int64  // bytes currently queued
+	BytesPeak int64  // highest value of Bytes since the server started
+	BytesMax  int64  // size limit of the queue, in bytes
 	Refused   uint64 // requests refused because the queue was full
 }
 

@@ -9,47 +9,50 @@ import (
 
 // ClientOptions limits the resources that clients can use. A zero field takes its default.
 type ClientOptions struct {
-	// ConnectionsMax is the maximum number of connections. Default: 4096. Further clients get the error busy.
+	// ConnectionsMax is the maximum number of client connections. Further clients get ErrBusy. Default: 4096.
 	ConnectionsMax int
-	// OutstandingMax and OutstandingBytesMax limit the unanswered requests of one connection. Default: 2048, and 16
-	// MiB. At the limit, the server stops reading from the connection until it has answered some.
+	// OutstandingMax and OutstandingBytesMax limit the number and total size of pending requests per connection. At
+	// either limit, the server stops reading from the connection until some requests complete. Default: 2048 requests
+	// and 16 MiB.
 	OutstandingMax      int
 	OutstandingBytesMax int
-	// UnreadBytesMax limits the answers of one connection that the client has not read yet. Default: 16 MiB. At half
-	// this limit, the server stops reading from the connection. A long result that would exceed it is replaced by an
-	// error.
+	// UnreadBytesMax limits, per connection, the total size of the responses that the client has not read yet. At half
+	// this limit, the server stops reading requests from the connection. If a large result would exceed the limit, the
+	// client receives an error instead. Default: 16 MiB.
 	UnreadBytesMax int
-	// RequestTimeout is the time limit for the first request of a connection, and for each further 64 KiB of a request.
-	// Default: 10 s.
+	// RequestTimeout is how long a client may take to send its first request after connecting. The same limit applies
+	// to each 64 KiB of a request that the client has started to send. Default: 10 s.
 	RequestTimeout time.Duration
 	// IdleTimeout is how long an idle connection stays open. Default: 10 min.
 	IdleTimeout time.Duration
-	// WriteTimeout is the time limit for a client to read 256 KiB of answers. Default: 10 s.
+	// WriteTimeout is how long a client may take to read each 256 KiB of response data. Default: 10 s.
 	WriteTimeout time.Duration
-	// FilesReserved is the number of file descriptors that clients cannot use. Default: 512, but at most half of the
-	// process's limit. The log, snapshots, other servers and the application need them.
+	// FilesReserved is the number of file descriptors reserved for the log, snapshots, peer connections and the
+	// application. Client connections cannot use them. Default: 512, but at most half of the process's limit.
 	FilesReserved int
-	// Authorizer decides what each client may do. If it is nil, every client may do everything.
+	// Authorizer determines each client's access rights. If it is nil, all clients have full access.
 	Authorizer Authorizer
 }
 
-// Authorizer decides what clients may do. Its method Authorize(conn net.Conn) Client is called with the first request
-// of each connection, on a goroutine of that connection. With TLS, conn is a *tls.Conn after its handshake.
+// Authorizer determines the access rights of clients. Its only method, Authorize(conn net.Conn) Client, is called on
+// the connection's goroutine when the first request arrives. With TLS, conn is a *tls.Conn that has completed its
+// handshake.
 type Authorizer = clients.Authorizer
 
-// Client describes a connected client. Name is for error messages, and may be empty. Right is what the client may do.
+// Client describes a connected client. Its Right field is the client's access level. Its Name field is used in error
+// messages and may be empty.
 type Client = clients.Client
 
-// Right is what a client may do.
+// Right is a client's access level.
 type Right = wire.Right
 
-// The rights of clients. Each includes those before it.
+// Client access levels, in increasing order. Each level includes all lower levels.
 const (
-	RightNone  = wire.RightNone  // to connect, and to learn the addresses of the servers
-	RightRead  = wire.RightRead  // queries, and the status of servers and members
-	RightWrite = wire.RightWrite // commands
-	RightAdmin = wire.RightAdmin // changes of members and leadership, snapshots and backups
+	RightNone  = wire.RightNone  // may only connect and discover server addresses
+	RightRead  = wire.RightRead  // may run queries and read server status and membership
+	RightWrite = wire.RightWrite // may propose commands
+	RightAdmin = wire.RightAdmin // may change membership, transfer leadership, and take snapshots and backups
 )
 
-// Validate returns an error that names all invalid settings.
+// Validate returns an error if any setting is invalid.
 func (o ClientOptions) Validate() error { return clients.Options(o).Validate() }

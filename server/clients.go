@@ -14,17 +14,17 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Serve accepts connections of clients, until the listener fails or the server is closed; then the error matches
-// ErrClosed. The server closes the listener. docs/client-protocol.md describes the protocol.
+// Serve accepts client connections until the listener fails or the server is closed. Closing the server also closes the
+// listener and makes Serve return ErrClosed. See docs/client-protocol.md for the protocol.
 //
-// Everybody who can connect can read and write everything, unless ClientOptions has an Authorizer. Listen on the loopback
-// only, or use a listener that requires certificates (tls.NewListener).
+// Unless ClientOptions.Authorizer is set, anyone who can connect has full read and write access. Listen only on a
+// loopback address, or use a listener that requires client certificates (see tls.NewListener).
 func (s *Server) Serve(listener net.Listener) error {
 	return s.clients.Serve(listener)
 }
 
-// ServeConn serves one connection of a client, and returns when it has ended. The server closes conn. A client in the
-// same process can use one end of a net.Pipe.
+// ServeConn serves a single client connection. It blocks until the connection ends, and then closes conn. To serve a
+// client in the same process, pass one end of a net.Pipe.
 func (s *Server) ServeConn(conn net.Conn) { s.clients.ServeConn(conn) }
 
 // clientBackend is a Server as its clients see it.

@@ -10,23 +10,24 @@ import (
 	"github.com/oarlock/oarlock/internal/logqueue"
 )
 
-// ErrStuck means that something did not end before the timeout of Close. You may call Close again.
+// ErrStuck means that Close timed out waiting for a component of the server to stop. You may call Close again.
 var ErrStuck = errors.New("server: close: not complete")
 
-// Close stops the server, in at most Options.CloseTimeout. If the server is leader, it first transfers leadership to
-// the best other voter. It waits up to twice the maximum election timeout for the transfer. If all other voters are
-// still catching up after a restart, it waits up to three quarters of CloseTimeout. Clients with sessions then see no
-// error.
+// Close shuts the server down within Options.CloseTimeout. A leader first transfers leadership to the most suitable
+// other voter, so that clients with sessions see no errors. Close waits for the transfer for up to twice the maximum
+// election timeout, or for up to three quarters of CloseTimeout if all other voters are still catching up after a
+// restart.
 //
-// Waiting calls are answered: proposals with ErrUnknown, calls that have not begun with a refusal. Then Close closes
-// the log and the transport.
+// Proposals in progress then fail with ErrUnknown, and calls that have not started are rejected. Finally, Close closes
+// the transport and the log.
 //
-// If something hangs, such as a system call or the state machine, the error names it and matches ErrStuck, and the log
-// stays open. You may call Close again. Otherwise further calls return the same result.
+// If a system call, the state machine or another component hangs, the log stays open, and Close returns an error that
+// matches ErrStuck and identifies the component. In that case you may call Close again. Otherwise, repeated calls
+// return the result of the first call.
 func (s *Server) Close() error { return s.close(true, true) }
 
-// CloseNow is Close without a transfer of leadership. If the server is leader, clients wait for an election, as after a
-// crash.
+// CloseNow is like Close but does not transfer leadership. If this server is the leader, clients must wait for an
+// election, as they would after a crash.
 func (s *Server) CloseNow() error { return s.close(true, false) }
 
 func (s *Server) close(parts, handOver bool) error {

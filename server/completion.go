@@ -11,19 +11,20 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Completion receives the answer of a call that a Submit method began. Complete is called exactly once, on any
-// goroutine. It must return quickly and must not block or call Server.Status, because the whole group may wait for it.
-// It may call Submit and SubmitQuery. It may keep result, but must not modify it. A panic stops the replica.
+// Completion receives the outcome of a call started by one of the Submit methods. Complete is called exactly once, on
+// an arbitrary goroutine. Because it can stall the whole group, it must return quickly and must not block or call
+// Server.Status. It may call Submit and SubmitQuery. It may retain result but must not modify it. A panic in Complete
+// stops the replica.
 type Completion interface {
 	Complete(result []byte, err error)
 }
 
-// IndexCompletion is an optional interface of a Completion that wants to know the log index of its answer.
+// IndexCompletion is an optional interface that a Completion can implement to receive the log index with each result.
 type IndexCompletion interface {
 	Completion
-	// CompleteAt is called instead of Complete when a command or a query was executed. err is nil, or matches
-	// ErrResultTooLarge or ErrQuery. index is the log entry of the command, or the last entry that the queried state
-	// includes. A query with Bounded and this index as MinIndex sees at least the same state.
+	// CompleteAt is called instead of Complete if the command or query was executed. err is nil or matches
+	// ErrResultTooLarge or ErrQuery. For a command, index is its log index; for a query, it is the last index applied
+	// to the state that was read. A Bounded query with MinIndex set to index sees a state that is at least as recent.
 	CompleteAt(index raft.Index, result []byte, err error)
 }
 
@@ -51,17 +52,19 @@ func lastWord(done Completion, err error) {
 	done.Complete(nil, err)
 }
 
-// Proposal is an entry for the log. Kind KindCommand executes Command, in a session if Session is not 0. Kind
-// KindSession opens a session if Session is 0. If Session is not 0, KindSession ends that session, or keeps it alive if
-// Keep is set. With KindSetBack, Command is a step of the method set_back (docs/client-protocol.md); use
-// client.Client.SetBack.
+// Proposal is a request to append an entry to the log. Its effect depends on Kind:
+//
+//   - KindCommand executes Command, within a session if Session is not 0.
+//   - KindSession opens a session if Session is 0. Otherwise it closes that session, or keeps it alive if Keep is set.
+//   - KindSetBack performs one step of a rollback to a backup. Command encodes the step (see set_back in
+//     docs/client-protocol.md). Applications should use client.Client.SetBack instead.
 type Proposal struct {
 	Group    raft.GroupID
 	Kind     raft.Kind
 	Session  uint64
 	Sequence uint64
-	Floor    uint64 // the lowest sequence that the client still waits for
-	Keep     bool   // KindSession: the session stays open
+	Floor    uint64 // lowest sequence number for which the client is still awaiting a result
+	Keep     bool   // with KindSession, keeps the session alive instead of closing it
 	// Command must not change until Complete is called.
 	Command []byte
 }

@@ -192,7 +192,7 @@ type roomWriter struct {
 	room *diskRoom
 }
 
-// Write writes p if there is room for more than the log's own work.
+// Write writes p unless that would use disk space reserved for the log.
 func (w roomWriter) Write(p []byte) (int, error) {
 	if w.room != nil {
 		if err := w.room.spend(int64(len(p))); err != nil {

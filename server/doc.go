@@ -1,5 +1,5 @@
-// Package server runs a server of a cluster in an application: it replicates the application's state machines with Raft,
-// stores their logs, and answers calls and clients. Most applications use package oarlock instead.
+// Package server embeds a Raft server in an application. The server replicates the application's state machines, stores
+// their logs, and serves both local calls and remote clients. Most applications should use package oarlock instead.
 //
 // # A server of one group
 //
@@ -9,19 +9,20 @@
 //	})
 //	result, err := s.Propose(ctx, raft.DefaultGroup, command)
 //	switch {
-//	case err == nil:                          // executed; result is that of the state machine
+//	case err == nil:                          // executed; result comes from the state machine
 //	case errors.Is(err, server.ErrUnknown):   // may have been executed, or may be later
+//	case errors.Is(err, server.ErrResultTooLarge): // executed, but the result was discarded
 //	default:                                  // not executed, and never will be
 //	}
 //
 // # Where to begin
 //
-// Start a server with [Open] and [Options], call the methods of [Server], and watch it with [Status] and [Event].
-// Names that are marked as deprecated are for simulators, which use package replicacore.
+// Start a server with [Open] and [Options], call the methods of [Server], and monitor it with [Status] and [Event]. The
+// identifiers marked as deprecated are needed only by simulators, which should import them from package replicacore.
 //
 // # Failures
 //
-// A replica is the copy of one group on one server.
-// Replicas never wait for the disk, the network or a state machine. If a save fails, all replicas of the
-// store stop. If a state machine panics, its replica stops. The process continues.
+// A replica is one server's copy of a Raft group. Its event loop never blocks on the disk, the network or the state
+// machine. If a write to the log fails, all replicas on the server stop. If a state machine panics, only its replica
+// stops. In both cases, the process keeps running.
 package server

@@ -2,46 +2,84 @@ package server
 
 import "github.com/oarlock/oarlock/internal/wire"
 
-// Errors of calls. Check errors.Is(err, ErrUnknown) first: if it is true, the command may have been executed, or may be
-// later. Otherwise it was not executed and never will be, except after ErrResultTooLarge. Packages client and server
-// have the same errors.
+// Errors returned by calls. Check errors.Is(err, ErrUnknown) first: if it is true, the command may have been executed
+// or may still be executed later. Any other error, except ErrResultTooLarge, means that the command was not executed
+// and never will be. Packages client and server share these error values.
 var (
-	ErrUnknown        = wire.ErrUnknown        // it may have been executed, or may be later
-	ErrNotLeader      = wire.ErrNotLeader      // another server is leader; a NotLeaderError names it, if it is known
-	ErrNoLeader       = wire.ErrNoLeader       // no leader is known: there is an election, or no majority
-	ErrBusy           = wire.ErrBusy           // a queue is full, or a membership change cannot begin yet: try again later
-	ErrDiskFull       = wire.ErrDiskFull       // no majority has disk space for new commands; reads still work
-	ErrBehind         = wire.ErrBehind         // the server is too far behind to answer the query; try another one
-	ErrBackup         = wire.ErrBackup         // the server cannot make or continue a backup; try another one
-	ErrSnapshot       = wire.ErrSnapshot       // the snapshot failed, and the text says why; the server keeps running
-	ErrSetBack        = wire.ErrSetBack        // the group cannot be set back to this backup; the text says why
-	ErrClosed         = wire.ErrClosed         // the server or the client is closed
-	ErrFenced         = wire.ErrFenced         // the replica has stopped after a failure, which the text names; the others continue
-	ErrNotReady       = wire.ErrNotReady       // the server waits for initial members, or to be added; the text says which
-	ErrNoGroup        = wire.ErrNoGroup        // the server does not have that group
-	ErrNotSent        = wire.ErrNotSent        // the call ended before anything was sent
-	ErrSessionExpired = wire.ErrSessionExpired // the session was idle for too long, or there were too many newer ones
-	ErrSequence       = wire.ErrSequence       // the number is outside of the session's window, or the session keeps too many results
-	ErrChangeOpen     = wire.ErrChangeOpen     // another membership change is in progress
-	ErrChangeUnsafe   = wire.ErrChangeUnsafe   // the change could cost the group its majority; Forced skips this check
-	ErrChangeGivenUp  = wire.ErrChangeGivenUp  // a new server did not catch up, or the change was cancelled; the group has its old members
-	ErrTransferOpen   = wire.ErrTransferOpen   // another leadership transfer is in progress
-	ErrTransferFailed = wire.ErrTransferFailed // the other server did not take over in time; the old leader stays leader
-	ErrTooLarge       = wire.ErrTooLarge       // the command or query exceeds sizes.command_bytes_max
-	ErrMalformed      = wire.ErrMalformed      // invalid data
-	ErrVersion        = wire.ErrVersion        // the two sides have no common version of the protocol
-	ErrCluster        = wire.ErrCluster        // the server belongs to a different cluster
-	ErrDenied         = wire.ErrDenied         // the client's certificate lacks a right, which the text names
+	// ErrUnknown means that the outcome is unknown: the request may have been executed or may still be executed later.
+	ErrUnknown = wire.ErrUnknown
+	// ErrNotLeader means that the server is not the leader. A NotLeaderError identifies the leader, if known.
+	ErrNotLeader = wire.ErrNotLeader
+	// ErrNoLeader means that no leader is known, because an election is in progress or no majority is reachable.
+	ErrNoLeader = wire.ErrNoLeader
+	// ErrBusy means that a queue is full or that a membership change cannot start yet. Try again later.
+	ErrBusy = wire.ErrBusy
+	// ErrDiskFull means that too few servers have the disk space to commit new commands. Reads still work.
+	ErrDiskFull = wire.ErrDiskFull
+	// ErrBehind means that the server is too far behind to answer the query. Try a different server.
+	ErrBehind = wire.ErrBehind
+	// ErrBackup means that the server cannot start or continue a backup. Try a different server.
+	ErrBackup = wire.ErrBackup
+	// ErrSnapshot means that taking a snapshot failed. The message gives the reason. The server keeps running.
+	ErrSnapshot = wire.ErrSnapshot
+	// ErrSetBack means that the group's state cannot be replaced with this backup. The message gives the reason.
+	ErrSetBack = wire.ErrSetBack
+	// ErrClosed means that the server or the client is closed.
+	ErrClosed = wire.ErrClosed
+	// ErrFenced means that the replica has stopped after the failure given in the message. Other replicas keep running.
+	ErrFenced = wire.ErrFenced
+	// ErrNotReady means that the server is still waiting for the other initial members, or waiting to be added to the
+	// group. The message says which.
+	ErrNotReady = wire.ErrNotReady
+	// ErrNoGroup means that the server does not host the requested group.
+	ErrNoGroup = wire.ErrNoGroup
+	// ErrNotSent means that the call was cancelled or timed out without taking effect.
+	ErrNotSent = wire.ErrNotSent
+	// ErrSessionExpired means that the session was idle for too long or was evicted by newer sessions.
+	ErrSessionExpired = wire.ErrSessionExpired
+	// ErrSequence means that the command's sequence number is outside the range that its session accepts, or that the
+	// session has reached its limit on cached results.
+	ErrSequence = wire.ErrSequence
+	// ErrChangeOpen means that another membership change is in progress.
+	ErrChangeOpen = wire.ErrChangeOpen
+	// ErrChangeUnsafe means that the membership change could leave the group without a majority. Set
+	// MembershipChange.Forced to skip this check.
+	ErrChangeUnsafe = wire.ErrChangeUnsafe
+	// ErrChangeGivenUp means that the membership change was cancelled, or was aborted because a new server did not
+	// catch up. The group keeps its previous members.
+	ErrChangeGivenUp = wire.ErrChangeGivenUp
+	// ErrTransferOpen means that another leadership transfer is in progress.
+	ErrTransferOpen = wire.ErrTransferOpen
+	// ErrTransferFailed means that the target of a leadership transfer did not take over in time. The leader is
+	// unchanged.
+	ErrTransferFailed = wire.ErrTransferFailed
+	// ErrTooLarge means that the command or query exceeds sizes.command_bytes_max.
+	ErrTooLarge = wire.ErrTooLarge
+	// ErrMalformed means that a request, response or argument is invalid.
+	ErrMalformed = wire.ErrMalformed
+	// ErrVersion means that the client and the server have no protocol version in common.
+	ErrVersion = wire.ErrVersion
+	// ErrCluster means that the server belongs to a different cluster.
+	ErrCluster = wire.ErrCluster
+	// ErrDenied means that the client's certificate does not grant the access right specified in the message.
+	ErrDenied = wire.ErrDenied
 
-	ErrChangeImpossible = wire.ErrChangeImpossible // the change does not fit the current membership
-	ErrChangeMoved      = wire.ErrChangeMoved      // the membership is not the expected one
-	ErrTransferTarget   = wire.ErrTransferTarget   // the chosen server cannot become leader, or no other one can
+	// ErrChangeImpossible means that the membership change is not valid for the current membership.
+	ErrChangeImpossible = wire.ErrChangeImpossible
+	// ErrChangeMoved means that the current membership differs from the membership that the change request expected.
+	ErrChangeMoved = wire.ErrChangeMoved
+	// ErrTransferTarget means that the target of a leadership transfer cannot become leader or, if no target was
+	// specified, that no other server can.
+	ErrTransferTarget = wire.ErrTransferTarget
 
-	ErrResultTooLarge = wire.ErrResultTooLarge // executed, but the result exceeds limits.result_bytes_max and is lost
-	ErrQuery          = wire.ErrQuery          // an error of the state machine, which the text contains
+	// ErrResultTooLarge means that the command was executed, but its result exceeded limits.result_bytes_max and was
+	// discarded.
+	ErrResultTooLarge = wire.ErrResultTooLarge
+	// ErrQuery means that the state machine returned an error for the query. The message includes that error.
+	ErrQuery = wire.ErrQuery
 )
 
-// NotLeaderError is an ErrNotLeader that can name the leader. Leader is the leader's raft.ServerID, or 0 if it is
-// unknown. Address is a string: the leader's client address if the answering server knows it, otherwise its peer
-// address, or empty if neither is known.
+// NotLeaderError is an error that matches ErrNotLeader and identifies the current leader. Its Leader field is the
+// leader's raft.ServerID, or 0 if unknown. Its Address field is a string with the leader's client address or, if the
+// responding server does not know that, the leader's peer address. Address is empty if neither is known.
 type NotLeaderError = wire.NotLeaderError

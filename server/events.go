@@ -11,29 +11,50 @@ import (
 // EventKind is the kind of an Event.
 type EventKind uint8
 
-// The kinds of events. Each comment names the fields of Event that are set, besides Group and Term.
+// The event kinds. Each comment mentions the Event fields that are set in addition to Group and Term.
 const (
-	EventTrace         EventKind = iota + 1 // Trace: a step of the consensus algorithm, for debugging
-	EventRole                               // this server has the new role Role; Server: the leader, or 0 if it is unknown
-	EventLeader                             // Server: the new leader, or 0 if there is none
-	EventMembership                         // the membership has changed; Index: its log entry
-	EventSnapshot                           // a snapshot of the log up to Index is durable
-	EventSnapshotFetch                      // this server fetches the snapshot at Index from Server
-	EventInstalled                          // the state machine was restored from a fetched snapshot at Index
-	EventCompacted                          // the log was deleted up to Index
-	EventDropped                            // a message from Server was ignored; Err: why
-	EventTrouble                            // Err: a problem that the server retries, or that an operator must solve
-	EventFenced                             // the replica has stopped after a failure; Err: why
-	EventDroppedEvents                      // Dropped: how many events were lost, because the subscriber was too slow
-	// EventSlowApply means that the state machine is slow. Executing the entries up to Index took Elapsed, which is at
-	// least Options.SlowApplyMin. If a call takes longer than an election timeout, the event repeats until the call
-	// returns. In these events, Index is the entry that is being executed, and Err describes the effects.
+	// EventTrace reports a step of the consensus algorithm in Trace, for debugging.
+	EventTrace EventKind = iota + 1
+	// EventRole means that this server's role has changed to Role. Server is the leader, or 0 if unknown.
+	EventRole
+	// EventLeader means that the leader has changed. Server is the new leader, or 0 if there is none.
+	EventLeader
+	// EventMembership means that the log entry at Index has changed the membership.
+	EventMembership
+	// EventSnapshot means that a snapshot covering the log up to Index is now durable.
+	EventSnapshot
+	// EventSnapshotFetch means that this server has started to fetch the snapshot at Index from Server.
+	EventSnapshotFetch
+	// EventInstalled means that the state machine was restored from the fetched snapshot at Index.
+	EventInstalled
+	// EventCompacted means that the log entries up to Index were deleted.
+	EventCompacted
+	// EventDropped means that a message from Server was discarded. Err is the reason.
+	EventDropped
+	// EventTrouble reports a problem in Err. Either the server retries the operation, or an operator must intervene.
+	EventTrouble
+	// EventFenced means that the replica has stopped. Err is the failure, or ErrClosed if the server was closed.
+	EventFenced
+	// EventDroppedEvents means that the subscriber was too slow. Dropped is the number of events that it missed.
+	EventDroppedEvents
+	// EventSlowApply means that the state machine is slow: executing the entries up to Index took Elapsed, which is at
+	// least Options.SlowApplyMin. The event is also emitted repeatedly while a state machine call is blocked for longer
+	// than an election timeout. In that case, Index is the entry being executed, and Err describes the impact on the
+	// group.
 	EventSlowApply
-	EventChangeEnded   // a membership change is complete; Index: its last entry. Only the leader reports it.
-	EventChangeGivenUp // a membership change failed; Index: its last entry; Err: why; Server: the new member that failed, or 0
-	EventTransferEnded // a transfer of leadership to Server has ended; Err: nil, ErrTransferFailed or ErrUnknown
-	EventRemoved       // this server was removed from the group; Index: the newest membership that it knows; Err: what to do
-	EventSetBack       // the entry at Index has replaced the state by that of a backup
+	// EventChangeEnded means that a membership change completed with the entry at Index. Only the leader reports it.
+	EventChangeEnded
+	// EventChangeGivenUp means that a membership change was aborted. Index is the change's last log entry, and Err is
+	// the reason. Server is the new member that caused the failure, or 0 if none did.
+	EventChangeGivenUp
+	// EventTransferEnded means that a leadership transfer to Server has finished. Err is nil on success, and otherwise
+	// matches ErrTransferFailed or ErrUnknown.
+	EventTransferEnded
+	// EventRemoved means that this server was removed from the group. Index is the log index of the latest committed
+	// membership known to this server. Err tells the operator what to do.
+	EventRemoved
+	// EventSetBack means that the log entry at Index has rolled the state back to a backup.
+	EventSetBack
 )
 
 var eventNames = [...]string{
@@ -44,7 +65,7 @@ var eventNames = [...]string{
 	EventTransferEnded: "leadership transfer ended", EventRemoved: "removed", EventSetBack: "set back to a backup",
 }
 
-// String returns the kind as the log shows it.
+// String returns the name of the event kind as it appears in log messages.
 func (k EventKind) String() string {
 	if int(k) < len(eventNames) && eventNames[k] != "" {
 		return eventNames[k]
@@ -74,8 +95,8 @@ func (r *Replica) event(e Event) {
 	r.work.Events = append(r.work.Events, e)
 }
 
-// Subscription is a queue of events. If it is full, events are dropped, and an EventDroppedEvents with their number
-// follows later. A slow receiver never delays the server.
+// Subscription is a bounded queue of events. A slow subscriber never delays the server: while the queue is full, new
+// events are dropped, and a later EventDroppedEvents reports how many.
 type Subscription struct {
 	events  chan Event
 	dropped atomic.Uint64
@@ -83,12 +104,13 @@ type Subscription struct {
 	hub     *hub
 }
 
-// NewSubscription returns a Subscription for Options.Subscription that keeps up to size events.
+// NewSubscription returns a Subscription that buffers up to size events, for use as Options.Subscription.
 func NewSubscription(size int) *Subscription {
 	return &Subscription{events: make(chan Event, max(2, size))}
 }
 
-// Events returns the channel with the events. It is closed by Close, and when the server stops.
+// Events returns the channel on which events are delivered. The channel is closed when the subscription or the server
+// is closed.
 func (s *Subscription) Events() <-chan Event { return s.events }
 
 // Dropped returns the number of dropped events.

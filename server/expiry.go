@@ -12,9 +12,9 @@ type expiries struct {
 	byName map[string]time.Time
 }
 
-// SetExpiry reports when something that the server needs expires, such as a certificate. Status and the metrics show it
-// under its name, until you call SetExpiry with the same name and another time, or the zero time to remove it. To warn
-// of it, call SetTrouble. SetExpiry may be called from any goroutine.
+// SetExpiry records the expiry time of a resource that the server depends on, such as a certificate. Status and the
+// metrics report the time under the given name. Call SetExpiry again with the same name to update the time, or with the
+// zero time to remove it. SetExpiry does not raise a warning; use SetTrouble for that. It is safe for concurrent use.
 func (s *Server) SetExpiry(name string, at time.Time) {
 	e := &s.expiries
 	e.mu.Lock()

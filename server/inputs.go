@@ -7,13 +7,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Inputs has everything that arrived for a replica since its last turn.
+// Inputs collects the messages, requests and finished jobs for the next call to Replica.Turn.
 //
 // Deprecated: Use replicacore.Inputs.
 type Inputs struct {
 	Messages    []raft.Message
 	Finished    []Job
-	Unreachable []raft.Member // servers by ID and Store; a zero Store means all stores with this id
+	Unreachable []raft.Member // unreachable peers, by ID and Store; a zero Store matches any store with that ID
 	Fetched     []Fetched
 	proposals   []proposal
 	queries     []query
@@ -36,7 +36,7 @@ type Inputs struct {
 //
 // Deprecated: Use replicacore.Fetched.
 type Fetched struct {
-	By       raft.Member // its ID and Store
+	By       raft.Member // ID and Store of the server that is fetching the snapshot
 	Snapshot raft.SnapshotMeta
 	Offset   int64 // the bytes before this offset were fetched
 }
@@ -66,32 +66,32 @@ func (in *Inputs) empty() bool {
 		len(in.queries) == 0 && len(in.snapshots) == 0 && len(in.orders) == 0 && in.stop == nil && in.room == nil
 }
 
-// Propose adds a proposal. It is for programs that run a Replica themselves.
+// Propose queues a proposal. Only programs that drive a Replica directly need this method.
 func (in *Inputs) Propose(p Proposal, done Completion) {
 	in.proposals = append(in.proposals, proposal{Proposal: p, done: done})
 }
 
-// Query adds a query. c must be valid. If leader is true, a server that is not leader refuses the query with
-// ErrNotLeader. It is for programs that run a Replica themselves.
+// Query queues a query with consistency c, which must be valid. If leader is true and this server is not the leader,
+// the query fails with ErrNotLeader. Only programs that drive a Replica directly need this method.
 func (in *Inputs) Query(q []byte, c Consistency, leader bool, done Completion) {
 	in.queries = append(in.queries, query{query: q, consistency: c, leader: leader, done: done})
 }
 
-// Barrier adds a wait until the leader has executed everything that was acknowledged before. It is for programs that
-// run a Replica themselves.
+// Barrier queues a request that completes once the leader has executed all previously acknowledged writes. Only
+// programs that drive a Replica directly need this method.
 func (in *Inputs) Barrier(done Completion) {
 	in.queries = append(in.queries, query{leader: true, confirm: true, done: done})
 }
 
-// TakeSnapshot adds a request for a snapshot. It is for programs that run a Replica themselves.
+// TakeSnapshot queues a snapshot request. Only programs that drive a Replica directly need this method.
 func (in *Inputs) TakeSnapshot(done Completion) { in.snapshots = append(in.snapshots, done) }
 
-// Room reports the free space of the log, which is valid until the next report. It is for programs that run a Replica
-// themselves.
+// Room tells the replica how much disk space is available for the log. The value applies until the next call. Only
+// programs that drive a Replica directly need this method.
 func (in *Inputs) Room(s persistentlog.RoomState) { in.room = &s }
 
-// Stop stops the replica with a reason. All waiting calls are answered. It is for programs that run a Replica
-// themselves.
+// Stop queues a request to stop the replica and fail all its pending calls; why is the reason. Only programs that drive
+// a Replica directly need this method.
 func (in *Inputs) Stop(why error) { in.stop = why }
 
 // Reset empties the inputs, and keeps their memory for reuse.

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ApplyJob executes committed entries, and answers the calls that wait for them.
+// ApplyJob executes committed entries and completes the calls that are waiting for their results.
 //
 // Deprecated: Use replicacore.ApplyJob.
 type ApplyJob struct {

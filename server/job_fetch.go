@@ -12,11 +12,11 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// FetchJob fetches a snapshot from another server, and makes it durable. It continues an interrupted transfer of the
-// same snapshot. It may run at the same time as all other jobs.
+// FetchJob downloads a snapshot from another server and makes it durable. If an earlier transfer of the same snapshot
+// was interrupted, the job resumes it. A FetchJob may run concurrently with any other job.
 //
-// Step requests one chunk and waits for it. To have several requests in progress, do not call Step: call Want and Take
-// from several goroutines, until one of them reports the end.
+// Step requests one chunk and waits for it. To keep several requests in flight, call Want and Take from several
+// goroutines instead of calling Step, until the job is done.
 //
 // Deprecated: Use replicacore.FetchJob.
 type FetchJob struct {
@@ -63,15 +63,15 @@ func newFetchJob(t transport.Transport, s persistentlog.Snapshots, install raft.
 // Lane implements Job.
 func (j *FetchJob) Lane() Lane { return LaneFetch }
 
-// From returns the server that has the snapshot, with its ID and Store.
+// From returns the ID and Store of the server from which the snapshot is fetched.
 func (j *FetchJob) From() raft.Member {
 	return raft.Member{ID: j.install.From, Store: j.install.FromStore}
 }
 
-// Cancel makes the job end soon. It keeps the data that has arrived.
+// Cancel asks the job to stop as soon as possible. Data that was already downloaded is kept.
 func (j *FetchJob) Cancel() { j.cancel() }
 
-// Failing reports whether the last request failed. Then wait a little before the next one.
+// Failing reports whether the last chunk request failed. If so, the caller should wait briefly before retrying.
 func (j *FetchJob) Failing() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -88,8 +88,9 @@ func (j *FetchJob) Step() (done bool) {
 	return j.Take(request, chunk, err)
 }
 
-// Want returns the next request to send. ok is false if there is none: the job is done, or other goroutines wait for
-// the remaining chunks. If the next request is 8 MiB ahead of the file, Want waits until another goroutine has called Take.
+// Want returns the next chunk request to send. ok is false if the job is done or all remaining chunks have already been
+// requested. If the next chunk is 8 MiB or more ahead of the data written to disk, Want blocks until another goroutine
+// calls Take.
 func (j *FetchJob) Want() (request transport.ChunkRequest, ok bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -134,7 +135,7 @@ func (j *FetchJob) open(meta raft.SnapshotMeta) error {
 	return nil
 }
 
-// Take receives the answer to a request, and reports whether the job is done.
+// Take delivers the response to a request returned by Want and reports whether the job is done.
 func (j *FetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, err error) (done bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

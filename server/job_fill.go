@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// FillJob reads log entries that are no longer in memory, for a follower that is behind. It may run at the same time as
-// all other jobs.
+// FillJob reads entries from the log when a lagging follower needs them and they are no longer in memory. It may run
+// concurrently with any other job.
 //
 // Deprecated: Use replicacore.FillJob.
 type FillJob struct {

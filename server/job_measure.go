@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// MeasureJob estimates how many bytes of log earlier runs of the server have left. It runs before the first snapshot of
-// a run.
+// MeasureJob estimates the size of the log that was already on disk when the server started. It runs once, before the
+// first snapshot after startup.
 //
 // Deprecated: Use replicacore.MeasureJob.
 type MeasureJob struct {

@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// QueryJob executes queries that wait only for the state machine.
+// QueryJob runs queries against the state machine once their consistency requirements are met.
 //
 // Deprecated: Use replicacore.QueryJob.
 type QueryJob struct {

@@ -12,9 +12,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// RestoreJob restores the state machine from a snapshot, at the start of a replica or after a snapshot was fetched. If
-// the newest snapshot is damaged at the start, it uses an older one or none, as long as the log has all entries after
-// it.
+// RestoreJob restores the state machine from a snapshot when a replica starts or after it has fetched a snapshot. If
+// the latest snapshot is damaged at startup, the job falls back to an older snapshot or to the empty state, provided
+// that the log still contains all entries from that point on.
 //
 // Deprecated: Use replicacore.RestoreJob.
 type RestoreJob struct {

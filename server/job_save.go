@@ -9,8 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SaveJob makes a change of a replica durable. Run the SaveJobs of a replica in order. One call of PersistentLog.Save
-// may save several: pass it the results of Update, and its error to Finish.
+// SaveJob persists an update to a replica's log and Raft state. A replica's SaveJobs must run in order. To batch
+// several jobs, pass the Update of each to a single PersistentLog.Save call, then call Finish on each job with the
+// returned error.
 //
 // Deprecated: Use replicacore.SaveJob.
 type SaveJob struct {
@@ -68,7 +69,7 @@ func (j *SaveJob) Update() persistentlog.Update { return j.update }
 // Bytes returns the size of the log entries to save.
 func (j *SaveJob) Bytes() int { return j.bytes }
 
-// Finish passes on the result of PersistentLog.Save.
+// Finish records the result of the PersistentLog.Save call that included this job's update.
 func (j *SaveJob) Finish(err error) { j.err = err }
 
 // Step implements Job.
@@ -78,7 +79,7 @@ func (j *SaveJob) Step() bool {
 	return true
 }
 
-// Drop implements Job. A dropped save never happened, so messages and answers that wait for it are not sent.
+// Drop implements Job. The update is not persisted, so the messages and responses that depend on it are never sent.
 func (j *SaveJob) Drop(why error) { j.err = why }
 
 // saveProgress knows which saves are under way and what each makes durable.

@@ -22,7 +22,7 @@ type snapshotImage struct {
 	state    statemachine.Snapshot
 }
 
-// CaptureJob calls Snapshot of the state machine. Commands wait meanwhile.
+// CaptureJob calls the state machine's Snapshot method. No commands are executed while the job runs.
 //
 // Deprecated: Use replicacore.CaptureJob.
 type CaptureJob struct {
@@ -69,7 +69,8 @@ func (j *CaptureJob) Drop(why error) { j.err = why }
 
 var errNothingApplied = errors.New("nothing was executed yet")
 
-// WriteJob writes a captured state to a file, and makes it durable. Commands continue meanwhile.
+// WriteJob writes the state captured by a CaptureJob to a snapshot file and makes it durable. Commands continue to be
+// executed while the job runs.
 //
 // Deprecated: Use replicacore.WriteJob.
 type WriteJob struct {
@@ -169,9 +170,9 @@ const snapshotsKept = 2
 // Lane implements Job.
 func (j *CompactJob) Lane() Lane { return LaneSnapshot }
 
-// Step implements Job. It compacts the log only up to the older of the two retained snapshots, and rereads that
-// snapshot first. So if the newest one is damaged, the log continues the older one without a gap. Old files are removed
-// last.
+// Step implements Job. It verifies the older of the two retained snapshots and compacts the log no further than that
+// snapshot. If the newer snapshot turns out to be damaged, the state can therefore still be rebuilt from the older
+// snapshot and the log. Obsolete snapshot files are removed last.
 func (j *CompactJob) Step() (done bool) {
 	done = true
 	defer guard(func() string { return "compact" }, &j.err)

@@ -134,6 +134,6 @@ func (l *lane) close(why error) {
 // timed is part of the jobs whose steps are timed: how often snapshots are taken follows from it.
 type timed struct{ took time.Duration }
 
-// Took adds the duration of a step, by the clock of the turns. Call it after each Step of the job. Without these calls,
-// only the size of the log decides when a snapshot is taken.
+// Took records how long a step took, measured with the clock used for Replica.Turn. Call it after each Step. If it is
+// never called, snapshots are triggered by log size alone rather than also by execution time.
 func (t *timed) Took(d time.Duration) { t.took += d }

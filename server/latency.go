@@ -7,16 +7,16 @@ import (
 	"time"
 )
 
-// latencyStatus says how long the stages of commands took. Disk is a part of Replication. All others exist only on the
-// server that was leader.
+// latencyStatus contains a latency histogram for each stage of command processing. Replication includes the time
+// counted in Disk. All stages except Disk are measured only on the leader.
 type latencyStatus struct {
-	Queue       durationStatus // from the arrival of the first command of a block until the block is appended to the log
-	Replication durationStatus // from then until the block is committed: a majority has it on disk
-	Apply       durationStatus // from then until the state machine has executed it, and its callers are answered
-	Disk        durationStatus // one call of PersistentLog.Save, on every server
+	Queue       durationStatus // time from the arrival of a batch's first command until the batch is appended
+	Replication durationStatus // time from append to commit, when a majority has the batch on disk
+	Apply       durationStatus // time from commit until the batch is executed and its callers have their results
+	Disk        durationStatus // duration of each PersistentLog.Save call, measured on every server
 }
 
-// Stages returns the stages by name.
+// Stages returns an iterator over the name and histogram of each stage.
 func (l *latencyStatus) Stages() iter.Seq2[string, durationStatus] {
 	return func(yield func(string, durationStatus) bool) {
 		_ = yield("queue", l.Queue) && yield("replication", l.Replication) && yield("apply", l.Apply) && yield("disk", l.Disk)
@@ -33,13 +33,13 @@ const durationLeast = 25 * time.Microsecond
 type durationStatus struct {
 	Count uint64
 	Sum   time.Duration
-	// Buckets counts the durations by size. Each is in one bucket only: the first one whose limit it does not
-	// exceed, or else the last one.
+	// Buckets holds non-cumulative counts. A duration is counted in the first bucket whose limit it does not exceed.
+	// The last bucket has no limit.
 	Buckets [durationBuckets]uint64
 }
 
-// Limit returns the upper limit of a bucket: 25 µs for the first one, and twice that of the one before for each
-// remaining server. ok is false for the last one, which has no limit.
+// Limit returns the upper limit of a bucket. The limit is 25 µs for the first bucket and doubles with each subsequent
+// bucket. ok is false for the last bucket, which has no limit.
 func (durationStatus) Limit(bucket int) (limit time.Duration, ok bool) {
 	if bucket < 0 || bucket >= durationBuckets-1 {
 		return 0, false

@@ -122,8 +122,8 @@ func (r *Replica) followMembership(changed bool) {
 	}
 }
 
-// CommittedMembership returns the newest membership that this replica knows to be committed. Before the group's
-// bootstrap its index is zero, and it has no voters. It may be called from any goroutine.
+// CommittedMembership returns the latest membership that this replica knows to be committed. Until the group is
+// bootstrapped, the result has index zero and no voters. The method is safe for concurrent use.
 func (r *Replica) CommittedMembership() raft.MembershipAt {
 	if at := r.committed.Load(); at != nil {
 		return raft.MembershipAt{Index: at.Index, Membership: at.Membership.Clone()}

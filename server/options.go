@@ -13,50 +13,61 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Options are the parts and the settings of a Server. A zero field takes its default.
+// Options holds the components and settings of a Server. A zero field takes its default.
 type Options struct {
-	// Log, Snapshots and Transport are required. After Open has succeeded, they belong to the server, and Close closes the
-	// log and the transport.
+	// Log, Snapshots and Transport are required. If Open succeeds, the server takes ownership of them, and Close closes
+	// the log and the transport.
 	Log       persistentlog.PersistentLog
 	Snapshots persistentlog.Snapshots
 	Transport transport.Transport
 
-	// Addresses has the addresses of servers in the local configuration. The server tries them in addition to those in the
-	// membership, so that servers find each other after all of them have moved. It may be nil.
+	// Addresses maps server ids to locally configured peer addresses. The server tries these in addition to the
+	// addresses stored in the membership, so servers can find each other even if all of their addresses have changed.
+	// The map may be nil.
 	Addresses map[raft.ServerID]string
 
-	// Group is a group that Open opens, if its ID is not 0. Others can be added with OpenGroup.
+	// Group is the group to open at startup. It is ignored if its ID is 0. Use OpenGroup to add more groups.
 	Group GroupOptions
 
-	// Logger receives log lines. The server never waits for it: if it is too slow or fails, lines are lost, and their
-	// number is logged later (see Status.LogLinesLost). nil logs nothing.
+	// Logger receives the server's log messages; nil disables logging. Logging never blocks the server. If the logger
+	// is too slow or fails, messages are dropped, and the number dropped is logged later (see Status.LogLinesLost).
 	Logger *slog.Logger
 	// TraceLogger receives the debug lines of package raft. If it is nil, they go to Logger.
 	TraceLogger *slog.Logger
-	// Subscription receives all events, beginning with the first one. Make it with NewSubscription. It may be nil.
+	// Subscription, if not nil, receives all events, including those emitted during Open. Create it with
+	// NewSubscription.
 	Subscription *Subscription
-	// Answering is called before and after each step that executes and answers commands or queries, on the goroutine that
-	// does so. Use it to pass on the answers of a step together. Some answers, such as refusals, come outside of a step.
-	// It may be nil.
+	// Answering, if not nil, is called before (begins is true) and after (begins is false) each batch of commands or
+	// queries is executed and completed. It runs on the goroutine that executes the batch. Use it to collect a batch's
+	// results and forward them together. Some calls, such as rejected requests, complete outside any batch.
 	Answering func(group raft.GroupID, begins bool)
-	// Clock replaces the machine's monotonic clock, for tests. It may be nil.
+	// Clock, if not nil, replaces the system's monotonic clock. It is intended for tests.
 	Clock Clock
 	// Seed determines the random election timeouts. 0 uses a random seed.
 	Seed uint64
 	run  uint64 // drawn by Open: tells this run from earlier ones with the same Seed
 
-	CommandBytesMax int // maximum size of a command and of a query. Default: 2 MiB
-	BlockBytesMax   int // maximum size of a block of log entries. Default: 4 MiB. A block above 256 KiB has only one command
-	FrameBytesMax   int // maximum size of a message between servers, which must have room for a block. Default: 8 MiB
+	// CommandBytesMax is the maximum size of a command or query. Default: 2 MiB.
+	CommandBytesMax int
+	// BlockBytesMax is the maximum size of a block, which is a batch of log entries stored and sent together. A block
+	// exceeds 256 KiB only if it consists of a single large command. Default: 4 MiB.
+	BlockBytesMax int
+	// FrameBytesMax is the maximum size of a message between servers. It must be large enough to hold a block of
+	// BlockBytesMax. Default: 8 MiB.
+	FrameBytesMax int
 
-	InflightBytesMax    int // bytes of unanswered log entries to one follower. Default: 16 MiB
-	InflightMessagesMax int // unanswered messages to one follower. Default: 256
-	TailBytesMax        int // bytes of recent log entries in memory, for all groups together. Default: 8 MiB
+	// InflightBytesMax limits the total size of unacknowledged log entries per follower. Default: 16 MiB.
+	InflightBytesMax int
+	// InflightMessagesMax limits the number of unacknowledged messages per follower. Default: 256.
+	InflightMessagesMax int
+	// TailBytesMax limits the in-memory cache of recent log entries, which all groups share. Default: 8 MiB.
+	TailBytesMax int
 
-	// Each of these three queues has a limit for each group (64 MiB), and one for all groups together (256 MiB).
-	InboxBytesMax             int // received, but not processed yet
+	// The following fields limit the size of three queues. In each pair, the first field is the limit per group
+	// (default: 64 MiB), and the second is the limit across all groups (default: 256 MiB).
+	InboxBytesMax             int // requests and messages received but not yet processed
 	InboxServerBytesMax       int
-	UncommittedBytesMax       int // appended by this server as leader, but not committed yet
+	UncommittedBytesMax       int // entries appended by this server as leader but not yet committed
 	UncommittedServerBytesMax int
 	UnappliedBytesMax         int // commands and queries that wait for the state machine
 	UnappliedServerBytesMax   int
@@ -64,12 +75,13 @@ type Options struct {
 	// Clients limits the resources that clients can use.
 	Clients ClientOptions
 
-	// SlowApplyMin is how long a step of the state machine must take to cause an EventSlowApply. Default: 250 ms.
+	// SlowApplyMin is the threshold for EventSlowApply, which is emitted when the state machine takes at least this
+	// long to execute a batch of entries. Default: 250 ms.
 	SlowApplyMin time.Duration
 
 	// Workers is the number of goroutines that run replicas. Default: GOMAXPROCS.
 	Workers int
-	// CloseTimeout is the time limit of Close. Default: 10 s.
+	// CloseTimeout is how long Close waits for the server to shut down. Default: 10 s.
 	CloseTimeout time.Duration
 }
 
@@ -77,41 +89,48 @@ type Options struct {
 type GroupOptions struct {
 	// ID identifies the group. Use raft.DefaultGroup if the application has only one.
 	ID raft.GroupID
-	// StateMachine is the application. Only the server may call it from now on.
+	// StateMachine is the application state machine to replicate. Once the group is open, only the server may call its
+	// methods.
 	StateMachine statemachine.StateMachine
-	// Founders are the initial voters of a new group, with their addresses and without stores. Every initial voter must
-	// use the same list. The list is ignored after the bootstrap. Leave it empty for a server that joins an existing
-	// group.
+	// Founders lists the initial voters of a new group. Set ID and Address for each, and leave Store zero. Every
+	// initial voter must use the same list. The list is ignored after bootstrap. Leave it empty on a server that joins
+	// an existing group.
 	Founders []raft.Member
-	// Limits are the limits of a new group. All servers use the limits set on the initial voter with the lowest id.
-	// Zero fields have defaults: 10,000 sessions, 256 results and 32 MiB of results for each, an expiry after 1 h,
-	// results of at most 2 MiB.
+	// Limits sets the session and result limits of a new group. All servers adopt the limits configured on the initial
+	// voter with the lowest id. By default, a group allows 10,000 sessions and results of up to 2 MiB. Each session
+	// caches up to 256 results totalling 32 MiB, and expires after 1 h without use.
 	Limits raft.GroupLimits
 
-	ElectionTimeoutMin time.Duration // 300 ms
-	ElectionTimeoutMax time.Duration // 600 ms
-	HeartbeatInterval  time.Duration // 60 ms
+	// ElectionTimeoutMin is the lower bound of the randomized election timeout. Default: 300 ms.
+	ElectionTimeoutMin time.Duration
+	// ElectionTimeoutMax is the upper bound of the election timeout. Default: twice ElectionTimeoutMin (600 ms).
+	ElectionTimeoutMax time.Duration
+	// HeartbeatInterval is the time between the leader's heartbeats. Default: a fifth of ElectionTimeoutMin (60 ms).
+	HeartbeatInterval time.Duration
 
-	// Priority sets the preferred leader: leadership moves to a voter with a higher priority once that voter has caught
-	// up. It does not affect elections. 0 is the lowest.
+	// Priority is this server's leadership priority; 0 is the lowest. A leader transfers leadership to a voter with a
+	// higher priority once that voter has caught up. Priorities do not affect elections.
 	Priority uint8
-	// ClockDriftPPM is the maximum difference, in millionths, between the rates of any two servers' clocks. 0 turns lease
-	// reads off. Set the same value on all servers.
+	// ClockDriftPPM is the maximum difference between the clock rates of any two servers, in parts per million. 0
+	// disables lease reads. Set the same value on all servers.
 	ClockDriftPPM uint32
 	// JoinTimeout is how long a new voter may be unreachable before the membership change is aborted. Default: 30 s.
 	JoinTimeout time.Duration
 
-	// SnapshotReplayTime limits the time that a restart needs to execute the log again. A new snapshot is taken when
-	// the state machine has spent this much time executing commands since the last snapshot. Default: 1 s. The time
-	// between two snapshots is at least ten times as long as taking one snapshot. It has no effect if the state machine
-	// is statemachine.Durable.
+	// SnapshotReplayTime limits how long log replay takes after a restart. A snapshot is triggered once the state
+	// machine has spent this much time executing commands since the last snapshot. To limit overhead, the interval
+	// between such snapshots is at least ten times the duration of the last snapshot. The setting has no effect on a
+	// statemachine.Durable. Default: 1 s.
 	SnapshotReplayTime time.Duration
-	SnapshotLogBytes   int64 // a new snapshot is taken after this many bytes of log. Default: 256 MiB
-	SnapshotKeepBytes  int64 // log that is kept from before the newest snapshot, for followers that are behind. Default: 1 GiB
+	// SnapshotLogBytes triggers a snapshot once the log has grown by this many bytes. Default: 256 MiB.
+	SnapshotLogBytes int64
+	// SnapshotKeepBytes is how much of the log before the latest snapshot is retained, so that lagging followers can
+	// catch up without fetching a snapshot. Default: 1 GiB.
+	SnapshotKeepBytes int64
 }
 
-// Clock is the server's time. Now never decreases. The channel of NewTimer receives one value after d, unless stop is
-// called before.
+// Clock is the server's time source. Now must never decrease. NewTimer returns a channel that receives one value after
+// d has elapsed, unless stop is called first.
 type Clock interface {
 	Now() time.Duration
 	NewTimer(d time.Duration) (c <-chan time.Time, stop func() bool)
@@ -157,7 +176,7 @@ const frameOverhead = 4 << 10
 // entryOverhead is the most that session, sequence, floor and the two lengths add to a command.
 const entryOverhead = 48
 
-// Validate returns an error that names the first missing part, or settings that contradict each other.
+// Validate returns an error for the first missing component, invalid setting or pair of conflicting settings.
 func (o Options) Validate() error {
 	switch {
 	case o.Log == nil:
@@ -228,7 +247,7 @@ func limitsWithDefaults(l raft.GroupLimits) raft.GroupLimits {
 	return l
 }
 
-// Validate returns an error that names the first invalid setting, or two that contradict each other.
+// Validate returns an error for the first invalid setting or pair of conflicting settings.
 func (g GroupOptions) Validate() error {
 	if g.ID == 0 {
 		return errors.New("server: GroupOptions.ID is 0; use raft.DefaultGroup")

@@ -39,7 +39,7 @@ func newPanicError(value any) *panicError {
 	return e
 }
 
-// Error says what was thrown, and where.
+// Error returns the panic value and the location of the panic.
 func (e *panicError) Error() string {
 	text := strings.ReplaceAll(fmt.Sprintf("%v: %v", errPanic, e.value), "\n", "; ")
 	if len(e.frames) > 0 {
@@ -51,7 +51,7 @@ func (e *panicError) Error() string {
 // Is reports whether target is errPanic.
 func (e *panicError) Is(target error) bool { return target == errPanic }
 
-// Stack has the calls that led to the panic, one in a line, the innermost first.
+// Stack returns the panic's stack trace, one frame per line, innermost frame first.
 func (e *panicError) Stack() string {
 	lines := make([]string, len(e.frames))
 	for i, f := range e.frames {

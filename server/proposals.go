@@ -38,8 +38,9 @@ func (r *Replica) ownAppended(meta raft.BlockMeta, bytes int) {
 	r.countOwn(int64(bytes))
 }
 
-// Holds reports whether proposals should wait for the next turn. If a block of this server is still being saved, a new
-// block would have to wait for the disk anyway, and more proposals can share it.
+// Holds reports whether the caller should hold new proposals back for a later call to Turn. This is the case while the
+// leader is still writing its previous batch: new entries would have to wait for the disk anyway, so holding them lets
+// more proposals share the next write.
 func (r *Replica) Holds() bool {
 	return r.role == raft.RoleLeader && r.fence == nil && r.ownNext > r.tail.saved && r.ownNext > r.commit+1
 }

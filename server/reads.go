@@ -14,10 +14,15 @@ type Consistency = raft.Consistency
 
 // The levels of Consistency, as in package raft.
 const (
-	Linearizable = raft.Linearizable // all writes acknowledged before the query; the default
-	Stale        = raft.Stale        // what this server has, however old
-	Lease        = raft.Lease        // as Linearizable, if the clocks of the servers run at the same rate
-	Bounded      = raft.Bounded      // all writes older than MaxAge, and all up to MinIndex
+	// Linearizable reads reflect every write that was acknowledged before the query began. This is the default.
+	Linearizable = raft.Linearizable
+	// Stale reads return this server's local state, which may be arbitrarily out of date.
+	Stale = raft.Stale
+	// Lease reads rely on the leader's lease instead of a heartbeat round. They are linearizable provided that the
+	// servers' clocks run at the same rate.
+	Lease = raft.Lease
+	// Bounded reads reflect all writes older than MaxAge and all log entries up to MinIndex.
+	Bounded = raft.Bounded
 )
 
 // readBatch is reads that wait for the same thing.
@@ -321,12 +326,12 @@ type readCounters struct {
 	behind            atomic.Uint64
 }
 
-// ReadCounts counts the queries and barriers of a replica since its start.
+// ReadCounts counts the queries and barriers that a replica has received since it started.
 type ReadCounts struct {
-	Linearizable, Lease, Bounded, Stale uint64 // queries with each level, including refused ones
+	Linearizable, Lease, Bounded, Stale uint64 // queries per consistency level, including rejected queries
 
-	Leased    uint64 // queries with Lease or Bounded that needed no message, because the leader had a lease
-	Confirmed uint64 // rounds of messages in which the leader confirmed that it is still leader, for all waiting queries
+	Leased    uint64 // Lease or Bounded queries served under the leader's lease, without contacting other servers
+	Confirmed uint64 // read index requests to confirm leadership; concurrent queries share one request
 	Behind    uint64 // queries refused because this server was behind
 }
 

@@ -12,9 +12,9 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Replay executes a backup with history on a new, empty state machine that no server uses. It stops after the entry
-// with index until, writes the state to the writer, and returns a description of that state. Pass the state and the
-// description to client.Client.SetBack.
+// Replay rebuilds the state at log index until from a backup with history. It executes the backup on machine, which
+// must be new, empty and not in use by a server. It then writes the resulting state to the given writer and returns the
+// state's metadata. To roll a group back to that state, pass both to client.Client.SetBack.
 func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
 	defer guard(func() string { return "execute the backup's entries" }, &err)
 	r, err := readBackupAt(from)

@@ -24,7 +24,8 @@ type Shared struct {
 	latency  latency
 }
 
-// NewShared makes the Shared of a server. Open calls it itself. It is for programs that run a Replica themselves.
+// NewShared creates the state shared by all replicas of one server. Open does this automatically, so only programs that
+// drive a Replica directly need NewShared.
 //
 // Deprecated: Use replicacore.NewShared.
 func NewShared(o Options) (*Shared, error) {
@@ -44,11 +45,11 @@ func NewShared(o Options) (*Shared, error) {
 	return s, nil
 }
 
-// Identity returns the ids of the server.
+// Identity returns the cluster, server and store ids.
 func (s *Shared) Identity() persistentlog.Identity { return s.identity }
 
-// Replica is the copy of one group on one server. It has no goroutine and no clock, and does no I/O. Call Turn with
-// everything that has arrived, and do the Work that it returns. The same inputs always give the same work.
+// Replica is one server's copy of a Raft group. It starts no goroutines, reads no clock and performs no I/O. To drive
+// it, call Turn with the pending inputs and perform the returned Work. The same inputs always produce the same work.
 //
 // Deprecated: Use replicacore.Replica.
 type Replica struct {
@@ -119,22 +120,22 @@ type Replica struct {
 	work Work
 }
 
-// Work is what the caller of Turn must do. It is valid until the next turn.
+// Work lists the actions that the caller of Replica.Turn must perform. It is valid until the next call to Turn.
 //
 // Deprecated: Use replicacore.Work.
 type Work struct {
 	// Sends are messages to send now. You may copy them.
 	Sends []raft.Message
-	// Jobs must run in the order of their lanes.
+	// Jobs are the jobs to run. Append each job, in order, to the queue that its Lane method returns.
 	Jobs []Job
-	// Deadline is the time of the next turn if nothing arrives before.
+	// Deadline is the time at which to call Turn again if no input arrives earlier.
 	Deadline time.Duration
-	// Members is set if the membership has changed: connect to these servers.
+	// Members lists the servers to connect to. It is set only if the membership has changed.
 	Members []raft.Member
-	// Events are what has happened.
+	// Events are the events that occurred during this call to Turn.
 	Events []Event
-	// Fenced is why the replica has stopped in this turn, or nil. If StoreFailed is true, the store has failed, and all
-	// its replicas must stop.
+	// Fenced is the error that stopped the replica during this call to Turn, or nil. If StoreFailed is true, the
+	// server's storage has failed, and the caller must stop all other replicas that use it.
 	Fenced      error
 	StoreFailed bool
 }
@@ -146,8 +147,8 @@ func (w *Work) reset() {
 	*w = Work{Sends: w.Sends[:0], Jobs: w.Jobs[:0], Events: w.Events[:0]}
 }
 
-// NewReplica loads a group from the log. now is the current time of the clock that is also used for Turn. The first
-// turn asks for a job that restores the state machine.
+// NewReplica loads a group from the log. now must come from the same clock as the times passed to Turn. The first call
+// to Turn returns a job that restores the state machine.
 //
 // Deprecated: Use replicacore.NewReplica.
 func NewReplica(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) {
@@ -249,7 +250,7 @@ func (r *Replica) add(j Job) { r.work.Jobs = append(r.work.Jobs, j) }
 // Group returns the id of the group.
 func (r *Replica) Group() raft.GroupID { return r.group.ID }
 
-// Deadline returns the time of the next turn if nothing arrives before.
+// Deadline returns the time at which to call Turn again if no input arrives earlier.
 func (r *Replica) Deadline() time.Duration {
 	if r.fence != nil {
 		return raft.Never
@@ -257,5 +258,5 @@ func (r *Replica) Deadline() time.Duration {
 	return min(r.node.Deadline(), r.readsDeadline(), r.readinessDeadline(), r.roomDeadline(), r.snapshotDeadline())
 }
 
-// Err returns why the replica has stopped, or nil if it runs.
+// Err returns the error that stopped the replica, or nil if the replica is running.
 func (r *Replica) Err() error { return r.fence }

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Turn processes everything that has arrived since the last turn, and returns the work to do.
+// Turn runs one iteration of the replica's event loop: it processes the inputs and returns the work to perform.
 func (r *Replica) Turn(now time.Duration, in *Inputs) *Work {
 	if r.started {
 		r.work.reset()

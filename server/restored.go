@@ -13,11 +13,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Restore writes a backup into an empty log and its snapshots. The log's server is then the only member of the group,
-// at address; others can join. Index, term and cluster time continue from the backup, and its sessions have ended.
-// With until, entries after that index are left out.
+// Restore writes a backup into an empty log and snapshot store. The server that owns the log becomes the group's only
+// member, with the given address; other servers can join later. The log index, term and cluster time continue from
+// their values in the backup, and all sessions are closed. If until is not 0, entries after that index are omitted.
 //
-// After an error, the log and the snapshots cannot be used: format them again.
+// If Restore fails, the log and the snapshot store are unusable and must be formatted again.
 func Restore(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, address string, from *backup.Reader, until raft.Index,
 ) error {

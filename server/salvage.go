@@ -11,8 +11,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Salvage writes a backup of a group from the log and the snapshots of a stopped server. It contains the whole log,
-// including entries that the server did not know to be committed, because they may have been acknowledged.
+// Salvage writes a backup of a group from a stopped server's log and snapshots. The backup extends to the end of the
+// log. It includes entries that this server did not know to be committed, because the leader may already have
+// acknowledged them to clients.
 func Salvage(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, group raft.GroupID, to io.Writer,
 ) (info backup.Info, err error) {

@@ -58,8 +58,8 @@ type Server struct {
 
 var _ transport.Handler = (*Server)(nil)
 
-// Open starts a server with the parts in o, and opens Options.Group if it is set. If it returns an error, nothing runs,
-// and the parts still belong to the caller. Package config opens a server from a configuration file.
+// Open starts a server with the components in o and opens Options.Group if it is set. If Open fails, nothing is left
+// running, and the caller still owns the components. To open a server from a configuration file, use package config.
 func Open(o Options) (*Server, error) {
 	if o.Seed == 0 {
 		o.Seed = rand.Uint64()
@@ -102,8 +102,8 @@ func Open(o Options) (*Server, error) {
 	return s, nil
 }
 
-// OpenGroup adds a group. It returns when the log of the group was read. The state machine is restored afterwards, and
-// calls wait for that. A group can be opened only once in the life of a Server.
+// OpenGroup adds a group to the server and returns once the group's log has been loaded. The state machine is restored
+// in the background, and calls to the group wait until it is ready. Each group can be opened only once per Server.
 func (s *Server) OpenGroup(g GroupOptions) error {
 	s.opening <- struct{}{}
 	defer func() { <-s.opening }()
@@ -206,7 +206,8 @@ func (s *Server) groupEnded() {
 // all its replicas have stopped.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Err returns why replicas of this server have stopped, or nil if none has. After Close, the error matches ErrClosed.
+// Err returns the errors that have stopped replicas on this server, or nil if all replicas are running. After Close, it
+// returns ErrClosed unless a replica had already failed.
 func (s *Server) Err() error {
 	s.mu.Lock()
 	failed, closing := s.failed, s.closing
@@ -226,7 +227,7 @@ func (s *Server) Err() error {
 	return errors.Join(all...)
 }
 
-// GroupErr returns why the replica of a group has stopped, or nil if it runs.
+// GroupErr returns the error that stopped this server's replica of a group, or nil if the replica is running.
 func (s *Server) GroupErr(id raft.GroupID) error {
 	g := s.group(id)
 	if g == nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SubmitSnapshot is TakeSnapshot without waiting. If the snapshot itself fails, the error matches ErrSnapshot.
+// SubmitSnapshot is the asynchronous form of TakeSnapshot. If the snapshot itself fails, the error matches ErrSnapshot.
 func (s *Server) SubmitSnapshot(group raft.GroupID, done Completion) {
 	s.elastic.run(func() {
 		answer, err := s.snapshotNow(group)

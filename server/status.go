@@ -11,31 +11,31 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Status is the state of a server. Counters begin when the server starts.
+// Status is the state of a server. All counters restart from zero when the server starts.
 type Status struct {
 	Identity persistentlog.Identity
-	Version  string // of this module in the running program
-	Err      error  // why replicas have stopped, or nil if all run
+	Version  string // version of the oarlock module in the running program
+	Err      error  // errors that have stopped replicas, or nil if all are running
 	Groups   []GroupStatus
 
-	Inbox, Uncommitted, Unapplied BoundStatus // for all groups together
+	Inbox, Uncommitted, Unapplied BoundStatus // queue usage, summed over all groups
 	TailBytes, TailBytesMax       int64
 
 	Saves     uint64 // batches of changes that were made durable
 	SaveCalls uint64 // calls of PersistentLog.Save, with one sync each
 	SaveBytes uint64 // size of the saved log entries
 
-	StrayMessages uint64 // messages for groups that this server does not have
+	StrayMessages uint64 // messages received for groups that this server does not host
 	Transport     transport.Status
 	LogLinesLost  uint64   // lines that Options.Logger did not write, because it was too slow or failed
 	Troubles      []string // problems that an operator must solve (see SetTrouble), ordered by name
-	Stopping      bool     // the server was told to close
+	Stopping      bool     // whether the server is shutting down
 
 	Latency   latencyStatus
 	Events    map[EventKind]uint64     // number of events of each kind, except EventTrace and EventDroppedEvents
 	Elections uint64                   // elections that this server has started
 	Expiries  map[string]time.Time     // when certificates expire (see SetExpiry)
-	Room      *persistentlog.RoomState // disk space at the log; nil if it is not known
+	Room      *persistentlog.RoomState // disk space on the log's file system, or nil if unknown
 }
 
 // GroupStatus is the state of one replica.
@@ -51,14 +51,21 @@ type GroupStatus struct {
 	Reads       ReadCounts
 
 	SnapshotBytes int64         // size of the newest snapshot
-	SnapshotTook  time.Duration // how long the last snapshot took: to capture the state, and to write it
+	SnapshotTook  time.Duration // time taken to capture and write the last snapshot
 
-	Lost       uint64 // messages dropped because the inbox was full
-	Refusal    string // why another server ignores the messages of this one, and what to do; empty if none does
-	Removed    bool   // this server was removed from the group; it does not affect the group if it runs on
-	LostData   bool   // the store lost acknowledged data, so it must be replaced; until then, this server counts towards no majority
-	NoSnapshot error  // why the state machine cannot be restored from the data of this server
-	Fenced     error  // why the replica has stopped after a failure, or nil
+	// Lost is the number of peer messages that were dropped because the inbox was full.
+	Lost uint64
+	// Refusal explains why a peer is rejecting this server's messages and how to fix that. It is normally empty.
+	Refusal string
+	// Removed is true if this server was removed from the group. Leaving it running does not affect the group.
+	Removed bool
+	// LostData is true if the server's store has lost acknowledged data and must be replaced. Until then, this server
+	// does not count towards a majority.
+	LostData bool
+	// NoSnapshot is the error that prevents the state machine from being restored from local storage, or nil.
+	NoSnapshot error
+	// Fenced is the error that stopped the replica, or nil if the replica is running.
+	Fenced error
 }
 
 // Status returns the state of the server, without waiting for disk or network.
@@ -162,5 +169,5 @@ func (r *Replica) tellRefusal(t *raft.Trace) {
 	r.event(Event{Kind: EventTrouble, Server: t.Server, Err: errors.New(text)})
 }
 
-// Events returns a new subscription to the server's events. It keeps up to size events that were not received yet.
+// Events returns a new subscription to the server's events. The subscription buffers up to size events.
 func (s *Server) Events(size int) *Subscription { return s.hub.subscribe(size) }

@@ -10,7 +10,7 @@ func toStatus(err error) error {
 	return statusError{err}
 }
 
-// Unwrap returns the error itself.
+// Unwrap returns the underlying error.
 func (e statusError) Unwrap() error { return e.error }
 
 // MarshalText implements encoding.TextMarshaler.

@@ -48,10 +48,10 @@ func (t *troubles) texts() (all []string) {
 	return all
 }
 
-// SetTrouble reports a lasting problem that the server cannot notice itself, such as a certificate that expires. Status
-// shows it until you call SetTrouble with the same name and nil. A new or changed text also causes an event and a log
-// line. The text should name the affected file or address, and say what to do. SetTrouble may be called from any
-// goroutine.
+// SetTrouble reports an ongoing problem that the server cannot detect itself, such as an expiring certificate. Status
+// lists the problem until you call SetTrouble with the same name and a nil error. A new or changed message is also
+// logged and emitted as an event. The message should identify the affected file or address and say what to do.
+// SetTrouble is safe for concurrent use.
 func (s *Server) SetTrouble(name string, trouble error) {
 	if s.shared.troubles.set(name, trouble) {
 		s.hub.publish([]Event{{Kind: EventTrouble, Err: trouble}})

@@ -1,19 +1,19 @@
-// Package clientcore runs the logic of a client without goroutines, clock or sockets. It is for simulators.
+// Package clientcore exposes the client's protocol logic without goroutines, clocks or sockets, for use in simulators.
 //
-// Report events to a Core, then call its method Actions and do what that returns. The same events and the same seed
-// give the same actions.
+// Report events to a Core, then call its Actions method and perform the returned actions. A Core is deterministic: the
+// same events and seed always produce the same actions.
 //
-// The types are aliases. `go doc client.Core`, for example, lists the methods.
+// The types are aliases of types in package client. To list their methods, run `go doc client.Core`, for example.
 package clientcore
 
 import "github.com/oarlock/oarlock/client"
 
 type (
-	// Core is the logic of a client.
+	// Core implements the client's protocol logic without performing any I/O.
 	Core = client.Core
 	// CoreOptions are the settings of a Core.
 	CoreOptions = client.CoreOptions
-	// Actions is what the owner of a Core must do.
+	// Actions lists the work that the caller must perform for a Core.
 	Actions = client.Actions
 	// ConnID identifies a connection.
 	ConnID = client.ConnID
@@ -23,8 +23,8 @@ type (
 	Done = client.Done
 )
 
-// Never is the Deadline of a Core that needs no Tick.
+// Never is returned by Core.Deadline when no call to Tick is needed.
 const Never = client.Never
 
-// NewCore returns a Core without connections. Any error comes from CoreOptions.Validate.
+// NewCore returns a Core that has no connections yet. It fails only if CoreOptions.Validate fails.
 func NewCore(o CoreOptions) (*Core, error) { return client.NewCore(o) }

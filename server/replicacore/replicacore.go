@@ -1,9 +1,10 @@
-// Package replicacore runs replicas without a Server: without goroutines, clock or I/O. It is for simulators.
+// Package replicacore lets simulators drive replicas directly, without a Server and without goroutines, clocks or I/O.
 //
-// Call Turn of a Replica with everything that has arrived. Send the messages of the Work that it returns, run its jobs
-// in their lanes, and pass finished jobs to a later turn. The same inputs always give the same work.
+// Call Replica.Turn with the pending inputs. It returns a Work value containing messages and jobs. Send the messages,
+// run each job in its queue (see Lane), and pass finished jobs to a later call to Turn. The same inputs always produce
+// the same work.
 //
-// The types are aliases. `go doc server.Replica`, for example, lists the methods.
+// The types are aliases of types in package server. To list their methods, run `go doc server.Replica`, for example.
 package replicacore
 
 import (
@@ -13,19 +14,19 @@ import (
 )
 
 type (
-	// Replica is the copy of one group on one server.
+	// Replica is one server's copy of a Raft group.
 	Replica = server.Replica
 	// Shared is the state that all replicas of one server share.
 	Shared = server.Shared
-	// Inputs is everything that arrived for a replica since its last turn.
+	// Inputs collects the messages, requests and finished jobs for the next call to Replica.Turn.
 	Inputs = server.Inputs
 	// Fetched reports how much of a snapshot another server has fetched.
 	Fetched = server.Fetched
-	// Work is what the caller of Turn must do.
+	// Work lists the actions that the caller of Replica.Turn must perform.
 	Work = server.Work
 	// Job is work that may wait for a disk, the network or the state machine.
 	Job = server.Job
-	// Lane is a queue of jobs of one replica.
+	// Lane identifies one of a replica's job queues.
 	Lane = server.Lane
 	// Bound limits the bytes in a queue.
 	Bound = server.Bound
@@ -37,13 +38,13 @@ type (
 	QueryJob = server.QueryJob
 	// RestoreJob restores the state machine from a snapshot.
 	RestoreJob = server.RestoreJob
-	// CaptureJob calls Snapshot of the state machine.
+	// CaptureJob calls the state machine's Snapshot method.
 	CaptureJob = server.CaptureJob
-	// WriteJob writes a captured state to a file.
+	// WriteJob writes the state captured by a CaptureJob to a snapshot file.
 	WriteJob = server.WriteJob
 	// CompactJob deletes old entries and snapshots.
 	CompactJob = server.CompactJob
-	// MeasureJob measures the log that earlier runs have written.
+	// MeasureJob estimates the size of the log that was already on disk when the server started.
 	MeasureJob = server.MeasureJob
 	// FillJob reads entries from the log for a follower.
 	FillJob = server.FillJob
@@ -51,7 +52,7 @@ type (
 	FetchJob = server.FetchJob
 )
 
-// The lanes. Jobs of a lane run one at a time and in order, except in LaneFill.
+// The job queues of a replica. Jobs in the same queue run one at a time and in order, except in LaneFill.
 const (
 	LaneSave     = server.LaneSave
 	LaneApply    = server.LaneApply
@@ -63,7 +64,7 @@ const (
 // NewShared returns the shared state for the replicas of one server.
 func NewShared(o server.Options) (*Shared, error) { return server.NewShared(o) }
 
-// NewReplica loads a group from the log. now is the current time of the clock that is also used for Turn.
+// NewReplica loads a group from the log. now must come from the same clock as the times passed to Turn.
 func NewReplica(s *Shared, g server.GroupOptions, now time.Duration) (*Replica, error) {
 	return server.NewReplica(s, g, now)
 }

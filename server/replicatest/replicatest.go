@@ -1,7 +1,7 @@
-// Package replicatest runs Replicas in virtual time, on one goroutine, for the tests of package server. A seed decides
-// how long each message and each step of a job takes, and which messages are lost. So it also decides the order of all
-// events whose order is not fixed. The same seed gives the same run, message by message. Package sim runs Replicas with
-// simulated disks and more faults.
+// Package replicatest runs Replicas in virtual time on a single goroutine, for testing package server. A seed
+// determines the delay of each message and job step, and therefore the order of concurrent events. It also determines
+// which messages are lost. The same seed reproduces a run exactly. For simulated disks and more kinds of faults, use
+// package sim.
 package replicatest
 
 import (
@@ -19,7 +19,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// World is a set of members of one group, with a common virtual time.
+// World simulates the members of one group on a shared virtual clock.
 type World struct {
 	random  *rand.Rand
 	now     time.Duration
@@ -30,15 +30,15 @@ type World struct {
 
 	// Loss is the chance that a message is lost, between 0 and 1.
 	Loss float64
-	// DelayMax is the longest time that a message, or a step of a job, takes. Default: 2 ms.
+	// DelayMax is the maximum random delay of a message or job step. Default: 2 ms.
 	DelayMax time.Duration
 	// Repeat is the chance that a message arrives twice, between 0 and 1.
 	Repeat float64
-	// StepDelay, if it is not nil, returns how much longer the next step of a job takes than its random delay. Use it
-	// for a slow disk or a slow machine.
+	// StepDelay, if not nil, returns an extra delay for a job's next step, which is added to the random delay. Use it
+	// to simulate a slow disk or state machine.
 	StepDelay func(id raft.ServerID, j replicacore.Job) time.Duration
-	// Done, if it is not nil, is called with each job that has ended, before its replica receives it. It may stop
-	// servers.
+	// Done, if not nil, is called for each finished job before the job is returned to its replica. The callback may
+	// stop servers.
 	Done func(id raft.ServerID, j replicacore.Job)
 	// Sent, if it is not nil, is called with each message that is sent, even if it is then lost.
 	Sent func(m *raft.Message)
@@ -54,8 +54,7 @@ func New(seed uint64) *World {
 // Now returns the virtual time.
 func (w *World) Now() time.Duration { return w.now }
 
-// Trace returns what has happened so far: one line for each message, each finished job, and each turn that did
-// something.
+// Trace returns a record of the run so far, with one line for each message, finished job, and server start or stop.
 func (w *World) Trace() []string { return w.trace }
 
 func (w *World) note(format string, args ...any) {
@@ -75,8 +74,8 @@ type Member struct {
 	lanes    map[replicacore.Lane][]replicacore.Job
 }
 
-// Start starts a server on options.Log and options.Snapshots, for options.Group. It uses the transport of the World. If
-// a server with the same id is running, it ends as in a crash.
+// Start starts a server that runs options.Group on options.Log and options.Snapshots, using the World's simulated
+// network. If a server with the same id is already running, Start crashes it first.
 func (w *World) Start(options server.Options) (*Member, error) {
 	m := &Member{world: w, lanes: make(map[replicacore.Lane][]replicacore.Job)}
 	options.Transport = network{w: w}
@@ -97,7 +96,7 @@ func (w *World) Start(options server.Options) (*Member, error) {
 	return m, nil
 }
 
-// Stop ends a server as in a crash. Its unfinished jobs never end, and messages to it are lost.
+// Stop simulates a server crash. The server's pending jobs never finish, and messages to it are lost.
 func (w *World) Stop(id raft.ServerID) {
 	if m := w.members[id]; m != nil {
 		m.down = true
@@ -127,7 +126,7 @@ func (m *Member) TakeSnapshot(done server.Completion) {
 	m.poke()
 }
 
-// Run continues the run for the virtual time d.
+// Run advances the simulation by d of virtual time.
 func (w *World) Run(d time.Duration) {
 	end := w.now + d
 	for len(w.events) > 0 && w.events[0].at <= end {
@@ -287,7 +286,7 @@ func (n network) Status() transport.Status { return transport.Status{} }
 // Close implements transport.Transport.
 func (n network) Close() error { return nil }
 
-// FetchChunk implements transport.Transport. It takes no time: the step that calls it does.
+// FetchChunk implements transport.Transport. It returns immediately; the delay is simulated by the calling job step.
 func (n network) FetchChunk(_ context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 	m := n.w.members[from.ID]
 	if m == nil || !from.Store.IsZero() && m.identity.Store != from.Store {

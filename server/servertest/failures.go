@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// ErrStopped means that so many replicas have stopped after a failure, such as a panic of their state machine, that the
-// cluster has no majority. The text of the error contains the first failure.
+// ErrStopped means that the cluster has lost its majority because too many replicas have failed, for example after
+// state machine panics. The error message includes the first failure.
 var ErrStopped = errors.New("servertest: no majority, because too many replicas have stopped after a failure")
 
 // stoppedError is why a replica has stopped.
@@ -22,7 +22,7 @@ type stoppedError struct {
 	err    error
 }
 
-// Error has the calls that led to a panic, up to the server that called the machine.
+// Error describes the failure. For a panic, it includes the stack trace up to the server's call into the state machine.
 func (e *stoppedError) Error() string {
 	text := fmt.Sprintf("servertest: server %d has stopped after a failure: %v", e.server, e.err)
 	var thrown interface{ Stack() string }
@@ -64,8 +64,9 @@ func (t *teller) end() {
 	t.test = nil
 }
 
-// Failures returns the failures that have stopped replicas so far, oldest first. After Start, each failure is also an
-// error of the test, unless Options.FailuresExpected is set. Stop and Crash are not failures.
+// Failures returns the errors that have stopped replicas so far, oldest first. If the cluster was created with Start,
+// each of them also fails the test, unless Options.FailuresExpected is set. Calls to Stop and Crash do not count as
+// failures.
 func (c *Cluster) Failures() []error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

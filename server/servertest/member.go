@@ -42,7 +42,7 @@ type member struct {
 	failed  *stoppedError // why the server that runs can do nothing more
 }
 
-// ErrRunning, ErrDown and ErrNoServer are why a server cannot be started, stopped or asked.
+// Errors returned by Cluster methods when the specified server is already running, is down, or does not exist.
 var (
 	ErrRunning  = errors.New("servertest: the server is already running")
 	ErrDown     = errors.New("servertest: the server is down")
@@ -80,7 +80,7 @@ func (c *Cluster) member(id raft.ServerID) (*member, error) {
 	return all[id-1], nil
 }
 
-// Add creates one more server with an empty disk. Start it, and add it with a membership change:
+// Add creates a new server with an empty disk. To make it a member, start it and then request a membership change:
 //
 //	added, err := cluster.Add()
 //	err = cluster.Start(added.ID)
@@ -97,8 +97,8 @@ func (c *Cluster) Add() (raft.Member, error) {
 	return m.named(), nil
 }
 
-// Replace gives a stopped server an empty disk with a new store. Start it, and pass the result to a membership change
-// of kind raft.ChangeReplace.
+// Replace gives a stopped server an empty disk and a new store id. To bring the server back into the group, start it
+// and pass the returned Member to a membership change of kind raft.ChangeReplace.
 func (c *Cluster) Replace(id raft.ServerID) (raft.Member, error) {
 	m, err := c.member(id)
 	if err != nil {
@@ -116,7 +116,7 @@ func (c *Cluster) Replace(id raft.ServerID) (raft.Member, error) {
 	return m.named(), nil
 }
 
-// Server returns a running server, or nil if it is down. The cluster closes it.
+// Server returns the server with the given id, or nil if it is down. The Cluster is responsible for closing it.
 func (c *Cluster) Server(id raft.ServerID) *server.Server {
 	m, err := c.member(id)
 	if err != nil {
@@ -127,8 +127,8 @@ func (c *Cluster) Server(id raft.ServerID) *server.Server {
 	return m.server
 }
 
-// Machine returns the state machine created at a server's latest start. The server may still be using it: inspect it
-// only after Settle while nothing is proposed, or while the server is down.
+// Machine returns the state machine that was created when the server last started. The server may still be using it, so
+// inspect it only while the server is down, or after Settle has returned and before anything else is proposed.
 func (c *Cluster) Machine(id raft.ServerID) statemachine.StateMachine {
 	m, err := c.member(id)
 	if err != nil {
@@ -160,8 +160,7 @@ func (c *Cluster) Stop(id raft.ServerID) error {
 	return m.stop()
 }
 
-// Crash simulates a power failure of a server: data that was not synced is partly or completely lost. Waiting calls end
-// with ErrUnknown.
+// Crash simulates a power failure on a server: some or all unsynced data is lost. Pending calls fail with ErrUnknown.
 func (c *Cluster) Crash(id raft.ServerID) error {
 	m, err := c.member(id)
 	if err != nil {

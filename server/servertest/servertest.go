@@ -1,5 +1,5 @@
-// Package servertest runs a cluster in memory, for tests of applications. The servers and clients are the real ones.
-// The test controls the network and the disks.
+// Package servertest runs an in-memory cluster for application tests. It uses the real server and client code, with a
+// simulated network and simulated disks that the test controls.
 //
 //	cluster := servertest.Start(t, servertest.Options{
 //		Machine: func(raft.ServerID) statemachine.StateMachine { return mine.New() },
@@ -8,8 +8,9 @@
 //	leader, err := cluster.Leader(ctx)
 //	err = cluster.Crash(leader)
 //
-// A cluster needs about 0.3 s until it has a leader, and no real time with testing/synctest. To check the state machine
-// itself, use packages smtest and sim. The package does not import testing, so that other programs can use it.
+// A cluster elects a leader in about 0.3 s, or without any real delay under testing/synctest. To test the state machine
+// itself, use packages smtest and sim. This package does not import package testing, so non-test programs can use it
+// too.
 package servertest
 
 import (
@@ -38,16 +39,16 @@ type T interface {
 type Options struct {
 	// Machine returns a new state machine. It is called at each start of a server.
 	Machine func(id raft.ServerID) statemachine.StateMachine
-	// Servers is the number of servers, with ids from 1: 3 if zero.
+	// Servers is the number of servers. Their ids start at 1. Default: 3.
 	Servers int
-	// Seed determines election timeouts, lost messages and what a crash keeps of a disk: 1 if zero. Two runs with the same
-	// seed still differ, because goroutines run in any order.
+	// Seed determines the election timeouts, which messages are lost, and which unsynced data survives a crash. Runs
+	// with the same seed can still differ, because goroutine scheduling is not deterministic. Default: 1.
 	Seed uint64
-	// Configure may change the options of a server before each start, except the log, the snapshots, the transport, and
-	// the group's ID, StateMachine and Founders. It may be nil.
+	// Configure, if not nil, is called before each server start to adjust the server's options. Changes to Log,
+	// Snapshots, Transport, Group.ID, Group.StateMachine and Group.Founders are ignored.
 	Configure func(id raft.ServerID, o *server.Options)
-	// FailuresExpected is for tests in which state machines fail on purpose: such a failure is then not an error of the
-	// test. See Failures.
+	// FailuresExpected prevents state machine failures from failing the test. Set it in tests that cause such failures
+	// on purpose, and inspect them with Cluster.Failures.
 	FailuresExpected bool
 }
 
@@ -64,8 +65,7 @@ func (o Options) Validate() error {
 
 const serversMax = 64
 
-// Cluster is a cluster in this process, with one group, raft.DefaultGroup. Its methods may be called from any
-// goroutine.
+// Cluster is an in-process cluster with a single group, raft.DefaultGroup. It is safe for concurrent use.
 type Cluster struct {
 	options Options
 	network *memnet.Network
@@ -83,9 +83,9 @@ type Cluster struct {
 	disable context.CancelCauseFunc
 }
 
-// Start is Open for a test. The cluster is closed when the test ends. The test fails if the cluster cannot start, if a
-// message is lost in its encoding, if Close fails, and, unless Options.FailuresExpected is set, if a state machine
-// panics or fails.
+// Start is like Open but closes the cluster automatically when the test ends. It fails the test if the cluster cannot
+// start, if a message cannot be encoded or decoded, or if Close fails. Unless Options.FailuresExpected is set, it also
+// fails the test if a state machine panics or fails.
 func Start(t T, o Options) *Cluster {
 	t.Helper()
 	c, err := New(o)
@@ -152,7 +152,8 @@ func New(o Options) (*Cluster, error) {
 	return c, nil
 }
 
-// Close closes all clients and servers. The error names what did not end. A second Close does nothing.
+// Close closes all clients and servers, and returns an error for any that failed to shut down. Further calls do
+// nothing.
 func (c *Cluster) Close() error {
 	c.mu.Lock()
 	clients, closed := c.clients, c.closed
@@ -180,7 +181,7 @@ func (c *Cluster) IDs() []raft.ServerID {
 	return all
 }
 
-// Addresses returns the addresses of the servers for clients. Connect with Network.DialAddress, or use NewClient.
+// Addresses returns the servers' client addresses. Connect to them with Network.DialAddress, or use NewClient.
 func (c *Cluster) Addresses() []string {
 	var all []string
 	for _, m := range c.all() {
@@ -189,12 +190,12 @@ func (c *Cluster) Addresses() []string {
 	return all
 }
 
-// Network returns the network between the servers. Use it to lose, delay and reorder messages. It does not affect
-// clients.
+// Network returns the simulated network between the servers. Use it to drop, delay and reorder messages. These faults
+// do not affect client connections.
 func (c *Cluster) Network() *memnet.Network { return c.network }
 
-// Client returns a client of the cluster, always the same one. The cluster closes it. Its calls retry until their
-// context ends, so give them a deadline.
+// Client returns the cluster's shared client, which is closed with the cluster. The client retries each call until its
+// context is done, so use contexts with deadlines.
 func (c *Cluster) Client() *client.Client {
 	c.mu.Lock()
 	shared := c.shared
@@ -214,8 +215,8 @@ func (c *Cluster) Client() *client.Client {
 	return c.shared
 }
 
-// NewClient returns a new client with its own settings. Addresses and Dial are set if they are missing. The cluster
-// closes it.
+// NewClient returns a new client with the given options. If o specifies no addresses or no Dial function, NewClient
+// fills them in for this cluster. The client is closed with the cluster.
 func (c *Cluster) NewClient(o client.Options) (*client.Client, error) {
 	if len(o.Servers) == 0 && len(o.Addresses) == 0 {
 		o.Servers = c.Addresses()
@@ -256,8 +257,7 @@ func (c *Cluster) Propose(ctx context.Context, command []byte) (result []byte, e
 	return result, err
 }
 
-// Query reads from the leader's state machine, including everything that was acknowledged before the call. Its errors
-// are those of Propose.
+// Query performs a linearizable read on the leader's state machine. It retries and reports errors as Propose does.
 func (c *Cluster) Query(ctx context.Context, query []byte) (result []byte, err error) {
 	err = c.whileAble(ctx, func(ctx context.Context) error {
 		result, err = c.Client().Query(ctx, query)
@@ -266,8 +266,8 @@ func (c *Cluster) Query(ctx context.Context, query []byte) (result []byte, err e
 	return result, err
 }
 
-// Partition cuts the connections between servers of different sides, and restores those within each side. It does not
-// affect servers that are in no side.
+// Partition splits the network into the given sets of servers. It cuts the connections between sets and restores the
+// connections within each set. Servers that are not listed are unaffected.
 func (c *Cluster) Partition(sides ...[]raft.ServerID) { c.network.Partition(sides...) }
 
 // Isolate cuts the connections between a server and all others, in both directions.
@@ -280,5 +280,5 @@ func (c *Cluster) Isolate(id raft.ServerID) {
 	}
 }
 
-// Heal ends all cuts of the network.
+// Heal restores all connections that were cut.
 func (c *Cluster) Heal() { c.network.Heal() }

@@ -76,7 +76,8 @@ func (c *Cluster) leading(ctx context.Context) raft.ServerID {
 }
 
 // Settle waits until all running members have the same log and have executed all of it. It cannot succeed while the
-// network is cut or commands continue. It fails at once if a replica has stopped after a failure.
+// network is partitioned or commands are still being proposed. It fails immediately if a replica has stopped after a
+// failure.
 func (c *Cluster) Settle(ctx context.Context) error {
 	var stopped error
 	err := poll(ctx, func() error {

@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Call is one request under way. It turns the answer into bytes on its connection. It is used again after that, so a
-// Backend must not touch a Call that it has completed.
+// Call is a request in progress. Completing it encodes the response for the client's connection. Calls are pooled, so a
+// Backend must not use a Call after completing it.
 type Call struct {
 	k      *connection
 	id     uint32
@@ -33,7 +33,8 @@ func (k *connection) newCall(r *wire.ClientRequest) *Call {
 	return call
 }
 
-// Complete leaves the answer to the connection's writer. It is called once, or CompleteAt is, and never blocks.
+// Complete queues the response for the connection's writer and never blocks. Call either Complete or CompleteAt,
+// exactly once.
 func (c *Call) Complete(result []byte, err error) {
 	k := c.k
 	c.answer(result, err)
@@ -42,7 +43,7 @@ func (c *Call) Complete(result []byte, err error) {
 	calls.Put(c)
 }
 
-// CompleteAt is Complete for an answer that reflects the log up to index.
+// CompleteAt is like Complete but also reports the last log index that the result reflects.
 func (c *Call) CompleteAt(index raft.Index, result []byte, err error) {
 	c.index = index
 	c.Complete(result, err)

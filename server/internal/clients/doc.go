@@ -1,6 +1,6 @@
-// Package clients serves the connections of a server's clients: it accepts them, reads their requests, hands each to a
-// Backend, and writes the answers in the order in which they come. It limits what a client can take: connections,
-// requests under way, answers that it has not read, and time. docs/client-protocol.md describes the protocol.
+// Package clients serves client connections. It accepts them, passes each request to a Backend, and writes the
+// responses in order of completion. It enforces timeouts and limits on connections, pending requests and unread
+// responses. See docs/client-protocol.md for the protocol.
 //
-// A connection has two goroutines: one reads requests, the other writes what completed calls have left in an outbox.
+// Each connection has two goroutines: one reads requests, and the other writes the queued responses.
 package clients

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/internal/descriptors"
 )
 
-// Options are the settings of server.ClientOptions, which documents them. The two types have the same fields.
+// Options has the same fields as server.ClientOptions. See that type for documentation.
 type Options struct {
 	ConnectionsMax      int
 	OutstandingMax      int
@@ -33,7 +33,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Validate names the settings that cannot work.
+// Validate returns an error if any setting is invalid.
 func (o Options) Validate() error {
 	o = o.withDefaults()
 	if o.ConnectionsMax < 1 || o.OutstandingMax < 1 || o.OutstandingBytesMax < 1 || o.UnreadBytesMax < 1 {

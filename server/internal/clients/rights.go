@@ -8,12 +8,12 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// Authorizer is server.Authorizer, which documents it.
+// Authorizer determines the access rights of clients. See its alias, server.Authorizer.
 type Authorizer interface {
 	Authorize(conn net.Conn) Client
 }
 
-// Client is server.Client, which documents it.
+// Client describes a connected client. See its alias, server.Client.
 type Client struct {
 	Name  string
 	Right wire.Right

@@ -13,19 +13,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Backend is what serving clients needs of a server.
+// Backend is the interface through which a Service accesses the server.
 type Backend interface {
-	// Hello says who the server is, where its members are and how long a command may be. The Service adds its own limits.
+	// Hello returns the server's identity, the member addresses and the maximum command size. The Service adds its
+	// connection limits before it sends the response.
 	Hello() wire.ClientHello
-	// Refuses says why a command of so many bytes would be refused now. Do may answer something else.
+	// Refuses returns an error if a command of the given size would currently be rejected. The result is only a hint: a
+	// later call to Do may decide differently.
 	Refuses(group raft.GroupID, bytes int) error
-	// Do executes a request that a group has to answer, and completes the call exactly once, on any goroutine. It does not
-	// block. The request's bytes are its to keep.
+	// Do starts a request that is addressed to a group. It must not block, and must complete c exactly once, on any
+	// goroutine. It may retain the request's bytes.
 	Do(r wire.ClientRequest, c *Call)
-	// Limits returns those of a group, zero if they are not known.
+	// Limits returns a group's limits, or the zero value if they are unknown.
 	Limits(group raft.GroupID) raft.GroupLimits
 	Status(group raft.GroupID) (wire.ClientStatus, error)
-	// Hint adds the address at which clients reach the leader to an error that names the leader.
+	// Hint adds the leader's client address to err if err is a NotLeaderError.
 	Hint(err error) error
 }
 
@@ -160,8 +162,8 @@ func (c *Service) isClosed() bool {
 	return c.closed
 }
 
-// Close takes no more connections and requests, lets every connection write what it has, within WriteTimeout, and
-// returns when all have ended.
+// Close stops accepting connections and requests, gives each connection a short time to flush its queued responses, and
+// returns once all connections are closed.
 func (c *Service) Close() {
 	c.mu.Lock()
 	if !c.closed {
