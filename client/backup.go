@@ -90,7 +90,7 @@ func (c *Client) openBackup(ctx context.Context, o BackupOptions) (*backupStream
 // explainRefusal adds what the text of a server cannot know.
 func explainRefusal(err error) error {
 	if unknownMethod(err) {
-		return fmt.Errorf("the server's version does not support backups; update it, or name another server: %w", err)
+		return fmt.Errorf("the server's version does not support backups; update it or choose a different server: %w", err)
 	}
 	return err
 }
@@ -160,7 +160,7 @@ func (s backupSource) rank() int {
 func oneCluster(fit []backupSource) error {
 	for _, s := range fit {
 		if s.cluster != fit[0].cluster {
-			return fmt.Errorf("client: %s belongs to cluster %s, but %s to cluster %s: name servers of one cluster only",
+			return fmt.Errorf("client: %s belongs to cluster %s, but %s to cluster %s: all addresses must belong to the same cluster",
 				fit[0].address, fit[0].cluster, s.address, s.cluster)
 		}
 	}
@@ -226,7 +226,7 @@ func (c *Client) askSource(ctx context.Context, s *backupSource) error {
 		case g.Fenced != "":
 			s.unfit = "has stopped: " + g.Fenced
 		case !g.Born:
-			s.unfit, s.unborn = "waits for the other initial members", true
+			s.unfit, s.unborn = "is waiting for the other initial members", true
 		case g.Removed:
 			s.unfit = "was removed from the cluster"
 		case g.LostData:

@@ -151,7 +151,7 @@ func New(o Options) (*Client, error) {
 	if o.Seed == 0 {
 		var b [8]byte
 		if _, err := crand.Read(b[:]); err != nil {
-			return nil, fmt.Errorf("client: drawing a seed: %w", err)
+			return nil, fmt.Errorf("client: generating a random seed: %w", err)
 		}
 		o.Seed = binary.BigEndian.Uint64(b[:])
 	}

@@ -121,16 +121,16 @@ func orDefault[T comparable](v *T, d T) {
 // Validate returns an error that names the first invalid setting.
 func (o CoreOptions) Validate() error {
 	if len(o.Addresses)+len(o.ByID) == 0 {
-		return fmt.Errorf("client: Servers and Addresses are empty: name at least one server")
+		return fmt.Errorf("client: Servers and Addresses are empty: specify at least one server")
 	}
 	for _, a := range o.Addresses {
 		if a == "" {
-			return fmt.Errorf("client: Servers has an empty address")
+			return fmt.Errorf("client: Servers contains an empty address")
 		}
 	}
 	for id, a := range o.ByID {
 		if id == 0 || a == "" {
-			return fmt.Errorf("client: Addresses has the invalid entry %d: %q", id, a)
+			return fmt.Errorf("client: Addresses contains an invalid entry for server %d: %q", id, a)
 		}
 	}
 	if o.ReadFrom > ReadAny {

@@ -317,7 +317,7 @@ func (c *Core) greeted(l *link, r *wire.ClientResponse) {
 	c.arrived(l)
 }
 
-var errNoHello = fmt.Errorf("%w: the answer to hello is not valid", wire.ErrMalformed)
+var errNoHello = fmt.Errorf("%w: invalid response to the hello request", wire.ErrMalformed)
 
 func (c *Core) checkHello(r *wire.ClientResponse, hello *wire.ClientHello) error {
 	err := r.ClientValue(hello)

@@ -82,7 +82,7 @@ func oneConsistency(op Op, given []Consistency) (c Consistency, err error) {
 	case len(given) == 0:
 		return c, nil
 	case len(given) > 1 || op != OpQuery:
-		return c, fmt.Errorf("%w: only a query takes a consistency, and only one; this call of kind %d was given %d", ErrMalformed, op, len(given))
+		return c, fmt.Errorf("%w: operation %d was given %d consistency arguments, but OpQuery accepts at most one and other operations accept none", ErrMalformed, op, len(given))
 	}
 	if err := given[0].Validate(); err != nil {
 		return c, fmt.Errorf("%w: %w", ErrMalformed, err)

@@ -42,7 +42,7 @@ type link struct {
 
 var (
 	errSilent      = errors.New("the server did not answer in time")
-	errDialTimeout = errors.New("connecting took too long")
+	errDialTimeout = errors.New("the connection attempt timed out")
 	errDrain       = errors.New("the former leader did not answer in time")
 )
 

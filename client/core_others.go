@@ -25,7 +25,7 @@ const (
 	burstBytesMax = 64 << 10
 )
 
-var errOvertaken = errors.New("the server did not answer in time, but another server did")
+var errOvertaken = errors.New("the server did not answer in time, so the client switched to a different connection")
 
 // pingDelay returns how long l may be silent before it is pinged.
 func (c *Core) pingDelay(l *link) time.Duration {

@@ -125,7 +125,7 @@ func (c *Core) fits(k *call) bool {
 	if len(k.body) <= c.limit {
 		return true
 	}
-	c.giveUp(k, fmt.Errorf("%w: it has %d bytes, but the server accepts at most %d (sizes.command_bytes_max)", ErrTooLarge, len(k.body), c.limit))
+	c.giveUp(k, fmt.Errorf("%w: the request is %d bytes, but the server accepts at most %d (sizes.command_bytes_max)", ErrTooLarge, len(k.body), c.limit))
 	return false
 }
 

@@ -83,4 +83,4 @@ var (
 )
 
 // ErrStuck means that Close timed out waiting for a connection to end. You may call Close again.
-var ErrStuck = errors.New("client: close: a connection did not end in time")
+var ErrStuck = errors.New("client: close: timed out waiting for a connection to shut down")

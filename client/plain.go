@@ -49,7 +49,7 @@ func (c *Client) dialPlain(ctx context.Context, address string) (_ *plainConn, e
 		err = answer.ClientValue(&k.hello)
 	}
 	if err == nil && len(k.hello.Cluster) != len(raft.ClusterID{}) {
-		err = fmt.Errorf("%w: the server's answer has no valid cluster id", ErrMalformed)
+		err = fmt.Errorf("%w: the server's response does not contain a valid cluster id", ErrMalformed)
 	}
 	if err == nil && !k.stop() {
 		err = context.Cause(ctx)
@@ -123,7 +123,7 @@ func (k *plainConn) wait(pinged *bool) error {
 	case !errors.Is(err, os.ErrDeadlineExceeded):
 		return err
 	case *pinged:
-		return fmt.Errorf("the server does not answer: %w", err)
+		return fmt.Errorf("the server is not responding: %w", err)
 	}
 	*pinged = true
 	return k.send(&wire.ClientRequest{ID: plainPingID, Method: wire.MethodPing})

@@ -48,7 +48,7 @@ func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader,
 	meta := info.Snapshot
 	switch {
 	case info.Last != meta.Index || meta.Size <= 0:
-		return 0, fmt.Errorf("%w: the backup has log entries: execute them first, with server.Replay", ErrSetBack)
+		return 0, fmt.Errorf("%w: the backup has log entries that must be executed first: use server.Replay", ErrSetBack)
 	case meta.Group != c.group():
 		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrSetBack, meta.Group, c.group())
 	}
@@ -80,7 +80,7 @@ func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader,
 	case err == nil:
 		return raft.Index(index), nil
 	case s.leader.unsure:
-		return 0, fmt.Errorf("%w: the cluster may have been set back; check its data before you try again: %w", ErrUnknown, err)
+		return 0, fmt.Errorf("%w: the cluster may have been set back to the backup; check its data before you try again: %w", ErrUnknown, err)
 	}
 	return 0, unchanged(errors.Join(err, s.cancel(ctx)))
 }
@@ -156,7 +156,7 @@ func (s *setBack) send(ctx context.Context, state io.Reader) error {
 	for sent := int64(0); sent < s.total; {
 		part := buf[:min(int64(len(buf)), s.total-sent)]
 		if _, err := io.ReadFull(state, part); err != nil {
-			return fmt.Errorf("read the state after %d of %d bytes: %w", sent, s.total, err)
+			return fmt.Errorf("read the state from the backup: failed after %d of %d bytes: %w", sent, s.total, err)
 		}
 		step := wire.SetBack{Op: wire.SetBackPart, Upload: s.upload, Offset: uint64(sent), Data: part}
 		have, err := s.leader.repeat(ctx, setBackPatience, step)
@@ -164,7 +164,7 @@ func (s *setBack) send(ctx context.Context, state io.Reader) error {
 			return err
 		}
 		if sent += int64(len(part)); have != uint64(sent) {
-			return fmt.Errorf("upload %d has %d bytes, but this client has sent %d", s.upload, have, sent)
+			return fmt.Errorf("size mismatch in backup upload %d: the cluster received %d bytes, but this client sent %d", s.upload, have, sent)
 		}
 		if s.options.Progress != nil {
 			s.options.Progress(sent, s.total)
@@ -206,5 +206,5 @@ func (s *setBack) cancel(ctx context.Context) error {
 	if err == nil || errors.Is(err, ErrSetBack) { // it is not open
 		return nil
 	}
-	return fmt.Errorf("upload %d could not be cancelled; it expires after %v: %s", s.upload, wire.UploadIdle, err.Error())
+	return fmt.Errorf("backup upload %d could not be cancelled and will expire after %v: %s", s.upload, wire.UploadIdle, err.Error())
 }

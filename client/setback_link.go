@@ -37,7 +37,7 @@ func (l *stepLink) repeat(ctx context.Context, patience time.Duration, s wire.Se
 		case err == nil:
 			return result, nil
 		case unknownMethod(err):
-			return 0, fmt.Errorf("a server runs a version that cannot set a cluster back; upgrade all servers: %w", err)
+			return 0, fmt.Errorf("a server's version does not support restoring a backup into a running cluster; upgrade all servers: %w", err)
 		case code.Class() == wire.ClassUsage, code.Lasts(), time.Since(failed) >= patience:
 			return 0, err
 		case l.only != "" && !busy: // the step may be what has stopped the server
@@ -89,7 +89,7 @@ func (l *stepLink) connect(ctx context.Context) error {
 	cluster := raft.ClusterID(k.hello.Cluster)
 	if !l.cluster.IsZero() && cluster != l.cluster {
 		k.close()
-		return fmt.Errorf("%w: %s belongs to %s, not to %s", ErrCluster, address, cluster, l.cluster)
+		return fmt.Errorf("%w: %s belongs to cluster %s, expected %s", ErrCluster, address, cluster, l.cluster)
 	}
 	l.conn, l.cluster = k, cluster
 	return nil

@@ -31,7 +31,7 @@ func (c *Client) TakeSnapshot(ctx context.Context, address string) (raft.Index, 
 		err = cause
 	}
 	if unknownMethod(err) {
-		err = fmt.Errorf("the server's version does not support snapshots on request; update it: %w", err)
+		err = fmt.Errorf("the server's version does not support on-demand snapshots; upgrade the server: %w", err)
 	}
 	return 0, fmt.Errorf("client: taking a snapshot on %s: %w", address, err)
 }

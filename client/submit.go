@@ -24,16 +24,16 @@ func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Cons
 	_, err := oneConsistency(op, consistency)
 	switch {
 	case op < OpPropose || op > OpStepDown:
-		return Handle{}, fmt.Errorf("%w: unknown kind of call: %d", ErrMalformed, op)
+		return Handle{}, fmt.Errorf("%w: unknown operation: %d", ErrMalformed, op)
 	case err != nil:
 		return Handle{}, err
 	case done == nil:
-		return Handle{}, fmt.Errorf("%w: the call has no Completion", ErrMalformed)
+		return Handle{}, fmt.Errorf("%w: the Completion passed to Submit must not be nil", ErrMalformed)
 	}
 	counted := &submission{done: done, all: &c.submitted, bytes: int64(len(body)) + submissionBytes}
 	if before := c.submitted.Add(counted.bytes) - counted.bytes; before > 0 && before+counted.bytes > c.o.SubmittedBytesMax {
 		c.submitted.Add(-counted.bytes)
-		return Handle{}, fmt.Errorf("%w: unanswered calls use %d bytes, and the limit is %d (SubmittedBytesMax): submit again when some have ended",
+		return Handle{}, fmt.Errorf("%w: pending calls already use %d bytes, and this call would exceed the limit of %d (SubmittedBytesMax): retry after some calls have completed",
 			ErrBusy, before, c.o.SubmittedBytesMax)
 	}
 	var h Handle

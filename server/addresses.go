@@ -90,7 +90,7 @@ func (r *Replica) refuseAddresses(c raft.MembershipChange) error {
 		}
 		all := after.Members()
 		if k := slices.IndexFunc(all, func(o raft.Member) bool { return o.ID != m.ID && o.Address == m.Address }); k >= 0 {
-			return fmt.Errorf("%w: %s server %d at %q: this is the address of server %d; use the address of server %d, or first change the address of server %d",
+			return fmt.Errorf("%w: %s server %d at %q: this is the address of server %d, and addresses must be unique; use the correct address for server %d, or first change the address of server %d",
 				ErrChangeImpossible, change.Kind, m.ID, m.Address, all[k].ID, m.ID, all[k].ID)
 		}
 	}

@@ -172,7 +172,7 @@ func (b *inbox) order(o order) error {
 	case b.closed != nil:
 		return b.closed
 	case len(b.in.orders) >= ordersMax:
-		return fmt.Errorf("%w: %d admin requests for this group are waiting", ErrBusy, len(b.in.orders))
+		return fmt.Errorf("%w: too many pending admin requests for this group (%d); try again later", ErrBusy, len(b.in.orders))
 	}
 	b.in.orders = append(b.in.orders, o)
 	return nil

@@ -49,7 +49,7 @@ func (s *Server) take(p Proposal, done Completion) *group {
 	case p.Kind != raft.KindCommand && p.Kind != raft.KindSession && p.Kind != raft.KindSetBack:
 		err = fmt.Errorf("%w: cannot propose an entry of kind %s", ErrMalformed, p.Kind)
 	case p.Keep && p.Session == 0:
-		err = fmt.Errorf("%w: the session must not be 0", ErrMalformed)
+		err = fmt.Errorf("%w: the session id must not be 0", ErrMalformed)
 	case len(p.Command) > s.options.CommandBytesMax:
 		err = s.tooLarge("a command", p.Command)
 	default:
@@ -66,7 +66,7 @@ func (s *Server) take(p Proposal, done Completion) *group {
 
 // tooLarge names the limit as configurations do.
 func (s *Server) tooLarge(what string, body []byte) error {
-	return fmt.Errorf("%w: %s of %d bytes; the limit, sizes.command_bytes_max, is %d", ErrTooLarge, what, len(body), s.options.CommandBytesMax)
+	return fmt.Errorf("%w: %s of %d bytes exceeds sizes.command_bytes_max (%d)", ErrTooLarge, what, len(body), s.options.CommandBytesMax)
 }
 
 // SubmitQuery is the asynchronous form of Query. Do not modify q until done has received the result.
@@ -92,7 +92,7 @@ func oneConsistency(given []Consistency) (c Consistency, err error) {
 	case 1:
 		c = given[0]
 	default:
-		return c, fmt.Errorf("%w: a query takes one consistency, not %d", ErrMalformed, len(given))
+		return c, fmt.Errorf("%w: a query accepts at most one consistency argument, got %d", ErrMalformed, len(given))
 	}
 	if err := c.Validate(); err != nil {
 		return c, fmt.Errorf("%w: %w", ErrMalformed, err)
@@ -304,7 +304,7 @@ func (s *Server) KeepSession(ctx context.Context, group raft.GroupID, session ui
 func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session uint64) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) {
 		if session == 0 { // this would open one
-			w.Complete(nil, fmt.Errorf("%w: the session must not be 0", ErrMalformed))
+			w.Complete(nil, fmt.Errorf("%w: the session id must not be 0", ErrMalformed))
 			return
 		}
 		s.Submit(Proposal{Group: group, Kind: raft.KindSession, Session: session}, w)

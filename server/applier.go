@@ -93,7 +93,7 @@ func (a *applier) apply(b raft.Block, after uint64, to raft.Index, w *[]waiting)
 	case first == a.index+1 && b.Chain() != a.chain:
 		return fmt.Errorf("entry %d does not follow the entry before it: chain hash %016x, want %016x", first, b.Chain(), a.chain)
 	case b.Time() < a.time || b.Term() < a.term:
-		return fmt.Errorf("term or time decreases: entry %d has term %d and time %d, after term %d and time %d", first, b.Term(), b.Time(), a.term, a.time)
+		return fmt.Errorf("term or cluster time went backwards: entry %d has term %d and time %d, but the previous entry has term %d and time %d", first, b.Term(), b.Time(), a.term, a.time)
 	}
 	i, from := b.First(), a.index+1
 	for body := range b.Entries() {
@@ -271,7 +271,7 @@ func (a *applier) flush() error {
 func (a *applier) bounded() error {
 	for k, result := range a.results {
 		if uint64(len(result)) > uint64(a.sessions.resultBytes) {
-			return fmt.Errorf("entry %d: %w: it has %d bytes, but the state machine promised at most %d",
+			return fmt.Errorf("entry %d: %w: the result is %d bytes, but the state machine declared a maximum of %d",
 				a.calls[k].index, statemachine.ErrResultTooLong, len(result), a.sessions.resultBytes)
 		}
 	}

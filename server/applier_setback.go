@@ -36,7 +36,7 @@ func (a *applier) setBackEntry(b raft.Block, i raft.Index, body []byte, done Com
 		u.Time, result = b.Time(), u.Bytes
 		a.changeUpload(u)
 	default:
-		refused = fmt.Errorf("%w: no server has made a trial restore of upload %d", ErrSetBack, u.ID)
+		refused = fmt.Errorf("%w: backup upload %d cannot be applied because no server has verified it with a trial restore", ErrSetBack, u.ID)
 	}
 	a.took(b, i)
 	if done != nil {
@@ -53,7 +53,7 @@ func setBackAnswer(result uint64, refused error) ([]byte, error) {
 }
 
 func otherUpload(id uint64) error {
-	return fmt.Errorf("%w: another set-back is in progress since entry %d; if its client has ended, that set-back is cancelled after %v",
+	return fmt.Errorf("%w: another restore from a backup is in progress (started at entry %d); if its client has exited, it is cancelled automatically after %v",
 		ErrSetBack, id, wire.UploadIdle)
 }
 
@@ -62,7 +62,7 @@ func (a *applier) closedUpload(s wire.SetBack) (uint64, error) {
 	if receipt, ok := a.sessions.byID[s.Upload]; ok && s.Op == wire.SetBackFinish {
 		return receipt.UsedIndex, nil
 	}
-	return 0, fmt.Errorf("%w: upload %d is not open: it has ended, received nothing for %v, or took more than %v",
+	return 0, fmt.Errorf("%w: backup upload %d is not open: it was completed or cancelled, was idle for %v, or took longer than %v",
 		ErrSetBack, s.Upload, wire.UploadIdle, wire.UploadLife)
 }
 
@@ -73,7 +73,7 @@ func (a *applier) executeFinish(b raft.Block, i raft.Index, body []byte) (s wire
 		return s, err
 	}
 	if s.Op > wire.SetBackCancel {
-		return s, fmt.Errorf("%w: the step %s does not belong in a log", ErrMalformed, s.Op)
+		return s, fmt.Errorf("%w: set_back step %s is not valid in a log entry", ErrMalformed, s.Op)
 	}
 	u := a.upload.Upload
 	if s.Op != wire.SetBackFinish || s.Upload != u.ID || s.Hash != u.Hash || u.Bytes == 0 {

@@ -20,7 +20,7 @@ func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, don
 func (s *Server) lendBackupPart(group raft.GroupID, number, offset uint64, use func(part []byte, err error)) {
 	b := s.backups.take(number)
 	if b == nil || b.group != group {
-		use(nil, fmt.Errorf("%w: backup %d is not open here: the server was restarted, or nobody read it for %v; "+
+		use(nil, fmt.Errorf("%w: backup %d is not open here: the server was restarted, or the backup expired after being idle for %v; "+
 			"begin a new backup",
 			ErrBackup, number, backupIdle))
 		return

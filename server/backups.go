@@ -91,7 +91,7 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 	s.SubmitBarrier(group, executed)
 	barrier := <-executed
 	if barrier.err != nil {
-		return nil, fmt.Errorf("a backup has to ask the leader which writes were acknowledged: %w", barrier.err)
+		return nil, fmt.Errorf("cannot start the backup without asking the leader which writes were acknowledged: %w", barrier.err)
 	}
 	status := s.group(group).status()
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed
@@ -241,7 +241,7 @@ func (b *backups) reserve() (uint64, error) {
 		}
 	}
 	if making >= backupsMax {
-		return 0, fmt.Errorf("%w: this server is already making %d backups; an idle backup ends after %v",
+		return 0, fmt.Errorf("%w: this server is already making %d backups, which is the limit; try again later (idle backups expire after %v)",
 			ErrBusy, making, backupIdle)
 	}
 	for {

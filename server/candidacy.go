@@ -36,13 +36,13 @@ func electionText(st GroupStatus) string {
 func candidacyText(c raft.Candidacy) string {
 	switch c {
 	case raft.CandidacyUnborn:
-		return "it waits for the initial members, or to be added"
+		return "it is waiting for the initial members or waiting to be added to the group"
 	case raft.CandidacyLostLog:
 		return "its store has lost data that it had acknowledged"
 	case raft.CandidacyRemoved:
 		return "it was removed from the group"
 	case raft.CandidacyNoVoter:
-		return "it has no vote"
+		return "it is not a voter"
 	case raft.CandidacyRestoring:
 		return "its state machine is being restored from a snapshot"
 	case raft.CandidacyNeedSnapshot:

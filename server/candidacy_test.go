@@ -15,7 +15,7 @@ func TestStatusSaysWhatAServerDoesWithoutALeader(t *testing.T) {
 		"": {Status: raft.Status{Leader: 2, Candidacy: raft.CandidacyNoVoter}},
 		"starts an election if no leader appears":                                      {},
 		"starts no election: it has stopped after a failure":                           {Fenced: errors.New("disk")},
-		"starts no election: it has no vote":                                           {Status: raft.Status{Candidacy: raft.CandidacyNoVoter, Votes: votes}},
+		"starts no election: it is not a voter":                                        {Status: raft.Status{Candidacy: raft.CandidacyNoVoter, Votes: votes}},
 		"asks for votes: server 2 refused, server 3 has not answered, server 4 agreed": {Status: raft.Status{Votes: votes}},
 	} {
 		require.Equal(t, want, electionText(st))

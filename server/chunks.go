@@ -162,7 +162,7 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 		return chunk, fmt.Errorf("%w: %d", ErrNoGroup, meta.Group)
 	}
 	if request.Offset < 0 || request.Offset >= meta.Size || request.BytesMax <= 0 {
-		return chunk, fmt.Errorf("snapshot at %d has %d bytes: cannot read %d at %d", meta.Index, meta.Size, request.BytesMax, request.Offset)
+		return chunk, fmt.Errorf("invalid chunk request for the snapshot at index %d (%d bytes): cannot read %d bytes at offset %d", meta.Index, meta.Size, request.BytesMax, request.Offset)
 	}
 	key := chunkReader{peer: raft.Member{ID: from.ID, Store: from.Store}, group: meta.Group, index: meta.Index}
 	o, err := s.chunks.take(key, request)

@@ -11,7 +11,7 @@ import (
 )
 
 // ErrStuck means that Close timed out waiting for a component of the server to stop. You may call Close again.
-var ErrStuck = errors.New("server: close: not complete")
+var ErrStuck = errors.New("server: close: shutdown did not complete in time")
 
 // Close shuts the server down within Options.CloseTimeout. A leader first transfers leadership to the most suitable
 // other voter, so that clients with sessions see no errors. Close waits for the transfer for up to twice the maximum
@@ -161,15 +161,15 @@ func (s *Server) shutDown(c *closer, parts bool) (failed error) {
 	for _, g := range groups {
 		c.waitFor(g.ended, "group %d is still processing events", g.id)
 	}
-	c.waitFor(after(s.clients.Close), "a client's connection was not closed")
+	c.waitFor(after(s.clients.Close), "a client connection is still closing")
 	if parts {
 		var err error
-		if c.waitFor(after(func() { err = s.options.Transport.Close() }), "the transport was not closed") && err != nil {
+		if c.waitFor(after(func() { err = s.options.Transport.Close() }), "the transport is still closing") && err != nil {
 			failed = fmt.Errorf("close the transport: %w", err)
 		}
 	}
 	s.writer.drain()
-	c.waitFor(s.writer.done, "a save is stuck in the log")
+	c.waitFor(s.writer.done, "a write to the Raft log has not returned")
 	s.elastic.close()
 	c.wait(after(s.elastic.done.Wait), func() []error { return busyIn(groups) })
 	s.alarm.close()
@@ -177,21 +177,21 @@ func (s *Server) shutDown(c *closer, parts bool) (failed error) {
 	s.chunks.close()
 	s.backups.close()
 	s.hub.close()
-	c.waitFor(s.logged, "the logger does not return")
-	c.waitFor(after(func() { s.opening <- struct{}{}; <-s.opening }), "a group that is being opened is stuck in the log")
+	c.waitFor(s.logged, "a call to the logger has not returned")
+	c.waitFor(after(func() { s.opening <- struct{}{}; <-s.opening }), "a group that is being opened is still blocked reading the Raft log")
 	s.doneOnce.Do(func() { close(s.done) })
 	return failed
 }
 
 // busyIn names what runs beside the loops of groups and does not end.
 func busyIn(groups []*group) []error {
-	all := []error{errors.New("background work has not ended")}
+	all := []error{errors.New("background jobs are still running")}
 	for _, g := range groups {
 		if g.apply.busy() {
-			all = append(all, fmt.Errorf("the state machine of group %d does not return", g.id))
+			all = append(all, fmt.Errorf("a call to the state machine of group %d has not returned", g.id))
 		}
 		if g.files.busy() {
-			all = append(all, fmt.Errorf("a snapshot of group %d is being written", g.id))
+			all = append(all, fmt.Errorf("a snapshot of group %d is still being written", g.id))
 		}
 	}
 	return all

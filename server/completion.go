@@ -136,7 +136,7 @@ func unknown(why error) error {
 // unknownFor keeps the reasons that are the same for many waiters from being built for each.
 var (
 	errUnknownDeposed = fmt.Errorf("%w: the server lost leadership before the entry was committed", ErrUnknown)
-	errUnknownHung    = fmt.Errorf("%w: the state machine of this server hangs, and another server is leader", ErrUnknown)
+	errUnknownHung    = fmt.Errorf("%w: this server's state machine is unresponsive, and the server is no longer the leader", ErrUnknown)
 )
 
 // waiting is who waits for the entry at an index.

@@ -151,7 +151,7 @@ func (w *roomWatch) look() {
 	text := roomText(state)
 	switch news := s.shared.troubles.set("room", text); {
 	case state.Full != before.Full && !state.Full:
-		s.hub.publish([]Event{{Kind: EventTrouble, Err: fmt.Errorf("over: there is space on %s again, and this server accepts new commands", state.Path)}})
+		s.hub.publish([]Event{{Kind: EventTrouble, Err: fmt.Errorf("over: disk space is available on %s again, and this server accepts new commands", state.Path)}})
 	case news && (state.Full != before.Full || state.Low != before.Low): // the figures alone change all the time
 		s.hub.publish([]Event{{Kind: EventTrouble, Err: text}})
 	}
@@ -168,10 +168,10 @@ func (w *roomWatch) look() {
 func roomText(s persistentlog.RoomState) error {
 	switch {
 	case s.Full:
-		return fmt.Errorf("disk full: free %s on the file system of %s; until then this server uses its reserve of %s, and new commands are refused if no majority has space",
+		return fmt.Errorf("disk full: free %s on the file system of %s; until then this server uses its reserve of %s, and new commands are refused unless a majority of servers has free space",
 			bytesText(s.Missing), s.Path, bytesText(s.Reserve))
 	case s.Low:
-		return fmt.Errorf("disk almost full: %s are left on the file system of %s; free %s before new commands are refused",
+		return fmt.Errorf("disk almost full: %s are left on the file system of %s; free %s to prevent new commands from being refused",
 			bytesText(s.Free), s.Path, bytesText(s.Missing))
 	}
 	return nil
@@ -264,7 +264,7 @@ func (r *Replica) fullServers() string {
 			full = append(full, fmt.Sprintf("server %d", p.ID))
 		}
 	}
-	return "no majority has room; the disk is full on " + strings.Join(full, ", ") + "; `oarlock status` says how much each needs"
+	return "too few servers have disk space to form a majority; the disk is full on " + strings.Join(full, ", ") + "; run `oarlock status` to see how much space to free on each server"
 }
 
 // tellReadOnly makes known that this leader takes no new commands any more, and when it takes them again.
@@ -277,7 +277,7 @@ func (r *Replica) tellReadOnly() {
 	name := fmt.Sprintf("read-only %d", r.group.ID)
 	if !now {
 		r.shared.troubles.set(name, nil)
-		r.event(Event{Kind: EventTrouble, Err: errors.New("over: new commands are accepted again, or another server is leader")})
+		r.event(Event{Kind: EventTrouble, Err: errors.New("over: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
 		return
 	}
 	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, r.fullServers())

@@ -210,6 +210,6 @@ func TestDurableMachineBesideALogWithAnotherHistoryIsRefused(t *testing.T) {
 		m.disk.steps = kept
 		m.start()
 		<-m.server.Done()
-		require.ErrorContains(t, m.server.Err(), "another log")
+		require.ErrorContains(t, m.server.Err(), "a different log")
 	})
 }

@@ -63,15 +63,15 @@ func (r *Replica) hangName() string { return fmt.Sprintf("state machine of group
 // hangText says what hangs and what that means for the group.
 func (r *Replica) hangText(h raft.Hang, lasts time.Duration) error {
 	text := fmt.Sprintf("the state machine has executed nothing for more than %v, entry %d is next: "+
-		"a call into it does not return",
+		"a call into the state machine has not returned",
 		lasts.Round(time.Millisecond), h.Next)
 	st := r.node.Status()
 	switch {
 	case st.Role != raft.RoleLeader || len(st.Membership.Voters) == 1:
 	case st.Transferring:
-		text += "; leadership is transferred to a server that has executed the entry"
+		text += "; leadership is being transferred to a server that has executed the entry"
 	default:
-		text += "; no other server is known to have executed the entry, so this one stays leader, and commands wait"
+		text += "; no other server is known to have executed the entry, so this server stays leader and new commands are blocked"
 	}
 	return errors.New(text)
 }
@@ -118,7 +118,7 @@ func (r *Replica) abandon() {
 	for _, j := range r.readiness.queries {
 		for i := range j.memory {
 			if q := &j.memory[i]; take(&q.taken) {
-				r.answer(q.done, nil, fmt.Errorf("%w: the state machine hangs", ErrBehind))
+				r.answer(q.done, nil, fmt.Errorf("%w: the state machine is unresponsive", ErrBehind))
 			}
 		}
 	}

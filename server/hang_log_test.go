@@ -131,7 +131,7 @@ func TestCloseOfAServerWhoseLogHangsEnds(t *testing.T) {
 		begun := time.Now()
 		err := old.server.Close()
 		require.ErrorIs(t, err, server.ErrStuck)
-		require.ErrorContains(t, err, "a save is stuck in the log")
+		require.ErrorContains(t, err, "a write to the Raft log has not returned")
 		require.Equal(t, 5*time.Second, time.Since(begun))
 		closing := old.server
 		old.server = nil // the others look for a leader without it

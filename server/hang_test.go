@@ -223,7 +223,7 @@ func TestLeaderWhoseStateMachineHangsHandsOverAndSaysSo(t *testing.T) {
 		require.Error(t, old.server.Barrier(t.Context(), group))
 		slow := told(events)
 		require.NotEmpty(t, slow)
-		require.ErrorContains(t, slow[0].Err, "leadership is transferred")
+		require.ErrorContains(t, slow[0].Err, "leadership is being transferred")
 		require.EqualValues(t, old.status().Applied+1, slow[0].Index)
 
 		time.Sleep(10 * time.Second)

@@ -253,7 +253,7 @@ func (r *Replica) finishApply(now time.Duration, j *ApplyJob) {
 	case j.gone && r.installed >= j.from:
 		// A snapshot was installed meanwhile. Its restore stands behind this job, or will.
 	case j.gone:
-		r.fail(fmt.Errorf("entry %d must be executed, but is not in the log any more", j.from))
+		r.fail(fmt.Errorf("cannot execute entry %d: it is no longer in the log", j.from))
 		return
 	default:
 		r.applied = max(r.applied, j.to-1)

@@ -79,7 +79,7 @@ func (j *RestoreJob) fromStart() error {
 	}
 	if j.pointer.IsZero() {
 		if j.tried {
-			return errors.New("the state machine holds a trial restore of a backup, but this server has no snapshot to return to: empty the state machine's storage")
+			return errors.New("the state machine still contains data from the trial restore of a backup, and this server has no snapshot from which to recover the previous state: empty the state machine's storage")
 		}
 		j.a.begin(j.birth)
 		if j.first > 1 {
@@ -144,7 +144,7 @@ func (j *RestoreJob) fromStream(file io.Reader, meta raft.SnapshotMeta) error {
 		return fmt.Errorf("%w: index %d: %w", errBeforeMachine, meta.Index, err)
 	}
 	if at.Index != uint64(meta.Index) || at.Term != uint64(meta.Term) {
-		return fmt.Errorf("%w: its description has index %d, term %d, but its first record has index %d, term %d", errBeforeMachine, meta.Index, meta.Term, at.Index, at.Term)
+		return fmt.Errorf("%w: its metadata specifies index %d, term %d, but its first record has index %d, term %d", errBeforeMachine, meta.Index, meta.Term, at.Index, at.Term)
 	}
 	a := j.a
 	if a.durable != nil {
@@ -189,9 +189,9 @@ func (j *RestoreJob) loadMachine() (*keptMachine, error) {
 	case err != nil:
 		return nil, fmt.Errorf("load the state machine: %w", err)
 	case at.Index != index:
-		return nil, fmt.Errorf("the state machine is at entry %d, but its records are at %d: they were not saved in one transaction", index, at.Index)
+		return nil, fmt.Errorf("the state machine is at entry %d, but the server records stored with it are at entry %d: state and records were not saved in one transaction", index, at.Index)
 	case raft.Index(index) >= end:
-		return nil, fmt.Errorf("the state machine is at entry %d, but the log ends at %d: its storage belongs to another log, or the log was put back to an older copy", index, end-1)
+		return nil, fmt.Errorf("the state machine is at entry %d, but the log ends at %d: the state machine's storage belongs to a different log, or the log was put back to an older copy", index, end-1)
 	case index == 0:
 		return nil, nil
 	}
@@ -224,7 +224,7 @@ func (j *RestoreJob) follows(index raft.Index, at wire.Applied) error {
 	}
 	if uint64(term) != at.Term || chain != at.Chain {
 		return fmt.Errorf("the state machine is at %d with chain hash %016x of term %d, but the log has %016x of term %d there: "+
-			"its storage belongs to another log, or the log was put back to an older copy", index, at.Chain, at.Term, chain, term)
+			"the state machine's storage belongs to a different log, or the log was put back to an older copy", index, at.Chain, at.Term, chain, term)
 	}
 	return nil
 }
@@ -258,7 +258,7 @@ func (r *Replica) finishRestore(now time.Duration, j *RestoreJob) {
 		r.fail(j.err)
 		return
 	case j.lost != nil && r.alone():
-		r.fail(fmt.Errorf("%w: %w; this server is the group's only voter: put the snapshot's file back from a copy", persistentlog.ErrDamaged, j.lost))
+		r.fail(fmt.Errorf("%w: %w; this server is the group's only voter, so it cannot fetch a snapshot from a leader: restore the snapshot file from a copy", persistentlog.ErrDamaged, j.lost))
 		return
 	case j.lost != nil:
 		r.lost = j.lost

@@ -131,7 +131,7 @@ func (r *Replica) carrySave(a *raft.Actions) {
 			}
 		}
 		if !r.tail.append(b) {
-			r.fail(fmt.Errorf("entries from %d do not follow this log, which ends before %d: the logs differ although index and term match", b.First(), r.tail.next))
+			r.fail(fmt.Errorf("entries from %d do not follow the local log (next index %d): the logs have diverged although index and term match", b.First(), r.tail.next))
 			return
 		}
 		r.snapshot.log.appended(b, r.group.SnapshotKeepBytes)
@@ -167,7 +167,7 @@ func (r *Replica) complete(b raft.Block, m *raft.MembershipAt) (raft.Block, erro
 	case raft.KindNoOp, raft.KindClock:
 		return raft.NewBlock(meta, raft.AppendEntry(make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+2), nil)), nil
 	}
-	return b, fmt.Errorf("the consensus module appended a %s entry at %d that nobody proposed", meta.Kind, meta.First)
+	return b, fmt.Errorf("the consensus module appended a %s entry at index %d without a matching proposal", meta.Kind, meta.First)
 }
 
 func (r *Replica) finishSave(now time.Duration, j *SaveJob) {

@@ -54,7 +54,7 @@ func (j *setBackJob) answer() (result uint64, refused error) {
 	case u.ID != j.step.Upload && uint64(a.index) >= j.step.Upload:
 		return a.closedUpload(j.step)
 	case u.ID != j.step.Upload || j.step.Op != wire.SetBackTry || u.Bytes < j.state.Bytes || !a.upload.pin.hold(a.index):
-		return 0, fmt.Errorf("%w: this server has not executed upload %d yet", ErrBusy, j.step.Upload)
+		return 0, fmt.Errorf("%w: this server has not yet applied all log entries of backup upload %d", ErrBusy, j.step.Upload)
 	}
 	defer a.upload.pin.release()
 	own, err := j.ownSnapshot()
@@ -85,7 +85,7 @@ func (j *setBackJob) ownSnapshot() (raft.SnapshotMeta, error) {
 			return meta, err
 		}
 	}
-	return raft.SnapshotMeta{}, errors.Join(errors.New("a trial restore needs a snapshot of this server: take one before the upload"), err)
+	return raft.SnapshotMeta{}, errors.Join(errors.New("a trial restore needs a snapshot of this server's current state: take a snapshot before uploading the backup"), err)
 }
 
 // verified compares the upload with its description, and returns the machine's part of it.
@@ -96,16 +96,16 @@ func (j *setBackJob) verified() (io.Reader, error) {
 		return nil, err
 	}
 	if uint64(sum.bytes) != want.Bytes || sum.checksum != want.Checksum {
-		return nil, fmt.Errorf("the upload has %d bytes with checksum %08x, want %d with %08x: verify the backup",
+		return nil, fmt.Errorf("the uploaded backup is %d bytes with checksum %08x, expected %d bytes with checksum %08x: verify the backup",
 			sum.bytes, sum.checksum, want.Bytes, want.Checksum)
 	}
 	state := bufio.NewReaderSize(a.upload.reader(a.index), snapshotBufferBytes)
 	at, _, err := readStateRecords(state)
 	if err != nil {
-		return nil, fmt.Errorf("the upload is not a snapshot stream: %w", err)
+		return nil, fmt.Errorf("the uploaded backup does not contain a valid snapshot: %w", err)
 	}
 	if at.Index != want.Index || at.Term != want.Term || at.Time != want.Time {
-		return nil, fmt.Errorf("the uploaded state (entry %d) does not match its description: verify the backup", at.Index)
+		return nil, fmt.Errorf("the uploaded state (entry %d) does not match the backup's metadata: verify the backup", at.Index)
 	}
 	return state, nil
 }
@@ -126,7 +126,7 @@ func (j *setBackJob) try(state io.Reader, own raft.SnapshotMeta) error {
 	for !replay.Step() {
 	}
 	if replay.err == nil && (again.index != a.index || again.chain != a.chain) {
-		return fmt.Errorf("replaying the log ends at entry %d with chain hash %016x, want %d with %016x", again.index, again.chain, a.index, a.chain)
+		return fmt.Errorf("log replay after the trial restore ended at entry %d with chain hash %016x, expected entry %d with %016x", again.index, again.chain, a.index, a.chain)
 	}
 	return replay.err
 }

@@ -67,7 +67,7 @@ func (j *CaptureJob) Step() (done bool) {
 // Drop implements Job.
 func (j *CaptureJob) Drop(why error) { j.err = why }
 
-var errNothingApplied = errors.New("nothing was executed yet")
+var errNothingApplied = errors.New("nothing was executed yet, so there is no state to snapshot")
 
 // WriteJob writes the state captured by a CaptureJob to a snapshot file and makes it durable. Commands continue to be
 // executed while the job runs.
@@ -312,7 +312,7 @@ func (j *WriteJob) giveUpOlder() error {
 		case meta.Index > j.pointer: // a transfer's
 		case !sound:
 			if err := verifySnapshot(j.snapshots, meta); err != nil {
-				return fmt.Errorf("there is no space for a third snapshot, and the newest one cannot be read: %w", err)
+				return fmt.Errorf("there is no disk space for a third snapshot, and the older snapshot must be kept because the newest cannot be read: %w", err)
 			}
 			sound = true
 		default:

@@ -14,7 +14,7 @@ import (
 
 func (r *Replica) orderChange(now time.Duration, o order) {
 	if len(r.orders.changes) >= ordersMax {
-		r.answer(o.done, nil, fmt.Errorf("%w: %d callers already wait for membership changes of this group", ErrBusy, ordersMax))
+		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for a membership change in this group", ErrBusy, ordersMax))
 		return
 	}
 	if err := r.refuseAddresses(o.change); err != nil {
@@ -46,7 +46,7 @@ func (r *Replica) changeEnded(e *raft.ChangeEnded) {
 		case why != nil:
 			r.answer(o.done, nil, why)
 		default:
-			r.answer(o.done, nil, fmt.Errorf("%w: another membership was committed at entry %d", ErrChangeGivenUp, e.At.Index))
+			r.answer(o.done, nil, fmt.Errorf("%w: a different membership was committed at entry %d", ErrChangeGivenUp, e.At.Index))
 		}
 	}
 }
@@ -60,8 +60,8 @@ func givenUp(g *raft.GaveUp, inTheWay string) error {
 	if inTheWay != "" {
 		reason += " (" + inTheWay + ")"
 	}
-	return fmt.Errorf("%w because of server %d at %q (store %s): %s; the cluster keeps its old members. Check that the server runs and "+
-		"that it reaches the others, look at its status, then try again",
+	return fmt.Errorf("%w because of server %d at %q (store %s): %s; the cluster keeps its old members. Check that the server is running and "+
+		"can reach the other members, inspect its status, then try again",
 		ErrChangeGivenUp, g.Member.ID, g.Member.Address, g.Member.Store, reason)
 }
 
@@ -78,7 +78,7 @@ func (r *Replica) changeRefusal(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, raft.ErrChangeOpen):
-		return say(ErrChangeOpen, "wait for it, or cancel it while new servers are catching up")
+		return say(ErrChangeOpen, "wait for that change to finish, or cancel it while its new servers are still catching up")
 	case errors.Is(err, raft.ErrChangeMoved):
 		return say(ErrChangeMoved, "list the members again before you repeat the change")
 	case errors.Is(err, raft.ErrChangeUnsafe):
@@ -157,8 +157,8 @@ func (r *Replica) noteGivenUp(g *raft.GaveUp) {
 // nothing is known.
 func (r *Replica) inTheWay(m raft.Member) string {
 	if refused := r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalUnborn {
-		return "its store was formatted by `oarlock init`: stop it, move its data directory away, run `oarlock join`, and start it; " +
-			"the new store has a different id"
+		return "its store was formatted by `oarlock init`, so it cannot join an existing cluster: stop the server, move its data directory away, run `oarlock join`, and restart the server; " +
+			"this gives the server a new store id"
 	}
 	for _, p := range r.shared.options.Transport.Status().Peers {
 		if p.ID == m.ID && p.Store == m.Store && !p.Connected {

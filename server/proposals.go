@@ -199,7 +199,7 @@ func (r *Replica) notLeader() error {
 			return fmt.Errorf("%w: server %d is not a member of group %d yet", ErrNotReady, r.shared.identity.Server, r.group.ID)
 		}
 		if !s.Born {
-			return fmt.Errorf("%w: group %d waits for its initial members %d", ErrNotReady, r.group.ID, s.BirthMissing)
+			return fmt.Errorf("%w: group %d is waiting for its initial members %d", ErrNotReady, r.group.ID, s.BirthMissing)
 		}
 	}
 	if m, ok := r.elsewhere(); ok {

@@ -253,7 +253,7 @@ func (r *Replica) dispatchReads() {
 			continue
 		}
 		if r.readiness.abandoned {
-			r.answerBatch(&b, fmt.Errorf("%w: the state machine hangs", ErrBehind))
+			r.answerBatch(&b, fmt.Errorf("%w: the state machine is unresponsive", ErrBehind))
 			continue
 		}
 		j := &QueryJob{
@@ -316,7 +316,7 @@ func (r *Replica) readsDeadline() time.Duration {
 
 // behind says what a read would have had to see.
 func behind(index, applied raft.Index) error {
-	return fmt.Errorf("%w: the answer must include entry %d, but this server has executed only up to %d", ErrBehind, index, applied)
+	return fmt.Errorf("%w: the query must reflect entry %d, but this server has only executed the log up to entry %d", ErrBehind, index, applied)
 }
 
 // readCounters count reads; local ones are counted without a turn.

@@ -110,7 +110,7 @@ func readRecords(records []statemachine.Record) (at wire.Applied, images []sessi
 		}
 	}
 	if !known && len(records) > 0 {
-		return at, nil, fmt.Errorf("there are %d records, but the record of the applied index is missing", len(records))
+		return at, nil, fmt.Errorf("the applied-index record is missing from the %d stored records", len(records))
 	}
 	return at, images, nil
 }

@@ -111,7 +111,7 @@ func (r *Replica) inspect(m *raft.Message) error {
 	m.Memberships = nil
 	for i, b := range m.Blocks {
 		if i+1 < len(m.Blocks) && b.ChainAfter() != m.Blocks[i+1].Chain() {
-			return fmt.Errorf("entries from %d do not follow those before them in one message", m.Blocks[i+1].First())
+			return fmt.Errorf("inconsistent append message: entries from %d do not follow the preceding entries (chain hash mismatch)", m.Blocks[i+1].First())
 		}
 		if b.Kind() != raft.KindMembership {
 			continue

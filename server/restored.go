@@ -28,7 +28,7 @@ func Restore(
 	meta := from.Info().Snapshot
 	if groups, err := log.Groups(); err != nil || len(groups) > 0 {
 		return errors.Join(err, fmt.Errorf(
-			"server: restore: the store of server %d is not empty: it has the groups %v", who.Server, groups),
+			"server: restore: the store of server %d is not empty: it already contains groups %v", who.Server, groups),
 		)
 	}
 	if last := from.Info().Last; until != 0 && (until < meta.Index || until > last) {
@@ -86,10 +86,10 @@ func (r *restorer) state(from *backup.Reader, meta raft.SnapshotMeta) (err error
 	state := bufio.NewReaderSize(from, snapshotBufferBytes)
 	at, images, err := readStateRecords(state)
 	if err != nil {
-		return fmt.Errorf("%w: reading the records before the state: %w", backup.ErrDamaged, err)
+		return fmt.Errorf("%w: reading the snapshot's header records: %w", backup.ErrDamaged, err)
 	}
 	if at.Index != uint64(meta.Index) || at.Term != uint64(meta.Term) {
-		return fmt.Errorf("%w: its description names entry %d, but the state is that of entry %d",
+		return fmt.Errorf("%w: the backup's metadata specifies entry %d, but its snapshot was taken at entry %d",
 			backup.ErrDamaged, meta.Index, at.Index)
 	}
 	at.Membership, at.MembershipIndex = wire.AppendMembership(nil, r.membership), 0

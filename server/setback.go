@@ -56,11 +56,11 @@ func decodeStep(body []byte) (s wire.SetBack, state wire.SetBackState, err error
 	}
 	first := s.Op == wire.SetBackBegin || s.Op == wire.SetBackCheck
 	if !first && s.Upload == 0 {
-		return s, state, fmt.Errorf("%w: the step %s names no upload", ErrMalformed, s.Op)
+		return s, state, fmt.Errorf("%w: set_back step %s requires an upload id", ErrMalformed, s.Op)
 	}
 	if first || s.Op == wire.SetBackTry {
 		if err := wire.DecodeClientValue(s.Data, &state); err != nil {
-			return s, state, fmt.Errorf("%w: decoding the description of the state: %s", ErrMalformed, err.Error())
+			return s, state, fmt.Errorf("%w: decoding the backup's metadata: %s", ErrMalformed, err.Error())
 		}
 	}
 	return s, state, nil
@@ -89,12 +89,12 @@ func (r *Replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 	}
 	// Parts that fill the disk stay in the log until two snapshots follow them, and commands are refused meanwhile.
 	if room := r.shared.room.known(); s.Upload == 0 && room != nil && uint64(max(room.Free, 0))/2 < state.Bytes {
-		return fmt.Errorf("%w: the state has %d bytes, and each server needs twice that, but %s has only %d available: free disk space first",
+		return fmt.Errorf("%w: the backup's state is %d bytes and each server needs twice that much disk space, but %s has only %d bytes available: free disk space first",
 			ErrSetBack, state.Bytes, room.Path, room.Free)
 	}
 	// A server that the last trial has just stopped still counts as reachable, but has not saved the new upload's entry.
 	if err := r.node.AllExecute(raft.KindSetBack, raft.Index(s.Upload)); err != nil {
-		return fmt.Errorf("%w: a set-back needs all members: %w", ErrBusy, err)
+		return fmt.Errorf("%w: restoring a backup requires all members to be available: %w", ErrBusy, err)
 	}
 	return nil
 }
@@ -102,10 +102,10 @@ func (r *Replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 // checkState refuses a state that does not fit the group.
 func (r *Replica) checkState(state wire.SetBackState) error {
 	if name, _ := applicationOf(r.group.StateMachine); state.Application != "" && state.Application != name {
-		return fmt.Errorf("the backup is of the application %q, but the cluster runs %q: use another backup", state.Application, name)
+		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, name)
 	}
 	if now := r.node.Status(); state.Index >= uint64(now.Next) || state.Term > uint64(now.Term) || state.Time > now.ClusterTime {
-		return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) is ahead of the cluster (%d, %d, %v): "+
+		return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) is ahead of the cluster (entry %d, term %d, cluster time %v): "+
 			"make a new cluster from the backup with `oarlock init --from-backup`",
 			state.Index, state.Term, time.Duration(state.Time), now.Next-1, now.Term, time.Duration(now.ClusterTime))
 	}

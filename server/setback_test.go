@@ -223,7 +223,7 @@ func TestSetBackRefusesWhatDoesNotFit(t *testing.T) {
 			"(entry 900,":         func(i *backup.Info) { i.Snapshot.Index, i.Last = 900, 900 },
 			"term 90,":            func(i *backup.Info) { i.Snapshot.Term = 90 },
 			"9h0m0s) is ahead":    func(i *backup.Info) { i.Snapshot.Time = int64(9 * time.Hour) },
-			"its description":     func(i *backup.Info) { i.Snapshot.Term-- },
+			"backup's metadata":   func(i *backup.Info) { i.Snapshot.Term-- },
 			"with checksum":       func(i *backup.Info) { i.Snapshot.Checksum++ },
 			"read the state":      func(i *backup.Info) { i.Snapshot.Size++ },
 		} {
@@ -280,11 +280,11 @@ func TestUploadNeedsATrialAndEndsWithoutItsClient(t *testing.T) {
 		_, err = m.step(wire.SetBack{Op: wire.SetBackPart, Upload: id, Data: []byte("junk")})
 		require.NoError(t, err)
 		_, err = m.step(wire.SetBack{Op: wire.SetBackFinish, Upload: id})
-		require.ErrorContains(t, err, "no server has made a trial restore")
+		require.ErrorContains(t, err, "no server has verified it with a trial restore")
 		m.crash(0)
 		m.start()
 		_, err = c.leader().step(wire.SetBack{Op: wire.SetBackBegin, Hash: 8, Data: []byte{0x80}})
-		require.ErrorContains(t, err, "another set-back is in progress")
+		require.ErrorContains(t, err, "another restore from a backup is in progress")
 		time.Sleep(wire.UploadIdle + time.Second)
 		_, err = c.setBack(taken, func() { time.Sleep(2 * wire.UploadIdle) })
 		require.NoError(t, err, "a client that is only slow keeps its upload")
@@ -335,6 +335,6 @@ func TestSetBackDoesNotBeginWithoutDiskSpaceForIt(t *testing.T) {
 		taken, _ := c.mistaken()
 		disks[1].set(persistentlog.RoomState{Path: "/data", Free: 100})
 		_, err := c.setBack(taken, func() { t.Error("a part was sent") })
-		require.ErrorContains(t, err, "/data has only 100 available: free disk space first")
+		require.ErrorContains(t, err, "/data has only 100 bytes available: free disk space first")
 	})
 }

@@ -135,23 +135,23 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 	id := func(s raft.ServerID) string { return "server " + strconv.FormatUint(uint64(s), 10) }
 	switch why {
 	case raft.RefusalLostLog:
-		lost := "the log of " + id(self) + " ends before entries that it acknowledged: " + replaceLost
+		lost := "the log of " + id(self) + " is missing entries that the server had acknowledged: " + replaceLost
 		if by == self {
 			return lost
 		}
-		return id(by) + " says: " + lost
+		return id(by) + " reports: " + lost
 	case raft.RefusalLostBirth:
-		return id(by) + " says: " + id(self) + " has lost the bootstrap record of the group: " + replaceLost
+		return id(by) + " reports: " + id(self) + " has lost the bootstrap record of the group: " + replaceLost
 	case raft.RefusalStranger:
-		return id(by) + " says: unrecognized store: the member " + id(self) + " has another store; if its disk was lost, stop the server, " +
+		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, stop the server, " +
 			"run `oarlock join` with an empty data directory, start it, and run `oarlock member replace`"
 	case raft.RefusalRemoved:
 		if by == self {
-			return id(self) + " was removed from the group; stop it, and keep its data directory until nobody needs it"
+			return id(self) + " was removed from the group; stop it, and keep its data directory until the data is no longer needed"
 		}
-		return id(by) + " says: " + id(self) + " was removed from the group; stop it, and keep its data directory until nobody needs it"
+		return id(by) + " reports: " + id(self) + " was removed from the group; stop it, and keep its data directory until the data is no longer needed"
 	}
-	return id(by) + " says: " + why.String()
+	return id(by) + " reports: " + why.String()
 }
 
 // tellRefusal makes trouble known that only an operator can end. A refused server goes on asking, so that each peer's

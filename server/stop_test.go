@@ -276,7 +276,7 @@ func TestCloseNamesAStateMachineThatDoesNotReturn(t *testing.T) {
 		<-l.holding
 		begun := time.Now()
 		err := s.Close()
-		require.EqualError(t, err, "server: close: not complete\nbackground work has not ended\nthe state machine of group 1 does not return",
+		require.EqualError(t, err, "server: close: shutdown did not complete in time\nbackground jobs are still running\na call to the state machine of group 1 has not returned",
 			"and no part that had no time left to end")
 		require.ErrorIs(t, err, server.ErrStuck)
 		require.Equal(t, 10*time.Second, time.Since(begun))

@@ -17,7 +17,7 @@ func (r *Replica) orderTransfer(now time.Duration, o order) {
 	err := r.node.TransferLeadership(now, o.to)
 	switch {
 	case len(r.orders.transfers) >= ordersMax:
-		err = fmt.Errorf("%w: %d callers already wait for a leadership transfer of this group", ErrBusy, ordersMax)
+		err = fmt.Errorf("%w: too many callers (%d) are already waiting for a leadership transfer in this group", ErrBusy, ordersMax)
 	case err == nil:
 		r.orders.to = o.to
 	case errors.Is(err, raft.ErrTransferOpen) && len(r.orders.transfers) > 0 && (o.kind == orderStepDown || r.orders.to == o.to):
@@ -43,7 +43,7 @@ func (r *Replica) orderTransfer(now time.Duration, o order) {
 func (r *Replica) transferRefusal(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrTransferOpen):
-		return fmt.Errorf("%w: it ends within %v; try again afterwards", ErrTransferOpen, r.group.ElectionTimeoutMax)
+		return fmt.Errorf("%w: that transfer will finish within %v; try again afterwards", ErrTransferOpen, r.group.ElectionTimeoutMax)
 	case errors.Is(err, raft.ErrTransferTarget):
 		return fmt.Errorf("%w: %s", ErrTransferTarget, reasonOf(err))
 	}
@@ -80,14 +80,14 @@ func (r *Replica) transferFailure(e *raft.TransferEnded) error {
 	case errors.Is(e.Err, raft.ErrTransferUnknown):
 		return fmt.Errorf("%w: server %d is not leader any more, and does not know the new one; check who is leader before you try again", ErrUnknown, self)
 	case errors.Is(e.Err, raft.ErrTransferTarget):
-		return fmt.Errorf("%w: no other voter is reachable, and server %d is still leader; check that the others run, and try again",
+		return fmt.Errorf("%w: no other voter is reachable, and server %d is still leader; check that the other voters are running, then try again",
 			ErrTransferFailed, self)
 	}
 	who := "no server could"
 	if e.To != 0 {
 		who = fmt.Sprintf("server %d did not", e.To)
 	}
-	return fmt.Errorf("%w: %s take over within %v, and server %d is still leader; check that the other server runs and keeps up, and try again",
+	return fmt.Errorf("%w: %s take over within %v, and server %d is still leader; check that the target server is running and has caught up, then try again",
 		ErrTransferFailed, who, r.group.ElectionTimeoutMax, self)
 }
 

@@ -70,7 +70,7 @@ func (r *uploadReader) Read(p []byte) (int, error) {
 	for len(r.part) == 0 {
 		if r.read.Bytes >= r.want.Bytes {
 			if r.read.Hash != r.want.Hash {
-				return 0, fmt.Errorf("%w: the entries from %d are not those that were executed", persistentlog.ErrDamaged, r.want.ID)
+				return 0, fmt.Errorf("%w: the log entries of the backup upload starting at index %d have changed since they were executed", persistentlog.ErrDamaged, r.want.ID)
 			}
 			return 0, io.EOF
 		}
@@ -117,7 +117,7 @@ type logPin struct {
 }
 
 // errSuperseded means that a snapshot has replaced the log, and that the state machine is restored from it next.
-var errSuperseded = errors.New("a snapshot of the leader has replaced this server's log")
+var errSuperseded = errors.New("a snapshot from the leader has replaced this server's log")
 
 // hold pins the log for a state machine that is at index. It returns false if that is too late.
 func (p *logPin) hold(index raft.Index) bool {

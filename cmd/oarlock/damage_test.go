@@ -92,7 +92,7 @@ func TestLoneServerWithoutASoundSnapshotStopsWithItsReason(t *testing.T) {
 	require.Equal(t, exitStorage, e.code, "%s", e.errors)
 	for _, words := range []string{
 		"oarlock: server 1 stopped itself", "cannot be read, and the state cannot be rebuilt from a log that begins at", filepath.Base(kept[len(kept)-1]),
-		"persistentlog: damaged", "the group's only voter: put the snapshot's file back from a copy",
+		"persistentlog: damaged", "the group's only voter, so it cannot fetch a snapshot from a leader: restore the snapshot file from a copy",
 	} {
 		require.Contains(t, e.errors, words)
 	}

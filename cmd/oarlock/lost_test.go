@@ -17,7 +17,7 @@ import (
 
 // strangerNote is how a server that came back with another disk is spoken of, in its status and in its own log.
 func strangerNote(id raft.ServerID) string {
-	return fmt.Sprintf("says: unrecognized store: the member server %d has another store; if its disk was lost, stop the server", id)
+	return fmt.Sprintf("reports: unrecognized store: server %d is registered with a different store id; if its disk was lost, stop the server", id)
 }
 
 func TestServerThatLostItsDiskIsAStrangerAndTheOthersGoOn(t *testing.T) {
@@ -102,7 +102,7 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 	})
 	c.neverLed(4 * c.conf.Timing.ElectionTimeoutMax)
 	oarlock(t, "kv", "-c", c.path, "--timeout", "5s", "put", "second", "history").fails(t, exitNoResult, "not sent",
-		fmt.Sprintf("not bootstrapped yet: group 1 waits for its initial members [%d]", survivor))
+		fmt.Sprintf("not bootstrapped yet: group 1 is waiting for its initial members [%d]", survivor))
 	require.Equal(t, files, tree(t, c.dataDir(survivor)), "the third's data")
 
 	// With the third there is a history and no majority that has it.
@@ -188,7 +188,7 @@ func TestOldCopyPutBackIsRefusedWhenItLacksWhatItAcknowledged(t *testing.T) {
 	n := c.start(victim)
 	// An append is what shows where its log ends.
 	c.write(cl, p, "after", 20, 100)
-	n.says(fmt.Sprintf("the log of server %d ends before entries that it acknowledged: this store has lost data; stop the server, move its data directory away", victim))
+	n.says(fmt.Sprintf("the log of server %d is missing entries that the server had acknowledged: this store has lost data; stop the server, move its data directory away", victim))
 	c.write(cl, p, "beside", 20, 100)
 	c.kept(cl, p)
 	g, err := c.group(victim)
@@ -198,7 +198,7 @@ func TestOldCopyPutBackIsRefusedWhenItLacksWhatItAcknowledged(t *testing.T) {
 	// The leader that found it out is gone, and so is the process that was told. The store knows.
 	c.nodes[victim].kill()
 	n = c.start(victim)
-	n.says("ends before entries that it acknowledged: this store has lost data")
+	n.says("is missing entries that the server had acknowledged: this store has lost data")
 	leader := c.leader()
 	c.nodes[leader].kill()
 	neverFor(t, 4*c.conf.Timing.ElectionTimeoutMax, func() string {

@@ -158,7 +158,7 @@ func TestClusterMovesToNewMachinesWithItsLeader(t *testing.T) {
 	require.Equal(t, voters(4, 5, 6), c.roles())
 	for _, id := range []raft.ServerID{1, 2, 3} {
 		eventually(t, fmt.Sprintf("server %d knows that it was removed", id), func() error {
-			if notes, _ := c.notes(); notes[word(id)] != fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory until nobody needs it", id) {
+			if notes, _ := c.notes(); notes[word(id)] != fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory until the data is no longer needed", id) {
 				return fmt.Errorf("notes: %v", notes)
 			}
 			return nil

@@ -182,7 +182,7 @@ func (m *member) start() error {
 		return server.ErrClosed
 	}
 	if err := m.open(); err != nil {
-		return fmt.Errorf("servertest: server %d does not start: %w", m.id, err)
+		return fmt.Errorf("servertest: server %d failed to start: %w", m.id, err)
 	}
 	return nil
 }
@@ -234,7 +234,7 @@ func (m *member) claim(machine statemachine.StateMachine) error {
 	for _, other := range m.cluster.all() {
 		if other != m && place != 0 && other.claims.Load() == place {
 			m.claims.Store(0)
-			return fmt.Errorf("the factory gave the machine of server %d to server %d too: make a new one each time", other.id, m.id)
+			return fmt.Errorf("server %d and server %d were given the same state machine: Options.Machine must return a new instance on each call", other.id, m.id)
 		}
 	}
 	return nil

@@ -173,7 +173,7 @@ func TestWithoutAMajorityThereIsNoLeaderUntilTheContextEnds(t *testing.T) {
 		} {
 			err := wait()
 			require.ErrorIs(t, err, context.DeadlineExceeded)
-			require.ErrorContains(t, err, "no server leads a majority")
+			require.ErrorContains(t, err, "no leader is confirmed by a majority")
 		}
 	})
 }
@@ -227,7 +227,7 @@ func TestOptionsThatCannotBeAreNamed(t *testing.T) {
 	}
 	o := servertest.Options{Machine: machines, Configure: func(_ raft.ServerID, o *server.Options) { o.BlockBytesMax = 1 }}
 	_, err := servertest.Open(o)
-	require.ErrorContains(t, err, "server 1 does not start")
+	require.ErrorContains(t, err, "server 1 failed to start")
 	c := servertest.Start(t, servertest.Options{Machine: machines})
 	for _, do := range []func(raft.ServerID) error{c.Start, c.Stop, c.Crash} {
 		require.ErrorIs(t, do(4), servertest.ErrNoServer)
@@ -251,12 +251,12 @@ func TestAFactoryThatGivesOneMachineToSeveralServersIsRefused(t *testing.T) {
 	shared := kv.New()
 	o := servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return shared }}
 	_, err := servertest.Open(o)
-	require.ErrorContains(t, err, "the factory gave the machine of server 1 to server 2 too: make a new one each time")
+	require.ErrorContains(t, err, "server 1 and server 2 were given the same state machine: Options.Machine must return a new instance on each call")
 
 	c, err := servertest.New(o)
 	require.NoError(t, err)
 	require.NoError(t, c.Start(2))
-	require.ErrorContains(t, c.Start(3), "the factory gave the machine of server 2 to server 3 too")
+	require.ErrorContains(t, c.Start(3), "server 2 and server 3 were given the same state machine")
 	require.NoError(t, c.Stop(2))
 	require.NoError(t, c.Start(3), "the other server does not run any more")
 	require.NoError(t, c.Close())

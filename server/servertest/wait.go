@@ -37,7 +37,7 @@ func poll(ctx context.Context, ready func() error) error {
 	}
 }
 
-var errNoLeader = errors.New("servertest: no server leads a majority")
+var errNoLeader = errors.New("servertest: no leader is confirmed by a majority")
 
 // Leader waits until a majority follows a leader, and returns its id. The leader may change at any time. The error
 // matches ErrStopped if too many replicas have failed.
@@ -109,7 +109,7 @@ func (c *Cluster) differs(leader raft.ServerID) error {
 			continue
 		}
 		if st, ok := s.GroupStatus(raft.DefaultGroup); !ok || st.Next != end || st.Applied+1 != end {
-			return fmt.Errorf("servertest: server %d has executed %d entries of %d", m.id, st.Applied, end-1)
+			return fmt.Errorf("servertest: server %d has executed %d of %d entries", m.id, st.Applied, end-1)
 		}
 	}
 	return nil

@@ -42,7 +42,7 @@ func (c *Service) Serve(listener net.Listener) error {
 		case !passes(err):
 			return fmt.Errorf("server: accepting clients: %w", err)
 		}
-		c.warnOf("cannot accept clients for a moment", "listener", listener.Addr, err)
+		c.warnOf("cannot accept client connections, retrying", "listener", listener.Addr, err)
 		timer := time.NewTimer(pause)
 		select {
 		case <-timer.C:

@@ -92,7 +92,7 @@ func (c *Call) lay(o *outbox, result []byte, err error) {
 
 // withheld is what is said instead of an answer that finds no room: it is true of what was only asked that nothing was done.
 func withheld(m wire.Method) error {
-	err := fmt.Errorf("%w: the client reads its answers too slowly, so this one was dropped", wire.ErrBusy)
+	err := fmt.Errorf("%w: the response was dropped because the client is reading responses too slowly", wire.ErrBusy)
 	switch m {
 	case wire.MethodQuery, wire.MethodMembers, wire.MethodPlanMembership, wire.MethodBackupOpen, wire.MethodBackupRead:
 		return err
@@ -165,7 +165,7 @@ func (k *connection) request(raw []byte) error {
 		return k.cold(&r)
 	case wire.MethodSessionClose, wire.MethodSessionKeep:
 		if r.Session == 0 { // as a proposal it would open a session
-			err := fmt.Errorf("%w: %s: the session must not be 0", wire.ErrMalformed, r.Method)
+			err := fmt.Errorf("%w: %s: the session id must not be 0", wire.ErrMalformed, r.Method)
 			k.respond(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
 			return nil
 		}
@@ -189,7 +189,7 @@ func (k *connection) cold(r *wire.ClientRequest) error {
 		case r.Version != wire.ClientVersion:
 			refused = fmt.Errorf("%w: %d; this server supports version %d", wire.ErrVersion, r.Version, wire.ClientVersion)
 		case !r.Cluster.IsZero() && string(r.Cluster[:]) != string(hello.Cluster):
-			refused = fmt.Errorf("%w: this server belongs to %s, not to %s", wire.ErrCluster, raft.ClusterID(hello.Cluster), r.Cluster)
+			refused = fmt.Errorf("%w: this server belongs to cluster %s, but the client expects %s", wire.ErrCluster, raft.ClusterID(hello.Cluster), r.Cluster)
 		}
 		value = hello
 	case wire.MethodStatus:

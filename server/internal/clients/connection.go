@@ -237,7 +237,7 @@ func (k *connection) write() {
 		}
 		if err := k.send(&taken); err != nil {
 			if isTimeout(err) {
-				k.c.warn("client dropped", k.conn, fmt.Errorf("the client does not read its answers: %w", err))
+				k.c.warn("client dropped", k.conn, fmt.Errorf("the client is not reading its responses: %w", err))
 			}
 			k.kill()
 			return

@@ -118,11 +118,11 @@ func (c *Service) join(k *connection) error {
 	case c.closed:
 		return wire.ErrClosed
 	case len(c.conns) >= c.options.ConnectionsMax:
-		return fmt.Errorf("%w: this server has %d clients, the maximum (ClientOptions.ConnectionsMax)",
+		return fmt.Errorf("%w: this server has reached its limit of %d clients (ClientOptions.ConnectionsMax)",
 			wire.ErrBusy, len(c.conns))
 	case reserved:
-		return fmt.Errorf("%w: this server has %d clients, and needs the remaining file descriptors of its process for the "+
-			"log and other servers; raise the limit (ulimit -n)", wire.ErrBusy, len(c.conns))
+		return fmt.Errorf("%w: this server has %d clients, and its remaining file descriptors are reserved for the "+
+			"log and peer connections; raise the limit (ulimit -n)", wire.ErrBusy, len(c.conns))
 	}
 	c.conns[k] = struct{}{}
 	c.running.Add(1)
