@@ -29,7 +29,7 @@ struct ballots {
 static oar_status ballots_new(void *user_data, uint64_t number, void **machine) {
     (void)user_data, (void)number;
     *machine = calloc(1, sizeof(struct ballots));
-    return *machine == NULL ? oar_fail("no memory") : OAR_OK;
+    return *machine == NULL ? oar_fail("out of memory") : OAR_OK;
 }
 
 static uint64_t all_votes; /* SHARED: two machines in one process count together; two servers would not */
@@ -58,7 +58,7 @@ static oar_status apply(void *machine, const oar_entry *entries, size_t count, o
             vote(b, &entries[i]);
             (void)snprintf(text, sizeof text, "%llu", (unsigned long long)b->votes[*(const unsigned char *)entries[i].command % CHOICES]);
         }
-        if (oar_results_add(results, text, strlen(text)) != OAR_OK) return oar_fail("no memory");
+        if (oar_results_add(results, text, strlen(text)) != OAR_OK) return oar_fail("out of memory");
     }
     return OAR_OK;
 }
@@ -78,7 +78,7 @@ static oar_status snapshot_prepare(void *machine, void **snapshot) {
         *snapshot = machine;
         return OAR_OK;
     }
-    if ((copy = malloc(sizeof *copy)) == NULL) return oar_fail("no memory");
+    if ((copy = malloc(sizeof *copy)) == NULL) return oar_fail("out of memory");
     *copy = *(struct ballots *)machine;
     *snapshot = copy;
     return OAR_OK;
@@ -102,7 +102,7 @@ static oar_status snapshot_write(void *machine, void *snapshot, oar_writer *writ
 static oar_status read_all(oar_reader *reader, void *to, size_t len) {
     size_t got;
     oar_status status = oar_reader_read(reader, to, len, &got);
-    return status == OAR_OK && got < len ? oar_fail("the snapshot ends too early") : status;
+    return status == OAR_OK && got < len ? oar_fail("the snapshot is truncated") : status;
 }
 
 static oar_status restore(void *machine, oar_reader *reader) {
@@ -117,7 +117,7 @@ static oar_status restore(void *machine, oar_reader *reader) {
     if (status == OAR_OK) status = read_all(reader, &kept, 1);
     if (status == OAR_OK) status = oar_reader_read(reader, &more, 1, &got);
     if (status != OAR_OK) return status;
-    if (got > 0) return oar_fail("the snapshot goes on behind its end");
+    if (got > 0) return oar_fail("unexpected data at the end of the snapshot");
     if (now == FORGETFUL) fresh.count = 0; /* a field that was added later, and not here */
     *(struct ballots *)machine = fresh;
     return OAR_OK;

@@ -66,7 +66,7 @@ static struct counter *take(struct counters *c, const char *name) {
 /* A command is a counter in the form that it has in memory: its name, and what to add. */
 static oar_status apply(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
     for (size_t i = 0; i < count; i++) {
-        static const char refusal[] = "no command";
+        static const char refusal[] = "invalid command";
         struct counter add, *counter;
         oar_status status;
         if (entries[i].command_len != sizeof add) { /* a refusal is a result, the same on every server */
@@ -74,7 +74,7 @@ static oar_status apply(void *user_data, const oar_entry *entries, size_t count,
         } else {
             memcpy(&add, entries[i].command, sizeof add);
             add.name[NAME_MAX_BYTES] = '\0';
-            if ((counter = take(user_data, add.name)) == NULL) return oar_fail("no memory for another counter");
+            if ((counter = take(user_data, add.name)) == NULL) return oar_fail("cannot allocate a counter: out of memory");
             /* Numbers that run over wrap, the same on every server. */
             counter->value = (int64_t)((uint64_t)counter->value + (uint64_t)add.value);
             status = oar_results_add(results, &counter->value, sizeof counter->value);
@@ -87,7 +87,7 @@ static oar_status apply(void *user_data, const oar_entry *entries, size_t count,
 static oar_status query(void *user_data, const void *name, size_t name_len, oar_buf *answer) {
     char text[NAME_MAX_BYTES + 1] = "";
     const struct counter *counter;
-    if (name_len > NAME_MAX_BYTES) return oar_fail("a name has 63 bytes at most");
+    if (name_len > NAME_MAX_BYTES) return oar_fail("the counter name is longer than 63 bytes");
     memcpy(text, name, name_len);
     if ((counter = find(user_data, text)) == NULL) return oar_fail("there is no such counter");
     return oar_buf_append(answer, &counter->value, sizeof counter->value);
@@ -101,7 +101,7 @@ static oar_status snapshot_prepare(void *user_data, void **snapshot) {
         free(copy);
         copy = NULL;
     }
-    if (copy == NULL) return oar_fail("no memory for a snapshot");
+    if (copy == NULL) return oar_fail("cannot allocate a snapshot: out of memory");
     copy->count = c->count;
     if (c->count > 0) memcpy(copy->list, c->list, c->count * sizeof *c->list);
     *snapshot = copy;
@@ -130,9 +130,9 @@ static oar_status restore(void *user_data, oar_reader *reader) {
         oar_status status = oar_reader_read(reader, &one, sizeof one, &got);
         if (status != OAR_OK) return status;
         if (got == 0) return OAR_OK;
-        if (got < sizeof one) return oar_fail("the snapshot ends within a counter");
+        if (got < sizeof one) return oar_fail("the snapshot is truncated in the middle of a counter");
         struct counter *there = take(c, one.name);
-        if (there == NULL) return oar_fail("no memory for another counter");
+        if (there == NULL) return oar_fail("cannot allocate a counter: out of memory");
         *there = one;
     }
 }

@@ -41,7 +41,7 @@ add apples 5 5
 
 kill -9 "$(cat pid.1)"
 add apples 2 7
-say "a server is killed, the others go on"
+say "the cluster keeps working after a server is killed"
 
 # Enough for snapshots: 64 KiB of log.
 sum=0
@@ -57,11 +57,11 @@ start 1
 ready 1
 kill -9 "$(cat pid.2)"
 got=$(./counters cluster.toml get apples)
-[ "$got" = 7 ] || fail "apples are $got, not 7"
+[ "$got" = 7 ] || fail "counter apples is $got, expected 7"
 start 2
 ready 2
 grep -q 'snapshot 0$' out.2 && fail "server 2 replayed its whole log: no snapshot was taken"
 add apples 1 8
-[ "$(./counters cluster.toml lead 3 | grep -c votes)" = 3 ] || fail "three servers do not vote"
+[ "$(./counters cluster.toml lead 3 | grep -c votes)" = 3 ] || fail "expected three voters"
 add apples 1 9
-say "the dead come back, one from a snapshot; nothing is lost"
+say "the killed servers recovered, one from a snapshot; no data was lost"

@@ -19,8 +19,8 @@ import (
 )
 
 func main() {
-	dir := flag.String("dir", filepath.Join(os.TempDir(), "oarlock-kv"), "where the store is kept")
-	port := flag.Int("port", 4601, "the first of three ports, when the store is made")
+	dir := flag.String("dir", filepath.Join(os.TempDir(), "oarlock-kv"), "data directory")
+	port := flag.Int("port", 4601, "first of three consecutive ports (used only on the first run)")
 	flag.Parse()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()

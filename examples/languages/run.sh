@@ -10,7 +10,7 @@ plays() { # plays LANGUAGE COMMAND...
 	language=$1
 	shift
 	command -v "$1" >/dev/null 2>&1 || { echo "$language: skipped, there is no $1"; return; }
-	"$@" <"$here/script.txt" >"$work/transcript" && diff "$here/transcript.txt" "$work/transcript" || { echo "$language: another transcript"; exit 1; }
+	"$@" <"$here/script.txt" >"$work/transcript" && diff "$here/transcript.txt" "$work/transcript" || { echo "$language: failed, or its output differs from transcript.txt"; exit 1; }
 	echo "$language: ok"
 }
 built() { # built COMPILER SOURCE: as a program in $work

@@ -75,7 +75,7 @@ static oar_status apply(void *stock, const oar_entry *entries, size_t count, oar
         char result[24] = "invalid";
         long sum;
         int done = add(stock, entries[i].command, entries[i].command_len, 9, &sum);
-        if (done < 0) return oar_fail("no memory");
+        if (done < 0) return oar_fail("out of memory");
         if (done > 0) (void)snprintf(result, sizeof result, "%ld", sum);
         oar_status status = oar_results_add(results, result, strlen(result));
         if (status != OAR_OK) return status;
@@ -86,18 +86,18 @@ static oar_status query(void *stock, const void *bytes, size_t len, oar_buf *ans
     char name[NAME_BYTES_MAX + 1], number[24], *all;
     if (len == 0) {
         all = text(stock, ' ');
-        oar_status status = all == NULL ? oar_fail("no memory") : oar_buf_append(answer, all, strlen(all));
+        oar_status status = all == NULL ? oar_fail("out of memory") : oar_buf_append(answer, all, strlen(all));
         return free(all), status;
     }
     (void)snprintf(name, sizeof name, "%.*s", (int)len, (const char *)bytes);
     const struct thing *thing = len < sizeof name ? find(stock, name) : NULL;
-    if (thing == NULL) return oar_fail("there is no such thing");
+    if (thing == NULL) return oar_fail("no such item");
     (void)snprintf(number, sizeof number, "%ld", thing->n);
     return oar_buf_append(answer, number, strlen(number));
 }
 static oar_status prepare(void *stock, void **snapshot) {
     *snapshot = text(stock, '\n');
-    return *snapshot == NULL ? oar_fail("no memory") : OAR_OK;
+    return *snapshot == NULL ? oar_fail("out of memory") : OAR_OK;
 }
 static oar_status write_it(void *stock, void *snapshot, oar_writer *writer) {
     (void)stock;
@@ -115,9 +115,9 @@ static oar_status restore(void *stock, oar_reader *reader) {
     while (len < sizeof line) { /* byte by byte: a line ends anywhere */
         oar_status status = oar_reader_read(reader, line + len, 1, &got);
         if (status != OAR_OK) return status;
-        if (got == 0) return len == 1 && line[0] == '.' ? OAR_OK : oar_fail("the snapshot ends too early");
+        if (got == 0) return len == 1 && line[0] == '.' ? OAR_OK : oar_fail("the snapshot is truncated");
         if (line[len++] != '\n') continue;
-        if (add(stock, line, len - 1, 19, &sum) <= 0) return oar_fail("not a snapshot of a stock, or no memory");
+        if (add(stock, line, len - 1, 19, &sum) <= 0) return oar_fail("invalid line in the snapshot, or out of memory");
         len = 0;
     }
     return oar_fail("a line of the snapshot is too long");
@@ -129,7 +129,7 @@ static void destroy(void *stock) {
 static oar_status create(void *unused, uint64_t number, void **stock) {
     (void)unused, (void)number;
     *stock = calloc(1, sizeof(struct stock));
-    return *stock == NULL ? oar_fail("no memory") : OAR_OK;
+    return *stock == NULL ? oar_fail("out of memory") : OAR_OK;
 }
 
 /* ---- The script ---------------------------------------------------------------------------------------------------- */
@@ -198,14 +198,14 @@ int main(void) {
     machine.apply = apply, machine.query = query, machine.restore = restore, machine.destroy = destroy;
     machine.snapshot_prepare = prepare, machine.snapshot_write = write_it, machine.snapshot_release = release;
     options.machine = &machine, options.machine_new = create;
-    check(oar_cluster_new(&options, &cluster), "a new cluster");
+    check(oar_cluster_new(&options, &cluster), "create cluster");
     check(oar_cluster_start(cluster, 0), "start");
-    check(oar_cluster_client(cluster, NULL, &client), "a client");
+    check(oar_cluster_client(cluster, NULL, &client), "open client");
     while (fgets(line, sizeof line, stdin) != NULL) {
         line[strcspn(line, "\n")] = 0;
         if (line[0] != 0 && line[0] != '#') play(cluster, client, line);
     }
-    check(oar_client_free(client), "the client");
-    check(oar_cluster_free(cluster), "the end");
+    check(oar_client_free(client), "close client");
+    check(oar_cluster_free(cluster), "close cluster");
     return 0;
 }

@@ -14,7 +14,7 @@ class Stock : public oarlock::StateMachine {
     std::string query(oarlock::Bytes name) override {
         if (name.empty()) return text(' ');
         const auto found = things.find(std::string(name));
-        if (found == things.end()) throw std::out_of_range("there is no " + std::string(name));
+        if (found == things.end()) throw std::out_of_range("no such item: " + std::string(name));
         return std::to_string(found->second);
     }
 
@@ -24,7 +24,7 @@ class Stock : public oarlock::StateMachine {
 
     void restore(oarlock::Reader &from) override {
         const std::string all = from.rest();
-        if (all.empty() || all.back() != '.') throw std::runtime_error("the snapshot ends too early");
+        if (all.empty() || all.back() != '.') throw std::runtime_error("the snapshot is truncated");
         std::istringstream lines(all.substr(0, all.size() - 1));
         things.clear();
         for (std::string name, number; std::getline(lines, name, ' ') && std::getline(lines, number);) things[name] = std::stol(number);

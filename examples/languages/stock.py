@@ -1,4 +1,4 @@
-"""The stock of this folder in Python: it reads a script from its input and prints the transcript."""
+"""The inventory example in Python. Reads a script from standard input and prints the transcript."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from oarlock.testing import Cluster
 
 
 class Stock(oarlock.StateMachine):
-    """Counts things by their names. A command is a name and a number, which is added. Names are in one line, as in the snapshot."""
+    """Counts items by name. A command is a name and a number to add. A name must fit on one line of the snapshot."""
 
     def __init__(self) -> None:
         self.things: dict[bytes, int] = {}
@@ -30,11 +30,11 @@ class Stock(oarlock.StateMachine):
         if not request:
             return self.text(b" ")
         if request not in self.things:
-            raise oarlock.CommandError(b"there is no " + request)
+            raise oarlock.CommandError(b"no such item: " + request)
         return b"%d" % self.things[request]
 
     def text(self, end: bytes) -> bytes:
-        """Everything by name, so that all servers write the same snapshot."""
+        """Lists all items sorted by name, so that all servers write the same snapshot."""
         return b"".join(b"%s %d%s" % (name, n, end) for name, n in sorted(self.things.items())) + b"."
 
     def snapshot(self, writer: BinaryIO) -> None:
@@ -43,7 +43,7 @@ class Stock(oarlock.StateMachine):
     def restore(self, reader: BinaryIO) -> None:
         text = reader.read()
         if not text.endswith(b"."):
-            raise ValueError("the snapshot ends too early")
+            raise ValueError("the snapshot is truncated")
         self.things = {}
         for line in text.split(b"\n")[:-1]:
             name, n = line.split(b" ")

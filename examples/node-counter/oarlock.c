@@ -45,7 +45,7 @@ static napi_value open_server(napi_env env, napi_callback_info info) {
     oar_server *server;
     oar_server_options options;
     take(env, info, a, 2);
-    if (napi_get_value_string_utf8(env, a[0], file, sizeof file, &len) != napi_ok) return napi_throw_type_error(env, NULL, "expected a file"), NULL;
+    if (napi_get_value_string_utf8(env, a[0], file, sizeof file, &len) != napi_ok) return napi_throw_type_error(env, NULL, "expected a file name"), NULL;
     uint64_t id = number(env, a[1]);
     OAR_INIT(&options);
     options.flags = OAR_SERVER_PULL, options.pull_flags = OAR_PULL_RESULTS_REPEAT;
@@ -188,7 +188,7 @@ static napi_value propose(napi_env env, napi_callback_info info) {
     if (p == NULL || napi_get_value_string_utf8(env, a[0], p->file, sizeof p->file, &len) != napi_ok ||
         napi_get_value_string_utf8(env, a[1], p->command, sizeof p->command, &p->command_len) != napi_ok) {
         free(p);
-        return napi_throw_type_error(env, NULL, "expected a file and a command"), NULL;
+        return napi_throw_type_error(env, NULL, "expected a file name and a command"), NULL;
     }
     napi_create_promise(env, &p->deferred, &promise);
     napi_create_string_utf8(env, "oarlock", NAPI_AUTO_LENGTH, &name);

@@ -1,4 +1,4 @@
-"""A right state machine, a raffle, and the same raffle with one mistake each, of the kind that Python programs are made with."""
+"""A correct raffle state machine, and variants that each contain one bug typical of Python programs."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import oarlock
 
 
 class Raffle(oarlock.StateMachine):
-    """The right one. Commands are "join NAME", answered with a ticket's number, and "draw", answered with the name that wins. A
-    query is a name, answered with its ticket."""
+    """The correct raffle. The command "join NAME" returns a ticket number, and "draw" returns the name of the winner.
+    A query takes a name and returns its ticket."""
 
     def __init__(self) -> None:
         self.tickets: dict[str, int] = {}
@@ -50,7 +50,7 @@ class Raffle(oarlock.StateMachine):
 
 
 class Clock(Raffle):
-    """Tickets have the number that the clock on the wall shows, and every server has a wall of its own."""
+    """Takes ticket numbers from the wall clock, which differs between servers."""
 
     def join(self, name: str) -> bytes:
         self.next = time.time_ns()
@@ -58,7 +58,7 @@ class Clock(Raffle):
 
 
 class Dice(Raffle):
-    """Each server throws its own."""
+    """Uses random numbers, which differ between servers."""
 
     def apply(self, entry: oarlock.Entry) -> bytes:
         if entry.command == b"draw" and self.tickets:
@@ -67,7 +67,7 @@ class Dice(Raffle):
 
 
 class Shared(Raffle):
-    """A default on the class, which all machines of a process share, and no two servers do."""
+    """Keeps state in a class attribute, which is shared within a process but not between servers."""
 
     drawn: list[str] = []
 
@@ -97,7 +97,7 @@ class LiveSnapshot(Raffle):
 
 
 class Forgetful(Raffle):
-    """Begins to count its tickets anew after a restore: a field that was added later, and not to restore."""
+    """Restarts ticket numbering after a restore, because restore omits a field that was added later."""
 
     def restore(self, reader: BinaryIO) -> None:
         super().restore(reader)
@@ -105,7 +105,7 @@ class Forgetful(Raffle):
 
 
 class WritingQuery(Raffle):
-    """Looks a name up in a defaultdict, which puts it in, on the one server that was asked."""
+    """Looks up a name in a defaultdict, which inserts the name only on the server that answers the query."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -133,5 +133,5 @@ class SetOrder(Raffle):
 
 
 def command(chance: random.Random) -> bytes:
-    """A command, of chance and nothing else."""
+    """Generates a command, using ``chance`` as the only source of randomness."""
     return b"draw" if chance.random() < 0.2 else b"join %c" % chance.choice(b"abcdefgh")

@@ -15,7 +15,7 @@ import oarlock
 
 
 class Store(oarlock.StateMachine):
-    """The values by their keys. Results and answers are an HTTP status and a body."""
+    """A key-value store. Command results and query answers consist of an HTTP status and a body."""
 
     def __init__(self) -> None:
         self.values: dict[str, str] = {}
@@ -45,7 +45,7 @@ class Store(oarlock.StateMachine):
 
 
 class Door(BaseHTTPRequestHandler):
-    """Hands what changes something to the cluster's leader, wherever it is, and questions to any server."""
+    """Sends writes to the current leader, and reads to any server."""
 
     client: oarlock.Client
 

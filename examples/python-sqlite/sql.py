@@ -27,7 +27,7 @@ REFUSALS = {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_AUTH, sqlite3.SQLITE_CONSTRAINT
 
 
 class Database(oarlock.Durable):
-    """A command is a statement with its values. All of a batch are one transaction, which ``commit`` ends."""
+    """Each command is an SQL statement with its parameters. A batch runs in one transaction, ended by ``commit``."""
 
     def __init__(self, path: Path) -> None:
         self.path, self.of_a_caller = path, False
@@ -60,7 +60,7 @@ class Database(oarlock.Durable):
                 raise
             raise oarlock.CommandError(json.dumps({"error": str(error)})) from error
         except (ValueError, TypeError, OverflowError, RecursionError) as error:
-            raise oarlock.CommandError(json.dumps({"error": f"not [statement, [values]]: {error}"})) from error
+            raise oarlock.CommandError(json.dumps({"error": f"expected [statement, [values]]: {error}"})) from error
         finally:
             self.of_a_caller = False
 

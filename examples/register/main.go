@@ -83,7 +83,7 @@ func run(out io.Writer) error {
 	for _, word := range []string{"one", "two", "three"} {
 		if word == "three" {
 			leader := leaderOf(servers)
-			fmt.Fprintf(out, "server %d leads, and goes away\n", leader)
+			fmt.Fprintf(out, "stopping the leader, server %d\n", leader)
 			if err := servers[leader].Close(); err != nil {
 				return err
 			}

@@ -12,7 +12,7 @@ func TestRegisterOutlivesItsLeader(t *testing.T) {
 	require.NoError(t, run(&out))
 	require.Regexp(t, `^it was "", and is "one"
 it was "one", and is "two"
-server [123] leads, and goes away
+stopping the leader, server [123]
 it was "two", and is "three"
 $`, out.String())
 }

@@ -45,7 +45,7 @@ impl Server {
             let (status, data) = match catch_unwind(AssertUnwindSafe(|| execute(&work))) {
                 Ok(Ok(data)) => (0, data),
                 Ok(Err(text)) => (STATE_MACHINE, text.into_bytes()),
-                Err(_) => (STATE_MACHINE, b"a panic".to_vec()),
+                Err(_) => (STATE_MACHINE, b"the state machine panicked".to_vec()),
             };
             check(unsafe { oar_work_done(self.0, work.id, status, data.as_ptr(), data.len()) })?;
         }
@@ -131,7 +131,7 @@ fn run(arguments: &[String]) -> Outcome<()> {
     let file = arguments.get(1).ok_or("usage: counter FILE ID, or counter FILE add N")?;
     check(unsafe { oar_config_load_file(CString::new(file.as_str()).map_err(|e| e.to_string())?.as_ptr(), &mut config) })?;
     match &arguments[2..] {
-        [id] => serve(config, id.parse().map_err(|_| format!("{id} is not the id of a server"))?),
+        [id] => serve(config, id.parse().map_err(|_| format!("{id} is not a valid server id"))?),
         [what, n] if what == "add" => add(config, n),
         _ => Err("usage: counter FILE ID, or counter FILE add N".into()),
     }

@@ -1,4 +1,4 @@
-"""A replicated log for applications: write a StateMachine, and open a Server with it on each machine."""
+"""A replicated log for applications. Write a StateMachine, then run it in a Server on each host."""
 
 import logging
 

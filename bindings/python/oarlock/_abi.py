@@ -1,5 +1,5 @@
-"""oarlock.h for ctypes: every struct and prototype, and the few ways in which they are called. Nothing but this and the
-other files whose names begin so imports ctypes."""
+"""ctypes declarations for the structs and functions of oarlock.h, and helpers for calling them. Only the _abi* modules
+import ctypes."""
 
 from __future__ import annotations
 
@@ -238,7 +238,7 @@ QUICK = frozenset({
 
 
 class Library:
-    """The functions, by their names without `oar_`."""
+    """The loaded library. Each C function is an attribute, named without the ``oar_`` prefix."""
 
     def __init__(self, path: str) -> None:
         try:
@@ -249,7 +249,7 @@ class Library:
             try:
                 function = getattr(quick if name in QUICK else waiting, name)
             except AttributeError:
-                raise AbiError(f"{path} has no {name}: it is older than this package, or is not liboarlock") from None
+                raise AbiError(f"{path} has no {name}: the library is older than this package or is not liboarlock") from None
             function.restype, function.argtypes = result, arguments
             setattr(self, name[4:], function)
         self.queue_next_now = quick.oar_queue_next  # without a timeout it does not wait
@@ -263,7 +263,7 @@ _library: Optional[Library] = None
 
 
 def places() -> Iterator[str]:
-    """Where the library may be, in order."""
+    """Yields the paths to try when loading the library, in order."""
     named = os.environ.get("OARLOCK_LIBRARY")
     if named:
         yield named  # who names one wants that one
@@ -275,12 +275,12 @@ def places() -> Iterator[str]:
 
 
 def loaded() -> bool:
-    """Whether the library was loaded."""
+    """Returns whether the library has been loaded."""
     return _library is not None
 
 
 def library() -> Library:
-    """The library, loaded at first use."""
+    """Returns the library, loading it on first use."""
     global _library
     if _library is None:
         failures = []
@@ -294,7 +294,7 @@ def library() -> Library:
             _library = loaded
             return loaded
         raise AbiError(
-            "; ".join(failures) + ". Set OARLOCK_LIBRARY to a liboarlock.so.1, or pip install ./bindings/python, which builds one"
+            "; ".join(failures) + ". Set OARLOCK_LIBRARY to the path of liboarlock.so.1, or build it with pip install ./bindings/python"
         )
     return _library
 
@@ -322,7 +322,7 @@ def check(status: int, lib: Optional[Library] = None) -> None:
 
 
 def handle_from(function: Any, *arguments: Any) -> int:
-    """Calls what makes a handle."""
+    """Calls a C function that outputs a handle, and returns the handle."""
     handle = c_void_p()
     check(function(*arguments, byref(handle)))
     return handle.value or 0
@@ -343,7 +343,7 @@ def text_from(function: Any, *arguments: Any) -> str:
 
 
 def text_at(at: Any) -> str:
-    """A text that the library handed out, which is released."""
+    """Returns a copy of a string that the library allocated, and frees the original."""
     try:
         return _text(string_at(at.value)) if at.value else ""
     finally:
@@ -351,14 +351,14 @@ def text_at(at: Any) -> str:
 
 
 def number_from(function: Any, *arguments: Any) -> int:
-    """Calls what hands out a 64-bit number."""
+    """Calls a C function that outputs a 64-bit integer, and returns the integer."""
     number = c_uint64()
     check(function(*arguments, byref(number)))
     return number.value
 
 
 def taken(at: Any, length: int) -> bytes:
-    """Returns bytes that the library allocated, and frees them."""
+    """Returns a copy of a buffer that the library allocated, and frees the original."""
     if not at.value:
         return b""
     result = string_at(at.value, length)
@@ -367,7 +367,7 @@ def taken(at: Any, length: int) -> bytes:
 
 
 def wait_call(call: int, timeout: int) -> Optional[bytes]:
-    """Waits for the answer of a call; None: there is none yet."""
+    """Waits for the result of a call. Returns None if the call is still pending after the timeout."""
     at, length, lib = c_void_p(), c_size_t(), library()
     status = lib.call_wait(call, timeout, byref(at), byref(length))
     if status == Status.ERR_PENDING:
@@ -377,7 +377,7 @@ def wait_call(call: int, timeout: int) -> Optional[bytes]:
 
 
 def member_ids(config: int) -> list[int]:
-    """The ids of a configuration's members."""
+    """Returns the ids of the members in a configuration."""
     count = c_size_t()
     check(library().config_members(config, None, 0, byref(count)))
     ids = (c_uint64 * count.value)()
@@ -386,7 +386,7 @@ def member_ids(config: int) -> list[int]:
 
 
 def read_into(reader: int, buffer: memoryview) -> int:
-    """Reads the next piece of a snapshot; 0 at its end."""
+    """Reads snapshot data into the buffer. Returns the number of bytes read, or 0 at the end of the snapshot."""
     got = c_size_t()
     into = (ctypes.c_char * len(buffer)).from_buffer(buffer)
     check(library().reader_read(reader, byref(into), len(buffer), byref(got)))

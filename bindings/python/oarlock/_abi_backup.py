@@ -1,4 +1,4 @@
-"""Backup and restore in oarlock.h."""
+"""ctypes declarations for the backup and restore functions of oarlock.h."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What oarlock.h has about members and leadership, for ctypes."""
+"""ctypes declarations for the membership and leadership functions of oarlock.h."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ QUICK = frozenset({
 
 
 def changes(of: list[tuple[int, int, bytes, Optional[bytes]]]) -> Any:
-    """An array of changes: kind, id, store, address."""
+    """Builds a C array of changes from (kind, id, store, address) tuples."""
     return (ChangeStruct * len(of))(
         *(ChangeStruct(kind=kind, id=id, store=ID(*store), address=address) for kind, id, store, address in of)
     )
@@ -114,7 +114,7 @@ Check = Callable[[int], None]
 
 
 def pieces(function: Any, data: bytes, count: int, struct: Any, check: Check) -> Iterator[Any]:
-    """The structs that a function reads out of an answer, which overwrite each other."""
+    """Yields each item that ``function`` decodes from a response. The same struct is reused for every item."""
     one = struct()
     for number in range(count):
         check(function(data, len(data), number, byref(one)))
@@ -122,7 +122,7 @@ def pieces(function: Any, data: bytes, count: int, struct: Any, check: Check) ->
 
 
 def stages(function: Any, data: bytes, count: int, check: Check) -> Iterator[bytes]:
-    """The memberships inside of a plan, as bytes."""
+    """Extracts the encoded memberships from a plan."""
     at, length = c_void_p(), c_size_t()
     base = c_char_p(data)  # the plan's own memory, which `at` points into
     start = cast(base, c_void_p).value or 0

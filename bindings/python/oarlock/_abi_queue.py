@@ -1,4 +1,4 @@
-"""Completion queues of oarlock.h."""
+"""ctypes wrappers for the completion queues of oarlock.h."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ Completed = tuple[int, Union[bytes, Error], int]  # the tag, the result or the e
 
 
 def lengths(bodies: list[bytes]) -> Any:
-    """The argument for the lengths of a batch."""
+    """Returns the lengths of the requests in a batch as a C array."""
     return byref(c_size_t.from_buffer(array("Q", map(len, bodies))))
 
 
 class Completions:
-    """Room for what a queue hands out at once."""
+    """A buffer for reading a batch of completions from a queue."""
 
     MOST = 256
 
@@ -32,11 +32,11 @@ class Completions:
         return self._taken(library().queue_next, FOREVER)
 
     def ready(self) -> list[Completed]:
-        """Returns those that there are, without waiting."""
+        """Returns the available completions without waiting."""
         return self._taken(library().queue_next_now, 0)
 
     def fd(self) -> int:
-        """Returns a file descriptor that is readable while there are some."""
+        """Returns a file descriptor that is readable whenever completions are available."""
         fd = c_int()
         check(library().queue_fd(self._queue, byref(fd)))
         return fd.value

@@ -1,4 +1,4 @@
-"""What oarlock.h has for tests, for ctypes."""
+"""ctypes declarations for the testing functions of oarlock.h."""
 
 from __future__ import annotations
 
@@ -54,8 +54,8 @@ class Vtable(Sized):
 def check(
     function: Any, callbacks: dict[str, Callable[..., Any]], makers: dict[str, Callable[..., Any]], settings: dict[str, int]
 ) -> tuple[int, Any]:
-    """Calls what checks a machine: callbacks are members of oar_state_machine, makers of oar_check_options. Returns its status, and
-    where the report is."""
+    """Calls a C function that checks a state machine, and returns its status and a pointer to the report. ``callbacks``
+    supplies the function pointers of oar_state_machine, and ``makers`` those of oar_check_options."""
     vtable = Vtable(**{name: CALLBACKS[name](call) for name, call in callbacks.items()})
     functions = {name: (FACTORY if name == "machine_new" else GENERATOR)(call) for name, call in makers.items()}
     options = CheckOptions(
@@ -88,10 +88,10 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
 
 
 def number() -> Any:
-    """Where the library puts a number."""
+    """Returns a uint64_t for use as an output argument."""
     return c_uint64()
 
 
 def numbers(of: list[int]) -> Any:
-    """An array of numbers."""
+    """Builds a C array of uint64_t."""
     return (c_uint64 * len(of))(*of)

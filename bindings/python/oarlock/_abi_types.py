@@ -1,4 +1,4 @@
-"""What the declarations of oarlock.h for ctypes are made of."""
+"""Basic types and argument checks shared by the ctypes declarations."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TYPES = {
 
 
 def members(text: str) -> list[tuple[str, Any]]:
-    """A struct's members: "name type", with commas between."""
+    """Parses a comma-separated list of "name type" pairs into ctypes struct fields."""
     return [(name, TYPES[kind]) for name, kind in (member.split() for member in text.split(","))]
 
 
@@ -32,16 +32,16 @@ def whole(value: Any, what: str, low: int = 0, high: int = 2**64 - 1) -> int:
 
 
 def text(value: str, what: str) -> bytes:
-    """A text of a caller's, which C would end at its first zero byte."""
+    """Checks and encodes a string argument. Zero bytes are rejected because C would truncate the string there."""
     if not isinstance(value, str):
         raise TypeError(f"{what} must be a str, not {type(value).__name__}")
     if "\0" in value:
-        raise UsageError(f"{what} has a zero byte: {value!r}")
+        raise UsageError(f"{what} must not contain a zero byte: {value!r}")
     return value.encode()
 
 
 class Sized(ctypes.Structure):
-    """A struct that begins with its own size. Its members are given by their names, and checked by their types."""
+    """A struct whose first field is its size. Other fields are passed by keyword and checked against their C types."""
 
     def __init__(self, **members: Any) -> None:
         kinds = self._kinds.get(type(self)) or self._kinds.setdefault(type(self), {field[0]: field[1] for field in self._fields_})
@@ -50,7 +50,7 @@ class Sized(ctypes.Structure):
             if kind in RANGES:
                 whole(value, name, *RANGES[kind])
             elif kind is c_char_p and value is not None and b"\0" in value:
-                raise UsageError(f"{name} has a zero byte: {value!r}")
+                raise UsageError(f"{name} must not contain a zero byte: {value!r}")
         super().__init__(sizeof(type(self)), **members)
 
     _kinds: ClassVar[dict[type, dict[str, Any]]] = {}

@@ -1,4 +1,4 @@
-"""The description of a backup, and the restore from one."""
+"""Backup metadata, and restoring from a backup."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ class BackupInfo(NamedTuple):
     server: int
     """The server that made the backup."""
     first_index: int
-    """The last entry in its snapshot, or 0 if it begins with an empty state machine."""
+    """The index of the last entry covered by the backup's snapshot, or 0 if the backup starts from an empty state."""
     last_index: int
-    """Its last entry. After ``restore``, the last entry that was restored."""
+    """The index of the last entry in the backup. In the result of ``restore``, the index of the last entry restored."""
     taken: datetime
-    """When the backup started, by the clock of that server."""
+    """When the backup started, according to the clock of the server that made it."""
 
 
 def info_from(function: Any, *arguments: Any) -> BackupInfo:
-    """Calls a function that describes a backup."""
+    """Calls a C function that outputs backup metadata, and returns the metadata."""
     info = InfoStruct()
     _abi.check(function(*arguments, _abi.byref(info)))
     return BackupInfo(info.server, info.first_index, info.last_index, EPOCH + info.taken // 1000 * MICROSECOND)
 
 
 def _options(until: Union[int, datetime, None]) -> RestoreOptions:
-    """Refuses limits that come to 0, for which the library would restore everything."""
+    """Converts ``until`` to restore options. Rejects values that convert to 0, which the library treats as no limit."""
     if until is None:
         return RestoreOptions()
     if isinstance(until, int) and not isinstance(until, bool):
@@ -43,22 +43,23 @@ def _options(until: Union[int, datetime, None]) -> RestoreOptions:
     if not isinstance(until, datetime):
         raise TypeError(f"until must be a log index (int) or a datetime, not {type(until).__name__}")
     if until.utcoffset() is None:
-        raise UsageError(f"until is {until}, without a time zone: set tzinfo, or call astimezone() for local time")
+        raise UsageError(f"until is {until}, which has no time zone: set tzinfo, or call astimezone() for local time")
     nanos = (until - EPOCH) // MICROSECOND * 1000
     if not 0 < nanos < 2**63:
-        raise UsageError(f"until is {until}: no backup contains the state of that time")
+        raise UsageError(f"until is {until}: no backup contains the state at that time")
     return RestoreOptions(until_time=nanos)
 
 
 def restore(
     config: Union[Config, Path], server_id: int, backup: Path, *, until: Union[int, datetime, None] = None
 ) -> BackupInfo:
-    """Creates the store of a member from a backup file (``Client.backup``). The member becomes the first server of a
-    new cluster, and the other servers join it. The cluster id in ``config`` must differ from that of the backup. After
-    an error the data directory is unchanged.
+    """Creates a member's store from a file written by ``Client.backup``. The member becomes the first server of a new
+    cluster, which the other servers then join. The cluster id in ``config`` must differ from the backup's cluster id.
+    If the restore fails, the data directory is left unchanged.
 
-    ``until`` selects an earlier state of a backup with history: the index of the last entry to restore, or a time with
-    a time zone, which is exact to within 10 seconds. Raises UsageError if the backup does not contain that state.
+    If the backup was made with ``history=True``, ``until`` selects an earlier state. Pass either the index of the last
+    entry to restore or a timezone-aware datetime; a restore by time is accurate to within 10 seconds. Raises UsageError
+    if the backup does not contain the requested state.
     """
     loaded, member = as_config(config), _abi.whole(server_id, "server_id")
     return info_from(_abi.library().server_restore_with, loaded.handle, member, _options(until), path_bytes(backup))

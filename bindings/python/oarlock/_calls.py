@@ -1,4 +1,4 @@
-"""Proposals and queries, of servers and clients alike: waited for, or as futures."""
+"""Blocking and future-based proposals and queries, shared by servers and clients."""
 
 from __future__ import annotations
 
@@ -20,14 +20,15 @@ log = logging.getLogger("oarlock")
 
 
 class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a base class in Python 3.9
-    """The result of a proposal or a query that has not completed yet.
+    """A future for the result of a proposal or a query.
 
     Callbacks of all futures run on one thread, so they must be quick. They must not wait for another future: that
     raises WouldDeadlock.
     """
 
     index: int = 0
-    """The log index reflected in a server's answer. It is set even after ResultTooLarge and QueryError."""
+    """The log index that the server's response reflects. It is also set if the call fails with ResultTooLarge or
+    QueryError."""
     read: Optional[Callable[[bytes], Any]] = None  # makes the value of the library's bytes; None: they are it
     caller: Optional[Caller] = None  # while under way: kept from the collector: closing it would end the call
 
@@ -36,7 +37,7 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a bas
         return False
 
     def result(self, timeout: Optional[float] = None) -> bytes:
-        """Waits for the result, or raises the error of the call. After the timeout, the call continues."""
+        """Waits for the call and returns its result, or raises its error. A timeout here does not cancel the call."""
         self._may_wait()
         result: bytes = super().result(timeout)
         return result
@@ -51,24 +52,24 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a bas
         if not self.done():
             refuse_in_machine("waiting for a future")
             if _completer is not None and _completer.here():
-                raise WouldDeadlock("waiting for a future inside of a future's callback would wait for the thread that completes it")
+                raise WouldDeadlock("cannot wait for a future in a future's callback: callbacks run on the thread that completes futures")
 
 
 class OrderFuture(CallFuture):
-    """The result of a pending membership or leadership change: a Membership, a MembershipPlan or
-    None."""
+    """A future for the result of a membership or leadership request: a Membership, a MembershipPlan or None."""
 
     def cancel(self) -> bool:
-        """Returns False: the change continues. Use ``Client.cancel_membership_change`` instead."""
+        """Does nothing and returns False. To cancel a membership change, use ``Client.cancel_membership_change``."""
         return False
 
     def result(self, timeout: Optional[float] = None) -> Any:
-        """Waits for the result, or raises the error of the change. After the timeout, the change continues."""
+        """Waits for the request and returns its result, or raises its error. A timeout here does not cancel the
+        request."""
         return super().result(timeout)
 
 
 class Completer:
-    """The thread that completes futures: one a process, for all servers and clients."""
+    """The thread that completes futures. All servers and clients in a process share it."""
 
     def __init__(self) -> None:
         self._queue = _abi.handle_from(_abi.library().queue_new)
@@ -79,7 +80,7 @@ class Completer:
         _lifecycle.opened(self, last=True)
 
     def submit(self, function: Any, caller: Caller, arguments: tuple[Any, ...], future: CallFuture) -> CallFuture:
-        """Begins a call. Raises an exception if the library refuses it at once."""
+        """Starts a call. Raises an exception if the library rejects the call immediately."""
         tag = next(self._tags)
         future.caller = caller
         self._futures[tag] = future  # before, because it may complete before the function returns
@@ -91,7 +92,7 @@ class Completer:
         return future
 
     def here(self) -> bool:
-        """Whether this thread is the one that completes futures."""
+        """Returns whether the caller is running on the thread that completes futures."""
         return threading.current_thread() is self._thread
 
     def _run(self) -> None:
@@ -111,10 +112,10 @@ class Completer:
                     else:
                         future.set_exception(result)
                 except BaseException:  # a callback's; Future itself lets what is no Exception through
-                    log.exception("a callback of a future failed")
+                    log.exception("a future's callback raised an exception")
 
     def close_at_exit(self) -> None:
-        """Ends the thread, once every call that is under way has completed."""
+        """Stops the thread after all pending calls have completed."""
         _abi.library().queue_close(self._queue)
         self._thread.join(5)
 
@@ -124,7 +125,7 @@ _completer_lock = threading.Lock()
 
 
 def completer() -> Completer:
-    """The one of this process, made at first use."""
+    """Returns the process-wide Completer, creating it on first use."""
     global _completer
     if _completer is None:
         _lifecycle.refuse_forked()
@@ -135,7 +136,7 @@ def completer() -> Completer:
 
 
 class Functions(NamedTuple):
-    """The library's functions of servers, or of clients."""
+    """The C functions that make calls through either a server or a client."""
 
     propose: Any
     propose_start: Any
@@ -148,12 +149,12 @@ class Functions(NamedTuple):
 
 
 def functions(prefix: str) -> Functions:
-    """Those whose names begin with a prefix."""
+    """Looks up the C functions with the given name prefix."""
     return Functions(*(getattr(_abi.library(), prefix + name) for name in Functions._fields))
 
 
 def query_options(consistency: Consistency, timeout: int) -> Optional[_abi.QueryOptions]:
-    """As the library takes them."""
+    """Builds the C options struct for a query. Returns None if the defaults apply."""
     if not isinstance(consistency, Consistency):
         raise UsageError(f"consistency is {consistency!r}: it must be a Consistency, such as Consistency.STALE or Consistency.bounded(...)")
     if timeout == 0 and consistency.level == Level.LINEARIZABLE:
@@ -163,7 +164,7 @@ def query_options(consistency: Consistency, timeout: int) -> Optional[_abi.Query
 
 
 class Caller:
-    """What servers and clients have in common."""
+    """The base class for proposals and queries on servers and clients."""
 
     _handle: _lifecycle.Handle
     _functions: Functions
@@ -171,8 +172,8 @@ class Caller:
     def query(
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE
     ) -> bytes:
-        """Reads from the state machine. ``consistency`` sets how recent the state must be. A non-leader first asks the
-        leader for the read index."""
+        """Runs a query on the state machine and returns the answer. ``consistency`` specifies how recent the state must
+        be. By default, a server that is not the leader first asks the leader for the read index."""
         start = query_options(consistency, max(0, nanoseconds(timeout)))
         return self._call(self._functions.query, self._functions.query_start, start, as_bytes(request, "a request"), timeout)
 
@@ -197,11 +198,12 @@ class Caller:
 
     @staticmethod
     def _bound(timeout: Optional[float]) -> int:
-        """The time of what is not waited for, where 0 means that it has none: who gives it none at all gets the least."""
+        """Converts the timeout of an asynchronous call to nanoseconds. The library treats 0 as no timeout, so None
+        becomes 0 and a zero timeout becomes 1."""
         return 0 if timeout is None else max(1, nanoseconds(timeout))
 
     def _call(self, at_once: Any, start: Any, options: Any, data: bytes, timeout: Optional[float]) -> bytes:
-        refuse_in_machine("proposing and querying")
+        refuse_in_machine("waiting for a proposal or query")
         try:
             if timeout == 0:  # nothing is begun; the library says so in its words
                 return _abi.bytes_from(at_once, self._handle.number, options, data, len(data), 0)

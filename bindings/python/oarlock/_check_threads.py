@@ -1,4 +1,4 @@
-"""The part of a check that calls a state machine on other threads, as a server does."""
+"""Checks that a state machine works when it is called from other threads, as it is in a server."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Call = Callable[[], Any]
 
 @contextmanager
 def _thread() -> Iterator[Callable[[Call], Future[Any]]]:
-    """Runs calls on one other thread. It is a daemon, so that Ctrl-C ends a program whose state machine hangs."""
+    """Runs calls on a separate thread. The thread is a daemon, so Ctrl-C exits even if the state machine hangs."""
     calls: queue.SimpleQueue[Optional[tuple[Call, Future[Any]]]] = queue.SimpleQueue()
 
     def work() -> None:
@@ -59,7 +59,7 @@ def _answers(machine: StateMachine, request: bytes) -> bool:
 
 
 def check_threads(make: Callable[[], StateMachine], command: Generate, query: Generate, seed: int, report: Report) -> Report:
-    """Adds this rule to the report of a state machine that has passed all others, or raises CheckFailed."""
+    """Runs the thread check after all other checks have passed. Returns the updated report, or raises CheckFailed."""
     machine, twin = machine_of(make), machine_of(make)  # the twin stays on this thread
     flags, chance = pull_flags(machine), random.Random(seed)
     report = report._replace(checks=report.checks + 1)
@@ -69,8 +69,8 @@ def check_threads(make: Callable[[], StateMachine], command: Generate, query: Ge
         if error is None:
             return future.result()
         text = (
-            "a server calls write_snapshot on one thread and all other methods on another, and neither has created the state "
-            f"machine. Use nothing that is bound to a thread (sqlite3: check_same_thread=False).\n{whole_traceback(error)}"
+            "a server calls write_snapshot on one thread and all other methods on another, and neither thread created the state "
+            f"machine. Avoid objects that are bound to a thread (for sqlite3, pass check_same_thread=False).\n{whole_traceback(error)}"
         )
         finding = Finding(RULE, text, None, [], [], seed, False, "", f"{RULE}: {text}")
         raise CheckFailed(finding.whole, report._replace(findings=[finding])) from error

@@ -1,4 +1,4 @@
-"""Checks of state machines. The library calls back on the thread that called it."""
+"""State machine checks. The library runs all callbacks on the calling thread."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ KEPT = 200  # exceptions of machines, to find the one that a finding is about
 
 
 class _Check:
-    """One call of the library: its machines, their captures, and how it is to end."""
+    """The state of one check run: its state machines, their captured snapshots, and any exception that aborts it."""
 
     def __init__(self, make: Callable[[], StateMachine], command: Optional[Generator], query: Optional[Generator]) -> None:
         self._make = make
@@ -54,7 +54,7 @@ class _Check:
             "snapshot_write": self._write, "snapshot_release": self._release, "restore": self._restore, "destroy": self._destroy,
         }  # fmt: skip
         if flags & _abi.PULL_NO_SNAPSHOTS:
-            raise TypeError(f"{type(self._first).__name__} has no snapshots, and states are compared by them")
+            raise TypeError(f"{type(self._first).__name__} takes no snapshots, but the check needs them to compare states: implement snapshot and restore")
         if flags & _abi.PULL_SCHEDULED:
             self.callbacks.update(next_due=self._next_due, expire=self._expire)
         if flags & _abi.PULL_STATE_HASH:
@@ -67,8 +67,9 @@ class _Check:
     # ---- How what is raised becomes a status ----
 
     def _do(self, call: Callable[[], object], ours: bool = False, asked: bool = False) -> int:
-        """Runs what belongs to a machine, or, with ours, to the test. What is raised by the test, or is no failure of a machine
-        (Ctrl-C), ends the check. An answer to a query may be an exception."""
+        """Runs state machine code, or test code if ``ours`` is set, and returns a status. The check is aborted by any
+        exception from test code, and by exceptions that are not state machine failures, such as KeyboardInterrupt.
+        ``asked`` marks a query, for which an exception is a valid answer."""
         if self.end is not None or self.interrupted:
             return Status.ERR_CANCELLED
         try:
@@ -110,7 +111,7 @@ class _Check:
         def run() -> None:
             fresh, self._first = self._first or machine_of(self._make), None
             if pull_flags(fresh) != self._flags:
-                raise TypeError(f"this {type(fresh).__name__} has other methods than the machines before it")
+                raise TypeError(f"this {type(fresh).__name__} implements different optional methods from the factory's earlier state machines")
             machine[0] = number = next(self._ids)
             self._machines[number] = fresh
 
@@ -184,7 +185,7 @@ class _Check:
 
     @contextlib.contextmanager
     def _of(self, machine: int, method: str) -> Iterator[StateMachine]:
-        """A machine, of which a SystemExit is no end of the program here, either."""
+        """Yields a state machine, and converts any SystemExit that it raises into StateMachineError."""
         try:
             yield self._machines[machine]
         except SystemExit as error:
@@ -214,8 +215,8 @@ class _Check:
 
     @contextlib.contextmanager
     def interruptible(self) -> Iterator[None]:
-        """On the main thread, a KeyboardInterrupt that came between two callbacks would be lost: it is noted and raised behind the
-        call. In the test's own code it is raised as always."""
+        """Handles Ctrl-C on the main thread. A KeyboardInterrupt between two callbacks would be lost, so it is recorded
+        and raised after the library returns. Inside the user's code it is raised immediately, as usual."""
         usual = signal.getsignal(signal.SIGINT)
         if threading.current_thread() is not threading.main_thread() or usual is not signal.default_int_handler:
             yield
@@ -285,7 +286,7 @@ def run(
 
 
 def _cause(check: _Check, report: Report) -> Optional[BaseException]:
-    """The exception that a finding is about, if it is about one."""
+    """Returns the exception that caused a finding in the report, or None."""
     for finding in report.findings:
         for text, error in reversed(check.raised):
             if text in finding.text:

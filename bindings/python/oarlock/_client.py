@@ -1,4 +1,4 @@
-"""A client of a cluster, for a process without a server."""
+"""A cluster client, for processes that do not run a server."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class _Core:
-    """What has to be closed."""
+    """Owns the client's C handle and closes it."""
 
     def __init__(self, number: int) -> None:
         self.handle = _lifecycle.Handle(number, "client")
@@ -53,7 +53,7 @@ class _Core:
 
 
 def flags(sessionless: bool, read_from: ReadFrom) -> int:
-    """Of a client's options."""
+    """Returns the flags for the client's C options struct."""
     try:
         chosen = ReadFrom(read_from)
     except ValueError:
@@ -62,19 +62,19 @@ def flags(sessionless: bool, read_from: ReadFrom) -> int:
 
 
 class Client(Governor):
-    """A client of a cluster, described by a configuration or by addresses::
+    """A cluster client, created from a configuration or from a list of server addresses::
 
         with oarlock.Client("cluster.toml") as client:
             client.propose(b"1", timeout=10)
 
-    The client finds the leader, and retries until the timeout. It connects with the first call. Its proposals are part
-    of a session, and are executed at most once. With ``sessionless``, more proposals can wait at the same time, but a
-    lost connection leaves their outcome unknown.
+    The client connects on the first call, finds the leader, and retries each call until its timeout expires. It makes
+    proposals in a session, so each is executed at most once. With ``sessionless``, more proposals can be pending at a
+    time, but their outcome is unknown if the connection is lost.
 
-    With TLS, a client needs its own certificate: set ``config["tls.certificate"]`` and ``config["tls.key"]``. Renewed
-    files are used from the next connection on.
+    With TLS, the client needs a certificate: set ``config["tls.certificate"]`` and ``config["tls.key"]``. If you renew
+    these files, the client uses the new ones for its next connection.
 
-    ``read_from`` selects the servers that answer queries. Durations are in seconds; None is the default.
+    ``read_from`` selects which servers answer queries. Durations are in seconds; None selects the default.
     """
 
     def __init__(
@@ -123,7 +123,7 @@ class Client(Governor):
 
     @classmethod
     def _of(cls, number: int) -> Client:
-        """Of a handle that the library made."""
+        """Wraps an existing C client handle."""
         client = cls.__new__(cls)
         client._adopt(number)
         return client
@@ -143,32 +143,35 @@ class Client(Governor):
     def backup(
         self, path: Path, timeout: Optional[float] = None, *, history: bool = False, server: int = 0
     ) -> BackupInfo:
-        """Writes a backup of the cluster to a file, with every write that was acknowledged before the call. The file
-        appears when it is complete and durable. ``oarlock.restore`` creates the first server of a new cluster from it.
+        """Writes a backup of the cluster to a file. The backup includes every write acknowledged before the call. The
+        file appears at ``path`` only once it is complete and durable. Pass it to ``oarlock.restore`` to create the
+        first server of a new cluster.
 
-        With ``history``, it contains the server's older snapshot and the log after it, so that every state in between
-        can be restored. ``server`` is the source server; the default is the most up-to-date follower.
+        With ``history``, the backup contains the server's older snapshot and all later log entries, so you can restore
+        any state since that snapshot. ``server`` is the id of the server to copy from; the default is the most
+        up-to-date follower.
         """
         options = BackupOptions(flags=BACKUP_HISTORY if history else 0, server=server)
         function, name = _abi.library().client_backup_with, path_bytes(path)
         return self._run(lambda: info_from(function, self._handle.number, options, name, nanoseconds(timeout)))
 
     def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
-        """Returns the state of the server that the client is connected to."""
+        """Returns the status of the server that the client is connected to."""
         status: dict[str, Any] = self._json(_abi.library().client_status_json, timeout)
         return status
 
     @property
     def seen(self) -> int:
-        """The highest log index reflected in any answer to this client, or 0. Pass it to
-        ``Consistency.bounded(min_index=...)`` of another client, which then sees at least the same state."""
+        """The highest log index reflected in any response to this client, or 0. A different client can pass this value
+        to ``Consistency.bounded(min_index=...)`` to read a state that is at least as recent."""
         try:
             return _abi.number_from(_abi.library().client_seen, self._handle.number)
         except Error as error:
             raise self._handle.plain(error)
 
     def close(self) -> None:
-        """Closes the client. Calls end with UnknownOutcome if they were sent, otherwise with Closed."""
+        """Closes the client. Pending calls fail with UnknownOutcome if they were already sent, and otherwise with
+        Closed."""
         self._core.close()
 
     def _json(self, function: Any, timeout: Optional[float]) -> Any:

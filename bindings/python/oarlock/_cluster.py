@@ -1,4 +1,4 @@
-"""A cluster in memory, for tests."""
+"""An in-memory cluster for tests."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PATIENCE = 10.0  # seconds that a test waits for what takes a few milliseconds
 
 
 class _Worker(Worker):
-    """One that tells of what the machine raises, but for queries, whose exceptions go to whoever asked."""
+    """A Worker that reports state machine exceptions to the cluster. Query exceptions go to the caller instead."""
 
     def __init__(self, tell: Callable[[BaseException], None], *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -63,27 +63,27 @@ class _Run:
         ]
 
     def work(self) -> None:
-        """Starts the threads that the machine runs on."""
+        """Starts the threads that run the state machine."""
         for thread in self._threads:
             thread.start()
 
     def start(self) -> None:
-        raise UsageError("a server of a cluster is started by Cluster.start, which gives it another handle")
+        raise UsageError("cannot start a test cluster's server directly: call Cluster.start, then get the new Server from Cluster.server")
 
     def close(self) -> None:
         self._cluster.stop(self._id, self)
 
     def close_unreferenced(self) -> None:
-        """The cluster closes it."""
+        """Does nothing, because the cluster closes its servers."""
 
     def note_why_it_stopped(self) -> None:
-        """Keeps the reason of a server that stopped by itself."""
+        """Records the error if the server stopped because of a failure."""
         status = _abi.library().server_wait_stopped(self.handle.number, 0)
         if status not in (Status.OK, Status.ERR_TIMEOUT, Status.ERR_CLOSED, Status.ERR_ORDER):
             self.stopped = _abi.last_failure(status, _abi.library())
 
     def end(self, patience: Optional[float]) -> None:
-        """The server has been closed: its threads end. Patience is for those whose work was abandoned."""
+        """Joins the threads of a closed server. ``patience`` limits the wait for threads whose work was abandoned."""
         self.handle.closed = True
         for thread in self._threads:
             if thread.ident is not None:
@@ -91,7 +91,7 @@ class _Run:
 
 
 class _Core:
-    """What the threads of the servers know of, and not the Cluster, which can so be collected while they run."""
+    """State shared with server threads, kept separate so that the Cluster can be garbage-collected while they run."""
 
     def __init__(self, make: Callable[[], StateMachine], servers: int, config: Optional[Config]) -> None:
         self._make = make
@@ -123,7 +123,7 @@ class _Core:
             first, self._first = self._first, None
             machine = first or self._made()
             if pull_flags(machine) != self._flags:
-                raise TypeError(f"this {type(machine).__name__} has other methods than the machines before it")
+                raise TypeError(f"this {type(machine).__name__} implements different optional methods from the factory's earlier state machines")
             self._refuse_used(machine, server_id)
             lib = _abi.library()
             try:
@@ -140,14 +140,14 @@ class _Core:
                 raise
 
     def _refuse_used(self, machine: StateMachine, server_id: int) -> None:
-        """Servers with one machine between them would all agree with each other, whatever it does."""
+        """Rejects a reused state machine: servers that shared an instance would always agree, which would hide bugs."""
         for other, run in self.runs.items():
             if run.machine is machine:
-                whose = "its machine of before" if other == server_id else f"the machine of server {other}"
+                whose = "its previous state machine" if other == server_id else f"the state machine of server {other}"
                 raise UsageError(f"the factory gave {whose} to server {server_id}: make a new one each time")
 
     def stop(self, server_id: int, only: Optional[_Run] = None, crash: bool = False, patience: Optional[float] = None) -> None:
-        """Stops a server, or only one run of it."""
+        """Stops a server. If ``only`` is given, does nothing unless that is the server's current run."""
         refuse_in_machine("stopping a server")
         _lifecycle.refuse_forked()
         with self._lock:
@@ -181,7 +181,7 @@ class _Core:
         try:
             self.close()
         except Error as error:
-            log.error("a cluster for tests does not close, its work is given up: %s", error)
+            log.error("cannot close test cluster, abandoning its pending work: %s", error)
             for run in self.runs.values():
                 if not run.handle.closed:
                     _abi.library().work_abandon(run.handle.number)
@@ -195,20 +195,20 @@ class _Core:
 
 
 class Cluster(Generic[Machine]):
-    """A cluster in this process, with disks and a network in memory::
+    """A cluster that runs in this process, with in-memory disks and an in-memory network::
 
         with oarlock.testing.Cluster(Counter) as cluster:
             assert cluster.propose(b"1") == b"1"
             cluster.crash(cluster.leader())
             assert cluster.propose(b"1") == b"2"
 
-    The servers are the real ones, with threads and in real time, but without ports and files. ``machine`` creates the
-    state machine of a server at each start. ``config`` sets timing, snapshots, limits and sizes; without it, timeouts
-    are short. ``with`` and ``start`` start all servers.
+    These are real servers that use threads and real time, but no ports or files. ``machine`` is called to create a
+    state machine each time a server starts. ``config`` sets timing, snapshots, limits and sizes; the default has short
+    timeouts. Entering the ``with`` block or calling ``start`` starts all servers.
 
-    If a state machine raises an exception, its replica stops, as in production. ``failures()`` returns the exceptions.
-    At the end of ``with``, the first one is raised, unless the test has called ``failures()`` or another method has
-    already raised it.
+    If a state machine raises an exception, its replica stops, as in production. ``failures()`` returns these
+    exceptions. Leaving the ``with`` block raises the first of them, unless the test has called ``failures()`` or
+    another method has already reported it.
     """
 
     def __init__(self, machine: Callable[[], Machine], servers: int = 3, *, config: Optional[Config] = None) -> None:
@@ -223,7 +223,7 @@ class Cluster(Generic[Machine]):
         return list(range(1, self._servers + 1))
 
     def start(self, server: Optional[ServerOrId] = None) -> None:
-        """Starts a server with the data on its disk, or all servers that do not run."""
+        """Starts a server from the data on its disk. Without an argument, starts all stopped servers."""
         refuse_in_machine("starting servers")
         if server is not None:
             self._core.start(_id(server))
@@ -234,17 +234,17 @@ class Cluster(Generic[Machine]):
                 self._core.start(server_id)
 
     def stop(self, server: Optional[ServerOrId] = None) -> None:
-        """Stops a server cleanly, or all servers."""
+        """Stops a server cleanly. Without an argument, stops all servers."""
         for server_id in self.servers if server is None else [_id(server)]:
             self._core.stop(server_id)
 
     def crash(self, server: Optional[ServerOrId] = None) -> None:
-        """Simulates a power failure of a server, or of all: data that was not synced is lost."""
+        """Simulates a power failure on a server (by default, on all servers). Unsynced data is lost."""
         for server_id in self.servers if server is None else [_id(server)]:
             self._core.stop(server_id, crash=True)
 
     def add(self, *, start: bool = True) -> Member:
-        """Creates and starts one more server. It becomes a member when a client adds it::
+        """Creates and starts a new server. It becomes a member only when a client adds it::
 
             cluster.client().add_voter(cluster.add(), timeout=10)
         """
@@ -254,8 +254,8 @@ class Cluster(Generic[Machine]):
         return self._joining(change, start)
 
     def replace(self, server: ServerOrId, *, start: bool = True) -> Member:
-        """Gives a stopped server an empty disk, and starts it. It becomes a member again when a client replaces its
-        store: ``client.replace(member)``."""
+        """Gives a stopped server an empty disk and starts it. To make the server a member again, pass the returned
+        Member to ``client.replace``."""
         change = _abi_orders.ChangeStruct()
         _abi.check(_abi.library().cluster_replace(self._core.handle.number, _id(server), _abi.byref(change)))
         return self._joining(change, start)
@@ -270,20 +270,20 @@ class Cluster(Generic[Machine]):
         return Server._of(self._run(server_id), server_id, self)
 
     def machine(self, server: ServerOrId) -> Machine:
-        """Returns the state machine created at a server's latest start. The server may still be using it: inspect it
-        only after ``settle`` while nothing is proposed, or while the server is stopped."""
+        """Returns the state machine that was created when the server last started. The server may still be using it, so
+        inspect it only while the server is stopped, or after ``settle`` with no proposals in progress."""
         return cast(Machine, self._run(_id(server)).machine)
 
     def _run(self, server_id: int) -> _Run:
         if not 1 <= server_id <= self._servers:
-            raise UsageError(f"the cluster has no server {server_id}, its servers are 1 to {self._servers}")
+            raise UsageError(f"the cluster has no server {server_id}: valid ids are 1 to {self._servers}")
         run = self._core.runs.get(server_id)
         if run is None:
             raise UsageError(f"server {server_id} was not started")
         return run
 
     def leader(self, timeout: Optional[float] = PATIENCE) -> Server:
-        """Waits until a majority agrees on a leader, and returns its id. The leader may change at any time."""
+        """Waits until a majority agrees on a leader, and returns that Server. The leader may change at any time."""
         refuse_in_machine("waiting for a leader")
         number, function = _abi_testing.number(), _abi.library().cluster_leader
         self._wait(lambda slice: int(function(self._core.handle.number, slice, _abi.byref(number))), timeout)
@@ -312,7 +312,7 @@ class Cluster(Generic[Machine]):
     def query(
         self, request: BytesLike, timeout: Optional[float] = PATIENCE, consistency: Consistency = Consistency.LINEARIZABLE
     ) -> bytes:
-        """Reads from the leader's state machine, including everything that was acknowledged before the call."""
+        """Queries the leader. By default, the answer reflects every command acknowledged before the call."""
         try:
             return self._shared().query(request, timeout, consistency)
         except Error as error:
@@ -327,7 +327,7 @@ class Cluster(Generic[Machine]):
         return self._shared().query_future(request, timeout)
 
     def client(self, *, sessionless: bool = False, read_from: ReadFrom = ReadFrom.LEADER) -> Client:
-        """Opens one more client. The cluster closes it at the end. Cuts of the network do not affect it."""
+        """Opens a new client, which is closed with the cluster. ``split`` and ``cut`` do not affect clients."""
         _lifecycle.refuse_forked()
         options = _abi.ClientOptions(flags=flags(sessionless, read_from))
         number = _abi.handle_from(_abi.library().cluster_client, self._core.handle.number, _abi.byref(options))
@@ -343,17 +343,17 @@ class Cluster(Generic[Machine]):
             return self._client
 
     def split(self, *servers: ServerOrId) -> None:
-        """Cuts the network between these servers and all others, in both directions. Servers on the same side still
-        reach each other."""
+        """Partitions the network between the given servers and all others, in both directions. Servers on the same side
+        can still reach each other."""
         ids = _abi_testing.numbers([_id(server) for server in servers])
         _abi.check(_abi.library().cluster_split(self._core.handle.number, ids, len(servers)))
 
     def cut(self, sender: ServerOrId, receiver: ServerOrId) -> None:
-        """Loses all messages from one server to another. The other direction still works."""
+        """Drops all messages from ``sender`` to ``receiver``. The opposite direction is not affected."""
         _abi.check(_abi.library().cluster_cut(self._core.handle.number, _id(sender), _id(receiver)))
 
     def heal(self) -> None:
-        """Ends all cuts of the network."""
+        """Restores the network, undoing every ``split`` and ``cut``."""
         _abi.check(_abi.library().cluster_heal(self._core.handle.number))
 
     def failures(self) -> list[BaseException]:
@@ -369,7 +369,7 @@ class Cluster(Generic[Machine]):
         return error
 
     def close(self) -> None:
-        """Stops everything. If something hangs, the error names it, and you may call this again."""
+        """Closes all servers and clients. If one hangs, the error identifies it, and you may call ``close`` again."""
         self._core.close()
 
     def __enter__(self) -> Cluster[Machine]:

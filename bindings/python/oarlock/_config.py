@@ -13,18 +13,18 @@ Path = Union[str, "os.PathLike[str]"]
 
 
 def path_bytes(path: Path) -> bytes:
-    """A path as the operating system has it."""
+    """Encodes a path in the file system's encoding."""
     raw = os.fsencode(path)
     if b"\0" in raw:
-        raise UsageError(f"a path with a zero byte: {raw!r}")
+        raise UsageError(f"a path must not contain a zero byte: {raw!r}")
     return raw
 
 
 class Config:
-    """The configuration of a cluster. ``Config()`` has all defaults, without a cluster id and without members.
+    """The configuration of a cluster. ``Config()`` contains the default settings, with no cluster id and no members.
 
-    Settings have the names that they have in the file: ``config["timing.heartbeat_interval"] = "60ms"`` or
-    ``config["member.2.address"]``. Servers and clients copy what they need.
+    Access settings by their keys in the configuration file, as in ``config["timing.heartbeat_interval"] = "60ms"`` or
+    ``config["member.2.address"]``. Servers and clients copy the settings they need when they are created.
     """
 
     def __init__(self) -> None:
@@ -41,27 +41,27 @@ class Config:
 
     @classmethod
     def load(cls, path: Path) -> Config:
-        """Reads a configuration file. The error lists everything that is wrong, with line numbers. Raises NotFound if
-        there is no such file."""
+        """Reads a configuration file. If the file is invalid, the error lists every problem with its line number.
+        Raises NotFound if the file does not exist."""
         return cls._of(_abi.handle_from(_abi.library().config_load_file, path_bytes(path)))
 
     @classmethod
     def parse(cls, text: str, path: Optional[Path] = None) -> Config:
-        """Reads a configuration from a text. Errors name ``path``, and relative paths in the text are resolved against
-        its folder."""
+        """Parses a configuration from a string. ``path`` is the file name shown in errors; relative paths in the
+        configuration are resolved against its directory."""
         raw, where = text.encode(), None if path is None else path_bytes(path)
         return cls._of(_abi.handle_from(_abi.library().config_parse, raw, len(raw), where))
 
     @classmethod
     def generate(cls, members: int, data_dir: Path, port_first: int) -> Config:
-        """Returns the configuration of a new cluster on this machine, with a random cluster id. The servers have the
-        ids 1 to ``members``, and consecutive ports of 127.0.0.1 from ``port_first``.
+        """Returns a configuration for a new cluster on this host, with a random cluster id. The servers have ids 1 to
+        ``members`` and listen on 127.0.0.1, on consecutive ports starting at ``port_first``.
 
-        Generate a configuration only once: ``write`` it, and call ``oarlock.format`` for each member. Later starts
-        ``load`` the file.
+        Generate the configuration only once: save it with ``write``, then call ``oarlock.format`` for each member. On
+        later starts, read the file with ``load``.
         """
         if not 0 < port_first < 2**16 or not 0 < members < 2**16:
-            raise UsageError(f"{members} members from port {port_first}: both must be from 1 to {2**16 - 1}")
+            raise UsageError(f"members is {members} and port_first is {port_first}: both must be from 1 to {2**16 - 1}")
         return cls._of(_abi.handle_from(_abi.library().config_generate, members, path_bytes(data_dir), port_first))
 
     def __getitem__(self, key: str) -> str:
@@ -86,12 +86,12 @@ class Config:
         return _abi.text_from(_abi.library().config_dump, self._handle.number)
 
     def write(self, path: Path) -> None:
-        """Writes the configuration to a new file. It never overwrites a file, but raises Exists."""
+        """Writes the configuration to a new file. Raises Exists if the file already exists."""
         _abi.check(_abi.library().config_write_file(self._handle.number, path_bytes(path)))
 
     @property
     def handle(self) -> int:
-        """For the other files of this package."""
+        """The C handle. For internal use by this package."""
         return self._handle.number
 
     def close(self) -> None:
@@ -114,11 +114,11 @@ class Config:
                 pass
 
     def __reduce__(self) -> Any:
-        raise not_to_be_pickled(self, "send its dump() and parse that")
+        raise not_to_be_pickled(self, "serialize it with dump() and rebuild it with Config.parse()")
 
 
 def as_config(config: Union[Config, Path]) -> Config:
-    """What a user names a configuration by."""
+    """Returns the argument if it is a Config, and otherwise loads the file at that path."""
     return config if isinstance(config, Config) else Config.load(config)
 
 
@@ -130,8 +130,8 @@ def format_joining(config: Union[Config, Path], server_id: int) -> None:
 
 
 def format(config: Union[Config, Path], server_id: int) -> None:  # as the library calls it
-    """Creates the store of an initial member of a new cluster, in its data directory. Call it once for each member. It
-    never changes an existing store. Do not use it for a cluster that has run: a server that has lost its disk needs
+    """Creates the store in the data directory of an initial member of a new cluster. Call this once for each member. It
+    never modifies an existing store. Do not use it once the cluster has run: for a server that has lost its disk, use
     ``format_joining``."""
     loaded = as_config(config)  # a name keeps it: its handle goes with it
     _abi.check(_abi.library().server_format(loaded.handle, _abi.whole(server_id, "server_id")))

@@ -21,14 +21,14 @@ class Consistency:
     LINEARIZABLE: ClassVar[Consistency]
     """The state includes every write that was acknowledged before the query began."""
     LEASE: ClassVar[Consistency]
-    """Like LINEARIZABLE without a round of messages, if the clocks of the servers differ by at most
-    ``timing.clock_drift_ppm``. If that is 0, the same as LINEARIZABLE."""
+    """Like LINEARIZABLE, but uses the leader's lease to avoid a round of messages. Safe only if the servers' clock
+    rates differ by at most ``timing.clock_drift_ppm``. If that setting is 0, LEASE is the same as LINEARIZABLE."""
     STALE: ClassVar[Consistency]
-    """The state of the answering server, however old. Needs no other server."""
+    """Reads the answering server's local state, however old it is, without contacting other servers."""
 
     level: Level = Level.LINEARIZABLE
     max_age: Optional[float] = None
-    """For BOUNDED: the maximum age in seconds."""
+    """For BOUNDED: the maximum staleness, in seconds."""
     min_index: int = 0
     """For BOUNDED: a log index that the state must include, such as ``Client.seen`` of another client."""
 
@@ -37,17 +37,18 @@ class Consistency:
             raise UsageError(f"the level is {self.level!r}: it must be a Level, such as Level.STALE")
         bounds = self.max_age is not None or self.min_index != 0
         if self.level != Level.BOUNDED and bounds:
-            raise UsageError(f"max_age and min_index belong to BOUNDED, not to {self.level.name}")
+            raise UsageError(f"max_age and min_index are valid only with BOUNDED, not with {self.level.name}")
         if self.level == Level.BOUNDED and not bounds:
             raise UsageError("BOUNDED needs max_age or min_index, but neither is set; use STALE for a read without a limit")
         if self.max_age is not None and not self.max_age > 0:
-            raise UsageError(f"a max_age of {self.max_age} seconds: it must be above 0")
+            raise UsageError(f"max_age is {self.max_age} seconds: it must be greater than 0")
         whole(self.min_index, "min_index")
 
     @classmethod
     def bounded(cls, max_age: Optional[float] = None, min_index: int = 0) -> Consistency:
-        """The state includes every write that was acknowledged more than ``max_age`` seconds ago, or the log up to
-        ``min_index``, or both. Give at least one of them. A client never sees an older state than before."""
+        """Returns a Consistency with bounded staleness. With ``max_age``, the state includes every write acknowledged
+        more than that many seconds ago. With ``min_index``, it includes the log up to that index. Set one or both. A
+        client never reads a state older than one it has already seen."""
         return cls(Level.BOUNDED, max_age, min_index)
 
 

@@ -1,4 +1,4 @@
-"""The library itself: its version, its runtime, what it holds."""
+"""The library's version, runtime settings and resource counts."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ class Counts(NamedTuple):
     queues: int
     events: int
     bytes: int
-    """C memory that the library uses for them."""
+    """Bytes of C memory that the library has allocated for these objects."""
     clusters: int
-    """Clusters of ``oarlock.testing``."""
+    """The number of open ``oarlock.testing`` clusters."""
 
 
 def debug_counts() -> Counts:
@@ -31,12 +31,12 @@ def debug_counts() -> Counts:
 
 
 def version() -> str:
-    """The version of liboarlock."""
+    """Returns the version of liboarlock."""
     raw: bytes = _abi.library().version()
     return raw.decode()
 
 
 def runtime_configure(*, gc_percent: int = 0, memory_bytes_soft: int = 0, processors: int = 0) -> None:
-    """Changes settings of the Go runtime for this process. Values that are 0 change nothing."""
+    """Configures the Go runtime for this process. An argument of 0 leaves its setting unchanged."""
     options = _abi.RuntimeOptions(gc_percent=gc_percent, memory_bytes_soft=memory_bytes_soft, processors=processors)
     _abi.check(_abi.library().runtime_configure(_abi.byref(options)))

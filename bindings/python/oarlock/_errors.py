@@ -16,7 +16,7 @@ from ._status import (
 
 
 class Failure(NamedTuple):
-    """A failure as the library tells it."""
+    """The details of a failure, as reported by the library."""
 
     status: int
     cause: int
@@ -28,7 +28,7 @@ class Failure(NamedTuple):
 
 
 def _named(number: int) -> int:
-    """The number, with a name if this version knows one: a newer library may have more."""
+    """Returns the Status for a number, or the number itself if it is unknown. A newer library may add statuses."""
     try:
         return Status(number)
     except ValueError:
@@ -38,9 +38,9 @@ def _named(number: int) -> int:
 class Error(Exception):
     """The base class of all exceptions of this package.
 
-    After a failed proposal, check ``maybe_committed`` first: if it is true, the command may have been executed, or may
-    be later, and proposing it again without a session could execute it twice. If neither it nor ``applied`` is true,
-    the command was not executed and never will be.
+    After a failed proposal, check ``maybe_committed`` first. If it is true, the command may have been executed or may
+    still be, so proposing it again without a session could execute it twice. If both ``maybe_committed`` and
+    ``applied`` are false, the command was not executed and never will be.
     """
 
     status: ClassVar[int] = Status.ERR_INTERNAL
@@ -48,12 +48,12 @@ class Error(Exception):
     code: int
     """The status, an oarlock.Status."""
     cause: int
-    """The reason for an unknown outcome or of a timeout; otherwise the same as ``code``."""
+    """The underlying reason for an unknown outcome or a timeout. Otherwise the same as ``code``."""
     class_bits: int
     leader: int
-    """The id of the leader, if another server is leader and this one knows it; otherwise 0."""
+    """The id of the leader, if a different server is known to be the leader; otherwise 0."""
     leader_address: str
-    """The leader's address for clients, or empty."""
+    """The leader's client address, or an empty string."""
     system_error: int
     """The errno of the operating system, or 0."""
 
@@ -75,22 +75,22 @@ class Error(Exception):
 
     @property
     def retryable(self) -> bool:
-        """The same call may succeed later, or at another server."""
+        """Whether the same call may succeed later or on a different server."""
         return bool(self.class_bits & CLASS_RETRYABLE)
 
     @property
     def maybe_committed(self) -> bool:
-        """The command may have been executed, or may be later."""
+        """Whether the command may have been executed, or may still be executed later."""
         return bool(self.class_bits & CLASS_MAYBE_COMMITTED)
 
     @property
     def applied(self) -> bool:
-        """The command was executed."""
+        """Whether the command was executed despite the error."""
         return bool(self.class_bits & CLASS_APPLIED)
 
     @property
     def fatal(self) -> bool:
-        """This server does not work until somebody acts. The text says what to do."""
+        """Whether the server is unusable until an operator intervenes. The error message explains what to do."""
         return bool(self.class_bits & CLASS_FATAL)
 
     def __str__(self) -> str:
@@ -107,7 +107,7 @@ def _rebuild(kind: type[Error], args: tuple[Any, ...], state: dict[str, Any]) ->
 
 
 class UsageError(Error, ValueError):
-    """An invalid argument, or a call at the wrong time."""
+    """An argument is invalid, or the call is not allowed in the current state."""
 
     status = Status.ERR_ARGUMENT
 
@@ -125,13 +125,13 @@ class ConfigError(Error, ValueError):
 
 
 class ForkedError(Error):
-    """The library does not work in a forked child. Start the process with the start method "spawn"."""
+    """The library cannot be used in a forked child process. Use the "spawn" start method of multiprocessing."""
 
     status = Status.ERR_FORKED
 
 
 class AbiError(Error):
-    """liboarlock was not found, or does not fit this package."""
+    """liboarlock was not found or is incompatible with this package."""
 
     status = Status.ERR_ABI
 
@@ -143,25 +143,25 @@ class OutOfMemory(Error, MemoryError):
 
 
 class TooLarge(Error):
-    """Larger than the limits allow."""
+    """A size limit was exceeded."""
 
     status = Status.ERR_TOO_LARGE
 
 
 class ResultTooLarge(TooLarge):
-    """The command was executed, but its result was longer than the limit and is lost."""
+    """The command was executed, but its result exceeded the size limit and was discarded."""
 
     status = Status.ERR_RESULT_TOO_LARGE
 
 
 class AnswerTooLarge(TooLarge):
-    """The query's answer is longer than the limit."""
+    """The answer to the query exceeds the size limit."""
 
     status = Status.ERR_ANSWER_TOO_LARGE
 
 
 class Unsupported(Error):
-    """Not supported by this version or state machine."""
+    """This version of the library, or the state machine, does not support the operation."""
 
     status = Status.ERR_UNSUPPORTED
 
@@ -191,19 +191,19 @@ class Pending(TimeoutError):
 
 
 class UnknownOutcome(Error):
-    """The command or the change may have been executed, or may be later. ``cause`` has the reason."""
+    """The command or change may have been executed, or may still be. ``cause`` tells why the outcome is unknown."""
 
     status = Status.ERR_UNKNOWN
 
 
 class ProposalTimeout(UnknownOutcome, TimeoutError):
-    """The timeout expired after the command was sent. It may have been executed, or may be later."""
+    """The timeout expired after the command was sent. The command may have been executed, or may still be."""
 
     status = Status.ERR_UNKNOWN
 
 
 class NotSent(Error):
-    """The call ended before anything was sent."""
+    """The call failed before anything was sent."""
 
     status = Status.ERR_NOT_SENT
 
@@ -215,8 +215,8 @@ class NotSentTimeout(NotSent, TimeoutError):
 
 
 class Busy(Error):
-    """A queue is full: try again later. For a membership change: the leader cannot begin it yet, for example just after
-    an election. Try again soon."""
+    """A queue is full, or the leader cannot start a membership change yet (for example, just after an election). Try
+    again shortly."""
 
     status = Status.ERR_BUSY
 
@@ -258,25 +258,25 @@ class NotReady(Error):
 
 
 class NoGroup(Error):
-    """This server does not have that group."""
+    """This server does not host the requested group."""
 
     status = Status.ERR_NO_GROUP
 
 
 class SessionError(Error):
-    """The session does not exist or has expired, or the sequence is outside of its window."""
+    """The session does not exist or has expired, or the sequence number is outside the session's window."""
 
     status = Status.ERR_SESSION_EXPIRED
 
 
 class Incompatible(Error):
-    """The server belongs to a different cluster, or has no common version of the protocol."""
+    """The server belongs to a different cluster, or there is no protocol version that both sides support."""
 
     status = Status.ERR_VERSION
 
 
 class Refused(Error):
-    """The other servers refuse this one: it has an unrecognized store, was removed, or has lost data."""
+    """The other servers reject this server because its store is unrecognized, it was removed, or it has lost data."""
 
     status = Status.ERR_REFUSED
 
@@ -288,26 +288,26 @@ class Behind(Error):
 
 
 class DiskFull(Error):
-    """No majority of the servers has disk space for new commands. The command was not executed. Queries still work.
-    ``oarlock status`` says how much space to free, and where."""
+    """The command was not executed because fewer than a majority of the servers have enough disk space. Queries still
+    work. ``oarlock status`` shows how much space to free, and where."""
 
     status = Status.ERR_DISK_FULL
 
 
 class Denied(Error):
-    """The client's certificate lacks a right, which the text names. Nothing was executed."""
+    """The client's certificate lacks the access right specified in the error message. Nothing was executed."""
 
     status = Status.ERR_DENIED
 
 
 class ChangeError(Error):
-    """A membership change was not made. The subclass says why."""
+    """A membership change was not made. The subclass indicates the reason."""
 
     status = Status.ERR_CHANGE_IMPOSSIBLE
 
 
 class ChangeImpossible(ChangeError):
-    """The change does not fit the current membership."""
+    """The change cannot be applied to the current membership."""
 
     status = Status.ERR_CHANGE_IMPOSSIBLE
 
@@ -319,31 +319,31 @@ class ChangeOpen(ChangeError):
 
 
 class ChangeMoved(ChangeError):
-    """The membership is not the expected one. Look at the members again."""
+    """The current membership does not match ``expected``. Call ``members`` again before you retry."""
 
     status = Status.ERR_CHANGE_MOVED
 
 
 class ChangeUnsafe(ChangeError):
-    """The change could cost the group its majority. Start the missing servers, or use ``forced``."""
+    """The change could leave the group without a quorum. Start the missing servers, or pass ``forced=True``."""
 
     status = Status.ERR_CHANGE_UNSAFE
 
 
 class ChangeGivenUp(ChangeError):
-    """A new server did not catch up, or the change was cancelled. The group has its old members."""
+    """A new server did not catch up, or the change was cancelled. The group keeps its previous members."""
 
     status = Status.ERR_CHANGE_GIVEN_UP
 
 
 class TransferError(Error):
-    """Leadership was not transferred. The subclass says why."""
+    """Leadership was not transferred. The subclass indicates the reason."""
 
     status = Status.ERR_TRANSFER_FAILED
 
 
 class TransferTarget(TransferError):
-    """The chosen server cannot become leader now, or no other one can."""
+    """The target server cannot become leader now, or there is no eligible target."""
 
     status = Status.ERR_TRANSFER_TARGET
 
@@ -355,7 +355,7 @@ class TransferOpen(TransferError):
 
 
 class TransferFailed(TransferError):
-    """The other server did not take over in time. The old leader stays leader."""
+    """The target server did not take over in time. The current leader remains leader."""
 
     status = Status.ERR_TRANSFER_FAILED
 
@@ -367,7 +367,7 @@ class AddressError(Error):
 
 
 class IOFailure(Error):
-    """The operating system refused a file or a connection. ``system_error`` has its errno."""
+    """A file or network operation failed. ``system_error`` contains the errno."""
 
     status = Status.ERR_IO
 
@@ -379,7 +379,7 @@ class StorageError(Error):
 
 
 class NotFormatted(StorageError):
-    """There is no store in the data directory. If there was one, check that its disk is mounted."""
+    """The data directory contains no store. If it used to contain one, check that the disk is mounted."""
 
     status = Status.ERR_NOT_FORMATTED
 
@@ -403,31 +403,32 @@ class Damaged(StorageError):
 
 
 class Fenced(Error):
-    """The replica has stopped after a failure. The text says why."""
+    """The replica has stopped after a failure. The error message gives the reason."""
 
     status = Status.ERR_FENCED
 
 
 class StateMachineError(Fenced):
-    """The state machine failed, and its replica stopped. The text has the traceback."""
+    """The state machine failed, so its replica stopped. The error message includes the traceback."""
 
     status = Status.ERR_STATE_MACHINE
 
 
 class QueryError(Error):
-    """The state machine returned an error for the query. Raise it in ``StateMachine.query`` to return only its text."""
+    """The state machine returned an error for the query. Raise this in ``StateMachine.query`` to send the caller just
+    your message, without an exception type or source location."""
 
     status = Status.ERR_QUERY
 
 
 class SnapshotError(Error):
-    """The state machine could not take a snapshot. The replica still runs. The text has the traceback."""
+    """The state machine failed to take a snapshot. The replica keeps running. The message includes the traceback."""
 
     status = Status.ERR_SNAPSHOT
 
 
 class InternalError(Error):
-    """A bug of the library. Please report it with its text."""
+    """A bug in the library. Please report it and include the error message."""
 
     status = Status.ERR_INTERNAL
 
@@ -463,6 +464,6 @@ BY_CAUSE: dict[tuple[int, int], type[Error]] = {
 
 
 def error_of(failure: Failure) -> Error:
-    """The exception for a failure of the library."""
+    """Returns the exception for a failure reported by the library."""
     kind = BY_CAUSE.get((failure.status, failure.cause)) or BY_STATUS.get(failure.status, Error)
     return kind(failure.text, failure)

@@ -1,4 +1,4 @@
-"""Events and log lines of a server."""
+"""Server events and log messages."""
 
 from __future__ import annotations
 
@@ -14,29 +14,31 @@ from ._waiting import in_slices, refuse_in_machine
 
 
 class Event(NamedTuple):
-    """An event of a server. Attributes that its kind does not use are 0 or empty."""
+    """A server event. Attributes that do not apply to its ``kind`` are 0 or empty."""
 
     kind: Union[EventKind, int]
-    """Ignore a number without a name: a newer library may add some."""
+    """The kind of event. A newer library may add kinds, which appear as plain integers; ignore those events."""
     group: int
     term: int
     index: int  # type: ignore[assignment]  # it hides a method of tuples, which nobody wants here
     """The log index of a membership, a membership change, a snapshot, a compaction or a slow command."""
     server: int
-    """The leader, or 0; the other server of a dropped message or a fetched snapshot; the new server that a change has
-    failed on; the chosen leader of a transfer; this server for REMOVED."""
+    """The id of the server that the event concerns. Depending on ``kind``, this is the leader (0 if there is none), the
+    peer involved in a dropped message or a snapshot fetch, the new server that caused a membership change to fail, the
+    target of a leadership transfer, or, for REMOVED, this server."""
     role: Optional[Role]
-    """For ROLE."""
+    """For ROLE: the server's new role."""
     dropped: int
     """For DROPPED_EVENTS: the number of lost events."""
     elapsed: float
-    """For SLOW_APPLY: the duration in seconds; with a text, the duration so far."""
+    """For SLOW_APPLY: the execution time in seconds. If ``text`` is set, execution has not finished and this is the
+    time so far."""
     text: str
-    """What failed or what to do, or the line of LOG."""
+    """A description of the failure or of the action to take. For LOG: the log message."""
     component: str
-    """For LOG: "server", "raft", "tcp" and so on."""
+    """For LOG: the component that logged the message, such as "server", "raft" or "tcp"."""
     level: int
-    """For LOG: a level of package logging."""
+    """For LOG: the severity, as a level of the ``logging`` module."""
 
 
 def _kind(number: int) -> Union[EventKind, int]:
@@ -47,7 +49,7 @@ def _kind(number: int) -> Union[EventKind, int]:
 
 
 def event_of(e: Any) -> Event:
-    """An event from the library's struct, which the next one overwrites."""
+    """Copies an event out of the C struct, which is reused for the next event."""
     role = Role(e.role) if e.kind == EventKind.ROLE and e.role <= Role.LEADER else None
     text, component = ((raw or b"").decode("utf-8", "replace") for raw in (e.text, e.component))
     level = 20 + e.level * 10 // 4 if e.kind == EventKind.LOG else 0
@@ -62,10 +64,10 @@ def subscribe(server: int, log_levels: Optional[str], room: int = 0) -> int:
 
 
 class Events:
-    """A subscription. Iterate over it to wait for events; it ends when the server is closed.
+    """A subscription to server events. Iterating over it waits for each event, and stops when the server is closed.
 
-    If too many events are waiting, some are dropped, and DROPPED_EVENTS follows with their number. Use it on one thread
-    at a time.
+    If too many events are queued, some are dropped, and a DROPPED_EVENTS event reports how many. Use a subscription
+    from only one thread at a time.
     """
 
     def __init__(self, server: int, log_levels: Optional[str], room: int) -> None:
@@ -73,7 +75,8 @@ class Events:
         self._struct = _abi.EventStruct()
 
     def next(self, timeout: Optional[float] = None) -> Event:
-        """Waits for the next event. Raises TimeoutError after the timeout, and Closed at the end."""
+        """Waits for the next event. Raises TimeoutError if the timeout expires, or Closed if the subscription has
+        ended."""
         refuse_in_machine("waiting for an event")
         lib, place = _abi.library(), _abi.byref(self._struct)
         try:
@@ -115,8 +118,7 @@ class Events:
 
 
 class LogThread(threading.Thread):
-    """Passes log lines of a server to package logging, as logger "oarlock" and below. It ends when the server has
-    closed."""
+    """Forwards a server's log messages to the "oarlock" logger and its children, until the server is closed."""
 
     def __init__(self, server: int, log_levels: str, name: str) -> None:
         super().__init__(name=name, daemon=True)
@@ -141,5 +143,5 @@ class LogThread(threading.Thread):
             logging.getLogger("oarlock").warning("%d log lines and events were dropped: the log handler is slow", event.dropped)
 
     def end(self) -> None:
-        """Ends the subscription, also of a thread that was never started."""
+        """Frees the subscription. This also works if the thread was never started."""
         _abi.library().events_free(self._events)

@@ -1,4 +1,4 @@
-"""Orders to a group: what servers and clients have in common of members and leadership."""
+"""Admin requests for membership and leadership, shared by servers and clients."""
 
 from __future__ import annotations
 
@@ -20,23 +20,25 @@ def _nothing(_: bytes) -> None:
 
 
 class Governor(Caller):
-    """Methods of servers and clients for members and leadership.
+    """The membership and leadership methods of Server and Client.
 
-    A server tries once, and raises NotLeader if it is not leader. A client finds the leader, and retries if that is
-    safe. After a timeout, a change that has begun continues: see ``maybe_committed``. You may repeat a call with the
-    same change.
+    A server makes one attempt, and raises NotLeader if it is not the leader. A client finds the leader and retries when
+    it is safe to do so. A timeout does not cancel a change that has already started: check ``maybe_committed``. It is
+    safe to repeat a call with the same change.
     """
 
     def change_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> Membership:
-        """Makes all changes together or none of them, and returns the new membership when it is committed. New voters
-        first catch up.
+        """Applies all the changes or none of them, and returns the new membership once it is committed. New servers
+        catch up with the log before they become voters.
 
-        ``expected`` is the ``index`` of the current membership, as ``members`` returns it: if it has changed,
-        ChangeMoved is raised. ``forced`` makes the change even if the group could lose its majority; otherwise
-        ChangeUnsafe is raised. ChangeGivenUp means that a new server did not catch up, and the group has its old
-        members. Busy means that the leader cannot begin yet; a client waits until it can.
+        To guard against concurrent changes, set ``expected`` to the ``index`` of the membership returned by
+        ``members``. The call then raises ChangeMoved if the membership has changed since.
+
+        Raises ChangeUnsafe if the group could lose its quorum, unless ``forced`` is set. Raises ChangeGivenUp if a new
+        server does not catch up; the group then keeps its previous members. If the leader cannot start the change yet,
+        a server raises Busy, whereas a client waits.
         """
         return self._order(self._change(changes, expected, forced), membership_of, timeout)
 
@@ -47,14 +49,15 @@ class Governor(Caller):
         return self._order_future(self._change(changes, expected, forced), membership_of, timeout)
 
     def cancel_membership_change(self, timeout: Optional[float] = None) -> Membership:
-        """Cancels the current change while its new servers are catching up. If there is none, it does nothing."""
+        """Cancels the membership change in progress. This is possible only while new servers are catching up. Does
+        nothing if no change is in progress."""
         return self._order(ordered(_abi_orders.ORDER_CHANGE, cancel=True), membership_of, timeout)
 
     def plan_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> MembershipPlan:
-        """Returns what ``change_membership`` would do now, without changing anything. If the leader would refuse it,
-        the plan says why."""
+        """Performs a dry run of ``change_membership`` and returns the plan. If the leader would refuse the change, the
+        plan's ``refused`` attribute gives the reason."""
         return self._order(self._change(changes, expected, forced, _abi_orders.ORDER_PLAN), plan_of, timeout)
 
     def plan_membership_future(
@@ -72,24 +75,24 @@ class Governor(Caller):
         return self._order_future(ordered(_abi_orders.ORDER_MEMBERS), membership_of, timeout)
 
     def add_voter(self, member: Member, timeout: Optional[float] = None) -> Membership:
-        """Adds a server that votes when it has caught up. Prepare it with ``oarlock.format_joining`` and start it
-        first."""
+        """Adds a server, which becomes a voter once it has caught up. Before you call this, prepare the server with
+        ``oarlock.format_joining`` and start it."""
         return self.change_membership([Change.add_voter(member)], timeout)
 
     def add_learner(self, member: Member, timeout: Optional[float] = None) -> Membership:
-        """Adds a server that receives the log and does not vote."""
+        """Adds a learner: a server that receives the log but does not vote."""
         return self.change_membership([Change.add_learner(member)], timeout)
 
     def promote(self, server_id: int, timeout: Optional[float] = None) -> Membership:
-        """Makes a learner a voter when it has caught up."""
+        """Promotes a learner to voter once it has caught up."""
         return self.change_membership([Change.promote(server_id)], timeout)
 
     def demote(self, server_id: int, timeout: Optional[float] = None) -> Membership:
-        """Makes a voter a learner."""
+        """Demotes a voter to learner."""
         return self.change_membership([Change.demote(server_id)], timeout)
 
     def remove(self, server_id: int, timeout: Optional[float] = None) -> Membership:
-        """Removes a member. The server keeps running and reports its removal; close it."""
+        """Removes a member. The removed server reports its removal but keeps running until you close it."""
         return self.change_membership([Change.remove(server_id)], timeout)
 
     def replace(self, member: Member, timeout: Optional[float] = None) -> Membership:
@@ -97,13 +100,13 @@ class Governor(Caller):
         return self.change_membership([Change.replace(member)], timeout)
 
     def set_address(self, server_id: int, address: str, timeout: Optional[float] = None) -> Membership:
-        """Records a new address of a member."""
+        """Changes the address of a member."""
         return self.change_membership([Change.address(server_id, address)], timeout)
 
     def transfer_leadership(self, to: int = 0, timeout: Optional[float] = None) -> None:
-        """Transfers leadership to a voter, or to the best other voter if ``to`` is 0, and returns when the old leader
-        has stepped down. Proposals wait meanwhile, and are not lost. After TransferFailed, TransferTarget and
-        TransferOpen, the old leader is still leader."""
+        """Transfers leadership to the voter ``to``, or to the most suitable other voter if ``to`` is 0. Returns once
+        the old leader has stepped down. Proposals are held during the transfer, not lost. If the call raises
+        TransferFailed, TransferTarget or TransferOpen, the leader has not changed."""
         self._order(ordered(_abi_orders.ORDER_TRANSFER, to=to), _nothing, timeout)
 
     def transfer_leadership_future(self, to: int = 0, timeout: Optional[float] = None) -> OrderFuture:
@@ -123,7 +126,7 @@ class Governor(Caller):
         return ordered(kind, changes, expected=expected, forced=forced)
 
     def _order(self, what: Ordered, read: Callable[[bytes], T], timeout: Optional[float]) -> T:
-        refuse_in_machine("giving orders to a group")
+        refuse_in_machine("waiting for a membership or leadership request")
         what.order.timeout = max(0, nanoseconds(timeout))
         if timeout == 0:
             text = "a timeout of 0 leaves no time to send anything"

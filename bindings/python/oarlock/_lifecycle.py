@@ -1,4 +1,4 @@
-"""What is open, so that it is closed when the interpreter exits and forgotten in a forked child."""
+"""Tracks open objects so that they are closed at interpreter exit and discarded in a forked child."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _forked = False
 
 
 def opened(thing: Closable, last: bool = False) -> None:
-    """Notes what has to be closed at exit."""
+    """Registers an object to be closed at exit."""
     if last:
         _last.append(thing)
     else:
@@ -34,24 +34,25 @@ def opened(thing: Closable, last: bool = False) -> None:
 
 
 def closed(thing: Closable) -> None:
-    """Notes that it was."""
+    """Unregisters an object that has been closed."""
     _open.pop(id(thing), None)
 
 
 def forked() -> bool:
-    """Whether this process is a forked child of the one that loaded the library."""
+    """Returns whether this process was forked from the process that loaded the library."""
     return _forked
 
 
 def refuse_forked() -> None:
-    """Raises in a forked child. It comes before any lock is taken: another thread of the parent may have held it."""
+    """Raises ForkedError in a forked child. Call this before taking any lock, because another thread may have held the
+    lock at the time of the fork."""
     if _forked:
-        raise ForkedError("oarlock does not work in a forked child; start it with exec, or with multiprocessing's 'spawn'")
+        raise ForkedError("oarlock does not work in a forked child; start the process with exec or multiprocessing's 'spawn' method")
 
 
 @atexit.register
 def close_all() -> None:
-    """Closes what was left open. Threads that are no daemons have ended before, by Python's own rule."""
+    """Closes all objects that are still open. Python joins all non-daemon threads before it calls this."""
     for thing in [*_open.values(), *_last]:
         try:
             thing.close_at_exit()
@@ -70,7 +71,7 @@ os.register_at_fork(after_in_child=_after_fork)
 
 
 class Handle:
-    """A handle of the library that may be closed while other threads use it."""
+    """A C handle that may be closed while other threads are using it."""
 
     def __init__(self, number: int, what: str) -> None:
         self._number, self._what = number, what
@@ -78,18 +79,19 @@ class Handle:
 
     @property
     def number(self) -> int:
-        """What the library's functions take."""
+        """The value to pass to C functions. Raises Closed if the handle is closed."""
         if self.closed:
             raise Closed(f"this {self._what} was closed")
         return self._number
 
     def plain(self, error: Error) -> Error:
-        """Returns the error. If it only says that another thread closed the handle, it becomes a Closed error."""
+        """Returns a Closed error if ``error`` was caused by another thread closing the handle; otherwise returns
+        ``error``."""
         if isinstance(error, UsageError) and error.code == Status.ERR_HANDLE and self.closed:
             return Closed(f"this {self._what} was closed")
         return error
 
 
 def not_to_be_pickled(thing: object, why: Optional[str] = None) -> TypeError:
-    """For __reduce__."""
-    return TypeError(f"an oarlock.{type(thing).__name__} cannot be pickled: {why or 'it lives in this process'}")
+    """Returns the TypeError for __reduce__ to raise on an object that cannot be pickled."""
+    return TypeError(f"an oarlock.{type(thing).__name__} cannot be pickled: {why or 'it is valid only in this process'}")

@@ -1,4 +1,4 @@
-"""The interface of an application: the state machine."""
+"""The state machine interface that applications implement."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ class Entry(NamedTuple):
 
 
 class CommandError(Exception):
-    """Raise it in ``StateMachine.apply`` to refuse a command, before you change the state.
+    """Raise this in ``StateMachine.apply`` to reject a command. Do so before you change the state.
 
-    The caller receives ``payload`` as the result of the command. Nothing else marks it as a refusal, so your bytes must
-    say so.
+    The caller receives ``payload`` as an ordinary result, not as an exception, so choose a payload that the caller can
+    distinguish from a successful result.
     """
 
     def __init__(self, payload: Union[bytes, str]) -> None:
@@ -34,46 +34,46 @@ class CommandError(Exception):
 
 
 class _Written(io.BytesIO):
-    """Takes a snapshot in memory. Closing it, as whatever wraps it does when it is collected, ends the writing and
-    keeps what was written."""
+    """An in-memory snapshot buffer. Closing it prevents further writes but keeps the data, because a wrapper stream
+    closes the buffer when the wrapper is garbage-collected."""
 
     def close(self) -> None:
         self.write = _refuse  # type: ignore[method-assign]
 
 
 def _refuse(_: Any) -> int:
-    raise ValueError("write to a snapshot that was closed")
+    raise ValueError("cannot write to a snapshot that was closed")
 
 
 class StateMachine:
-    """The application. Write a subclass with ``apply`` (or ``apply_batch``) and ``query``, and with the optional
-    methods that you need.
+    """The base class for your application's state machine. Implement ``apply`` (or ``apply_batch``), ``query``, and any
+    optional methods that you need.
 
-    All servers must get the same state and the same results from the same commands. So the state must depend only on
-    the commands: use no clock except ``Entry.time``, no random numbers, no ``hash()`` of a string, no order of a set,
-    and no I/O that could give a different result on another server.
+    The state machine must be deterministic: the same commands must produce the same state and results on every server.
+    Do not depend on any clock except ``Entry.time``, on random numbers, on ``hash()`` of a string, on the iteration
+    order of a set, or on I/O whose result could differ between servers.
 
-    All methods except ``write_snapshot`` are called one at a time, on one thread. They must not wait for the library:
-    such calls raise WouldDeadlock. If ``apply``, ``restore`` or ``expire`` raises an exception, the replica stops, and
-    waiting callers receive the traceback.
+    All methods except ``write_snapshot`` are called one at a time, on a single thread. They must not make blocking
+    calls into the library; such calls raise WouldDeadlock. If ``apply``, ``restore`` or ``expire`` raises an exception,
+    the replica stops, and waiting callers receive the traceback.
     """
 
     results_vary: ClassVar[bool] = False
-    """Set this if a command may have a different result when the same program executes it again. Results are then not
-    compared after a restart."""
+    """Set this to True if a command may return a different result when the same program replays it. This disables the
+    check that compares results before and after a restart."""
 
     result_bytes_max: ClassVar[Optional[int]] = None
-    """The length of the longest result that a command can have, including in earlier versions of the program. If it is
-    small, ``apply_batch`` gets hundreds of commands at once, not 16, from a client that sends them without waiting for
-    results. A longer result stops the replica. It has no effect on a ``Durable``."""
+    """The maximum length of a command's result in bytes, in this or any earlier version of the program. A longer result
+    stops the replica. A small limit allows larger batches: if a client sends commands without waiting for results,
+    ``apply_batch`` receives hundreds at a time instead of 16. Has no effect on a ``Durable``."""
 
     def apply(self, entry: Entry) -> Optional[bytes]:
-        """Executes a command and returns its result. None is an empty result."""
-        raise NotImplementedError(f"{type(self).__name__} has neither apply nor apply_batch")
+        """Executes a command and returns its result. Returning None is the same as returning empty bytes."""
+        raise NotImplementedError(f"{type(self).__name__} implements neither apply nor apply_batch")
 
     def apply_batch(self, entries: list[Entry]) -> list[Optional[bytes]]:
-        """Executes several commands in order, and returns a result for each. Override it if your state machine executes
-        many commands faster together. By default it calls ``apply``."""
+        """Executes several commands in order and returns one result for each. The default implementation calls
+        ``apply`` for each entry. Override it if your state machine can execute commands faster in a batch."""
         results: list[Optional[bytes]] = []
         apply = self.apply
         for entry in entries:
@@ -84,36 +84,36 @@ class StateMachine:
         return results
 
     def query(self, request: bytes) -> Optional[bytes]:
-        """Reads from the state, and must not change it. The caller receives an exception as QueryError. If you raise a
-        QueryError yourself, the caller receives only its text."""
-        raise NotImplementedError(f"{type(self).__name__} has no query")
+        """Answers a query. Must not change the state. Any exception reaches the caller as a QueryError. Raise
+        QueryError yourself to send just your message, without an exception type or source location."""
+        raise NotImplementedError(f"{type(self).__name__} does not implement query")
 
     def snapshot(self, writer: BinaryIO) -> None:
-        """Writes the whole state. Commands wait until it returns. If the state is too large for that, write
-        ``prepare_snapshot`` and ``write_snapshot`` instead. Without snapshots, the log grows forever, and a restart
-        executes all of it again."""
+        """Writes the entire state to ``writer``. Commands are blocked until this method returns; if that takes too
+        long, implement ``prepare_snapshot`` and ``write_snapshot`` instead. Without snapshots, the log grows forever
+        and is replayed in full at every restart."""
         raise NotImplementedError
 
     def restore(self, reader: BinaryIO) -> None:
-        """Replaces the state with the state in a snapshot. Read the snapshot to its end: if a part is left, the restore
-        has failed.
+        """Replaces the state with the contents of a snapshot. The restore fails unless you read the snapshot to the
+        end.
 
-        If it raises an exception, the replica stops, and the state machine is not used any more. If an exception leaves
-        only part of a state, ``snapshot`` or ``prepare_snapshot`` must raise from then on. It is simplest to read into
-        new objects, and to assign them to ``self`` at the end.
+        If this method raises an exception, the replica stops and the state machine is no longer used. If the exception
+        leaves the state partially restored, all later calls to ``snapshot`` or ``prepare_snapshot`` must raise. The
+        simplest way to avoid a partial state is to read into new objects and assign them to ``self`` at the end.
         """
-        raise NotImplementedError(f"{type(self).__name__} has no restore")
+        raise NotImplementedError(f"{type(self).__name__} does not implement restore")
 
     def prepare_snapshot(self) -> Any:
-        """Captures the current state and returns it, for example as a copy. Commands wait until it returns, so it must
-        be quick."""
+        """Captures and returns the current state, for example as a copy. Keep this method fast: commands are blocked
+        until it returns."""
         written = _Written()
         self.snapshot(written)
         return written.getbuffer()
 
     def write_snapshot(self, prepared: Any, writer: BinaryIO) -> None:
-        """Writes what ``prepare_snapshot`` has returned. It runs on another thread while commands are executed. If it
-        fails, the server tries again later."""
+        """Writes the state captured by ``prepare_snapshot``. Runs on a separate thread, concurrently with commands. If
+        it fails, the server tries again later."""
         writer.write(prepared)
 
     def state_hash(self) -> int:
@@ -122,22 +122,23 @@ class StateMachine:
         raise NotImplementedError
 
     def next_due(self) -> Optional[int]:
-        """Optional, with ``expire``. Returns the cluster time of the next timer, or None. It must depend only on the
-        state."""
+        """Optional; requires ``expire``. Returns the cluster time at which the next timer is due, or None if there is
+        no timer. The result must depend only on the state."""
         raise NotImplementedError
 
     def expire(self, index: int, time: int) -> None:
-        """Executes what is due at a cluster time. If ``next_due`` does not return a later time afterwards, the replica
-        stops."""
+        """Fires the timers that are due at cluster time ``time``. Afterwards, ``next_due`` must return a later time or
+        None; otherwise the replica stops."""
         raise NotImplementedError
 
 
 class Durable(StateMachine):
-    """A state machine with its own storage, such as SQLite or a file. After a restart it continues with the stored
-    state.
+    """A state machine that persists its state itself, for example in SQLite or a file. After a restart, it resumes from
+    the stored state.
 
-    The library has a few records that must be stored in the same transaction as the state, so that both always have the
-    same index. ``commit`` ends the transaction with all changes of ``apply``, ``expire`` and ``restore`` before it::
+    It must also store a few key-value records for the library. Write them in the same transaction as the state, so that
+    both always reflect the same log index. ``commit`` commits that transaction, which includes all preceding changes
+    made by ``apply``, ``expire`` and ``restore``. ``load`` reads the index and the records back::
 
         def load(self):
             index, = self.db.execute("select coalesce(max(value), 0) from applied").fetchone()
@@ -147,15 +148,19 @@ class Durable(StateMachine):
     """
 
     def load(self) -> tuple[int, Iterable[tuple[bytes, bytes]]]:
-        """Returns the index of the last stored ``commit`` (0 for new storage), and all stored records in any order. It
-        is the first call after a start."""
+        """Returns the index stored by the last ``commit`` (0 for new storage) and all stored records, in any order.
+        This is the first method called after the server starts."""
         raise NotImplementedError
 
     def commit(self, index: int, records: list[tuple[bytes, Optional[bytes]]], replace: bool) -> None:
-        """Stores ``index``, the records and all changes since the last ``commit`` in one transaction. A record with the
-        value None deletes its key. If ``replace`` is true, which it is after ``restore``, delete all records that are
-        not in the list. After a crash the storage may have the state of an earlier ``commit``, but never a part of one.
-        An exception stops the replica."""
+        """Stores ``index``, the records and all changes since the last ``commit`` in one transaction.
+
+        If a record's value is None, delete its key. If ``replace`` is true, as it is after ``restore``, also delete all
+        stored records that are not in the list.
+
+        A crash may roll the storage back to an earlier ``commit``, but must never leave a partial commit. An exception
+        stops the replica.
+        """
         raise NotImplementedError
 
 
@@ -163,7 +168,7 @@ def machine_of(make: Callable[[], StateMachine]) -> StateMachine:
     """Returns a new state machine from a test's factory. Raises TypeError if the factory returns something else."""
     if not callable(make):
         kind = type(make).__name__
-        way_out = f"give the class {kind} itself, or a function" if isinstance(make, StateMachine) else "give a class or a function"
+        way_out = f"pass the class {kind} itself, or a function" if isinstance(make, StateMachine) else "pass a class or a function"
         raise TypeError(f"machine must be a callable that returns a new state machine, not {kind}: {way_out}")
     machine = make()
     if not isinstance(machine, StateMachine):
@@ -172,7 +177,8 @@ def machine_of(make: Callable[[], StateMachine]) -> StateMachine:
 
 
 def pull_flags(machine: StateMachine) -> int:
-    """Returns the flags for the optional methods of a state machine. Raises TypeError if it cannot work."""
+    """Returns flags for the optional methods that a state machine implements. Raises TypeError if it is not a
+    StateMachine or lacks a required method."""
     if not isinstance(machine, StateMachine):
         raise TypeError(f"the machine must be an oarlock.StateMachine, not {type(machine).__name__}")
     kind = type(machine)
@@ -185,12 +191,12 @@ def pull_flags(machine: StateMachine) -> int:
         for what, is_missing in (
             ("apply or apply_batch", not has("apply", "apply_batch")),
             ("query", not has("query")),
-            ("restore, which belongs to its snapshots", has("snapshot", "prepare_snapshot") and not has("restore")),
-            ("snapshot, which belongs to restore", has("restore") and not has("snapshot", "prepare_snapshot")),
-            ("write_snapshot, for what prepare_snapshot returns", has("prepare_snapshot") and not has("write_snapshot")),
-            ("prepare_snapshot, for write_snapshot", has("write_snapshot") and not has("prepare_snapshot")),
-            ("expire, which belongs to next_due", has("next_due") and not has("expire")),
-            ("next_due, which belongs to expire", has("expire") and not has("next_due")),
+            ("restore (required to read its snapshots)", has("snapshot", "prepare_snapshot") and not has("restore")),
+            ("snapshot (required with restore)", has("restore") and not has("snapshot", "prepare_snapshot")),
+            ("write_snapshot (required with prepare_snapshot)", has("prepare_snapshot") and not has("write_snapshot")),
+            ("prepare_snapshot (required with write_snapshot)", has("write_snapshot") and not has("prepare_snapshot")),
+            ("expire (required with next_due)", has("next_due") and not has("expire")),
+            ("next_due (required with expire)", has("expire") and not has("next_due")),
         )
         if is_missing
     ]

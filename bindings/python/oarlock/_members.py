@@ -1,4 +1,4 @@
-"""Members of a group, and changes of them."""
+"""Group membership and membership changes."""
 
 from __future__ import annotations
 
@@ -16,29 +16,31 @@ class Member(NamedTuple):
 
     id: int
     address: str = ""
-    """Where other servers reach it."""
+    """The address at which other servers reach this server."""
     store: bytes = b""
-    """The id of its store, 16 bytes. ``store.hex()`` is the written form. ``Server.member`` returns the store id of a
-    running server."""
+    """The 16-byte id of the server's store; ``store.hex()`` gives its text form. To get the store id of a running
+    server, call ``Server.member``."""
 
 
 class Membership(NamedTuple):
-    """The members of a group. During a change, the wanted members are the target of the change."""
+    """The members of a group. During a change, ``wanted_voters`` and ``wanted_learners`` describe the target
+    membership."""
 
     index: int  # type: ignore[assignment]  # it hides a method of tuples, which nobody wants here
-    """Its log entry, for ``expected`` of a change; 0 for the initial membership."""
+    """The log index of this membership, or 0 for the initial membership. Pass it as ``expected`` when making a
+    change."""
     voters: tuple[Member, ...]
     learners: tuple[Member, ...]
     outgoing: tuple[Member, ...]
-    """Voters until the current change has ended. A majority of them must also agree."""
+    """The old voters during joint consensus. Until the change completes, decisions also need a majority of them."""
     wanted_voters: tuple[Member, ...]
     wanted_learners: tuple[Member, ...]
     changing: bool
-    """A change is in progress."""
+    """Whether a membership change is in progress."""
 
 
 class PlanMember(NamedTuple):
-    """A server in a plan."""
+    """A server's current and future role in a MembershipPlan, and its health as seen by the leader."""
 
     member: Member
     votes: bool
@@ -46,35 +48,35 @@ class PlanMember(NamedTuple):
     will_vote: bool
     will_learn: bool
     heard: bool
-    """It has answered within the last election timeout."""
+    """Whether the server has responded within the last election timeout."""
     silent: Optional[float]
-    """Seconds since its last answer; None: no answer yet."""
+    """Seconds since the server last responded, or None if it has not responded yet."""
     behind: int
-    """Entries that it does not have yet; 0 if that is not known."""
+    """The number of entries that the server is missing, or 0 if unknown."""
 
 
 class MembershipPlan(NamedTuple):
-    """What a change would do."""
+    """The result of a dry run of a membership change."""
 
     current: Membership
     committed: bool
-    """The current membership is committed."""
+    """Whether the current membership is committed."""
     stages: tuple[Membership, ...]
-    """The memberships after each step of the change. Empty: the change is already made."""
+    """The membership after each step of the change. Empty if the change has already been made."""
     members: tuple[PlanMember, ...]
     before: int
-    """How many more reachable voters may fail now without a loss of the majority. Negative: how many are missing for a
-    majority."""
+    """Fault tolerance before the change: how many of the reachable voters can fail without the group losing its quorum.
+    A negative value tells how many voters the group is short of a quorum."""
     during: int
-    """The same during the change, in its most critical step."""
+    """Fault tolerance at the most vulnerable step of the change; see ``before``."""
     after: int
-    """The same after the change."""
+    """Fault tolerance after the change; see ``before``."""
     refused: Optional[Error]
     """Why the leader would refuse the change now, or None."""
 
 
 class ChangeKind(enum.IntEnum):
-    """The kind of a change of one member."""
+    """The kind of a ``Change``."""
 
     ADD_VOTER = 1
     ADD_LEARNER = 2
@@ -86,29 +88,29 @@ class ChangeKind(enum.IntEnum):
 
 
 class Change(NamedTuple):
-    """A change of one member. Make it with ``Change.add_voter`` and the other class methods."""
+    """A change to one member. Create it with ``Change.add_voter`` or one of the other static methods."""
 
     kind: ChangeKind
     member: Member
 
     @staticmethod
     def add_voter(member: Member) -> Change:
-        """Adds a server as a voter, or makes a learner a voter. It votes when it has caught up."""
+        """Adds a server as a voter, or promotes a learner. The server starts voting once it has caught up."""
         return Change(ChangeKind.ADD_VOTER, member)
 
     @staticmethod
     def add_learner(member: Member) -> Change:
-        """Adds a server that receives the log and does not vote."""
+        """Adds a learner: a server that receives the log but does not vote."""
         return Change(ChangeKind.ADD_LEARNER, member)
 
     @staticmethod
     def promote(server_id: int) -> Change:
-        """Makes a learner a voter."""
+        """Promotes a learner to voter."""
         return Change(ChangeKind.PROMOTE, Member(server_id))
 
     @staticmethod
     def demote(server_id: int) -> Change:
-        """Makes a voter a learner."""
+        """Demotes a voter to learner."""
         return Change(ChangeKind.DEMOTE, Member(server_id))
 
     @staticmethod
@@ -118,12 +120,13 @@ class Change(NamedTuple):
 
     @staticmethod
     def replace(member: Member) -> Change:
-        """Replaces the store of a server that has lost its disk. Without an address, it keeps the old one."""
+        """Replaces the store of a server that has lost its disk. If ``member.address`` is empty, the server keeps its
+        current address."""
         return Change(ChangeKind.REPLACE, member)
 
     @staticmethod
     def address(server_id: int, address: str) -> Change:
-        """Records a new address of a member."""
+        """Changes the address of a member."""
         return Change(ChangeKind.ADDRESS, Member(server_id, address))
 
 
@@ -133,12 +136,12 @@ NEEDS_STORE = (ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REPLACE)
 def _change(change: Change) -> tuple[int, int, bytes, Optional[bytes]]:
     member = change.member
     if len(member.store) not in ((16,) if change.kind in NEEDS_STORE else (0, 16)):
-        raise UsageError(f"the store of server {member.id} has {len(member.store)} bytes: a store's id has 16")
+        raise UsageError(f"the store id of server {member.id} is {len(member.store)} bytes long: it must be 16 bytes")
     return int(change.kind), _abi.whole(member.id, "a server's id"), member.store or bytes(16), member.address.encode() if member.address else None
 
 
 class Ordered(NamedTuple):
-    """A membership change or a leadership transfer as the library's struct, with the memory that it points to."""
+    """The C struct for an admin request, together with a reference that keeps the memory it points to alive."""
 
     order: _abi_orders.Order
     kept: object
@@ -147,7 +150,7 @@ class Ordered(NamedTuple):
 def ordered(
     kind: int, changes: Iterable[Change] = (), *, expected: Optional[int] = None, forced: bool = False, cancel: bool = False, to: int = 0
 ) -> Ordered:
-    """The order for a call."""
+    """Builds the C struct for an admin request."""
     listed = [_change(change) for change in changes]
     array = _abi_orders.changes(listed)
     flags = forced * _abi_orders.ORDER_FORCED | cancel * _abi_orders.ORDER_CANCEL
@@ -159,7 +162,7 @@ def ordered(
 
 
 def membership_of(data: bytes) -> Membership:
-    """A membership out of the library's answer."""
+    """Decodes a Membership from the library's response."""
     lib, m = _abi.library(), _abi_orders.MembershipStruct()
     _abi.check(lib.membership_read(data, len(data), _abi.byref(m)))
     roles = (
@@ -181,7 +184,7 @@ def _member(one: Union[_abi_orders.MemberStruct, _abi_orders.PlanMemberStruct]) 
 
 
 def plan_of(data: bytes) -> MembershipPlan:
-    """A plan out of the library's answer."""
+    """Decodes a MembershipPlan from the library's response."""
     lib, p = _abi.library(), _abi_orders.PlanStruct()
     _abi.check(lib.plan_read(data, len(data), _abi.byref(p)))
     members = tuple(

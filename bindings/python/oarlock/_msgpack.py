@@ -1,4 +1,4 @@
-"""MessagePack, as far as replicated classes need it: what the model of package oarlock in Go writes and reads, too."""
+"""The subset of MessagePack that replicated classes need. Go's oarlock.Model uses the same encoding."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ DEPTH_MAX = 100
 
 
 def pack(value: Any, deeper: int = 0) -> bytes:
-    """The encoding of None, bool, int, float, str, bytes, list, tuple and dict. Raises TypeError for anything else. An
-    integer of more than 64 bits, which other languages do not have, is an extension of type 0: its bytes, the highest first.
-    ``deeper`` is how many levels it may have beyond DEPTH_MAX."""
+    """Encodes None, bool, int, float, str, bytes, list, tuple or dict, and raises TypeError for any other type.
+    Integers wider than 64 bits, which the other languages lack, are encoded big-endian as extension type 0. ``deeper``
+    is the number of nesting levels allowed beyond DEPTH_MAX."""
     out = bytearray()
     _pack(value, out, -deeper)
     return bytes(out)
@@ -30,7 +30,7 @@ def _head(kind: str, length: int, out: bytearray, short: int = 0, most: int = -1
     elif length < 1 << 32:
         out += struct.pack(">BI", four, length)
     else:
-        raise OverflowError(f"a {kind} with a length of {length}: the most is 2^32-1")
+        raise OverflowError(f"cannot encode {kind} of length {length}: the maximum is 2^32-1")
 
 
 def _pack_int(value: int, out: bytearray) -> None:
@@ -54,7 +54,7 @@ def _pack_int(value: int, out: bytearray) -> None:
 def _pack(value: Any, out: bytearray, depth: int) -> None:
     kind = type(value)
     if depth > DEPTH_MAX:
-        raise TypeError(f"a value with more than {DEPTH_MAX} levels of nesting")
+        raise TypeError(f"cannot encode a value with more than {DEPTH_MAX} levels of nesting")
     if value is None:
         out.append(0xC0)
     elif kind is bool:
@@ -80,7 +80,7 @@ def _pack(value: Any, out: bytearray, depth: int) -> None:
             _pack(key, out, depth + 1)
             _pack(item, out, depth + 1)
     else:
-        raise TypeError(f"{kind.__name__} cannot be sent: {value!r}")
+        raise TypeError(f"cannot encode a value of type {kind.__name__}: {value!r}")
 
 
 _NUMBERS = {
@@ -99,7 +99,7 @@ class _Reader:
     def take(self, count: int) -> bytes:
         piece = self.data[self.at : self.at + count]
         if len(piece) < count:
-            raise ValueError("MessagePack that ends too early")
+            raise ValueError("MessagePack data is truncated")
         self.at += count
         return piece
 
@@ -109,7 +109,7 @@ class _Reader:
     def value(self, depth: int = 0) -> Any:
         code = self.take(1)[0]
         if depth > DEPTH_MAX:
-            raise ValueError(f"MessagePack with more than {DEPTH_MAX} levels of nesting")
+            raise ValueError(f"MessagePack data has more than {DEPTH_MAX} levels of nesting")
         if code < 0x80 or code >= 0xE0:
             return code - 256 if code >= 0xE0 else code
         if code < 0x90:
@@ -125,10 +125,10 @@ class _Reader:
         if code == _LONG:
             length, kind = self.number(">I"), self.number(">b")
             if kind != 0:
-                raise ValueError(f"MessagePack with an extension of type {kind}")
+                raise ValueError(f"unsupported MessagePack extension type {kind}")
             return int.from_bytes(self.take(length), "big", signed=True)
         if code not in _LENGTHS:
-            raise ValueError(f"MessagePack of a kind that is not used here: {code:#x}")
+            raise ValueError(f"unsupported MessagePack type code: {code:#x}")
         kind, form = _LENGTHS[code]
         return self.many(kind, self.number(form), depth)
 
@@ -138,14 +138,14 @@ class _Reader:
         if kind == "str":
             return self.take(length).decode()
         if length > len(self.data) - self.at:
-            raise ValueError("MessagePack that ends too early")
+            raise ValueError("MessagePack data is truncated")
         if kind == "list":
             return [self.value(depth + 1) for _ in range(length)]
         made = {}
         for _ in range(length):
             key = self.value(depth + 1)
             if isinstance(key, (list, dict)):
-                raise ValueError(f"a {type(key).__name__} is the key of a dict")
+                raise ValueError(f"a {type(key).__name__} cannot be used as a dict key")
             made[key] = self.value(depth + 1)
         return made
 
@@ -155,5 +155,5 @@ def unpack(data: bytes, deeper: int = 0) -> Any:
     reader = _Reader(data)
     value = reader.value(-deeper)
     if reader.at != len(data):
-        raise ValueError(f"{len(data) - reader.at} bytes after the end of MessagePack")
+        raise ValueError(f"{len(data) - reader.at} unexpected bytes after the MessagePack value")
     return value

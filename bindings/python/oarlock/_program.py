@@ -1,4 +1,4 @@
-"""Which version of the program runs. Another one may word the results of its state machine differently."""
+"""Identifies the version of the running program, because command results may differ between versions."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from typing import Optional
 
 @functools.lru_cache(maxsize=None)  # what is imported later makes no other program of it
 def program() -> Optional[int]:
-    """Names the version by the files that were imported: their paths, and when they were last replaced. None if the
-    program is not a file: what is typed can change at any time."""
+    """Returns a fingerprint of the program, computed from the paths and change times of the imported files. Returns
+    None if the program was not started from a file, because interactive code can change at any time."""
     if not hasattr(sys.modules.get("__main__"), "__file__"):
         return None
     files = {sys.executable}
@@ -25,7 +25,8 @@ def program() -> Optional[int]:
 
 
 def _replaced(file: str) -> int:
-    """When a file was last replaced, whatever its time of modification is set to. If it is in an archive, the archive."""
+    """Returns a file's ctime, which, unlike its mtime, cannot be set arbitrarily. For a file inside an archive, returns
+    the archive's ctime."""
     for path in (Path(file), *Path(file).parents):
         try:
             return os.stat(path).st_ctime_ns

@@ -1,4 +1,4 @@
-"""Ordinary classes, replicated: calls of their methods are the commands of a state machine."""
+"""Replication of ordinary classes: each method call becomes a state machine command."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NOTHING_ACTIVE = "no command is active yet"  # the answer of a group that has ex
 
 
 class _Mark(NamedTuple):
-    """What a decorator says of a method."""
+    """The metadata that ``command`` or ``query`` attaches to a method."""
 
     kind: str  # "command" or "query"
     name: Optional[str]  # that callers know, where it is another one
@@ -37,13 +37,14 @@ def command(method: F) -> F: ...
 @overload
 def command(*, replaces: Optional[str] = None, version: int = 1) -> Callable[[F], F]: ...
 def command(method: Optional[F] = None, *, replaces: Optional[str] = None, version: int = 1) -> Union[F, Callable[[F], F]]:
-    """Marks a method of a ``replicated`` class that is executed once, on every server.
+    """Marks a method of a ``replicated`` class as a command. Each call is executed once on every server.
 
-    The method may depend only on the state and on its arguments. Its only clock is ``cluster_time``. The caller
-    receives the exceptions that it raises: raise them before you change the state.
+    The method must depend only on the state and its arguments, and must use no clock except ``cluster_time``.
+    Exceptions are passed on to the caller but do not undo changes, so raise them before you change the state.
 
-    ``@command(replaces="add", version=2)`` marks a new version of the method ``add``. All servers use it from the same
-    log entry on, after every member has it. It must accept every call that the previous version accepts.
+    ``@command(replaces="add", version=2)`` marks a new version of the method ``add``. Once every member runs a program
+    that includes the new version, all servers switch to it at the same log entry. The new version must accept every
+    call that the previous version accepts.
     """
     if isinstance(version, bool) or not isinstance(version, int) or version < 1 or (replaces is None) != (version == 1):
         raise TypeError(f"command(replaces={replaces!r}, version={version!r}): version must be 2 or more, and replaces must name a method")
@@ -56,13 +57,13 @@ def command(method: Optional[F] = None, *, replaces: Optional[str] = None, versi
 
 
 def query(method: F) -> F:
-    """Marks a method of a ``replicated`` class that reads the state and does not change it. Reads are linearizable."""
+    """Marks a method of a ``replicated`` class as a linearizable query. The method must not change the state."""
     method.__dict__["__oarlock__"] = _Mark("query", None, 1)
     return method
 
 
 class Method:
-    """A method with ``command`` or ``query``, with the types of its arguments and result."""
+    """A method decorated with ``command`` or ``query``, and the types of its arguments and result."""
 
     def __init__(self, owner: type, attribute: str, function: Any, mark: _Mark) -> None:
         self.kind, self.version, self.name = mark.kind, mark.version, mark.name or attribute
@@ -71,33 +72,34 @@ class Method:
         self.arguments: dict[str, Shape] = {}
         for parameter in list(self.signature.parameters.values())[1:]:
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD, parameter.POSITIONAL_ONLY):
-                raise TypeError(f"{where}: {parameter} is not possible: arguments are sent by their names")
+                raise TypeError(f"{where}: parameter {parameter} is not supported, because arguments are sent by name")
             if parameter.name not in hints:
-                raise TypeError(f"{where}: the argument {parameter.name} needs a type")
+                raise TypeError(f"{where}: the argument {parameter.name} needs a type annotation")
             self.arguments[parameter.name] = shape_of(hints[parameter.name], f"{where}({parameter.name})")
         if "return" not in hints:
             raise TypeError(f"{where} needs a return type; use None if it returns nothing")
-        self.result = shape_of(hints["return"], f"what {where} returns")
+        self.result = shape_of(hints["return"], f"the return value of {where}")
 
     def call(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        """A call as it is sent. Defaults are filled in here, so that a command keeps its meaning when they change."""
+        """Encodes a call. Default arguments are filled in here, so a logged command keeps its meaning if the defaults
+        change later."""
         bound = self.signature.bind(None, *arguments, **named)
         bound.apply_defaults()
         sent = {go_name(name): self.arguments[name].write(value) for name, value in list(bound.arguments.items())[1:]}
         return pack({"Method": self.name, "Args": sent})
 
     def execute(self, state: Any, sent: dict[str, Any]) -> Any:
-        """Calls the method with what was sent, and returns its plain result."""
+        """Calls the method with the received arguments, and returns the result as a plain value."""
         names = {go_name(name): name for name in self.arguments}
         unknown = [name for name in sent if name not in names]
         if unknown:
-            raise TypeError(f"{self.name} has version {self.version} in this cluster, which has no argument {unknown[0]}")
+            raise TypeError(f"{self.name} is at version {self.version} in this cluster, and that version has no argument {unknown[0]}")
         arguments = {names[name]: self.arguments[names[name]].read(value) for name, value in sent.items()}
         return self.result.write(self.function(state, **arguments))
 
 
 class Model:
-    """What ``replicated`` knows of a class."""
+    """The description of a ``replicated`` class: its state, its methods and their versions."""
 
     def __init__(self, kind: type) -> None:
         if not dataclasses.is_dataclass(kind):
@@ -116,17 +118,17 @@ class Model:
         try:
             self.empty()
         except TypeError as error:
-            raise TypeError(f"{kind.__name__}() must make the empty state: {error}") from error
+            raise TypeError(f"{kind.__name__}() must create the initial state when called without arguments: {error}") from error
 
     def empty(self) -> Any:
-        """Returns the state of a new group, as it would be after a snapshot: 0 in a float field is 0.0."""
+        """Returns the initial state, normalized as if restored from a snapshot: 0 in a float field becomes 0.0."""
         return self.state.read(self.state.write(self.kind()))
 
     def _add(self, attribute: str, method: Method) -> None:
         self.methods[attribute] = method
         if method.kind == "command":
             if (method.name, method.version) in self.commands:
-                raise TypeError(f"{self.kind.__name__} has two methods that are version {method.version} of {method.name}")
+                raise TypeError(f"{self.kind.__name__} has two methods marked as version {method.version} of {method.name}")
             self.commands[method.name, method.version] = method
 
     def _check_successor(self, name: str, version: int) -> None:
@@ -140,7 +142,7 @@ class Model:
 
 
 def model_of(kind: Any) -> Model:
-    """Returns the Model of a class with ``replicated``. Raises TypeError for other classes."""
+    """Returns the Model of a ``replicated`` class. Raises TypeError for any other class."""
     model = kind.__dict__.get("__oarlock_model__") if isinstance(kind, type) else None
     if not isinstance(model, Model):
         raise TypeError(f"{getattr(kind, '__name__', kind)!s} is not a class with @oarlock.replicated")
@@ -170,14 +172,14 @@ _clock = threading.local()  # nanos: cluster time, while this thread executes a 
 
 
 def cluster_time() -> float:
-    """Returns the cluster time in seconds, for use in commands. It is the same on every server, and stops while the
-    group has no leader. Without a cluster, for example in a test of the class, it returns ``time.monotonic()``."""
+    """Returns the cluster time in seconds, for use in commands. Cluster time is the same on every server, and pauses
+    while the group has no leader. Outside a cluster, for example in a unit test, this returns ``time.monotonic()``."""
     nanos: Optional[int] = getattr(_clock, "nanos", None)
     return time.monotonic() if nanos is None else nanos / 1e9
 
 
 def answer_of(data: bytes) -> Any:
-    """Returns the result of a call, or raises its exception: a built-in one, or a CommandError."""
+    """Decodes and returns the result of a call. If the call failed, raises a built-in exception or CommandError."""
     refused, result = unpack(data)
     if not refused:
         return result
@@ -193,8 +195,8 @@ def answer_of(data: bytes) -> Any:
 
 
 class Replica(StateMachine):
-    """The state machine of a ``replicated`` class. ``state`` is the instance of the class. ``serve`` creates a Replica
-    itself. Use it for tests with ``oarlock.testing``: ``Cluster(lambda: oarlock.Replica(Stock))``."""
+    """The state machine that runs a ``replicated`` class; ``state`` holds the instance of that class. ``serve`` creates
+    a Replica for you. Create one yourself for ``oarlock.testing``: ``Cluster(lambda: oarlock.Replica(Stock))``."""
 
     results_vary = True  # the texts of built-in exceptions change with Python
 
@@ -206,7 +208,7 @@ class Replica(StateMachine):
         self._time = 0
 
     def apply(self, entry: Entry) -> bytes:
-        """Executes a call. If the method raises an exception, that is the result."""
+        """Executes a method call. If the method raises an exception, the exception is encoded as the result."""
         try:
             call = unpack(entry.command)
             name, sent = call["Method"], call["Args"]
@@ -220,7 +222,7 @@ class Replica(StateMachine):
         if not self.active:
             return pack([NOTHING_ACTIVE, None])
         if name not in self.active:
-            return pack([f"AttributeError: {name} is not active: it becomes so when every member of the group has it", None])
+            return pack([f"AttributeError: {name} is not active: every member of the group must support the method first", None])
         return self._run(self.model.commands[name, self.active[name]], sent)
 
     def _run(self, method: Method, sent: dict[str, Any]) -> bytes:
@@ -238,8 +240,8 @@ class Replica(StateMachine):
             _clock.nanos = None
 
     def _control(self, sent: dict[str, Any]) -> bytes:
-        """Notes what a server has, or switches versions. The first server that says what it has decides what a new
-        group begins with."""
+        """Records which method versions a server supports, or switches the active versions. In a new group, the first
+        versions reported become active."""
         versions = sent.get("Versions")
         if not isinstance(versions, dict) or not all(type(n) is str and type(v) is int for n, v in versions.items()):
             return pack(["these are not versions", None])
@@ -252,16 +254,16 @@ class Replica(StateMachine):
         return pack(["", None])
 
     def _check(self, active: dict[str, int]) -> None:
-        """Stops a server without the versions that the group executes."""
+        """Raises an exception, which stops the server, if this program lacks any of the group's active versions."""
         for name, version in active.items():
             if (name, version) not in self.model.commands:
                 raise RuntimeError(
-                    f"the group executes version {version} of {name}, and {self.model.kind.__name__} on this server does not have it: start the "
+                    f"the group uses version {version} of {name}, but {self.model.kind.__name__} on this server lacks that version: start the "
                     "server with the newer program"
                 )
 
     def query(self, request: bytes) -> bytes:
-        """Executes a call of a query. The method "" returns the versions."""
+        """Executes a query method. If the method name is empty, returns the active and supported versions."""
         call = unpack(request)
         if call["Method"] == "":
             return pack(["", {"Active": self.active, "Has": self.has}])

@@ -1,4 +1,4 @@
-"""Results of checks of a state machine."""
+"""The results of state machine checks."""
 
 from __future__ import annotations
 
@@ -12,37 +12,37 @@ class Command(NamedTuple):
     """A command that was part of a failed check."""
 
     number: int
-    """Its position in the script, from 0."""
+    """The command's position in the generated sequence, starting at 0."""
     index: int  # type: ignore[assignment]  # as in Entry
     term: int
     time: int
     command: bytes
     damage: str
-    """How the check damaged the command on purpose; empty if it did not."""
+    """How the check deliberately corrupted the command, or an empty string if the command is intact."""
 
 
 class Finding(NamedTuple):
-    """A rule that a state machine breaks."""
+    """A rule violation found in a state machine."""
 
     check: str
-    """The rule."""
+    """The rule that was violated."""
     text: str
-    """What happened, with the traceback of an exception."""
+    """A description of the violation, including the traceback if an exception was raised."""
     command: Optional[Command]
     """The command that triggered the problem, or None."""
     hashes: list[str]
     """The hashes of two states that should be equal. Empty if the states do not differ."""
     script: list[Command]
-    """The few commands that reproduce the problem, in order."""
+    """A short sequence of commands that reproduces the problem."""
     seed: int
-    """The seed that reproduces the problem: ``seed``, or ``clusters_from`` with ``clusters=1`` for a simulated
-    cluster."""
+    """The seed that reproduces the problem. Pass it as ``seed`` or, if ``clustered`` is true, as ``clusters_from`` with
+    ``clusters=1``."""
     clustered: bool
-    """It happened in a simulated cluster."""
+    """Whether the problem occurred in a simulated cluster."""
     story: str
-    """What happened in that cluster, one line for each event."""
+    """The trace of the simulated cluster, one line per event."""
     whole: str
-    """All of this as text, without the story."""
+    """The complete finding as text, excluding the trace in ``story``."""
 
     def __str__(self) -> str:
         return self.whole
@@ -53,17 +53,17 @@ class Report(NamedTuple):
 
     findings: list[Finding]
     unchecked: list[str]
-    """What could not be checked, and how to change that."""
+    """The checks that could not be run, each with advice on how to enable it."""
     checks: int
-    """The number of checked rules."""
+    """The number of rules checked."""
     commands: int
     """The number of commands."""
     final: str
-    """The hash of the state after the last command, in 16 hexadecimal digits; empty if there is none. It must be the
-    same in every process, on every machine and in every version of the program that runs in one cluster. Compare it
-    with a fixed value in a test, to find dependencies on the environment or on the order of a set."""
+    """The hash of the state after the last command, as 16 hexadecimal digits, or empty if no hash is available. It must
+    be identical across processes, hosts, and all program versions that run in the same cluster. Compare it with a
+    constant in your test to detect state that depends on the environment or on the iteration order of a set."""
     clusters: int
-    """The number of simulated clusters. The numbers below are for all of them together."""
+    """The number of simulated clusters. The remaining fields are totals over all clusters."""
     changes: int
     queries: int
     snapshots: int
@@ -73,8 +73,8 @@ class Report(NamedTuple):
 
 
 class CheckFailed(Error, AssertionError):
-    """A state machine breaks a rule. The text names the rule and the command, and ``report`` has the details.
-    ``__cause__`` is the exception that the state machine has raised, if any."""
+    """A state machine violated a rule. The message identifies the rule and the command, and ``report`` contains the
+    details. If the state machine raised an exception, ``__cause__`` is that exception."""
 
     status = Status.ERR_CHECK_FAILED
 
@@ -102,14 +102,14 @@ IN_C = {"OAR_CHECK_SNAPSHOTS_VARY": "snapshots_vary=True", "OAR_CHECK_SNAPSHOTS_
 
 
 def in_python(text: str) -> str:
-    """Replaces the C names in a text of the library by the Python names."""
+    """Replaces C option names in a library message with their Python equivalents."""
     for name, here in IN_C.items():
         text = text.replace(name, here)
     return text
 
 
 def report_of(raw: dict[str, Any]) -> Report:
-    """A report, of the library's JSON."""
+    """Builds a Report from the library's JSON output."""
     findings = [
         Finding(
             in_python(f["check"]), in_python(f["text"]), _command(f["command"]) if "command" in f else None, f.get("hashes", []),

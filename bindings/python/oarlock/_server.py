@@ -39,42 +39,42 @@ class GroupInfo(NamedTuple):
     applied_index: int
     last_index: int
     snapshot_index: int
-    """The last entry in the newest snapshot."""
+    """The index of the last entry covered by the newest snapshot."""
     sessions: int
-    """Open sessions."""
+    """The number of open sessions."""
     commands: int
-    """Executed since the server started."""
+    """The number of commands executed since the server started."""
     voters: int
     learners: int
     fenced: bool
-    """The replica has stopped after a failure."""
+    """Whether the replica has stopped after a failure."""
     refused: bool
-    """The other servers refuse this one. ``Server.status`` says why."""
+    """Whether the other servers reject this server. ``Server.status`` gives the reason."""
     membership_index: int
-    """The entry of the current membership. It is committed if it is at most commit_index."""
+    """The log index of the current membership. The membership is committed if this is at most ``commit_index``."""
     changing: bool
-    """A membership change is in progress."""
+    """Whether a membership change is in progress."""
     removed: bool
-    """This server has been removed from the group."""
+    """Whether this server has been removed from the group."""
     transferring: bool
-    """This server is leader, and is transferring leadership."""
+    """Whether this server is the leader and is transferring leadership."""
     successor: int
-    """The new leader, or 0 if it is not chosen yet."""
+    """The target of the leadership transfer, or 0 if none has been chosen yet."""
     lease: bool
-    """This server is leader, and answers LEASE queries without messages."""
+    """Whether this server holds the leader's lease, and so can answer LEASE queries without contacting others."""
     storage_hung: bool
-    """The disk has completed no save for an election timeout."""
+    """Whether the disk is hung: no pending log write has completed within an election timeout."""
     priority: int
     """The priority of this server. Leadership moves to a server with a higher priority."""
     apply_hung: bool = False
-    """The state machine has executed no entry for an election timeout."""
+    """Whether the state machine is hung: it has finished no pending entry within an election timeout."""
 
 
 LOG_PATIENCE = 2.0  # seconds that a server which closes waits for handlers of package logging
 
 
 class _Core:
-    """What the server's threads share. They know this and not the Server, which can so be collected while they run."""
+    """State shared with server threads, kept separate so that the Server can be garbage-collected while they run."""
 
     def __init__(
         self, config: Config, server_id: int, machine: StateMachine, log_levels: Optional[str], application: tuple[bytes, bytes]
@@ -119,13 +119,13 @@ class _Core:
         _abi.check(_abi.library().server_start(number))
 
     def close(self, patience: Optional[float] = None) -> None:
-        """Hands leadership over, closes and releases. After a failure it may be called again.
+        """Transfers leadership, closes the server and frees it. May be called again if it fails.
 
-        Patience is for threads whose work was abandoned.
+        ``patience`` limits the wait, in seconds, for threads whose work was abandoned.
         """
         _lifecycle.refuse_forked()
         if in_machine():
-            raise WouldDeadlock("closing a server inside of a state machine would wait for the state machine itself")
+            raise WouldDeadlock("closing a server from inside a state machine would deadlock")
         # Who closes joins the thread of the log: a log handler that closes as well leaves it to him.
         if not self._lock.acquire(blocking=threading.current_thread() is not self._log):
             return
@@ -163,12 +163,13 @@ class _Core:
         try:
             self.close()
         except Error as error:
-            log.error("%s does not close, its work is given up: %s", self.name, error)
+            log.error("cannot close %s, abandoning its pending work: %s", self.name, error)
             _abi.library().work_abandon(self.handle.number)
             self.close(patience=0.1)
 
     def close_unreferenced(self) -> None:
-        """Closes on a thread of its own: the collector runs anywhere, also in a state machine and below a lock of logging."""
+        """Closes the server on a new thread, because the garbage collector may call this from anywhere, including
+        inside a state machine or while a logging lock is held."""
         try:
             threading.Thread(target=self._close_and_log, name=f"{self.name} close", daemon=True).start()
         except RuntimeError:
@@ -178,11 +179,11 @@ class _Core:
         try:
             self.close()
         except Error as error:
-            log.error("%s, which nobody refers to any more, does not close: %s", self.name, error)
+            log.error("cannot close %s after it was garbage-collected: %s", self.name, error)
 
 
 class Core(Protocol):
-    """What starts and closes a server."""
+    """The interface for starting and closing a server."""
 
     handle: _lifecycle.Handle
     stopped: Optional[Error]
@@ -193,17 +194,18 @@ class Core(Protocol):
 
 
 class Server(Governor):
-    """A server of a cluster. ``start`` and ``with`` start it::
+    """One server in a cluster. Start it by calling ``start`` or entering a ``with`` block::
 
         with oarlock.Server("cluster.toml", 1, Counter()) as server:
             server.wait_ready(timeout=10)
             server.propose(b"1", timeout=2)
 
-    It logs to the logger "oarlock". ``log`` sets the levels, such as "raft=debug,tcp=off,info"; None logs nothing. Its
-    methods may be called on any thread.
+    The server logs to the "oarlock" logger. ``log`` sets the log levels, such as "raft=debug,tcp=off,info"; None
+    disables logging. Methods may be called from any thread.
 
-    Backups contain ``application`` and ``application_version``. A server that was restored from such a backup does not
-    start if the name differs. If it has log entries to execute, the version must match too.
+    ``application`` and ``application_version`` are recorded in backups. A server restored from such a backup refuses to
+    start if its application name differs from the backup's. If it has log entries to replay, the version must match
+    too.
     """
 
     def __init__(
@@ -228,15 +230,15 @@ class Server(Governor):
 
     @classmethod
     def _of(cls, core: Core, server_id: int, owner: Any) -> Server:
-        """A server that a cluster starts and closes."""
+        """Wraps a server that is started and closed by a test cluster."""
         server = cls.__new__(cls)
         server._adopt(core, server_id)
         server._owner = owner
         return server
 
     def start(self) -> Server:
-        """Opens the data directory and the ports, and starts the server. It does not wait until the state machine is
-        restored. After a failure you may call it again."""
+        """Opens the data directory and the ports, and starts the server. Does not wait for the state machine to be
+        restored. If this call fails, you may retry it."""
         self._core.start()
         return self
 
@@ -246,7 +248,8 @@ class Server(Governor):
         self._wait(_abi.library().server_wait_ready, timeout)
 
     def wait_stopped(self, timeout: Optional[float] = None) -> None:
-        """Waits until the server has stopped. Returns after ``close``, and raises the reason if it stopped by itself."""
+        """Waits until the server has stopped. Returns normally if it was closed, or raises the error that stopped
+        it."""
         refuse_in_machine("waiting for a server")
         try:
             self._wait(_abi.library().server_wait_stopped, timeout)
@@ -263,11 +266,12 @@ class Server(Governor):
     def propose(
         self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0
     ) -> bytes:
-        """Executes a command, and returns its result. It tries once, on this server, and raises NotLeader if it is not
-        leader.
+        """Executes a command and returns its result. Makes a single attempt on this server, and raises NotLeader if
+        this server is not the leader.
 
-        After a timeout, or if the server is closed meanwhile, the command may have been executed, or may be later: see
-        ``maybe_committed``. In a session you may propose the same sequence again: it is executed once.
+        If the call times out or the server is closed during the call, the command may have been executed or may still
+        be: check ``maybe_committed``. In a session, you can safely retry with the same ``sequence``; the command is
+        executed only once.
         """
         if session or sequence or floor:
             return self._propose(command, timeout, session=session, sequence=sequence, floor=floor)
@@ -283,8 +287,8 @@ class Server(Governor):
         return self._propose_future(command, timeout)
 
     def barrier(self, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE) -> None:
-        """Waits until this server has executed everything that a query with this consistency must include. By default
-        that is everything that was acknowledged before the call."""
+        """Waits until this server's state is recent enough for a query with the given consistency. By default, that
+        means it has executed every command acknowledged before the call."""
         self._beside(_abi.library().barrier_at, query_options(consistency, 0), nanoseconds(timeout))
 
     def member(self, address: str = "") -> Member:
@@ -295,7 +299,7 @@ class Server(Governor):
         return Member(i.server, address, bytes(i.store))
 
     def session(self, timeout: Optional[float] = None) -> Session:
-        """Opens a session that numbers and retries its commands."""
+        """Opens a Session, which assigns sequence numbers to commands and retries them automatically."""
         return Session(self, timeout)
 
     def open_session(self, timeout: Optional[float] = None) -> int:
@@ -307,23 +311,23 @@ class Server(Governor):
         self._beside(_abi.library().session_keep, 0, _abi.whole(session, "session"), nanoseconds(timeout))
 
     def close_session(self, session: int, timeout: Optional[float] = None) -> None:
-        """Ends a session. If it has ended, it does nothing."""
+        """Closes a session. Does nothing if the session has already ended."""
         self._beside(_abi.library().session_close, 0, _abi.whole(session, "session"), nanoseconds(timeout))
 
     def snapshot(self, timeout: Optional[float] = None) -> None:
-        """Takes a snapshot of this server's state, and returns when it is durable. After the timeout it raises Pending,
-        and the snapshot continues."""
+        """Takes a snapshot of this server's state, and returns once the snapshot is durable. If the timeout expires,
+        raises Pending, and the snapshot continues in the background."""
         self._beside(_abi.library().server_snapshot, 0, nanoseconds(timeout))
 
     def status(self) -> dict[str, Any]:
-        """Returns the complete state of the server: groups, queues and their limits, counters, network."""
+        """Returns the server's full status: its groups, queues and their limits, counters and network state."""
         status: dict[str, Any] = json.loads(
             self._direct(lambda: _abi.text_from(_abi.library().server_status_json, self._handle.number))
         )
         return status
 
     def metrics(self) -> str:
-        """Returns the metrics of the server in the text format of Prometheus. docs/monitoring.md describes them."""
+        """Returns the server's metrics in Prometheus text format. See docs/monitoring.md."""
         return self._direct(lambda: _abi.text_from(_abi.library().server_metrics, self._handle.number))
 
     def group_info(self) -> GroupInfo:
@@ -339,13 +343,13 @@ class Server(Governor):
         )  # fmt: skip
 
     def events(self, log_levels: Optional[str] = None, room: int = 0) -> Events:
-        """Subscribes to events, and to log lines if ``log_levels`` is set. Up to ``room`` events can wait, 1,024 by
-        default."""
+        """Subscribes to events, and also to log messages if ``log_levels`` is set. ``room`` is the maximum number of
+        queued events (default: 1,024)."""
         return self._direct(lambda: Events(self._handle.number, log_levels, room))
 
     def close(self) -> None:
-        """Stops the server. A leader first transfers leadership. Waiting calls end. If something hangs, the error names
-        it, and you may call this again."""
+        """Stops the server and fails any pending calls. A leader first transfers leadership. If a component hangs, the
+        error identifies it, and you may call ``close`` again."""
         self._core.close()
 
     def _beside(self, function: Any, *arguments: Any) -> None:

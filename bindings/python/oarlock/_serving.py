@@ -1,4 +1,4 @@
-"""Replicated classes at work: a member of the cluster, or a client, whose methods are those of the class."""
+"""Runs a replicated class as a cluster member or a client, behind a proxy with the same methods as the class."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def connect(
         with oarlock.connect(Stock, "cluster.toml") as stock:
             stock.add("bolt", 3)
 
-    ``timeout`` is the time limit of each call in seconds. If ``to`` is a ``Client``, it stays open afterwards.
+    ``timeout`` limits each call, in seconds. If ``to`` is a ``Client``, it stays open after the ``with`` block.
     """
     return _connected(model_of(kind), to, timeout)
 
@@ -97,8 +97,9 @@ def serve(
         with oarlock.serve(Stock, "cluster.toml", 1) as stock:
             stock.add("bolt", 3)
 
-    Calls work on every member, not only on the leader. After all members have a new version of a method, all of them
-    switch to it at the same log entry. The last three arguments are those of ``Server``.
+    You can call methods on any member, not just the leader. Once all members support a new version of a method, they
+    all switch to it at the same log entry. ``log``, ``application`` and ``application_version`` are passed to
+    ``Server``.
     """
     options = {"log": log, "application": application, "application_version": application_version}
     return _served(model_of(kind), as_config(config), server_id, timeout, options)
@@ -120,19 +121,19 @@ def _served(model: Model, config: Config, server_id: int, timeout: Optional[floa
 
 
 def _upgrade(calls: Calls, server_id: int, ended: threading.Event) -> None:
-    """Tells the group what this server has, and switches versions if it was the last one without them."""
+    """Reports this server's method versions to the group, and activates new versions that all members now support."""
     while not ended.is_set():
         try:
             switch(calls, server_id)
             return
         except (Error, CommandError) as error:
             if not ended.is_set():
-                log.debug("server %d could not tell its versions: %s", server_id, error)
+                log.debug("server %d could not report its method versions: %s", server_id, error)
         ended.wait(PAUSE_SECONDS)
 
 
 def switch(calls: Calls, server_id: int) -> None:
-    """Tries once. If nothing changes, it appends nothing to the log."""
+    """Makes one attempt to report and activate versions. Appends nothing to the log if nothing has changed."""
     mine = calls._model.newest
     active, has = calls._versions()
     if has.get(server_id) != mine:

@@ -17,8 +17,8 @@ PAUSE_SECONDS = 0.01
 
 
 class Session:
-    """A session on a server. It retries each proposal until its timeout, and executes it at most once. If another
-    server is leader, it raises NotLeader; a Client follows the leader."""
+    """A session bound to one server. Each proposal is retried until its timeout expires, and is executed at most once.
+    Proposals raise NotLeader if a different server is the leader; use a Client to follow the leader automatically."""
 
     def __init__(self, server: Server, timeout: Optional[float]) -> None:
         self._server = server
@@ -68,8 +68,8 @@ class Session:
             pass  # it expires by itself
 
     def __reduce__(self) -> Any:
-        raise not_to_be_pickled(self, "its id can, for Server.propose(session=...)")
+        raise not_to_be_pickled(self, "pickle its id instead and pass that to Server.propose(session=...)")
 
 
 def _still_unknown(unknown: Error) -> Error:
-    return UnknownOutcome(f"{unknown}; and no later attempt could tell")
+    return UnknownOutcome(f"{unknown}; retries could not determine the outcome")

@@ -1,4 +1,4 @@
-"""The numbers of oarlock.h that mean something: statuses with their class bits, events, roles, log levels."""
+"""Constants from oarlock.h: statuses and their class bits, event kinds, roles and consistency levels."""
 
 from __future__ import annotations
 
@@ -144,7 +144,7 @@ class Role(enum.IntEnum):
 
 
 class Level(enum.IntEnum):
-    """The levels of ``Consistency``, which describes them."""
+    """Read consistency levels. See ``Consistency`` for their meaning."""
 
     LINEARIZABLE = 0
     STALE = 1
@@ -153,8 +153,8 @@ class Level(enum.IntEnum):
 
 
 class ReadFrom(enum.Enum):
-    """Which servers answer the queries of a client."""
+    """Selects which servers answer a client's queries."""
 
     LEADER = "leader"
     ANY = "any"
-    """Any server. The client uses one for many queries, and another one if that fails."""
+    """Any server may answer. The client keeps using the same server for many queries, and switches if it fails."""

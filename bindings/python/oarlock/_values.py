@@ -1,4 +1,4 @@
-"""Python values of known types as plain ones, which MessagePack has, and back."""
+"""Converts between typed Python values and the plain values that MessagePack can encode."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ def go_name(name: str) -> str:
 
 
 class Shape(NamedTuple):
-    """The conversion between a Python type and plain values. Both functions raise TypeError for a value of another
-    type."""
+    """A pair of functions that convert a Python type to and from plain values. Both raise TypeError for a value of the
+    wrong type."""
 
     write: Callable[[Any], Any]
     read: Callable[[Any], Any]
 
 
 def shape_of(kind: Any, where: str) -> Shape:
-    """The shape of a type: a plain one, Any (of plain values), Optional, list, dict, tuple, or a dataclass of these. Raises TypeError for
-    others, a set among them: its order is another one in each process."""
+    """Returns the Shape for a plain type, Any (holding plain values), Optional, list, dict, tuple, or a dataclass of
+    these. Raises TypeError for other types, including sets, whose iteration order differs between processes."""
     origin, inside = typing.get_origin(kind), typing.get_args(kind)
     if kind is Any:
         return Shape(_plain, lambda value: value)
@@ -51,7 +51,7 @@ def shape_of(kind: Any, where: str) -> Shape:
             raise TypeError(f"{where}: the keys of a dict must be str, int or bytes")
         return _table(shape_of(inside[0], where), shape_of(inside[1], where))
     if kind in (set, frozenset) or origin in (set, frozenset):
-        raise TypeError(f"{where}: the order of a set differs between servers: use dict[..., None], which keeps an order")
+        raise TypeError(f"{where}: the order of a set differs between servers: use dict[..., None], which preserves insertion order")
     raise TypeError(
         f"{where} is of type {kind!r}: it must be int, float, str, bytes, bool, list[...], dict[...], tuple[...], Optional[...], Any, or a "
         "dataclass of these"
@@ -59,11 +59,11 @@ def shape_of(kind: Any, where: str) -> Shape:
 
 
 def _wrong(value: Any, wanted: str) -> TypeError:
-    return TypeError(f"{type(value).__name__} where {wanted} is needed: {value!r:.100}")
+    return TypeError(f"got {type(value).__name__}, expected {wanted}: {value!r:.100}")
 
 
 def _plain(value: Any) -> Any:
-    """Any value of plain ones. A tuple is read as a list."""
+    """Converts a value declared as Any, which must consist of plain values only. Tuples become lists."""
     if type(value) in PLAIN:
         return value
     if type(value) in (list, tuple):
@@ -101,7 +101,7 @@ def _many(one: Shape, kind: Any) -> Shape:
 def _row(shapes: list[Shape]) -> Shape:
     def each(value: Any, side: int) -> Any:
         if not isinstance(value, (list, tuple)) or len(value) != len(shapes):
-            raise _wrong(value, f"a tuple of {len(shapes)}")
+            raise _wrong(value, f"a tuple of length {len(shapes)}")
         return [shape[side](item) for shape, item in zip(shapes, value)]
 
     return Shape(lambda value: each(value, 0), lambda value: tuple(each(value, 1)))
@@ -133,7 +133,7 @@ def _record(kind: type, where: str) -> Shape:
             raise _wrong(value, kind.__name__)
         unknown = set(value) - {name for name, _ in fields.values()}
         if unknown:
-            raise TypeError(f"{kind.__name__} has no {sorted(map(str, unknown))[0]}")
+            raise TypeError(f"{kind.__name__} has no field {sorted(map(str, unknown))[0]}")
         return kind(**{field: shape.read(value[name]) for field, (name, shape) in fields.items() if name in value})
 
     return Shape(write, read)

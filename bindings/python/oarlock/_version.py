@@ -1,3 +1,3 @@
-"""The package's version: that of the library it is built with."""
+"""The package version, which matches the version of the library it is built with."""
 
 VERSION = "0.1.0"

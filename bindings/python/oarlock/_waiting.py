@@ -1,4 +1,5 @@
-"""How this package waits: in slices, so that Ctrl-C works at once, and never inside of a state machine."""
+"""Helpers for blocking calls. Waits are split into short intervals so that Ctrl-C takes effect promptly, and are
+forbidden inside a state machine."""
 
 from __future__ import annotations
 
@@ -32,22 +33,22 @@ def in_machine() -> bool:
 
 
 def refuse_in_machine(what: str) -> None:
-    """Raises WouldDeadlock if a state machine calls it."""
+    """Raises WouldDeadlock if called from a state machine."""
     if in_machine():
-        raise WouldDeadlock(f"{what} inside of a state machine would wait for the state machine itself")
+        raise WouldDeadlock(f"{what} from inside a state machine would deadlock")
 
 
 def nanoseconds(timeout: Optional[float]) -> int:
-    """Converts seconds to the library's nanoseconds. None waits without a limit."""
+    """Converts a timeout from seconds to nanoseconds. None means no timeout."""
     if timeout is None:
         return _abi.FOREVER
     if not timeout >= 0:  # also what is no number
-        raise UsageError(f"a timeout of {timeout} seconds: it must be 0 or more, or None for ever")
+        raise UsageError(f"a timeout of {timeout} seconds is invalid: it must be 0 or more, or None to wait forever")
     return math.ceil(timeout * 1e9) if timeout < 2**32 else 2**62
 
 
 def as_bytes(data: BytesLike, what: str) -> bytes:
-    """Returns the argument of a caller as bytes."""
+    """Converts a bytes-like argument to bytes."""
     if isinstance(data, bytes):
         return data
     if isinstance(data, (bytearray, memoryview)):
@@ -56,7 +57,8 @@ def as_bytes(data: BytesLike, what: str) -> bytes:
 
 
 def in_slices(wait: Callable[[int], int], timeout: Optional[float]) -> int:
-    """Waits with a function that takes a timeout and may be called again. Returns its last status."""
+    """Calls ``wait`` repeatedly with short timeouts until it completes or ``timeout`` expires. Returns its last
+    status."""
     nanoseconds(timeout)
     end = math.inf if timeout is None else time.monotonic() + timeout
     while True:
@@ -67,8 +69,9 @@ def in_slices(wait: Callable[[int], int], timeout: Optional[float]) -> int:
 
 
 def beside(function: Callable[[], T]) -> T:
-    """Runs a function that waits and cannot be called in slices. On the main thread, the function runs on another
-    thread, so that Ctrl-C can interrupt the wait. That thread ends with the wait."""
+    """Runs a blocking function whose wait cannot be split into short intervals. When called from the main thread, runs
+    the function on a temporary thread so that Ctrl-C can interrupt the caller. The temporary thread exits when the
+    function returns."""
     if threading.current_thread() is not threading.main_thread():
         return function()
     future: Future[T] = Future()

@@ -1,4 +1,4 @@
-"""The threads that a state machine runs on: they fetch its work from the library, do it, and report it done."""
+"""The threads that run a state machine. They fetch work from the library, execute it and report the result."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ PIECE_BYTES = 256 << 10  # of a snapshot, to the library at once
 
 
 class SnapshotWriter(io.RawIOBase):
-    """Writes a snapshot to the library. It collects small writes into larger pieces."""
+    """Writes a snapshot to the library, buffering small writes."""
 
     def __init__(self, writer: int) -> None:
         self._writer: Optional[int] = writer
@@ -40,7 +40,7 @@ class SnapshotWriter(io.RawIOBase):
 
     def write(self, data: Any) -> int:
         if self._writer is None:
-            raise ValueError("this snapshot was ended: a writer may be used in write_snapshot only")
+            raise ValueError("the snapshot writer cannot be used after write_snapshot has returned")
         piece = memoryview(data).cast("B")
         if len(self._gathered) + len(piece) < PIECE_BYTES:
             self._gathered += piece
@@ -59,7 +59,7 @@ class SnapshotWriter(io.RawIOBase):
         _abi.check(_abi.library().writer_write(self._writer, piece, len(piece)))
 
     def end(self) -> None:
-        """The library's writer is gone from now on."""
+        """Detaches the C writer, which is no longer valid."""
         self._writer = None
 
 
@@ -75,7 +75,7 @@ class SnapshotReader(io.RawIOBase):
 
     def readinto(self, buffer: Any) -> int:
         if self._reader is None:
-            raise ValueError("this snapshot was ended: a reader may be used in restore only")
+            raise ValueError("the snapshot reader cannot be used after restore has returned")
         if self._stopped:
             return 0
         with memoryview(buffer) as view, view.cast("B") as room:
@@ -90,30 +90,32 @@ class SnapshotReader(io.RawIOBase):
         return bytes(whole)
 
     def stop(self) -> None:
-        """Gives no more from now on."""
+        """Makes all further reads return end of file."""
         self._stopped = True
 
     def end(self) -> None:
-        """The library's reader is gone from now on."""
+        """Detaches the C reader, which is no longer valid."""
         self._reader = None
 
 
 class _Stream(io.BufferedReader):
-    """What a machine restores from. Closing it, as whatever wraps it does when it is collected, does not hide what is left."""
+    """The stream passed to ``restore``. A wrapper stream closes it when garbage-collected, so ``close`` does nothing;
+    otherwise unread data could not be detected."""
 
     def close(self) -> None:
         pass
 
 
 def restore_from(machine: StateMachine, reader: int) -> None:
-    """Has a machine restore the library's snapshot, to its end. What the library has not given yet it finds itself."""
+    """Restores a state machine from a snapshot, and fails if buffered data is left unread. The library itself detects
+    unread data that never reached the buffer."""
     raw = SnapshotReader(reader)
     stream = _Stream(raw, PIECE_BYTES)
     try:
         machine.restore(cast(BinaryIO, stream))
         raw.stop()
         if stream.read():
-            raise ValueError("restore has left a part of the snapshot unread: it has to read to the end, or to raise")
+            raise ValueError("restore has left part of the snapshot unread: it must read to the end or raise an exception")
     finally:
         raw.end()
 
@@ -125,30 +127,30 @@ def as_result(result: object, whose: str) -> bytes:
         return b""
     if isinstance(result, (bytes, bytearray, memoryview)):
         return bytes(result)
-    raise TypeError(f"{whose} returned {type(result).__name__}, it must return bytes or None")
+    raise TypeError(f"{whose} returned {type(result).__name__}, but must return bytes or None")
 
 
 def due_of(machine: StateMachine) -> Optional[int]:
-    """When something falls due in a machine."""
+    """Calls ``next_due`` and validates the result."""
     due = machine.next_due()
     if due is None:
         return None
     if isinstance(due, int):
-        return _abi.whole(due, "what next_due returned", -(2**63), 2**63 - 1)
-    raise TypeError(f"next_due returned {type(due).__name__}, it must return an int, nanoseconds of cluster time, or None")
+        return _abi.whole(due, "the result of next_due", -(2**63), 2**63 - 1)
+    raise TypeError(f"next_due returned {type(due).__name__}, but must return an int (cluster time in nanoseconds) or None")
 
 
 def hash_of(machine: StateMachine) -> int:
-    """The hash of a machine's state, of 64 bits."""
+    """Calls ``state_hash`` and returns the low 64 bits of the result."""
     found = machine.state_hash()
     if not isinstance(found, int):
-        raise TypeError(f"state_hash returned {type(found).__name__}, it must return an int")
+        raise TypeError(f"state_hash returned {type(found).__name__}, but must return an int")
     return found & (2**64 - 1)
 
 
 def entries_of(work: _abi.Work) -> list[Entry]:
-    """Returns the entries of a batch. Their commands follow them in order, without gaps. Read by columns, they need no
-    bytecode for each entry, which halves the time."""
+    """Decodes a batch, which consists of the entry headers followed by their commands, in order and without padding.
+    Reading the headers one field at a time across all entries avoids a Python-level loop and halves the time."""
     read = io.BytesIO(_abi.string_at(work.data, work.data_len)).read
     words, step = array("q", read(work.entry_count * _abi.ENTRY.size)), _abi.ENTRY.size // 8
     indexes, terms, times, lengths = words[0::step], words[1::step], words[2::step], words[4::step]
@@ -160,7 +162,7 @@ LENGTHS = struct.Struct("=II")  # of a record's key and value
 
 
 def records_of(work: _abi.Work) -> list[tuple[bytes, Optional[bytes]]]:
-    """The records of a commit. A value that is no place at all deletes its key."""
+    """Decodes the records of a commit. A NULL value becomes None, which deletes the key."""
     if not work.record_count:
         return []
     head = _abi.string_at(work.records, work.record_count * _abi.RECORD.size)
@@ -171,9 +173,10 @@ def records_of(work: _abi.Work) -> list[tuple[bytes, Optional[bytes]]]:
 
 
 class Worker(threading.Thread):
-    """Fetches and does work of some kinds until the server is closed.
+    """Fetches and executes the given kinds of work until the server is closed.
 
-    A daemon, because Python joins other threads before it runs what closes servers at exit; it is joined by the close.
+    This is a daemon thread because Python joins non-daemon threads before it runs the exit handler that closes servers.
+    Closing the server joins the thread.
     """
 
     def __init__(self, server: int, machine: StateMachine, captures: dict[int, Any], kinds: int, name: str) -> None:
@@ -198,7 +201,7 @@ class Worker(threading.Thread):
         try:
             self._work()
         except BaseException:
-            log.critical("the thread of a state machine failed; its server does no more work", exc_info=True)
+            log.critical("a state machine thread failed; its server can no longer run the state machine", exc_info=True)
             _abi.library().work_abandon(self._server)
         finally:
             machine_threads.discard(threading.get_ident())
@@ -218,8 +221,8 @@ class Worker(threading.Thread):
                 work_done(server, work.id, Status.ERR_STATE_MACHINE, text, len(text))
 
     def _execute(self, work: _abi.Work) -> tuple[int, bytes]:
-        """Does a piece of work. Whatever is raised is the machine's failure, SystemExit and KeyboardInterrupt too: taken for
-        an end of the program they would leave the entry skipped on this server only."""
+        """Executes one work item. Every exception counts as a state machine failure, including SystemExit and
+        KeyboardInterrupt: treating those as a request to exit would skip the entry on this server only."""
         try:
             return Status.OK, self._do[work.kind](work)
         except QueryError as error:
@@ -291,7 +294,7 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 
 
 def whole_traceback(error: BaseException) -> str:
-    """Returns the traceback from the state machine's method on, without the frames of this package."""
+    """Returns the traceback starting at the state machine's method, omitting this package's frames."""
     at = error.__traceback__
     while at is not None and at.tb_next is not None and os.path.dirname(at.tb_frame.f_code.co_filename) == HERE:
         at = at.tb_next
@@ -299,7 +302,7 @@ def whole_traceback(error: BaseException) -> str:
 
 
 def last_line(error: BaseException) -> str:
-    """Returns the exception and its place in one line."""
+    """Formats the exception and its source location on one line."""
     what = traceback.format_exception_only(type(error), error)[-1].strip()
     frames = list(traceback.walk_tb(error.__traceback__))  # extract_tb would look at the source files
     if not frames:

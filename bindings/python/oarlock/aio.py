@@ -1,11 +1,12 @@
-"""The client for programs with asyncio::
+"""A client for asyncio programs::
 
     import oarlock.aio
 
     async with oarlock.aio.Client("cluster.toml") as client:
         await client.propose(b"1", timeout=10)
 
-It has the methods of ``oarlock.Client``, as coroutines."""
+It provides the methods of ``oarlock.Client`` as coroutines.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +31,7 @@ T = TypeVar("T")
 
 
 class _Answers:
-    """Brings completed calls to the loop: all that have completed together wake it once."""
+    """Delivers completed calls to the event loop, waking the loop once per batch."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
@@ -43,20 +44,20 @@ class _Answers:
         loop.add_reader(self._fd, lambda: self._resolve(self._completions.ready()))
 
     def expect(self, futures: list[asyncio.Future[bytes]]) -> int:
-        """Returns the tag of the first one. The others follow."""
+        """Registers the futures under consecutive tags, and returns the first tag."""
         first, self._next = self._next, self._next + len(futures)
         self._waiting.update(zip(range(first, self._next), futures))
         return first
 
     def refused(self, first: int, count: int, error: Callable[[], Error]) -> None:
-        """Ends calls that were not begun."""
+        """Fails calls that could not be started."""
         for tag in range(first, first + count):
             future = self._waiting.pop(tag)
             if not future.done():
                 future.set_exception(error())
 
     def end(self) -> None:
-        """Takes what is left, after the client has completed every call."""
+        """Drains and frees the queue after the client has completed every call."""
         try:
             if asyncio.get_running_loop() is not self.loop:
                 self.loop.call_soon_threadsafe(self.end)
@@ -85,7 +86,7 @@ class _Answers:
 
 
 class _Batch:
-    """Calls with the same options. Those of one turn of the loop go to the library together."""
+    """Collects calls that have the same options, and submits them together once per event loop iteration."""
 
     def __init__(self, answers: _Answers, handle: _lifecycle.Handle, function: Any, options: Any) -> None:
         self._answers, self._handle, self._function, self._options = answers, handle, function, options
@@ -113,15 +114,16 @@ class _Batch:
 
 
 def _keep(batches: dict[Any, _Batch], shared: Any, batch: _Batch) -> None:
-    """For the next call with the same options. Programs that compute them anew for each call do not fill the memory."""
+    """Caches a batch for later calls with the same options. The cache is bounded, because a program may use different
+    options for every call."""
     if len(batches) < 64:
         batches[shared] = batch
 
 
 class Client:
-    """A client of a cluster, for one event loop. It takes the arguments of ``oarlock.Client``.
+    """A cluster client bound to one event loop. It takes the same arguments as ``oarlock.Client``.
 
-    If you cancel a coroutine, it stops waiting. Its command may still be executed.
+    Cancelling a coroutine only stops the wait; its command may still be executed.
     """
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -165,7 +167,7 @@ class Client:
         return await self._beside(partial(self._client.backup, path, timeout, history=history, server=server))
 
     async def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
-        """Returns the state of the server that the client is connected to."""
+        """Returns the status of the server that the client is connected to."""
         return await self._beside(self._client.status, timeout)
 
     @property
@@ -180,7 +182,7 @@ class Client:
     async def change_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> Membership:
-        """Makes all these changes together, or none of them: see ``oarlock.Client``."""
+        """Applies all the changes or none of them. See ``oarlock.Client.change_membership``."""
         return await self._beside(partial(self._client.change_membership, changes, timeout, expected=expected, forced=forced))
 
     async def plan_membership(
@@ -190,7 +192,7 @@ class Client:
         return await self._beside(partial(self._client.plan_membership, changes, timeout, expected=expected, forced=forced))
 
     async def cancel_membership_change(self, timeout: Optional[float] = None) -> Membership:
-        """Cancels the open change. This is possible only while new members catch up."""
+        """Cancels the membership change in progress. This is possible only while new servers are catching up."""
         return await self._beside(self._client.cancel_membership_change, timeout)
 
     async def add_voter(self, member: Member, timeout: Optional[float] = None) -> Membership:
@@ -202,11 +204,11 @@ class Client:
         return await self.change_membership([Change.add_learner(member)], timeout)
 
     async def promote(self, server_id: int, timeout: Optional[float] = None) -> Membership:
-        """Makes a learner a voter after it has caught up."""
+        """Promotes a learner to voter once it has caught up."""
         return await self.change_membership([Change.promote(server_id)], timeout)
 
     async def demote(self, server_id: int, timeout: Optional[float] = None) -> Membership:
-        """Makes a voter a learner."""
+        """Demotes a voter to learner."""
         return await self.change_membership([Change.demote(server_id)], timeout)
 
     async def remove(self, server_id: int, timeout: Optional[float] = None) -> Membership:
@@ -214,7 +216,7 @@ class Client:
         return await self.change_membership([Change.remove(server_id)], timeout)
 
     async def replace(self, member: Member, timeout: Optional[float] = None) -> Membership:
-        """Replaces the store of a member: the server with this id lost its disk and has a new store."""
+        """Replaces the store of a server that has lost its disk."""
         return await self.change_membership([Change.replace(member)], timeout)
 
     async def set_address(self, server_id: int, address: str, timeout: Optional[float] = None) -> Membership:
@@ -226,12 +228,12 @@ class Client:
         await self._beside(self._client.transfer_leadership, to, timeout)
 
     async def step_down(self, timeout: Optional[float] = None) -> None:
-        """Makes the leader step down without a successor."""
+        """Makes the leader step down, even if no other server can take over."""
         await self._beside(self._client.step_down, timeout)
 
     async def close(self) -> None:
-        """Closes the client. Calls end with UnknownOutcome if they were sent, otherwise with Closed. Further calls of
-        close do nothing."""
+        """Closes the client. Pending calls fail with UnknownOutcome if they were already sent, and otherwise with
+        Closed. Calling ``close`` again has no effect."""
         await self._beside(self._client.close)
         answers, self._answers = self._answers, None
         if answers is not None:
@@ -247,7 +249,8 @@ class Client:
         raise _lifecycle.not_to_be_pickled(self)
 
     def _here(self) -> _Answers:
-        """What brings answers to the running loop, which is the only one that may use this client."""
+        """Returns the _Answers for the running event loop. Raises UsageError if the client is bound to a different
+        loop."""
         loop, answers = asyncio.get_running_loop(), self._answers
         if answers is not None and answers.loop is loop:
             return answers
@@ -255,10 +258,10 @@ class Client:
         if self._handle.closed:
             raise error_of(Failure(Status.ERR_CLOSED, Status.ERR_CLOSED, 0, "the client is closed"))
         if answers is not None:
-            raise UsageError("this client belongs to another event loop: make one in each")
+            raise UsageError("this client belongs to another event loop: create a separate client for each loop")
         self._answers = _Answers(loop)
         return self._answers
 
     async def _beside(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Runs what waits on a thread of the loop's pool."""
+        """Runs a blocking function in the event loop's default executor."""
         return await asyncio.get_running_loop().run_in_executor(None, partial(function, *arguments))

@@ -3,8 +3,8 @@
     with oarlock.serve(oarlock.collections.Dict, "cluster.toml", 1) as words:
         words["greeting"] = "hello"
 
-Keys are strings. Values are None, bool, int, float, str, bytes, and lists and dicts of these. Methods return copies. If
-a program needs several collections together, it must define its own ``replicated`` class.
+Keys are strings. Values can be None, bool, int, float, str, bytes, or lists and dicts of these. Methods return copies.
+To use several collections together, define your own ``replicated`` class.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from ._replicated import cluster_time, command, query, replicated
 @replicated
 @dataclass
 class Dict:
-    """A dict."""
+    """A replicated dict with string keys."""
 
     entries: dict[str, Any] = field(default_factory=dict)
 
@@ -47,7 +47,8 @@ class Dict:
 
     @command
     def replace(self, key: str, expected: Any, value: Any) -> bool:
-        """Sets a key if its value is the expected one (None: if it does not exist). Returns whether it was set."""
+        """Sets ``key`` to ``value`` if its current value equals ``expected``, and returns whether it did. A missing key
+        counts as None."""
         same: bool = self.entries.get(key) == expected
         if same:
             self.entries[key] = value
@@ -72,7 +73,7 @@ class Dict:
 
     @query
     def get(self, key: str, default: Any = None) -> Any:
-        """Returns the value of a key."""
+        """Returns the value of a key, or ``default`` if the key does not exist."""
         return self.entries.get(key, default)
 
     @query
@@ -90,14 +91,14 @@ class Set:
 
     @command
     def add(self, member: str) -> bool:
-        """Adds a member. Returns False if the set already has it."""
+        """Adds a member. Returns False if it was already in the set."""
         new = member not in self.members
         self.members[member] = None
         return new
 
     @command
     def discard(self, member: str) -> bool:
-        """Removes a member. Returns False if the set does not have it."""
+        """Removes a member. Returns False if it was not in the set."""
         there = member in self.members
         self.members.pop(member, None)
         return there
@@ -124,7 +125,7 @@ class Set:
 @replicated
 @dataclass
 class Queue:
-    """A queue: first in, first out. ``get`` removes the item: if the worker then crashes, the item is lost."""
+    """A first-in, first-out queue. ``get`` removes the item immediately, so it is lost if the consumer then crashes."""
 
     items: dict[int, Any] = field(default_factory=dict)  # by number: the first one is removed at once, in a long queue too
     last: int = 0
@@ -138,7 +139,7 @@ class Queue:
 
     @command
     def get(self) -> Any:
-        """Removes the first item and returns it. IndexError: the queue is empty."""
+        """Removes and returns the first item. Raises IndexError if the queue is empty."""
         if not self.items:
             raise IndexError("the queue is empty")
         return self.items.pop(next(iter(self.items)))
@@ -156,31 +157,31 @@ class Queue:
 @replicated
 @dataclass
 class Counter:
-    """A number."""
+    """A replicated integer counter."""
 
     number: int = 0
 
     @command
     def add(self, count: int = 1) -> int:
-        """Adds to the number, and returns the new number."""
+        """Adds ``count`` to the counter and returns the new value."""
         if abs(self.number + count) >= 1 << 63:
-            raise OverflowError("the number would not fit into 64 bits")
+            raise OverflowError("the counter would overflow 64 bits")
         self.number += count
         return self.number
 
     @query
     def value(self) -> int:
-        """Returns the number."""
+        """Returns the current value."""
         return self.number
 
 
 @replicated
 @dataclass
 class Lock:
-    """Named locks that expire. They use cluster time, which stops while the group has no leader.
+    """Named locks that expire. Expiry is measured in cluster time, which pauses while the group has no leader.
 
-    A slow owner may not notice that its lock has expired. So pass the number that ``acquire`` returns to the resource
-    that the lock protects. The resource must refuse a number that is lower than one it has already seen.
+    A slow owner may not notice that its lock has expired. To guard against this, pass the fencing token returned by
+    ``acquire`` to the protected resource. The resource must reject any token lower than one it has already seen.
     """
 
     held: dict[str, tuple[str, float, int]] = field(default_factory=dict)  # owner, end, number
@@ -188,9 +189,10 @@ class Lock:
 
     @command
     def acquire(self, name: str, owner: str, seconds: float) -> int:
-        """Acquires a lock, or extends it if ``owner`` already has it.
+        """Acquires a lock, or extends it if ``owner`` already holds it.
 
-        Returns the number of the lock, which increases with each new owner, or 0 if another owner has the lock.
+        Returns a fencing token, a number that increases with each new owner. Returns 0 if a different owner holds the
+        lock.
         """
         now, holder = cluster_time(), self.held.get(name)
         if holder is not None and holder[1] > now and holder[0] != owner:
@@ -205,7 +207,7 @@ class Lock:
 
     @command
     def release(self, name: str, owner: str) -> bool:
-        """Releases a lock. Returns whether the owner still had it."""
+        """Releases a lock. Returns whether ``owner`` still held it."""
         holder = self.held.get(name)
         if holder is None or holder[0] != owner:
             return False
@@ -214,6 +216,6 @@ class Lock:
 
     @query
     def owner(self, name: str) -> Optional[str]:
-        """Returns the owner of a lock at the time of the newest command, or None."""
+        """Returns the lock's owner as of the most recent command, or None if the lock was free."""
         holder = self.held.get(name)
         return holder[0] if holder is not None and holder[1] > cluster_time() else None

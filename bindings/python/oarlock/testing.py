@@ -1,4 +1,4 @@
-"""For tests of an application: checks of its state machine, and a cluster in memory."""
+"""Tools for testing an application: state machine checks and an in-memory cluster."""
 
 from __future__ import annotations
 
@@ -29,29 +29,30 @@ def check_state_machine(
     snapshots_unchecked: bool = False,
     server_threads: bool = False,
 ) -> Report:
-    """Checks that a state machine follows the rules of StateMachine. It takes about a second; run it with every change.
-    It raises CheckFailed, which is an AssertionError, if a rule is broken::
+    """Checks that a state machine follows the rules of StateMachine, and raises CheckFailed (an AssertionError) if it
+    does not. The check takes about a second, so run it after every change::
 
         def test_counter():
             oarlock.testing.check_state_machine(Counter, lambda chance: b"%d" % chance.randrange(100))
 
-    ``machine`` creates a state machine. ``command`` makes a valid command from a random.Random, or is a list of
-    examples. It must use no other source of randomness, so that a seed repeats the check. Some commands are damaged on
-    purpose, because clients may send invalid ones. ``query`` is the same for queries; without it, commands are used as
-    queries.
+    ``machine`` creates a state machine. ``command`` is either a list of example commands or a function that generates a
+    valid command from a random.Random. The function must use no other source of randomness, so that a seed reproduces
+    the run. The check deliberately corrupts some commands, because real clients may send invalid ones. ``query``
+    supplies queries in the same way; if it is omitted, commands are used as queries.
 
-    ``seed``, from 1, determines commands, queries and damage. ``commands`` is the number of commands.
+    ``seed`` (1 or greater) determines the commands, the queries and the corruption. ``commands`` is the number of
+    commands to run.
 
-    States are compared with ``state_hash``, or by their snapshots. Set ``snapshots_vary`` if equal states may have
-    different snapshots. Set ``snapshots_unchecked`` if ``restore`` may accept a damaged byte; it must never accept a
-    truncated snapshot.
+    States are compared by ``state_hash`` or by their snapshots. Set ``snapshots_vary`` if equal states may produce
+    different snapshots. Set ``snapshots_unchecked`` if ``restore`` does not detect corrupted bytes; it must still
+    reject a truncated snapshot.
 
-    All methods are called on this thread. An exception of the state machine is reported as a broken rule, with the
-    exception as ``__cause__``. Exceptions of ``machine``, ``command``, ``query``, ``next_due`` and ``state_hash`` are
-    raised unchanged, and so is KeyboardInterrupt.
+    All methods run on the calling thread. An exception raised by the state machine is reported as a rule violation,
+    with the exception as ``__cause__``. However, KeyboardInterrupt propagates unchanged, as do exceptions from the
+    ``machine``, ``command`` and ``query`` arguments and from the ``next_due`` and ``state_hash`` methods.
 
-    With ``server_threads``, one more state machine is then called on other threads, as a server does. This finds
-    objects that are bound to the thread that created them, such as a connection of sqlite3.
+    With ``server_threads``, a final check calls a new state machine from other threads, as a server would. This detects
+    objects that work only on the thread that created them, such as a sqlite3 connection.
     """
     flags = _flags(snapshots_vary, snapshots_unchecked)
     return run("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands}, server_threads)
@@ -70,9 +71,12 @@ def simulate(
     snapshots_unchecked: bool = False,
     server_threads: bool = False,
 ) -> Report:
-    """Runs ``check_state_machine`` and, if that finds nothing, simulated clusters of the state machine: servers crash,
-    restart and restore snapshots, while clients retry commands. It takes seconds; run it before a release.
-    ``clusters`` is the number of clusters, and ``clusters_from`` the seed of the first one. A seed repeats a cluster
-    exactly."""
+    """Runs ``check_state_machine`` and, if it passes, runs the state machine in simulated clusters, where servers
+    crash, restart and restore snapshots while clients retry commands. This takes several seconds; run it before a
+    release.
+
+    ``clusters`` is the number of clusters to simulate, and ``clusters_from`` is the seed of the first cluster. The same
+    seed always reproduces the same run.
+    """
     settings = {"seed": seed, "commands": commands, "clusters": clusters, "clusters_from": clusters_from}
     return run("sim_run", machine, command, query, {"flags": _flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads)

@@ -328,7 +328,7 @@ def test_an_exit_where_a_machine_cannot_fail_is_an_error(method):
 
 @pytest.mark.parametrize("checks", [check, lambda machine: simulate(machine, number, clusters=2, snapshots_unchecked=True)])
 def test_a_query_that_returns_no_bytes_is_a_finding_and_one_that_raises_is_none(checks):
-    with pytest.raises(CheckFailed, match=r'(?s)the query .* got no answer: .*query returned str, it must return bytes or None') as caught:
+    with pytest.raises(CheckFailed, match=r'(?s)the query .* got no answer: .*query returned str, but must return bytes or None') as caught:
         checks(type("Machine", (Sum,), {"query": lambda *_: "seven"}))
     assert isinstance(caught.value.__cause__, TypeError)
     assert "stop" not in str(caught.value)
@@ -448,7 +448,7 @@ def test_what_cannot_be_checked_is_refused_by_name():
     with pytest.raises(TypeError, match="must be an oarlock.StateMachine"):
         check(lambda: 7)
     kinds = iter([Sum, NoSnapshots])
-    with pytest.raises(TypeError, match="other methods"):
+    with pytest.raises(TypeError, match="different optional methods"):
         check(lambda: next(kinds)())
     for command in ([], b"join"):
         with pytest.raises(TypeError, match="list of bytes"):

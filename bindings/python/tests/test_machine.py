@@ -134,7 +134,7 @@ def test_any_exception_in_apply_stops_the_replica_and_everybody_hears_the_traceb
 @pytest.mark.parametrize("result", ["a text", 7, ["a"], object()])
 def test_a_result_that_is_no_bytes_is_a_failure(serve, result):
     server = serve(Scripted(apply=lambda entry: result))
-    with pytest.raises(oarlock.UnknownOutcome, match=f"apply returned {type(result).__name__}, it must return bytes"):
+    with pytest.raises(oarlock.UnknownOutcome, match=f"apply returned {type(result).__name__}, but must return bytes"):
         server.propose(b"1", timeout=PATIENCE)
 
 
@@ -154,7 +154,7 @@ def test_any_exception_in_query_goes_to_who_asked_and_nowhere_else(serve, except
         server.query(b"1", timeout=PATIENCE)
     assert "Traceback" not in str(caught.value)
     assert exception is oarlock.QueryError or f"{exception.__name__}: it broke here (test_machine.py, line" in str(caught.value)
-    with pytest.raises(oarlock.QueryError, match="query returned str, it must return bytes"):
+    with pytest.raises(oarlock.QueryError, match="query returned str, but must return bytes"):
         server._core._threads[0]._machine.methods["query"] = lambda request: "text"
         server.query(b"1", timeout=PATIENCE)
     assert server.propose(b"3", timeout=PATIENCE) == b"3"
@@ -292,7 +292,7 @@ def test_any_exception_in_expire_stops_the_replica(serve, exception):
 
 
 @pytest.mark.parametrize(
-    ("due", "text"), [(1.5, "next_due returned float, it must return an int"), (2**63, "what next_due returned is 9223372036854775808: it must be")]
+    ("due", "text"), [(1.5, "next_due returned float, but must return an int"), (2**63, "the result of next_due is 9223372036854775808: it must be")]
 )
 def test_a_time_that_is_none_is_named(make_config, due, text):
     class Broken(Alarm):

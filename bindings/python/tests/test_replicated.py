@@ -208,11 +208,11 @@ def test_a_class_that_cannot_work_is_refused_when_it_is_made():
 
     refused("needs a type", {"untyped": oarlock.command(untyped)})
     refused("needs a return type", {"silent": oarlock.command(silent)})
-    refused("by their names", {"open_ended": oarlock.command(open_ended)})
+    refused("sent by name", {"open_ended": oarlock.command(open_ended)})
     refused("order of a set", {}, {"names": set[str]})
     refused("must be int, float", {}, {"names": object})
     refused("keys of a dict", {}, {"names": dict[float, str]})
-    refused("empty state", {"number": None}, {"number": int})
+    refused("initial state", {"number": None}, {"number": int})
     refused(
         "must accept every call",
         {"fine": oarlock.command(fine), "narrower": oarlock.command(replaces="fine", version=2)(narrower)},
