@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"path/filepath"
+	"sync"
 
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -27,9 +28,6 @@ type Group struct {
 func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 	o := c.ServerOptions(m, g.StateMachine).Group
 	o.ID, o.Founders = g.ID, nil
-	if c.Log.Repair {
-		return o, c.wrong("log.repair", "repair supports only the first group: set this key to false to open group %d", g.ID)
-	}
 	var founders []raft.Member
 	for _, id := range g.Founders {
 		founder, err := c.Member(id)
@@ -41,7 +39,7 @@ func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 		}
 		founders = append(founders, raft.Member{ID: id, Address: founder.Address})
 	}
-	if err := c.markGroups(m); err != nil {
+	if err := c.admitGroup(m, g.ID); err != nil {
 		return o, err
 	}
 	joins, err := c.joins(m)
@@ -51,10 +49,19 @@ func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 	return o, err
 }
 
-func (c *Config) markGroups(m Member) error {
+// marking keeps groups that are opened at the same time from writing the same file.
+var marking sync.Mutex
+
+// admitGroup protects an additional group from repairs, which would bring back only the first one.
+func (c *Config) admitGroup(m Member, id raft.GroupID) error {
+	if c.Log.Repair {
+		return c.wrong("log.repair", "repair supports only the first group: set this key to false to open group %d", id)
+	}
 	if c.Log.Kind == LogMemory {
 		return nil
 	}
+	marking.Lock()
+	defer marking.Unlock()
 	path := filepath.Join(c.DataDir(m), groupsName)
 	if marked, err := exists(path); marked || err != nil {
 		return err

@@ -153,6 +153,7 @@ func (c *Config) OpenServerWith(
 	if joins {
 		options.Group.Founders = nil
 	}
+	options.AdmitGroup = func(group raft.GroupID) error { return c.admitGroup(m, group) }
 	// The server itself adds its id to these two.
 	options.Logger, options.TraceLogger = logger.With(ComponentKey, "server"), logger.With(ComponentKey, "raft")
 	if tune != nil {

@@ -379,3 +379,22 @@ func TestStoreWithSeveralGroupsIsNotRepaired(t *testing.T) {
 	require.ErrorContains(t, c.Repair(t.Context(), 1), "has several groups")
 	require.NoDirExists(t, filepath.Join(dir, keptName))
 }
+
+func TestGroupWithOptionsOfItsOwnIsProtectedFromRepairs(t *testing.T) {
+	c := clusterOf(t, 1)
+	require.NoError(t, c.Format(1))
+	second := c.ServerOptions(c.Members[0], kv.New()).Group
+	second.ID = 2
+	open := func(repair bool) error {
+		c.Log.Repair = repair
+		s, err := c.OpenServer(1, kv.New(), nil)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, s.Close()) }()
+		return s.OpenGroup(second)
+	}
+	marker := filepath.Join(c.DataDir(c.Members[0]), groupsName)
+	require.ErrorContains(t, open(true), "log.repair")
+	require.NoFileExists(t, marker)
+	require.NoError(t, open(false))
+	require.FileExists(t, marker)
+}
