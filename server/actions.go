@@ -112,6 +112,7 @@ func (r *Replica) releaseCommitted(commit raft.Index) {
 	k, bytes := 0, int64(0)
 	for ; k < len(r.own) && r.own[k].next <= commit+1; k++ {
 		bytes += r.own[k].bytes
+		r.batching.commit.add(float64(r.now - r.own[k].at))
 		r.shared.latency.replication.add(r.now - r.own[k].at)
 	}
 	if k > 0 {

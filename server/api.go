@@ -183,11 +183,15 @@ func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consis
 	if g == nil || !g.replica.apply.concurrent || c.Level == raft.Stale || len(q) > s.options.CommandBytesMax {
 		return s.await(ctx, ErrNotSent, func(w *waiter) { s.SubmitQuery(group, w.keep(ctx, q), w, c) })
 	}
-	_, err = s.await(ctx, ErrNotSent, func(w *waiter) {
-		if g := s.takeQuery(group, query{consistency: c, confirm: true, done: w}); g != nil {
-			g.runAwaited()
-		}
-	})
+	if c == (Consistency{}) {
+		err = g.awaitLinearizable(ctx)
+	} else {
+		_, err = s.await(ctx, ErrNotSent, func(w *waiter) {
+			if g := s.takeQuery(group, query{consistency: c, confirm: true, done: w}); g != nil {
+				g.runAwaited()
+			}
+		})
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -17,6 +17,7 @@ type group struct {
 	state   atomic.Int32
 	due     atomic.Bool // its deadline has come
 	trim    atomic.Bool // other groups need the room that its tail takes
+	crowd   crowd
 	replica *Replica
 	turning sync.Mutex // held during a turn, and by those who look
 	apply   lane
@@ -75,11 +76,11 @@ func (g *group) runHere() {
 	g.wake()
 }
 
-// runAwaited gives the group its turn for a request whose caller waits for the answer. If nothing else is under way, the
-// caller's goroutine carries it on, which spares a wake-up. Otherwise a worker does: it takes along what arrives until it runs.
+// runAwaited gives the group its turn for a request whose caller waits for the answer. If the caller seems to be alone,
+// its goroutine carries it on, which spares a wake-up. Otherwise a worker does: it takes along what arrives until it runs.
 func (g *group) runAwaited() {
 	b := &g.replica.bounds
-	if b.uncommitted.now.Load() == 0 && b.unapplied.now.Load() == 0 {
+	if !g.crowd.present() && b.uncommitted.now.Load() == 0 && b.unapplied.now.Load() == 0 {
 		g.runHere()
 		return
 	}
@@ -109,6 +110,7 @@ func (g *group) turn() {
 	}
 	g.turning.Lock()
 	defer g.turning.Unlock()
+	g.crowd.note(len(in.proposals) + len(in.queries) + in.joined)
 	work := g.guarded(in)
 	if g.inbox.holdQueries(g.replica.confirming()) {
 		g.wake()

@@ -23,6 +23,9 @@ type Inputs struct {
 	room        *persistentlog.RoomState // news of the log's room
 	bytes       int64                    // of proposals, queries and blocks
 
+	shared *sharedRead // among queries; nil: there is none
+	joined int         // callers of shared beside the first
+
 	mayWait  bool // proposals may be left for a later turn, if the replica has a use for that
 	mayLeave bool // those that are too much for one turn may be left for the next
 	proposed int  // how many proposals the turn has taken care of

@@ -259,6 +259,7 @@ func (r *Replica) finishApply(now time.Duration, j *ApplyJob) {
 		r.applied = max(r.applied, j.to-1)
 		r.snapshot.logBytes += j.applied
 		r.snapshot.replay += j.took
+		r.batching.apply.add(float64(j.took))
 		r.node.Applied(now, r.applied, j.due, j.hasDue)
 	}
 	if len(r.spare) < 4 {

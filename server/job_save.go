@@ -20,6 +20,7 @@ type SaveJob struct {
 	update persistentlog.Update
 	seq    raft.SaveSeq
 	bytes  int
+	since  time.Duration // when it was handed to the writer
 }
 
 func newSaveJob(log persistentlog.PersistentLog, group raft.GroupID, s *raft.Save, blocks []raft.Block) *SaveJob {
@@ -142,7 +143,9 @@ func (r *Replica) carrySave(a *raft.Actions) {
 	}
 	r.built = r.built[:0]
 	r.saves.pending = append(r.saves.pending, p)
-	r.add(newSaveJob(r.shared.options.Log, r.group.ID, s, blocks))
+	j := newSaveJob(r.shared.options.Log, r.group.ID, s, blocks)
+	j.since = r.now
+	r.add(j)
 }
 
 // complete makes one of the leader's own blocks from the Node's word for it.
@@ -175,6 +178,7 @@ func (r *Replica) finishSave(now time.Duration, j *SaveJob) {
 		r.failStore(fmt.Errorf("save: %w", j.err))
 		return
 	}
+	r.batching.save.add(float64(now - j.since))
 	r.saves.done = j.seq
 	k := 0
 	for ; k < len(r.saves.pending) && r.saves.pending[k].seq <= j.seq; k++ {

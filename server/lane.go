@@ -1,6 +1,7 @@
 package server
 
 import (
+	"runtime"
 	"sync"
 	"time"
 )
@@ -54,6 +55,9 @@ func (l *lane) run() {
 		turn := false
 		for i, j := range jobs {
 			l.do(j)
+			if a, ok := j.(*ApplyJob); ok && len(a.waitersKept) > 1 && len(a.waitersKept) <= smallBatchEntries {
+				runtime.Gosched() // the callers that were just answered may have more commands for the next batch
+			}
 			if back(j) {
 				l.g.inbox.finished(j)
 			}

@@ -36,17 +36,8 @@ func (r *Replica) ownAppended(meta raft.BlockMeta, bytes int) {
 	r.ownNext = meta.First + raft.Index(meta.Count)
 	r.own = append(r.own, ownBlock{next: r.ownNext, bytes: int64(bytes), at: r.now})
 	r.countOwn(int64(bytes))
+	r.batching.appended(r.now, int(meta.Count), bytes)
 }
-
-// Holds reports whether the caller should hold new proposals back for a later call to Turn. This is the case while the
-// leader is still writing its previous batch: new entries would have to wait for the disk anyway, so holding them lets
-// more proposals share the next write.
-func (r *Replica) Holds() bool {
-	return r.role == raft.RoleLeader && r.fence == nil && r.ownNext > r.tail.saved && r.ownNext > r.commit+1
-}
-
-// holdBytesMax is how much may wait: beyond it a sync is busy for longer than a turn costs.
-const holdBytesMax = 1 << 20
 
 // entrySize is what an entry of size bytes takes in a block.
 func entrySize(size int) int {

@@ -87,6 +87,7 @@ type Replica struct {
 	own         []ownBlock // appended as leader and not committed
 	ownBytes    int64
 	ownNext     raft.Index // the end of the latest of them
+	batching    batching
 	parked      []proposal // until leadership was handed over, or was not
 	resume      bool       // they may be proposed
 
