@@ -1,4 +1,4 @@
-/* Checks of state machines: what Go calls back for them, on the thread that called. */
+/* Checks of state machines: what Go calls back for them. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -35,7 +35,7 @@ oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, 
 /* ---- The functions ---- */
 
 static oar_status check_options(const oar_check_options *o) {
-    if (o->flags & ~(OAR_CHECK_SNAPSHOTS_VARY | OAR_CHECK_SNAPSHOTS_UNCHECKED))
+    if (o->flags & ~(OAR_CHECK_SNAPSHOTS_VARY | OAR_CHECK_SNAPSHOTS_UNCHECKED | OAR_CHECK_SERVER_THREADS))
         return oar_failed(OAR_ERR_FLAGS, "oar_check_options.flags (%#x) contains an unknown flag", o->flags);
     if (o->machine == NULL || o->machine_new == NULL)
         return oar_failed(OAR_ERR_ARGUMENT, "oar_check_options.%s is NULL", o->machine == NULL ? "machine" : "machine_new");

@@ -23,10 +23,11 @@ var errCheck = errors.New("the state machine failed the check")
 // checkRun is one call of oar_state_machine_check or oar_sim_run. The suites run on the goroutine that C has called, and so on its
 // thread.
 type checkRun struct {
-	c      *C.struct_oar_check
-	number uint64                  // of the machines made so far
-	alive  map[*checkHost]struct{} // those that nobody has closed
-	ended  error                   // why the host wants an end: nothing of it is called any more
+	c       *C.struct_oar_check
+	number  uint64                  // of the machines made so far
+	alive   map[*checkHost]struct{} // those that nobody has closed
+	threads *checkThreads           // nil: callbacks run on the calling thread
+	ended   error                   // why the host wants an end: nothing of it is called any more
 }
 
 // errEnded is what a machine is broken by when nobody is to call it any more.
@@ -87,6 +88,11 @@ func (r *checkRun) check(o *C.oar_check_options, clusters bool) (*checkReport, e
 		return nil, err
 	}
 	report.alone(alone, max(options.Seed, 1))
+	if o.flags&C.OAR_CHECK_SERVER_THREADS != 0 && len(report.Findings) == 0 {
+		if err := r.onServerThreads(options, report); err != nil {
+			return nil, err
+		}
+	}
 	if !clusters {
 		return report, nil
 	}

@@ -45,7 +45,7 @@ func (h *checkHost) on(f func() error) error {
 	if n := len(h.lent); n > 0 && h.lent[n-1].commands != nil {
 		h.lent[n-1].spoil()
 	}
-	err := f()
+	err := h.run.threads.run(f)
 	if errors.Is(err, errCancelled) {
 		h.run.end(err)
 	}
@@ -163,7 +163,7 @@ func (s *checkSnapshot) release() error {
 		return nil
 	}
 	delete(s.host.captures, s)
-	return s.captured.Close()
+	return s.host.run.threads.run(s.captured.Close)
 }
 
 // load and commit are not called: a check gives each machine a new life, and a capture of its state.

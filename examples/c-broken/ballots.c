@@ -144,6 +144,7 @@ static oar_status check(enum mistake mistake) {
     oar_check_options options;
     OAR_INIT(&options);
     options.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED; /* they carry no sum of their own; a server's file does */
+    options.flags |= OAR_CHECK_SERVER_THREADS;
     options.machine = &machine;
     options.machine_new = ballots_new;
     options.command = command;

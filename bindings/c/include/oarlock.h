@@ -1448,7 +1448,9 @@ OAR_API oar_status oar_cluster_free(oar_cluster *cluster);
 /* oar_state_machine_check and oar_sim_run verify that a state machine follows three rules: the same commands produce
  * the same results and state, restoring a snapshot reproduces the captured state, and queries do not change the state.
  *
- * All callbacks run sequentially on the calling thread. If a callback hangs, so does the check.
+ * All callbacks run sequentially on the calling thread. If a callback hangs, so does the check. To detect state that is
+ * bound to one thread, set OAR_CHECK_SERVER_THREADS. The check then runs a second time on library threads, still one
+ * callback at a time. machine_new, destroy and the generators always run on the calling thread.
  *
  * States are compared using state_hash if it is set, and by their snapshot bytes otherwise. Both functions return
  * OAR_ERR_ARGUMENT if the state machine lacks snapshot_write and restore.
@@ -1479,6 +1481,7 @@ typedef struct oar_check_options {
 
 #define OAR_CHECK_SNAPSHOTS_VARY 1u      /* do not compare snapshots, because equal states may be encoded differently */
 #define OAR_CHECK_SNAPSHOTS_UNCHECKED 2u /* restore need not detect corrupted bytes, but must still detect truncation */
+#define OAR_CHECK_SERVER_THREADS 4u      /* also call the state machine on library threads, as a server does */
 
 /* Checks a state machine by calling it directly. The check takes milliseconds, so run it after every code change. If
  * the state machine violates a rule, the function returns OAR_ERR_CHECK_FAILED. oar_last_error() then identifies the

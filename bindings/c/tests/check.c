@@ -363,7 +363,7 @@ static void misuse(void) {
     SAYS(oar_state_machine_check(&o, &report), status, part);                                                          \
     CHECK(report == NULL);                                                                                             \
     SAYS(oar_sim_run(&o, &report), status, part)
-    WRONG(o.flags = 4, OAR_ERR_FLAGS, "flags");
+    WRONG(o.flags = 1u << 31, OAR_ERR_FLAGS, "flags");
     WRONG(o.machine = NULL, OAR_ERR_ARGUMENT, ".machine is");
     WRONG(o.machine_new = NULL, OAR_ERR_ARGUMENT, "machine_new");
     WRONG(o.commands = UINT32_MAX, OAR_ERR_ARGUMENT, "commands");
@@ -435,7 +435,45 @@ static void side_by_side(void) {
     for (int i = 0; i < 3; i++) join(threads[i]);
 }
 
+/* Machines that depend on something that only the creating thread has. */
+static __thread long at_home;
+static oar_status apply_at_home(void *machine, const oar_entry *entries, size_t count, oar_results *results) {
+    return at_home ? other_apply(machine, entries, count, results) : oar_fail("no connection on this thread");
+}
+static oar_status write_at_home(void *machine, void *snapshot, oar_writer *writer) {
+    return at_home ? other_write(machine, snapshot, writer) : oar_fail("no file on this thread");
+}
+static oar_status apply_differently(void *machine, const oar_entry *entries, size_t count, oar_results *results) {
+    for (size_t i = 0; i < count; i++) {
+        *(long *)machine += at_home;
+        OK(other_apply(machine, &entries[i], 1, results));
+    }
+    return OAR_OK;
+}
+
+static void server_threads(void) {
+    pthread_t self = pthread_self();
+    const oar_state_machine good = {sizeof good, 0, other_apply, other_query, other_prepare, other_write, NULL, other_restore, NULL, NULL, NULL, free, NULL, NULL};
+    oar_state_machine bound[] = {good, good, good};
+    const char *const says[] = {"no connection on this thread", "no file on this thread", "on the calling thread"};
+    oar_check_options o;
+    OAR_INIT(&o);
+    at_home = 1;
+    bound[0].apply = apply_at_home, bound[1].snapshot_write = write_at_home, bound[2].apply = apply_differently;
+    o.machine_new = other_new, o.user_data = &self, o.commands = 40, o.clusters = 1;
+    for (int i = 0; i < 3; i++) {
+        o.machine = &bound[i], o.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED;
+        OK(oar_state_machine_check(&o, NULL));
+        o.flags |= OAR_CHECK_SERVER_THREADS;
+        SAYS(oar_state_machine_check(&o, NULL), OAR_ERR_CHECK_FAILED, says[i]);
+        SAYS(oar_sim_run(&o, NULL), OAR_ERR_CHECK_FAILED, "works on the threads of a server");
+    }
+    o.machine = &good;
+    OK(oar_sim_run(&o, NULL));
+}
+
 const struct phase check_phases[] = {
+    {"check.server-threads", server_threads},
     {"check.passes", passes}, {"check.has-final-hash", has_final_hash}, {"check.finds", finds},
     {"check.finds-no-answer", finds_queries_without_an_answer},
     {"check.finds-in-clusters", finds_in_clusters}, {"check.ends", ends},

@@ -195,7 +195,30 @@ static void while_freed(void) {
     CHECK(succeeded == 0);
 }
 
+/* Answers of many calls are delivered when a batch ends. A refusal must not wait for the batch of another group. */
+static void refused_beside_a_hang(void) {
+    enum { STUCK = 8 };
+    oar_call *stuck[STUCK];
+    oar_propose_options o;
+    OAR_INIT(&o);
+    oar_server *server = single(&machine_full, machines[0]);
+    oar_group_options leaderless = options_of(&machines[0][2], 0);
+    OK(oar_server_open_group(server, 2, &leaderless));
+    gate_shut(&machines[0][0].gate);
+    for (int i = 0; i < STUCK; i++) OK(oar_propose_start(server, NULL, "gate", 4, &stuck[i]));
+    EVENTUALLY(gate_inside(&machines[0][0].gate) == 1);
+    o.group = 2;
+    IS(oar_propose(server, &o, "+1", 2, PATIENCE, NULL, NULL), OAR_ERR_NOT_READY);
+    gate_open(&machines[0][0].gate);
+    for (int i = 0; i < STUCK; i++) {
+        OK(oar_call_wait(stuck[i], PATIENCE, NULL, NULL));
+        OK(oar_call_free(stuck[i]));
+    }
+    OK(oar_server_free(server));
+}
+
 const struct phase groups_phases[] = {
+    {"groups.refused-beside-a-hang", refused_beside_a_hang},
     {"groups.restart", restart}, {"groups.members", members},     {"groups.replaced", replaced},
     {"groups.pulled", pulled},   {"groups.arguments", arguments}, {"groups.while-freed", while_freed}, {NULL, NULL},
 };

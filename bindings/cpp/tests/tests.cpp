@@ -313,7 +313,7 @@ class Forgets : public Words { /* a snapshot without the last word */
 static void checks() {
     const auto word = [](std::uint64_t random) { return std::string(1, static_cast<char>('a' + random % 5)); };
     oarlock::testing::CheckOptions options;
-    options.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED, options.clusters = 2;
+    options.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED | OAR_CHECK_SERVER_THREADS, options.clusters = 2;
     CHECK(has(oarlock::testing::check_state_machine(words, word, word, options), "\"final\""));
     CHECK(has(oarlock::testing::simulate(words, word, word, options), "\"final\""));
     const auto forgets = [] { return oarlock::Machine(std::make_unique<Forgets>()); };

@@ -68,14 +68,18 @@ template <class T> struct Defaults : T {
     Defaults() noexcept { OAR_INIT(static_cast<T *>(this)); }
 };
 
-/* Throws an Error unless `status` is OAR_OK. Call it on the thread that called the C function. */
-inline void check(oar_status status) {
-    if (status == OAR_OK) return;
+/* Throws the last failure on this thread. It is separate from check so that the compiler can inline check. */
+[[noreturn]] inline void throw_error(oar_status status) {
     Defaults<oar_error_detail> detail;
     if (oar_last_error_detail(&detail) == OAR_OK && detail.status == status) throw Error(detail, oar_last_error());
     detail = {};
     detail.status = detail.cause = status, detail.class_bits = oar_status_class(status);
     throw Error(detail, nullptr);
+}
+
+/* Throws an Error unless `status` is OAR_OK. Call it on the thread that called the C function. */
+inline void check(oar_status status) {
+    if (status != OAR_OK) throw_error(status);
 }
 
 /* Owns a C handle and frees it on destruction. Example: Handle<oar_events, oar_events_free>. */
