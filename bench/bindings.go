@@ -179,6 +179,12 @@ func (b *bindingsTrial) measure() error {
 					}
 				}
 			}
+			if round == 0 {
+				continue
+			}
+			if err := b.measurePairs(n); err != nil {
+				return err
+			}
 		}
 		b.e.say("  round %d of %d\n", round, b.rounds)
 	}
@@ -244,6 +250,7 @@ func (b *bindingsTrial) report() report {
 		}
 	}
 	what := fmt.Sprintf("Each run takes %g s, %d rounds; numbers are medians, *slowest* and *fastest* are single rounds. Commands and results have 8 bytes.\n\n", b.seconds, b.rounds)
+	what += fmt.Sprintf("The ratios in the second table are medians over %d further pairs of consecutive runs, of %g s each.\n\n", b.rounds*pairsEachRound, pairSeconds)
 	return report{text: textTable(columns, rows, 3), markdown: what + markdownTable(columns, rows, 3), aims: b.aims()}
 }
 
@@ -265,11 +272,11 @@ func (b *bindingsTrial) aims() (aims []aim) {
 	}
 	share := func(language, of string, least float64) {
 		for _, n := range b.clients {
-			rates, others := b.rates[rateKey(language, n, "async")], b.rates[rateKey(of, n, "async")]
+			rates, others := b.rates[rateKey(language, n, paired)], b.rates[rateKey(of, n, paired)]
 			if len(rates) == 0 || len(others) == 0 {
 				continue
 			}
-			ratio := median(rates) / median(others)
+			ratio := medianRatio(rates, others)
 			aims = append(aims, aim{
 				what: fmt.Sprintf("%s / %s, clients: %d, async", language, of, n), got: fmt.Sprintf("%.3f", ratio),
 				want: fmt.Sprintf("at least %.2f", least), met: ratio >= least, note: note,
