@@ -88,7 +88,8 @@ func (l Levels) Check(parts ...string) error {
 	named := slices.Sorted(maps.Keys(l.parts))
 	for _, part := range named {
 		if !slices.Contains(parts, part) {
-			return fmt.Errorf("%s: unknown component %q (%s)%s", LevelsVariable, part, strings.Join(parts, ", "), didYouMean(part, parts))
+			unknown := fmt.Errorf("unknown component %q (%s)%s", part, strings.Join(parts, ", "), didYouMean(part, parts))
+			return fmt.Errorf("%s: %w", LevelsVariable, unknown)
 		}
 	}
 	return nil

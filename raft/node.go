@@ -102,7 +102,7 @@ func (n *Node) checkState(s State) error {
 	t := &n.trail
 	switch {
 	case t.first > t.next || t.first > s.Snapshot.Index+1:
-		return fmt.Errorf("raft: the log has the entries %d to %d, but the snapshot ends at %d: entries are missing", t.first, t.next, s.Snapshot.Index)
+		return fmt.Errorf("raft: the log has the entries %d to %d, but the snapshot ends at %d: entries are missing", t.first, t.last(), s.Snapshot.Index)
 	case n.commit > max(t.last(), s.Snapshot.Index):
 		return fmt.Errorf("raft: entry %d was committed, but the log ends at %d", n.commit, t.last())
 	case t.next <= s.Snapshot.Index:

@@ -2,12 +2,12 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"slices"
-	"strings"
 	"sync/atomic"
 
 	"github.com/oarlock/oarlock/config"
@@ -51,10 +51,10 @@ func openLog(conf *config.Config, to io.Writer) (*serverLog, error) {
 func fileLevels(conf *config.Config) (config.Levels, error) {
 	levels, err := config.ParseLevels(conf.Logging.Levels)
 	if err == nil {
-		err = levels.Check(logComponents...)
+		err = errors.Unwrap(levels.Check(logComponents...)) // the wrapper names the environment variable
 	}
 	if err != nil {
-		return levels, fmt.Errorf("%s: logging.levels: %s", conf.Path(), strings.TrimPrefix(err.Error(), config.LevelsVariable+": "))
+		return levels, fmt.Errorf("%s: logging.levels: %w", conf.Path(), err)
 	}
 	return levels, nil
 }
