@@ -301,7 +301,7 @@ func TestNewFilesThatCannotServeKeepTheOldOnesAndAreToldOnce(t *testing.T) {
 		}, []string{"certificate and key", "has expired"}},
 		"another authority's":               {func(s *oneServer) { s.put(signPair(s.t, signPair(s.t, nil, nil), asServer(s.t, s.conf))) }, []string{"is not signed by an authority"}},
 		"authorities without a certificate": {func(s *oneServer) { s.write(s.names.Authorities, []byte("# none")) }, []string{"authorities", "ca.pem", "no certificate in PEM form"}},
-		"authorities that did not sign":     {func(s *oneServer) { s.write(s.names.Authorities, signPair(s.t, nil, nil).pem) }, []string{"files of authorities", "is not signed by an authority"}},
+		"authorities that did not sign":     {func(s *oneServer) { s.write(s.names.Authorities, signPair(s.t, nil, nil).pem) }, []string{"authorities files", "is not signed by an authority"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newOneServer(t)

@@ -204,7 +204,7 @@ func TestApplicationIsComparedUntilTheServerHasStarted(t *testing.T) {
 	require.ErrorContains(t, err, "address already in use")
 	require.NoError(t, taker.Close())
 	_, err = c.OpenServer(1, otherStore{kv.New(), "billing", "1"}, nil)
-	require.ErrorContains(t, err, `this is "billing"`)
+	require.ErrorContains(t, err, `this application is "billing"`)
 }
 
 func TestRestoredServerReportsThatTheOldClusterRuns(t *testing.T) {

@@ -27,8 +27,8 @@ func TestConsistencyIsRefusedWhereItSaysNothingThatCanBeKept(t *testing.T) {
 		"must not be negative":                 {Level: raft.Bounded, MaxAge: -1},
 		"needs MaxAge or MinIndex":             {Level: raft.Bounded},
 		"apply only to level bounded, not to ": {MaxAge: time.Second},
-		"not for stale":                        {Level: raft.Stale, MinIndex: 7},
-		"not for lease":                        {Level: raft.Lease, MaxAge: time.Second},
+		"not to stale":                         {Level: raft.Stale, MinIndex: 7},
+		"not to lease":                         {Level: raft.Lease, MaxAge: time.Second},
 	} {
 		require.ErrorContains(t, bad.Validate(), want)
 	}

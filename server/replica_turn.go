@@ -50,7 +50,6 @@ func (r *Replica) Turn(now time.Duration, in *Inputs) *Work {
 		}
 	}
 	in.asked = true
-	r.counts.levels[raft.Linearizable].Add(uint64(in.joined))
 	r.read(now, in.queries)
 	r.order(now, in)
 	r.wantSnapshots(in)

@@ -46,7 +46,7 @@ func TestExportedKeysComeBackWhateverTheirBytes(t *testing.T) {
 		wrong := `{"key":"new","value":"1"}` + "\n" + exported + "{\"key\":\"x\"}\n"
 		require.NoError(t, os.WriteFile(file, []byte(wrong), 0o600))
 		_, err = run("import", file)
-		require.ErrorContains(t, err, `line 6: it needs either "value" or "value_base64"; nothing was written`)
+		require.ErrorContains(t, err, `line 6: the object needs either "value" or "value_base64"; nothing was written`)
 		text, err := run("scan")
 		require.NoError(t, err)
 		require.Equal(t, "\n\"\\x00\\xff\"\n\"a\\n\\\"<b>\"\ntext\n", text)

@@ -11,6 +11,7 @@ from ._abi_types import HANDLE_OUT, TEXT_OUT, ClientOptions, H, Sized, members
 CLUSTER_PULL = 1
 CHECK_SNAPSHOTS_VARY = 1
 CHECK_SNAPSHOTS_UNCHECKED = 2
+CHECK_SERVER_THREADS = 4  # not used: a Python server has threads of its own, which _check_threads imitates
 
 
 class ClusterOptions(Sized):

@@ -189,7 +189,7 @@ func (k *connection) cold(r *wire.ClientRequest) error {
 		case r.Version != wire.ClientVersion:
 			refused = fmt.Errorf("%w: %d; this server supports version %d", wire.ErrVersion, r.Version, wire.ClientVersion)
 		case !r.Cluster.IsZero() && string(r.Cluster[:]) != string(hello.Cluster):
-			refused = fmt.Errorf("%w: this server belongs to cluster %s, but the client expects %s", wire.ErrCluster, raft.ClusterID(hello.Cluster), r.Cluster)
+			refused = fmt.Errorf("%w: this server belongs to %s, not to %s", wire.ErrCluster, raft.ClusterID(hello.Cluster), r.Cluster)
 		}
 		value = hello
 	case wire.MethodStatus:
