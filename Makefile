@@ -51,7 +51,7 @@ demo-restart: build ## three servers, restarted one after the other under load: 
 demo-recover: build ## two of three disks are lost: everything comes back, from the third one and from a backup
 	@bin/oarlock demo recover
 
-test: tools ## all that CI runs: Go, C and Python, race detector, sanitizers, other systems
+test: tools ## every test: Go, C and Python, race detector, sanitizers, other systems
 	@GO="$(GO)" sh scripts/test.sh
 
 quick: tools ## before a commit, under 2 minutes: format, vet, rules, short tests of what changed since main (or BASE)

@@ -9,6 +9,7 @@ echo
 phase "format: gofmt would change nothing" formatted
 phase "modules: go.mod names what is imported, and no more" tidy
 phase "vet" "$GO" vet ./...
+phase "vet: the benchmark module" "$GO" -C bench vet ./...
 phase "rules: floor plan, sizes, documents, macOS, Windows, 32 bits" "$GO" test ./internal/floorplan
 # shellcheck disable=SC2086
 phase "programs: what the released version offered is there" env GO="$GO" sh scripts/compatible.sh

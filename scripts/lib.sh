@@ -39,7 +39,8 @@ printf '{"Replace": {"%s": "%s"}}\n' "$table_of_go" "$signals/sigtab" >"$signals
 
 tags=pebblegozstd
 build() { # build FLAGS...: Go's, with that table
-	"$go" build -overlay "$signals/overlay.json" -tags "$tags" -trimpath "$@"
+	# The linker would drop the debug information, and the compiler is faster with fewer collections.
+	GOGC=${GOGC:-400} "$go" build -overlay "$signals/overlay.json" -tags "$tags" -gcflags=all=-dwarf=false -trimpath "$@"
 }
 
 shared() { # shared FOLDER LDFLAGS

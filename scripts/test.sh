@@ -1,17 +1,25 @@
 #!/bin/sh
-# Everything that has to hold before a change is taken. Runs from a clean clone; nothing here needs root or a network beyond
-# the Go module proxy. Each phase prints its time. Together they must stay below ten minutes on two cores with a warm build
-# cache: a phase that grows has to give the time back elsewhere.
+# Every test; scripts/check.sh has the analysers. Runs from a clean clone; nothing here needs root or a network beyond the
+# package proxies. Each phase prints its time. Together they must stay below ten minutes on two cores: a phase that grows has
+# to give the time back elsewhere.
 . scripts/phases.sh
 
-# The tests of the command mostly wait for elections and timeouts of real processes, so they run beside all others. Vet and
-# the rules have run already.
+# On a fresh machine, compiling takes longer than testing. So nothing is compiled that no test uses: debug information, and
+# the C version of a compression that the Pebble log turns off. Builds that tests start inherit this, and share the cache.
+GOFLAGS="$("$GO" env GOFLAGS) -tags=pebblegozstd -gcflags=all=-dwarf=false -ldflags=-w"
+export GOFLAGS
+
+# with_memory runs the go command with fewer garbage collections.
+with_memory() { GOGC=400 "$GO" "$@"; }
+
+# The tests of the command mostly wait for elections and timeouts of real processes, so they run beside all others. The rules
+# have run already.
 every_package() {
 	others=$("$GO" list ./... | grep -v -e '/internal/floorplan$' -e '/cmd/oarlock$') || return 1
 	"$GO" test -vet=off -timeout 12m ./cmd/oarlock &
 	command=$!
 	# shellcheck disable=SC2086
-	"$GO" test -vet=off -p 3 -timeout 12m $others
+	with_memory test -vet=off -p 3 -timeout 12m $others
 	failed=$?
 	wait "$command" && [ "$failed" -eq 0 ]
 }
@@ -23,21 +31,18 @@ race() {
 	one='TestTorturedLog|TestEverySingleFlipped|TestEveryFailedCallFences|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
 	# shellcheck disable=SC2086
-	"$GO" test -race -short -vet=off -timeout 12m -skip "$one" $packages
+	with_memory test -race -short -vet=off -timeout 12m -skip "$one" $packages
 }
 
 echo "oarlock: make test ($("$GO" env GOVERSION), $(uname -sm))"
 echo
-phase "format: gofmt would change nothing" formatted
-phase "vet: nothing that the compiler lets pass by mistake" "$GO" vet ./...
-phase "rules: floor plan, sizes, documents, macOS, Windows, 32 bits" "$GO" test -vet=off ./internal/floorplan
+phase "build: every package" with_memory build ./...
+phase "rules: floor plan, sizes, documents, macOS, Windows, 32 bits" with_memory test -vet=off ./internal/floorplan
 # These need only processors, and get them while the tests wait.
-begin bench nice -n 19 "$GO" -C bench vet ./...
 begin library nice -n 19 sh -c 'sh scripts/lib.sh && sh scripts/lib.sh asan && sh scripts/python.sh venv'
 begin deploy nice -n 19 sh scripts/deploy.sh
 phase "tests: every package" every_package
 phase "race: what has goroutines, under the race detector" race
-await bench "bench: the benchmark module builds"
 await library "library: liboarlock, shared and static"
 begin python sh scripts/python.sh # its ports are not those of the C tests
 phase "C: header, every function, address sanitizer, install" sh scripts/c.sh

@@ -47,8 +47,8 @@ var buildPromised = sync.OnceValues(func() (path string, err error) {
 	}{
 		{filepath.Join("..", ".."), []string{"git", "archive", "--format=tar", "--output", filepath.Join(source, "source.tar"), promisedCommit}},
 		{source, []string{"tar", "-xf", "source.tar"}},
-		// With -trimpath, Go's cache serves the next run, which has another directory.
-		{source, []string{"go", "build", "-trimpath", "-o", path, "./cmd/oarlock"}},
+		// Flags such as -trimpath would make Go compile all dependencies a second time.
+		{source, []string{"go", "build", "-o", path, "./cmd/oarlock"}},
 	} {
 		c := exec.Command(step.args[0], step.args[1:]...)
 		c.Dir = step.dir
