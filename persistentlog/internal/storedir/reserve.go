@@ -35,9 +35,8 @@ const (
 	// lookShare bounds what looks before writes may cost: one part in so many of the time. Another process can take
 	// all that is free within milliseconds, and then the reserve has to go before the log's next write and not after
 	// it.
-	lookShare    = 20
-	lookPauseMax = 100 * time.Millisecond
-	reserveMark  = "oarlock reserve\n"
+	lookShare   = 20
+	reserveMark = "oarlock reserve\n"
 )
 
 // Reserve is disk space that a store preallocates and releases when the disk fills up. It implements
@@ -169,7 +168,7 @@ func (r *Reserve) Spend(bytes int64) error {
 func (r *Reserve) look() (s persistentlog.RoomState, err error) {
 	began := time.Now()
 	r.spent.Store(0)
-	defer func() { r.next.Store(time.Now().Add(lookPause(time.Since(began), s.Free)).UnixNano()) }()
+	defer func() { r.next.Store(time.Now().Add(lookShare * time.Since(began)).UnixNano()) }()
 	usage, err := r.fs.GetDiskUsage(r.dir)
 	if err != nil {
 		return s, fmt.Errorf("check the free space in %s: %w", r.dir, err)
@@ -209,12 +208,6 @@ func (r *Reserve) look() (s persistentlog.RoomState, err error) {
 		s.Missing = end + r.max - room
 	}
 	return s, err
-}
-
-// lookPause returns for how long writes need no further look, after one that found so many free bytes. Where there are
-// many, it is the time in which others can write them, at 10 GB a second.
-func lookPause(took time.Duration, free int64) time.Duration {
-	return max(lookShare*took, min(time.Duration(free/10), lookPauseMax))
 }
 
 func clamp(n uint64) int64 { return int64(min(n, 1<<62)) }
