@@ -222,6 +222,11 @@ func (n *Node) transferTurn() {
 	if p.match < n.trail.last() || t.sent && now-t.sentAt < n.config.HeartbeatInterval {
 		return
 	}
+	// Callers of entries that are not committed when the term ends never learn their outcome. The wait is short because
+	// servers that are too far behind to commit can still elect the successor.
+	if n.commit < n.trail.last() && now-t.startedAt < n.config.HeartbeatInterval {
+		return
+	}
 	t.sent, t.sentAt = true, now
 	n.sendNow(Message{
 		Type: MessageTransferRequest, To: t.to.id, ToStore: t.to.store, Term: n.hard.Term,

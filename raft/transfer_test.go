@@ -413,3 +413,24 @@ func TestTransferOfALeaderThatIsDeposedByNobodyIsNoSuccess(t *testing.T) {
 	p.h.endTurn()
 	require.Equal(t, []TransferEnded{{To: 2, Err: ErrTransferUnknown}}, p.h.transferEnds)
 }
+
+func TestTransferWaitsBrieflyForTheLastEntriesToCommit(t *testing.T) {
+	for name, then := range map[string]func(*played){
+		"they commit": func(p *played) { p.acks(3, 4) },
+		"they do not": func(p *played) { p.runFor(2 * p.h.node.config.HeartbeatInterval) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := playAlone(t, 5, nil, nil)
+			p.lead(2, 3, 4, 5)
+			_, err := p.h.propose(3)
+			require.NoError(t, err)
+			require.NoError(t, p.h.node.TransferLeadership(p.now, 2))
+			p.h.endTurn()
+			p.acks(2, 4)
+			p.runFor(p.h.node.config.HeartbeatInterval / 2)
+			require.Empty(t, p.sentTo(2, MessageTransferRequest))
+			then(p)
+			require.NotEmpty(t, p.sentTo(2, MessageTransferRequest))
+		})
+	}
+}
