@@ -313,3 +313,37 @@ func TestBackupWithHistoryEndsNoEarlierThanWhatWasAcknowledged(t *testing.T) {
 		}
 	})
 }
+
+// limitedLog refuses saves above the size that the interface promises.
+type limitedLog struct{ persistentlog.PersistentLog }
+
+func (l limitedLog) Save(updates []persistentlog.Update) error {
+	size := 0
+	for _, b := range updates[0].Blocks {
+		size += b.Size()
+	}
+	if size > persistentlog.SaveBytesMax {
+		return persistentlog.ErrBadUpdate
+	}
+	return l.PersistentLog.Save(updates)
+}
+
+func TestRestoreKeepsToTheLimitOfASave(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		old := newCluster(t, 1).start()
+		for range 7 {
+			old.propose(string(make([]byte, persistentlog.SaveBytesMax/6)))
+		}
+		r, err := backup.NewReader(bytes.NewReader(old.members[0].backup(true)))
+		require.NoError(t, err)
+		require.Zero(t, r.Info().Snapshot.Index, "the commands are in the backup's log")
+		c := newCluster(t, 1)
+		m := c.members[0]
+		files, err := persistentlog.OpenFiles(m.dir, persistentlog.FilesOptions{})
+		require.NoError(t, err)
+		require.NoError(t, server.Restore(limitedLog{m.log}, files, memnet.Address(m.id), r, 0))
+		require.NoError(t, files.Close())
+		c.start()
+		require.Equal(t, "8", c.propose("next"))
+	})
+}

@@ -195,11 +195,13 @@ func (r *restorer) append(kind raft.Kind, buf []byte, count uint32) error {
 		Group: r.meta.Group, First: r.next, Count: count, Term: r.term, Kind: kind, Time: r.time, Chain: r.chain,
 	}, buf)
 	r.next, r.chain = b.Next(), b.ChainAfter()
-	r.pending, r.bytes = append(r.pending, b), r.bytes+b.Size()
-	if r.bytes < persistentlog.SaveBytesMax {
-		return nil
+	if r.bytes+b.Size() > persistentlog.SaveBytesMax {
+		if err := r.flush(); err != nil {
+			return err
+		}
 	}
-	return r.flush()
+	r.pending, r.bytes = append(r.pending, b), r.bytes+b.Size()
+	return nil
 }
 
 func (r *restorer) flush() error {
