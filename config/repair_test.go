@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -347,10 +348,13 @@ func TestStoreIsMovedAsAWholeOrNotAtAll(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = immutable("-i") })
 	require.NoError(t, os.WriteFile(note, []byte("a bit was flipped\n"), 0o600))
-	before := files(t, dir)
+	data := func() []string { // an open log prepares spare segments, which hold nothing
+		return slices.DeleteFunc(files(t, dir), func(name string) bool { return strings.Contains(name, ".spare") })
+	}
+	before := data()
 	err := r.c.Repair(t.Context(), 2)
 	require.ErrorContains(t, err, "replace the store by hand")
-	require.ElementsMatch(t, append(before, filepath.Join(dir, joinedName)), files(t, dir))
+	require.ElementsMatch(t, append(before, filepath.Join(dir, joinedName)), data())
 	require.NoError(t, immutable("-i"))
 	require.NoError(t, r.open(2))
 	r.sound(2, "a repair after one that was not possible")

@@ -87,6 +87,7 @@ func TestLeaderWhoseLogHangsHandsLeadershipOverAndDoesNotLeadAgain(t *testing.T)
 		told := false
 		for old.status().Role == raft.RoleLeader {
 			time.Sleep(10 * time.Millisecond)
+			synctest.Wait() // for a turn at this very moment
 			told = told || old.status().StorageHung
 			require.Less(t, time.Since(began), 3*electionTimeoutMax)
 		}
