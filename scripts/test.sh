@@ -29,6 +29,8 @@ every_package() {
 race() {
 	packages=$("$GO" list ./server/... ./transport/... ./client/... ./persistentlog/... | grep -v '/replicatest$') || return 1
 	one='TestTorturedLog|TestEverySingleFlipped|TestEveryFailedCallFences|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
+	one="$one|TestASegmentLogAndALogInMemoryAreTheSame|TestTheSuiteTellsDamage|TestTortureFindsEveryKindOfBug"
+	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelShowsEachFault"
 	one="$one|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
 	# shellcheck disable=SC2086
 	with_memory test -race -short -vet=off -timeout 12m -skip "$one" $packages

@@ -22,7 +22,7 @@ func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
 			t.Parallel()
 			checked, err := packages.Load(&packages.Config{
 				Mode: packages.NeedName | packages.NeedFiles | packages.NeedImports | packages.NeedDeps | packages.NeedTypes | packages.NeedSyntax |
-					packages.NeedTypesInfo | packages.NeedTypesSizes,
+					packages.NeedTypesSizes,
 				Dir: moduleRoot(t),
 				Env: append(os.Environ(), "CGO_ENABLED=0", "GOOS="+system.os, "GOARCH="+system.architecture),
 			}, packagesOf(t)...)

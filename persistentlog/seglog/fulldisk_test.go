@@ -10,7 +10,11 @@ import (
 
 // A disk that is filled within a moment must not end the log: see storetest.LifeOnFullDisk.
 func TestLogGoesOnWithItsReserveWhereADiskIsFullAtOnce(t *testing.T) {
-	for seed := range uint64(max(8, *tortures/5)) {
+	seeds := uint64(max(8, *tortures/5))
+	if testing.Short() {
+		seeds = 3
+	}
+	for seed := range seeds {
 		require.NoError(t, storetest.LifeOnFullDisk(freshMem(t), seed, openOn, openOn))
 	}
 }

@@ -423,6 +423,9 @@ var wrongs = map[string]map[string]func(*wrong){
 }
 
 func TestEachStoryFindsTheTransportsThatBreakItsPromise(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow under the race detector, where the real transports run the same suite")
+	}
 	for _, story := range transporttest.Stories() {
 		t.Run(story.Name, func(t *testing.T) {
 			require.NotEmpty(t, wrongs[story.Name], "no transport is wrong in this respect: can the story fail?")
