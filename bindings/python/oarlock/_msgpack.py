@@ -54,7 +54,8 @@ def _pack_int(value: int, out: bytearray) -> None:
 def _pack(value: Any, out: bytearray, depth: int) -> None:
     kind = type(value)
     if depth > DEPTH_MAX:
-        raise TypeError(f"cannot encode a value with more than {DEPTH_MAX} levels of nesting")
+        # This text can be part of a replicated result: do not reword it.
+        raise TypeError(f"a value with more than {DEPTH_MAX} levels of nesting")
     if value is None:
         out.append(0xC0)
     elif kind is bool:

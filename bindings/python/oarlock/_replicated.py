@@ -93,7 +93,8 @@ class Method:
         names = {go_name(name): name for name in self.arguments}
         unknown = [name for name in sent if name not in names]
         if unknown:
-            raise TypeError(f"{self.name} is at version {self.version} in this cluster, and that version has no argument {unknown[0]}")
+            # This text can be part of a replicated result: do not reword it.
+            raise TypeError(f"{self.name} has version {self.version} in this cluster, which has no argument {unknown[0]}")
         arguments = {names[name]: self.arguments[names[name]].read(value) for name, value in sent.items()}
         return self.result.write(self.function(state, **arguments))
 
@@ -222,7 +223,8 @@ class Replica(StateMachine):
         if not self.active:
             return pack([NOTHING_ACTIVE, None])
         if name not in self.active:
-            return pack([f"AttributeError: {name} is not active: every member of the group must support the method first", None])
+            # This text can be part of a replicated result: do not reword it.
+            return pack([f"AttributeError: {name} is not active: it becomes so when every member of the group has it", None])
         return self._run(self.model.commands[name, self.active[name]], sent)
 
     def _run(self, method: Method, sent: dict[str, Any]) -> bytes:

@@ -59,7 +59,8 @@ def shape_of(kind: Any, where: str) -> Shape:
 
 
 def _wrong(value: Any, wanted: str) -> TypeError:
-    return TypeError(f"got {type(value).__name__}, expected {wanted}: {value!r:.100}")
+    # This text can be part of a replicated result: do not reword it.
+    return TypeError(f"{type(value).__name__} where {wanted} is needed: {value!r:.100}")
 
 
 def _plain(value: Any) -> Any:
@@ -101,7 +102,8 @@ def _many(one: Shape, kind: Any) -> Shape:
 def _row(shapes: list[Shape]) -> Shape:
     def each(value: Any, side: int) -> Any:
         if not isinstance(value, (list, tuple)) or len(value) != len(shapes):
-            raise _wrong(value, f"a tuple of length {len(shapes)}")
+            # This text can be part of a replicated result: do not reword it.
+            raise _wrong(value, f"a tuple of {len(shapes)}")
         return [shape[side](item) for shape, item in zip(shapes, value)]
 
     return Shape(lambda value: each(value, 0), lambda value: tuple(each(value, 1)))
@@ -133,7 +135,8 @@ def _record(kind: type, where: str) -> Shape:
             raise _wrong(value, kind.__name__)
         unknown = set(value) - {name for name, _ in fields.values()}
         if unknown:
-            raise TypeError(f"{kind.__name__} has no field {sorted(map(str, unknown))[0]}")
+            # This text can be part of a replicated result: do not reword it.
+            raise TypeError(f"{kind.__name__} has no {sorted(map(str, unknown))[0]}")
         return kind(**{field: shape.read(value[name]) for field, (name, shape) in fields.items() if name in value})
 
     return Shape(write, read)

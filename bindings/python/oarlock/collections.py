@@ -165,7 +165,8 @@ class Counter:
     def add(self, count: int = 1) -> int:
         """Adds ``count`` to the counter and returns the new value."""
         if abs(self.number + count) >= 1 << 63:
-            raise OverflowError("the counter would overflow 64 bits")
+            # This text can be part of a replicated result: do not reword it.
+            raise OverflowError("the number would not fit into 64 bits")
         self.number += count
         return self.number
 
