@@ -81,6 +81,9 @@ func (r *checkRun) onServerThreads(options smtest.Options, report *checkReport) 
 		found = again.Findings[0]
 	case again.Final != report.Final:
 		found.Text = fmt.Sprintf("the final state has hash %s on other threads, but %s on the calling thread", again.Final, report.Final)
+	case report.Final == "":
+		report.note("whether other threads reach the same state; implement state_hash to check this")
+		return nil
 	default:
 		return nil
 	}

@@ -57,8 +57,8 @@ func (c *Client) TransferLeadership(ctx context.Context, to raft.ServerID) error
 	return err
 }
 
-// StepDown makes the leader step down, even if no other server can take over. If the response is lost, StepDown returns
-// ErrUnknown instead of retrying, because a retry could depose the next leader too.
+// StepDown makes the leader step down, even if no other server can take over. If the response is lost, the error
+// matches ErrUnknown. StepDown does not retry, because a retry could depose the next leader too.
 func (c *Client) StepDown(ctx context.Context) error {
 	_, err := c.call(ctx, OpStepDown, nil)
 	return err

@@ -17,9 +17,9 @@ type Completion interface {
 // modify body until done is called. The call has no deadline: it stays pending until a response arrives or you call
 // Cancel or Close.
 //
-// If Submit returns ErrMalformed, or ErrBusy because Options.SubmittedBytesMax was reached, the call was not started
-// and done is not called. Any other error indicates a bug in this package; the client has then stopped, and done may
-// have been called.
+// If Submit fails with an error that matches ErrMalformed or ErrBusy (see Options.SubmittedBytesMax), the call was not
+// started and done is not called. Any other error indicates a bug in this package; the client has then stopped, and
+// done may have been called.
 func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Consistency) (Handle, error) {
 	_, err := oneConsistency(op, consistency)
 	switch {

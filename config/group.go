@@ -54,6 +54,9 @@ var marking sync.Mutex
 
 // admitGroup protects an additional group from repairs, which would bring back only the first one.
 func (c *Config) admitGroup(m Member, id raft.GroupID) error {
+	if id == raft.DefaultGroup {
+		return nil
+	}
 	if c.Log.Repair {
 		return c.wrong("log.repair", "repair supports only the first group: set this key to false to open group %d", id)
 	}

@@ -41,8 +41,8 @@ func (s *Server) Members(ctx context.Context, group raft.GroupID) (raft.Membersh
 // the target is already the leader, the call does nothing.
 //
 // The transfer takes at most one election timeout. If the error matches ErrTransferFailed, ErrTransferTarget or
-// ErrTransferOpen, this server is still the leader. If it matches ErrUnknown, either ctx was done first, or this server
-// has lost leadership and does not know the new leader yet.
+// ErrTransferOpen, this server is still the leader. If it matches ErrUnknown, leadership may have been transferred: ctx
+// was done first, the replica stopped, or this server has lost leadership and does not know the new leader yet.
 func (s *Server) TransferLeadership(ctx context.Context, group raft.GroupID, to raft.ServerID) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) { s.SubmitTransfer(group, to, w) })
 	return err

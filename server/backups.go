@@ -91,7 +91,7 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 	s.SubmitBarrier(group, executed)
 	barrier := <-executed
 	if barrier.err != nil {
-		return nil, fmt.Errorf("cannot start the backup without asking the leader which writes were acknowledged: %w", barrier.err)
+		return nil, fmt.Errorf("cannot start the backup: failed to learn from the leader which writes were acknowledged: %w", barrier.err)
 	}
 	status := s.group(group).status()
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed

@@ -110,8 +110,8 @@ func (g *group) turn() {
 	}
 	g.turning.Lock()
 	defer g.turning.Unlock()
-	g.crowd.note(len(in.proposals) + len(in.queries) + in.joined)
-	g.replica.counts.levels[raft.Linearizable].Add(uint64(in.joined)) // the replica sees them as one query
+	g.crowd.note(len(in.proposals) + len(in.queries) + in.shared.others())
+	g.replica.counts.levels[raft.Linearizable].Add(uint64(in.shared.others()))
 	work := g.guarded(in)
 	if g.inbox.holdQueries(g.replica.confirming()) {
 		g.wake()

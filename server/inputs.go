@@ -24,7 +24,6 @@ type Inputs struct {
 	bytes       int64                    // of proposals, queries and blocks
 
 	shared *sharedRead // among queries; nil: there is none
-	joined int         // callers of shared beside the first
 
 	mayWait  bool // proposals may be left for a later turn, if the replica has a use for that
 	mayLeave bool // those that are too much for one turn may be left for the next

@@ -28,8 +28,8 @@ type Options struct {
 
 	// Group is the group to open at startup. It is ignored if its ID is 0. Use OpenGroup to add more groups.
 	Group GroupOptions
-	// AdmitGroup, if not nil, is called before OpenGroup opens a group other than Group. If it returns an error,
-	// OpenGroup fails with that error.
+	// AdmitGroup, if not nil, is called before each group is opened. If it returns an error, Open or OpenGroup fails
+	// with that error.
 	AdmitGroup func(raft.GroupID) error
 
 	// Logger receives the server's log messages; nil disables logging. Logging never blocks the server. If the logger

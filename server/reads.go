@@ -294,7 +294,10 @@ func (r *Replica) expireReads(now time.Duration) {
 			kept = append(kept, b)
 			continue
 		}
-		r.counts.behind.Add(uint64(len(b.queries)))
+		for i := range b.queries {
+			shared, _ := b.queries[i].done.(*sharedRead)
+			r.counts.behind.Add(uint64(1 + shared.others()))
+		}
 		if b.index <= r.applied {
 			r.answerBatch(&b, fmt.Errorf("%w: a snapshot is being restored", ErrBehind))
 			continue

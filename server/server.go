@@ -110,7 +110,7 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 	s.mu.Lock()
 	err := s.mayOpen(g.ID)
 	s.mu.Unlock()
-	if admit := s.options.AdmitGroup; err == nil && admit != nil && g.ID != s.options.Group.ID && g.Validate() == nil {
+	if admit := s.options.AdmitGroup; err == nil && admit != nil && g.Validate() == nil {
 		err = admit(g.ID)
 	}
 	if err != nil {

@@ -12,6 +12,15 @@ import (
 type sharedRead struct {
 	answered chan struct{}
 	err      error // valid after answered is closed
+	joined   int   // callers beside the first; guarded by inbox.mu until the turn begins
+}
+
+// others returns how many queries s stands for beside the one that the replica sees. s may be nil.
+func (s *sharedRead) others() int {
+	if s == nil {
+		return 0
+	}
+	return s.joined
 }
 
 // Complete implements Completion.
@@ -25,7 +34,7 @@ func (b *inbox) shareRead() (_ *sharedRead, wake bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.in.shared != nil && b.closed == nil {
-		b.in.joined++
+		b.in.shared.joined++
 		return b.in.shared, false, nil
 	}
 	q := query{confirm: true}
