@@ -10,7 +10,7 @@ import (
 )
 
 // Backup writes a backup of the cluster to a writer. The backup contains all writes acknowledged before the call. The
-// cluster continues to serve. backup.CreateFile writes a file that appears only when it is complete:
+// cluster continues to serve. To write a file that appears only when it is complete, use backup.CreateFile:
 //
 //	err := backup.CreateFile("daily.backup", func(to io.Writer) error {
 //		_, err := node.Backup(ctx, to)
@@ -21,9 +21,9 @@ func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
 }
 
 // Restore starts the first server of a new cluster from a backup file; the other servers then call Join. Use a new
-// Options.Cluster name, because servers of the old cluster may still be running. Call Restore once, and Start from then
-// on. The error matches ErrStoreExists if Dir already contains a store. On error, Dir is unchanged. An interrupted
-// Restore can be repeated.
+// Options.Cluster name, because servers of the old cluster may still be running. Call Restore only once; use Start for
+// every later start. The error matches ErrStoreExists if Dir already contains a store. On error, Dir is unchanged. An
+// interrupted Restore can be repeated.
 func Restore(o Options, file string) (*Node, error) {
 	if err := o.check(true); err != nil {
 		return nil, err

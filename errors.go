@@ -11,14 +11,15 @@ import (
 var (
 	// ErrBusy reports that a queue is full. Nothing was executed; try again later.
 	ErrBusy = wire.ErrBusy
-	// ErrTooLarge reports a command or query over sizes.command_bytes_max (default 2 MiB). Nothing was executed.
+	// ErrTooLarge reports a command or query larger than sizes.command_bytes_max (default 2 MiB). Nothing was executed.
 	ErrTooLarge = wire.ErrTooLarge
 	// ErrClosed reports a call on a node that was closed.
 	ErrClosed = wire.ErrClosed
 	// ErrStopped reports that this node stopped because its disk or its state machine failed; the message gives the
 	// cause. The other servers keep running.
 	ErrStopped = wire.ErrFenced
-	// ErrNoStore reports that the data directory contains no store: it is new, or its disk is not mounted.
+	// ErrNoStore reports that the data directory contains no store (the server's persistent Raft data): the directory
+	// is new, or its disk is not mounted.
 	ErrNoStore = persistentlog.ErrNotFormatted
 	// ErrStoreExists reports that Create found an existing store. Use Start instead.
 	ErrStoreExists = persistentlog.ErrFormatted

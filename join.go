@@ -11,10 +11,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Join starts a server, adds it to a running cluster, and returns once it is a voter. Pass the addresses of one or more
-// existing servers. Join is safe to call at every start: an existing member simply restarts. If ctx is done before the
-// server is a voter, call Join again. The error matches ErrMemberExists if a member already has this id with a
-// different store; see Options.ReplaceDisk.
+// Join starts a server, adds it to a running cluster, and returns when the server has become a voter. Pass the
+// addresses of one or more existing servers. Join is safe to call at every start: an existing member simply restarts.
+// If ctx is done before the server is a voter, call Join again. The error matches ErrMemberExists if a member already
+// has this id with a different store; see Options.ReplaceDisk.
 func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
 	if err := o.check(true); err != nil {
 		return nil, err

@@ -16,7 +16,8 @@ import (
 // A Model builds a state machine from a Go state of type S, commands of type C and results of type R. All three are
 // encoded as MessagePack, keyed by exported field name, so programs in other languages can propose commands too.
 type Model[S, C, R any] struct {
-	// Query handles queries from Node.Query and package client. It is optional: with a Node, you can use Read.
+	// Query handles queries from Node.Query and package client. It is optional: a program that has a Node can call
+	// Model.Read instead.
 	Query func(state S, query []byte) ([]byte, error)
 
 	empty []byte
@@ -29,16 +30,17 @@ type Model[S, C, R any] struct {
 	readSeq uint64
 }
 
-// NewModel returns a model. S must be a pointer or a map; each node starts with a copy of empty. apply executes one
-// command. If apply returns an error, it must leave the state unchanged; the proposer receives a *Refused.
+// NewModel returns a model. S must be a pointer or a map; each node starts with a copy of the first argument as its
+// state. The apply function executes one command. If apply returns an error, it must leave the state unchanged; the
+// proposer receives a *Refused.
 //
-// NewModel panics if S, C or R contains anything that a snapshot would lose: unexported fields, interfaces, functions,
-// channels, and pointers inside S.
+// NewModel panics if S, C or R contains anything that a snapshot would lose: unexported fields, interfaces, functions
+// or channels. It also panics if there is a pointer inside S.
 func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) (R, error)) *Model[S, C, R] {
 	m := &Model[S, C, R]{apply: apply, reads: map[uint64]func(S){}}
 	state := reflect.TypeFor[S]()
 	if state.Kind() != reflect.Pointer && state.Kind() != reflect.Map {
-		panic(fmt.Sprintf("oarlock: NewModel: the state is a %s, which apply cannot change: use a pointer or a map", state))
+		panic(fmt.Sprintf("oarlock: NewModel: the state is a %s, which the apply function cannot change: use a pointer or a map", state))
 	}
 	if err := checkTypes(state, reflect.TypeFor[C](), reflect.TypeFor[R]()); err != nil {
 		panic("oarlock: NewModel: " + err.Error())
@@ -56,7 +58,8 @@ func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) 
 	return m
 }
 
-// New returns a state machine for one node. Tests pass it as the factory: smtest.Run(t, words.New, …), sim.Check(…).
+// New returns a state machine for one node. In tests, pass the method itself to smtest.Run or sim.Check as the factory:
+// smtest.Run(t, m.New, …).
 func (m *Model[S, C, R]) New() StateMachine {
 	machine := &modelMachine[S, C, R]{model: m}
 	if err := msgpack.Unmarshal(m.empty, &machine.state); err != nil {
@@ -65,7 +68,7 @@ func (m *Model[S, C, R]) New() StateMachine {
 	return machine
 }
 
-// Propose executes a command on the cluster. The argument to is a *Node, a *client.Client or a *servertest.Cluster.
+// Propose executes a command on the cluster. The second argument is a *Node, a *client.Client or a *servertest.Cluster.
 func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 	Propose(ctx context.Context, command []byte) ([]byte, error)
 }, command C,
@@ -88,8 +91,8 @@ func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 	return a.Result, nil
 }
 
-// Read calls read with the node's state, with the same consistency as Node.Query. Commands are blocked while read runs.
-// Copy the data you need; do not modify the state or keep references to it.
+// Read passes the node's state to the read function. Consistency works as in Node.Query. Commands are blocked while
+// read runs. Copy the data you need; do not modify the state or keep references to it.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
 	m.mu.Lock()
 	m.readSeq++

@@ -28,7 +28,7 @@ type Node struct {
 	ended     chan struct{} // closed when Close begins
 }
 
-// Open starts the server with the given id from a cluster file. It calls Load, sets Machine, and calls Start.
+// Open reads a cluster file and starts the server that has the given id. It calls Load, sets Machine, and calls Start.
 func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 	o, err := Load(file, id)
 	if err != nil {
@@ -38,10 +38,11 @@ func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 	return Start(o)
 }
 
-// Create starts a server of a new cluster. Call it once on each initial server, with the same members. With no members,
-// it creates a one-server cluster that others can Join. The error matches ErrStoreExists if Dir contains a store.
+// Create starts a server of a new cluster. Call it once on each initial server, with the same members. If you pass no
+// members, it creates a one-server cluster that others can Join. The error matches ErrStoreExists if Dir contains a
+// store.
 //
-// Do not call Create at every start: if the disk is lost, it would create a second, empty cluster.
+// Do not call Create at every start: if the disk is lost, the call would create a second, empty cluster.
 func Create(o Options, members ...Member) (*Node, error) {
 	if err := errors.Join(o.check(true), o.among(members)); err != nil {
 		return nil, err
@@ -107,7 +108,8 @@ func start(o Options, c *config.Config, others []string) (*Node, error) {
 }
 
 // Propose executes a command on the cluster and returns the result of Apply. It works on every node, waits for a
-// leader, and executes the command at most once. It retries until ctx is done; see NotApplied for errors.
+// leader, and executes the command at most once. It retries until ctx is done. After an error, use NotApplied to check
+// whether it is safe to propose the command again.
 func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return n.client.Propose(ctx, command)
 }
@@ -122,7 +124,8 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consisten
 	return result, err
 }
 
-// TransferLeadership makes the given voter leader, or the most suitable voter if to is 0. Use it before maintenance.
+// TransferLeadership transfers leadership to the given voter. Pass 0 to select the most suitable voter. Use it before
+// maintenance.
 func (n *Node) TransferLeadership(ctx context.Context, to ServerID) error {
 	return n.client.TransferLeadership(ctx, to)
 }
@@ -145,7 +148,8 @@ func (n *Node) Close() error {
 	return err
 }
 
-// Done returns a channel that is closed when the node stops, after Close or a disk or state machine failure.
+// Done returns a channel that is closed when the node stops, either because of Close or because its disk or state
+// machine failed.
 func (n *Node) Done() <-chan struct{} { return n.server.Done() }
 
 // Err returns nil while the node is running, ErrClosed after Close, and otherwise the failure that stopped it.

@@ -20,20 +20,21 @@ import (
 // Options configures a node. Machine is always required. Create and Join also require Cluster, ID, Dir and Address.
 // Start requires ID and Dir, and reads the rest from the data directory.
 type Options struct {
-	Cluster string       // unique cluster name, the same on all servers; or the id from a cluster file
+	Cluster string       // unique cluster name (or the id from a cluster file), the same on all servers
 	ID      ServerID     // this server's id; never reuse it for a different server
-	Dir     string       // data directory; never share it between processes or run a copy of it
+	Dir     string       // data directory; never share it between processes or start a server from a copy
 	Address string       // host:port where the other servers reach this one
 	Machine StateMachine // each node needs a new instance
 
 	Listen        string       // address to listen on, if different from Address
-	ClientAddress string       // separate listener for package client; required with TLS
+	ClientAddress string       // host:port where clients connect instead of Address; required with TLS
 	TLS           TLS          // the zero value means plain TCP
 	Insecure      bool         // accept connections from other machines without TLS
 	Logger        *slog.Logger // slog.Default() if nil; slog.New(slog.DiscardHandler) silences it
 
-	// ReplaceDisk lets Join create a new store for an id that is already a member with a different store. Set it only
-	// if the old disk is lost, not if it is merely unmounted: the old store must never be used again.
+	// ReplaceDisk lets Join create a new store even though the cluster already has a member with this id and a
+	// different store. Set it only if the old disk is lost, not if it is merely unmounted: the old store must never be
+	// used again.
 	ReplaceDisk bool
 
 	// Settings sets other cluster file keys, such as "timing.heartbeat_interval": "60ms". See package config.
@@ -46,8 +47,8 @@ type Options struct {
 // servers and clients. docs/operations.md lists the names that a certificate must contain.
 type TLS struct{ Certificate, Key, Authorities string }
 
-// Load reads a cluster file and returns the options of one of its servers. Set Machine before you pass them to Start.
-// You may also change other fields.
+// Load reads a cluster file and returns the options of one of its servers. Set Machine before you pass the options to
+// Start. You may also change other fields.
 func Load(file string, id ServerID) (Options, error) {
 	c, err := config.Load(file)
 	if err != nil {
@@ -134,7 +135,7 @@ func (o Options) stored() (*config.Config, error) {
 	if c == nil {
 		loaded, err := config.Load(o.clusterFile())
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("%w: %s has no %s; call Create or Join once, or check that the disk is mounted", ErrNoStore, o.Dir, clusterFile)
+			return nil, fmt.Errorf("%w: %s has no %s; check that the disk is mounted; if this is a new server, call Create or Join once", ErrNoStore, o.Dir, clusterFile)
 		}
 		if err != nil {
 			return nil, err

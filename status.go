@@ -42,7 +42,7 @@ func (n *Node) Status() Status {
 		s.Problems = append(s.Problems, "waiting for a snapshot from the leader: "+g.NoSnapshot.Error())
 	}
 	if g.StorageHung {
-		s.Problems = append(s.Problems, "the disk has not completed any operation within an election timeout")
+		s.Problems = append(s.Problems, "writes to the disk are pending, but none has completed for an election timeout")
 	}
 	return s
 }
@@ -110,9 +110,9 @@ func same(a, b Status) bool {
 }
 
 // WhileLeader calls run each time this node becomes leader and has applied all earlier writes. It cancels run's context
-// when the node loses leadership. It returns when ctx is done, the node stops, or run fails while the node is leader.
-// Because run may briefly be active on two nodes, use term as a fencing token: send it with each request to an external
-// system, and have that system reject older terms.
+// when the node loses leadership. WhileLeader returns when ctx is done, when the node stops, or when run fails while
+// the node is leader. Because run may briefly be active on two nodes, use term as a fencing token: send it with each
+// request to an external system, and have that system reject older terms.
 func (n *Node) WhileLeader(ctx context.Context, run func(ctx context.Context, term uint64) error) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()

@@ -133,7 +133,7 @@ func mayReplace(path string) error {
 		return nil
 	})
 	if errors.Is(err, ErrFormat) {
-		return fmt.Errorf("backup: %s exists and is not a backup: it was not changed; choose a different path", path)
+		return fmt.Errorf("backup: %s exists and is not a backup, so it was not overwritten; choose a different path", path)
 	}
 	return err
 }

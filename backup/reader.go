@@ -12,9 +12,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Reader reads a backup. Call Read until io.EOF to get the state, then Next until io.EOF to get the log entries. Only
-// then is the backup known to be complete. Reader verifies every byte before returning it, and buffers one frame of the
-// file at a time.
+// Reader reads a backup. First call Read until it returns io.EOF to get the state. After that, call Next until it
+// returns io.EOF to get the log entries. Only then is the backup known to be complete. Reader verifies every byte
+// before returning it, and buffers one frame of the file at a time.
 type Reader struct {
 	from   io.Reader
 	info   Info

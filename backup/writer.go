@@ -60,7 +60,7 @@ func (w *Writer) Write(p []byte) (n int, err error) {
 }
 
 // WriteBlock appends a block of log entries. The blocks must be in order and without gaps, beginning with the entry
-// after the state.
+// after Info.Snapshot.Index.
 func (w *Writer) WriteBlock(b raft.Block) error {
 	if err := w.checkState(); err != nil {
 		return err

@@ -21,11 +21,11 @@ type BackupOptions struct {
 	// Server is the server that makes the backup. 0 selects the most up-to-date follower, or the leader if there is no
 	// follower.
 	Server raft.ServerID
-	// History also allows earlier states to be restored. Instead of a new snapshot, the backup then contains the older
-	// of the server's two retained snapshots and all log entries after it.
+	// History requests a backup from which earlier states can be restored as well as the current one. Instead of a new
+	// snapshot, the backup then contains the older of the server's two retained snapshots and all log entries after it.
 	History bool
 	// BytesPerSecondMax limits how fast the backup is read, to reduce the load on the cluster. 0 means no limit. The
-	// minimum is 64 KiB, because a server closes a backup that is not read for a minute.
+	// minimum is 64 KiB per second, because a server closes a backup that is not read for a minute.
 	BytesPerSecondMax int64
 	// Progress, if not nil, is called after each chunk with the number of bytes written so far and the estimated total.
 	// It runs on the goroutine that called Backup.

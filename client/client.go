@@ -36,7 +36,8 @@ type Options struct {
 	// Servers lists the host:port addresses of one or more servers, from which the client discovers the rest of the
 	// cluster. At least one address is required, either here or in Addresses.
 	Servers []string
-	// Addresses maps server ids to client addresses. Use it for servers that accept clients at a separate address.
+	// Addresses maps server ids to client addresses. Use it for servers whose client address differs from their peer
+	// address (the address for Raft traffic).
 	Addresses map[raft.ServerID]string
 	// Group is the Raft group to which all calls are sent. Default: raft.DefaultGroup.
 	Group raft.GroupID
@@ -68,7 +69,7 @@ type Options struct {
 	// SilenceMax is how long a server may leave calls and pings unanswered before the client closes the connection. The
 	// client starts trying other servers well before this timeout. Default: 3 s.
 	SilenceMax time.Duration
-	// BackoffMin and BackoffMax bound the delay between retries, which grows each time all servers have been tried
+	// BackoffMin and BackoffMax bound the delay between retries. The delay grows each time all servers have been tried
 	// without success. Default: 10 ms and 250 ms.
 	BackoffMin, BackoffMax time.Duration
 	// CloseTimeout is how long Close waits for connections to shut down. Default: 1 s.
@@ -115,7 +116,7 @@ func (o Options) checkAddresses() error {
 }
 
 // Client sends commands and queries to one Raft group. It is safe for concurrent use. Concurrent proposals may be
-// executed in any order, but a proposal made after an earlier proposal has returned is executed after it.
+// executed in any order, but if proposal A returns before proposal B is made, B is executed after A.
 type Client struct {
 	o     Options
 	start time.Time
@@ -185,15 +186,15 @@ func (c *Client) Query(ctx context.Context, query []byte, consistency ...Consist
 }
 
 // Seen returns the highest log index reflected in any response to this client, or 0 if there is none yet. Another
-// client can pass this index as the MinIndex of a Bounded query to read a state that is at least as recent. Failed
-// commands do not advance the index.
+// client can pass this index as the MinIndex of a Bounded query to read a state that is at least as recent. An error
+// advances the index only if the command or query was executed, as with ErrResultTooLarge and ErrQuery.
 func (c *Client) Seen() raft.Index {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.core.Seen()
 }
 
-// QueryLocal reads from the server that the client is connected to, whose state may be arbitrarily stale. It is
+// QueryLocal reads from the server that the client is connected to. That server's state may be arbitrarily stale. It is
 // shorthand for Query with consistency Stale and works without a leader.
 func (c *Client) QueryLocal(ctx context.Context, query []byte) ([]byte, error) {
 	return c.call(ctx, OpQueryLocal, query)

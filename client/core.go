@@ -73,7 +73,8 @@ type CoreOptions struct {
 	Cluster raft.ClusterID
 	// Addresses lists server addresses. At least one address is required, either here or in ByID.
 	Addresses []string
-	// ByID maps server ids to client addresses. Use it for servers that accept clients at a separate address.
+	// ByID maps server ids to client addresses. Use it for servers whose client address differs from their peer address
+	// (the address for Raft traffic).
 	ByID map[raft.ServerID]string
 	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
 	ReadFrom ReadFrom

@@ -19,7 +19,7 @@ const (
 	// Lease reads rely on the leader's lease instead of a heartbeat round. They are linearizable provided that the
 	// servers' clocks run at the same rate.
 	Lease = raft.Lease
-	// Bounded reads return a state that is at most MaxAge old, or includes the log up to MinIndex, or both.
+	// Bounded reads reflect all writes older than MaxAge and all log entries up to MinIndex. Set either field or both.
 	Bounded = raft.Bounded
 )
 
@@ -29,9 +29,10 @@ type ReadFrom uint8
 const (
 	// ReadLeader sends queries to the leader. A Stale query goes to the server that the client is connected to.
 	ReadLeader ReadFrom = 0
-	// ReadAny sends queries to a randomly chosen server over a separate connection, which spreads the read load of many
-	// clients across the cluster. The client switches servers every few minutes, or when its server fails. All
-	// consistency levels are supported, because a follower asks the leader for the read index when necessary.
+	// ReadAny sends queries to a randomly chosen server over a connection that is not used for proposals. This spreads
+	// the read load of many clients across the cluster. The client switches servers every few minutes, or when its
+	// server fails. All consistency levels are supported, because a follower asks the leader for the read index when
+	// necessary.
 	ReadAny ReadFrom = 1
 )
 

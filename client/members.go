@@ -45,7 +45,7 @@ func (c *Client) Members(ctx context.Context) (raft.MembershipAt, error) {
 	return ParseMembership(raw)
 }
 
-// TransferLeadership transfers leadership to the given voter, or to the most suitable other voter if to is 0. It
+// TransferLeadership transfers leadership to the given voter. Pass 0 to select the most suitable other voter. The call
 // returns once the old leader has stepped down. Proposals are delayed during the transfer but are not lost. If the
 // target is already the leader, the call does nothing.
 //

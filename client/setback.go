@@ -16,7 +16,8 @@ import (
 
 // SetBackOptions are the settings of SetBack. The zero value suits most callers.
 type SetBackOptions struct {
-	// DryRun only asks the leader whether it would accept the backup. The state is not read, and nothing changes.
+	// DryRun only asks the leader whether it would accept the backup. The backup's state is not read, and nothing
+	// changes.
 	DryRun bool
 	// OtherCluster allows a backup with a different cluster id, such as a backup taken before a disaster recovery.
 	OtherCluster bool
@@ -37,8 +38,9 @@ const (
 // state. Earlier writes that are not in the backup are lost, and all sessions are closed. The membership is unchanged,
 // and log indexes, terms and cluster time keep increasing. All members must be reachable.
 //
-// Pass a backup.Reader as state and the result of its Info method as info. For a backup with history, obtain both from
-// server.Replay. To restore directly from a file, use config.SetBack.
+// For the state argument, pass a backup.Reader; for info, pass the result of the reader's Info method. For a backup
+// made with BackupOptions.History, obtain both arguments from server.Replay. To restore directly from a file, use
+// config.SetBack.
 //
 // One server first restores the state as a test. If its state machine fails to do so, that server stops and must be
 // restarted. If SetBack returns an error that does not match ErrUnknown, the group's state is unchanged. SetBack

@@ -22,7 +22,8 @@ type Status struct {
 	// Troubles lists server-wide problems that need an operator's attention, such as an expiring certificate. Each
 	// message says what to do.
 	Troubles []string
-	// Stopping is true if the server is shutting down. A leader keeps serving until another server can take over.
+	// Stopping is true if the server is shutting down. If it is the leader, it keeps serving until another server can
+	// take over.
 	Stopping bool
 	// Version is the oarlock version that the server runs, or empty if that version is too old to report it.
 	Version string
@@ -59,7 +60,7 @@ type GroupStatus struct {
 	Membership raft.MembershipAt
 	// Removed is true if the server was a member and has been removed.
 	Removed bool
-	// StorageHung is true if the server's disk has not completed an operation for an election timeout.
+	// StorageHung is true if writes to the server's disk are pending and none has completed for an election timeout.
 	StorageHung bool
 	// Transferring is true while this server is transferring leadership. Successor is the target of the transfer, or 0
 	// if no target has been chosen yet.
@@ -105,7 +106,8 @@ type Progress struct {
 	Executing bool
 }
 
-// Status returns the state of the server that the client is connected to: the leader, if there is one.
+// Status returns the state of the server that the client is connected to. That server is the leader, if the group has
+// one.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	raw, err := c.call(ctx, OpStatus, nil)
 	if err != nil {

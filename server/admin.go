@@ -36,13 +36,14 @@ func (s *Server) Members(ctx context.Context, group raft.GroupID) (raft.Membersh
 	return awaitValue(ctx, s, ErrNotSent, ParseMembership, func(w *waiter) { s.SubmitMembers(group, w) })
 }
 
-// TransferLeadership transfers leadership from this server to the given voter, or to the most suitable other voter if
-// to is 0. It returns once this server has stepped down. Proposals are delayed during the transfer but are not lost. If
-// the target is already the leader, the call does nothing.
+// TransferLeadership transfers leadership from this server to the given voter. Pass 0 to select the most suitable other
+// voter. The call returns once this server has stepped down. Proposals are delayed during the transfer but are not
+// lost. If the target is already the leader, the call does nothing.
 //
 // The transfer takes at most one election timeout. If the error matches ErrTransferFailed, ErrTransferTarget or
-// ErrTransferOpen, this server is still the leader. If it matches ErrUnknown, leadership may have been transferred: ctx
-// was done first, the replica stopped, or this server has lost leadership and does not know the new leader yet.
+// ErrTransferOpen, this server is still the leader. If it matches ErrUnknown, leadership may have been transferred.
+// That error occurs if ctx was done first, if the replica stopped, or if this server has lost leadership and does not
+// know the new leader yet.
 func (s *Server) TransferLeadership(ctx context.Context, group raft.GroupID, to raft.ServerID) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) { s.SubmitTransfer(group, to, w) })
 	return err

@@ -150,9 +150,9 @@ func awaitValue[T any](ctx context.Context, s *Server, lost error, parse func([]
 	return parse(result)
 }
 
-// Propose executes a command without a session and returns its result. It must be called on the leader and does not
-// retry. If the error matches ErrUnknown, the command may have been executed, so proposing it again could execute it
-// twice. To retry safely, use ProposeIn. If ctx is done first, the error matches ctx.Err().
+// Propose executes a command and returns its result, without using a session. It must be called on the leader and does
+// not retry. If the error matches ErrUnknown, the command may have been executed, so proposing it again could execute
+// it twice. To retry safely, use ProposeIn. If ctx is done first, the error matches ctx.Err().
 func (s *Server) Propose(ctx context.Context, group raft.GroupID, command []byte) ([]byte, error) {
 	return s.ProposeIn(ctx, Proposal{Group: group, Command: command})
 }
@@ -269,8 +269,8 @@ func (g *group) queryHere(q []byte) (result []byte, err error) {
 	return g.replica.apply.query(q)
 }
 
-// Barrier waits until this server's state machine is recent enough to answer a Query with the given consistency. It
-// returns the same errors as Query.
+// Barrier waits until this server's state machine has executed enough of the log to answer a Query with the given
+// consistency. It returns the same errors as Query.
 func (s *Server) Barrier(ctx context.Context, group raft.GroupID, consistency ...Consistency) error {
 	_, err := s.await(ctx, ErrNotSent, func(w *waiter) { s.SubmitBarrier(group, w, consistency...) })
 	return err
@@ -316,8 +316,8 @@ func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session u
 	return err
 }
 
-// TakeSnapshot takes a snapshot of this server's state, and returns when it is durable. If the newest snapshot is up to
-// date, it does nothing.
+// TakeSnapshot takes a snapshot of this server's state, and returns when the snapshot is durable. If the newest
+// snapshot is up to date, the call does nothing.
 func (s *Server) TakeSnapshot(ctx context.Context, group raft.GroupID) error {
 	_, err := s.await(ctx, nil, func(w *waiter) {
 		g, err := s.find(group)

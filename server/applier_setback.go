@@ -53,7 +53,7 @@ func setBackAnswer(result uint64, refused error) ([]byte, error) {
 }
 
 func otherUpload(id uint64) error {
-	return fmt.Errorf("%w: another restore from a backup is in progress (started at entry %d); if its client has exited, it is cancelled automatically after %v",
+	return fmt.Errorf("%w: another restore from a backup is in progress (started at entry %d); if its client has exited, that restore is cancelled automatically after %v",
 		ErrSetBack, id, wire.UploadIdle)
 }
 

@@ -9,8 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SubmitBackupRead reads the chunk at offset from the backup identified by number and passes it to done. Chunks must be
-// read in order, but the most recent chunk may be requested again. An empty chunk marks the end of the backup.
+// SubmitBackupRead reads one chunk of the backup that has the given number, starting at the given offset, and passes
+// the chunk to done. Chunks must be read in order, but the most recent chunk may be requested again. An empty chunk
+// marks the end of the backup.
 func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, done Completion) {
 	s.lendBackupPart(group, number, offset, func(part []byte, err error) { done.Complete(bytes.Clone(part), err) })
 }

@@ -7,9 +7,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Holds reports whether proposals should wait for a later turn, so that more of them share one sync. They wait while the
-// leader's previous batch is being saved. If batches are small and their time is mostly that of the disk, they also wait
-// until the previous batch is answered: its callers can then join them.
+// Holds reports whether proposals should wait for a later call to Turn, so that more of them share one sync. They wait
+// while the leader's previous batch is being saved. If batches are small and disk writes account for most of their
+// latency, proposals also wait until the previous batch is answered. The callers of that batch can then add their next
+// proposals to the waiting ones.
 func (r *Replica) Holds() bool {
 	if r.role != raft.RoleLeader || r.fence != nil {
 		return false

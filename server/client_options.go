@@ -28,7 +28,8 @@ type ClientOptions struct {
 	// WriteTimeout is how long a client may take to read each 256 KiB of response data. Default: 10 s.
 	WriteTimeout time.Duration
 	// FilesReserved is the number of file descriptors reserved for the log, snapshots, peer connections and the
-	// application. Client connections cannot use them. Default: 512, but at most half of the process's limit.
+	// application. Client connections cannot use these descriptors. Default: 512, but at most half of the process's
+	// limit.
 	FilesReserved int
 	// Authorizer determines each client's access rights. If it is nil, all clients have full access.
 	Authorizer Authorizer

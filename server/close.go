@@ -14,9 +14,9 @@ import (
 var ErrStuck = errors.New("server: close: shutdown did not complete in time")
 
 // Close shuts the server down within Options.CloseTimeout. A leader first transfers leadership to the most suitable
-// other voter, so that clients with sessions see no errors. Close waits for the transfer for up to twice the maximum
-// election timeout, or for up to three quarters of CloseTimeout if all other voters are still catching up after a
-// restart.
+// other voter, so that clients with sessions see no errors. The time limit for the transfer is twice the maximum
+// election timeout. If all other voters are still catching up after a restart, the limit is three quarters of
+// CloseTimeout instead.
 //
 // Proposals in progress then fail with ErrUnknown, and calls that have not started are rejected. Finally, Close closes
 // the transport and the log.

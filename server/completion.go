@@ -12,9 +12,9 @@ import (
 )
 
 // Completion receives the outcome of a call started by one of the Submit methods. Complete is called exactly once, on
-// an arbitrary goroutine. Because it can stall the whole group, it must return quickly and must not block or call
-// Server.Status. It may call Submit and SubmitQuery. It may retain result but must not modify it. A panic in Complete
-// stops the replica.
+// an arbitrary goroutine. A slow Complete can stall the whole group, so it must return quickly. It must neither block
+// nor call Server.Status. It may call Submit and SubmitQuery. It may retain result but must not modify it. A panic in
+// Complete stops the replica.
 type Completion interface {
 	Complete(result []byte, err error)
 }

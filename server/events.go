@@ -13,7 +13,7 @@ type EventKind uint8
 
 // The event kinds. Each comment mentions the Event fields that are set in addition to Group and Term.
 const (
-	// EventTrace reports a step of the consensus algorithm in Trace, for debugging.
+	// EventTrace reports a step of the consensus algorithm, for debugging. Trace describes the step.
 	EventTrace EventKind = iota + 1
 	// EventRole means that this server's role has changed to Role. Server is the leader, or 0 if unknown.
 	EventRole
@@ -31,7 +31,8 @@ const (
 	EventCompacted
 	// EventDropped means that a message from Server was discarded. Err is the reason.
 	EventDropped
-	// EventTrouble reports a problem in Err. Either the server retries the operation, or an operator must intervene.
+	// EventTrouble reports a problem, which Err describes. Either the server retries the operation, or an operator must
+	// intervene.
 	EventTrouble
 	// EventFenced means that the replica has stopped. Err is the failure, or ErrClosed if the server was closed.
 	EventFenced
@@ -73,7 +74,8 @@ func (k EventKind) String() string {
 	return "event"
 }
 
-// Event is something that happened on this server. EventKind says which fields are set.
+// Event is something that happened on this server. The comment on each EventKind constant lists the fields that are
+// set.
 type Event struct {
 	Kind    EventKind
 	Group   raft.GroupID

@@ -16,7 +16,7 @@ import (
 // was interrupted, the job resumes it. A FetchJob may run concurrently with any other job.
 //
 // Step requests one chunk and waits for it. To keep several requests in flight, call Want and Take from several
-// goroutines instead of calling Step, until the job is done.
+// goroutines until the job is done, and do not call Step.
 //
 // Deprecated: Use replicacore.FetchJob.
 type FetchJob struct {

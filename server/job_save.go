@@ -11,7 +11,7 @@ import (
 
 // SaveJob persists an update to a replica's log and Raft state. A replica's SaveJobs must run in order. To batch
 // several jobs, pass the Update of each to a single PersistentLog.Save call, then call Finish on each job with the
-// returned error.
+// error that Save returned.
 //
 // Deprecated: Use replicacore.SaveJob.
 type SaveJob struct {

@@ -40,9 +40,10 @@ type Options struct {
 	// Subscription, if not nil, receives all events, including those emitted during Open. Create it with
 	// NewSubscription.
 	Subscription *Subscription
-	// Answering, if not nil, is called before (begins is true) and after (begins is false) each batch of commands or
-	// queries is executed and completed. It runs on the goroutine that executes the batch. Use it to collect a batch's
-	// results and forward them together. Some calls, such as rejected requests, complete outside any batch.
+	// Answering, if not nil, is called twice for each batch of commands or queries: with begins set to true before the
+	// batch is executed, and with begins set to false after its calls have completed. It runs on the goroutine that
+	// executes the batch. Use it to collect a batch's results and forward them together. Some calls, such as rejected
+	// requests, complete outside any batch.
 	Answering func(group raft.GroupID, begins bool)
 	// Clock, if not nil, replaces the system's monotonic clock. It is intended for tests.
 	Clock Clock

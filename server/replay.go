@@ -12,9 +12,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Replay rebuilds the state at log index until from a backup with history. It executes the backup on machine, which
-// must be new, empty and not in use by a server. It then writes the resulting state to the given writer and returns the
-// state's metadata. To roll a group back to that state, pass both to client.Client.SetBack.
+// Replay rebuilds a state from a backup with history. The until argument is the index of the last log entry to include.
+// Replay executes the backup on the given state machine, which must be new, empty and not in use by a server. It then
+// writes the resulting state to the given writer and returns the state's metadata. To roll a group back to that state,
+// pass the state and its metadata to client.Client.SetBack.
 func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
 	defer guard(func() string { return "execute the backup's entries" }, &err)
 	r, err := readBackupAt(from)

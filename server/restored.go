@@ -15,7 +15,8 @@ import (
 
 // Restore writes a backup into an empty log and snapshot store. The server that owns the log becomes the group's only
 // member, with the given address; other servers can join later. The log index, term and cluster time continue from
-// their values in the backup, and all sessions are closed. If until is not 0, entries after that index are omitted.
+// their values in the backup, and all sessions are closed. If the until argument is not 0, entries after that index are
+// omitted.
 //
 // If Restore fails, the log and the snapshot store are unusable and must be formatted again.
 func Restore(

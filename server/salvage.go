@@ -82,6 +82,6 @@ func salvageState(
 		return raft.SnapshotMeta{}, nil, fmt.Errorf("%w: the store is empty", ErrBackup)
 	}
 	return raft.SnapshotMeta{}, nil, errors.Join(fmt.Errorf(
-		"%w: the log begins at entry %d, but no snapshot before it can be read", ErrBackup, loaded.First), all,
+		"%w: the log begins at entry %d, but no readable snapshot covers the earlier entries", ErrBackup, loaded.First), all,
 	)
 }

@@ -48,9 +48,9 @@ func (t *troubles) texts() (all []string) {
 	return all
 }
 
-// SetTrouble reports an ongoing problem that the server cannot detect itself, such as an expiring certificate. Status
-// lists the problem until you call SetTrouble with the same name and a nil error. A new or changed message is also
-// logged and emitted as an event. The message should identify the affected file or address and say what to do.
+// SetTrouble reports an ongoing problem that the server cannot detect on its own, such as an expiring certificate.
+// Status lists the problem until you call SetTrouble with the same name and a nil error. A new or changed message is
+// also logged and emitted as an event. The message should identify the affected file or address and say what to do.
 // SetTrouble is safe for concurrent use.
 func (s *Server) SetTrouble(name string, trouble error) {
 	if s.shared.troubles.set(name, trouble) {

@@ -1,6 +1,6 @@
 // Package slim starts a server with few dependencies. It uses the segment-file log, file-based snapshots and TCP.
-// Packages oarlock and config also depend on Pebble and a configuration file parser; a program that imports only slim
-// links neither.
+// Packages oarlock and config also depend on Pebble and a configuration file parser; neither dependency is linked into
+// a program that imports only slim.
 //
 //	err := slim.Format(dir, cluster, 1) // once, on each new server
 //	server, err := slim.Open(slim.Options{Dir: dir, Listener: listener, Server: server.Options{
@@ -44,7 +44,7 @@ type Options struct {
 	Address string
 	// Dial connects to another server. It defaults to TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Server holds all other options. Open sets its Log, Snapshots and Transport.
+	// Server holds all other options. Open fills in the fields Log, Snapshots and Transport.
 	Server server.Options
 }
 

@@ -65,8 +65,8 @@ func (t *teller) end() {
 }
 
 // Failures returns the errors that have stopped replicas so far, oldest first. If the cluster was created with Start,
-// each of them also fails the test, unless Options.FailuresExpected is set. Calls to Stop and Crash do not count as
-// failures.
+// each of these errors also fails the test, unless Options.FailuresExpected is set. Calls to Stop and Crash do not
+// count as failures.
 func (c *Cluster) Failures() []error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -39,8 +39,8 @@ func poll(ctx context.Context, ready func() error) error {
 
 var errNoLeader = errors.New("servertest: no leader is confirmed by a majority")
 
-// Leader waits until a majority follows a leader, and returns its id. The leader may change at any time. The error
-// matches ErrStopped if too many replicas have failed.
+// Leader waits until a majority follows a leader, and returns the leader's id. The leader may change at any time. The
+// error matches ErrStopped if too many replicas have failed.
 func (c *Cluster) Leader(ctx context.Context) (raft.ServerID, error) {
 	var leader raft.ServerID
 	err := c.whileAble(ctx, func(ctx context.Context) error {
