@@ -79,7 +79,7 @@ func (o certificateOwner) faults(pair *keyPair, trust *authorities, now time.Tim
 		usage      x509.ExtKeyUsage
 		name, when string
 	}{
-		{x509.ExtKeyUsageServerAuth, "serverAuth", "others connect to it"},
+		{x509.ExtKeyUsageServerAuth, "serverAuth", "clients or other servers connect to it"},
 		{x509.ExtKeyUsageClientAuth, "clientAuth", "it connects to other servers"},
 	} {
 		if signed(pair, trust, now, usage.usage) != nil {

@@ -51,8 +51,8 @@ type Member struct {
 	Address string
 	// Listen is the address that the server listens on, if it differs from Address.
 	Listen string
-	// ClientAddress is a separate address for clients. If it is empty, clients use Address. With TLS, clients can
-	// connect only if ClientAddress is set.
+	// ClientAddress is the host and port at which clients reach this server. If it is empty, clients use Address. With
+	// TLS, clients can connect only if ClientAddress is set.
 	ClientAddress string
 	// Data is the data directory. A relative path is resolved against the directory of the configuration file.
 	Data string

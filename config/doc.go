@@ -1,5 +1,6 @@
 // Package config reads the configuration file of a cluster, and opens servers with it. One TOML file describes the
-// whole cluster, and every server reads the same file. A program only specifies which member to run.
+// whole cluster, and every server reads the same file. Besides the file, a program needs only the id of the member to
+// run.
 //
 //	c, err := config.Load("cluster.toml")
 //	s, err := c.OpenServer(1, machine, slog.Default())

@@ -18,13 +18,14 @@ type Group struct {
 	// same list. A server that is not listed waits until it is added to the group.
 	Founders []raft.ServerID
 	// New allows a store created by FormatJoining or Restore to take part in bootstrapping the group. By default such a
-	// store waits to be added even if Founders lists its server, because it might be the replacement for a lost disk.
-	// Never set New for a group that existed before the store was created.
+	// store waits to be added even if Founders lists its server, because the store might be the replacement for a lost
+	// disk. Never set New for a group that existed before the store was created.
 	New bool
 }
 
-// GroupOptions returns the options to pass to OpenGroup on member m's server, using the configured timing and limits.
-// It also records in the data directory that the store contains several groups; Repair rejects such a store.
+// GroupOptions returns the options to pass to OpenGroup on member m's server. They contain the configured timing and
+// limits. GroupOptions also records in the data directory that the store contains several groups; Repair rejects such a
+// store.
 func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 	o := c.ServerOptions(m, g.StateMachine).Group
 	o.ID, o.Founders = g.ID, nil

@@ -82,8 +82,8 @@ func ParseLevels(list string) (Levels, error) {
 	return levels, nil
 }
 
-// Check returns an error if l sets a level for a component that is not listed in parts. Use it to catch misspelled
-// names: ParseLevels accepts any name, because applications may define their own components.
+// Check returns an error if l sets a level for a component that is missing from the parts argument. Use Check to catch
+// misspelled names: ParseLevels accepts any name, because applications may define their own components.
 func (l Levels) Check(parts ...string) error {
 	named := slices.Sorted(maps.Keys(l.parts))
 	for _, part := range named {

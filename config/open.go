@@ -113,8 +113,8 @@ func (c *Config) OpenServer(id raft.ServerID, machine statemachine.StateMachine,
 }
 
 // OpenServerWith is like OpenServer, but calls tune to adjust the options before the server starts. Use it for options
-// that the configuration file cannot set. Log, Snapshots and Transport are set after tune returns, so tune cannot
-// change them.
+// that the configuration file cannot set. The options Log, Snapshots and Transport are set after tune returns, so tune
+// cannot change them.
 func (c *Config) OpenServerWith(
 	id raft.ServerID, machine statemachine.StateMachine, logger *slog.Logger, tune func(*server.Options),
 ) (_ *Server, err error) {
@@ -270,7 +270,7 @@ func (c *Config) checkIdentity(m Member, log persistentlog.PersistentLog) error 
 	}
 	if who.Cluster != c.Cluster || who.Server != m.ID {
 		return c.wrong(memberKey(m.ID, "data"), "%s belongs to server %d of cluster %s, but this is server %d of cluster %s: "+
-			"set data to the directory of this server, or use the other server's configuration",
+			"set data to the directory of this server, or use the configuration that belongs to that directory",
 			c.DataDir(m), who.Server, who.Cluster, m.ID, c.Cluster)
 	}
 	return nil

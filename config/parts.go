@@ -13,8 +13,8 @@ import (
 // logDatabase is the kind of a store that was formatted after UseDatabase. It is not a value of log.kind.
 const logDatabase = "database"
 
-// UseDatabase keeps the log in the application's database instead of the on-disk log that log.kind selects. Call it
-// before you format, restore or open a server. Snapshots stay in the data directory.
+// UseDatabase makes the server store its log in the application's database, instead of using the implementation that
+// log.kind selects. Call UseDatabase before you format, restore or open a server. Snapshots stay in the data directory.
 func (c *Config) UseDatabase(open dblog.Opener) { c.database = open }
 
 // checkDatabase refuses a store that is in a database while the configuration has none, and the reverse.
@@ -41,7 +41,7 @@ type Network interface {
 // UseNetwork makes servers and clients connect through n. The monitoring page still uses TCP.
 func (c *Config) UseNetwork(n Network) { c.ownNetwork = n }
 
-// ClientDial is like the package-level ClientDial, but uses the network of this configuration.
+// ClientDial is like the package-level ClientDial, but uses the Network set by UseNetwork, if any.
 func (c *Config) ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, error), error) {
 	files, err := openClientTLS(t)
 	if err != nil {

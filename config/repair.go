@@ -45,8 +45,8 @@ type storePair struct {
 }
 
 // Repair replaces the damaged store of a stopped server. It first asks the leader for permission, retrying until ctx is
-// done. Permission is required because, if the other servers do not form a majority, the damaged store may be needed to
-// recover the cluster. If the leader agrees, Repair moves the store to the `damaged` subdirectory of the data directory
+// done. Permission is required because the damaged store may be needed to recover the cluster if the other servers do
+// not form a majority. If the leader agrees, Repair moves the store to the `damaged` subdirectory of the data directory
 // and formats a new store. Once started, the server receives its data from the other servers.
 //
 // Repair never deletes anything. It fails if the store is not damaged, if the membership does not list the store, or if

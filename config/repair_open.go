@@ -40,7 +40,7 @@ func (c *Config) openSoundStore(
 	case !errors.Is(err, persistentlog.ErrDamaged):
 		return log, snapshots, err
 	case !c.Log.Repair && c.database != nil:
-		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: set log.repair", err)
+		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: set log.repair = true", err)
 	case !c.Log.Repair:
 		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: oarlock repair %s %d",
 			err, c.named(), m.ID)

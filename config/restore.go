@@ -40,13 +40,14 @@ type RestoreOptions struct {
 	Until raft.Index
 	// UntilTime excludes log entries committed after this time. It is accurate to within ten seconds.
 	UntilTime time.Time
-	// File, if set, is a path in the data directory to which Restore writes the configuration before it finishes.
+	// File, if set, is the path of a file in the data directory. Restore writes the configuration to that file before
+	// the restore completes.
 	File string
 }
 
 // Restore creates a member's data directory from a backup. The member becomes the first server of the new cluster that
-// this configuration describes. All other servers must join it, even those listed as initial members. The cluster id
-// must differ from the backup's, because servers of the old cluster may still be running.
+// this configuration describes. All other servers must join it, even those listed as initial members. The new cluster
+// id must differ from the one in the backup, because servers of the old cluster may still be running.
 //
 // Restore returns the backup's Info, with Last set to the last entry restored. On error, the directory is unchanged. If
 // a restore is interrupted, the server does not start until you repeat the restore.

@@ -17,8 +17,9 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// ServerOptions returns the configured options for member m's server. Log, Snapshots, Transport and the loggers are not
-// set. Use ServerOptions if you supply these components yourself, for example in tests. Otherwise use OpenServer.
+// ServerOptions returns the configured options for member m's server. It leaves the fields Log, Snapshots and Transport
+// and the loggers unset. Use ServerOptions if you supply these components yourself, for example in tests. Otherwise use
+// OpenServer.
 func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) server.Options {
 	z := c.Sizes
 	addresses := make(map[raft.ServerID]string, len(c.Members))
@@ -206,9 +207,9 @@ func (s *Server) watchCertificates() {
 	go s.certificates.run(s.Done(), s.watched)
 }
 
-// LookAtCertificates checks the server's TLS files immediately and reports problems in the log and as events. Calling
-// it is optional, because the server reads the files at each new connection. A program may call it on SIGHUP, to check
-// renewed files. Without TLS it does nothing.
+// LookAtCertificates checks the server's TLS files immediately and reports problems through the logger and as events.
+// Calling it is optional, because the server reads the files at each new connection. A program may call it on SIGHUP,
+// to check renewed files. Without TLS it does nothing.
 func (s *Server) LookAtCertificates() {
 	if s.certificates != nil {
 		s.certificates.look()

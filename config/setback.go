@@ -16,7 +16,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// SetBackOptions configures SetBack. The zero value works for a backup without history (log entries).
+// SetBackOptions configures SetBack. The zero value works for a backup without history, that is, one that contains no
+// log entries.
 type SetBackOptions struct {
 	// Until and UntilTime choose an earlier state of a backup with history, as in RestoreOptions.
 	Until     raft.Index
@@ -26,23 +27,24 @@ type SetBackOptions struct {
 	// Scratch is the directory for a temporary file that stores the state of Machine. Default: the system's temporary
 	// directory.
 	Scratch string
-	// DryRun verifies the file, executes its entries and checks that the leader would accept it, but changes nothing.
+	// DryRun verifies the file, executes its entries and checks that the leader would accept the backup, but changes
+	// nothing.
 	DryRun bool
 	// OtherCluster accepts a backup with a different cluster id, such as one from before a recovery.
 	OtherCluster bool
-	// Confirm, if set, is called with a description of the selected state after the checks listed under DryRun, even in
-	// a dry run. If it returns an error, SetBack changes nothing.
+	// Confirm, if set, is called with a description of the selected state. The call happens after the checks listed
+	// under DryRun have passed, even in a dry run. If Confirm returns an error, SetBack changes nothing.
 	Confirm func(backup.Info) error
 	// Progress, if set, is called after each uploaded chunk with the number of bytes sent so far and the total size.
 	Progress func(done, total int64)
 }
 
-// SetBack replaces the state of the client's running cluster with the state in a backup file. It returns the index of
-// the log entry that replaced the state. It verifies the whole file first. client.Client.SetBack describes the effects
-// and the errors.
+// SetBack replaces the state of a running cluster with the state in a backup file, using the client c. It returns the
+// index of the log entry that replaced the state. It verifies the whole file first. client.Client.SetBack describes the
+// effects and the errors.
 func SetBack(ctx context.Context, c *client.Client, path string, o SetBackOptions) (raft.Index, error) {
 	if stat, err := os.Stat(path); err == nil && !stat.Mode().IsRegular() {
-		return 0, fmt.Errorf("config: %s is not a regular file: the backup must be read twice, so write it to a file", path)
+		return 0, fmt.Errorf("config: %s is not a regular file: the backup must be read twice, so save it to a regular file first", path)
 	}
 	if _, err := backup.CheckFile(path); err != nil {
 		return 0, err

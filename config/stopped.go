@@ -30,7 +30,7 @@ type Stopped struct {
 	Last, Commit raft.Index
 	// Lost reports whether the store has lost entries that the server had acknowledged.
 	Lost bool
-	// Members are the members that the server knew when it stopped.
+	// Members are the cluster's members, as known to the server when it stopped.
 	Members []raft.Member
 
 	copied    string // the copy of the log

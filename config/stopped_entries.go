@@ -19,8 +19,9 @@ func (s *Stopped) First() (raft.Index, error) {
 	return loaded.First, s.named(err)
 }
 
-// Blocks calls each, in order, for the blocks of log entries in the range [from, to). It verifies that every block has
-// a correct checksum and follows on from the previous block. Blocks stops if the callback returns an error.
+// Blocks passes the blocks of log entries in the range [from, to) to the callback, one at a time and in order. It
+// verifies that every block has a correct checksum and follows on from the previous block. Blocks stops if the callback
+// returns an error.
 func (s *Stopped) Blocks(from, to raft.Index, each func(raft.Block) error) error {
 	var chain uint64
 	var term raft.Term
@@ -31,7 +32,7 @@ func (s *Stopped) Blocks(from, to raft.Index, each func(raft.Block) error) error
 		}
 		for _, b := range blocks {
 			if next > from && (b.Chain() != chain || b.Term() < term) || b.First() != next {
-				return fmt.Errorf("config: the log of %s: %w: entry %d does not continue the entry before it",
+				return fmt.Errorf("config: the log of %s: %w: entry %d does not follow on from the previous entry",
 					s.Dir, persistentlog.ErrDamaged, b.First())
 			}
 			if err := each(b); err != nil {

@@ -61,7 +61,7 @@ func ClientTLS(t TLS) (*tls.Config, error) {
 // returns nil, and the client uses plain TCP.
 //
 // Renewed files take effect for new connections. If new files cannot be used, the old ones stay in use, and connection
-// errors mention this.
+// errors mention the unusable files.
 func ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, error), error) {
 	return new(Config).ClientDial(t)
 }

@@ -170,7 +170,7 @@ func (c *Config) addresses(m Member, owners map[string]string) []error {
 		case err != nil:
 			found = append(found, c.wrong(key, "%v", err))
 		case !a.wildcard && CheckAddress(a.value) != nil:
-			found = append(found, c.wrong(key, "other servers cannot reach %q; move this value to listen, and set address to one that they can reach", a.value))
+			found = append(found, c.wrong(key, "other servers cannot reach %q; move this value to listen, and set address to a host and port that they can reach", a.value))
 		case a.mine && owners[a.value] != "" && host != "" && (ip == nil || !ip.IsUnspecified()):
 			found = append(found, c.wrong(key, "%q is already used by %s", a.value, owners[a.value]))
 		}
@@ -181,7 +181,8 @@ func (c *Config) addresses(m Member, owners map[string]string) []error {
 	return found
 }
 
-// CheckAddress returns an error if other servers cannot connect to an address, for example because it has no port.
+// CheckAddress returns an error if address is not a valid destination for other servers, for example because it has no
+// port. It does not try to connect.
 func CheckAddress(address string) error { return tcp.CheckAddress(address) }
 
 // loopback reports whether only this machine can reach a listener.

@@ -38,14 +38,14 @@ type writing struct {
 
 // FilesOptions configures Files. Fields left at zero use their defaults.
 type FilesOptions struct {
-	// FS, if set, is used instead of the directory passed to OpenFiles, for tests. Default: the operating system's file
-	// system.
+	// FS is for tests. If set, it is used instead of the directory passed to OpenFiles. Default: the operating system's
+	// file system.
 	FS FS
 	// PieceBytes is the number of snapshot bytes covered by each checksum. Default: 256 KiB. It affects only new
 	// snapshots.
 	PieceBytes int
-	// SyncBytes is how many bytes of a snapshot are written between flushes to disk. This keeps a snapshot from
-	// delaying the log's syncs for long. Default: 4 MiB.
+	// SyncBytes is how many bytes of a snapshot are written between flushes to disk. Regular flushes prevent a snapshot
+	// from delaying the log's syncs for long. Default: 4 MiB.
 	SyncBytes int
 	// Logger receives warnings about the permissions of the directory. Default: nil, which logs nothing.
 	Logger *slog.Logger
@@ -91,8 +91,8 @@ func OpenFiles(dir string, options FilesOptions) (*Files, error) {
 // Close closes the directory. Close all readers and writers first.
 func (f *Files) Close() error { return f.fs.Close() }
 
-// The names of files: index and a number that no other file of the group has, so that no file ever takes the place of
-// another one that somebody may be reading.
+// A file name consists of the snapshot's index, a number that is unique within the group, and one of these suffixes. A
+// new file therefore never replaces a file that is being read.
 const (
 	suffixTaken    = ".tmp"      // being taken
 	suffixTransfer = ".partial"  // being transferred

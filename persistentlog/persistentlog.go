@@ -38,9 +38,9 @@ type PersistentLog interface {
 	// Load returns the durable state of a group. For a group that was never saved, First and Next are 1, everything else
 	// is zero, and there is no error.
 	//
-	// If data from a completed Save is missing or damaged, Load must report the loss, either by returning an error that
-	// matches ErrDamaged or, if only the end of the log is missing, by setting State.Hard.Lost. Incomplete data from an
-	// interrupted Save is discarded.
+	// If data from a completed Save is missing or damaged, Load must return an error that matches ErrDamaged. If only
+	// the end of the log is missing, Load may set State.Hard.Lost instead. Incomplete data from an interrupted Save is
+	// discarded.
 	Load(group raft.GroupID) (State, error)
 
 	// Save stores all updates with one sync. When it returns nil, the updates are durable. After a crash, Load must see
@@ -104,7 +104,8 @@ type Update struct {
 	// already durable.
 	Snapshot *raft.SnapshotMeta
 	// Installed is true if Snapshot was received from another server. Save must then discard the group's entire log as
-	// part of the same atomic change. The log restarts at Snapshot.Index + 1, where Blocks, if any, are appended.
+	// part of the same atomic change. The log restarts at Snapshot.Index + 1. If the update contains Blocks, they begin
+	// at that index.
 	Installed bool
 	// Commit is an index that is known to be committed, or 0.
 	Commit raft.Index
@@ -118,7 +119,8 @@ type State struct {
 	// it sets Hard.Lost for every group, including new groups, and keeps doing so after every restart. The server does
 	// not vote or acknowledge entries in a group that has Hard.Lost set.
 	Hard raft.HardState
-	// Commit is the last saved Update.Commit. Installing a snapshot lowers it to the snapshot's index if it was higher.
+	// Commit is the last saved Update.Commit. Installing a snapshot whose index is below Commit lowers Commit to that
+	// index.
 	Commit raft.Index
 	// First and Next are the bounds of the log: it holds the entries from First to Next - 1. Both are 1 for a new
 	// group, and Snapshot.Index + 1 after an installed snapshot.
@@ -140,7 +142,8 @@ type State struct {
 // memory. The limit may be exceeded only by a call that contains a single block.
 const SaveBytesMax = 4 << 20
 
-// Errors returned by a PersistentLog. Implementations wrap them, adding the affected path or group and recovery advice.
+// Errors returned by a PersistentLog. Implementations wrap them, adding the affected path or group, and advice on how
+// to recover.
 var (
 	// ErrDamaged means that data of a completed Save is missing or damaged.
 	ErrDamaged = errors.New("persistentlog: damaged")
@@ -178,7 +181,7 @@ type Snapshots interface {
 	Create(meta raft.SnapshotMeta) (SnapshotWriter, error)
 
 	// Open returns a reader for a committed snapshot, starting at offset. The error matches ErrNoSnapshot if the
-	// snapshot does not exist. If the content is damaged, Read returns an error that matches ErrDamaged no later than
+	// snapshot does not exist. If the content is damaged, Read returns an error that matches ErrDamaged, at the latest
 	// when it reaches the last byte. A snapshot is never removed while it is open.
 	Open(meta raft.SnapshotMeta, offset int64) (io.ReadCloser, error)
 
@@ -205,8 +208,8 @@ type SnapshotWriter interface {
 	Abort(keep bool) error
 }
 
-// OpenBlock is a helper for log implementations that decodes a stored block and verifies its checksum. The block shares
-// memory with record. Any error matches ErrDamaged.
+// OpenBlock decodes a stored block and verifies its checksum. It is a helper for log implementations. The block shares
+// memory with the record argument. Any error matches ErrDamaged.
 func OpenBlock(record []byte) (raft.Block, error) {
 	b, err := raft.ParseBlock(record)
 	if err != nil {

@@ -3,8 +3,8 @@ package persistentlog
 import "errors"
 
 // Roomy is an optional interface for a PersistentLog whose disk can fill up. If the log implements it, the cluster
-// rejects new commands while a majority of servers are out of disk space, and resumes when space is freed. Otherwise a
-// full disk makes Save fail, which stops the server.
+// rejects new commands while a majority of servers are out of disk space, and resumes when space is freed. If the log
+// does not implement Roomy, a full disk makes Save fail, which stops the server.
 type Roomy interface {
 	// Room returns the log's disk space manager. The server calls it once, after opening the log.
 	Room() Room
@@ -43,10 +43,11 @@ type RoomState struct {
 	Free int64
 	// Reserve is the current size of the reserve, and ReserveMax is its target size.
 	Reserve, ReserveMax int64
-	// Full is true if there is no free space except the reserve. It becomes false only when free space is well above
-	// that level.
+	// Full is true if there is no free space except the reserve. Once set, Full stays true until free space is well
+	// above that level.
 	Full bool
-	// Missing is how much space must be freed to clear Full. If only Low is set, it is the space needed to clear Low.
+	// Missing is how much space must be freed to clear Full. If Low is true and Full is false, Missing is how much
+	// space must be freed to clear Low.
 	Missing int64
 	// Low is true if the disk may soon be full.
 	Low bool

@@ -58,7 +58,7 @@ func checkState(s State) error {
 	return nil
 }
 
-// First returns the index of the first entry in the log. If the log is empty, it is equal to Next.
+// First returns the index of the first entry in the log. If the log is empty, First equals Next.
 func (s *Spine) First() raft.Index { return max(s.state.First, 1) }
 
 // Next returns the index after the last entry in the log.
@@ -97,8 +97,8 @@ func (s *Spine) TermAt(index raft.Index) raft.Term {
 	return 0
 }
 
-// State builds the value that PersistentLog.Load should return. Pass the log's final block as last (see Block.Clip);
-// the argument is ignored if the log is empty.
+// State builds the value that PersistentLog.Load should return. The argument must be the log's final block (see
+// Block.Clip). It is ignored if the log is empty.
 func (s *Spine) State(last raft.Block) State {
 	state := s.state
 	state.First, state.Next = s.First(), s.Next()

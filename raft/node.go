@@ -315,7 +315,7 @@ func (n *Node) appendBlock(b Block, bytes int) {
 // truncate drops the log from index from on, and what this turn was about to save of it.
 func (n *Node) truncate(from Index) {
 	if from <= n.commit {
-		n.breakRule("the log would be cut at or below its commit index")
+		n.breakRule("the log would be truncated at or below its commit index")
 		return
 	}
 	n.trace(Trace{Kind: TraceTruncated, Index: from})

@@ -305,7 +305,7 @@ func (n *Node) hasForgotten(p *progress, m *Message) bool {
 // takeMatch takes up to where a member's log is this one's, durably.
 func (n *Node) takeMatch(now time.Duration, p *progress, m *Message) {
 	if m.Match > n.trail.last() {
-		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "it claims a match past the end of the log"})
+		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "it reports a match index past the end of the log"})
 		return
 	}
 	news := p.acknowledged(now, m.Match)

@@ -319,7 +319,7 @@ func (o *groupOracle) relearn(h *host) error {
 		}
 	}
 	if h.shorter && !found.hard.Lost {
-		o.w.fail(checkWitness, "server %v group %d starts with a log that ends before the last save in its witness, and does not notice", h, o.group)
+		o.w.fail(checkWitness, "server %v group %d did not detect at startup that its log ends before the last save recorded in its witness file", h, o.group)
 	}
 	if found.hard.Lost && !m.disk.hard.Lost {
 		o.w.saw(sawTailLost)

@@ -106,7 +106,7 @@ func Check(t T, factory func() statemachine.StateMachine, options smtest.Options
 		f := &report.Findings[i]
 		t.Errorf("sim: %s", f)
 		if f.Story != "" {
-			t.Logf("sim: what happened there:\n%s", lastLines(f.Story, storyLines))
+			t.Logf("sim: trace of the failed run:\n%s", lastLines(f.Story, storyLines))
 		}
 	}
 	for _, what := range report.Unchecked {
@@ -126,7 +126,7 @@ func CheckMachine(factory func() statemachine.StateMachine, options smtest.Optio
 		return nil, err
 	}
 	if len(alone.Findings) > 0 {
-		unchecked := append([]string{"clusters, because the machine fails alone"}, alone.Unchecked...)
+		unchecked := append([]string{"clusters, because the machine already fails without a cluster"}, alone.Unchecked...)
 		return &MachineReport{Alone: alone, Findings: alone.Findings, Unchecked: unchecked}, nil
 	}
 	report, err := CheckClusters(factory, options, clusters)
@@ -211,7 +211,7 @@ func (c *checker) look() bool {
 	machine := w.guests.newGuest(0).machine
 	if _, durable := machine.(statemachine.Durable); durable {
 		c.report.note("clusters of a machine with storage of its own (statemachine.Durable): the simulator gives machines no disk; " +
-			"package smtest tries its crashes")
+			"package smtest tests its crash recovery")
 		return false
 	}
 	_, c.batches = machine.(statemachine.BatchApplier)

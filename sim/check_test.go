@@ -434,7 +434,7 @@ func TestCheckRunsTheMachineAloneAndThenInClusters(t *testing.T) {
 	Check(&r, func() statemachine.StateMachine { return newCounters("random") }, counterOptions(), Clusters{Runs: 3})
 	require.Len(t, r.errors, 1)
 	require.Contains(t, r.errors[0], "sim: the same commands give the same results and state: first difference")
-	require.Contains(t, strings.Join(r.logs, "\n"), "clusters, because the machine fails alone")
+	require.Contains(t, strings.Join(r.logs, "\n"), "clusters, because the machine already fails without a cluster")
 }
 
 func TestTheSeedOfAFindingFindsItAgain(t *testing.T) {

@@ -36,10 +36,10 @@ func (w *watch) late(timeout time.Duration) *smtest.Finding {
 	what, since := w.now()
 	calls := w.calls
 	if since > timeout/2 {
-		return &smtest.Finding{Check: guestReturns.name, Text: fmt.Sprintf("a cluster did not come to its end in %s; the last call was %s, which has not returned for %s",
+		return &smtest.Finding{Check: guestReturns.name, Text: fmt.Sprintf("a cluster did not finish within %s; the last call was %s, which has not returned for %s",
 			timeout, what, since.Round(time.Millisecond))}
 	}
-	return &smtest.Finding{Check: parts.PromiseInTime, Text: fmt.Sprintf("a cluster took longer than Options.Timeout, %s, and nothing is stuck: %d calls were made; raise Timeout", timeout, calls)}
+	return &smtest.Finding{Check: parts.PromiseInTime, Text: fmt.Sprintf("a cluster took longer than Options.Timeout (%s), although nothing is stuck: %d calls were made; raise Timeout", timeout, calls)}
 }
 
 // inTime runs a plan on a goroutine of its own, so that a machine that blocks is a finding and not a hanging test.
@@ -57,7 +57,7 @@ func (c *checker) inTime(p *Plan, o RunOptions) (r *Result, late *smtest.Finding
 	case r = <-done:
 		if r == nil {
 			what, _ := c.watch.now()
-			return nil, &smtest.Finding{Check: guestReturns.name, Text: what + " did not return, and its goroutine was ended: by runtime.Goexit, as t.Fatal, t.FailNow and t.Skip do"}
+			return nil, &smtest.Finding{Check: guestReturns.name, Text: what + " did not return, and its goroutine was ended by runtime.Goexit, which t.Fatal, t.FailNow and t.Skip call"}
 		}
 		return r, nil
 	case <-timer.C:
@@ -100,5 +100,5 @@ func (c *checker) tell(p *Plan, r *Result) (*Result, string) {
 			return told, told.Story
 		}
 	}
-	return r, "In three more runs it did not happen again: the machine depends on randomness or on timing.\n"
+	return r, "In three more runs the failure did not happen again: the machine depends on randomness or on timing.\n"
 }

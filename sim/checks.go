@@ -19,7 +19,7 @@ type check struct {
 // committed in the place of one that was, is part of 7; 21, that the joint phase is left only when both halves have it, of 10 and 19.
 var (
 	checkElection     = &check{1, "a term has at most one leader", electionSafety}
-	checkVoteOnce     = &check{2, "a server votes once in a term, also after a restart", nil}
+	checkVoteOnce     = &check{2, "a server votes at most once in a term, even across restarts", nil}
 	checkElected      = &check{23, "a leader has votes of a majority of the members in its log, from the stores that the log names", electedByMajority}
 	checkVoteDurable  = &check{3, "term and vote are durable before a message contains them", nil}
 	checkAppend       = &check{4, "acknowledged entries are durable, and equal to the leader's", nil}
@@ -46,8 +46,8 @@ var (
 	checkCaughtUp     = &check{54, "a new voter has all entries from before its membership change", nil}
 	checkHung         = &check{55, "a leader whose disk hangs steps down within three election timeouts", hungLeads}
 	checkPreferred    = &check{56, "when nothing fails, a server with the highest priority becomes leader", nil}
-	checkTold         = &check{57, "when nothing fails, removed servers learn that they were removed, and no others report it", nil}
-	checkBack         = &check{58, "a server never answers a read with an older state than before in the same process run", nil}
+	checkTold         = &check{57, "when nothing fails, removed servers learn that they were removed, and no other server reports itself as removed", nil}
+	checkBack         = &check{58, "within one process run, a server never answers a read with an older state than it did before", nil}
 	checkLinear       = &check{24, "histories of clients are linearizable", nil}
 	checkRead         = &check{25, "a linearizable read includes all writes that were answered before it began", nil}
 	checkOnce         = &check{27, "a command is executed at most once, and its answer has the result of that execution", nil}
@@ -68,7 +68,7 @@ var (
 	checkFormed       = &check{40, "no server sends messages that are malformed", nil}
 	checkStart        = &check{42, "a server starts with the state that its store contains", nil}
 	checkFence        = &check{43, "a replica stops only after a disk failure, and reports it", nil}
-	checkDurable      = &check{44, "after a crash, a store has every completed save, and no update in part", nil}
+	checkDurable      = &check{44, "after a crash, a store has every completed save, and no partial update", nil}
 	checkSilent       = &check{45, "a replica that has stopped sends nothing", nil}
 	checkCompact      = &check{46, "the log keeps all entries after the older of two snapshots", nil}
 	checkMute         = &check{50, "a server whose store has lost log entries does not vote or acknowledge entries", nil}
@@ -76,12 +76,12 @@ var (
 	checkLostLog      = &check{59, "a server reports lost log entries only if a fault has removed some", nil}
 	checkLearners     = &check{61, "learners receive only committed entries", nil}
 	checkReady        = &check{62, "a server is elected only after it has restored its state machine", nil}
-	checkAnswers      = &check{63, "if a server can execute commands, one that can becomes leader when nothing else fails", nil}
+	checkAnswers      = &check{63, "when nothing else fails, leadership goes to a server that can execute commands, if there is one", nil}
 	checkRound        = &check{64, "an entry that hangs on every server does not cause elections again and again", nil}
 	checkBehindLeads  = &check{65, "there is a leader even if no server has executed all committed entries", nil}
 	checkReadOnly     = &check{66, "new commands are refused while no majority of the disks has free space, and only then", nil}
 	checkFullServes   = &check{67, "full disks prevent neither elections nor reads", nil}
-	checkRoomLeads    = &check{68, "if a server has free disk space, one that has becomes leader", nil}
+	checkRoomLeads    = &check{68, "leadership goes to a server with free disk space, if there is one", nil}
 	checkResumes      = &check{69, "commands are accepted again when there is free disk space", nil}
 	checkRepaired     = &check{70, "when nothing fails, a server that has replaced its damaged store is a member again, and replaced no other store", nil}
 	checkStops        = &check{49, "a group that has lost the data of a majority stops, and reports why", nil}
@@ -295,7 +295,7 @@ func queuesBounded(r *replica, st *look) error {
 		{"are unapplied", st.unapplied, p.UnappliedBytesMax, slack + readsOver(1, st.unapplied, p.UnappliedBytesMax)},
 		{"are unapplied on the whole server", unapplied, p.UnappliedBytesMax * p.ServerBytesFactor, all + readsOver(len(r.h.replicas), unapplied, p.UnappliedBytesMax*p.ServerBytesFactor)},
 		{"are in flight to a follower", st.inflight, p.InflightBytesMax, slack + weighed},
-		{"are in all tails", tails, p.TailBytesMax, all + unsaved},
+		{"are cached in the log tails of all groups", tails, p.TailBytesMax, all + unsaved},
 	} {
 		if q.is > int64(q.atMost+q.besides) {
 			return fmt.Errorf("%d bytes %s, which exceeds the limit of %d", q.is, q.name, q.atMost)

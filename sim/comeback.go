@@ -56,7 +56,7 @@ func (w *world) comeback(f *Fault) bool {
 		return false
 	}
 	c.was, c.left = r.oracle.termMax, int(8*w.plan.ElectionTimeoutMax/w.plan.StepMax)
-	w.note("servers %v and %v are cut off from the rest, and what the one answers to the other comes when that one leads again", leader, c.follower)
+	w.note("servers %v and %v are cut off from the rest; the second one's responses are delayed until the first is leader again", leader, c.follower)
 	w.net.plot, c.end = c, w.net.addCut(c.cut)
 	c.look()
 	return true
@@ -155,7 +155,7 @@ func (c *comeback) deliver() {
 	w := c.w
 	c.calls, c.late = 0, 0
 	c.again, c.left = true, int(w.plan.ElectionTimeoutMin/w.plan.StepMax)
-	w.note("server %v leads again, and %d acknowledgements of its former leadership come", c.leader, len(c.held))
+	w.note("server %v leads again, and %d acknowledgements from its earlier term arrive", c.leader, len(c.held))
 	if len(c.held) > 0 {
 		w.saw(sawOldAnswers)
 	}

@@ -63,11 +63,11 @@ func (w *world) fullLeader(leader *replica) {
 	if leader != w.leaderOf(0) {
 		return // it had a reason of its own
 	}
-	w.note("the disk of server %v is full, and it leads", leader.h)
+	w.note("the disk of server %v is full, and that server is the leader", leader.h)
 	leader.h.setRoom(true)
 	w.wait(relieveTimeouts*timeout, checkRoomLeads, func() string {
 		if r := w.leaderOf(0); r == nil || r == leader {
-			return sprintf("group 1 has no leader but server %v, whose disk is full, and others have room", leader.h)
+			return sprintf("group 1 has no leader other than server %v, whose disk is full, although others have free space", leader.h)
 		}
 		return ""
 	})
@@ -105,17 +105,17 @@ func (w *world) fullGroup(leader *replica, voters []*host) {
 	kept := new(keeping)
 	leader.in.Propose(server.Proposal{Group: leader.group, Kind: raft.KindSession, Session: 1, Keep: true}, kept)
 	if k := w.tried(timeout); k != nil && !errors.Is(k.err, server.ErrDiskFull) {
-		w.fail(checkReadOnly, "group 1: all disks are full, and a command is not refused for it: %s", firstLine(k.err))
+		w.fail(checkReadOnly, "group 1: all disks are full, but a command is not refused with a disk-full error: %s", firstLine(k.err))
 		return
 	}
 	if errors.Is(kept.err, server.ErrDiskFull) {
-		w.fail(checkReadOnly, "group 1: all disks are full, and a session cannot be kept any more")
+		w.fail(checkReadOnly, "group 1: all disks are full, and a session keep-alive is refused")
 		return
 	}
 	w.saw(sawFullGroup)
 	w.wait(relieveTimeouts*timeout, checkFullServes, func() string {
 		if !kept.done && leader == w.leaderOf(0) {
-			return "group 1: all disks are full, and a session that is kept waits for its entry"
+			return "group 1: all disks are full, and a session keep-alive is still waiting for its log entry"
 		}
 		return ""
 	})
@@ -149,6 +149,6 @@ func (k *keeping) Complete(_ []byte, err error) { k.done, k.err = true, err }
 func (w *world) resumes() {
 	w.wait(electionTimeouts*w.plan.ElectionTimeoutMax, checkLeader, w.led)
 	if k := w.tried(w.plan.ElectionTimeoutMax); k != nil && errors.Is(k.err, server.ErrDiskFull) {
-		w.fail(checkResumes, "group 1: there is room again, and a command is refused: %s", firstLine(k.err))
+		w.fail(checkResumes, "group 1: there is free disk space again, but a command is refused: %s", firstLine(k.err))
 	}
 }

@@ -115,7 +115,7 @@ func (g *guest) expire(count, index uint64, nanos int64) {
 		var due int64
 		var ok bool
 		if g.all.call(g, count, &entry, "NextDue", func() { due, ok = g.scheduled.NextDue() }) && ok && due <= nanos {
-			g.all.fail(guestSchedule, g, count, &entry, nil, "%v: after %s NextDue says %d", statemachine.ErrStillDue, &entry, due)
+			g.all.fail(guestSchedule, g, count, &entry, nil, "%v: after %s NextDue returned %d", statemachine.ErrStillDue, &entry, due)
 			return
 		}
 	}
@@ -167,7 +167,7 @@ func (g *guest) snapshot(count uint64, own []byte) (statemachine.Snapshot, error
 	}
 	if err != nil {
 		if g.refused++; g.refused >= refusedMax {
-			g.all.fail(guestCaptures, g, count, nil, nil, "Snapshot of server %d, which %s, returned an error each of %d times, with commands between, the last time %v",
+			g.all.fail(guestCaptures, g, count, nil, nil, "Snapshot of server %d, which %s, returned an error on all %d attempts, with commands between them; the last error: %v",
 				g.who, g.all.place(count), g.refused*parts.SnapshotTries, err)
 		}
 		g.all.w.note("server %d refuses a snapshot: %v", g.who, err)
@@ -211,7 +211,7 @@ func (s *guestSnapshot) WriteTo(w io.Writer) (int64, error) {
 	}
 	switch {
 	case to.err != nil && err == nil:
-		g.all.fail(guestSnapshots, g, s.count, nil, nil, "the writer failed (%v), and Snapshot.WriteTo returned no error", to.err)
+		g.all.fail(guestSnapshots, g, s.count, nil, nil, "the writer failed (%v), but Snapshot.WriteTo returned no error", to.err)
 		return 0, errGuest
 	case err != nil && to.err == nil:
 		g.all.fail(guestSnapshots, g, s.count, nil, nil, "Snapshot.WriteTo fails: %v", err)
@@ -330,7 +330,7 @@ func (g *guest) standsAt(count uint64, what string) {
 	}
 	state := g.all.fingerprint(g)
 	if sums := want.apart(state); sums != nil {
-		g.all.fail(broken, g, count, nil, sums, "server %d %s, and %s: hash %016x, and there it was %016x%s",
+		g.all.fail(broken, g, count, nil, sums, "server %d %s, and %s: hash %016x, but the expected hash at that point is %016x%s",
 			g.who, what, g.all.place(count), sums[1], sums[0], want.bytesApart(state))
 	}
 }

@@ -255,7 +255,7 @@ func (g *guests) place(count uint64) string {
 	if count == 0 || count > uint64(len(g.changes)) {
 		return "has executed nothing"
 	}
-	return "has executed, last, " + g.changes[count-1].entry.String()
+	return "last executed " + g.changes[count-1].entry.String()
 }
 
 // answered holds an answer against the first one to the same query in the same state.

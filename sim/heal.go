@@ -22,7 +22,7 @@ const (
 // heal is the second phase: nothing fails any more, and what must come of it comes.
 func (w *world) heal() {
 	w.note("CALM: nothing fails from here on")
-	w.plainNote("the simulator itself asks for commands and queries now, to see that all servers come together")
+	w.plainNote("the simulator itself now sends commands and queries, to check that all servers converge")
 	w.calm = true
 	w.net.heal()
 	for _, h := range w.hosts {
@@ -331,7 +331,7 @@ func (w *world) verify() {
 			}
 			m := h.replicas[g].machine
 			if m.count != uint64(len(o.changes)) {
-				w.fail(checkKept, "group %d: server %v has made %d changes, but there were %d", o.group, h, m.count, len(o.changes))
+				w.fail(checkKept, "group %d: server %v has made %d changes, but the group has made %d", o.group, h, m.count, len(o.changes))
 			}
 			o.standsAt(m, "ends")
 		}

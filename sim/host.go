@@ -357,7 +357,7 @@ func (h *host) fenced(r *replica, why error, store bool) {
 	case h.flipped && w.plan.Servers == 1 && damaged:
 	case h.flipped && damaged && strings.Contains(firstLine(why), "snapshot cannot be used"): // it decayed between its fetch and its restore
 	default:
-		w.fail(checkFence, "server %v group %d stopped, and no fault explains it: %s", h, r.group, firstLine(why))
+		w.fail(checkFence, "server %v group %d stopped, although no fault explains it: %s", h, r.group, firstLine(why))
 		return
 	}
 	if store {

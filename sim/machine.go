@@ -267,7 +267,7 @@ func (m *machine) Restore(r io.Reader) error {
 	}
 	for i, got := range rest {
 		if got != byte(i)^byte(m.count) {
-			m.o.w.fail(checkSnapshot, "server %d group %d is restored with byte %d of %d wrong", m.who, m.o.group, i, len(rest))
+			m.o.w.fail(checkSnapshot, "server %d group %d is restored from a snapshot in which byte %d of %d is wrong", m.who, m.o.group, i, len(rest))
 		}
 	}
 	if m.guest != nil {

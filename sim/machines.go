@@ -62,7 +62,7 @@ func (w *world) holdMachines() {
 // heldHeir has one follower execute nothing while commands are executed, and then the leader give leadership away.
 func (w *world) heldHeir(leader *replica, heir *host) {
 	timeout, term := w.plan.ElectionTimeoutMax, leader.seen.term
-	w.note("the state machine of server %v executes nothing, and then leadership is given away", heir)
+	w.note("the state machine of server %v executes nothing, and then leadership is transferred", heir)
 	heir.hold(w.now + heldTimeouts*timeout)
 	calls := []*op{w.probeOne(0, CallAppend)}
 	w.run(w.now + 2*timeout)
@@ -131,7 +131,7 @@ func (w *world) heldEntry(leader *replica, others []*host) {
 // has the log.
 func (w *world) heldVoters(leader *replica, others []*host) {
 	timeout := w.plan.ElectionTimeoutMax
-	w.note("the state machines of all but the leader execute nothing, and then it crashes")
+	w.note("all state machines except the leader's hang, and then the leader crashes")
 	for _, h := range others {
 		h.hold(w.now + heldTimeouts*timeout)
 	}

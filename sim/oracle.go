@@ -170,7 +170,7 @@ func (o *oracle) restarted(h *host, group raft.GroupID) error {
 	found := m.disk.clone()
 	for k := 0; !found.is(&st); k++ {
 		if k == len(m.pending) {
-			o.w.fail(checkDurable, "server %d group %d: term %d, log %d to %d, snapshot %d are in the store, saved were term %d, log to %d, snapshot %d, and %d updates were under way",
+			o.w.fail(checkDurable, "server %d group %d: the store has term %d, log %d to %d, snapshot %d, but the server had saved term %d, log to %d, snapshot %d (%d updates were in progress)",
 				h.id, group, st.Hard.Term, st.First, st.Next, st.Snapshot.Index, m.disk.hard.Term, m.disk.next(), m.disk.snapshot.Index, len(m.pending))
 			return nil
 		}

@@ -106,7 +106,7 @@ func (p *hearsay) part() {
 	}
 	pause := w.plan.ElectionTimeoutMax + upTo(w.nets, w.plan.ElectionTimeoutMax)
 	p.leader.pause(pause)
-	w.note("server %d is cut off and pauses for %v, and %d answers to it come later", p.leader.id, pause, len(p.held))
+	w.note("server %d is cut off and pauses for %v, and %d responses to it are delayed", p.leader.id, pause, len(p.held))
 	end := w.net.addCut(func(from, to int) bool { return from == p.leader.number || to == p.leader.number })
 	for _, m := range p.held {
 		w.after(pause+w.plan.StepMax/2+upTo(w.nets, w.plan.StepMax), func() {
@@ -124,7 +124,7 @@ func (p *hearsay) part() {
 // listen cuts the leader off and has it hear what it was answered when somebody else leads.
 func (p *hearsay) listen() {
 	w, o, timeout := p.w, p.w.oracle.groups[p.group], p.w.plan.ElectionTimeoutMax
-	w.note("server %v is cut off, and %d answers to it come when somebody else leads", p.leader, len(p.held))
+	w.note("server %v is cut off, and %d responses to it are delayed until another server is leader", p.leader, len(p.held))
 	end := w.net.addCut(func(from, to int) bool { return from == p.leader.number || to == p.leader.number })
 	was, until := o.termMax, w.now+2*timeout
 	var look func()

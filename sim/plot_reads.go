@@ -45,7 +45,7 @@ func (w *world) lateAnswer(f *Fault) bool {
 	if p.follower == nil || len(lead.membership.Voters) < 3 {
 		return false
 	}
-	w.note("server %v gets no entries, and its first question for an index is answered late", p.follower)
+	w.note("server %v gets no entries, and its first request for a read index is answered late", p.follower)
 	p.floor = w.oracle.groups[p.group].told
 	w.net.plot = p
 	p.ask(raft.Consistency{})
@@ -161,7 +161,7 @@ func (w *world) brokenPromise(f *Fault) bool {
 		slices.Reverse(others)
 	}
 	p.follower, p.rival = others[0], others[1]
-	w.note("server %v is to forget what it has promised server %v, when server %v asks", p.follower, leader, p.rival)
+	w.note("server %v will lose its lease promise to server %v when server %v requests a vote", p.follower, leader, p.rival)
 	w.net.plot = p
 	p.cut(leader, p.rival)
 	p.look()

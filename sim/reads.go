@@ -98,7 +98,7 @@ func (d *doorCall) sawRead(result []byte, err error) {
 	case err == nil && len(result) >= 8:
 		count := binary.BigEndian.Uint64(result)
 		if count < r.read {
-			w.fail(checkBack, "server %v group %d answers a %s read with %d changes, and has shown %d before", r.h, group, d.consistency, count, r.read)
+			w.fail(checkBack, "server %v group %d answers a %s read with %d changes, but answered an earlier read with %d", r.h, group, d.consistency, count, r.read)
 		}
 		r.read = count
 		switch {

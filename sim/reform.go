@@ -172,7 +172,7 @@ func (o *groupOracle) goesOn(r *replica, st *look, was, now raft.MembershipAt) {
 			w.saw(sawPromotedAfterSnapshot)
 		}
 		if disk := &o.mirrors[h.number-1].disk; h.harmless() && disk.next() <= was.Index {
-			w.fail(checkCaughtUp, "server %v group %d makes server %v a voter, whose log ends at %d, before entry %d at which the change began", r.h, o.group, h, disk.next()-1, was.Index)
+			w.fail(checkCaughtUp, "server %v group %d makes server %v a voter, although the new voter's log ends at %d, before entry %d, at which the change began", r.h, o.group, h, disk.next()-1, was.Index)
 		}
 	}
 	for _, v := range m.Outgoing {

@@ -116,7 +116,7 @@ func (p *repair) move() {
 	if p.old.heir == nil { // an operator may be about to replace it, too
 		p.old.heir = p.heir
 	}
-	w.note("server %v moves its damaged store away, and goes on as server %v", p.old, p.heir)
+	w.note("server %v moves its damaged store away, and continues as server %v", p.old, p.heir)
 	p.heir.start()
 	for g := range p.done {
 		p.later(g)
@@ -199,7 +199,7 @@ func (w *world) repaired() string {
 		}
 		for g, o := range w.oracle.groups {
 			if p.heir != nil && !p.over[g] && !p.joined(g) {
-				return sprintf("group %d: server %v has replaced its damaged store, and was never a member", o.group, p.heir)
+				return sprintf("group %d: server %v has replaced its damaged store, but the new store never became a member", o.group, p.heir)
 			}
 		}
 	}
@@ -215,7 +215,7 @@ func (w *world) tookItsOwnPlace() {
 			}
 			first := slices.IndexFunc(o.memberships, func(at raft.MembershipAt) bool { return p.heir.in(at.Membership.Members()) })
 			if first > 0 && !p.old.in(o.memberships[first-1].Membership.Members()) {
-				w.fail(checkRepaired, "group %d: server %v has taken the place of another store than its damaged one", o.group, p.heir)
+				w.fail(checkRepaired, "group %d: server %v has replaced a store other than its damaged one", o.group, p.heir)
 			}
 		}
 	}

@@ -83,7 +83,7 @@ func (r *Result) Verdict(p *Plan) string {
 	}
 	return fmt.Sprintf("seed %d broke no rule.\n", p.Seed) +
 		"This tested oarlock itself, with the simulator's own state machine. To test your state machine, see docs/simulation.md.\n" +
-		fmt.Sprintf("%v of virtual time, %d events; %d calls planned, and with those that servers and other clients made %d; %d faults planned, of which %s; digest %016x", r.Virtual, r.Steps, len(p.Calls), r.Calls, len(p.Faults), passed, r.Digest)
+		fmt.Sprintf("%v of virtual time, %d events; %d calls planned, %d made including those of servers and other clients; %d faults planned, of which %s; digest %016x", r.Virtual, r.Steps, len(p.Calls), r.Calls, len(p.Faults), passed, r.Digest)
 }
 
 // Report writes the totals with their tables: faults by kind, situations, aims.
@@ -103,7 +103,7 @@ func (t *Totals) Report(w io.Writer) {
 				missed++
 			}
 		})
-		fmt.Fprintf(w, "%d runs must reach all aims of the simulator. These %d runs missed %d of them, which is not a failure with so few runs.\n", AimsFrom, t.Runs, missed)
+		fmt.Fprintf(w, "The simulator is required to reach all aims only with at least %d runs. These %d runs missed %d of them, which is not a failure with so few runs.\n", AimsFrom, t.Runs, missed)
 		fmt.Fprintln(w, t.Line())
 		return
 	}

@@ -53,7 +53,7 @@ func (w *world) format(identity persistentlog.Identity) *store {
 	copy(seed[8:], identity.Store[:])
 	s.salts = rand.NewChaCha8(seed)
 	if err := seglog.Format(logDir, identity, s.options()); err != nil {
-		w.fail(checkStart, "a store is not formatted: %v", err)
+		w.fail(checkStart, "cannot format a store: %v", err)
 	}
 	return s
 }

@@ -2,7 +2,7 @@
 // for special needs.
 //
 // A state machine must be deterministic: all servers execute the same commands in the same order, and must arrive at
-// the same state and results. Do not depend on any clock other than Entry.Time, on random numbers, on map iteration
+// the same state and results. Use no clock other than Entry.Time. Do not depend on random numbers, on map iteration
 // order, or on I/O whose outcome could differ between servers. Package smtest tests for determinism.
 package statemachine
 
@@ -25,8 +25,8 @@ type StateMachine interface {
 	// entries cannot be skipped.
 	Apply(entry Entry) (result []byte)
 
-	// Query reads from the state and must not change it. query is valid until Query returns. The caller owns the result.
-	// An error is returned to the client and has no other effect.
+	// Query reads from the state and must not change it. The query argument is valid until Query returns. The caller
+	// owns the result. An error is returned to the client and has no other effect.
 	Query(query []byte) (result []byte, err error)
 
 	// Snapshot captures the current state. It blocks commands while it runs, so it should return quickly: use
@@ -83,9 +83,9 @@ type Scheduled interface {
 	// NextDue returns the cluster time of the next timer. ok is false if there is none. The result must depend only on the
 	// state. The server calls it after each batch of commands.
 	NextDue() (nanos int64, ok bool)
-	// Expire fires all timers that are due at the cluster time nanos. If NextDue afterwards still returns a time at or
-	// before nanos, the replica stops with ErrStillDue. For a Durable state machine, Expire is immediately followed by
-	// ApplyDurable with the same index, whose transaction must include the changes made by Expire.
+	// Expire fires all timers that are due at the given cluster time. If NextDue afterwards still returns that time or
+	// an earlier one, the replica stops with ErrStillDue. For a Durable state machine, Expire is immediately followed
+	// by ApplyDurable with the same index. The transaction of that call must include the changes made by Expire.
 	Expire(index uint64, nanos int64)
 }
 
@@ -112,8 +112,8 @@ type Hasher interface {
 }
 
 // Durable is an optional interface for a state machine that persists its own state, for example in a database. It
-// avoids restoring the whole state from a snapshot at every start. The server calls Load first, and uses ApplyDurable
-// instead of Apply and ApplyBatch, and RestoreDurable instead of Restore.
+// avoids restoring the whole state from a snapshot at every start. The server calls Load first. It calls ApplyDurable
+// instead of Apply or ApplyBatch, and RestoreDurable instead of Restore.
 //
 // The state machine must also store records on behalf of the server, such as client sessions, in the same transaction
 // as its own state. It must treat these records as opaque.
@@ -123,15 +123,15 @@ type Durable interface {
 	// compacted. If the index is past the end of the log, the server refuses to start.
 	Load() (index uint64, records []Record, err error)
 	// ApplyDurable executes entries, which may be empty, and sets results[i] to the result of entries[i]. It must store
-	// three things in one transaction: the new state, the index in the through argument, and the records returned by
-	// the changes callback. The new state includes the effects of any Expire since the previous call.
+	// three things in one transaction: the new state, the index passed as `through`, and the records returned by the
+	// changes callback. The new state includes the effects of any Expire since the previous call.
 	//
 	// Call the changes callback exactly once, even if there are no entries. Call it on the same goroutine, after
 	// setting all results and before committing. Transactions need not be durable when ApplyDurable returns, but must
 	// become durable atomically and in order.
 	//
-	// entries, results and the records are valid until ApplyDurable returns. The caller owns the results. If ApplyDurable
-	// returns an error or does not call changes, the replica stops.
+	// The entries and results slices and the records are valid until ApplyDurable returns. The caller owns the bytes of
+	// each result. If ApplyDurable returns an error or does not call the changes callback, the replica stops.
 	ApplyDurable(entries []Entry, results [][]byte, through uint64, changes func() []Record) error
 	// RestoreDurable replaces the state, all records and the stored index in one transaction. The transaction must be
 	// atomic, but need not be durable when RestoreDurable returns.
@@ -150,7 +150,7 @@ type Record struct {
 var ErrStillDue = errors.New("statemachine: NextDue is still due after Expire")
 
 // Broken is a panic value for a state machine that cannot continue. Panicking with a *Broken stops the replica, which
-// reports Err without a stack trace. The bindings for other languages use it.
+// reports Err without a stack trace. The bindings for other languages use Broken.
 type Broken struct {
 	Err error
 }

@@ -21,7 +21,7 @@ type Transport interface {
 	//
 	// The receiver is the peer whose id equals To and whose store either equals ToStore or is unknown (zero). If
 	// ToStore is zero, the receiver is the peer with that id and an unknown store, or else the only peer with that id.
-	// Send must also reach a server that has connected to this one without being a peer, using that server's
+	// Send must also reach a server that is not a peer but has connected to this one. For that, Send uses the server's
 	// Local.Address. Such a server may be a new member, or the peer list may be out of date.
 	//
 	// Send copies the messages but not the bytes of their blocks, which are immutable. It may be called from any
@@ -40,7 +40,7 @@ type Transport interface {
 	// FetchChunk requests part of a snapshot from a peer and waits for the response. from.ID and from.Store select the
 	// peer, as in Send. Implementations must use a separate connection so that snapshots do not delay entries, votes or
 	// heartbeats. If the peer is not connected or the connection is lost, FetchChunk must fail immediately; the caller
-	// retries. It may be called concurrently.
+	// retries. FetchChunk may be called concurrently.
 	FetchChunk(ctx context.Context, from raft.Member, request ChunkRequest) (Chunk, error)
 
 	// Status returns counters, and the state of the connections to each peer.
@@ -74,8 +74,8 @@ type Handler interface {
 // TroubleHandler is an optional interface that a Handler implements to be notified of persistent network problems.
 type TroubleHandler interface {
 	// PeerTrouble is called when a persistent problem with the connections to or from a peer begins, changes or is
-	// resolved. trouble describes the problem and what to check, or is nil once the problem is resolved. The same text
-	// appears in PeerStatus.Trouble. PeerTrouble does not block.
+	// resolved. The trouble argument describes the problem and what to check, or is nil once the problem is resolved.
+	// The same text appears in PeerStatus.Trouble. PeerTrouble does not block.
 	PeerTrouble(peer raft.ServerID, store raft.StoreID, trouble error)
 }
 
@@ -86,9 +86,9 @@ type Local struct {
 	Server  raft.ServerID
 	Store   raft.StoreID
 	Run     raft.RunID
-	// Address is the address at which other servers reach this server, at most AddressBytesMax bytes long. It lets them
-	// reply even if this server is not in their peer list. If Address is empty, only servers that list this server as a
-	// peer can reply.
+	// Address is where other servers reach this server. Its maximum length is AddressBytesMax bytes. It lets other
+	// servers reply even if this server is not in their peer list. If Address is empty, only servers that list this
+	// server as a peer can reply.
 	Address string
 	// ClientAddress is where clients reach this server, if it differs from Address. The other servers pass it on to
 	// clients.

@@ -340,7 +340,7 @@ func (q *Queue) Trouble() error {
 	defer q.mu.Unlock()
 	switch {
 	case q.owed.lines > 0:
-		return fmt.Errorf("log lines are lost, %d since %s: %w: check the process that reads this server's log "+
+		return fmt.Errorf("log lines are lost (%d since %s): %w: check the process that reads this server's log "+
 			"output, or the disk that stores it",
 			q.owed.lines, q.owed.since.Format(time.RFC3339), q.owed.why)
 	case !q.began.IsZero() && time.Since(q.began) >= stuckMin:

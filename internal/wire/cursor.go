@@ -24,7 +24,7 @@ func (c *cursor) fail(why string) {
 // end reports the failure, if there was one or if bytes are left over. what names the thing that was read.
 func (c *cursor) end(what string) error {
 	if c.why == "" && len(c.b) > 0 {
-		c.why = "bytes follow it"
+		c.why = "unexpected bytes after the end"
 	}
 	return c.failed(what)
 }

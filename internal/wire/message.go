@@ -300,7 +300,7 @@ func (c *cursor) scalar(m *raft.Message, field uint32) {
 		v = c.uint()
 	}
 	if v == 0 {
-		c.fail("a field with value 0, which must be left out")
+		c.fail("a field has the value 0, but such fields must be omitted")
 		return
 	}
 	setScalar(m, field, v)

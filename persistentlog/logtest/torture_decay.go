@@ -157,7 +157,7 @@ func (t *torture) examine(disk Victim, name string, back int) error {
 	}
 	_ = log.Close()
 	if len(errs) > 1 {
-		errs = append(errs[:1], fmt.Errorf("and none of %d earlier states matches", len(errs)-1))
+		errs = append(errs[:1], fmt.Errorf("the data does not match any of the %d earlier states either", len(errs)-1))
 	}
 	return fmt.Errorf("damaged data was accepted as valid: %w", errors.Join(errs...))
 }

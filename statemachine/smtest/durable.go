@@ -64,7 +64,7 @@ func (m *subject) transaction(entries []statemachine.Entry, results [][]byte, th
 	then := make([][]byte, len(results))
 	err := m.durable.ApplyDurable(entries, results, through, func() []statemachine.Record {
 		if asked++; returned {
-			panic("changes was called after ApplyDurable had returned")
+			panic("the changes callback was called after ApplyDurable had returned")
 		}
 		for i, r := range results {
 			then[i] = bytes.Clone(r)

@@ -86,7 +86,7 @@ func (w *stopwatch) late(timeout time.Duration) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if time.Since(w.since) > timeout/2 {
-		return breaks(parts.PromiseReturns, fmt.Errorf("%w after %s in %s: does it wait for a snapshot to be written or closed?", errStuck, timeout, w.doing))
+		return breaks(parts.PromiseReturns, fmt.Errorf("%w after %s in %s: is that call waiting for a snapshot to be written or closed?", errStuck, timeout, w.doing))
 	}
 	w.left = true
 	all, most, method := 0, called{}, ""

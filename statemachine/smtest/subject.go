@@ -166,7 +166,7 @@ func (m *subject) expire(scheduled statemachine.Scheduled, index uint64, nanos i
 	m.now = nanos
 	due, ok, err := m.nextDue()
 	if err == nil && ok && due <= nanos {
-		return breaks(promiseDue, fmt.Errorf("%s: %w: it returned %d", what, statemachine.ErrStillDue, due))
+		return breaks(promiseDue, fmt.Errorf("%s: %w: NextDue returned %d", what, statemachine.ErrStillDue, due))
 	}
 	return err
 }

@@ -201,7 +201,7 @@ func movedPeer(c *script) error {
 	moved.SetPeers([]raft.Member{a.member})
 	a.SetPeers([]raft.Member{b.member})
 	if err := errors.Join(reach(moved, a), reach(a, moved)); err != nil {
-		return fmt.Errorf("exchanging messages with a server that knows only its old address: %w", err)
+		return fmt.Errorf("exchanging messages between a moved server and a peer that knows only the old address: %w", err)
 	}
 	return nil
 }
