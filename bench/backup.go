@@ -100,7 +100,7 @@ func (t *backupTrial) backUp(rate int) (err error) {
 	t.note(name, spent, count(before), count(during), count(after))
 	part := 2 * during / (before + after)
 	t.aims = append(t.aims, aim{
-		what: name + ": writes during it ÷ without it", got: fmt.Sprintf("%.2f", part),
+		what: name + ": write throughput ÷ throughput with no backup", got: fmt.Sprintf("%.2f", part),
 		want: fmt.Sprint("above ", 1-backupLossAim), met: part > 1-backupLossAim,
 	})
 	return nil

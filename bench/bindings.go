@@ -249,8 +249,8 @@ func (b *bindingsTrial) report() report {
 			}
 		}
 	}
-	what := fmt.Sprintf("Each run takes %g s, %d rounds; numbers are medians, *slowest* and *fastest* are single rounds. Commands and results have 8 bytes.\n\n", b.seconds, b.rounds)
-	what += fmt.Sprintf("The ratios in the second table are medians over %d further pairs of consecutive runs, of %g s each.\n\n", b.rounds*pairsEachRound, pairSeconds)
+	what := fmt.Sprintf("Each run lasts %g s. Figures are medians of %d runs; *slowest* and *fastest* are individual runs. Commands and results are 8 bytes each.\n\n", b.seconds, b.rounds)
+	what += fmt.Sprintf("The ratios in the second table are measured separately. Each is the median of %d pairs of back-to-back runs, with %g s per run.\n\n", b.rounds*pairsEachRound, pairSeconds)
 	return report{text: textTable(columns, rows, 3), markdown: what + markdownTable(columns, rows, 3), aims: b.aims()}
 }
 
@@ -294,7 +294,7 @@ func (b *bindingsTrial) aims() (aims []aim) {
 	}
 	share("C", "Go", 0.9)
 	share("C++", "C", 0.95)
-	python("applies/s in one process (3 state machines)", outside, 3, 100_000)
+	python("commands executed/s in one process (3 state machines)", outside, 3, 100_000)
 	python("proposals/s", asyncio, 1, 50_000)
 	return aims
 }

@@ -133,7 +133,7 @@ func compared(all ...comparison) (r report) {
 
 // howToRead explains the ratios of a page.
 func howToRead() string {
-	return fmt.Sprintf("Aims are in parentheses. `%s` is the log that a new store gets by default.", strings.TrimPrefix(defaultLog, "oarlock-"))
+	return fmt.Sprintf("The aim for each ratio is in parentheses. `%s` is the default log for new stores.", strings.TrimPrefix(defaultLog, "oarlock-"))
 }
 
 func (k kind) log() string { return strings.TrimPrefix(k.name, "oarlock-") }

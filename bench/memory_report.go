@@ -24,7 +24,7 @@ func (t *trial) bounds() []term {
 		{"tail", int64(z.TailBytesMax)}, {"in flight to the live follower", int64(z.InflightBytesMax)},
 	}
 	if t.mutes {
-		all = append(all, term{"answers that one client does not read", unreadBytesMax})
+		all = append(all, term{"one client's unread results", unreadBytesMax})
 	}
 	return all
 }
@@ -36,7 +36,7 @@ const memtables = 2
 const memoryFactor = 1.5
 
 func (t *trial) report(s seen) report {
-	columns := []string{"queue of the leader", "bound", "sampled peak", "peak recorded by the queue", "refused", ""}
+	columns := []string{"leader's queue", "limit", "sampled peak", "peak recorded by the queue", "refused", ""}
 	var rows [][]string
 	over := 0
 	for _, q := range s.Queues {
@@ -51,10 +51,10 @@ func (t *trial) report(s seen) report {
 	var rest [][]string
 	for _, b := range t.bounds() {
 		sum += b.bytes
-		rest = append(rest, []string{"bound: " + b.name, mebibytes(b.bytes)})
+		rest = append(rest, []string{"limit: " + b.name, mebibytes(b.bytes)})
 	}
 	allowed := int64(memoryFactor * float64(sum))
-	rest = append(rest, []string{"sum of the bounds in use", mebibytes(sum)})
+	rest = append(rest, []string{"sum of these limits", mebibytes(sum)})
 	if t.config.Log.Kind == config.LogPebble {
 		log := int64(memtables*t.config.Log.MemtableBytes + t.config.Log.CacheBytes)
 		allowed += log
@@ -74,11 +74,11 @@ func (t *trial) report(s seen) report {
 	}
 	var r report
 	r.aims = []aim{
-		{what: "leader's queues stay within their bounds", got: fmt.Sprintf("%d of %d above", over, len(s.Queues)), want: "none above", met: over == 0, note: note},
+		{what: "leader's queues stay within their limits", got: fmt.Sprintf("%d of %d exceeded", over, len(s.Queues)), want: "none exceeded", met: over == 0, note: note},
 		{what: "leader's memory above its idle level", got: mebibytes(used), want: "at most " + mebibytes(allowed), met: used <= allowed, note: note},
 	}
-	story := fmt.Sprintf("%s samples of the leader's status; %s commands of 64 KiB were answered, %s had no known outcome, %s still failed as busy after retries;\n"+
-		"the client that does not read sent %s queries for 1 MiB each and was disconnected %s times.",
+	story := fmt.Sprintf("The leader's status was sampled %s times. Of the 64 KiB commands, %s were answered, %s had an unknown outcome, and %s were still rejected as busy after retries.\n"+
+		"The client that never reads its results sent %s queries for a 1 MiB value (disconnections: %s).",
 		count(float64(s.Samples)), count(float64(t.storm.answered.Load())), count(float64(t.storm.unknown.Load())), count(float64(t.storm.refused.Load())),
 		count(float64(t.mute.sent.Load())), count(float64(t.mute.dropped.Load())))
 	what := []string{"the leader's memory", ""}

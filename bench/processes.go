@@ -268,7 +268,7 @@ func (t *processTrial) report() report {
 		comparison{what: latencyTable, systems: servers, less: true, show: milli, rows: t.table(latencyTable)},
 		comparison{what: memoryTable, systems: servers, less: true, show: wholeMebibytes, rows: t.table(memoryTable)})
 	r.markdown = fmt.Sprintf("Medians of %d runs of %s. %s %s\n\n", t.rounds, seconds(t.turn), versions(servers), howToRead()) + r.markdown
-	c := chart{name: "servers", title: "Operations a second of whole servers, etcd = 1", unit: 1, unitIs: "etcd"}
+	c := chart{name: "servers", title: "Server throughput relative to etcd (etcd = 1)", unit: 1, unitIs: "etcd"}
 	for _, k := range servers {
 		c.series = append(c.series, k.title)
 	}

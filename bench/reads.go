@@ -37,7 +37,7 @@ var readWays = []readWay{
 	{name: "the leader, linearizable"},
 	{name: "three servers, linearizable", any: true},
 	{name: "the leader, by lease", consistency: client.Consistency{Level: client.Lease}},
-	{name: "three servers, bounded by 100 ms", any: true, consistency: client.Consistency{Level: client.Bounded, MaxAge: readsAge}},
+	{name: "three servers, at most 100 ms stale", any: true, consistency: client.Consistency{Level: client.Bounded, MaxAge: readsAge}},
 	{name: "three servers, stale", any: true, consistency: client.Consistency{Level: client.Stale}},
 }
 
@@ -221,7 +221,7 @@ func (t *readTrial) report() report {
 			aims = append(aims, t.aim(n, median(t.rates[readRateKey(readWays[1], n)])/base))
 		}
 	}
-	what := fmt.Sprintf("Each run takes %s, %d rounds; numbers are medians, *slowest* and *fastest* are single rounds. The callers share %d clients and wait for each answer.\n\n",
+	what := fmt.Sprintf("Each run lasts %s. Figures are medians of %d runs; *slowest* and *fastest* are individual runs. The callers share %d clients and wait for each answer.\n\n",
 		t.turn, t.rounds, readClients)
 	return report{text: textTable(columns, rows, 2), markdown: what + markdownTable(columns, rows, 2), aims: aims}
 }
@@ -229,7 +229,7 @@ func (t *readTrial) report() report {
 func (t *readTrial) aim(callers int, ratio float64) aim {
 	a := aim{
 		what: fmt.Sprintf("linearizable reads, %d callers: three servers / the leader alone", callers), got: fmt.Sprintf("%.2f", ratio),
-		want: fmt.Sprintf("at least %.1f where each server has a core", spreadAim), met: ratio >= spreadAim,
+		want: fmt.Sprintf("at least %.1f if each server has its own core", spreadAim), met: ratio >= spreadAim,
 	}
 	if cores := runtime.NumCPU(); cores < 4 {
 		a.note = fmt.Sprintf("three servers and the clients share %d cores", cores)

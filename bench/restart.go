@@ -145,7 +145,7 @@ func milliseconds(d time.Duration) string { return count(float64(d)/1e6) + " ms"
 func mebibytes[T ~int64 | ~uint64](n T) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }
 
 func restartReport(all []restarted) report {
-	columns := []string{"three servers, log", "time to first read", "fastest", "slowest", "log blocks read", "all bytes read"}
+	columns := []string{"log on each of the three servers", "time to first read", "fastest", "slowest", "log blocks read", "all bytes read"}
 	var rows [][]string
 	var r report
 	for _, one := range all {
@@ -161,9 +161,9 @@ func restartReport(all []restarted) report {
 		})
 	}
 	r.text = textTable(columns, rows, 1)
-	r.markdown = fmt.Sprintf("Medians of %d starts (%d of a full replay), each from a fresh copy of the same stores; %s keys. *Log blocks read* comes from\n"+
-		"`pebblelog.Stats` and *all bytes read* from the kernel, each for the server that read most. *All bytes read* includes the newest\n"+
-		"write-ahead log (scanned, then replayed), the snapshot (read twice: verified, then restored), tables and sockets.\n\n",
+	r.markdown = fmt.Sprintf("Medians of %d starts (%d for a full replay), each from a fresh copy of the same stores; %s keys. *Log blocks read* comes from\n"+
+		"`pebblelog.Stats` and *all bytes read* from the kernel, each for the server that read the most. *All bytes read* includes the newest\n"+
+		"write-ahead log (scanned, then replayed), the snapshot (read twice: verified, then restored), Pebble's table files and network traffic.\n\n",
 		len(all[0].took), len(all[len(all)-1].took), count(float64(all[0].h.keys))) + markdownTable(columns, rows, 1)
 	return r
 }

@@ -83,7 +83,7 @@ func throughputReport(outcomes []outcome) report {
 	systems, fewest, most := measured(outcomes)
 	rates := comparison{what: "operations a second", systems: systems, ruled: true, show: count}
 	latency := comparison{what: "99th percentile", systems: systems, less: true, show: milli}
-	memory := comparison{what: "memory of the process", systems: systems, less: true, show: wholeMebibytes}
+	memory := comparison{what: "peak process memory", systems: systems, less: true, show: wholeMebibytes}
 	var fsyncs []time.Duration
 	for i, o := range outcomes {
 		speed := row{Name: o.Load.words(), Values: o.of(o.rate), OtherAim: otherAim}
@@ -137,7 +137,7 @@ func (o outcome) of(value func(system string) float64) map[string]float64 {
 
 // throughputChart draws each system's part of what the limit reaches.
 func throughputChart(systems []kind, rates comparison) chart {
-	c := chart{name: "libraries", title: "Operations a second, as a fraction of the machine's limit", unit: 1, unitIs: "limit"}
+	c := chart{name: "libraries", title: "Library throughput relative to the baseline (limit = 1)", unit: 1, unitIs: "limit"}
 	for _, k := range systems {
 		if k.role != ruler {
 			c.series = append(c.series, k.title)
