@@ -41,19 +41,19 @@ var (
 		help: "Duration of each stage of a command: queue, disk, replication (which includes disk), apply.",
 	})
 	saves        = counter("saves", "Batches of changes that were made durable.")
-	syncs        = counter("syncs", "Writes to the log, with one sync each.")
+	syncs        = counter("syncs", "Writes to the Raft log, with one sync each.")
 	savedBytes   = counter("saved_bytes", "Size of the saved log entries.")
 	elections    = counter("elections", "Elections that this server has started.")
 	events       = counter("events", "Events by kind, such as leader, snapshot and trouble.", "kind")
 	expiry       = gauge("expiry_timestamp_seconds", "When a certificate of this server expires, in Unix time.", "name")
-	logLinesLost = counter("log_lines_lost", "Log lines that were dropped because the log was too slow or failed.")
+	logLinesLost = counter("log_lines_lost", "Log lines that were dropped because the log output was too slow or could not be written.")
 )
 
 // Of the disk that the log is on.
 var (
 	diskFree    = gauge("disk_free_bytes", "Free space on the log's disk, excluding the reserve.")
 	diskReserve = gauge("disk_reserve_bytes", "Disk space that the log keeps in reserve.")
-	diskMissing = gauge("disk_missing_bytes", "Disk space that must be freed to clear oarlock_disk_full or, if the disk is not full, oarlock_disk_low.")
+	diskMissing = gauge("disk_missing_bytes", "Disk space that must be freed to clear oarlock_disk_full. If the disk is not full, the space needed to clear oarlock_disk_low.")
 	diskLow     = gauge("disk_low", "1 if the disk may soon be full.")
 	diskFull    = gauge("disk_full", "1 if there is no free space except the reserve.")
 )
@@ -83,7 +83,7 @@ func queuesOf(whose, where string, labels ...string) queueMetrics {
 }
 
 var (
-	serverQueues = queuesOf("server_", "for all groups of the server together")
+	serverQueues = queuesOf("server_", "shared by all groups on the server")
 	groupQueues  = queuesOf("", "of one group", "group")
 )
 
@@ -92,8 +92,8 @@ var (
 	leads           = gauge("leader", "1 if this server is the leader.", "group")
 	hasLeader       = gauge("has_leader", "1 if this server knows a leader.", "group")
 	stopped         = gauge("stopped", "1 if the replica has stopped after a failure.", "group")
-	readOnly        = gauge("read_only", "1 if this leader refuses new commands because no majority has disk space.", "group")
-	storageHung     = gauge("storage_hung", "1 if the disk has not completed any operation within an election timeout.", "group")
+	readOnly        = gauge("read_only", "1 if this leader refuses new commands because fewer than a majority of the voters have free disk space.", "group")
+	storageHung     = gauge("storage_hung", "1 if writes are pending and the disk has completed none of them for an election timeout.", "group")
 	applyHung       = gauge("apply_hung_seconds", "How long the state machine has been stalled with work pending; 0 if it is making progress.", "group")
 	term            = gauge("term", "Current term.", "group")
 	firstIndex      = gauge("first_index", "First entry in the log.", "group")
@@ -104,7 +104,7 @@ var (
 	snapshotBytes   = gauge("snapshot_bytes", "Size of the newest snapshot.", "group")
 	snapshotSeconds = gauge("snapshot_seconds", "How long the last snapshot took.", "group")
 	commands        = counter("commands", "Commands that the state machine has executed.", "group")
-	reads           = counter("reads", "Queries by consistency.", "group", "consistency")
+	reads           = counter("reads", "Queries by consistency level.", "group", "consistency")
 	sessions        = gauge("sessions", "Open client sessions.", "group")
 	members         = gauge("members", "Members known to this server, by role: voter or learner.", "group", "role")
 	inboxLost       = counter("inbox_lost_messages", "Received messages that were dropped because the inbox was full.", "group")
