@@ -29,7 +29,7 @@ given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 .DEFAULT_GOAL := help
 .PHONY: help tools demo demo-grow demo-restart demo-recover soak test quick test-c test-python test-wheel test-arm64 wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
 
-help: ## this list
+help: ## show this list; a value in parentheses after a VARIABLE is its default
 	@echo "oarlock: a replicated log that applications plug into"
 	@echo
 	@awk 'BEGIN { FS = ":.*## " } /^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -37,87 +37,87 @@ help: ## this list
 tools:
 	@sh scripts/tools.sh
 
-demo: tools ## three servers on real disks and sockets: kill the leader, lose nothing
+demo: tools ## run three real servers, kill the leader, and check that no acknowledged write is lost
 	@echo "building oarlock (the first time this fetches and compiles what it needs: a minute or two)"
 	@$(GO) build -trimpath -o bin/oarlock ./cmd/oarlock
 	@bin/oarlock demo
 
-demo-grow: build ## one server becomes five, and then another one, under load
+demo-grow: build ## grow a cluster from one server to five and shrink it to one again, under load
 	@bin/oarlock demo grow --strict
 
-demo-restart: build ## three servers, restarted one after the other under load: no call fails
+demo-restart: build ## restart three servers one by one under load, and check that no call fails
 	@bin/oarlock demo restart --strict
 
-demo-recover: build ## two of three disks are lost: everything comes back, from the third one and from a backup
+demo-recover: build ## lose two of three disks, then recover the data from the third disk and from a backup
 	@bin/oarlock demo recover
 
-test: tools ## every test: Go, C and Python, race detector, sanitizers, other systems
+test: tools ## run all Go, C and Python tests, with race detector, sanitizers and cross-platform type checks
 	@GO="$(GO)" sh scripts/test.sh
 
-quick: tools ## before a commit, under 2 minutes: format, vet, rules, short tests of what changed since main (or BASE)
+quick: tools ## run pre-commit checks and the short tests affected by changes since main or BASE (under 2 min)
 	@GO="$(GO)" BASE="$(BASE)" sh scripts/quick.sh
 
-test-c: lib ## the C interface alone: header, handles, servers, clients, sanitizers, install
+test-c: lib ## test only the C interface: header, handles, servers, clients, sanitizers, installation
 	@sh scripts/c.sh
 
-test-python: lib ## the Python package alone: types, tests
+test-python: lib ## type-check and test only the Python package
 	@sh scripts/python.sh
 
-test-wheel: lib ## the Python wheel in fresh environments of Python 3.9 to 3.13, or of PYTHONS: a killed leader costs nothing
+test-wheel: lib ## test the wheel, including failover, in fresh environments for PYTHONS (default 3.9 to 3.13)
 	@sh scripts/wheel-test.sh $(PYTHONS)
 
-test-arm64: wheel-arm64 ## the same with the wheel for arm64, under emulation (Debian, with qemu-user)
+test-arm64: wheel-arm64 ## test the arm64 wheel under emulation (needs Debian with qemu-user)
 	@sh scripts/wheel-test.sh arm64
 
-check: tools ## the read-only gate: format, vet, floor plan, documents, linters
+check: tools ## check formatting, import rules and documentation, and run vet and the linters; changes no files
 	@GO="$(GO)" LINT="$(LINT)" sh scripts/check.sh
 
-race: tools ## every test under the race detector
+race: tools ## run all Go tests with the race detector
 	$(GO) test -race -timeout 20m ./...
 
-fuzz: tools ## each fuzz target for FUZZTIME (20s)
+fuzz: tools ## run each fuzz target for FUZZTIME (20s)
 	@GO="$(GO)" FUZZTIME="$(FUZZTIME)" sh scripts/fuzz.sh
 
-sim: tools ## RUNS (1000) simulated clusters FROM (1) a seed; or SEED=n alone, with its trace unless QUIET=1
+sim: tools ## simulate RUNS (1000) clusters, starting at seed FROM (1); SEED=n traces one run (QUIET=1: result only)
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)" $(call given,SEED) $(if $(call given,SEED),$(if $(call given,RUNS)$(call given,FROM),"alone=RUNS and FROM"))
 	$(GO) test ./sim -count=1 -timeout 0 -run TestNoSeedBreaksARule -v -sim.runs=$(RUNS) -sim.from=$(FROM) -sim.seed=$(SEED) -sim.quiet=$(if $(filter-out 0,$(QUIET)),true,false)
 
-soak: tools ## real processes for LONG (5m) under load: cuts, loss, pauses, kills, restarts, new members; SEED=n repeats a plan
+soak: tools ## inject faults into real servers under load for LONG (5m); SEED=n repeats a fault sequence
 	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)
 	OARLOCK_SOAK=$(LONG) OARLOCK_SOAK_SEED=$(filter-out 0,$(SEED)) OARLOCK_SOAK_ONLY="$(ONLY)" \
 	  $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run 'TestSoak$$' -v -exec "sh '$(CURDIR)/scripts/alone.sh'"
 
 mutants: RUNS = 2000
-mutants: tools ## put ONLY (all) known bugs back in, one by one: the simulator has to find each within RUNS (2000) seeds
+mutants: tools ## check that the simulator finds each known bug within RUNS (2000) seeds; ONLY=pattern selects bugs
 	@sh scripts/numbers.sh most=2000 "RUNS=$(RUNS)"
 	$(GO) run ./sim/mutants -go="$(GO)" -only="$(ONLY)" -runs=$(RUNS) $(if $(PAGE),-markdown=$(PAGE))
 
 torture: RUNS = 2000
-torture: tools ## RUNS (2000) random runs of each log on a disk that fails, loses power and damages data, FROM (1) a seed
+torture: tools ## test each log with disk errors, power loss and corruption: RUNS (2000) runs, starting at seed FROM (1)
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)"
 	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestTortured -v -tortures=$(RUNS) -seed=$(FROM)
 
-bench: tools ## speed and memory beside etcd, other libraries and the aims, in 25 minutes; rewrites docs/performance.md
+bench: tools ## compare speed and memory with etcd, other libraries and our goals (25 min); rewrites docs/performance.md
 	cd bench && $(GO) run . -markdown ../docs/performance.md
 
-bench-bindings: lib ## one counter in Go, C, C++ and Python side by side; rewrites its part of docs/performance.md
+bench-bindings: lib ## benchmark the same counter in Go, C, C++ and Python; rewrites that part of docs/performance.md
 	@sh scripts/python.sh venv
 	cd bench && $(GO) run . bindings -markdown ../docs/performance.md
 
-bench-micro: tools ## benchmarks of single packages, COUNT (6) times; compare two outputs with benchstat
+bench-micro: tools ## run each package's benchmarks COUNT (6) times; use benchstat to compare two outputs
 	$(GO) test -run '^$$' -bench . -benchmem -count $(COUNT) ./...
 
-build: tools ## the command, into bin/
+build: tools ## build the oarlock command in bin/
 	$(GO) build -trimpath -o bin/oarlock ./cmd/oarlock
 
-lib: tools ## liboarlock for C and Python, into build/lib/, and the command, into build/bin/
+lib: tools ## build liboarlock (for C and Python) in build/lib/, and the oarlock command in build/bin/
 	@GO="$(GO)" sh scripts/lib.sh
 
-wheel: tools ## the Python wheel for this machine, into dist/
+wheel: tools ## build the Python wheel for the host platform in dist/
 	@GO="$(GO)" sh scripts/lib.sh shared
 	@sh scripts/wheel.sh build/lib dist
 
-wheel-arm64: tools ## the Python wheel for arm64, cross-built, into dist/
+wheel-arm64: tools ## cross-compile the Python wheel for arm64 in dist/
 	@GO="$(GO)" sh scripts/lib.sh arm64
 	@sh scripts/wheel.sh build/lib-arm64 dist
 
@@ -125,8 +125,8 @@ wheel-arm64: tools ## the Python wheel for arm64, cross-built, into dist/
 built   := build/lib/liboarlock.so.1 build/lib/liboarlock.a build/lib/LICENSES build/lib/complete build/bin/oarlock
 unbuilt := $(filter-out $(wildcard $(built)),$(built))
 
-install: $(if $(unbuilt)$(filter lib,$(MAKECMDGOALS)),lib) ## what lib has built, below PREFIX (/usr/local)
+install: $(if $(unbuilt)$(filter lib,$(MAKECMDGOALS)),lib) ## install the files built by `make lib` under PREFIX (/usr/local)
 	@PREFIX="$(PREFIX)" LIBDIR="$(LIBDIR)" DESTDIR="$(DESTDIR)" sh scripts/install.sh
 
-clean: ## remove what the other targets made
+clean: ## remove bin/, build/ and dist/
 	rm -rf bin build dist
