@@ -13,7 +13,7 @@ import (
 // threadsRule is the rule that OAR_CHECK_SERVER_THREADS checks.
 const threadsRule = "a state machine works on the threads of a server"
 
-const threadsAdvice = "a server calls the state machine on changing threads, none of which created it. " +
+const threadsAdvice = "a server calls the state machine from several different threads, never from the thread that created the state machine. " +
 	"Avoid thread-local state and objects that are bound to a thread, or use pull mode (OAR_SERVER_PULL).\n"
 
 // checkThreads runs callbacks one at a time, each on a different thread than the one before. A nil checkThreads runs

@@ -38,7 +38,7 @@ func notFormatted(conf *config.Config, m config.Member) error {
 	case isThere(filepath.Join(conf.DataDir(m), "joined")):
 		return fmt.Errorf("%w; `oarlock join` was interrupted here: repeat %s", err, join)
 	case !m.Founder:
-		return fmt.Errorf("%w; run %s; if the server was a member and its disk is lost, then start the server and run %s",
+		return fmt.Errorf("%w; run %s; after that, if the server was a member and its disk is lost, start the server and run %s",
 			err, join, replace)
 	case grown(conf):
 		return fmt.Errorf("%w; if its disk is lost: run %s, start the server, then run %s", err, join, replace)

@@ -28,7 +28,8 @@ func newInit() *cobra.Command {
 		Long: "Formats the data directory of each member in CONFIG. If CONFIG does not exist, the command first creates\n" +
 			"it for a new cluster on this machine. It never changes a directory that already contains a store.\n\n" +
 			"Never run this command for a cluster that has already run. If a server has lost its disk, use `oarlock join`.\n\n" +
-			"For servers on several machines, copy the file to each machine and run `oarlock init CONFIG --member ID` there.",
+			"For servers on several machines, copy CONFIG to each machine and run `oarlock init CONFIG --member ID`\n" +
+			"there.",
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if backup.from == "" && backup.until != "" {
 			return withCode(exitUsage, errors.New("--until needs --from-backup"))
@@ -70,9 +71,9 @@ func newInit() *cobra.Command {
 		return nil
 	})
 	backup.add(c)
-	c.Flags().IntVar(&members, "members", 3, "number of servers, when creating CONFIG")
-	c.Flags().IntVar(&port, "port", 4501, "port of the first server, when creating CONFIG")
-	c.Flags().StringVar(&data, "data", "data", "parent of the data directories, relative to CONFIG, when creating CONFIG")
+	c.Flags().IntVar(&members, "members", 3, "number of servers (only for a new CONFIG)")
+	c.Flags().IntVar(&port, "port", 4501, "port of the first server (only for a new CONFIG)")
+	c.Flags().StringVar(&data, "data", "data", "parent of the data directories, relative to CONFIG (only for a new CONFIG)")
 	c.Flags().Uint64Var(&only, "member", 0, "format only the member with this id")
 	c.Flags().BoolVar(&force, "force", false, "format even if CONFIG lists members with founder = false, a sign that the cluster has already run")
 	return c

@@ -28,20 +28,21 @@ func newJoin() *cobra.Command {
 	c := onConfig(&cobra.Command{
 		Use:   "join [CONFIG] ID",
 		Short: "Format a data directory for a server that joins a running cluster",
-		Long: "Formats the data directory of server ID. Then start the server with `oarlock node`, and run:\n\n" +
+		Long: "Formats the data directory of server ID. Then start the server with `oarlock node`, and run one of these\n" +
+			"commands:\n\n" +
 			"  oarlock member add      if no server ever had this id\n" +
 			"  oarlock member replace  if the server is a member and has lost its disk\n\n" +
 			"If CONFIG does not list the server, pass --address, and the command adds the server to CONFIG. If CONFIG\n" +
 			"does not exist, pass the address of a running server with --from. The command then fetches the cluster\n" +
 			"id and the members from that server and creates CONFIG.\n\n" +
 			"With TLS, --from must be the client_address of a running server. --server-certificate, --server-key and\n" +
-			"--server-authorities specify the new server's TLS files. The command also uses these files for its own\n" +
-			"connection, unless you pass --tls-certificate, --tls-key and --tls-authorities.",
+			"--server-authorities specify the new server's TLS files. The command also uses these files to connect to\n" +
+			"the running server, unless you pass --tls-certificate, --tls-key and --tls-authorities.",
 	}, func(_ *cobra.Command, path string, rest []string) error { return join(path, rest[0], f) })
 	c.Flags().StringVar(&f.from, "from", "", "HOST:PORT of a running server to query when creating CONFIG")
 	c.Flags().StringVar(&f.address, "address", "", "address where other servers will reach the new one (HOST:PORT)")
 	c.Flags().StringVar(&f.listen, "listen", "", "address to listen on, if it differs from --address")
-	c.Flags().StringVar(&f.clientAddress, "client-address", "", "separate address for clients")
+	c.Flags().StringVar(&f.clientAddress, "client-address", "", "address where clients will reach the new server, separate from --address")
 	c.Flags().StringVar(&f.data, "data", "", "data directory, relative to CONFIG (default: next to the other members' directories)")
 	c.Flags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to try to reach the server given with --from")
 	f.security.addFlags(c)

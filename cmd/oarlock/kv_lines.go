@@ -33,7 +33,8 @@ const aboutLines = "Each line is a JSON object with \"key\" and \"value\". Keys 
 func newExport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
 		Use: "export [PREFIX]", Short: "Print keys and values as JSON Lines", Args: upTo("PREFIX"),
-		Long: "Prints the keys that begin with PREFIX, or all keys, with their values, for `oarlock kv import`.\n\n" + aboutLines + "\n\n" +
+		Long: "Prints keys and their values in the format that `oarlock kv import` reads. If you give PREFIX, only the\n" +
+			"keys that begin with it are printed.\n\n" + aboutLines + "\n\n" +
 			"This is not a backup. Writes during the export may be missing, and lifetimes (--ttl) are not exported.\n" +
 			"Use `oarlock backup` for a complete, consistent copy.",
 	}
@@ -115,7 +116,7 @@ func newImport(f *kvFlags) *cobra.Command {
 			"The command first checks all lines. If a line is invalid, nothing is written. If a write fails, the\n" +
 			"error reports which lines were written. You can then import the same file again.",
 	}
-	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this duration, excluding periods without a leader (0: never)")
+	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this duration; time without a leader does not count (0: never)")
 	c.RunE = func(cmd *cobra.Command, a []string) (err error) {
 		file, done, err := openLines(a[0])
 		if err != nil {
@@ -248,7 +249,7 @@ func (im *importer) flush(ctx context.Context) error {
 	running.Wait()
 	for i, err := range failed {
 		if err != nil {
-			return fmt.Errorf("line %d: %w; the lines before %d were written, and some of the lines %d to %d may have been; import the "+
+			return fmt.Errorf("line %d: %w; all lines before line %d were written, and some of lines %d to %d may also have been written; import the "+
 				"same file again", im.lines[i], err, im.lines[0], im.lines[0], im.lines[len(im.lines)-1])
 		}
 	}

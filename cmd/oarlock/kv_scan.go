@@ -32,7 +32,7 @@ func newScan(f *kvFlags) *cobra.Command {
 			"the last line on standard error shows the --after value to continue with. Keys are fetched in pages of\n" +
 			"up to 10000 keys or 1 MiB; each page is a separate linearizable read.\n\n" +
 			"A key or value that is not printable text, or begins with a quotation mark, is printed as a quoted Go\n" +
-			"string: \"a\\x00b\". --after accepts both forms.",
+			"string: \"a\\x00b\". --after accepts a key with or without this quoting.",
 	}
 	c.Flags().IntVar(&s.limit, "limit", 1000, "maximum number of keys (0: all)")
 	c.Flags().StringVar(&s.after, "after", "", "list only the keys after this one")

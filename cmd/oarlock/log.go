@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-const aboutStopped = "The server must be stopped. No file in DATA_DIR is changed: the command copies the log to --scratch and reads the copy."
+const aboutStopped = "The server must be stopped. No file in DATA_DIR is changed: the command reads a copy of the log,\nwhich it makes in the --scratch directory."
 
 // logFlags are those of the log commands.
 type logFlags struct {
@@ -55,8 +55,8 @@ func newLog() *cobra.Command {
 	}
 	diff := &cobra.Command{
 		Use: "diff DATA_DIR DATA_DIR", Short: "Show the first entry at which two logs differ", Args: args("DATA_DIR", "DATA_DIR"),
-		Long: "Compares the logs of two servers of a cluster, and prints the first entry at which they differ. Entries that are not\n" +
-			"committed may differ. Committed entries never do.\n\n" + aboutStopped + "\n\nExit status 1: the logs differ.",
+		Long: "Compares the logs of two servers of a cluster, and prints the first entry at which they differ. It is\n" +
+			"normal for uncommitted entries to differ. Committed entries must never differ.\n\n" + aboutStopped + "\n\nExit status 1: the logs differ.",
 		RunE: func(_ *cobra.Command, a []string) error {
 			return withStopped(a, f.scratch, func(s []*config.Stopped) error { return diffLogs(s[0], s[1]) })
 		},

@@ -83,8 +83,9 @@ func newMember() *cobra.Command {
 		Use:   "member",
 		Short: "Show and change the members of a cluster",
 		Long: "Membership changes are atomic. A new voter first receives the log, and starts voting once it has caught\n" +
-			"up. If it does not catch up, the membership stays unchanged. It is safe to repeat a command: it succeeds\n" +
-			"if the whole change has already been made. Use `oarlock member plan` to preview a change.\n\n" + severalChanges,
+			"up. If it does not catch up, the membership stays unchanged. It is safe to repeat a command: if the\n" +
+			"whole change has already been made, the command does nothing and succeeds. Use `oarlock member plan` to\n" +
+			"preview a change.\n\n" + severalChanges,
 		Args: subcommand, RunE: showHelp,
 	}
 	c.AddCommand(memberList(), memberWait(), memberPlan(), memberCancel())
@@ -129,7 +130,8 @@ var memberVerbs = []memberVerb{
 	{
 		word: "replace", use: "replace [CONFIG] ID[@HOST:PORT]", kind: raft.ChangeReplace, newcomer: true,
 		short: "Replace the lost store of a server",
-		long: "Updates the membership so that server ID uses a new store (data directory) in place of the one it lost.\n\n" +
+		long: "Updates the membership so that the server with the given ID uses a new store (data directory) in place\n" +
+			"of the one it lost.\n\n" +
 			"Before you run this command, make sure that the server is not running on its old data directory. Move\n" +
 			"that directory away, format a new store with `oarlock join`, and start the server. The command fails\n" +
 			"while the old store is reachable.",
@@ -140,14 +142,15 @@ var memberVerbs = []memberVerb{
 		short: "Record the new address of a server",
 		long: "Records the address at which the other servers reach server ID.\n\n" +
 			"First change the server's `address` in its configuration file, and start the server at the new address.\n" +
-			"The other servers try both addresses until this command has recorded the new one. Afterwards, update the\n" +
-			"configuration file on every machine.",
+			"The other servers try both the old and the new address until this command has recorded the new one.\n" +
+			"Afterwards, update the configuration file on every machine.",
 		force: "record the address even if the server does not answer there",
 	},
 }
 
 // severalChanges says how the commands for changes are combined.
-const severalChanges = "To make several changes atomically, list them in one command:\n\n" +
+const severalChanges = "To make several changes atomically, list them in one command. This example removes server 4 and demotes\n" +
+	"server 3:\n\n" +
 	"  oarlock member remove cluster.toml 4 demote 3"
 
 func memberChange(v memberVerb) *cobra.Command {
@@ -176,7 +179,8 @@ func memberPlan() *cobra.Command {
 		}
 		return g.plan(raft.MembershipChange{Changes: changes, From: f.expected(), Forced: f.force})
 	})
-	c.Long = "CHANGE consists of the arguments that you would pass to `oarlock member`, without CONFIG:\n\n" +
+	c.Long = "CHANGE consists of the arguments that you would pass to `oarlock member`, without CONFIG. This example\n" +
+		"previews adding servers 4 and 5 and removing server 1:\n\n" +
 		"  oarlock member plan cluster.toml add 4 5 remove 1\n\n" +
 		"--learner applies to all servers that are added. Exit status 1: the cluster would refuse the change now."
 	f.changeFlags(c, memberVerbs...)

@@ -92,11 +92,11 @@ func memberList() *cobra.Command {
 		}
 		return fmt.Errorf("%w; the list comes from server %d and may be out of date", err, most.id)
 	})
-	c.Long = "Asks the leader for the members. If there is no leader, the command prints what the other servers know, and exits\n" +
-		"with status 1.\n\n" +
+	c.Long = "Asks the leader for the members. If there is no leader, the command prints the membership known to one\n" +
+		"of the reachable servers, and exits with status 1.\n\n" +
 		"The first line shows the index of the log entry that set the membership; 0 means the initial membership.\n" +
-		"Pass this index as --from to a command that changes members, and that command fails if the membership\n" +
-		"has changed in the meantime."
+		"To guard against concurrent changes, pass this index as --from when you change the members. Your change\n" +
+		"then fails if the membership has changed in the meantime."
 	return c
 }
 

@@ -33,7 +33,8 @@ func memberWait() *cobra.Command {
 		"restart the next server.\n\n" +
 		"Exit status 1: a server was not ready within --timeout, or there is no leader. If so, do not restart\n" +
 		"another server. The error shows which server is not ready; see that server's log for the reason.\n\n" +
-		"Stop the old process before you run this command: otherwise the old process is reported as ready."
+		"When you restart a server, stop its old process before you run this command. Otherwise the command\n" +
+		"reports the old process as ready."
 	return c
 }
 
@@ -134,7 +135,7 @@ func (g *groupCall) lookReady(ids []raft.ServerID) (ready []readyMember, why *no
 	for _, m := range members {
 		state := at.stateOf(m)
 		if state != at.group.Role && !strings.HasPrefix(state, "follows") {
-			return nil, &notReady{server: m.ID, what: "answers this command, but not the leader", detail: fmt.Sprintf(": leader %d reports %q", at.status.Server, state)}
+			return nil, &notReady{server: m.ID, what: "answers this command, but does not answer the leader", detail: fmt.Sprintf(": leader %d reports %q", at.status.Server, state)}
 		}
 	}
 	return ready, nil

@@ -23,8 +23,8 @@ func newNode() *cobra.Command {
 		Short: "Run one server of the key-value store",
 		Long: "Runs server ID of the key-value store until SIGINT or SIGTERM. To replicate your own state machine, run\n" +
 			"your application on every server instead of this command.\n\n" +
-			"On SIGHUP, the server checks its TLS files immediately. Renewed files are also picked up without a\n" +
-			"signal.\n\n" +
+			"On SIGHUP, the server immediately checks whether its TLS files have been renewed. The signal is\n" +
+			"optional: the server also detects renewed files by itself.\n\n" +
 			"Exit status 3: the store or the state machine failed; read the server's log output before you restart\n" +
 			"the server.\n" +
 			"Exit status 64: the command line is wrong.\n" +

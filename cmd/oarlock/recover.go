@@ -38,9 +38,9 @@ func newRecover() *cobra.Command {
 			"have confirmed that the old servers will never start again. Then create a new cluster from the file with\n" +
 			"`oarlock init CONFIG --from-backup FILE`.\n\n" +
 			"Use this command only if a majority of the servers is permanently lost. Copy the data directories of all\n" +
-			"remaining servers to one machine, and pass them all as arguments. The command copies each log to\n" +
-			"--scratch and reads the copy. It refuses to write a backup while any server of the cluster still\n" +
-			"responds.",
+			"remaining servers to one machine, and pass them all as arguments. The command copies each log to the\n" +
+			"--scratch directory and reads the copy. It refuses to write a backup while any server of the cluster\n" +
+			"still responds.",
 		Args: func(c *cobra.Command, given []string) error {
 			if len(given) == 0 {
 				return args("DATA_DIR")(c, given)

@@ -13,11 +13,11 @@ func newRepair() *cobra.Command {
 	c := onConfig(&cobra.Command{
 		Use:   "repair [CONFIG] ID",
 		Short: "Replace the damaged store of a stopped server",
-		Long: "Gives server ID a new store if its store is damaged or has lost acknowledged data. Start the server\n" +
+		Long: "Replaces the store of server ID if that store is damaged or has lost acknowledged data. Start the server\n" +
 			"afterwards. It rejoins the cluster automatically, and the other servers send it the data.\n\n" +
-			"The command first asks the leader for permission, and changes nothing if no leader answers: if the other\n" +
-			"servers do not form a majority, `oarlock recover` may need the damaged store. Nothing is deleted. The\n" +
-			"old store is moved to the `damaged` subdirectory of the data directory.\n\n" +
+			"The command first asks the leader for permission. If no leader answers, the command changes nothing,\n" +
+			"because the cluster may have lost its majority and `oarlock recover` may need the damaged store. A\n" +
+			"repair deletes nothing: it moves the old store to the `damaged` subdirectory of the data directory.\n\n" +
 			"With log.repair = true in CONFIG, servers repair their stores automatically.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkTimes(c); err != nil {

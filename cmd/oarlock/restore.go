@@ -24,7 +24,7 @@ type restoreFlags struct {
 func (f *restoreFlags) add(c *cobra.Command) {
 	c.Flags().StringVar(&f.from, "from-backup", "", "create the first server of a new cluster from this backup file")
 	c.Flags().StringVar(&f.until, "until", "",
-		"with --from-backup: restore the state after this entry, or at this time (2026-01-31T14:05:00Z)")
+		"with --from-backup: restore the state as of this log index or time (2026-01-31T14:05:00Z)")
 }
 
 // options reads --until: an entry, or a time.

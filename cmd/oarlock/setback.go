@@ -31,11 +31,12 @@ func newRestore() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "restore [CONFIG] FILE",
 		Short: "Roll a running cluster back to a backup",
-		Long: "Replaces the state of the running cluster with the state of the backup in FILE. All writes that are not in the\n" +
-			"backup are lost: take a new backup first. The cluster keeps its id and its members, which must all be\n" +
-			"reachable. The command verifies FILE, and asks for the cluster's id before it changes anything.\n\n" +
+		Long: "Replaces the state of the running cluster with the state of the backup in FILE. All writes that are not\n" +
+			"in FILE are lost, so first back up the current state to a different file. The cluster keeps its id and\n" +
+			"its members, which must all be reachable. The command verifies FILE, and asks for the cluster's id\n" +
+			"before it changes anything.\n\n" +
 			"One server restores the backup first, as a test. If its state machine fails, that server stops, and the\n" +
-			"cluster keeps its state. In that case, restart the server.\n\n" +
+			"cluster is not rolled back. In that case, restart the stopped server.\n\n" +
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
@@ -43,7 +44,7 @@ func newRestore() *cobra.Command {
 			return setBack(c.Context(), path, file, f)
 		},
 	}
-	c.Flags().StringVar(&f.until, "until", "", "restore the state after this entry, or at this time (2026-01-31T14:05:00Z)")
+	c.Flags().StringVar(&f.until, "until", "", "restore the state as of this log index or time (2026-01-31T14:05:00Z)")
 	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "confirm with the cluster's id instead of being prompted for it")
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")

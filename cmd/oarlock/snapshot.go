@@ -20,9 +20,9 @@ func newSnapshot() *cobra.Command {
 	var timeout time.Duration
 	c := onConfig(&cobra.Command{
 		Use: "snapshot [CONFIG] [ID...]", Short: "Take a snapshot now",
-		Long: "Makes the servers take a snapshot now, for example before a planned restart, to shorten the log replay.\n" +
-			"If no ID is given, every server in CONFIG takes a snapshot. A server does nothing if its latest snapshot\n" +
-			"is already up to date. No leader is needed.",
+		Long: "Makes the servers take a snapshot now. This is useful before a planned restart, because it shortens the\n" +
+			"log replay. If no ID is given, every server in CONFIG takes a snapshot. A server does nothing if its\n" +
+			"latest snapshot is already up to date. No leader is needed.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkTimes(c); err != nil {
 			return err

@@ -26,8 +26,8 @@ func newStatus() *cobra.Command {
 			"describes the problem and what to do. The command works without a majority.\n\n" +
 			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +
 			"elected.\n\n" +
-			"Exit status 1: no server knows a leader, two servers report themselves as leader, or a server runs on a store that\n" +
-			"the others do not recognize.\n\n" + aboutStatusJSON,
+			"The exit status is 1 if any of these is true: no server knows of a leader; two servers report themselves\n" +
+			"as leader; a server runs on a store that the others do not recognize.\n\n" + aboutStatusJSON,
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if err := checkTimes(c); err != nil {
 			return err

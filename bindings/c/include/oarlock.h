@@ -25,15 +25,15 @@
  *   - Time: durations are in nanoseconds. A timeout of OAR_FOREVER waits indefinitely, and a timeout of 0 does not
  *     wait. Any other negative value is rejected with OAR_ERR_ARGUMENT.
  *   - Callbacks: the first argument of a callback is your user_data. A callback must not exit through a C++ exception
- *     or longjmp, and must not make blocking calls into the library. Inside a callback, the following return
+ *     or longjmp, and must not make blocking calls into the library. Inside a callback, these functions fail with
  *     OAR_ERR_WOULD_DEADLOCK: functions that take a timeout, functions whose names end in _start, and functions that
  *     start, close, free or inspect a server or a client. Functions whose names end in _async or _queued are allowed.
  *   - fork(): in a forked child, every function returns OAR_ERR_FORKED. exec and posix_spawn work normally. A child
  *     that keeps running without calling exec holds its parent's listening ports open.
  *   - Process: the library prints nothing, and reads no environment variables except those of the Go runtime. The Go
- *     runtime installs handlers for SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and SIGURG. It forwards signals that are not meant
- *     for it to the handlers that were installed before the library was loaded. If you install a handler for one of
- *     these signals later, use SA_ONSTACK.
+ *     runtime installs handlers for SIGSEGV, SIGBUS, SIGFPE, SIGPIPE and SIGURG. If a signal is not meant for the
+ *     runtime, the runtime forwards it to the handler that was installed before the library was loaded. If you install
+ *     a handler for one of these signals later, use SA_ONSTACK.
  *
  * Terms used in this file:
  *
@@ -63,8 +63,8 @@ extern "C" {
 
 /* ---- Versions ---------------------------------------------------------------------------------------------------- */
 
-/* The ABI version that this header describes. A library is compatible with any header that has the same major version
- * and the same or a lower minor version. */
+/* The ABI version that this header describes. A library is compatible with a header if their major versions are equal
+ * and the library's minor version is at least the header's. */
 #define OAR_ABI_MAJOR 1
 #define OAR_ABI_MINOR 2
 
@@ -201,8 +201,8 @@ OAR_API oar_status oar_check_abi(uint32_t abi_major, uint32_t abi_minor);
 #define OAR_CHECK_ABI() oar_check_abi(OAR_ABI_MAJOR, OAR_ABI_MINOR)
 
 /* These functions return the name of a status ("OAR_ERR_BUSY"), its description, and its OAR_CLASS_ bits. The strings
- * are static. For an unknown status, they return "unknown status" and OAR_CLASS_MAYBE_COMMITTED. They may be called in
- * a forked child. */
+ * are static. For an unknown status, both strings are "unknown status" and the class is OAR_CLASS_MAYBE_COMMITTED. The
+ * functions may be called in a forked child. */
 OAR_API const char *oar_status_name(oar_status status);
 OAR_API const char *oar_status_text(oar_status status);
 OAR_API uint32_t oar_status_class(oar_status status);
@@ -381,7 +381,7 @@ typedef struct oar_state_machine {
      * machine.
      *
      * If a failure leaves the state partly restored, all later calls to snapshot_prepare must fail. The simplest way to
-     * avoid this is to read into a new state object and swap it in at the end. */
+     * avoid a partly restored state is to read into a new state object and swap it in at the end. */
     oar_status (*restore)(void *user_data, oar_reader *reader);
 
     /* Optional, for timers; set both or neither. If a timer is pending, next_due returns nonzero and sets *time to the
@@ -399,12 +399,12 @@ typedef struct oar_state_machine {
     void (*destroy)(void *user_data);
 
     /* Since ABI 1.2. Optional; set both or neither. Use these callbacks if the state machine persists its own state,
-     * for example in SQLite, RocksDB or a file. After a restart, it then resumes from the stored state. The library
-     * gives you a few bookkeeping records to store in the same transaction as the state, so that the records and the
-     * state always reflect the same log index.
+     * for example in SQLite, RocksDB or a file. After a restart, such a state machine resumes from the stored state.
+     * The library gives you a few bookkeeping records to store in the same transaction as the state, so that the
+     * records and the state always reflect the same log index.
      *
-     * load is the first callback after the server starts. It sets *index to the index of the last stored commit, or to
-     * 0 if the storage is new, and passes all stored records to oar_records_add, in any order.
+     * load is the first callback after the server starts. It sets *index to the index that the commit callback last
+     * stored, or to 0 if the storage is new, and passes all stored records to oar_records_add, in any order.
      *
      * commit stores three things in one transaction: `index`, the records, and all changes made by apply, expire and
      * restore since the last commit. If `flags` includes OAR_COMMIT_ALL, as it does after a restore, also delete every
@@ -476,7 +476,7 @@ typedef struct oar_server_options {
     /* Since ABI 1.2. An arbitrary number that identifies the program version. When commands are replayed after a
      * restart, their results are compared with the earlier results only if the version is unchanged (see
      * OAR_MACHINE_RESULTS_VARY). If this field is 0, the library assumes a new version whenever the executable or one
-     * of its shared libraries has been replaced. Set it if the state machine's code lives elsewhere, such as in
+     * of its shared libraries has been replaced. Set this field if the state machine's code lives elsewhere, such as in
      * scripts. */
     uint64_t program;
     /* Since ABI 1.2. The maximum size of a command's result in this or any earlier version of the program, or 0 if
@@ -502,8 +502,8 @@ typedef struct oar_server_options {
 OAR_API oar_status oar_server_format(oar_config *config, uint64_t server_id);
 
 /* Creates the store for a server that will join an existing cluster: either a new member or a member that has lost its
- * disk. Next, start the server, and call oar_change_membership to add it or to replace its old store. The server must
- * be running during the membership change. */
+ * disk. Next, start the server, and call oar_change_membership on the leader to add the server or to replace its old
+ * store. The joining server must be running during the membership change. */
 OAR_API oar_status oar_server_format_joining(oar_config *config, uint64_t server_id);
 
 /* Creates a member's store from a backup file. The member becomes the first server of a new cluster, which the other
@@ -544,13 +544,14 @@ OAR_API oar_status oar_server_restore_with(oar_config *config, uint64_t server_i
 OAR_API oar_status oar_server_open(oar_config *config, uint64_t server_id, const oar_server_options *options,
                                    oar_server **server);
 
-/* Opens the data directory and the ports, and starts the server. It does not wait for the state machine to be restored.
- * In pull mode (OAR_SERVER_PULL), threads may already be waiting in oar_work_next. If this call fails, you may retry
- * it. */
+/* Opens the data directory and the ports, and starts the server. This function does not wait for the state machine to
+ * be restored. In pull mode (OAR_SERVER_PULL), your threads may call oar_work_next before the server is started. If
+ * oar_server_start fails, you may retry it. */
 OAR_API oar_status oar_server_start(oar_server *server);
 
-/* Waits until the server knows the leader and has executed all entries that were committed at that point. Returns
- * OAR_ERR_REFUSED if the other servers reject this server, or OAR_ERR_FENCED if it has stopped after a failure. */
+/* Waits until the server knows the leader and has executed all entries that were committed when it learned of the
+ * leader. Returns OAR_ERR_REFUSED if the other servers reject this server, or OAR_ERR_FENCED if it has stopped after a
+ * failure. */
 OAR_API oar_status oar_server_wait_ready(oar_server *server, int64_t timeout);
 
 /* Waits until the server has stopped, and returns the reason as a status. After a normal shutdown with
@@ -565,8 +566,8 @@ OAR_API oar_status oar_server_wait_stopped(oar_server *server, int64_t timeout);
  * and with OAR_ERR_CLOSED otherwise. In pull mode (OAR_SERVER_PULL), this function also waits for work items that have
  * already been fetched.
  *
- * Once it returns OAR_OK, no callback is running, and none will be called again except destroy and log_destroy. If the
- * shutdown times out, the error message says what is blocking it, and you may retry the call. */
+ * Once this function returns OAR_OK, no callback is running, and none will be called again except destroy and
+ * log_destroy. If the shutdown times out, the error message says what is blocking it, and you may retry the call. */
 OAR_API oar_status oar_server_close(oar_server *server);
 
 /* Closes the server if necessary, waits for calls on other threads to return, calls destroy and log_destroy, and
@@ -606,8 +607,10 @@ typedef struct oar_group_info {
 #define OAR_GROUP_REMOVED 2u       /* this server has been removed from the group */
 #define OAR_GROUP_TRANSFERRING 4u  /* this server is the leader and is transferring leadership */
 #define OAR_GROUP_LEASE 8u         /* this server holds the leader lease, so it answers OAR_LEASE queries locally */
-#define OAR_GROUP_STORAGE_HUNG 16u /* the disk is stalled: no log write has completed for an election timeout */
-#define OAR_GROUP_APPLY_HUNG 32u   /* the state machine is stalled: no entry was executed for an election timeout */
+#define OAR_GROUP_STORAGE_HUNG 16u /* the disk is stalled: log writes are pending, but none has completed for an
+                                    * election timeout */
+#define OAR_GROUP_APPLY_HUNG 32u   /* the state machine is stalled: entries are waiting, but none has been executed for
+                                    * an election timeout */
 
 /* Returns the state of a group on this server, without waiting for disk or network. */
 OAR_API oar_status oar_server_group_info(oar_server *server, uint64_t group, oar_group_info *info);
@@ -718,8 +721,8 @@ typedef struct oar_completion {
 } oar_completion;
 
 /* Called exactly once for each _async call that returned OAR_OK, possibly before that call returns. It runs on a
- * library thread or on the calling thread. It must return quickly and must not block, because it holds up the whole
- * group. */
+ * library thread or on the calling thread. It must return quickly and must not block, because the whole group waits
+ * while the callback runs. */
 typedef void (*oar_completion_callback)(void *user_data, const oar_completion *completion);
 
 /* Asynchronous variants that deliver the result to a callback. If the function returns OAR_OK, the callback is called
@@ -729,8 +732,9 @@ OAR_API oar_status oar_propose_async(oar_server *server, const oar_propose_optio
 OAR_API oar_status oar_query_async(oar_server *server, const oar_query_options *options, const void *query,
                                    size_t query_len, oar_completion_callback callback, void *user_data);
 
-/* Asynchronous variants that deliver the result to a queue, identified by `tag`. Use them if the program has its own
- * event loop or runtime. If the queue is closed, they return OAR_ERR_CLOSED and submit nothing. */
+/* Asynchronous variants that deliver the result to a queue. The completion carries `tag`, so that you can match it to
+ * the call. Use these functions if the program has its own event loop or runtime. If the queue is closed, they return
+ * OAR_ERR_CLOSED and submit nothing. */
 OAR_API oar_status oar_propose_queued(oar_server *server, const oar_propose_options *options, const void *command,
                                       size_t command_len, oar_queue *queue, uint64_t tag);
 OAR_API oar_status oar_query_queued(oar_server *server, const oar_query_options *options, const void *query,
@@ -791,7 +795,8 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
  * Every kind of work that your OAR_PULL_ flags enable must be fetched by at least one thread, or the server waits
  * forever.
  *
- * In the comments below, names in backquotes are oar_work fields, and "return" means pass as data to oar_work_done. */
+ * In the comments below, names in backquotes are oar_work fields, and "return X" means "pass X as the data argument of
+ * oar_work_done". */
 #define OAR_WORK_APPLY 1u             /* execute `entries`; return their results (see oar_work_done) */
 #define OAR_WORK_QUERY 2u             /* run the query in `data`; return the answer */
 #define OAR_WORK_SNAPSHOT_PREPARE 4u  /* capture the state; later items refer to this snapshot by this item's `id` */
@@ -800,7 +805,7 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_WORK_RESTORE 32u          /* replace the state with the snapshot read from `reader` */
 #define OAR_WORK_STATE_HASH 64u       /* return the state hash as a 64-bit integer in native byte order */
 #define OAR_WORK_NEXT_DUE 128u        /* return the next timer's due time (8 bytes), or no data if there is no timer */
-#define OAR_WORK_EXPIRE 256u          /* run the timers that are due at `time`, as log entry `index` */
+#define OAR_WORK_EXPIRE 256u          /* run the timers that are due at `time`; `index` is the triggering log entry */
 #define OAR_WORK_LOAD 512u            /* return the stored index and records (see oar_work_done) */
 #define OAR_WORK_COMMIT 1024u         /* store `index` and `records` with the state; check `flags` for OAR_COMMIT_ALL */
 #define OAR_WORK_ALL 2047u
@@ -887,7 +892,8 @@ typedef struct oar_change {
  * OAR_ORDER_ kinds that use the field. */
 typedef struct oar_order {
     uint32_t struct_size;
-    uint32_t kind;              /* an OAR_ORDER_ value; may be 0 for blocking functions, which imply the kind */
+    uint32_t kind;              /* an OAR_ORDER_ value; may be 0 in a blocking call, where the function determines the
+                                 * kind */
     uint64_t group;
     const oar_change *changes;  /* CHANGE, PLAN: the changes, which are copied; NULL if OAR_ORDER_CANCEL is set */
     size_t change_count;        /* at most 256 */
@@ -1026,7 +1032,8 @@ typedef struct oar_client_options {
     const char *servers;             /* comma-separated server addresses, or NULL to use the configured ones */
     uint64_t group;
     uint32_t outstanding_max;        /* maximum number of pending queries and, separately, of pending proposals; further
-                                      * calls wait. Default: 1024. A session allows 256 proposals */
+                                      * calls wait. Default: 1024. With a session, proposals are limited to 256
+                                      * instead */
     uint32_t reserved;               /* must be 0 */
     uint64_t outstanding_bytes_max;  /* maximum total size of pending proposals. Default: 12 MiB */
     uint64_t response_bytes_max;     /* maximum size of a response. Default: 4 MiB */
@@ -1055,8 +1062,8 @@ OAR_API oar_status oar_client_open(oar_config *config, const oar_client_options 
 
 /* Like oar_propose, oar_query and their variants, but these functions find the leader and retry until the timeout
  * expires. On timeout, the status is OAR_ERR_UNKNOWN or OAR_ERR_NOT_SENT, with cause OAR_ERR_TIMEOUT. Proposals use a
- * session that the client manages, so each is executed at most once. options may be NULL. A client uses only the fields
- * timeout, consistency, max_age and min_index. */
+ * session that the client manages, so each is executed at most once. options may be NULL. Of its fields, a client uses
+ * only timeout, consistency, max_age and min_index. */
 OAR_API oar_status oar_client_propose(oar_client *client, const oar_propose_options *options, const void *command,
                                       size_t command_len, int64_t timeout, void **result, size_t *result_len);
 OAR_API oar_status oar_client_query(oar_client *client, const oar_query_options *options, const void *query,
@@ -1105,8 +1112,8 @@ OAR_API oar_status oar_client_order_async(oar_client *client, const oar_order *o
 OAR_API oar_status oar_client_order_queued(oar_client *client, const oar_order *order, oar_queue *queue, uint64_t tag);
 OAR_API oar_status oar_client_order_start(oar_client *client, const oar_order *order, oar_call **call);
 
-/* These functions return JSON: the status of the server that the client is connected to, and the group's members,
- * respectively. */
+/* oar_client_status_json returns the status of the server that the client is connected to. oar_client_members_json
+ * returns the group's members. Both return JSON. */
 OAR_API oar_status oar_client_status_json(oar_client *client, int64_t timeout, char **json);
 OAR_API oar_status oar_client_members_json(oar_client *client, int64_t timeout, char **json);
 
@@ -1121,8 +1128,8 @@ typedef struct oar_backup_options {
     uint64_t server; /* server to back up; 0 selects the most up-to-date follower, or the leader if there is none */
 } oar_backup_options;
 
-/* Backs up the server's older snapshot and all later log entries, so that you can restore to any point since that
- * snapshot. */
+/* Backs up the older of the server's two retained snapshots and all later log entries, so that you can restore to any
+ * point since that snapshot. */
 #define OAR_BACKUP_HISTORY 1u
 
 /* Since ABI 1.2. Like oar_client_backup, but takes options and describes the backup in *info. options and info may be
@@ -1224,8 +1231,9 @@ typedef struct oar_group_options {
     uint32_t pull_flags;               /* OAR_PULL_ bits; requires OAR_SERVER_PULL */
     uint32_t reserved;                 /* must be 0 */
     /* The ids of the initial voters, which must all appear in the configuration. The group is bootstrapped once all of
-     * these servers have opened it with the same list. After bootstrap, the list is only checked, and may be empty. A
-     * server that is not listed waits until oar_change_membership adds it to this group. */
+     * these servers have opened it with the same list. After bootstrap, the list no longer determines the members and
+     * may be empty, but it is still validated. A server that is not listed waits until oar_change_membership adds it to
+     * this group. */
     const uint64_t *members;
     size_t member_count;
     uint64_t result_bytes_max;         /* as in oar_server_options */
@@ -1237,9 +1245,9 @@ typedef struct oar_group_options {
  * create a second, empty group with the same id. */
 #define OAR_OPEN_NEW_GROUP 1u
 
-/* Opens an additional group, whose id must be greater than OAR_GROUP_DEFAULT. Call it after every oar_server_start. The
- * group runs until the server is closed. If this call fails, the state machine's destroy callback is not called.
- * Errors:
+/* Opens an additional group, whose id must be greater than OAR_GROUP_DEFAULT. Groups are not reopened automatically, so
+ * call this function after every oar_server_start. The group runs until the server is closed. If this call fails, the
+ * state machine's destroy callback is not called. Errors:
  *   - OAR_ERR_ORDER: the group is already open.
  *   - OAR_ERR_CONFIG: the member list is invalid, or log.repair is set.
  *   - OAR_ERR_UNSUPPORTED: the server belongs to an oar_cluster. */
@@ -1284,16 +1292,17 @@ typedef struct oar_database {
     oar_status (*write)(void *db, const oar_key_range *deleted, size_t deleted_count, const oar_record *records,
                         size_t record_count);
 
-    /* Required. Passes the records in `range` to oar_records_add in key order, starting with the first. Stop once their
-     * values total bytes_wanted bytes. You may stop earlier, but must add at least one record unless the range is
-     * empty. */
+    /* Required. Passes the records in `range` to oar_records_add in key order, starting with the first. Stop when the
+     * total size of the added values reaches bytes_wanted. You may stop earlier, but must add at least one record
+     * unless the range is empty. */
     oar_status (*read)(void *db, const oar_key_range *range, size_t bytes_wanted, oar_records *records);
 
     /* Required. Closes the database. It must release db even if it returns an error. Called once for each successful
      * open. */
     oar_status (*close)(void *db);
 
-    /* Optional. Releases user_data. Called once, when the configuration and all its servers and clients are freed. */
+    /* Optional. Releases user_data. Called once, after the configuration and all servers and clients that were opened
+     * with it have been freed. */
     void (*destroy)(void *user_data);
 
     /* Optional fault injection, used only by oar_database_check. crash is called instead of close, and must discard any
@@ -1305,8 +1314,8 @@ typedef struct oar_database {
 #define OAR_DATABASE_CREATE 1u /* the store is being formatted */
 
 /* Stores the log in the given database for every server that is later formatted, restored or opened with this
- * configuration. The callbacks are copied. A store that was formatted with a database must be opened with one, and a
- * store formatted without a database must be opened without one.
+ * configuration. The callbacks are copied. Formatting decides whether a store uses a database: you cannot add or remove
+ * the database when you open the store later.
  *
  * Returns OAR_ERR_ORDER if the configuration already has a database. If this call fails, destroy is not called. */
 OAR_API oar_status oar_config_use_database(oar_config *config, const oar_database *database, void *user_data);
@@ -1489,9 +1498,9 @@ typedef struct oar_check_options {
  * check passes or fails, *report receives a detailed JSON report. report may be NULL.
  *
  * The report's "final" field is the state hash after the last command. It must be the same in every process, on every
- * host, and in all program versions that run together in one cluster. Compare it with a constant in your test. This
- * catches dependencies on the environment, which the check alone misses because all of its state machines run in the
- * same process. */
+ * host, and in all program versions that run together in one cluster. In your test, compare this field with a
+ * hard-coded expected value. This catches dependencies on the environment, which the check alone misses because all of
+ * its state machines run in the same process. */
 OAR_API oar_status oar_state_machine_check(const oar_check_options *options, char **report);
 
 /* Runs oar_state_machine_check and, if that passes, runs the state machine in simulated clusters, where servers crash,

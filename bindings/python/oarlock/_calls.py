@@ -22,8 +22,8 @@ log = logging.getLogger("oarlock")
 class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a base class in Python 3.9
     """A future for the result of a proposal or a query.
 
-    Callbacks of all futures run on one thread, so they must be quick. They must not wait for another future: that
-    raises WouldDeadlock.
+    The callbacks of all futures share one thread, so each callback must return quickly. A callback must not wait for
+    another future: doing so raises WouldDeadlock.
     """
 
     index: int = 0

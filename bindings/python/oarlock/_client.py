@@ -147,9 +147,9 @@ class Client(Governor):
         file appears at ``path`` only once it is complete and durable. Pass it to ``oarlock.restore`` to create the
         first server of a new cluster.
 
-        With ``history``, the backup contains the server's older snapshot and all later log entries, so you can restore
-        any state since that snapshot. ``server`` is the id of the server to copy from; the default is the most
-        up-to-date follower.
+        With ``history``, the backup contains the older of the server's two retained snapshots and all later log
+        entries, so you can restore any state since that snapshot. ``server`` is the id of the server to copy from; the
+        default is the most up-to-date follower.
         """
         options = BackupOptions(flags=BACKUP_HISTORY if history else 0, server=server)
         function, name = _abi.library().client_backup_with, path_bytes(path)

@@ -48,7 +48,7 @@ class Consistency:
     def bounded(cls, max_age: Optional[float] = None, min_index: int = 0) -> Consistency:
         """Returns a Consistency with bounded staleness. With ``max_age``, the state includes every write acknowledged
         more than that many seconds ago. With ``min_index``, it includes the log up to that index. Set one or both. A
-        client never reads a state older than one it has already seen."""
+        client's bounded query never reads a state older than one that the client has already seen."""
         return cls(Level.BOUNDED, max_age, min_index)
 
 

@@ -319,7 +319,7 @@ class ChangeOpen(ChangeError):
 
 
 class ChangeMoved(ChangeError):
-    """The current membership does not match ``expected``. Call ``members`` again before you retry."""
+    """The membership's index differs from the ``expected`` argument. Call ``members`` again before you retry."""
 
     status = Status.ERR_CHANGE_MOVED
 

@@ -23,8 +23,8 @@ class Governor(Caller):
     """The membership and leadership methods of Server and Client.
 
     A server makes one attempt, and raises NotLeader if it is not the leader. A client finds the leader and retries when
-    it is safe to do so. A timeout does not cancel a change that has already started: check ``maybe_committed``. It is
-    safe to repeat a call with the same change.
+    it is safe to do so. A timeout does not cancel a change that has already started: check the exception's
+    ``maybe_committed``. It is safe to repeat a call with the same change.
     """
 
     def change_membership(
@@ -67,7 +67,7 @@ class Governor(Caller):
         return self._order_future(self._change(changes, expected, forced, _abi_orders.ORDER_PLAN), plan_of, timeout)
 
     def members(self, timeout: Optional[float] = None) -> Membership:
-        """Returns the committed membership as of some moment after the call began."""
+        """Returns the committed membership, using a linearizable read."""
         return self._order(ordered(_abi_orders.ORDER_MEMBERS), membership_of, timeout)
 
     def members_future(self, timeout: Optional[float] = None) -> OrderFuture:

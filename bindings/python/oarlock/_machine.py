@@ -113,7 +113,7 @@ class StateMachine:
 
     def write_snapshot(self, prepared: Any, writer: BinaryIO) -> None:
         """Writes the state captured by ``prepare_snapshot``. Runs on a separate thread, concurrently with commands. If
-        it fails, the server tries again later."""
+        this method fails, the server tries again later."""
         writer.write(prepared)
 
     def state_hash(self) -> int:
@@ -156,7 +156,7 @@ class Durable(StateMachine):
         """Stores ``index``, the records and all changes since the last ``commit`` in one transaction.
 
         If a record's value is None, delete its key. If ``replace`` is true, as it is after ``restore``, also delete all
-        stored records that are not in the list.
+        stored records that are not in ``records``.
 
         A crash may roll the storage back to an earlier ``commit``, but must never leave a partial commit. An exception
         stops the replica.

@@ -204,8 +204,8 @@ class Server(Governor):
     disables logging. Methods may be called from any thread.
 
     ``application`` and ``application_version`` are recorded in backups. A server restored from such a backup refuses to
-    start if its application name differs from the backup's. If it has log entries to replay, the version must match
-    too.
+    start if its application name differs from the backup's. If the server has log entries to replay, the version must
+    match too.
     """
 
     def __init__(
@@ -243,7 +243,8 @@ class Server(Governor):
         return self
 
     def wait_ready(self, timeout: Optional[float] = None) -> None:
-        """Waits until the server knows a leader, and has executed everything that was committed at that moment."""
+        """Waits until the server knows the leader and has executed all entries that were committed when it learned of
+        the leader."""
         refuse_in_machine("waiting for a server")
         self._wait(_abi.library().server_wait_ready, timeout)
 
@@ -270,8 +271,8 @@ class Server(Governor):
         this server is not the leader.
 
         If the call times out or the server is closed during the call, the command may have been executed or may still
-        be: check ``maybe_committed``. In a session, you can safely retry with the same ``sequence``; the command is
-        executed only once.
+        be: check the exception's ``maybe_committed``. In a session, you can safely retry with the same ``sequence``;
+        the command is executed only once.
         """
         if session or sequence or floor:
             return self._propose(command, timeout, session=session, sequence=sequence, floor=floor)
@@ -280,8 +281,8 @@ class Server(Governor):
     def propose_future(
         self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0
     ) -> CallFuture:
-        """Like ``propose``, but returns a future. An immediate refusal, such as Busy, is raised directly. A state
-        machine may call this method."""
+        """Like ``propose``, but returns a future. An immediate refusal, such as Busy, is raised by this method, not by
+        the future. A state machine may call this method."""
         if session or sequence or floor:
             return self._propose_future(command, timeout, session=session, sequence=sequence, floor=floor)
         return self._propose_future(command, timeout)

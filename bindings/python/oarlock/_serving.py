@@ -65,7 +65,7 @@ def _calls_of(model: Model, client: Client, timeout: Optional[float]) -> Calls:
 def connect(
     kind: type[T], to: Union[Client, Config, Path], *, timeout: Optional[float] = 10
 ) -> AbstractContextManager[T]:
-    """Calls the methods of a ``replicated`` class from a process that is not a member of the cluster::
+    """Lets you call the methods of a ``replicated`` class from a process that is not a member of the cluster::
 
         with oarlock.connect(Stock, "cluster.toml") as stock:
             stock.add("bolt", 3)
@@ -92,7 +92,7 @@ def serve(
     application: str = "",
     application_version: str = "",
 ) -> AbstractContextManager[T]:
-    """Runs a member of a cluster that replicates a class, until the end of the ``with`` block::
+    """Runs one cluster member for a ``replicated`` class. The member stops at the end of the ``with`` block::
 
         with oarlock.serve(Stock, "cluster.toml", 1) as stock:
             stock.add("bolt", 3)
