@@ -16,8 +16,8 @@ import (
 // A Model builds a state machine from a Go state of type S, commands of type C and results of type R. All three are
 // encoded as MessagePack, keyed by exported field name, so programs in other languages can propose commands too.
 type Model[S, C, R any] struct {
-	// Query handles queries from Node.Query and package client. It is optional: a program that has a Node can call
-	// Model.Read instead.
+	// Query handles queries sent with Node.Query or through the client package. It is optional: a program that has a
+	// Node can call Model.Read instead.
 	Query func(state S, query []byte) ([]byte, error)
 
 	empty []byte
@@ -58,8 +58,8 @@ func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) 
 	return m
 }
 
-// New returns a state machine for one node. In tests, pass the method itself to smtest.Run or sim.Check as the factory:
-// smtest.Run(t, m.New, …).
+// New returns a state machine for one node. In tests, pass m.New, without calling it, as the factory for smtest.Run or
+// sim.Check: smtest.Run(t, m.New, …).
 func (m *Model[S, C, R]) New() StateMachine {
 	machine := &modelMachine[S, C, R]{model: m}
 	if err := msgpack.Unmarshal(m.empty, &machine.state); err != nil {
@@ -91,8 +91,8 @@ func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 	return a.Result, nil
 }
 
-// Read passes the node's state to the read function. Consistency works as in Node.Query. Commands are blocked while
-// read runs. Copy the data you need; do not modify the state or keep references to it.
+// Read calls the given function with the node's state. Consistency works as in Node.Query. Commands are blocked while
+// the function runs. Copy the data you need; do not modify the state or keep references to it.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
 	m.mu.Lock()
 	m.readSeq++
@@ -123,7 +123,7 @@ func (m *Model[S, C, R]) asked(query []byte) (read func(S), ok bool) {
 // Refused reports that a model's apply function returned an error. The command was executed but had no effect.
 type Refused struct{ Reason string }
 
-// Error returns the reason.
+// Error returns the reason why the command was refused.
 func (r *Refused) Error() string { return r.Reason }
 
 // modelAnswer is the result of a command. Refused is empty where the command was not refused.

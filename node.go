@@ -115,7 +115,8 @@ func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 }
 
 // Query reads from this node's state machine. The answer includes all writes acknowledged before the call, unless you
-// pass a weaker Consistency. It waits for a leader until ctx is done. A failed query is always safe to retry.
+// pass a weaker Consistency. If there is no leader, Query waits for one until ctx is done. A failed query is always
+// safe to retry.
 func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consistency) (result []byte, err error) {
 	err = patiently(ctx, func() (err error) {
 		result, err = n.server.Query(ctx, raft.DefaultGroup, query, consistency...)
@@ -132,7 +133,7 @@ func (n *Node) TransferLeadership(ctx context.Context, to ServerID) error {
 
 // Close transfers leadership, ends pending calls and releases all resources within timing.close_timeout (default 10 s).
 // The server remains a member; restart it with Start. On a timeout, the error identifies the stuck component and you
-// may call Close again. In all other cases, a second Close returns the same result as the first.
+// may call Close again. If Close did not time out, calling it again returns the same result.
 func (n *Node) Close() error {
 	n.closeOnce.Do(func() { close(n.ended) })
 	n.closing.Lock()

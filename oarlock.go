@@ -45,15 +45,16 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A StateMachine is the replicated application: Apply, Query, Snapshot and Restore. Package statemachine documents
-// these methods, and optional ones for batches, timers and state machines that have their own storage.
+// A StateMachine is the replicated application. Its methods are Apply, Query, Snapshot and Restore. Package
+// statemachine documents them. It also documents optional methods for batches, timers and state machines that have
+// their own storage.
 type StateMachine = statemachine.StateMachine
 
-// An Entry is a committed command with its Index, Term and Time. Time is cluster time: the nanoseconds during which the
-// cluster has had a leader. It is the only clock that a state machine may use.
+// An Entry is a committed command with its Index, Term and Time. Time is cluster time: the total time, in nanoseconds,
+// for which the cluster has had a leader. It is the only clock that a state machine may use.
 type Entry = statemachine.Entry
 
-// A Snapshot is a point-in-time view of the state, with the methods WriteTo and Close. See Encoded.
+// A Snapshot is a point-in-time view of the state, with the methods WriteTo and Close. Use Encoded to create one.
 type Snapshot = statemachine.Snapshot
 
 // Encoded returns a Snapshot of an already encoded state. The caller must not modify state afterwards.
@@ -65,7 +66,8 @@ type ServerID = raft.ServerID
 // A Member describes a server of the cluster. Set ID and Address; the cluster fills in Store.
 type Member = raft.Member
 
-// Consistency specifies how recent a query's answer must be. Set Level and, for Bounded, MaxAge or MinIndex.
+// Consistency specifies how recent a query's answer must be. Set Level. If Level is Bounded, also set MaxAge or
+// MinIndex.
 type Consistency = raft.Consistency
 
 // The levels of Consistency.

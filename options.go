@@ -37,13 +37,14 @@ type Options struct {
 	// used again.
 	ReplaceDisk bool
 
-	// Settings sets other cluster file keys, such as "timing.heartbeat_interval": "60ms". See package config.
+	// Settings holds values for other keys of the cluster file, such as "timing.heartbeat_interval": "60ms". See
+	// package config.
 	Settings map[string]string
 
 	file *config.Config // what Load has read
 }
 
-// TLS holds the paths of three PEM files: the node's certificate, its key, and the certificate authorities for all
+// TLS holds the paths of three PEM files: the node's certificate, its key, and the CA certificates used to verify all
 // servers and clients. docs/operations.md lists the names that a certificate must contain.
 type TLS struct{ Certificate, Key, Authorities string }
 

@@ -78,7 +78,7 @@ func OpenFiles(dir string, options FilesOptions) (*Files, error) {
 	if f.fs == nil {
 		disk, err := openDisk(dir, cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
 		if err != nil {
-			return nil, fmt.Errorf("persistentlog: open snapshots in %s: %w", dir, err)
+			return nil, fmt.Errorf("persistentlog: cannot open snapshots in %s: %w", dir, err)
 		}
 		f.fs, f.dir = disk, dir
 	}
@@ -319,5 +319,5 @@ func (f *Files) recover() error {
 
 // failed names the file with its whole path, so that an operator finds it.
 func (f *Files) failed(what, name string, err error) error {
-	return fmt.Errorf("persistentlog: %s snapshot file %s: %w", what, filepath.Join(f.dir, name), err)
+	return fmt.Errorf("persistentlog: cannot %s snapshot file %s: %w", what, filepath.Join(f.dir, name), err)
 }

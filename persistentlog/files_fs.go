@@ -13,10 +13,12 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
 )
 
-// FS is the set of file system operations that Files needs. Tests and simulators can implement it. Names are relative
-// to the snapshot directory and have the form "group" or "group/file". Files may call the methods from any goroutine.
+// FS is the set of file system operations that the snapshot store (Files) needs. Tests and simulators can implement it.
+// Names are relative to the snapshot directory and have the form "group" or "group/file". The methods may be called
+// from any goroutine.
 type FS interface {
-	// Mkdir creates a directory. If it exists, Mkdir does nothing. The directory is durable after SyncDir(".").
+	// Mkdir creates a directory. If the directory already exists, Mkdir does nothing. The directory is durable after
+	// SyncDir(".").
 	Mkdir(name string) error
 	// List returns the names in a directory, in any order. The error matches fs.ErrNotExist if there is no such directory.
 	List(dir string) ([]string, error)

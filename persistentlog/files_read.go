@@ -30,7 +30,7 @@ func readPiece(file File, l layout, piece int64, size int, buf []byte) ([]byte, 
 	}
 	got, want := pieceChecksum(piece, buf[:size]), binary.BigEndian.Uint32(buf[size:])
 	if got != want {
-		return nil, fmt.Errorf("%w: bytes %d to %d of the stream have checksum %08x, want %08x",
+		return nil, fmt.Errorf("%w: bytes %d to %d of the snapshot data have checksum %08x, want %08x",
 			ErrDamaged, piece*l.piece, piece*l.piece+int64(size), got, want)
 	}
 	return buf[:size], nil
@@ -88,7 +88,7 @@ func (r *fileReader) load() error {
 	if r.whole {
 		r.sum = crc32.Update(r.sum, castagnoli, b)
 		if from+size == r.meta.Size && r.sum != r.meta.Checksum {
-			return r.files.failed("read", r.name, fmt.Errorf("%w: the stream has checksum %08x, want %08x", ErrDamaged, r.sum, r.meta.Checksum))
+			return r.files.failed("read", r.name, fmt.Errorf("%w: the snapshot data has checksum %08x, want %08x", ErrDamaged, r.sum, r.meta.Checksum))
 		}
 	}
 	r.piece++

@@ -32,7 +32,7 @@ type fileWriter struct {
 // Create starts writing a new snapshot, or resumes an interrupted transfer from another server. See Snapshots.Create.
 func (f *Files) Create(meta raft.SnapshotMeta) (SnapshotWriter, error) {
 	if meta.Group == 0 || meta.Index == 0 || meta.Size < 0 {
-		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at index %d with %d bytes: group and "+
+		return nil, fmt.Errorf("persistentlog: cannot create snapshot of group %d at index %d with %d bytes: group and "+
 			"index must not be 0, and the size must not be negative", meta.Group, meta.Index, meta.Size)
 	}
 	w, err := f.begin(meta)
@@ -56,7 +56,7 @@ func (f *Files) begin(meta raft.SnapshotMeta) (*fileWriter, error) {
 	defer f.mu.Unlock()
 	place := writing{meta.Group, meta.Index}
 	if f.active[place] {
-		return nil, fmt.Errorf("persistentlog: create snapshot of group %d at index %d: another writer is already "+
+		return nil, fmt.Errorf("persistentlog: cannot create snapshot of group %d at index %d: another writer is already "+
 			"open for this snapshot; abort that writer first", meta.Group, meta.Index)
 	}
 	dir := groupDir(meta.Group)
@@ -258,7 +258,7 @@ func (w *fileWriter) Commit() (raft.SnapshotMeta, error) {
 	if !w.transfer {
 		meta.Size, meta.Checksum = w.written, w.sum
 	} else if meta.Size != w.written || meta.Checksum != w.sum {
-		return raft.SnapshotMeta{}, w.drop(w.files.failed("commit", w.name, fmt.Errorf("%w: received %d bytes with checksum %08x, want %d with %08x: fetch the snapshot again",
+		return raft.SnapshotMeta{}, w.drop(w.files.failed("commit", w.name, fmt.Errorf("%w: received %d bytes with checksum %08x, want %d bytes with checksum %08x: fetch the snapshot again",
 			ErrDamaged, w.written, w.sum, meta.Size, meta.Checksum)))
 	}
 	if err := w.finish(meta); err != nil {
@@ -332,7 +332,7 @@ func (w *fileWriter) Abort(keep bool) error {
 
 func (w *fileWriter) usable() error {
 	if w.done {
-		return fmt.Errorf("persistentlog: write snapshot file %s: %w", w.name, ErrClosed)
+		return fmt.Errorf("persistentlog: cannot write snapshot file %s: %w", w.name, ErrClosed)
 	}
 	return w.err
 }

@@ -122,8 +122,8 @@ type State struct {
 	// Commit is the last saved Update.Commit. Installing a snapshot whose index is below Commit lowers Commit to that
 	// index.
 	Commit raft.Index
-	// First and Next are the bounds of the log: it holds the entries from First to Next - 1. Both are 1 for a new
-	// group, and Snapshot.Index + 1 after an installed snapshot.
+	// First and Next are the bounds of the log: it holds the entries from First to Next - 1. For a new group, both are
+	// 1. Right after a snapshot is installed, both are Snapshot.Index + 1.
 	First, Next raft.Index
 	// Trail lists the terms of the entries from First to Next - 1, as runs of entries with the same term. The first run
 	// begins at First.
@@ -156,7 +156,7 @@ var (
 	ErrUnavailable = errors.New("persistentlog: past the end of the log")
 	// ErrNotFormatted means that there is no store in the directory. If there was one, check that its disk is mounted.
 	ErrNotFormatted = errors.New("persistentlog: not formatted")
-	// ErrFormatted means that there is already a store in the directory. It was not changed.
+	// ErrFormatted means that there is already a store in the directory. The existing store was not changed.
 	ErrFormatted = errors.New("persistentlog: already formatted")
 	// ErrInUse means that the store is already open, usually in another process.
 	ErrInUse = errors.New("persistentlog: in use")
@@ -170,8 +170,8 @@ var (
 	ErrBadUpdate = errors.New("persistentlog: update breaks the log's rules")
 )
 
-// Snapshots stores snapshots. Files is the implementation used with every log; the interface exists so that a simulator
-// can replace it. All methods may be called from any goroutine.
+// Snapshots stores snapshots. The type Files implements it and is used with every kind of log. The interface exists so
+// that a simulator can replace Files. All methods may be called from any goroutine.
 type Snapshots interface {
 	// Create starts writing a snapshot. Only one writer may be open at a time for a given group and index.
 	//

@@ -15,7 +15,7 @@ type Roomy interface {
 //
 // The methods may be called from any goroutine and may block on disk I/O. All calls finish before the log is closed.
 type Room interface {
-	// Look reports the available disk space and adjusts the size of the reserve. The besides argument is the number of
+	// Look reports the available disk space and adjusts the size of the reserve. Its argument is the number of
 	// additional bytes that the server may need for snapshots and incoming entries. An error means that the available
 	// space is currently unknown; it does not stop the server.
 	Look(besides int64) (RoomState, error)
@@ -25,14 +25,15 @@ type Room interface {
 	Spend(bytes int64) error
 }
 
-// RoomAlarm is an optional interface for a Room that can report a full disk without waiting for the next call to Look.
+// RoomAlarm is an optional interface for a Room. It lets the Room report a full disk immediately, instead of at the
+// next call to Room.Look.
 type RoomAlarm interface {
 	// Alarm returns a channel that receives a value when a log write hits a full disk and uses the reserve. The server
 	// then calls Look immediately.
 	Alarm() <-chan struct{}
 }
 
-// ErrNoRoom means that the remaining disk space is reserved for the log.
+// ErrNoRoom means that the data does not fit, because the remaining disk space is reserved for the log.
 var ErrNoRoom = errors.New("persistentlog: not enough disk space")
 
 // RoomState is the result of Room.Look. All sizes are in bytes.
@@ -41,13 +42,14 @@ type RoomState struct {
 	Path string
 	// Free is the free space, not counting the reserve.
 	Free int64
-	// Reserve is the current size of the reserve, and ReserveMax is its target size.
+	// Reserve is the current size of the reserve (preallocated disk space, see Room), and ReserveMax is its target
+	// size.
 	Reserve, ReserveMax int64
 	// Full is true if there is no free space except the reserve. Once set, Full stays true until free space is well
 	// above that level.
 	Full bool
-	// Missing is how much space must be freed to clear Full. If Low is true and Full is false, Missing is how much
-	// space must be freed to clear Low.
+	// Missing is how many bytes must be freed before Full becomes false. If only Low is true, it is how many bytes must
+	// be freed before Low becomes false.
 	Missing int64
 	// Low is true if the disk may soon be full.
 	Low bool

@@ -41,18 +41,18 @@ func checkState(s State) error {
 	case s.Commit >= s.Next:
 		return fmt.Errorf("entry %d is committed, but the last log index is %d", s.Commit, s.Next-1)
 	case (s.First < s.Next) != (len(s.Trail) > 0):
-		return fmt.Errorf("the log from %d to %d has an invalid number of term runs: %d", s.First, s.Next, len(s.Trail))
+		return fmt.Errorf("the log from index %d to %d has an invalid number of term runs (runs of entries with the same term): %d", s.First, s.Next, len(s.Trail))
 	case len(s.Trail) > 0 && s.Trail[0].First != s.First:
 		return fmt.Errorf("first log index is %d, but the recorded terms begin at index %d", s.First, s.Trail[0].First)
 	}
 	for i, run := range s.Trail {
 		if run.First >= s.Next || run.Term == 0 || i > 0 && (run.First <= s.Trail[i-1].First || run.Term <= s.Trail[i-1].Term) {
-			return fmt.Errorf("term %d at %d is out of order in the log from %d to %d", run.Term, run.First, s.First, s.Next)
+			return fmt.Errorf("term %d at index %d is out of order in the log from index %d to %d", run.Term, run.First, s.First, s.Next)
 		}
 	}
 	for i, b := range s.Memberships {
 		if b.Kind() != raft.KindMembership || b.First() < s.First || b.Next() > s.Next || i > 0 && b.First() < s.Memberships[i-1].Next() {
-			return fmt.Errorf("membership block of kind %s at %d is invalid or out of order in the log from %d to %d", b.Kind(), b.First(), s.First, s.Next)
+			return fmt.Errorf("membership block of kind %s at index %d is invalid or out of order in the log from index %d to %d", b.Kind(), b.First(), s.First, s.Next)
 		}
 	}
 	return nil
@@ -64,7 +64,7 @@ func (s *Spine) First() raft.Index { return max(s.state.First, 1) }
 // Next returns the index after the last entry in the log.
 func (s *Spine) Next() raft.Index { return max(s.state.Next, 1) }
 
-// Snapshot returns the last saved pointer to a snapshot.
+// Snapshot returns the snapshot metadata that was last saved with Update.Snapshot.
 func (s *Spine) Snapshot() raft.SnapshotMeta { return s.state.Snapshot }
 
 // Commit returns the last saved commit index.
@@ -83,8 +83,8 @@ func (s *Spine) Trail() []raft.TermRun { return s.state.Trail }
 // modified.
 func (s *Spine) Memberships() []raft.Block { return s.state.Memberships }
 
-// TermAt returns the term of an entry in the log, or of the last entry in the snapshot. It returns 0 for all other
-// indexes.
+// TermAt returns the term of the entry at the given index. It returns 0 unless that entry is in the log or is the last
+// entry that the snapshot covers.
 func (s *Spine) TermAt(index raft.Index) raft.Term {
 	if index >= s.state.First && index < s.state.Next {
 		trail := s.state.Trail
@@ -157,7 +157,7 @@ func (s *Spine) Compact(through raft.Index) error {
 		return nil
 	}
 	if through > s.state.Snapshot.Index {
-		return fmt.Errorf("%w: cannot compact through %d, because the snapshot ends at %d: save the snapshot's pointer first",
+		return fmt.Errorf("%w: cannot compact through %d, because the snapshot ends at %d: first save a newer snapshot's metadata with Update.Snapshot",
 			ErrBadUpdate, through, s.state.Snapshot.Index)
 	}
 	first := min(through+1, s.state.Next)

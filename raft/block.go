@@ -100,12 +100,12 @@ func ParseBlock(record []byte) (Block, error) {
 	for i := uint32(0); i < meta.Count; i++ {
 		_, next, ok := splitEntry(rest)
 		if !ok {
-			return Block{}, fmt.Errorf("%w: group %d index %d: entry runs past the end", ErrBadBlock, meta.Group, meta.First+Index(i))
+			return Block{}, fmt.Errorf("%w: group %d index %d: entry runs past the end of the block", ErrBadBlock, meta.Group, meta.First+Index(i))
 		}
 		rest = next
 	}
 	if len(rest) != 0 {
-		return Block{}, fmt.Errorf("%w: group %d index %d: %d bytes after the last entry", ErrBadBlock, meta.Group, meta.First, len(rest))
+		return Block{}, fmt.Errorf("%w: group %d index %d: %d unexpected bytes after the last entry", ErrBadBlock, meta.Group, meta.First, len(rest))
 	}
 	return b, nil
 }
@@ -114,7 +114,7 @@ func ParseBlock(record []byte) (Block, error) {
 // function verifies the fields, but not the checksum, which needs the whole block.
 func ParseBlockHeader(record []byte) (meta BlockMeta, size int, err error) {
 	if len(record) < BlockHeaderSize {
-		return meta, 0, fmt.Errorf("%w: %d bytes are too few for a header", ErrBadBlock, len(record))
+		return meta, 0, fmt.Errorf("%w: the block is too short to contain a header (%d bytes)", ErrBadBlock, len(record))
 	}
 	h := record[:BlockHeaderSize]
 	if h[0] != 0x9b || h[2] != 0xce || h[7] != 0xcf || h[16] != 0xcf || h[25] != 0xcf || h[35] != 0xd3 ||
@@ -122,7 +122,7 @@ func ParseBlockHeader(record []byte) (meta BlockMeta, size int, err error) {
 		return meta, 0, fmt.Errorf("%w: not a block header", ErrBadBlock)
 	}
 	if h[1] != BlockVersion {
-		return meta, 0, fmt.Errorf("%w: format %d, but this version reads %d", ErrBadBlock, h[1], BlockVersion)
+		return meta, 0, fmt.Errorf("%w: format %d, but this release reads format %d", ErrBadBlock, h[1], BlockVersion)
 	}
 	meta = BlockMeta{
 		Group: GroupID(binary.BigEndian.Uint64(h[8:])),

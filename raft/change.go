@@ -115,7 +115,7 @@ func (m *Membership) add(c Change, voter, learner int) error {
 	case learner >= 0 && m.Learners[learner].Store == c.Member.Store:
 		return errors.New("it is already a learner; leave out this change")
 	case voter >= 0 || learner >= 0:
-		return errors.New("a member with this id already exists with a different store; if that store is lost, replace it")
+		return errors.New("a member with this id already exists with a different store; if that store is lost, replace the member")
 	}
 	if c.Kind == ChangeAddVoter {
 		m.Voters = append(m.Voters, c.Member)

@@ -58,7 +58,7 @@ func (c Consistency) Validate() error {
 	case c.MaxAge < 0:
 		return fmt.Errorf("consistency: MaxAge (%v) must not be negative", c.MaxAge)
 	case c.Level != Bounded && (c.MaxAge != 0 || c.MinIndex != 0):
-		return fmt.Errorf("consistency: MaxAge (%v) and MinIndex (%d) apply only to level bounded, not to %s", c.MaxAge, c.MinIndex, c.Level)
+		return fmt.Errorf("consistency: MaxAge (%v) and MinIndex (%d) apply only to bounded reads, not to %s reads", c.MaxAge, c.MinIndex, c.Level)
 	case c.Level == Bounded && c.MaxAge == 0 && c.MinIndex == 0:
 		return fmt.Errorf("consistency: bounded needs MaxAge or MinIndex; use stale for a read with no staleness limit")
 	}

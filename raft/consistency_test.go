@@ -26,7 +26,7 @@ func TestConsistencyIsRefusedWhereItSaysNothingThatCanBeKept(t *testing.T) {
 		"unknown level: level-4":               {Level: 4},
 		"must not be negative":                 {Level: raft.Bounded, MaxAge: -1},
 		"needs MaxAge or MinIndex":             {Level: raft.Bounded},
-		"apply only to level bounded, not to ": {MaxAge: time.Second},
+		"apply only to bounded reads, not to ": {MaxAge: time.Second},
 		"not to stale":                         {Level: raft.Stale, MinIndex: 7},
 		"not to lease":                         {Level: raft.Lease, MaxAge: time.Second},
 	} {

@@ -108,7 +108,7 @@ func (n *Node) checkState(s State) error {
 	case t.next <= s.Snapshot.Index:
 		return fmt.Errorf("raft: the log ends at %d, before the snapshot at %d", t.last(), s.Snapshot.Index)
 	case t.next > t.first && (len(t.runs) == 0 || t.runs[0].First != t.first || t.runs[0].Term == 0):
-		return fmt.Errorf("raft: State.Trail does not begin at the first entry of the log, %d", t.first)
+		return fmt.Errorf("raft: State.Trail does not begin at the first entry of the log (index %d)", t.first)
 	case t.lastTerm() > s.Hard.Term:
 		return fmt.Errorf("raft: the log ends in term %d, which is later than the saved term %d", t.lastTerm(), s.Hard.Term)
 	case len(s.Birth.Membership.Voters) == 0 && (t.next > 1 || s.Hard.Term > 0) && s.Snapshot.IsZero():
@@ -116,7 +116,7 @@ func (n *Node) checkState(s State) error {
 	}
 	for k := 1; k < len(t.runs); k++ {
 		if t.runs[k].First <= t.runs[k-1].First || t.runs[k].Term <= t.runs[k-1].Term || t.runs[k].First >= t.next {
-			return fmt.Errorf("raft: in State.Trail, the run at %d does not follow the one at %d", t.runs[k].First, t.runs[k-1].First)
+			return fmt.Errorf("raft: State.Trail is out of order: the term that starts at index %d cannot follow the term that starts at index %d", t.runs[k].First, t.runs[k-1].First)
 		}
 	}
 	return nil

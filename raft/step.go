@@ -114,7 +114,7 @@ func (n *Node) inspect(m *Message) error {
 	case m.Term > termMax:
 		return fmt.Errorf("term %d is invalid", m.Term)
 	case m.LastTerm > termMax || max(m.Commit, m.LastIndex, m.Match, m.HintIndex) > indexMax:
-		return fmt.Errorf("a term or an index is invalid: %d, %d, %d, %d, %d", m.LastTerm, m.Commit, m.LastIndex, m.Match, m.HintIndex)
+		return fmt.Errorf("a term or an index is invalid: last term %d, commit index %d, last index %d, match index %d, hint index %d", m.LastTerm, m.Commit, m.LastIndex, m.Match, m.HintIndex)
 	case m.Time < 0:
 		return fmt.Errorf("cluster time %d is negative", m.Time)
 	}
@@ -159,7 +159,7 @@ func (n *Node) inspectAppend(m *Message) error {
 	at, term, memberships := m.First, m.PrevTerm, 0
 	for _, b := range m.Blocks {
 		if b.Group() != m.Group || b.First() != at || b.Next() <= at || b.Term() < term || b.Term() > m.Term || b.IsBlank() {
-			return fmt.Errorf("append request has an invalid block at index %d, term %d, after index %d, term %d", b.First(), b.Term(), at-1, term)
+			return fmt.Errorf("append request has an invalid block at index %d, term %d (the previous entry has index %d, term %d)", b.First(), b.Term(), at-1, term)
 		}
 		if b.Kind() == KindMembership {
 			if memberships >= len(m.Memberships) || m.Memberships[memberships].Index != at {

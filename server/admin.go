@@ -42,8 +42,8 @@ func (s *Server) Members(ctx context.Context, group raft.GroupID) (raft.Membersh
 //
 // The transfer takes at most one election timeout. If the error matches ErrTransferFailed, ErrTransferTarget or
 // ErrTransferOpen, this server is still the leader. If it matches ErrUnknown, leadership may have been transferred.
-// That error occurs if ctx was done first, if the replica stopped, or if this server has lost leadership and does not
-// know the new leader yet.
+// ErrUnknown occurs if ctx was done before the transfer finished, if the replica stopped, or if this server has lost
+// leadership and does not know the new leader yet.
 func (s *Server) TransferLeadership(ctx context.Context, group raft.GroupID, to raft.ServerID) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *waiter) { s.SubmitTransfer(group, to, w) })
 	return err
@@ -68,12 +68,14 @@ func (s *Server) SubmitPlan(group raft.GroupID, change raft.MembershipChange, do
 	s.submitOrder(group, order{kind: orderPlan, change: change, done: done})
 }
 
-// SubmitTransfer is the asynchronous form of TransferLeadership. The result passed to done is always nil.
+// SubmitTransfer is the asynchronous form of TransferLeadership. There is no result to decode: check only the error
+// passed to done.
 func (s *Server) SubmitTransfer(group raft.GroupID, to raft.ServerID, done Completion) {
 	s.submitOrder(group, order{kind: orderTransfer, to: to, done: done})
 }
 
-// SubmitStepDown is the asynchronous form of StepDown. The result passed to done is always nil.
+// SubmitStepDown is the asynchronous form of StepDown. There is no result to decode: check only the error passed to
+// done.
 func (s *Server) SubmitStepDown(group raft.GroupID, done Completion) {
 	s.submitOrder(group, order{kind: orderStepDown, done: done})
 }
@@ -256,8 +258,9 @@ func (r *Replica) stopOrders(why error) {
 	r.orders.changes, r.orders.transfers, r.orders.retiring, r.orders.leaving, r.orders.awaiting = nil, nil, nil, nil, nil
 }
 
-// ParseMembership decodes the result of SubmitMembers and SubmitChange. Errors match ErrMalformed.
+// ParseMembership decodes the result of SubmitMembers and SubmitChange. If decoding fails, the error matches
+// ErrMalformed.
 func ParseMembership(result []byte) (raft.MembershipAt, error) { return wire.ParseMembership(result) }
 
-// ParsePlan decodes the result of SubmitPlan. Errors match ErrMalformed.
+// ParsePlan decodes the result of SubmitPlan. If decoding fails, the error matches ErrMalformed.
 func ParsePlan(result []byte) (raft.MembershipPlan, error) { return wire.ParsePlan(result) }

@@ -91,7 +91,7 @@ func TestStoreOfANewerFormatIsRefusedAndLeftAlone(t *testing.T) {
 	text += fmt.Sprintf("crc32c %08x\n", crc32.Checksum([]byte(text), crc32.MakeTable(crc32.Castagnoli)))
 	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 	before := tree(t, c.dataDir(1))
-	oarlock(t, "node", c.path, "1").fails(t, exitServerConfig, path, "the store has format 2, but this version reads 1", "install the version that wrote it")
+	oarlock(t, "node", c.path, "1").fails(t, exitServerConfig, path, "the store has format 2, but this release reads format 1", "install the version that wrote the store")
 	require.Equal(t, before, tree(t, c.dataDir(1)))
 }
 

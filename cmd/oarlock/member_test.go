@@ -120,7 +120,7 @@ func TestServerWhoseDirectoryIsGoneIsReplacedUnderItsID(t *testing.T) {
 	c.start(lost)
 	c.answers(lost)
 	taken := oarlock(t, "member", "add", c.path, word(lost))
-	taken.fails(t, exitFailed, fmt.Sprintf("if the change is accepted, server %d receives the log", lost), "a member with this id already exists with a different store; if that store is lost, replace it")
+	taken.fails(t, exitFailed, fmt.Sprintf("if the change is accepted, server %d receives the log", lost), "a member with this id already exists with a different store; if that store is lost, replace the member")
 	oarlock(t, "member", "replace", c.path, word(lost)).succeeds(t)
 	c.caughtUp(lost, c.leader())
 	require.Equal(t, voters(1, 2, 3), c.roles())

@@ -105,7 +105,7 @@ func OpenJournal(path string) (*Journal, error) {
 func (j *Journal) replay(l line) error {
 	switch {
 	case (l.Identity != nil) != (j.PersistentLog == nil):
-		return errors.New("the identity must be on the first line only")
+		return errors.New("the store identity must be on the journal's first line, and on no other line")
 	case l.Identity != nil:
 		j.PersistentLog = memlog.New(*l.Identity)
 		return nil

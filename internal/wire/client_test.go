@@ -154,7 +154,7 @@ func TestMalformedRequestIsAnsweredWhereItsEnvelopeCanBeRead(t *testing.T) {
 		{encode(0, 7, "query", []any{1, []byte("q"), []any{4, 0, 0, true}}), true, "level-4"},
 		{encode(0, 7, "query", []any{1, []byte("q"), []any{256, 0, 0, true}}), true, "level 256"},
 		{encode(0, 7, "query", []any{1, []byte("q"), []any{3, 0, 0, true}}), true, "needs MaxAge or MinIndex"},
-		{encode(0, 7, "query", []any{1, []byte("q"), []any{0, 5, 0, true}}), true, "apply only to level bounded"},
+		{encode(0, 7, "query", []any{1, []byte("q"), []any{0, 5, 0, true}}), true, "apply only to bounded reads"},
 		{encode(0, 7, "query", []any{1, []byte("q"), []any{3, uint64(1) << 63, 0, true}}), true, "age"},
 		{encode(0, 1<<40, "ping", []any{}), false, "32-bit"},
 		{encode(0, -1, "ping", []any{}), false, "32-bit"},

@@ -92,7 +92,7 @@ func Format(dir string, identity persistentlog.Identity, open Opener, options Op
 		func() error { return storedir.Finish(f, dir) },
 	} {
 		if err := step(); err != nil {
-			return fmt.Errorf("dblog: format %s: %w", dir, err)
+			return fmt.Errorf("dblog: cannot format %s: %w", dir, err)
 		}
 	}
 	return nil
@@ -147,7 +147,7 @@ func (l *Log) open(open Opener, options Options) (err error) {
 	}
 	db, err := open(placeOf(options.FS, l.dir, l.identity.Store, false))
 	if err != nil {
-		return fmt.Errorf("dblog: open the database of %s: %w", l.dir, err)
+		return fmt.Errorf("dblog: cannot open the database of %s: %w", l.dir, err)
 	}
 	l.db = db
 	if err := l.readGroups(); err != nil {

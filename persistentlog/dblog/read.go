@@ -21,7 +21,7 @@ func (l *Log) records(keys Range, bytesWanted int) iter.Seq2[Record, error] {
 		for {
 			found, err := l.db.Read(keys, max(1, min(bytesWanted, readBytesMax)))
 			if err != nil {
-				yield(Record{}, fmt.Errorf("dblog: read the database of %s: %w", l.dir, err))
+				yield(Record{}, fmt.Errorf("dblog: cannot read the database of %s: %w", l.dir, err))
 			}
 			if err != nil || len(found) == 0 {
 				return

@@ -101,7 +101,7 @@ func (m *model) compacted(through raft.Index) { m.firstMax = max(m.firstMax, min
 // checkState compares what Load returned and learns where the log begins now.
 func (m *model) checkState(got persistentlog.State) error {
 	if got.First < m.firstMin || got.First > m.firstMax || got.First > got.Next {
-		return fmt.Errorf("the log begins at %d and ends before %d, want a first index from %d to %d", got.First, got.Next, m.firstMin, m.firstMax)
+		return fmt.Errorf("the log's first index is %d (next index %d), want a first index between %d and %d", got.First, got.Next, m.firstMin, m.firstMax)
 	}
 	want := persistentlog.State{
 		Birth: m.birth, Hard: m.hard, Commit: m.commit, First: got.First, Next: m.next(), Snapshot: m.snapshot,
@@ -159,13 +159,13 @@ func (m *model) checkBlocks(blocks []raft.Block, from, to raft.Index) error {
 	for _, b := range blocks {
 		switch {
 		case b.First() != next:
-			return fmt.Errorf("a block begins at %d, want %d", b.First(), next)
+			return fmt.Errorf("a block begins at index %d, want %d", b.First(), next)
 		case b.Next() > to || b.Next() > m.next():
 			return fmt.Errorf("the block from %d to %d extends past the expected end %d", b.First(), b.Next(), min(to, m.next()))
 		case b.First() < m.base:
-			return fmt.Errorf("a block begins at %d, but entry %d was dropped by an installed snapshot", b.First(), m.base-1)
+			return fmt.Errorf("a block begins at index %d, but entry %d was dropped by an installed snapshot", b.First(), m.base-1)
 		case b.Chain() != m.chainBefore(next):
-			return fmt.Errorf("the chain hash before %d is %x, want %x", next, b.Chain(), m.chainBefore(next))
+			return fmt.Errorf("the chain hash before index %d is %x, want %x", next, b.Chain(), m.chainBefore(next))
 		}
 		parsed, err := raft.ParseBlock(b.Bytes())
 		if err != nil {

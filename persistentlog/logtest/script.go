@@ -190,7 +190,7 @@ func describe(updates []persistentlog.Update) string {
 
 func (s *script) compact(id raft.GroupID, through raft.Index) error {
 	if err := s.log.Compact(id, through); err != nil {
-		return fmt.Errorf("compact of group %d through %d: %w", id, through, err)
+		return fmt.Errorf("cannot compact group %d through index %d: %w", id, through, err)
 	}
 	if m, ok := s.groups[id]; ok {
 		m.compacted(through)
@@ -200,7 +200,7 @@ func (s *script) compact(id raft.GroupID, through raft.Index) error {
 
 func (s *script) destroy(id raft.GroupID) error {
 	if err := s.log.Destroy(id); err != nil {
-		return fmt.Errorf("destroy of group %d: %w", id, err)
+		return fmt.Errorf("cannot destroy group %d: %w", id, err)
 	}
 	delete(s.groups, id)
 	return nil
@@ -273,7 +273,7 @@ func (s *script) refused(id raft.GroupID, from, to raft.Index, want error) error
 	case err == nil:
 		return fmt.Errorf("reading group %d from %d returned %d blocks, want error %q", id, from, len(blocks), want) //nolint:errorlint // the wanted one is no cause
 	}
-	return fmt.Errorf("blocks of group %d from %d: want error %q, got: %w", id, from, want, err) //nolint:errorlint // the wanted one is no cause
+	return fmt.Errorf("reading blocks of group %d from index %d: want error %q, got: %w", id, from, want, err) //nolint:errorlint // the wanted one is no cause
 }
 
 // read calls Blocks and checks the answer in every respect.
@@ -283,7 +283,7 @@ func (s *script) read(id raft.GroupID, m *model, from, to raft.Index, maxBytes i
 		err = s.checkRead(id, m, blocks, from, to, maxBytes)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("blocks of group %d from %d to %d, %d bytes: %w", id, from, to, maxBytes, err)
+		return nil, fmt.Errorf("reading blocks of group %d from index %d to %d with a limit of %d bytes: %w", id, from, to, maxBytes, err)
 	}
 	s.hold(blocks)
 	return blocks, nil
@@ -307,7 +307,7 @@ func (s *script) checkRead(id raft.GroupID, m *model, blocks []raft.Block, from,
 		size += b.Size()
 	}
 	if end := blocks[len(blocks)-1].Next(); end < to && size < maxBytes {
-		return fmt.Errorf("too few blocks: they end before index %d and total %d bytes, although more would fit", end, size)
+		return fmt.Errorf("too few blocks were returned: they end before index %d and total %d bytes, although the size limit allows more", end, size)
 	}
 	return nil
 }
@@ -325,7 +325,7 @@ func (s *script) hold(blocks []raft.Block) {
 func (s *script) checkHeld() error {
 	for _, h := range s.held {
 		if !bytes.Equal(h.block.Bytes(), h.copy) {
-			return fmt.Errorf("the bytes of the block of group %d from %d to %d changed after it was returned", h.block.Group(), h.block.First(), h.block.Next())
+			return fmt.Errorf("the bytes of a block (group %d, index %d to %d) changed after it was returned", h.block.Group(), h.block.First(), h.block.Next())
 		}
 	}
 	return nil

@@ -15,10 +15,10 @@ func emptyStore(s *script) error {
 		}
 		state, err := s.log.Load(9)
 		if err != nil {
-			return fmt.Errorf("load of a group that was never saved: %w", err)
+			return fmt.Errorf("loading a group that was never saved: %w", err)
 		}
 		if err := newModel().checkState(state); err != nil {
-			return fmt.Errorf("load of a group that was never saved: %w", err)
+			return fmt.Errorf("loading a group that was never saved: %w", err)
 		}
 		if err := s.refused(9, 1, 2, persistentlog.ErrUnavailable); err != nil {
 			return err

@@ -33,7 +33,7 @@ func badUpdates(s *script) error {
 		for _, updates := range [][]persistentlog.Update{bad.updates, append([]persistentlog.Update{good}, bad.updates...)} {
 			err := s.log.Save(updates)
 			if !errors.Is(err, persistentlog.ErrBadUpdate) {
-				return fmt.Errorf("%s: error %v, want one that matches %q", bad.name, err, persistentlog.ErrBadUpdate) //nolint:errorlint // a report of what came, not a cause
+				return fmt.Errorf("%s: got error %v, want one that matches %q", bad.name, err, persistentlog.ErrBadUpdate) //nolint:errorlint // a report of what came, not a cause
 			}
 			if err := s.verify(); err != nil {
 				return fmt.Errorf("after a refused save (%s): %w", bad.name, err)
@@ -205,7 +205,7 @@ func (s *script) settle(updates []persistentlog.Update) error {
 			}
 		}
 		if !settled {
-			return fmt.Errorf("group %d: an interrupted update (%s) must be stored completely or not at all: %w", id, describe(sequence), err)
+			return fmt.Errorf("group %d: an interrupted update (%s) was neither stored completely nor discarded completely: %w", id, describe(sequence), err)
 		}
 	}
 	return s.verify()

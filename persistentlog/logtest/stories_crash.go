@@ -188,7 +188,7 @@ func (s *script) damageOnce(kind Damage, seed uint64) (bool, error) {
 		if errors.Is(err, persistentlog.ErrDamaged) {
 			return true, nil
 		}
-		return true, fmt.Errorf("want an error that matches %q: %w", persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
+		return true, fmt.Errorf("want an error that matches %q, got: %w", persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
 	}
 	if s.saysLost() {
 		return true, s.log.Close()

@@ -78,7 +78,7 @@ func concurrency(s *script) error {
 	others.Go(func() {
 		for p := range compactions {
 			if err := s.log.Compact(p.Group, p.Index-1); err != nil {
-				h.fail(fmt.Errorf("compact of group %d during saves: %w", p.Group, err))
+				h.fail(fmt.Errorf("cannot compact group %d during saves: %w", p.Group, err))
 			}
 		}
 	})
@@ -132,7 +132,7 @@ func (h *history) readAll(log persistentlog.PersistentLog, seed uint64) {
 			err = h.checkLoad(id, state)
 		}
 		if err != nil {
-			h.fail(fmt.Errorf("load of group %d during saves: %w", id, err))
+			h.fail(fmt.Errorf("loading group %d during saves: %w", id, err))
 			return
 		}
 		from := state.First + raft.Index(random.Uint64N(uint64(state.Next-state.First)))
@@ -145,7 +145,7 @@ func (h *history) readAll(log persistentlog.PersistentLog, seed uint64) {
 			err = h.checkBlocks(id, blocks, from, to)
 		}
 		if err != nil {
-			h.fail(fmt.Errorf("blocks of group %d from %d to %d during saves: %w", id, from, to, err))
+			h.fail(fmt.Errorf("reading blocks of group %d from index %d to %d during saves: %w", id, from, to, err))
 			return
 		}
 	}
@@ -156,7 +156,7 @@ func (h *history) checkLoad(id raft.GroupID, state persistentlog.State) error {
 		return err
 	}
 	if !h.has(id, state.Next, state.Chain) {
-		return fmt.Errorf("the log ends with chain hash %x before index %d, but no save produced that hash there", state.Chain, state.Next)
+		return fmt.Errorf("the log's final chain hash is %x (next index %d), but no save produced that hash at that index", state.Chain, state.Next)
 	}
 	return nil
 }
@@ -179,7 +179,7 @@ func (h *history) checkBlocks(id raft.GroupID, blocks []raft.Block, from, to raf
 		next, chain = b.Next(), b.ChainAfter()
 	}
 	if !h.has(id, next, chain) {
-		return fmt.Errorf("the chain hash before %[2]d is %[1]x, but no save produced that hash there", chain, next)
+		return fmt.Errorf("the chain hash before index %[2]d is %[1]x, but no save produced that hash at that index", chain, next)
 	}
 	return nil
 }

@@ -126,7 +126,7 @@ func (t *torture) examine(disk Victim, name string, back int) error {
 			t.toll.Refused++
 			return nil
 		}
-		return fmt.Errorf("open: want an error that matches %q: %w", persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("open: want an error that matches %q, got: %w", persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
 	}
 	s.log = log
 	if s.saysLost() {
@@ -169,7 +169,7 @@ func (t *torture) staysLost(s *script, disk Victim) error {
 		return t.late(s, "save", err)
 	}
 	if err := s.log.Close(); err != nil {
-		return fmt.Errorf("close a log that has lost acknowledged saves: %w", err)
+		return fmt.Errorf("cannot close a log that has lost acknowledged saves: %w", err)
 	}
 	if s.log, err = disk.Open(); err != nil {
 		return fmt.Errorf("a log that has lost acknowledged saves cannot be reopened, although there is no new damage: %w", err)
@@ -243,7 +243,7 @@ func (t *torture) late(s *script, what string, err error) error {
 	}
 	closing := what == "close" // which may fail for any reason where something is damaged, and takes nothing back
 	if !closing && !errors.Is(err, persistentlog.ErrDamaged) && !errors.Is(err, persistentlog.ErrFenced) {
-		return fmt.Errorf("%s: want an error that matches %q: %w", what, persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("%s: want an error that matches %q, got: %w", what, persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
 	}
 	t.toll.Read++
 	return nil

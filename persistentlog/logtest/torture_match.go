@@ -78,7 +78,7 @@ func (s *script) matchGroup(id raft.GroupID, there bool, states []*model) (m *mo
 			if m == nil && !there {
 				return nil, nil, nil
 			}
-			errs = append(errs, fmt.Errorf("existence of the group: got %t, want %t", there, m != nil))
+			errs = append(errs, fmt.Errorf("group exists: got %t, want %t", there, m != nil))
 			continue
 		}
 		m = m.clone()

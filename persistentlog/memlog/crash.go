@@ -51,7 +51,7 @@ func (l *Log) Reopen() (*Log, error) {
 	closed := l.closed
 	l.mu.RUnlock()
 	if !closed {
-		return nil, fmt.Errorf("memlog: reopen: the log is still open: close it first, or take a CrashCopy")
+		return nil, fmt.Errorf("memlog: cannot reopen: the log is still open: close it first, or take a CrashCopy")
 	}
 	return l.CrashCopy(0), nil
 }

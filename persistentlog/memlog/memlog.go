@@ -128,7 +128,7 @@ func (l *Log) Save(updates []persistentlog.Update) error {
 // Blocks implements persistentlog.PersistentLog.
 func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
 	if err := l.blocksFault(); err != nil {
-		return nil, fmt.Errorf("memlog: blocks of group %d from %d: %w", id, from, err)
+		return nil, fmt.Errorf("memlog: cannot read blocks of group %d from index %d: %w", id, from, err)
 	}
 	found, err := l.find(id, from, to, maxBytes)
 	if err != nil {
@@ -204,7 +204,7 @@ func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	}
 	if err := l.takeFault(CallCompact); err != nil {
 		l.fence = err
-		return fmt.Errorf("memlog: compact group %d: %w", id, err)
+		return fmt.Errorf("memlog: cannot compact group %d: %w", id, err)
 	}
 	c := change{update: persistentlog.Update{Group: id}, compact: true, through: through}
 	c.applyTo(l.now)
@@ -223,7 +223,7 @@ func (l *Log) Destroy(id raft.GroupID) error {
 	}
 	if err := l.takeFault(CallDestroy); err != nil {
 		l.fence = err
-		return fmt.Errorf("memlog: destroy group %d: %w", id, err)
+		return fmt.Errorf("memlog: cannot destroy group %d: %w", id, err)
 	}
 	delete(l.now, id)
 	if l.synced != nil {

@@ -329,14 +329,14 @@ func (r *groupReader) lastBlock(s *persistentlog.Spine) (raft.Block, error) {
 
 func checkEnd(b raft.Block, s *persistentlog.Spine) error {
 	if b.Next() != s.Next() {
-		return fmt.Errorf("the last block ends before %d, but the log ends before %d", b.Next(), s.Next())
+		return fmt.Errorf("the last block does not match the log's range: the block ends before %d, but the log ends before %d", b.Next(), s.Next())
 	}
 	if first, last := s.TermAt(max(b.First(), s.First())), s.TermAt(b.Next()-1); first != b.Term() || last != b.Term() {
 		return fmt.Errorf("the last block has term %d, but the log records terms %d to %d for its entries", b.Term(), first, last)
 	}
 	for _, m := range s.Memberships() {
 		if m.Term() != s.TermAt(m.First()) {
-			return fmt.Errorf("the membership at %d has term %d, but its entry in the log has term %d", m.First(), m.Term(), s.TermAt(m.First()))
+			return fmt.Errorf("the membership at index %d has term %d, but its entry in the log has term %d", m.First(), m.Term(), s.TermAt(m.First()))
 		}
 	}
 	return nil

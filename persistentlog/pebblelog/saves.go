@@ -41,7 +41,7 @@ func parseSaves(b []byte) (s saves, err error) {
 func (s saves) check() error {
 	switch {
 	case s.gap == gapUnknown:
-		return fmt.Errorf("the record of the saves' sequence numbers is damaged")
+		return fmt.Errorf("the record that tracks save sequence numbers is damaged")
 	case s.gap != 0:
 		return fmt.Errorf("the saves after save %d are missing, although later saves are present", s.gap)
 	case s.before != 0:

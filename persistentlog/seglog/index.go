@@ -209,7 +209,7 @@ func (x *index) check(first, next raft.Index) (at raft.Index, err error) {
 	}
 	x.walk(first, next, func(f found) bool {
 		if f.next < f.end || f.end == next && f.next != next {
-			at, err = f.next, fmt.Errorf("the block at %d ends before %d, but the next block, or the end of the log, is at %d", f.first, f.next, f.end)
+			at, err = f.next, fmt.Errorf("the block at index %d ends before index %d, but should end before index %d (where the next block begins or the log ends)", f.first, f.next, f.end)
 		}
 		return err == nil
 	})

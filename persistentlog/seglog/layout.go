@@ -59,7 +59,7 @@ func parseHeader(b []byte) (h header, err error) {
 		return h, errors.New("the checksum of the header is wrong")
 	}
 	if b[7] != FormatVersion {
-		return h, fmt.Errorf("%w: the segment has version %d, but this version reads %d", persistentlog.ErrFormatVersion, b[7], FormatVersion)
+		return h, fmt.Errorf("%w: the segment has version %d, but this release reads version %d", persistentlog.ErrFormatVersion, b[7], FormatVersion)
 	}
 	h.number, h.salt = binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])
 	copy(h.store[:], b[24:40])

@@ -201,7 +201,7 @@ func (r *recovery) readSeal(seg, next *segment) error {
 		return storedir.Damaged(seg.path, 0, 0, "offset %d: invalid seal (end-of-segment record): %w", h.sealOffset, err)
 	}
 	if h.before != seg.number || h.sealSize > batchBytesMax || h.sealOffset > 1<<40 {
-		return wrong(fmt.Errorf("the next segment's header, which refers to segment %d, does not match this segment", h.before))
+		return wrong(fmt.Errorf("the next segment's header does not match this segment (it names segment %d as its predecessor)", h.before))
 	}
 	raw := make([]byte, h.sealSize)
 	if err := l.readAt(seg, raw, int64(h.sealOffset)); isTooShort(err) {

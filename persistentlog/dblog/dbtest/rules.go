@@ -36,7 +36,7 @@ func newProbe(o Options) (p *probe, err error) {
 func checkRules(o Options) (err error) {
 	p, err := newProbe(o)
 	if err != nil {
-		return fmt.Errorf("create a database: %w", err)
+		return fmt.Errorf("cannot create a database: %w", err)
 	}
 	defer func() {
 		if p.db != nil {

@@ -138,14 +138,14 @@ func (f *Fence) WithTimeout(dir string, timeout time.Duration, shut func() error
 	case err := <-done:
 		return err
 	case <-timer.C:
-		return fmt.Errorf("%s: close %s: timed out after %s: %s", f.name, dir, timeout, f.Stuck())
+		return fmt.Errorf("%s: cannot close %s: timed out after %s: %s", f.name, dir, timeout, f.Stuck())
 	}
 }
 
 // Closed adds the package name and directory to an error from closing the store. It returns nil if err is nil.
 func (f *Fence) Closed(dir string, err error) error {
 	if err != nil {
-		return fmt.Errorf("%s: close %s: %w", f.name, dir, err)
+		return fmt.Errorf("%s: cannot close %s: %w", f.name, dir, err)
 	}
 	return nil
 }

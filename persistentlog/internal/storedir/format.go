@@ -25,7 +25,7 @@ func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 		err = f.MkdirAll(dir, DirMode)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s: format %s: %w", k.Name, dir, err)
+		return nil, fmt.Errorf("%s: cannot format %s: %w", k.Name, dir, err)
 	}
 	if err := k.vacant(dir, names, own); err != nil {
 		return nil, err
@@ -41,7 +41,7 @@ func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 	}
 	// Another Format may have had the lock meanwhile, and have made a store that must stay.
 	if names, err = f.List(dir); err != nil {
-		err = fmt.Errorf("%s: format %s: %w", k.Name, dir, err)
+		err = fmt.Errorf("%s: cannot format %s: %w", k.Name, dir, err)
 	} else {
 		err = k.vacant(dir, names, own)
 	}
@@ -68,7 +68,7 @@ func (k Kind) vacant(dir string, names, own []string) error {
 		}
 	}
 	if foreign != "" && (!slices.Contains(own, foreign) || !unfinished) {
-		return fmt.Errorf("%s: format %s: the directory is not empty: it contains %s (use an empty directory)", k.Name, dir, foreign)
+		return fmt.Errorf("%s: cannot format %s: the directory is not empty: it contains %s (use an empty directory)", k.Name, dir, foreign)
 	}
 	return nil
 }
@@ -78,7 +78,7 @@ func (k Kind) vacant(dir string, names, own []string) error {
 func (k Kind) syncParents(f vfs.FS, dir string) error {
 	for parent := f.PathDir(dir); ; parent = f.PathDir(parent) {
 		if err := SyncDir(f, parent); err != nil && !errors.Is(err, syscall.EINVAL) {
-			return fmt.Errorf("%s: format %s: %w", k.Name, dir, err)
+			return fmt.Errorf("%s: cannot format %s: %w", k.Name, dir, err)
 		}
 		if up := f.PathDir(parent); up == parent || up == "." && parent == "." {
 			return nil
@@ -102,7 +102,7 @@ func (k Kind) CheckFormatted(f vfs.FS, dir string) error {
 	for i, name := range [...]string{IdentityName, IdentityUnfinished, WitnessName} {
 		var err error
 		if there[i], err = Exists(f, f.PathJoin(dir, name)); err != nil {
-			return fmt.Errorf("%s: open %s: %w", k.Name, dir, err)
+			return fmt.Errorf("%s: cannot open %s: %w", k.Name, dir, err)
 		}
 	}
 	formatted, unfinished, witness := there[0], there[1], there[2]
@@ -121,7 +121,7 @@ func (k Kind) CheckFormatted(f vfs.FS, dir string) error {
 func (k Kind) ReadIdentity(f vfs.FS, dir string) (id persistentlog.Identity, text []byte, err error) {
 	path := f.PathJoin(dir, IdentityName)
 	if err := SyncDir(f, dir); err != nil {
-		return id, nil, fmt.Errorf("%s: open %s: %w", k.Name, dir, err)
+		return id, nil, fmt.Errorf("%s: cannot open %s: %w", k.Name, dir, err)
 	}
 	text, err = ReadSmallFile(f, path)
 	if err == nil {

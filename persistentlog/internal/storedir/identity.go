@@ -72,7 +72,7 @@ func (k Kind) DecodeIdentity(b []byte) (id persistentlog.Identity, err error) {
 		return id, errors.Join(err, fmt.Errorf("%w: not an identity file", persistentlog.ErrDamaged))
 	}
 	if version != strconv.Itoa(k.Version) {
-		return id, fmt.Errorf("%w: the store has format %s, but this version reads %d (install the version that wrote it)",
+		return id, fmt.Errorf("%w: the store has format %s, but this release reads format %d (install the version that wrote the store)",
 			persistentlog.ErrFormatVersion, version, k.Version)
 	}
 	cluster, server, store := value(2, "cluster"), value(3, "server"), value(4, "store")

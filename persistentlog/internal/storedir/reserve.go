@@ -171,7 +171,7 @@ func (r *Reserve) look() (s persistentlog.RoomState, err error) {
 	defer func() { r.next.Store(time.Now().Add(lookShare * time.Since(began)).UnixNano()) }()
 	usage, err := r.fs.GetDiskUsage(r.dir)
 	if err != nil {
-		return s, fmt.Errorf("check the free space in %s: %w", r.dir, err)
+		return s, fmt.Errorf("cannot check the free space in %s: %w", r.dir, err)
 	}
 	free, total := clamp(usage.AvailBytes), clamp(usage.TotalBytes)
 	want := min(r.work.Load()+max(r.besides, 0), total/reserveShare)
@@ -227,7 +227,7 @@ func (r *Reserve) open(want, free int64) error {
 	r.max = min(want, free/reserveShare)
 	b, err := ReadSmallFile(r.fs, r.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, persistentlog.ErrDamaged) {
-		return fmt.Errorf("read the reserve's size in %s: %w", r.path, err)
+		return fmt.Errorf("cannot read the reserve's size in %s: %w", r.path, err)
 	}
 	at := len(reserveMark)
 	if len(b) == at+12 && string(b[:at]) == reserveMark && binary.BigEndian.Uint32(b[at+8:]) == crc32.ChecksumIEEE(b[:at+8]) {
@@ -240,7 +240,7 @@ func (r *Reserve) open(want, free int64) error {
 		case err == nil:
 			r.held[k] = info.Size()
 		case !errors.Is(err, fs.ErrNotExist):
-			return fmt.Errorf("check the reserve %s: %w", r.piece(k), err)
+			return fmt.Errorf("cannot check the reserve %s: %w", r.piece(k), err)
 		}
 	}
 	r.opened = true
@@ -253,7 +253,7 @@ func (r *Reserve) resize(free, margin int64) error {
 	for k := reservePieces - 1; k >= 0; k-- {
 		if r.held[k] > 0 && (free < margin || r.held[k] > 2*each) {
 			if err := r.fs.Remove(r.piece(k)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return fmt.Errorf("release the reserve %s: %w", r.piece(k), err)
+				return fmt.Errorf("cannot release the reserve %s: %w", r.piece(k), err)
 			}
 			free, r.held[k] = free+r.held[k], 0
 		}
@@ -268,7 +268,7 @@ func (r *Reserve) resize(free, margin int64) error {
 		}
 		if err := r.make(k, each); err != nil {
 			r.failed, r.failedAt = free, time.Now()
-			return fmt.Errorf("create the reserve %s: %w", r.piece(k), err)
+			return fmt.Errorf("cannot create the reserve %s: %w", r.piece(k), err)
 		}
 		free, r.held[k] = free+r.held[k]-each, each
 	}

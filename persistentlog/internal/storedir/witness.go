@@ -71,12 +71,12 @@ func (k Kind) OpenWitness(f vfs.FS, dir string, store raft.StoreID, now func() t
 	w := &Witness{path: f.PathJoin(dir, WitnessName), store: store, now: now}
 	switch there, err := Exists(f, w.path); { // OpenReadWrite would make it
 	case err != nil:
-		return nil, fmt.Errorf("%s: open %s: %w", k.Name, dir, err)
+		return nil, fmt.Errorf("%s: cannot open %s: %w", k.Name, dir, err)
 	case !there:
 		return nil, Damaged(w.path, 0, 0, "the file is missing")
 	}
 	if w.file, err = f.OpenReadWrite(w.path, vfs.WriteCategoryUnspecified); err != nil {
-		return nil, fmt.Errorf("%s: open %s: %w", k.Name, dir, err)
+		return nil, fmt.Errorf("%s: cannot open %s: %w", k.Name, dir, err)
 	}
 	if err := w.read(); err != nil {
 		return nil, errors.Join(err, w.file.Close())

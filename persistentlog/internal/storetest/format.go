@@ -61,7 +61,7 @@ func settleAndCut(mem *vfs.MemFS, format func(vfs.FS) error, open Opener) error 
 	}
 	state, err := l.Load(1)
 	if err == nil && (state.Next != w.Next || state.Hard.Lost) {
-		err = fmt.Errorf("after a power failure the next log index is %d, want %d (lost: %t)", state.Next, w.Next, state.Hard.Lost)
+		err = fmt.Errorf("after a power failure the next log index is %d, want %d (Hard.Lost is %t)", state.Next, w.Next, state.Hard.Lost)
 	}
 	return errors.Join(err, l.Close())
 }

@@ -161,7 +161,7 @@ func (h *History) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) err
 		return err
 	}
 	if end := blocks[len(blocks)-1]; end.Next() != state.Next || end.ChainAfter() != state.Chain {
-		return fmt.Errorf("blocks end at %d with chain %x, want %d and %x", end.Next(), end.ChainAfter(), state.Next, state.Chain)
+		return fmt.Errorf("the blocks end before index %d with chain hash %x, want %d and %x", end.Next(), end.ChainAfter(), state.Next, state.Chain)
 	}
 	return nil
 }

@@ -99,7 +99,7 @@ func LifeWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persis
 		}
 		if err != nil {
 			if fenced := l.Save([]persistentlog.Update{{Group: 9, Hard: &raft.HardState{Term: 1}}}); !errors.Is(fenced, persistentlog.ErrFenced) || !errors.Is(fenced, ErrDisk) {
-				return calls, fmt.Errorf("after call %d failed, Save must return ErrFenced with the cause, got: %w", at, fenced)
+				return calls, fmt.Errorf("after call %d failed, Save must return an error that matches both ErrFenced and that failure, got: %w", at, fenced)
 			}
 		}
 		err = errors.Join(err, l.Close())
