@@ -175,7 +175,7 @@ func (s *snapshotReader) left() error {
 
 // errBehind is a snapshot that cannot be read on behind all that the host wanted of it: a server's snapshot is damaged then. In a check it is
 // none of the machine's business.
-var errBehind = errors.New("reading the rest of the snapshot")
+var errBehind = errors.New("cannot read the rest of the snapshot")
 
 //export oargo_reader_read
 func oargo_reader_read(h C.uintptr_t, buffer unsafe.Pointer, n C.size_t, got *C.size_t) (status C.oar_status) {

@@ -123,10 +123,10 @@ func (c *networkCheck) reach(address string) error {
 	limited := conn.SetDeadline(deadline)
 	got, err := io.ReadAll(io.LimitReader(conn, 100))
 	if err = errors.Join(limited, err, conn.Close()); err != nil {
-		return fmt.Errorf("a connection must deliver all bytes, followed by end of file: %w", err)
+		return fmt.Errorf("a connection must deliver all bytes, followed by end of file, but the test connection failed: %w", err)
 	}
 	if string(got) != address {
-		return fmt.Errorf("a connection must reach the listener for the requested address: sent %q, but received %q", address, got)
+		return fmt.Errorf("a connection must reach the listener for the requested address: expected the greeting %q, but received %q", address, got)
 	}
 	return nil
 }

@@ -18,14 +18,16 @@ import (
 
 // BackupOptions are the settings of Backup. The zero value suits most callers.
 type BackupOptions struct {
-	// Server is the server that makes the backup. 0 selects the most up-to-date follower, or the leader if there is no
-	// follower.
+	// Server is the server that makes the backup. If it is 0, the client selects the most up-to-date follower, or the
+	// leader if there is no follower.
 	Server raft.ServerID
-	// History requests a backup from which earlier states can be restored as well as the current one. Instead of a new
-	// snapshot, the backup then contains the older of the server's two retained snapshots and all log entries after it.
+	// History requests a backup from which earlier states can be restored as well as the current one. Each server keeps
+	// two snapshots. With History, the backup contains the older one and all log entries after it, instead of a new
+	// snapshot.
 	History bool
-	// BytesPerSecondMax limits how fast the backup is read, to reduce the load on the cluster. 0 means no limit. The
-	// minimum is 64 KiB per second, because a server closes a backup that is not read for a minute.
+	// BytesPerSecondMax limits how fast the backup is read, to reduce the load on the cluster. 0 means no limit. Any
+	// other value must be at least 64 KiB per second, because the server aborts the backup if the client reads nothing
+	// for a minute.
 	BytesPerSecondMax int64
 	// Progress, if not nil, is called after each chunk with the number of bytes written so far and the estimated total.
 	// It runs on the goroutine that called Backup.
@@ -39,9 +41,9 @@ const backupLeaderMax = 10 * time.Second
 // contains every write that was acknowledged before the call. Backup waits up to 10 s for a leader and uses a few MiB
 // of memory.
 //
-// If the connection is lost, Backup tries to reconnect for 45 s and resumes where it stopped. If Backup returns an
-// error, the output is incomplete and you must start a new backup. To abort a backup, cancel ctx; closing the Client
-// does not abort it.
+// If the connection is lost, Backup spends up to 45 s trying to reconnect, and then resumes where it stopped. If Backup
+// returns an error, the output is incomplete and you must start a new backup. To abort a backup, cancel ctx; closing
+// the Client does not abort it.
 //
 // Use backup.CreateFile to write the backup to a file safely, and config.Config.Restore to initialize the first server
 // of a new cluster from it.
@@ -160,7 +162,7 @@ func (s backupSource) rank() int {
 func oneCluster(fit []backupSource) error {
 	for _, s := range fit {
 		if s.cluster != fit[0].cluster {
-			return fmt.Errorf("client: %s belongs to cluster %s, but %s to cluster %s: all addresses must belong to the same cluster",
+			return fmt.Errorf("client: %s belongs to cluster %s, but %s belongs to cluster %s: all addresses must belong to the same cluster",
 				fit[0].address, fit[0].cluster, s.address, s.cluster)
 		}
 	}

@@ -53,8 +53,8 @@ type Options struct {
 	// Sessionless disables the client session, which servers use to deduplicate retried proposals. Without a session,
 	// more than 256 proposals can be in flight at once, but they fail with ErrUnknown if the connection is lost.
 	Sessionless bool
-	// OutstandingMax is the maximum number of queries in flight and, counted separately, of proposals in flight.
-	// Further calls wait. Default: 1024. With a session, proposals are limited to 256 instead.
+	// OutstandingMax limits the number of calls in flight; further calls wait. Queries and proposals are counted
+	// separately. Default: 1024. With a session, the limit for proposals is 256, regardless of this setting.
 	OutstandingMax int
 	// OutstandingBytesMax limits the total size of the proposals in flight. Default: 12 MiB.
 	OutstandingBytesMax int
@@ -170,7 +170,7 @@ func New(o Options) (*Client, error) {
 // Propose executes a command at most once and returns its result. It retries until ctx is done, so give ctx a deadline.
 // Do not modify command until Propose returns.
 //
-// An error does not always mean that the command was not executed; the package comment shows how to tell. If ctx is
+// The command may have been executed even if Propose returns an error; the package comment shows how to tell. If ctx is
 // done first, the error also matches ctx.Err().
 func (c *Client) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return c.call(ctx, OpPropose, command)
@@ -186,16 +186,17 @@ func (c *Client) Query(ctx context.Context, query []byte, consistency ...Consist
 }
 
 // Seen returns the highest log index reflected in any response to this client, or 0 if there is none yet. Another
-// client can pass this index as the MinIndex of a Bounded query to read a state that is at least as recent. An error
-// advances the index only if the command or query was executed, as with ErrResultTooLarge and ErrQuery.
+// client can pass this index as the MinIndex of a Bounded query to read a state that is at least as recent. A call that
+// returns an error advances the index only if the command or query was executed, as with ErrResultTooLarge and
+// ErrQuery.
 func (c *Client) Seen() raft.Index {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.core.Seen()
 }
 
-// QueryLocal reads from the server that the client is connected to. That server's state may be arbitrarily stale. It is
-// shorthand for Query with consistency Stale and works without a leader.
+// QueryLocal reads from the server that the client is connected to. That server's state may be arbitrarily stale.
+// QueryLocal is shorthand for Query with consistency Stale and works without a leader.
 func (c *Client) QueryLocal(ctx context.Context, query []byte) ([]byte, error) {
 	return c.call(ctx, OpQueryLocal, query)
 }

@@ -78,11 +78,11 @@ type CoreOptions struct {
 	ByID map[raft.ServerID]string
 	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
 	ReadFrom ReadFrom
-	// Sessionless disables the client session. If the connection is lost, proposals in flight then fail with ErrUnknown
-	// instead of being retried.
+	// Sessionless disables the client session. Without a session, proposals that are in flight when the connection is
+	// lost fail with ErrUnknown instead of being retried.
 	Sessionless bool
-	// OutstandingMax is the maximum number of queries in flight and, counted separately, of proposals in flight.
-	// Further calls wait. Default: 1024. With a session, proposals are limited to 256 instead.
+	// OutstandingMax limits the number of calls in flight; further calls wait. Queries and proposals are counted
+	// separately. Default: 1024. With a session, the limit for proposals is 256, regardless of this setting.
 	OutstandingMax int
 	// OutstandingBytesMax limits the total size of the proposals in flight. Default: 12 MiB.
 	OutstandingBytesMax int
@@ -100,7 +100,7 @@ type CoreOptions struct {
 	still bool // for tests: nothing happens by itself while there is no call
 }
 
-// withDefaults returns o with its zero values replaced.
+// withDefaults returns o with defaults in place of its zero values.
 func (o CoreOptions) withDefaults() CoreOptions {
 	orDefault(&o.Group, raft.DefaultGroup)
 	orDefault(&o.OutstandingMax, 1024)
@@ -180,7 +180,7 @@ func NewCore(o CoreOptions) (*Core, error) {
 }
 
 // Start begins a call. When the call completes, possibly immediately, its result and tag appear in Actions.Dones. Do
-// not modify body until then. consistency applies only to OpQuery; pass at most one value.
+// not modify body until then. The consistency argument applies only to OpQuery; pass at most one value.
 func (c *Core) Start(now time.Duration, op Op, body []byte, tag any, consistency ...Consistency) Handle {
 	c.turn(now)
 	k := c.newCall(op)
@@ -206,9 +206,9 @@ func (c *Core) Start(now time.Duration, op Op, body []byte, tag any, consistency
 	return h
 }
 
-// Cancel fails a pending call with an error that matches cause, typically a context's error. The error also matches
-// ErrUnknown if the call is a proposal that may have been sent. Its message includes the reason why the last attempt
-// failed. Cancel does nothing if the call has already completed.
+// Cancel fails a pending call with an error that matches the cause argument, which is typically ctx.Err(). The error
+// also matches ErrUnknown if the call is a proposal that may have been sent. Its message includes the reason why the
+// last attempt failed. Cancel does nothing if the call has already completed.
 func (c *Core) Cancel(now time.Duration, h Handle, cause error) {
 	c.turn(now)
 	k := h.call
@@ -293,8 +293,8 @@ func (c *Core) dropTaken() {
 	}
 }
 
-// TakeOutput returns the bytes to write to a connection. The Core takes ownership of spare and reuses it as the next
-// output buffer. If there is nothing to write or conn is unknown, TakeOutput returns nil and does not retain spare.
+// TakeOutput returns the bytes to write to a connection. The Core takes ownership of the spare buffer and uses it for
+// the next output. If there is nothing to write or conn is unknown, TakeOutput returns nil and does not retain spare.
 func (c *Core) TakeOutput(conn ConnID, spare []byte) []byte {
 	l := c.find(conn)
 	if l == nil || len(l.out) == 0 {

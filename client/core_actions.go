@@ -21,7 +21,7 @@ type Actions struct {
 	Dones []Done
 }
 
-// Dial is a request to connect.
+// Dial asks the caller to open a connection to a server.
 //
 // Deprecated: Use clientcore.Dial.
 type Dial struct {

@@ -9,7 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Received delivers a server's response to the Core. The Core does not retain r, but Done.Result may alias its bytes.
+// Received delivers a server's response to the Core. The Core does not retain r, but Done.Result may share memory with
+// r.
 func (c *Core) Received(now time.Duration, conn ConnID, r *wire.ClientResponse) {
 	c.turn(now)
 	l := c.find(conn)

@@ -65,8 +65,8 @@ func (c *Core) Connected(now time.Duration, conn ConnID) {
 	c.pump()
 }
 
-// Disconnected reports that a Dial failed or a connection was closed; why is the cause. The outcome of any call that
-// was in flight on the connection is now unknown.
+// Disconnected reports that a Dial failed or a connection was closed. Pass the cause as the last argument. The outcome
+// of any call that was in flight on the connection is now unknown.
 func (c *Core) Disconnected(now time.Duration, conn ConnID, why error) {
 	c.turn(now)
 	if l := c.find(conn); l != nil {

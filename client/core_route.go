@@ -19,7 +19,8 @@ const (
 	// Lease reads rely on the leader's lease instead of a heartbeat round. They are linearizable provided that the
 	// servers' clocks run at the same rate.
 	Lease = raft.Lease
-	// Bounded reads reflect all writes older than MaxAge and all log entries up to MinIndex. Set either field or both.
+	// Bounded reads reflect all writes acknowledged more than MaxAge ago and all log entries up to MinIndex. Set either
+	// field or both.
 	Bounded = raft.Bounded
 )
 

@@ -199,7 +199,7 @@ func (c *Core) consistencyOf(k *call, l *link, request *wire.ClientRequest) {
 	}
 }
 
-// Deadline returns the time at which to call Tick, or Never.
+// Deadline returns the time at which to call Tick. It returns Never if no call is needed.
 func (c *Core) Deadline() time.Duration {
 	if c.closed {
 		return Never

@@ -12,7 +12,7 @@ import (
 var (
 	// ErrUnknown means that the outcome is unknown: the request may have been executed or may still be executed later.
 	ErrUnknown = wire.ErrUnknown
-	// ErrNotSent means that the call was cancelled or timed out without taking effect.
+	// ErrNotSent means that the call was cancelled or timed out, and had no effect.
 	ErrNotSent = wire.ErrNotSent
 	// ErrNotLeader means that the server is not the leader. A server.NotLeaderError identifies the leader, if known.
 	ErrNotLeader = wire.ErrNotLeader
@@ -28,11 +28,13 @@ var (
 	ErrBackup = wire.ErrBackup
 	// ErrSnapshot means that taking a snapshot failed. The message gives the reason. The server keeps running.
 	ErrSnapshot = wire.ErrSnapshot
-	// ErrSetBack means that the group's state cannot be replaced with this backup. The message gives the reason.
+	// ErrSetBack means that SetBack cannot replace the group's state with the given backup. The message gives the
+	// reason.
 	ErrSetBack = wire.ErrSetBack
 	// ErrClosed means that the server or the client is closed.
 	ErrClosed = wire.ErrClosed
-	// ErrFenced means that the replica has stopped after the failure given in the message. Other replicas keep running.
+	// ErrFenced means that the replica has stopped after a failure, which the message describes. Other replicas keep
+	// running.
 	ErrFenced = wire.ErrFenced
 	// ErrNotReady means that the server is still waiting for the other initial members, or waiting to be added to the
 	// group. The message says which.
@@ -57,7 +59,7 @@ var (
 	// ErrTransferFailed means that the target of a leadership transfer did not take over in time. The leader is
 	// unchanged.
 	ErrTransferFailed = wire.ErrTransferFailed
-	// ErrTooLarge means that the command or query exceeds sizes.command_bytes_max.
+	// ErrTooLarge means that the command or query is larger than the setting sizes.command_bytes_max allows.
 	ErrTooLarge = wire.ErrTooLarge
 	// ErrResultTooLarge means that the command was executed, but its result exceeded limits.result_bytes_max and was
 	// discarded.
@@ -68,7 +70,7 @@ var (
 	ErrVersion = wire.ErrVersion
 	// ErrCluster means that the server belongs to a different cluster.
 	ErrCluster = wire.ErrCluster
-	// ErrDenied means that the client's certificate does not grant the access right specified in the message.
+	// ErrDenied means that the client's certificate lacks a required access right, which the message names.
 	ErrDenied = wire.ErrDenied
 	// ErrQuery means that the state machine returned an error for the query. The message includes that error.
 	ErrQuery = wire.ErrQuery
@@ -77,8 +79,8 @@ var (
 	ErrChangeImpossible = wire.ErrChangeImpossible
 	// ErrChangeMoved means that the current membership differs from the membership that the change request expected.
 	ErrChangeMoved = wire.ErrChangeMoved
-	// ErrTransferTarget means that the target of a leadership transfer cannot become leader or, if no target was
-	// specified, that no other server can.
+	// ErrTransferTarget means that the target of a leadership transfer cannot become leader. If no target was
+	// specified, it means that no other server can become leader.
 	ErrTransferTarget = wire.ErrTransferTarget
 )
 

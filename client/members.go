@@ -26,8 +26,8 @@ func (c *Client) ChangeMembership(ctx context.Context, change raft.MembershipCha
 }
 
 // PlanMembership is a dry run of ChangeMembership: it reports what the change would do without applying it. If the
-// leader would refuse the change, the plan's Refused field holds the reason. A reason that matches ErrBusy is
-// temporary, so try again.
+// leader would refuse the change, the plan's Refused field holds the reason. If Refused matches ErrBusy, the refusal is
+// temporary: try again.
 func (c *Client) PlanMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipPlan, error) {
 	raw, err := c.call(ctx, OpPlanMembership, AppendChange(nil, change))
 	if err != nil {

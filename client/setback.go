@@ -19,7 +19,8 @@ type SetBackOptions struct {
 	// DryRun only asks the leader whether it would accept the backup. The backup's state is not read, and nothing
 	// changes.
 	DryRun bool
-	// OtherCluster allows a backup with a different cluster id, such as a backup taken before a disaster recovery.
+	// OtherCluster allows a backup whose cluster id differs from the running cluster's, for example because disaster
+	// recovery changed the id after the backup was taken.
 	OtherCluster bool
 	// Progress, if not nil, is called after each chunk with the number of bytes sent so far and the total. It runs on
 	// the goroutine that called SetBack.
@@ -42,10 +43,10 @@ const (
 // made with BackupOptions.History, obtain both arguments from server.Replay. To restore directly from a file, use
 // config.SetBack.
 //
-// One server first restores the state as a test. If its state machine fails to do so, that server stops and must be
-// restarted. If SetBack returns an error that does not match ErrUnknown, the group's state is unchanged. SetBack
-// continues across leader changes and takes effect at most once. To abort it, cancel ctx; closing the Client does not
-// abort it.
+// SetBack first runs a trial restore on one server. If the state machine fails to restore the backup, that server stops
+// and must be restarted. If SetBack returns an error that does not match ErrUnknown, the group's state is unchanged.
+// SetBack continues across leader changes and takes effect at most once. To abort it, cancel ctx; closing the Client
+// does not abort it.
 func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader, o SetBackOptions) (raft.Index, error) {
 	meta := info.Snapshot
 	switch {
@@ -158,7 +159,7 @@ func (s *setBack) send(ctx context.Context, state io.Reader) error {
 	for sent := int64(0); sent < s.total; {
 		part := buf[:min(int64(len(buf)), s.total-sent)]
 		if _, err := io.ReadFull(state, part); err != nil {
-			return fmt.Errorf("read the state from the backup: failed after %d of %d bytes: %w", sent, s.total, err)
+			return fmt.Errorf("reading the state from the backup failed after %d of %d bytes: %w", sent, s.total, err)
 		}
 		step := wire.SetBack{Op: wire.SetBackPart, Upload: s.upload, Offset: uint64(sent), Data: part}
 		have, err := s.leader.repeat(ctx, setBackPatience, step)

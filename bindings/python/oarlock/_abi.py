@@ -316,7 +316,7 @@ def last_failure(status: int, lib: Library) -> Error:
 
 
 def check(status: int, lib: Optional[Library] = None) -> None:
-    """Raises the exception for a status, unless it is OAR_OK."""
+    """Raises the exception that corresponds to a C status code. Does nothing for OAR_OK."""
     if status:
         raise last_failure(status, lib or library())
 
@@ -336,7 +336,7 @@ def bytes_from(function: Any, *arguments: Any) -> bytes:
 
 
 def text_from(function: Any, *arguments: Any) -> str:
-    """Calls a C function that outputs a string, and returns it."""
+    """Calls a C function that outputs a string, and returns the string."""
     at = c_void_p()
     check(function(*arguments, byref(at)))
     return text_at(at)

@@ -56,7 +56,7 @@ def check(
     function: Any, callbacks: dict[str, Callable[..., Any]], makers: dict[str, Callable[..., Any]], settings: dict[str, int]
 ) -> tuple[int, Any]:
     """Calls a C function that checks a state machine, and returns its status and a pointer to the report. ``callbacks``
-    supplies the function pointers of oar_state_machine, and ``makers`` those of oar_check_options."""
+    supplies the function pointers of oar_state_machine, and ``makers`` supplies those of oar_check_options."""
     vtable = Vtable(**{name: CALLBACKS[name](call) for name, call in callbacks.items()})
     functions = {name: (FACTORY if name == "machine_new" else GENERATOR)(call) for name, call in makers.items()}
     options = CheckOptions(

@@ -23,7 +23,7 @@ RANGES = {c_uint32: (0, 2**32 - 1), c_int32: (-(2**31), 2**31 - 1), c_uint64: (0
 
 
 def whole(value: Any, what: str, low: int = 0, high: int = 2**64 - 1) -> int:
-    """Checks an integer argument. Without this check, ctypes would silently truncate it."""
+    """Checks that an integer argument is in range, because ctypes silently truncates values that do not fit."""
     if not isinstance(value, int):
         raise TypeError(f"{what} must be an int, not {type(value).__name__}")
     if not low <= value <= high:
@@ -32,7 +32,7 @@ def whole(value: Any, what: str, low: int = 0, high: int = 2**64 - 1) -> int:
 
 
 def text(value: str, what: str) -> bytes:
-    """Checks and encodes a string argument. Zero bytes are rejected because C would truncate the string there."""
+    """Checks and encodes a string argument. Rejects NUL bytes, because C would end the string at the first one."""
     if not isinstance(value, str):
         raise TypeError(f"{what} must be a str, not {type(value).__name__}")
     if "\0" in value:

@@ -15,7 +15,7 @@ MICROSECOND = timedelta(microseconds=1)
 
 
 class BackupInfo(NamedTuple):
-    """Describes a backup. It can be restored to any log index from ``first_index`` to ``last_index``."""
+    """Describes a backup. You can restore the state at any log index from ``first_index`` to ``last_index``."""
 
     server: int
     """The server that made the backup."""

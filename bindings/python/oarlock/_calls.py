@@ -37,7 +37,7 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a bas
         return False
 
     def result(self, timeout: Optional[float] = None) -> bytes:
-        """Waits for the call and returns its result, or raises its error. A timeout here does not cancel the call."""
+        """Waits for the call and returns its result, or raises its error. If the wait times out, the call continues."""
         self._may_wait()
         result: bytes = super().result(timeout)
         return result
@@ -63,8 +63,8 @@ class OrderFuture(CallFuture):
         return False
 
     def result(self, timeout: Optional[float] = None) -> Any:
-        """Waits for the request and returns its result, or raises its error. A timeout here does not cancel the
-        request."""
+        """Waits for the request and returns its result, or raises its error. If the wait times out, the request
+        continues."""
         return super().result(timeout)
 
 

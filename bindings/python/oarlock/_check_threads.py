@@ -59,7 +59,8 @@ def _answers(machine: StateMachine, request: bytes) -> bool:
 
 
 def check_threads(make: Callable[[], StateMachine], command: Generate, query: Generate, seed: int, report: Report) -> Report:
-    """Runs the thread check after all other checks have passed. Returns the updated report, or raises CheckFailed."""
+    """Checks that the state machine can be called from other threads. Runs after all other checks have passed. Returns
+    the updated report, or raises CheckFailed."""
     machine, twin = machine_of(make), machine_of(make)  # the twin stays on this thread
     flags, chance = pull_flags(machine), random.Random(seed)
     report = report._replace(checks=report.checks + 1)

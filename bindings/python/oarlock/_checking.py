@@ -215,8 +215,8 @@ class _Check:
 
     @contextlib.contextmanager
     def interruptible(self) -> Iterator[None]:
-        """Handles Ctrl-C on the main thread. A KeyboardInterrupt between two callbacks would be lost, so it is recorded
-        and raised after the library returns. Inside the user's code it is raised immediately, as usual."""
+        """Handles Ctrl-C on the main thread. While the user's code is running, KeyboardInterrupt is raised immediately.
+        Between two callbacks the exception would be lost, so it is deferred until the C library returns."""
         usual = signal.getsignal(signal.SIGINT)
         if threading.current_thread() is not threading.main_thread() or usual is not signal.default_int_handler:
             yield

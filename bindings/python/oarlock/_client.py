@@ -67,9 +67,9 @@ class Client(Governor):
         with oarlock.Client("cluster.toml") as client:
             client.propose(b"1", timeout=10)
 
-    The client connects on the first call, finds the leader, and retries each call until its timeout expires. It makes
-    proposals in a session, so each is executed at most once. With ``sessionless``, more proposals can be pending at a
-    time, but their outcome is unknown if the connection is lost.
+    The client connects on the first call, finds the leader, and retries each call until its timeout expires. It uses a
+    session, so each proposal is executed at most once. With ``sessionless``, more proposals can be pending at a time,
+    but their outcome is unknown if the connection is lost.
 
     With TLS, the client needs a certificate: set ``config["tls.certificate"]`` and ``config["tls.key"]``. If you renew
     these files, the client uses the new ones for its next connection.
@@ -147,9 +147,9 @@ class Client(Governor):
         file appears at ``path`` only once it is complete and durable. Pass it to ``oarlock.restore`` to create the
         first server of a new cluster.
 
-        With ``history``, the backup contains the older of the server's two retained snapshots and all later log
-        entries, so you can restore any state since that snapshot. ``server`` is the id of the server to copy from; the
-        default is the most up-to-date follower.
+        ``server`` is the id of the server to copy from; the default is the most up-to-date follower. Each server keeps
+        two snapshots. With ``history``, the backup contains the older one and all later log entries, so you can restore
+        any state since that snapshot.
         """
         options = BackupOptions(flags=BACKUP_HISTORY if history else 0, server=server)
         function, name = _abi.library().client_backup_with, path_bytes(path)

@@ -83,7 +83,7 @@ class _Run:
             self.stopped = _abi.last_failure(status, _abi.library())
 
     def end(self, patience: Optional[float]) -> None:
-        """Joins the threads of a closed server. ``patience`` limits the wait for threads whose work was abandoned."""
+        """Joins the threads of a closed server. Waits at most ``patience`` seconds for each, in case one is stuck."""
         self.handle.closed = True
         for thread in self._threads:
             if thread.ident is not None:
@@ -147,7 +147,7 @@ class _Core:
                 raise UsageError(f"the factory gave {whose} to server {server_id}: make a new one each time")
 
     def stop(self, server_id: int, only: Optional[_Run] = None, crash: bool = False, patience: Optional[float] = None) -> None:
-        """Stops a server. If ``only`` is given, does nothing unless that is the server's current run."""
+        """Stops a server. If a run is passed as ``only``, stops the server only if that run is still current."""
         refuse_in_machine("stopping a server")
         _lifecycle.refuse_forked()
         with self._lock:
@@ -207,8 +207,8 @@ class Cluster(Generic[Machine]):
     timeouts. Entering the ``with`` block or calling ``start`` starts all servers.
 
     If a state machine raises an exception, its replica stops, as in production. ``failures()`` returns these
-    exceptions. Leaving the ``with`` block raises the first of them, unless the test has called ``failures()`` or
-    another method has already reported it.
+    exceptions. Leaving the ``with`` block raises the first of them, unless another method has already reported it or
+    the test has called ``failures()``.
     """
 
     def __init__(self, machine: Callable[[], Machine], servers: int = 3, *, config: Optional[Config] = None) -> None:
@@ -239,7 +239,7 @@ class Cluster(Generic[Machine]):
             self._core.stop(server_id)
 
     def crash(self, server: Optional[ServerOrId] = None) -> None:
-        """Simulates a power failure on a server (by default, on all servers). Unsynced data is lost."""
+        """Simulates a power failure on the given server, or on all servers if none is given. Unsynced data is lost."""
         for server_id in self.servers if server is None else [_id(server)]:
             self._core.stop(server_id, crash=True)
 
@@ -327,7 +327,8 @@ class Cluster(Generic[Machine]):
         return self._shared().query_future(request, timeout)
 
     def client(self, *, sessionless: bool = False, read_from: ReadFrom = ReadFrom.LEADER) -> Client:
-        """Opens a new client, which is closed with the cluster. ``split`` and ``cut`` do not affect clients."""
+        """Opens a new client, which closes when the cluster does. ``split`` and ``cut`` do not affect
+        clients."""
         _lifecycle.refuse_forked()
         options = _abi.ClientOptions(flags=flags(sessionless, read_from))
         number = _abi.handle_from(_abi.library().cluster_client, self._core.handle.number, _abi.byref(options))
@@ -369,7 +370,7 @@ class Cluster(Generic[Machine]):
         return error
 
     def close(self) -> None:
-        """Closes all servers and clients. If one hangs, the error identifies it, and you may call ``close`` again."""
+        """Closes all servers and clients. If one hangs, ``close`` raises an error that names it; you may retry."""
         self._core.close()
 
     def __enter__(self) -> Cluster[Machine]:

@@ -124,14 +124,14 @@ def as_config(config: Union[Config, Path]) -> Config:
 
 def format_joining(config: Union[Config, Path], server_id: int) -> None:
     """Creates the store of a server that joins an existing cluster: a new member, or a member that has lost its disk.
-    Start the server, then call ``Client.add_voter`` or ``Client.replace``."""
+    Start the server, then call ``Client.add_voter`` for a new member or ``Client.replace`` for an existing one."""
     loaded = as_config(config)
     _abi.check(_abi.library().server_format_joining(loaded.handle, _abi.whole(server_id, "server_id")))
 
 
 def format(config: Union[Config, Path], server_id: int) -> None:  # as the library calls it
-    """Creates the store in the data directory of an initial member of a new cluster. Call this once for each member. It
-    never modifies an existing store. Do not use it once the cluster has run: for a server that has lost its disk, use
-    ``format_joining``."""
+    """Creates a member's store in its data directory. Call this once for each initial member of a new cluster. It never
+    modifies an existing store. Do not use it after the cluster has first started: for a server that has lost its disk,
+    use ``format_joining``."""
     loaded = as_config(config)  # a name keeps it: its handle goes with it
     _abi.check(_abi.library().server_format(loaded.handle, _abi.whole(server_id, "server_id")))

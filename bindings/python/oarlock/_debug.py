@@ -37,6 +37,6 @@ def version() -> str:
 
 
 def runtime_configure(*, gc_percent: int = 0, memory_bytes_soft: int = 0, processors: int = 0) -> None:
-    """Configures the Go runtime for this process. An argument of 0 leaves its setting unchanged."""
+    """Configures the Go runtime for this process. Pass 0 to leave a setting unchanged."""
     options = _abi.RuntimeOptions(gc_percent=gc_percent, memory_bytes_soft=memory_bytes_soft, processors=processors)
     _abi.check(_abi.library().runtime_configure(_abi.byref(options)))

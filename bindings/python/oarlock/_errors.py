@@ -39,7 +39,7 @@ class Error(Exception):
     """The base class of all exceptions of this package.
 
     After a failed proposal, check ``maybe_committed`` first. If it is true, the command may have been executed or may
-    still be, so proposing it again without a session could execute it twice. If both ``maybe_committed`` and
+    be executed later, so proposing it again without a session could execute it twice. If both ``maybe_committed`` and
     ``applied`` are false, the command was not executed and never will be.
     """
 
@@ -70,7 +70,7 @@ class Error(Exception):
 
     @property
     def name(self) -> str:
-        """The name of the status in the C header."""
+        """The name of this error's status code in the C header."""
         return f"OAR_{self.code.name}" if isinstance(self.code, Status) else f"status {self.code}"
 
     @property
@@ -191,13 +191,13 @@ class Pending(TimeoutError):
 
 
 class UnknownOutcome(Error):
-    """The command or change may have been executed, or may still be. ``cause`` tells why the outcome is unknown."""
+    """The command or change may have been executed, or may be executed later. ``cause`` tells why this is unknown."""
 
     status = Status.ERR_UNKNOWN
 
 
 class ProposalTimeout(UnknownOutcome, TimeoutError):
-    """The timeout expired after the command was sent. The command may have been executed, or may still be."""
+    """The timeout expired after the command was sent. The command may have been executed, or may be executed later."""
 
     status = Status.ERR_UNKNOWN
 
@@ -276,7 +276,7 @@ class Incompatible(Error):
 
 
 class Refused(Error):
-    """The other servers reject this server because its store is unrecognized, it was removed, or it has lost data."""
+    """The other servers reject this server because it has an unrecognized store, was removed, or has lost data."""
 
     status = Status.ERR_REFUSED
 
@@ -295,7 +295,7 @@ class DiskFull(Error):
 
 
 class Denied(Error):
-    """The client's certificate lacks the access right specified in the error message. Nothing was executed."""
+    """The client's certificate lacks a required access right, which the message names. Nothing was executed."""
 
     status = Status.ERR_DENIED
 
@@ -319,7 +319,7 @@ class ChangeOpen(ChangeError):
 
 
 class ChangeMoved(ChangeError):
-    """The membership's index differs from the ``expected`` argument. Call ``members`` again before you retry."""
+    """The membership has changed: its index differs from ``expected``. Call ``members`` again before you retry."""
 
     status = Status.ERR_CHANGE_MOVED
 
@@ -331,7 +331,7 @@ class ChangeUnsafe(ChangeError):
 
 
 class ChangeGivenUp(ChangeError):
-    """A new server did not catch up, or the change was cancelled. The group keeps its previous members."""
+    """The membership change was cancelled, or a new server did not catch up. The group keeps its previous members."""
 
     status = Status.ERR_CHANGE_GIVEN_UP
 

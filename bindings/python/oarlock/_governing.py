@@ -22,7 +22,7 @@ def _nothing(_: bytes) -> None:
 class Governor(Caller):
     """The membership and leadership methods of Server and Client.
 
-    A server makes one attempt, and raises NotLeader if it is not the leader. A client finds the leader and retries when
+    A Server makes one attempt, and raises NotLeader if it is not the leader. A Client finds the leader and retries when
     it is safe to do so. A timeout does not cancel a change that has already started: check the exception's
     ``maybe_committed``. It is safe to repeat a call with the same change.
     """
@@ -38,14 +38,14 @@ class Governor(Caller):
 
         Raises ChangeUnsafe if the group could lose its quorum, unless ``forced`` is set. Raises ChangeGivenUp if a new
         server does not catch up; the group then keeps its previous members. If the leader cannot start the change yet,
-        a server raises Busy, whereas a client waits.
+        the call raises Busy if made on a Server, and waits if made on a Client.
         """
         return self._order(self._change(changes, expected, forced), membership_of, timeout)
 
     def change_membership_future(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> OrderFuture:
-        """Like ``change_membership``, but returns a future of a Membership."""
+        """Like ``change_membership``, but returns a future, whose result is a Membership."""
         return self._order_future(self._change(changes, expected, forced), membership_of, timeout)
 
     def cancel_membership_change(self, timeout: Optional[float] = None) -> Membership:
@@ -63,7 +63,7 @@ class Governor(Caller):
     def plan_membership_future(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> OrderFuture:
-        """Like ``plan_membership``, but returns a future of a MembershipPlan."""
+        """Like ``plan_membership``, but returns a future, whose result is a MembershipPlan."""
         return self._order_future(self._change(changes, expected, forced, _abi_orders.ORDER_PLAN), plan_of, timeout)
 
     def members(self, timeout: Optional[float] = None) -> Membership:
@@ -71,7 +71,7 @@ class Governor(Caller):
         return self._order(ordered(_abi_orders.ORDER_MEMBERS), membership_of, timeout)
 
     def members_future(self, timeout: Optional[float] = None) -> OrderFuture:
-        """Like ``members``, but returns a future of a Membership."""
+        """Like ``members``, but returns a future, whose result is a Membership."""
         return self._order_future(ordered(_abi_orders.ORDER_MEMBERS), membership_of, timeout)
 
     def add_voter(self, member: Member, timeout: Optional[float] = None) -> Membership:
@@ -92,11 +92,11 @@ class Governor(Caller):
         return self.change_membership([Change.demote(server_id)], timeout)
 
     def remove(self, server_id: int, timeout: Optional[float] = None) -> Membership:
-        """Removes a member. The removed server reports its removal but keeps running until you close it."""
+        """Removes a member. The removed server reports that it was removed, but keeps running until you close it."""
         return self.change_membership([Change.remove(server_id)], timeout)
 
     def replace(self, member: Member, timeout: Optional[float] = None) -> Membership:
-        """Replaces the store of a server that has lost its disk."""
+        """Updates the membership with the new store of a server that has lost its disk."""
         return self.change_membership([Change.replace(member)], timeout)
 
     def set_address(self, server_id: int, address: str, timeout: Optional[float] = None) -> Membership:
@@ -105,12 +105,12 @@ class Governor(Caller):
 
     def transfer_leadership(self, to: int = 0, timeout: Optional[float] = None) -> None:
         """Transfers leadership to the voter ``to``, or to the most suitable other voter if ``to`` is 0. Returns once
-        the old leader has stepped down. Proposals are held during the transfer, not lost. If the call raises
+        the old leader has stepped down. Proposals made during the transfer are delayed, not lost. If the call raises
         TransferFailed, TransferTarget or TransferOpen, the leader has not changed."""
         self._order(ordered(_abi_orders.ORDER_TRANSFER, to=to), _nothing, timeout)
 
     def transfer_leadership_future(self, to: int = 0, timeout: Optional[float] = None) -> OrderFuture:
-        """Like ``transfer_leadership``, but returns a future of None."""
+        """Like ``transfer_leadership``, but returns a future, whose result is None."""
         return self._order_future(ordered(_abi_orders.ORDER_TRANSFER, to=to), _nothing, timeout)
 
     def step_down(self, timeout: Optional[float] = None) -> None:
@@ -118,7 +118,7 @@ class Governor(Caller):
         self._order(ordered(_abi_orders.ORDER_STEP_DOWN), _nothing, timeout)
 
     def step_down_future(self, timeout: Optional[float] = None) -> OrderFuture:
-        """Like ``step_down``, but returns a future of None."""
+        """Like ``step_down``, but returns a future, whose result is None."""
         return self._order_future(ordered(_abi_orders.ORDER_STEP_DOWN), _nothing, timeout)
 
     @staticmethod

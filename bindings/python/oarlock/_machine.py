@@ -98,9 +98,10 @@ class StateMachine:
         """Replaces the state with the contents of a snapshot. The restore fails unless you read the snapshot to the
         end.
 
-        If this method raises an exception, the replica stops and the state machine is no longer used. If the exception
-        leaves the state partially restored, all later calls to ``snapshot`` or ``prepare_snapshot`` must raise. The
-        simplest way to avoid a partial state is to read into new objects and assign them to ``self`` at the end.
+        If this method raises an exception, the replica stops and the state machine is no longer used. Even so, a
+        partially restored state must never be saved: if the exception leaves one, make ``snapshot`` and
+        ``prepare_snapshot`` raise from then on. The simplest way to avoid a partial state is to read into new objects
+        and assign them to ``self`` at the end.
         """
         raise NotImplementedError(f"{type(self).__name__} does not implement restore")
 
@@ -133,12 +134,12 @@ class StateMachine:
 
 
 class Durable(StateMachine):
-    """A state machine that persists its state itself, for example in SQLite or a file. After a restart, it resumes from
-    the stored state.
+    """A state machine that keeps its state in its own storage, for example in SQLite or a file. After a restart, it
+    resumes from the stored state.
 
     It must also store a few key-value records for the library. Write them in the same transaction as the state, so that
-    both always reflect the same log index. ``commit`` commits that transaction, which includes all preceding changes
-    made by ``apply``, ``expire`` and ``restore``. ``load`` reads the index and the records back::
+    both always reflect the same log index. Your ``commit`` method must commit that transaction, including all preceding
+    changes made by ``apply``, ``expire`` and ``restore``. ``load`` reads the index and the records back::
 
         def load(self):
             index, = self.db.execute("select coalesce(max(value), 0) from applied").fetchone()
@@ -148,12 +149,12 @@ class Durable(StateMachine):
     """
 
     def load(self) -> tuple[int, Iterable[tuple[bytes, bytes]]]:
-        """Returns the index stored by the last ``commit`` (0 for new storage) and all stored records, in any order.
-        This is the first method called after the server starts."""
+        """Returns a pair: the index stored by the last ``commit`` (0 for new storage), and all stored records. The
+        records may be in any order. This is the first method called after the server starts."""
         raise NotImplementedError
 
     def commit(self, index: int, records: list[tuple[bytes, Optional[bytes]]], replace: bool) -> None:
-        """Stores ``index``, the records and all changes since the last ``commit`` in one transaction.
+        """Stores, in one transaction, ``index``, ``records`` and all changes to the state since the last ``commit``.
 
         If a record's value is None, delete its key. If ``replace`` is true, as it is after ``restore``, also delete all
         stored records that are not in ``records``.

@@ -120,8 +120,8 @@ class Change(NamedTuple):
 
     @staticmethod
     def replace(member: Member) -> Change:
-        """Replaces the store of a server that has lost its disk. If ``member.address`` is empty, the server keeps its
-        current address."""
+        """Updates the membership with the new store of a server that has lost its disk. If ``member.address`` is empty,
+        the server keeps its current address."""
         return Change(ChangeKind.REPLACE, member)
 
     @staticmethod

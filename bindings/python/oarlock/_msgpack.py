@@ -12,7 +12,7 @@ DEPTH_MAX = 100
 
 def pack(value: Any, deeper: int = 0) -> bytes:
     """Encodes None, bool, int, float, str, bytes, list, tuple or dict, and raises TypeError for any other type.
-    Integers wider than 64 bits, which the other languages lack, are encoded big-endian as extension type 0. ``deeper``
+    MessagePack has no integers wider than 64 bits, so these are encoded big-endian as extension type 0. ``deeper``
     is the number of nesting levels allowed beyond DEPTH_MAX."""
     out = bytearray()
     _pack(value, out, -deeper)

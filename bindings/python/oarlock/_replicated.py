@@ -265,7 +265,8 @@ class Replica(StateMachine):
                 )
 
     def query(self, request: bytes) -> bytes:
-        """Executes a query method. If the method name is empty, returns the active and supported versions."""
+        """Executes a query method. If the method name is empty, returns the active method versions and the versions
+        that each server supports."""
         call = unpack(request)
         if call["Method"] == "":
             return pack(["", {"Active": self.active, "Has": self.has}])
@@ -275,11 +276,11 @@ class Replica(StateMachine):
         return self._run(method, call["Args"])
 
     def snapshot(self, writer: BinaryIO) -> None:
-        """Writes the state and the versions."""
+        """Writes the state and the method versions to a snapshot."""
         writer.write(pack([self.model.state.write(self.state), self.active, self.has, self._time], DEEPER))
 
     def restore(self, reader: BinaryIO) -> None:
-        """Restores the state and the versions."""
+        """Restores the state and the method versions from a snapshot."""
         state, active, has, now = unpack(reader.read(), DEEPER)
         read = self.model.state.read(state)
         self._check(active)

@@ -121,7 +121,7 @@ class _Core:
     def close(self, patience: Optional[float] = None) -> None:
         """Transfers leadership, closes the server and frees it. May be called again if it fails.
 
-        ``patience`` limits the wait, in seconds, for threads whose work was abandoned.
+        A thread may be stuck in work that the server abandoned. ``patience`` is how many seconds to wait for it.
         """
         _lifecycle.refuse_forked()
         if in_machine():
@@ -204,8 +204,8 @@ class Server(Governor):
     disables logging. Methods may be called from any thread.
 
     ``application`` and ``application_version`` are recorded in backups. A server restored from such a backup refuses to
-    start if its application name differs from the backup's. If the server has log entries to replay, the version must
-    match too.
+    start if its application name differs from the backup's. If the server must replay log entries from the backup, the
+    version must match too.
     """
 
     def __init__(
@@ -243,8 +243,8 @@ class Server(Governor):
         return self
 
     def wait_ready(self, timeout: Optional[float] = None) -> None:
-        """Waits until the server knows the leader and has executed all entries that were committed when it learned of
-        the leader."""
+        """Waits until the server has learned which server is leader and has executed all entries committed up to that
+        point."""
         refuse_in_machine("waiting for a server")
         self._wait(_abi.library().server_wait_ready, timeout)
 
@@ -270,9 +270,9 @@ class Server(Governor):
         """Executes a command and returns its result. Makes a single attempt on this server, and raises NotLeader if
         this server is not the leader.
 
-        If the call times out or the server is closed during the call, the command may have been executed or may still
-        be: check the exception's ``maybe_committed``. In a session, you can safely retry with the same ``sequence``;
-        the command is executed only once.
+        If the call times out or the server is closed during the call, the command may have been executed or may be
+        executed later: check the exception's ``maybe_committed``. In a session, you can safely retry with the same
+        ``sequence``; the command is executed only once.
         """
         if session or sequence or floor:
             return self._propose(command, timeout, session=session, sequence=sequence, floor=floor)
@@ -281,8 +281,8 @@ class Server(Governor):
     def propose_future(
         self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0
     ) -> CallFuture:
-        """Like ``propose``, but returns a future. An immediate refusal, such as Busy, is raised by this method, not by
-        the future. A state machine may call this method."""
+        """Like ``propose``, but returns a future. If the command is rejected immediately, for example with Busy, this
+        method raises the error instead of returning a future. A state machine may call this method."""
         if session or sequence or floor:
             return self._propose_future(command, timeout, session=session, sequence=sequence, floor=floor)
         return self._propose_future(command, timeout)
@@ -316,8 +316,8 @@ class Server(Governor):
         self._beside(_abi.library().session_close, 0, _abi.whole(session, "session"), nanoseconds(timeout))
 
     def snapshot(self, timeout: Optional[float] = None) -> None:
-        """Takes a snapshot of this server's state, and returns once the snapshot is durable. If the timeout expires,
-        raises Pending, and the snapshot continues in the background."""
+        """Takes a snapshot of this server's state, and returns once the snapshot is durable. Raises Pending if the
+        timeout expires; the snapshot then continues in the background."""
         self._beside(_abi.library().server_snapshot, 0, nanoseconds(timeout))
 
     def status(self) -> dict[str, Any]:
@@ -349,8 +349,8 @@ class Server(Governor):
         return self._direct(lambda: Events(self._handle.number, log_levels, room))
 
     def close(self) -> None:
-        """Stops the server and fails any pending calls. A leader first transfers leadership. If a component hangs, the
-        error identifies it, and you may call ``close`` again."""
+        """Stops the server and fails any pending calls. A leader first transfers leadership. If a component does not
+        stop in time, ``close`` raises an error that names the component. You may then call ``close`` again."""
         self._core.close()
 
     def _beside(self, function: Any, *arguments: Any) -> None:

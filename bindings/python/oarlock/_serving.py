@@ -70,7 +70,7 @@ def connect(
         with oarlock.connect(Stock, "cluster.toml") as stock:
             stock.add("bolt", 3)
 
-    ``timeout`` limits each call, in seconds. If ``to`` is a ``Client``, it stays open after the ``with`` block.
+    ``timeout`` limits each call, in seconds. If you pass a ``Client`` as ``to``, the ``with`` block does not close it.
     """
     return _connected(model_of(kind), to, timeout)
 
@@ -133,7 +133,8 @@ def _upgrade(calls: Calls, server_id: int, ended: threading.Event) -> None:
 
 
 def switch(calls: Calls, server_id: int) -> None:
-    """Makes one attempt to report and activate versions. Appends nothing to the log if nothing has changed."""
+    """Makes one attempt to report this server's method versions and to activate those that all members support. Appends
+    nothing to the log if nothing has changed."""
     mine = calls._model.newest
     active, has = calls._versions()
     if has.get(server_id) != mine:

@@ -51,7 +51,7 @@ class Session:
                 time.sleep(PAUSE_SECONDS)
 
     def keep(self, timeout: Optional[float] = None) -> None:
-        """Prevents the session from expiring."""
+        """Renews the session, which postpones its expiry."""
         self._server.keep_session(self.id, timeout)
 
     def close(self, timeout: Optional[float] = None) -> None:

@@ -13,7 +13,7 @@ PLAIN = (int, float, str, bytes, bool, type(None))
 
 
 def go_name(name: str) -> str:
-    """Returns the Go name of a field or an argument: max_count becomes MaxCount."""
+    """Converts the name of a field or an argument to Go style: max_count becomes MaxCount."""
     return "".join(part[:1].upper() + part[1:] for part in name.split("_"))
 
 

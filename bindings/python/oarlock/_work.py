@@ -107,8 +107,8 @@ class _Stream(io.BufferedReader):
 
 
 def restore_from(machine: StateMachine, reader: int) -> None:
-    """Restores a state machine from a snapshot, and fails if buffered data is left unread. The library itself detects
-    unread data that never reached the buffer."""
+    """Restores a state machine from a snapshot, and fails if the state machine leaves unread data in Python's read
+    buffer. The C library checks that the rest of the snapshot was read."""
     raw = SnapshotReader(reader)
     stream = _Stream(raw, PIECE_BYTES)
     try:
@@ -121,8 +121,8 @@ def restore_from(machine: StateMachine, reader: int) -> None:
 
 
 def as_result(result: object, whose: str) -> bytes:
-    """Returns a result as bytes. It accepts only None and bytes-like objects, because other languages read the
-    result."""
+    """Converts a state machine's result to bytes. Accepts only None and bytes-like objects, because clients written in
+    other languages must be able to read the result."""
     if result is None:
         return b""
     if isinstance(result, (bytes, bytearray, memoryview)):
@@ -150,7 +150,7 @@ def hash_of(machine: StateMachine) -> int:
 
 def entries_of(work: _abi.Work) -> list[Entry]:
     """Decodes a batch, which consists of the entry headers followed by their commands, in order and without padding.
-    Reading the headers one field at a time across all entries avoids a Python-level loop and halves the time."""
+    Each header field is read for all entries at once, which avoids a Python loop and halves the decoding time."""
     read = io.BytesIO(_abi.string_at(work.data, work.data_len)).read
     words, step = array("q", read(work.entry_count * _abi.ENTRY.size)), _abi.ENTRY.size // 8
     indexes, terms, times, lengths = words[0::step], words[1::step], words[2::step], words[4::step]
@@ -175,8 +175,8 @@ def records_of(work: _abi.Work) -> list[tuple[bytes, Optional[bytes]]]:
 class Worker(threading.Thread):
     """Fetches and executes the given kinds of work until the server is closed.
 
-    This is a daemon thread because Python joins non-daemon threads before it runs the exit handler that closes servers.
-    Closing the server joins the thread.
+    This must be a daemon thread. Otherwise Python would wait for it at exit and never reach the exit handler that
+    closes servers. Closing the server joins the thread.
     """
 
     def __init__(self, server: int, machine: StateMachine, captures: dict[int, Any], kinds: int, name: str) -> None:

@@ -50,7 +50,7 @@ class _Answers:
         return first
 
     def refused(self, first: int, count: int, error: Callable[[], Error]) -> None:
-        """Fails calls that could not be started."""
+        """Reports an error for each call that could not be started."""
         for tag in range(first, first + count):
             future = self._waiting.pop(tag)
             if not future.done():
@@ -216,7 +216,7 @@ class Client:
         return await self.change_membership([Change.remove(server_id)], timeout)
 
     async def replace(self, member: Member, timeout: Optional[float] = None) -> Membership:
-        """Replaces the store of a server that has lost its disk."""
+        """Updates the membership with the new store of a server that has lost its disk."""
         return await self.change_membership([Change.replace(member)], timeout)
 
     async def set_address(self, server_id: int, address: str, timeout: Optional[float] = None) -> Membership:

@@ -47,8 +47,8 @@ class Dict:
 
     @command
     def replace(self, key: str, expected: Any, value: Any) -> bool:
-        """Sets ``key`` to ``value`` if its current value equals ``expected``, and returns whether it did. A missing key
-        counts as None."""
+        """Sets ``key`` to ``value`` if its current value equals ``expected``, and returns True if it was set. A missing
+        key is treated as having the value None."""
         same: bool = self.entries.get(key) == expected
         if same:
             self.entries[key] = value
@@ -91,21 +91,21 @@ class Set:
 
     @command
     def add(self, member: str) -> bool:
-        """Adds a member. Returns False if it was already in the set."""
+        """Adds ``member`` to the set. Returns False if it was already there."""
         new = member not in self.members
         self.members[member] = None
         return new
 
     @command
     def discard(self, member: str) -> bool:
-        """Removes a member. Returns False if it was not in the set."""
+        """Removes ``member`` from the set. Returns False if it was not there."""
         there = member in self.members
         self.members.pop(member, None)
         return there
 
     @command
     def clear(self) -> None:
-        """Removes all members."""
+        """Empties the set."""
         self.members.clear()
 
     @query
@@ -118,7 +118,7 @@ class Set:
 
     @query
     def copy(self) -> list[str]:
-        """Returns all members."""
+        """Returns the contents of the set as a list."""
         return list(self.members)
 
 
@@ -132,7 +132,7 @@ class Queue:
 
     @command
     def put(self, item: Any) -> int:
-        """Adds an item, and returns the number of items."""
+        """Adds an item, and returns the new length of the queue."""
         self.last += 1
         self.items[self.last] = item
         return len(self.items)

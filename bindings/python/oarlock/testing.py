@@ -48,9 +48,9 @@ def check_state_machine(
     still reject a truncated snapshot.
 
     All methods run on the calling thread. An exception raised by the state machine is reported as a rule violation,
-    with the exception as ``__cause__``. However, these exceptions propagate unchanged: KeyboardInterrupt, exceptions
-    from the functions passed as ``machine``, ``command`` and ``query``, and exceptions from the ``next_due`` and
-    ``state_hash`` methods.
+    with the exception as ``__cause__``. However, the following exceptions propagate unchanged: KeyboardInterrupt,
+    exceptions from the functions passed as ``machine``, ``command`` and ``query``, and exceptions from the ``next_due``
+    and ``state_hash`` methods.
 
     With ``server_threads``, a final check calls a new state machine from other threads, as a server would. This detects
     objects that work only on the thread that created them, such as a sqlite3 connection.
