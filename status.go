@@ -109,10 +109,10 @@ func same(a, b Status) bool {
 	return reflect.DeepEqual(a, b)
 }
 
-// WhileLeader calls run each time this node becomes leader and has applied all earlier writes. It cancels run's context
-// when the node loses leadership. WhileLeader returns when ctx is done, when the node stops, or when run fails while
-// the node is leader. Because run may briefly be active on two nodes, use term as a fencing token: send it with each
-// request to an external system, and have that system reject older terms.
+// WhileLeader calls the run function each time this node becomes leader and has applied all earlier writes. It cancels
+// run's context when the node loses leadership. WhileLeader returns when ctx is done, when the node stops, or when run
+// fails while the node is leader. Because run may briefly be active on two nodes, use term as a fencing token: send it
+// with each request to an external system, and have that system reject older terms.
 func (n *Node) WhileLeader(ctx context.Context, run func(ctx context.Context, term uint64) error) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()

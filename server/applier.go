@@ -89,7 +89,7 @@ func (a *applier) begin(b *raft.Birth) {
 func (a *applier) apply(b raft.Block, after uint64, to raft.Index, w *[]waiting) error {
 	switch first := b.First(); {
 	case first > a.index+1:
-		return fmt.Errorf("cannot execute entry %d after %d: entries between them are missing", first, a.index)
+		return fmt.Errorf("cannot execute entry %d after entry %d: entries between them are missing", first, a.index)
 	case first == a.index+1 && b.Chain() != a.chain:
 		return fmt.Errorf("entry %d does not follow the entry before it: chain hash %016x, want %016x", first, b.Chain(), a.chain)
 	case b.Time() < a.time || b.Term() < a.term:

@@ -17,7 +17,7 @@ type durableBatch struct {
 }
 
 // errNotAsked is what a machine is stopped for that keeps its state and not the records of the same index.
-var errNotAsked = errors.New("ApplyDurable returned without calling changes (its callback argument), so the server's records were not stored with the state: call changes in every transaction")
+var errNotAsked = errors.New("ApplyDurable returned without calling changes (its callback argument), so the server's records were not stored with the state: call that callback in every transaction")
 
 // commit has a durable machine execute the batch under way, in one transaction with all that it changes of the server's
 // own state: where the machine stands, the sessions, and the results that they keep of this very batch.

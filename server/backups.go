@@ -54,15 +54,15 @@ type openBackup struct {
 	expires *time.Timer
 }
 
-// BackupTimes returns the known commit times of the log entries from first to last.
+// BackupTimes is a function that returns the commit times, where known, of the log entries in the range [first, last].
 type BackupTimes func(first, last raft.Index) ([]backup.Moment, error)
 
 // SetBackupTimes sets the source of the commit times that are recorded in backups with history.
 func (s *Server) SetBackupTimes(times BackupTimes) { s.backups.times.Store(&times) }
 
 // SubmitBackup starts a backup of a group asynchronously; done receives an encoded wire.ClientBackup. The backup
-// contains every write that was acknowledged before the call. If history is true, the backup consists of the older of
-// the two retained snapshots and all log entries after it.
+// contains every write that was acknowledged before the call. If history is true, the backup consists of a snapshot and
+// all log entries after it; the server retains two snapshots and uses the older one.
 func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion) {
 	number, err := s.backups.reserve()
 	if err != nil {
@@ -156,7 +156,7 @@ func (s *Server) awaitLog(group raft.GroupID, index raft.Index) error {
 			return ErrClosed
 		}
 	}
-	return fmt.Errorf("entry %d was executed, but was not saved to this server's log in time", index)
+	return fmt.Errorf("entry %d was executed, but the backup timed out waiting for it to be saved to this server's log", index)
 }
 
 // backupFromBeginning is for a log that was never cut. It needs no snapshot.

@@ -9,8 +9,8 @@ import (
 
 // Holds reports whether proposals should wait for a later call to Turn, so that more of them share one sync. They wait
 // while the leader's previous batch is being saved. If batches are small and disk writes account for most of their
-// latency, proposals also wait until the previous batch is answered. The callers of that batch can then add their next
-// proposals to the waiting ones.
+// latency, proposals also wait until the previous batch's callers have received their results. This gives those callers
+// time to add their next proposals to the waiting batch.
 func (r *Replica) Holds() bool {
 	if r.role != raft.RoleLeader || r.fence != nil {
 		return false

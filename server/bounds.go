@@ -39,7 +39,7 @@ func (b *Bound) full(n int64) bool {
 // passes reports whether n bytes, which something that is not empty any more has in part already, would pass the bound.
 func (b *Bound) passes(n int64) bool { return b.now.Load()+n > b.Max }
 
-// Status returns the counters.
+// Status returns the current and peak usage, the limit, and the number of refusals.
 func (b *Bound) Status() BoundStatus {
 	return BoundStatus{Bytes: b.now.Load(), BytesPeak: b.peak.Load(), BytesMax: b.Max, Refused: b.refused.Load()}
 }

@@ -173,7 +173,7 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 	bytes := make([]byte, size)
 	if _, err := io.ReadFull(o.file, bytes); err != nil {
 		_ = o.file.Close()
-		return chunk, fmt.Errorf("read snapshot at %d: %w", meta.Index, err)
+		return chunk, fmt.Errorf("cannot read snapshot at %d: %w", meta.Index, err)
 	}
 	o.offset += size
 	if o.offset < meta.Size {

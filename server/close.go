@@ -57,7 +57,7 @@ func (s *Server) close(parts, handOver bool) error {
 	}
 	if parts {
 		if err := s.options.Log.Close(); err != nil {
-			s.closeErr = errors.Join(s.closeErr, fmt.Errorf("close the log: %w", err))
+			s.closeErr = errors.Join(s.closeErr, fmt.Errorf("cannot close the log: %w", err))
 		}
 	}
 	s.log.Close(logCloseMax)
@@ -165,7 +165,7 @@ func (s *Server) shutDown(c *closer, parts bool) (failed error) {
 	if parts {
 		var err error
 		if c.waitFor(after(func() { err = s.options.Transport.Close() }), "the transport is still closing") && err != nil {
-			failed = fmt.Errorf("close the transport: %w", err)
+			failed = fmt.Errorf("cannot close the transport: %w", err)
 		}
 	}
 	s.writer.drain()

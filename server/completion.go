@@ -22,7 +22,7 @@ type Completion interface {
 // IndexCompletion is an optional interface that a Completion can implement to receive the log index with each result.
 type IndexCompletion interface {
 	Completion
-	// CompleteAt is called instead of Complete if the command or query was executed. err is nil or matches
+	// CompleteAt is called instead of Complete if the command or query was executed. If err is not nil, it matches
 	// ErrResultTooLarge or ErrQuery. For a command, index is its log index; for a query, it is the last index applied
 	// to the state that was read. A Bounded query with MinIndex set to index sees a state that is at least as recent.
 	CompleteAt(index raft.Index, result []byte, err error)

@@ -168,7 +168,7 @@ func (w *roomWatch) look() {
 func roomText(s persistentlog.RoomState) error {
 	switch {
 	case s.Full:
-		return fmt.Errorf("disk full: free %s on the file system of %s; until then this server uses its reserve of %s, and new commands are refused unless a majority of servers has free space",
+		return fmt.Errorf("disk full: free up %s on the file system of %s; until then this server uses its reserve of %s, and new commands are refused unless a majority of servers has free space",
 			bytesText(s.Missing), s.Path, bytesText(s.Reserve))
 	case s.Low:
 		return fmt.Errorf("disk almost full: %s are left on the file system of %s; free %s to prevent new commands from being refused",

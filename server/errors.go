@@ -61,15 +61,16 @@ var (
 	ErrVersion = wire.ErrVersion
 	// ErrCluster means that the server belongs to a different cluster.
 	ErrCluster = wire.ErrCluster
-	// ErrDenied means that the client's certificate does not grant the access right specified in the message.
+	// ErrDenied means that the client's certificate does not grant the required access right. The error message names
+	// that right.
 	ErrDenied = wire.ErrDenied
 
 	// ErrChangeImpossible means that the membership change is not valid for the current membership.
 	ErrChangeImpossible = wire.ErrChangeImpossible
 	// ErrChangeMoved means that the current membership differs from the membership that the change request expected.
 	ErrChangeMoved = wire.ErrChangeMoved
-	// ErrTransferTarget means that the target of a leadership transfer cannot become leader or, if no target was
-	// specified, that no other server can.
+	// ErrTransferTarget means that the target of a leadership transfer cannot become leader. If no target was
+	// specified, it means that no other server can become leader.
 	ErrTransferTarget = wire.ErrTransferTarget
 
 	// ErrResultTooLarge means that the command was executed, but its result exceeded limits.result_bytes_max and was
@@ -80,6 +81,7 @@ var (
 )
 
 // NotLeaderError is an error that matches ErrNotLeader and identifies the current leader. Its Leader field is the
-// leader's raft.ServerID, or 0 if unknown. Its Address field is a string with the leader's client address or, if the
-// responding server does not know that, the leader's peer address. Address is empty if neither is known.
+// leader's raft.ServerID, or 0 if unknown. Its Address field, a string, is the leader's client address. If the
+// responding server does not know the client address, Address is the leader's peer address, or empty if that is also
+// unknown.
 type NotLeaderError = wire.NotLeaderError

@@ -73,8 +73,8 @@ func (in *Inputs) Propose(p Proposal, done Completion) {
 	in.proposals = append(in.proposals, proposal{Proposal: p, done: done})
 }
 
-// Query queues a query with consistency c, which must be valid. If leader is true and this server is not the leader,
-// the query fails with ErrNotLeader. Only programs that drive a Replica directly need this method.
+// Query queues a query with consistency c, which must be valid. If the leader argument is true and this server is not
+// the leader, the query fails with ErrNotLeader. Only programs that drive a Replica directly need this method.
 func (in *Inputs) Query(q []byte, c Consistency, leader bool, done Completion) {
 	in.queries = append(in.queries, query{query: q, consistency: c, leader: leader, done: done})
 }
@@ -92,8 +92,8 @@ func (in *Inputs) TakeSnapshot(done Completion) { in.snapshots = append(in.snaps
 // programs that drive a Replica directly need this method.
 func (in *Inputs) Room(s persistentlog.RoomState) { in.room = &s }
 
-// Stop queues a request to stop the replica and fail all its pending calls; why is the reason. Only programs that drive
-// a Replica directly need this method.
+// Stop queues a request to stop the replica and fail all its pending calls. The error why gives the reason. Only
+// programs that drive a Replica directly need this method.
 func (in *Inputs) Stop(why error) { in.stop = why }
 
 // Reset empties the inputs, and keeps their memory for reuse.

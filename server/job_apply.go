@@ -101,7 +101,7 @@ func (j *ApplyJob) step() (done bool, err error) {
 		return true, nil
 	}
 	if err != nil {
-		return true, fmt.Errorf("read entries from %d: %w", from, err)
+		return true, fmt.Errorf("cannot read entries from %d: %w", from, err)
 	}
 	for _, b := range blocks {
 		if err := j.block(b, b.ChainAfter()); err != nil {

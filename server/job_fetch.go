@@ -233,7 +233,7 @@ func (j *FetchJob) end(err error) {
 		j.writer = nil
 	}
 	if err != nil {
-		j.soft = fmt.Errorf("fetch snapshot at %d from server %d: %w", j.install.Snapshot.Index, j.install.From, err)
+		j.soft = fmt.Errorf("cannot fetch snapshot at %d from server %d: %w", j.install.Snapshot.Index, j.install.From, err)
 	}
 	j.early, j.todo = nil, nil
 }
@@ -259,7 +259,7 @@ func (r *Replica) carryInstall(install raft.Install) {
 
 func (r *Replica) finishFetch(now time.Duration, j *FetchJob) {
 	if j.err != nil {
-		r.fail(fmt.Errorf("fetch snapshot: %w", j.err))
+		r.fail(fmt.Errorf("cannot fetch snapshot: %w", j.err))
 		return
 	}
 	if j != r.fetch {

@@ -43,7 +43,7 @@ func (j *FillJob) Step() (done bool) {
 		j.result = raft.FillCompacted
 	case errors.Is(err, persistentlog.ErrUnavailable):
 	default:
-		j.err = fmt.Errorf("read entries from %d: %w", j.fill.First, err)
+		j.err = fmt.Errorf("cannot read entries from %d: %w", j.fill.First, err)
 	}
 	return done
 }

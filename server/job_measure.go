@@ -43,7 +43,7 @@ func (j *MeasureJob) Step() (done bool) {
 			break // it was cut meanwhile, or a snapshot has taken its place
 		}
 		if err != nil {
-			j.err = fmt.Errorf("measure the log size from entry %d: %w", first, err)
+			j.err = fmt.Errorf("cannot measure the log size from entry %d: %w", first, err)
 			return done
 		}
 		var read, entries int64

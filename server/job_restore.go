@@ -79,11 +79,11 @@ func (j *RestoreJob) fromStart() error {
 	}
 	if j.pointer.IsZero() {
 		if j.tried {
-			return errors.New("the state machine still contains data from the trial restore of a backup, and this server has no snapshot from which to recover the previous state: empty the state machine's storage")
+			return errors.New("the state machine still contains data from the trial restore of a backup, and this server has no snapshot from which to recover the previous state; you must empty the state machine's storage")
 		}
 		j.a.begin(j.birth)
 		if j.first > 1 {
-			return fmt.Errorf("%w: the log begins at %d, but there is no snapshot of the earlier entries", persistentlog.ErrDamaged, j.first)
+			return fmt.Errorf("%w: the log begins at index %d, but there is no snapshot of the earlier entries", persistentlog.ErrDamaged, j.first)
 		}
 		return nil
 	}
@@ -115,7 +115,7 @@ func (j *RestoreJob) fallBack(kept *keptMachine) error {
 		j.a.begin(j.birth)
 		return nil
 	}
-	j.lost = errors.Join(fmt.Errorf("snapshot at %d cannot be read, and the state cannot be rebuilt from a log that begins at %d", j.pointer.Index, j.first), j.damaged, listErr)
+	j.lost = errors.Join(fmt.Errorf("snapshot at %d cannot be read, and the state cannot be rebuilt from a log that begins at index %d", j.pointer.Index, j.first), j.damaged, listErr)
 	return nil
 }
 
@@ -153,7 +153,7 @@ func (j *RestoreJob) fromStream(file io.Reader, meta raft.SnapshotMeta) error {
 		err = a.machine.Restore(r)
 	}
 	if err != nil {
-		return fmt.Errorf("restore at %d: %w", meta.Index, err)
+		return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
 	}
 	a.setUpload(wire.Upload{})
 	a.gap = false
@@ -178,7 +178,7 @@ type keptMachine struct {
 func (j *RestoreJob) loadMachine() (*keptMachine, error) {
 	index, records, err := j.a.durable.Load()
 	if err != nil {
-		return nil, fmt.Errorf("load the state machine: %w", err)
+		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	}
 	records, upload, tried, err := takeUploadRecords(records)
 	if j.tried = tried; tried || err != nil {
@@ -187,9 +187,9 @@ func (j *RestoreJob) loadMachine() (*keptMachine, error) {
 	at, images, err := readRecords(records)
 	switch end := max(j.next, j.pointer.Index+1); {
 	case err != nil:
-		return nil, fmt.Errorf("load the state machine: %w", err)
+		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	case at.Index != index:
-		return nil, fmt.Errorf("the state machine is at entry %d, but the server records stored with it are at entry %d: state and records were not saved in one transaction", index, at.Index)
+		return nil, fmt.Errorf("the state machine is at entry %d, but the records that it stores for the server are at entry %d: state and records were not saved in one transaction", index, at.Index)
 	case raft.Index(index) >= end:
 		return nil, fmt.Errorf("the state machine is at entry %d, but the log ends at %d: the state machine's storage belongs to a different log, or the log was put back to an older copy", index, end-1)
 	case index == 0:
@@ -200,7 +200,7 @@ func (j *RestoreJob) loadMachine() (*keptMachine, error) {
 	}
 	m, err := wire.DecodeMembership(at.Membership)
 	if err != nil {
-		return nil, fmt.Errorf("load the state machine: %w", err)
+		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	}
 	return &keptMachine{index: raft.Index(index), at: at, membership: m, sessions: images, upload: upload}, nil
 }
@@ -216,14 +216,14 @@ func (j *RestoreJob) follows(index raft.Index, at wire.Applied) error {
 			return nil // so long did this take that a snapshot was installed, from which the machine is restored next
 		}
 		if err != nil {
-			return fmt.Errorf("compare the state machine with the log: %w", err)
+			return fmt.Errorf("cannot compare the state machine with the log: %w", err)
 		}
 		term, chain = blocks[0].Term(), blocks[0].ChainAfter()
 	case index != j.pointer.Index:
 		return nil // it lags behind the log's beginning, or what it had was compacted
 	}
 	if uint64(term) != at.Term || chain != at.Chain {
-		return fmt.Errorf("the state machine is at %d with chain hash %016x of term %d, but the log has %016x of term %d there: "+
+		return fmt.Errorf("the state machine is at index %d with chain hash %016x and term %d, but that log entry has chain hash %016x and term %d: "+
 			"the state machine's storage belongs to a different log, or the log was put back to an older copy", index, at.Chain, at.Term, chain, term)
 	}
 	return nil

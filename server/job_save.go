@@ -132,7 +132,7 @@ func (r *Replica) carrySave(a *raft.Actions) {
 			}
 		}
 		if !r.tail.append(b) {
-			r.fail(fmt.Errorf("entries from %d do not follow the local log (next index %d): the logs have diverged although index and term match", b.First(), r.tail.next))
+			r.fail(fmt.Errorf("entries starting at index %d do not follow the local log (next index %d): the logs have diverged although index and term match", b.First(), r.tail.next))
 			return
 		}
 		r.snapshot.log.appended(b, r.group.SnapshotKeepBytes)

@@ -66,7 +66,7 @@ func (j *setBackJob) answer() (result uint64, refused error) {
 		return 0, fmt.Errorf("%w: %w", ErrSetBack, err)
 	}
 	if err := a.exclusively(func() error { return j.try(state, own) }); err != nil {
-		j.err = fmt.Errorf("the trial restore of a backup failed; no data was changed; start this server again: %w", err)
+		j.err = fmt.Errorf("the trial restore of a backup failed (no data was changed); start this server again: %w", err)
 	}
 	return u.Hash, nil
 }
@@ -126,7 +126,7 @@ func (j *setBackJob) try(state io.Reader, own raft.SnapshotMeta) error {
 	for !replay.Step() {
 	}
 	if replay.err == nil && (again.index != a.index || again.chain != a.chain) {
-		return fmt.Errorf("log replay after the trial restore ended at entry %d with chain hash %016x, expected entry %d with %016x", again.index, again.chain, a.index, a.chain)
+		return fmt.Errorf("log replay after the trial restore ended at entry %d with chain hash %016x; expected entry %d with chain hash %016x", again.index, again.chain, a.index, a.chain)
 	}
 	return replay.err
 }

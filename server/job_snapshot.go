@@ -95,7 +95,7 @@ func (j *WriteJob) Step() (done bool) {
 	defer guard(func() string { return fmt.Sprintf("write snapshot at %d", j.image.meta.Index) }, &j.err)
 	defer j.close()
 	if j.meta, j.soft = j.write(); j.soft != nil {
-		j.soft = fmt.Errorf("write snapshot at %d: %w", j.image.meta.Index, j.soft)
+		j.soft = fmt.Errorf("cannot write snapshot at %d: %w", j.image.meta.Index, j.soft)
 	}
 	return done
 }
@@ -138,7 +138,7 @@ func (j *WriteJob) close() {
 	}
 	j.closed = true
 	if err := j.image.state.Close(); err != nil && j.soft == nil {
-		j.soft = fmt.Errorf("close snapshot at %d: %w", j.image.meta.Index, err)
+		j.soft = fmt.Errorf("cannot close snapshot at %d: %w", j.image.meta.Index, err)
 	}
 }
 
@@ -149,7 +149,7 @@ func (j *WriteJob) Drop(why error) {
 	j.close()
 }
 
-// CompactJob deletes old log entries, and snapshots that are not needed any more.
+// CompactJob deletes the log entries and snapshots that are no longer needed.
 //
 // Deprecated: Use replicacore.CompactJob.
 type CompactJob struct {
@@ -193,7 +193,7 @@ func (j *CompactJob) Step() (done bool) {
 	}
 	for _, meta := range drop {
 		if err := j.snapshots.Remove(meta); err != nil {
-			j.soft = errors.Join(j.soft, fmt.Errorf("remove snapshot at %d: %w", meta.Index, err))
+			j.soft = errors.Join(j.soft, fmt.Errorf("cannot remove snapshot at %d: %w", meta.Index, err))
 		}
 	}
 	return done

@@ -101,7 +101,7 @@ func reasonOf(err error) string {
 	return ""
 }
 
-var errUnknownChange = fmt.Errorf("%w: the leader has changed, and the new leader continues the change; you may repeat the request", ErrUnknown)
+var errUnknownChange = fmt.Errorf("%w: the leader has changed, and the new leader continues the membership change; you may repeat the request", ErrUnknown)
 
 // followMembership keeps the newest membership that is committed, and those behind it. In a turn in which they have changed they are all
 // taken anew: one turn may cut some off and bring others.

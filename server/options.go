@@ -15,8 +15,8 @@ import (
 
 // Options holds the components and settings of a Server. A zero field takes its default.
 type Options struct {
-	// Log, Snapshots and Transport are required. If Open succeeds, the server takes ownership of them, and Close closes
-	// the log and the transport.
+	// Log, Snapshots and Transport are required. If Open succeeds, the server takes ownership of all three.
+	// Server.Close closes the log and the transport.
 	Log       persistentlog.PersistentLog
 	Snapshots persistentlog.Snapshots
 	Transport transport.Transport
@@ -26,7 +26,7 @@ type Options struct {
 	// The map may be nil.
 	Addresses map[raft.ServerID]string
 
-	// Group is the group to open at startup. It is ignored if its ID is 0. Use OpenGroup to add more groups.
+	// Group is the group to open at startup. If Group.ID is 0, no group is opened. Use OpenGroup to add more groups.
 	Group GroupOptions
 	// AdmitGroup, if not nil, is called before each group is opened. If it returns an error, Open or OpenGroup fails
 	// with that error.
@@ -40,14 +40,14 @@ type Options struct {
 	// Subscription, if not nil, receives all events, including those emitted during Open. Create it with
 	// NewSubscription.
 	Subscription *Subscription
-	// Answering, if not nil, is called twice for each batch of commands or queries: with begins set to true before the
-	// batch is executed, and with begins set to false after its calls have completed. It runs on the goroutine that
-	// executes the batch. Use it to collect a batch's results and forward them together. Some calls, such as rejected
-	// requests, complete outside any batch.
+	// Answering, if not nil, is called twice for each batch of commands or queries: Answering(group, true) before the
+	// batch is executed, and Answering(group, false) after the batch's calls have completed. It runs on the goroutine
+	// that executes the batch. Use it to collect a batch's results and forward them together. Some calls, such as
+	// rejected requests, complete outside any batch.
 	Answering func(group raft.GroupID, begins bool)
 	// Clock, if not nil, replaces the system's monotonic clock. It is intended for tests.
 	Clock Clock
-	// Seed determines the random election timeouts. 0 uses a random seed.
+	// Seed determines the random election timeouts. If Seed is 0, a random seed is used.
 	Seed uint64
 	run  uint64 // drawn by Open: tells this run from earlier ones with the same Seed
 
@@ -115,8 +115,8 @@ type GroupOptions struct {
 	// Priority is this server's leadership priority; 0 is the lowest. A leader transfers leadership to a voter with a
 	// higher priority once that voter has caught up. Priorities do not affect elections.
 	Priority uint8
-	// ClockDriftPPM is the maximum difference between the clock rates of any two servers, in parts per million. 0
-	// disables lease reads. Set the same value on all servers.
+	// ClockDriftPPM is the maximum difference between the clock rates of any two servers, in parts per million. A value
+	// of 0 disables lease reads. Set the same value on all servers.
 	ClockDriftPPM uint32
 	// JoinTimeout is how long a new voter may be unreachable before the membership change is aborted. Default: 30 s.
 	JoinTimeout time.Duration
@@ -184,7 +184,7 @@ const entryOverhead = 48
 func (o Options) Validate() error {
 	switch {
 	case o.Log == nil:
-		return errors.New("server: Options.Log is missing: use pebblelog.Open, for example")
+		return errors.New("server: Options.Log is missing: set it to a log, such as one from pebblelog.Open")
 	case o.Snapshots == nil:
 		return errors.New("server: Options.Snapshots is missing: use persistentlog.OpenFiles")
 	case o.Transport == nil:

@@ -12,10 +12,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Replay rebuilds a state from a backup with history. The until argument is the index of the last log entry to include.
-// Replay executes the backup on the given state machine, which must be new, empty and not in use by a server. It then
-// writes the resulting state to the given writer and returns the state's metadata. To roll a group back to that state,
-// pass the state and its metadata to client.Client.SetBack.
+// Replay rebuilds a state from a backup with history. It restores the backup into the given state machine and executes
+// the log entries up to and including the index `until`. The state machine must be new, empty and not in use by a
+// server. Replay then writes the resulting state to the given writer and returns the state's metadata. To roll a group
+// back to that state, pass the state and its metadata to client.Client.SetBack.
 func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
 	defer guard(func() string { return "execute the backup's entries" }, &err)
 	r, err := readBackupAt(from)
@@ -80,7 +80,7 @@ func (a *applier) beginReplay(r *backup.Reader) error {
 	if a.durable != nil {
 		index, _, err := a.durable.Load()
 		if err != nil {
-			return fmt.Errorf("load the state machine: %w", err)
+			return fmt.Errorf("cannot load the state machine: %w", err)
 		}
 		if index != 0 {
 			return fmt.Errorf("the state machine is already at entry %d: use one with new, empty storage", index)

@@ -148,8 +148,8 @@ func (w *Work) reset() {
 	*w = Work{Sends: w.Sends[:0], Jobs: w.Jobs[:0], Events: w.Events[:0]}
 }
 
-// NewReplica loads a group from the log. now must come from the same clock as the times passed to Turn. The first call
-// to Turn returns a job that restores the state machine.
+// NewReplica loads a group from the log. The now argument must come from the same clock as the times passed to Turn.
+// The first call to Turn returns a job that restores the state machine.
 //
 // Deprecated: Use replicacore.NewReplica.
 func NewReplica(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) {

@@ -105,13 +105,13 @@ func (r *Replica) inspect(m *raft.Message) error {
 	chain, term, ok := r.tail.chainBefore(first.First())
 	// Where the terms differ the logs part before these blocks, and the Node will say so.
 	if ok && term == m.PrevTerm && chain != first.Chain() {
-		return fmt.Errorf("entries from %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",
+		return fmt.Errorf("entries starting at index %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",
 			first.First(), m.PrevIndex, first.Chain(), chain)
 	}
 	m.Memberships = nil
 	for i, b := range m.Blocks {
 		if i+1 < len(m.Blocks) && b.ChainAfter() != m.Blocks[i+1].Chain() {
-			return fmt.Errorf("inconsistent append message: entries from %d do not follow the preceding entries (chain hash mismatch)", m.Blocks[i+1].First())
+			return fmt.Errorf("inconsistent append message: entries starting at index %d do not follow the preceding entries (chain hash mismatch)", m.Blocks[i+1].First())
 		}
 		if b.Kind() != raft.KindMembership {
 			continue

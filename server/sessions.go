@@ -50,7 +50,7 @@ func (t *sessions) admit(c wire.Command, index raft.Index, time int64) (*session
 	t.raiseFloor(s, c.Floor)
 	t.use(s, index, time) // a durable machine keeps the floor of now with it
 	if c.Sequence < s.Floor {
-		return nil, nil, fmt.Errorf("%w: sequence %d of session %d is below its floor (the lowest pending sequence number), %d", ErrSequence, c.Sequence, c.Session, s.Floor)
+		return nil, nil, fmt.Errorf("%w: sequence %d of session %d is below its floor (lowest pending sequence number) of %d", ErrSequence, c.Sequence, c.Session, s.Floor)
 	}
 	if c.Sequence-s.Floor >= uint64(t.limits.SessionResultsMax) {
 		return nil, nil, fmt.Errorf("%w: sequence %d of session %d is %d or more above the session's floor (lowest pending sequence number) of %d: wait for earlier commands to complete",
@@ -60,7 +60,7 @@ func (t *sessions) admit(c wire.Command, index raft.Index, time int64) (*session
 		return s, &s.results[k], nil
 	}
 	if s.bytes >= int(t.limits.SessionResultBytes) && len(s.results) > 0 {
-		return nil, nil, fmt.Errorf("%w: session %d has a full result cache (%d bytes from sequence %d on): raise the floor (lowest pending sequence number) to release old results",
+		return nil, nil, fmt.Errorf("%w: session %d has a full result cache (%d bytes, starting at sequence %d): raise the floor (lowest pending sequence number) to release old results",
 			ErrSequence, c.Session, s.bytes, s.Floor)
 	}
 	k, _ := slices.BinarySearch(s.running, c.Sequence)

@@ -19,7 +19,7 @@ type setBackState struct {
 }
 
 // errUploading is why no snapshot is taken.
-var errUploading = errors.New("the group is being set back to a backup: try again afterwards")
+var errUploading = errors.New("the group is being rolled back to a backup: try again when the rollback has finished")
 
 func (r *Replica) uploading() bool { return r.apply.upload.open.Load() != 0 }
 

@@ -91,7 +91,7 @@ func TestSetBackReplacesTheStateEverywhereAndEndsSessions(t *testing.T) {
 		taken, want := c.mistaken()
 		index, err := c.setBack(taken, func() {
 			c.propose("during the upload")
-			require.ErrorContains(t, c.leader().server.TakeSnapshot(t.Context(), group), "being set back")
+			require.ErrorContains(t, c.leader().server.TakeSnapshot(t.Context(), group), "being rolled back")
 			require.NoError(t, c.leader().server.TransferLeadership(t.Context(), group, 0))
 		})
 		require.NoError(t, err)

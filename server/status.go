@@ -59,7 +59,7 @@ type GroupStatus struct {
 	Refusal string
 	// Removed is true if this server was removed from the group. Leaving it running does not affect the group.
 	Removed bool
-	// LostData is true if the server's store has lost acknowledged data and must be replaced. Until then, this server
+	// LostData is true if the server's store has lost acknowledged data. Until the store is replaced, this server
 	// does not count towards a majority.
 	LostData bool
 	// NoSnapshot is the error that prevents the state machine from being restored from local storage, or nil.

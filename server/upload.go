@@ -33,7 +33,7 @@ func logHistory(log persistentlog.PersistentLog, group raft.GroupID) pastEntries
 		return func() (b raft.Block, err error) {
 			if len(blocks) == 0 {
 				if blocks, err = log.Blocks(group, from, to, applyReadBytes); err != nil {
-					return b, fmt.Errorf("read entries from %d: %w", from, err)
+					return b, fmt.Errorf("cannot read entries from %d: %w", from, err)
 				}
 			}
 			b, blocks = blocks[0], blocks[1:]

@@ -121,7 +121,7 @@ func electionSafety(r *replica, st *look) error {
 		return nil
 	}
 	if other, ok := r.oracle.leaders[st.term]; ok && other != r.h.number {
-		return fmt.Errorf("in term %d, server %v was already leader", st.term, r.h.w.hosts[other-1])
+		return fmt.Errorf("two leaders in term %d: server %v was already leader", st.term, r.h.w.hosts[other-1])
 	}
 	r.oracle.leaders[st.term] = r.h.number
 	r.oracle.termMax = max(r.oracle.termMax, st.term)
@@ -157,7 +157,7 @@ func committedForever(r *replica, st *look) error {
 			continue
 		case i < raft.Index(len(o.committed)) && o.committed[i] != 0:
 			if o.committed[i] != chain {
-				return fmt.Errorf("different entries were already committed up to index %d", i)
+				return fmt.Errorf("the server's committed log up to index %d differs from the entries that were already committed", i)
 			}
 			continue
 		}
@@ -191,7 +191,7 @@ func commitOnQuorum(r *replica, st *look) error {
 		return fmt.Errorf("the server is leader of term %d, but commits entry %d of term %d by counting replicas", st.term, st.commit, term)
 	}
 	if !r.onMajority(st.commit, chain) {
-		return fmt.Errorf("entry %d is not on the disks of a majority of %s", st.commit, describeMembership(r.mirror.now.membership()))
+		return fmt.Errorf("entry %d is committed, but is not on the disks of a majority of %s", st.commit, describeMembership(r.mirror.now.membership()))
 	}
 	return nil
 }
@@ -219,7 +219,7 @@ func followerBound(r *replica, st *look) error {
 	if term, chain, ok := r.mirror.now.at(st.commit); led && ok && term == r.seen.term && r.onMajority(st.commit, chain) {
 		return nil
 	}
-	return fmt.Errorf("the commit index went from %d to %d, but messages verified only entries up to %d", r.seen.commit, st.commit, r.seen.bound)
+	return fmt.Errorf("the commit index went from %d to %d, but the messages received confirm the log only up to entry %d", r.seen.commit, st.commit, r.seen.bound)
 }
 
 func monotonic(r *replica, st *look) error {

@@ -149,7 +149,7 @@ func successorOf(was, now raft.Membership) error {
 	case now.Joint() && !same(now.Outgoing, was.Voters):
 		return fmt.Errorf("the old half of the joint membership differs from the previous voters")
 	case !now.Joint() && !same(now.Voters, was.Voters):
-		return fmt.Errorf("the voters change without a joint membership")
+		return fmt.Errorf("the set of voters changed without a joint membership")
 	}
 	return nil
 }

@@ -78,7 +78,7 @@ func leadsOutside(r *replica, st *look) error {
 		r.outside = now
 	}
 	if d := now - r.outside; d > 2*r.h.w.plan.ElectionTimeoutMax {
-		return fmt.Errorf("the server is still leader %v after a membership that excludes it was committed", d)
+		return fmt.Errorf("the server is still leader although %v has passed since the commit of a membership that excludes it", d)
 	}
 	return nil
 }

@@ -9,8 +9,9 @@ import "errors"
 // session. Without BoundedResults, the server must assume that results are long, so it can put only a few commands from
 // each session in a batch.
 type BoundedResults interface {
-	// ResultBytesMax returns the maximum length of a result, including results of earlier versions of the machine. It
-	// must always return the same number. A longer result stops the replica with ErrResultTooLong.
+	// ResultBytesMax returns the maximum length of a result, including results produced by earlier versions of the
+	// state machine. The method must always return the same number. A longer result stops the replica with
+	// ErrResultTooLong.
 	ResultBytesMax() int
 }
 

@@ -35,7 +35,7 @@ type StateMachine interface {
 	Snapshot() (Snapshot, error)
 
 	// Restore replaces the state with the contents of a snapshot. It may be the first call on a new state machine. The
-	// snapshot may be older than the current state, as happens when a cluster is set back to a backup. Commands that
+	// snapshot may be older than the current state, as happens when a cluster is rolled back to a backup. Commands that
 	// follow the snapshot may be delivered again, as they are after a restart.
 	//
 	// If Restore returns an error, the replica stops and no longer uses the state machine. If the error leaves the
@@ -77,15 +77,15 @@ type BatchApplier interface {
 // Scheduled is an optional interface for a state machine with timers, for example for keys that expire. The leader
 // appends an entry to the log when a timer is due, and then every server calls Expire with the time of that entry.
 //
-// Commands and queries may arrive between the time at which a timer is due and the call of Expire. Apply and Query
+// Commands and queries may arrive after a timer is due but before Expire is called. Apply and Query
 // should therefore treat anything that is due as already expired.
 type Scheduled interface {
 	// NextDue returns the cluster time of the next timer. ok is false if there is none. The result must depend only on the
 	// state. The server calls it after each batch of commands.
 	NextDue() (nanos int64, ok bool)
-	// Expire fires all timers that are due at the given cluster time. If NextDue afterwards still returns that time or
+	// Expire fires all timers that are due at the given cluster time. If the next call to NextDue returns that time or
 	// an earlier one, the replica stops with ErrStillDue. For a Durable state machine, Expire is immediately followed
-	// by ApplyDurable with the same index. The transaction of that call must include the changes made by Expire.
+	// by ApplyDurable with the same index. The ApplyDurable transaction must include the changes made by Expire.
 	Expire(index uint64, nanos int64)
 }
 
@@ -122,7 +122,7 @@ type Durable interface {
 	// order. The server then applies the entries after that index, or restores a snapshot if those entries have been
 	// compacted. If the index is past the end of the log, the server refuses to start.
 	Load() (index uint64, records []Record, err error)
-	// ApplyDurable executes entries, which may be empty, and sets results[i] to the result of entries[i]. It must store
+	// ApplyDurable executes zero or more entries and sets results[i] to the result of entries[i]. It must store
 	// three things in one transaction: the new state, the index passed as `through`, and the records returned by the
 	// changes callback. The new state includes the effects of any Expire since the previous call.
 	//

@@ -19,10 +19,10 @@ type Transport interface {
 	// Send sends each message to the server identified by the message's To and ToStore fields. It never blocks. A
 	// message that cannot be queued is dropped, and Handler.Unreachable is called.
 	//
-	// The receiver is the peer whose id equals To and whose store either equals ToStore or is unknown (zero). If
-	// ToStore is zero, the receiver is the peer with that id and an unknown store, or else the only peer with that id.
-	// Send must also reach a server that is not a peer but has connected to this one. For that, Send uses the server's
-	// Local.Address. Such a server may be a new member, or the peer list may be out of date.
+	// The receiver is the peer whose id equals To and whose store either equals ToStore or is unknown (zero). If no
+	// peer matches, ToStore is zero, and exactly one peer has that id, then that peer is the receiver. Send must also
+	// reach a server that is not a peer but has connected to this one. For that, Send uses the server's Local.Address.
+	// Such a server may be a new member, or the peer list may be out of date.
 	//
 	// Send copies the messages but not the bytes of their blocks, which are immutable. It may be called from any
 	// goroutine. Messages from one goroutine are sent in order within each lane (traffic class): append requests use
@@ -111,8 +111,8 @@ type ClientAddresser interface {
 
 // VisitTeller is an optional interface of a Transport that knows which servers have connected to it.
 type VisitTeller interface {
-	// VisitedBy reports whether there is a connection from the server with this id and store, even if it is not a peer. It
-	// may be called from any goroutine, and does not block.
+	// VisitedBy reports whether there is an incoming connection from the server with this id and store, even if that
+	// server is not a peer. VisitedBy may be called from any goroutine, and does not block.
 	VisitedBy(server raft.ServerID, store raft.StoreID) bool
 }
 

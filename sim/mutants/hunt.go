@@ -61,7 +61,7 @@ func (h *hunt) run() error {
 	h.checkSound()
 	for _, s := range h.suspects {
 		if !s.failed && !s.done() {
-			h.errs = append(h.errs, fmt.Errorf("%s survives %d seeds: either the simulator cannot detect it, or the patch is not a bug", s.name, h.o.runs))
+			h.errs = append(h.errs, fmt.Errorf("%s was not detected by any of %d seeds: either the simulator cannot detect it, or the patch is not a bug", s.name, h.o.runs))
 		}
 	}
 	return errors.Join(h.errs...)

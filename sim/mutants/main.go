@@ -52,7 +52,7 @@ func main() {
 
 func run(o options) error {
 	if o.runs < 1 || o.runs > startGap || o.starts < 1 || o.workers < 1 {
-		return fmt.Errorf("-runs must be from 1 to %d, and -starts and -workers must be at least 1", startGap)
+		return fmt.Errorf("-runs must be from 1 to %d; -starts and -workers must be at least 1", startGap)
 	}
 	root, err := moduleRoot(o.goTool)
 	if err != nil {

@@ -90,7 +90,7 @@ func parseBug(name, text string) (bug, error) {
 	}
 	for _, e := range b.edits {
 		if e.before == "" || e.before == e.after {
-			return b, fmt.Errorf("an edit of %s replaces nothing", e.file)
+			return b, fmt.Errorf("an edit of %s has no original text or leaves the text unchanged", e.file)
 		}
 	}
 	return b, nil
@@ -111,7 +111,7 @@ func (e *edit) add(line string) error {
 	case '+':
 		e.after += text
 	default:
-		return fmt.Errorf("%q must begin with a space, - or +", line)
+		return fmt.Errorf("the patch line %q must begin with a space, '-' or '+'", line)
 	}
 	return nil
 }

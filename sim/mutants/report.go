@@ -117,7 +117,7 @@ func rewriteTable(file, table string) error {
 	before, rest, ok := strings.Cut(string(page), tableBegin)
 	_, after, end := strings.Cut(rest, tableEnd)
 	if !ok || !end {
-		return fmt.Errorf("%s lacks the marker lines for the table: %q and %q", file, strings.TrimSpace(tableBegin), strings.TrimSpace(tableEnd))
+		return fmt.Errorf("%s must contain the lines %q and %q, which mark the start and end of the table", file, strings.TrimSpace(tableBegin), strings.TrimSpace(tableEnd))
 	}
 	return os.WriteFile(file, []byte(before+tableBegin+table+tableEnd+after), 0o644)
 }

@@ -124,7 +124,7 @@ func (m *subject) settle(what string, batch []step, entries []statemachine.Entry
 			return st.here(fmt.Errorf("%s: the result of %s is %s, but outside a batch it was %s", what, st, parts.Shown(results[i]), parts.Shown(w)))
 		}
 		if string(entries[i].Command) != string(st.entry.Command) {
-			return st.here(breaks(promiseBytes, fmt.Errorf("%s changed the bytes of %s, which it shares with the log", what, st)))
+			return st.here(breaks(promiseBytes, fmt.Errorf("%s changed the bytes of %s; they are shared with the log and must not be modified", what, st)))
 		}
 	}
 	for i := range entries {

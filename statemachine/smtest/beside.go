@@ -80,7 +80,7 @@ func (m *subject) playBeside(steps []step) (state, error) {
 			return state{}, st.here(err)
 		}
 		if want := m.suite.want.results[st.number]; !bytes.Equal(want, result) {
-			return state{}, st.here(fmt.Errorf("%s returns %s, but without the snapshot it returns %s", st, parts.Shown(result), parts.Shown(want)))
+			return state{}, st.here(fmt.Errorf("%s returns %s, but in a run without the snapshot it returns %s", st, parts.Shown(result), parts.Shown(want)))
 		}
 	}
 	return m.state()

@@ -76,11 +76,11 @@ func (m *subject) transaction(entries []statemachine.Entry, results [][]byte, th
 		return err
 	}
 	if asked != 1 {
-		return fmt.Errorf("it called changes %d times, want once: state and records must be saved in one transaction", asked)
+		return fmt.Errorf("it called the changes callback %d times, want once: state and records must be saved in one transaction", asked)
 	}
 	for i, r := range results {
 		if !bytes.Equal(r, then[i]) {
-			return fmt.Errorf("it called changes before it had set the result of command %d of %d: the records contain the results", i+1, len(results))
+			return fmt.Errorf("it called the changes callback before it had set the result of command %d of %d; set all results first, because the callback copies them into its records", i+1, len(results))
 		}
 	}
 	return nil
@@ -220,7 +220,7 @@ func (m *subject) crash(line []boundary, floor uint64) ([]boundary, error) {
 		return nil, err
 	}
 	if index < floor {
-		return nil, fmt.Errorf("Load returned index %d, lower than index %d at an earlier start: a completed transaction was lost", index, floor)
+		return nil, fmt.Errorf("Load returned index %d, but it returned the higher index %d at an earlier start: a completed transaction was lost", index, floor)
 	}
 	at := slices.IndexFunc(line, func(b boundary) bool { return b.through == index })
 	if at < 0 {

@@ -89,7 +89,7 @@ func TestAMachineThatIsSlowIsNotStuck(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, report.Findings, 1)
 		require.Equal(t, parts.PromiseInTime, report.Findings[0].Check)
-		require.Contains(t, report.Findings[0].Text, "it took longer than Options.Timeout (1m0s), although no call is stuck: out of ")
-		require.Contains(t, report.Findings[0].Text, "8 calls of Apply took most of the time, 7s on average; raise Timeout or lower Commands")
+		require.Contains(t, report.Findings[0].Text, "it took longer than Options.Timeout (1m0s), although no call is stuck: the check made ")
+		require.Contains(t, report.Findings[0].Text, "8 calls of Apply took most of the time (7s on average); raise Timeout or lower Commands")
 	})
 }

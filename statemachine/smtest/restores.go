@@ -34,7 +34,7 @@ func (s *suite) restoreDamaged() error {
 		}
 		if err != nil {
 			s.script, s.broken = all[:i+1], spot{part: "damaged"}
-			return all[i].here(fmt.Errorf("if a snapshot is restored after %s, and the command is then executed again: %w", all[i], err))
+			return all[i].here(fmt.Errorf("after executing %s, restoring a snapshot and executing the command again: %w", all[i], err))
 		}
 	}
 	return nil
@@ -71,7 +71,7 @@ func (s *suite) restoreAndRepeat(m *subject, st step) error {
 		}
 	}
 	if !bytes.Equal(results[0], results[1]) {
-		return st.parted(fmt.Errorf("its result is %s; without the restored snapshot it is %s", parts.Shown(results[1]), parts.Shown(results[0])), states[0], states[1])
+		return st.parted(fmt.Errorf("its result is %s, but in a run without the restore it is %s", parts.Shown(results[1]), parts.Shown(results[0])), states[0], states[1])
 	}
 	return states[0].apart(states[1], "restoring the snapshot leads to a different state")
 }

@@ -132,8 +132,8 @@ func TestBrokenMachinesAreCaughtByName(t *testing.T) {
 		{"durable", "forgets what was complete", "a completed transaction was lost"},
 		{"durable", "commits inside a transaction", "a transaction was only partly saved|with the records"},
 		{"durable", "asks for the changes before the results", "before it had set the result of command 1 of"},
-		{"durable", "never asks for the changes", "called changes 0 times"},
-		{"durable", "asks for the changes twice", "called changes 2 times"},
+		{"durable", "never asks for the changes", "called the changes callback 0 times"},
+		{"durable", "asks for the changes twice", "called the changes callback 2 times"},
 		{"durable", "RestoreDurable sets records first", "from a truncated stream|want map[]"},
 	} {
 		t.Run(c.kind+" "+c.fault, func(t *testing.T) {

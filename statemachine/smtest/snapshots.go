@@ -85,7 +85,7 @@ func (s *suite) restoreAndGoOn(stream []byte, at, used int) error {
 	}
 	failed, err := m.restore(&dribble{rest: stream}, s.through(at), nil)
 	if err = errors.Join(err, failed); err != nil {
-		return fmt.Errorf("restoring from a reader that returns a few bytes at a time: %w", err)
+		return fmt.Errorf("cannot restore from a reader that returns a few bytes at a time: %w", err)
 	}
 	if at > 0 {
 		m.now = s.script[at-1].entry.Time
@@ -327,7 +327,7 @@ func (s *suite) refuse(what string, stream io.Reader, advice string) error {
 	}
 	after, stateErr := m.state()
 	if err = errors.Join(err, stateErr); err != nil {
-		return fmt.Errorf("%s: after the error %q: %w", what, failed, err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("%s: cannot check the state after the restore failed with %q: %w", what, failed, err) //nolint:errorlint // a report of what came, not a cause
 	}
 	return before.apart(after, "%s: the error %q left a changed state behind (%s)", what, failed, wayOut)
 }

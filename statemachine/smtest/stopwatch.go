@@ -95,8 +95,8 @@ func (w *stopwatch) late(timeout time.Duration) error {
 			most, method = *c, name
 		}
 	}
-	return breaks(parts.PromiseInTime, fmt.Errorf("%w (%s), although no call is stuck: out of %s, %s of %s took most "+
-		"of the time, %s on average; raise Timeout or lower Commands", errSlow, timeout, count(all, "call"), count(most.times, "call"), method, mean(most)))
+	return breaks(parts.PromiseInTime, fmt.Errorf("%w (%s), although no call is stuck: the check made %s, of which %s of %s took most "+
+		"of the time (%s on average); raise Timeout or lower Commands", errSlow, timeout, count(all, "call"), count(most.times, "call"), method, mean(most)))
 }
 
 func mean(c called) time.Duration {
@@ -105,8 +105,8 @@ func mean(c called) time.Duration {
 
 // gone is an error about a call that ended its goroutine.
 func gone(what string) error {
-	return breaks(parts.PromiseReturns, fmt.Errorf("%s did not return, because %w by runtime.Goexit, which t.Fatal, "+
-		"t.FailNow and t.Skip call", what, errGone))
+	return breaks(parts.PromiseReturns, fmt.Errorf("%s did not return, because %w by runtime.Goexit (t.Fatal, "+
+		"t.FailNow and t.Skip all call Goexit)", what, errGone))
 }
 
 // inTime runs a check on a goroutine of its own, so that a machine that blocks is a finding and not a hanging test.

@@ -115,7 +115,7 @@ func (m *subject) apply(s step) ([]byte, error) {
 		return nil, err
 	}
 	if !bytes.Equal(entry.Command, s.entry.Command) {
-		return nil, breaks(promiseBytes, fmt.Errorf("Apply changed the bytes of %s, which it shares with the log", s))
+		return nil, breaks(promiseBytes, fmt.Errorf("Apply changed the bytes of %s; they are shared with the log and must not be modified", s))
 	}
 	if b, ok := m.machine.(statemachine.BoundedResults); ok && len(result) > b.ResultBytesMax() {
 		return nil, breaks(promiseBound, fmt.Errorf("Apply of %s: %w: the result has %d bytes, but the limit is %d",

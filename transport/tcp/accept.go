@@ -46,7 +46,7 @@ func (t *Transport) admit(conn net.Conn) {
 		t.mu.Unlock()
 		conn.Close() //nolint:errcheck // refused
 		if full {
-			t.refuse(from, fmt.Errorf("tcp: too many connections that have not sent anything"))
+			t.refuse(from, fmt.Errorf("tcp: too many connections have not sent anything yet"))
 		}
 		return
 	}

@@ -177,7 +177,7 @@ func (v *view) trouble(kind troubleKind) error {
 	mtu := fmt.Sprintf("check that large packets pass between the two machines, in both directions (`ping -M do -s 1472 %s`)", host)
 	switch kind {
 	case troubleCut:
-		return fmt.Errorf("no connection with server %d at %s: %s: check that it is running, and check the network "+
+		return fmt.Errorf("no connection with server %d at %s: %s: check that the server is running, and check the network "+
 			"between the two servers", v.id, v.address, oneLine(v.err))
 	case troubleCannotReach:
 		return fmt.Errorf("server %d reaches this server, but this server does not reach it at %s: %s: "+

@@ -50,7 +50,7 @@ func (c *script) openStore(id raft.ServerID, store raft.StoreID) (*server, error
 	}
 	t, address, err := c.network.Open(local)
 	if err != nil {
-		return nil, fmt.Errorf("opening a transport for server %d: %w", id, err)
+		return nil, fmt.Errorf("cannot open a transport for server %d: %w", id, err)
 	}
 	s := &server{Transport: t, handler: newHandler(), local: local, member: raft.Member{ID: id, Store: store, Address: address}}
 	c.servers = append(c.servers, s)

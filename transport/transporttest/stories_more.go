@@ -105,7 +105,7 @@ func panickingHandler(c *script) error {
 	defer cancel()
 	_, err = fetch(ctx, a, b, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
 	if err == nil || ctx.Err() != nil {
-		return fmt.Errorf("fetching a chunk from a handler that panics must fail without a timeout, got %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("if the handler panics, a chunk fetch must fail with an error other than a timeout, got %v", err) //nolint:errorlint // a report of what came, not a cause
 	}
 	return connect(a, b)
 }
@@ -185,7 +185,7 @@ func chunkRefused(c *script) error {
 	other.Index = 4711
 	_, err = fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: other, BytesMax: 10})
 	if !errors.Is(err, transport.ErrChunkRefused) || !strings.Contains(err.Error(), "no snapshot at index 4711") {
-		return fmt.Errorf("a refused chunk returned the wrong error: %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("a refused chunk request returned the wrong error: %v", err) //nolint:errorlint // a report of what came, not a cause
 	}
 	_, err = a.FetchChunk(context.Background(), raft.Member{ID: 77}, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
 	if !errors.Is(err, transport.ErrUnreachable) {
@@ -227,7 +227,7 @@ func fetchCancelled(c *script) error {
 	select {
 	case <-asked:
 	case <-time.After(patience):
-		return fmt.Errorf("the request did not arrive")
+		return fmt.Errorf("the chunk request did not reach the handler")
 	}
 	cancel()
 	select {
@@ -266,7 +266,7 @@ func chunksHoldUpNothing(c *script) error {
 	select {
 	case <-asked:
 	case <-time.After(patience):
-		return fmt.Errorf("the request did not arrive")
+		return fmt.Errorf("the chunk request did not reach the handler")
 	}
 	if err := errors.Join(connect(a, b), connectEntries(a, b), connect(b, a)); err != nil {
 		return err

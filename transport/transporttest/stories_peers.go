@@ -116,7 +116,7 @@ func visitorIsAnswered(c *script) error {
 		return err
 	}
 	if err := reach(b, a); err != nil {
-		return fmt.Errorf("replying from a server with an empty peer list: %w", err)
+		return fmt.Errorf("a server with an empty peer list failed to reply: %w", err)
 	}
 	a.onChunk(shelf("bytes").serve)
 	chunk, err := fetch(context.Background(), b, a, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 100})
@@ -185,23 +185,23 @@ func movedPeer(c *script) error {
 	}
 	a.SetPeers([]raft.Member{b.member, moved.member})
 	if err := reach(a, moved); err != nil {
-		return fmt.Errorf("with both addresses, the old one first: %w", err)
+		return fmt.Errorf("cannot reach a moved peer when SetPeers lists its old address before its new one: %w", err)
 	}
 	if peers := a.Status().Peers; len(peers) != 1 || !peers[0].Connected {
 		return fmt.Errorf("status lists the wrong peers: %+v", peers)
 	}
 	a.SetPeers([]raft.Member{moved.member, b.member})
 	if err := reach(a, moved); err != nil {
-		return fmt.Errorf("with both addresses, the new one first: %w", err)
+		return fmt.Errorf("cannot reach a moved peer when SetPeers lists its new address before its old one: %w", err)
 	}
 	a.SetPeers([]raft.Member{moved.member})
 	if err := reach(a, moved); err != nil {
-		return fmt.Errorf("with only the new address: %w", err)
+		return fmt.Errorf("cannot reach a moved peer when SetPeers lists only its new address: %w", err)
 	}
 	moved.SetPeers([]raft.Member{a.member})
 	a.SetPeers([]raft.Member{b.member})
 	if err := errors.Join(reach(moved, a), reach(a, moved)); err != nil {
-		return fmt.Errorf("exchanging messages between a moved server and a peer that knows only the old address: %w", err)
+		return fmt.Errorf("cannot exchange messages between a moved server and a peer that knows only the old address: %w", err)
 	}
 	return nil
 }
