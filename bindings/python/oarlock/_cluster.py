@@ -327,8 +327,7 @@ class Cluster(Generic[Machine]):
         return self._shared().query_future(request, timeout)
 
     def client(self, *, sessionless: bool = False, read_from: ReadFrom = ReadFrom.LEADER) -> Client:
-        """Opens a new client, which closes when the cluster does. ``split`` and ``cut`` do not affect
-        clients."""
+        """Opens a new client, which closes when the cluster does. ``split`` and ``cut`` do not affect clients."""
         _lifecycle.refuse_forked()
         options = _abi.ClientOptions(flags=flags(sessionless, read_from))
         number = _abi.handle_from(_abi.library().cluster_client, self._core.handle.number, _abi.byref(options))
