@@ -71,16 +71,17 @@ type GroupStatus struct {
 	// Progress contains the replication progress of the other members. Only a leader reports it.
 	Progress []Progress
 	// LostData is true if the server's store has lost data that the server had acknowledged. The server does not vote
-	// until its store is replaced. Refusal says what to do.
+	// until its store is replaced. The Refusal field then contains instructions.
 	LostData bool
-	// NoSnapshot is normally empty. If the server cannot restore its state machine from local storage, NoSnapshot gives
-	// the reason, and the server waits for a snapshot from the leader.
+	// NoSnapshot is the reason why the server cannot restore its state machine from local storage. It is normally
+	// empty. While it is set, the server waits for a snapshot from the leader.
 	NoSnapshot string
 	// LastTerm is the term of the last log entry, or 0 if the server's version is too old to report it. Elections
 	// compare logs by LastTerm first, then by Next.
 	LastTerm raft.Term
-	// Election describes which peers have responded to this server's vote requests, or why this server is not starting
-	// an election. It is empty if there is a leader or if the server's version is too old to report it.
+	// Election describes the election status: either which peers have responded to this server's vote requests, or why
+	// this server is not starting an election. It is empty if there is a leader or if the server's version is too old
+	// to report it.
 	Election string
 }
 
@@ -100,8 +101,8 @@ type Progress struct {
 	// Left is true if the server has been removed from the group and the leader is still notifying it of the removal.
 	Left bool
 	// Applied is the highest log index that the member's state machine has executed, or 0 if unknown. Executing is true
-	// if the state machine is lagging, for example after a restart: it has not yet executed all entries that were
-	// committed one election timeout ago.
+	// if that state machine is more than one election timeout behind in executing committed entries, for example after
+	// a restart.
 	Applied   raft.Index
 	Executing bool
 }

@@ -12,10 +12,10 @@ type Completion interface {
 	Complete(result []byte, err error)
 }
 
-// Submit starts a call asynchronously and delivers the outcome to done. The call behaves like the Client method that op
-// corresponds to and fails with the same errors. consistency applies only to OpQuery; pass at most one value. Do not
-// modify body until done is called. The call has no deadline: it stays pending until a response arrives or you call
-// Cancel or Close.
+// Submit starts a call asynchronously and delivers the outcome to done. op selects the operation, which has the same
+// behaviour and errors as the corresponding Client method. The consistency argument applies only to OpQuery; pass at
+// most one value. Do not modify body until done is called. The call has no deadline: it stays pending until a response
+// arrives or you call Cancel or Close.
 //
 // If Submit fails with an error that matches ErrMalformed or ErrBusy (see Options.SubmittedBytesMax), the call was not
 // started and done is not called. Any other error indicates a bug in this package; the client has then stopped, and
@@ -57,8 +57,8 @@ func (s *submission) Complete(result []byte, err error) {
 	s.done.Complete(result, err)
 }
 
-// Cancel fails a pending call with an error that matches cause. The error also matches ErrUnknown if the command may
-// have been sent, and ErrNotSent otherwise. Cancel does nothing if the call has already completed.
+// Cancel ends a pending call, which then completes with an error that matches cause. The error also matches ErrUnknown
+// if the command may have been sent, and ErrNotSent otherwise. Cancel does nothing if the call has already completed.
 func (c *Client) Cancel(h Handle, cause error) error { return c.cancel(h, cause) }
 
 // ended is a call whose Completion is to be told once the client's lock is free.

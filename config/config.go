@@ -99,7 +99,8 @@ type Snapshots struct {
 	ReplayTime time.Duration
 	// LogBytes triggers a snapshot when the server has applied this many bytes of log since the last snapshot.
 	LogBytes int64
-	// KeepBytes is the number of log bytes to retain before the latest snapshot, for lagging or restarting followers.
+	// KeepBytes is how many bytes of log to keep even though the latest snapshot covers them. Lagging or restarting
+	// followers can catch up from these entries.
 	KeepBytes int64
 }
 
@@ -173,8 +174,8 @@ func Load(path string) (*Config, error) {
 	return Parse(path, content)
 }
 
-// Parse parses and validates the contents of a configuration file. It does not read path, which is used only in error
-// messages and to resolve relative paths against the file's directory.
+// Parse parses and validates the contents of a configuration file. It does not open the file. The path argument only
+// names the file in error messages and provides the base directory for relative paths.
 func Parse(path string, content []byte) (*Config, error) {
 	c := Default()
 	c.path = path
@@ -236,7 +237,7 @@ func (c *Config) TLSFor(m Member) TLS {
 }
 
 // Founders returns the initial members of the cluster, sorted by id, for use in server.GroupOptions. The result is
-// empty if m was added after bootstrap.
+// empty if the member m is not one of them, that is, if it was added after bootstrap.
 func (c *Config) Founders(m Member) []raft.Member {
 	if !m.Founder {
 		return nil

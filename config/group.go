@@ -14,18 +14,18 @@ import (
 type Group struct {
 	ID           raft.GroupID
 	StateMachine statemachine.StateMachine
-	// Founders are the initial voters, which must be members of the configuration. Every initial voter must use the
-	// same list. A server that is not listed waits until it is added to the group.
+	// Founders are the group's initial voters. Each must appear in Config.Members, and each must use the same Founders
+	// list. A server that is not in Founders waits until it is added to the group.
 	Founders []raft.ServerID
-	// New allows a store created by FormatJoining or Restore to take part in bootstrapping the group. By default such a
-	// store waits to be added even if Founders lists its server, because the store might be the replacement for a lost
-	// disk. Never set New for a group that existed before the store was created.
+	// New allows a store created by FormatJoining or Restore to take part in bootstrapping the group. Such a store
+	// might be the replacement for a lost disk. Without New, its server therefore waits to be added to the group, even
+	// if Founders lists it. Never set New for a group that existed before the store was created.
 	New bool
 }
 
 // GroupOptions returns the options to pass to OpenGroup on member m's server. They contain the configured timing and
-// limits. GroupOptions also records in the data directory that the store contains several groups; Repair rejects such a
-// store.
+// limits. As a side effect, GroupOptions marks the data directory as containing several groups. Repair refuses to
+// repair a directory with this mark.
 func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 	o := c.ServerOptions(m, g.StateMachine).Group
 	o.ID, o.Founders = g.ID, nil

@@ -19,8 +19,8 @@ const joinedText = "This server joins an existing cluster: it never bootstraps o
 
 // FormatJoining creates the store of a server that joins an existing cluster: a new member, or a member that has lost
 // its disk, even if it was an initial member. The server then waits until it is added or its store is replaced
-// (client.Client.ChangeMembership). If FormatJoining is interrupted, call it again. You cannot use Format instead: it
-// rejects the partly formatted directory.
+// (client.Client.ChangeMembership). If FormatJoining is interrupted, call it again. Format cannot finish an interrupted
+// FormatJoining, because it rejects the partly formatted directory.
 func (c *Config) FormatJoining(id raft.ServerID) error {
 	m, err := c.Member(id)
 	if err != nil {

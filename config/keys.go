@@ -140,9 +140,9 @@ func keyNames() []string {
 	return names
 }
 
-// Set changes one setting, given as text: Set("timing.close_timeout", "5s"). A member's keys include its id, as in
-// "member.2.address"; Set adds the member if it does not exist. The error is an *Error. Call Validate after the last
-// Set to detect settings that contradict each other.
+// Set changes one setting, given as text: Set("timing.close_timeout", "5s"). The name of a per-member setting includes
+// the member's id, as in "member.2.address"; Set adds the member if it does not exist. The error is an *Error. Call
+// Validate after the last Set to detect settings that contradict each other.
 func (c *Config) Set(key, value string) error {
 	if text := c.set(key, value); text != "" {
 		return &Error{Key: key, Text: text}

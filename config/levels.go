@@ -68,7 +68,7 @@ func ParseLevels(list string) (Levels, error) {
 		case !ok:
 			return Levels{}, fmt.Errorf("%q: %q is not a level (%s)%s", item, name, strings.Join(levelNames, ", "), didYouMean(name, levelNames))
 		case named && twice, !named && general != "":
-			return Levels{}, fmt.Errorf("%q: the level is already set", item)
+			return Levels{}, fmt.Errorf("%q: the level is already set by an earlier item in the list", item)
 		case named:
 			levels.parts[part] = level
 		default:
@@ -82,8 +82,9 @@ func ParseLevels(list string) (Levels, error) {
 	return levels, nil
 }
 
-// Check returns an error if l sets a level for a component that is missing from the parts argument. Use Check to catch
-// misspelled names: ParseLevels accepts any name, because applications may define their own components.
+// Check returns an error if l sets a level for a component that is not listed in parts, the names of the known
+// components. Use Check to catch misspelled names: ParseLevels accepts any name, because applications may define their
+// own components.
 func (l Levels) Check(parts ...string) error {
 	named := slices.Sorted(maps.Keys(l.parts))
 	for _, part := range named {

@@ -107,7 +107,8 @@ func (o oldCluster) trouble(ctx context.Context, n Network, cluster raft.Cluster
 		return nil
 	}
 	slices.Sort(running)
-	return fmt.Errorf("the old cluster %s still runs, and its data differs from this cluster's: stop %s, and move their data directories away",
+	return fmt.Errorf("the old cluster %s still runs, and its data differs from this cluster's: "+
+		"stop %s, and move the old data directories elsewhere",
 		cluster, strings.Join(running, " and "))
 }
 

@@ -45,9 +45,9 @@ type storePair struct {
 }
 
 // Repair replaces the damaged store of a stopped server. It first asks the leader for permission, retrying until ctx is
-// done. Permission is required because the damaged store may be needed to recover the cluster if the other servers do
-// not form a majority. If the leader agrees, Repair moves the store to the `damaged` subdirectory of the data directory
-// and formats a new store. Once started, the server receives its data from the other servers.
+// done. The leader's permission shows that the other servers still form a majority. Without a majority, you may need
+// the damaged store to recover the cluster. If the leader agrees, Repair moves the store to the `damaged` subdirectory
+// of the data directory and formats a new store. Once started, the server receives its data from the other servers.
 //
 // Repair never deletes anything. It fails if the store is not damaged, if the membership does not list the store, or if
 // `damaged` still exists from an earlier repair. If no leader allows the repair, the error matches ErrNotRepaired.
@@ -117,16 +117,17 @@ func (c *Config) repair(ctx context.Context, m Member) error {
 	if several, err := exists(filepath.Join(c.DataDir(m), groupsName)); err != nil {
 		return err
 	} else if several {
-		return fmt.Errorf("config: the store in %s has several groups, but a repair checks only the first: "+
-			"if every group has a majority without this server, join with a new data directory and replace the member in each group",
+		return fmt.Errorf("config: the store in %s has several groups, but a repair checks only the first group; "+
+			"replace the store manually: confirm that every group has a majority without this server, "+
+			"then join with a new data directory and replace the member in each group",
 			c.DataDir(m))
 	}
 	kept := filepath.Join(c.DataDir(m), keptName)
 	if there, err := exists(kept); err != nil {
 		return err
 	} else if there {
-		return fmt.Errorf("%w: %s still contains the damaged store from an earlier repair: move it away or delete "+
-			"it if it is no longer needed, then start the server again", ErrNotRepaired, kept)
+		return fmt.Errorf("%w: %s still contains the damaged store from an earlier repair: move it away (or delete "+
+			"it if it is no longer needed), then start the server again", ErrNotRepaired, kept)
 	}
 	stores, err := storesNamed(c.logDir(m))
 	if err != nil {

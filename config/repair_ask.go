@@ -68,7 +68,8 @@ func allowed(ctx context.Context, cl *client.Client, r *raft.Repair, stores []ra
 		return fmt.Errorf("%w: server %d is not a member", errUnknownStore, r.Server)
 	}
 	if !slices.Contains(stores, member.Store) {
-		return fmt.Errorf("%w: the recorded store is %s. If server %d is not running on that store, replace the store by hand",
+		return fmt.Errorf("%w: the recorded store is %s. If server %d is not running on that store, "+
+			"replace the store by hand (`oarlock join`, then `oarlock member replace`)",
 			errUnknownStore, member.Store, r.Server)
 	}
 	r.Old = member.Store

@@ -83,8 +83,9 @@ func (c *Config) named() string {
 func (c *Config) repairFor(m Member, machine statemachine.StateMachine) error {
 	if _, durable := machine.(statemachine.Durable); durable {
 		if c.database != nil { // which the command cannot open
-			return errors.New("the state machine has storage of its own: give the server new storage, a new database and a new " +
-				"data directory, call FormatJoining (oar_server_format_joining in C), and replace the member")
+			return errors.New("the state machine has storage of its own: give the server new state machine storage, " +
+				"a new database and a new data directory, " +
+				"then call FormatJoining (oar_server_format_joining in C), and replace the member")
 		}
 		return fmt.Errorf("the state machine has storage of its own, which must be emptied together with the log: "+
 			"run `oarlock repair %s %d`, empty that storage, and start the server", c.named(), m.ID)

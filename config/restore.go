@@ -40,14 +40,15 @@ type RestoreOptions struct {
 	Until raft.Index
 	// UntilTime excludes log entries committed after this time. It is accurate to within ten seconds.
 	UntilTime time.Time
-	// File, if set, is the path of a file in the data directory. Restore writes the configuration to that file before
-	// the restore completes.
+	// File, if set, is the path to which Restore writes the configuration before the restore completes. The path must
+	// be in the data directory.
 	File string
 }
 
 // Restore creates a member's data directory from a backup. The member becomes the first server of the new cluster that
-// this configuration describes. All other servers must join it, even those listed as initial members. The new cluster
-// id must differ from the one in the backup, because servers of the old cluster may still be running.
+// this configuration describes. All other servers must join that cluster (see FormatJoining), even if the configuration
+// lists them as initial members. The new cluster id must differ from the one in the backup, because servers of the old
+// cluster may still be running.
 //
 // Restore returns the backup's Info, with Last set to the last entry restored. On error, the directory is unchanged. If
 // a restore is interrupted, the server does not start until you repeat the restore.
@@ -108,8 +109,8 @@ func (c *Config) mayRestore(m Member, info backup.Info) error {
 			"running: a restored cluster needs a new id, for instance %s", c.Cluster, newClusterID())
 	}
 	if info.Snapshot.Group != raft.DefaultGroup {
-		return fmt.Errorf("config: the backup contains group %d, but a configuration can restore only group %d: "+
-			"restore it with server.Restore",
+		return fmt.Errorf("config: the backup contains group %d, but this package can restore only group %d: "+
+			"restore the backup with server.Restore",
 			info.Snapshot.Group, raft.DefaultGroup)
 	}
 	if begun, err := exists(filepath.Join(c.DataDir(m), restoringName)); err != nil || begun {
@@ -286,7 +287,7 @@ func (c *Config) checkRestored(m Member, machine statemachine.StateMachine) erro
 				"%q: start the application that made the backup",
 				dir, from.Application, name)
 		case version != from.Version && from.Entries:
-			return fmt.Errorf("config: %s was restored from a backup of %s version %q with log entries, "+
+			return fmt.Errorf("config: %s was restored from a backup of %s version %q; the backup has log entries, "+
 				"and version %q may execute them differently: "+
 				"start version %q first; you can upgrade afterwards", dir, name, from.Version, version, from.Version)
 		}

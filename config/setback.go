@@ -19,29 +19,33 @@ import (
 // SetBackOptions configures SetBack. The zero value works for a backup without history, that is, one that contains no
 // log entries.
 type SetBackOptions struct {
-	// Until and UntilTime choose an earlier state of a backup with history, as in RestoreOptions.
+	// Until and UntilTime restore the state as of an earlier log index or time, as in RestoreOptions. This requires a
+	// backup that includes the log.
 	Until     raft.Index
 	UntilTime time.Time
-	// Machine executes the log entries of a backup with history. It must be new and empty, and no server may use it.
+	// Machine is the state machine on which SetBack executes the backup's log entries, if there are any. It must be a
+	// new, empty instance that no server is using.
 	Machine statemachine.StateMachine
 	// Scratch is the directory for a temporary file that stores the state of Machine. Default: the system's temporary
 	// directory.
 	Scratch string
-	// DryRun verifies the file, executes its entries and checks that the leader would accept the backup, but changes
-	// nothing.
+	// DryRun verifies the file, executes its log entries on Machine and checks that the leader would accept the backup.
+	// It does not change the cluster.
 	DryRun bool
-	// OtherCluster accepts a backup with a different cluster id, such as one from before a recovery.
+	// OtherCluster allows a backup that has a different cluster id. For example, a recovery gives the cluster a new id,
+	// so backups taken before the recovery need this option.
 	OtherCluster bool
-	// Confirm, if set, is called with a description of the selected state. The call happens after the checks listed
-	// under DryRun have passed, even in a dry run. If Confirm returns an error, SetBack changes nothing.
+	// Confirm, if set, receives a description of the state to be restored. SetBack calls it after verifying the backup
+	// and checking that the leader would accept it, even in a dry run. If Confirm returns an error, SetBack changes
+	// nothing.
 	Confirm func(backup.Info) error
 	// Progress, if set, is called after each uploaded chunk with the number of bytes sent so far and the total size.
 	Progress func(done, total int64)
 }
 
 // SetBack replaces the state of a running cluster with the state in a backup file, using the client c. It returns the
-// index of the log entry that replaced the state. It verifies the whole file first. client.Client.SetBack describes the
-// effects and the errors.
+// index of the log entry that replaced the state. It verifies the whole file first. For the effects and the errors, see
+// client.Client.SetBack.
 func SetBack(ctx context.Context, c *client.Client, path string, o SetBackOptions) (raft.Index, error) {
 	if stat, err := os.Stat(path); err == nil && !stat.Mode().IsRegular() {
 		return 0, fmt.Errorf("config: %s is not a regular file: the backup must be read twice, so save it to a regular file first", path)
@@ -91,7 +95,7 @@ func (o SetBackOptions) state(file *os.File) (info backup.Info, state io.ReadClo
 		info.Last = until
 		return info, io.NopCloser(r), nil
 	case o.Machine == nil:
-		return info, nil, errors.New("the backup has log entries, which only its application can execute: set " +
+		return info, nil, errors.New("the backup has log entries, which only the application's state machine can execute: set " +
 			"SetBackOptions.Machine, or create a temporary cluster with `oarlock init --from-backup` and back up " +
 			"that cluster")
 	}

@@ -130,12 +130,13 @@ func (s *Stopped) NewerThan(o *Stopped) bool {
 	return s.LastTerm > o.LastTerm || s.LastTerm == o.LastTerm && s.Last > o.Last
 }
 
-// Backup writes a backup of the server's state with its whole log, including entries that may not be committed.
+// Backup writes a backup that contains the server's state and its whole log, including entries that may not be
+// committed.
 func (s *Stopped) Backup(to io.Writer) (backup.Info, error) {
 	return server.Salvage(s.log, s.snapshots, raft.DefaultGroup, to)
 }
 
-// Close removes the copy of the log. Afterwards you can restart the server.
+// Close removes the temporary copy of the log that was made for reading. Afterwards you can restart the server.
 func (s *Stopped) Close() (err error) {
 	if s.log != nil {
 		err = s.log.Close()
@@ -188,7 +189,7 @@ func copyFile(from, to string) error {
 	}
 	_, err = io.Copy(target, source)
 	if err = errors.Join(err, target.Close()); err != nil {
-		return fmt.Errorf("config: copying the log to read it: %w", err)
+		return fmt.Errorf("config: cannot make a temporary copy of the log: %w", err)
 	}
 	return nil
 }

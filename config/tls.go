@@ -13,7 +13,7 @@ import (
 )
 
 // ServerURI returns the URI that a server's certificate must list as a subject alternative name. A client's certificate
-// must not list this URI, or the client could connect to the ports reserved for traffic between servers.
+// must not list this URI: it would allow the client to connect to the ports reserved for traffic between servers.
 func ServerURI(cluster raft.ClusterID) string { return "oarlock://" + cluster.String() + "/server" }
 
 // ServerTLS reads a member's TLS files. It returns three TLS configurations: for accepting other servers, for

@@ -60,13 +60,13 @@ func refuseLost(conf *config.Config, members []config.Member, force bool) error 
 		"then run `oarlock member replace %s %d`", m.ID, conf.Path(), m.ID, conf.Path(), m.ID)
 	if i := slices.IndexFunc(members, func(m config.Member) bool { return !m.Founder }); i >= 0 && !force {
 		id := members[i].ID
-		return fmt.Errorf("member %d of %s has founder = false, so it must join a running cluster: format it with "+
+		return fmt.Errorf("member %d of %s has founder = false, so it must join a running cluster: format its directory with "+
 			"`oarlock join %s %d`; nothing was changed", id, conf.Path(), conf.Path(), id)
 	}
 	if grown(conf) && !force {
-		return fmt.Errorf("%s lists members with founder = false, so the cluster has run, and `oarlock init` could create a "+
-			"second cluster with the same id; nothing was changed; %s; only if the cluster has never run: "+
-			"`oarlock init --force`", conf.Path(), wayOut)
+		return fmt.Errorf("%s lists members with founder = false, which suggests that the cluster has run before; "+
+			"`oarlock init` could create a second cluster with the same id, so nothing was changed; %s; "+
+			"use `oarlock init --force` only if the cluster has never run", conf.Path(), wayOut)
 	}
 	for _, a := range askAll(conf, probeTimeout) {
 		if a.err != nil {

@@ -29,7 +29,7 @@ func newDemo() *cobra.Command {
 		Long: "Starts three `oarlock node` processes on this machine and writes unique keys to them. During the writes,\n" +
 			"the demo kills the leader three times and a follower once with SIGKILL, restarting the server each time.\n" +
 			"Then it reads back every acknowledged key and compares the states of all servers.\n\n" +
-			"Exit status 4: an acknowledged write was lost, or the states differ.",
+			"Exit status 4: an acknowledged write was lost, or the servers ended up with different data.",
 		Args: args(),
 		RunE: o.run((*demo).loseServers),
 	}

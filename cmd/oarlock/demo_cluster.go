@@ -303,7 +303,7 @@ func freePorts(n int) (first int, err error) {
 		}
 		err = taken
 	}
-	return 0, fmt.Errorf("found no %d consecutive free ports on 127.0.0.1: %w", n, err)
+	return 0, fmt.Errorf("cannot find %d consecutive free ports on 127.0.0.1: %w", n, err)
 }
 
 func listenInRow(first, n int) (held []net.Listener, err error) {

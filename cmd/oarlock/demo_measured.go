@@ -77,7 +77,7 @@ func (d *demo) settle(ctx context.Context) error {
 // strictFlag gives the command of such a demo the flag that makes a pause an error. Without it the exit status says
 // nothing about time, so that a test does not depend on how fast its machine is.
 func (o *demoOptions) strictFlag(c *cobra.Command) *cobra.Command {
-	c.Flags().BoolVar(&o.strict, "strict", false, "exit with status 1 if writes pause too long and machine load is not the cause")
+	c.Flags().BoolVar(&o.strict, "strict", false, "exit with status 1 if writes pause too long, unless an overloaded machine is the cause")
 	return c
 }
 
@@ -100,7 +100,7 @@ func (d *demo) verifyMeasured(ctx context.Context) error {
 func (d *demo) judge() error {
 	if s, found := d.pauses.tooLong(d.aim); found && d.options.strict {
 		return fmt.Errorf("nothing was lost, but in step %q no write was acknowledged for %s, although this machine "+
-			"itself never stalled for longer than %s (target: at most %s)",
+			"itself never stalled for longer than %s (writes should pause for at most %s)",
 			s.name, milliseconds(s.pause), milliseconds(s.noise), milliseconds(d.aim))
 	}
 	return nil

@@ -75,7 +75,7 @@ func newInit() *cobra.Command {
 	c.Flags().IntVar(&port, "port", 4501, "port of the first server (only for a new CONFIG)")
 	c.Flags().StringVar(&data, "data", "data", "parent of the data directories, relative to CONFIG (only for a new CONFIG)")
 	c.Flags().Uint64Var(&only, "member", 0, "format only the member with this id")
-	c.Flags().BoolVar(&force, "force", false, "format even if CONFIG lists members with founder = false, a sign that the cluster has already run")
+	c.Flags().BoolVar(&force, "force", false, "format even if CONFIG suggests that the cluster has already run (a member has founder = false)")
 	return c
 }
 

@@ -176,7 +176,7 @@ func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config
 		return nil, file, withCode(exitUsage, fmt.Errorf("%s already lists member %d; "+
 			"leave out --address, --listen, --client-address and --data, or edit the file", path, id))
 	case f.address == "":
-		return nil, file, withCode(exitUsage, fmt.Errorf("%s does not list member %d; pass its --address to add it", path, id))
+		return nil, file, withCode(exitUsage, fmt.Errorf("%s does not list member %d; to add the member, pass its --address", path, id))
 	}
 	m = f.member(conf, id)
 	if err := refuseRunning(conf, id, cmp.Or(m.ClientAddress, m.Address), f.timeout); err != nil {
@@ -200,7 +200,7 @@ const useOrRemove = "leave out --from to use the file, or remove the file if no 
 func joinAgain(conf *config.Config, m config.Member, f joinFlags) error {
 	if f.from != "" {
 		if _, err := askAddress(conf, f.from, f.timeout); err != nil {
-			return fmt.Errorf("%s exists, but the server at %s did not confirm that it belongs to the same cluster: %w; %s",
+			return fmt.Errorf("%s exists, but the server at %s did not confirm that it belongs to the cluster in that file: %w; %s",
 				conf.Path(), f.from, err, useOrRemove)
 		}
 	}

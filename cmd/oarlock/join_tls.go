@@ -89,7 +89,7 @@ func (s *security) fits(conf *config.Config) error {
 		}
 		if relative != name.has && name.value != name.has {
 			return withCode(exitUsage, fmt.Errorf("%s exists and specifies %q, not the file given with %s; leave "+
-				"out the flag, or edit the file", conf.Path(), name.has, name.flag))
+				"out the flag, or edit the configuration", conf.Path(), name.has, name.flag))
 		}
 	}
 	if s.insecure && !conf.Insecure {

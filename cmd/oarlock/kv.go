@@ -36,7 +36,7 @@ func newKV() *cobra.Command {
 	c.PersistentFlags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
 	c.PersistentFlags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
 	put := &cobra.Command{Use: "put KEY VALUE", Short: "Set the value of a key", Args: args("KEY", "VALUE")}
-	put.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the key after this duration; time without a leader does not count (0: never)")
+	put.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the key after this duration, not counting time without a leader (0: no expiry)")
 	put.RunE = f.run(func(ctx context.Context, c *client.Client, a []string) error {
 		result, err := c.Propose(ctx, kv.PutExpiring([]byte(a[0]), []byte(a[1]), int64(f.ttl)))
 		if err != nil {

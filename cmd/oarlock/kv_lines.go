@@ -103,7 +103,7 @@ func parseLine(line []byte) (pair kv.Pair, err error) {
 	}
 	pair.Key, pair.Value = take("key", l.Key, l.KeyBase64), take("value", l.Value, l.ValueBase64)
 	if len(pair.Key) > kv.KeyBytesMax || len(pair.Value) > kv.ValueBytesMax {
-		err = errors.Join(err, fmt.Errorf("the key or value is too large: the key has %d bytes (maximum %d), the value %d (maximum %d)",
+		err = errors.Join(err, fmt.Errorf("the key or value is too large: the key has %d bytes (maximum %d), the value has %d bytes (maximum %d)",
 			len(pair.Key), kv.KeyBytesMax, len(pair.Value), kv.ValueBytesMax))
 	}
 	return pair, err
@@ -116,7 +116,7 @@ func newImport(f *kvFlags) *cobra.Command {
 			"The command first checks all lines. If a line is invalid, nothing is written. If a write fails, the\n" +
 			"error reports which lines were written. You can then import the same file again.",
 	}
-	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this duration; time without a leader does not count (0: never)")
+	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this duration, not counting time without a leader (0: no expiry)")
 	c.RunE = func(cmd *cobra.Command, a []string) (err error) {
 		file, done, err := openLines(a[0])
 		if err != nil {

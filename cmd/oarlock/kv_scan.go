@@ -134,7 +134,7 @@ func (p *pages) page(ctx context.Context, size int) ([]kv.Pair, bool, error) {
 	}
 	pairs, more, err := kv.DecodeScan(result)
 	if err == nil && more && len(pairs) == 0 {
-		err = errors.New("the server reports more keys, but returns none")
+		err = errors.New("the server returned no keys, although it reported that more remain")
 	}
 	return pairs, more, err
 }

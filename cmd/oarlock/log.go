@@ -104,7 +104,7 @@ func verifyStopped(s *config.Stopped) error {
 	}
 	say(what, s.Blocks(first, s.Last+1, func(raft.Block) error { return nil }))
 	if s.Lost {
-		say("the end of the log", errors.New("acknowledged entries are missing; the server no longer votes: replace its store"))
+		say("the end of the log", errors.New("acknowledged entries are missing, so the server no longer votes; replace its store"))
 	}
 	list, err := s.Snapshots()
 	if err != nil {
@@ -121,7 +121,7 @@ func verifyStopped(s *config.Stopped) error {
 			"entries; the server needs a snapshot from another server", first))
 	}
 	if len(wrong) > 0 {
-		return withCode(exitFailed, fmt.Errorf("%s: the store is damaged (failed checks: %d); keep the directory, and replace the store", s.Dir, len(wrong)))
+		return withCode(exitFailed, fmt.Errorf("%s: the store is damaged (failed checks: %d); keep the directory for diagnosis, and replace the store", s.Dir, len(wrong)))
 	}
 	return nil
 }

@@ -11,7 +11,8 @@ import (
 // diffLogs prints the first entry at which two logs differ.
 func diffLogs(a, b *config.Stopped) error {
 	if a.Cluster != b.Cluster {
-		return fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: all directories must belong to the same cluster", a.Dir, a.Cluster, b.Dir, b.Cluster)
+		return fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s: "+
+			"all directories must belong to the same cluster", a.Dir, a.Cluster, b.Dir, b.Cluster)
 	}
 	from, err := a.First()
 	if err != nil {
@@ -24,7 +25,8 @@ func diffLogs(a, b *config.Stopped) error {
 	from = max(from, other)
 	last := min(a.Last, b.Last)
 	if from > last {
-		return fmt.Errorf("the logs have no entry in common: %s ends with entry %d, and %s with entry %d; earlier entries are in snapshots",
+		return fmt.Errorf("the logs have no entry in common: %s ends with entry %d, and %s ends with entry %d; "+
+			"earlier entries are in snapshots",
 			a.Dir, a.Last, b.Dir, b.Last)
 	}
 	at, before, err := firstDifference(a, b, from, last)

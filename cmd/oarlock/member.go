@@ -198,10 +198,10 @@ func (f *memberFlags) changeFlags(c *cobra.Command, verbs ...memberVerb) {
 	c.Flags().Uint64Var(&f.from, "from", 0, "fail unless the current membership was set by log entry `ENTRY` (see member list)")
 	if is(func(v memberVerb) bool { return v.newcomer }) {
 		c.Flags().StringVar(&f.store, "store", "", "store id of the new server (default: ask the server)")
-		c.Flags().StringVar(&f.address, "address", "", "address of the new server, instead of ID@HOST:PORT")
+		c.Flags().StringVar(&f.address, "address", "", "address of the new server (an alternative to writing ID@HOST:PORT)")
 	}
 	if is(func(v memberVerb) bool { return v.kind == raft.ChangeAddVoter }) {
-		c.Flags().BoolVar(&f.learner, "learner", false, "add servers that receive the log but do not vote")
+		c.Flags().BoolVar(&f.learner, "learner", false, "add the servers as learners, which receive the log but do not vote")
 	}
 }
 

@@ -112,7 +112,7 @@ func (f *memberFlags) fit(named []namedChange) error {
 		case len(newcomers) == 0:
 			return fmt.Errorf("%s applies only to a server that is added or replaced", flag.name)
 		default:
-			return fmt.Errorf("%s applies to one server, but you specified %d; write ID@HOST:PORT for each, or add one server at a time",
+			return fmt.Errorf("%s applies to one server, but you specified %d servers; write ID@HOST:PORT for each, or add one server at a time",
 				flag.name, len(newcomers))
 		}
 	}
@@ -122,7 +122,7 @@ func (f *memberFlags) fit(named []namedChange) error {
 		}
 	}
 	if f.address != "" && newcomers[0].address != "" {
-		return fmt.Errorf("server %d has two addresses: %s after its id, and --address %s", newcomers[0].id, newcomers[0].address, f.address)
+		return fmt.Errorf("server %d has two addresses: %s after its id, and --address %s; specify only one", newcomers[0].id, newcomers[0].address, f.address)
 	}
 	return nil
 }
@@ -142,7 +142,7 @@ func (g *groupCall) newcomer(n namedChange) (raft.Member, error) {
 	m := raft.Member{ID: n.id, Address: cmp.Or(n.address, g.f.address)}
 	in, err := g.conf.Member(n.id)
 	if err != nil && m.Address == "" {
-		return m, withCode(exitUsage, fmt.Errorf("%w; write %d@HOST:PORT with its address, or list it in the file", err, n.id))
+		return m, withCode(exitUsage, fmt.Errorf("%w; give its address as %d@HOST:PORT, or list it in the file", err, n.id))
 	}
 	m.Address = cmp.Or(m.Address, in.Address)
 	door := cmp.Or(in.ClientAddress, m.Address)

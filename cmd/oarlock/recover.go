@@ -85,7 +85,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	for _, s := range left {
 		if s.Cluster != left[0].Cluster {
-			return fmt.Errorf("%s belongs to cluster %s, but %s to cluster %s: all directories must belong to the same cluster",
+			return fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s: all directories must belong to the same cluster",
 				left[0].Dir, left[0].Cluster, s.Dir, s.Cluster)
 		}
 	}
@@ -99,7 +99,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	if len(unreadable) > 0 && f.use == 0 {
 		return fmt.Errorf("nothing was written: %d of the directories cannot be read, and may contain acknowledged "+
-			"writes that server %d lacks; make them readable, or save that server's state anyway: --use %d",
+			"writes that server %d lacks; make those directories readable, or save that server's state anyway: --use %d",
 			len(unreadable), best.Server, best.Server)
 	}
 	if err := refuseLiveCluster(ctx, left); err != nil {
@@ -205,12 +205,12 @@ func confirmEnd(left []*config.Stopped, given string, from io.Reader) error {
 		fmt.Printf("To confirm, type the id of the old cluster, %s: ", cluster)
 		line, err := bufio.NewReader(from).ReadString('\n')
 		if err != nil && line == "" {
-			return withCode(exitUsage, errors.New("not confirmed, nothing was written; in a script, use --confirm"))
+			return withCode(exitUsage, errors.New("not confirmed, so nothing was written; in a script, use --confirm"))
 		}
 		given = strings.TrimSpace(line)
 	}
 	if given != cluster {
-		return withCode(exitUsage, fmt.Errorf("%q is not the id of the old cluster, %s: nothing was written",
+		return withCode(exitUsage, fmt.Errorf("%q is not the id of the old cluster (%s), so nothing was written",
 			given, cluster))
 	}
 	return nil

@@ -79,7 +79,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 			if kept := os.Remove(path); kept != nil {
 				err = fmt.Errorf("%w (cannot remove %s, which this command wrote: %w)", err, path, kept)
 			} else {
-				err = fmt.Errorf("%w; removed %s, which this command had written", err, path)
+				err = fmt.Errorf("%w; removed %s, which this command had just created", err, path)
 			}
 		}
 		return fmt.Errorf("server %d: %w; nothing was changed", m.ID, err)

@@ -36,7 +36,7 @@ func newRestore() *cobra.Command {
 			"its members, which must all be reachable. The command verifies FILE, and asks for the cluster's id\n" +
 			"before it changes anything.\n\n" +
 			"One server restores the backup first, as a test. If its state machine fails, that server stops, and the\n" +
-			"cluster is not rolled back. In that case, restart the stopped server.\n\n" +
+			"cluster keeps its current state. In that case, restart the stopped server.\n\n" +
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
@@ -48,7 +48,7 @@ func newRestore() *cobra.Command {
 	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "confirm with the cluster's id instead of being prompted for it")
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
-	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a copy of the state (default: the "+
+	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a temporary copy of the backup's state (default: the "+
 		"system's temporary directory)")
 	return c
 }
@@ -124,12 +124,12 @@ func (f *setBackFlags) ask(cluster raft.ClusterID, info backup.Info) error {
 		fmt.Printf("To confirm, type the id of the cluster, %s: ", cluster)
 		line, err := bufio.NewReader(os.Stdin).ReadString('\n')
 		if err != nil && line == "" {
-			return withCode(exitUsage, errors.New("not confirmed, nothing was changed; in a script, use --confirm"))
+			return withCode(exitUsage, errors.New("not confirmed, so nothing was changed; in a script, use --confirm"))
 		}
 		given = strings.TrimSpace(line)
 	}
 	if given != cluster.String() {
-		return withCode(exitUsage, fmt.Errorf("%q is not the id of the cluster, %s: nothing was changed", given, cluster))
+		return withCode(exitUsage, fmt.Errorf("%q is not the id of the cluster (%s), so nothing was changed", given, cluster))
 	}
 	return nil
 }
