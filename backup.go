@@ -44,8 +44,9 @@ type SetBackOptions = config.SetBackOptions
 // SetBack replaces the state of the running cluster with the state in a backup file. All writes that are not in the
 // backup are lost. The membership does not change, and all members must be reachable.
 //
-// One server test-restores the backup first. If its state machine cannot restore the backup, that server stops and must
-// be restarted. After an error the cluster's state is unchanged, unless the error matches client.ErrUnknown.
+// Before the cluster's state is replaced, one server restores the backup as a test. If its state machine cannot restore
+// the backup, that server stops and must be restarted. After an error the cluster's state is unchanged, unless the
+// error matches client.ErrUnknown.
 func (n *Node) SetBack(ctx context.Context, file string, o SetBackOptions) error {
 	_, err := config.SetBack(ctx, n.client, file, o)
 	return err

@@ -87,7 +87,7 @@ func (r *Reader) Read(p []byte) (int, error) {
 		}
 		r.piece, r.state, r.crc = body, r.state+int64(len(body)), crc32.Update(r.crc, castagnoli, body)
 		if r.state > r.info.Snapshot.Size {
-			return 0, fmt.Errorf("%w: the state is longer than the backup's metadata specifies", ErrDamaged)
+			return 0, fmt.Errorf("%w: the snapshot is longer than the backup's metadata specifies", ErrDamaged)
 		}
 	}
 	n := copy(p, r.piece)
@@ -98,7 +98,7 @@ func (r *Reader) Read(p []byte) (int, error) {
 // endState compares the state with its description.
 func (r *Reader) endState(kind frameKind, body []byte) error {
 	if meta := r.info.Snapshot; r.state != meta.Size || r.crc != meta.Checksum {
-		return fmt.Errorf("%w: the state has %d bytes with checksum %08x, want %d with %08x",
+		return fmt.Errorf("%w: the snapshot has %d bytes with checksum %08x, want %d bytes with checksum %08x",
 			ErrDamaged, r.state, r.crc, meta.Size, meta.Checksum)
 	}
 	r.whole, r.kind, r.body = true, kind, body
@@ -206,5 +206,5 @@ func (r *Reader) fill(b []byte) error {
 func (r *Reader) cut() error { return fmt.Errorf("%w, after %d bytes", ErrCut, r.bytes) }
 
 func (r *Reader) misplaced(kind frameKind) error {
-	return fmt.Errorf("%w: the section before byte %d has the unexpected kind %d", ErrDamaged, r.bytes, kind)
+	return fmt.Errorf("%w: the section that ends at byte %d has unexpected type %d", ErrDamaged, r.bytes, kind)
 }

@@ -46,7 +46,7 @@ func (w *Writer) Write(p []byte) (n int, err error) {
 	for len(p) > n {
 		part := p[n:min(len(p), n+pieceBytes)]
 		if w.state+int64(len(part)) > w.info.Snapshot.Size {
-			return n, fmt.Errorf("backup: the state is longer than Info.Snapshot.Size, %d bytes",
+			return n, fmt.Errorf("backup: the snapshot is longer than Info.Snapshot.Size (%d bytes)",
 				w.info.Snapshot.Size)
 		}
 		if err := w.frame(kindState, part); err != nil {
@@ -92,7 +92,7 @@ func (w *Writer) Close() (Info, error) {
 
 func (w *Writer) checkState() error {
 	if meta := w.info.Snapshot; w.state != meta.Size || w.crc != meta.Checksum {
-		return fmt.Errorf("%w: the state has %d bytes with checksum %08x, but Info.Snapshot has %d with %08x",
+		return fmt.Errorf("%w: got %d snapshot bytes (checksum %08x), but Info.Snapshot specifies %d (checksum %08x)",
 			ErrDamaged, w.state, w.crc, meta.Size, meta.Checksum)
 	}
 	return nil

@@ -36,7 +36,8 @@ func backups(f *flag.FlagSet) func(*environment) (report, error) {
 			return report{}, err
 		}
 		if *state < 1 || *around <= 0 || len(rates) == 0 {
-			return report{}, fmt.Errorf("-state %d, -around %s, -rates %q: nothing to measure", *state, *around, *limits)
+			return report{}, fmt.Errorf("-state (%d) and -around (%s) must be positive, and -rates (%q) must not be empty",
+				*state, *around, *limits)
 		}
 		t := &backupTrial{state: *state << 20, around: *around}
 		if t.dir, err = os.MkdirTemp(e.dir, "oarlock-bench-"); err != nil {

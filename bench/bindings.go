@@ -125,7 +125,7 @@ func (b *bindingsTrial) compiled(source, conf, library, compiler string, flags .
 		"-loarlock", "-Wl,-rpath,"+library, "-o", program)...)
 	compile.Stderr = os.Stderr
 	if err := compile.Run(); err != nil {
-		return nil, fmt.Errorf("compiling bindings/%s (run `make lib` first to build the library): %w", source, err)
+		return nil, fmt.Errorf("cannot compile bindings/%s (run `make lib` first to build the library): %w", source, err)
 	}
 	return exec.Command(program, conf), nil
 }

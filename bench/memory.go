@@ -27,7 +27,8 @@ func memory(f *flag.FlagSet) func(*environment) (report, error) {
 	heap := f.String("heap", "", "write a profile of the leader's heap, at its highest, to this file")
 	return func(e *environment) (report, error) {
 		if *seconds <= 0 || *bound < 8 {
-			return report{}, fmt.Errorf("-seconds %g must be positive and -bound %d at least 8", *seconds, *bound)
+			return report{}, fmt.Errorf("-seconds (%g) must be positive, and -bound (%d) must be at least 8",
+				*seconds, *bound)
 		}
 		t := trial{e: e, phase: time.Duration(*seconds * float64(time.Second)), heap: *heap, mutes: *mutes}
 		return t.run(func(c *config.Config) {

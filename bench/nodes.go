@@ -26,7 +26,7 @@ func buildOarlock(dir string) (string, error) {
 	where := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/oarlock/oarlock")
 	root, err := where.Output()
 	if err != nil {
-		return "", fmt.Errorf("looking for the main module (run this in bench/): %w", err)
+		return "", fmt.Errorf("cannot find the main module (run this in bench/): %w", err)
 	}
 	path := filepath.Join(dir, "oarlock")
 	build := exec.Command("go", "build", "-C", strings.TrimSpace(string(root)), "-trimpath", "-o", path, "./cmd/oarlock")

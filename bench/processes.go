@@ -52,7 +52,8 @@ func processes(f *flag.FlagSet) func(*environment) (report, error) {
 			return report{}, err
 		}
 		if *rounds < 1 || *seconds <= 0 || len(numbers)+len(kept.All) == 0 {
-			return report{}, fmt.Errorf("-rounds %d, -seconds %g and -clients %q: nothing to measure", *rounds, *seconds, *clients)
+			return report{}, fmt.Errorf("-rounds (%d) and -seconds (%g) must be positive, and -clients (%q) must not be empty",
+				*rounds, *seconds, *clients)
 		}
 		dir, err := os.MkdirTemp(e.dir, "oarlock-bench-")
 		if err != nil {

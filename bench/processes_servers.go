@@ -100,7 +100,7 @@ func buildEtcd(dir string) (string, error) {
 	path := filepath.Join(dir, "etcd")
 	build := exec.Command("go", "build", "-trimpath", "-o", path, "go.etcd.io/etcd/server/v3")
 	if out, err := build.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("building etcd (run this in bench/): %w\n%s", err, out)
+		return "", fmt.Errorf("cannot build etcd (run this in bench/): %w\n%s", err, out)
 	}
 	return path, nil
 }

@@ -91,7 +91,8 @@ func recoveries(f *flag.FlagSet) func(*environment) (report, error) {
 			return report{}, err
 		}
 		if *entries < 0 || *state < 0 || *rounds < 1 || *entries+int(*state) == 0 && *results == "" {
-			return report{}, fmt.Errorf("-entries %d, -state %d, -rounds %d: nothing to measure", *entries, *state, *rounds)
+			return report{}, fmt.Errorf("-entries (%d) and -state (%d) must not be negative or both 0; -rounds (%d) must be positive",
+				*entries, *state, *rounds)
 		}
 		t := recoveryTrial{e: e, systems: systems, rounds: *rounds, entries: *entries, state: *state << 20, results: *results}
 		return t.run()

@@ -44,7 +44,7 @@ func restart(f *flag.FlagSet) func(*environment) (report, error) {
 		}
 		if *behind < 0 || *behind >= *entries || *keys < 1 || *rounds < 1 || *size < 48 {
 			return report{}, fmt.Errorf("-entries %d, -behind %d, -keys %d, -rounds %d, -bytes %d: -behind must be "+
-				"from 0 to -entries minus 1, -keys and -rounds at least 1, and -bytes at least 48", *entries, *behind, *keys, *rounds, *size)
+				"at least 0 and less than -entries; -keys and -rounds must be at least 1; -bytes must be at least 48", *entries, *behind, *keys, *rounds, *size)
 		}
 		var all []history
 		for _, block := range shapes {

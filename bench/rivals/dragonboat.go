@@ -109,7 +109,7 @@ func (c *dragonboatRaft) request(do func(*dragonboat.NodeHost) (*dragonboat.Requ
 				r.Release()
 				return nil
 			case !result.Dropped():
-				return fmt.Errorf("a request was not completed: timeout %t, rejected %t, terminated %t",
+				return fmt.Errorf("a request was not completed: timeout=%t, rejected=%t, terminated=%t",
 					result.Timeout(), result.Rejected(), result.Terminated())
 			}
 		} else if !errors.Is(err, dragonboat.ErrSystemBusy) && !errors.Is(err, dragonboat.ErrShardNotReady) {

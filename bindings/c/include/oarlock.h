@@ -16,14 +16,14 @@
  *     returns OAR_ERR_HANDLE instead of crashing. If another thread frees a handle while a call is using it, the call
  *     fails before the free function returns. All other pointers must be valid.
  *   - Buffers: a buffer is passed as a pointer and a length. If the length is 0, the pointer may be NULL. The library
- *     does not access an input buffer after the function returns. Release buffers returned through `void **` or
- *     `char **` with oar_free. To discard a result or an answer, pass NULL for both its pointer and its length.
+ *     does not access an input buffer after the function returns. Call oar_free on buffers that the library returns
+ *     through `void **` or `char **`. To discard a result or an answer, pass NULL for both its pointer and its length.
  *   - Structs: initialise every struct with OAR_INIT(&options), including structs that the library fills in. OAR_INIT
  *     sets struct_size and zeroes all other fields; 0 selects a field's default. Reserved fields and undefined flag
  *     bits must be 0, or the function returns OAR_ERR_FLAGS. Later versions only append fields to a struct. oar_entry,
  *     oar_record and oar_key_range have no struct_size and never change.
  *   - Time: durations are in nanoseconds. A timeout of OAR_FOREVER waits indefinitely, and a timeout of 0 does not
- *     wait. Any other negative value is rejected with OAR_ERR_ARGUMENT.
+ *     wait. A negative timeout other than OAR_FOREVER is rejected with OAR_ERR_ARGUMENT.
  *   - Callbacks: the first argument of a callback is your user_data. A callback must not exit through a C++ exception
  *     or longjmp, and must not make blocking calls into the library. Inside a callback, these functions fail with
  *     OAR_ERR_WOULD_DEADLOCK: functions that take a timeout, functions whose names end in _start, and functions that
@@ -76,7 +76,7 @@ extern "C" {
  *
  * The class describes a single attempt: a rejected retry says nothing about the outcome of an earlier attempt. Within a
  * session, it is always safe to retry with the same sequence number, because the command is executed only once. */
-#define OAR_CLASS_RETRYABLE 1u       /* the same call may succeed later or, if REDIRECT is set, on a different server */
+#define OAR_CLASS_RETRYABLE 1u       /* a retry may succeed; with OAR_CLASS_REDIRECT, retry on a different server */
 #define OAR_CLASS_MAYBE_COMMITTED 2u /* the outcome of the proposal is unknown */
 #define OAR_CLASS_REDIRECT 4u        /* try a different server; oar_error_detail identifies the leader, if known */
 #define OAR_CLASS_FATAL 8u           /* the server is unusable until an operator intervenes; see oar_last_error() */
@@ -216,7 +216,7 @@ typedef struct oar_error_detail {
     oar_status status;           /* the status that the function returned */
     oar_status cause;            /* underlying reason for an unknown outcome or a timeout; otherwise equal to status */
     uint32_t class_bits;         /* OAR_CLASS_ bits of status, plus OAR_CLASS_FATAL if cause is fatal */
-    uint64_t leader;             /* if OAR_CLASS_REDIRECT is set, the leader's id, or 0 if unknown */
+    uint64_t leader;             /* for OAR_CLASS_REDIRECT: the leader's id, or 0 if unknown */
     const char *leader_address;  /* the leader's client address, or empty; valid until this thread's next failure */
     int32_t system_error;        /* errno value from the operating system, or 0 */
     uint32_t reserved;
@@ -247,7 +247,7 @@ typedef struct oar_counts {
     uint32_t configs;     /* number of open oar_config handles; the next fields count the other handle types */
     uint32_t servers;
     uint32_t clients;
-    uint32_t calls;       /* open oar_call handles, plus pending calls that have no handle */
+    uint32_t calls;       /* open oar_call handles, plus pending calls without one (such as _async calls) */
     uint32_t queues;
     uint32_t events;
     uint64_t bytes;       /* C memory allocated by the library, excluding buffers that the caller must free */
@@ -372,22 +372,22 @@ typedef struct oar_state_machine {
      * snapshot. */
     oar_status (*snapshot_write)(void *user_data, void *snapshot, oar_writer *writer);
 
-    /* Optional. Releases the state that snapshot_prepare captured. Called exactly once for each snapshot, either after
-     * snapshot_write or, if the snapshot is never written, instead of it. */
+    /* Optional. Releases the state that snapshot_prepare captured. Called exactly once for each snapshot, even one that
+     * is never written. If snapshot_write is called, this callback runs after it. */
     void (*snapshot_release)(void *user_data, void *snapshot);
 
     /* Replaces the state with the contents of a snapshot. Read the entire snapshot with oar_reader_read: leaving bytes
      * unread is a failure, even if you return OAR_OK. If restore fails, the replica stops and no longer uses the state
      * machine.
      *
-     * If a failure leaves the state partly restored, all later calls to snapshot_prepare must fail. The simplest way to
-     * avoid a partly restored state is to read into a new state object and swap it in at the end. */
+     * If a failure leaves the state partly restored, your snapshot_prepare must return an error from then on. The
+     * simplest way to avoid a partly restored state is to read into a new state object and swap it in at the end. */
     oar_status (*restore)(void *user_data, oar_reader *reader);
 
-    /* Optional, for timers; set both or neither. If a timer is pending, next_due returns nonzero and sets *time to the
-     * cluster time at which the earliest timer is due. Its result must depend only on the state. expire runs all timers
-     * that are due at `time`. Afterwards, next_due must report a later time or no timer; otherwise the replica
-     * stops. */
+    /* Optional timer callbacks; set both next_due and expire, or neither. If a timer is pending, next_due returns
+     * nonzero and sets *time to the cluster time at which the earliest timer is due. Its result must depend only on the
+     * state. expire runs all timers that are due at `time`. After expire returns, next_due must report a later time or
+     * no timer; otherwise the replica stops. */
     int (*next_due)(void *user_data, int64_t *time);
     oar_status (*expire)(void *user_data, uint64_t index, int64_t time);
 
@@ -398,10 +398,10 @@ typedef struct oar_state_machine {
      * oar_server_free. It is not called if oar_server_open fails. */
     void (*destroy)(void *user_data);
 
-    /* Since ABI 1.2. Optional; set both or neither. Use these callbacks if the state machine persists its own state,
-     * for example in SQLite, RocksDB or a file. After a restart, such a state machine resumes from the stored state.
-     * The library gives you a few bookkeeping records to store in the same transaction as the state, so that the
-     * records and the state always reflect the same log index.
+    /* Since ABI 1.2. Optional; set both load and commit, or neither. Use these callbacks if the state machine persists
+     * its own state, for example in SQLite, RocksDB or a file. After a restart, such a state machine resumes from the
+     * stored state. The library gives you a few bookkeeping records to store in the same transaction as the state, so
+     * that the records and the state always reflect the same log index.
      *
      * load is the first callback after the server starts. It sets *index to the index that the commit callback last
      * stored, or to 0 if the storage is new, and passes all stored records to oar_records_add, in any order.
@@ -420,8 +420,9 @@ typedef struct oar_state_machine {
 
 #define OAR_MACHINE_CONCURRENT_QUERIES 1u /* query may run on several threads, at the same time as apply */
 /* Allows a command to return a different result when it is replayed after a restart. Without this flag, a different
- * result stops the replica, because it usually means that the state machine did not start empty. Results are not
- * compared across program versions (see oar_server_options.program), or in programs compiled for ABI 1.1. */
+ * result stops the replica, because it usually means that the state machine did not start empty. The comparison is
+ * skipped if the program version has changed (see oar_server_options.program), or if the program was compiled for ABI
+ * 1.1. */
 #define OAR_MACHINE_RESULTS_VARY 2u
 
 /* Records a copy of `text` as the current callback's error message, and returns OAR_ERR_STATE_MACHINE. To fail a
@@ -441,7 +442,7 @@ OAR_API oar_status oar_buf_append(oar_buf *buf, const void *bytes, size_t bytes_
 /* Passes one stored record to the library. Call it from oar_state_machine.load or oar_database.read. */
 OAR_API oar_status oar_records_add(oar_records *records, const void *key, size_t key_len, const void *value, size_t value_len);
 
-/* Writes the next bytes of a snapshot. If it fails, return its status from snapshot_write. */
+/* Writes the next bytes of a snapshot. If this call fails, make snapshot_write return the same status. */
 OAR_API oar_status oar_writer_write(oar_writer *writer, const void *bytes, size_t bytes_len);
 
 /* Reads the next bytes of a snapshot into buffer, and sets *got to the number of bytes read. *got is less than
@@ -473,21 +474,21 @@ typedef struct oar_server_options {
     void *log_user_data;
     void (*log_destroy)(void *log_user_data);
     const char *log_levels;
-    /* Since ABI 1.2. An arbitrary number that identifies the program version. When commands are replayed after a
-     * restart, their results are compared with the earlier results only if the version is unchanged (see
-     * OAR_MACHINE_RESULTS_VARY). If this field is 0, the library assumes a new version whenever the executable or one
-     * of its shared libraries has been replaced. Set this field if the state machine's code lives elsewhere, such as in
+    /* Since ABI 1.2. An arbitrary number that identifies the program version. After a restart, the library checks that
+     * replayed commands return the same results as before (see OAR_MACHINE_RESULTS_VARY). It skips the check if this
+     * version has changed. If this field is 0, the library assumes a new version whenever the executable or one of its
+     * shared libraries has been replaced. Set this field if the state machine's code lives elsewhere, such as in
      * scripts. */
     uint64_t program;
-    /* Since ABI 1.2. The maximum size of a command's result in this or any earlier version of the program, or 0 if
-     * unknown. A longer result stops the replica. A small limit allows larger batches: `apply` can then receive
-     * hundreds of a client's pipelined commands at once, instead of 16. Ignored if the state machine persists its own
-     * state (load and commit). */
+    /* Since ABI 1.2. The maximum size of a command's result, or 0 if unknown. The limit must also hold for all earlier
+     * versions of the program. A longer result stops the replica. A small limit allows larger batches: `apply` can then
+     * receive hundreds of a client's pipelined commands at once, instead of 16. Ignored if the state machine persists
+     * its own state (load and commit). */
     uint64_t result_bytes_max;
     /* Since ABI 1.2. Optional. The application's name and version, which are recorded in backups. A server restored
-     * from such a backup refuses to start if its application name differs from the recorded name. If the server has log
-     * entries to replay, the version must match too. The check is skipped if `application` is not set. Both strings are
-     * copied. */
+     * from such a backup refuses to start if its application name differs from the recorded name. If the restored
+     * server has log entries to replay, the version must match too. Both checks are skipped if `application` is not
+     * set. Both strings are copied. */
     const char *application;
     const char *application_version;
 } oar_server_options;
@@ -518,9 +519,9 @@ typedef struct oar_backup_info {
     uint32_t struct_size;
     uint32_t reserved;
     uint64_t server;      /* the server that made the backup */
-    uint64_t first_index; /* last index covered by the backup's snapshot; 0 if it starts from an empty state */
-    uint64_t last_index;  /* last index in the backup; after a restore, the last index that was restored */
-    int64_t taken;        /* time of the backup on that server's clock, in nanoseconds since the Unix epoch */
+    uint64_t first_index; /* last index covered by the backup's snapshot; 0 if the backup starts from an empty state */
+    uint64_t last_index;  /* last index in the backup; oar_server_restore_with reports the last index restored */
+    int64_t taken;        /* backup time by the clock of `server`, in nanoseconds since the Unix epoch */
 } oar_backup_info;
 
 /* Since ABI 1.2. Options for a point-in-time restore from a backup taken with OAR_BACKUP_HISTORY. Set at most one of
@@ -549,9 +550,8 @@ OAR_API oar_status oar_server_open(oar_config *config, uint64_t server_id, const
  * oar_server_start fails, you may retry it. */
 OAR_API oar_status oar_server_start(oar_server *server);
 
-/* Waits until the server knows the leader and has executed all entries that were committed when it learned of the
- * leader. Returns OAR_ERR_REFUSED if the other servers reject this server, or OAR_ERR_FENCED if it has stopped after a
- * failure. */
+/* Waits until the server has discovered the leader and has executed all entries committed up to that moment. Returns
+ * OAR_ERR_REFUSED if the other servers reject this server, or OAR_ERR_FENCED if it has stopped after a failure. */
 OAR_API oar_status oar_server_wait_ready(oar_server *server, int64_t timeout);
 
 /* Waits until the server has stopped, and returns the reason as a status. After a normal shutdown with
@@ -597,8 +597,9 @@ typedef struct oar_group_info {
     uint32_t voters;         /* number of voters in the current membership */
     uint32_t learners;
     uint32_t refused;        /* 1 if the other servers reject this server; oar_server_status_json gives the reason */
-    uint64_t membership_index; /* log index of the current membership, which is committed if this is <= commit_index */
-    uint64_t successor;      /* target of the leadership transfer (OAR_GROUP_TRANSFERRING); 0 if not yet chosen */
+    uint64_t membership_index; /* log index of the current membership; it is committed once commit_index reaches this
+                                * index */
+    uint64_t successor;      /* if OAR_GROUP_TRANSFERRING is set, the transfer target's id; 0 if not yet chosen */
     uint32_t flags;          /* OAR_GROUP_ bits */
     uint32_t priority;       /* this server's priority; leadership moves to a voter with a higher priority */
 } oar_group_info;
@@ -720,9 +721,9 @@ typedef struct oar_completion {
                              * min_index to make a later query see a state that is at least as recent */
 } oar_completion;
 
-/* Called exactly once for each _async call that returned OAR_OK, possibly before that call returns. It runs on a
- * library thread or on the calling thread. It must return quickly and must not block, because the whole group waits
- * while the callback runs. */
+/* Receives the result of an _async call. If the _async function returns OAR_OK, this callback is called exactly once,
+ * possibly before that function has returned. The callback runs on a library thread or on the calling thread. It must
+ * return quickly and must not block, because the whole group waits while the callback runs. */
 typedef void (*oar_completion_callback)(void *user_data, const oar_completion *completion);
 
 /* Asynchronous variants that deliver the result to a callback. If the function returns OAR_OK, the callback is called
@@ -799,7 +800,7 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
  * oar_work_done". */
 #define OAR_WORK_APPLY 1u             /* execute `entries`; return their results (see oar_work_done) */
 #define OAR_WORK_QUERY 2u             /* run the query in `data`; return the answer */
-#define OAR_WORK_SNAPSHOT_PREPARE 4u  /* capture the state; later items refer to this snapshot by this item's `id` */
+#define OAR_WORK_SNAPSHOT_PREPARE 4u  /* capture the state; this item's `id` becomes `snapshot` in later items */
 #define OAR_WORK_SNAPSHOT_WRITE 8u    /* write the captured state identified by `snapshot` to `writer` */
 #define OAR_WORK_SNAPSHOT_RELEASE 16u /* release the captured state identified by `snapshot` */
 #define OAR_WORK_RESTORE 32u          /* replace the state with the snapshot read from `reader` */
@@ -811,7 +812,7 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_WORK_ALL 2047u
 #define OAR_WORK_CLOSED 0x80000000u   /* there is no more work; do not call oar_work_done for this item */
 
-#define OAR_PULL_CONCURRENT_QUERIES 1u /* several threads may fetch queries, at the same time as other work */
+#define OAR_PULL_CONCURRENT_QUERIES 1u /* queries may run on several threads while other work is in progress */
 #define OAR_PULL_NO_SNAPSHOTS 2u       /* the state machine does not support snapshots */
 #define OAR_PULL_STATE_HASH 4u         /* the state machine provides a state hash; enables STATE_HASH work */
 #define OAR_PULL_SCHEDULED 8u          /* the state machine uses timers; enables NEXT_DUE and EXPIRE work */
@@ -825,7 +826,8 @@ typedef struct oar_work {
     uint32_t kind;             /* one OAR_WORK_ bit */
     uint64_t id;               /* identifies this item; pass it to oar_work_done */
     uint64_t group;
-    const oar_entry *entries;  /* APPLY: the entries; their commands follow the array contiguously, in order */
+    const oar_entry *entries;  /* APPLY: the entries. In memory, the array is directly followed by the bytes of all its
+                                * commands, concatenated in order */
     size_t entry_count;
     const void *data;          /* QUERY: the query. APPLY: the buffer that holds the entries and then their commands */
     size_t data_len;
@@ -892,8 +894,8 @@ typedef struct oar_change {
  * OAR_ORDER_ kinds that use the field. */
 typedef struct oar_order {
     uint32_t struct_size;
-    uint32_t kind;              /* an OAR_ORDER_ value; may be 0 in a blocking call, where the function determines the
-                                 * kind */
+    uint32_t kind;              /* an OAR_ORDER_ value; may be 0 for the blocking functions, because each of them
+                                 * handles only one kind */
     uint64_t group;
     const oar_change *changes;  /* CHANGE, PLAN: the changes, which are copied; NULL if OAR_ORDER_CANCEL is set */
     size_t change_count;        /* at most 256 */
@@ -912,8 +914,8 @@ typedef struct oar_order {
 #define OAR_ORDER_TRANSFER 4u  /* transfer leadership; the result is empty */
 #define OAR_ORDER_STEP_DOWN 5u /* make the leader step down; the result is empty */
 
-/* Value of oar_order.from that stands for the group's initial membership. That membership's actual index, 0, cannot be
- * used, because 0 in `from` disables the check. */
+/* Set oar_order.from to this value to require that the group still has its initial membership. The index of that
+ * membership is 0, but setting `from` to 0 would accept any membership. */
 #define OAR_FROM_BIRTH 1u
 
 #define OAR_ORDER_FORCED 1u /* make the change even if the group could lose its majority */
@@ -976,11 +978,11 @@ typedef struct oar_member {
     uint32_t roles;            /* OAR_MEMBER_ bits */
     uint64_t id;
     unsigned char store[16];
-    const char *address;       /* points into the result buffer */
+    const char *address;       /* the member's address; points into the buffer passed to oar_member_read */
 } oar_member;
 
 #define OAR_MEMBER_VOTER 1u
-#define OAR_MEMBER_OUTGOING 2u        /* an old voter, which votes until the current change completes */
+#define OAR_MEMBER_OUTGOING 2u        /* a voter in the old membership; votes until the current change completes */
 #define OAR_MEMBER_LEARNER 4u
 #define OAR_MEMBER_WANTED_VOTER 8u    /* will be a voter when the current change completes */
 #define OAR_MEMBER_WANTED_LEARNER 16u /* will be a learner when the current change completes */
@@ -990,14 +992,14 @@ OAR_API oar_status oar_member_read(const void *result, size_t result_len, uint32
 
 typedef struct oar_plan {
     uint32_t struct_size;
-    oar_status refused;        /* error with which the leader would reject the change now, or OAR_OK */
-    const char *refused_text;  /* message for that error; empty if `refused` is OAR_OK */
+    oar_status refused;        /* OAR_OK if the leader would accept the change now; otherwise the error */
+    const char *refused_text;  /* error message for `refused`; empty if `refused` is OAR_OK */
     uint32_t committed;        /* 1 if the current membership is committed */
     uint32_t stages;           /* number of steps in the change; 0 if the change is already in effect */
     uint32_t members;          /* number of members across all stages; read each with oar_plan_member_read */
     int32_t before;            /* current fault tolerance: how many more reachable voters can fail without losing the
                                 * majority. A value of -n means that the group is n voters short of a majority */
-    int32_t during;            /* fault tolerance at the weakest stage of the change */
+    int32_t during;            /* lowest fault tolerance at any stage of the change */
     int32_t after;             /* fault tolerance after the change */
 } oar_plan;
 
@@ -1031,9 +1033,9 @@ typedef struct oar_client_options {
     uint32_t flags;                  /* OAR_CLIENT_ bits */
     const char *servers;             /* comma-separated server addresses, or NULL to use the configured ones */
     uint64_t group;
-    uint32_t outstanding_max;        /* maximum number of pending queries and, separately, of pending proposals; further
-                                      * calls wait. Default: 1024. With a session, proposals are limited to 256
-                                      * instead */
+    uint32_t outstanding_max;        /* maximum number of pending queries. Default: 1024. Proposals are counted
+                                      * separately: their limit is 256 with a session, and this value without one. Calls
+                                      * over a limit wait */
     uint32_t reserved;               /* must be 0 */
     uint64_t outstanding_bytes_max;  /* maximum total size of pending proposals. Default: 12 MiB */
     uint64_t response_bytes_max;     /* maximum size of a response. Default: 4 MiB */
@@ -1097,9 +1099,10 @@ OAR_API oar_status oar_client_query_start(oar_client *client, const oar_query_op
  * guarantee, pass the index as min_index in its queries. */
 OAR_API oar_status oar_client_seen(oar_client *client, uint64_t *index);
 
-/* Like the admin functions for a server, but these functions find the leader and retry when it is safe. A step-down, or
- * a leadership transfer with no explicit target, is not retried. If an earlier attempt may have taken effect, the
- * status is OAR_ERR_UNKNOWN, and the cause is the error from the last attempt. oar_order.group must be 0. */
+/* Client versions of oar_change_membership and the other admin functions. They find the leader and retry when it is
+ * safe. They do not retry a step-down, or a leadership transfer whose `to` is 0. If the call fails but an earlier
+ * attempt may have taken effect, the status is OAR_ERR_UNKNOWN, and the cause is the error from the last attempt.
+ * oar_order.group must be 0. */
 OAR_API oar_status oar_client_change_membership(oar_client *client, const oar_order *order, int64_t timeout, void **result,
                                                 size_t *result_len);
 OAR_API oar_status oar_client_plan_membership(oar_client *client, const oar_order *order, int64_t timeout, void **result,
@@ -1118,8 +1121,8 @@ OAR_API oar_status oar_client_status_json(oar_client *client, int64_t timeout, c
 OAR_API oar_status oar_client_members_json(oar_client *client, int64_t timeout, char **json);
 
 /* Writes a backup of the cluster to a file. The backup includes every write that was acknowledged before the call. The
- * file appears at `path` only once it is complete and durable, and replaces any existing file. The cluster keeps
- * serving requests during the backup. */
+ * file appears at `path` only once it is complete and durable. An existing backup at `path` is replaced; if `path` is
+ * any other kind of file, the call fails. The cluster keeps serving requests during the backup. */
 OAR_API oar_status oar_client_backup(oar_client *client, const char *path, int64_t timeout);
 
 typedef struct oar_backup_options {
@@ -1128,8 +1131,8 @@ typedef struct oar_backup_options {
     uint64_t server; /* server to back up; 0 selects the most up-to-date follower, or the leader if there is none */
 } oar_backup_options;
 
-/* Backs up the older of the server's two retained snapshots and all later log entries, so that you can restore to any
- * point since that snapshot. */
+/* Makes a backup that supports point-in-time restore. Each server keeps two snapshots. With this flag, the backup
+ * contains the older one and all later log entries, so you can restore to any point since that snapshot. */
 #define OAR_BACKUP_HISTORY 1u
 
 /* Since ABI 1.2. Like oar_client_backup, but takes options and describes the backup in *info. options and info may be
@@ -1189,9 +1192,9 @@ typedef struct oar_event {
     uint32_t role;       /* ROLE: the new role, an OAR_ROLE_ value */
     uint32_t reserved;
     uint64_t dropped;    /* DROPPED_EVENTS: number of events dropped */
-    int64_t elapsed;        /* SLOW_APPLY: how long apply took or, if `text` is not empty, how long it has run so far */
-    const char *text;       /* an error message, advice or, for LOG, the log line; may be empty. Valid until the next
-                             * oar_events_next call on this handle */
+    int64_t elapsed;        /* SLOW_APPLY: time spent in apply; if `text` is not empty, apply is still running */
+    const char *text;       /* LOG: the log line. Other kinds: an error message or advice. May be empty. Valid until the
+                             * next oar_events_next call on this handle */
     const char *component;  /* LOG: as in oar_log_record */
     int32_t level;          /* LOG: as in oar_log_record */
     uint32_t reserved2;
@@ -1225,8 +1228,8 @@ OAR_API oar_status oar_events_free(oar_events *events);
 typedef struct oar_group_options {
     uint32_t struct_size;
     uint32_t flags;                    /* OAR_OPEN_ bits */
-    const oar_state_machine *machine;  /* the callbacks, which are copied. Must be NULL in pull mode (OAR_SERVER_PULL),
-                                        * where oar_work.group identifies the group */
+    const oar_state_machine *machine;  /* the callbacks, which are copied. Must be NULL in pull mode (OAR_SERVER_PULL).
+                                        * In that mode, oar_work.group identifies each work item's group */
     void *machine_user_data;
     uint32_t pull_flags;               /* OAR_PULL_ bits; requires OAR_SERVER_PULL */
     uint32_t reserved;                 /* must be 0 */
@@ -1239,10 +1242,10 @@ typedef struct oar_group_options {
     uint64_t result_bytes_max;         /* as in oar_server_options */
 } oar_group_options;
 
-/* Lets a server be an initial voter of a new group even though its store was created by oar_server_format_joining or
- * oar_server_restore. Such a store might be replacing a lost disk, so by default the server waits to be added even if
- * it is listed in `members`. Never set this flag for a group that existed before the store was created: doing so can
- * create a second, empty group with the same id. */
+/* Declares that the group is new, so this server may help bootstrap it. Without this flag, a server whose store was
+ * created by oar_server_format_joining or oar_server_restore waits to be added to the group, even if it is listed in
+ * `members`, because that store might be the replacement for a lost disk. Never set this flag for a group that existed
+ * before the store was created: doing so can create a second, empty group with the same id. */
 #define OAR_OPEN_NEW_GROUP 1u
 
 /* Opens an additional group, whose id must be greater than OAR_GROUP_DEFAULT. Groups are not reopened automatically, so
@@ -1258,8 +1261,8 @@ OAR_API oar_status oar_server_wait_group_ready(oar_server *server, uint64_t grou
 
 /* ---- The log in your database ------------------------------------------------------------------------------------ */
 
-/* The half-open key range [from, to). Keys are compared with memcmp, and a prefix sorts before any longer key. The
- * layout of this struct will never change, because it is passed to callbacks in arrays. */
+/* The half-open key range [from, to). Keys are compared with memcmp, and if one key is a prefix of another, the shorter
+ * key sorts first. The layout of this struct will never change, because it is passed to callbacks in arrays. */
 typedef struct oar_key_range {
     const void *from;
     size_t from_len;
@@ -1273,8 +1276,8 @@ typedef struct oar_key_range {
  *
  * For each open database, the callbacks are called one at a time, on a library thread (not always the same one). A
  * callback may block, and its arguments are valid until it returns. To fail, return oar_fail("what and why"). If the
- * stored data is damaged, call oar_fail but return OAR_ERR_DAMAGED, so that the server replaces the store if log.repair
- * is enabled. */
+ * stored data is damaged, set the message with oar_fail and then return OAR_ERR_DAMAGED. That status makes the server
+ * replace the store if log.repair is enabled. */
 typedef struct oar_database {
     uint32_t struct_size;
     uint32_t flags; /* must be 0 */
@@ -1282,31 +1285,32 @@ typedef struct oar_database {
     /* Required. Opens the database for one store, and sets *db, which is passed to the other callbacks. If `flags`
      * includes OAR_DATABASE_CREATE, the opened database must be empty. Either keep the database files in `directory`,
      * which the library provides for this purpose, or use a table in a larger database and derive the table name from
-     * `name`. `name` is the store id as 32 hexadecimal digits. */
+     * `name`, which is the store id as 32 hexadecimal digits. */
     oar_status (*open)(void *user_data, const char *directory, const char *name, uint32_t flags, void **db);
 
     /* Required. Deletes the keys in the `deleted` ranges and then stores the records, all in one transaction. A record
      * overwrites any existing record with the same key. Return OAR_OK only once this transaction and all earlier ones
      * would survive a power failure. If write fails, all groups on the server stop with cause OAR_ERR_STORAGE, and the
-     * only further call on this database is close. */
+     * library calls no further callback on this database except close. */
     oar_status (*write)(void *db, const oar_key_range *deleted, size_t deleted_count, const oar_record *records,
                         size_t record_count);
 
     /* Required. Passes the records in `range` to oar_records_add in key order, starting with the first. Stop when the
-     * total size of the added values reaches bytes_wanted. You may stop earlier, but must add at least one record
-     * unless the range is empty. */
+     * total size of the added values reaches bytes_wanted. You may stop earlier, but must add at least one record if
+     * the range contains any. */
     oar_status (*read)(void *db, const oar_key_range *range, size_t bytes_wanted, oar_records *records);
 
     /* Required. Closes the database. It must release db even if it returns an error. Called once for each successful
      * open. */
     oar_status (*close)(void *db);
 
-    /* Optional. Releases user_data. Called once, after the configuration and all servers and clients that were opened
-     * with it have been freed. */
+    /* Optional. Releases user_data. Called once, after you have freed both the configuration and every server and
+     * client opened with that configuration. */
     void (*destroy)(void *user_data);
 
-    /* Optional fault injection, used only by oar_database_check. crash is called instead of close, and must discard any
-     * data that a power failure would lose. fail_next_write makes the next write fail at a step chosen by `seed`. */
+    /* Optional fault injection, used only by oar_database_check. To simulate a power failure, the check calls crash
+     * instead of close; crash must discard any data that a power failure would lose. fail_next_write makes the next
+     * write fail at a step chosen by `seed`. */
     void (*crash)(void *db);
     void (*fail_next_write)(void *db, uint64_t seed);
 } oar_database;
@@ -1314,16 +1318,16 @@ typedef struct oar_database {
 #define OAR_DATABASE_CREATE 1u /* the store is being formatted */
 
 /* Stores the log in the given database for every server that is later formatted, restored or opened with this
- * configuration. The callbacks are copied. Formatting decides whether a store uses a database: you cannot add or remove
- * the database when you open the store later.
+ * configuration. The callbacks are copied. A store that was formatted with a database must always be opened with one,
+ * and a store formatted without a database cannot use one later.
  *
  * Returns OAR_ERR_ORDER if the configuration already has a database. If this call fails, destroy is not called. */
 OAR_API oar_status oar_config_use_database(oar_config *config, const oar_database *database, void *user_data);
 
 /* Runs the log conformance suite against your database callbacks. The suite creates about a hundred databases and
  * performs thousands of writes, in a temporary directory under `directory` (or under the system's temporary directory
- * if `directory` is NULL). It checks durability only if you provide crash, and atomicity only if you provide
- * fail_next_write. It does not call destroy. If a check fails, the function returns OAR_ERR_CHECK_FAILED, and
+ * if `directory` is NULL). It checks durability only if you provide the `crash` callback, and atomicity only if you
+ * provide `fail_next_write`. It does not call destroy. If a check fails, the function returns OAR_ERR_CHECK_FAILED, and
  * oar_last_error() describes the violated rule. */
 OAR_API oar_status oar_database_check(const oar_database *database, void *user_data, const char *directory);
 
@@ -1374,9 +1378,9 @@ OAR_API oar_status oar_network_check(const oar_network *network, void *user_data
  * OAR_ERR_WOULD_DEADLOCK, except oar_cluster_split, oar_cluster_cut and oar_cluster_heal. */
 
 /* Creates a new, empty state machine, and sets *machine_user_data to the user_data for its callbacks. The destroy
- * callback releases it later. Each call must create an independent instance, because a test cannot detect divergence
- * between instances that share state. In an oar_cluster, `number` is the id of the server being started. In a check or
- * a simulation, it is an instance counter that starts at 1.
+ * callback later releases the state machine. Each call must create an independent instance, because a test cannot
+ * detect divergence between instances that share state. In an oar_cluster, `number` is the id of the server being
+ * started. In a check or a simulation, it is an instance counter that starts at 1.
  *
  * The factory runs on the thread that called the library. If the factory fails with oar_fail, the library call returns
  * OAR_ERR_STATE_MACHINE, and destroy is not called. */
@@ -1399,14 +1403,14 @@ typedef struct oar_cluster_options {
 /* Creates a cluster without starting its servers. The configuration is copied. */
 OAR_API oar_status oar_cluster_new(const oar_cluster_options *options, oar_cluster **cluster);
 
-/* Starts a server from the data on its in-memory disk. If server_id is 0, starts every server that is not running. It
- * does not wait for the state machine to be restored. Returns OAR_ERR_ORDER if the server is already running. This
+/* Starts a server from the data on its in-memory disk. If server_id is 0, starts every server that is not running. The
+ * call does not wait for the state machine to be restored. Returns OAR_ERR_ORDER if the server is already running. This
  * function and those below return OAR_ERR_NOT_FOUND for an unknown server id. */
 OAR_API oar_status oar_cluster_start(oar_cluster *cluster, uint64_t server_id);
 
-/* Returns the handle of a server that has been started, even if the server has since stopped. The handle is valid until
- * the server is restarted or the cluster is freed. In pull mode (OAR_CLUSTER_PULL), start worker threads for the new
- * handle after every start. */
+/* Returns a server's handle. The server must have been started at least once, but need not still be running. The handle
+ * is valid until the server is restarted or the cluster is freed. In pull mode (OAR_CLUSTER_PULL), start worker threads
+ * for the new handle after every start. */
 OAR_API oar_status oar_cluster_server(oar_cluster *cluster, uint64_t server_id, oar_server **server);
 
 /* Creates an additional server with an empty disk, and fills in *change as an OAR_CHANGE_ADD_VOTER change. To add the
@@ -1426,7 +1430,7 @@ OAR_API oar_status oar_cluster_leader(oar_cluster *cluster, int64_t timeout, uin
 OAR_API oar_status oar_cluster_settle(oar_cluster *cluster, int64_t timeout);
 
 /* Opens a client for the cluster. Free it with oar_client_free, either before or after freeing the cluster. Network
- * partitions do not affect the client. options may be NULL; otherwise options->servers must be NULL. */
+ * partitions do not affect the client. options may be NULL. If you pass options, leave options->servers NULL. */
 OAR_API oar_status oar_cluster_client(oar_cluster *cluster, const oar_client_options *options, oar_client **client);
 
 /* Stops a server as oar_server_close does, and destroys its state machine. If server_id is 0, stops all servers.
@@ -1457,15 +1461,15 @@ OAR_API oar_status oar_cluster_free(oar_cluster *cluster);
 /* oar_state_machine_check and oar_sim_run verify that a state machine follows three rules: the same commands produce
  * the same results and state, restoring a snapshot reproduces the captured state, and queries do not change the state.
  *
- * All callbacks run sequentially on the calling thread. If a callback hangs, so does the check. To detect state that is
- * bound to one thread, set OAR_CHECK_SERVER_THREADS. The check then runs a second time on library threads, still one
- * callback at a time. machine_new, destroy and the generators always run on the calling thread.
+ * By default, all callbacks run sequentially on the calling thread. If a callback hangs, so does the check. To detect
+ * state that is bound to one thread, set OAR_CHECK_SERVER_THREADS. The check then runs a second time on library
+ * threads, still one callback at a time. machine_new, destroy and the generators always run on the calling thread.
  *
  * States are compared using state_hash if it is set, and by their snapshot bytes otherwise. Both functions return
  * OAR_ERR_ARGUMENT if the state machine lacks snapshot_write and restore.
  *
- * If a callback returns OAR_ERR_CANCELLED, the check stops and returns that status. Any other callback failure fails
- * the check, except that the query callback may reject a query. */
+ * If a callback returns OAR_ERR_CANCELLED, the check stops and returns that status. If a callback returns any other
+ * error, the check fails. The exception is the query callback, which may reject a query. */
 
 /* Generates a command or a query, and writes it to `made` with oar_buf_append. The output must depend only on `random`,
  * so that a check can be reproduced from its seed: do not use rand(), a clock or a static variable. If the generator
@@ -1477,9 +1481,9 @@ typedef struct oar_check_options {
     uint32_t flags;                    /* OAR_CHECK_ bits */
     const oar_state_machine *machine;  /* the callbacks */
     oar_machine_factory machine_new;   /* creates a state machine, which is destroyed before the check ends */
-    oar_generator command;             /* generates a valid command, or NULL to use random bytes. The check deliberately
-                                        * corrupts some of the commands */
-    oar_generator query;               /* generates a query, or NULL to use the `command` generator */
+    oar_generator command;             /* generates a valid command; if NULL, commands are random bytes. The check
+                                        * deliberately corrupts some of the commands */
+    oar_generator query;               /* generates a query; if NULL, the `command` generator is used */
     void *user_data;                   /* the first argument of machine_new, command and query */
     uint64_t seed;                     /* random seed for commands, queries and corruption. Default: 1 */
     uint32_t commands;                 /* number of commands to generate. Default: 300 */
