@@ -51,11 +51,11 @@ var (
 
 // Of the disk that the log is on.
 var (
-	diskFree    = gauge("disk_free_bytes", "Free space on the log's disk, excluding the reserve.")
+	diskFree    = gauge("disk_free_bytes", "Free space on the log's disk, excluding the space reserved for use when the disk is full.")
 	diskReserve = gauge("disk_reserve_bytes", "Disk space that the log keeps in reserve.")
 	diskMissing = gauge("disk_missing_bytes", "Disk space that must be freed to clear oarlock_disk_full. If the disk is not full, the space needed to clear oarlock_disk_low.")
 	diskLow     = gauge("disk_low", "1 if the disk may soon be full.")
-	diskFull    = gauge("disk_full", "1 if there is no free space except the reserve.")
+	diskFull    = gauge("disk_full", "1 if the disk is full, apart from the space that the log keeps in reserve.")
 )
 
 // Of the network between the servers.
@@ -96,11 +96,11 @@ var (
 	storageHung     = gauge("storage_hung", "1 if writes are pending and the disk has completed none of them for an election timeout.", "group")
 	applyHung       = gauge("apply_hung_seconds", "How long the state machine has been stalled with work pending; 0 if it is making progress.", "group")
 	term            = gauge("term", "Current term.", "group")
-	firstIndex      = gauge("first_index", "First entry in the log.", "group")
-	lastIndex       = gauge("last_index", "Last entry in the log.", "group")
-	commitIndex     = gauge("commit_index", "Last entry that is known to be committed.", "group")
-	appliedIndex    = gauge("applied_index", "Last entry that the state machine has executed.", "group")
-	snapshotIndex   = gauge("snapshot_index", "Last entry in the newest snapshot.", "group")
+	firstIndex      = gauge("first_index", "Index of the first entry in the log.", "group")
+	lastIndex       = gauge("last_index", "Index of the last entry in the log.", "group")
+	commitIndex     = gauge("commit_index", "Index of the last entry that is known to be committed.", "group")
+	appliedIndex    = gauge("applied_index", "Index of the last entry that the state machine has executed.", "group")
+	snapshotIndex   = gauge("snapshot_index", "Index of the last entry in the newest snapshot.", "group")
 	snapshotBytes   = gauge("snapshot_bytes", "Size of the newest snapshot.", "group")
 	snapshotSeconds = gauge("snapshot_seconds", "How long the last snapshot took.", "group")
 	commands        = counter("commands", "Commands that the state machine has executed.", "group")
