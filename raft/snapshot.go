@@ -105,6 +105,9 @@ func (n *Node) handleSnapshotOffer(now time.Duration, m *Message) {
 	if n.install.From == m.From && n.install.Snapshot.Same(meta) {
 		return
 	}
+	if n.install.From == m.From && n.install.FromStore == m.FromStore && meta.Index < n.install.Snapshot.Index {
+		return // a delayed offer must not cancel the transfer of the sender's newer snapshot
+	}
 	n.install = Install{From: m.From, FromStore: m.FromStore, Snapshot: meta}
 	n.actions().Install = n.install
 }

@@ -127,3 +127,17 @@ func TestSnapshotThatIsBeingSavedIsNotFetchedAgain(t *testing.T) {
 	p.says(2, Message{Type: MessageSnapshotOffer, Term: 1, Snapshot: same})
 	require.EqualValues(t, 4, p.h.node.install.Snapshot.Index, "and the same again, if it did not help")
 }
+
+func TestDelayedOfferDoesNotCancelTheTransferOfANewerSnapshot(t *testing.T) {
+	p := playAlone(t, 3, nil, nil)
+	older := SnapshotMeta{Group: DefaultGroup, Index: 5, Term: 1, Membership: p.h.disk.birth.Membership}
+	newer := older
+	newer.Index = 9
+	fetches := func(from ServerID, term Term, offered SnapshotMeta) Index {
+		p.says(from, Message{Type: MessageSnapshotOffer, Term: term, Snapshot: offered})
+		return p.h.node.install.Snapshot.Index
+	}
+	require.Equal(t, newer.Index, fetches(2, 1, newer))
+	require.Equal(t, newer.Index, fetches(2, 1, older))
+	require.Equal(t, older.Index, fetches(3, 2, older), "another leader may have no newer one")
+}
