@@ -207,8 +207,10 @@ func TestFileAppearsWholeOrNotAtAll(t *testing.T) {
 	require.Equal(t, "oarbkup of yesterday", string(content))
 	require.ErrorContains(t, CreateFile(dir, nil), "not a regular file")
 	config := filepath.Join(dir, "cluster.toml")
-	require.NoError(t, os.WriteFile(config, []byte("[cluster]"), 0o600))
-	require.ErrorContains(t, CreateFile(config, nil), "exists and is not a backup")
+	for _, other := range []string{"[cluster]", "17\n"} {
+		require.NoError(t, os.WriteFile(config, []byte(other), 0o600))
+		require.ErrorContains(t, CreateFile(config, nil), "exists and is not a backup")
+	}
 }
 
 func TestErrorsNameTheFileAndTheWayOut(t *testing.T) {

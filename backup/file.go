@@ -127,7 +127,11 @@ func mayReplace(path string) error {
 	}
 	err = WithFile(path, func(from io.Reader) error {
 		var head [len(magic)]byte
-		if _, err := io.ReadFull(from, head[:]); err == nil && string(head[:]) != magic {
+		n, err := io.ReadFull(from, head[:])
+		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+			return err
+		}
+		if string(head[:n]) != magic[:n] { // an empty file, as mktemp makes it, may be replaced
 			return ErrFormat
 		}
 		return nil

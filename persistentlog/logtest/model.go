@@ -2,6 +2,7 @@ package logtest
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -122,7 +123,7 @@ func (m *model) checkState(got persistentlog.State) error {
 	}
 	for i, b := range got.Memberships {
 		if err := m.checkBlocks([]raft.Block{b}, b.First(), want.Memberships[i].First()+1); err != nil || b.First() != want.Memberships[i].First() {
-			return fmt.Errorf("got a membership at index %d, want one at index %d: %w", b.First(), want.Memberships[i].First(), err)
+			return errors.Join(fmt.Errorf("got a membership at index %d, want one at index %d", b.First(), want.Memberships[i].First()), err)
 		}
 	}
 	got.Memberships, want.Memberships = nil, nil

@@ -39,10 +39,10 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
 	if err := fill(f, dir, identity, options); err != nil {
-		return fmt.Errorf("pebblelog: format %s: %w", dir, err)
+		return fmt.Errorf("pebblelog: cannot format %s: %w", dir, err)
 	}
 	if err := fence.Check(); err != nil {
-		return fmt.Errorf("pebblelog: format %s: %w", dir, err)
+		return fmt.Errorf("pebblelog: cannot format %s: %w", dir, err)
 	}
 	return nil
 }

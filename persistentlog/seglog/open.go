@@ -80,7 +80,7 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
 	if err := fill(dir, identity, options); err != nil {
-		return fmt.Errorf("seglog: format %s: %w", dir, err)
+		return fmt.Errorf("seglog: cannot format %s: %w", dir, err)
 	}
 	return nil
 }
