@@ -134,6 +134,7 @@ func (q *request) reform(r *replica) {
 	if q.Ambush.Stage != stageNone {
 		q.group.ambush = &q.Ambush
 	}
+	q.w.operatorChanges(r.group, c.Changes)
 	r.in.ChangeMembership(c, &reply{request: q})
 	r.poke()
 }

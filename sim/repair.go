@@ -19,6 +19,8 @@ type repair struct {
 	over  []bool // by group: the old store is no member any more, and the new one is none
 	asked []int  // by group: how often something was asked; only the latest answer counts
 	lost  bool   // the answer to its first change was lost, so that it asked again while the change was open
+
+	added []raft.GroupID // to which an operator has asked to add the new store before it was a member
 }
 
 // plantRepairs decides whether servers repair themselves, and damages some stores for them.
@@ -206,11 +208,21 @@ func (w *world) repaired() string {
 	return ""
 }
 
+// operatorChanges notes the new stores that an operator adds. Where those end up is not the decision of their repair.
+func (w *world) operatorChanges(group raft.GroupID, changes []raft.Change) {
+	for _, p := range w.repairs {
+		named := func(c raft.Change) bool { return c.Member.Store == p.New }
+		if p.heir != nil && !p.joined(int(group-1)) && slices.ContainsFunc(changes, named) {
+			p.added = append(p.added, group)
+		}
+	}
+}
+
 // tookItsOwnPlace holds repairs to the store that they were for. An operator may later remove the new store and add it again.
 func (w *world) tookItsOwnPlace() {
 	for _, p := range w.repairs {
 		for g, o := range w.oracle.groups {
-			if p.heir == nil || p.over[g] {
+			if p.heir == nil || p.over[g] || slices.Contains(p.added, o.group) {
 				continue
 			}
 			first := slices.IndexFunc(o.memberships, func(at raft.MembershipAt) bool { return p.heir.in(at.Membership.Members()) })
