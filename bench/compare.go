@@ -112,9 +112,9 @@ func (t against) cell(c comparison, r row) (string, []aim) {
 	if c.less {
 		a.want, a.met = fmt.Sprintf("at most %.2g", want), ratio <= want
 	}
-	cell := fmt.Sprintf("%s (%.2g)", got, want)
+	cell := fmt.Sprintf("%s (%s %.2g)", got, c.aimSign(), want)
 	if !a.met {
-		cell = fmt.Sprintf("**%s missed** (%.2g)", got, want)
+		cell = fmt.Sprintf("**%s missed** (%s %.2g)", got, c.aimSign(), want)
 	}
 	return cell, []aim{a}
 }
@@ -156,4 +156,12 @@ func versions(systems []kind) string {
 		return ""
 	}
 	return "Versions: " + strings.Join(all, ", ") + "."
+}
+
+// aimSign says whether an aim is a minimum or a maximum.
+func (c comparison) aimSign() string {
+	if c.less {
+		return "aim ≤"
+	}
+	return "aim ≥"
 }

@@ -24,11 +24,11 @@ func judged(t *testing.T, less bool, ours, limit float64) (string, []aim) {
 
 func TestOursIsJudgedBesideTheBestPeerAndTheLimit(t *testing.T) {
 	page, aims := judged(t, false, 300, 1000)
-	if len(aims) != 2 || !aims[0].met || aims[1].met || !strings.Contains(page, "| 1.50 (1.5) | **0.30 missed** (0.5) |") {
+	if len(aims) != 2 || !aims[0].met || aims[1].met || !strings.Contains(page, "| 1.50 (aim ≥ 1.5) | **0.30 missed** (aim ≥ 0.5) |") {
 		t.Errorf("%+v\n%s", aims, page)
 	}
 	page, aims = judged(t, true, 300, 1000) // of times the shortest is the best
-	if len(aims) != 2 || aims[0].met || !aims[1].met || !strings.Contains(page, "| **3.00 missed** (1.5) | 0.30 (0.5) |") {
+	if len(aims) != 2 || aims[0].met || !aims[1].met || !strings.Contains(page, "| **3.00 missed** (aim ≤ 1.5) | 0.30 (aim ≤ 0.5) |") {
 		t.Errorf("%+v\n%s", aims, page)
 	}
 }

@@ -42,7 +42,7 @@ const (
 
 // kinds are in the order of the tables.
 var kinds = []kind{
-	{name: "limit", title: "limit", role: ruler, start: func(dir string, o rivals.Options) (System, error) {
+	{name: "limit", title: "baseline (limit)", role: ruler, start: func(dir string, o rivals.Options) (System, error) {
 		return startLimit(false, dir, o)
 	}},
 	{name: "limit-pebble", title: "limit on Pebble", role: extra, start: func(dir string, o rivals.Options) (System, error) {

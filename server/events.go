@@ -38,8 +38,10 @@ const (
 	EventFenced
 	// EventDroppedEvents means that the subscriber was too slow. Dropped is the number of events that it missed.
 	EventDroppedEvents
-	// EventSlowApply means that the state machine is slow: executing the entries up to Index took Elapsed, which is at
-	// least Options.SlowApplyMin. The event is also emitted repeatedly while a state machine call is blocked for longer
+	// EventSlowApply means that the state machine took at least Options.SlowApplyMin to execute a batch of entries.
+	// Index is the last entry of the batch, and Elapsed is the time taken.
+	//
+	// The event is also emitted repeatedly while a state machine call is blocked for longer
 	// than an election timeout. In that case, Index is the entry being executed, and Err describes the impact on the
 	// group.
 	EventSlowApply

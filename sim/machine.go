@@ -196,7 +196,7 @@ func (m *machine) Query(q []byte) ([]byte, error) {
 		q = q[:1]
 	}
 	if len(q) != 1 || q[0] >= keysMax {
-		return nil, fmt.Errorf("no key %x", q)
+		return nil, fmt.Errorf("invalid query key %q: it must be one byte below %d", q, keysMax)
 	}
 	cell := &m.cells[q[0]]
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, 12+4*len(cell.list)), m.count)

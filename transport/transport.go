@@ -93,8 +93,9 @@ type Local struct {
 	// ClientAddress is where clients reach this server, if it differs from Address. The other servers pass it on to
 	// clients.
 	ClientAddress string
-	// FrameBytesMax is the largest frame that this server reads. BlockBytesMax is the largest block that it sends. Two
-	// servers refuse to connect if one could send blocks that the other cannot read.
+	// FrameBytesMax is the largest frame that this server reads. BlockBytesMax is the largest block of log entries
+	// that it sends. A block must fit in one frame, so two servers refuse to connect if either one's largest block does
+	// not fit in the other's largest frame.
 	FrameBytesMax int
 	BlockBytesMax int
 }

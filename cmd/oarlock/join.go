@@ -42,7 +42,7 @@ func newJoin() *cobra.Command {
 	c.Flags().StringVar(&f.from, "from", "", "HOST:PORT of a running server to query when creating CONFIG")
 	c.Flags().StringVar(&f.address, "address", "", "address where other servers will reach the new one (HOST:PORT)")
 	c.Flags().StringVar(&f.listen, "listen", "", "address to listen on, if it differs from --address")
-	c.Flags().StringVar(&f.clientAddress, "client-address", "", "address where clients will reach the new server, separate from --address")
+	c.Flags().StringVar(&f.clientAddress, "client-address", "", "HOST:PORT of a separate client listener on the new server")
 	c.Flags().StringVar(&f.data, "data", "", "data directory, relative to CONFIG (default: next to the other members' directories)")
 	c.Flags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to try to reach the server given with --from")
 	f.security.addFlags(c)
