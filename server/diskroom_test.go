@@ -129,7 +129,7 @@ func TestGroupWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
 		_, err = leader.server.OpenSession(t.Context(), group)
 		require.ErrorIs(t, err, server.ErrDiskFull)
 		require.Contains(t, troubles(leader), "group 1 accepts no new commands")
-		require.Contains(t, troubles(c.others(leader)[0]), "free 5.1 MiB on the file system of /data")
+		require.Contains(t, troubles(c.others(leader)[0]), "free up 5.1 MiB on the file system of /data")
 
 		// All that keeps the group alive goes on, over an election, too.
 		leader.crash(0)

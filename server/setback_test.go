@@ -225,7 +225,7 @@ func TestSetBackRefusesWhatDoesNotFit(t *testing.T) {
 			"9h0m0s) is ahead":    func(i *backup.Info) { i.Snapshot.Time = int64(9 * time.Hour) },
 			"backup's metadata":   func(i *backup.Info) { i.Snapshot.Term-- },
 			"with checksum":       func(i *backup.Info) { i.Snapshot.Checksum++ },
-			"read the state":      func(i *backup.Info) { i.Snapshot.Size++ },
+			"reading the state":   func(i *backup.Info) { i.Snapshot.Size++ },
 		} {
 			info, state := stateOf(t, taken)
 			change(&info)
