@@ -94,13 +94,21 @@ def test_futures_complete_with_results_and_failures(serve):
 
 
 def test_a_callback_that_fails_does_not_end_the_futures_of_others(serve, caplog):
-    server = serve(Counter())
+    added = threading.Event()  # a future that is done would call its callback on this thread
+
+    class Waiting(Counter):
+        def apply(self, entry):
+            added.wait(60)
+            return super().apply(entry)
+
+    server = serve(Waiting())
 
     def exits(future):
         raise SystemExit
 
     with caplog.at_level(logging.ERROR):
         server.propose_future(b"1").add_done_callback(exits)
+        added.set()
         assert server.propose_future(b"1").result(PATIENCE) == b"2"
         server.barrier(PATIENCE)
 
