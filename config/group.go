@@ -53,13 +53,13 @@ func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 // marking keeps groups that are opened at the same time from writing the same file.
 var marking sync.Mutex
 
-// admitGroup protects an additional group from repairs, which would bring back only the first one.
+// admitGroup protects an additional group from repairs, which would bring back only the default group.
 func (c *Config) admitGroup(m Member, id raft.GroupID) error {
 	if id == raft.DefaultGroup {
 		return nil
 	}
 	if c.Log.Repair {
-		return c.wrong("log.repair", "repair supports only the first group: set this key to false to open group %d", id)
+		return c.wrong("log.repair", "repair supports only the default group: set this key to false to open group %d", id)
 	}
 	if c.Log.Kind == LogMemory {
 		return nil

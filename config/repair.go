@@ -117,7 +117,7 @@ func (c *Config) repair(ctx context.Context, m Member) error {
 	if several, err := exists(filepath.Join(c.DataDir(m), groupsName)); err != nil {
 		return err
 	} else if several {
-		return fmt.Errorf("config: the store in %s has several groups, but a repair checks only the first group; "+
+		return fmt.Errorf("config: the store in %s has several groups, but a repair checks only the default group; "+
 			"replace the store manually: confirm that every group has a majority without this server, "+
 			"then join with a new data directory and replace the member in each group",
 			c.DataDir(m))
