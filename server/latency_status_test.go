@@ -41,9 +41,13 @@ func TestStatusCountsElectionsAndEvents(t *testing.T) {
 		old := c.leader()
 		require.NotZero(t, old.server.Status().Elections)
 		require.NotZero(t, old.server.Status().Events[server.EventRole])
-		require.NoError(t, old.server.TakeSnapshot(t.Context(), group))
-		st := old.server.Status()
-		require.EqualValues(t, 1, st.Events[server.EventSnapshot])
+		var st server.Status
+		for taken := range 100 { // Status races with the rest of the turn that answered TakeSnapshot
+			c.propose("a command")
+			require.NoError(t, old.server.TakeSnapshot(t.Context(), group))
+			st = old.server.Status()
+			require.EqualValues(t, taken+1, st.Events[server.EventSnapshot])
+		}
 		require.NotZero(t, st.Groups[0].SnapshotBytes)
 		require.NotContains(t, st.Events, server.EventTrace)
 	})

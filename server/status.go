@@ -70,8 +70,15 @@ type GroupStatus struct {
 
 // Status returns the state of the server, without waiting for disk or network.
 func (s *Server) Status() Status {
+	// Reading a group waits for its current turn. A turn answers calls before it counts its events, so the groups come
+	// first: the counters then include the effects of every call that has returned.
+	var groups []GroupStatus
+	for _, g := range s.sorted() {
+		groups = append(groups, g.status())
+	}
 	b := &s.shared.bounds
 	st := Status{
+		Groups:   groups,
 		Identity: s.shared.identity, Err: toStatus(s.Err()), Inbox: b.inbox.Status(), Uncommitted: b.uncommitted.Status(),
 		Unapplied: b.unapplied.Status(), TailBytes: s.shared.tails.bytes.Load(), TailBytesMax: s.shared.tails.max,
 		Saves: s.writer.saves.Load(), SaveCalls: s.writer.calls.Load(), SaveBytes: s.writer.bytes.Load(),
@@ -82,9 +89,6 @@ func (s *Server) Status() Status {
 	}
 	if s.shared.room != nil {
 		st.Room = s.shared.room.latest.Load()
-	}
-	for _, g := range s.sorted() {
-		st.Groups = append(st.Groups, g.status())
 	}
 	return st
 }
