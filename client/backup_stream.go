@@ -158,6 +158,9 @@ func (s *backupStream) next() ([]byte, error) {
 }
 
 func (s *backupStream) read() ([]byte, error) {
+	if err := s.ctx.Err(); err != nil {
+		return nil, err // another goroutine closes the connection, and may not have run yet
+	}
 	if s.k.broken {
 		s.k.close()
 		dialing, cancel := context.WithTimeout(s.ctx, s.c.dialTimeout())

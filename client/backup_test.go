@@ -197,9 +197,10 @@ func TestBackupEndsWithItsWriterItsServerAndItsContext(t *testing.T) {
 	_, err = backupClient(t, &source{id: 2, content: damaged}).Backup(t.Context(), io.Discard, BackupOptions{})
 	require.ErrorIs(t, err, backup.ErrDamaged)
 	ctx, cancel := context.WithCancelCause(t.Context())
-	c := backupClient(t, &source{id: 2, content: content})
-	_, err = c.Backup(ctx, io.Discard, BackupOptions{Progress: func(int64, int64) { cancel(errFull) }})
+	from := &source{id: 2, content: content}
+	_, err = backupClient(t, from).Backup(ctx, io.Discard, BackupOptions{Progress: func(int64, int64) { cancel(errFull) }})
 	require.ErrorIs(t, err, errFull)
+	require.Equal(t, 1, from.served, "no part is requested after the cancellation")
 }
 
 func TestBackupSaysThatTheConnectionWasLost(t *testing.T) {
