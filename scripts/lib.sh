@@ -23,24 +23,11 @@ linker="-Wl,--version-script=$PWD/capi/liboarlock.map -Wl,-soname,liboarlock.so.
 # changed.
 table="-X main.table=$(cksum <capi/liboarlock.map | tr ' ' -)"
 
-# Go's runtime unblocks SIGCHLD, SIGPROF, SIGRTMIN and SIGSTKFLT in all its threads, whatever the host has blocked, and a host that
-# waits for one of them would lose it to a thread of the library. So the library is compiled with a copy of the table in which
-# they are signals like others (docs/decisions/0016). The command takes the same one, to share what is compiled.
-root=$("$go" env GOROOT) || exit 1
-table_of_go=$root/src/runtime/sigtab_linux_generic.go
-signals=$PWD/build/runtime
-mkdir -p "$signals" || exit 1
-sed -E 's:^(	/\* (16|17|27|34) \*/ \{_Sig[A-Za-z]+) \+ _SigUnblock:\1:' "$table_of_go" >"$signals/sigtab" || exit 1
-if [ "$(diff "$table_of_go" "$signals/sigtab" | grep -c '^>')" -ne 4 ]; then
-	printf '%s has another table of signals than this script expects: build with the version of Go in go.mod\n' "$("$go" version)" >&2
-	exit 1
-fi
-printf '{"Replace": {"%s": "%s"}}\n' "$table_of_go" "$signals/sigtab" >"$signals/overlay.json" || exit 1
-
+overlay=$(GO=$go sh scripts/overlay.sh) || exit 1
 tags=pebblegozstd
-build() { # build FLAGS...: Go's, with that table
+build() { # build FLAGS...: go build, with flags that scripts/test.sh repeats to share compiled packages
 	# The linker would drop the debug information, and the compiler is faster with fewer collections.
-	GOGC=${GOGC:-400} "$go" build -overlay "$signals/overlay.json" -tags "$tags" -gcflags=all=-dwarf=false -trimpath "$@"
+	GOGC=${GOGC:-400} "$go" build -overlay "$overlay" -tags "$tags" -gcflags=all=-dwarf=false -trimpath "$@"
 }
 
 shared() { # shared FOLDER LDFLAGS

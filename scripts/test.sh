@@ -6,7 +6,11 @@
 
 # On a fresh machine, compiling takes longer than testing. So nothing is compiled that no test uses: debug information, and
 # the C version of a compression that the Pebble log turns off. Builds that tests start inherit this, and share the cache.
-GOFLAGS="$("$GO" env GOFLAGS) -tags=pebblegozstd -gcflags=all=-dwarf=false -ldflags=-w"
+lean="$("$GO" env GOFLAGS) -tags=pebblegozstd -gcflags=all=-dwarf=false -ldflags=-w"
+# Tests are compiled as scripts/lib.sh compiles the library and the command, so that each package is compiled once for all
+# three. The race detector needs its own build anyway, and uses Go's unchanged runtime.
+overlay=$(sh scripts/overlay.sh) || exit 1
+GOFLAGS="$lean -trimpath -buildmode=pie '-overlay=$overlay'"
 export GOFLAGS
 
 # with_memory runs the go command with fewer garbage collections.
@@ -33,7 +37,7 @@ race() {
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelShowsEachFault"
 	one="$one|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
 	# shellcheck disable=SC2086
-	with_memory test -race -short -vet=off -timeout 12m -skip "$one" $packages
+	(GOFLAGS=$lean && with_memory test -race -short -vet=off -timeout 12m -skip "$one" $packages)
 }
 
 echo "oarlock: make test ($("$GO" env GOVERSION), $(uname -sm))"

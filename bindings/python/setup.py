@@ -22,7 +22,8 @@ NAME = "liboarlock.so.1"
 LICENCES = "LICENSES"  # of all that is linked into the library, as scripts/licences.sh collects them
 MODULE = "module github.com/oarlock/oarlock"
 MORE_SOURCES = (  # what a build of the library takes beside the Go packages
-    "go.mod", "go.sum", "LICENSE", "scripts/lib.sh", "scripts/licences.sh", "bindings/c/include/oarlock.h",
+    "go.mod", "go.sum", "LICENSE", "scripts/lib.sh", "scripts/licences.sh", "scripts/overlay.sh",
+    "bindings/c/include/oarlock.h",
 )  # fmt: skip
 
 # The files of glibc. A library that needs no others has a manylinux tag.
