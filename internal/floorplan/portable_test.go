@@ -1,8 +1,13 @@
 package floorplan
 
 import (
+	"go/ast"
+	"go/parser"
+	"go/token"
 	"os"
+	"os/exec"
 	"path"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -15,6 +20,11 @@ func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it reads the sources of every dependency three times")
 	}
+	goroot, err := exec.Command("go", "env", "GOROOT").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	standard := filepath.Join(strings.TrimSpace(string(goroot)), "src") + string(filepath.Separator)
 	for _, system := range []struct{ name, os, architecture string }{
 		{"macOS", "darwin", "arm64"}, {"Windows", "windows", "amd64"}, {"32 bits", "linux", "386"},
 	} {
@@ -23,8 +33,10 @@ func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
 			checked, err := packages.Load(&packages.Config{
 				Mode: packages.NeedName | packages.NeedFiles | packages.NeedImports | packages.NeedDeps | packages.NeedTypes | packages.NeedSyntax |
 					packages.NeedTypesSizes,
-				Dir: moduleRoot(t),
-				Env: append(os.Environ(), "CGO_ENABLED=0", "GOOS="+system.os, "GOARCH="+system.architecture),
+				Dir:        moduleRoot(t),
+				BuildFlags: []string{"-buildmode=default"}, // the mode of `make test` needs C on some systems
+				ParseFile:  parseSkippingBodiesIn(standard),
+				Env:        append(os.Environ(), "CGO_ENABLED=0", "GOOS="+system.os, "GOARCH="+system.architecture),
 			}, packagesOf(t)...)
 			if err != nil {
 				t.Fatal(err)
@@ -34,10 +46,29 @@ func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
 					if strings.Contains(e.Msg, "build constraints exclude all Go files") {
 						continue // it is C's side
 					}
+					if strings.HasPrefix(e.Pos, standard) {
+						continue // about the skipped bodies
+					}
 					t.Errorf("%s: %v", p.PkgPath, e)
 				}
 			})
 		})
+	}
+}
+
+// parseSkippingBodiesIn drops the function bodies of the files in a folder. The standard library is known to compile, so
+// only its declarations matter.
+func parseSkippingBodiesIn(folder string) func(*token.FileSet, string, []byte) (*ast.File, error) {
+	return func(files *token.FileSet, name string, source []byte) (*ast.File, error) {
+		file, err := parser.ParseFile(files, name, source, parser.SkipObjectResolution)
+		if err == nil && strings.HasPrefix(name, folder) {
+			for _, declaration := range file.Decls {
+				if function, ok := declaration.(*ast.FuncDecl); ok && function.Body != nil {
+					function.Body.List = nil
+				}
+			}
+		}
+		return file, err
 	}
 }
 
