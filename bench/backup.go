@@ -28,7 +28,7 @@ const (
 // backups measures backups under load, and a restore.
 func backups(f *flag.FlagSet) func(*environment) (report, error) {
 	state := f.Int64("state", 2048, "size of the state, in MiB")
-	limits := f.String("rates", "0,8", "limits of the backups, in MiB a second; 0: no limit")
+	limits := f.String("rates", "0,8", "comma-separated backup rate limits, in MiB per second (0 means no limit)")
 	around := f.Duration("around", 15*time.Second, "how long writes are counted before and after each backup")
 	return func(e *environment) (_ report, err error) {
 		rates, err := numbers("-rates", *limits, 0)

@@ -18,12 +18,12 @@ import (
 
 // bindings measures one counter in Go, C, C++ and Python: three servers in a process of each language, which take turns.
 func bindings(f *flag.FlagSet) func(*environment) (report, error) {
-	rounds := f.Int("rounds", 7, "how many turns each language has")
-	seconds := f.Float64("seconds", 0.75, "how long a turn is")
-	clients := f.String("clients", "1,256", "numbers of clients")
-	languages := f.String("languages", "Go,C,C++,Python", "what to measure; ratios refer to the first")
-	library := f.String("library", "../build/lib", "the folder of liboarlock.so (make lib)")
-	python := f.String("python", "../build/venv/bin/python", "a Python with the package; without one Python is left out")
+	rounds := f.Int("rounds", 7, "number of runs per language")
+	seconds := f.Float64("seconds", 0.75, "duration of each run, in seconds")
+	clients := f.String("clients", "1,256", "comma-separated client counts")
+	languages := f.String("languages", "Go,C,C++,Python", "comma-separated languages to measure; ratios are relative to the first")
+	library := f.String("library", "../build/lib", "directory that contains liboarlock.so (built by make lib)")
+	python := f.String("python", "../build/venv/bin/python", "Python interpreter with oarlock installed; Python is skipped if the file does not exist")
 	return func(e *environment) (_ report, err error) {
 		numbers, err := numbers("-clients", *clients, 1)
 		if err != nil {
@@ -82,7 +82,7 @@ func (b *bindingsTrial) begin(names []string, library, python string) (err error
 			return err
 		}
 		if command == nil {
-			b.e.say("  %s is left out: there is no %s (make test-python makes it)\n", name, python)
+			b.e.say("  skipping %s: %s does not exist (run make test-python to create it)\n", name, python)
 			continue
 		}
 		p := &counterProcess{name: name, config: c, process: command}

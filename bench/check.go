@@ -77,7 +77,7 @@ func (h history) check(c *config.Config) (found findings, err error) {
 		return found, err
 	}
 	if !ok || !bytes.Equal(got, want) {
-		return found, fmt.Errorf("key %s has the value %q (found: %t), but %q was written", key, got, ok, want)
+		return found, fmt.Errorf("reading key %s after the restart returned %q (key exists: %t), want %q", key, got, ok, want)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()

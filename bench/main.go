@@ -1,7 +1,7 @@
-// Command bench measures oarlock: beside an etcd server, other libraries and the limit of what this machine can do, when it
-// starts again, and while more is asked of it than it can do. It runs on Linux.
+// Command bench compares oarlock with etcd, other Raft libraries and a minimal replication baseline. It also measures
+// restarts, backups and memory use under overload. It runs on Linux.
 //
-//	go run .                             all parts but bindings
+//	go run .                             all benchmarks except bindings
 //	go run . processes -clients 1,256
 //	go run . throughput -rounds 7 -writes 128x1,1024x256 -reads 256
 //	go run . recovery -entries 100000 -state 64
@@ -32,14 +32,14 @@ type part struct {
 }
 
 var parts = []part{
-	{"processes", "puts and gets of whole servers, beside an etcd server", processes},
-	{"throughput", "writes and linearizable reads a second, beside other libraries and the limit of this machine", throughput},
-	{"recovery", "how long clusters take to start again, and new members to get the state", recoveries},
-	{"reads", "reads a second by their consistency, from the leader and from all three servers", reads},
-	{"restart", "from the start of three processes to the first linearizable read", restart},
-	{"memory", "queues and memory of a leader from which too much is asked", memory},
-	{"backup", "what a backup and a restore of a large state cost", backups},
-	{"bindings", "one counter in Go, C, C++ and Python", bindings},
+	{"processes", "puts and gets of oarlock node, compared with etcd", processes},
+	{"throughput", "writes and linearizable reads per second, compared with other libraries and a minimal baseline", throughput},
+	{"recovery", "time to restart a cluster, and time for a new member to catch up", recoveries},
+	{"reads", "reads per second at each consistency level, from the leader and from all three servers", reads},
+	{"restart", "time from the start of three processes to the first linearizable read", restart},
+	{"memory", "queues and memory of an overloaded leader", memory},
+	{"backup", "cost of backing up and restoring a large state", backups},
+	{"bindings", "the same replicated counter in Go, C, C++ and Python", bindings},
 }
 
 func partNames() string {
@@ -66,9 +66,9 @@ func (e *environment) say(format string, args ...any) {
 }
 
 func (e *environment) flags(f *flag.FlagSet) {
-	f.StringVar(&e.dir, "dir", "", "where the files are; empty: the directory for temporary files, which must be a real disk")
-	f.StringVar(&e.markdown, "markdown", "", "also write the tables into this page, between their marks (../docs/performance.md)")
-	f.BoolVar(&e.quiet, "quiet", false, "do not tell how it goes")
+	f.StringVar(&e.dir, "dir", "", "directory for data files, which must be on a real disk (default: the temporary directory)")
+	f.StringVar(&e.markdown, "markdown", "", "update the tables in this Markdown file, such as ../docs/performance.md")
+	f.BoolVar(&e.quiet, "quiet", false, "do not print progress")
 }
 
 func main() {

@@ -20,11 +20,11 @@ import (
 // memory asks a leader for more than it can do, with a follower down, a client that never reads its answers, and then a
 // state machine that is slow as well, and looks at its queues and its memory all the time.
 func memory(f *flag.FlagSet) func(*environment) (report, error) {
-	seconds := f.Float64("seconds", 10, "how long each of the two phases is")
-	bound := f.Int("bound", 16, "of each queue of the group, in MiB; the server's are four times that")
-	defaults := f.Bool("default-bounds", false, "leave all bounds at their defaults; takes gigabytes for the clients")
-	mutes := f.Bool("mute", true, "have a client that never reads its answers")
-	heap := f.String("heap", "", "write a profile of the leader's heap, at its highest, to this file")
+	seconds := f.Float64("seconds", 10, "duration of each phase (normal, then slow state machine), in seconds")
+	bound := f.Int("bound", 16, "size limit of each per-group queue, in MiB; server-wide limits are four times as large")
+	defaults := f.Bool("default-bounds", false, "use the default queue limits (the clients then need gigabytes of memory)")
+	mutes := f.Bool("mute", true, "add a client that never reads its results")
+	heap := f.String("heap", "", "write peak heap profiles to this path, with the server id appended")
 	return func(e *environment) (report, error) {
 		if *seconds <= 0 || *bound < 8 {
 			return report{}, fmt.Errorf("-seconds (%g) must be positive, and -bound (%d) must be at least 8",

@@ -176,7 +176,7 @@ func (s *storm) pass(e *environment, what string, d time.Duration) {
 	const step = 2 * time.Second
 	for begin := time.Now(); time.Since(begin) < d; {
 		time.Sleep(min(step, d-time.Since(begin)))
-		e.say("  %-22s %3.0f s  %s commands answered, %s without an outcome\n", what, time.Since(begin).Seconds(),
+		e.say("  %-22s %3.0f s  %s commands answered, %s with an unknown outcome\n", what, time.Since(begin).Seconds(),
 			count(float64(s.answered.Load())), count(float64(s.unknown.Load())))
 	}
 }

@@ -13,8 +13,7 @@ import (
 	"time"
 )
 
-// processesAim is how many times what an etcd server answers oarlock node is meant to answer: with one client, and
-// with more.
+// processesAim is the target ratio of oarlock node's throughput to etcd's, with one client and with several.
 const (
 	processesAimOne  = 2
 	processesAimMany = 4
@@ -38,9 +37,9 @@ type cluster interface {
 
 // processes measures puts and gets of whole servers, with the client library of each.
 func processes(f *flag.FlagSet) func(*environment) (report, error) {
-	rounds := f.Int("rounds", roundsForVerdict, "how many turns each system has")
-	seconds := f.Float64("seconds", 1, "how long a turn is")
-	clients := f.String("clients", "1,16,256", "numbers of clients, who wait for each answer; empty: none")
+	rounds := f.Int("rounds", roundsForVerdict, "number of runs per system")
+	seconds := f.Float64("seconds", 1, "duration of each run, in seconds")
+	clients := f.String("clients", "1,16,256", "comma-separated client counts; each client sends one request at a time")
 	results := f.String("results", "", resultsUsage)
 	return func(e *environment) (_ report, err error) {
 		numbers, err := numbers("-clients", *clients, 1)

@@ -44,10 +44,10 @@ var readWays = []readWay{
 // reads measures reads a second by their consistency, from the leader and from all servers: three `oarlock node` processes, and the
 // clients in this one.
 func reads(f *flag.FlagSet) func(*environment) (report, error) {
-	rounds := f.Int("rounds", roundsForVerdict, "how many turns each way has")
-	turn := f.Duration("turn", 2*time.Second, "how long a turn is")
-	callers := f.String("callers", "1,256", "numbers of callers, who wait for each answer")
-	oarlock := f.String("oarlock", "", "the command to start; empty: it is built")
+	rounds := f.Int("rounds", roundsForVerdict, "number of runs per kind of read")
+	turn := f.Duration("turn", 2*time.Second, "duration of each run")
+	callers := f.String("callers", "1,256", "comma-separated caller counts; each caller sends one read at a time")
+	oarlock := f.String("oarlock", "", "path of the oarlock executable (default: build it from source)")
 	return func(e *environment) (_ report, err error) {
 		numbers, err := numbers("-callers", *callers, 1)
 		if err != nil {
@@ -221,7 +221,7 @@ func (t *readTrial) report() report {
 			aims = append(aims, t.aim(n, median(t.rates[readRateKey(readWays[1], n)])/base))
 		}
 	}
-	what := fmt.Sprintf("Each run lasts %s. Figures are medians of %d runs; *slowest* and *fastest* are individual runs. The callers share %d clients and wait for each answer.\n\n",
+	what := fmt.Sprintf("Each run lasts %s. Figures are medians of %d runs; *slowest* and *fastest* are individual runs. A caller is a goroutine that sends one read at a time. The callers share %d clients.\n\n",
 		t.turn, t.rounds, readClients)
 	return report{text: textTable(columns, rows, 2), markdown: what + markdownTable(columns, rows, 2), aims: aims}
 }

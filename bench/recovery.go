@@ -80,10 +80,10 @@ const (
 
 // recoveries is this part: how long a cluster takes to start again, and a new member to get the state.
 func recoveries(f *flag.FlagSet) func(*environment) (report, error) {
-	entries := f.Int("entries", 1_000_000, "how many commands of 128 bytes are in the log that is opened again; 0: this is left out")
-	state := f.Int64("state", 256, "size of the snapshot that is sent, in MiB; 0: this is left out")
-	rounds := f.Int("rounds", 3, "how often each is measured")
-	names := f.String("systems", strings.Join(recoverableNames(), ","), "what to measure")
+	entries := f.Int("entries", 1_000_000, "number of 128-byte commands to replay at the restart (0 skips this measurement)")
+	state := f.Int64("state", 256, "size of the snapshot sent to the new member, in MiB (0 skips this measurement)")
+	rounds := f.Int("rounds", 3, "number of runs per system")
+	names := f.String("systems", strings.Join(recoverableNames(), ","), "comma-separated systems to measure")
 	results := f.String("results", "", resultsUsage)
 	return func(e *environment) (report, error) {
 		systems, err := chosenKinds(strings.Split(*names, ","))
@@ -175,7 +175,7 @@ func (t *recoveryTrial) reopen() (row, error) {
 			}
 			if round > 0 {
 				took[k.name] = append(took[k.name], up)
-				t.e.say("  start again %d/%d  %-16s %10s\n", round, t.rounds, k.name, milliseconds(up))
+				t.e.say("  restart %d/%d  %-16s %10s\n", round, t.rounds, k.name, milliseconds(up))
 			}
 		}
 	}

@@ -30,13 +30,13 @@ type restarted struct {
 // restart measures the time from the start of three `oarlock node` processes to the first linearizable read.
 func restart(f *flag.FlagSet) func(*environment) (report, error) {
 	entries := f.Int("entries", 1_000_000, "how many commands are in the log")
-	size := f.Int("bytes", 128, "of each command")
-	keys := f.Int("keys", 100_000, "in the snapshot")
+	size := f.Int("bytes", 128, "size of each command, in bytes")
+	keys := f.Int("keys", 100_000, "number of keys in the snapshot")
 	behind := f.Int("behind", 10_000, "how many commands come after the snapshot")
-	blocks := f.String("blocks", "1,64", "commands in a block, once for each number")
-	rounds := f.Int("rounds", 5, "how often each is started, from a fresh copy")
-	replay := f.Bool("replay", true, "also start without a snapshot, which replays everything")
-	oarlock := f.String("oarlock", "", "the command to start; empty: it is built")
+	blocks := f.String("blocks", "1,64", "comma-separated block sizes to measure, in commands per block")
+	rounds := f.Int("rounds", 5, "number of starts per case, each from a fresh copy of the stores")
+	replay := f.Bool("replay", true, "also measure a start without a snapshot, which replays the whole log")
+	oarlock := f.String("oarlock", "", "path of the oarlock executable (default: build it from source)")
 	return func(e *environment) (report, error) {
 		shapes, err := numbers("-blocks", *blocks, 1)
 		if err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 // resultsUsage is the help of the flag that names a file of results.
-const resultsUsage = "keep results in this file and report all of it, for a measurement in pieces"
+const resultsUsage = "collect results from several invocations in this file, and report them together"
 
 // results are what this run and earlier ones have measured. Without a path they are kept in memory alone.
 type results[T any] struct {

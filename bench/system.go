@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// System is what is measured: three members of something that replicates, in one process, over real TCP on loopback,
-// with real files and a sync before anything is acknowledged. All methods may be called from many goroutines.
+// System is a three-member cluster under test. The members run in one process, communicate over loopback TCP, and sync
+// each write to real files before acknowledging it. All methods are safe for concurrent use.
 type System interface {
 	// Propose returns when the command was applied.
 	Propose(command []byte) error
@@ -18,7 +18,7 @@ type System interface {
 	Query() error
 	// Retries is how many operations were tried again, because the leader had changed.
 	Retries() uint64
-	// Close stops the members. An error is a reason to distrust what was measured.
+	// Close stops the members. If it returns an error, the measurements may be invalid.
 	Close() error
 }
 

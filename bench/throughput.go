@@ -48,13 +48,13 @@ func throughput(f *flag.FlagSet) func(*environment) (report, error) {
 			allWrites = append(allWrites, fmt.Sprintf("%dx%d", r.load.Bytes, r.load.Clients))
 		}
 	}
-	rounds := f.Int("rounds", roundsForVerdict, "how many turns each system has")
-	seconds := f.Float64("seconds", 1, "how long a turn is")
-	writes := f.String("writes", strings.Join(allWrites, ","), "bytes of a command x clients that write; empty: none")
-	readers := f.String("reads", strings.Join(allReads, ","), "numbers of clients that read; empty: none")
-	systems := f.String("systems", strings.Join(systemNames(), ","), "what to measure")
+	rounds := f.Int("rounds", roundsForVerdict, "number of runs per system")
+	seconds := f.Float64("seconds", 1, "duration of each run, in seconds")
+	writes := f.String("writes", strings.Join(allWrites, ","), "comma-separated write loads of the form BYTESxCLIENTS (empty skips writes)")
+	readers := f.String("reads", strings.Join(allReads, ","), "comma-separated client counts for reads (empty skips reads)")
+	systems := f.String("systems", strings.Join(systemNames(), ","), "comma-separated systems to measure")
 	results := f.String("results", "", resultsUsage)
-	cpu := f.String("cpuprofile", "", "write a profile of the processor's time to this file; name one system and one load")
+	cpu := f.String("cpuprofile", "", "write a CPU profile to this file (select only one system and one load)")
 	return func(e *environment) (_ report, err error) {
 		loads, err := parseLoads(*writes, *readers)
 		if err != nil {

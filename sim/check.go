@@ -20,8 +20,8 @@ type Clusters struct {
 	From uint64
 	// Runs is the number of clusters. 0 means 20, which takes a few seconds.
 	Runs int
-	// ShrinkRuns is the maximum number of further runs that look for a smaller example of a failure. 0 means 150, and a
-	// negative value means none.
+	// ShrinkRuns is the maximum number of extra runs spent on reducing a failure to a smaller example. 0 means 150, and
+	// a negative value disables shrinking.
 	ShrinkRuns int
 }
 
@@ -48,16 +48,17 @@ func (c Clusters) withDefaults() Clusters {
 
 // MachineReport is the result of the checks of a state machine. It can be written as JSON.
 type MachineReport struct {
-	// Alone is the report of package smtest, or nil if that suite did not run.
+	// Alone is the report of package smtest, which tests the state machine without a cluster. It is nil if that suite
+	// did not run.
 	Alone *smtest.Report `json:"alone,omitempty"`
-	// Findings are all broken rules, those of Alone first. If there are none, the machine has passed. If the Check of a
-	// finding begins with LibraryRule, the error is in this library and not in the machine.
+	// Findings lists all rule violations, starting with those in Alone. It is empty if the state machine passed. If
+	// Finding.Check begins with LibraryRule, the bug is in oarlock and not in the state machine.
 	Findings []smtest.Finding `json:"findings,omitempty"`
-	// Unchecked says what could not be checked, and how to change that.
+	// Unchecked lists what could not be checked and how to enable those checks.
 	Unchecked []string `json:"unchecked,omitempty"`
 
-	// The sums over all clusters. Changes counts executed commands and expiries, each once for a cluster and not once
-	// for each of its servers.
+	// The following fields are totals over all clusters. Changes counts executed commands and calls to Expire. Each
+	// change is counted once per cluster, although every server executes it.
 	Runs      int           `json:"runs"`
 	Changes   int           `json:"changes"`
 	Queries   int           `json:"queries"`
@@ -67,7 +68,7 @@ type MachineReport struct {
 	Virtual   time.Duration `json:"virtual_nanos"`
 }
 
-// Line returns what the clusters did, in one line.
+// Line returns a one-line summary of the totals.
 func (r *MachineReport) Line() string {
 	return fmt.Sprintf("%d clusters, %d changes, %d queries, %d snapshots, %d restores, %d faults in %.0f virtual seconds: %d findings",
 		r.Runs, r.Changes, r.Queries, r.Snapshots, r.Restores, r.Faults, r.Virtual.Seconds(), len(r.Findings))
@@ -78,8 +79,8 @@ func (r *MachineReport) Err() error {
 	return (&smtest.Report{Findings: r.Findings}).Err()
 }
 
-// LibraryRule is the beginning of Finding.Check if the library broke one of its own rules while it replicated the
-// machine. The machine is not the cause. Please report it to the authors of oarlock.
+// LibraryRule is the prefix of Finding.Check when oarlock itself violated a rule. Such a finding is a bug in oarlock,
+// not in your state machine. Please report it to the authors of oarlock.
 const LibraryRule = "a rule of oarlock's own: "
 
 // T receives the results of Check. *testing.T implements it.
@@ -115,8 +116,9 @@ func Check(t T, factory func() statemachine.StateMachine, options smtest.Options
 	t.Logf("sim: %s", report.Line())
 }
 
-// CheckMachine does the same as Check and returns a report. The error is only about invalid settings, never about the
-// machine. The machines are called on other goroutines, in the clusters one at a time.
+// CheckMachine is like Check, but returns a report. Rule violations are listed in the report; an error is returned only
+// for invalid settings. Unless options.Inline is set, the state machines run on goroutines other than the caller's. The
+// simulated clusters call only one state machine at a time.
 func CheckMachine(factory func() statemachine.StateMachine, options smtest.Options, clusters Clusters) (*MachineReport, error) {
 	if err := clusters.Validate(); err != nil {
 		return nil, err
@@ -140,8 +142,9 @@ func CheckMachine(factory func() statemachine.StateMachine, options smtest.Optio
 	return report, nil
 }
 
-// CheckClusters runs only the clusters of CheckMachine, and ends with the first finding. It uses those options that set
-// how commands and queries are made, SnapshotsVary, and Timeout, which limits the real time of one cluster.
+// CheckClusters is like CheckMachine, but skips the smtest checks. It stops at the first finding. It uses the options
+// that generate commands and queries, as well as SnapshotsVary, Inline and Timeout. Here, Timeout limits the real time
+// that one cluster may take.
 func CheckClusters(factory func() statemachine.StateMachine, options smtest.Options, clusters Clusters) (*MachineReport, error) {
 	if err := errors.Join(options.Validate(), clusters.Validate()); err != nil {
 		return nil, err
@@ -217,7 +220,7 @@ func (c *checker) look() bool {
 	_, c.batches = machine.(statemachine.BatchApplier)
 	_, hashed := machine.(statemachine.Hasher)
 	if !hashed && c.options.SnapshotsVary {
-		c.report.note("the state in clusters, except for what results and queries show: implement statemachine.Hasher")
+		c.report.note("differences between replicas that no result or query reveals: to detect them, implement statemachine.Hasher")
 	}
 	return true
 }

@@ -28,9 +28,9 @@ func TestSettingsOfAProgramThatIsWrongAreNamedAsWhatTheyAre(t *testing.T) {
 		_, err = check(right, o, Clusters{Runs: 1})
 		require.ErrorContains(t, err, "Options.Query panicked: no query, at ")
 		for says, factory := range map[string]func() statemachine.StateMachine{
-			"the factory made no machine: it returned nil":                 func() statemachine.StateMachine { return nil },
-			"the factory made no machine: it returned a nil *sim.counters": func() statemachine.StateMachine { return (*counters)(nil) },
-			"the factory panicked: no machine, at ":                        func() statemachine.StateMachine { panic("no machine") },
+			"the state machine factory returned nil":                 func() statemachine.StateMachine { return nil },
+			"the state machine factory returned a nil *sim.counters": func() statemachine.StateMachine { return (*counters)(nil) },
+			"the factory panicked: no machine, at ":                  func() statemachine.StateMachine { panic("no machine") },
 		} {
 			report, err := check(factory, counterOptions(), Clusters{Runs: 1})
 			require.NoError(t, err)

@@ -246,22 +246,22 @@ func TestClustersCatchBrokenMachines(t *testing.T) {
 		{"plain", "random", "the same state after the same entries", "first difference after the command at index"},
 		{"summed", "random", "the same state after the same entries", "first difference after the command at index"},
 		{"batches", "random", "the same state after the same entries", "first difference after the command at index"},
-		{"summed", "random result", "the same results of the same commands", "and gives"},
-		{"summed", "hidden state", "the same results of the same commands", "and gives"},
+		{"summed", "random result", "the same results of the same commands", "but returned"},
+		{"summed", "hidden state", "the same results of the same commands", "but returned"},
 		{"summed", "keeps the command", "", ""},
 		{"plain", "panics", "every command is executed", "panicked on server"},
 		{"summed", "broken", "every command is executed", "lost a page"},
 		{"summed", "Query writes", "Query changes nothing, and answers the same in the same state", "changed the state of server"},
 		{"plain", "Query writes", "", ""},
 		{"summed", "Query is random", "Query changes nothing, and answers the same in the same state", "was answered with"},
-		{"plain", "is still due", "Expire clears every timer that is due", "NextDue is still due after Expire"},
+		{"plain", "is still due", "Expire clears every timer that is due", "NextDue reports a timer that Expire should have cleared"},
 		{"summed", "Expire is random", "the same state after the same entries", "first difference after Expire at index"},
-		{"plain", "snapshot is live", "a snapshot is the state when it was captured, and restores to it", "gives another state when it is restored"},
-		{"summed", "snapshot is live", "a snapshot is the state when it was captured, and restores to it", "gives another state when it is restored"},
+		{"plain", "snapshot is live", "a snapshot is the state when it was captured, and restores to it", "produces a different state when it is restored"},
+		{"summed", "snapshot is live", "a snapshot is the state when it was captured, and restores to it", "produces a different state when it is restored"},
 		{"summed", "no snapshot", "a snapshot can be taken, at the latest when it is tried again", "no room"},
 		{"plain", "no snapshot", "a snapshot can be taken, at the latest when it is tried again", "no room"},
 		{"summed", "Restore refuses", "a snapshot is the state when it was captured, and restores to it", "cannot be restored: too much"},
-		{"summed", "Restore forgets what is due", "a snapshot is the state when it was captured, and restores to it", "gives another state"},
+		{"summed", "Restore forgets what is due", "a snapshot is the state when it was captured, and restores to it", "produces a different state"},
 		{"batches", "batches count", "", "hash"},
 	} {
 		t.Run(c.kind+" "+c.fault, func(t *testing.T) {
@@ -462,7 +462,7 @@ func TestSettingsOfClustersThatCannotBeAreNamed(t *testing.T) {
 	require.ErrorContains(t, err, "Timeout")
 	report, err := CheckClusters(func() statemachine.StateMachine { return nil }, smtest.Options{}, Clusters{})
 	require.NoError(t, err)
-	require.ErrorContains(t, report.Err(), "the factory made no machine")
+	require.ErrorContains(t, report.Err(), "the state machine factory returned")
 }
 
 // silent is counters that answer nothing.

@@ -20,7 +20,7 @@ type check struct {
 var (
 	checkElection     = &check{1, "a term has at most one leader", electionSafety}
 	checkVoteOnce     = &check{2, "a server votes at most once in a term, even across restarts", nil}
-	checkElected      = &check{23, "a leader has votes of a majority of the members in its log, from the stores that the log names", electedByMajority}
+	checkElected      = &check{23, "a leader was elected by a majority of its membership, and each vote came from the store that the membership lists", electedByMajority}
 	checkVoteDurable  = &check{3, "term and vote are durable before a message contains them", nil}
 	checkAppend       = &check{4, "acknowledged entries are durable, and equal to the leader's", nil}
 	checkAppendOnly   = &check{5, "a leader only appends to its log", nil}
@@ -83,7 +83,7 @@ var (
 	checkFullServes   = &check{67, "full disks prevent neither elections nor reads", nil}
 	checkRoomLeads    = &check{68, "leadership goes to a server with free disk space, if there is one", nil}
 	checkResumes      = &check{69, "commands are accepted again when there is free disk space", nil}
-	checkRepaired     = &check{70, "when nothing fails, a server that has replaced its damaged store is a member again, and replaced no other store", nil}
+	checkRepaired     = &check{70, "when nothing fails, a server that replaces its damaged store becomes a member again without displacing any other store", nil}
 	checkStops        = &check{49, "a group that has lost the data of a majority stops, and reports why", nil}
 )
 

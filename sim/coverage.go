@@ -130,7 +130,7 @@ var situationNames = [situations]string{
 	sawResultTooLarge: "a result was over the limit", sawResponseLost: "a response was lost after its command was executed",
 	sawPauseOfLeader: "a leader was paused until another server could have become leader", sawTimeJump: "a server noticed a jump of its clock",
 	sawBatchedSave: "several saves of a group shared one call", sawSharedSave: "saves of several groups shared one call",
-	sawCrash: "a server crashed", sawKilled: "a process was killed and its files read from the system's memory", sawCrashInSave: "a server crashed while saving", sawCrashInSnapshot: "a server crashed while writing a snapshot",
+	sawCrash: "a server crashed", sawKilled: "a process was killed and its unsynced writes survived in the page cache", sawCrashInSave: "a server crashed while saving", sawCrashInSnapshot: "a server crashed while writing a snapshot",
 	sawCrashInTurn: "a server crashed between two messages of a turn", sawCrashInStart: "a server crashed while starting", sawStartFailed: "a start failed because of the disk", sawHungStart: "a start waited for a hung disk", sawSlowApplyRead: "a state machine waited for a slow disk to read committed entries",
 	sawRoomAgain:  "a full disk had room again",
 	sawRolledBack: "an older copy of a store was put back", sawLied: "a disk lost data that it had reported as synced",
@@ -157,9 +157,9 @@ var situationNames = [situations]string{
 	sawFollowerRead: "a linearizable read was served by a server that was not leader", sawFollowerReadRefused: "a server that was not leader refused a read",
 	sawBoundedRead:   "a bounded read was served by a server that was not leader",
 	sawOldAnswers:    "a server that became leader again received acknowledgements from its earlier leadership",
-	sawLateAnswer:    "a server that asked for an index got an answer late",
+	sawLateAnswer:    "a request for a read index was answered late",
 	sawTwins:         "two servers with the same id were candidates in the same term",
-	sawPromiseTested: "a server lost its promise to a leader with a lease in a crash",
+	sawPromiseTested: "a crash made a server forget its promise not to vote during the leader's lease",
 	sawSlowRestore:   "a leader was elected while another server's state machine was being restored",
 	sawHungMachine:   "a leader whose state machine hung transferred leadership", sawBehindLeader: "a leader that was still executing its log transferred leadership",
 	sawDelayed:    "a server that was still executing its log delayed its election",
@@ -168,7 +168,8 @@ var situationNames = [situations]string{
 	sawNoMajority: "a group had no majority for a while", sawRunChecked: "a history was checked", sawCheckUnfinished: "a history was too long to be checked",
 }
 
-// Coverage counts how often each of the first 99 situations occurred. Totals.Report has all situations.
+// Coverage counts how often each situation occurred. A situation is an event that the simulator should exercise, such
+// as "a snapshot was installed". Coverage holds only the first 99 situations; Totals.Report prints all of them.
 type Coverage [99]int
 
 // Add adds the counts of another run.

@@ -13,9 +13,9 @@
 //
 // # The simulator
 //
-// The other names are for oarlock's own tests. They run the replicas, jobs and clients that ship, in virtual time, on a
-// simulated network, disk, clock and state machine. Everything happens on one goroutine, one event after another, and
-// depends only on the seed:
+// The rest of the package is for oarlock's own tests. It runs the production code of replicas and clients in virtual
+// time, with a simulated network, disk, clock and state machine. Everything happens on one goroutine, one event after
+// another, and depends only on the seed:
 //
 //	plan := sim.NewPlan(seed)
 //	result := sim.Run(plan, sim.RunOptions{})
@@ -23,11 +23,11 @@
 //		plan, result = sim.Shrink(plan, result, 200)
 //	}
 //
-// A run has two phases. In the first, faults happen, and after every step the replicas are checked against the rules in
-// checks.go. In two of five runs the membership changes too, and some faults wait for a stage of a change (order.go,
-// operator.go). In the second phase the faults end. Then the group must elect a leader, complete an open change, answer
-// every call, and have every acknowledged command on every member. At the end, the histories of the clients must be
-// linearizable.
+// A run has two phases. In the first, faults are injected, and after every step the replicas are checked against the
+// rules in checks.go. About 40% of runs also change the membership, and time some faults to hit a particular stage of
+// the change (order.go, operator.go). In the second phase the faults end. The group must then elect a leader, complete
+// any membership change, answer every call, and have every acknowledged command on every member. At the end, the
+// clients' histories must be linearizable.
 //
 // Hosts have numbers in addition to the ids of their servers, because two hosts can have servers with the same id.
 //

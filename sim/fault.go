@@ -11,7 +11,7 @@ type FaultKind uint8
 
 // The kinds of faults. Server, N, X and For in the comments are fields of Fault. For is how long the fault lasts.
 const (
-	FaultCrash         FaultKind = iota // Server crashes after N more effects, and restarts after For; X selects a crash of the process only
+	FaultCrash         FaultKind = iota // Server crashes after N more steps (such as sends or writes) and restarts after For; if X < 0.25, only the process dies
 	FaultCrashAll                       // all servers crash
 	FaultPowerCut                       // Server loses power after N more changes of its files
 	FaultPause                          // Server is paused
@@ -32,24 +32,24 @@ const (
 	FaultGarbage                        // with probability X, a malformed copy of a message also arrives
 	FaultSlowDisk                       // the disk of Server is X times slower
 	FaultHungDisk                       // the disk of Server hangs
-	FaultSaveError                      // file changes of Server fail from the Nth on, or one sync of its log fails; X selects a single failure
+	FaultSaveError                      // file changes of Server fail from the Nth on, or one sync of its log fails; if X < 0.5, only one call fails
 	FaultCompactError                   // a compaction of Server fails, selected by N
 	FaultReadError                      // the Nth read of entries by Server fails
-	FaultSnapshotError                  // snapshot writes of Server fail from the Nth on, or a sync of a transfer fails; X selects a single failure
+	FaultSnapshotError                  // snapshot writes of Server fail from the Nth on, or a sync of a transfer fails; if X < 0.5, only one call fails
 	FaultHungSave                       // only the log syncs of Server hang
-	FaultStartError                     // at the next start of Server, the Nth write (N even) or read (N odd) fails; X selects a single failure
+	FaultStartError                     // at the next start of Server, the Nth write (N even) or read (N odd) fails; if X < 0.5, only one call fails
 	FaultFull                           // the disk of Server is full
 	FaultRotLog                         // a bit flips in the acknowledged log of Server; the next read finds it
-	FaultRotWitness                     // a bit flips in the witness of Server
-	FaultRotIdentity                    // a bit flips in the identity of Server
+	FaultRotWitness                     // a bit flips in the witness file of Server, which records the last acknowledged save
+	FaultRotIdentity                    // a bit flips in the identity file of Server
 	FaultRotSnapshot                    // a bit flips in one snapshot of Server, or in all if N is odd
 	FaultWipe                           // the store of Server is lost and formatted again
 	FaultRollback                       // the store of Server is replaced by a copy of age For
 	FaultTail                           // the log of Server, but not its witness, is replaced by a copy of age For
 	FaultLie                            // the disk of Server only pretends to sync, and loses power after For
 	FaultLostWrite                      // the Nth write of Server reports success, but is lost
-	FaultStrayWrite                     // the Nth write of Server goes to a wrong place; X selects the same file or another one
-	FaultSlowApply                      // the state machine of Server is slowed down by X
+	FaultStrayWrite                     // the Nth write of Server goes to the wrong place; if X < 0.5, it may hit another file
+	FaultSlowApply                      // the state machine of Server is X times slower
 	FaultBreak                          // the connections of client N, or of all clients, break
 	FaultStall                          // the connections of client N, or of all clients, stall
 	FaultSleep                          // client N is paused
@@ -61,13 +61,13 @@ const (
 var faultNames = [faultKinds]string{
 	FaultCrash: "crash", FaultCrashAll: "crash of all", FaultPowerCut: "power failure during a file write", FaultPause: "pause", FaultClock: "clock rate",
 	FaultLoss: "loss", FaultDelay: "delay", FaultRepeat: "repetition", FaultPartition: "partition", FaultOneWay: "one-way cut",
-	FaultBridge: "bridge", FaultChain: "chain", FaultRing: "ring", FaultIsolate: "isolation", FaultRejoin: "isolation and a hung cut behind it", FaultDiverge: "divergence", FaultMute: "mute",
+	FaultBridge: "bridge", FaultChain: "chain", FaultRing: "ring", FaultIsolate: "isolation", FaultRejoin: "isolation, then a hung log truncation", FaultDiverge: "divergence", FaultMute: "mute",
 	FaultMisroute: "misrouting", FaultGarbage: "garbage", FaultSlowDisk: "slow disk", FaultHungDisk: "hung disk",
 	FaultSaveError: "save error", FaultCompactError: "compact error", FaultReadError: "read error",
 	FaultSnapshotError: "snapshot error", FaultHungSave: "hung save", FaultStartError: "error during a start", FaultFull: "full disk",
 	FaultRotLog: "bit rot in the log", FaultRotWitness: "bit rot in the witness", FaultRotIdentity: "bit rot in the identity",
 	FaultRotSnapshot: "bit rot in a snapshot", FaultWipe: "wiped store", FaultRollback: "store rolled back",
-	FaultTail: "log older than its witness", FaultLie: "syncs that were only reported", FaultLostWrite: "lost write", FaultStrayWrite: "misdirected write",
+	FaultTail: "log older than its witness", FaultLie: "faked syncs", FaultLostWrite: "lost write", FaultStrayWrite: "misdirected write",
 	FaultSlowApply: "slow apply", FaultBreak: "broken connections", FaultStall: "stalled connections", FaultSleep: "client asleep",
 	FaultSnapshot: "snapshot on demand", FaultHungApply: "hung apply",
 }
@@ -87,7 +87,7 @@ type Fault struct {
 	At     time.Duration // since the run began
 	For    time.Duration
 	Kind   FaultKind
-	Server int // from 0; -1: the leader of group N
+	Server int // zero-based server number, or -1 for the leader of group N
 	N      int
 	X      float64
 }

@@ -214,7 +214,7 @@ func (s *guestSnapshot) WriteTo(w io.Writer) (int64, error) {
 		g.all.fail(guestSnapshots, g, s.count, nil, nil, "the writer failed (%v), but Snapshot.WriteTo returned no error", to.err)
 		return 0, errGuest
 	case err != nil && to.err == nil:
-		g.all.fail(guestSnapshots, g, s.count, nil, nil, "Snapshot.WriteTo fails: %v", err)
+		g.all.fail(guestSnapshots, g, s.count, nil, nil, "Snapshot.WriteTo failed: %v", err)
 		return 0, errGuest
 	case err != nil: // what the machine returns may have lost what the simulation knows the error by
 		return 4 + int64(len(s.own)) + n, to.err
@@ -238,7 +238,7 @@ func (s *guestSnapshot) restored(stream []byte) {
 	state := g.all.fingerprint(fresh)
 	if sums := s.state.apart(state); sums != nil {
 		g.all.fail(guestSnapshots, g, s.count, nil, sums,
-			"the snapshot of server %d, which %s, gives another state when it is restored into a new machine: hash %016x at the capture, %016x restored%s",
+			"the snapshot of server %d, which %s, produces a different state when it is restored into a new machine: hash %016x when captured, %016x after the restore%s",
 			g.who, g.all.place(s.count), sums[0], sums[1], s.state.bytesApart(state))
 	}
 }

@@ -219,7 +219,7 @@ func (g *guests) changed(who *guest, count uint64, e *guestEntry, result []byte,
 	sums := was.state.apart(now.state)
 	switch {
 	case !bytes.Equal(was.result, result):
-		g.fail(guestResults, who, count, e, sums, "%s gave %s on server %d, and gives %s on server %d",
+		g.fail(guestResults, who, count, e, sums, "%s returned %s on server %d, but returned %s on server %d",
 			e, shown(was.result), was.who, shown(result), who.who)
 	case sums != nil:
 		g.fail(guestStates, who, count, e, sums, "first difference after %s: hash %016x on server %d, and %016x on server %d%s",
@@ -268,7 +268,7 @@ func (g *guests) answered(who *guest, count uint64, q []byte, a guestAnswer) {
 		return
 	}
 	if was.result != a.result || was.failed != a.failed {
-		g.fail(guestQuery, who, count, nil, nil, "the query %s was answered with %s (error: %t) on server %d, and is answered with %s (error: %t) on server %d, which %s",
+		g.fail(guestQuery, who, count, nil, nil, "the query %s was answered with %s (error: %t) on server %d, but with %s (error: %t) on server %d, which %s",
 			shown(q), shown([]byte(was.result)), was.failed, was.who, shown([]byte(a.result)), a.failed, a.who, g.place(count))
 	}
 }

@@ -32,7 +32,7 @@ func (w *world) heal() {
 	}
 	if !w.mayServe() {
 		if !w.robbed() {
-			w.fail(checkServes, "a group has lost the stores of a majority, although faults have removed fewer")
+			w.fail(checkServes, "a group has lost a majority of its stores, although the injected faults damaged only a minority")
 		}
 		w.standStill()
 		return

@@ -155,7 +155,7 @@ func (k *op) answer(result []byte, err error) {
 	case errors.Is(err, client.ErrResultTooLarge):
 		w.saw(sawResultTooLarge)
 		if k.executed == 0 || k.kind != CallLarge {
-			w.fail(checkOnce, "the result of call %d is too large, but the call is change %d", k.number, k.executed)
+			w.fail(checkOnce, "call %d failed with ErrResultTooLarge, but produced no oversized result (executed as change %d; 0 means never)", k.number, k.executed)
 		}
 		o.tell(k.executed)
 	case k.reads():
@@ -181,7 +181,7 @@ func (k *op) done(result []byte) {
 	case !bytes.Equal(result, o.changes[k.executed-1].result):
 		w.fail(checkOnce, "call %d was answered with %x, but its result was %x", k.number, result, o.changes[k.executed-1].result)
 	case k.executed <= k.floor:
-		w.fail(checkRead, "call %d is change %d, but a client knew of %d changes before the call began", k.number, k.executed, k.floor)
+		w.fail(checkRead, "call %d was executed as change %d, but a client had already seen %d changes before the call began", k.number, k.executed, k.floor)
 	}
 	o.tell(k.executed)
 }

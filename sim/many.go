@@ -15,9 +15,10 @@ type Totals struct {
 	Faults   int
 	Steps    uint64
 	Virtual  time.Duration
-	Real     time.Duration // on all cores together
+	Real     time.Duration // real time spent in runs, summed over all workers
 	Elapsed  time.Duration
-	// ByKind and Coverage are the sums of those of the runs. Report has all kinds and situations.
+	// ByKind and Coverage are the sums of Result.ByKind and Result.Coverage over all runs. They omit some fault kinds
+	// and situations; Report prints all of them.
 	ByKind   [43]int
 	Coverage Coverage
 	// Failures are the seeds of the runs that broke a rule, in the order in which they were found.
@@ -30,7 +31,7 @@ type Totals struct {
 type Many struct {
 	From    uint64 // the first seed
 	Runs    int
-	Workers int // how many run side by side, each on a goroutine of its own; 0: one
+	Workers int // number of concurrent runs; 0 means 1
 	// FailuresMax is the number of failures after which no further run begins. 0 means 1.
 	FailuresMax int
 	// Progress, if it is not nil, is called about once a second, by one goroutine at a time.

@@ -179,7 +179,7 @@ func (q *request) transfer(r *replica) {
 	if q.to == 0 && q.Server >= 0 && len(voters) > 0 {
 		q.to = voters[q.Server%len(voters)].ID
 	}
-	q.w.note("ORDER to server %v: hand group %d over to %d", r.h, r.group, q.to)
+	q.w.note("ORDER to server %v: transfer leadership of group %d to server %d", r.h, r.group, q.to)
 	q.w.orders[q.Kind]++
 	answer := &reply{request: q}
 	r.in.TransferLeadership(q.to, answer)

@@ -9,25 +9,25 @@ import (
 // OrderKind is the kind of an Order.
 type OrderKind uint8
 
-// The kinds of orders. Each comment says which fields of Order it uses beside At, Group and Ambush.
+// The kinds of admin requests. Server, N and For in the comments are fields of Order.
 const (
 	OrderAdd      OrderKind = iota // adds Server as a voter
 	OrderLearn                     // adds Server as a learner
-	OrderPromote                   // Server: a learner becomes a voter
-	OrderDemote                    // Server: a voter becomes a learner
-	OrderRemove                    // Server
+	OrderPromote                   // makes the learner Server a voter
+	OrderDemote                    // makes the voter Server a learner
+	OrderRemove                    // removes Server
 	OrderReplace                   // replaces the store of Server in every group; For is how long the old server is down
-	OrderAddress                   // Server
-	OrderSeveral                   // N: several of the above at once
+	OrderAddress                   // changes the address of Server
+	OrderSeveral                   // makes several changes in one request, selected by N
 	OrderCancel                    // cancels a change whose new servers are catching up
 	OrderTransfer                  // transfers leadership to Server, or to the best other voter if Server is the leader
-	OrderStepDown                  //
+	OrderStepDown                  // makes the leader step down
 	orderKinds
 )
 
 var orderNames = [orderKinds]string{
 	OrderAdd: "add", OrderLearn: "add as a learner", OrderPromote: "promote", OrderDemote: "demote", OrderRemove: "remove", OrderReplace: "replace",
-	OrderAddress: "change the address of", OrderSeveral: "change several of", OrderCancel: "cancel, for", OrderTransfer: "hand over to", OrderStepDown: "have the leader step down, for",
+	OrderAddress: "change the address of", OrderSeveral: "change several of", OrderCancel: "cancel, for", OrderTransfer: "transfer leadership to", OrderStepDown: "have the leader step down, for",
 }
 
 // String returns the kind's name.
@@ -49,7 +49,7 @@ type Order struct {
 // Ambush is a fault that begins when a membership change reaches a certain stage.
 type Ambush struct {
 	Stage stage
-	Fault Fault // At is how long after the stage was reached
+	Fault Fault // Fault.At is the delay after the change reaches Stage
 }
 
 // stage is how far a change has come at the leader.
@@ -64,7 +64,7 @@ const (
 	stages
 )
 
-var stageNames = [stages]string{stageCatchUp: "it catches up", stageJoint: "it is joint", stageLeaving: "it leaves the joint phase", stageSettled: "it has ended"}
+var stageNames = [stages]string{stageCatchUp: "new members are catching up", stageJoint: "the change enters the joint phase", stageLeaving: "the change leaves the joint phase", stageSettled: "the change is complete"}
 
 // String describes the request in one line.
 func (o *Order) String() string {

@@ -81,17 +81,17 @@ func (k *op) plainEnd() {
 func (w *world) plainEvent(h *host, e *server.Event) {
 	switch {
 	case e.Kind == server.EventRole && e.Role == raft.RoleLeader:
-		w.plainNote("server %v leads, in term %d", h, e.Term)
+		w.plainNote("server %v becomes leader in term %d", h, e.Term)
 	case e.Kind == server.EventSnapshotFetch:
 		w.plainNote("server %v fetches the snapshot of index %d from server %d", h, e.Index, e.Server)
 	case e.Kind == server.EventTrouble:
-		w.plainNote("server %v has trouble: %s", h, firstLine(e.Err))
+		w.plainNote("server %v reports a problem: %s", h, firstLine(e.Err))
 	}
 }
 
 // plainChange tells of a command that a server has executed, or of what fell due there.
 func (g *guests) plainChange(who *guest, e *guestEntry, result []byte, now guestChange) {
-	what := fmt.Sprintf("executes what falls due by time %d, at index %d", e.Time, e.Index)
+	what := fmt.Sprintf("fires the timers that are due by time %d, at index %d", e.Time, e.Index)
 	if !e.expire {
 		what = fmt.Sprintf("executes the command at index %d, %s, with the result %s", e.Index, text(e.Command), text(result))
 	}

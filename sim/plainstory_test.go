@@ -43,7 +43,7 @@ func TestTheStoryOfAUsersMachineIsOfItsOwnCommands(t *testing.T) {
 	require.Regexp(t, `client \d, call \d+: sends the command "join guest-\d+"\n`, story)
 	require.Regexp(t, `server \d executes the command at index \d+, "join guest-\d+", with the result "result \d+"`, story)
 	require.Regexp(t, `server \d starts, run 1\n`, story)
-	require.Regexp(t, `server \d leads, in term \d+\n`, story)
+	require.Regexp(t, `server \d becomes leader in term \d+\n`, story)
 	require.Regexp(t, `FAILS: after .*result `, story)
 	for _, own := range []string{"Job", "Heartbeat", "limits {", " of key ", "candidate"} {
 		require.NotContains(t, story, own)

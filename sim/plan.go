@@ -11,12 +11,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Plan describes a run completely, together with the random numbers that its seed produces. NewPlan makes a plan from a
-// seed, and Shrink makes a plan smaller.
+// Plan describes a run: its settings, calls and faults. All remaining random choices derive from its seed, so a plan
+// always produces the same run. NewPlan generates a plan from a seed, and Shrink makes a plan smaller.
 type Plan struct {
 	Seed uint64
-	// Lossy plans destroy more replicas than the cluster can lose. Calls may then stay without an answer, but no answer
-	// may be wrong.
+	// Lossy allows faults to destroy more replicas than the cluster can tolerate. Calls may then go unanswered, but no
+	// answer may be wrong.
 	Lossy   bool
 	Servers int // number of initial members
 	Spares  int // number of servers that may join later
@@ -31,8 +31,8 @@ type Plan struct {
 	ElectionTimeoutMax time.Duration
 	HeartbeatInterval  time.Duration
 	JoinTimeout        time.Duration
-	// ClockDriftPPM is the setting of all servers for the maximum drift between their clocks. Zero: there are no
-	// leases. If Drifts is true, the clocks drift more than that.
+	// ClockDriftPPM is the maximum clock drift that the servers are configured to assume. Zero disables leases. If
+	// Drifts is true, the simulated clocks exceed this maximum.
 	ClockDriftPPM uint32
 	Drifts        bool
 	Repairs       bool    // servers replace their own damaged stores
@@ -52,10 +52,11 @@ type Plan struct {
 	StateBytes          int // extra bytes in each snapshot
 	Limits              raft.GroupLimits
 
-	// DelayMax is the longest time that a message usually takes, and StepMax the longest time of a step of a job.
+	// DelayMax is the maximum normal delay of a message. StepMax is the maximum normal duration of one step of a
+	// replica's background work, such as writing a snapshot.
 	DelayMax time.Duration
 	StepMax  time.Duration
-	// RestoreMax is how much longer than a step the restore of a state machine can take in the first phase.
+	// RestoreMax is the maximum extra time that restoring a state machine takes while faults are being injected.
 	RestoreMax time.Duration
 	// Trouble is the length of the first phase, in which faults happen.
 	Trouble time.Duration
@@ -109,13 +110,13 @@ type Call struct {
 	Client      int           // index into Plan.Clients
 	Kind        CallKind
 	Key         uint8
-	Size        int              // size of the command in bytes; more than CommandBytesMax must be refused
+	Size        int              // size of the command in bytes; servers must refuse a size above CommandBytesMax
 	Cancel      time.Duration    // time after which the call is cancelled; zero: never
 	Consistency raft.Consistency // of a read
-	Input       []byte           // the command or the query for the user's machine that is tested
+	Input       []byte           // the command or query, if the run tests a user's state machine
 }
 
-// NewPlan expands a seed.
+// NewPlan generates the plan for a seed.
 func NewPlan(seed uint64) *Plan {
 	r := rand.New(rand.NewPCG(seed, 1))
 	p := &Plan{Seed: seed, Lossy: r.IntN(12) == 0}
@@ -305,7 +306,7 @@ func sortBy[T any](list []T, at func(*T) time.Duration) {
 	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(at(&a), at(&b)) })
 }
 
-// String describes a plan in a few lines, its faults in one each.
+// String describes the plan: a few lines of settings, then one line for each fault and admin request.
 func (p *Plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d: %d servers, %d groups, %d clients, %d calls, %d faults in %v", p.Seed, p.Servers, p.Groups, len(p.Clients), len(p.Calls), len(p.Faults), p.Trouble)
@@ -313,13 +314,13 @@ func (p *Plan) String() string {
 		b.WriteString(", lossy")
 	}
 	if p.Shape != ShapeNone {
-		fmt.Fprintf(&b, ", leans to %s", p.Shape)
+		fmt.Fprintf(&b, ", biased towards %s", p.Shape)
 	}
 	fmt.Fprintf(&b, "\n  election %v to %v, heartbeat %v, delay up to %v, step up to %v, restore up to %v, batches %t, durable %t, segments %t\n",
 		p.ElectionTimeoutMin, p.ElectionTimeoutMax, p.HeartbeatInterval, p.DelayMax, p.StepMax, p.RestoreMax, p.Batches, p.Durable, p.Segments)
-	fmt.Fprintf(&b, "  bytes: command %d, block %d, in flight %d (%d messages), uncommitted %d, unapplied %d (a server %d times), tail %d, snapshot after %d or %v, kept %d, state %d\n",
+	fmt.Fprintf(&b, "  bytes: command %d, block %d, in flight %d (%d messages), uncommitted %d, unapplied %d (times %d for a whole server), tail %d, snapshot after %d or %v, kept %d, state %d\n",
 		p.CommandBytesMax, p.BlockBytesMax, p.InflightBytesMax, p.InflightMessagesMax, p.UncommittedBytesMax, p.UnappliedBytesMax, p.ServerBytesFactor, p.TailBytesMax, p.SnapshotLogBytes, p.SnapshotReplayTime, p.SnapshotKeepBytes, p.StateBytes)
-	fmt.Fprintf(&b, "  limits %+v, clocks differ by %d ppm, more %t\n", p.Limits, p.ClockDriftPPM, p.Drifts)
+	fmt.Fprintf(&b, "  limits %+v, configured clock drift %d ppm, exceeded %t\n", p.Limits, p.ClockDriftPPM, p.Drifts)
 	if len(p.Orders) > 0 {
 		fmt.Fprintf(&b, "  %d servers may join, within %v, priorities %v, repairs %t\n", p.Spares, p.JoinTimeout, p.Priorities, p.Repairs)
 	}

@@ -8,13 +8,13 @@ import (
 // Line returns the totals in one line.
 func (t *Totals) Line() string {
 	n := max(1, t.Runs)
-	return fmt.Sprintf("%d runs, %.1f a second, %.0f virtual seconds in a real one on one core; a run: %.1f s, %d calls (%d with a known outcome), %.1f faults, %d events; %d failures",
+	return fmt.Sprintf("%d runs, %.1f a second, %.0f virtual seconds per real second per core; average run: %.1f s, %d calls (%d with a known outcome), %.1f faults, %d events; %d failures",
 		t.Runs, float64(t.Runs)/max(t.Elapsed.Seconds(), 1e-9), t.rate(), t.Virtual.Seconds()/float64(n),
 		t.Calls/n, t.Answered/n, float64(t.Faults)/float64(n), t.Steps/uint64(n), len(t.Failures))
 }
 
-// Progress returns a line about unfinished runs: how many are done, how fast they are, and which situations have not
-// occurred yet.
+// Progress returns a one-line progress report: the number of completed runs, their speed, and the situation that has
+// occurred least often. Its argument is the total number of runs planned.
 func (t *Totals) Progress(of int) string {
 	kinds, met, rarest := 0, 0, situation(0)
 	for _, n := range t.tally.faults {
@@ -30,14 +30,15 @@ func (t *Totals) Progress(of int) string {
 			rarest = s
 		}
 	}
-	return fmt.Sprintf("%d of %d, %.0f a second, %.0f times real time; %d faults of %d of %d kinds; %d of %d situations, rarest (%d): %s; %d failures",
+	return fmt.Sprintf("%d of %d, %.0f a second, %.0f times real time; %d faults covering %d of %d kinds; %d of %d situations, rarest (%d): %s; %d failures",
 		t.Runs, of, float64(t.Runs)/max(t.Elapsed.Seconds(), 1e-9), t.rate(), t.Faults, kinds, int(faultKinds), met, int(situations),
 		t.tally.situations[rarest], situationNames[rarest], len(t.Failures))
 }
 
 func (t *Totals) rate() float64 { return t.Virtual.Seconds() / max(t.Real.Seconds(), 1e-9) }
 
-// AimsFrom is the number of runs from which a missed aim is an error. Fewer runs need not reach every situation.
+// AimsFrom is the minimum number of runs for which a missed coverage target (see Totals.Aims) is an error. Fewer runs
+// are not expected to reach every situation.
 const AimsFrom = 10_000
 
 // situationsAtLeast is how often each situation has to come up in AimsFrom runs.
@@ -46,8 +47,9 @@ const situationsAtLeast = 50
 // unfinishedAtMost is which part of all histories may be too long to be searched through.
 const unfinishedAtMost = 1e-4
 
-// Aims calls f with each aim for many runs, and whether these runs reached it. The speed in real time is reported
-// elsewhere and has no aim.
+// Aims calls f with each coverage target, such as the average number of faults per run, and whether the runs reached
+// it. Targets for individual situations and fault kinds are reported only if they were missed. There is no target for
+// speed.
 func (t *Totals) Aims(f func(reached bool, aim string)) {
 	n := float64(max(1, t.Runs))
 	for _, a := range [...]struct {
@@ -72,7 +74,7 @@ func (t *Totals) Aims(f func(reached bool, aim string)) {
 		}
 	}
 	open, checked := float64(t.tally.situations[sawCheckUnfinished]), float64(t.tally.situations[sawRunChecked])
-	f(open <= unfinishedAtMost*checked, fmt.Sprintf("%.0f of %.0f histories undecided, aim: at most %.0f", open, open+checked, unfinishedAtMost*checked))
+	f(open <= unfinishedAtMost*checked, fmt.Sprintf("%.0f of %.0f histories were too long to check for linearizability, aim: at most %.0f", open, open+checked, unfinishedAtMost*checked))
 }
 
 // Verdict describes in plain words the result of a run that broke no rule.

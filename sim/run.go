@@ -32,8 +32,8 @@ type Result struct {
 	Answered int
 	Changes  int
 	Faults   int
-	// ByKind counts the faults of the first 43 kinds, and Coverage the first 99 situations. Totals.Report has all of
-	// them.
+	// ByKind counts the injected faults by FaultKind, and Coverage counts the situations that occurred. They hold only
+	// the first 43 kinds and the first 99 situations; Totals.Report prints all of them.
 	ByKind   [43]int
 	Coverage Coverage
 

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// Shape makes a rare situation likely in a plan. Some situations need several events together, which seldom happens by
-// chance. A shape causes these events one after the other, and the random events continue. Most plans have no shape.
+// Shape biases a plan towards a rare situation. Some situations need a sequence of events that seldom happens by
+// chance. A shape schedules that sequence in addition to the plan's random events. Most plans have no shape.
 type Shape uint8
 
 // The shapes.

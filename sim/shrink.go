@@ -5,8 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// Shrink looks for a smaller plan that breaks the same rule: fewer faults, fewer calls, fewer servers, groups and clients, a
-// shorter time. It makes at most runs further runs, and returns the smallest plan with its result.
+// Shrink looks for a smaller plan that breaks the same rule: a shorter one, or one with fewer faults, calls, servers,
+// groups or clients. The runs argument limits the number of attempts. Shrink returns the smallest failing plan that it
+// found, with its result.
 func Shrink(p *Plan, r *Result, runs int) (*Plan, *Result) {
 	return shrink(p, r, runs, new(atomic.Bool))
 }

@@ -27,7 +27,7 @@ func (w *world) together() func() string {
 // apart says which member of a group has not executed everything to an index, or differs from its leader.
 func (w *world) apart(g int, leader *replica, want *look, target raft.Index) string {
 	if want.membership.Changing() {
-		return "an open change, " + describeMembership(want.membership)
+		return "a membership change is in progress: " + describeMembership(want.membership)
 	}
 	for _, m := range want.membership.Members() {
 		h := w.hostOf(m)

@@ -147,7 +147,7 @@ type Record struct {
 
 // ErrStillDue means that a replica stopped because NextDue did not advance after Expire. Without this check, the leader
 // would append timer entries forever.
-var ErrStillDue = errors.New("statemachine: NextDue is still due after Expire")
+var ErrStillDue = errors.New("statemachine: NextDue reports a timer that Expire should have cleared")
 
 // Broken is a panic value for a state machine that cannot continue. Panicking with a *Broken stops the replica, which
 // reports Err without a stack trace. The bindings for other languages use Broken.

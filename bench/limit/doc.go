@@ -1,9 +1,9 @@
-// Package limit is what replication costs at least on a machine: a primary with two backups over real TCP on loopback
-// that frames, replicates, appends with one fdatasync a batch on each of the three, and applies when two have it. It has
-// no elections, no terms, no repair and no restart, so it is no replicated log and nothing to build on: it is the ruler
-// that oarlock and others are held against.
+// Package limit is the benchmark's baseline: it shows the minimum cost of replication on a machine. A primary sends
+// batches of commands to two backups over loopback TCP. Each of the three stores a batch with one fdatasync, and the
+// batch is applied once two have stored it. There are no elections, terms, repair or restart, so the package is useful
+// only for comparison.
 //
-// What makes it fast is what its users should look for elsewhere: pooled requests with pooled wake-ups, whole-queue batches, an
-// entry encoded once, a preallocated and recycled file, sends before the own sync, and few hops: client, loop, (disk and
-// sockets), and whoever completes the majority applies and wakes.
+// It is fast because it pools requests and their wake-ups, takes the whole queue as one batch, encodes each entry once,
+// and reuses a preallocated file. The primary sends a batch before syncing it. The goroutine that completes the
+// majority also applies the batch and wakes the clients, which saves a goroutine switch.
 package limit

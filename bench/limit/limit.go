@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 )
 
-// Options choose the kind of limit.
+// Options configures the baseline's logs.
 type Options struct {
 	// Pebble keeps each log in a Pebble database instead of a file.
 	Pebble bool
@@ -354,7 +354,7 @@ func (c *Cluster) stop(why error) {
 
 var errClosed = errors.New("limit: closed")
 
-// Close ends the cluster. An error is the reason why it had stopped before.
+// Close stops the cluster. If the cluster had already failed, Close returns the cause.
 func (c *Cluster) Close() error {
 	c.stop(errClosed)
 	c.running.Wait()

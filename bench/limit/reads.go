@@ -1,7 +1,7 @@
 package limit
 
-// Query is a linearizable read: one round of confirmation is in flight at a time, and all that arrive meanwhile share the
-// next. With one of the backups that answers, the primary is a majority.
+// Query performs a linearizable read. The primary waits for a confirmation from one backup, because the two form a
+// majority. Only one confirmation round is in flight at a time; reads that arrive during it share the next round.
 func (c *Cluster) Query() error {
 	r := c.requests.Get().(*request)
 	c.reading.Lock()

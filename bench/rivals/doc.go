@@ -1,6 +1,7 @@
-// Package rivals runs three members of other replication libraries in one process, over TCP on loopback and with real
-// files, so that the benchmark can put oarlock beside them. Each is set up as its own documentation recommends; the
-// page is named where a setting is made. All of them sync an acknowledged write on a majority of the members.
+// Package rivals runs other Raft libraries so that the benchmark can compare oarlock with them. Each cluster has three
+// members in one process, which use loopback TCP and real files. Each library is configured as its documentation
+// recommends, and comments cite the source of each setting. All libraries sync a write on a majority of the members
+// before acknowledging it.
 package rivals
 
 import (
@@ -22,12 +23,11 @@ type Cluster interface {
 	Query() error
 	// Retries returns how many operations were tried again, because the leader had changed or was busy.
 	Retries() uint64
-	// Applied returns how many commands each member has applied or restored, the one that joined last.
+	// Applied returns how many commands each member has applied or restored. A member added by Join is listed last.
 	Applied() []uint64
 	// Snapshot has the members store a snapshot and drop the log before it.
 	Snapshot() error
-	// Join starts a fourth member that has nothing, and adds it to the cluster. It does not wait until the member has
-	// the state.
+	// Join starts an empty fourth member and adds it to the cluster. It does not wait for the member to catch up.
 	Join() error
 	// Close stops the members.
 	Close() error
@@ -35,11 +35,11 @@ type Cluster interface {
 
 // Options are the same for all libraries.
 type Options struct {
-	// KeepLog takes no snapshots by itself, so that the whole log is replayed.
+	// KeepLog disables automatic snapshots, so that a restart replays the whole log.
 	KeepLog bool
 	// StateBytes is the size of a snapshot.
 	StateBytes int64
-	// Election is the shortest election timeout; zero is what the documentation recommends.
+	// Election is the minimum election timeout. Zero selects the value that the library's documentation recommends.
 	Election time.Duration
 }
 
@@ -74,8 +74,8 @@ func addresses(dir string) (all []string, err error) {
 	return all, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(path, content, 0o600))
 }
 
-// OwnLoopback is an address of this machine alone that hardly another process uses: what listened there once can do so
-// again, and no outgoing connection has taken the port meanwhile.
+// OwnLoopback returns a loopback address derived from the process id. Other processes and outgoing connections are
+// unlikely to use it, so a restarted member finds its previous port still free.
 func OwnLoopback() string {
 	id := os.Getpid()
 	return fmt.Sprintf("127.%d.%d.%d", 1+id>>16&0x3f, id>>8&0xff, 1+id&0x7f)

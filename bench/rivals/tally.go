@@ -8,12 +8,12 @@ import (
 	"sync/atomic"
 )
 
-// Tally is the state machine of all systems: it counts commands and folds their first bytes. Its snapshot can be made
-// larger by bytes that say nothing.
+// Tally is the state machine that all benchmarked systems run. It counts commands and combines their first bytes into
+// one value. Set Padding to simulate a large snapshot.
 type Tally struct {
 	count   atomic.Uint64
 	fold    uint32
-	Padding int64 // bytes that a snapshot has beside the state
+	Padding int64 // number of filler bytes added to each snapshot
 }
 
 // Apply executes a command. It is called from one goroutine at a time.

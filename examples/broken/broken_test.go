@@ -43,11 +43,11 @@ var mistakes = []struct {
 	},
 	{
 		"Forgetful", func() statemachine.StateMachine { return Forgetful{New()} },
-		"a restored snapshot equals replay: snapshot after", "a snapshot is the state when it was captured, and restores to it: the snapshot of server",
+		"a restored snapshot equals replay: a snapshot taken after", "a snapshot is the state when it was captured, and restores to it: the snapshot of server",
 	},
 	{
 		"KeptBytes", func() statemachine.StateMachine { return &KeptBytes{Raffle: New()} },
-		"the machine keeps bytes of Entry.Command after Apply; copy what you keep", "the same state after the same entries: server",
+		"the machine keeps bytes of Entry.Command after Apply; store a copy instead", "the same state after the same entries: server",
 	},
 	{
 		"WritingQuery", func() statemachine.StateMachine { return WritingQuery{New()} },

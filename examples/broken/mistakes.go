@@ -11,7 +11,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// MapOrder draws whoever comes first in a map, which is somebody else on each server.
+// MapOrder picks the first name in a map as the winner. Map iteration order is random, so servers pick different
+// winners.
 type MapOrder struct{ *Raffle }
 
 // Apply implements statemachine.StateMachine.
@@ -24,7 +25,7 @@ func (m MapOrder) Apply(e statemachine.Entry) []byte {
 	return m.Raffle.Apply(e)
 }
 
-// RandomNumbers throws dice on each server.
+// RandomNumbers picks the winner with a random number, which differs from server to server.
 type RandomNumbers struct{ *Raffle }
 
 // Apply implements statemachine.StateMachine.
@@ -35,7 +36,7 @@ func (m RandomNumbers) Apply(e statemachine.Entry) []byte {
 	return m.Raffle.Apply(e)
 }
 
-// WallClock gives tickets by the clock on the wall, and every server has a wall of its own. Entry.Time is the same on all.
+// WallClock derives ticket numbers from time.Now, which differs from server to server. It should use Entry.Time.
 type WallClock struct{ *Raffle }
 
 // Apply implements statemachine.StateMachine.
@@ -46,8 +47,8 @@ func (m WallClock) Apply(e statemachine.Entry) []byte {
 	return m.Raffle.Apply(e)
 }
 
-// LiveSnapshot looks at the state when the snapshot is written and not when it was taken; commands were executed between.
-// Its lock keeps the race detector quiet, and does not make it right.
+// LiveSnapshot reads the state when the snapshot is written instead of when it is captured, so the snapshot includes
+// commands executed in between. Its lock silences the race detector, but does not fix the bug.
 type LiveSnapshot struct {
 	*Raffle
 	lock *sync.Mutex
@@ -78,8 +79,8 @@ func (l live) WriteTo(w io.Writer) (int64, error) {
 
 func (l live) Close() error { return nil }
 
-// LiveMap copies the struct for its snapshot, and with it only the reference to the map, which the copy has in common with Apply.
-// Under real load Go's runtime ends the whole program for it.
+// LiveMap takes a shallow copy for its snapshot, so the snapshot shares a map with Apply. Under real load, Go's runtime
+// detects the concurrent map access and terminates the program.
 type LiveMap struct{ *Raffle }
 
 // Snapshot implements statemachine.StateMachine.
@@ -88,7 +89,8 @@ func (m LiveMap) Snapshot() (statemachine.Snapshot, error) {
 	return live{&copied, new(sync.Mutex)}, nil
 }
 
-// Forgetful begins to count its tickets anew after a restore: a field that was added later, and not to Restore.
+// Forgetful does not restore the next ticket number from the snapshot. This typically happens when a field is added to
+// the state but not to Restore.
 type Forgetful struct{ *Raffle }
 
 // Restore implements statemachine.StateMachine.
@@ -98,7 +100,7 @@ func (m Forgetful) Restore(snapshot io.Reader) error {
 	return err
 }
 
-// KeptBytes remembers the latest command without a copy of it. Its bytes belong to the log, which uses them again.
+// KeptBytes retains the latest command without copying it. The bytes belong to the log, which reuses them.
 type KeptBytes struct {
 	*Raffle
 	Latest []byte
@@ -126,7 +128,8 @@ func (m *KeptBytes) Restore(snapshot io.Reader) error {
 	return nil
 }
 
-// WritingQuery has whoever is asked for join: only on the server that was asked.
+// WritingQuery changes the state in Query: looking up an unknown name adds that name to the raffle. Only the server
+// that received the query makes the change.
 type WritingQuery struct{ *Raffle }
 
 // Query implements statemachine.StateMachine.

@@ -1,5 +1,5 @@
-// Package broken has one right state machine, a raffle, and the same raffle with one mistake each: the mistakes that state
-// machines are made with. Its tests show by which message each of them is found.
+// Package broken contains a correct state machine, a raffle, and several variants that each make one common mistake.
+// Its tests show the message that reports each mistake.
 package broken
 
 import (
@@ -14,8 +14,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Raffle is the right one. The commands are "join NAME", answered with a ticket's number, and "draw", answered with the
-// name that wins. A query is a name, answered with its ticket.
+// Raffle is the correct state machine. The command "join NAME" returns a ticket number, and "draw" returns the winner's
+// name. A query takes a name and returns that person's ticket number.
 type Raffle struct {
 	Tickets map[string]int // by name
 	Next    int            // the number of the next ticket

@@ -161,7 +161,7 @@ static const char *const said[MISTAKES] = {
     "first difference",
     "a snapshot is the state when it was captured",
     "a restored snapshot equals replay",
-    "copy what you keep",
+    "store a copy instead",
     "query changes nothing",
 };
 

@@ -1,5 +1,5 @@
-// Command kv has a replicated key-value store inside of itself: three servers, on disk and over TCP. Run it again, and
-// what it stored is there.
+// Command kv embeds a replicated key-value store: three servers that store their data on disk and communicate over TCP.
+// The data persists from one run to the next.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// Command tally counts words, on as many servers as its config names.
+// Command tally is a replicated word counter. Its configuration file lists the servers.
 package main
 
 import (

@@ -104,7 +104,7 @@ func (s *script) badUpdates(id, compacted raft.GroupID) []badCase {
 		one("a different bootstrap record", persistentlog.Update{Group: id, Birth: otherBirth}),
 		one("a bootstrap record that is no longer complete", persistentlog.Update{Group: id, Birth: incomplete}),
 		one("a bootstrap record without voters", persistentlog.Update{Group: 5, Birth: &raft.Birth{}}),
-		{"a lost log that is no longer marked as lost", []persistentlog.Update{
+		{"an update that clears Hard.Lost", []persistentlog.Update{
 			{Group: id, Hard: &raft.HardState{Term: 9, Lost: true}}, {Group: id, Hard: &raft.HardState{Term: 10}},
 		}},
 		{"a lower term than in an earlier update of the same save", []persistentlog.Update{

@@ -52,7 +52,7 @@ type Toll struct {
 	Damages                              int // damaged copies of the disk that were checked
 	Refused, Read                        int // damage reported by Open, and by a later call
 	Lost                                 int // damage that Load reported with Hard.Lost
-	Harmless, Healed                     int // damage with no effect; last saves lost after a power failure
+	Harmless, Healed                     int // damage that had no effect, and damage that passed for a write cut short by a power failure
 }
 
 // Add adds the counters in o to t.

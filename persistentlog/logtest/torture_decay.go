@@ -169,13 +169,13 @@ func (t *torture) staysLost(s *script, disk Victim) error {
 		return t.late(s, "save", err)
 	}
 	if err := s.log.Close(); err != nil {
-		return fmt.Errorf("cannot close a log that has lost acknowledged saves: %w", err)
+		return fmt.Errorf("the log correctly reported lost saves (Hard.Lost), but Close then failed: %w", err)
 	}
 	if s.log, err = disk.Open(); err != nil {
-		return fmt.Errorf("a log that has lost acknowledged saves cannot be reopened, although there is no new damage: %w", err)
+		return fmt.Errorf("the log correctly reported lost saves (Hard.Lost), but then failed to reopen, although there is no new damage: %w", err)
 	}
 	if !s.saysLost() {
-		err = errors.New("a log that has lost acknowledged saves no longer reports the loss")
+		err = errors.New("the log reported lost saves (Hard.Lost), but no longer reports the loss after reopening")
 	}
 	return errors.Join(err, s.log.Close())
 }

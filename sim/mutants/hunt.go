@@ -54,7 +54,7 @@ func (h *hunt) start(k int) uint64 { return uint64(k)*startGap + 1 }
 // run hunts every bug, and then runs the seeds that were needed on the code without any. The error says what went wrong, and
 // which bugs are still at large.
 func (h *hunt) run() error {
-	h.say("%d known bugs, each from %d starts, each to be found within %d seeds; %d at a time", len(h.suspects), h.o.starts, h.o.runs, h.o.workers)
+	h.say("searching for %d known bugs from %d starting seeds, with up to %d seeds per search and %d workers", len(h.suspects), h.o.starts, h.o.runs, h.o.workers)
 	for _, depth := range append(slices.Clone(depths), h.o.runs) {
 		h.round(min(depth, h.o.runs))
 	}
@@ -81,7 +81,7 @@ func (h *hunt) round(depth uint64) {
 		}
 	}
 	if len(work) > 0 {
-		h.say("up to seed %d of each start: %d bugs at large", depth, len(h.suspects)-h.found)
+		h.say("trying up to %d seeds per search: %d bugs not found yet", depth, len(h.suspects)-h.found)
 	}
 	h.share(work)
 }
@@ -184,7 +184,7 @@ func (h *hunt) checkSound() {
 			})
 		}
 	}
-	h.say("the same seeds, %d of them, without any bug", total)
+	h.say("running the same %d seeds on the unchanged code", total)
 	failed := len(h.errs)
 	h.share(work)
 	h.sound = fmt.Sprintf("the unchanged code breaks no rule in %d seeds", total)
@@ -199,7 +199,7 @@ func (h *hunt) tick() {
 	if h.tty && n%8 == 0 {
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		fmt.Fprintf(os.Stderr, "\r%8v  %d found, %d at large, %d seeds run\x1b[K", time.Since(h.began).Round(time.Second), h.found, len(h.suspects)-h.found, n)
+		fmt.Fprintf(os.Stderr, "\r%8v  %d found, %d remaining, %d seeds run\x1b[K", time.Since(h.began).Round(time.Second), h.found, len(h.suspects)-h.found, n)
 	}
 }
 

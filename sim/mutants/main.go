@@ -1,6 +1,7 @@
-// Command mutants inserts known bugs into oarlock, one by one. The simulator must find each of them within a number of seeds
-// from each of several starts. Then the unchanged code runs the same seeds and must break no rule. `make mutants` runs it, and
-// docs/mutants.md describes it.
+// Command mutants tests the simulator by inserting known bugs into oarlock, one at a time. It searches for each bug
+// several times, from different starting seeds, and every search must find the bug within a limited number of seeds.
+// The unchanged code must then pass with the same seeds. `make mutants` runs the command, and docs/mutants.md describes
+// it.
 package main
 
 import (
@@ -37,8 +38,8 @@ type options struct {
 func main() {
 	var o options
 	flag.StringVar(&o.only, "only", "", "bugs to insert: shell patterns, separated by commas (default all)")
-	flag.Uint64Var(&o.runs, "runs", startGap, "seeds from each start within which a bug must be found")
-	flag.IntVar(&o.starts, "starts", 5, "number of starts")
+	flag.Uint64Var(&o.runs, "runs", startGap, "maximum number of seeds to try in each search for a bug")
+	flag.IntVar(&o.starts, "starts", 5, "number of searches for each bug, each from a different starting seed")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "simulations that run at the same time")
 	flag.StringVar(&o.goTool, "go", "go", "the go command")
 	flag.StringVar(&o.markdown, "markdown", "", "page whose table is rewritten after all bugs were found")

@@ -65,7 +65,7 @@ func (s *suite) checkBytes() error {
 	plain := func() error { return s.replay(func(m *subject) { m.gentle = true }) }
 	keeping := func() error { return s.replay(func(m *subject) { m.keeping = true }) }
 	err := s.blame(keeping, plain, func(err error) error {
-		return fmt.Errorf("the machine keeps bytes of Entry.Command after Apply; copy what you keep: %w", err)
+		return fmt.Errorf("the machine keeps bytes of Entry.Command after Apply; store a copy instead: %w", err)
 	})
 	if err != nil {
 		return err

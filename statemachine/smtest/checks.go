@@ -76,7 +76,7 @@ func (s *suite) checkEffect() error {
 	}
 	after, err := m.snapshot()
 	if err == nil && bytes.Equal(before, after) {
-		err = fmt.Errorf("none of %s changed the state: give Options.Command or Options.Examples that the machine "+
+		err = fmt.Errorf("none of %s changed the state, so the machine probably rejected them all; give Options.Command or Options.Examples that the machine "+
 			"accepts as valid",
 			count(len(s.script), "command"))
 	}
@@ -111,7 +111,7 @@ func (s *suite) checkHash() error {
 	}
 	after, err := m.snapshot()
 	if err == nil && len(before) != len(after) {
-		return fmt.Errorf("StateHash is %016x after each of %d commands, although the snapshot changed from %d to %d bytes", first.hash, len(s.script), len(before), len(after))
+		return fmt.Errorf("StateHash stayed at %016x through all %d commands, although the state changed (its snapshot went from %d to %d bytes)", first.hash, len(s.script), len(before), len(after))
 	}
 	return err
 }

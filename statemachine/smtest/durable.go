@@ -76,11 +76,11 @@ func (m *subject) transaction(entries []statemachine.Entry, results [][]byte, th
 		return err
 	}
 	if asked != 1 {
-		return fmt.Errorf("it called the changes callback %d times, want once: state and records must be saved in one transaction", asked)
+		return fmt.Errorf("the machine called the changes callback %d times, want once: state and records must be saved in one transaction", asked)
 	}
 	for i, r := range results {
 		if !bytes.Equal(r, then[i]) {
-			return fmt.Errorf("it called the changes callback before it had set the result of command %d of %d; set all results first, because the callback copies them into its records", i+1, len(results))
+			return fmt.Errorf("the machine called the changes callback before it had set the result of command %d of %d; set all results first, because the callback copies them into its records", i+1, len(results))
 		}
 	}
 	return nil

@@ -24,9 +24,9 @@ func TestAFactoryOrAGeneratorThatFailsIsNamedAsWhatItIs(t *testing.T) {
 	_, err = smtest.Check(func() statemachine.StateMachine { return right("") }, smtest.Options{Query: func(*rand.Rand) []byte { panic("none") }})
 	require.ErrorContains(t, err, "Options.Query panicked: none, at ")
 	for says, factory := range map[string]func() statemachine.StateMachine{
-		"the factory made no machine: it returned nil":                       func() statemachine.StateMachine { return nil },
-		"the factory made no machine: it returned a nil *smtest_test.ledger": func() statemachine.StateMachine { return (*ledger)(nil) },
-		"the factory panicked: none, at ":                                    func() statemachine.StateMachine { panic("none") },
+		"the state machine factory returned nil":                       func() statemachine.StateMachine { return nil },
+		"the state machine factory returned a nil *smtest_test.ledger": func() statemachine.StateMachine { return (*ledger)(nil) },
+		"the factory panicked: none, at ":                              func() statemachine.StateMachine { panic("none") },
 	} {
 		report, err := smtest.Check(factory, smtest.Options{})
 		require.NoError(t, err)
@@ -89,7 +89,7 @@ func TestAMachineThatIsSlowIsNotStuck(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, report.Findings, 1)
 		require.Equal(t, parts.PromiseInTime, report.Findings[0].Check)
-		require.Contains(t, report.Findings[0].Text, "it took longer than Options.Timeout (1m0s), although no call is stuck: the check made ")
+		require.Contains(t, report.Findings[0].Text, "the check took longer than Options.Timeout (1m0s), although no call is stuck: the check made ")
 		require.Contains(t, report.Findings[0].Text, "8 calls of Apply took most of the time (7s on average); raise Timeout or lower Commands")
 	})
 }

@@ -72,7 +72,7 @@ func TestExamplesAreEnoughToFindWhatGeneratedCommandsFind(t *testing.T) {
 
 func TestRandomBytesSayThatTheyAreNotEnough(t *testing.T) {
 	report := check(t, "plain", "", smtest.Options{})
-	require.Contains(t, report.Unchecked[0], "all were random bytes")
+	require.Contains(t, report.Unchecked[0], "used only random bytes")
 }
 
 func TestSnapshotsThatVaryAreAcceptedWhereTheOptionsSaySo(t *testing.T) {
@@ -82,7 +82,7 @@ func TestSnapshotsThatVaryAreAcceptedWhereTheOptionsSaySo(t *testing.T) {
 	report := check(t, "plain", "snapshot in map order", o)
 	require.Empty(t, report.Findings)
 	require.Len(t, report.Unchecked, 1)
-	require.Contains(t, report.Unchecked[0], "the state, except for what results show")
+	require.Contains(t, report.Unchecked[0], "differences in state that no result reveals")
 }
 
 func TestAnswersToQueriesStandForAStateThatCannotBeComparedOtherwise(t *testing.T) {

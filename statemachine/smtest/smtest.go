@@ -50,8 +50,9 @@ type Options struct {
 	// Seed determines the commands, queries and injected corruption. The same seed reproduces a run exactly.
 	// Default: 1.
 	Seed uint64
-	// Pass lets time pass between two runs of the same commands, which must produce the same results. To detect a state
-	// machine that reads the clock, run under testing/synctest and have Pass sleep for a day.
+	// Pass is called between two runs of the same commands, so that the second run happens at a later time. Both runs
+	// must produce the same results. To detect a state machine that reads the clock, run under testing/synctest and
+	// have Pass sleep for a day.
 	Pass func()
 	// Reopen is required for a Durable state machine. It simulates a crash of machine, without calling Close, and returns
 	// a new state machine on the same storage.
@@ -221,9 +222,9 @@ func (s *suite) unchecked() (list []string) {
 	switch {
 	case o.Command != nil:
 	case len(o.Examples) > 0:
-		list = append(list, "commands that differ from the examples: give Options.Command, a generator")
+		list = append(list, "commands that differ from the examples: to test those too, give Options.Command, a generator")
 	default:
-		list = append(list, "valid commands: all were random bytes; give Options.Command or Options.Examples")
+		list = append(list, "valid commands: the check used only random bytes; give Options.Command or Options.Examples")
 	}
 	if s.blind != "" {
 		list = append(list, s.blind)
@@ -233,9 +234,9 @@ func (s *suite) unchecked() (list []string) {
 	}
 	if o.SnapshotsVary && !s.empty.hashed {
 		if o.Query == nil && o.QueryExamples == nil {
-			list = append(list, "the state, except for what results show: implement statemachine.Hasher, or give Options.Query")
+			list = append(list, "differences in state that no result reveals: to detect them, implement statemachine.Hasher, or give Options.Query")
 		} else {
-			list = append(list, "the state, except for what results and queries show: implement statemachine.Hasher")
+			list = append(list, "differences in state that no result or query reveals: to detect them, implement statemachine.Hasher")
 		}
 	}
 	return list

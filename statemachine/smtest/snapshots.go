@@ -66,7 +66,7 @@ func (s *suite) restoreOver(at int, over ...int) error {
 			continue // The index of a storage only rises.
 		}
 		if err := s.broke("restore", at, used, s.restoreAndGoOn(stream, at, used)); err != nil {
-			return fmt.Errorf("snapshot after %d commands, restored by a machine that had executed %d: %w", at, used, err)
+			return fmt.Errorf("a snapshot taken after %d commands was restored into a machine that had executed %d commands: %w", at, used, err)
 		}
 	}
 	return nil
@@ -95,7 +95,7 @@ func (s *suite) restoreAndGoOn(stream []byte, at, used int) error {
 		return err
 	}
 	if _, hashed := m.machine.(statemachine.Hasher); !hashed && !s.options.SnapshotsVary && !bytes.Equal(stream, again) {
-		err := state{stream: stream}.apart(state{stream: again}, "the snapshot and a new snapshot of the restored state")
+		err := state{stream: stream}.apart(state{stream: again}, "the restored machine writes a different snapshot")
 		if at > 0 {
 			err = &located{step: s.script[at-1], hashes: hashesOf(state{stream: stream}, state{stream: again}), err: err}
 		}
@@ -293,7 +293,7 @@ func (s *suite) checkDamage() error {
 const (
 	wantsEnd      = "Restore must return an error if the stream ends too early, even if it is empty: for example, write the length of the snapshot first"
 	wantsError    = "Restore must return the error of its reader"
-	wantsChecksum = "if your snapshots have no checksum, set Options.SnapshotsUnchecked: servers check snapshots themselves"
+	wantsChecksum = "if your snapshots have no checksum, set Options.SnapshotsUnchecked; this is safe, because servers add and verify their own checksums"
 )
 
 type brokenReader struct{}
@@ -329,7 +329,7 @@ func (s *suite) refuse(what string, stream io.Reader, advice string) error {
 	if err = errors.Join(err, stateErr); err != nil {
 		return fmt.Errorf("%s: cannot check the state after the restore failed with %q: %w", what, failed, err) //nolint:errorlint // a report of what came, not a cause
 	}
-	return before.apart(after, "%s: the error %q left a changed state behind (%s)", what, failed, wayOut)
+	return before.apart(after, "%s: Restore failed with %q after it had already changed the state (%s)", what, failed, wayOut)
 }
 
 // wayOut is what a machine may do that fails to restore.

@@ -64,7 +64,7 @@ func (m *subject) answers() ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, fmt.Sprintf("%s (error: %t) to %s", parts.Shown(result), failed, parts.Shown(q)))
+		all = append(all, fmt.Sprintf("%s (error: %t) to the query %s", parts.Shown(result), failed, parts.Shown(q)))
 	}
 	return all, nil
 }
@@ -144,12 +144,12 @@ func (s state) differs(o state) string {
 	case !slices.Equal(s.answers, o.answers):
 		for i := range min(len(s.answers), len(o.answers)) {
 			if s.answers[i] != o.answers[i] {
-				return fmt.Sprintf("answers %s, and %s", s.answers[i], o.answers[i])
+				return fmt.Sprintf("one machine answers %s, but the other answers %s", s.answers[i], o.answers[i])
 			}
 		}
 	}
 	if s.hasDue != o.hasDue || s.due != o.due {
-		return fmt.Sprintf("NextDue returned (%d, %t) and (%d, %t)", s.due, s.hasDue, o.due, o.hasDue)
+		return fmt.Sprintf("NextDue returned (%d, %t) on one machine and (%d, %t) on the other", s.due, s.hasDue, o.due, o.hasDue)
 	}
 	return ""
 }

@@ -72,7 +72,7 @@ const theFactory = "the factory"
 // A check that is not through in time is stuck in a call, or has made many.
 var (
 	errStuck = errors.New("stuck")
-	errSlow  = errors.New("it took longer than Options.Timeout")
+	errSlow  = errors.New("the check took longer than Options.Timeout")
 	errGone  = errors.New("its goroutine was ended")
 )
 

@@ -253,7 +253,7 @@ static void finds(void) {
     oar_free(report);
     SAYS(run(oar_state_machine_check, &o, RANDOM, NULL), OAR_ERR_CHECK_FAILED, "at command");
     SAYS(run(oar_state_machine_check, &o, STOPS, NULL), OAR_ERR_CHECK_FAILED, "left 1 bytes of the snapshot unread");
-    SAYS(run(oar_state_machine_check, &o, STUCK_CLOCK, NULL), OAR_ERR_CHECK_FAILED, "next_due is still due after expire");
+    SAYS(run(oar_state_machine_check, &o, STUCK_CLOCK, NULL), OAR_ERR_CHECK_FAILED, "next_due reports a timer that expire should have cleared");
     /* In words of this header; the machine's own stay. */
     SAYS(run(oar_state_machine_check, &o, HALF, NULL), OAR_ERR_CHECK_FAILED, "return an error when capturing a snapshot from then on");
     HAS(oar_last_error(), "\"Restore: too short\"");

@@ -269,9 +269,9 @@ def mistakes():
     yield Borders, "applying a batch equals applying its commands one by one"
     yield Short, r"apply of \d+ commands .* failed, which would stop every replica: Traceback"
     yield Blind, "state_hash tells states apart"
-    yield Late, "next_due is still due after expire"
+    yield Late, "next_due reports a timer that expire should have cleared"
     yield Undamaged, "was restored without an error"
-    yield Half, "left a changed state behind .*return an error when capturing a snapshot from then on"
+    yield Half, "after it had already changed the state .*return an error when capturing a snapshot from then on"
     yield Varies, "set snapshots_vary=True"
     for method in ("apply", "snapshot", "restore", "expire"):
         yield type("Machine", (Sum,), {method: refusing}), OWN  # its words stay what they are, and so it stays the cause

@@ -152,7 +152,7 @@ class Half(Counter):
 
 
 def test_a_check_says_what_a_machine_may_do_that_fails_to_restore():
-    with pytest.raises(oarlock.testing.CheckFailed, match="left a changed state behind .*return an error when capturing a snapshot from then on"):
+    with pytest.raises(oarlock.testing.CheckFailed, match="after it had already changed the state .*return an error when capturing a snapshot from then on"):
         oarlock.testing.check_state_machine(Half, [b"1", b"22"], snapshots_unchecked=True, commands=20)
     told = type("Told", (Half,), {"tells": True})
     oarlock.testing.check_state_machine(told, [b"1", b"22"], snapshots_unchecked=True, commands=20)

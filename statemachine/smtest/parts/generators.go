@@ -47,9 +47,9 @@ func Made(factory func() statemachine.StateMachine) (machine statemachine.StateM
 	machine = factory()
 	switch v := reflect.ValueOf(machine); {
 	case machine == nil:
-		return nil, errors.New("the factory made no machine: it returned nil")
+		return nil, errors.New("the state machine factory returned nil")
 	case v.Kind() == reflect.Pointer && v.IsNil():
-		return nil, fmt.Errorf("the factory made no machine: it returned a nil %T", machine)
+		return nil, fmt.Errorf("the state machine factory returned a nil %T", machine)
 	}
 	return machine, nil
 }
