@@ -1,5 +1,12 @@
 // Package client sends commands and queries to a cluster. A Client finds the leader, retries failed requests, and
-// multiplexes the calls of many goroutines over one connection.
+// multiplexes the calls of many goroutines over one connection. Most programs need only these names:
+//
+//   - [New] creates a [Client] from [Options], and [Client.Close] closes it.
+//   - [Client.Propose] executes a command, and [Client.Query] reads from the state machine.
+//   - [Client.Submit] starts a call without waiting for its result.
+//   - [Client.Status], [Client.Members], [Client.ChangeMembership] and [Client.Backup] are for administration.
+//
+// If Propose fails, its error tells you whether the command may have been executed:
 //
 //	c, err := client.New(client.Options{Servers: []string{"one.example:7400", "two.example:7400"}})
 //	result, err := c.Propose(ctx, command)

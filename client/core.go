@@ -119,7 +119,8 @@ func orDefault[T comparable](v *T, d T) {
 	}
 }
 
-// Validate returns an error that names the first invalid setting.
+// Validate returns an error that names the first invalid setting. The message uses the field names of [Options]:
+// "Servers" refers to CoreOptions.Addresses, and "Addresses" refers to CoreOptions.ByID.
 func (o CoreOptions) Validate() error {
 	if len(o.Addresses)+len(o.ByID) == 0 {
 		return fmt.Errorf("client: Servers and Addresses are empty: specify at least one server")

@@ -15,8 +15,8 @@ var ErrStuck = errors.New("server: close: shutdown did not complete in time")
 
 // Close shuts the server down within Options.CloseTimeout. A leader first transfers leadership to the most suitable
 // other voter, so that clients with sessions see no errors. The time limit for the transfer is twice the maximum
-// election timeout. If all other voters are still catching up after a restart, the limit is three quarters of
-// CloseTimeout instead.
+// election timeout, but at most half of CloseTimeout. If all other voters are still catching up after a restart, the
+// limit is three quarters of CloseTimeout instead.
 //
 // Proposals in progress then fail with ErrUnknown, and calls that have not started are rejected. Finally, Close closes
 // the transport and the log.
@@ -242,7 +242,7 @@ func (l leave) Complete([]byte, error) { l.all.Done() }
 // Whoever waits for a restarted server must not take this process for it.
 const stoppingName = "stopping"
 
-var errStopping = errors.New("stopping when another server can become leader")
+var errStopping = errors.New("shutting down; if this server is the leader, it first tries to transfer leadership")
 
 // stopping reports whether Close was called.
 func (s *Server) stopping() bool {

@@ -151,7 +151,7 @@ func (w *roomWatch) look() {
 	text := roomText(state)
 	switch news := s.shared.troubles.set("room", text); {
 	case state.Full != before.Full && !state.Full:
-		s.hub.publish([]Event{{Kind: EventTrouble, Err: fmt.Errorf("over: disk space is available on %s again, and this server accepts new commands", state.Path)}})
+		s.hub.publish([]Event{{Kind: EventTrouble, Err: fmt.Errorf("resolved: disk space is available on %s again, and this server accepts new commands", state.Path)}})
 	case news && (state.Full != before.Full || state.Low != before.Low): // the figures alone change all the time
 		s.hub.publish([]Event{{Kind: EventTrouble, Err: text}})
 	}
@@ -171,7 +171,7 @@ func roomText(s persistentlog.RoomState) error {
 		return fmt.Errorf("disk full: free up %s on the file system of %s; until then this server uses its reserve of %s, and new commands are refused unless a majority of servers has free space",
 			bytesText(s.Missing), s.Path, bytesText(s.Reserve))
 	case s.Low:
-		return fmt.Errorf("disk almost full: %s are left on the file system of %s; free %s to prevent new commands from being refused",
+		return fmt.Errorf("disk almost full: %s are left on the file system of %s; free up %s to prevent new commands from being refused",
 			bytesText(s.Free), s.Path, bytesText(s.Missing))
 	}
 	return nil
@@ -257,7 +257,7 @@ func (r *Replica) fullServers() string {
 	var full []string
 	s := r.node.Status()
 	if s.Full {
-		full = append(full, fmt.Sprintf("server %d (free %s on the file system of %s)", s.ID, bytesText(r.room.Missing), r.room.Path))
+		full = append(full, fmt.Sprintf("server %d (free up %s on the file system of %s)", s.ID, bytesText(r.room.Missing), r.room.Path))
 	}
 	for _, p := range s.Progress {
 		if p.Full {
@@ -277,7 +277,7 @@ func (r *Replica) tellReadOnly() {
 	name := fmt.Sprintf("read-only %d", r.group.ID)
 	if !now {
 		r.shared.troubles.set(name, nil)
-		r.event(Event{Kind: EventTrouble, Err: errors.New("over: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
+		r.event(Event{Kind: EventTrouble, Err: errors.New("resolved: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
 		return
 	}
 	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, r.fullServers())

@@ -1,6 +1,16 @@
 // Package server embeds a Raft server in an application. The server replicates the application's state machines, stores
 // their logs, and serves both local calls and remote clients. Most applications should use package oarlock instead.
 //
+// # Where to begin
+//
+//   - [Open] starts a [Server], which [Options] and [GroupOptions] configure. [Server.Close] stops it.
+//   - [Server.Propose] executes a command, and [Server.Query] reads from the state machine.
+//   - [Server.Serve] accepts connections from remote clients.
+//   - [Server.ChangeMembership] adds and removes servers.
+//   - [Server.Status] and [Server.Events] report what the server is doing.
+//
+// Only simulators need the identifiers marked as deprecated, and should import them from package replicacore.
+//
 // # A server of one group
 //
 //	s, err := server.Open(server.Options{
@@ -14,11 +24,6 @@
 //	case errors.Is(err, server.ErrResultTooLarge): // executed, but the result was discarded
 //	default:                                  // not executed, and never will be
 //	}
-//
-// # Where to begin
-//
-// Start a server with [Open] and [Options], call the methods of [Server], and monitor it with [Status] and [Event]. The
-// identifiers marked as deprecated are needed only by simulators, which should import them from package replicacore.
 //
 // # Failures
 //

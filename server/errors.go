@@ -26,7 +26,8 @@ var (
 	ErrSetBack = wire.ErrSetBack
 	// ErrClosed means that the server or the client is closed.
 	ErrClosed = wire.ErrClosed
-	// ErrFenced means that the replica has stopped after the failure given in the message. Other replicas keep running.
+	// ErrFenced means that the replica has stopped after the failure given in the message. If a write to the server's
+	// log failed, all replicas on that server have stopped. A state machine failure stops only its own replica.
 	ErrFenced = wire.ErrFenced
 	// ErrNotReady means that the server is still waiting for the other initial members, or waiting to be added to the
 	// group. The message says which.

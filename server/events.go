@@ -32,7 +32,8 @@ const (
 	// EventDropped means that a message from Server was discarded. Err is the reason.
 	EventDropped
 	// EventTrouble reports a problem, which Err describes. Either the server retries the operation, or an operator must
-	// intervene.
+	// intervene. The event is also emitted when a full disk no longer blocks commands; the message then starts with
+	// "resolved:".
 	EventTrouble
 	// EventFenced means that the replica has stopped. Err is the failure, or ErrClosed if the server was closed.
 	EventFenced

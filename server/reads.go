@@ -21,7 +21,7 @@ const (
 	// Lease reads rely on the leader's lease instead of a heartbeat round. They are linearizable provided that the
 	// servers' clocks run at the same rate.
 	Lease = raft.Lease
-	// Bounded reads reflect all writes older than MaxAge and all log entries up to MinIndex.
+	// Bounded reads reflect all writes acknowledged more than MaxAge ago and all log entries up to MinIndex.
 	Bounded = raft.Bounded
 )
 

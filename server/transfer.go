@@ -78,7 +78,7 @@ func (r *Replica) transferFailure(e *raft.TransferEnded) error {
 	case e.Err == nil:
 		return nil
 	case errors.Is(e.Err, raft.ErrTransferUnknown):
-		return fmt.Errorf("%w: server %d is not leader any more, and does not know the new leader; check who is leader before you try again", ErrUnknown, self)
+		return fmt.Errorf("%w: server %d is not leader any more, and does not know the new leader; check which server is leader before you try again", ErrUnknown, self)
 	case errors.Is(e.Err, raft.ErrTransferTarget):
 		return fmt.Errorf("%w: no other voter is reachable, and server %d is still leader; check that the other voters are running, then try again",
 			ErrTransferFailed, self)

@@ -20,9 +20,9 @@ type Transport interface {
 	// message that cannot be queued is dropped, and Handler.Unreachable is called.
 	//
 	// The receiver is the peer whose id equals To and whose store either equals ToStore or is unknown (zero). If no
-	// peer matches, ToStore is zero, and exactly one peer has that id, then that peer is the receiver. Send must also
-	// reach a server that is not a peer but has connected to this one. For that, Send uses the server's Local.Address.
-	// Such a server may be a new member, or the peer list may be out of date.
+	// peer matches, ToStore is zero, and exactly one peer has that id, then that peer is the receiver. A server that is
+	// missing from the peer list, because it is new or the list is out of date, may still connect to this one. Send
+	// must then reach that server too, at the Local.Address that it sent when it connected.
 	//
 	// Send copies the messages but not the bytes of their blocks, which are immutable. It may be called from any
 	// goroutine. Messages from one goroutine are sent in order within each lane (traffic class): append requests use

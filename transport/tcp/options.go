@@ -24,9 +24,8 @@ type Options struct {
 	// Default: plain TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// Clients is called on a new goroutine for each accepted connection that is not from a server. The function can
-	// read the stream from its very first byte, and is responsible for closing the connection, even after the Transport
-	// is closed. A client must send its first byte within HandshakeTimeout. If Clients is nil (the default), client
-	// connections are closed.
+	// read the stream from its very first byte. It must close the connection; closing the Transport does not. A client
+	// must send its first byte within HandshakeTimeout. If Clients is nil (the default), client connections are closed.
 	Clients func(conn net.Conn)
 
 	// ControlBytesMax, EntriesBytesMax and ChunksBytesMax limit the size of the send queues for the three connections
