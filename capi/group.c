@@ -8,7 +8,7 @@ static oar_status check_options(const struct oar_server_object *s, const oar_gro
     if (o->flags & ~OAR_OPEN_NEW_GROUP || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
         return oar_failed(OAR_ERR_FLAGS, "oar_group_options: unknown bit in flags (%#x) or pull_flags (%#x), or reserved is not 0", o->flags, o->pull_flags);
     if (o->member_count > 256 || (o->members == NULL && o->member_count > 0))
-        return oar_failed(OAR_ERR_ARGUMENT, "oar_group_options.member_count is %zu, but must be at most 256, or 0 if members is NULL", o->member_count);
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_group_options.member_count is %zu: either that exceeds the maximum of 256, or members is NULL", o->member_count);
     if ((o->machine == NULL) != (s->work != NULL))
         return oar_failed(OAR_ERR_ARGUMENT, "oar_group_options.machine must be NULL if the server uses OAR_SERVER_PULL, and is required otherwise");
     if (o->machine != NULL && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags requires OAR_SERVER_PULL");

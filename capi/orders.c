@@ -60,7 +60,7 @@ static oar_status check_order(const oar_order *o) {
     if (o->flags & ~(OAR_ORDER_FORCED | OAR_ORDER_CANCEL) || o->reserved != 0)
         return oar_failed(OAR_ERR_FLAGS, "oar_order: unknown bit in flags (%#x), or reserved is not 0", o->flags);
     if (!changes && (o->flags != 0 || o->change_count != 0 || o->from != 0))
-        return oar_failed(OAR_ERR_ARGUMENT, "changes, from and flags must not be set with %s", names[o->kind]);
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_order.changes, .from and .flags must not be set with %s", names[o->kind]);
     if (o->kind != OAR_ORDER_TRANSFER && o->to != 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_order.to must not be set with %s", names[o->kind]);
     if (changes && o->change_count > 0 && o->changes == NULL)
         return oar_failed(OAR_ERR_ARGUMENT, "oar_order.changes is NULL, but change_count is %zu", o->change_count);

@@ -148,7 +148,7 @@ oar_status oar_take(void *to, size_t size, const void *from, const char *name, s
     OAR_TRY(check_size(from, name, first, size, &theirs));
     for (size_t i = size; i < theirs; i++)
         if (((const unsigned char *)from)[i] != 0)
-            return oar_failed(OAR_ERR_STRUCT_SIZE, "%s (%u bytes) sets fields beyond the %zu bytes that this library version supports", name, theirs, size);
+            return oar_failed(OAR_ERR_STRUCT_SIZE, "%s sets a field that needs a newer library (struct_size is %u; this library supports %zu)", name, theirs, size);
     memset(to, 0, size);
     memcpy(to, from, theirs < size ? theirs : size);
     return OAR_OK;

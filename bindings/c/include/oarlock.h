@@ -41,6 +41,7 @@
  *   - Replica: one server's instance of a group.
  *   - Store: a server's persistent data. Formatting creates the store and gives it a unique id.
  *   - Cluster time: a clock that is replicated through the log, so every server sees the same time for an entry.
+ *   - Result and answer: the bytes that the state machine returns for a command and for a query, respectively.
  *
  * Requires 64-bit Linux with glibc 2.34 or later. Compiles as C89 to C23 and as C++98 to C++20. MIT licence.
  */
@@ -360,16 +361,19 @@ typedef struct oar_state_machine {
      * the caller receives OAR_ERR_QUERY with your error message. */
     oar_status (*query)(void *user_data, const void *query, size_t query_len, oar_buf *answer);
 
-    /* Captures a point-in-time view of the state in *snapshot, which the library then passes to snapshot_write and
-     * snapshot_release. Commands are blocked until this callback returns, so it must be quick. If it fails, the server
-     * tries again later.
+    /* Optional. Captures a point-in-time view of the state in *snapshot, which the library then passes to
+     * snapshot_write and snapshot_release. Commands are blocked until this callback returns, so it must be quick. If it
+     * fails, the server tries again later.
      *
-     * To support snapshots, set snapshot_prepare, snapshot_write and restore; otherwise leave all three NULL. Without
-     * snapshots, the log grows forever and is replayed in full at every restart. */
+     * If snapshot_prepare is NULL, nothing is captured, and snapshot_write receives a NULL `snapshot`. This is rarely
+     * correct: commands keep running during snapshot_write, and their changes must not appear in the snapshot. */
     oar_status (*snapshot_prepare)(void *user_data, void **snapshot);
 
     /* Writes the captured state with oar_writer_write, which blocks if the disk is slow. Called at most once for each
-     * snapshot. */
+     * snapshot.
+     *
+     * Snapshots require both snapshot_write and restore. To run without snapshots, leave these two and snapshot_prepare
+     * NULL. The log then grows forever and is replayed in full at every restart. */
     oar_status (*snapshot_write)(void *user_data, void *snapshot, oar_writer *writer);
 
     /* Optional. Releases the state that snapshot_prepare captured. Called exactly once for each snapshot, even one that
@@ -380,8 +384,9 @@ typedef struct oar_state_machine {
      * unread is a failure, even if you return OAR_OK. If restore fails, the replica stops and no longer uses the state
      * machine.
      *
-     * If a failure leaves the state partly restored, your snapshot_prepare must return an error from then on. The
-     * simplest way to avoid a partly restored state is to read into a new state object and swap it in at the end. */
+     * A partly restored state must never be saved as a snapshot. The simplest way to ensure this is to read into a new
+     * state object and swap it in at the end. If you restore in place instead, make snapshot_prepare return an error
+     * once restore has failed. */
     oar_status (*restore)(void *user_data, oar_reader *reader);
 
     /* Optional timer callbacks; set both next_due and expire, or neither. If a timer is pending, next_due returns
@@ -481,9 +486,9 @@ typedef struct oar_server_options {
      * scripts. */
     uint64_t program;
     /* Since ABI 1.2. The maximum size of a command's result, or 0 if unknown. The limit must also hold for all earlier
-     * versions of the program. A longer result stops the replica. A small limit allows larger batches: `apply` can then
-     * receive hundreds of a client's pipelined commands at once, instead of 16. Ignored if the state machine persists
-     * its own state (load and commit). */
+     * versions of the program. A longer result stops the replica. A small limit allows larger batches, because the
+     * results of a batch must fit into the session's result cache. `apply` can then receive hundreds of commands from
+     * one client at once, instead of 16. Ignored if the state machine persists its own state (load and commit). */
     uint64_t result_bytes_max;
     /* Since ABI 1.2. Optional. The application's name and version, which are recorded in backups. A server restored
      * from such a backup refuses to start if its application name differs from the recorded name. If the restored
@@ -648,7 +653,9 @@ typedef struct oar_propose_options {
     uint64_t group;
     uint64_t session;   /* session id from oar_session_open, or 0 for no session */
     uint64_t sequence;  /* the command's sequence number in the session, starting at 1; reuse it only to retry */
-    uint64_t floor;     /* lowest sequence number in the session whose result you still need */
+    uint64_t floor;     /* lowest sequence number whose result you have not yet received. The servers keep results for
+                         * retries, and discard those below floor. Raise it as results arrive; otherwise proposals
+                         * eventually fail with OAR_ERR_SEQUENCE */
     int64_t timeout;    /* used only by the _async, _queued and _start functions; 0 means OAR_FOREVER */
 } oar_propose_options;
 
@@ -754,8 +761,8 @@ OAR_API oar_status oar_query_start(oar_server *server, const oar_query_options *
  * OAR_ERR_TIMEOUT), or a signal handler installed without SA_RESTART ran on this thread (cause OAR_ERR_INTERRUPTED). */
 OAR_API oar_status oar_call_wait(oar_call *call, int64_t timeout, void **result, size_t *result_len);
 
-/* Cancels a call, unless it has already completed. A cancelled call completes with OAR_ERR_UNKNOWN or OAR_ERR_NOT_SENT,
- * and its cause is OAR_ERR_CANCELLED. */
+/* Cancels a call, unless it has already completed. The call fails with OAR_ERR_UNKNOWN if it may have changed something
+ * or still may, and with OAR_ERR_NOT_SENT otherwise. In both cases, the cause is OAR_ERR_CANCELLED. */
 OAR_API oar_status oar_call_cancel(oar_call *call);
 
 /* Releases the handle. If the call is still pending, it is cancelled, which wakes any threads that are waiting for it.
@@ -793,16 +800,16 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
  * other work. Use a second thread to write and release snapshots; otherwise commands are blocked while a snapshot is
  * written.
  *
- * Every kind of work that your OAR_PULL_ flags enable must be fetched by at least one thread, or the server waits
- * forever.
+ * Each thread tells oar_work_next which kinds of work it accepts. If the server produces an item that no thread
+ * accepts, the server waits forever. The OAR_PULL_ flags determine which optional kinds it produces.
  *
  * In the comments below, names in backquotes are oar_work fields, and "return X" means "pass X as the data argument of
  * oar_work_done". */
 #define OAR_WORK_APPLY 1u             /* execute `entries`; return their results (see oar_work_done) */
 #define OAR_WORK_QUERY 2u             /* run the query in `data`; return the answer */
-#define OAR_WORK_SNAPSHOT_PREPARE 4u  /* capture the state; this item's `id` becomes `snapshot` in later items */
-#define OAR_WORK_SNAPSHOT_WRITE 8u    /* write the captured state identified by `snapshot` to `writer` */
-#define OAR_WORK_SNAPSHOT_RELEASE 16u /* release the captured state identified by `snapshot` */
+#define OAR_WORK_SNAPSHOT_PREPARE 4u  /* capture the state and keep it under this item's `id` */
+#define OAR_WORK_SNAPSHOT_WRITE 8u    /* write the state kept under the id `snapshot` to `writer` */
+#define OAR_WORK_SNAPSHOT_RELEASE 16u /* release the state kept under the id `snapshot` */
 #define OAR_WORK_RESTORE 32u          /* replace the state with the snapshot read from `reader` */
 #define OAR_WORK_STATE_HASH 64u       /* return the state hash as a 64-bit integer in native byte order */
 #define OAR_WORK_NEXT_DUE 128u        /* return the next timer's due time (8 bytes), or no data if there is no timer */
@@ -914,8 +921,8 @@ typedef struct oar_order {
 #define OAR_ORDER_TRANSFER 4u  /* transfer leadership; the result is empty */
 #define OAR_ORDER_STEP_DOWN 5u /* make the leader step down; the result is empty */
 
-/* Set oar_order.from to this value to require that the group still has its initial membership. The index of that
- * membership is 0, but setting `from` to 0 would accept any membership. */
+/* Set oar_order.from to this value to require that the group still has its initial membership. You cannot pass that
+ * membership's index, 0, because a `from` of 0 turns the check off. */
 #define OAR_FROM_BIRTH 1u
 
 #define OAR_ORDER_FORCED 1u /* make the change even if the group could lose its majority */
@@ -1033,9 +1040,9 @@ typedef struct oar_client_options {
     uint32_t flags;                  /* OAR_CLIENT_ bits */
     const char *servers;             /* comma-separated server addresses, or NULL to use the configured ones */
     uint64_t group;
-    uint32_t outstanding_max;        /* maximum number of pending queries. Default: 1024. Proposals are counted
-                                      * separately: their limit is 256 with a session, and this value without one. Calls
-                                      * over a limit wait */
+    uint32_t outstanding_max;        /* maximum number of queries in flight; further queries wait. Default: 1024.
+                                      * Proposals have a separate limit of 256. With OAR_CLIENT_SESSIONLESS, this field
+                                      * sets the limit for proposals too */
     uint32_t reserved;               /* must be 0 */
     uint64_t outstanding_bytes_max;  /* maximum total size of pending proposals. Default: 12 MiB */
     uint64_t response_bytes_max;     /* maximum size of a response. Default: 4 MiB */
@@ -1063,9 +1070,10 @@ typedef struct oar_client_options {
 OAR_API oar_status oar_client_open(oar_config *config, const oar_client_options *options, oar_client **client);
 
 /* Like oar_propose, oar_query and their variants, but these functions find the leader and retry until the timeout
- * expires. On timeout, the status is OAR_ERR_UNKNOWN or OAR_ERR_NOT_SENT, with cause OAR_ERR_TIMEOUT. Proposals use a
- * session that the client manages, so each is executed at most once. options may be NULL. Of its fields, a client uses
- * only timeout, consistency, max_age and min_index. */
+ * expires. On timeout, a proposal whose outcome is unknown fails with OAR_ERR_UNKNOWN. Any other call fails with
+ * OAR_ERR_NOT_SENT, even a query that was sent. In both cases, the cause is OAR_ERR_TIMEOUT. Proposals use a session
+ * that the client manages, so each is executed at most once. options may be NULL. Of its fields, a client uses only
+ * timeout, consistency, max_age and min_index. */
 OAR_API oar_status oar_client_propose(oar_client *client, const oar_propose_options *options, const void *command,
                                       size_t command_len, int64_t timeout, void **result, size_t *result_len);
 OAR_API oar_status oar_client_query(oar_client *client, const oar_query_options *options, const void *query,
@@ -1140,8 +1148,8 @@ typedef struct oar_backup_options {
 OAR_API oar_status oar_client_backup_with(oar_client *client, const oar_backup_options *options, const char *path,
                                           int64_t timeout, oar_backup_info *info);
 
-/* Closes the client. Pending calls fail with OAR_ERR_UNKNOWN if they were already sent, and with OAR_ERR_CLOSED
- * otherwise. Does nothing if the client is already closed. */
+/* Closes the client. Pending calls fail with OAR_ERR_CLOSED, except that a proposal or a change of members or leader
+ * fails with OAR_ERR_UNKNOWN if it was already sent. Does nothing if the client is already closed. */
 OAR_API oar_status oar_client_close(oar_client *client);
 
 /* Closes the client if necessary, and releases the handle. NULL is allowed. */
@@ -1149,7 +1157,11 @@ OAR_API oar_status oar_client_free(oar_client *client);
 
 /* ---- Events ------------------------------------------------------------------------------------------------------ */
 
-/* All event kinds, as X(name, number, text). See oar_event for the fields that each kind uses. */
+/* All event kinds, as X(name, number, text). See oar_event for the fields that each kind uses. The less obvious kinds:
+ *   - INSTALLED: the state machine was restored from a snapshot fetched from another server.
+ *   - TROUBLE: a problem occurred. Either the server retries the operation, or an operator must intervene.
+ *   - FENCED: the replica has stopped after a failure.
+ *   - SET_BACK: the state was rolled back to a backup. */
 #define OAR_EVENT_LIST(X)                                                                                              \
     X(OAR_EVENT_LOG, 1, "log")                                                                                         \
     X(OAR_EVENT_ROLE, 2, "role")                                                                                       \
@@ -1183,7 +1195,7 @@ typedef struct oar_event {
     uint64_t group;
     uint64_t term;       /* ROLE, LEADER: the current term */
     uint64_t index;      /* MEMBERSHIP, SNAPSHOT, SNAPSHOT_FETCH, COMPACTED, SLOW_APPLY, CHANGE_ENDED, CHANGE_GIVEN_UP,
-                          * REMOVED: the log index that the event refers to */
+                          * REMOVED, INSTALLED, SET_BACK: the log index that the event refers to */
     uint64_t server;     /* ROLE, LEADER: the leader's id, or 0 if unknown
                           * SNAPSHOT_FETCH, DROPPED_MESSAGE: the peer's id
                           * CHANGE_GIVEN_UP: id of the new server that failed to catch up, or 0
@@ -1242,10 +1254,12 @@ typedef struct oar_group_options {
     uint64_t result_bytes_max;         /* as in oar_server_options */
 } oar_group_options;
 
-/* Declares that the group is new, so this server may help bootstrap it. Without this flag, a server whose store was
- * created by oar_server_format_joining or oar_server_restore waits to be added to the group, even if it is listed in
- * `members`, because that store might be the replacement for a lost disk. Never set this flag for a group that existed
- * before the store was created: doing so can create a second, empty group with the same id. */
+/* Declares that the group is new, so this server may help bootstrap it. Never set this flag for a group that existed
+ * before this server's store was created: doing so can create a second, empty group with the same id.
+ *
+ * You need the flag if the store was created by oar_server_format_joining or oar_server_restore. Such a store may be
+ * the replacement for a lost disk, so the server cannot tell a new group from one whose data it has lost. Without the
+ * flag, the server waits to be added to the group, even if it is listed in `members`. */
 #define OAR_OPEN_NEW_GROUP 1u
 
 /* Opens an additional group, whose id must be greater than OAR_GROUP_DEFAULT. Groups are not reopened automatically, so
@@ -1283,9 +1297,9 @@ typedef struct oar_database {
     uint32_t flags; /* must be 0 */
 
     /* Required. Opens the database for one store, and sets *db, which is passed to the other callbacks. If `flags`
-     * includes OAR_DATABASE_CREATE, the opened database must be empty. Either keep the database files in `directory`,
-     * which the library provides for this purpose, or use a table in a larger database and derive the table name from
-     * `name`, which is the store id as 32 hexadecimal digits. */
+     * includes OAR_DATABASE_CREATE, the opened database must be empty. The library provides `directory` for the
+     * database files. If you use a table in a shared database instead, include `name` in the table name to keep stores
+     * apart: it is the store id as 32 hexadecimal digits. */
     oar_status (*open)(void *user_data, const char *directory, const char *name, uint32_t flags, void **db);
 
     /* Required. Deletes the keys in the `deleted` ranges and then stores the records, all in one transaction. A record

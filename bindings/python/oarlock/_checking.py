@@ -111,7 +111,7 @@ class _Check:
         def run() -> None:
             fresh, self._first = self._first or machine_of(self._make), None
             if pull_flags(fresh) != self._flags:
-                raise TypeError(f"this {type(fresh).__name__} implements different optional methods from the factory's earlier state machines")
+                raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different optional methods")
             machine[0] = number = next(self._ids)
             self._machines[number] = fresh
 

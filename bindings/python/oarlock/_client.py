@@ -170,8 +170,8 @@ class Client(Governor):
             raise self._handle.plain(error)
 
     def close(self) -> None:
-        """Closes the client. Pending calls fail with UnknownOutcome if they were already sent, and otherwise with
-        Closed."""
+        """Closes the client. Pending calls fail with Closed, except that a proposal or a change of members or leader
+        fails with UnknownOutcome if it was already sent."""
         self._core.close()
 
     def _json(self, function: Any, timeout: Optional[float]) -> Any:

@@ -123,7 +123,7 @@ class _Core:
             first, self._first = self._first, None
             machine = first or self._made()
             if pull_flags(machine) != self._flags:
-                raise TypeError(f"this {type(machine).__name__} implements different optional methods from the factory's earlier state machines")
+                raise TypeError(f"this {type(machine).__name__} and an earlier state machine from the same factory have different optional methods")
             self._refuse_used(machine, server_id)
             lib = _abi.library()
             try:
@@ -207,8 +207,8 @@ class Cluster(Generic[Machine]):
     timeouts. Entering the ``with`` block or calling ``start`` starts all servers.
 
     If a state machine raises an exception, its replica stops, as in production. ``failures()`` returns these
-    exceptions. Leaving the ``with`` block raises the first of them, unless another method has already reported it or
-    the test has called ``failures()``.
+    exceptions. If the test neither calls ``failures()`` nor receives the failure from another method, leaving the
+    ``with`` block raises the first exception.
     """
 
     def __init__(self, machine: Callable[[], Machine], servers: int = 3, *, config: Optional[Config] = None) -> None:

@@ -203,13 +203,13 @@ class ProposalTimeout(UnknownOutcome, TimeoutError):
 
 
 class NotSent(Error):
-    """The call failed before anything was sent."""
+    """The call ended without effect: it was never sent, was rejected, or was only a read."""
 
     status = Status.ERR_NOT_SENT
 
 
 class NotSentTimeout(NotSent, TimeoutError):
-    """The timeout expired before anything was sent."""
+    """The timeout expired, and the call had no effect: it was never sent, was rejected, or was only a read."""
 
     status = Status.ERR_NOT_SENT
 
@@ -264,7 +264,7 @@ class NoGroup(Error):
 
 
 class SessionError(Error):
-    """The session does not exist or has expired, or the sequence number is outside the session's window."""
+    """The session is unknown or has expired, or ``sequence`` is below the session's ``floor`` or too far above it."""
 
     status = Status.ERR_SESSION_EXPIRED
 

@@ -23,9 +23,14 @@ class Event(NamedTuple):
     index: int  # type: ignore[assignment]  # it hides a method of tuples, which nobody wants here
     """The log index of a membership, a membership change, a snapshot, a compaction or a slow command."""
     server: int
-    """The id of the server that the event concerns. Depending on ``kind``, this is the leader (0 if there is none), the
-    peer involved in a dropped message or a snapshot fetch, the new server that caused a membership change to fail, the
-    target of a leadership transfer, or, for REMOVED, this server."""
+    """The id of the server that the event concerns. It depends on ``kind``:
+
+    - ROLE, LEADER: the leader, or 0 if there is none.
+    - DROPPED_MESSAGE, SNAPSHOT_FETCH: the server that sent the message or the snapshot.
+    - CHANGE_GIVEN_UP: the new server that caused the membership change to fail, or 0.
+    - TRANSFER_ENDED: the target of the leadership transfer.
+    - REMOVED: this server.
+    """
     role: Optional[Role]
     """For ROLE: the server's new role."""
     dropped: int

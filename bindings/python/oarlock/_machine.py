@@ -98,10 +98,10 @@ class StateMachine:
         """Replaces the state with the contents of a snapshot. The restore fails unless you read the snapshot to the
         end.
 
-        If this method raises an exception, the replica stops and the state machine is no longer used. Even so, a
-        partially restored state must never be saved: if the exception leaves one, make ``snapshot`` and
-        ``prepare_snapshot`` raise from then on. The simplest way to avoid a partial state is to read into new objects
-        and assign them to ``self`` at the end.
+        If this method raises an exception, the replica stops and the state machine is no longer used. A partly restored
+        state must never be saved as a snapshot. The simplest way to ensure this is to read into new objects and assign
+        them to ``self`` at the end. If you restore in place instead, make ``snapshot`` and ``prepare_snapshot`` raise
+        once ``restore`` has failed.
         """
         raise NotImplementedError(f"{type(self).__name__} does not implement restore")
 

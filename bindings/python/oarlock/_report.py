@@ -35,8 +35,8 @@ class Finding(NamedTuple):
     script: list[Command]
     """A short sequence of commands that reproduces the problem."""
     seed: int
-    """The seed that reproduces the problem. Pass it as ``seed`` or, if ``clustered`` is true, as ``clusters_from`` with
-    ``clusters=1``."""
+    """The seed that reproduces the problem. If ``clustered`` is true, call ``simulate`` with
+    ``clusters_from=seed, clusters=1``. Otherwise pass it as the check's ``seed`` argument."""
     clustered: bool
     """Whether the problem occurred in a simulated cluster."""
     story: str

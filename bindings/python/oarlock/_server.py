@@ -272,7 +272,8 @@ class Server(Governor):
 
         If the call times out or the server is closed during the call, the command may have been executed or may be
         executed later: check the exception's ``maybe_committed``. In a session, you can safely retry with the same
-        ``sequence``; the command is executed only once.
+        ``sequence``; the command is executed only once. Set ``floor`` to the lowest sequence number whose result you
+        have not yet received, so that the servers can discard older results.
         """
         if session or sequence or floor:
             return self._propose(command, timeout, session=session, sequence=sequence, floor=floor)

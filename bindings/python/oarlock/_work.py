@@ -99,8 +99,8 @@ class SnapshotReader(io.RawIOBase):
 
 
 class _Stream(io.BufferedReader):
-    """The stream passed to ``restore``. A wrapper stream closes it when garbage-collected, so ``close`` does nothing;
-    otherwise unread data could not be detected."""
+    """The stream passed to ``restore``. It must stay open so that it can be checked for unread data afterwards.
+    ``close`` therefore does nothing: a wrapper such as TextIOWrapper calls it when garbage-collected."""
 
     def close(self) -> None:
         pass

@@ -232,8 +232,8 @@ class Client:
         await self._beside(self._client.step_down, timeout)
 
     async def close(self) -> None:
-        """Closes the client. Pending calls fail with UnknownOutcome if they were already sent, and otherwise with
-        Closed. Calling ``close`` again has no effect."""
+        """Closes the client. Pending calls fail with Closed, except that a proposal or a change of members or leader
+        fails with UnknownOutcome if it was already sent. Calling ``close`` again has no effect."""
         await self._beside(self._client.close)
         answers, self._answers = self._answers, None
         if answers is not None:

@@ -72,9 +72,9 @@ using Snapshot = std::function<void(Writer &)>;
  * The state machine must be empty each time its server starts, because the server replays the log. If yours keeps its
  * state in a file or a database, it must also derive from Durable.
  *
- * Member functions are called one at a time, on a library thread (not always the same one). Only the Snapshot function
- * runs on a separate thread, concurrently with commands. Inside any of these functions, blocking library calls fail
- * with OAR_ERR_WOULD_DEADLOCK. */
+ * Member functions are called one at a time, on a library thread (not always the same one). The function that
+ * snapshot() returns runs on a separate thread, concurrently with commands. Inside any of these functions, blocking
+ * library calls fail with OAR_ERR_WOULD_DEADLOCK. */
 class StateMachine {
   public:
     virtual ~StateMachine() = default;

@@ -37,6 +37,7 @@ class Database {
     virtual void fail_next_write(std::uint64_t /* seed */) noexcept {}
 };
 
+/* Opens the database for one store. If `create` is true, the database must be empty. See oar_database.open. */
 using OpenDatabase = std::function<std::unique_ptr<Database>(const std::string &directory, const std::string &name, bool create)>;
 
 /* Creates sockets for servers and clients. Each function returns a socket, which the library then owns, or throws on
