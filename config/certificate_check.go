@@ -89,7 +89,7 @@ func (o certificateOwner) faults(pair *keyPair, trust *authorities, now time.Tim
 	}
 	for _, c := range o.called {
 		if err := leaf.VerifyHostname(c.host); err != nil {
-			found = append(found, fmt.Errorf("%s is not valid for %q, the host at which %s reach this server (%s), "+
+			found = append(found, fmt.Errorf("%s is not valid for %q; %s use that host to reach this server (%s), "+
 				"so they refuse the certificate: %w; use a certificate that lists this host in its subject "+
 				"alternative names", nameOf(leaf), c.host, c.by, c.key, err))
 		}

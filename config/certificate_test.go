@@ -411,7 +411,7 @@ func TestServerSaysAtItsStartWhatOthersWillRefuse(t *testing.T) {
 	t.Run("names for clients", func(t *testing.T) {
 		s := newOneServer(t)
 		s.conf.Members[0].ClientAddress = "db.example:7102"
-		require.Contains(t, s.after(s.watch(), 0), `is not valid for "db.example", the host at which clients reach this server (member.1.client_address)`)
+		require.Contains(t, s.after(s.watch(), 0), `is not valid for "db.example"; clients use that host to reach this server (member.1.client_address)`)
 		s.conf.Members[0].ClientAddress = "0.0.0.0:7102"
 		require.Empty(t, s.after(s.watch(), 0), "nobody calls it that")
 	})

@@ -17,9 +17,10 @@ type Group struct {
 	// Founders are the group's initial voters. Each must appear in Config.Members, and each must use the same Founders
 	// list. A server that is not in Founders waits until it is added to the group.
 	Founders []raft.ServerID
-	// New allows a store created by FormatJoining or Restore to take part in bootstrapping the group. Such a store
-	// might be the replacement for a lost disk. Without New, its server therefore waits to be added to the group, even
-	// if Founders lists it. Never set New for a group that existed before the store was created.
+	// New declares that the group has never existed. It matters only for a store created by FormatJoining or Restore.
+	// Such a store might replace a lost disk, so by default its server waits to be added to the group, even if Founders
+	// lists it. With New, the server takes part in the bootstrap instead. Never set New for a group that existed before
+	// the store was created.
 	New bool
 }
 

@@ -13,7 +13,7 @@ import (
 
 // Rights grants permissions to clients, which are identified by the names in their certificates. It corresponds to the
 // [rights] table. Write includes Read, and Admin includes both. If all three lists are empty, every client has full
-// access. Otherwise, unlisted clients have no access.
+// access. Otherwise, unlisted clients have no access. A server's certificate always has full access.
 type Rights struct {
 	Read  []string
 	Write []string

@@ -96,8 +96,8 @@ func (o SetBackOptions) state(file *os.File) (info backup.Info, state io.ReadClo
 		return info, io.NopCloser(r), nil
 	case o.Machine == nil:
 		return info, nil, errors.New("the backup has log entries, which only the application's state machine can execute: set " +
-			"SetBackOptions.Machine, or create a temporary cluster with `oarlock init --from-backup` and back up " +
-			"that cluster")
+			"SetBackOptions.Machine, or create a temporary cluster with `oarlock init --from-backup`, back up " +
+			"that cluster without --history, and restore the new backup")
 	}
 	scratch, err := newScratchFile(o.Scratch)
 	if err != nil {

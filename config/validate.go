@@ -135,7 +135,7 @@ func (c *Config) members() []error {
 	owners := make(map[string]string) // address: the key that has it
 	for _, m := range c.Members {
 		if m.ID == 0 || ids[m.ID] {
-			found = append(found, c.wrong("member", "two members have the id %d, or the id is 0: give each server a "+
+			found = append(found, c.wrong("member", "id %d is invalid or used twice: give each server a "+
 				"unique id of at least 1", m.ID))
 		}
 		ids[m.ID] = true

@@ -7,24 +7,25 @@ import "time"
 //
 // Carry out each action exactly once. Only Sends may be left out, because a network can lose messages too.
 type Actions struct {
-	// Save must become durable as a whole or not at all (PersistentLog.Save). First fill in its blank blocks: they are
-	// the leader's own, in the order of the calls of Propose. Then pass the save to the log writer and continue. Call
-	// Node.Saved when it is durable. If Seq is 0, there is nothing to save.
+	// Save must become durable atomically (PersistentLog.Save). On a leader it can contain blank blocks, which have no
+	// bytes yet. Encode their entries first; proposals appear in the order of the Propose calls. Then pass the save to
+	// the log writer without waiting, and call Node.Saved when it is durable. If Seq is 0, there is nothing to save.
 	Save Save
 
-	// Sends are messages. Send each one as soon as the save that it waits for is durable. Those that wait for no save
-	// are sent at once, before the disk has finished (dissertation 10.2.1). Fill in the range of an AppendRequest
-	// before you send it.
+	// Sends are the messages to send. Hold each one until the save in its Wait field is durable. If Wait is zero, send
+	// it at once, in parallel with the disk write (dissertation 10.2.1). Attach the entries to an AppendRequest before
+	// you send it.
 	Sends []Send
 
-	// Fills are appends whose entries are probably not in the server's cache of recent blocks. Read each range outside
-	// the loop: as many whole blocks as fit in MaxBytes, and at least one. Then call Node.Filled.
+	// Fills are requests to read entries for a follower from the log, because they are probably not cached. Read each
+	// range in the background: as many whole blocks as fit in MaxBytes, and at least one. Then call Node.Filled.
 	Fills []Fill
 
 	// Commit is the commit index after this turn. Apply the entries up to it in order, each once. It never decreases.
 	Commit Index
 
-	// Reads are decided. Answer each one after the state machine has applied its Index, or with its Err.
+	// Reads are the results of ReadIndex calls. If Err is set, fail the read. Otherwise answer it once the state
+	// machine has applied Index.
 	Reads []Read
 
 	// Install, if its Snapshot is not zero, requests a snapshot from a peer. Fetch it, make it durable, and call
@@ -43,14 +44,14 @@ type Actions struct {
 	Term   Term
 	Leader ServerID // zero: unknown
 
-	// Membership is set if another membership is in force after this turn. Connect to its members.
+	// Membership is set if the membership changed in this turn. Connect to its members.
 	Membership *MembershipAt
 
 	// GaveUp is set if this leader gave up a membership change in this turn. That is final only when ChangeEnded is
 	// set.
 	GaveUp *GaveUp
-	// ChangeEnded is set on a leader if a membership without an open change became committed in this turn, or if
-	// ChangeMembership found nothing to change. Callers that wait for a change get their answer from it.
+	// ChangeEnded is set on a leader when a membership change is over: its final membership was committed in this turn,
+	// or ChangeMembership found nothing to change. Use it to answer callers that are waiting for the change.
 	ChangeEnded *ChangeEnded
 	// TransferEnded is set if a leadership transfer ended in this turn. Proposals that failed with ErrTransferring can
 	// be repeated.
@@ -76,15 +77,15 @@ type Save struct {
 	// index.
 	Snapshot  *SnapshotMeta
 	Installed bool
-	// Commit is a hint. It is saved together with other changes, and never causes a save of its own.
+	// Commit is a commit index to start from after a restart. It may lag, because it is saved only with other changes.
 	Commit Index
 }
 
 // Send is one message and the save that it must wait for.
 type Send struct {
 	Message Message
-	// Wait is the newest save that contains what the message claims: a term, a vote or a match. Zero: the message waits
-	// for no save.
+	// Wait is the save that must be durable before the message is sent, because the message reports a term, vote or
+	// match index from that save. If Wait is zero, send the message at once.
 	Wait SaveSeq
 }
 
@@ -100,7 +101,7 @@ type ChangeEnded struct {
 	GaveUp *GaveUp // set if the change was given up; nil: it was made, or this leader knows of no change
 }
 
-// Fill is an append whose entries the server reads from the log, outside the loop.
+// Fill asks the server to read entries from the log in the background, for an append request to a follower.
 type Fill struct {
 	To       ServerID
 	ToStore  StoreID
@@ -122,7 +123,7 @@ const (
 	FillCompacted FillResult = 3
 )
 
-// Read is a decided read.
+// Read is the result of a call to Node.ReadIndex.
 type Read struct {
 	ID ReadID
 	// Index is the index that the state machine must have applied before the read is answered. It is zero where Err is set.
@@ -199,7 +200,7 @@ const (
 	TraceGaveUp                                  // Server: the new member; Reason
 	TraceTransfer                                // Server: the successor, if chosen; Reason
 	TraceTransferEnded                           // Server: the successor; Reason
-	TraceDelayed                                 // Index: last entry that the own state machine has executed; others may start an election first
+	TraceDelayed                                 // Index: the last applied entry; this server lets others campaign first
 )
 
 // Trace is one thing that happened in a turn.

@@ -38,7 +38,7 @@ type BlockMeta struct {
 	First Index  // index of the first entry
 	Count uint32 // how many entries, at least 1
 	Term  Term   // term of every entry
-	Kind  Kind   // kind of every entry; all but KindCommand stand alone
+	Kind  Kind   // kind of every entry; Count is 1 unless Kind is KindCommand
 	Time  int64  // cluster time of every entry, in nanoseconds since the bootstrap
 	Chain uint64 // chain hash before the first entry
 }

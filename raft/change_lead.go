@@ -12,31 +12,31 @@ var (
 	ErrChangeOpen = errors.New("raft: another membership change is in progress")
 	// ErrChangeMoved: the membership is not the one that the caller expects.
 	ErrChangeMoved = errors.New("raft: the membership has changed")
-	// ErrChangeEarly: the leader has not committed an entry of its term yet, the last membership is not committed, or
-	// the leader was elected less than ElectionTimeoutMax ago and has no answer yet from servers that the change needs.
-	// The text says which. Ask again soon.
+	// ErrChangeEarly: the leader is not ready; retry soon. The text gives one of three reasons. The leader has not
+	// committed an entry in its term. Or the previous membership is not committed. Or the leader was elected less than
+	// ElectionTimeoutMax ago, and does not know yet which servers are reachable.
 	ErrChangeEarly = errors.New("raft: the leader is not ready for a change yet")
 	// ErrChangeUnsafe: the group could become unavailable after the change. The text has the reason and what to do.
 	// MembershipChange.Forced skips this check, except for a replacement of the leader's own store.
 	ErrChangeUnsafe = errors.New("raft: the change could cost the group its majority")
 )
 
-// FromBirth is the value of MembershipChange.From for the membership of the bootstrap. That membership has no log
-// entry, so its MembershipAt.Index is zero. In From, zero means any membership. Entry 1 never holds a membership: it is
-// the no-op of the first leader, who must commit it before any change.
+// FromBirth stands for the initial membership in MembershipChange.From. That membership's own index, zero, cannot be
+// used there, because zero means "any membership". FromBirth is unambiguous: entry 1 is always a leader's no-op, never
+// a membership.
 const FromBirth Index = 1
 
 // MembershipChange is the argument of ChangeMembership. Either all of Changes are made, or none.
 type MembershipChange struct {
 	Changes []Change
-	// From is the index of the membership on which the caller bases the change (MembershipAt.Index), or FromBirth if
-	// that index is zero. If another membership is in force, the error is ErrChangeMoved. Zero accepts any membership.
-	// Use the index of a committed membership, as the Members methods of servers and clients return it: another
-	// membership can still take the index of an uncommitted one.
+	// From guards against concurrent changes: unless the current membership has this index (MembershipAt.Index), the
+	// error is ErrChangeMoved. Use FromBirth for the initial membership, or zero to skip the check. Take the index from
+	// a committed membership, such as the result of a server's or client's Members method. An uncommitted membership
+	// can still be replaced by a different one at the same index.
 	From Index
-	// Forced skips the checks that keep the group available: that a majority of the new voters is reachable, and that a
-	// replaced server is not. It is not stored in the log. If another leader continues the change and a check fails
-	// there, that leader finally gives the change up, unless it is requested again with Forced.
+	// Forced skips two checks: that a majority of the resulting voters is reachable, and that no server still runs on a
+	// store that is being replaced. Forced is not stored in the log, so a new leader that takes over the change runs
+	// the checks. If they fail, it eventually aborts the change, unless you repeat the request with Forced.
 	Forced bool
 	// Cancel gives up the open change. This is possible only while its new members catch up. Changes must be empty. If
 	// no change is open, there is nothing to do.
@@ -88,9 +88,9 @@ func (m Membership) holds(c Change) bool {
 // ChangeMembership begins a change. This leader or a later one completes it or gives it up. To request a change that is
 // already made or in progress is not an error, and begins nothing.
 //
-// In each of these cases Actions.ChangeEnded is set when a membership without an open change is committed.
-// Membership.Holds then tells whether it contains the change. If leadership is lost first, nothing is reported: ask
-// again. If an error is returned, nothing was begun.
+// If the call succeeds, Actions.ChangeEnded later reports the final, committed membership. Use Membership.Holds to see
+// whether the change was made. If this server loses leadership first, nothing is reported; repeat the request on the
+// new leader. If the call returns an error, no change was started.
 func (n *Node) ChangeMembership(now time.Duration, c MembershipChange) error {
 	if !n.input(now) {
 		return ErrFault

@@ -15,7 +15,7 @@ type Config struct {
 	// Founders are the initial voters of the group, with their addresses. Leave their stores zero: the bootstrap sets
 	// them. The list is used only until the group is bootstrapped. Leave it empty for a server that joins later.
 	Founders []Member
-	// Limits become those of the group if this is the initial member with the lowest id.
+	// Limits are the group's limits. Bootstrap uses only the value on the initial member with the lowest id.
 	Limits GroupLimits
 
 	// ElectionTimeoutMin and ElectionTimeoutMax are the bounds of the random time without a leader after which a server
@@ -27,8 +27,8 @@ type Config struct {
 	// Default: 60 ms.
 	HeartbeatInterval time.Duration
 
-	// Run is a random number that no earlier Node of this replica had. It identifies late answers to requests of an
-	// earlier one.
+	// Run must be a new random number at each start. It lets the Node recognize late responses to requests that were
+	// sent before a restart.
 	Run RunID
 
 	// Priority: a leader transfers leadership to a voter with a higher priority that has caught up. Elections ignore
@@ -44,10 +44,10 @@ type Config struct {
 	// long the leader tries to inform a removed server of its removal. Default: 30 s.
 	JoinTimeout time.Duration
 
-	MessageBytesMax     int // blocks in one append message, if it is more than one block: 4 MiB
-	InflightBytesMax    int // sent to a follower and not answered: 16 MiB
-	InflightMessagesMax int // the same in messages: 256
-	UncommittedBytesMax int // appended by a leader and not committed: 64 MiB
+	MessageBytesMax     int // size of an append message; a single block may exceed it. Default: 4 MiB
+	InflightBytesMax    int // unacknowledged bytes per follower. Default: 16 MiB
+	InflightMessagesMax int // unacknowledged messages per follower. Default: 256
+	UncommittedBytesMax int // uncommitted bytes in the leader's log. Default: 64 MiB
 
 	// Seed is the seed of the random election timeouts. Give each server a different one.
 	Seed uint64

@@ -5,21 +5,21 @@ import (
 	"time"
 )
 
-// Level names a promise about how fresh the answer of a query is. The numbers are the same in every language and on the wire.
+// Level specifies how recent a query's result must be. The numbers are the same in all bindings and on the wire.
 type Level uint8
 
 const (
-	// Linearizable: the answer reflects everything that was answered to any client before the query began (dissertation
-	// 6.4). The answering server has the leader confirm its leadership. Needs a leader with a quorum.
+	// Linearizable: the result includes every write acknowledged before the query began, and is never older than an
+	// earlier result (dissertation 6.4). The leader must first confirm its leadership with a quorum.
 	Linearizable Level = 0
 	// Stale: the answer reflects what the answering server has applied, however old that is. Needs no other server.
 	Stale Level = 1
-	// Lease: as Linearizable, but a leader that holds a lease answers without asking other servers (dissertation
-	// 6.4.1). This is safe while the clocks of the servers keep to the group's bound on their drift, and no machine
-	// among them is suspended. If there is no lease, the level is Linearizable.
+	// Lease: like Linearizable, but a leader that holds a lease answers without asking other servers (dissertation
+	// 6.4.1). This is safe only if clock drift stays within Config.ClockDriftPPM and no server's machine is suspended.
+	// Without a lease, the query falls back to Linearizable.
 	Lease Level = 2
-	// Bounded: the answer reflects everything that was answered up to Consistency.MaxAge before the query began, and
-	// the log up to Consistency.MinIndex. Set one of the two, or both.
+	// Bounded: the result is at most Consistency.MaxAge old, and includes the log up to Consistency.MinIndex. Set one
+	// of the two, or both.
 	Bounded Level = 3
 )
 
@@ -41,12 +41,11 @@ func (l Level) String() string {
 // Consistency is what the answer of a query has to reflect. The zero value is Linearizable.
 type Consistency struct {
 	Level Level
-	// MaxAge is the maximum staleness, with Bounded: the answer reflects everything that was answered to others longer
-	// ago than this. Zero: no limit. Only the answering server measures it, on its monotonic clock, so the clocks of
-	// the servers need not agree. Time during which that server's machine was suspended is possibly not counted.
+	// MaxAge is the maximum staleness of a Bounded query. For example, with one second the result includes every write
+	// acknowledged more than a second before the query began. Zero means no limit. The answering server measures the
+	// age on its own monotonic clock, so clocks need not agree. That clock may stop while the machine is suspended.
 	MaxAge time.Duration
-	// MinIndex is the entry up to which the state machine must have executed the log, at least, with Bounded. Zero: no
-	// limit.
+	// MinIndex is the entry that a server must have applied before it answers a Bounded query. Zero means no limit.
 	MinIndex Index
 }
 

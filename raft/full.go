@@ -7,16 +7,16 @@ import "time"
 // room; what is in its log already is sent to everybody and taken by everybody, because an election, a change of the
 // membership and a read after an election all need an entry that commits.
 
-// SetFull reports whether this server's store has no space left except its reserve. It takes effect in the next turn.
+// SetFull tells the Node whether this server's disk is full, apart from reserved space. It takes effect next turn.
 func (n *Node) SetFull(now time.Duration, full bool) {
 	if n.input(now) {
 		n.full = full
 	}
 }
 
-// ReadOnly reports whether this server is leader and no majority of the voters has space beyond its reserve. The server
-// then proposes no new commands. Everything else continues: keeping sessions open, clock entries, elections, membership
-// changes and reads.
+// ReadOnly reports whether this server is leader and fewer than a majority of the voters have disk space (see SetFull).
+// The server then proposes no new commands. Everything else continues: keeping sessions open, clock entries, elections,
+// membership changes and reads.
 func (n *Node) ReadOnly() bool {
 	return n.role == RoleLeader && n.someFull() && !n.quorum().reached(n.hasRoom)
 }

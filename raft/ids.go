@@ -2,8 +2,8 @@ package raft
 
 import "fmt"
 
-// ServerID identifies a member of a group. The operator chooses it. It is never an address, and is never used again for
-// another server after its server was removed. Zero is not an id.
+// ServerID identifies a member of a group, independently of its address. The operator chooses it, and must never reuse
+// the id of a removed server. Zero is not a valid id.
 type ServerID uint64
 
 // GroupID names one replicated log among the many that a server may hold. Zero is not a group.
@@ -20,8 +20,8 @@ type ClusterID [16]byte
 // again has the same ServerID and another StoreID. It is unrecognized until a membership change admits it.
 type StoreID [16]byte
 
-// RunID is a random number drawn at each start of a process, and proved in each handshake. It shows whether two
-// messages came from the same process run. Run ids have no order, so they cannot show which run was first.
+// RunID is a random number that a process chooses at startup and sends in each handshake. It shows whether two messages
+// came from the same process run. Run ids have no order, so they cannot show which run was first.
 type RunID uint64
 
 // Term is Raft's logical clock: a number that only grows, with at most one leader in each (dissertation 3.3).

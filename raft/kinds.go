@@ -5,9 +5,9 @@ import "fmt"
 // kindMax is the highest kind of entry that this version executes.
 const kindMax = KindSetBack
 
-// AllExecute returns nil if this server is leader, and every member, learners included, is reachable, has saved the log
-// up to saved, and has reported that it executes entries of a kind. Otherwise the error names a member. Ask before you
-// propose a kind above KindSession: a replica stops at an entry that it does not know.
+// AllExecute checks that it is safe to propose an entry of the given kind. Call it on the leader for any kind above
+// KindSession, because an older replica stops at a kind that it does not know. Every member, including learners, must
+// be reachable, support the kind, and have saved the log up to the index saved. The error names a member that does not.
 func (n *Node) AllExecute(kind Kind, saved Index) error {
 	if n.role != RoleLeader {
 		return ErrNotLeader

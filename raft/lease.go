@@ -10,8 +10,8 @@ import "time"
 // A lease is off unless Config.ClockDriftPPM is set; it counts only voters that have it set, too. It is lost before a
 // transfer, for the rest of the term, because the successor's votes are asked for in spite of the promise; and by a pause.
 
-// Lease returns the index that a read must wait for, if this server leads and holds a valid lease at now. now must have
-// been read after the read arrived.
+// Lease returns the index that a read must wait for, if this server is leader and holds a valid lease at the time now.
+// Take that time from the clock after the read request has arrived.
 func (n *Node) Lease(now time.Duration) (Index, bool) {
 	if !n.input(now) {
 		return 0, false

@@ -29,8 +29,8 @@ type Membership struct {
 	Outgoing []Member
 	// Learners receive the log, but count neither in elections nor in commits. Sorted by id.
 	Learners []Member
-	// WantedVoters and WantedLearners are the result that an open change leads to, each sorted by id. Both are empty if
-	// no change is open. A server that is only in these lists receives the log as learners do. See change.go for the
+	// WantedVoters and WantedLearners are the target of the change in progress, each sorted by id. Both are empty if
+	// there is no change. A server that is only in these lists receives the log like a learner. See change.go for the
 	// stages.
 	WantedVoters, WantedLearners []Member
 }
@@ -185,8 +185,8 @@ func entryName(from Index) string {
 	return fmt.Sprintf("that of entry %d", from)
 }
 
-// GroupLimits affect the result of entries. So they belong to the group and not to a server: they are set at the
-// bootstrap, contained in snapshots, and the same on every replica. The Node only stores and forwards them.
+// GroupLimits are limits that affect the results of commands, so they must be the same on every replica. They are set
+// at bootstrap and included in snapshots. The Node only stores and forwards them.
 type GroupLimits struct {
 	SessionsMax        uint32 // open sessions; a new one replaces the least recently used one
 	SessionResultsMax  uint32 // results kept for one session

@@ -82,7 +82,8 @@ const (
 	RefusalLostLog Refusal = 5
 	// RefusalFounders: the initial members in the proposed bootstrap record differ from the receiver's configuration.
 	RefusalFounders Refusal = 6
-	// RefusalLostBirth: the sender requests a bootstrap that it has already confirmed, with the same store.
+	// RefusalLostBirth: the sender asks to bootstrap the group, although its store has already confirmed the bootstrap.
+	// Either the store has lost its bootstrap record, or the request was delayed.
 	RefusalLostBirth Refusal = 7
 )
 
@@ -117,8 +118,8 @@ type Message struct {
 	From  ServerID
 	To    ServerID
 
-	// FromStore and FromRun are what the sender proved in its handshake. They are not transmitted: the receiving
-	// transport sets them in every message.
+	// FromStore and FromRun identify the sender's store and process run. They are not transmitted in the message: the
+	// receiving transport copies them from the connection's handshake.
 	FromStore StoreID
 	FromRun   RunID
 	// ToStore, if it is not zero, is the only store that may receive the message. It is not transmitted: the sending
@@ -174,8 +175,8 @@ type Message struct {
 	// Round is the round that a heartbeat or append request opens or repeats, and that the response confirms. In a
 	// ReadIndexRequest it is the number of the request, and the response repeats it.
 	Round Round
-	// Confirmed is the newest round that a quorum has confirmed. A follower refuses its vote to others only while this
-	// number grows.
+	// Confirmed is the latest heartbeat round that a quorum has answered. While it keeps increasing, the follower knows
+	// that the leader still has a quorum, and refuses to vote for other servers.
 	Confirmed Round
 	// Time is the leader's cluster time, in nanoseconds.
 	Time int64
@@ -226,7 +227,7 @@ type SnapshotMeta struct {
 	Time            int64      // cluster time after that entry, nanoseconds
 	Chain           uint64     // chain hash after that entry
 	Membership      Membership // the membership in force at Index
-	MembershipIndex Index      // the entry that brought it
+	MembershipIndex Index      // the index of Membership's log entry
 	Limits          GroupLimits
 	Size            int64  // bytes of the stream
 	Checksum        uint32 // CRC32C of the stream

@@ -206,9 +206,9 @@ func (n *Node) Saved(now time.Duration, seq SaveSeq) {
 	}
 }
 
-// Applied reports that the state machine has executed the log up to index. due is the earliest cluster time at which
-// something in it expires; hasDue is false if nothing does. A state machine with its own storage can start with a
-// higher index than the saved commit index: the entries up to it are committed all the same.
+// Applied tells the Node that the state machine has executed the log up to index. due is the cluster time of the next
+// expiry in the replicated state; hasDue is false if there is none. At startup, a state machine with its own storage
+// may be ahead of the saved commit index. The Node then treats the entries up to index as committed.
 func (n *Node) Applied(now time.Duration, index Index, due int64, hasDue bool) {
 	if !n.input(now) {
 		return
@@ -248,8 +248,8 @@ func (n *Node) Propose(now time.Duration, kind Kind, count uint32, bytes int) (I
 	return first, nil
 }
 
-// CacheFrom sets the first index from which the server has the log's blocks in memory. An append that begins below it
-// is returned as a Fill.
+// CacheFrom tells the Node the first index that the server has cached in memory. To send earlier entries, the Node
+// requests a Fill.
 func (n *Node) CacheFrom(first Index) { n.cacheFirst = first }
 
 // Restoring reports that the state machine is being restored, or will be, from the snapshot with which the Node
@@ -269,9 +269,9 @@ func (n *Node) restoredTo(index Index) {
 	}
 }
 
-// NeedSnapshot reports whether the server needs another server's snapshot, because it cannot restore the state machine
-// from its own data. While need is true, the server votes and acknowledges entries, but steps down, starts no election,
-// and asks the leader for its snapshot. Call it again if an installed snapshot cannot be restored either.
+// NeedSnapshot tells the Node whether the server needs another server's snapshot, because it cannot restore the state
+// machine from its own data. While need is true, the server votes and acknowledges entries, but steps down, starts no
+// election, and asks the leader for its snapshot. Call it again if an installed snapshot cannot be restored either.
 func (n *Node) NeedSnapshot(now time.Duration, need bool) {
 	if !n.input(now) {
 		return

@@ -14,8 +14,8 @@ type MembershipPlan struct {
 	Stages []Membership
 	// Members are all servers in From or in one of the stages, sorted by id.
 	Members []PlanMember
-	// Before, During and After are how many of the voters that are reachable now may still fail before the group loses
-	// its majority: in From, in the weakest stage, and at the end. A negative number is how many are missing already.
+	// Before, During and After are how many more voter failures the group can tolerate: now, in the weakest stage of
+	// the change, and after the change. A value of -1 means that the group is one reachable voter short of a majority.
 	// New members count as reachable, because the change waits for them before they vote.
 	Before, During, After int
 	// Refused is the error that ChangeMembership would return now. It is nil if the change would begin, or if there is

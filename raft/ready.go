@@ -19,9 +19,9 @@ type execution struct {
 	excused bool          // movedAt began again after a pause, and neither has happened since
 }
 
-// Executing reports the progress of the state machine. through is the last entry that it has executed. until is the
-// last entry of its oldest unfinished job, or at most through if there is no job. If Executing is never called, only
-// Applied counts.
+// Executing tells the Node how far the state machine is. through is the last executed entry. until is the last entry of
+// the oldest unfinished batch; if the state machine is idle, until must not exceed through. If Executing is never
+// called, the Node relies on Applied alone.
 func (n *Node) Executing(now time.Duration, through, until Index) {
 	if !n.input(now) {
 		return
@@ -39,7 +39,7 @@ func (n *Node) Executing(now time.Duration, through, until Index) {
 // Hang describes a state machine that makes no progress.
 type Hang struct {
 	Next  Index         // the first entry that it has not executed; zero: it does not hang
-	Until Index         // the last entry of its current job; a server that has executed it does not hang at the same command
+	Until Index         // the last entry of the stuck batch; a server that has applied it is past the stuck command
 	Since time.Duration // when it last executed something
 }
 
@@ -94,9 +94,9 @@ func (n *Node) markCommit() {
 // how far it is that is not known, and it is treated as if it were.
 func (n *Node) ready(p *progress) bool { return p.applied == 0 || p.applied >= n.lead.marks.old }
 
-// Successor returns the server that would take over if a transfer to server to began now. If to is zero, it returns the
-// best candidate. The result is zero if no server can take over. ready reports whether the candidate's state machine is
-// close to this leader's commit index, so that it can answer at once.
+// Successor returns the server that TransferLeadership would choose now for the same argument, or zero if no server can
+// take over. ready reports whether that server's state machine is close enough to the commit index to serve clients at
+// once.
 func (n *Node) Successor(to ServerID) (id ServerID, ready bool) {
 	if n.role != RoleLeader {
 		return 0, false
@@ -113,8 +113,8 @@ func (n *Node) Successor(to ServerID) (id ServerID, ready bool) {
 	return p.member.ID, n.ready(p)
 }
 
-// Answers reports whether this leader's state machine answers: it does not hang, and has executed everything from
-// before this term.
+// Answers reports whether this leader can serve clients: its state machine is not hung, and has executed all entries
+// from earlier terms.
 func (n *Node) Answers() bool {
 	_, hangs := n.Hung()
 	return n.role == RoleLeader && !hangs && n.ownTermCommitted() && n.executed() >= n.lead.noop

@@ -2,7 +2,7 @@ package raft
 
 import "fmt"
 
-// ReasonError is the error of a refused request, with more details than Err has. It matches both.
+// ReasonError adds a detailed reason to one of this package's errors. errors.Is matches both Err and Reason.
 type ReasonError struct {
 	Err    error // an error of this package, such as ErrChangeUnsafe
 	Reason error // why, without the text of Err

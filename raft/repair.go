@@ -23,14 +23,16 @@ const (
 	RepairReplace
 	// RepairDone: the new store is a member.
 	RepairDone
-	// RepairStop: the server is not a member, or has a third store. Change nothing.
+	// RepairStop: the server is not a member, or the membership lists an unexpected store for it. Change nothing.
 	RepairStop
 )
 
-// Next returns the next step. at is a committed membership that a leader has returned since the last step. moved says
-// that the old store was moved away. Before that, refused is the error in the leader's plan for Change (see
-// MembershipPlan): without a majority of other servers that follow the leader, the old store may be needed to recover
-// the cluster, and must stay where it is.
+// Next returns the next step. at is a committed membership, fetched from the leader after the previous step. moved is
+// true once the old store has been moved away.
+//
+// While moved is false, ask the leader to plan r.Change(at), and pass MembershipPlan.Refused as refused. If the leader
+// would refuse the change, the old store stays in place: the other servers may lack a majority, and recovering the
+// cluster may then need that store.
 func (r Repair) Next(at MembershipAt, moved bool, refused error) RepairStep {
 	m := at.Membership
 	has := func(store StoreID) bool {

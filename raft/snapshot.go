@@ -69,8 +69,8 @@ func (n *Node) sendOffer(p *progress, meta SnapshotMeta) {
 	}, 0)
 }
 
-// Fetched reports to a leader that a member has received the bytes of an offered snapshot before offset. The member's
-// log does not grow during that time, but the leader does not give it up while offset grows.
+// Fetched tells a leader that a member has downloaded the offered snapshot up to offset. The leader counts a growing
+// offset as progress, so a long download does not abort the change that adds the member.
 func (n *Node) Fetched(now time.Duration, peer ServerID, store StoreID, meta SnapshotMeta, offset int64) {
 	if !n.input(now) || n.role != RoleLeader {
 		return

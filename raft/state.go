@@ -14,7 +14,7 @@ type HardState struct {
 	Lost bool
 }
 
-// TermRun is one step of the trail: the entries from First to the beginning of the next run have Term.
+// TermRun is a range of log entries with the same Term. It starts at First and ends where the next TermRun starts.
 type TermRun struct {
 	First Index
 	Term  Term

@@ -40,8 +40,8 @@ type Status struct {
 
 	Full     bool // this server's store has no room beyond its reserve
 	ReadOnly bool // this leader takes no new commands, because no majority has room (Node.ReadOnly)
-	// ApplyHung is how long the state machine has executed nothing although it has work, if that is longer than an
-	// election timeout. ApplyNext is then the entry that it executes. Zero: the state machine makes progress.
+	// ApplyHung is how long the state machine has been stuck, and ApplyNext is the entry at which it is stuck.
+	// ApplyHung is zero unless the state machine has work but has executed nothing for an election timeout.
 	ApplyHung time.Duration
 	ApplyNext Index
 }

@@ -12,8 +12,8 @@ type Refused struct {
 }
 
 // Step processes a message from a peer. The Node uses the message only until Step returns, but takes ownership of its
-// blocks. A message has no effect if it is malformed, belongs to another group, or comes from a server with another
-// store than the one that belongs to its id.
+// blocks. A message has no effect if it is malformed, is for another group, or if the sender's store is not the one
+// recorded for the sender's id.
 func (n *Node) Step(now time.Duration, m *Message) {
 	if !n.input(now) {
 		return

@@ -24,9 +24,8 @@ var (
 // TransferEnded is the result of a leadership transfer.
 type TransferEnded struct {
 	To ServerID // the server that was asked last; zero: none was
-	// Err is nil if a later term has begun: leadership was transferred. After ErrTransferTimeout this server is still
-	// the leader, and also after ErrTransferTarget, which means that no reachable server can take over. After
-	// ErrTransferUnknown it is no longer the leader.
+	// Err is nil if a later term has begun, which counts as success. After ErrTransferTimeout or ErrTransferTarget (no
+	// reachable server can take over), this server is still the leader. After ErrTransferUnknown it is not.
 	Err error
 }
 

@@ -57,8 +57,8 @@ func newBackup() *cobra.Command {
 	c.Flags().Uint64Var(&f.server, "server", 0, "id of the server to take the backup from (default: a follower)")
 	c.Flags().BoolVar(&f.history, "history", false, "include the log, so that earlier states can be restored")
 	c.Flags().Uint32Var(&f.rate, "max-rate", 0, "read at most this many `MiB` per second (default: no limit)")
-	c.Flags().BoolVar(&f.check, "check", false, "verify every byte of FILE; needs no cluster")
-	c.Flags().BoolVar(&f.info, "info", false, "print what FILE contains, without verifying all of it")
+	c.Flags().BoolVar(&f.check, "check", false, "verify all of an existing FILE instead of taking a backup; needs no cluster")
+	c.Flags().BoolVar(&f.info, "info", false, "describe an existing FILE, without verifying all of it")
 	c.MarkFlagsMutuallyExclusive("check", "info")
 	return c
 }

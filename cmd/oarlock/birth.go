@@ -36,7 +36,7 @@ func notFormatted(conf *config.Config, m config.Member) error {
 	replace := fmt.Sprintf("`oarlock member replace %s %d`", conf.Path(), m.ID)
 	switch {
 	case isThere(filepath.Join(conf.DataDir(m), "joined")):
-		return fmt.Errorf("%w; `oarlock join` was interrupted here: repeat %s", err, join)
+		return fmt.Errorf("%w; an earlier `oarlock join` did not finish formatting the directory: repeat %s", err, join)
 	case !m.Founder:
 		return fmt.Errorf("%w; run %s; after that, if the server was a member and its disk is lost, start the server and run %s",
 			err, join, replace)

@@ -63,7 +63,7 @@ func TestNodeWhoseJoinWasInterruptedIsToldToRepeatIt(t *testing.T) {
 	require.NoError(t, os.MkdirAll(c.dataDir(2), 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(c.dataDir(2), "joined"), nil, 0o600))
 	e := oarlock(t, "node", c.path, "2")
-	e.fails(t, exitServerConfig, "not formatted: "+c.dataDir(2), "`oarlock join` was interrupted here: repeat `oarlock join "+c.path+" 2`")
+	e.fails(t, exitServerConfig, "not formatted: "+c.dataDir(2), "an earlier `oarlock join` did not finish formatting the directory: repeat `oarlock join "+c.path+" 2`")
 	require.NotContains(t, e.errors, "init")
 }
 

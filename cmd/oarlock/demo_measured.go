@@ -77,7 +77,7 @@ func (d *demo) settle(ctx context.Context) error {
 // strictFlag gives the command of such a demo the flag that makes a pause an error. Without it the exit status says
 // nothing about time, so that a test does not depend on how fast its machine is.
 func (o *demoOptions) strictFlag(c *cobra.Command) *cobra.Command {
-	c.Flags().BoolVar(&o.strict, "strict", false, "exit with status 1 if writes pause too long, unless an overloaded machine is the cause")
+	c.Flags().BoolVar(&o.strict, "strict", false, "fail if writes pause for over two election timeouts (ignores stalls of this machine)")
 	return c
 }
 

@@ -29,7 +29,9 @@ func newInit() *cobra.Command {
 			"it for a new cluster on this machine. It never changes a directory that already contains a store.\n\n" +
 			"Never run this command for a cluster that has already run. If a server has lost its disk, use `oarlock join`.\n\n" +
 			"For servers on several machines, copy CONFIG to each machine and run `oarlock init CONFIG --member ID`\n" +
-			"there.",
+			"there.\n\n" +
+			"With --from-backup, the command creates only one server: the one given with --member, or else the first\n" +
+			"in CONFIG. Add the others with `oarlock join`. In this case --members defaults to 1.",
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if backup.from == "" && backup.until != "" {
 			return withCode(exitUsage, errors.New("--until needs --from-backup"))
@@ -75,7 +77,7 @@ func newInit() *cobra.Command {
 	c.Flags().IntVar(&port, "port", 4501, "port of the first server (only for a new CONFIG)")
 	c.Flags().StringVar(&data, "data", "data", "parent of the data directories, relative to CONFIG (only for a new CONFIG)")
 	c.Flags().Uint64Var(&only, "member", 0, "format only the member with this id")
-	c.Flags().BoolVar(&force, "force", false, "format even if CONFIG suggests that the cluster has already run (a member has founder = false)")
+	c.Flags().BoolVar(&force, "force", false, "format even if CONFIG lists members added later (founder = false)")
 	return c
 }
 

@@ -103,8 +103,8 @@ func formatJoining(conf *config.Config, m config.Member) error {
 func refuseRunning(conf *config.Config, id raft.ServerID, address string, timeout time.Duration) error {
 	status, err := askAddress(conf, address, min(timeout, probeTimeout))
 	if err == nil && status.Server == id {
-		return fmt.Errorf("server %d is running at %s; a new server needs an id that has never been used; to give "+
-			"server %d a new disk, stop it first", id, address, id)
+		return fmt.Errorf("server %d is running at %s; a new server needs an id that has never been used; to replace "+
+			"the store of server %d, stop that server first", id, address, id)
 	}
 	return nil // nobody of that id is there, which is what is to be found out
 }

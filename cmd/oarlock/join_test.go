@@ -24,7 +24,7 @@ func TestJoinUnderTheIDOfAServerThatRunsIsRefused(t *testing.T) {
 	path, door := filepath.Join(dir, "two.toml"), c.member(1).Address
 	wrong := []string{"join", path, "1", "--from", door, "--address", anAddress(t)}
 	for range 2 { // nothing stays that a second one would meet
-		oarlock(t, wrong...).fails(t, exitFailed, "server 1 is running at "+door, "an id that has never been used", "to give server 1 a new disk, stop it first")
+		oarlock(t, wrong...).fails(t, exitFailed, "server 1 is running at "+door, "an id that has never been used", "to replace the store of server 1, stop that server first")
 	}
 	left, err := os.ReadDir(dir)
 	require.NoError(t, err)

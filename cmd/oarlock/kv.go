@@ -28,7 +28,7 @@ func newKV() *cobra.Command {
 		Short: "Read and write the cluster's key-value store",
 		Long: "Reads and writes the key-value store that `oarlock node` serves. Reads are linearizable by default. A\n" +
 			"write is executed at most once, even if servers fail during the request.\n\n" +
-			"Exit status 1: there is no such key (get, delete), or it has a different value (cas).\n" +
+			"Exit status 1: there is no such key (get, delete), or the comparison failed (cas).\n" +
 			"Exit status 5: there was no result within --timeout, or the request was refused. This status does not\n" +
 			"mean that the key is missing, and a write may have been executed despite the error.",
 		Args: subcommand, RunE: showHelp,
@@ -36,7 +36,7 @@ func newKV() *cobra.Command {
 	c.PersistentFlags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
 	c.PersistentFlags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
 	put := &cobra.Command{Use: "put KEY VALUE", Short: "Set the value of a key", Args: args("KEY", "VALUE")}
-	put.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the key after this duration, not counting time without a leader (0: no expiry)")
+	put.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the key after this long (0: never); the timer pauses while there is no leader")
 	put.RunE = f.run(func(ctx context.Context, c *client.Client, a []string) error {
 		result, err := c.Propose(ctx, kv.PutExpiring([]byte(a[0]), []byte(a[1]), int64(f.ttl)))
 		if err != nil {
@@ -104,9 +104,9 @@ func newCompareAndSet(f *kvFlags) *cobra.Command {
 		switch {
 		case err != nil || set:
 		case absent:
-			err = withCode(exitFailed, errors.New("not set: the key exists"))
+			err = withCode(exitFailed, errors.New("nothing was written: the key already exists"))
 		default:
-			err = withCode(exitFailed, errors.New("not set: the key does not have the expected value"))
+			err = withCode(exitFailed, errors.New("nothing was written: the key does not have the expected value"))
 		}
 		return err
 	})

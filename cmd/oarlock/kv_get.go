@@ -29,7 +29,8 @@ func newGet(f *kvFlags) *cobra.Command {
 		Use: "get KEY", Short: "Print the value of a key", Args: args("KEY"),
 		Long: "Prints the value of KEY. --consistency sets how recent the value must be:\n\n" +
 			"  linearizable  includes every write that was acknowledged before the command began\n" +
-			"  lease         like linearizable, but without a round of messages; the servers' clocks must run at the same rate\n" +
+			"  lease         like linearizable, but a leader with a lease answers without asking the other servers;\n" +
+			"                safe only if clock drift stays within timing.clock_drift_ppm\n" +
 			"  bounded       is at most --max-age old, or includes the log entry --min-index, or both\n" +
 			"  stale         is the local value of the server that answers, with no limit on its age",
 	}

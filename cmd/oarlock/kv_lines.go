@@ -116,7 +116,7 @@ func newImport(f *kvFlags) *cobra.Command {
 			"The command first checks all lines. If a line is invalid, nothing is written. If a write fails, the\n" +
 			"error reports which lines were written. You can then import the same file again.",
 	}
-	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this duration, not counting time without a leader (0: no expiry)")
+	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this long (0: never); the timer pauses while there is no leader")
 	c.RunE = func(cmd *cobra.Command, a []string) (err error) {
 		file, done, err := openLines(a[0])
 		if err != nil {

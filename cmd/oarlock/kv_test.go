@@ -20,9 +20,9 @@ func TestKeyValueCommandsDoWhatTheySay(t *testing.T) {
 	require.Equal(t, "3\n", kv("append", "new", "abc").succeeds(t), "append makes a key")
 
 	require.Empty(t, kv("cas", "k", "one-two", "three").succeeds(t))
-	kv("cas", "k", "one-two", "four").fails(t, exitFailed, "not set: the key does not have the expected value")
+	kv("cas", "k", "one-two", "four").fails(t, exitFailed, "nothing was written: the key does not have the expected value")
 	require.Equal(t, "three\n", kv("get", "k").succeeds(t))
-	kv("cas", "k", "five", "--absent").fails(t, exitFailed, "not set: the key exists")
+	kv("cas", "k", "five", "--absent").fails(t, exitFailed, "nothing was written: the key already exists")
 	kv("cas", "fresh", "five", "--absent").succeeds(t)
 	require.Equal(t, "five\n", kv("get", "fresh").succeeds(t))
 

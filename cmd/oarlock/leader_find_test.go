@@ -90,7 +90,7 @@ func TestCommandsSayThatThereIsNoMajorityAndWhoIsMissing(t *testing.T) {
 		}
 	})
 	e := oarlock(t, "member", "list", c.path)
-	e.fails(t, exitFailed, append(words, fmt.Sprintf("the list comes from server %d", up))...)
+	e.fails(t, exitFailed, append(words, fmt.Sprintf("membership as last seen by server %d", up))...)
 	require.Contains(t, e.out, "membership of entry 0, settled\n")
 	require.Contains(t, e.out, "does not answer")
 	e = oarlock(t, "kv", "-c", c.path, "--timeout", "5s", "put", "a", "b")

@@ -26,7 +26,7 @@ func newLog() *cobra.Command {
 		Use: "log", Short: "Inspect the log of a stopped server", Args: subcommand, RunE: showHelp,
 		Long: "Shows, verifies or compares the logs of stopped servers.\n\n" + aboutStopped,
 	}
-	c.PersistentFlags().StringVar(&f.scratch, "scratch", "", "directory for copies of the logs (default: the temporary directory)")
+	c.PersistentFlags().StringVar(&f.scratch, "scratch", "", "directory for copies of the logs (default: the system's temporary directory)")
 	dump := &cobra.Command{
 		Use: "dump DATA_DIR", Short: "Print the entries of a log", Args: args("DATA_DIR"),
 		Long: "Prints a server's snapshots, and each entry of its log with term, kind, size and content.\n\n" + aboutStopped +

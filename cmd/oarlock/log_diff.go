@@ -26,7 +26,7 @@ func diffLogs(a, b *config.Stopped) error {
 	last := min(a.Last, b.Last)
 	if from > last {
 		return fmt.Errorf("the logs have no entry in common: %s ends with entry %d, and %s ends with entry %d; "+
-			"earlier entries are in snapshots",
+			"the entries that could be compared have been compacted into a snapshot",
 			a.Dir, a.Last, b.Dir, b.Last)
 	}
 	at, before, err := firstDifference(a, b, from, last)

@@ -56,7 +56,7 @@ func (f *memberFlags) groupCommand(use, short string, run func(g *groupCall, wor
 		return g.explained(run(g, words))
 	})
 	f.given = func(flag string) bool { return c.Flags().Changed(flag) }
-	c.Flags().DurationVar(&f.timeout, "timeout", time.Minute, "how long to wait")
+	c.Flags().DurationVar(&f.timeout, "timeout", time.Minute, "how long to wait for the result")
 	c.Flags().BoolVar(&f.json, "json", false, "print JSON")
 	return c
 }
@@ -116,7 +116,7 @@ var memberVerbs = []memberVerb{
 		word: "remove", use: "remove [CONFIG] ID...", kind: raft.ChangeRemove,
 		short: "Remove servers",
 		long: "Removes servers. The leader can remove itself: it completes the change and transfers leadership. A removed server\n" +
-			"keeps running and reports its removal. Stop it, and keep its data directory until you are sure that it is not needed.",
+			"does not exit by itself. Stop it, and keep its data directory until you are sure that it is not needed.",
 		force: "remove the servers even if the cluster could lose its majority",
 	},
 	{
@@ -195,7 +195,7 @@ func (f *memberFlags) changeFlags(c *cobra.Command, verbs ...memberVerb) {
 		force = verbs[0].force
 	}
 	c.Flags().BoolVar(&f.force, "force", false, force)
-	c.Flags().Uint64Var(&f.from, "from", 0, "fail unless the current membership was set by log entry `ENTRY` (see member list)")
+	c.Flags().Uint64Var(&f.from, "from", 0, "fail if the membership has changed since `ENTRY`, the index that 'member list' printed")
 	if is(func(v memberVerb) bool { return v.newcomer }) {
 		c.Flags().StringVar(&f.store, "store", "", "store id of the new server (default: ask the server)")
 		c.Flags().StringVar(&f.address, "address", "", "address of the new server (an alternative to writing ID@HOST:PORT)")

@@ -90,7 +90,7 @@ func memberList() *cobra.Command {
 		if err := g.show(group.Membership, 0, seen.stateOf); err != nil {
 			return err
 		}
-		return fmt.Errorf("%w; the list comes from server %d and may be out of date", err, most.id)
+		return fmt.Errorf("%w; showing the membership as last seen by server %d, which may be out of date", err, most.id)
 	})
 	c.Long = "Asks the leader for the members. If there is no leader, the command prints the membership known to one\n" +
 		"of the reachable servers, and exits with status 1.\n\n" +

@@ -40,7 +40,9 @@ func newRecover() *cobra.Command {
 			"Use this command only if a majority of the servers is permanently lost. Copy the data directories of all\n" +
 			"remaining servers to one machine, and pass them all as arguments. The command copies each log to the\n" +
 			"--scratch directory and reads the copy. It refuses to write a backup while any server of the cluster\n" +
-			"still responds.",
+			"still responds.\n\n" +
+			"By default, the copies go into the directory that contains the --to file. Without --to, they go into\n" +
+			"the system's temporary directory.",
 		Args: func(c *cobra.Command, given []string) error {
 			if len(given) == 0 {
 				return args("DATA_DIR")(c, given)
@@ -51,10 +53,10 @@ func newRecover() *cobra.Command {
 	}
 	c.Flags().StringVar(&f.to, "to", "", "write a backup to this file")
 	c.Flags().StringVar(&f.scratch, "scratch", "",
-		"directory for copies of the logs (default: the directory of --to, or the temporary directory)")
+		"directory for temporary copies of the logs (default: see above)")
 	c.Flags().Uint64Var(&f.use, "use",
 		0, "recover from the server with this id, even if its log is not the newest or it has lost data")
-	c.Flags().StringVar(&f.confirm, "confirm", "", "confirm with the old cluster's id instead of being prompted for it")
+	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id; skips the confirmation prompt")
 	return c
 }
 
@@ -99,7 +101,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	if len(unreadable) > 0 && f.use == 0 {
 		return fmt.Errorf("nothing was written: %d of the directories cannot be read, and may contain acknowledged "+
-			"writes that server %d lacks; make those directories readable, or save that server's state anyway: --use %d",
+			"writes that server %d lacks; make those directories readable, or accept losing those writes with --use %d",
 			len(unreadable), best.Server, best.Server)
 	}
 	if err := refuseLiveCluster(ctx, left); err != nil {

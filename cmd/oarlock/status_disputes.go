@@ -78,7 +78,7 @@ func unrecognized(replicas []replicaAnswer, notes map[replicaKey][]string) {
 			continue
 		}
 		notes[r.replicaKey] = append(notes[r.replicaKey], fmt.Sprintf(
-			"unrecognized store: server %d knows server %d with store %s, but this is %s; stop the server, and move its data "+
+			"unrecognized store: server %d expects server %d to have store %s, not %s; stop the server, and move its data "+
 				"directory away without deleting it; then run `oarlock join`, start the server, and run `oarlock member replace`",
 			newest.server, r.server, other, r.store))
 	}

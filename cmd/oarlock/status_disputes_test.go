@@ -75,7 +75,7 @@ func TestDisputesAreSeenInTheServersThatTheyAreAbout(t *testing.T) {
 		"all is well":                {[]askedMember{told(1, 1, leads, 4, 0, one, two), told(2, 2, follows, 4, 0, one, two)}, nil},
 		"two lead in one term":       {[]askedMember{told(1, 1, leads, 4, 0, one, two), told(2, 2, leads, 4, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 4 report themselves as leader", 2: "server 1 in term 4 and server 2 in term 4"}},
 		"two lead in two terms":      {[]askedMember{told(1, 1, leads, 4, 0, one, two), told(2, 2, leads, 5, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 5", 2: "report themselves as leader"}},
-		"another store serves":       {[]askedMember{told(1, 1, leads, 4, 9, one, two), told(2, 3, follows, 4, 0, three)}, map[raft.ServerID]string{2: "unrecognized store: server 1 knows server 2 with store 02000000-"}},
+		"another store serves":       {[]askedMember{told(1, 1, leads, 4, 9, one, two), told(2, 3, follows, 4, 0, three)}, map[raft.ServerID]string{2: "unrecognized store: server 1 expects server 2 to have store 02000000-"}},
 		"the newest membership says": {[]askedMember{told(1, 1, leads, 4, 0, one, two), told(2, 3, follows, 4, 9, one, three)}, nil},
 		"a store is being replaced":  {[]askedMember{told(1, 1, leads, 4, 9, one, two, three), told(2, 3, follows, 4, 9, one, two, three)}, nil},
 		"another store waits":        {[]askedMember{told(1, 1, leads, 4, 9, one, two), unborn}, nil},

@@ -12,11 +12,11 @@ import (
 
 // aboutStatusJSON describes statusView.
 const aboutStatusJSON = "--json prints an object with the list \"servers\". Each server has:\n\n" +
-	"  id, address   as in CONFIG; address is the client address\n" +
+	"  id, address   the server's id and client address, from CONFIG\n" +
 	"  error         why the server does not answer; empty if it does\n" +
 	"  store         the id of the store that the server runs on\n" +
 	"  stopping      true: the server is shutting down\n" +
-	"  version       the version of oarlock in the server's program; empty for old versions\n" +
+	"  version       the server's oarlock version; empty if the server is too old to report it\n" +
 	"  groups        the server's Raft groups: one, unless your application opens more\n\n" +
 	"Each group has:\n\n" +
 	"  group, role, term, leader, first, next, commit, applied\n" +

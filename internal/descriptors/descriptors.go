@@ -1,22 +1,22 @@
-// Package descriptors keeps file descriptors of the process free for those who cannot do without: the log, snapshots
-// and other servers.
+// Package descriptors reserves file descriptors for essential uses: the log, snapshots and connections to other
+// servers.
 //
-// The system gives a new descriptor the lowest number that is free. So the highest numbers below the process's limit
-// stay free as long as nobody keeps one of them who could do without. No counting is needed, and it holds for
-// everything in the process, whoever opened it.
+// The operating system always assigns the lowest free descriptor number. So a number close to the process's limit shows
+// that few descriptors remain, whichever code opened the others. Closing non-essential connections that get such a
+// number keeps a reserve free without any counting.
 package descriptors
 
 import "net"
 
-// Default is how many descriptors are reserved unless somebody says otherwise.
+// Default is the default number of reserved descriptors.
 const Default = 512
 
-// Reserve returns how many of the process's descriptors are reserved if want should be: at most half of its limit. It
-// is 0 on systems without such a limit.
+// Reserve returns the size of the reserve: want, but at most half of the process's descriptor limit. It returns 0 on
+// systems without such a limit.
 func Reserve(want int) int { return min(want, limit()/2) }
 
-// Reserved reports whether a connection has one of the last descriptors, of which want should be reserved. One
-// without a descriptor has none.
+// Reserved reports whether conn uses one of the highest Reserve(want) descriptor numbers. It returns false if conn has
+// no descriptor.
 func Reserved(conn net.Conn, want int) bool {
 	most := limit()
 	if most == 0 {

@@ -1,4 +1,4 @@
-// Package floorplan holds the rules of the house as tests: which package may import which, what the consensus module may
-// use, how long a file may be, and whether the documents still say what the folders do. It has no code to import. A rule
-// that a linter can hold stands in .golangci.yml as well; here it needs nothing but the Go toolchain.
+// Package floorplan contains only tests. They enforce the repository's rules: which packages may import which, what
+// package raft may use, how long a file may be, and that the documentation matches the source tree. .golangci.yml
+// repeats the rules that a linter can check, but these tests need only the Go toolchain.
 package floorplan

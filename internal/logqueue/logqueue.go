@@ -1,6 +1,6 @@
-// Package logqueue writes a log on a goroutine of its own, so that nothing waits for whoever reads the log: a pipe
-// whose reader sleeps or has gone, a full disk, a handler that hangs. Lines that find no room, or that the handler
-// fails to write, are counted, and the count is logged as soon as a line can be written again.
+// Package logqueue writes log output on a separate goroutine, so that a blocked pipe, a full disk or a hung handler
+// never blocks the caller. A line is dropped if the queue is full or the handler fails. The number of dropped lines is
+// logged once output works again.
 package logqueue
 
 import (
@@ -37,7 +37,7 @@ type Handler struct {
 	next  slog.Handler
 }
 
-// Queue is what waits to be logged. It runs a goroutine only while there is something to write.
+// Queue holds the lines that are waiting to be written. It runs a goroutine only while there are any.
 type Queue struct {
 	notices slog.Handler // receives the counts of lost lines
 
@@ -72,9 +72,8 @@ type loss struct {
 	why          error // of the latest
 }
 
-// Wrap returns a logger that writes what logger writes and never waits for it. attrs stand in the notices of lost
-// lines. The caller closes the queue; it is nil if there is nothing to close: logger is nil, discards everything, or
-// writes by a Queue already.
+// Wrap returns a non-blocking logger that forwards to logger through a queue. attrs are added to warnings about lost
+// lines. The caller must close the queue. The queue is nil if logger is nil, discards everything, or already uses one.
 func Wrap(logger *slog.Logger, attrs ...slog.Attr) (*slog.Logger, *Queue) {
 	if logger == nil || logger.Handler() == slog.DiscardHandler {
 		return logger, nil
@@ -90,7 +89,7 @@ func Wrap(logger *slog.Logger, attrs ...slog.Attr) (*slog.Logger, *Queue) {
 	return slog.New(&Handler{queue: q, next: next}), q
 }
 
-// Wrap returns another logger that writes by the same queue, so that the lines of both keep their order.
+// Wrap returns another logger that uses the same queue, so that the lines of both stay in order.
 func (q *Queue) Wrap(logger *slog.Logger) *slog.Logger {
 	if q == nil || logger == nil || logger.Handler() == slog.DiscardHandler || Of(logger) != nil {
 		return logger
@@ -98,7 +97,7 @@ func (q *Queue) Wrap(logger *slog.Logger) *slog.Logger {
 	return slog.New(&Handler{queue: q, next: logger.Handler()})
 }
 
-// Of returns the queue by which a logger writes, nil if there is none.
+// Of returns the queue that a logger uses, or nil.
 func Of(logger *slog.Logger) *Queue {
 	if logger != nil {
 		if h, ok := logger.Handler().(*Handler); ok {
@@ -113,7 +112,7 @@ func (h *Handler) Enabled(ctx context.Context, level slog.Level) bool {
 	return h.next.Enabled(ctx, level)
 }
 
-// Handle implements slog.Handler. It does not wait, and returns no error: what is lost is counted.
+// Handle implements slog.Handler. It never blocks or returns an error. Dropped lines are counted.
 func (h *Handler) Handle(ctx context.Context, record slog.Record) error {
 	h.queue.put(line{to: h.next, ctx: context.WithoutCancel(ctx), record: record.Clone(), bytes: size(record)})
 	return nil
@@ -276,7 +275,7 @@ func (q *Queue) later() {
 	})
 }
 
-// Flush waits until everything is written, for at most timeout. It reports whether it is.
+// Flush waits until all queued lines are written. It returns false if timeout expires first.
 func (q *Queue) Flush(timeout time.Duration) bool {
 	if q == nil {
 		return true
@@ -301,8 +300,7 @@ func (q *Queue) Flush(timeout time.Duration) bool {
 	}
 }
 
-// Close is Flush, and then drops what is left and what is still to come. No call of the handler begins after it
-// returned.
+// Close flushes the queue, then drops all remaining and future lines. No handler call begins after Close returns.
 func (q *Queue) Close(timeout time.Duration) {
 	if q == nil {
 		return
@@ -331,7 +329,7 @@ func (q *Queue) Lost() uint64 {
 	return q.lost
 }
 
-// Trouble says what keeps the log from being written now; nil: nothing does.
+// Trouble returns the reason why log output is currently failing or blocked, or nil.
 func (q *Queue) Trouble() error {
 	if q == nil {
 		return nil

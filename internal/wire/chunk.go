@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ChunkRequest asks for bytes of a snapshot. ID is the asker's and comes back in the answer.
+// ChunkRequest asks for part of a snapshot. The requester chooses ID, and the response repeats it.
 type ChunkRequest struct {
 	ID       uint64
 	Snapshot raft.SnapshotMeta
@@ -23,7 +23,7 @@ type Chunk struct {
 	Last   bool
 }
 
-// ChunkRefusal answers a ChunkRequest that cannot be met.
+// ChunkRefusal answers a ChunkRequest that the server cannot fulfil.
 type ChunkRefusal struct {
 	ID     uint64
 	Reason string
@@ -53,8 +53,8 @@ func DecodeChunkRequest(f Frame) (ChunkRequest, error) {
 	return r, nil
 }
 
-// AppendChunk appends a chunk's frame up to its body, which is c.Bytes and is sent after it: [id, offset, last, CRC32C
-// of the body].
+// AppendChunk appends a chunk's frame without its body: [id, offset, last, CRC32C of the body]. The caller sends the
+// body, c.Bytes, next.
 func AppendChunk(dst []byte, chunk Chunk) []byte {
 	at := len(dst)
 	dst = appendUint(appendArray(beginFrame(dst), 4), chunk.ID)
@@ -64,7 +64,8 @@ func AppendChunk(dst []byte, chunk Chunk) []byte {
 	return endFrame(dst, at, FrameChunk, len(chunk.Bytes))
 }
 
-// DecodeChunk reads a frame of that type and verifies its bytes, which it refers to. Errors match ErrMalformed.
+// DecodeChunk reads a chunk frame and verifies its checksum. The result shares memory with the frame's body. Errors
+// match ErrMalformed.
 func DecodeChunk(f Frame) (Chunk, error) {
 	c := cursor{b: f.Head}
 	c.array(4)

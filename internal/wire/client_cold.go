@@ -12,19 +12,20 @@ import (
 
 // ClientHello is the result of hello.
 type ClientHello struct {
-	Version uint64 `msgpack:"version"` // what the two will speak from here on
+	Version uint64 `msgpack:"version"` // the protocol version for this connection
 	Cluster []byte `msgpack:"cluster"` // 16 bytes
 	Server  uint64 `msgpack:"server"`
 	// RequestBytesMax is the longest request that the server reads; CommandBytesMax the longest command or query in one.
 	RequestBytesMax int `msgpack:"request_bytes_max"`
 	CommandBytesMax int `msgpack:"command_bytes_max"`
-	// OutstandingMax is how many requests of a connection the server works on at a time; it reads on when some are answered.
+	// OutstandingMax is how many requests the server processes concurrently per connection. At this limit, it stops
+	// reading requests until it has answered some.
 	OutstandingMax int `msgpack:"outstanding_max"`
-	// Indexes says that the server knows the forms of propose and query whose answers carry an index, and the consistencies
-	// that are arrays.
+	// Indexes is true if the server can return a log index with the result of propose and query, and accepts the array
+	// form of a query's consistency parameter.
 	Indexes bool `msgpack:"indexes"`
-	// Members are the servers of all groups that this one knows, itself among them; left out where it knows none. A client remembers
-	// them, so that it finds a cluster of which none of the servers is left that it was told of at first.
+	// Members lists the members of all groups known to this server, including itself; omitted if empty. A client
+	// remembers them, so that it can still find the cluster after all the servers in its configuration are gone.
 	Members []ClientAddress `msgpack:"members,omitempty"`
 }
 
@@ -40,10 +41,10 @@ type ClientStatus struct {
 	Cluster []byte        `msgpack:"cluster"` // 16 bytes
 	Store   []byte        `msgpack:"store"`   // 16 bytes
 	Groups  []ClientGroup `msgpack:"groups"`
-	// Troubles are what an operator has to end on this server, in words; left out where there are none.
+	// Troubles describes problems on this server that an operator must fix; omitted if empty.
 	Troubles []string `msgpack:"troubles,omitempty"`
-	Version  string   `msgpack:"version,omitempty"`  // of the server's program; left out by old ones
-	Stopping bool     `msgpack:"stopping,omitempty"` // it was told to close, and serves until another server can lead
+	Version  string   `msgpack:"version,omitempty"`  // omitted by old servers
+	Stopping bool     `msgpack:"stopping,omitempty"` // shutting down, but serving until another server can lead
 }
 
 // ClientGroup is one replica's part of ClientStatus.
@@ -53,26 +54,26 @@ type ClientGroup struct {
 	Term          uint64   `msgpack:"term"`
 	Leader        uint64   `msgpack:"leader"`         // 0: unknown
 	LeaderAddress string   `msgpack:"leader_address"` // where servers reach it; empty: unknown
-	First         uint64   `msgpack:"first"`          // the log holds the entries from first to next, half open
+	First         uint64   `msgpack:"first"`          // the log holds the entries First to Next - 1
 	Next          uint64   `msgpack:"next"`
 	Commit        uint64   `msgpack:"commit"`
 	Applied       uint64   `msgpack:"applied"`
 	Born          bool     `msgpack:"born"`
-	Missing       []uint64 `msgpack:"missing"`     // voters that the group's birth still waits for
+	Missing       []uint64 `msgpack:"missing"`     // initial members that bootstrap is waiting for
 	Fenced        string   `msgpack:"fenced"`      // why the replica stopped; empty: it runs
-	Refusal       string   `msgpack:"refusal"`     // why a peer gives this server's messages no effect; empty: none does
-	NoSnapshot    string   `msgpack:"no_snapshot"` // why the state cannot be had from this server; empty: it can
+	Refusal       string   `msgpack:"refusal"`     // why a peer ignores this server's messages, or empty
+	NoSnapshot    string   `msgpack:"no_snapshot"` // why this server cannot restore its state, or empty
 	// Membership is the one in force at this server, committed or not.
 	Membership   ClientMembership `msgpack:"membership"`
 	Removed      bool             `msgpack:"removed"`      // the server does not belong to the group any more
 	StorageHung  bool             `msgpack:"storage_hung"` // its disk has completed nothing for an election timeout
-	Transferring bool             `msgpack:"transferring"` // this leader is handing over
-	Successor    uint64           `msgpack:"successor"`    // to this server; 0: none is chosen yet
+	Transferring bool             `msgpack:"transferring"` // this leader is transferring leadership
+	Successor    uint64           `msgpack:"successor"`    // target of the transfer; 0: not chosen yet
 	Priority     uint64           `msgpack:"priority"`
-	LostData     bool             `msgpack:"lost_data,omitempty"` // its store lacks what it had acknowledged or saved
+	LostData     bool             `msgpack:"lost_data,omitempty"` // its store has lost acknowledged or saved data
 	Progress     []ClientProgress `msgpack:"progress"`            // a leader's view of the others
 	LastTerm     uint64           `msgpack:"last_term,omitempty"` // of the log's last entry
-	Election     string           `msgpack:"election,omitempty"`  // what it does without a leader; empty: there is one
+	Election     string           `msgpack:"election,omitempty"`  // election state; empty if there is a leader
 }
 
 // ClientProgress is a leader's view of one other server.
@@ -83,9 +84,9 @@ type ClientProgress struct {
 	Match    uint64 `msgpack:"match"`  // its log is known to hold everything up to here
 	Silent   int64  `msgpack:"silent"` // nanoseconds since it last answered; negative: it never did
 	CaughtUp bool   `msgpack:"caught_up"`
-	Left     bool   `msgpack:"left"` // it is no member any more and is told so
-	// Applied is the last entry that its state machine has executed; left out where that is not known. Executing says
-	// that this is behind what was committed an election timeout ago.
+	Left     bool   `msgpack:"left"` // it was removed, and the leader is notifying it
+	// Applied is the last entry that the server's state machine has executed; omitted if unknown. Executing is true if
+	// Applied is below the commit index of one election timeout ago.
 	Applied   uint64 `msgpack:"applied,omitempty"`
 	Executing bool   `msgpack:"executing,omitempty"`
 }
@@ -109,7 +110,7 @@ func AppendClientEncoded(buf []byte, id uint32, result []byte) []byte {
 	return append(appendResponseHead(buf, id), result...)
 }
 
-// EncodeClientValue returns one of the values above as it stands in a response.
+// EncodeClientValue encodes a result, such as a ClientStatus, for use in a response.
 func EncodeClientValue(value any) ([]byte, error) {
 	var b bytes.Buffer
 	enc := msgpack.NewEncoder(&b)

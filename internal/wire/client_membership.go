@@ -14,7 +14,7 @@ type ClientMember struct {
 	Address string `msgpack:"address"`
 }
 
-// ClientMembership is the result of members and of change_membership: a membership and the entry that brought it.
+// ClientMembership is the result of members and change_membership: a membership and the index of its log entry.
 type ClientMembership struct {
 	Index          uint64         `msgpack:"index"`
 	Voters         []ClientMember `msgpack:"voters"`
@@ -33,7 +33,7 @@ type ClientPlan struct {
 	Before    int64              `msgpack:"before"`
 	During    int64              `msgpack:"during"`
 	After     int64              `msgpack:"after"`
-	// Code and Text are the error with which the change would be refused now; 0 and empty: it would not.
+	// Code and Text are the error with which the change would be refused now. Both are zero if it would be accepted.
 	Code uint64 `msgpack:"code"`
 	Text string `msgpack:"text"`
 }
@@ -46,11 +46,11 @@ type ClientPlanMember struct {
 	WillVote  bool         `msgpack:"will_vote"`
 	WillLearn bool         `msgpack:"will_learn"`
 	Heard     bool         `msgpack:"heard"`
-	Silent    int64        `msgpack:"silent"` // nanoseconds; negative: it was never heard of
+	Silent    int64        `msgpack:"silent"` // nanoseconds since its last response; negative if there was none
 	Behind    uint64       `msgpack:"behind"`
 }
 
-// ClientMembersOf returns a list of members as it is written.
+// ClientMembersOf converts a list of members to its wire form.
 func ClientMembersOf(list []raft.Member) []ClientMember {
 	out := make([]ClientMember, len(list))
 	for i, m := range list {
@@ -63,7 +63,7 @@ func clientMemberOf(m raft.Member) ClientMember {
 	return ClientMember{ID: uint64(m.ID), Store: m.Store[:], Address: m.Address}
 }
 
-// ClientMembershipOf returns a membership as it is written.
+// ClientMembershipOf converts a membership to its wire form.
 func ClientMembershipOf(at raft.MembershipAt) ClientMembership {
 	m := at.Membership
 	return ClientMembership{
@@ -106,7 +106,7 @@ func (c ClientMember) member() (raft.Member, error) {
 	return m, nil
 }
 
-// ClientPlanOf returns a plan as it is written. refused is what the server says of Plan.Refused.
+// ClientPlanOf converts a plan to its wire form. refused is the error to send to the client in place of Plan.Refused.
 func ClientPlanOf(p raft.MembershipPlan, refused error) ClientPlan {
 	c := ClientPlan{
 		From: ClientMembershipOf(p.From), Committed: p.Committed, Stages: []ClientMembership{}, Members: []ClientPlanMember{},
@@ -176,8 +176,8 @@ const changesMax = 256
 // addressBytesMax bounds an address in a request.
 const addressBytesMax = 255
 
-// AppendClientChange appends the parameters of change_membership and plan_membership behind the group: changes, from,
-// forced, cancel.
+// AppendClientChange appends the parameters of change_membership and plan_membership that follow the group id: changes,
+// from, forced, cancel.
 func AppendClientChange(buf []byte, c raft.MembershipChange) []byte {
 	buf = appendArray(buf, len(c.Changes))
 	for _, change := range c.Changes {

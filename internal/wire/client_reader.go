@@ -81,8 +81,8 @@ func (s *rpcScan) least() int {
 	return int(n)
 }
 
-// ClientReader cuts a connection's bytes into messages of the client protocol. It allocates for what has arrived and
-// never for what a length claims. It belongs to one goroutine.
+// ClientReader splits a connection's bytes into client protocol messages. It allocates memory as bytes arrive, never on
+// the basis of a length field. It is not safe for concurrent use.
 //
 //	for {
 //		raw, err := r.Buffered()      // until there is none
@@ -103,14 +103,15 @@ type ClientReader struct {
 	err      error
 }
 
-// NewClientReader returns a reader of messages of up to bytesMax bytes. keep says that most messages will be kept: a long
-// one then gets a buffer of its own, and no large buffer stays with an idle connection.
+// NewClientReader returns a reader for messages of up to bytesMax bytes. Set keep if you will call Keep for most
+// messages. Each long message then gets its own buffer, so an idle connection retains no large buffer.
 func NewClientReader(r io.Reader, bytesMax int, keep bool) *ClientReader {
 	return &ClientReader{r: r, bytesMax: bytesMax, keep: keep, chunk: clientChunkMin}
 }
 
-// Buffered returns the next message if all of it has been read, and nil otherwise. It is good until the next Fill. An error matches ErrMalformed or
-// ErrTooLarge and is final: where the next message would begin is not known.
+// Buffered returns the next message, or nil if it has not fully arrived. The bytes are valid until the next Fill. An
+// error matches ErrMalformed or ErrTooLarge. After an error the reader is unusable, because it cannot find the start of
+// the next message.
 func (r *ClientReader) Buffered() ([]byte, error) {
 	if r.err != nil {
 		return nil, r.err
@@ -128,8 +129,8 @@ func (r *ClientReader) Buffered() ([]byte, error) {
 	return raw, nil
 }
 
-// Keep returns a part of the message that Buffered returned last, as it will be for ever. Small parts share a buffer of
-// 64 KiB with others; a large one is copied and keeps nothing beside itself in memory.
+// Keep returns the bytes of part in a slice that stays valid after Fill. part must belong to the message that Buffered
+// returned last. Small parts share a 64 KiB buffer. A large part is copied, unless its message has its own buffer.
 func (r *ClientReader) Keep(part []byte) []byte {
 	if len(part) > clientShareMax && !r.whole {
 		return bytes.Clone(part)
@@ -141,7 +142,7 @@ func (r *ClientReader) Keep(part []byte) []byte {
 // Partial returns how many bytes of an unfinished message are held.
 func (r *ClientReader) Partial() int { return r.end - r.start }
 
-// Rest returns those bytes, good until the next Fill.
+// Rest returns the buffered bytes of an unfinished message. They are valid until the next Fill.
 func (r *ClientReader) Rest() []byte { return r.buf[r.start:r.end] }
 
 // Fill reads once from the connection. Its error is the connection's; io.EOF in the middle of a message is

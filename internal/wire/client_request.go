@@ -60,7 +60,7 @@ var methodParams = [...]int{
 	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodSetBack: 2,
 }
 
-// String returns the method's name as it stands on the wire.
+// String returns the method's name on the wire.
 func (m Method) String() string {
 	if m > 0 && int(m) < len(methodNames) {
 		return methodNames[m]
@@ -80,7 +80,7 @@ func methodOf(name []byte) (Method, bool) {
 // consistencyParams is how many elements a consistency has as an array: level, age in nanoseconds, index, any.
 const consistencyParams = 4
 
-// ClientRequest is one request of a client: [0, id, method, params]. Which fields a method uses stands at its constant.
+// ClientRequest is one request of a client: [0, id, method, params]. The Method constants list each method's fields.
 type ClientRequest struct {
 	ID           uint32 // chosen by the client, comes back in the response
 	Notification bool   // sent as [2, method, params]: wants no response
@@ -90,24 +90,24 @@ type ClientRequest struct {
 	Session  uint64       // zero in propose: no session
 	Sequence uint64
 	Floor    uint64
-	// Body is the command or the query; of a change of membership it is what AppendClientChange wrote. A parsed one refers
-	// to the message.
+	// Body is the command, the query, or the output of AppendClientChange. In a parsed request, it shares memory with
+	// the message.
 	Body   []byte
 	Change *raft.MembershipChange // parsed from Body
-	To     raft.ServerID          // who is to lead; zero: the best
+	To     raft.ServerID          // target of a leadership transfer; zero: the leader chooses
 	// Consistency is what the answer of a query has to reflect.
 	Consistency raft.Consistency
-	// Any lets any server answer; without it, servers that do not lead refuse all but Stale.
+	// Any lets any server answer a query. Without it, servers other than the leader answer only Stale queries.
 	Any bool
-	// Indexed asks for an answer of propose or query that carries the index that it reflects. Of a query it also stands for the form in
-	// which it is sent: without it, no other levels than Linearizable and Stale can be said, and Any not at all.
+	// Indexed asks for the log index along with the result of propose or query. It also selects the array form of a
+	// query's consistency. The integer form can express only Linearizable and Stale, and cannot express Any.
 	Indexed bool
 	Version uint64
 	Cluster raft.ClusterID // zero: the client does not care
 	// History asks for a backup from which earlier states can be restored as well.
 	History bool
 	Backup  uint64 // the number of an open backup
-	Offset  uint64 // where the wanted part of it begins
+	Offset  uint64 // offset in the backup of the part to read
 }
 
 // AppendClientRequest appends the request in its encoded form. A caller that reuses buf allocates nothing.
@@ -171,9 +171,9 @@ func AppendClientRequest(buf []byte, r *ClientRequest) []byte {
 	return buf
 }
 
-// ParseClientRequest reads one message that ClientReader returned. Every error matches ErrMalformed. When the message is
-// a request whose envelope could be read, ID is set beside the error, and answerable is true: the error can be answered
-// and the connection can go on.
+// ParseClientRequest parses a message from ClientReader. Every error matches ErrMalformed. If a request is invalid but
+// its id is readable, ID is set and answerable is true: the server can respond with the error and keep the connection
+// open.
 func ParseClientRequest(raw []byte) (r ClientRequest, answerable bool, err error) {
 	c := rpcCursor{b: raw}
 	n, kind := c.array(), c.uint()
@@ -296,8 +296,8 @@ func (r *ClientRequest) parseConsistency(c *rpcCursor) error {
 	return nil
 }
 
-// ClientRequestID reads the id of a request of which only the beginning is there, so that a request that is refused for
-// its length can be answered.
+// ClientRequestID reads the id from the first bytes of a request, so that the server can respond to a request that is
+// too long to read.
 func ClientRequestID(prefix []byte) (id uint32, ok bool) {
 	c := rpcCursor{b: prefix}
 	t := c.token()

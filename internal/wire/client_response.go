@@ -7,17 +7,16 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ClientResponse is one response of a server, [1, id, error, result], or a notification with which it says why it is
-// about to close the connection, [2, "error", [error]].
+// ClientResponse is a message from a server. It is either a response, [1, id, error, result], or a notification of why
+// the server is about to close the connection, [2, "error", [error]].
 type ClientResponse struct {
 	ID           uint32
 	Notification bool
 	// Err is nil, a *NotLeaderError or a *RemoteError.
 	Err error
-	// Index is, of an error that is an answer (ClassResult), up to where the log is reflected in it; 0: the server does not say.
+	// Index is the log index that an error of ClassResult reflects, or 0 if the server did not report one.
 	Index raft.Index
-	// Result is the result as it stands in the message, one MessagePack value, read by the functions below. It refers to
-	// the message.
+	// Result is the encoded result, one MessagePack value. It shares memory with the message.
 	Result []byte
 }
 
@@ -45,7 +44,7 @@ func AppendClientIndexedHead(buf []byte, id uint32, index raft.Index, size int) 
 	return raft.AppendEntryHeader(appendUint(appendArray(appendResponseHead(buf, id), 2), uint64(index)), size)
 }
 
-// AppendClientTrue appends a response that says no more than done: barrier, ping, session_close, session_keep.
+// AppendClientTrue appends a response that only reports success: barrier, ping, session_close, session_keep.
 func AppendClientTrue(buf []byte, id uint32) []byte {
 	return appendBool(appendResponseHead(buf, id), true)
 }
@@ -55,7 +54,8 @@ type ClientSession struct {
 	Session uint64
 	// ExpiryNanos is the cluster time after which the session ends if it is not used. Zero: the server does not say.
 	ExpiryNanos int64
-	// Window is how far above its floor a sequence number may be, half open. Zero: the server does not say; SequenceWindow then.
+	// Window limits sequence numbers: they must be below the session's floor (Command.Floor) plus Window. If the server
+	// does not report it, Window is zero and SequenceWindow applies.
 	Window uint64
 }
 
@@ -65,13 +65,13 @@ func AppendClientSession(buf []byte, id uint32, s ClientSession) []byte {
 	return appendUint(appendUint(buf, uint64(max(s.ExpiryNanos, 0))), s.Window)
 }
 
-// AppendClientError appends a response that is an error: its code, its text, and for a NotLeaderError who leads.
+// AppendClientError appends an error response: the code, the text and, for a NotLeaderError, the leader.
 func AppendClientError(buf []byte, id uint32, err error) []byte {
 	buf = appendUint(append(buf, 0x94, 0x01), uint64(id))
 	return append(appendError(buf, err), rpcNil)
 }
 
-// AppendClientErrorAt appends a response that is an error and an answer (ClassResult), which reflects the log up to index.
+// AppendClientErrorAt appends a response with an error of ClassResult and the log index that the error reflects.
 func AppendClientErrorAt(buf []byte, id uint32, index raft.Index, err error) []byte {
 	buf = appendUint(append(buf, 0x94, 0x01), uint64(id))
 	buf = rpcAppendText(appendUint(appendArray(buf, 3), uint64(CodeOf(err))), err.Error())
@@ -97,8 +97,8 @@ func appendError(buf []byte, err error) []byte {
 	return rpcAppendText(buf, hint.Address)
 }
 
-// ParseClientResponse reads one message that ClientReader returned. Every error matches ErrMalformed and ends the
-// connection: what it answered is unknown.
+// ParseClientResponse parses a message from ClientReader. Every error matches ErrMalformed. After an error, close the
+// connection: there is no way to tell which request the message answered.
 func ParseClientResponse(raw []byte) (r ClientResponse, err error) {
 	c := rpcCursor{b: raw}
 	n, kind := c.array(), c.uint()

@@ -54,9 +54,9 @@ type SessionOp uint8
 const (
 	// SessionOpen opens a session whose id is the entry's index.
 	SessionOpen SessionOp = 1
-	// SessionClose ends the session that the entry names. Ending one that is gone is no error.
+	// SessionClose ends the given session. It is not an error if the session has already ended.
 	SessionClose SessionOp = 2
-	// SessionKeep uses the session that the entry names and does nothing else, so that it does not expire.
+	// SessionKeep marks the given session as used, so that it does not expire.
 	SessionKeep SessionOp = 3
 )
 
@@ -167,15 +167,15 @@ func (c *cursor) bin() []byte {
 // AppliedVersion is the version of the records below.
 const AppliedVersion = 1
 
-// Applied is where a state machine stands: the first record of a snapshot's stream, and the record that a durable
-// machine keeps beside its state. Sessions says how many session records follow it in a stream.
+// Applied records how far a state machine has applied the log. It is the first record in a snapshot stream, and a
+// durable state machine stores it with its state. Sessions is the number of session records that follow in the stream.
 type Applied struct {
 	Index           uint64
 	Term            uint64
 	Time            int64
 	Chain           uint64
 	MembershipIndex uint64
-	Membership      []byte // as AppendMembership lays it
+	Membership      []byte // encoded by AppendMembership
 	Sessions        uint32
 }
 
@@ -238,8 +238,8 @@ func DecodeSession(b []byte) (Session, error) {
 	return s, nil
 }
 
-// Result is one result that a session keeps. Code is 0 for a result of the state machine; otherwise it is the code of
-// the error that stands in its place.
+// Result is one result that a session keeps. Code is 0 if the result came from the state machine. Otherwise it is the
+// code of the error that replaced the result.
 type Result struct {
 	Sequence uint64
 	Code     Code

@@ -11,69 +11,68 @@ import (
 // The errors that a server and a client share. Packages server and client export these same values under the same names,
 // so that errors.Is means the same on both sides of a connection and of a process.
 //
-// Whoever holds an error of a proposal asks one thing first: errors.Is(err, ErrUnknown). If it is, the command may have
-// been applied or may yet be. If not, ClassOf says what is certain. An error may match ErrUnknown and a second one that
-// says why (ErrUnknown and ErrFenced, say): then the outcome is unknown.
+// If a proposal fails, check errors.Is(err, ErrUnknown) first. If it matches, the command may have been applied, or may
+// be applied later. This holds even if the error also matches a cause, such as ErrFenced. For other errors, ClassOf
+// reports whether the command was applied.
 var (
 	// ErrUnknown: the command may have been applied, or may yet be. Only a retry in the same session with the same
 	// sequence number can find out.
 	ErrUnknown = errors.New("oarlock: outcome unknown")
 
-	// ErrNotLeader: this server does not lead the group; NotLeaderError may say who does.
+	// ErrNotLeader: this server is not the group's leader. NotLeaderError identifies the leader, if it is known.
 	ErrNotLeader = errors.New("oarlock: not the leader")
-	// ErrNoLeader: nobody is known to lead the group now. Try again after an election timeout.
+	// ErrNoLeader: the group has no known leader. Try again after an election timeout.
 	ErrNoLeader = errors.New("oarlock: no leader")
-	// ErrBusy: a queue on the way is full: try again later, or send less. Of a change of the membership also that the leader cannot
-	// begin it yet: the text says what it waits for, which passes by itself within an election timeout or so.
+	// ErrBusy: a queue is full. Try again later, or send less. For a membership change, it can also mean that the
+	// leader is not ready yet. The text then gives the reason, which normally clears within about an election timeout.
 	ErrBusy = errors.New("oarlock: busy")
 	// ErrClosed: the server or the client was closed.
 	ErrClosed = errors.New("oarlock: closed")
-	// ErrFenced: the replica has stopped for good on this server; the text says why. The other servers go on.
+	// ErrFenced: this server's replica has stopped after a failure; the text says why. The other servers keep running.
 	ErrFenced = errors.New("oarlock: replica stopped")
-	// ErrNotReady: the group is not born yet, because not all voters of its first membership have been heard from. The
-	// text names those that are missing.
+	// ErrNotReady: the group is not bootstrapped yet, because some initial members have not responded. The text lists
+	// them.
 	ErrNotReady = errors.New("oarlock: not bootstrapped yet")
 	// ErrNoGroup: the server holds no replica of that group.
 	ErrNoGroup = errors.New("oarlock: no such group")
-	// ErrSessionExpired: the group knows no session of that number, because it ended, was unused for too long, or gave
-	// way to newer ones. Open another.
+	// ErrSessionExpired: the session was closed, was unused for too long, or was evicted to make room for newer ones.
+	// Open a new session.
 	ErrSessionExpired = errors.New("oarlock: session expired")
 	// ErrSequence: the sequence number is below the session's floor or too far above it (SequenceWindow).
 	ErrSequence = errors.New("oarlock: sequence number outside the session's window")
 
-	// ErrBehind: the server has not applied yet what the answer of the query has to reflect, and did not come to it in time.
-	// Another server may have.
+	// ErrBehind: the server did not apply the entries that the query requires in time. Try another server.
 	ErrBehind = errors.New("oarlock: this server is behind")
 
-	// ErrDiskFull: no majority of the servers has room on its disk for new commands; the command was certainly not applied. Reads go on,
-	// and so do writes as soon as there is room: the text says how much to free, and where.
+	// ErrDiskFull: fewer than a majority of the voters have disk space for new commands. The command was not applied.
+	// Reads still work, and writes resume once there is space. The text says how much to free, and where.
 	ErrDiskFull = errors.New("oarlock: disks are full")
 
-	// ErrBackup: the server cannot give a backup, or not the rest of one; the text says why. Another server may be able to.
+	// ErrBackup: the server cannot start or continue a backup; the text says why. Try another server.
 	ErrBackup = errors.New("oarlock: no backup")
 
-	// ErrSnapshot: the server could not take a snapshot; the text says why. It runs on.
+	// ErrSnapshot: the server could not take a snapshot; the text says why. The server keeps running.
 	ErrSnapshot = errors.New("oarlock: no snapshot was taken")
 
-	// ErrNotSent: the caller gave up, by its context, before anything was sent or after everything that was sent had been
-	// refused. The context's error is matched too.
+	// ErrNotSent: the caller's context ended, and the request had no effect: either it was never sent, or every attempt
+	// was refused. The error also matches the context's error.
 	ErrNotSent = errors.New("oarlock: not sent")
 
 	// ErrChangeOpen: another change of the membership is under way. Ask again when it has ended, or cancel it.
 	ErrChangeOpen = errors.New("oarlock: another membership change is in progress")
-	// ErrChangeUnsafe: after the change the group could stand still; the text says why. A change that is forced is not asked this.
+	// ErrChangeUnsafe: the change could make the group unavailable; the text says why. A forced change skips this
+	// check, unless it replaces the leader's own store.
 	ErrChangeUnsafe = errors.New("oarlock: the membership change could cost the group its majority")
-	// ErrChangeGivenUp: the group gave the change up, because a newcomer did not catch up, or somebody cancelled it. The
-	// membership is what it was before.
+	// ErrChangeGivenUp: the change was cancelled, or a new member did not catch up. The membership is unchanged.
 	ErrChangeGivenUp = errors.New("oarlock: the membership change was given up")
-	// ErrTransferOpen: leadership is being handed over already, to another server.
+	// ErrTransferOpen: leadership is already being transferred to a different server.
 	ErrTransferOpen = errors.New("oarlock: another leadership transfer is in progress")
-	// ErrTransferFailed: the chosen server did not take over in time; the one that leads leads on.
+	// ErrTransferFailed: the chosen server did not take over in time. The current leader stays leader.
 	ErrTransferFailed = errors.New("oarlock: the leadership transfer failed")
 
-	// ErrTooLarge: the command or query is longer than the server takes.
+	// ErrTooLarge: the command or query exceeds the server's size limit.
 	ErrTooLarge = errors.New("oarlock: command too large")
-	// ErrMalformed: a request, a frame or a record is not what its layout says.
+	// ErrMalformed: a request, frame or record has an invalid format.
 	ErrMalformed = errors.New("oarlock: malformed")
 	// ErrVersion: the two sides share no version of the protocol.
 	ErrVersion = errors.New("oarlock: unsupported protocol version")
@@ -83,48 +82,49 @@ var (
 	// ErrDenied: the client lacks the right that the request needs; the text names it.
 	ErrDenied = errors.New("oarlock: permission denied")
 
-	// ErrSetBack: the group refuses a step of setting it back to a backup; the text says why.
+	// ErrSetBack: the group refused a step of the rollback to a backup; the text says why.
 	ErrSetBack = errors.New("oarlock: cannot set back")
 
-	// ErrChangeImpossible: the change makes no sense for the membership that there is; the text says why.
+	// ErrChangeImpossible: the change cannot be applied to the current membership; the text says why.
 	ErrChangeImpossible = errors.New("oarlock: impossible membership change")
-	// ErrChangeMoved: the membership is not the one that the caller started from. Look at it again.
+	// ErrChangeMoved: the membership has changed since the caller read it. Read it again.
 	ErrChangeMoved = errors.New("oarlock: the membership has changed")
-	// ErrTransferTarget: the chosen server cannot lead: it is no voter or is not heard of; or no other one can.
+	// ErrTransferTarget: the chosen server is not a voter or is unreachable. If no server was chosen, no other voter
+	// can take over.
 	ErrTransferTarget = errors.New("oarlock: the server cannot become leader")
 
-	// ErrResultTooLarge: the command was applied, and its result is longer than the group keeps; every replica gives
-	// this same answer.
+	// ErrResultTooLarge: the command was applied, but its result exceeds the group's size limit. Every replica returns
+	// this error for the command.
 	ErrResultTooLarge = errors.New("oarlock: executed, but the result is too large")
-	// ErrAnswerTooLarge is the ErrResultTooLarge, with its code, of a query, which applied nothing.
+	// ErrAnswerTooLarge: a query's result is too large. It has the code of ErrResultTooLarge, but nothing was applied.
 	ErrAnswerTooLarge error = answerTooLarge{}
 	// ErrQuery: the state machine answered the query with an error; its text follows.
 	ErrQuery = errors.New("oarlock: query failed")
 )
 
-// SequenceWindow is how far above a session's floor a sequence number may be: a number is taken from the floor up to,
-// not including, floor + SequenceWindow, so that no result is dropped that somebody still waits for.
+// SequenceWindow limits a session's sequence numbers to the range [floor, floor + SequenceWindow). The floor is the
+// lowest sequence number whose result the client still awaits. The limit lets the group keep every awaited result.
 const SequenceWindow = 256
 
-// Class says what an error tells about a proposal.
+// Class groups errors by what they imply about the outcome of a proposal.
 type Class uint8
 
 const (
 	// ClassUnknown: may have been applied, may yet be. Also the class of every error that this version does not know.
 	ClassUnknown Class = 0
-	// ClassRefused: this attempt is certainly not applied and never will be. Another attempt may fare better.
+	// ClassRefused: this attempt was not applied and never will be. A retry may succeed.
 	ClassRefused Class = 1
 	// ClassUsage: refused, and the same request will be refused again.
 	ClassUsage Class = 2
-	// ClassResult: not a failure of the way but the answer itself; a proposal was applied. A retry gives the same.
+	// ClassResult: the request was executed, and the error is its result. A retry returns the same error.
 	ClassResult Class = 3
 )
 
 // String returns the class in one word.
 func (c Class) String() string { return [...]string{"unknown", "refused", "usage", "result"}[c&3] }
 
-// Code is an error's number on the wire. Its hundreds are its class, so that a reader that does not know a code still
-// knows what it says of the outcome: 1xx refused, 2xx unknown, 3xx usage, 4xx result. Codes are never given a new meaning.
+// Code is an error's number on the wire. The first digit gives the class, so a reader can classify a code that it does
+// not know: 1xx refused, 2xx unknown, 3xx usage, 4xx result. The meaning of a code never changes.
 type Code uint16
 
 // The codes of the errors above.
@@ -200,7 +200,7 @@ var sentinels = [...]struct {
 	{CodeQuery, ErrQuery},
 }
 
-// Class returns what the code says of a proposal.
+// Class returns the class of the code.
 func (c Code) Class() Class {
 	switch c / 100 {
 	case 1:
@@ -213,19 +213,20 @@ func (c Code) Class() Class {
 	return ClassUnknown
 }
 
-// Verdict reports whether a refusal is the answer to what was asked for about members and leaders: asking again, or another
-// server, gives the same until something else has changed.
+// Verdict reports whether c is the leader's decision on a membership change or leadership transfer. A retry, on any
+// server, gets the same answer until the group's state changes.
 func (c Code) Verdict() bool { return c >= CodeChangeOpen && c <= CodeTransferFailed }
 
-// Outcome reports whether a verdict says what has become of what was asked for, which was begun; the others say that nothing was begun.
+// Outcome reports whether c means that a membership change or leadership transfer began and then failed. The other
+// Verdict codes mean that it never began.
 func (c Code) Outcome() bool { return c == CodeChangeGivenUp || c == CodeTransferFailed }
 
-// Lasts reports whether a refusal of a proposal is its answer although another attempt may fare better one day: it lasts until an
-// operator has done something, so a client reports it and does not try again by itself.
+// Lasts reports whether the cause of a refusal persists until an operator fixes it, as with full disks. A client
+// returns such an error instead of retrying.
 func (c Code) Lasts() bool { return c == CodeDiskFull }
 
-// CodeOf returns the code of the first error above that err matches. An error that matches none is CodeUnknown: who does
-// not know what happened must not claim that nothing did. CodeOf(nil) is 0.
+// CodeOf returns the code of the first of this package's errors that err matches. If none matches, it returns
+// CodeUnknown, because the command may have been applied. CodeOf(nil) is 0.
 func CodeOf(err error) Code {
 	if err == nil {
 		return 0
@@ -238,8 +239,8 @@ func CodeOf(err error) Code {
 	return CodeUnknown
 }
 
-// ClassOf returns what err says of a proposal. It is ClassUnknown for every error that is not one of those above, and
-// for all that match ErrUnknown, whatever else they match. err must not be nil.
+// ClassOf returns the class of err, which must not be nil. The class is ClassUnknown if err matches ErrUnknown, even
+// together with another error, or if it matches none of this package's errors.
 func ClassOf(err error) Class { return CodeOf(err).Class() }
 
 type answerTooLarge struct{}
@@ -250,10 +251,10 @@ func (answerTooLarge) Error() string { return "oarlock: the query's answer is to
 // Is reports whether target is ErrResultTooLarge.
 func (answerTooLarge) Is(target error) bool { return target == ErrResultTooLarge }
 
-// NotLeaderError is the ErrNotLeader of a server that may know who leads.
+// NotLeaderError matches ErrNotLeader, and identifies the leader if the server knows it.
 type NotLeaderError struct {
 	Leader  raft.ServerID // zero: unknown
-	Address string        // where it is reached: by clients, if that is known, or else by other servers; empty: unknown
+	Address string        // the leader's client address if known, otherwise its peer address; empty: unknown
 }
 
 // Error names the leader, if one is known.
@@ -292,8 +293,8 @@ func (e *RemoteError) Error() string {
 	return s.Error() + ": " + e.Text
 }
 
-// Unwrap returns the error above with that code. For a code that this version does not know it is ErrUnknown, ErrBusy
-// or ErrMalformed by the code's class, so that the caller still does the right thing.
+// Unwrap returns this package's error for the code. For an unknown code it returns an error chosen by class
+// (ErrUnknown, ErrBusy or ErrMalformed), so that the caller can still decide whether to retry.
 func (e *RemoteError) Unwrap() error {
 	if s := e.sentinel(); s != nil {
 		return s

@@ -8,7 +8,7 @@ import (
 	"io"
 )
 
-// FrameHeaderSize is the length in bytes of what stands before each frame's head.
+// FrameHeaderSize is the length of a frame's header in bytes. A frame consists of this header, a head and a body.
 //
 //	offset size value (big-endian)
 //	0      4    crc       CRC32C (Castagnoli) of everything from offset 4 to the end of the head
@@ -17,9 +17,9 @@ import (
 //	8      4    head      bytes of the head, which follows
 //	12     4    body      bytes of the body, which follows the head
 //
-// The head is one MessagePack value. The body is what would be a pity to copy or to checksum twice: the blocks of an
-// append, each with the checksum that it was given when it was made, or the bytes of a chunk, whose checksum stands in
-// the head. So every byte is covered once, and the lengths are known to be right before the body is read.
+// The head is one MessagePack value. The body is bulk data: the blocks of an append request, or a snapshot chunk. It is
+// kept separate to avoid copying it or checksumming it twice. Each block already has a checksum, and a chunk's checksum
+// is in the head. So one checksum covers each byte, and the lengths are verified before the body is read.
 const FrameHeaderSize = 16
 
 // FrameOverheadMax is the most that a frame with blocks adds to the blocks themselves, in bytes.
@@ -29,21 +29,21 @@ const FrameOverheadMax = 256
 type FrameType uint8
 
 const (
-	// FrameHello opens a connection: the dialler says who it is and whom it wants (Hello).
+	// FrameHello opens a connection. It identifies the dialling server and the server that it expects (Hello).
 	FrameHello FrameType = 1
-	// FrameWelcome accepts it: the acceptor says who it is (Welcome).
+	// FrameWelcome accepts a connection, and identifies the accepting server (Welcome).
 	FrameWelcome FrameType = 2
 	// FrameRefusal declines it with a reason (Refused); the connection is closed after it.
 	FrameRefusal FrameType = 3
 	// FrameMessage carries one raft.Message, its blocks as the body.
 	FrameMessage FrameType = 4
-	// FrameKeepalive says that the sender is there. Head and body are empty.
+	// FrameKeepalive shows that the connection is alive. Head and body are empty.
 	FrameKeepalive FrameType = 5
 	// FrameChunkRequest asks for a part of a snapshot.
 	FrameChunkRequest FrameType = 6
-	// FrameChunk answers with it as the body.
+	// FrameChunk carries the requested part of a snapshot as its body.
 	FrameChunk FrameType = 7
-	// FrameChunkRefusal answers with a reason why not.
+	// FrameChunkRefusal refuses a chunk request, with a reason.
 	FrameChunkRefusal FrameType = 8
 )
 
@@ -76,15 +76,15 @@ func AppendKeepalive(dst []byte) []byte {
 // Frame is one frame as it was read.
 type Frame struct {
 	Type FrameType
-	Head []byte // good until the next call of FrameReader.Next
-	Body []byte // the caller's to keep; nobody writes to it again
+	Head []byte // valid until the next call of FrameReader.Next
+	Body []byte // never overwritten, so the caller may keep it
 }
 
 // Size returns how many bytes the frame took on the connection.
 func (f Frame) Size() int { return FrameHeaderSize + len(f.Head) + len(f.Body) }
 
-// FrameReader takes frames off a connection. It belongs to one goroutine. Whatever a length claims, it allocates no more
-// than 256 KiB, or four times what has arrived of the frame.
+// FrameReader reads frames from a connection. It is not safe for concurrent use. It does not trust length fields: it
+// allocates at most 256 KiB or four times the bytes of the frame received so far, whichever is more.
 type FrameReader struct {
 	r        *bufio.Reader
 	bytesMax int
@@ -107,12 +107,12 @@ func NewFrameReader(r io.Reader, bytesMax int) *FrameReader {
 	}
 }
 
-// SetBytesMax changes the limit for the frames that follow: a connection's first frame is held to a smaller one.
+// SetBytesMax changes the size limit for later frames. Use it to raise the limit after the handshake.
 func (r *FrameReader) SetBytesMax(bytesMax int) { r.bytesMax = bytesMax }
 
-// Next reads one frame and verifies its header and head; the body carries checksums of its own. It returns io.EOF at
-// the end of the connection between two frames, io.ErrUnexpectedEOF within one, an error that matches ErrMalformed when
-// the bytes are no frame, and otherwise what the connection returned. After an error the connection is of no more use.
+// Next reads one frame and verifies its header and head; the body has its own checksums. If the connection ends, Next
+// returns io.EOF between frames and io.ErrUnexpectedEOF within a frame. For an invalid frame, the error matches
+// ErrMalformed. Other errors come from the connection. After any error, the connection is unusable.
 func (r *FrameReader) Next() (Frame, error) {
 	h := r.header[:]
 	if _, err := io.ReadFull(r.r, h); err != nil {

@@ -7,23 +7,22 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// PeerMagic is what a connection between servers begins with. Its first byte is the one that MessagePack leaves unused,
-// so no request of a client, which is a MessagePack array, can begin with it; nor does HTTP or TLS.
+// PeerMagic starts every connection between servers. Its first byte is unused in MessagePack, so it cannot be mistaken
+// for the start of a client request. HTTP and TLS do not start with that byte either.
 const PeerMagic = "\xc1oarlock"
 
-// PeerVersionMin and PeerVersionMax are the versions of the protocol between servers that this program speaks. A
-// connection uses the highest one that both sides speak. Version 2 adds the fields applied and full to messages,
-// version 3 the field kind max.
+// PeerVersionMin and PeerVersionMax bound the supported versions of the protocol between servers. A connection uses the
+// highest version that both sides support. Version 2 adds the message fields Applied and Full; version 3 adds KindMax.
 const (
 	PeerVersionMin = 1
 	PeerVersionMax = 3
 )
 
-// HandshakeBytesMax is the largest frame that either side reads before it knows who the other one is.
+// HandshakeBytesMax is the frame size limit until the peer has identified itself.
 const HandshakeBytesMax = 4096
 
-// Lane says what a connection between two servers is for. Each lane is a connection of its own, so that what is large
-// never holds up what is urgent.
+// Lane is the kind of traffic on a connection between two servers. Each lane has its own connection, so that large
+// messages never delay urgent ones.
 type Lane uint8
 
 const (
@@ -31,11 +30,11 @@ const (
 	LaneControl Lane = 1
 	// LaneEntries takes append requests.
 	LaneEntries Lane = 2
-	// LaneChunks takes requests for parts of snapshots, and, as the only lane, answers in the other direction.
+	// LaneChunks carries requests for snapshot chunks, and their responses. It is the only two-way lane.
 	LaneChunks Lane = 3
 )
 
-// String returns the lane's name as it stands in logs.
+// String returns the lane's name for log messages.
 func (l Lane) String() string {
 	switch l {
 	case LaneControl:
@@ -48,7 +47,7 @@ func (l Lane) String() string {
 	return fmt.Sprintf("lane-%d", uint8(l))
 }
 
-// PeerIdentity is who a server says it is when a connection opens, and what it can take.
+// PeerIdentity holds the identity and size limits that a server announces in the handshake.
 type PeerIdentity struct {
 	Cluster       raft.ClusterID
 	Server        raft.ServerID
@@ -58,19 +57,19 @@ type PeerIdentity struct {
 	BlockBytesMax int // the largest block that it sends
 }
 
-// Hello is what the dialler says first. Its layout is the same in all versions of the protocol; later ones may add
-// values at its end, which earlier ones skip.
+// Hello is the dialling server's first message. Its layout is the same in all protocol versions, except that newer
+// versions may append values, which older ones skip.
 type Hello struct {
 	VersionMin, VersionMax uint32
 	Lane                   Lane
 	From                   PeerIdentity
 	To                     raft.ServerID
-	ToStore                raft.StoreID // the only store that is wanted; zero: whichever To has
-	Address                string       // where From says that it can be reached; empty: nowhere
-	ClientAddress          string       // where clients reach From, if that is another one; empty: not told
+	ToStore                raft.StoreID // the store that To must have; zero: any
+	Address                string       // the address that From announces; may be empty
+	ClientAddress          string       // From's client address, if it differs from Address; may be empty
 }
 
-// Welcome is what the acceptor says if it agrees. It may grow in the same way.
+// Welcome is the response that accepts a Hello. Newer protocol versions may append values to it.
 type Welcome struct {
 	Version uint32
 	From    PeerIdentity
@@ -80,19 +79,19 @@ type Welcome struct {
 type RefusalCode uint8
 
 const (
-	// RefusedMalformed: what came was no handshake.
+	// RefusedMalformed: the handshake is invalid.
 	RefusedMalformed RefusalCode = 1
 	// RefusedVersion: the two share no version of the protocol.
 	RefusedVersion RefusalCode = 2
 	// RefusedCluster: the acceptor belongs to another cluster.
 	RefusedCluster RefusalCode = 3
-	// RefusedServer: the acceptor is another server than the one that was wanted, or has the dialler's own id.
+	// RefusedServer: the acceptor does not have the expected id, or has the same id as the dialler.
 	RefusedServer RefusalCode = 4
-	// RefusedLimits: one side could send blocks that the other does not read.
+	// RefusedLimits: one side could send blocks that exceed the other's frame size limit.
 	RefusedLimits RefusalCode = 5
 	// RefusedBusy: the acceptor has too many connections.
 	RefusedBusy RefusalCode = 6
-	// RefusedStore: the acceptor has another store than the one that was wanted.
+	// RefusedStore: the acceptor does not have the expected store.
 	RefusedStore RefusalCode = 7
 )
 
@@ -199,7 +198,7 @@ func DecodeAnswer(f Frame) (Welcome, error) {
 	return w, nil
 }
 
-// Accept is the acceptor's decision about a Hello: the version to speak, or a *Refused.
+// Accept checks a received Hello. It returns the protocol version to use, or a *Refused.
 func Accept(local PeerIdentity, h Hello) (version uint32, err error) {
 	version = min(PeerVersionMax, h.VersionMax)
 	if version < max(PeerVersionMin, h.VersionMin) {
@@ -219,7 +218,8 @@ func Accept(local PeerIdentity, h Hello) (version uint32, err error) {
 	return version, checkIdentity(local, h.From, !h.ToStore.IsZero())
 }
 
-// Agree is the dialler's check of a Welcome by server to, with the store that it wanted: nil, or a *Refused.
+// Agree checks a received Welcome against the server id and store that the dialler expected. It returns nil or a
+// *Refused.
 func Agree(local PeerIdentity, to raft.ServerID, store raft.StoreID, w Welcome) error {
 	if w.Version < PeerVersionMin || w.Version > PeerVersionMax {
 		return &Refused{RefusedVersion, fmt.Sprintf("server %d chose version %d of the protocol, which was not offered",

@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A message's head is [type, group, from, to, term, fields, value...]: fields is a set of bits, one for each field of
-// raft.Message below that is not zero, and the values stand in the order of the bits. So what travels does not depend
-// on the type: whatever field the consensus module comes to use arrives. A flag has its bit and no value.
+// A message's head is [type, group, from, to, term, fields, value...]. fields is a bit set with one bit for each
+// non-zero field of raft.Message, and the values follow in bit order. A boolean has a bit but no value. The encoding
+// does not depend on the message type, so a type can start using an existing field without a format change.
 const (
 	fieldLastIndex = 1 << iota
 	fieldLastTerm
@@ -48,10 +48,10 @@ const (
 	headValues    = 6 // before the fields' values
 )
 
-// AppendMessage appends the frame of m up to its body, which is the bytes of m.Blocks in order (Block.Bytes): the caller
-// sends them after it, from where they are. No block may be blank. FromStore, FromRun, ToStore and Memberships do not
-// travel. Fields that version of the protocol does not have are left out: its readers refuse them. It allocates nothing if
-// dst has room.
+// AppendMessage appends the frame of m without its body. The caller sends the body next: Block.Bytes of each of
+// m.Blocks, in order. No block may be blank. FromStore, FromRun, ToStore and Memberships are not transmitted. Fields
+// that the given protocol version lacks are omitted, because the peer would reject them. AppendMessage does not
+// allocate if dst has room.
 func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 	at := len(dst)
 	dst = beginFrame(dst)
@@ -236,10 +236,11 @@ func birthIsEmpty(b *raft.Birth) bool {
 	return !b.Complete && b.Limits == raft.GroupLimits{} && membersAreEmpty(&b.Membership)
 }
 
-// DecodeMessage reads the head and the body of a message's frame into m, whatever m held before. The message's blocks
-// refer to body, which must stay as it is; its membership entries are decoded into Memberships. Each block's checksum is
-// verified, and so is all that can be without knowing the group: the fields of the type, that the blocks are of the
-// message's group and are its range without a gap. An error matches ErrMalformed, and m is then of no use.
+// DecodeMessage decodes a frame's head and body, overwriting m. The blocks share memory with body, so do not modify
+// body afterwards. Membership entries are decoded into m.Memberships.
+//
+// DecodeMessage verifies each block's checksum, that the fields suit the message type, and that the blocks belong to
+// the message's group and cover its range without gaps. An error matches ErrMalformed and leaves m invalid.
 func DecodeMessage(head, body []byte, m *raft.Message) error {
 	*m = raft.Message{}
 	c := cursor{b: head}

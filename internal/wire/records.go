@@ -14,13 +14,13 @@ const recordVersion = 1
 const (
 	// MembersMax is the largest number of servers in one list of a membership.
 	MembersMax = 1024
-	// AddressBytesMax is the largest length of a member's address, also of one that a handshake claims.
+	// AddressBytesMax is the maximum length of an address in a membership or a handshake.
 	AddressBytesMax = 1024
 )
 
-// CheckMembership reports why a membership could be written but not be read back: it breaks raft.Membership.Validate, a
-// list has more than MembersMax servers, an address is longer than AddressBytesMax. Ask before a membership is proposed;
-// the Append functions of this package do not.
+// CheckMembership returns an error if decoders would reject the membership: it fails raft.Membership.Validate, or
+// exceeds MembersMax or AddressBytesMax. Call it before you propose a membership, because the Append functions do not
+// check.
 func CheckMembership(m raft.Membership) error {
 	for _, list := range [...][]raft.Member{m.Voters, m.Outgoing, m.Learners} {
 		if len(list) > MembersMax {
@@ -55,7 +55,7 @@ func DecodeHardState(b []byte) (raft.HardState, error) {
 	return h, nil
 }
 
-// AppendBirth appends the record of a group's birth: [version, membership, limits, complete].
+// AppendBirth appends a group's bootstrap record: [version, membership, limits, complete].
 func AppendBirth(dst []byte, birth raft.Birth) []byte {
 	dst = append(appendArray(dst, 4), recordVersion)
 	dst = appendMembers(dst, birth.Membership)
@@ -73,8 +73,8 @@ func DecodeBirth(b []byte) (raft.Birth, error) {
 	return birth, nil
 }
 
-// AppendMembership appends a membership as the body of a membership entry: [version, [voters, outgoing, learners]],
-// each a list of [id, store, address].
+// AppendMembership appends the body of a membership entry: [version, [voters, outgoing, learners, wanted voters, wanted
+// learners]]. Each of the five is a list of [id, store, address].
 func AppendMembership(dst []byte, m raft.Membership) []byte {
 	dst = append(appendArray(dst, 2), recordVersion)
 	return appendMembers(dst, m)
@@ -121,7 +121,8 @@ func DecodeSnapshotMeta(b []byte) (raft.SnapshotMeta, error) {
 	return m, nil
 }
 
-// AppendTrail appends the record of a trail, or of a part of one: [version, [first, term, first, term, ...]].
+// AppendTrail appends a record of the index at which each term begins, for all or part of a log: [version, [first,
+// term, first, term, ...]].
 func AppendTrail(dst []byte, trail []raft.TermRun) []byte {
 	dst = append(appendArray(dst, 2), recordVersion)
 	dst = appendArray(dst, 2*len(trail))

@@ -8,12 +8,12 @@ type Right uint8
 // The rights of clients.
 const (
 	RightNone  Right = 1 // only connect: MethodHello and MethodPing
-	RightRead  Right = 2 // queries, and what servers and members report
+	RightRead  Right = 2 // queries, status and the list of members
 	RightWrite Right = 3 // commands
 	RightAdmin Right = 4 // members, leadership, snapshots and backups
 )
 
-// String returns the right as it stands in errors: "to write".
+// String returns the right as errors show it, for example "to write".
 func (r Right) String() string {
 	switch r {
 	case RightNone:

@@ -12,7 +12,7 @@ type SetBackOp uint8
 const (
 	SetBackBegin  SetBackOp = 1 // Hash: a random number, the same in each attempt; Data: a SetBackState
 	SetBackPart   SetBackOp = 2 // Upload, Offset, Data
-	SetBackFinish SetBackOp = 3 // Upload; Hash: what the trial returned
+	SetBackFinish SetBackOp = 3 // Upload; Hash: the result of SetBackTry
 	SetBackCancel SetBackOp = 4 // Upload; in a log, 0 stands for whichever is open
 	SetBackCheck  SetBackOp = 5 // Upload: the caller's, or 0; Data: a SetBackState
 	SetBackTry    SetBackOp = 6 // Upload; Data: a SetBackState
@@ -87,7 +87,7 @@ type Upload struct {
 	Bytes uint64 // of its parts so far
 	Hash  uint64 // of these parts
 	Time  int64  // cluster time of its latest entry
-	Began int64  // and of its first one
+	Began int64  // cluster time of its first entry
 }
 
 // AppendUpload appends the record of u.
