@@ -124,7 +124,10 @@ def script(tmp_path: Path):
         process = subprocess.Popen(
             [sys.executable, "-X", "faulthandler", str(path), str(tmp_path), *arguments],
             stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env={**os.environ, "PYTHONPATH": where},
+            bufsize=0,
         )  # fmt: skip
+        # communicate() reads the pipe directly, and would miss whatever an earlier readline() has read ahead.
+        process.stdout._CHUNK_SIZE = 1
         running.append(process)
         return process
 
