@@ -40,7 +40,7 @@ func TestStatusShowsASecondHistoryUnderOneName(t *testing.T) {
 	eventually(t, "status says so", func() error {
 		notes, code := c.notes()
 		other := notes["2"] + notes["3"]
-		if code != exitFailed || !contains(notes["1"], "report themselves as leader", "server 1 in term", "unrecognized store", "with store "+store.String(), "keep its data directory") ||
+		if code != exitFailed || !contains(notes["1"], "report themselves as leader", "server 1 in term", "unrecognized store", "to have store "+store.String(), "keep its data directory") ||
 			!contains(other, "report themselves as leader", "server 1 in term") || strings.Contains(other, "unrecognized store") {
 			return fmt.Errorf("exit status %d, notes %q", code, notes)
 		}
