@@ -87,7 +87,12 @@ def test_a_server_whose_disk_is_lost_is_replaced(cluster):
 def test_a_plan_says_what_would_happen_and_nothing_does(cluster):
     client, newcomer = cluster.client(), cluster.add(start=False)
     before = client.members(PATIENCE)
-    plan = client.plan_membership([Change.add_voter(newcomer)], PATIENCE)
+    deadline = time.monotonic() + PATIENCE
+    while True:  # a leader is elected by a majority, so the third server may not have answered it yet
+        plan = client.plan_membership([Change.add_voter(newcomer)], PATIENCE)
+        if all(m.heard for m in plan.members if m.votes):
+            break
+        assert time.monotonic() < deadline
     assert plan.refused is None and plan.current == before and plan.committed and before.index == 0
     assert client.plan_membership([Change.add_voter(newcomer)], PATIENCE, expected=0).refused is None
     assert [len(stage.voters) for stage in plan.stages] == [3, 4, 4]
@@ -186,7 +191,9 @@ def test_a_machine_must_not_wait_for_an_order():
 
 def test_a_configured_server_joins(tmp_path):
     config = new_config(tmp_path, 2, "segments")
-    address = f"127.0.0.1:{free_ports(1)}"
+    taken = {config["member.1.address"], config["member.2.address"]}  # they look free until the servers start
+    while (address := f"127.0.0.1:{free_ports(1)}") in taken:
+        pass
     config["member.3.address"], config["member.3.data"] = address, str(tmp_path / "data" / "3")
     config["member.3.founder"], config["member.3.priority"] = "false", "5"
     oarlock.format_joining(config, 3)
