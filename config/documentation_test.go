@@ -27,11 +27,13 @@ var tableDocs = map[string]string{
 	"limits": "**Changing these settings has no effect on an existing cluster.** All servers must apply the same limits, so the values\n" +
 		"are fixed at bootstrap. They are taken from the initial member with the lowest id.",
 	"sizes": "These settings limit the sizes of messages and queues. When a queue is full, the server refuses new requests as *busy*;\n" +
-		"it never drops a request that it has accepted. Each of these limits must fit within the next: `command_bytes_max`,\n" +
-		"`block_bytes_max`, `frame_bytes_max`, `inflight_bytes_max`, `uncommitted_bytes_max`.",
-	"tls": "Set either all three keys or none. Without TLS, servers listen only on the loopback interface, unless\n" +
-		"`cluster.insecure = true`. With TLS, clients can connect only to a `client_address`, so `oarlock node` requires at least\n" +
-		"one member to have that setting.\n\n" +
+		"it never drops a request that it has accepted. Some limits apply per Raft group; most applications have only one group.\n\n" +
+		"The limits must satisfy `command_bytes_max` < `block_bytes_max` < `frame_bytes_max` <= `inflight_bytes_max` <=\n" +
+		"`uncommitted_bytes_max`. Blocks and frames need a little extra room for headers.",
+	"tls": "Set either all three keys or none. Without TLS, a server refuses to start if any member listens on a non-loopback\n" +
+		"address, unless `cluster.insecure = true`.\n\n" +
+		"With TLS, a member's `address` accepts only other servers, and clients must connect to its `client_address`.\n" +
+		"`oarlock node` therefore requires at least one member to have a `client_address`.\n\n" +
 		"[A cluster with TLS](operations.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
 		"renew certificates.",
 	"rights": "These lists grant access to clients based on the names in their certificates. **If all lists are empty, every client has\n" +

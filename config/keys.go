@@ -32,7 +32,8 @@ type Key struct {
 	Doc     string // what the setting means, in Markdown
 }
 
-// setting ties a key to its field. at returns a pointer to it; for members' keys it is memberAt that does.
+// setting ties a key to the field that holds its value. at returns a pointer to that field in a Config. Per-member keys
+// use memberAt instead.
 type setting struct {
 	name     string
 	kind     Kind
@@ -51,29 +52,29 @@ var settings = []setting{
 	{name: "timing.election_timeout_max", kind: Duration, doc: "Maximum time that a server waits before it starts an election. Each server picks a random timeout between the minimum and the maximum. A leader steps down if a majority has not responded for this long.", at: func(c *Config) any { return &c.Timing.ElectionTimeoutMax }},
 	{name: "timing.heartbeat_interval", kind: Duration, doc: "How often an idle leader sends heartbeats. At most a third of `election_timeout_min`.", at: func(c *Config) any { return &c.Timing.HeartbeatInterval }},
 	{name: "timing.close_timeout", kind: Duration, doc: "Maximum time that a server may take to shut down. After this time, it stops waiting and reports which component is stuck.", at: func(c *Config) any { return &c.Timing.CloseTimeout }},
-	{name: "timing.join_timeout", kind: Duration, doc: "How long a server that is being added as a voter may be unreachable before the membership change is aborted.", at: func(c *Config) any { return &c.Timing.JoinTimeout }},
-	{name: "timing.clock_drift_ppm", kind: Count, orZero: true, doc: "Maximum drift between the monotonic clocks of any two servers, in parts per million. 0 disables lease reads. 200 is typical for machines that are never suspended. Set the same value on all servers.", at: func(c *Config) any { return &c.Timing.ClockDriftPPM }},
+	{name: "timing.join_timeout", kind: Duration, doc: "While adding a voter, the leader aborts the membership change if the new server is unreachable for this long.", at: func(c *Config) any { return &c.Timing.JoinTimeout }},
+	{name: "timing.clock_drift_ppm", kind: Count, orZero: true, doc: "How much faster one server's monotonic clock may run than another's, in parts per million. [Lease reads](reads.md) rely on this bound, and are disabled if it is 0. A value of 200 is typical for machines that are never suspended. Set the same value on all servers.", at: func(c *Config) any { return &c.Timing.ClockDriftPPM }},
 
-	{name: "log.kind", kind: Text, doc: "How the Raft log is stored. `segments` uses segment files, with one write and one sync per batch of updates. `pebble` uses a Pebble database. `memory` is for experiments and **loses all data when the process exits**. If this key is set, a server refuses to open a data directory of a different kind. If it is not set, an existing directory keeps its kind, and a new directory uses the same kind as the other members' stores on this machine.", at: func(c *Config) any { return &c.Log.Kind }},
+	{name: "log.kind", kind: Text, doc: "How the Raft log is stored. `segments` uses segment files, with one write and one sync per batch of updates. `pebble` uses a Pebble database. `memory` is for experiments and **loses all data when the process exits**. If this key is set, a server refuses to open a data directory of a different kind. Without this key, a server opens whichever kind it finds. A new directory then gets the kind that other members on this machine use, or `segments` if there are none.", at: func(c *Config) any { return &c.Log.Kind }},
 	{name: "log.memtable_bytes", kind: Size, doc: "For `pebble`: the size of a memtable, which buffers writes in memory until they are flushed to a table file. Two memtables may exist at once.", at: func(c *Config) any { return &c.Log.MemtableBytes }},
 	{name: "log.cache_bytes", kind: Size, doc: "For `pebble`: the size of the block cache, which is used to read entries for lagging followers.", at: func(c *Config) any { return &c.Log.CacheBytes }},
 	{name: "log.open_files_max", kind: Count, doc: "For `pebble`: the maximum number of open table files.", at: func(c *Config) any { return &c.Log.OpenFilesMax }},
 	{name: "log.segment_bytes", kind: Size, doc: "For `segments`: the size of a segment file. The first segments of a new log are smaller. A server reads the newest segment at startup. Log compaction deletes only whole segments.", at: func(c *Config) any { return &c.Log.SegmentBytes }},
-	{name: "log.repair", kind: Flag, doc: "If `true`, a server automatically replaces a store that is damaged or has lost acknowledged data, and fetches the data from the other servers. It checks with the leader first, and keeps the old store in the `damaged` subdirectory of its data directory.", at: func(c *Config) any { return &c.Log.Repair }},
+	{name: "log.repair", kind: Flag, doc: "If `true`, a server [repairs its store](operations.md#a-store-is-damaged) (its log and snapshots) automatically when the store is damaged or has lost acknowledged data. Once the leader confirms that this is safe, the server starts over with an empty store and fetches the data from the cluster. It keeps the old store in the `damaged` subdirectory of its data directory.", at: func(c *Config) any { return &c.Log.Repair }},
 
-	{name: "snapshots.replay_time", kind: Duration, doc: "A server takes a snapshot once its state machine has spent this long executing entries since the last snapshot. This limits the time needed to replay the log after a restart. If the state is large, snapshots are less frequent, because a server spends at most a tenth of its time taking them.", at: func(c *Config) any { return &c.Snapshots.ReplayTime }},
-	{name: "snapshots.log_bytes", kind: Size, doc: "A server also takes a snapshot once it has executed this many bytes of log entries since the last snapshot.", at: func(c *Config) any { return &c.Snapshots.LogBytes }},
+	{name: "snapshots.replay_time", kind: Duration, doc: "A server takes a snapshot once its state machine has spent this long executing entries since the last snapshot. This limits the time needed to replay the log after a restart. The server postpones the snapshot if it would otherwise spend more than a tenth of its time on snapshots. This key has no effect on a state machine that manages its own storage.", at: func(c *Config) any { return &c.Snapshots.ReplayTime }},
+	{name: "snapshots.log_bytes", kind: Size, doc: "A server also takes a snapshot once it has executed this many bytes of log entries since the last snapshot. As with `replay_time`, the server may postpone the snapshot, but only until these entries reach the size of `keep_bytes`.", at: func(c *Config) any { return &c.Snapshots.LogBytes }},
 	{name: "snapshots.keep_bytes", kind: Size, doc: "How much log a server keeps from before its newest snapshot. These entries let lagging or restarted followers catch up from the log. Followers that are further behind need a full snapshot. A server that is low on disk space retains less.", at: func(c *Config) any { return &c.Snapshots.KeepBytes }},
 
 	{name: "metrics.listen", kind: Text, doc: "Address for [metrics, health checks and the status page](monitoring.md). Specify either a port, which is then reachable only from this machine, or a full address such as `\"0.0.0.0:7190\"`. If empty, no port is opened. `{id}` is replaced with the member id.", at: func(c *Config) any { return &c.Metrics.Listen }},
 	{name: "metrics.profiles", kind: Flag, doc: "Serves Go profiles at `/debug/pprof/` on the monitoring port.", at: func(c *Config) any { return &c.Metrics.Profiles }},
 
 	{name: "logging.format", kind: Text, doc: "Format of the log output of `oarlock node`: `text`, or `json` for one JSON object per line.", at: func(c *Config) any { return &c.Logging.Format }},
-	{name: "logging.levels", kind: Text, doc: "Log levels, in the same format as `OARLOCK_LOG`, for example `\"raft=debug,info\"`. At startup, `OARLOCK_LOG` overrides this key. The server reloads the key on SIGHUP.", at: func(c *Config) any { return &c.Logging.Levels }},
+	{name: "logging.levels", kind: Text, doc: "Log levels, in the same format as `OARLOCK_LOG`, for example `\"raft=debug,info\"`. At startup, `OARLOCK_LOG` overrides this key. On SIGHUP, `oarlock node` rereads this key and applies it, even if `OARLOCK_LOG` is set.", at: func(c *Config) any { return &c.Logging.Levels }},
 
 	{name: "limits.sessions_max", kind: Count, doc: "Maximum number of open client sessions. When the limit is exceeded, the least recently used session is closed.", at: func(c *Config) any { return &c.Limits.SessionsMax }},
-	{name: "limits.session_results_max", kind: Count, doc: "Maximum number of command results retained per session to answer retries.", at: func(c *Config) any { return &c.Limits.SessionResultsMax }},
-	{name: "limits.session_result_bytes", kind: Size, doc: "Maximum total size of the results retained per session. Above this limit, the client must receive outstanding results before it can send more commands.", at: func(c *Config) any { return &c.Limits.SessionResultBytes }},
+	{name: "limits.session_results_max", kind: Count, doc: "Maximum number of command results that a session retains. If a client retries a command, it receives the retained result, and the command is not executed again.", at: func(c *Config) any { return &c.Limits.SessionResultsMax }},
+	{name: "limits.session_result_bytes", kind: Size, doc: "Maximum total size of the results retained per session. At this limit, the session accepts no new commands until the client confirms that it has received earlier results.", at: func(c *Config) any { return &c.Limits.SessionResultBytes }},
 	{name: "limits.session_expiry", kind: Duration, doc: "How long a session may be idle before it expires. Measured in cluster time: a replicated clock that does not advance while there is no leader.", at: func(c *Config) any { return &c.Limits.SessionExpiryNanos }},
 	{name: "limits.result_bytes_max", kind: Size, doc: "Maximum size of a command's result. A larger result is replaced with the error *too large*, but the command still takes effect.", at: func(c *Config) any { return &c.Limits.ResultBytesMax }},
 
@@ -87,8 +88,8 @@ var settings = []setting{
 	{name: "sizes.inbox_server_bytes_max", kind: Size, doc: "Maximum total size of requests and messages waiting to be processed, across all groups on a server.", at: func(c *Config) any { return &c.Sizes.InboxServerBytesMax }},
 	{name: "sizes.uncommitted_bytes_max", kind: Size, doc: "Maximum total size of entries that a leader has appended but not yet committed, per group.", at: func(c *Config) any { return &c.Sizes.UncommittedBytesMax }},
 	{name: "sizes.uncommitted_server_bytes_max", kind: Size, doc: "Maximum total size of entries that a leader has appended but not yet committed, across all groups on a server.", at: func(c *Config) any { return &c.Sizes.UncommittedServerBytesMax }},
-	{name: "sizes.unapplied_bytes_max", kind: Size, doc: "Maximum total size of committed entries waiting to be executed, per group.", at: func(c *Config) any { return &c.Sizes.UnappliedBytesMax }},
-	{name: "sizes.unapplied_server_bytes_max", kind: Size, doc: "Maximum total size of committed entries waiting to be executed, across all groups on a server.", at: func(c *Config) any { return &c.Sizes.UnappliedServerBytesMax }},
+	{name: "sizes.unapplied_bytes_max", kind: Size, doc: "Maximum total size of committed entries and queries waiting to be executed, per group.", at: func(c *Config) any { return &c.Sizes.UnappliedBytesMax }},
+	{name: "sizes.unapplied_server_bytes_max", kind: Size, doc: "Maximum total size of committed entries and queries waiting to be executed, across all groups on a server.", at: func(c *Config) any { return &c.Sizes.UnappliedServerBytesMax }},
 
 	{name: "tls.certificate", kind: Text, doc: "Path to the server's certificate chain (PEM). `{id}` is replaced with the member id.", at: func(c *Config) any { return &c.TLS.Certificate }},
 	{name: "tls.key", kind: Text, doc: "Path to the certificate's private key (PEM). `{id}` is replaced with the member id.", at: func(c *Config) any { return &c.TLS.Key }},
@@ -150,11 +151,11 @@ func (c *Config) Set(key, value string) error {
 	if c.lines == nil {
 		c.lines = make(map[string]int)
 	}
-	c.lines[key] = 0 // not in the file, or not any more
+	c.lines[key] = 0 // the value does not come from the file, so it has no line number
 	return nil
 }
 
-// set is Set, with what is wrong as text.
+// set implements Set. It returns an error message, or "" on success.
 func (c *Config) set(key, value string) (wrong string) {
 	members := len(c.Members)
 	s, target, wrong := c.target(key, true)
@@ -238,7 +239,7 @@ func format(kind Kind, at any) string {
 	return strconv.FormatInt(n, 10)
 }
 
-// assign reads value into the field that at points to, and returns what is wrong with it.
+// assign parses value and stores it through the pointer at. It returns an error message, or "" on success.
 func (s *setting) assign(at any, value string) (wrong string) {
 	var n int64
 	var err error

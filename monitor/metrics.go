@@ -8,11 +8,11 @@ import (
 type metric struct {
 	name   string
 	help   string
-	kind   prometheus.ValueType // none: a histogram
-	labels []string             // besides server
+	kind   prometheus.ValueType // zero for a histogram
+	labels []string             // in addition to "server", which every metric has
 }
 
-// metrics has all of them, in the order of docs/monitoring.md.
+// metrics lists all metrics, in the order of docs/monitoring.md.
 var metrics []*metric
 
 func (m *metric) desc(server string) *prometheus.Desc {
@@ -32,42 +32,42 @@ func listed(m *metric) *metric {
 	return m
 }
 
-// Of the server.
+// Metrics of the server.
 var (
-	info     = gauge("info", "Always 1. The labels identify the server's cluster, store and version.", "cluster", "store", "version")
+	info     = gauge("info", "Always 1. The labels hold the cluster id, the id of the server's store (its log and snapshots), and the oarlock version.", "cluster", "store", "version")
 	troubles = gauge("troubles", "Number of problems that need an operator. The server's status lists them.")
 	latency  = listed(&metric{
 		name: "oarlock_stage_seconds", labels: []string{"stage"},
-		help: "Duration of each stage of a command: queue, disk, replication (which includes disk), apply.",
+		help: "Latency of commands by stage. The leader measures queue (arrival to append), replication (append to commit, including the disk write) and apply (commit to result). Every server measures disk (one synced write to the log).",
 	})
-	saves        = counter("saves", "Batches of changes that were made durable.")
+	saves        = counter("saves", "Batches of Raft updates, such as entries and votes, saved to disk. Several batches can share one sync.")
 	syncs        = counter("syncs", "Writes to the Raft log, with one sync each.")
-	savedBytes   = counter("saved_bytes", "Size of the saved log entries.")
+	savedBytes   = counter("saved_bytes", "Bytes of log entries saved to disk.")
 	elections    = counter("elections", "Elections that this server has started.")
 	events       = counter("events", "Events by kind, such as leader, snapshot and trouble.", "kind")
-	expiry       = gauge("expiry_timestamp_seconds", "When a certificate of this server expires, in Unix time.", "name")
+	expiry       = gauge("expiry_timestamp_seconds", "When a certificate expires, in Unix time. The name label is tls.certificate for this server's certificate chain, and tls.authorities for the CA certificates.", "name")
 	logLinesLost = counter("log_lines_lost", "Log lines that were dropped because the log output was too slow or could not be written.")
 )
 
-// Of the disk that the log is on.
+// Metrics of the disk that the log is on.
 var (
-	diskFree    = gauge("disk_free_bytes", "Free space on the log's disk, excluding the space reserved for use when the disk is full.")
-	diskReserve = gauge("disk_reserve_bytes", "Disk space that the log keeps in reserve.")
-	diskMissing = gauge("disk_missing_bytes", "Disk space that must be freed to clear oarlock_disk_full. If the disk is not full, the space needed to clear oarlock_disk_low.")
-	diskLow     = gauge("disk_low", "1 if the disk may soon be full.")
-	diskFull    = gauge("disk_full", "1 if the disk is full, apart from the space that the log keeps in reserve.")
+	diskFree    = gauge("disk_free_bytes", "Free space on the disk that holds the Raft log, not counting oarlock_disk_reserve_bytes.")
+	diskReserve = gauge("disk_reserve_bytes", "Disk space that the server has preallocated, so that it can still write when the disk fills up.")
+	diskMissing = gauge("disk_missing_bytes", "Bytes that you must free for oarlock_disk_full to return to 0. If the disk is only low on space, the bytes to free for oarlock_disk_low to return to 0.")
+	diskLow     = gauge("disk_low", "1 if the disk is full or nearly full.")
+	diskFull    = gauge("disk_full", "1 if the disk has no space left except the preallocated reserve.")
 )
 
-// Of the network between the servers.
+// Metrics of the network between the servers.
 var (
 	peerConnected      = gauge("peer_connected", "1 if this server is connected to the peer.", "peer")
 	sentMessages       = counter("sent_messages", "Messages sent to other servers.")
 	sentBytes          = counter("sent_bytes", "Bytes sent to other servers.")
 	receivedMessages   = counter("received_messages", "Messages received from other servers.")
 	receivedBytes      = counter("received_bytes", "Bytes received from other servers.")
-	droppedMessages    = counter("dropped_messages", "Messages to other servers that were not sent: a queue was full or a connection was lost.")
+	droppedMessages    = counter("dropped_messages", "Messages to other servers that were dropped because a send queue was full or a connection was lost.")
 	sendQueue          = gauge("send_queue_bytes", "Bytes waiting to be sent to other servers.")
-	refusedConnections = counter("refused_connections", "Connections from other servers that were refused.")
+	refusedConnections = counter("refused_connections", "Peer connections that this server refused because of invalid data, a wrong cluster id or a connection limit.")
 )
 
 // queueMetrics describe the queues inbox (received), uncommitted (appended by a leader) and unapplied (committed).
@@ -87,14 +87,14 @@ var (
 	groupQueues  = queuesOf("", "of one group", "group")
 )
 
-// Of each group.
+// Metrics of each group.
 var (
 	leads           = gauge("leader", "1 if this server is the leader.", "group")
-	hasLeader       = gauge("has_leader", "1 if this server knows a leader.", "group")
-	stopped         = gauge("stopped", "1 if the replica has stopped after a failure.", "group")
+	hasLeader       = gauge("has_leader", "1 if this server knows which server is the leader.", "group")
+	stopped         = gauge("stopped", "1 if this server's replica of the group has stopped after a failure.", "group")
 	readOnly        = gauge("read_only", "1 if this leader refuses new commands because fewer than a majority of the voters have free disk space.", "group")
 	storageHung     = gauge("storage_hung", "1 if writes are pending and the disk has completed none of them for an election timeout.", "group")
-	applyHung       = gauge("apply_hung_seconds", "How long the state machine has been stalled with work pending; 0 if it is making progress.", "group")
+	applyHung       = gauge("apply_hung_seconds", "How long the state machine has been stalled with entries waiting to be executed. Stays 0 until the stall has lasted an election timeout.", "group")
 	term            = gauge("term", "Current term.", "group")
 	firstIndex      = gauge("first_index", "Index of the first entry in the log.", "group")
 	lastIndex       = gauge("last_index", "Index of the last entry in the log.", "group")
@@ -110,9 +110,9 @@ var (
 	inboxLost       = counter("inbox_lost_messages", "Received messages that were dropped because the inbox was full.", "group")
 )
 
-// Of each follower, as the leader sees it. Only a leader has them.
+// Metrics of each follower. Only the leader reports them.
 var (
-	lag      = gauge("follower_lag_entries", "Entries in the leader's log that the follower is not known to have saved.", "group", "follower")
-	applyLag = gauge("follower_apply_lag_entries", "Committed entries that the follower's state machine is not known to have executed.", "group", "follower")
+	lag      = gauge("follower_lag_entries", "Entries in the leader's log that the follower has not yet acknowledged.", "group", "follower")
+	applyLag = gauge("follower_apply_lag_entries", "Committed entries that the follower has not yet reported as executed.", "group", "follower")
 	silent   = gauge("follower_silent_seconds", "Time since the follower last answered; +Inf if it never did.", "group", "follower")
 )
