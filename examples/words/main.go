@@ -24,8 +24,7 @@ func main() {
 	}
 	word := ""
 	for n, _ := fmt.Scan(&word); n == 1; n, _ = fmt.Scan(&word) {
-		count, err := words.Propose(context.Background(), node, word)
-		fmt.Println(word, count, err)
+		fmt.Println(words.Propose(context.Background(), node, word)) // the word's count, and an error or <nil>
 	}
 	fmt.Println(node.Close())
 }

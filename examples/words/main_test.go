@@ -67,7 +67,7 @@ func TestReadmeProgramBuildsInAnEmptyFolderAndSurvivesItsLeader(t *testing.T) {
 	everybodySays := func() {
 		for id := range servers {
 			count++
-			require.Equal(t, fmt.Sprintf("hello %d <nil>", count), servers[id].say(t, "hello"), "server %d", id)
+			require.Equal(t, fmt.Sprintf("%d <nil>", count), servers[id].say(t, "hello"), "server %d", id)
 		}
 	}
 	everybodySays()
