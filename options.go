@@ -18,7 +18,7 @@ import (
 )
 
 // Options configures a node. Machine is always required. Create and Join also require Cluster, ID, Dir and Address.
-// Start requires ID and Dir, and reads the rest from the data directory.
+// Start requires ID and Dir; it reads the cluster name and the addresses from the data directory.
 type Options struct {
 	Cluster string       // unique cluster name (or the id from a cluster file), the same on all servers
 	ID      ServerID     // this server's id; never reuse it for a different server

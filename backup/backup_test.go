@@ -200,7 +200,7 @@ func TestFileAppearsWholeOrNotAtAll(t *testing.T) {
 		return errors.Join(err, &os.PathError{Op: "write", Path: path, Err: syscall.ENOSPC})
 	})
 	require.ErrorIs(t, err, syscall.ENOSPC)
-	require.ErrorContains(t, err, "free up space on that disk")
+	require.ErrorContains(t, err, "Free some space on its disk")
 	require.Equal(t, []string{"daily.backup"}, names(), "nothing is left of the second one")
 	content, err := os.ReadFile(path)
 	require.NoError(t, err)

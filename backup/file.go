@@ -86,7 +86,7 @@ func CreateFile(path string, write func(to io.Writer) error) (err error) {
 	}
 	if err = errors.Join(err, file.Close()); err != nil {
 		if errors.Is(err, syscall.ENOSPC) {
-			err = fmt.Errorf("%w; free up space on that disk, or write the backup elsewhere; %s was not changed", err, path)
+			err = fmt.Errorf("%w. %s was not changed. Free some space on its disk, or write the backup to another disk", err, path)
 		}
 		return err
 	}

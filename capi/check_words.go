@@ -31,8 +31,8 @@ var words = map[string]string{
 	"Options.SnapshotsUnchecked": "OAR_CHECK_SNAPSHOTS_UNCHECKED", "SnapshotsUnchecked": "OAR_CHECK_SNAPSHOTS_UNCHECKED",
 	// Several that go together.
 	"implement Hasher": "implement state_hash", "implement statemachine.Hasher": "implement state_hash", "statemachine: NextDue": "next_due",
-	"give Options.Query": "provide queries", "give Options.Query or Options.QueryExamples": "provide queries", "give Options.Command": "provide commands",
-	"give Options.Command or Options.Examples": "provide commands", "give Options.Command, a generator": "provide a command generator",
+	"provide Options.Query": "provide queries", "provide Options.Query or Options.QueryExamples": "provide queries", "provide Options.Command": "provide commands",
+	"provide Options.Command or Options.Examples": "provide commands", "provide Options.Command, a generator": "provide a command generator",
 	"have Snapshot return an error": "return an error when capturing a snapshot",
 	"ApplyBatch equals Apply":       "applying a batch equals applying its commands one by one",
 }
@@ -40,7 +40,7 @@ var words = map[string]string{
 var (
 	// oneWord is what may be one of them, or is to be left alone: the words of a host, and in quotes the bytes of a command.
 	oneWord = regexp.MustCompile(`(?s)` + wordsBegin + `.*?` + wordsEnd + `|"(?:[^"\\]|\\.)*"|` + "`[^`]*`|" +
-		`\b(?:implement (?:statemachine\.)?Hasher|statemachine: NextDue|give Options\.Command(?: or Options\.Examples|, a generator)?|give Options\.Query(?: or Options\.QueryExamples)?|` +
+		`\b(?:implement (?:statemachine\.)?Hasher|statemachine: NextDue|provide Options\.Command(?: or Options\.Examples|, a generator)?|provide Options\.Query(?: or Options\.QueryExamples)?|` +
 		`have Snapshot return an error|ApplyBatch equals Apply|[A-Za-z]+(?:\.[A-Z][A-Za-z]*)*)\b`)
 	marks = strings.NewReplacer(wordsBegin, "", wordsEnd, "")
 	// noAnswer is a query whose answer was none. To a server that is an error for whoever asked, and stops nothing.

@@ -97,7 +97,8 @@ type Snapshots struct {
 	// ReplayTime triggers a snapshot when the state machine has spent this much time executing commands since the last
 	// snapshot.
 	ReplayTime time.Duration
-	// LogBytes triggers a snapshot when the server has applied this many bytes of log since the last snapshot.
+	// LogBytes triggers a snapshot when the server has applied this many bytes of log since the last snapshot. The
+	// snapshot may be postponed until the server has applied KeepBytes.
 	LogBytes int64
 	// KeepBytes is how many bytes of log to keep even though the latest snapshot covers them. Lagging or restarting
 	// followers can catch up from these entries.

@@ -45,8 +45,8 @@ func (c *Config) mayRepair(ctx context.Context, m Member, r *raft.Repair, stores
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w; start more of the other servers, then start this one again; nothing was changed",
-				ErrNotRepaired, err)
+			return fmt.Errorf("%w: %w. Nothing was changed. A repair needs a leader among the other servers: "+
+				"make sure that they are running, then try again", ErrNotRepaired, err)
 		case <-time.After(repairPause):
 		}
 	}

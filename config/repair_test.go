@@ -229,7 +229,7 @@ func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
 		err := r.c.Repair(ctx, id)
 		cancel()
 		require.ErrorIs(t, err, ErrNotRepaired)
-		require.ErrorContains(t, err, "nothing was changed")
+		require.ErrorContains(t, err, "Nothing was changed")
 		require.Equal(t, before[id], files(t, r.c.DataDir(r.c.Members[id-1])))
 	}
 	// So they are as good as before when somebody corrects the files.

@@ -329,7 +329,7 @@ func (n *Node) preferOthers() {
 func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
 	term, ok := n.trail.termAt(m.LastIndex)
 	if m.Term != n.hard.Term || m.sender() != n.leader || !n.electable() || !ok || term != m.LastTerm {
-		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "a leadership transfer that has ended or cannot be followed"})
+		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "a leadership transfer that has ended, or that this server cannot accept"})
 		return
 	}
 	n.campaign(now, true)

@@ -191,7 +191,7 @@ func (j *RestoreJob) loadMachine() (*keptMachine, error) {
 	case at.Index != index:
 		return nil, fmt.Errorf("the state machine is at entry %d, but the records that it stores for the server are at entry %d: state and records were not saved in one transaction", index, at.Index)
 	case raft.Index(index) >= end:
-		return nil, fmt.Errorf("the state machine is at entry %d, but the log ends at %d: the state machine's storage belongs to a different log, or the log was put back to an older copy", index, end-1)
+		return nil, fmt.Errorf("the state machine is at entry %d, but the log ends at %d: the state machine's storage belongs to a different log, or the log was replaced with an older copy", index, end-1)
 	case index == 0:
 		return nil, nil
 	}
@@ -224,7 +224,7 @@ func (j *RestoreJob) follows(index raft.Index, at wire.Applied) error {
 	}
 	if uint64(term) != at.Term || chain != at.Chain {
 		return fmt.Errorf("the state machine is at index %d with chain hash %016x and term %d, but that log entry has chain hash %016x and term %d: "+
-			"the state machine's storage belongs to a different log, or the log was put back to an older copy", index, at.Chain, at.Term, chain, term)
+			"the state machine's storage belongs to a different log, or the log was replaced with an older copy", index, at.Chain, at.Term, chain, term)
 	}
 	return nil
 }

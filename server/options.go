@@ -126,7 +126,8 @@ type GroupOptions struct {
 	// between such snapshots is at least ten times the duration of the last snapshot. The setting has no effect on a
 	// statemachine.Durable. Default: 1 s.
 	SnapshotReplayTime time.Duration
-	// SnapshotLogBytes triggers a snapshot once the log has grown by this many bytes. Default: 256 MiB.
+	// SnapshotLogBytes triggers a snapshot once the log has grown by this many bytes. The snapshot may be postponed
+	// until the log has grown by SnapshotKeepBytes. Default: 256 MiB.
 	SnapshotLogBytes int64
 	// SnapshotKeepBytes is how much of the log before the latest snapshot is retained, so that lagging followers can
 	// catch up without fetching a snapshot. Default: 1 GiB.

@@ -232,7 +232,7 @@ func monotonic(r *replica, st *look) error {
 		{"commit", uint64(s.commit), uint64(st.commit)},
 		{"applied", uint64(s.applied), uint64(st.applied)},
 		{"snapshot", uint64(s.snapshot), uint64(st.snapshot)},
-		{"beginning", uint64(s.first), uint64(st.first)},
+		{"first log index", uint64(s.first), uint64(st.first)},
 		{"cluster time", uint64(s.time), uint64(st.time)},
 	} {
 		if x.now < x.was {

@@ -1,6 +1,6 @@
 // Package slim starts a server with few dependencies. It uses the segment-file log, file-based snapshots and TCP.
-// Packages oarlock and config also depend on Pebble and a configuration file parser; neither dependency is linked into
-// a program that imports only slim.
+// Packages oarlock and config also depend on Pebble and a configuration file parser. A program that imports only slim
+// links no parser, and of Pebble only the file system package.
 //
 //	err := slim.Format(dir, cluster, 1) // once, on each new server
 //	server, err := slim.Open(slim.Options{Dir: dir, Listener: listener, Server: server.Options{

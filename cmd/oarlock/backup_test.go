@@ -193,7 +193,7 @@ func TestFullDiskLeavesNeitherHalfABackupNorHalfAServer(t *testing.T) {
 		return e
 	}
 	e := run("backup", c.path, filepath.Join(small, "x.backup"))
-	e.fails(t, exitFailed, "no space left on device", "free up space on that disk", "x.backup was not changed")
+	e.fails(t, exitFailed, "no space left on device", "Free some space on its disk", "x.backup was not changed")
 	require.Contains(t, e.out, "left: \n")
 
 	file := filepath.Join(dir, "x.backup")

@@ -15,6 +15,7 @@ func newRepair() *cobra.Command {
 		Short: "Replace the damaged store of a stopped server",
 		Long: "Replaces the store of server ID if that store is damaged or has lost acknowledged data. Start the server\n" +
 			"afterwards. It rejoins the cluster automatically, and the other servers send it the data.\n\n" +
+			"If the state machine has its own storage, clear that storage before you start the server.\n\n" +
 			"The command first asks the leader for permission. If no leader answers, the command changes nothing,\n" +
 			"because the cluster may have lost its majority and `oarlock recover` may need the damaged store. A\n" +
 			"repair deletes nothing: it moves the old store to the `damaged` subdirectory of the data directory.\n\n" +
@@ -39,8 +40,8 @@ func newRepair() *cobra.Command {
 			return fmt.Errorf("server %d: %w", m.ID, err)
 		}
 		fmt.Printf("moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))
-		fmt.Printf("start it: oarlock node %s %d\n", path, m.ID)
 		fmt.Println("if the state machine has its own storage, clear that storage before you start the server")
+		fmt.Printf("start it: oarlock node %s %d\n", path, m.ID)
 		return nil
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for the leader to allow the repair")

@@ -44,7 +44,7 @@ func newRestore() *cobra.Command {
 			return setBack(c.Context(), path, file, f)
 		},
 	}
-	c.Flags().StringVar(&f.until, "until", "", "restore the state as of this log index or time (2026-01-31T14:05:00Z)")
+	c.Flags().StringVar(&f.until, "until", "", "restore the state as of this log index or time, such as 2026-01-31T14:05:00Z")
 	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the cluster's id; skips the confirmation prompt")
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")

@@ -25,7 +25,7 @@ type tally struct{ counts map[string]int }
 func (t *tally) Apply(e statemachine.Entry) []byte {
 	word := string(e.Command)
 	if !utf8.ValidString(word) {
-		return []byte("no") // a refusal is a result, the same on every server; JSON could not keep such a word
+		return []byte("no") // every server rejects the word, because a JSON snapshot cannot store invalid UTF-8
 	}
 	t.counts[word]++
 	return strconv.AppendInt(nil, int64(t.counts[word]), 10)
@@ -69,7 +69,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	<-s.Done() // until it is killed, or stops itself because its disk or its machine failed
+	<-s.Done() // until it is killed, or stops itself because its disk or its state machine failed
 	log.Fatal(s.Err())
 }
 

@@ -303,7 +303,7 @@ func TestARecordThatWasLostOrMovedIsNamed(t *testing.T) {
 		"hard state unreadable":      {set(moved, seal(moved, []byte{0x93, 9, 9, 9})), "term and vote"},
 		"membership that is none":    {set(makeKey(1, kindMembership, 3), member.Bytes()), "memberships"},
 		"log record lost":            {remove(makeKey(1, kindLog, 0)), "the log's bounds"},
-		"log record of a later kind": {set(makeKey(1, kindLog, 0), seal(makeKey(1, kindLog, 0), []byte{0x97})), "log record"},
+		"log record of a later kind": {set(makeKey(1, kindLog, 0), seal(makeKey(1, kindLog, 0), []byte{0x97})), "log metadata"},
 		"log ends too early":         {log(logRecord{first: 1, next: 10, has: hasHard, runs: 2}), "term runs"},
 		"commit behind the end":      {log(logRecord{first: 1, next: 11, commit: 11, has: hasHard, runs: 2}), "committed"},
 		"birth promised":             {log(logRecord{first: 1, next: 11, has: hasHard | hasBirth, runs: 2}), "bootstrap record"},

@@ -118,18 +118,18 @@ func (r logRecord) append(dst []byte) []byte {
 
 func parseLogRecord(b []byte) (r logRecord, err error) {
 	if len(b) != logRecordSize || b[0] != 0x90|logRecordFields {
-		return r, fmt.Errorf("malformed log record (%d bytes)", len(b))
+		return r, fmt.Errorf("malformed log metadata (%d bytes)", len(b))
 	}
 	var v [logRecordFields]uint64
 	for i := range v {
 		at := b[1+9*i:]
 		if at[0] != 0xcf {
-			return r, fmt.Errorf("field %d of a log record is not a number", i)
+			return r, fmt.Errorf("field %d of the log metadata is not a number", i)
 		}
 		v[i] = binary.BigEndian.Uint64(at[1:])
 	}
 	if v[0] != logRecordVersion {
-		return r, fmt.Errorf("the log record has version %d, but this program reads version %d", v[0], logRecordVersion)
+		return r, fmt.Errorf("the log metadata has version %d, but this program reads version %d", v[0], logRecordVersion)
 	}
 	return logRecord{
 		first: raft.Index(v[1]), next: raft.Index(v[2]), commit: raft.Index(v[3]),

@@ -76,7 +76,7 @@ func (s *suite) checkEffect() error {
 	}
 	after, err := m.snapshot()
 	if err == nil && bytes.Equal(before, after) {
-		err = fmt.Errorf("none of %s changed the state, so the machine probably rejected them all; give Options.Command or Options.Examples that the machine "+
+		err = fmt.Errorf("none of %s changed the state, so the machine probably rejected them all; provide Options.Command or Options.Examples that the machine "+
 			"accepts as valid",
 			count(len(s.script), "command"))
 	}

@@ -164,7 +164,7 @@ func TestQueriesThatAreNeverAnsweredAreTold(t *testing.T) {
 	require.NoError(t, err)
 	require.Empty(t, report.Findings)
 	require.Len(t, report.Unchecked, 1)
-	require.Contains(t, report.Unchecked[0], `results of queries: all queries failed, the last one with "a str is no bytes"; give Options.Query`)
+	require.Contains(t, report.Unchecked[0], `results of queries: all queries failed, the last one with "a str is no bytes"; provide Options.Query`)
 }
 
 func TestBytesAreShownAsTextIfMostOfThemAreText(t *testing.T) {

@@ -222,9 +222,9 @@ func (s *suite) unchecked() (list []string) {
 	switch {
 	case o.Command != nil:
 	case len(o.Examples) > 0:
-		list = append(list, "commands that differ from the examples: to test those too, give Options.Command, a generator")
+		list = append(list, "commands that differ from the examples: to test those too, provide Options.Command, a generator")
 	default:
-		list = append(list, "valid commands: the check used only random bytes; give Options.Command or Options.Examples")
+		list = append(list, "valid commands: the check used only random bytes; provide Options.Command or Options.Examples")
 	}
 	if s.blind != "" {
 		list = append(list, s.blind)
@@ -234,7 +234,7 @@ func (s *suite) unchecked() (list []string) {
 	}
 	if o.SnapshotsVary && !s.empty.hashed {
 		if o.Query == nil && o.QueryExamples == nil {
-			list = append(list, "differences in state that no result reveals: to detect them, implement statemachine.Hasher, or give Options.Query")
+			list = append(list, "differences in state that no result reveals: to detect them, implement statemachine.Hasher, or provide Options.Query")
 		} else {
 			list = append(list, "differences in state that no result or query reveals: to detect them, implement statemachine.Hasher")
 		}

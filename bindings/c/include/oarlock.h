@@ -104,7 +104,7 @@ extern "C" {
     X(OAR_ERR_EXISTS, 15, 0u, "the file already exists")                                                               \
     X(OAR_ERR_TIMEOUT, 100, 1u, "timeout; nothing was changed")                                                        \
     X(OAR_ERR_UNKNOWN, 101, 2u, "outcome unknown: the command may have been executed, or may still be")                \
-    X(OAR_ERR_NOT_SENT, 102, 1u, "the call ended before the request was sent")                                         \
+    X(OAR_ERR_NOT_SENT, 102, 1u, "the call ended without a result, and had no effect")                                 \
     X(OAR_ERR_BUSY, 103, 1u, "a queue is full, or a membership change cannot begin yet: try again later")              \
     X(OAR_ERR_CLOSED, 104, 0u, "closed")                                                                               \
     X(OAR_ERR_INTERRUPTED, 105, 1u, "interrupted by a signal")                                                         \

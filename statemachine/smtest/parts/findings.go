@@ -4,7 +4,7 @@ import "fmt"
 
 // Unanswered returns the message to report when every query has failed. err is the error from the last query.
 func Unanswered(err error) string {
-	return fmt.Sprintf("results of queries: all queries failed, the last one with %q; give Options.Query or "+
+	return fmt.Sprintf("results of queries: all queries failed, the last one with %q; provide Options.Query or "+
 		"Options.QueryExamples that the machine accepts as valid", err)
 }
 
