@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import random
 import signal
@@ -27,6 +28,7 @@ CALM = {"timing.election_timeout_min": "1500ms", "timing.election_timeout_max": 
 # A port stays free until its server starts, so each worker has its own. The tests of C and Go use ports from 10000 on.
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
 PORTS = range(5000, 9000)[WORKER % 8 * 500 :][:500]
+NEXT_PORTS = itertools.islice(itertools.cycle(PORTS), random.randrange(len(PORTS)), None)
 
 # Servers compare results after a restart only if the program is a file, and a worker is started with `python -c`.
 vars(sys.modules["__main__"]).setdefault("__file__", __file__)
@@ -68,9 +70,11 @@ def until(condition):
 
 
 def free_ports(count: int) -> int:
-    """The first of some ports that are free, one behind the other."""
+    """The first of `count` consecutive free ports. Ports are used in turn: those of the last call may not be bound yet."""
     while True:
-        first = random.choice(PORTS[:-count])
+        first, *_ = itertools.islice(NEXT_PORTS, count)
+        if first + count > PORTS.stop:
+            continue
         with contextlib.ExitStack() as stack:
             try:
                 for port in range(first, first + count):
