@@ -96,13 +96,15 @@ func (m *subject) spoil(b []byte) {
 
 // apply executes one step and returns a copy of its result.
 func (m *subject) apply(s step) ([]byte, error) {
-	m.suite.at("Apply of " + s.String())
+	command := s.String()
+	call := "Apply of " + command
+	m.suite.at(call)
 	entry := s.entry
 	entry.Command = bytes.Clone(entry.Command)
 	m.now = entry.Time
 	var result []byte
 	var failed error
-	err := guard("Apply of "+s.String(), func() {
+	err := guard(call, func() {
 		if m.durable != nil {
 			results := make([][]byte, 1)
 			failed = m.transaction([]statemachine.Entry{entry}, results, entry.Index, nil)
@@ -123,7 +125,7 @@ func (m *subject) apply(s step) ([]byte, error) {
 	}
 	own := bytes.Clone(result)
 	m.spoil(entry.Command)
-	m.given("the result of "+s.String(), result)
+	m.given("the result of "+command, result)
 	return own, nil
 }
 
