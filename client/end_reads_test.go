@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -26,13 +27,11 @@ func TestReadsKeepTheirPromisesAtEveryServerWhileServersDie(t *testing.T) {
 			sync.Mutex
 			at []time.Time // at[i] is when count i+1 was answered
 		}{}
-		before := func(limit time.Time) (n int64) {
+		before := func(limit time.Time) int64 {
 			history.Lock()
 			defer history.Unlock()
-			for n < int64(len(history.at)) && history.at[n].Before(limit) {
-				n++
-			}
-			return n
+			n, _ := slices.BinarySearchFunc(history.at, limit, time.Time.Compare)
+			return int64(n)
 		}
 		var over atomic.Bool
 		var callers sync.WaitGroup

@@ -34,7 +34,15 @@ unit() {
 	systemd-analyze security --offline=true --threshold=20 "$scratch/oarlock@.service"
 }
 
-manifests() { "$venv/bin/kubernetes-validate" --strict --quiet deploy/kubernetes/*.yaml; }
+# The validator runs in the venv of the Python tests, but is installed outside it: they must not find its dependencies.
+install_validator() {
+	cmp -s build/venv/made-from "$validator/made-from" && return
+	rm -rf "$validator"
+	build/venv/bin/pip install -q --no-compile --disable-pip-version-check --target "$validator" kubernetes-validate==1.37.0 &&
+		cp build/venv/made-from "$validator/"
+}
+
+manifests() { PYTHONPATH=$validator "$validator/bin/kubernetes-validate" --strict --quiet deploy/kubernetes/*.yaml; }
 
 if command -v promtool >/dev/null 2>&1; then
 	part "alerts: each fires in its test" tested
@@ -49,11 +57,11 @@ fi
 for script in deploy/container/start.sh deploy/kubernetes/found.sh; do
 	part "shell: $script can be parsed" sh -n "$script"
 done
-venv=$PWD/build/kubernetes
-if [ ! -x "$venv/bin/kubernetes-validate" ]; then
-	{ "${PYTHON:-python3}" -m venv "$venv" && "$venv/bin/pip" install -q --no-compile --disable-pip-version-check kubernetes-validate==1.37.0; } >"$scratch/output" 2>&1 || rm -rf "$venv"
+validator=$PWD/build/kubernetes-validate
+if ! { sh scripts/python.sh venv && install_validator; } >"$scratch/output" 2>&1; then
+	rm -rf "$validator"
 fi
-if [ -x "$venv/bin/kubernetes-validate" ]; then
+if [ -d "$validator" ]; then
 	part "Kubernetes: the manifests fit the schema" manifests
 else
 	skip "Kubernetes: no kubernetes-validate ($(tail -n 1 "$scratch/output"))"

@@ -43,7 +43,8 @@ archive() {
 	need objcopy "hides what is private in the archive" "Debian: apt install binutils"
 	work=build/lib/archive
 	rm -rf "$work" && mkdir -p "$work" || exit 1
-	build -buildmode=c-archive -ldflags "-s -w" -o "$work/all.a" ./capi || exit 1
+	# The compiler makes the same code for both modes. Telling only the linker avoids compiling all C code a second time.
+	build -buildmode=c-shared -ldflags "-s -w -buildmode=c-archive" -o "$work/all.a" ./capi || exit 1
 	ld -r -d --whole-archive -o "$work/liboarlock.o" "$work/all.a" || exit 1
 	sed -n 's/^ *\(oar_[a-z_]*\);$/\1/p' capi/liboarlock.map >"$work/names" || exit 1
 	objcopy --keep-global-symbols="$work/names" "$work/liboarlock.o" || exit 1

@@ -27,7 +27,7 @@ if [ "$(cat "$venv/made-from" 2>/dev/null)" != "$stamp" ]; then
 	rm -rf "$venv"
 	"$python" -m venv "$venv" || exit 1
 	# shellcheck disable=SC2086
-	"$venv/bin/pip" install -q --disable-pip-version-check $wanted || { need "$wanted" "pip could not install them: see above"; exit 1; }
+	"$venv/bin/pip" install -q --no-compile --disable-pip-version-check $wanted || { need "$wanted" "pip could not install them: see above"; exit 1; }
 	printf '%s\n' "$stamp" >"$venv/made-from"
 fi
 

@@ -16,10 +16,20 @@ export GOFLAGS
 # with_memory runs the go command with fewer garbage collections.
 with_memory() { GOGC=400 "$GO" "$@"; }
 
+# packages lists all packages but capi, which has no Go tests and which scripts/lib.sh compiles.
+packages() { "$GO" list -f '{{if or .TestGoFiles .XTestGoFiles (not .CgoFiles)}}{{.ImportPath}}{{end}}' ./...; }
+
+# compile links nothing: the tests link the programs that they run.
+compile() {
+	all=$(packages) || return 1
+	# shellcheck disable=SC2086
+	with_memory list -export $all >/dev/null
+}
+
 # The tests of the command mostly wait for elections and timeouts of real processes, so they run beside all others. The rules
 # have run already.
 every_package() {
-	others=$("$GO" list ./... | grep -v -e '/internal/floorplan$' -e '/cmd/oarlock$') || return 1
+	others=$(packages | grep -v -e '/internal/floorplan$' -e '/cmd/oarlock$') || return 1
 	"$GO" test -vet=off -timeout 12m ./cmd/oarlock &
 	command=$!
 	# shellcheck disable=SC2086
@@ -30,32 +40,41 @@ every_package() {
 
 # What has goroutines. Left out is what has only one and takes longer than all the rest: package replicatest, which runs
 # replicas in virtual time, and single tests. They run without the race detector above; `make race` has them too.
+# The slowest packages come first, so that no processor is idle at the end.
 race() {
-	packages=$("$GO" list ./server/... ./transport/... ./client/... ./persistentlog/... | grep -v '/replicatest$') || return 1
+	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... \
+		./persistentlog/... | grep -v '/replicatest$') || return 1
 	one='TestTorturedLog|TestEverySingleFlipped|TestEveryFailedCallFences|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestASegmentLogAndALogInMemoryAreTheSame|TestTheSuiteTellsDamage|TestTortureFindsEveryKindOfBug"
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelShowsEachFault"
-	one="$one|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
+	one="$one|TestLeaderThatFallsSilentCosts|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
+	# Pebble links these packages, but the tests hardly run them. They compile faster without inlining.
+	flags=$lean
+	for unused in net/http html text google.golang.org golang.org/x github.com/gogo github.com/prometheus github.com/getsentry; do
+		flags="$flags '-gcflags=$unused/...=-dwarf=false -l'"
+	done
+	# By default, the detector maps new memory for each large buffer. Clearing the old memory is faster than those page faults.
 	# shellcheck disable=SC2086
-	(GOFLAGS=$lean && with_memory test -race -short -vet=off -timeout 12m -skip "$one" $packages)
+	GOFLAGS=$flags GORACE="clear_shadow_mmap_threshold=67108864 $GORACE" GOGC=400 \
+		"$GO" test -race -short -vet=off -p 3 -timeout 12m -skip "$one" $packages
 }
 
 echo "oarlock: make test ($("$GO" env GOVERSION), $(uname -sm))"
 echo
-phase "build: every package" with_memory build ./...
-phase "rules: floor plan, sizes, documents, macOS, Windows, 32 bits" with_memory test -vet=off ./internal/floorplan
-# These need only processors, and get them while the tests wait.
-begin library nice -n 19 sh -c 'sh scripts/lib.sh && sh scripts/lib.sh asan && sh scripts/python.sh venv'
+# The phases in the background use the processors while the others wait.
 begin deploy nice -n 19 sh scripts/deploy.sh
+phase "build: every package" compile
+begin library nice -n 19 sh -c 'sh scripts/lib.sh && sh scripts/lib.sh asan'
+phase "rules: imports, sizes, documents, other platforms" with_memory test -vet=off ./internal/floorplan
 phase "tests: every package" every_package
 phase "race: what has goroutines, under the race detector" race
+await deploy "deploy: alerts and units, checked by their own tools" # it also makes the venv that Python's tests use
 await library "library: liboarlock, shared and static"
 begin python sh scripts/python.sh # its ports are not those of the C tests
 phase "C: header, every function, address sanitizer, install" sh scripts/c.sh
 await python "Python: types, tests, the wheel (begun with C)"
-await deploy "deploy: alerts and units, checked by their own tools"
 # A phase that passes is silent, but what it left out has to be known.
-grep '^skipped: ' "$log" | sed 's/^/    /'
+grep '^skipped: ' "$logs/deploy.log" | sed 's/^/    /'
 command -v chromium >/dev/null 2>&1 || echo "    skipped: the page in a browser: no chromium (Debian: apt install chromium)"
 command -v prometheus >/dev/null 2>&1 || echo "    skipped: a scrape of a cluster: no prometheus (Debian: apt install prometheus)"
 finish

@@ -47,8 +47,14 @@ var buildPromised = sync.OnceValues(func() (path string, err error) {
 	}{
 		{filepath.Join("..", ".."), []string{"git", "archive", "--format=tar", "--output", filepath.Join(source, "source.tar"), promisedCommit}},
 		{source, []string{"tar", "-xf", "source.tar"}},
-		// Flags such as -trimpath would make Go compile all dependencies a second time.
-		{source, []string{"go", "build", "-o", path, "./cmd/oarlock"}},
+		// With today's versions of the dependencies, Go does not compile them a second time. Those that define formats
+		// keep the versions that were released.
+		{filepath.Join("..", ".."), []string{"cp", "go.mod", "go.sum", source}},
+		{source, []string{
+			"go", "mod", "edit",
+			"-require=github.com/cockroachdb/pebble/v2@v2.1.7", "-require=github.com/vmihailenco/msgpack/v5@v5.4.1",
+		}},
+		{source, []string{"go", "build", "-mod=mod", "-o", path, "./cmd/oarlock"}},
 	} {
 		c := exec.Command(step.args[0], step.args[1:]...)
 		c.Dir = step.dir

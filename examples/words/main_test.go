@@ -43,16 +43,21 @@ func TestReadmeProgramBuildsInAnEmptyFolderAndSurvivesItsLeader(t *testing.T) {
 	dir := t.TempDir()
 	checkout, err := filepath.Abs("../..")
 	require.NoError(t, err)
+	workspace := "off"
 	run := func(name string, args ...string) {
 		c := exec.Command(name, args...)
-		c.Dir, c.Env = dir, append(os.Environ(), "GOWORK=off")
+		c.Dir, c.Env = dir, append(os.Environ(), "GOWORK="+workspace)
 		out, err := c.CombinedOutput()
 		require.NoError(t, err, "%s %v: %s", name, args, out)
 	}
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(readmeProgram(t)), 0o600))
 	run("go", "mod", "init", "example.com/words")
 	run("go", "mod", "edit", "-require=github.com/oarlock/oarlock@v0.0.0", "-replace=github.com/oarlock/oarlock="+checkout)
-	run("go", "build", "-mod=mod", "-o", "words", ".")
+	run("go", "list", "-mod=mod", "-deps", ".") // resolves every dependency, as go get does
+	// In a workspace, Go reuses the packages that it has compiled for this checkout, even with -trimpath.
+	workspace = filepath.Join(dir, "go.work")
+	run("go", "work", "init", ".", checkout)
+	run("go", "build", "-mod=readonly", "-o", "words", ".")
 
 	conf, err := config.Generate(3, filepath.Join(dir, "data"), freePorts(t))
 	require.NoError(t, err)

@@ -1,4 +1,4 @@
-package main
+package goheap
 
 import (
 	"testing"
@@ -7,8 +7,8 @@ import (
 )
 
 func TestLeaksAreSearchedInTheHeapButNotInTheKernelsPages(t *testing.T) {
-	const heap = uintptr(0x7f7ffc000000 + 3*arenaBytes)
-	for name, vdso := range map[string]uintptr{
+	const heap = uint64(0x7f7ffc000000 + 3*arenaBytes)
+	for name, vdso := range map[string]uint64{
 		"none":          0,
 		"far below":     0x7f0000000000,
 		"just below":    heap - arenaBytes/2,
@@ -16,9 +16,9 @@ func TestLeaksAreSearchedInTheHeapButNotInTheKernelsPages(t *testing.T) {
 		"far above":     0x7fff00000000,
 	} {
 		t.Run(name, func(t *testing.T) {
-			begin, end := searched(heap, vdso)
+			begin, end := Region(heap, vdso)
 			require.Less(t, begin, heap)
-			require.Greater(t, end, heap+heapBytes)
+			require.Greater(t, end, heap+1<<20)
 			if vdso != 0 {
 				kernel := vdso - 6*4096 // its readable pages, of which some cannot be read
 				require.True(t, end <= kernel || begin > vdso, "%#x to %#x", begin, end)
