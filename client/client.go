@@ -85,8 +85,8 @@ type Options struct {
 	Seed uint64
 }
 
-func (o Options) core() CoreOptions {
-	return CoreOptions{
+func (o Options) core() coreOptions {
+	return coreOptions{
 		Group: o.Group, Cluster: o.Cluster, Addresses: o.Servers, ByID: o.Addresses, ReadFrom: o.ReadFrom, Sessionless: o.Sessionless, OutstandingMax: o.OutstandingMax,
 		OutstandingBytesMax: o.OutstandingBytesMax, DialTimeout: o.DialTimeout, SilenceMax: o.SilenceMax,
 		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, Seed: o.Seed,
@@ -129,8 +129,8 @@ type Client struct {
 	start time.Time
 
 	mu     sync.Mutex
-	core   *Core
-	conns  map[ConnID]*conn
+	core   *core
+	conns  map[connID]*conn
 	timer  *time.Timer
 	armed  time.Duration // when timer fires; Never while it does not
 	closed bool
@@ -163,11 +163,11 @@ func New(o Options) (*Client, error) {
 		}
 		o.Seed = binary.BigEndian.Uint64(b[:])
 	}
-	core, err := NewCore(o.core())
+	core, err := newCore(o.core())
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{o: o, start: time.Now(), core: core, conns: make(map[ConnID]*conn), armed: Never}
+	c := &Client{o: o, start: time.Now(), core: core, conns: make(map[connID]*conn), armed: never}
 	c.waiters.New = func() any { return &waiter{ended: make(chan struct{}, 1)} }
 	c.timer = time.AfterFunc(time.Hour, c.tick)
 	c.timer.Stop()
@@ -301,7 +301,7 @@ func (c *Client) now() time.Duration { return time.Since(c.start) }
 func (c *Client) tick() {
 	// A panic has fenced the client, and its reason is what Close returns.
 	_ = c.guarded(func() {
-		c.armed = Never
+		c.armed = never
 		c.core.Tick(c.now())
 	})
 }

@@ -22,7 +22,7 @@ var errFinished = errors.New("the client closed the connection")
 // conn is a connection, or the attempt at one: a goroutine that dials and then reads, and one that writes.
 type conn struct {
 	c      *Client
-	id     ConnID
+	id     connID
 	ctx    context.Context // ends when the connection, or the attempt, is given up
 	cancel context.CancelFunc
 	wakeup chan struct{} // one slot: there may be something to write
@@ -31,7 +31,7 @@ type conn struct {
 }
 
 // dial starts a connection's goroutine. The core bounds the attempt in time, by giving it up. The caller holds mu.
-func (c *Client) dial(d Dial) {
+func (c *Client) dial(d dial) {
 	ctx, cancel := context.WithCancel(context.Background())
 	k := &conn{c: c, id: d.Conn, ctx: ctx, cancel: cancel, wakeup: make(chan struct{}, 1), last: make(chan struct{})}
 	c.conns[d.Conn] = k
@@ -39,7 +39,7 @@ func (c *Client) dial(d Dial) {
 }
 
 // hangUp gives a connection up. The caller holds mu.
-func (c *Client) hangUp(id ConnID) {
+func (c *Client) hangUp(id connID) {
 	if k := c.conns[id]; k != nil {
 		delete(c.conns, id)
 		k.cancel()

@@ -11,17 +11,15 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Core implements the client's protocol logic without goroutines, clocks or sockets, so that a simulator can drive it.
+// core implements the client's protocol logic without goroutines, clocks or sockets, so that a simulator can drive it.
 // Applications should use Client.
 //
 // The caller reports events with Start, Cancel, Connected, Disconnected, Received, Heard, Tick and Close. Each of these
 // methods takes the current time, which must never decrease. The caller then calls Actions and performs the returned
-// actions. The same events and seed always produce the same actions. No method blocks. A Core is not safe for
+// actions. The same events and seed always produce the same actions. No method blocks. A core is not safe for
 // concurrent use.
-//
-// Deprecated: Use clientcore.Core.
-type Core struct {
-	o      CoreOptions
+type core struct {
+	o      coreOptions
 	random *rand.Rand
 	now    time.Duration
 	pumped time.Duration // when everything was last looked at that becomes possible with time
@@ -54,22 +52,20 @@ type Core struct {
 	limit     int        // bytes of a command or query, as the last server said
 	seen      raft.Index // the highest that an answer has reflected
 
-	conns ConnID
+	conns connID
 	links []*link // open ones; order of opening
 	lead  route   // to the leader
 	near  route   // to any server, for queries, with ReadAny
 
-	actions Actions
+	actions actions
 	done    bool // actions were taken: the next event clears them
 }
 
-// CoreOptions are the settings of a Core. A zero field takes its default.
-//
-// Deprecated: Use clientcore.CoreOptions.
-type CoreOptions struct {
+// coreOptions are the settings of a core. A zero field takes its default.
+type coreOptions struct {
 	// Group is the Raft group to which all calls are sent. Default: raft.DefaultGroup.
 	Group raft.GroupID
-	// Cluster is the expected cluster id. If it is zero, the Core adopts the id of the first server that responds.
+	// Cluster is the expected cluster id. If it is zero, the core adopts the id of the first server that responds.
 	Cluster raft.ClusterID
 	// Addresses lists server addresses. At least one address is required, either here or in ByID.
 	Addresses []string
@@ -101,7 +97,7 @@ type CoreOptions struct {
 }
 
 // withDefaults returns o with defaults in place of its zero values.
-func (o CoreOptions) withDefaults() CoreOptions {
+func (o coreOptions) withDefaults() coreOptions {
 	orDefault(&o.Group, raft.DefaultGroup)
 	orDefault(&o.OutstandingMax, 1024)
 	orDefault(&o.OutstandingBytesMax, 12<<20)
@@ -120,8 +116,8 @@ func orDefault[T comparable](v *T, d T) {
 }
 
 // Validate returns an error that names the first invalid setting. The message uses the field names of [Options]:
-// "Servers" refers to CoreOptions.Addresses, and "Addresses" refers to CoreOptions.ByID.
-func (o CoreOptions) Validate() error {
+// "Servers" refers to coreOptions.Addresses, and "Addresses" refers to coreOptions.ByID.
+func (o coreOptions) Validate() error {
 	if len(o.Addresses)+len(o.ByID) == 0 {
 		return fmt.Errorf("client: Servers and Addresses are empty: specify at least one server")
 	}
@@ -149,18 +145,16 @@ func (o CoreOptions) Validate() error {
 	return nil
 }
 
-// NewCore returns a Core that has no connections yet. It fails only if CoreOptions.Validate fails.
-//
-// Deprecated: Use clientcore.NewCore.
-func NewCore(o CoreOptions) (*Core, error) {
+// newCore returns a core that has no connections yet. It fails only if coreOptions.Validate fails.
+func newCore(o coreOptions) (*core, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
 	}
 	o = o.withDefaults()
-	c := &Core{
+	c := &core{
 		o: o, random: rand.New(rand.NewPCG(o.Seed, 0x6f61726c6f636b)), cluster: o.Cluster,
 		byID: make(map[raft.ServerID]string), limit: math.MaxInt,
-		moved: make(map[string]string), failed: make(map[string]time.Duration), lookDue: Never, lookPause: lookMin,
+		moved: make(map[string]string), failed: make(map[string]time.Duration), lookDue: never, lookPause: lookMin,
 	}
 	c.window.reset()
 	c.given = addressesMax // of those that are given, none takes another one's place
@@ -180,9 +174,9 @@ func NewCore(o CoreOptions) (*Core, error) {
 	return c, nil
 }
 
-// Start begins a call. When the call completes, possibly immediately, its result and tag appear in Actions.Dones. Do
+// Start begins a call. When the call completes, possibly immediately, its result and tag appear in actions.Dones. Do
 // not modify body until then. The consistency argument applies only to OpQuery; pass at most one value.
-func (c *Core) Start(now time.Duration, op Op, body []byte, tag any, consistency ...Consistency) Handle {
+func (c *core) Start(now time.Duration, op Op, body []byte, tag any, consistency ...Consistency) Handle {
 	c.turn(now)
 	k := c.newCall(op)
 	k.body, k.tag = body, tag
@@ -210,7 +204,7 @@ func (c *Core) Start(now time.Duration, op Op, body []byte, tag any, consistency
 // Cancel fails a pending call with an error that matches the cause argument, which is typically ctx.Err(). The error
 // also matches ErrUnknown if the call is a proposal that may have been sent. Its message includes the reason why the
 // last attempt failed. Cancel does nothing if the call has already completed.
-func (c *Core) Cancel(now time.Duration, h Handle, cause error) {
+func (c *core) Cancel(now time.Duration, h Handle, cause error) {
 	c.turn(now)
 	k := h.call
 	if k == nil || k.life != h.life || k.state == callFree {
@@ -220,8 +214,8 @@ func (c *Core) Cancel(now time.Duration, h Handle, cause error) {
 	c.pump()
 }
 
-// Tick advances the Core's clock and handles expired timeouts. Call it at the time that Deadline returns.
-func (c *Core) Tick(now time.Duration) {
+// Tick advances the core's clock and handles expired timeouts. Call it at the time that Deadline returns.
+func (c *core) Tick(now time.Duration) {
 	c.turn(now)
 	c.checkLinks()
 	c.pump()
@@ -229,7 +223,7 @@ func (c *Core) Tick(now time.Duration) {
 
 // Close fails all pending calls: with ErrUnknown if the command may have been executed, and with ErrClosed otherwise.
 // It asks the server to close the session but does not wait for the response. Later calls fail with ErrClosed.
-func (c *Core) Close(now time.Duration) {
+func (c *core) Close(now time.Duration) {
 	c.turn(now)
 	if c.closed {
 		return
@@ -242,7 +236,7 @@ func (c *Core) Close(now time.Duration) {
 }
 
 // endAll completes every call with why.
-func (c *Core) endAll(why error) {
+func (c *core) endAll(why error) {
 	end := func(k *call) {
 		if k.op.acts() && (k.maybe || k.state == callFlying) {
 			c.finish(k, nil, unknown(why))
@@ -278,14 +272,14 @@ func (c *Core) endAll(why error) {
 }
 
 // Actions returns the work that has accumulated since the previous call to Actions. The caller must perform it.
-func (c *Core) Actions() *Actions {
+func (c *core) Actions() *actions {
 	c.dropTaken()
 	c.done = true
 	return &c.actions
 }
 
 // dropTaken drops what was handed out.
-func (c *Core) dropTaken() {
+func (c *core) dropTaken() {
 	if c.done {
 		c.done = false
 		a := &c.actions
@@ -294,9 +288,9 @@ func (c *Core) dropTaken() {
 	}
 }
 
-// TakeOutput returns the bytes to write to a connection. The Core takes ownership of the spare buffer and uses it for
+// TakeOutput returns the bytes to write to a connection. The core takes ownership of the spare buffer and uses it for
 // the next output. If there is nothing to write or conn is unknown, TakeOutput returns nil and does not retain spare.
-func (c *Core) TakeOutput(conn ConnID, spare []byte) []byte {
+func (c *core) TakeOutput(conn connID, spare []byte) []byte {
 	l := c.find(conn)
 	if l == nil || len(l.out) == 0 {
 		return nil
@@ -307,12 +301,12 @@ func (c *Core) TakeOutput(conn ConnID, spare []byte) []byte {
 }
 
 // turn begins an event.
-func (c *Core) turn(now time.Duration) {
+func (c *core) turn(now time.Duration) {
 	c.now = max(c.now, now)
 	c.dropTaken()
 }
 
-func (c *Core) newCall(op Op) *call {
+func (c *core) newCall(op Op) *call {
 	k := c.free.first
 	if k == nil {
 		k = new(call)
@@ -325,20 +319,20 @@ func (c *Core) newCall(op Op) *call {
 }
 
 // finish takes a call out of wherever it is and reports its end.
-func (c *Core) finish(k *call, result []byte, err error) {
+func (c *core) finish(k *call, result []byte, err error) {
 	c.lift(k)
 	if k.session != 0 && k.session == c.session && c.window.at(k.sequence) == k {
 		c.window.drop(k)
 	}
 	if !k.op.own() {
-		c.actions.Dones = append(c.actions.Dones, Done{Tag: k.tag, Result: result, Err: err})
+		c.actions.Dones = append(c.actions.Dones, done{Tag: k.tag, Result: result, Err: err})
 	}
 	k.body, k.tag, k.link, k.last, k.state = nil, nil, nil, nil, callFree
 	c.free.push(k)
 }
 
 // lift takes a call out of its list, or out of the waiting part of the window; it stays in the window itself.
-func (c *Core) lift(k *call) {
+func (c *core) lift(k *call) {
 	switch k.state {
 	case callQueued:
 		c.listOf(k).remove(k)
@@ -362,7 +356,7 @@ func (c *Core) lift(k *call) {
 	k.state = callFree
 }
 
-func (c *Core) listOf(k *call) *callList {
+func (c *core) listOf(k *call) *callList {
 	if k.op == OpPropose {
 		return &c.proposals
 	}

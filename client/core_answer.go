@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Received delivers a server's response to the Core. The Core does not retain r, but Done.Result may share memory with
+// Received delivers a server's response to the core. The core does not retain r, but done.Result may share memory with
 // r.
-func (c *Core) Received(now time.Duration, conn ConnID, r *wire.ClientResponse) {
+func (c *core) Received(now time.Duration, conn connID, r *wire.ClientResponse) {
 	c.turn(now)
 	l := c.find(conn)
 	if l == nil || c.closed {
@@ -39,12 +39,12 @@ func (c *Core) Received(now time.Duration, conn ConnID, r *wire.ClientResponse) 
 }
 
 // broken gives up a connection whose other side does not keep to the protocol, or says that we do not.
-func (c *Core) broken(l *link, why error) {
+func (c *core) broken(l *link, why error) {
 	c.actions.Hangups = append(c.actions.Hangups, l.id)
 	c.lost(l, why)
 }
 
-func (c *Core) answer(l *link, k *call, r *wire.ClientResponse) {
+func (c *core) answer(l *link, k *call, r *wire.ClientResponse) {
 	if r.Err != nil {
 		c.seen = max(c.seen, r.Index) // an answer may be an error
 		if k.op == OpPropose {
@@ -74,7 +74,7 @@ func (c *Core) answer(l *link, k *call, r *wire.ClientResponse) {
 }
 
 // succeeded takes an answer to a call in flight.
-func (c *Core) succeeded(k *call) {
+func (c *core) succeeded(k *call) {
 	k.link.route.succeeded()
 	k.link.pings = 0
 	k.link.route.proven = k.link == k.link.route.active
@@ -86,7 +86,7 @@ func (c *Core) succeeded(k *call) {
 // readFailed deals with an error of a request that can be repeated without harm. A verdict on an order, or that it is
 // wrong, is about the attempt that it answers: an earlier one of unknown fate may have been carried out, and undone by
 // somebody since.
-func (c *Core) readFailed(l *link, k *call, err error) {
+func (c *core) readFailed(l *link, k *call, err error) {
 	class := wire.ClassOf(err)
 	switch {
 	case class == wire.ClassResult || wire.CodeOf(err).Outcome():
@@ -114,7 +114,7 @@ func (c *Core) readFailed(l *link, k *call, err error) {
 
 // proposalFailed decides between the three answers and a further attempt. The rule above all: once an attempt is of
 // unknown fate (maybe), a later refusal of another attempt proves nothing about the command.
-func (c *Core) proposalFailed(l *link, k *call, err error) {
+func (c *core) proposalFailed(l *link, k *call, err error) {
 	class, code := wire.ClassOf(err), wire.CodeOf(err)
 	if class == wire.ClassResult {
 		c.succeeded(k)
@@ -157,7 +157,7 @@ func (c *Core) proposalFailed(l *link, k *call, err error) {
 }
 
 // cancelled is how a call ends whose caller waits no longer.
-func (c *Core) cancelled(k *call, cause error) error {
+func (c *core) cancelled(k *call, cause error) error {
 	outcome, r := ErrNotSent, c.routeOf(k)
 	if k.op.acts() && (k.maybe || k.state == callFlying) {
 		outcome = ErrUnknown
@@ -177,7 +177,7 @@ func (c *Core) cancelled(k *call, cause error) error {
 // their bound, and they are kept for this very window. Waiting helps while the floor can still rise without this call,
 // and then the number may be tried again (true). Once the floor waits for this call alone, its number has to go: the
 // call begins anew with another one, or, when its fate is unknown, has to end.
-func (c *Core) sequenceRefused(k *call) (again bool) {
+func (c *core) sequenceRefused(k *call) (again bool) {
 	if k.maybe && k.sequence > c.window.floor {
 		return true
 	}
@@ -189,7 +189,7 @@ func (c *Core) sequenceRefused(k *call) (again bool) {
 
 // sessionLost ends the session. Proposals of it that are in flight get answers of their own; those that wait to be sent
 // again are decided here.
-func (c *Core) sessionLost(session uint64) {
+func (c *core) sessionLost(session uint64) {
 	if session == 0 || session != c.session {
 		return
 	}
@@ -212,7 +212,7 @@ func (c *Core) sessionLost(session uint64) {
 
 // react draws from an error what it says about the server. The first of a burst decides: the others come from a server
 // that was left already, or during the pause.
-func (c *Core) react(l *link, err error) {
+func (c *core) react(l *link, err error) {
 	r := l.route
 	if l != r.active {
 		return
@@ -239,7 +239,7 @@ func (c *Core) react(l *link, err error) {
 }
 
 // answerOwn deals with the answers to what the core asked for itself.
-func (c *Core) answerOwn(l *link, k *call, r *wire.ClientResponse) {
+func (c *core) answerOwn(l *link, k *call, r *wire.ClientResponse) {
 	op, session, sent := k.op, k.session, k.sent
 	c.ownEnded(k)
 	c.finish(k, nil, nil)
@@ -276,7 +276,7 @@ func (c *Core) answerOwn(l *link, k *call, r *wire.ClientResponse) {
 }
 
 // ownEnded notes that a request of the core's own is not under way any more.
-func (c *Core) ownEnded(k *call) {
+func (c *core) ownEnded(k *call) {
 	switch k.op {
 	case opSessionOpen:
 		c.sessionOpening = false
@@ -288,7 +288,7 @@ func (c *Core) ownEnded(k *call) {
 }
 
 // looked takes the answer to a hello that asked for the members.
-func (c *Core) looked(r *wire.ClientResponse) {
+func (c *core) looked(r *wire.ClientResponse) {
 	c.lookLater()
 	var hello wire.ClientHello
 	if r.Err == nil && r.ClientValue(&hello) == nil {
@@ -297,7 +297,7 @@ func (c *Core) looked(r *wire.ClientResponse) {
 }
 
 // greeted takes the first answer of a server.
-func (c *Core) greeted(l *link, r *wire.ClientResponse) {
+func (c *core) greeted(l *link, r *wire.ClientResponse) {
 	var hello wire.ClientHello
 	why := r.Err
 	if why == nil {
@@ -320,7 +320,7 @@ func (c *Core) greeted(l *link, r *wire.ClientResponse) {
 
 var errNoHello = fmt.Errorf("%w: invalid response to the hello request", wire.ErrMalformed)
 
-func (c *Core) checkHello(r *wire.ClientResponse, hello *wire.ClientHello) error {
+func (c *core) checkHello(r *wire.ClientResponse, hello *wire.ClientHello) error {
 	err := r.ClientValue(hello)
 	if err != nil || len(hello.Cluster) != len(c.cluster) || hello.Version != wire.ClientVersion {
 		return errNoHello
@@ -337,7 +337,7 @@ func (c *Core) checkHello(r *wire.ClientResponse, hello *wire.ClientHello) error
 
 // notGreeted leaves a server that does not serve this client. If that was tried beside one that is silent, the silent
 // one stays.
-func (c *Core) notGreeted(l *link, why error) {
+func (c *core) notGreeted(l *link, why error) {
 	r := l.route
 	beside := r.active != nil && r.active != l && r.active.up
 	if beside || r.active != l && l.draining || errors.Is(why, errNoHello) {
@@ -352,7 +352,7 @@ func (c *Core) notGreeted(l *link, why error) {
 	}
 }
 
-func (c *Core) sessionOpened(l *link, r *wire.ClientResponse, sent time.Duration) {
+func (c *core) sessionOpened(l *link, r *wire.ClientResponse, sent time.Duration) {
 	if r.Err != nil {
 		if wire.ClassOf(r.Err) == wire.ClassUsage || wire.CodeOf(r.Err).Lasts() {
 			c.endProposals(r.Err)

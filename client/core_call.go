@@ -94,8 +94,8 @@ func oneConsistency(op Op, given []Consistency) (c Consistency, err error) {
 type callState uint8
 
 const (
-	callFree    callState = iota // in Core.free
-	callQueued                   // in Core.proposals or its route's reads
+	callFree    callState = iota // in core.free
+	callQueued                   // in core.proposals or its route's reads
 	callWaiting                  // a proposal with its sequence number, in the window, to be sent or sent again
 	callFlying                   // in the flight of its link
 	callResting                  // in its route's resting, to be sent anew later

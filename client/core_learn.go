@@ -23,7 +23,7 @@ const (
 
 // learn adds an address to those that are tried. Where there is no room it takes the place of the one that was
 // learned first; the client's own list stays.
-func (c *Core) learn(address string) {
+func (c *core) learn(address string) {
 	if address == "" || slices.Contains(c.addresses, address) {
 		return
 	}
@@ -38,7 +38,7 @@ func (c *Core) learn(address string) {
 
 // meet takes the members that a server has named. A client that looks at one server, and asks for nothing but what
 // that one has, stays with it. A server whose address the options give is reached there, unless that fails.
-func (c *Core) meet(members []wire.ClientAddress) {
+func (c *core) meet(members []wire.ClientAddress) {
 	c.named = c.named[:0]
 	clear(c.moved)
 	for _, m := range members[:min(len(members), addressesMax)] {
@@ -56,14 +56,14 @@ func (c *Core) meet(members []wire.ClientAddress) {
 }
 
 // wants takes a call's wish: whatever is more than one server's own view may be anybody's to answer.
-func (c *Core) wants(k *call) {
+func (c *core) wants(k *call) {
 	if k.op != OpStatus && k.consistency.Level != Stale {
 		c.roam()
 	}
 }
 
 // roam has every server tried that was named.
-func (c *Core) roam() {
+func (c *core) roam() {
 	c.roams = true
 	for _, address := range c.named {
 		c.learn(address)
@@ -72,16 +72,16 @@ func (c *Core) roam() {
 }
 
 // lookAt returns when the client asks for the members again.
-func (c *Core) lookAt() time.Duration {
+func (c *core) lookAt() time.Duration {
 	if !c.roams || c.looking || c.o.still {
-		return Never
+		return never
 	}
 	return c.lookDue
 }
 
 // look asks a server to which there is a connection for the members. Without one, the leader's route makes it: see
 // wanted.
-func (c *Core) look() {
+func (c *core) look() {
 	if c.now < c.lookAt() {
 		return
 	}
@@ -95,20 +95,20 @@ func (c *Core) look() {
 }
 
 // lookLater puts off when the client asks next. The pauses are random, so that many clients do not ask together.
-func (c *Core) lookLater() {
+func (c *core) lookLater() {
 	c.lookDue = c.now + c.jitter(c.lookPause)
 	c.lookPause = min(2*c.lookPause, lookMax)
 }
 
 // lookSoon is called when the client is used.
-func (c *Core) lookSoon() {
+func (c *core) lookSoon() {
 	c.lookPause = lookMin
 	c.lookDue = min(c.lookDue, c.now+lookMin)
 }
 
 // lookAfterLoss has an idle client find the other servers when it has lost one, while they are still there. One that
 // loses every connection soon is not wanted, and does not insist.
-func (c *Core) lookAfterLoss(l *link) {
+func (c *core) lookAfterLoss(l *link) {
 	if l.up && c.now-l.opened > lookMax {
 		c.lookPause = lookMin
 	}
@@ -119,7 +119,7 @@ func (c *Core) lookAfterLoss(l *link) {
 // from the options comes first, then where the server was reached before, and last what the hint says: servers may
 // know each other by addresses that clients cannot use. An address that has just failed gives way to the others,
 // because servers move.
-func (c *Core) whereIs(hint *wire.NotLeaderError) (address string) {
+func (c *core) whereIs(hint *wire.NotLeaderError) (address string) {
 	known := [...]string{c.o.ByID[hint.Leader], c.byID[hint.Leader], hint.Address}
 	for _, one := range known {
 		if one != "" && !c.failing(one) {
@@ -136,7 +136,7 @@ func (c *Core) whereIs(hint *wire.NotLeaderError) (address string) {
 }
 
 // failing reports whether an address could not be reached lately, or an attempt at it takes long.
-func (c *Core) failing(address string) bool {
+func (c *core) failing(address string) bool {
 	if at, failed := c.failed[address]; failed && c.now < at+failedFor {
 		return true
 	}
@@ -149,7 +149,7 @@ func (c *Core) failing(address string) bool {
 }
 
 // fails notes that an address could not be reached. Its server may have moved.
-func (c *Core) fails(address string) {
+func (c *core) fails(address string) {
 	c.unknow(address)
 	maps.DeleteFunc(c.failed, func(_ string, at time.Duration) bool { return c.now >= at+failedFor })
 	c.failed[address] = c.now

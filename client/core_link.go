@@ -13,7 +13,7 @@ import (
 
 // link is one connection, from the wish for it to its end.
 type link struct {
-	id       ConnID
+	id       connID
 	route    *route
 	address  string
 	opened   time.Duration
@@ -46,7 +46,7 @@ var (
 	errDrain       = errors.New("the former leader did not answer in time")
 )
 
-func (c *Core) find(conn ConnID) *link {
+func (c *core) find(conn connID) *link {
 	for _, l := range c.links {
 		if l.id == conn {
 			return l
@@ -56,7 +56,7 @@ func (c *Core) find(conn ConnID) *link {
 }
 
 // Connected reports that a Dial succeeded.
-func (c *Core) Connected(now time.Duration, conn ConnID) {
+func (c *core) Connected(now time.Duration, conn connID) {
 	c.turn(now)
 	if l := c.find(conn); l != nil && !l.made {
 		l.made = true
@@ -67,7 +67,7 @@ func (c *Core) Connected(now time.Duration, conn ConnID) {
 
 // Disconnected reports that a Dial failed or a connection was closed. Pass the cause as the last argument. The outcome
 // of any call that was in flight on the connection is now unknown.
-func (c *Core) Disconnected(now time.Duration, conn ConnID, why error) {
+func (c *core) Disconnected(now time.Duration, conn connID, why error) {
 	c.turn(now)
 	if l := c.find(conn); l != nil {
 		c.lost(l, why)
@@ -75,29 +75,29 @@ func (c *Core) Disconnected(now time.Duration, conn ConnID, why error) {
 	c.pump()
 }
 
-// Heard reports that some bytes were sent or received on a connection. This tells the Core that the connection is alive
+// Heard reports that some bytes were sent or received on a connection. This tells the core that the connection is alive
 // even though no complete message has arrived.
-func (c *Core) Heard(now time.Duration, conn ConnID) {
+func (c *core) Heard(now time.Duration, conn connID) {
 	c.turn(now)
 	if l := c.find(conn); l != nil {
 		l.heard, l.pinged = c.now, false
 	}
 }
 
-func (c *Core) forget(l *link) {
+func (c *core) forget(l *link) {
 	c.links = slices.DeleteFunc(c.links, func(o *link) bool { return o == l })
 	if l.route.active == l {
 		l.route.active = nil
 	}
 }
 
-func (c *Core) hangUp(l *link) {
+func (c *core) hangUp(l *link) {
 	c.actions.Hangups = append(c.actions.Hangups, l.id)
 	c.forget(l)
 }
 
 // lost deals with the end of a connection.
-func (c *Core) lost(l *link, why error) {
+func (c *core) lost(l *link, why error) {
 	r := l.route
 	wasActive, idle := r.active == l, l.up && l.flight.n == 0
 	c.forget(l)
@@ -143,7 +143,7 @@ func (c *Core) lost(l *link, why error) {
 }
 
 // promote has a route use the oldest of the connections, or attempts, that were begun beside the one that it has lost.
-func (c *Core) promote(r *route) {
+func (c *core) promote(r *route) {
 	for _, l := range c.links {
 		if l.route == r && l.spare() {
 			r.active, r.otherAt = l, min(r.otherAt, r.retryAt)
@@ -153,15 +153,15 @@ func (c *Core) promote(r *route) {
 }
 
 // wait puts a proposal whose number stands in the window back to be sent with that number.
-func (c *Core) wait(k *call) {
+func (c *core) wait(k *call) {
 	k.state, k.link = callWaiting, nil
 	c.window.waiting++
 	c.bytes += len(k.body)
 }
 
 // linkDeadline returns when checkLinks has something to do for l.
-func (c *Core) linkDeadline(l *link) time.Duration {
-	d := Never
+func (c *core) linkDeadline(l *link) time.Duration {
+	d := never
 	if !l.up {
 		d = l.opened + c.o.DialTimeout
 	}
@@ -183,11 +183,11 @@ func (c *Core) linkDeadline(l *link) time.Duration {
 
 // silentAt returns when a server that was pinged has been silent for too long. If this program was stopped itself,
 // the time before the ping says nothing.
-func (c *Core) silentAt(l *link) time.Duration {
+func (c *core) silentAt(l *link) time.Duration {
 	return max(l.heard+c.o.SilenceMax, l.pingedAt+c.o.SilenceMax/3)
 }
 
-func (c *Core) checkLinks() {
+func (c *core) checkLinks() {
 	for i := 0; i < len(c.links); i++ {
 		l := c.links[i]
 		if c.now < c.linkDeadline(l) {
@@ -213,14 +213,14 @@ func (c *Core) checkLinks() {
 }
 
 // detach stops sending by l. What it still owes may come.
-func (c *Core) detach(l *link) {
+func (c *core) detach(l *link) {
 	l.route.active, l.route.holdUntil = nil, 0
 	l.draining, l.drainBy = true, c.now+c.o.SilenceMax
 }
 
 // leave gives up a server that cannot help now, for the next one. Who is reached there is open again: it may be an old
 // copy, whose id another server has taken over at another address, and the next hint is followed to that one.
-func (c *Core) leave(l *link) {
+func (c *core) leave(l *link) {
 	if !l.route.any { // where nobody asks for the leader, a refusal says nothing of who it is
 		c.unknow(l.address)
 	}
@@ -236,7 +236,7 @@ const redirectsMax = 8
 // redirect follows a hint, on the way to the leader; who would be content with any server goes to another one, so that
 // not all meet at the leader in bad times. Servers that point at each other, each believing in the other's leadership,
 // are asked no faster than others that fail.
-func (c *Core) redirect(l *link, hint *wire.NotLeaderError) {
+func (c *core) redirect(l *link, hint *wire.NotLeaderError) {
 	address := c.whereIs(hint)
 	if address != "" {
 		c.learn(address)
@@ -263,18 +263,18 @@ func (c *Core) redirect(l *link, hint *wire.NotLeaderError) {
 	}
 }
 
-func (c *Core) know(id raft.ServerID, address string) {
+func (c *core) know(id raft.ServerID, address string) {
 	if _, known := c.byID[id]; known || len(c.byID) < addressesMax {
 		c.byID[id] = address
 	}
 }
 
-func (c *Core) unknow(address string) {
+func (c *core) unknow(address string) {
 	maps.DeleteFunc(c.byID, func(_ raft.ServerID, known string) bool { return known == address })
 }
 
 // judge leaves a server that can never serve this client. When every server has said so, in a row, waiting is no use.
-func (c *Core) judge(l *link, why error) {
+func (c *core) judge(l *link, why error) {
 	c.leave(l)
 	r := l.route
 	r.trouble = why
@@ -287,7 +287,7 @@ func (c *Core) judge(l *link, why error) {
 }
 
 // endQueued ends every call that would go this way and is not in flight.
-func (c *Core) endQueued(r *route, why error) {
+func (c *core) endQueued(r *route, why error) {
 	if !r.any {
 		c.endProposals(why)
 	}
@@ -299,7 +299,7 @@ func (c *Core) endQueued(r *route, why error) {
 	}
 }
 
-func (c *Core) endProposals(why error) {
+func (c *core) endProposals(why error) {
 	for s := c.window.floor; s < c.window.next && c.window.waiting > 0; s++ {
 		if k := c.window.at(s); k != nil && k.state == callWaiting {
 			c.giveUp(k, why)

@@ -21,7 +21,7 @@ func (s *story) order(op Op, name string, body []byte) {
 }
 
 func TestChangeWhoseFateIsUnknownIsAskedAgainAtWhoLeadsThen(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.order(OpChangeMembership, "change", AppendChange(nil, addTwo))
 	id := s.connect("one")
 	first := s.next(id, wire.MethodChangeMembership)
@@ -49,7 +49,7 @@ func TestVerdictOnAChangeEndsTheCallAndKeepsTheConnection(t *testing.T) {
 	for _, verdict := range []error{
 		ErrChangeOpen, ErrChangeUnsafe, ErrChangeGivenUp, ErrTransferOpen, ErrTransferFailed, ErrChangeImpossible, ErrChangeMoved, ErrTransferTarget,
 	} {
-		s := newStory(t, CoreOptions{Addresses: []string{"one", "two"}})
+		s := newStory(t, coreOptions{Addresses: []string{"one", "two"}})
 		s.order(OpChangeMembership, "change", AppendChange(nil, addTwo))
 		id := s.connect(s.dials[0].Address)
 		s.fail(id, s.next(id, wire.MethodChangeMembership), fmt.Errorf("%w: for a reason", verdict))
@@ -79,7 +79,7 @@ func TestRefusalOfAnOrderAfterAnAttemptOfUnknownFateIsUnknown(t *testing.T) {
 	} {
 		for k, verdict := range append(nothingBegun, began...) {
 			for _, lost := range []bool{false, true} {
-				s := newStory(t, CoreOptions{})
+				s := newStory(t, coreOptions{})
 				s.order(o.op, "order", o.body)
 				id := s.connect("one")
 				first := s.next(id, o.method)
@@ -102,7 +102,7 @@ func TestRefusalOfAnOrderAfterAnAttemptOfUnknownFateIsUnknown(t *testing.T) {
 
 // The same where every server says that it can never serve this client.
 func TestOrderOfUnknownFateThatNoServerTakesAnyMoreIsUnknown(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.order(OpChangeMembership, "change", AppendChange(nil, addTwo))
 	s.order(OpBarrier, "barrier", nil)
 	id := s.connect("one")
@@ -126,7 +126,7 @@ func TestOrderOfUnknownFateThatNoServerTakesAnyMoreIsUnknown(t *testing.T) {
 
 func TestLeadershipThatWouldMoveTwiceIsNotAskedForAgain(t *testing.T) {
 	for _, lost := range []bool{false, true} {
-		s := newStory(t, CoreOptions{})
+		s := newStory(t, coreOptions{})
 		s.order(OpStepDown, "step down", nil)
 		s.order(OpTransferLeadership, "best", AppendTransfer(nil, 0))
 		s.order(OpTransferLeadership, "two", AppendTransfer(nil, 2))
@@ -152,7 +152,7 @@ func TestLeadershipThatWouldMoveTwiceIsNotAskedForAgain(t *testing.T) {
 }
 
 func TestLeadershipIsAskedForWhereTheLeaderIs(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.order(OpStepDown, "step down", nil)
 	id := s.connect("one")
 	s.fail(id, s.next(id, wire.MethodStepDown), &wire.NotLeaderError{Leader: 2, Address: "two"})

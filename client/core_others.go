@@ -28,29 +28,29 @@ const (
 var errOvertaken = errors.New("the server did not answer in time, so the client switched to a different connection")
 
 // pingDelay returns how long l may be silent before it is pinged.
-func (c *Core) pingDelay(l *link) time.Duration {
+func (c *core) pingDelay(l *link) time.Duration {
 	return min(pingMin<<min(l.pings, 4), pingMax, c.o.SilenceMax/3)
 }
 
-// doubtAt returns when a route looks for other servers beside the one that it uses; Never: that one does its part.
-func (c *Core) doubtAt(r *route) time.Duration {
+// doubtAt returns when a route looks for other servers beside the one that it uses; never: that one does its part.
+func (c *core) doubtAt(r *route) time.Duration {
 	l := r.active
 	switch {
 	case l == nil:
-		return Never
+		return never
 	case !l.up && c.wanted(r):
 		return r.otherAt
 	case l.up && l.pinged && l.flight.n > 0:
 		return l.pingedAt + min(doubtDelay+2*l.lag, c.o.SilenceMax/3)
 	}
-	return Never
+	return never
 }
 
-// othersAt returns when lookAround has something to do for a route; Never: not before something happens.
-func (c *Core) othersAt(r *route) time.Duration {
+// othersAt returns when lookAround has something to do for a route; never: not before something happens.
+func (c *core) othersAt(r *route) time.Duration {
 	doubt := c.doubtAt(r)
-	if doubt == Never {
-		return Never
+	if doubt == never {
+		return never
 	}
 	at := r.otherAt
 	for _, l := range c.links {
@@ -70,7 +70,7 @@ func (l *link) asks(r *route) bool {
 func (l *link) spare() bool { return !l.draining && l.route.active != l }
 
 // lookAround asks the servers that are connected who leads, and connects to one more.
-func (c *Core) lookAround(r *route) {
+func (c *core) lookAround(r *route) {
 	for _, l := range c.links {
 		if r.any && l.route == r && l.spare() && l.up && r.active.up {
 			c.overtake(l) // it was connected in an earlier silence
@@ -95,7 +95,7 @@ func (c *Core) lookAround(r *route) {
 
 // other returns the next address that a route has no connection to. If there is none, it is that of the silent
 // server: a connection may be dead though its server is not.
-func (c *Core) other(r *route) string {
+func (c *core) other(r *route) string {
 	if c.aim(r, func(address string) bool { return c.linkTo(r, address) == nil }) {
 		return c.addresses[r.rotation]
 	}
@@ -112,7 +112,7 @@ func (c *Core) other(r *route) string {
 }
 
 // linkTo returns the connection, or the attempt at one, that a route has to an address; nil: none.
-func (c *Core) linkTo(r *route, address string) *link {
+func (c *core) linkTo(r *route, address string) *link {
 	for _, l := range c.links {
 		if l.route == r && !l.draining && l.address == address {
 			return l
@@ -122,7 +122,7 @@ func (c *Core) linkTo(r *route, address string) *link {
 }
 
 // moveStale has l answer what any server may answer, in place of the silent one.
-func (c *Core) moveStale(l *link) {
+func (c *core) moveStale(l *link) {
 	for k := l.route.active.flight.first; k != nil; {
 		after := k.after
 		if k.op.queries() && k.consistency.Level == Stale && l.reads < c.o.OutstandingMax {
@@ -135,7 +135,7 @@ func (c *Core) moveStale(l *link) {
 }
 
 // arrived decides what a connection is for whose server has answered hello.
-func (c *Core) arrived(l *link) {
+func (c *core) arrived(l *link) {
 	r := l.route
 	switch a := r.active; {
 	case a == l || l.draining:
@@ -148,14 +148,14 @@ func (c *Core) arrived(l *link) {
 
 // overtake puts l in the place of the server that its route uses and that is silent. What was sent there is sent
 // again, as far as that does no harm.
-func (c *Core) overtake(l *link) {
+func (c *core) overtake(l *link) {
 	silent := l.route.active
 	l.route.active, silent.draining = l, true
 	c.broken(silent, errOvertaken)
 }
 
 // toldLeader takes the answer of a server that was asked who leads: nil if it does so itself, and has confirmed it.
-func (c *Core) toldLeader(l *link, err error) {
+func (c *core) toldLeader(l *link, err error) {
 	r := l.route
 	silent := r.active
 	l.asking = false
@@ -189,7 +189,7 @@ func (c *Core) toldLeader(l *link, err error) {
 }
 
 // tidy ends the connections that are of no use any more.
-func (c *Core) tidy() {
+func (c *core) tidy() {
 	for i := 0; i < len(c.links); i++ {
 		l := c.links[i]
 		if l.spare() && c.settled(l.route) {
@@ -203,7 +203,7 @@ func (c *Core) tidy() {
 }
 
 // settled reports whether a route needs no server beside the one that it uses.
-func (c *Core) settled(r *route) bool {
+func (c *core) settled(r *route) bool {
 	if r.active == nil {
 		return !c.wanted(r)
 	}

@@ -78,7 +78,7 @@ func (r *route) telling(err error) error {
 }
 
 // routes returns those that there are.
-func (c *Core) routes() []*route {
+func (c *core) routes() []*route {
 	if c.near.any {
 		return []*route{&c.lead, &c.near}
 	}
@@ -86,7 +86,7 @@ func (c *Core) routes() []*route {
 }
 
 // routeOf returns which way a call goes.
-func (c *Core) routeOf(k *call) *route {
+func (c *core) routeOf(k *call) *route {
 	if c.near.any && k.op.queries() {
 		return &c.near
 	}
@@ -94,7 +94,7 @@ func (c *Core) routeOf(k *call) *route {
 }
 
 // startNear draws the first server for queries.
-func (c *Core) startNear() {
+func (c *core) startNear() {
 	c.near.any = true
 	c.near.rotation = c.random.IntN(len(c.addresses))
 	c.near.target = c.addresses[c.near.rotation]
@@ -106,14 +106,14 @@ const moveMin = 5 * time.Minute
 
 // rotate aims at another server than the given one, if there is one: at the next, or, where none is better than
 // another, at one that is drawn, so that those whose server has failed do not all meet at its neighbour.
-func (c *Core) rotate(r *route, not string) {
+func (c *core) rotate(r *route, not string) {
 	c.aim(r, func(address string) bool { return address != not })
 	r.target = c.addresses[r.rotation]
 }
 
 // aim moves a route's rotation to another address that will do; to one that fails only if no other will. It reports
 // whether there is one.
-func (c *Core) aim(r *route, will func(address string) bool) bool {
+func (c *core) aim(r *route, will func(address string) bool) bool {
 	n, step := len(c.addresses), 1
 	if r.any && n > 2 {
 		step += c.random.IntN(n - 1)
@@ -132,14 +132,14 @@ func (c *Core) aim(r *route, will func(address string) bool) bool {
 
 // pause counts a failure and returns how long to wait after it: doubling with every round through the servers, and
 // random, so that many clients that lost one leader do not come back together.
-func (c *Core) pause(r *route) time.Duration {
+func (c *core) pause(r *route) time.Duration {
 	rounds := r.stumbles / len(c.addresses)
 	r.stumbles++
 	return c.backoff(rounds)
 }
 
 // backoff returns how long to wait once more, after so many rounds in vain before.
-func (c *Core) backoff(rounds int) time.Duration {
+func (c *core) backoff(rounds int) time.Duration {
 	rounds = min(rounds, 30)
 	d := c.o.BackoffMax
 	if c.o.BackoffMin < c.o.BackoffMax>>rounds {
@@ -149,12 +149,12 @@ func (c *Core) backoff(rounds int) time.Duration {
 }
 
 // jitter returns a random time from half of d to d.
-func (c *Core) jitter(d time.Duration) time.Duration {
+func (c *core) jitter(d time.Duration) time.Duration {
 	return d/2 + time.Duration(c.random.Int64N(int64(d/2)+1))
 }
 
 // dial has a route use the connection to where it aims, and asks for one if there is none.
-func (c *Core) dial(r *route) {
+func (c *core) dial(r *route) {
 	l := c.linkTo(r, r.target)
 	if l == nil {
 		l = c.open(r, r.target)
@@ -166,17 +166,17 @@ func (c *Core) dial(r *route) {
 }
 
 // open asks for a connection.
-func (c *Core) open(r *route, address string) *link {
+func (c *core) open(r *route, address string) *link {
 	c.conns++
 	l := &link{id: c.conns, route: r, address: address, opened: c.now, byID: make(map[uint32]*call)}
 	c.links = append(c.links, l)
 	r.otherAt, r.proven = c.now+attemptDelay, false
-	c.actions.Dials = append(c.actions.Dials, Dial{Conn: l.id, Address: address})
+	c.actions.Dials = append(c.actions.Dials, dial{Conn: l.id, Address: address})
 	return l
 }
 
 // moveOn draws another server when it is time, in between two queries.
-func (c *Core) moveOn(r *route) {
+func (c *core) moveOn(r *route) {
 	if l := r.active; r.any && l != nil && l.up && c.now >= r.moveAt && len(c.addresses) > 1 {
 		c.detach(l)
 		c.rotate(r, l.address)
@@ -184,4 +184,4 @@ func (c *Core) moveOn(r *route) {
 }
 
 // Seen returns the highest log index reflected in any answer to this client. See Client.Seen.
-func (c *Core) Seen() raft.Index { return c.seen }
+func (c *core) Seen() raft.Index { return c.seen }

@@ -8,13 +8,11 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// Never is returned by Core.Deadline when no call to Tick is needed.
-//
-// Deprecated: Use clientcore.Never.
-const Never time.Duration = math.MaxInt64
+// never is returned by core.Deadline when no call to Tick is needed.
+const never time.Duration = math.MaxInt64
 
 // pump ends an event: it sends what can be sent now, and asks for a connection if one is wanted.
-func (c *Core) pump() {
+func (c *core) pump() {
 	if c.closed {
 		return
 	}
@@ -27,7 +25,7 @@ func (c *Core) pump() {
 	}
 }
 
-func (c *Core) pumpRoute(r *route) {
+func (c *core) pumpRoute(r *route) {
 	c.wake(r)
 	if r.reads.n > 0 {
 		c.moveOn(r)
@@ -59,7 +57,7 @@ func (c *Core) pumpRoute(r *route) {
 }
 
 // wanted reports whether there is something to send by a route.
-func (c *Core) wanted(r *route) bool {
+func (c *core) wanted(r *route) bool {
 	if r.any {
 		return r.reads.n > 0
 	}
@@ -69,14 +67,14 @@ func (c *Core) wanted(r *route) bool {
 
 // keepAt is when the session should be used again so that it does not expire. Cluster time never runs ahead of ours by
 // more than clocks drift, so that a third of the expiry leaves room for two more attempts.
-func (c *Core) keepAt() time.Duration {
+func (c *core) keepAt() time.Duration {
 	if c.session == 0 || c.sessionExpiry == 0 || c.sessionKeeping {
-		return Never
+		return never
 	}
 	return c.sessionUsed + c.sessionExpiry/3
 }
 
-func (c *Core) sendSessionless(l *link) {
+func (c *core) sendSessionless(l *link) {
 	for k := c.proposals.first; k != nil && c.stray < c.o.OutstandingMax && c.room(k); k = c.proposals.first {
 		if c.fits(k) {
 			c.lift(k)
@@ -86,7 +84,7 @@ func (c *Core) sendSessionless(l *link) {
 	}
 }
 
-func (c *Core) sendInSession(l *link) {
+func (c *core) sendInSession(l *link) {
 	if c.session == 0 {
 		if c.proposals.n > 0 && !c.sessionOpening {
 			c.sessionOpening = true
@@ -116,12 +114,12 @@ func (c *Core) sendInSession(l *link) {
 }
 
 // room reports whether one more body may be outstanding. One always may.
-func (c *Core) room(k *call) bool {
+func (c *core) room(k *call) bool {
 	return c.bytes == 0 || c.bytes+len(k.body) <= c.o.OutstandingBytesMax
 }
 
 // fits ends a call whose body is longer than the server takes. Sent all the same, it would end the connection.
-func (c *Core) fits(k *call) bool {
+func (c *core) fits(k *call) bool {
 	if len(k.body) <= c.limit {
 		return true
 	}
@@ -130,19 +128,19 @@ func (c *Core) fits(k *call) bool {
 }
 
 // giveUp ends a call for a reason that a further attempt would meet again, and that says nothing of earlier ones.
-func (c *Core) giveUp(k *call, why error) {
+func (c *core) giveUp(k *call, why error) {
 	if k.maybe && k.op.acts() {
 		why = unknown(why)
 	}
 	c.finish(k, nil, why)
 }
 
-func (c *Core) sendProposal(l *link, k *call) {
+func (c *core) sendProposal(l *link, k *call) {
 	c.bytes += len(k.body)
 	c.send(l, k)
 }
 
-func (c *Core) sendOwn(l *link, op Op) {
+func (c *core) sendOwn(l *link, op Op) {
 	k := c.newCall(op)
 	if op == opSessionKeep || op == opSessionClose {
 		k.session = c.session
@@ -152,7 +150,7 @@ func (c *Core) sendOwn(l *link, op Op) {
 
 // send encodes a request behind what the connection has yet to write, and puts the call, which is in no list, into the
 // connection's flight.
-func (c *Core) send(l *link, k *call) {
+func (c *core) send(l *link, k *call) {
 	for l.nextID++; l.byID[l.nextID] != nil; l.nextID++ {
 	}
 	if l.flight.n == 0 {
@@ -180,7 +178,7 @@ func (c *Core) send(l *link, k *call) {
 
 // consistencyOf says what the answer has to reflect. A server that does not know all that can be said is asked for more
 // than is wanted, which any answer of the leader's is. No bounded query goes behind what this client has seen.
-func (c *Core) consistencyOf(k *call, l *link, request *wire.ClientRequest) {
+func (c *core) consistencyOf(k *call, l *link, request *wire.ClientRequest) {
 	if k.op != OpPropose && !k.op.queries() {
 		return
 	}
@@ -199,12 +197,12 @@ func (c *Core) consistencyOf(k *call, l *link, request *wire.ClientRequest) {
 	}
 }
 
-// Deadline returns the time at which to call Tick. It returns Never if no call is needed.
-func (c *Core) Deadline() time.Duration {
+// Deadline returns the time at which to call Tick. It returns never if no call is needed.
+func (c *core) Deadline() time.Duration {
 	if c.closed {
-		return Never
+		return never
 	}
-	d := Never
+	d := never
 	for _, l := range c.links {
 		d = min(d, c.linkDeadline(l))
 	}

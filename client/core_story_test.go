@@ -17,23 +17,23 @@ import (
 // story drives a core by hand: what it asks for is taken down, and the test plays the servers.
 type story struct {
 	t     *testing.T
-	core  *Core
+	core  *core
 	now   time.Duration
-	dials []Dial
-	hung  []ConnID
-	ended map[string]Done
-	sent  map[ConnID][]wire.ClientRequest // taken and not answered
+	dials []dial
+	hung  []connID
+	ended map[string]done
+	sent  map[connID][]wire.ClientRequest // taken and not answered
 	buf   []byte
 }
 
-func newStory(t *testing.T, o CoreOptions) *story {
+func newStory(t *testing.T, o coreOptions) *story {
 	if len(o.Addresses) == 0 {
 		o.Addresses = []string{"one"}
 	}
 	o.still = true
-	core, err := NewCore(o)
+	core, err := newCore(o)
 	require.NoError(t, err)
-	return &story{t: t, core: core, ended: map[string]Done{}, sent: map[ConnID][]wire.ClientRequest{}}
+	return &story{t: t, core: core, ended: map[string]done{}, sent: map[connID][]wire.ClientRequest{}}
 }
 
 // act takes down what the core asks for.
@@ -51,7 +51,7 @@ func (s *story) act() {
 	}
 }
 
-func (s *story) take(id ConnID) {
+func (s *story) take(id connID) {
 	s.buf = s.core.TakeOutput(id, nil)
 	r := wire.NewClientReader(bytes.NewReader(s.buf), 1<<20, true)
 	for {
@@ -83,11 +83,11 @@ func (s *story) pass(d time.Duration) {
 
 // wake passes the time until the core wants to be woken.
 func (s *story) wake() {
-	require.NotEqual(s.t, Never, s.core.Deadline())
+	require.NotEqual(s.t, never, s.core.Deadline())
 	s.pass(s.core.Deadline() - s.now)
 }
 
-func (s *story) answer(id ConnID, raw []byte) {
+func (s *story) answer(id connID, raw []byte) {
 	r, err := wire.ParseClientResponse(raw)
 	require.NoError(s.t, err)
 	s.core.Received(s.now, id, &r)
@@ -95,7 +95,7 @@ func (s *story) answer(id ConnID, raw []byte) {
 }
 
 // next takes the oldest request on a connection that was not taken yet.
-func (s *story) next(id ConnID, want wire.Method) wire.ClientRequest {
+func (s *story) next(id connID, want wire.Method) wire.ClientRequest {
 	s.t.Helper()
 	if want != wire.MethodPing {
 		s.answerPings(id)
@@ -108,7 +108,7 @@ func (s *story) next(id ConnID, want wire.Method) wire.ClientRequest {
 }
 
 // answerPings has the server answer what it can answer at any time.
-func (s *story) answerPings(id ConnID) {
+func (s *story) answerPings(id connID) {
 	for len(s.sent[id]) > 0 && s.sent[id][0].Method == wire.MethodPing {
 		ping := s.sent[id][0]
 		s.sent[id] = s.sent[id][1:]
@@ -116,22 +116,22 @@ func (s *story) answerPings(id ConnID) {
 	}
 }
 
-func (s *story) fail(id ConnID, r wire.ClientRequest, err error) {
+func (s *story) fail(id connID, r wire.ClientRequest, err error) {
 	s.answer(id, wire.AppendClientError(nil, r.ID, err))
 }
 
-func (s *story) succeed(id ConnID, r wire.ClientRequest) {
+func (s *story) succeed(id connID, r wire.ClientRequest) {
 	s.answer(id, wire.AppendClientBytes(nil, r.ID, append([]byte("did "), r.Body...)))
 }
 
 // connect plays the making of the last connection that was asked for, up to hello's answer.
-func (s *story) connect(address string) ConnID {
+func (s *story) connect(address string) connID {
 	s.t.Helper()
 	return s.connectTo(address, 1)
 }
 
 // connectTo is connect to a server with that id, which names those members.
-func (s *story) connectTo(address string, server uint64, members ...wire.ClientAddress) ConnID {
+func (s *story) connectTo(address string, server uint64, members ...wire.ClientAddress) connID {
 	s.t.Helper()
 	d := s.dials[len(s.dials)-1]
 	require.Equal(s.t, address, d.Address)
@@ -139,7 +139,7 @@ func (s *story) connectTo(address string, server uint64, members ...wire.ClientA
 }
 
 // connectLink is connectTo for any of the connections that were asked for.
-func (s *story) connectLink(d Dial, server uint64, members ...wire.ClientAddress) ConnID {
+func (s *story) connectLink(d dial, server uint64, members ...wire.ClientAddress) connID {
 	s.t.Helper()
 	s.core.Connected(s.now, d.Conn)
 	s.act()
@@ -152,7 +152,7 @@ func (s *story) connectLink(d Dial, server uint64, members ...wire.ClientAddress
 }
 
 // open plays connect and the opening of session 77.
-func (s *story) open(address string) ConnID {
+func (s *story) open(address string) connID {
 	s.t.Helper()
 	id := s.connect(address)
 	r := s.next(id, wire.MethodSessionOpen)
@@ -161,7 +161,7 @@ func (s *story) open(address string) ConnID {
 }
 
 func TestRetryCarriesTheSameNumberAndTheLowestAwaitedFloor(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	for i := range 3 {
 		s.start(OpPropose, fmt.Sprint(i))
 	}
@@ -181,7 +181,7 @@ func TestRetryCarriesTheSameNumberAndTheLowestAwaitedFloor(t *testing.T) {
 }
 
 func TestThe257thProposalWaitsForTheFloor(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	for i := range 300 {
 		s.start(OpPropose, fmt.Sprint(i))
 	}
@@ -198,7 +198,7 @@ func TestThe257thProposalWaitsForTheFloor(t *testing.T) {
 }
 
 func TestRedirectIsFollowedAtOnceAndALoopOfThemIsNot(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: []string{"one"}, Sessionless: true})
+	s := newStory(t, coreOptions{Addresses: []string{"one"}, Sessionless: true})
 	s.start(OpPropose, "a")
 	addresses := []string{"one", "two"}
 	pauses := 0
@@ -217,7 +217,7 @@ func TestRedirectIsFollowedAtOnceAndALoopOfThemIsNot(t *testing.T) {
 }
 
 func TestAddressesOfTheCallerWinOverRedirects(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: []string{"one"}, ByID: map[raft.ServerID]string{2: "front door"}, Sessionless: true, Seed: 1})
+	s := newStory(t, coreOptions{Addresses: []string{"one"}, ByID: map[raft.ServerID]string{2: "front door"}, Sessionless: true, Seed: 1})
 	for s.core.lead.target != "one" {
 		s.core.rotate(&s.core.lead, "")
 	}
@@ -229,7 +229,7 @@ func TestAddressesOfTheCallerWinOverRedirects(t *testing.T) {
 
 // A server that was replaced may go on running: it has the id of the one that leads, and knows of no leader.
 func TestOldCopyOfTheLeaderIsNotAskedForEver(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: []string{"old", "other"}, Sessionless: true, Seed: 1})
+	s := newStory(t, coreOptions{Addresses: []string{"old", "other"}, Sessionless: true, Seed: 1})
 	for s.core.lead.target != "old" {
 		s.core.rotate(&s.core.lead, "")
 	}
@@ -246,7 +246,7 @@ func TestOldCopyOfTheLeaderIsNotAskedForEver(t *testing.T) {
 
 // Two servers name each other, and one of them has the id of the one that leads.
 func TestCircleOfRedirectsIsLeft(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: []string{"one", "two", "three"}, Sessionless: true, Seed: 1})
+	s := newStory(t, coreOptions{Addresses: []string{"one", "two", "three"}, Sessionless: true, Seed: 1})
 	s.start(OpPropose, "a")
 	for range 40 {
 		if s.core.lead.active == nil {
@@ -270,7 +270,7 @@ func TestCircleOfRedirectsIsLeft(t *testing.T) {
 }
 
 func TestSilentServerIsPingedAndThenLeft(t *testing.T) {
-	s := newStory(t, CoreOptions{SilenceMax: 3 * time.Second})
+	s := newStory(t, coreOptions{SilenceMax: 3 * time.Second})
 	s.start(OpPropose, "a")
 	id := s.open("one")
 	s.next(id, wire.MethodPropose)
@@ -287,21 +287,21 @@ func TestSilentServerIsPingedAndThenLeft(t *testing.T) {
 	for len(s.hung) == 0 {
 		s.wake()
 	}
-	require.Equal(t, []ConnID{id}, s.hung[:1])
+	require.Equal(t, []connID{id}, s.hung[:1])
 	require.Equal(t, 3*time.Second, s.now-last, "silent since the answer of the last ping")
 	require.Empty(t, s.ended)
 }
 
 func TestServerThatOwesNothingIsNotPinged(t *testing.T) {
-	s := newStory(t, CoreOptions{Sessionless: true})
+	s := newStory(t, coreOptions{Sessionless: true})
 	s.start(OpPropose, "a")
 	id := s.connect("one")
 	s.succeed(id, s.next(id, wire.MethodPropose))
-	require.Equal(t, Never, s.core.Deadline())
+	require.Equal(t, never, s.core.Deadline())
 }
 
 func TestExpiredSessionIsReplacedAndOnlyWhatMayHaveRunIsUnknown(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "lost")
 	id := s.open("one")
 	s.next(id, wire.MethodPropose)
@@ -325,7 +325,7 @@ func TestExpiredSessionIsReplacedAndOnlyWhatMayHaveRunIsUnknown(t *testing.T) {
 }
 
 func TestSessionIsUsedAtAThirdOfItsExpiry(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "a")
 	id := s.open("one")
 	s.pass(time.Second / 10)
@@ -343,13 +343,13 @@ func TestSessionIsUsedAtAThirdOfItsExpiry(t *testing.T) {
 	s.wake()
 	id = s.connect("one")
 	s.fail(id, s.next(id, wire.MethodSessionKeep), ErrSessionExpired)
-	require.Equal(t, Never, s.core.Deadline())
+	require.Equal(t, never, s.core.Deadline())
 	s.start(OpPropose, "b")
 	s.next(id, wire.MethodSessionOpen)
 }
 
 func TestCommandNeverReachesAnotherCluster(t *testing.T) {
-	s := newStory(t, CoreOptions{Cluster: raft.ClusterID{9}})
+	s := newStory(t, coreOptions{Cluster: raft.ClusterID{9}})
 	s.start(OpPropose, "a")
 	s.start(OpQuery, "q")
 	id := s.connect("one") // its answer to hello names another cluster
@@ -362,7 +362,7 @@ func TestCommandNeverReachesAnotherCluster(t *testing.T) {
 }
 
 func TestGroupThatNoServerHasEndsTheCall(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: []string{"one", "two"}, Sessionless: true})
+	s := newStory(t, coreOptions{Addresses: []string{"one", "two"}, Sessionless: true})
 	s.start(OpPropose, "a")
 	for range 2 {
 		require.Empty(t, s.ended)
@@ -376,7 +376,7 @@ func TestGroupThatNoServerHasEndsTheCall(t *testing.T) {
 }
 
 func TestBusyServerIsAskedAgainAfterAPause(t *testing.T) {
-	s := newStory(t, CoreOptions{BackoffMin: 100 * time.Millisecond})
+	s := newStory(t, coreOptions{BackoffMin: 100 * time.Millisecond})
 	s.start(OpPropose, "a")
 	id := s.open("one")
 	for range 3 {
@@ -394,7 +394,7 @@ func TestBusyServerIsAskedAgainAfterAPause(t *testing.T) {
 }
 
 func TestWhatTheFormerLeaderStillAnswersCounts(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "a")
 	s.start(OpPropose, "b")
 	old := s.open("one")
@@ -412,7 +412,7 @@ func TestWhatTheFormerLeaderStillAnswersCounts(t *testing.T) {
 func TestRefusalAfterALostAttemptProvesNothing(t *testing.T) {
 	refusals := []error{ErrTooLarge, wire.ErrMalformed, ErrSequence, ErrSessionExpired}
 	for _, refusal := range refusals {
-		s := newStory(t, CoreOptions{})
+		s := newStory(t, coreOptions{})
 		s.start(OpPropose, "a")
 		id := s.open("one")
 		s.next(id, wire.MethodPropose)
@@ -427,7 +427,7 @@ func TestRefusalAfterALostAttemptProvesNothing(t *testing.T) {
 }
 
 func TestCancelSaysWhatIsKnown(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	queued := s.start(OpPropose, "queued")
 	s.core.Cancel(s.now, queued, context.Canceled)
 	s.act()
@@ -451,7 +451,7 @@ func TestCancelSaysWhatIsKnown(t *testing.T) {
 }
 
 func TestGivenUpCallSaysWhyNoSessionCouldBeOpened(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	h := s.start(OpPropose, "a")
 	id := s.connect("one")
 	s.fail(id, s.next(id, wire.MethodSessionOpen), fmt.Errorf("%w: servers 2 and 3 are missing", wire.ErrNotReady))
@@ -468,7 +468,7 @@ func TestGivenUpCallSaysWhyNoSessionCouldBeOpened(t *testing.T) {
 // A server that waits to be added is not born. It is no founder, and whoever is one has said what is wrong.
 func TestGivenUpCallSaysThatNobodyLeadsAndNotThatABystanderIsNotBorn(t *testing.T) {
 	for _, op := range []Op{OpPropose, OpBarrier} {
-		s := newStory(t, CoreOptions{Addresses: []string{"one", "two", "three"}})
+		s := newStory(t, coreOptions{Addresses: []string{"one", "two", "three"}})
 		h := s.start(op, "a")
 		request := map[Op]wire.Method{OpPropose: wire.MethodSessionOpen, OpBarrier: wire.MethodBarrier}[op]
 		for _, err := range []error{wire.ErrNotReady, wire.ErrNoLeader, errors.New("refused"), wire.ErrNotReady} {
@@ -491,7 +491,7 @@ func TestGivenUpCallSaysThatNobodyLeadsAndNotThatABystanderIsNotBorn(t *testing.
 }
 
 func TestTooLongCommandIsRefusedAndNotSent(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.core.Start(s.now, OpPropose, make([]byte, 1001), "long")
 	s.act()
 	id := s.open("one")
@@ -500,7 +500,7 @@ func TestTooLongCommandIsRefusedAndNotSent(t *testing.T) {
 }
 
 func TestBrokenServerIsHungUpOn(t *testing.T) {
-	s := newStory(t, CoreOptions{Sessionless: true})
+	s := newStory(t, coreOptions{Sessionless: true})
 	s.start(OpQuery, "q")
 	id := s.connect("one")
 	s.answer(id, wire.AppendClientTrue(nil, s.next(id, wire.MethodQuery).ID))
@@ -513,7 +513,7 @@ func TestBrokenServerIsHungUpOn(t *testing.T) {
 }
 
 func TestCallsAllocateNothingOnceTheyFlow(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "first")
 	id := s.open("one")
 	s.succeed(id, s.next(id, wire.MethodPropose))
@@ -539,7 +539,7 @@ func TestCallsAllocateNothingOnceTheyFlow(t *testing.T) {
 
 // What waits to be sent again when its session ends cannot be sent in another: there its number means nothing.
 func TestExpiryEndsWhatWaitsToBeSentAgain(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "lost")
 	id := s.open("one")
 	s.next(id, wire.MethodPropose)
@@ -560,7 +560,7 @@ func TestExpiryEndsWhatWaitsToBeSentAgain(t *testing.T) {
 }
 
 func TestNumberRefusedForTheResultsThatAreKeptIsTriedAgainWhileTheFloorCanRise(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "a")
 	s.start(OpPropose, "b")
 	id := s.open("one")

@@ -13,7 +13,7 @@ import (
 
 // It lasts until an operator has made room: whoever waits is told, and not kept until its context ends.
 func TestFullDisksAreReportedAndNotTriedAgain(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "a")
 	id := s.open("one")
 	s.fail(id, s.next(id, wire.MethodPropose), fmt.Errorf("%w: free 5 MiB in /data", ErrDiskFull))
@@ -27,7 +27,7 @@ func TestFullDisksAreReportedAndNotTriedAgain(t *testing.T) {
 }
 
 func TestFullDisksAfterALostAttemptProveNothing(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "a")
 	id := s.open("one")
 	s.next(id, wire.MethodPropose)
@@ -41,7 +41,7 @@ func TestFullDisksAfterALostAttemptProveNothing(t *testing.T) {
 }
 
 func TestClientWithoutASessionIsToldOfFullDisks(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "a")
 	id := s.connect("one")
 	s.fail(id, s.next(id, wire.MethodSessionOpen), ErrDiskFull)
@@ -51,7 +51,7 @@ func TestClientWithoutASessionIsToldOfFullDisks(t *testing.T) {
 // What was refused is in no log. If it counted as a use of the session, nobody would keep that, and after an hour of
 // full disks a command whose answer was lost before would be executed twice.
 func TestSessionIsKeptWhileAllCommandsAreRefused(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	s.start(OpPropose, "first")
 	id := s.open("one")
 	s.succeed(id, s.next(id, wire.MethodPropose))

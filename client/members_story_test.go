@@ -14,7 +14,7 @@ import (
 
 // A client may outlive every server that it was told of at first.
 func TestClientTriesTheServersThatOthersHaveNamed(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: []string{"one"}, ByID: map[raft.ServerID]string{2: "two's door for clients"}})
+	s := newStory(t, coreOptions{Addresses: []string{"one"}, ByID: map[raft.ServerID]string{2: "two's door for clients"}})
 	s.core.lead.rotation, s.core.lead.target = 0, "one"
 	s.start(OpPropose, "x")
 	id := s.connectTo("one", 1, wire.ClientAddress{ID: 1, Address: "one"}, wire.ClientAddress{ID: 2, Address: "two"}, wire.ClientAddress{ID: 3, Address: "three"})
@@ -35,7 +35,7 @@ func TestClientTriesTheServersThatOthersHaveNamed(t *testing.T) {
 
 // Who looks at one server, to find out how that one is, must not be told how another one is.
 func TestClientThatLooksAtOneServerStaysWithIt(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: []string{"one"}, Sessionless: true})
+	s := newStory(t, coreOptions{Addresses: []string{"one"}, Sessionless: true})
 	s.start(OpStatus, "look")
 	id := s.connectTo("one", 1, wire.ClientAddress{ID: 1, Address: "one"}, wire.ClientAddress{ID: 2, Address: "two"})
 	s.next(id, wire.MethodStatus)
@@ -64,7 +64,7 @@ func TestClientThatLooksAtOneServerStaysWithIt(t *testing.T) {
 }
 
 func TestClientForgetsWhatItLearnedFirstAndNothingThatItWasGiven(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: []string{"one", "two"}})
+	s := newStory(t, coreOptions{Addresses: []string{"one", "two"}})
 	for n := range 3 * addressesMax {
 		s.core.learn(fmt.Sprint(n))
 		s.core.learn("two")
@@ -79,7 +79,7 @@ func TestClientForgetsWhatItLearnedFirstAndNothingThatItWasGiven(t *testing.T) {
 	for n := range 2 * addressesMax {
 		many = append(many, fmt.Sprint(n))
 	}
-	s = newStory(t, CoreOptions{Addresses: many})
+	s = newStory(t, coreOptions{Addresses: many})
 	s.core.learn("another")
 	require.Equal(t, many[:addressesMax], s.core.addresses)
 }

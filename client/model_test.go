@@ -27,7 +27,7 @@ type model struct {
 	number uint64
 	faults modelFaults
 	limit  int // faults.resultBytesMax, which healing does not lift
-	core   *Core
+	core   *core
 	story  strings.Builder // everything that the core was told and asked for
 
 	leader   int // 1 to servers; 0 while there is none
@@ -38,7 +38,7 @@ type model struct {
 	results  map[string]string // by command
 	spread   int               // the widest distance of a sequence number from its floor
 
-	conns map[ConnID]*modelConn
+	conns map[connID]*modelConn
 	calls []*modelCall
 	log   modelLog
 
@@ -73,7 +73,7 @@ func (s *modelSession) bytes() (n int) {
 }
 
 type modelConn struct {
-	id     ConnID
+	id     connID
 	server int
 	open   bool
 	in     time.Duration // when the last request arrives: a connection keeps the order
@@ -117,9 +117,9 @@ func (h *eventHeap) Pop() any {
 func newModel(seed uint64, f modelFaults) *model {
 	m := &model{
 		random: rand.New(rand.NewPCG(seed, 1)), faults: f, limit: f.resultBytesMax, leader: 1, servers: 3, sessions: map[uint64]*modelSession{},
-		executed: map[string]int{}, results: map[string]string{}, conns: map[ConnID]*modelConn{},
+		executed: map[string]int{}, results: map[string]string{}, conns: map[connID]*modelConn{},
 	}
-	core, err := NewCore(CoreOptions{Addresses: []string{"s1", "s2", "s3"}, Seed: seed, Sessionless: f.sessionless, OutstandingBytesMax: f.outstandingBytesMax, ReadFrom: f.readFrom()})
+	core, err := newCore(coreOptions{Addresses: []string{"s1", "s2", "s3"}, Seed: seed, Sessionless: f.sessionless, OutstandingBytesMax: f.outstandingBytesMax, ReadFrom: f.readFrom()})
 	if err != nil {
 		panic(err)
 	}
@@ -223,7 +223,7 @@ func (m *model) act() {
 	}
 }
 
-func (m *model) dial(d Dial) {
+func (m *model) dial(d dial) {
 	server, _ := strconv.Atoi(d.Address[1:])
 	m.note("dial %d %s", d.Conn, d.Address)
 	conn := &modelConn{id: d.Conn, server: server}
@@ -252,7 +252,7 @@ func (m *model) cut(conn *modelConn) {
 }
 
 // write takes what is to be written and lets it arrive, each request a little later than the one before.
-func (m *model) write(id ConnID) {
+func (m *model) write(id connID) {
 	raw := m.core.TakeOutput(id, nil)
 	conn := m.conns[id]
 	m.note("write %d %x", id, raw)

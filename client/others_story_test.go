@@ -12,7 +12,7 @@ import (
 )
 
 // begin returns a story of a client that has a session with a server that leads: "one", with id 1.
-func begin(t *testing.T, o CoreOptions) (*story, ConnID) {
+func begin(t *testing.T, o coreOptions) (*story, connID) {
 	o.Addresses = three
 	s := newStory(t, o)
 	s.core.lead.rotation, s.core.lead.target = 0, "one"
@@ -40,7 +40,7 @@ func (s *story) until(address string) time.Duration {
 }
 
 // asked passes time until a server is asked who leads.
-func (s *story) asked(id ConnID) wire.ClientRequest {
+func (s *story) asked(id connID) wire.ClientRequest {
 	s.t.Helper()
 	for len(s.sent[id]) == 0 {
 		s.wake()
@@ -49,7 +49,7 @@ func (s *story) asked(id ConnID) wire.ClientRequest {
 }
 
 func TestSilentLeaderIsLeftForTheOneThatHasTakenOver(t *testing.T) {
-	s, one := begin(t, CoreOptions{})
+	s, one := begin(t, coreOptions{})
 	s.start(OpPropose, "a")
 	s.start(OpQuery, "q")
 	first := s.next(one, wire.MethodPropose)
@@ -76,7 +76,7 @@ func TestSilentLeaderIsLeftForTheOneThatHasTakenOver(t *testing.T) {
 
 // Nothing more happens to a connection that stands already, so the client has to use it at once.
 func TestSilentServerThatNamesTheNextLeaderIsLeftForAConnectionThatStands(t *testing.T) {
-	s, one := begin(t, CoreOptions{})
+	s, one := begin(t, coreOptions{})
 	s.start(OpPropose, "a")
 	first := s.next(one, wire.MethodPropose)
 	s.until("two")
@@ -91,7 +91,7 @@ func TestSilentServerThatNamesTheNextLeaderIsLeftForAConnectionThatStands(t *tes
 
 // What cannot be repeated ends when the leader that it was sent to is left.
 func TestSilentLeaderOwesACommandWithoutASessionForNoLongerThanItLeads(t *testing.T) {
-	s, _ := begin(t, CoreOptions{Sessionless: true})
+	s, _ := begin(t, coreOptions{Sessionless: true})
 	s.start(OpPropose, "a")
 	s.until("two")
 	two := s.connectTo("two", 2)
@@ -105,7 +105,7 @@ func TestSilentLeaderOwesACommandWithoutASessionForNoLongerThanItLeads(t *testin
 // over pings, too.
 func TestSlowServerIsNotLeft(t *testing.T) {
 	for _, lag := range []time.Duration{0, 300 * time.Millisecond, 2500 * time.Millisecond} {
-		s, one := begin(t, CoreOptions{})
+		s, one := begin(t, coreOptions{})
 		s.start(OpPropose, "slow")
 		r := s.next(one, wire.MethodPropose)
 		type answer struct {
@@ -147,7 +147,7 @@ func TestSlowServerIsNotLeft(t *testing.T) {
 
 // The others know of no other leader: the connection may be dead, and is given up after SilenceMax as ever.
 func TestSilentServerThatLeadsIsGivenUpInTheEnd(t *testing.T) {
-	s, one := begin(t, CoreOptions{SilenceMax: 4 * time.Second})
+	s, one := begin(t, coreOptions{SilenceMax: 4 * time.Second})
 	s.start(OpPropose, "a")
 	s.until("two")
 	two := s.connectTo("two", 2)
@@ -164,7 +164,7 @@ func TestSilentServerThatLeadsIsGivenUpInTheEnd(t *testing.T) {
 // A connection can die without its server: a firewall has forgotten it.
 func TestSecondConnectionToTheSameLeaderReplacesADeadOne(t *testing.T) {
 	for _, bytes := range []int{10, 900} {
-		s := newStory(t, CoreOptions{})
+		s := newStory(t, coreOptions{})
 		s.start(OpPropose, "first")
 		one := s.open("one")
 		s.succeed(one, s.next(one, wire.MethodPropose))
@@ -179,7 +179,7 @@ func TestSecondConnectionToTheSameLeaderReplacesADeadOne(t *testing.T) {
 			require.Empty(t, s.hung, "much is under way: it may be a slow line")
 			continue
 		}
-		require.Equal(t, []ConnID{one}, s.hung)
+		require.Equal(t, []connID{one}, s.hung)
 		require.Len(t, s.sent[again], 100)
 		require.Less(t, s.now, 500*time.Millisecond)
 	}
@@ -188,7 +188,7 @@ func TestSecondConnectionToTheSameLeaderReplacesADeadOne(t *testing.T) {
 // Any server may answer a query that wants no more than what that one has; a connected follower does so while the
 // leader is silent.
 func TestStaleQueriesDoNotWaitForASilentLeader(t *testing.T) {
-	s, one := begin(t, CoreOptions{})
+	s, one := begin(t, coreOptions{})
 	s.start(OpQueryLocal, "stale")
 	s.start(OpQuery, "q")
 	s.until("two")
@@ -200,7 +200,7 @@ func TestStaleQueriesDoNotWaitForASilentLeader(t *testing.T) {
 }
 
 func TestReadersLeaveASilentServerAtOnce(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three, ReadFrom: ReadAny, Seed: 1})
+	s := newStory(t, coreOptions{Addresses: three, ReadFrom: ReadAny, Seed: 1})
 	s.query("first", Consistency{})
 	id, at := s.meet()
 	s.reflect(id, s.next(id, wire.MethodQuery), 1)
@@ -210,7 +210,7 @@ func TestReadersLeaveASilentServerAtOnce(t *testing.T) {
 	}
 	next, other := s.meet()
 	require.NotEqual(t, at, other)
-	require.Equal(t, []ConnID{id}, s.hung)
+	require.Equal(t, []connID{id}, s.hung)
 	s.reflect(next, s.next(next, wire.MethodQuery), 1)
 	require.NoError(t, s.ended["q"].Err)
 	require.Less(t, s.now, 500*time.Millisecond)
@@ -218,7 +218,7 @@ func TestReadersLeaveASilentServerAtOnce(t *testing.T) {
 
 // The server answers a ping at last, when another one is connected already, and falls silent again.
 func TestReadersLeaveAServerThatFallsSilentTwice(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three, ReadFrom: ReadAny, Seed: 1})
+	s := newStory(t, coreOptions{Addresses: three, ReadFrom: ReadAny, Seed: 1})
 	s.query("first", Consistency{})
 	id, _ := s.meet()
 	s.reflect(id, s.next(id, wire.MethodQuery), 1)
@@ -233,14 +233,14 @@ func TestReadersLeaveAServerThatFallsSilentTwice(t *testing.T) {
 	for len(s.hung) == 0 {
 		s.wake()
 	}
-	require.Equal(t, []ConnID{id}, s.hung)
+	require.Equal(t, []connID{id}, s.hung)
 	require.Len(t, s.dials, 2)
 	require.Less(t, s.now, 1500*time.Millisecond)
 	require.Equal(t, query.Body, s.next(other, wire.MethodQuery).Body)
 }
 
 func TestNextServerIsTriedWhileOneHangs(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three})
+	s := newStory(t, coreOptions{Addresses: three})
 	s.core.lead.rotation, s.core.lead.target = 0, "one"
 	s.start(OpPropose, "a")
 	hangs := s.dials[0].Conn
@@ -250,14 +250,14 @@ func TestNextServerIsTriedWhileOneHangs(t *testing.T) {
 	require.Empty(t, s.hung, "the others may still be wanted")
 	s.succeed(three, s.next(three, wire.MethodPropose))
 	require.NoError(t, s.ended["a"].Err)
-	require.ElementsMatch(t, []ConnID{hangs, s.dials[1].Conn}, s.hung)
-	require.Equal(t, Never, min(s.core.othersAt(&s.core.lead), s.core.linkDeadline(s.core.find(three))))
+	require.ElementsMatch(t, []connID{hangs, s.dials[1].Conn}, s.hung)
+	require.Equal(t, never, min(s.core.othersAt(&s.core.lead), s.core.linkDeadline(s.core.find(three))))
 }
 
 // A leader that is far away must be reached although the others, which are near, answer first and name it again and
 // again.
 func TestLeaderThatTakesLongToReachIsReached(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three})
+	s := newStory(t, coreOptions{Addresses: three})
 	s.core.lead.rotation, s.core.lead.target = 0, "one"
 	s.start(OpPropose, "a")
 	far := s.dials[0]
@@ -288,7 +288,7 @@ func members(addresses ...string) (all []wire.ClientAddress) {
 	return all
 }
 
-func (s *story) name(id ConnID, r wire.ClientRequest, members []wire.ClientAddress) {
+func (s *story) name(id connID, r wire.ClientRequest, members []wire.ClientAddress) {
 	hello := wire.ClientHello{Version: 1, Cluster: make([]byte, 16), Members: members}
 	raw, err := wire.AppendClientValue(nil, r.ID, hello)
 	require.NoError(s.t, err)
@@ -297,7 +297,7 @@ func (s *story) name(id ConnID, r wire.ClientRequest, members []wire.ClientAddre
 
 // Every server is replaced while the client has nothing to do.
 func TestIdleClientLearnsTheMembersAndOutlivesAllServersThatItKnew(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: []string{"a"}})
+	s := newStory(t, coreOptions{Addresses: []string{"a"}})
 	s.talk()
 	s.start(OpPropose, "first")
 	id := s.open("a")
@@ -334,7 +334,7 @@ func TestIdleClientLearnsTheMembersAndOutlivesAllServersThatItKnew(t *testing.T)
 
 // While no server can be reached, a client that nobody uses does not try all the time.
 func TestIdleClientAsksSeldomWhenNobodyAnswers(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three})
+	s := newStory(t, coreOptions{Addresses: three})
 	s.talk()
 	s.start(OpPropose, "first")
 	id := s.open(s.dials[0].Address)
@@ -354,7 +354,7 @@ func TestIdleClientAsksSeldomWhenNobodyAnswers(t *testing.T) {
 
 // The servers have moved, all of them, and the options give the addresses that they had.
 func TestServersThatHaveMovedAreFoundByTheAddressThatTheyNameThemselves(t *testing.T) {
-	s := newStory(t, CoreOptions{ByID: map[raft.ServerID]string{1: "old 1", 2: "old 2"}, Addresses: []string{"seed"}})
+	s := newStory(t, coreOptions{ByID: map[raft.ServerID]string{1: "old 1", 2: "old 2"}, Addresses: []string{"seed"}})
 	s.core.lead.rotation, s.core.lead.target = 0, "seed"
 	s.start(OpPropose, "a")
 	seed := s.connectTo("seed", 3, members("new 1", "new 2")...)

@@ -14,7 +14,7 @@ import (
 )
 
 // meet plays the making of the last connection that was asked for, with a server that knows indexes.
-func (s *story) meet() (ConnID, string) {
+func (s *story) meet() (connID, string) {
 	s.t.Helper()
 	d := s.dials[len(s.dials)-1]
 	s.core.Connected(s.now, d.Conn)
@@ -29,7 +29,7 @@ func (s *story) meet() (ConnID, string) {
 }
 
 // reflect answers a command or a query with an index.
-func (s *story) reflect(id ConnID, r wire.ClientRequest, index raft.Index) {
+func (s *story) reflect(id connID, r wire.ClientRequest, index raft.Index) {
 	require.True(s.t, r.Indexed)
 	s.answer(id, wire.AppendClientIndexed(nil, r.ID, index, r.Body))
 }
@@ -42,7 +42,7 @@ func (s *story) query(name string, c Consistency) {
 var three = []string{"one", "two", "three"}
 
 func TestQueriesGoToAnyServerAndCommandsToTheLeader(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three, ReadFrom: ReadAny, Sessionless: true, Seed: 5})
+	s := newStory(t, coreOptions{Addresses: three, ReadFrom: ReadAny, Sessionless: true, Seed: 5})
 	s.query("q", Consistency{Level: Bounded, MaxAge: time.Second})
 	near, at := s.meet()
 	r := s.next(near, wire.MethodQuery)
@@ -85,7 +85,7 @@ func TestQueriesGoToAnyServerAndCommandsToTheLeader(t *testing.T) {
 // A command whose result is too large was executed, and a query that the machine answered with an error was answered: what is read
 // from now on reflects them.
 func TestErrorsThatAreAnswersAreSeen(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three, Sessionless: true})
+	s := newStory(t, coreOptions{Addresses: three, Sessionless: true})
 	s.start(OpPropose, "a")
 	id, _ := s.meet()
 	r := s.next(id, wire.MethodPropose)
@@ -102,7 +102,7 @@ func TestErrorsThatAreAnswersAreSeen(t *testing.T) {
 
 // Half of an answer on one connection moves the clock beyond the moment of another dial: that is due then, and not forgotten.
 func TestWhatFallsDueWhileBytesComeInIsDue(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three, ReadFrom: ReadAny, Sessionless: true, Seed: 5})
+	s := newStory(t, coreOptions{Addresses: three, ReadFrom: ReadAny, Sessionless: true, Seed: 5})
 	s.query("q", Consistency{Level: Stale})
 	near, _ := s.meet()
 	s.start(OpPropose, "a")
@@ -120,7 +120,7 @@ func TestWhatFallsDueWhileBytesComeInIsDue(t *testing.T) {
 }
 
 func TestQueriesForTheLeaderSaySo(t *testing.T) {
-	s := newStory(t, CoreOptions{Sessionless: true})
+	s := newStory(t, coreOptions{Sessionless: true})
 	s.query("q", Consistency{Level: Lease})
 	id, _ := s.meet()
 	r := s.next(id, wire.MethodQuery)
@@ -134,7 +134,7 @@ func TestQueriesForTheLeaderSaySo(t *testing.T) {
 
 // A server that does not know what is wanted is asked for more than that.
 func TestServersThatTellNoIndexAreAskedForALinearizableAnswer(t *testing.T) {
-	s := newStory(t, CoreOptions{Sessionless: true})
+	s := newStory(t, coreOptions{Sessionless: true})
 	s.query("bounded", Consistency{Level: Bounded, MaxAge: time.Hour})
 	id := s.connect("one")
 	r := s.next(id, wire.MethodQuery)
@@ -152,7 +152,7 @@ func TestServersThatTellNoIndexAreAskedForALinearizableAnswer(t *testing.T) {
 func TestManyReadersSpreadAndSpreadAgainWhenTheirServerFails(t *testing.T) {
 	first, second := map[string]int{}, map[[2]string]int{}
 	for seed := range uint64(600) {
-		s := newStory(t, CoreOptions{Addresses: three, ReadFrom: ReadAny, Seed: seed})
+		s := newStory(t, coreOptions{Addresses: three, ReadFrom: ReadAny, Seed: seed})
 		s.query("q", Consistency{})
 		id, at := s.meet()
 		first[at]++
@@ -175,7 +175,7 @@ func TestManyReadersSpreadAndSpreadAgainWhenTheirServerFails(t *testing.T) {
 
 // A server that has come back gets its share of the readers, without an error for anybody.
 func TestReadersDrawAnewAfterSomeMinutes(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three, ReadFrom: ReadAny, Seed: 1})
+	s := newStory(t, coreOptions{Addresses: three, ReadFrom: ReadAny, Seed: 1})
 	s.query("first", Consistency{})
 	id, at := s.meet()
 	s.reflect(id, s.next(id, wire.MethodQuery), 1)
@@ -195,7 +195,7 @@ func TestReadersDrawAnewAfterSomeMinutes(t *testing.T) {
 }
 
 func TestConsistencyBelongsToQueries(t *testing.T) {
-	s := newStory(t, CoreOptions{})
+	s := newStory(t, coreOptions{})
 	for name, c := range map[string][]Consistency{"unknown": {{Level: 4}}, "two": {{}, {}}, "no bound": {{Level: Bounded}}} {
 		s.core.Start(s.now, OpQuery, nil, name, c...)
 		s.act()
@@ -204,12 +204,12 @@ func TestConsistencyBelongsToQueries(t *testing.T) {
 	s.core.Start(s.now, OpPropose, nil, "command", Consistency{})
 	s.act()
 	require.ErrorIs(t, s.ended["command"].Err, ErrMalformed)
-	require.ErrorContains(t, CoreOptions{Addresses: three, ReadFrom: 2}.Validate(), "ReadFrom")
+	require.ErrorContains(t, coreOptions{Addresses: three, ReadFrom: 2}.Validate(), "ReadFrom")
 }
 
 // A query that waits for what the group has not reached yet is put off alone: the server leads, and owes others their answers.
 func TestQueryThatIsAheadOfTheLeaderHoldsNobodyElseUp(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three, Sessionless: true, BackoffMin: 100 * time.Millisecond, BackoffMax: time.Second, Seed: 5})
+	s := newStory(t, coreOptions{Addresses: three, Sessionless: true, BackoffMin: 100 * time.Millisecond, BackoffMax: time.Second, Seed: 5})
 	s.start(OpPropose, "slow")
 	s.core.Start(s.now, OpStepDown, nil, "down")
 	s.query("ahead", Consistency{Level: Bounded, MinIndex: 1000})
@@ -238,12 +238,12 @@ func TestQueryThatIsAheadOfTheLeaderHoldsNobodyElseUp(t *testing.T) {
 	for _, name := range []string{"slow", "down", "ahead"} {
 		require.NoError(t, s.ended[name].Err)
 	}
-	require.Equal(t, Never, s.core.Deadline())
+	require.Equal(t, never, s.core.Deadline())
 }
 
 func TestQueryThatIsPutOffEndsLikeAnyOther(t *testing.T) {
-	put := func() (*story, Handle, ConnID) {
-		s := newStory(t, CoreOptions{Addresses: three, Sessionless: true, Seed: 5})
+	put := func() (*story, Handle, connID) {
+		s := newStory(t, coreOptions{Addresses: three, Sessionless: true, Seed: 5})
 		h := s.core.Start(s.now, OpQuery, nil, "ahead", Consistency{Level: Bounded, MinIndex: 1000})
 		s.act()
 		lead, _ := s.meet()
@@ -255,7 +255,7 @@ func TestQueryThatIsPutOffEndsLikeAnyOther(t *testing.T) {
 	s.act()
 	require.ErrorIs(t, s.ended["ahead"].Err, ErrNotSent)
 	require.ErrorIs(t, s.ended["ahead"].Err, wire.ErrBehind)
-	require.Equal(t, Never, s.core.Deadline())
+	require.Equal(t, never, s.core.Deadline())
 
 	s, _, _ = put()
 	s.core.Close(s.now)
@@ -274,7 +274,7 @@ func TestQueryThatIsPutOffEndsLikeAnyOther(t *testing.T) {
 
 // Who goes on to a server that has more leaves the other answers time: a query that takes long would begin anew, again and again.
 func TestReadersThatLeaveAServerThatIsBehindAwaitItsAnswers(t *testing.T) {
-	s := newStory(t, CoreOptions{Addresses: three, ReadFrom: ReadAny, Seed: 5})
+	s := newStory(t, coreOptions{Addresses: three, ReadFrom: ReadAny, Seed: 5})
 	s.query("slow", Consistency{})
 	s.query("ahead", Consistency{Level: Bounded, MinIndex: 1000})
 	left, _ := s.meet()
@@ -291,6 +291,6 @@ func TestReadersThatLeaveAServerThatIsBehindAwaitItsAnswers(t *testing.T) {
 	}
 	s.reflect(left, slow, 8)
 	require.NoError(t, s.ended["slow"].Err)
-	require.Equal(t, []ConnID{left}, s.hung)
+	require.Equal(t, []connID{left}, s.hung)
 	require.Len(t, s.dials, 2)
 }

@@ -25,7 +25,7 @@ func TestUnknownOutcomeSaysWhatWasInTheWay(t *testing.T) {
 	stopped := fmt.Errorf("%w: apply entries 7 to 7: it cannot", wire.ErrFenced)
 	for _, op := range []Op{OpPropose, OpChangeMembership} {
 		t.Run(fmt.Sprint("said by a server ", op), func(t *testing.T) {
-			s := newStory(t, CoreOptions{})
+			s := newStory(t, coreOptions{})
 			body := []byte("a")
 			if op == OpChangeMembership {
 				body = AppendChange(nil, addTwo)
@@ -46,7 +46,7 @@ func TestUnknownOutcomeSaysWhatWasInTheWay(t *testing.T) {
 		})
 	}
 	t.Run("a refusal after it", func(t *testing.T) {
-		s := newStory(t, CoreOptions{Addresses: []string{"one", "two"}})
+		s := newStory(t, coreOptions{Addresses: []string{"one", "two"}})
 		h := s.core.Start(s.now, OpChangeMembership, AppendChange(nil, addTwo), "a")
 		s.act()
 		id := s.connect(s.dials[0].Address)
@@ -59,7 +59,7 @@ func TestUnknownOutcomeSaysWhatWasInTheWay(t *testing.T) {
 		require.Equal(t, wire.ClassUnknown, wire.ClassOf(err))
 	})
 	t.Run("a connection that was lost", func(t *testing.T) {
-		s := newStory(t, CoreOptions{})
+		s := newStory(t, coreOptions{})
 		h := s.start(OpPropose, "a")
 		id := s.open("one")
 		s.next(id, wire.MethodPropose)
@@ -68,7 +68,7 @@ func TestUnknownOutcomeSaysWhatWasInTheWay(t *testing.T) {
 		require.EqualError(t, s.cancel(h, "a"), "oarlock: outcome unknown: context deadline exceeded (connection to one: use of closed network connection)")
 	})
 	t.Run("nothing", func(t *testing.T) {
-		s := newStory(t, CoreOptions{})
+		s := newStory(t, coreOptions{})
 		h := s.start(OpPropose, "a")
 		id := s.open("one")
 		s.next(id, wire.MethodPropose)
@@ -80,7 +80,7 @@ func TestUnknownOutcomeSaysWhatWasInTheWay(t *testing.T) {
 func TestLeaderWithoutAnAddressIsNamed(t *testing.T) {
 	says := "server 4 is leader, but its address is not known: record it with `oarlock member address`, or give it to the client"
 	for _, sessionless := range []bool{false, true} {
-		s := newStory(t, CoreOptions{Sessionless: sessionless})
+		s := newStory(t, coreOptions{Sessionless: sessionless})
 		h := s.start(OpPropose, "a")
 		id := s.connect("one")
 		method := wire.MethodSessionOpen
@@ -95,7 +95,7 @@ func TestLeaderWithoutAnAddressIsNamed(t *testing.T) {
 	require.ErrorContains(t, &wire.NotLeaderError{Leader: 4}, says, "whoever says it")
 
 	// A client that was told by its caller where the server is goes there.
-	s := newStory(t, CoreOptions{ByID: map[raft.ServerID]string{4: "four"}})
+	s := newStory(t, coreOptions{ByID: map[raft.ServerID]string{4: "four"}})
 	for s.core.lead.target != "one" {
 		s.core.rotate(&s.core.lead, "")
 	}

@@ -3,7 +3,7 @@ package server
 import "github.com/oarlock/oarlock/raft"
 
 // carry carries the Node's actions out, in the order in which their fields stand.
-func (r *Replica) carry(a *raft.Actions) {
+func (r *replica) carry(a *raft.Actions) {
 	for i := range a.Traces {
 		r.event(Event{Kind: EventTrace, Trace: a.Traces[i], Server: a.Traces[i].Server})
 		if a.Traces[i].Kind == raft.TraceRefusedByPeer {
@@ -60,7 +60,7 @@ func (r *Replica) carry(a *raft.Actions) {
 }
 
 // carryRole answers those who wait for entries of a leadership that has ended. What is committed will still be executed.
-func (r *Replica) carryRole(a *raft.Actions) {
+func (r *replica) carryRole(a *raft.Actions) {
 	for i := range r.fresh {
 		r.fresh[i].term = a.Term
 	}
@@ -92,7 +92,7 @@ func (r *Replica) carryRole(a *raft.Actions) {
 }
 
 // dropWaiters gives up on entries above the commit index.
-func (r *Replica) dropWaiters(commit raft.Index) {
+func (r *replica) dropWaiters(commit raft.Index) {
 	k := len(r.waiters)
 	for k > r.waitersHead && r.waiters[k-1].index > commit {
 		k--
@@ -108,7 +108,7 @@ func (r *Replica) dropWaiters(commit raft.Index) {
 }
 
 // releaseCommitted takes what a quorum has off the uncommitted bytes.
-func (r *Replica) releaseCommitted(commit raft.Index) {
+func (r *replica) releaseCommitted(commit raft.Index) {
 	k, bytes := 0, int64(0)
 	for ; k < len(r.own) && r.own[k].next <= commit+1; k++ {
 		bytes += r.own[k].bytes

@@ -11,7 +11,7 @@ import (
 // What the consensus module never looks at: where members are reached.
 
 // checkAddress says why the transport cannot use an address; nil where it can, or cannot say.
-func (s *Shared) checkAddress(address string) error {
+func (s *shared) checkAddress(address string) error {
 	if c, ok := s.options.Transport.(transport.AddressChecker); ok {
 		return c.CheckAddress(address)
 	}
@@ -20,7 +20,7 @@ func (s *Shared) checkAddress(address string) error {
 
 // reached returns a member with an address that can be used: its own or, where the transport cannot use that, the one that this
 // server's configuration has for the id. Where there is none it is returned as it is. It may be called from any goroutine.
-func (r *Replica) reached(m raft.Member) raft.Member {
+func (r *replica) reached(m raft.Member) raft.Member {
 	if r.shared.checkAddress(m.Address) == nil {
 		return m
 	}
@@ -42,7 +42,7 @@ func (r *Replica) reached(m raft.Member) raft.Member {
 // places returns a member as often as there are addresses at which it may be: that of the membership first, then that
 // of this server's configuration. Neither is known to be right: a server may have moved before the group could write
 // it down, or this server's file may be an old one. The transport tries all of them for as long as it has to.
-func (r *Replica) places(m raft.Member) []raft.Member {
+func (r *replica) places(m raft.Member) []raft.Member {
 	places, own := []raft.Member{r.reached(m)}, r.shared.options.Addresses[m.ID]
 	if own != "" && own != places[0].Address && r.shared.checkAddress(own) == nil {
 		m.Address = own
@@ -64,13 +64,13 @@ func (s *Server) connected() map[raft.ServerID]string {
 }
 
 // leaderAt is a member to which a client is sent.
-func (r *Replica) leaderAt(m raft.Member) error {
+func (r *replica) leaderAt(m raft.Member) error {
 	return &NotLeaderError{Leader: m.ID, Address: r.reached(m).Address}
 }
 
 // refuseAddresses is why a change cannot be made because of an address that it gives to a member; nil where there is another reason, or
 // none. What the change does not touch is not looked at: a group may have addresses that nobody checked.
-func (r *Replica) refuseAddresses(c raft.MembershipChange) error {
+func (r *replica) refuseAddresses(c raft.MembershipChange) error {
 	st := r.node.Status()
 	if _, can := r.shared.options.Transport.(transport.AddressChecker); !can || st.Role != raft.RoleLeader || st.Membership.Changing() || st.Membership.Holds(c.Changes) {
 		return nil

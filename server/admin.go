@@ -90,13 +90,13 @@ func (s *Server) SubmitMembers(group raft.GroupID, done Completion) {
 	s.SubmitBarrier(group, g.replica.MembersAfter(done))
 }
 
-// MembersAfter returns a Completion to pass to Inputs.Barrier. When the barrier completes, done receives the committed
-// membership, which ParseMembership decodes. Only programs that drive a Replica directly need this method.
-func (r *Replica) MembersAfter(done Completion) Completion { return membersAsked{r, done} }
+// MembersAfter returns a Completion to pass to inputs.Barrier. When the barrier completes, done receives the committed
+// membership, which ParseMembership decodes. Only programs that drive a replica directly need this method.
+func (r *replica) MembersAfter(done Completion) Completion { return membersAsked{r, done} }
 
 // membersAsked answers with the members once the moment has come from which on the answer is linearizable.
 type membersAsked struct {
-	r    *Replica
+	r    *replica
 	done Completion
 }
 
@@ -146,24 +146,24 @@ const (
 const ordersMax = 64
 
 // ChangeMembership queues a membership change. Decode the result with ParseMembership. Only programs that drive a
-// Replica directly need this method.
-func (in *Inputs) ChangeMembership(c raft.MembershipChange, done Completion) {
+// replica directly need this method.
+func (in *inputs) ChangeMembership(c raft.MembershipChange, done Completion) {
 	in.orders = append(in.orders, order{kind: orderChange, change: c, done: done})
 }
 
 // PlanMembership queues a dry run of a membership change. Decode the result with ParsePlan. Only programs that drive a
-// Replica directly need this method.
-func (in *Inputs) PlanMembership(c raft.MembershipChange, done Completion) {
+// replica directly need this method.
+func (in *inputs) PlanMembership(c raft.MembershipChange, done Completion) {
 	in.orders = append(in.orders, order{kind: orderPlan, change: c, done: done})
 }
 
-// TransferLeadership queues a leadership transfer. Only programs that drive a Replica directly need this method.
-func (in *Inputs) TransferLeadership(to raft.ServerID, done Completion) {
+// TransferLeadership queues a leadership transfer. Only programs that drive a replica directly need this method.
+func (in *inputs) TransferLeadership(to raft.ServerID, done Completion) {
 	in.orders = append(in.orders, order{kind: orderTransfer, to: to, done: done})
 }
 
-// StepDown queues a request to step down as leader. Only programs that drive a Replica directly need this method.
-func (in *Inputs) StepDown(done Completion) {
+// StepDown queues a request to step down as leader. Only programs that drive a replica directly need this method.
+func (in *inputs) StepDown(done Completion) {
 	in.orders = append(in.orders, order{kind: orderStepDown, done: done})
 }
 
@@ -197,7 +197,7 @@ type orderState struct {
 }
 
 // order begins what was asked for in this turn.
-func (r *Replica) order(now time.Duration, in *Inputs) {
+func (r *replica) order(now time.Duration, in *inputs) {
 	for ; in.ordered < len(in.orders); in.ordered++ {
 		o := in.orders[in.ordered]
 		switch o.kind {
@@ -220,7 +220,7 @@ func (r *Replica) order(now time.Duration, in *Inputs) {
 }
 
 // answerOrder answers an order with a value, encoded as clients are sent it.
-func (r *Replica) answerOrder(o order, value any, err error) {
+func (r *replica) answerOrder(o order, value any, err error) {
 	if err != nil {
 		r.answer(o.done, nil, err)
 		return
@@ -230,7 +230,7 @@ func (r *Replica) answerOrder(o order, value any, err error) {
 }
 
 // dropOrders answers those whose order this server cannot bring to its end, because it does not lead any more.
-func (r *Replica) dropOrders() {
+func (r *replica) dropOrders() {
 	changes, going, awaiting := r.orders.changes, slices.Concat(r.orders.transfers, r.orders.retiring), r.orders.awaiting
 	r.orders.changes, r.orders.transfers, r.orders.retiring, r.orders.awaiting = nil, nil, nil, nil
 	for _, o := range awaiting {
@@ -249,7 +249,7 @@ func (r *Replica) dropOrders() {
 }
 
 // stopOrders answers every order that is under way in a replica that stops.
-func (r *Replica) stopOrders(why error) {
+func (r *replica) stopOrders(why error) {
 	for _, list := range [][]order{r.orders.changes, r.orders.transfers, r.orders.retiring, r.orders.leaving, r.orders.awaiting} {
 		for _, o := range list {
 			r.answer(o.done, nil, unknown(why))

@@ -213,10 +213,10 @@ func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
 	done.Complete(nil, err)
 }
 
-// QueryLocal returns a Job that queries this replica's local state. Run the job in the LaneApply queue and return it in
-// Inputs.Finished, like any other job. If the replica has not applied any entries yet, ok is false and done is not
-// called. Only programs that drive a Replica directly need this method. With a Server, use SubmitLocal.
-func (r *Replica) QueryLocal(q []byte, done Completion) (j Job, ok bool) {
+// QueryLocal returns a job that queries this replica's local state. Run the job in the laneApply queue and return it in
+// inputs.Finished, like any other job. If the replica has not applied any entries yet, ok is false and done is not
+// called. Only programs that drive a replica directly need this method. With a Server, use SubmitLocal.
+func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
 	if r.apply.progress.Load() == 0 {
 		return nil, false
 	}
@@ -229,10 +229,10 @@ func (r *Replica) QueryLocal(q []byte, done Completion) (j Job, ok bool) {
 }
 
 // localQuery makes the job of a local read. The bytes are to be counted before it runs.
-func (r *Replica) localQuery(q []byte, done Completion) *QueryJob {
+func (r *replica) localQuery(q []byte, done Completion) *queryJob {
 	local := query{query: q, done: done}
-	return &QueryJob{
-		a: r.apply, queries: []query{local}, bytes: local.size(), counted: [2]*Bound{&r.bounds.inbox, &r.shared.bounds.inbox},
+	return &queryJob{
+		a: r.apply, queries: []query{local}, bytes: local.size(), counted: [2]*bound{&r.bounds.inbox, &r.shared.bounds.inbox},
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 // while the leader's previous batch is being saved. If batches are small and disk writes account for most of their
 // latency, proposals also wait until the previous batch's callers have received their results. This gives those callers
 // time to add their next proposals to the waiting batch.
-func (r *Replica) Holds() bool {
+func (r *replica) Holds() bool {
 	if r.role != raft.RoleLeader || r.fence != nil {
 		return false
 	}

@@ -2,10 +2,8 @@ package server
 
 import "sync/atomic"
 
-// Bound limits the bytes in a queue. Its counters may be read from any goroutine.
-//
-// Deprecated: Use replicacore.Bound.
-type Bound struct {
+// bound limits the bytes in a queue. Its counters may be read from any goroutine.
+type bound struct {
 	Max     int64
 	now     atomic.Int64
 	peak    atomic.Int64
@@ -20,7 +18,7 @@ type BoundStatus struct {
 	Refused   uint64 // requests refused because the queue was full
 }
 
-func (b *Bound) add(n int64) {
+func (b *bound) add(n int64) {
 	v := b.now.Add(n)
 	for n > 0 {
 		p := b.peak.Load()
@@ -31,22 +29,22 @@ func (b *Bound) add(n int64) {
 }
 
 // full reports whether n bytes more would pass the bound. What is empty takes anything.
-func (b *Bound) full(n int64) bool {
+func (b *bound) full(n int64) bool {
 	now := b.now.Load()
 	return now > 0 && now+n > b.Max
 }
 
 // passes reports whether n bytes, which something that is not empty any more has in part already, would pass the bound.
-func (b *Bound) passes(n int64) bool { return b.now.Load()+n > b.Max }
+func (b *bound) passes(n int64) bool { return b.now.Load()+n > b.Max }
 
 // Status returns the current and peak usage, the limit, and the number of refusals.
-func (b *Bound) Status() BoundStatus {
+func (b *bound) Status() BoundStatus {
 	return BoundStatus{Bytes: b.now.Load(), BytesPeak: b.peak.Load(), BytesMax: b.Max, Refused: b.refused.Load()}
 }
 
 // bounds are the three queues that are limited, for one group or for a server.
 type bounds struct {
-	inbox, uncommitted, unapplied Bound
+	inbox, uncommitted, unapplied bound
 	// behind: something is committed that finds no room on its way to the state machine, so no more should come.
 	behind atomic.Bool
 }

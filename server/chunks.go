@@ -19,7 +19,7 @@ const (
 )
 
 // fetch runs a transfer once the one that it replaces, which was cancelled, has let go of its file. It is called in a turn.
-func (s *Server) fetch(g *group, j *FetchJob) {
+func (s *Server) fetch(g *group, j *fetchJob) {
 	before, ended := g.fetched, make(chan struct{})
 	g.fetched = ended
 	if before == nil {
@@ -33,7 +33,7 @@ func (s *Server) fetch(g *group, j *FetchJob) {
 }
 
 // fetchNow runs a transfer with several requests under way.
-func (s *Server) fetchNow(g *group, j *FetchJob, ended chan<- struct{}) {
+func (s *Server) fetchNow(g *group, j *fetchJob, ended chan<- struct{}) {
 	left := new(atomic.Int32)
 	left.Store(fetchOutstandingMax)
 	for range fetchOutstandingMax {
@@ -48,7 +48,7 @@ func (s *Server) fetchNow(g *group, j *FetchJob, ended chan<- struct{}) {
 	}
 }
 
-func (s *Server) fetchSome(j *FetchJob) {
+func (s *Server) fetchSome(j *fetchJob) {
 	for {
 		request, ok := j.Want()
 		if !ok {
@@ -181,6 +181,6 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 	} else {
 		_ = o.file.Close()
 	}
-	g.inbox.fetched(Fetched{By: key.peer, Snapshot: meta, Offset: request.Offset + size})
+	g.inbox.fetched(fetched{By: key.peer, Snapshot: meta, Offset: request.Offset + size})
 	return transport.Chunk{Offset: request.Offset, Bytes: bytes, Last: request.Offset+size == meta.Size}, nil
 }

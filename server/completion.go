@@ -39,7 +39,7 @@ func complete(done Completion, index raft.Index, result []byte, err error) {
 
 // answer answers from within a turn. What a Completion throws stops the replica at the end of the turn; those behind it
 // are answered all the same.
-func (r *Replica) answer(done Completion, result []byte, err error) {
+func (r *replica) answer(done Completion, result []byte, err error) {
 	var thrown error
 	defer func() { r.fail(thrown) }()
 	defer guard(func() string { return "a Completion" }, &thrown)
@@ -144,7 +144,7 @@ type waiting struct {
 	index raft.Index
 	term  raft.Term
 	done  Completion
-	taken uint32 // 1: it has its answer, or is about to have it (Replica.abandon)
+	taken uint32 // 1: it has its answer, or is about to have it (replica.abandon)
 }
 
 // take reports whether the caller is the first one, and has to answer.

@@ -216,7 +216,7 @@ const roomSnapshotEvery = time.Minute
 
 // takeRoom takes news of the log's room. Where it gets little a snapshot is taken while there is still room for one,
 // and where it is used up another one: what was written in between is cut from the log by nothing else.
-func (r *Replica) takeRoom(now time.Duration, news *persistentlog.RoomState) {
+func (r *replica) takeRoom(now time.Duration, news *persistentlog.RoomState) {
 	v := &r.room
 	if news != nil {
 		v.due = (news.Low || news.Full) && (v.due || !v.Low || news.Full && !v.Full)
@@ -229,7 +229,7 @@ func (r *Replica) takeRoom(now time.Duration, news *persistentlog.RoomState) {
 }
 
 // roomDeadline is when a snapshot is to be taken because there is little room.
-func (r *Replica) roomDeadline() time.Duration {
+func (r *replica) roomDeadline() time.Duration {
 	switch v := &r.room; {
 	case !v.due && !(v.Full && v.failed):
 		return raft.Never
@@ -248,12 +248,12 @@ func (p *proposal) writes() bool { return p.Kind == raft.KindCommand || p.opensS
 func (p *proposal) opensSession() bool { return p.Kind == raft.KindSession && p.Session == 0 }
 
 // diskFull is what a client is told whose command is not taken.
-func (r *Replica) diskFull() error {
+func (r *replica) diskFull() error {
 	return fmt.Errorf("%w: %s; the command was not executed, and reads still work", ErrDiskFull, r.fullServers())
 }
 
 // fullServers says which servers have no room, and what is known of how much is needed.
-func (r *Replica) fullServers() string {
+func (r *replica) fullServers() string {
 	var full []string
 	s := r.node.Status()
 	if s.Full {
@@ -268,7 +268,7 @@ func (r *Replica) fullServers() string {
 }
 
 // tellReadOnly makes known that this leader takes no new commands any more, and when it takes them again.
-func (r *Replica) tellReadOnly() {
+func (r *replica) tellReadOnly() {
 	now := r.node.ReadOnly()
 	if now == r.room.readOnly {
 		return
@@ -286,7 +286,7 @@ func (r *Replica) tellReadOnly() {
 }
 
 // noteSnapshotSize notes how large this group's newest snapshot is, and so about how large the next one will be.
-func (r *Replica) noteSnapshotSize(bytes int64) {
+func (r *replica) noteSnapshotSize(bytes int64) {
 	if r.shared.room != nil {
 		r.shared.room.snapshotBytes.Add(bytes - r.snapshot.bytes)
 	}
@@ -294,7 +294,7 @@ func (r *Replica) noteSnapshotSize(bytes int64) {
 }
 
 // snapshotTrouble names a snapshot that could not be taken in the status until one was.
-func (r *Replica) snapshotTrouble(err error) {
+func (r *replica) snapshotTrouble(err error) {
 	r.room.failed = err != nil
 	if err != nil {
 		err = fmt.Errorf("group %d has no new snapshot, so its log grows: %w", r.group.ID, err)

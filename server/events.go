@@ -92,7 +92,7 @@ type Event struct {
 	Elapsed time.Duration
 }
 
-func (r *Replica) event(e Event) {
+func (r *replica) event(e Event) {
 	e.Group = r.group.ID
 	if e.Term == 0 {
 		e.Term = r.term

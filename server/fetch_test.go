@@ -39,7 +39,7 @@ func TestFetchComesAfterTheOneThatItReplaces(t *testing.T) {
 		g := &group{s: s, inbox: newInbox(new(bounds), new(bounds))}
 		g.state.Store(groupRunning) // so that no turn follows
 		meta := raft.SnapshotMeta{Group: 1, Index: 9, Term: 1, Size: 4 * transport.ChunkBytesMax}
-		var jobs []*FetchJob
+		var jobs []*fetchJob
 		for from := range raft.ServerID(2) { // the same bytes from two leaders, one after the other
 			j := newFetchJob(network, files, raft.Install{From: from + 1, Snapshot: meta})
 			if from > 0 {

@@ -12,7 +12,7 @@ func TestEntriesBehindThoseThatASnapshotCoversWaitForItsRestore(t *testing.T) {
 	for _, gap := range []bool{false, true} {
 		a := newApplier(1, nothing{})
 		a.gap = gap
-		j := &ApplyJob{a: a, from: 7, to: 10, blocks: []chained{{block: received(7, 2, 3, 0)}}}
+		j := &applyJob{a: a, from: 7, to: 10, blocks: []chained{{block: received(7, 2, 3, 0)}}}
 		require.True(t, j.Step())
 		require.Equal(t, gap, j.gone)
 		require.Equal(t, gap, j.err == nil, "only an installed snapshot explains that entries are missing")

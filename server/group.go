@@ -18,7 +18,7 @@ type group struct {
 	due     atomic.Bool // its deadline has come
 	trim    atomic.Bool // other groups need the room that its tail takes
 	crowd   crowd
-	replica *Replica
+	replica *replica
 	turning sync.Mutex // held during a turn, and by those who look
 	apply   lane
 	files   lane
@@ -26,7 +26,7 @@ type group struct {
 	fetched chan struct{} // closed when the latest transfer has ended; the turn's
 
 	// Guarded by writer.mu.
-	saves []*SaveJob
+	saves []*saveJob
 
 	// Guarded by alarm.mu.
 	deadline   time.Duration
@@ -106,7 +106,7 @@ func (g *group) turn() {
 		if !due && !trim {
 			return
 		}
-		in = new(Inputs)
+		in = new(inputs)
 	}
 	g.turning.Lock()
 	defer g.turning.Unlock()
@@ -120,7 +120,7 @@ func (g *group) turn() {
 		g.wake()
 	}
 	for _, j := range work.Jobs {
-		if save, ok := j.(*SaveJob); ok {
+		if save, ok := j.(*saveJob); ok {
 			g.s.writer.push(g, save)
 		}
 	}
@@ -147,7 +147,7 @@ func (g *group) turn() {
 
 // guarded runs the turn. A panic in it is a bug of this module or of a part that a turn calls into; it stops the replica
 // and not the process, and whoever was not answered yet is told that the outcome is unknown.
-func (g *group) guarded(in *Inputs) (work *Work) {
+func (g *group) guarded(in *inputs) (work *work) {
 	defer func() {
 		r := recover()
 		if r == nil {
@@ -162,21 +162,21 @@ func (g *group) guarded(in *Inputs) (work *Work) {
 }
 
 // start hands a job to whatever runs its lane.
-func (g *group) start(j Job) {
+func (g *group) start(j job) {
 	switch j.Lane() {
-	case LaneApply:
+	case laneApply:
 		g.apply.push(j)
-	case LaneSnapshot:
+	case laneSnapshot:
 		g.files.push(j)
-	case LaneFill:
+	case laneFill:
 		g.s.fills.push(g, j)
-	case LaneFetch:
-		g.s.fetch(g, j.(*FetchJob))
+	case laneFetch:
+		g.s.fetch(g, j.(*fetchJob))
 	}
 }
 
 // finished gives a job back to the replica.
-func (g *group) finished(j Job) {
+func (g *group) finished(j job) {
 	if back(j) {
 		g.inbox.finished(j)
 	}
@@ -186,20 +186,20 @@ func (g *group) finished(j Job) {
 }
 
 // matters reports whether anything follows from a job's end. From a query nothing does: the next turn will do.
-func matters(j Job) bool {
-	q, ok := j.(*QueryJob)
+func matters(j job) bool {
+	q, ok := j.(*queryJob)
 	return !ok || q.err != nil
 }
 
 // back reports whether the replica is to see a job again. Of a query that asked for this server's own state it wants nothing,
 // and there may be many without any turn: in a group that waits for nothing, on a server that was removed.
-func back(j Job) bool {
-	q, ok := j.(*QueryJob)
+func back(j job) bool {
+	q, ok := j.(*queryJob)
 	return !ok || q.err != nil || q.memory != nil
 }
 
 // stopped ends what still runs for a replica that has stopped.
-func (g *group) stopped(work *Work) {
+func (g *group) stopped(work *work) {
 	cause := work.Fenced // work is used again in the next turn
 	why := fenced(cause)
 	g.inbox.mu.Lock()
@@ -216,7 +216,7 @@ func (g *group) stopped(work *Work) {
 }
 
 // timed tells who watches of a state machine that holds up what comes behind it.
-func (g *group) timed(j *ApplyJob, took time.Duration) {
+func (g *group) timed(j *applyJob, took time.Duration) {
 	if took >= g.s.options.SlowApplyMin {
 		g.s.hub.publish([]Event{{Kind: EventSlowApply, Group: g.id, Index: j.to - 1, Elapsed: took}})
 	}

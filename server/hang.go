@@ -10,15 +10,15 @@ import (
 
 // readiness is what a replica knows of how far its own state machine is with what it was given.
 type readiness struct {
-	applies   []*ApplyJob   // that the apply lane has not given back, oldest first
-	queries   []*QueryJob   // the same of those that wait for the log
+	applies   []*applyJob   // that the apply lane has not given back, oldest first
+	queries   []*queryJob   // the same of those that wait for the log
 	tellAt    time.Duration // when it is told again that the state machine hangs; zero: it does not
 	abandoned bool          // those who wait for the state machine that hangs were answered
 }
 
 // watchMachine tells the Node how far the state machine has come. It does so before messages are looked at, whose
 // answers say it to the leader, and once more after there is new work.
-func (r *Replica) watchMachine(now time.Duration) {
+func (r *replica) watchMachine(now time.Duration) {
 	until := raft.Index(0)
 	if len(r.readiness.applies) > 0 {
 		until = r.readiness.applies[0].to - 1
@@ -31,7 +31,7 @@ const hangRepeatMax = time.Minute
 
 // tellHang makes known that the state machine hangs while it does: at first after an election timeout, then each time
 // that it has lasted twice as long.
-func (r *Replica) tellHang(now time.Duration) {
+func (r *replica) tellHang(now time.Duration) {
 	h, hangs := r.node.Hung()
 	if !hangs {
 		r.hangEnded()
@@ -49,7 +49,7 @@ func (r *Replica) tellHang(now time.Duration) {
 }
 
 // hangEnded takes it back that the state machine hangs.
-func (r *Replica) hangEnded() {
+func (r *replica) hangEnded() {
 	r.readiness.abandoned = false
 	if r.readiness.tellAt != 0 {
 		r.readiness.tellAt = 0
@@ -58,10 +58,10 @@ func (r *Replica) hangEnded() {
 }
 
 // hangName is what the trouble is called in the status of the server.
-func (r *Replica) hangName() string { return fmt.Sprintf("state machine of group %d", r.group.ID) }
+func (r *replica) hangName() string { return fmt.Sprintf("state machine of group %d", r.group.ID) }
 
 // hangText says what hangs and what that means for the group.
-func (r *Replica) hangText(h raft.Hang, lasts time.Duration) error {
+func (r *replica) hangText(h raft.Hang, lasts time.Duration) error {
 	text := fmt.Sprintf("the state machine has executed nothing for more than %v, entry %d is next: "+
 		"a call into the state machine has not returned",
 		lasts.Round(time.Millisecond), h.Next)
@@ -77,7 +77,7 @@ func (r *Replica) hangText(h raft.Hang, lasts time.Duration) error {
 }
 
 // readinessDeadline is when something is due here if nothing arrives before.
-func (r *Replica) readinessDeadline() time.Duration {
+func (r *replica) readinessDeadline() time.Duration {
 	at := raft.Never
 	if r.readiness.tellAt > 0 {
 		at = r.readiness.tellAt
@@ -96,7 +96,7 @@ func (r *Replica) readinessDeadline() time.Duration {
 
 // abandon answers everybody who waits for this state machine, which hangs, once this server does not lead any more. The
 // outcome of commands is unknown here; a client with a session finds it at the next leader.
-func (r *Replica) abandon() {
+func (r *replica) abandon() {
 	if r.role == raft.RoleLeader {
 		r.readiness.abandoned = false
 		return

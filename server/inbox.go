@@ -26,7 +26,7 @@ type query struct {
 	// caller will run itself.
 	confirm bool
 	done    Completion
-	taken   uint32 // 1: it has its answer, or is about to have it (Replica.abandon)
+	taken   uint32 // 1: it has its answer, or is about to have it (replica.abandon)
 }
 
 // messageOverhead is what a message without blocks is counted as; the reserve holds 16 MiB of them. What a peer sends
@@ -36,12 +36,12 @@ const (
 	reserveBytesMax = 16 << 20
 )
 
-// inbox collects what arrives for one group between turns. The two Inputs change places at every drain, so that a turn
+// inbox collects what arrives for one group between turns. The two inputs change places at every drain, so that a turn
 // reads one without a lock while the other fills.
 type inbox struct {
 	mu      sync.Mutex
-	in      *Inputs
-	spare   *Inputs
+	in      *inputs
+	spare   *inputs
 	closed  error // why nothing is taken any more
 	reserve int64 // bytes of messages without blocks
 	lost    uint64
@@ -50,17 +50,17 @@ type inbox struct {
 	space   *sync.Cond
 	waiting int // goroutines in space.Wait, guarded by mu
 
-	// holds: proposals wait for a turn that something else brings about (Replica.Holds).
+	// holds: proposals wait for a turn that something else brings about (replica.Holds).
 	holds bool
 	held  int64 // bytes of proposals among in
-	// confirming: so do linearizable reads (Replica.confirming).
+	// confirming: so do linearizable reads (replica.confirming).
 	confirming bool
 
 	now func() time.Duration // the clock of the turns; nil: there is none
 }
 
 func newInbox(own, all *bounds) *inbox {
-	b := &inbox{in: new(Inputs), spare: new(Inputs), own: own, all: all}
+	b := &inbox{in: new(inputs), spare: new(inputs), own: own, all: all}
 	b.space = sync.NewCond(&b.mu)
 	return b
 }
@@ -126,7 +126,7 @@ func (b *inbox) propose(p Proposal, done Completion) (wake bool, err error) {
 
 // hold says whether proposals wait from now on, and puts those back in front that the turn left for a later one. wake
 // says whether some are there that should not wait.
-func (b *inbox) hold(holds bool, in *Inputs) (wake bool) {
+func (b *inbox) hold(holds bool, in *inputs) (wake bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.holds = holds
@@ -242,7 +242,7 @@ func (b *inbox) message(m raft.Message, mayWait bool) bool {
 }
 
 // finished takes a completion. It has room always: each stands for a job that the replica itself has asked for.
-func (b *inbox) finished(j Job) {
+func (b *inbox) finished(j job) {
 	b.mu.Lock()
 	b.in.Finished = append(b.in.Finished, j)
 	b.mu.Unlock()
@@ -257,7 +257,7 @@ func (b *inbox) unreachable(peer raft.Member) {
 }
 
 // fetched takes how much a server was given of a snapshot. No turn follows for its sake, and of one server only the last stands.
-func (b *inbox) fetched(f Fetched) {
+func (b *inbox) fetched(f fetched) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for k := range b.in.Fetched {
@@ -289,7 +289,7 @@ func (b *inbox) shut(why error) {
 
 // drain takes everything that has arrived; it goes on counting as queued until hold ends the turn, because part of it may
 // come back. The result is good until the next drain. A nil result means that there was nothing.
-func (b *inbox) drain() *Inputs {
+func (b *inbox) drain() *inputs {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.in.empty() {

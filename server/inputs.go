@@ -7,14 +7,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Inputs collects the messages, requests and finished jobs for the next call to Replica.Turn.
-//
-// Deprecated: Use replicacore.Inputs.
-type Inputs struct {
+// inputs collects the messages, requests and finished jobs for the next call to replica.Turn.
+type inputs struct {
 	Messages    []raft.Message
-	Finished    []Job
+	Finished    []job
 	Unreachable []raft.Member // unreachable peers, by ID and Store; a zero Store matches any store with that ID
-	Fetched     []Fetched
+	Fetched     []fetched
 	proposals   []proposal
 	queries     []query
 	snapshots   []Completion // asked for by TakeSnapshot
@@ -34,17 +32,15 @@ type Inputs struct {
 	since time.Duration // when the first of the proposals arrived; zero: nobody has looked at a clock
 }
 
-// Fetched reports how much of a snapshot another server has fetched from this one.
-//
-// Deprecated: Use replicacore.Fetched.
-type Fetched struct {
+// fetched reports how much of a snapshot another server has fetched from this one.
+type fetched struct {
 	By       raft.Member // ID and Store of the server that is fetching the snapshot
 	Snapshot raft.SnapshotMeta
 	Offset   int64 // the bytes before this offset were fetched
 }
 
 // giveUp answers what a turn that ended half way did not take care of.
-func (in *Inputs) giveUp(why error) {
+func (in *inputs) giveUp(why error) {
 	for ; in.proposed < len(in.proposals); in.proposed++ {
 		lastWord(in.proposals[in.proposed].done, why)
 	}
@@ -63,41 +59,41 @@ func (in *Inputs) giveUp(why error) {
 	in.snapshots = in.snapshots[:0]
 }
 
-func (in *Inputs) empty() bool {
+func (in *inputs) empty() bool {
 	return len(in.Messages) == 0 && len(in.Finished) == 0 && len(in.Unreachable) == 0 && len(in.Fetched) == 0 && len(in.proposals) == 0 &&
 		len(in.queries) == 0 && len(in.snapshots) == 0 && len(in.orders) == 0 && in.stop == nil && in.room == nil
 }
 
-// Propose queues a proposal. Only programs that drive a Replica directly need this method.
-func (in *Inputs) Propose(p Proposal, done Completion) {
+// Propose queues a proposal. Only programs that drive a replica directly need this method.
+func (in *inputs) Propose(p Proposal, done Completion) {
 	in.proposals = append(in.proposals, proposal{Proposal: p, done: done})
 }
 
 // Query queues a query with consistency c, which must be valid. If the leader argument is true and this server is not
-// the leader, the query fails with ErrNotLeader. Only programs that drive a Replica directly need this method.
-func (in *Inputs) Query(q []byte, c Consistency, leader bool, done Completion) {
+// the leader, the query fails with ErrNotLeader. Only programs that drive a replica directly need this method.
+func (in *inputs) Query(q []byte, c Consistency, leader bool, done Completion) {
 	in.queries = append(in.queries, query{query: q, consistency: c, leader: leader, done: done})
 }
 
 // Barrier queues a request that completes once the leader has executed all previously acknowledged writes. Only
-// programs that drive a Replica directly need this method.
-func (in *Inputs) Barrier(done Completion) {
+// programs that drive a replica directly need this method.
+func (in *inputs) Barrier(done Completion) {
 	in.queries = append(in.queries, query{leader: true, confirm: true, done: done})
 }
 
-// TakeSnapshot queues a snapshot request. Only programs that drive a Replica directly need this method.
-func (in *Inputs) TakeSnapshot(done Completion) { in.snapshots = append(in.snapshots, done) }
+// TakeSnapshot queues a snapshot request. Only programs that drive a replica directly need this method.
+func (in *inputs) TakeSnapshot(done Completion) { in.snapshots = append(in.snapshots, done) }
 
 // Room tells the replica how much disk space is available for the log. The value applies until the next call. Only
-// programs that drive a Replica directly need this method.
-func (in *Inputs) Room(s persistentlog.RoomState) { in.room = &s }
+// programs that drive a replica directly need this method.
+func (in *inputs) Room(s persistentlog.RoomState) { in.room = &s }
 
 // Stop queues a request to stop the replica and fail all its pending calls. The error why gives the reason. Only
-// programs that drive a Replica directly need this method.
-func (in *Inputs) Stop(why error) { in.stop = why }
+// programs that drive a replica directly need this method.
+func (in *inputs) Stop(why error) { in.stop = why }
 
 // Reset empties the inputs, and keeps their memory for reuse.
-func (in *Inputs) Reset() {
+func (in *inputs) Reset() {
 	clear(in.Messages)
 	clear(in.Finished)
 	clear(in.proposals)
@@ -105,7 +101,7 @@ func (in *Inputs) Reset() {
 	clear(in.snapshots)
 	clear(in.orders)
 	clear(in.Fetched)
-	*in = Inputs{
+	*in = inputs{
 		Messages: in.Messages[:0], Finished: in.Finished[:0], Unreachable: in.Unreachable[:0], Fetched: in.Fetched[:0],
 		proposals: in.proposals[:0], queries: in.queries[:0], snapshots: in.snapshots[:0], orders: in.orders[:0],
 	}

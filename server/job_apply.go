@@ -10,10 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ApplyJob executes committed entries and completes the calls that are waiting for their results.
-//
-// Deprecated: Use replicacore.ApplyJob.
-type ApplyJob struct {
+// applyJob executes committed entries and completes the calls that are waiting for their results.
+type applyJob struct {
 	outcome
 	timed
 	a        *applier
@@ -37,11 +35,11 @@ type ApplyJob struct {
 // applyReadBytes is how much one step reads from the log.
 const applyReadBytes = 1 << 20
 
-// Lane implements Job.
-func (j *ApplyJob) Lane() Lane { return LaneApply }
+// Lane implements job.
+func (j *applyJob) Lane() laneID { return laneApply }
 
-// Step implements Job. A step executes the entries that are in memory, or about 1 MiB of entries from the log.
-func (j *ApplyJob) Step() (done bool) {
+// Step implements job. A step executes the entries that are in memory, or about 1 MiB of entries from the log.
+func (j *applyJob) Step() (done bool) {
 	done = true
 	if j.a.answering != nil {
 		j.a.answering(true)
@@ -73,7 +71,7 @@ func (j *ApplyJob) Step() (done bool) {
 	return done
 }
 
-func (j *ApplyJob) step() (done bool, err error) {
+func (j *applyJob) step() (done bool, err error) {
 	if len(j.blocks) > 0 && j.a.gap && j.blocks[0].block.First() > j.a.index+1 {
 		j.gone = true // what stood before it is gone, too: the restore that covers both comes behind this job
 		j.giveUp(nil)
@@ -111,7 +109,7 @@ func (j *ApplyJob) step() (done bool, err error) {
 	return j.next >= j.to, nil
 }
 
-func (j *ApplyJob) block(b raft.Block, after uint64) error {
+func (j *applyJob) block(b raft.Block, after uint64) error {
 	if b.Next() <= j.a.index+1 {
 		j.next = b.Next()
 		return nil // a restore came in between and covers it
@@ -124,26 +122,26 @@ func (j *ApplyJob) block(b raft.Block, after uint64) error {
 	return nil
 }
 
-// Drop implements Job.
-func (j *ApplyJob) Drop(why error) {
+// Drop implements job.
+func (j *applyJob) Drop(why error) {
 	j.err = why
 	j.giveUp(why)
 }
 
 // giveUp answers everybody who still waits: their commands are committed, and whether this machine will have executed
 // them does not matter any more.
-func (j *ApplyJob) giveUp(why error) {
+func (j *applyJob) giveUp(why error) {
 	for i := range j.waiters {
 		lastWord(&j.waiters[i], unknown(why))
 	}
 	j.waiters = nil
 }
 
-// applyBytesMax is about how much of the tail one ApplyJob holds, so that a read that comes after it waits for no more.
+// applyBytesMax is about how much of the tail one applyJob holds, so that a read that comes after it waits for no more.
 const applyBytesMax = 4 << 20
 
 // dispatch hands what is committed, with those who wait for it, to the apply lane, as far as its bound allows.
-func (r *Replica) dispatch() {
+func (r *replica) dispatch() {
 	if !r.restored || !r.restoring.IsZero() {
 		return
 	}
@@ -166,7 +164,7 @@ func (r *Replica) dispatch() {
 	r.dispatchReads()
 }
 
-func (r *Replica) dispatchJob(limit raft.Index) {
+func (r *replica) dispatchJob(limit raft.Index) {
 	j := r.applyJob()
 	j.from, j.to = r.next, limit
 	if k := r.tail.find(r.next); k < 0 {
@@ -210,36 +208,36 @@ func (r *Replica) dispatchJob(limit raft.Index) {
 }
 
 // nextBytes is what the next block to be applied adds to the unapplied bytes.
-func (r *Replica) nextBytes() int64 {
+func (r *replica) nextBytes() int64 {
 	if k := r.tail.find(r.next); k >= 0 {
 		return int64(r.tail.blocks[k].block.Size())
 	}
 	return applyReadBytes
 }
 
-func (r *Replica) unappliedFull(bytes int64) bool {
+func (r *replica) unappliedFull(bytes int64) bool {
 	return r.bounds.unapplied.full(bytes) || r.shared.bounds.unapplied.full(bytes)
 }
 
-func (r *Replica) countQueued(bytes int64) {
+func (r *replica) countQueued(bytes int64) {
 	r.queued += bytes
 	r.bounds.unapplied.add(bytes)
 	r.shared.bounds.unapplied.add(bytes)
 }
 
 // applyJob returns a job to be filled in, one that was used before if there is one.
-func (r *Replica) applyJob() *ApplyJob {
+func (r *replica) applyJob() *applyJob {
 	n := len(r.spare)
 	if n == 0 {
-		return &ApplyJob{a: r.apply, log: r.shared.options.Log, birth: r.birth}
+		return &applyJob{a: r.apply, log: r.shared.options.Log, birth: r.birth}
 	}
 	j := r.spare[n-1]
 	r.spare = r.spare[:n-1]
-	*j = ApplyJob{a: r.apply, log: r.shared.options.Log, birth: r.birth, blocks: j.blocks[:0], waitersKept: j.waitersKept[:0]}
+	*j = applyJob{a: r.apply, log: r.shared.options.Log, birth: r.birth, blocks: j.blocks[:0], waitersKept: j.waitersKept[:0]}
 	return j
 }
 
-func (r *Replica) finishApply(now time.Duration, j *ApplyJob) {
+func (r *replica) finishApply(now time.Duration, j *applyJob) {
 	r.jobs--
 	r.readiness.applies = slices.Delete(r.readiness.applies, 0, 1)
 	r.countQueued(-j.bytes)

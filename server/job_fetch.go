@@ -12,14 +12,12 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// FetchJob downloads a snapshot from another server and makes it durable. If an earlier transfer of the same snapshot
-// was interrupted, the job resumes it. A FetchJob may run concurrently with any other job.
+// fetchJob downloads a snapshot from another server and makes it durable. If an earlier transfer of the same snapshot
+// was interrupted, the job resumes it. A fetchJob may run concurrently with any other job.
 //
 // Step requests one chunk and waits for it. To keep several requests in flight, call Want and Take from several
 // goroutines until the job is done, and do not call Step.
-//
-// Deprecated: Use replicacore.FetchJob.
-type FetchJob struct {
+type fetchJob struct {
 	outcome
 	transport transport.Transport
 	snapshots persistentlog.Snapshots
@@ -53,33 +51,33 @@ const fetchAheadBytesMax = 8 << 20
 // fetchOutstandingMax is how many requests a shell keeps under way.
 const fetchOutstandingMax = 4
 
-func newFetchJob(t transport.Transport, s persistentlog.Snapshots, install raft.Install) *FetchJob {
-	j := &FetchJob{transport: t, snapshots: s, install: install, early: make(map[int64]transport.Chunk)}
+func newFetchJob(t transport.Transport, s persistentlog.Snapshots, install raft.Install) *fetchJob {
+	j := &fetchJob{transport: t, snapshots: s, install: install, early: make(map[int64]transport.Chunk)}
 	j.ctx, j.cancel = context.WithCancel(context.Background())
 	j.moved = sync.NewCond(&j.mu)
 	return j
 }
 
-// Lane implements Job.
-func (j *FetchJob) Lane() Lane { return LaneFetch }
+// Lane implements job.
+func (j *fetchJob) Lane() laneID { return laneFetch }
 
 // From returns the ID and Store of the server from which the snapshot is fetched.
-func (j *FetchJob) From() raft.Member {
+func (j *fetchJob) From() raft.Member {
 	return raft.Member{ID: j.install.From, Store: j.install.FromStore}
 }
 
 // Cancel asks the job to stop as soon as possible. Data that was already downloaded is kept.
-func (j *FetchJob) Cancel() { j.cancel() }
+func (j *fetchJob) Cancel() { j.cancel() }
 
 // Failing reports whether the last chunk request failed. If so, the caller should wait briefly before retrying.
-func (j *FetchJob) Failing() bool {
+func (j *fetchJob) Failing() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.failures > 0
 }
 
-// Step implements Job.
-func (j *FetchJob) Step() (done bool) {
+// Step implements job.
+func (j *fetchJob) Step() (done bool) {
 	request, ok := j.Want()
 	if !ok {
 		return true
@@ -91,7 +89,7 @@ func (j *FetchJob) Step() (done bool) {
 // Want returns the next chunk request to send. ok is false if the job is done or all remaining chunks have already been
 // requested. If the next chunk is 8 MiB or more ahead of the data written to disk, Want blocks until another goroutine
 // calls Take.
-func (j *FetchJob) Want() (request transport.ChunkRequest, ok bool) {
+func (j *fetchJob) Want() (request transport.ChunkRequest, ok bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	defer guard(func() string { return "fetch snapshot" }, &j.err)
@@ -121,7 +119,7 @@ func (j *FetchJob) Want() (request transport.ChunkRequest, ok bool) {
 	return request, true
 }
 
-func (j *FetchJob) open(meta raft.SnapshotMeta) error {
+func (j *fetchJob) open(meta raft.SnapshotMeta) error {
 	w, err := j.snapshots.Create(meta)
 	if err != nil {
 		return err
@@ -136,7 +134,7 @@ func (j *FetchJob) open(meta raft.SnapshotMeta) error {
 }
 
 // Take delivers the response to a request returned by Want and reports whether the job is done.
-func (j *FetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, err error) (done bool) {
+func (j *fetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, err error) (done bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	defer func() {
@@ -172,7 +170,7 @@ func (j *FetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 }
 
 // write puts what has arrived in order into the file. While a goroutine does, it takes along what others bring.
-func (j *FetchJob) write() {
+func (j *fetchJob) write() {
 	if j.writing {
 		return
 	}
@@ -198,7 +196,7 @@ func (j *FetchJob) write() {
 }
 
 // put writes without mu, which it has again when it returns.
-func (j *FetchJob) put(b []byte) error {
+func (j *fetchJob) put(b []byte) error {
 	w := roomWriter{j.writer, j.room}
 	j.writing = true
 	j.mu.Unlock()
@@ -211,14 +209,14 @@ func (j *FetchJob) put(b []byte) error {
 	return err
 }
 
-func (j *FetchJob) finish() {
+func (j *fetchJob) finish() {
 	w := j.writer
 	j.writer = nil
 	_, err := w.Commit()
 	j.end(err)
 }
 
-func (j *FetchJob) end(err error) {
+func (j *fetchJob) end(err error) {
 	if j.ended {
 		return
 	}
@@ -238,8 +236,8 @@ func (j *FetchJob) end(err error) {
 	j.early, j.todo = nil, nil
 }
 
-// Drop implements Job.
-func (j *FetchJob) Drop(why error) {
+// Drop implements job.
+func (j *fetchJob) Drop(why error) {
 	j.cancel()
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -247,7 +245,7 @@ func (j *FetchJob) Drop(why error) {
 	j.end(why)
 }
 
-func (r *Replica) carryInstall(install raft.Install) {
+func (r *replica) carryInstall(install raft.Install) {
 	if r.fetch != nil {
 		r.fetch.Cancel()
 	}
@@ -257,7 +255,7 @@ func (r *Replica) carryInstall(install raft.Install) {
 	r.event(Event{Kind: EventSnapshotFetch, Server: install.From, Index: install.Snapshot.Index})
 }
 
-func (r *Replica) finishFetch(now time.Duration, j *FetchJob) {
+func (r *replica) finishFetch(now time.Duration, j *fetchJob) {
 	if j.err != nil {
 		r.fail(fmt.Errorf("cannot fetch snapshot: %w", j.err))
 		return

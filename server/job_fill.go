@@ -10,11 +10,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// FillJob reads entries from the log when a lagging follower needs them and they are no longer in memory. It may run
+// fillJob reads entries from the log when a lagging follower needs them and they are no longer in memory. It may run
 // concurrently with any other job.
-//
-// Deprecated: Use replicacore.FillJob.
-type FillJob struct {
+type fillJob struct {
 	outcome
 	log    persistentlog.PersistentLog
 	group  raft.GroupID
@@ -24,11 +22,11 @@ type FillJob struct {
 	result raft.FillResult
 }
 
-// Lane implements Job.
-func (j *FillJob) Lane() Lane { return LaneFill }
+// Lane implements job.
+func (j *fillJob) Lane() laneID { return laneFill }
 
-// Step implements Job.
-func (j *FillJob) Step() (done bool) {
+// Step implements job.
+func (j *fillJob) Step() (done bool) {
 	done = true
 	defer guard(func() string { return fmt.Sprintf("read entries from %d", j.fill.First) }, &j.err)
 	if j.result == raft.FillRead {
@@ -50,7 +48,7 @@ func (j *FillJob) Step() (done bool) {
 
 // fitting cuts off what does not fit into one message. A log stops after the block with which it has collected enough,
 // which may be nearly twice as much: a frame that no peer reads, and the same one again at every attempt.
-func (j *FillJob) fitting(blocks []raft.Block) []raft.Block {
+func (j *fillJob) fitting(blocks []raft.Block) []raft.Block {
 	bytes := 0
 	for i := range blocks {
 		if bytes += blocks[i].Size(); i > 0 && bytes > j.fill.MaxBytes {
@@ -61,19 +59,19 @@ func (j *FillJob) fitting(blocks []raft.Block) []raft.Block {
 	return blocks
 }
 
-// Drop implements Job.
-func (j *FillJob) Drop(error) { j.blocks, j.result = nil, raft.FillDropped }
+// Drop implements job.
+func (j *fillJob) Drop(error) { j.blocks, j.result = nil, raft.FillDropped }
 
 // read returns where the blocks end and how many bytes they are.
-func (j *FillJob) read() (next raft.Index, bytes int) {
+func (j *fillJob) read() (next raft.Index, bytes int) {
 	for _, b := range j.blocks {
 		next, bytes = b.Next(), bytes+b.Size()
 	}
 	return next, bytes
 }
 
-func (r *Replica) carryFill(f raft.Fill) {
-	j := &FillJob{log: r.shared.options.Log, group: r.group.ID, fill: f}
+func (r *replica) carryFill(f raft.Fill) {
+	j := &fillJob{log: r.shared.options.Log, group: r.group.ID, fill: f}
 	// The tail may hold the beginning after all, and what is not saved yet stands nowhere else.
 	if k := r.tail.find(f.First); k >= 0 {
 		bytes, next := 0, f.First
@@ -88,7 +86,7 @@ func (r *Replica) carryFill(f raft.Fill) {
 	r.add(j)
 }
 
-func (r *Replica) finishFill(now time.Duration, j *FillJob) {
+func (r *replica) finishFill(now time.Duration, j *fillJob) {
 	if j.err != nil {
 		r.event(Event{Kind: EventTrouble, Server: j.fill.To, Err: j.err})
 		if r.failIfDamaged(j.err); r.fence != nil {
@@ -126,12 +124,12 @@ type fillers struct {
 
 type fillFor struct {
 	g *group
-	j Job
+	j job
 }
 
 const fillersMax = 4
 
-func (f *fillers) push(g *group, j Job) {
+func (f *fillers) push(g *group, j job) {
 	f.mu.Lock()
 	f.queue = append(f.queue, fillFor{g, j})
 	start := f.running < fillersMax

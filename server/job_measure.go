@@ -9,11 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// MeasureJob estimates the size of the log that was already on disk when the server started. It runs once, before the
+// measureJob estimates the size of the log that was already on disk when the server started. It runs once, before the
 // first snapshot after startup.
-//
-// Deprecated: Use replicacore.MeasureJob.
-type MeasureJob struct {
+type measureJob struct {
 	outcome
 	log      persistentlog.PersistentLog
 	group    raft.GroupID
@@ -27,11 +25,11 @@ const (
 	measureBytesEach = 16 << 10
 )
 
-// Lane implements Job.
-func (j *MeasureJob) Lane() Lane { return LaneSnapshot }
+// Lane implements job.
+func (j *measureJob) Lane() laneID { return laneSnapshot }
 
-// Step implements Job.
-func (j *MeasureJob) Step() (done bool) {
+// Step implements job.
+func (j *measureJob) Step() (done bool) {
 	done = true
 	defer guard(func() string { return "measure the log" }, &j.err)
 	piece := max(1, (j.to-j.from)/measurePlaces)
@@ -58,19 +56,19 @@ func (j *MeasureJob) Step() (done bool) {
 	return done
 }
 
-// Drop implements Job.
-func (j *MeasureJob) Drop(why error) { j.err = why }
+// Drop implements job.
+func (j *measureJob) Drop(why error) { j.err = why }
 
 // measureLog has the log of earlier runs measured, once.
-func (r *Replica) measureLog() {
+func (r *replica) measureLog() {
 	l := &r.snapshot.log
 	if l.from < l.to {
-		r.add(&MeasureJob{log: r.shared.options.Log, group: r.group.ID, from: l.from, to: l.to})
+		r.add(&measureJob{log: r.shared.options.Log, group: r.group.ID, from: l.from, to: l.to})
 	}
 	l.from, l.to = 0, 0
 }
 
-func (r *Replica) finishMeasure(j *MeasureJob) {
+func (r *replica) finishMeasure(j *measureJob) {
 	if j.err != nil {
 		r.failRead(j.err)
 		return

@@ -7,24 +7,22 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// QueryJob runs queries against the state machine once their consistency requirements are met.
-//
-// Deprecated: Use replicacore.QueryJob.
-type QueryJob struct {
+// queryJob runs queries against the state machine once their consistency requirements are met.
+type queryJob struct {
 	outcome
 	a       *applier
 	index   raft.Index // what they have to see
 	queries []query
 	memory  []query   // to be used again
 	bytes   int64     // what the queries count as until they are answered,
-	counted [2]*Bound // and where: they are given back at once, because no turn need follow
+	counted [2]*bound // and where: they are given back at once, because no turn need follow
 }
 
-// Lane implements Job.
-func (j *QueryJob) Lane() Lane { return LaneApply }
+// Lane implements job.
+func (j *queryJob) Lane() laneID { return laneApply }
 
-// Step implements Job.
-func (j *QueryJob) Step() (done bool) {
+// Step implements job.
+func (j *queryJob) Step() (done bool) {
 	done = true
 	if j.a.answering != nil {
 		j.a.answering(true)
@@ -56,8 +54,8 @@ func (j *QueryJob) Step() (done bool) {
 	return done
 }
 
-// Drop implements Job.
-func (j *QueryJob) Drop(why error) {
+// Drop implements job.
+func (j *queryJob) Drop(why error) {
 	j.err = why
 	defer j.release()
 	for i := range j.queries {
@@ -68,14 +66,14 @@ func (j *QueryJob) Drop(why error) {
 	j.queries = nil
 }
 
-func (j *QueryJob) release() {
+func (j *queryJob) release() {
 	for _, b := range j.counted {
 		b.add(-j.bytes)
 	}
 	j.bytes = 0
 }
 
-func (r *Replica) finishQuery(j *QueryJob) {
+func (r *replica) finishQuery(j *queryJob) {
 	if k := slices.Index(r.readiness.queries, j); k >= 0 {
 		r.readiness.queries = slices.Delete(r.readiness.queries, k, k+1)
 	}

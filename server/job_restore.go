@@ -12,12 +12,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// RestoreJob restores the state machine from a snapshot when a replica starts or after it has fetched a snapshot. If
+// restoreJob restores the state machine from a snapshot when a replica starts or after it has fetched a snapshot. If
 // the latest snapshot is damaged at startup, the job falls back to an older snapshot or to the empty state, provided
 // that the log still contains all entries from that point on.
-//
-// Deprecated: Use replicacore.RestoreJob.
-type RestoreJob struct {
+type restoreJob struct {
 	outcome
 	a         *applier
 	log       persistentlog.PersistentLog
@@ -36,11 +34,11 @@ type RestoreJob struct {
 	hasDue  bool
 }
 
-// Lane implements Job.
-func (j *RestoreJob) Lane() Lane { return LaneApply }
+// Lane implements job.
+func (j *restoreJob) Lane() laneID { return laneApply }
 
-// Step implements Job.
-func (j *RestoreJob) Step() (done bool) {
+// Step implements job.
+func (j *restoreJob) Step() (done bool) {
 	done = true
 	j.a.gate.Lock()
 	defer j.a.gate.Unlock()
@@ -62,10 +60,10 @@ func (j *RestoreJob) Step() (done bool) {
 	return done
 }
 
-// Drop implements Job.
-func (j *RestoreJob) Drop(why error) { j.err = why }
+// Drop implements job.
+func (j *restoreJob) Drop(why error) { j.err = why }
 
-func (j *RestoreJob) fromStart() error {
+func (j *restoreJob) fromStart() error {
 	var kept *keptMachine
 	if j.a.durable != nil {
 		var err error
@@ -97,7 +95,7 @@ func (j *RestoreJob) fromStart() error {
 
 // fallBack looks for another place from which the log goes on without a gap: where a durable machine was found, an older
 // snapshot, the very beginning.
-func (j *RestoreJob) fallBack(kept *keptMachine) error {
+func (j *restoreJob) fallBack(kept *keptMachine) error {
 	if kept != nil && kept.index+1 >= j.first && (kept.upload.ID == 0 || kept.upload.ID >= uint64(j.first)) {
 		j.fromMachine(kept)
 		return nil
@@ -124,7 +122,7 @@ var errBeforeMachine = errors.New("snapshot cannot be used")
 
 // from restores the machine from one snapshot. The file is read and checked as a whole first, because a machine that was
 // given half of a damaged one could not be used again.
-func (j *RestoreJob) from(meta raft.SnapshotMeta) error {
+func (j *restoreJob) from(meta raft.SnapshotMeta) error {
 	if err := verifySnapshot(j.snapshots, meta); err != nil {
 		return fmt.Errorf("%w: index %d: %w", errBeforeMachine, meta.Index, err)
 	}
@@ -137,7 +135,7 @@ func (j *RestoreJob) from(meta raft.SnapshotMeta) error {
 }
 
 // fromStream restores the machine from a snapshot stream.
-func (j *RestoreJob) fromStream(file io.Reader, meta raft.SnapshotMeta) error {
+func (j *restoreJob) fromStream(file io.Reader, meta raft.SnapshotMeta) error {
 	r := bufio.NewReaderSize(file, snapshotBufferBytes)
 	at, images, err := readStateRecords(r)
 	if err != nil {
@@ -175,7 +173,7 @@ type keptMachine struct {
 }
 
 // loadMachine asks a durable machine where it stands: nil where it is new.
-func (j *RestoreJob) loadMachine() (*keptMachine, error) {
+func (j *restoreJob) loadMachine() (*keptMachine, error) {
 	index, records, err := j.a.durable.Load()
 	if err != nil {
 		return nil, fmt.Errorf("cannot load the state machine: %w", err)
@@ -207,7 +205,7 @@ func (j *RestoreJob) loadMachine() (*keptMachine, error) {
 
 // follows looks whether a durable machine has come to where it is by this very log: an older copy of the log may be long enough and
 // hold other entries at its end, which were replaced after it was made.
-func (j *RestoreJob) follows(index raft.Index, at wire.Applied) error {
+func (j *restoreJob) follows(index raft.Index, at wire.Applied) error {
 	term, chain := j.pointer.Term, j.pointer.Chain
 	switch {
 	case index >= j.first && index < j.next:
@@ -230,7 +228,7 @@ func (j *RestoreJob) follows(index raft.Index, at wire.Applied) error {
 }
 
 // fromMachine takes a durable machine at its word.
-func (j *RestoreJob) fromMachine(kept *keptMachine) {
+func (j *restoreJob) fromMachine(kept *keptMachine) {
 	a := j.a
 	a.begin(j.birth)
 	if !j.pointer.IsZero() {
@@ -244,13 +242,13 @@ func (j *RestoreJob) fromMachine(kept *keptMachine) {
 }
 
 // restore brings the machine to a snapshot that was installed and whose pointer is durable now.
-func (r *Replica) restore(meta raft.SnapshotMeta) {
-	r.add(&RestoreJob{
+func (r *replica) restore(meta raft.SnapshotMeta) {
+	r.add(&restoreJob{
 		a: r.apply, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, birth: r.birth, pointer: meta,
 	})
 }
 
-func (r *Replica) finishRestore(now time.Duration, j *RestoreJob) {
+func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 	switch {
 	case errors.Is(j.err, errBeforeMachine) && !j.start && j.pointer.Index < r.restoring.Index:
 		return // so long did it wait that newer snapshots took its file's place; the newest one's restore follows
@@ -288,7 +286,7 @@ func (r *Replica) finishRestore(now time.Duration, j *RestoreJob) {
 
 // dropCovered answers those who wait for entries that no apply job will bring any more, because a snapshot covers them.
 // Whether the entries in it are theirs nobody here can say.
-func (r *Replica) dropCovered() {
+func (r *replica) dropCovered() {
 	k := r.waitersHead
 	for ; k < len(r.waiters) && r.waiters[k].index < r.next; k++ {
 		r.answer(r.waiters[k].done, nil, ErrUnknown)
@@ -298,7 +296,7 @@ func (r *Replica) dropCovered() {
 }
 
 // alone reports whether this server is the only voter.
-func (r *Replica) alone() bool {
+func (r *replica) alone() bool {
 	only := r.membership.Voters
 	return len(only) == 1 && !r.membership.Joint() && only[0].ID == r.shared.identity.Server && only[0].Store == r.shared.identity.Store
 }

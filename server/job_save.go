@@ -9,12 +9,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SaveJob persists an update to a replica's log and Raft state. A replica's SaveJobs must run in order. To batch
+// saveJob persists an update to a replica's log and Raft state. A replica's SaveJobs must run in order. To batch
 // several jobs, pass the Update of each to a single PersistentLog.Save call, then call Finish on each job with the
 // error that Save returned.
-//
-// Deprecated: Use replicacore.SaveJob.
-type SaveJob struct {
+type saveJob struct {
 	outcome
 	log    persistentlog.PersistentLog
 	update persistentlog.Update
@@ -23,8 +21,8 @@ type SaveJob struct {
 	since  time.Duration // when it was handed to the writer
 }
 
-func newSaveJob(log persistentlog.PersistentLog, group raft.GroupID, s *raft.Save, blocks []raft.Block) *SaveJob {
-	j := &SaveJob{log: log, seq: s.Seq}
+func newSaveJob(log persistentlog.PersistentLog, group raft.GroupID, s *raft.Save, blocks []raft.Block) *saveJob {
+	j := &saveJob{log: log, seq: s.Seq}
 	j.update = persistentlog.Update{
 		Group: group, Hard: s.Hard, Birth: s.Birth, Blocks: blocks, Snapshot: s.Snapshot, Installed: s.Installed,
 		Commit: s.Commit,
@@ -39,7 +37,7 @@ func newSaveJob(log persistentlog.PersistentLog, group raft.GroupID, s *raft.Sav
 // was given much at once keeps it as if less had been sent: hard state, birth and an installed snapshot, on which the blocks
 // stand, with the first of them; the commit index and a snapshot that was taken, which may point at any, with the last.
 // Nothing waits for a part.
-func (j *SaveJob) part() (u persistentlog.Update, bytes int, last bool) {
+func (j *saveJob) part() (u persistentlog.Update, bytes int, last bool) {
 	u, bytes = j.update, j.bytes
 	if bytes <= persistentlog.SaveBytesMax {
 		return u, bytes, true
@@ -61,27 +59,27 @@ func (j *SaveJob) part() (u persistentlog.Update, bytes int, last bool) {
 	return u, bytes, false
 }
 
-// Lane implements Job.
-func (j *SaveJob) Lane() Lane { return LaneSave }
+// Lane implements job.
+func (j *saveJob) Lane() laneID { return laneSave }
 
 // Update returns the change to save.
-func (j *SaveJob) Update() persistentlog.Update { return j.update }
+func (j *saveJob) Update() persistentlog.Update { return j.update }
 
 // Bytes returns the size of the log entries to save.
-func (j *SaveJob) Bytes() int { return j.bytes }
+func (j *saveJob) Bytes() int { return j.bytes }
 
 // Finish records the result of the PersistentLog.Save call that included this job's update.
-func (j *SaveJob) Finish(err error) { j.err = err }
+func (j *saveJob) Finish(err error) { j.err = err }
 
-// Step implements Job.
-func (j *SaveJob) Step() bool {
+// Step implements job.
+func (j *saveJob) Step() bool {
 	defer guard(func() string { return "save" }, &j.err)
 	j.err = j.log.Save([]persistentlog.Update{j.update})
 	return true
 }
 
-// Drop implements Job. The update is not persisted, so the messages and responses that depend on it are never sent.
-func (j *SaveJob) Drop(why error) { j.err = why }
+// Drop implements job. The update is not persisted, so the messages and responses that depend on it are never sent.
+func (j *saveJob) Drop(why error) { j.err = why }
 
 // saveProgress knows which saves are under way and what each makes durable.
 type saveProgress struct {
@@ -103,7 +101,7 @@ func (s *saveProgress) truncated(from raft.Index) {
 }
 
 // carrySave completes the Node's blanks, keeps the blocks in the tail, and asks for them to be made durable.
-func (r *Replica) carrySave(a *raft.Actions) {
+func (r *replica) carrySave(a *raft.Actions) {
 	s := &a.Save
 	p := pendingSave{seq: s.Seq, pointer: s.Snapshot, restore: !a.Restore.IsZero() && s.Snapshot != nil}
 	if s.Birth != nil {
@@ -149,7 +147,7 @@ func (r *Replica) carrySave(a *raft.Actions) {
 }
 
 // complete makes one of the leader's own blocks from the Node's word for it.
-func (r *Replica) complete(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
+func (r *replica) complete(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
 	meta := b.Meta()
 	meta.Chain = r.tail.chain
 	switch meta.Kind {
@@ -173,7 +171,7 @@ func (r *Replica) complete(b raft.Block, m *raft.MembershipAt) (raft.Block, erro
 	return b, fmt.Errorf("the consensus module appended a %s entry at index %d without a matching proposal", meta.Kind, meta.First)
 }
 
-func (r *Replica) finishSave(now time.Duration, j *SaveJob) {
+func (r *replica) finishSave(now time.Duration, j *saveJob) {
 	if j.err != nil {
 		r.failStore(fmt.Errorf("save: %w", j.err))
 		return

@@ -24,7 +24,7 @@ func blocksOf(first raft.Index, n, size int) (blocks []raft.Block, bytes int) {
 // parts takes a save apart and saves it, each part alone.
 func parts(t *testing.T, log persistentlog.PersistentLog, u persistentlog.Update, bytes int) (all []persistentlog.Update) {
 	t.Helper()
-	j := &SaveJob{update: u, bytes: bytes}
+	j := &saveJob{update: u, bytes: bytes}
 	for last := false; !last; {
 		var part persistentlog.Update
 		var size int
@@ -75,7 +75,7 @@ func TestSaveInPartsIsAtEveryPartALogThatMightHaveBeenSentLikeThat(t *testing.T)
 
 func TestBlockThatIsLargerThanACallIsACallOfItsOwn(t *testing.T) {
 	blocks, bytes := blocksOf(1, 3, persistentlog.SaveBytesMax)
-	j := &SaveJob{update: persistentlog.Update{Group: 1, Blocks: blocks}, bytes: bytes}
+	j := &saveJob{update: persistentlog.Update{Group: 1, Blocks: blocks}, bytes: bytes}
 	for k := range 3 {
 		part, _, last := j.part()
 		require.Equal(t, 1, len(part.Blocks)) // Len would print megabytes

@@ -24,10 +24,10 @@ type setBackJob struct {
 	done      Completion
 }
 
-// Lane implements Job.
-func (j *setBackJob) Lane() Lane { return LaneApply }
+// Lane implements job.
+func (j *setBackJob) Lane() laneID { return laneApply }
 
-// Step implements Job.
+// Step implements job.
 func (j *setBackJob) Step() (done bool) {
 	done = true
 	defer guard(func() string { return "a Completion" }, &j.err)
@@ -39,7 +39,7 @@ func (j *setBackJob) Step() (done bool) {
 	return done
 }
 
-// Drop implements Job.
+// Drop implements job.
 func (j *setBackJob) Drop(why error) {
 	j.err = why
 	lastWord(j.done, fenced(why))
@@ -119,10 +119,10 @@ func (j *setBackJob) try(state io.Reader, own raft.SnapshotMeta) error {
 	}
 	again := newApplier(a.group, a.machine)
 	again.upload.history = a.upload.history
-	if err := (&RestoreJob{a: again, snapshots: j.snapshots}).from(own); err != nil {
+	if err := (&restoreJob{a: again, snapshots: j.snapshots}).from(own); err != nil {
 		return err
 	}
-	replay := &ApplyJob{a: again, log: j.log, from: own.Index + 1, to: a.index + 1}
+	replay := &applyJob{a: again, log: j.log, from: own.Index + 1, to: a.index + 1}
 	for !replay.Step() {
 	}
 	if replay.err == nil && (again.index != a.index || again.chain != a.chain) {
@@ -131,7 +131,7 @@ func (j *setBackJob) try(state io.Reader, own raft.SnapshotMeta) error {
 	return replay.err
 }
 
-func (r *Replica) finishSetBack(j *setBackJob) {
+func (r *replica) finishSetBack(j *setBackJob) {
 	if j.step.Op == wire.SetBackTry {
 		r.setBack.trials--
 	}

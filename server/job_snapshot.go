@@ -22,10 +22,8 @@ type snapshotImage struct {
 	state    statemachine.Snapshot
 }
 
-// CaptureJob calls the state machine's Snapshot method. No commands are executed while the job runs.
-//
-// Deprecated: Use replicacore.CaptureJob.
-type CaptureJob struct {
+// captureJob calls the state machine's Snapshot method. No commands are executed while the job runs.
+type captureJob struct {
 	outcome
 	timed
 	a     *applier
@@ -33,11 +31,11 @@ type CaptureJob struct {
 	soft  error // the machine could not; it goes on and is asked again later
 }
 
-// Lane implements Job.
-func (j *CaptureJob) Lane() Lane { return LaneApply }
+// Lane implements job.
+func (j *captureJob) Lane() laneID { return laneApply }
 
-// Step implements Job.
-func (j *CaptureJob) Step() (done bool) {
+// Step implements job.
+func (j *captureJob) Step() (done bool) {
 	done = true
 	defer guard(func() string { return fmt.Sprintf("snapshot after entry %d", j.a.index) }, &j.err)
 	a := j.a
@@ -64,16 +62,14 @@ func (j *CaptureJob) Step() (done bool) {
 	return done
 }
 
-// Drop implements Job.
-func (j *CaptureJob) Drop(why error) { j.err = why }
+// Drop implements job.
+func (j *captureJob) Drop(why error) { j.err = why }
 
 var errNothingApplied = errors.New("nothing was executed yet, so there is no state to snapshot")
 
-// WriteJob writes the state captured by a CaptureJob to a snapshot file and makes it durable. Commands continue to be
+// writeJob writes the state captured by a captureJob to a snapshot file and makes it durable. Commands continue to be
 // executed while the job runs.
-//
-// Deprecated: Use replicacore.WriteJob.
-type WriteJob struct {
+type writeJob struct {
 	outcome
 	timed
 	snapshots persistentlog.Snapshots
@@ -86,11 +82,11 @@ type WriteJob struct {
 	closed    bool
 }
 
-// Lane implements Job.
-func (j *WriteJob) Lane() Lane { return LaneSnapshot }
+// Lane implements job.
+func (j *writeJob) Lane() laneID { return laneSnapshot }
 
-// Step implements Job.
-func (j *WriteJob) Step() (done bool) {
+// Step implements job.
+func (j *writeJob) Step() (done bool) {
 	done = true
 	defer guard(func() string { return fmt.Sprintf("write snapshot at %d", j.image.meta.Index) }, &j.err)
 	defer j.close()
@@ -104,7 +100,7 @@ func (j *WriteJob) Step() (done bool) {
 // pieces of their own.
 const snapshotBufferBytes = 64 << 10
 
-func (j *WriteJob) write() (meta raft.SnapshotMeta, err error) {
+func (j *writeJob) write() (meta raft.SnapshotMeta, err error) {
 	if err := j.giveUpOlder(); err != nil {
 		return meta, err
 	}
@@ -132,7 +128,7 @@ func (j *WriteJob) write() (meta raft.SnapshotMeta, err error) {
 	return file.Commit()
 }
 
-func (j *WriteJob) close() {
+func (j *writeJob) close() {
 	if j.closed || j.image.state == nil {
 		return
 	}
@@ -142,17 +138,15 @@ func (j *WriteJob) close() {
 	}
 }
 
-// Drop implements Job.
-func (j *WriteJob) Drop(why error) {
+// Drop implements job.
+func (j *writeJob) Drop(why error) {
 	j.err = why
 	defer guard(func() string { return "close snapshot" }, &j.err)
 	j.close()
 }
 
-// CompactJob deletes the log entries and snapshots that are no longer needed.
-//
-// Deprecated: Use replicacore.CompactJob.
-type CompactJob struct {
+// compactJob deletes the log entries and snapshots that are no longer needed.
+type compactJob struct {
 	outcome
 	log       persistentlog.PersistentLog
 	snapshots persistentlog.Snapshots
@@ -167,13 +161,13 @@ type CompactJob struct {
 // snapshotsKept is how many sound snapshots stay: the newest and one to fall back to.
 const snapshotsKept = 2
 
-// Lane implements Job.
-func (j *CompactJob) Lane() Lane { return LaneSnapshot }
+// Lane implements job.
+func (j *compactJob) Lane() laneID { return laneSnapshot }
 
-// Step implements Job. It verifies the older of the two retained snapshots and compacts the log no further than that
+// Step implements job. It verifies the older of the two retained snapshots and compacts the log no further than that
 // snapshot. If the newer snapshot turns out to be damaged, the state can therefore still be rebuilt from the older
 // snapshot and the log. Obsolete snapshot files are removed last.
-func (j *CompactJob) Step() (done bool) {
+func (j *compactJob) Step() (done bool) {
 	done = true
 	defer guard(func() string { return "compact" }, &j.err)
 	list, err := j.snapshots.List(j.group)
@@ -201,7 +195,7 @@ func (j *CompactJob) Step() (done bool) {
 
 // choose finds the two snapshots that are to be kept, the newest and the first behind it that can be read, and those that
 // nobody needs once there are two: what is older, and what is damaged.
-func (j *CompactJob) choose(list []raft.SnapshotMeta) (kept, drop []raft.SnapshotMeta) {
+func (j *compactJob) choose(list []raft.SnapshotMeta) (kept, drop []raft.SnapshotMeta) {
 	for _, meta := range list {
 		switch {
 		case meta.Index > j.newest: // a transfer's that was not wanted, or of a run that ended before its pointer
@@ -238,13 +232,13 @@ func verifySnapshot(snapshots persistentlog.Snapshots, meta raft.SnapshotMeta) e
 	return errors.Join(err, file.Close())
 }
 
-// Drop implements Job.
-func (j *CompactJob) Drop(why error) { j.err = why }
+// Drop implements job.
+func (j *compactJob) Drop(why error) { j.err = why }
 
-func (r *Replica) finishCapture(j *CaptureJob) {
+func (r *replica) finishCapture(j *captureJob) {
 	if r.fence != nil || j.err != nil {
 		r.fail(j.err)
-		(&WriteJob{image: j.image}).close()
+		(&writeJob{image: j.image}).close()
 		return
 	}
 	if errors.Is(j.soft, errUploading) {
@@ -258,13 +252,13 @@ func (r *Replica) finishCapture(j *CaptureJob) {
 		r.snapshotFailed(j.soft)
 		return
 	}
-	r.add(&WriteJob{
+	r.add(&writeJob{
 		snapshots: r.shared.options.Snapshots, image: j.image, pointer: r.snapshot.pointer, bytes: r.snapshot.bytes,
 		room: r.shared.room,
 	})
 }
 
-func (r *Replica) finishWrite(j *WriteJob) {
+func (r *replica) finishWrite(j *writeJob) {
 	r.snapshot.took += j.took
 	switch {
 	case j.err != nil:
@@ -277,7 +271,7 @@ func (r *Replica) finishWrite(j *WriteJob) {
 	}
 }
 
-func (r *Replica) finishCompact(now time.Duration, j *CompactJob) {
+func (r *replica) finishCompact(now time.Duration, j *compactJob) {
 	if j.soft != nil {
 		r.event(Event{Kind: EventTrouble, Err: j.soft})
 	}
@@ -294,7 +288,7 @@ func (r *Replica) finishCompact(now time.Duration, j *CompactJob) {
 
 // giveUpOlder removes the older of two snapshots where there is no room for a third one beside them. The newest is
 // read to its end first: from then on it is the only one.
-func (j *WriteJob) giveUpOlder() error {
+func (j *writeJob) giveUpOlder() error {
 	if j.room == nil || j.bytes == 0 {
 		return nil
 	}

@@ -11,8 +11,8 @@ import (
 type lane struct {
 	g       *group
 	mu      sync.Mutex
-	queue   []Job
-	spare   []Job
+	queue   []job
+	spare   []job
 	running bool
 	closed  error
 	job     func()
@@ -23,7 +23,7 @@ func (l *lane) init(g *group) {
 	l.job = l.run
 }
 
-func (l *lane) push(j Job) {
+func (l *lane) push(j job) {
 	l.mu.Lock()
 	if l.closed != nil {
 		why := l.closed
@@ -55,7 +55,7 @@ func (l *lane) run() {
 		turn := false
 		for i, j := range jobs {
 			l.do(j)
-			if a, ok := j.(*ApplyJob); ok && len(a.waitersKept) > 1 && len(a.waitersKept) <= smallBatchEntries {
+			if a, ok := j.(*applyJob); ok && len(a.waitersKept) > 1 && len(a.waitersKept) <= smallBatchEntries {
 				runtime.Gosched() // the callers that were just answered may have more commands for the next batch
 			}
 			if back(j) {
@@ -74,7 +74,7 @@ func (l *lane) run() {
 }
 
 // do runs one job, unless the replica has stopped.
-func (l *lane) do(j Job) {
+func (l *lane) do(j job) {
 	for {
 		l.mu.Lock()
 		why := l.closed
@@ -91,13 +91,13 @@ func (l *lane) do(j Job) {
 			t.Took(took)
 		}
 		switch j := j.(type) {
-		case *ApplyJob:
+		case *applyJob:
 			l.g.timed(j, took)
 			l.breaks(j.err)
 			if done && len(j.waitersKept) > 0 { // else they are not the commands of this server
 				l.g.s.shared.latency.apply.add(ended - j.since)
 			}
-		case *RestoreJob:
+		case *restoreJob:
 			l.breaks(j.a.unusable())
 		case *setBackJob:
 			l.breaks(j.err)
@@ -138,6 +138,6 @@ func (l *lane) close(why error) {
 // timed is part of the jobs whose steps are timed: how often snapshots are taken follows from it.
 type timed struct{ took time.Duration }
 
-// Took records how long a step took, measured with the clock used for Replica.Turn. Call it after each Step. If it is
+// Took records how long a step took, measured with the clock used for replica.Turn. Call it after each Step. If it is
 // never called, snapshots are triggered by log size alone rather than also by execution time.
 func (t *timed) Took(d time.Duration) { t.took += d }

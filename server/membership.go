@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-func (r *Replica) orderChange(now time.Duration, o order) {
+func (r *replica) orderChange(now time.Duration, o order) {
 	if len(r.orders.changes) >= ordersMax {
 		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for a membership change in this group", ErrBusy, ordersMax))
 		return
@@ -29,7 +29,7 @@ func (r *Replica) orderChange(now time.Duration, o order) {
 }
 
 // changeEnded answers those who waited for a change: a membership in which none is open is committed.
-func (r *Replica) changeEnded(e *raft.ChangeEnded) {
+func (r *replica) changeEnded(e *raft.ChangeEnded) {
 	var why error
 	if e.GaveUp != nil {
 		why = givenUp(e.GaveUp, r.orders.inTheWay)
@@ -66,7 +66,7 @@ func givenUp(g *raft.GaveUp, inTheWay string) error {
 }
 
 // changeRefusal is what a caller is told of an error of the Node about a change: nothing was begun.
-func (r *Replica) changeRefusal(err error) error {
+func (r *replica) changeRefusal(err error) error {
 	say := func(sentinel error, way string) error {
 		text := reasonOf(err)
 		if text != "" && way != "" {
@@ -105,7 +105,7 @@ var errUnknownChange = fmt.Errorf("%w: the leader has changed, and the new leade
 
 // followMembership keeps the newest membership that is committed, and those behind it. In a turn in which they have changed they are all
 // taken anew: one turn may cut some off and bring others.
-func (r *Replica) followMembership(changed bool) {
+func (r *replica) followMembership(changed bool) {
 	list := r.orders.memberships
 	if changed {
 		list = r.node.Memberships()
@@ -124,7 +124,7 @@ func (r *Replica) followMembership(changed bool) {
 
 // CommittedMembership returns the latest membership that this replica knows to be committed. Until the group is
 // bootstrapped, the result has index zero and no voters. The method is safe for concurrent use.
-func (r *Replica) CommittedMembership() raft.MembershipAt {
+func (r *replica) CommittedMembership() raft.MembershipAt {
 	if at := r.committed.Load(); at != nil {
 		return raft.MembershipAt{Index: at.Index, Membership: at.Membership.Clone()}
 	}
@@ -132,7 +132,7 @@ func (r *Replica) CommittedMembership() raft.MembershipAt {
 }
 
 // tellRemoved makes known that this server was removed, or is a member again.
-func (r *Replica) tellRemoved() {
+func (r *replica) tellRemoved() {
 	removed := r.role != raft.RoleLeader && r.node.Status().Refused.Reason == raft.RefusalRemoved
 	if removed != r.orders.removed {
 		r.orders.removed = removed
@@ -147,7 +147,7 @@ func (r *Replica) tellRemoved() {
 
 // noteGivenUp keeps what stood in the way of the newcomer that a change is given up for: once that is committed nobody looks for the
 // newcomer any more.
-func (r *Replica) noteGivenUp(g *raft.GaveUp) {
+func (r *replica) noteGivenUp(g *raft.GaveUp) {
 	if g != nil {
 		r.orders.inTheWay = r.inTheWay(g.Member)
 	}
@@ -155,7 +155,7 @@ func (r *Replica) noteGivenUp(g *raft.GaveUp) {
 
 // inTheWay says why a newcomer is not heard of, as far as this leader knows: what it answers, or why there is no connection to it. Empty:
 // nothing is known.
-func (r *Replica) inTheWay(m raft.Member) string {
+func (r *replica) inTheWay(m raft.Member) string {
 	if refused := r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalUnborn {
 		return "its store was formatted by `oarlock init`, so it cannot join an existing cluster: stop the server, move its data directory away, run `oarlock join`, and restart the server; " +
 			"this gives the server a new store id"
@@ -169,7 +169,7 @@ func (r *Replica) inTheWay(m raft.Member) string {
 }
 
 // hearNewcomers marks in a plan those who are no members and are connected with this server.
-func (r *Replica) hearNewcomers(plan *raft.MembershipPlan) {
+func (r *replica) hearNewcomers(plan *raft.MembershipPlan) {
 	t, can := r.shared.options.Transport.(transport.VisitTeller)
 	for k := range plan.Members {
 		if p := &plan.Members[k]; can && !p.Votes && !p.Learns && !p.Heard {

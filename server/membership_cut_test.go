@@ -20,13 +20,13 @@ func votersOf(ids ...byte) (all []raft.Member) {
 }
 
 // follower is server 1 of three that were born, with nothing in the log.
-func follower(t *testing.T) *Replica {
+func follower(t *testing.T) *replica {
 	log := memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{1}})
 	birth := raft.Birth{Membership: raft.Membership{Voters: votersOf(1, 2, 3)}, Complete: true}
 	require.NoError(t, log.Save([]persistentlog.Update{{Group: 1, Birth: &birth, Hard: &raft.HardState{Term: 1}}}))
-	shared, err := NewShared(Options{Log: log, Snapshots: nothing{}, Transport: nothing{}})
+	shared, err := newShared(Options{Log: log, Snapshots: nothing{}, Transport: nothing{}})
 	require.NoError(t, err)
-	r, err := NewReplica(shared, GroupOptions{ID: 1, StateMachine: nothing{}, Founders: votersOf(1, 2, 3)}, time.Hour)
+	r, err := newReplica(shared, GroupOptions{ID: 1, StateMachine: nothing{}, Founders: votersOf(1, 2, 3)}, time.Hour)
 	require.NoError(t, err)
 	return r
 }
@@ -37,9 +37,9 @@ func membershipBlock(index raft.Index, term raft.Term, m raft.Membership, chain 
 }
 
 // takes has the leader's blocks arrive in one turn.
-func (r *Replica) takes(t *testing.T, from byte, term, prevTerm raft.Term, commit raft.Index, blocks ...raft.Block) {
+func (r *replica) takes(t *testing.T, from byte, term, prevTerm raft.Term, commit raft.Index, blocks ...raft.Block) {
 	first, next := blocks[0].First(), blocks[len(blocks)-1].Next()
-	r.Turn(time.Hour, &Inputs{Messages: []raft.Message{{
+	r.Turn(time.Hour, &inputs{Messages: []raft.Message{{
 		Type: raft.MessageAppendRequest, Group: 1, From: raft.ServerID(from), FromStore: raft.StoreID{from}, To: 1, Term: term,
 		PrevIndex: first - 1, PrevTerm: prevTerm, First: first, Next: next, Blocks: blocks, Commit: commit, Round: 1,
 	}}})

@@ -24,7 +24,7 @@ type ownBlock struct {
 	at    time.Duration // when it was appended
 }
 
-func (r *Replica) countOwn(bytes int64) {
+func (r *replica) countOwn(bytes int64) {
 	if bytes != 0 {
 		r.ownBytes += bytes
 		r.bounds.uncommitted.add(bytes)
@@ -32,7 +32,7 @@ func (r *Replica) countOwn(bytes int64) {
 	}
 }
 
-func (r *Replica) ownAppended(meta raft.BlockMeta, bytes int) {
+func (r *replica) ownAppended(meta raft.BlockMeta, bytes int) {
 	r.ownNext = meta.First + raft.Index(meta.Count)
 	r.own = append(r.own, ownBlock{next: r.ownNext, bytes: int64(bytes), at: r.now})
 	r.countOwn(int64(bytes))
@@ -64,7 +64,7 @@ const (
 
 // propose groups what arrived into blocks: as many commands as go into one. What is too much for a turn is left for the
 // next. While leadership is being handed over, proposals are parked.
-func (r *Replica) propose(now time.Duration, in *Inputs) {
+func (r *replica) propose(now time.Duration, in *inputs) {
 	if len(r.parked) > 0 && !r.resume {
 		r.park(in)
 		return
@@ -109,7 +109,7 @@ func (r *Replica) propose(now time.Duration, in *Inputs) {
 }
 
 // refuse answers the next n proposals: none of them was appended.
-func (r *Replica) refuse(in *Inputs, n int, why error) {
+func (r *replica) refuse(in *inputs, n int, why error) {
 	for i := range in.proposals[in.proposed : in.proposed+n] {
 		r.answer(in.proposals[in.proposed+i].done, nil, why)
 	}
@@ -118,7 +118,7 @@ func (r *Replica) refuse(in *Inputs, n int, why error) {
 
 // offer proposes a block to the Node, unless this server's disk is so far behind that what waits for it would pass the
 // bound of uncommitted bytes: followers may have committed it all, and it is in memory here all the same.
-func (r *Replica) offer(now time.Duration, kind raft.Kind, entries, bytes int) (raft.Index, error) {
+func (r *replica) offer(now time.Duration, kind raft.Kind, entries, bytes int) (raft.Index, error) {
 	if r.role == raft.RoleLeader {
 		if unsaved := r.tail.unsaved(); unsaved > 0 && unsaved+r.builtBytes()+int64(bytes) > r.bounds.uncommitted.Max {
 			return 0, raft.ErrUncommittedFull
@@ -128,7 +128,7 @@ func (r *Replica) offer(now time.Duration, kind raft.Kind, entries, bytes int) (
 }
 
 // builtBytes is the size of the blocks that this turn has proposed and that are not in the tail yet.
-func (r *Replica) builtBytes() (bytes int64) {
+func (r *replica) builtBytes() (bytes int64) {
 	for k := range r.built {
 		bytes += int64(len(r.built[k].buf))
 	}
@@ -155,7 +155,7 @@ func sessionEntryOf(p *proposal) wire.SessionEntry {
 }
 
 // build lays the entries of a block: the only time that they are encoded.
-func (r *Replica) build(first raft.Index, ps []proposal, bytes int) {
+func (r *replica) build(first raft.Index, ps []proposal, bytes int) {
 	buf := make([]byte, raft.BlockHeaderSize, bytes)
 	for i := range ps {
 		if ps[i].Kind != raft.KindCommand {
@@ -170,7 +170,7 @@ func (r *Replica) build(first raft.Index, ps []proposal, bytes int) {
 }
 
 // refusal is what a client is told of an error of the Node's door: certainly nothing was appended.
-func (r *Replica) refusal(err error) error {
+func (r *replica) refusal(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrUncommittedFull):
 		r.bounds.uncommitted.refused.Add(1)
@@ -183,7 +183,7 @@ func (r *Replica) refusal(err error) error {
 	return fmt.Errorf("%w: %w", ErrBusy, err)
 }
 
-func (r *Replica) notLeader() error {
+func (r *replica) notLeader() error {
 	if r.birth == nil || !r.birth.Complete {
 		s := r.node.Status()
 		if !s.Born && len(s.BirthMissing) == 0 && len(r.group.Founders) == 0 {
@@ -206,7 +206,7 @@ func (r *Replica) notLeader() error {
 
 // elsewhere is where a server that is no member any more sends clients: to the voters that it knows of, one after the other. It
 // hears of no leader, and one of them does. ok is false at a member.
-func (r *Replica) elsewhere() (m raft.Member, ok bool) {
+func (r *replica) elsewhere() (m raft.Member, ok bool) {
 	self := r.shared.identity
 	_, is := r.membership.Find(self.Server, self.Store)
 	if is && !r.orders.removed { // it may have been told that it was removed, and have a log that is older than that
@@ -222,7 +222,7 @@ func (r *Replica) elsewhere() (m raft.Member, ok bool) {
 
 // park keeps proposals that came while leadership is being handed over. They are refused, or proposed, when it has ended; until
 // then they count as uncommitted, so that the door refuses what would be too many.
-func (r *Replica) park(in *Inputs) {
+func (r *replica) park(in *inputs) {
 	for in.proposed < len(in.proposals) {
 		p := in.proposals[in.proposed]
 		size := proposalSize(len(p.Command))
@@ -237,20 +237,20 @@ func (r *Replica) park(in *Inputs) {
 	}
 }
 
-func (r *Replica) countParked(bytes int64) {
+func (r *replica) countParked(bytes int64) {
 	r.bounds.uncommitted.add(bytes)
 	r.shared.bounds.uncommitted.add(bytes)
 }
 
 // unpark puts the proposals that were parked in front of this turn's.
-func (r *Replica) unpark(in *Inputs) {
+func (r *replica) unpark(in *inputs) {
 	r.resume = false
 	if len(r.parked) > 0 {
 		in.proposals = slices.Insert(in.proposals, in.proposed, r.takeParked()...)
 	}
 }
 
-func (r *Replica) takeParked() []proposal {
+func (r *replica) takeParked() []proposal {
 	parked := r.parked
 	r.parked = nil
 	for i := range parked {
@@ -260,7 +260,7 @@ func (r *Replica) takeParked() []proposal {
 }
 
 // dropParked answers the proposals that were parked. None of them was appended.
-func (r *Replica) dropParked(why error) {
+func (r *replica) dropParked(why error) {
 	for _, p := range r.takeParked() {
 		r.answer(p.done, nil, why)
 	}

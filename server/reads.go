@@ -44,7 +44,7 @@ type confirmation struct {
 }
 
 // confirms takes what was confirmed to have been so at a time.
-func (r *Replica) confirms(at time.Duration, index raft.Index) {
+func (r *replica) confirms(at time.Duration, index raft.Index) {
 	if !r.latest.known || at >= r.latest.at {
 		r.latest = confirmation{known: true, at: at, index: index}
 	}
@@ -56,7 +56,7 @@ type heldLease struct {
 	index       raft.Index
 }
 
-func (r *Replica) lease(now time.Duration, l *heldLease) (raft.Index, bool) {
+func (r *replica) lease(now time.Duration, l *heldLease) (raft.Index, bool) {
 	if !l.asked {
 		l.asked = true
 		if l.index, l.held = r.node.Lease(now); l.held {
@@ -68,20 +68,20 @@ func (r *Replica) lease(now time.Duration, l *heldLease) (raft.Index, bool) {
 
 // confirming reports whether this leader waits for a round of heartbeats for reads. New linearizable reads need the next
 // round, so they need no turn of their own: an answer brings one, or the next heartbeat.
-func (r *Replica) confirming() bool {
+func (r *replica) confirming() bool {
 	return r.role == raft.RoleLeader && r.fence == nil && len(r.reads) > 0
 }
 
 // readPatience is how many of the longest election timeouts a read waits for entries that this server does not have yet.
 const readPatience = 2
 
-func (r *Replica) countReads(bytes int64) {
+func (r *replica) countReads(bytes int64) {
 	r.bounds.unapplied.add(bytes)
 	r.shared.bounds.unapplied.add(bytes)
 }
 
 // join puts a query into a batch, and its bytes, which are counted for all that join in a turn.
-func (r *Replica) join(b *readBatch, q *query) {
+func (r *replica) join(b *readBatch, q *query) {
 	if b.queries == nil {
 		if n := len(r.idle); n > 0 {
 			b.queries = r.idle[n-1][:0]
@@ -93,7 +93,7 @@ func (r *Replica) join(b *readBatch, q *query) {
 }
 
 // answerBatch refuses everybody in a batch.
-func (r *Replica) answerBatch(b *readBatch, err error) {
+func (r *replica) answerBatch(b *readBatch, err error) {
 	for i := range b.queries {
 		r.answer(b.queries[i].done, nil, err)
 	}
@@ -102,7 +102,7 @@ func (r *Replica) answerBatch(b *readBatch, err error) {
 	r.recycle(b.queries)
 }
 
-func (r *Replica) recycle(qs []query) {
+func (r *replica) recycle(qs []query) {
 	if cap(qs) > 0 && len(r.idle) < 8 {
 		r.idle = append(r.idle, qs)
 	}
@@ -110,7 +110,7 @@ func (r *Replica) recycle(qs []query) {
 
 // read takes the reads of a turn. now was read after they had arrived: a lease, or an age, that is judged at another time
 // says nothing of them. What has to be confirmed is confirmed at once for all (dissertation 6.4).
-func (r *Replica) read(now time.Duration, qs []query) {
+func (r *replica) read(now time.Duration, qs []query) {
 	if len(qs) == 0 {
 		return
 	}
@@ -154,7 +154,7 @@ func (r *Replica) read(now time.Duration, qs []query) {
 }
 
 // knows returns what a read has to see, if nobody has to be asked for it.
-func (r *Replica) knows(now time.Duration, q *query, l *heldLease) (raft.Index, bool) {
+func (r *replica) knows(now time.Duration, q *query, l *heldLease) (raft.Index, bool) {
 	c := &q.consistency
 	switch {
 	case c.Level == raft.Stale, c.Level == raft.Bounded && c.MaxAge == 0:
@@ -172,7 +172,7 @@ func (r *Replica) knows(now time.Duration, q *query, l *heldLease) (raft.Index, 
 }
 
 // underWay returns the reads that a bounded one may join, because they asked late enough.
-func (r *Replica) underWay(now time.Duration, q *query) *readBatch {
+func (r *replica) underWay(now time.Duration, q *query) *readBatch {
 	if n := len(r.reads); n > 0 && q.consistency.Level == raft.Bounded && r.reads[n-1].asked >= now-q.consistency.MaxAge {
 		return &r.reads[n-1]
 	}
@@ -180,7 +180,7 @@ func (r *Replica) underWay(now time.Duration, q *query) *readBatch {
 }
 
 // carryReads takes the reads that the Node has decided in a turn: without a leader all that wait may be given up in one.
-func (r *Replica) carryReads(reads []raft.Read) {
+func (r *replica) carryReads(reads []raft.Read) {
 	first := len(r.reads)
 	for _, read := range reads {
 		k := sort.Search(len(r.reads), func(k int) bool { return r.reads[k].id >= read.ID })
@@ -201,7 +201,7 @@ func (r *Replica) carryReads(reads []raft.Read) {
 	r.reads = kept
 }
 
-func (r *Replica) carryRead(b readBatch, read raft.Read) {
+func (r *replica) carryRead(b readBatch, read raft.Read) {
 	if read.Err != nil {
 		r.answerBatch(&b, r.refusal(read.Err))
 		return
@@ -212,7 +212,7 @@ func (r *Replica) carryRead(b readBatch, read raft.Read) {
 }
 
 // decide takes reads whose index is known. Who has asked for a later one waits for that by itself and holds nobody up.
-func (r *Replica) decide(now time.Duration, b readBatch) {
+func (r *replica) decide(now time.Duration, b readBatch) {
 	b.by = now + readPatience*r.group.ElectionTimeoutMax
 	kept := b.queries[:0]
 	for _, q := range b.queries {
@@ -234,7 +234,7 @@ func (r *Replica) decide(now time.Duration, b readBatch) {
 
 // dispatchReads puts reads into the apply lane once everything that they have to see stands before them there. What only
 // waits for the moment is answered from here when that has passed.
-func (r *Replica) dispatchReads() {
+func (r *replica) dispatchReads() {
 	if len(r.decided) == 0 {
 		return
 	}
@@ -256,9 +256,9 @@ func (r *Replica) dispatchReads() {
 			r.answerBatch(&b, fmt.Errorf("%w: the state machine is unresponsive", ErrBehind))
 			continue
 		}
-		j := &QueryJob{
+		j := &queryJob{
 			a: r.apply, index: b.index, queries: b.queries, memory: b.queries, bytes: b.bytes,
-			counted: [2]*Bound{&r.bounds.unapplied, &r.shared.bounds.unapplied},
+			counted: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied},
 		}
 		r.readiness.queries = append(r.readiness.queries, j)
 		r.add(j)
@@ -268,7 +268,7 @@ func (r *Replica) dispatchReads() {
 }
 
 // confirmed answers the queries that ask for no more than the moment and returns the others.
-func (r *Replica) confirmed(qs []query) []query {
+func (r *replica) confirmed(qs []query) []query {
 	kept := qs[:0]
 	for _, q := range qs {
 		if q.confirm {
@@ -284,7 +284,7 @@ func (r *Replica) confirmed(qs []query) []query {
 // expireReads refuses the reads that have waited for too long: another server may have what this one does not get. Where a
 // leader has committed it there is nothing to wait for but the machine, and no other server to ask; but a leader may have been
 // told of an index above its commit index, before it was elected, and may be deposed before it has committed that.
-func (r *Replica) expireReads(now time.Duration) {
+func (r *replica) expireReads(now time.Duration) {
 	kept := r.decided[:0]
 	for _, b := range r.decided {
 		if now >= b.by && r.role == raft.RoleLeader && b.index <= r.commit {
@@ -309,7 +309,7 @@ func (r *Replica) expireReads(now time.Duration) {
 }
 
 // readsDeadline is when the first of the reads that wait is refused.
-func (r *Replica) readsDeadline() time.Duration {
+func (r *replica) readsDeadline() time.Duration {
 	at := raft.Never
 	for i := range r.decided {
 		at = min(at, r.decided[i].by)

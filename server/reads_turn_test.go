@@ -18,7 +18,7 @@ type heard struct {
 func (h *heard) Complete(_ []byte, err error) { h.n, h.last = h.n+1, err }
 
 func TestReadsOfOneTurnAreOneQuestion(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	var h heard
 	for k := range 100 {
 		r.read(time.Hour, []query{{done: &h, query: []byte{byte(k)}}, {done: &h, confirm: true}, {done: &h, consistency: Consistency{Level: Lease}}})
@@ -61,7 +61,7 @@ func TestReadsOfOneTurnAreOneQuestion(t *testing.T) {
 
 // TestEachReadIsDecidedOnceAndTheOthersWaitOn, in whatever order a turn decides.
 func TestEachReadIsDecidedOnceAndTheOthersWaitOn(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	hs := make([]heard, 6)
 	for k := range hs {
 		r.read(time.Hour, []query{{done: &hs[k]}})
@@ -97,7 +97,7 @@ func TestEachReadIsDecidedOnceAndTheOthersWaitOn(t *testing.T) {
 // TestReadAtALeaderIsRefusedUnlessItsIndexIsCommitted: a leader may have learned the index before it was elected, and needs the others
 // to commit it.
 func TestReadAtALeaderIsRefusedUnlessItsIndexIsCommitted(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	patience := readPatience * r.group.ElectionTimeoutMax
 	var h heard
 	r.role, r.commit, r.next, r.applied = raft.RoleLeader, 90, 50, 49
@@ -127,7 +127,7 @@ func TestReadAtALeaderIsRefusedUnlessItsIndexIsCommitted(t *testing.T) {
 
 // TestAnAnswerThatComesLateDoesNotMakeOlderWhatIsConfirmed: what was asked first may be answered last.
 func TestAnAnswerThatComesLateDoesNotMakeOlderWhatIsConfirmed(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	var h heard
 	r.read(time.Hour, []query{{done: &h}})
 	r.read(2*time.Hour, []query{{done: &h}})
@@ -139,9 +139,9 @@ func TestAnAnswerThatComesLateDoesNotMakeOlderWhatIsConfirmed(t *testing.T) {
 // TestAQueryWhoseEntriesWereTakenAwayIsRefused: a snapshot has taken the place of entries that the apply lane was given, and its
 // restore stands behind the query.
 func TestAQueryWhoseEntriesWereTakenAwayIsRefused(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	var h heard
-	j := &QueryJob{a: r.apply, index: 5, counted: [2]*Bound{&r.bounds.unapplied, &r.shared.bounds.unapplied}, queries: []query{{done: &h, query: []byte("x")}, {done: &h, confirm: true}}}
+	j := &queryJob{a: r.apply, index: 5, counted: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied}, queries: []query{{done: &h, query: []byte("x")}, {done: &h, confirm: true}}}
 	r.apply.through = 4
 	require.True(t, j.Step())
 	require.NoError(t, j.err)

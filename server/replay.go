@@ -91,7 +91,7 @@ func (a *applier) beginReplay(r *backup.Reader) error {
 		a.begin(&raft.Birth{Membership: meta.Membership, Limits: meta.Limits})
 		return nil
 	}
-	return (&RestoreJob{a: a}).fromStream(r, meta)
+	return (&restoreJob{a: a}).fromStream(r, meta)
 }
 
 // writeState writes a snapshot stream without sessions.

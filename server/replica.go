@@ -11,10 +11,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Shared is the state that all replicas of one server share.
-//
-// Deprecated: Use replicacore.Shared.
-type Shared struct {
+// shared is the state that all replicas of one server share.
+type shared struct {
 	options  Options
 	identity persistentlog.Identity
 	tails    tailBudget
@@ -24,11 +22,9 @@ type Shared struct {
 	latency  latency
 }
 
-// NewShared creates the state shared by all replicas of one server. Open does this automatically, so only programs that
-// drive a Replica directly need NewShared.
-//
-// Deprecated: Use replicacore.NewShared.
-func NewShared(o Options) (*Shared, error) {
+// newShared creates the state shared by all replicas of one server. Open does this automatically, so only programs that
+// drive a replica directly need newShared.
+func newShared(o Options) (*shared, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
 	}
@@ -37,7 +33,7 @@ func NewShared(o Options) (*Shared, error) {
 	if err != nil {
 		return nil, fmt.Errorf("server: %w", err)
 	}
-	s := &Shared{options: o, identity: identity, room: roomOf(&o)}
+	s := &shared{options: o, identity: identity, room: roomOf(&o)}
 	s.tails.max = int64(o.TailBytesMax)
 	s.bounds.inbox.Max = int64(o.InboxServerBytesMax)
 	s.bounds.uncommitted.Max = int64(o.UncommittedServerBytesMax)
@@ -46,14 +42,12 @@ func NewShared(o Options) (*Shared, error) {
 }
 
 // Identity returns the cluster, server and store ids.
-func (s *Shared) Identity() persistentlog.Identity { return s.identity }
+func (s *shared) Identity() persistentlog.Identity { return s.identity }
 
-// Replica is one server's copy of a Raft group. It starts no goroutines, reads no clock and performs no I/O. To drive
-// it, call Turn with the pending inputs and perform the returned Work. The same inputs always produce the same work.
-//
-// Deprecated: Use replicacore.Replica.
-type Replica struct {
-	shared *Shared
+// replica is one server's copy of a Raft group. It starts no goroutines, reads no clock and performs no I/O. To drive
+// it, call Turn with the pending inputs and perform the returned work. The same inputs always produce the same work.
+type replica struct {
+	shared *shared
 	group  GroupOptions
 	bounds bounds
 	node   *raft.Node
@@ -100,7 +94,7 @@ type Replica struct {
 	applied   raft.Index        // the last one that it reported
 	queued    int64             // bytes that it was given and has not reported
 	jobs      int               // ApplyJobs that it has not reported
-	spare     []*ApplyJob
+	spare     []*applyJob
 	readiness readiness
 
 	// Reads.
@@ -112,23 +106,21 @@ type Replica struct {
 	counts  readCounters
 
 	snapshot snapshotState
-	fetch    *FetchJob
+	fetch    *fetchJob
 	room     roomView
 	setBack  setBackState
 
 	refusals map[raft.ServerID]raft.Refusal // told as events already: what each peer said last
 
-	work Work
+	work work
 }
 
-// Work lists the actions that the caller of Replica.Turn must perform. It is valid until the next call to Turn.
-//
-// Deprecated: Use replicacore.Work.
-type Work struct {
+// work lists the actions that the caller of replica.Turn must perform. It is valid until the next call to Turn.
+type work struct {
 	// Sends are messages to send now. You may copy them.
 	Sends []raft.Message
 	// Jobs are the jobs to run. Append each job, in order, to the queue that its Lane method returns.
-	Jobs []Job
+	Jobs []job
 	// Deadline is the time at which to call Turn again if no input arrives earlier.
 	Deadline time.Duration
 	// Members lists the servers to connect to. It is set only if the membership has changed.
@@ -141,18 +133,16 @@ type Work struct {
 	StoreFailed bool
 }
 
-func (w *Work) reset() {
+func (w *work) reset() {
 	clear(w.Sends)
 	clear(w.Jobs)
 	clear(w.Events)
-	*w = Work{Sends: w.Sends[:0], Jobs: w.Jobs[:0], Events: w.Events[:0]}
+	*w = work{Sends: w.Sends[:0], Jobs: w.Jobs[:0], Events: w.Events[:0]}
 }
 
-// NewReplica loads a group from the log. The now argument must come from the same clock as the times passed to Turn.
+// newReplica loads a group from the log. The now argument must come from the same clock as the times passed to Turn.
 // The first call to Turn returns a job that restores the state machine.
-//
-// Deprecated: Use replicacore.NewReplica.
-func NewReplica(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) {
+func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) {
 	if err := g.Validate(); err != nil {
 		return nil, err
 	}
@@ -176,7 +166,7 @@ func NewReplica(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) 
 	if err != nil {
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
 	}
-	r := &Replica{shared: s, group: g, node: node, apply: newApplier(g.ID, g.StateMachine)}
+	r := &replica{shared: s, group: g, node: node, apply: newApplier(g.ID, g.StateMachine)}
 	r.apply.upload.history = logHistory(o.Log, g.ID)
 	if o.Answering != nil {
 		r.apply.answering = func(begins bool) { o.Answering(g.ID, begins) }
@@ -195,7 +185,7 @@ func NewReplica(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) 
 	r.snapshot.pointer, r.snapshot.log.from, r.snapshot.log.to = state.Snapshot.Index, state.First, state.Next
 	r.noteSnapshotSize(state.Snapshot.Size)
 	node.Restoring()
-	r.add(&RestoreJob{
+	r.add(&restoreJob{
 		a: r.apply, log: o.Log, snapshots: o.Snapshots, birth: r.birth, pointer: state.Snapshot, first: state.First,
 		next: state.Next, start: true,
 	})
@@ -223,7 +213,7 @@ func nodeState(l persistentlog.State) (raft.State, error) {
 
 // members are those to be connected with: the membership in force or, before the birth, the founders. A member is there
 // once for each address at which it may be (places).
-func (r *Replica) members() []raft.Member {
+func (r *replica) members() []raft.Member {
 	members := r.membership.Members()
 	for _, at := range r.orders.memberships { // a server that moves is reached at both addresses until that is committed
 		for _, m := range at.Membership.Members() {
@@ -246,13 +236,13 @@ func (r *Replica) members() []raft.Member {
 	return usable
 }
 
-func (r *Replica) add(j Job) { r.work.Jobs = append(r.work.Jobs, j) }
+func (r *replica) add(j job) { r.work.Jobs = append(r.work.Jobs, j) }
 
 // Group returns the id of the group.
-func (r *Replica) Group() raft.GroupID { return r.group.ID }
+func (r *replica) Group() raft.GroupID { return r.group.ID }
 
 // Deadline returns the time at which to call Turn again if no input arrives earlier.
-func (r *Replica) Deadline() time.Duration {
+func (r *replica) Deadline() time.Duration {
 	if r.fence != nil {
 		return raft.Never
 	}
@@ -260,4 +250,4 @@ func (r *Replica) Deadline() time.Duration {
 }
 
 // Err returns the error that stopped the replica, or nil if the replica is running.
-func (r *Replica) Err() error { return r.fence }
+func (r *replica) Err() error { return r.fence }

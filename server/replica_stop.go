@@ -8,14 +8,14 @@ import (
 )
 
 // fail stops the replica for good. The turn goes on to its end, where everybody who waits is answered.
-func (r *Replica) fail(why error) {
+func (r *replica) fail(why error) {
 	if r.fence == nil && why != nil {
 		r.fence = why
 	}
 }
 
 // failStore stops the replica, and every other one on the same store.
-func (r *Replica) failStore(why error) {
+func (r *replica) failStore(why error) {
 	if r.fence == nil {
 		r.work.StoreFailed = true
 	}
@@ -23,25 +23,25 @@ func (r *Replica) failStore(why error) {
 }
 
 // failIfDamaged stops every replica on the store if an error says that acknowledged data is damaged.
-func (r *Replica) failIfDamaged(err error) {
+func (r *replica) failIfDamaged(err error) {
 	if errors.Is(err, persistentlog.ErrDamaged) {
 		r.failStore(err)
 	}
 }
 
 // failRead stops the replica, and if acknowledged data is damaged every other one on the same store.
-func (r *Replica) failRead(why error) {
+func (r *replica) failRead(why error) {
 	r.failIfDamaged(why)
 	r.fail(why)
 }
 
 // stopped ends a turn of a replica that has stopped: nothing leaves it any more, and everybody is answered.
-func (r *Replica) stopped() *Work {
+func (r *replica) stopped() *work {
 	why := fenced(r.fence)
 	clear(r.work.Sends)
 	r.work.Sends = r.work.Sends[:0]
 	for _, j := range r.work.Jobs {
-		if a, ok := j.(*ApplyJob); ok {
+		if a, ok := j.(*applyJob); ok {
 			r.countQueued(-a.bytes) // it will not be given back
 		}
 		j.Drop(why)
@@ -83,7 +83,7 @@ func (r *Replica) stopped() *Work {
 }
 
 // refuseAll answers what arrived at a replica that has stopped. None of it was appended.
-func (r *Replica) refuseAll(in *Inputs) {
+func (r *replica) refuseAll(in *inputs) {
 	why := fenced(r.fence)
 	for i := range in.proposals {
 		r.answer(in.proposals[i].done, nil, why)

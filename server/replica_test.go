@@ -26,11 +26,11 @@ type nothing struct {
 	persistentlog.Snapshots
 }
 
-func newReplica(t *testing.T) *Replica {
+func newTestReplica(t *testing.T) *replica {
 	log := memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{1}})
-	shared, err := NewShared(Options{Log: log, Snapshots: nothing{}, Transport: nothing{}})
+	shared, err := newShared(Options{Log: log, Snapshots: nothing{}, Transport: nothing{}})
 	require.NoError(t, err)
-	r, err := NewReplica(shared, GroupOptions{ID: 1, StateMachine: nothing{}, Founders: []raft.Member{{ID: 1, Address: "one"}}}, time.Hour)
+	r, err := newReplica(shared, GroupOptions{ID: 1, StateMachine: nothing{}, Founders: []raft.Member{{ID: 1, Address: "one"}}}, time.Hour)
 	require.NoError(t, err)
 	return r
 }
@@ -45,15 +45,15 @@ func received(first raft.Index, count uint32, term raft.Term, chain uint64) raft
 }
 
 // save has the replica ask for a save of blocks and returns its job, which nobody has run.
-func (r *Replica) save(t *testing.T, seq raft.SaveSeq, blocks ...raft.Block) *SaveJob {
+func (r *replica) save(t *testing.T, seq raft.SaveSeq, blocks ...raft.Block) *saveJob {
 	r.carrySave(&raft.Actions{Save: raft.Save{Seq: seq, Blocks: blocks}})
 	require.NoError(t, r.Err())
-	return r.work.Jobs[len(r.work.Jobs)-1].(*SaveJob)
+	return r.work.Jobs[len(r.work.Jobs)-1].(*saveJob)
 }
 
 func TestWhatWasCutOffAndReplacedIsNotTakenForSaved(t *testing.T) {
 	for _, when := range []string{"before the cut", "after the cut"} {
-		r := newReplica(t)
+		r := newTestReplica(t)
 		old := received(1, 9, 1, 0)
 		one := r.save(t, 1, old)
 		require.EqualValues(t, 1, r.tail.saved, "it is on its way")
@@ -72,7 +72,7 @@ func TestWhatWasCutOffAndReplacedIsNotTakenForSaved(t *testing.T) {
 }
 
 func TestReadWaitsUntilAllThatItHasToSeeIsOnItsWayToTheMachine(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	r.work.reset()
 	answered := 0
 	done := completed(func() { answered++ })
@@ -175,7 +175,7 @@ func TestLogIsCutBehindTheOlderOfTwoSnapshotsThatAPointerNamed(t *testing.T) {
 			for _, index := range c.list {
 				s.list = append(s.list, raft.SnapshotMeta{Group: 1, Index: index})
 			}
-			j := &CompactJob{log: l, snapshots: s, group: 1, newest: 60, upTo: c.upTo, offered: c.offered}
+			j := &compactJob{log: l, snapshots: s, group: 1, newest: 60, upTo: c.upTo, offered: c.offered}
 			require.True(t, j.Step())
 			require.NoError(t, j.Err())
 			require.Equal(t, c.through, l.through)

@@ -9,7 +9,7 @@ import (
 )
 
 // Turn runs one iteration of the replica's event loop: it processes the inputs and returns the work to perform.
-func (r *Replica) Turn(now time.Duration, in *Inputs) *Work {
+func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	if r.started {
 		r.work.reset()
 	}
@@ -80,11 +80,11 @@ func (r *Replica) Turn(now time.Duration, in *Inputs) *Work {
 }
 
 // resumes reports whether something waits for the next turn and for nothing else.
-func (r *Replica) resumes() bool { return r.resume && len(r.parked) > 0 || len(r.orders.retiring) > 0 }
+func (r *replica) resumes() bool { return r.resume && len(r.parked) > 0 || len(r.orders.retiring) > 0 }
 
 // step gives the Node a message, after what it cannot do by itself: decoding memberships, and checking that received
 // blocks continue this very log where the tail knows what stands before them.
-func (r *Replica) step(now time.Duration, m *raft.Message) {
+func (r *replica) step(now time.Duration, m *raft.Message) {
 	if r.fence != nil {
 		return
 	}
@@ -100,7 +100,7 @@ func (r *Replica) step(now time.Duration, m *raft.Message) {
 	r.node.Step(now, m)
 }
 
-func (r *Replica) inspect(m *raft.Message) error {
+func (r *replica) inspect(m *raft.Message) error {
 	first := m.Blocks[0]
 	chain, term, ok := r.tail.chainBefore(first.First())
 	// Where the terms differ the logs part before these blocks, and the Node will say so.
@@ -128,41 +128,41 @@ func (r *Replica) inspect(m *raft.Message) error {
 }
 
 // finish takes a job back.
-func (r *Replica) finish(now time.Duration, j Job) {
+func (r *replica) finish(now time.Duration, j job) {
 	switch j := j.(type) {
-	case *ApplyJob:
+	case *applyJob:
 		r.finishApply(now, j)
-	case *SaveJob:
+	case *saveJob:
 		if r.fence == nil {
 			r.finishSave(now, j)
 		}
-	case *QueryJob:
+	case *queryJob:
 		r.finishQuery(j)
 	case *setBackJob:
 		r.finishSetBack(j)
-	case *CaptureJob:
+	case *captureJob:
 		r.finishCapture(j)
-	case *MeasureJob:
+	case *measureJob:
 		if r.fence == nil {
 			r.finishMeasure(j)
 		}
-	case *FillJob:
+	case *fillJob:
 		if r.fence == nil {
 			r.finishFill(now, j)
 		}
-	case *RestoreJob:
+	case *restoreJob:
 		if r.fence == nil {
 			r.finishRestore(now, j)
 		}
-	case *WriteJob:
+	case *writeJob:
 		if r.fence == nil {
 			r.finishWrite(j)
 		}
-	case *CompactJob:
+	case *compactJob:
 		if r.fence == nil {
 			r.finishCompact(now, j)
 		}
-	case *FetchJob:
+	case *fetchJob:
 		if r.fence == nil {
 			r.finishFetch(now, j)
 		}

@@ -22,17 +22,17 @@ func (replacedLog) Blocks(_ raft.GroupID, from, _ raft.Index, _ int) ([]raft.Blo
 // While a durable machine is being opened, which may take long, the log that it was to be compared with may go: a snapshot is installed,
 // and the machine restored from it next (sim seed 15, with slow restores).
 func TestDurableMachineThatIsOpenedSlowlySurvivesTheInstallOfASnapshot(t *testing.T) {
-	j := &RestoreJob{a: &applier{group: 1}, log: replacedLog{}, first: 1, next: 50}
+	j := &restoreJob{a: &applier{group: 1}, log: replacedLog{}, first: 1, next: 50}
 	require.NoError(t, j.follows(14, wire.Applied{Index: 14, Term: 1}))
 }
 
 // Two snapshots that were installed in the meantime must not take the file from under a restore that has not begun (sim seed 3300, with slow
 // restores).
 func TestNoSnapshotGoesBeforeTheMachineIsRestored(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	compacts := func() (count int) {
 		for _, j := range r.work.Jobs {
-			if _, ok := j.(*CompactJob); ok {
+			if _, ok := j.(*compactJob); ok {
 				count++
 			}
 		}

@@ -20,7 +20,7 @@ type logMark struct {
 type logMarks struct {
 	marks []logMark
 	total int64
-	// from and to bound what earlier runs have written and no MeasureJob has measured.
+	// from and to bound what earlier runs have written and no measureJob has measured.
 	from, to raft.Index
 }
 
@@ -35,7 +35,7 @@ func (l *logMarks) appended(b raft.Block, keep int64) {
 	l.total += int64(b.Size())
 }
 
-// measured takes what a MeasureJob has found.
+// measured takes what a measureJob has found.
 func (l *logMarks) measured(older []logMark) { l.marks = append(older, l.marks...) }
 
 // cut returns the index up to which the log may be dropped so that about keep bytes stay below the snapshot at index.
@@ -67,7 +67,7 @@ func (l *logMarks) forget(through raft.Index) {
 
 // cutThrough is the index up to which the log may be dropped behind the snapshot at index. Where there is little room,
 // only what followers that can be reached still need is kept, and where there is none, nothing.
-func (r *Replica) cutThrough(now, alive time.Duration, index raft.Index) raft.Index {
+func (r *replica) cutThrough(now, alive time.Duration, index raft.Index) raft.Index {
 	through := r.snapshot.log.cut(index, r.group.SnapshotKeepBytes)
 	switch {
 	case r.room.Full:

@@ -7,7 +7,7 @@ import (
 )
 
 // carrySend lets a message leave, or holds it until what it claims is durable.
-func (r *Replica) carrySend(s *raft.Send) {
+func (r *replica) carrySend(s *raft.Send) {
 	if s.Wait > r.saves.done {
 		r.hold(s)
 		return
@@ -16,7 +16,7 @@ func (r *Replica) carrySend(s *raft.Send) {
 }
 
 // send fills an append's range in from the tail. A range that the tail has lost meanwhile is read beside the loop.
-func (r *Replica) send(m *raft.Message) {
+func (r *replica) send(m *raft.Message) {
 	if m.Type != raft.MessageAppendRequest || m.First == m.Next {
 		r.work.Sends = append(r.work.Sends, *m)
 		return
@@ -36,7 +36,7 @@ func (r *Replica) send(m *raft.Message) {
 		return
 	}
 	late := *m
-	r.add(&FillJob{
+	r.add(&fillJob{
 		log: r.shared.options.Log, group: r.group.ID, late: &late,
 		fill: raft.Fill{To: m.To, ToStore: m.ToStore, First: m.First, Next: m.Next, MaxBytes: r.shared.options.InflightBytesMax},
 	})
@@ -53,7 +53,7 @@ const heldKeep = 64
 
 // hold keeps a message until its save is durable. Saves are done in their order, so that r.held stands in the order in which it leaves:
 // by save, and for each save as it came. A new message waits for the newest save as a rule, and is compared with the few that do, too.
-func (r *Replica) hold(s *raft.Send) {
+func (r *replica) hold(s *raft.Send) {
 	r.held = append(r.held, *s)
 	at := len(r.held) - 1
 	for ; at > 0 && r.held[at-1].Wait > s.Wait; at-- {
@@ -107,7 +107,7 @@ func supersede(m, older *raft.Message) bool {
 // release lets go what waited for saves that are durable now. An acknowledgement of a term that is over is not sent any more, nor an answer
 // to a heartbeat, which acknowledges as well: what they claim may have been cut by another leader's entries in the very call that
 // made it durable.
-func (r *Replica) release() {
+func (r *replica) release() {
 	k := 0
 	for ; k < len(r.held) && r.held[k].Wait <= r.saves.done; k++ {
 		m := &r.held[k].Message
@@ -121,7 +121,7 @@ func (r *Replica) release() {
 }
 
 // termEnded drops what is held when too much is.
-func (r *Replica) termEnded() {
+func (r *replica) termEnded() {
 	if len(r.held) > heldKeep {
 		clear(r.held)
 		r.held = r.held[:0]

@@ -9,14 +9,14 @@ import (
 )
 
 // after gives the replica messages that wait for a save.
-func (r *Replica) after(wait raft.SaveSeq, messages ...raft.Message) {
+func (r *replica) after(wait raft.SaveSeq, messages ...raft.Message) {
 	for _, m := range messages {
 		r.carrySend(&raft.Send{Message: m, Wait: wait})
 	}
 }
 
 // saved has saves up to seq done, and returns what leaves.
-func (r *Replica) saved(seq raft.SaveSeq) []raft.Message {
+func (r *replica) saved(seq raft.SaveSeq) []raft.Message {
 	r.work.Sends = nil
 	r.saves.done = seq
 	r.release()
@@ -25,7 +25,7 @@ func (r *Replica) saved(seq raft.SaveSeq) []raft.Message {
 
 // What was acknowledged to one leader may have been cut by the next one's entries in the very save that lets the answer go.
 func TestNothingIsAcknowledgedToALeaderOfATermThatIsOver(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	r.term = 9
 	r.after(1,
 		raft.Message{Type: raft.MessageAppendResponse, To: 2, Term: 8, Match: 57}, raft.Message{Type: raft.MessageHeartbeatResponse, To: 2, Term: 8, Match: 57},
@@ -39,7 +39,7 @@ func TestNothingIsAcknowledgedToALeaderOfATermThatIsOver(t *testing.T) {
 
 // A server whose place another store has taken is not alone: it can have the leader's snapshot, or hears that it was replaced.
 func TestWhoWasReplacedIsNotAlone(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	me := r.shared.identity
 	r.membership = raft.Membership{Voters: []raft.Member{{ID: me.Server, Store: me.Store}}}
 	require.True(t, r.alone())
@@ -109,7 +109,7 @@ func TestAnswerThatWaitsForASaveTakesThePlaceOfTheOneBefore(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newReplica(t)
+			r := newTestReplica(t)
 			r.after(7, c.in...)
 			require.Empty(t, r.saved(6), "the save is not done")
 			require.Equal(t, c.out, r.saved(7))
@@ -126,7 +126,7 @@ func TestWhatIsHeldLeavesWithItsSave(t *testing.T) {
 	beat := func(round raft.Round) raft.Message {
 		return raft.Message{Type: raft.MessageHeartbeatResponse, Term: 5, To: 2, Round: round}
 	}
-	r := newReplica(t)
+	r := newTestReplica(t)
 	r.term = 5
 	r.after(3, ack(10))
 	r.after(4, ack(20))
@@ -148,7 +148,7 @@ func TestWhatIsHeldLeavesWithItsSave(t *testing.T) {
 
 // TestWhatIsHeldStaysBoundedWhileADiskHangs: neither time nor terms make it longer.
 func TestWhatIsHeldStaysBoundedWhileADiskHangs(t *testing.T) {
-	r := newReplica(t)
+	r := newTestReplica(t)
 	longest := 0
 	for term := raft.Term(1); term <= 200; term++ {
 		save := raft.SaveSeq(term)
@@ -172,7 +172,7 @@ func TestWhatIsHeldStaysBoundedWhileADiskHangs(t *testing.T) {
 
 // BenchmarkHold measures what a follower does whose disk is hundreds of saves behind.
 func BenchmarkHold(b *testing.B) {
-	r := &Replica{term: 5}
+	r := &replica{term: 5}
 	for seq := raft.SaveSeq(1); b.Loop(); seq++ {
 		r.carrySend(&raft.Send{Message: raft.Message{Type: raft.MessageAppendResponse, Term: 5, To: 2, Match: raft.Index(seq)}, Wait: seq})
 		if seq%256 == 0 {

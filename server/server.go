@@ -21,7 +21,7 @@ import (
 
 // Server is a running server with one replica for each of its groups. Its methods may be called from any goroutine.
 type Server struct {
-	shared  *Shared
+	shared  *shared
 	options Options
 	clock   Clock
 
@@ -65,7 +65,7 @@ func Open(o Options) (*Server, error) {
 		o.Seed = rand.Uint64()
 	}
 	o.run = rand.Uint64()
-	shared, err := NewShared(o)
+	shared, err := newShared(o)
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +116,7 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 	if err != nil {
 		return err
 	}
-	r, err := NewReplica(s.shared, g, s.clock.Now())
+	r, err := newReplica(s.shared, g, s.clock.Now())
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,7 @@ func openedSessions(t *testing.T, m statemachine.StateMachine, n int) *applier {
 
 // executed has a job execute a block.
 func executed(a *applier, b raft.Block) error {
-	j := &ApplyJob{a: a, from: b.First(), to: b.Next(), blocks: []chained{{b, b.ChainAfter()}}}
+	j := &applyJob{a: a, from: b.First(), to: b.Next(), blocks: []chained{{b, b.ChainAfter()}}}
 	j.Step()
 	return j.Err()
 }

@@ -323,7 +323,7 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 	for step := range 40 {
 		var want []string
 		got := make([]string, 0, 1000) // waiters point into it
-		job := &ApplyJob{a: a, birth: birth, from: h.next}
+		job := &applyJob{a: a, birth: birth, from: h.next}
 		for range 1 + h.r.IntN(6) {
 			b := h.block(func(kind raft.Kind, index raft.Index, body []byte) {
 				released.expire(h.time)

@@ -15,17 +15,17 @@ type setBackState struct {
 	appended raft.Index // the latest entry of that kind that was given to the log
 	reported raft.Index // the latest one that has replaced the state
 	trials   int        // in the apply lane
-	fetched  *FetchJob  // its snapshot is installed when the log is no longer pinned
+	fetched  *fetchJob  // its snapshot is installed when the log is no longer pinned
 }
 
 // errUploading is why no snapshot is taken.
 var errUploading = errors.New("the group is being rolled back to a backup: try again when the rollback has finished")
 
-func (r *Replica) uploading() bool { return r.apply.upload.open.Load() != 0 }
+func (r *replica) uploading() bool { return r.apply.upload.open.Load() != 0 }
 
 // admitSetBack reports whether the next proposal, a step of a set-back, is to be appended. Otherwise it takes the
 // proposal and sees to its answer.
-func (r *Replica) admitSetBack(in *Inputs) bool {
+func (r *replica) admitSetBack(in *inputs) bool {
 	p := &in.proposals[in.proposed]
 	s, state, err := decodeStep(p.Command)
 	if err == nil {
@@ -67,7 +67,7 @@ func decodeStep(body []byte) (s wire.SetBack, state wire.SetBackState, err error
 }
 
 // checkStep returns why this server refuses a step now.
-func (r *Replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
+func (r *replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 	switch open := r.apply.upload.open.Load(); {
 	case s.Op == wire.SetBackTry:
 		// The way back from a trial is the newest snapshot and the saved log.
@@ -100,7 +100,7 @@ func (r *Replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 }
 
 // checkState refuses a state that does not fit the group.
-func (r *Replica) checkState(state wire.SetBackState) error {
+func (r *replica) checkState(state wire.SetBackState) error {
 	if name, _ := applicationOf(r.group.StateMachine); state.Application != "" && state.Application != name {
 		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, name)
 	}
@@ -120,7 +120,7 @@ func applicationOf(m statemachine.StateMachine) (name, version string) {
 }
 
 // followSetBack does what follows from the apply lane's work on a set-back.
-func (r *Replica) followSetBack(now time.Duration) {
+func (r *replica) followSetBack(now time.Duration) {
 	s := &r.setBack
 	if j := s.fetched; j != nil {
 		s.fetched = nil

@@ -27,7 +27,7 @@ type snapshotState struct {
 }
 
 // wantSnapshots takes what TakeSnapshot asks for.
-func (r *Replica) wantSnapshots(in *Inputs) {
+func (r *replica) wantSnapshots(in *inputs) {
 	r.snapshot.then = append(r.snapshot.then, in.snapshots...)
 	clear(in.snapshots)
 	in.snapshots = in.snapshots[:0]
@@ -39,14 +39,14 @@ const helpEvery = time.Minute
 // helpOut has a leader take a snapshot for a follower that cannot restore its own, or cannot get the newest one that there is: that may be
 // older than the one that the follower has lost, or its file may be damaged, and then it serves nobody. Where nothing was
 // applied since, it is taken as soon as something is.
-func (r *Replica) helpOut(now time.Duration) {
+func (r *replica) helpOut(now time.Duration) {
 	if s := &r.snapshot; r.role == raft.RoleLeader && (s.helpedAt == 0 || now-s.helpedAt >= helpEvery) {
 		s.helpedAt, s.wanted = now, true
 	}
 }
 
 // startSnapshot begins a snapshot if one is due or wanted and none is under way.
-func (r *Replica) startSnapshot(now time.Duration) {
+func (r *replica) startSnapshot(now time.Duration) {
 	s := &r.snapshot
 	if !r.restoring.IsZero() {
 		s.logBytes, s.replay = 0, 0 // a restart begins at the snapshot that was installed
@@ -66,7 +66,7 @@ func (r *Replica) startSnapshot(now time.Duration) {
 	s.now, s.then = s.then, nil
 	s.running, s.wanted, s.begun = true, false, now
 	r.measureLog()
-	r.add(&CaptureJob{a: r.apply})
+	r.add(&captureJob{a: r.apply})
 }
 
 // snapshotPause is how many times as long as a snapshot takes it is to the next one, at least. So snapshots take up to a
@@ -78,7 +78,7 @@ const snapshotPause = 10
 const snapshotRetry = time.Minute
 
 // snapshotDue is when the next snapshot is to be begun: Never if nothing asks for one.
-func (r *Replica) snapshotDue() time.Duration {
+func (r *replica) snapshotDue() time.Duration {
 	s := &r.snapshot
 	rested := s.begun + snapshotPause*s.took
 	switch {
@@ -98,7 +98,7 @@ func (r *Replica) snapshotDue() time.Duration {
 }
 
 // snapshotDeadline is when a snapshot is to be begun if nothing arrives before.
-func (r *Replica) snapshotDeadline() time.Duration {
+func (r *replica) snapshotDeadline() time.Duration {
 	if r.snapshot.running || !r.restored || !r.restoring.IsZero() {
 		return raft.Never
 	}
@@ -106,7 +106,7 @@ func (r *Replica) snapshotDeadline() time.Duration {
 }
 
 // answerSnapshots tells everybody who asked, those who asked late included if there is a reason.
-func (r *Replica) answerSnapshots(err error) {
+func (r *replica) answerSnapshots(err error) {
 	s := &r.snapshot
 	asked := s.now
 	s.now = nil
@@ -118,7 +118,7 @@ func (r *Replica) answerSnapshots(err error) {
 	}
 }
 
-func (r *Replica) snapshotFailed(err error) {
+func (r *replica) snapshotFailed(err error) {
 	r.snapshot.running, r.snapshot.failed = false, true
 	r.event(Event{Kind: EventTrouble, Err: err})
 	r.snapshotTrouble(err)
@@ -128,7 +128,7 @@ func (r *Replica) snapshotFailed(err error) {
 // offerWritten tells the Node of a snapshot as soon as the local log holds everything that it covers and knows it to be
 // committed: a pointer must not run ahead of the log. The machine may: on entries that a quorum has and this disk does
 // not, and a durable one, at a start, on entries of which the log did not hear yet that they were committed.
-func (r *Replica) offerWritten(now time.Duration) {
+func (r *replica) offerWritten(now time.Duration) {
 	s := &r.snapshot
 	if s.written == nil || s.written.Index >= r.tail.saved || s.written.Index > min(r.applied, r.commit) {
 		return
@@ -139,7 +139,7 @@ func (r *Replica) offerWritten(now time.Duration) {
 }
 
 // snapshotOffered looks whether the Node asks for the pointer; if it does not, a newer snapshot was installed meanwhile.
-func (r *Replica) snapshotOffered(save *raft.Save) {
+func (r *replica) snapshotOffered(save *raft.Save) {
 	s := &r.snapshot
 	if s.pending == 0 {
 		return
@@ -152,7 +152,7 @@ func (r *Replica) snapshotOffered(save *raft.Save) {
 }
 
 // pointerSaved follows a durable pointer: what lies behind the older of two snapshots can go now.
-func (r *Replica) pointerSaved(now time.Duration, meta raft.SnapshotMeta) {
+func (r *replica) pointerSaved(now time.Duration, meta raft.SnapshotMeta) {
 	s := &r.snapshot
 	s.pointer = max(s.pointer, meta.Index)
 	r.noteSnapshotSize(meta.Size)
@@ -164,7 +164,7 @@ func (r *Replica) pointerSaved(now time.Duration, meta raft.SnapshotMeta) {
 		return // it was installed, and the machine may still be on its way to the one before: what is older goes with the next one
 	}
 	alive := 10 * r.group.ElectionTimeoutMax
-	r.add(&CompactJob{
+	r.add(&compactJob{
 		log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, newest: meta.Index,
 		upTo: r.cutThrough(now, alive, meta.Index), offered: r.node.Offered(now, alive),
 	})

@@ -113,7 +113,7 @@ func (g *group) status() GroupStatus {
 }
 
 // Status returns the state of the replica.
-func (r *Replica) Status() GroupStatus {
+func (r *replica) Status() GroupStatus {
 	st := GroupStatus{
 		Status: r.node.Status(), Applied: raft.Index(r.apply.progress.Load()), Sessions: r.apply.open.Load(),
 		Commands: r.apply.applied.Load(), TailBytes: r.tail.bytes, Inbox: r.bounds.inbox.Status(),
@@ -160,7 +160,7 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 
 // tellRefusal makes trouble known that only an operator can end. A refused server goes on asking, so that each peer's
 // word is told once, and again when it changes.
-func (r *Replica) tellRefusal(t *raft.Trace) {
+func (r *replica) tellRefusal(t *raft.Trace) {
 	if r.refusals[t.Server] == t.Refusal || t.Refusal == raft.RefusalUnborn && r.birth != nil && r.birth.Complete {
 		// A server that joins says so before its leader has told it of the group.
 		return

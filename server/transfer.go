@@ -9,7 +9,7 @@ import (
 )
 
 // orderTransfer begins to hand leadership over, or joins the transfer to the same server that is under way.
-func (r *Replica) orderTransfer(now time.Duration, o order) {
+func (r *replica) orderTransfer(now time.Duration, o order) {
 	if len(r.orders.awaiting) < ordersMax && r.awaits(now, o) || r.refuseUnready(o) {
 		return
 	}
@@ -40,7 +40,7 @@ func (r *Replica) orderTransfer(now time.Duration, o order) {
 }
 
 // transferRefusal is what a caller is told of an error of the Node about leadership: nothing was begun.
-func (r *Replica) transferRefusal(err error) error {
+func (r *replica) transferRefusal(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrTransferOpen):
 		return fmt.Errorf("%w: that transfer will finish within %v; try again afterwards", ErrTransferOpen, r.group.ElectionTimeoutMax)
@@ -51,7 +51,7 @@ func (r *Replica) transferRefusal(err error) error {
 }
 
 // transferEnded answers those who waited for the end of a transfer.
-func (r *Replica) transferEnded(e *raft.TransferEnded) {
+func (r *replica) transferEnded(e *raft.TransferEnded) {
 	waited := r.orders.transfers
 	r.orders.transfers, r.orders.to = nil, 0
 	why := r.transferFailure(e)
@@ -72,7 +72,7 @@ func (r *Replica) transferEnded(e *raft.TransferEnded) {
 }
 
 // transferFailure is what those who waited are told of a transfer that nobody is known to have followed; nil if leadership was given away.
-func (r *Replica) transferFailure(e *raft.TransferEnded) error {
+func (r *replica) transferFailure(e *raft.TransferEnded) error {
 	self := r.shared.identity.Server
 	switch {
 	case e.Err == nil:
@@ -92,7 +92,7 @@ func (r *Replica) transferFailure(e *raft.TransferEnded) error {
 }
 
 // gone answers an order by which leadership was to go: it went.
-func (r *Replica) gone(o order) {
+func (r *replica) gone(o order) {
 	if o.kind == orderLeave {
 		r.orders.leaving = append(r.orders.leaving, o)
 		return
@@ -101,7 +101,7 @@ func (r *Replica) gone(o order) {
 }
 
 // retire gives leadership up to nobody, for those who asked for it and for whom no successor was found.
-func (r *Replica) retire(now time.Duration) {
+func (r *replica) retire(now time.Duration) {
 	if len(r.orders.retiring) == 0 {
 		return
 	}
@@ -119,7 +119,7 @@ func (r *Replica) retire(now time.Duration) {
 // awaits keeps an order by which leadership would go to a server that could answer nobody yet, while this one can. It
 // is looked at again in each turn until a successor is ready, and at the latest when its patience has ended: by then
 // the order has to do with what there is.
-func (r *Replica) awaits(now time.Duration, o order) bool {
+func (r *replica) awaits(now time.Duration, o order) bool {
 	id, ready := r.node.Successor(o.to)
 	if id == 0 || ready || !r.node.Answers() {
 		return false
@@ -138,7 +138,7 @@ func (r *Replica) awaits(now time.Duration, o order) bool {
 }
 
 // resumeOrders looks again at the orders that wait for a successor.
-func (r *Replica) resumeOrders(now time.Duration) {
+func (r *replica) resumeOrders(now time.Duration) {
 	waited := r.orders.awaiting
 	r.orders.awaiting = nil
 	for _, o := range waited {
@@ -152,7 +152,7 @@ func (r *Replica) resumeOrders(now time.Duration) {
 
 // refuseUnready refuses a transfer to a server that was to become ready and has not: nothing was begun. Who gives
 // leadership up, or ends, is served by the best there is.
-func (r *Replica) refuseUnready(o order) bool {
+func (r *replica) refuseUnready(o order) bool {
 	id, ready := r.node.Successor(o.to)
 	if o.kind != orderTransfer || id == 0 || ready || !r.node.Answers() {
 		return false
@@ -164,7 +164,7 @@ func (r *Replica) refuseUnready(o order) bool {
 
 // orderLeave hands leadership over because the server is to end, or joins the transfer that is under way. Where this
 // server does not lead, or nobody can take over, there is nothing to wait for.
-func (r *Replica) orderLeave(now time.Duration, o order) {
+func (r *replica) orderLeave(now time.Duration, o order) {
 	if r.awaits(now, o) {
 		return
 	}
@@ -179,7 +179,7 @@ func (r *Replica) orderLeave(now time.Duration, o order) {
 // answerLeaving answers who waits to end once a later term has begun: when it is known who leads in it, because clients
 // are sent there, and because the vote of this server has then done its work; and when what was committed under it has
 // been answered. Without a majority nobody will lead, so it waits no longer than two election timeouts.
-func (r *Replica) answerLeaving() {
+func (r *replica) answerLeaving() {
 	settled := r.leader != 0 && r.waitersHead == len(r.waiters)
 	waited := r.orders.leaving
 	r.orders.leaving = nil

@@ -8,7 +8,7 @@ import (
 )
 
 func TestTroubleIsNamedUntilItIsOverAndToldOnce(t *testing.T) {
-	s := &Server{shared: &Shared{}}
+	s := &Server{shared: &shared{}}
 	events := s.hub.subscribe(16)
 	told := func() (all []string) {
 		for len(events.Events()) > 0 {

@@ -33,7 +33,7 @@ type writer struct {
 
 type savedJob struct {
 	g   *group
-	job *SaveJob
+	job *saveJob
 }
 
 func newWriter(log persistentlog.PersistentLog, clock Clock, took *durations, fail func(error)) *writer {
@@ -44,7 +44,7 @@ func newWriter(log persistentlog.PersistentLog, clock Clock, took *durations, fa
 }
 
 // push queues a group's save.
-func (w *writer) push(g *group, j *SaveJob) {
+func (w *writer) push(g *group, j *saveJob) {
 	w.mu.Lock()
 	if g.saves = append(g.saves, j); len(g.saves) == 1 {
 		w.turns = append(w.turns, g)

@@ -3,7 +3,8 @@
 // Report events to a Core, then call its Actions method and perform the returned actions. A Core is deterministic: the
 // same events and seed always produce the same actions.
 //
-// The types are aliases of types in package client. To list their methods, run `go doc client.Core`, for example.
+// The types are aliases of unexported types in package client. To read about their fields and methods, run
+// `go doc -u -all client.core`, for example.
 package clientcore
 
 import "github.com/oarlock/oarlock/client"

@@ -4,7 +4,8 @@
 // run each job in its queue (see Lane), and pass finished jobs to a later call to Turn. The same inputs always produce
 // the same work.
 //
-// The types are aliases of types in package server. To list their methods, run `go doc server.Replica`, for example.
+// The types stand for unexported types in package server. To read about their fields and methods, run
+// `go doc -u -all server.replica`, for example.
 package replicacore
 
 import (

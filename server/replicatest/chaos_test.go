@@ -323,8 +323,8 @@ func TestNothingThatGoesWrongLosesOrRepeatsACommandOrShowsAnOldState(t *testing.
 	t.Log(seen)
 	if seeds >= 15 {
 		for _, what := range []string{
-			"disk failed", "crash after *server.WriteJob", "crash after *server.FetchJob", "crash after *server.SaveJob",
-			"crash after *server.RestoreJob", "*server.FillJob", "session expired", "retry answered", "answered", "read", "refused", "unknown",
+			"disk failed", "crash after *server.writeJob", "crash after *server.fetchJob", "crash after *server.saveJob",
+			"crash after *server.restoreJob", "*server.fillJob", "session expired", "retry answered", "answered", "read", "refused", "unknown",
 			"too large",
 		} {
 			require.NotZero(t, seen[what], what)

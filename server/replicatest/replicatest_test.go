@@ -155,7 +155,7 @@ func TestWhatWasAnsweredIsThereInEveryOrderOfJobs(t *testing.T) {
 	fetched := false
 	for seed := range seeds {
 		trace, _ := play(t, uint64(100+seed))
-		fetched = fetched || slices.ContainsFunc(trace, func(line string) bool { return bytes.Contains([]byte(line), []byte("FetchJob")) })
+		fetched = fetched || slices.ContainsFunc(trace, func(line string) bool { return bytes.Contains([]byte(line), []byte("fetchJob")) })
 	}
 	require.True(t, fetched, "no run ever fetched a snapshot")
 }

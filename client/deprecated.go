@@ -1,0 +1,41 @@
+package client
+
+// Core implements the client's protocol logic without performing any I/O.
+//
+// Deprecated: Use clientcore.Core.
+type Core = core
+
+// CoreOptions are the settings of a Core.
+//
+// Deprecated: Use clientcore.CoreOptions.
+type CoreOptions = coreOptions
+
+// Actions lists the work that the caller must perform for a Core.
+//
+// Deprecated: Use clientcore.Actions.
+type Actions = actions
+
+// ConnID identifies a connection.
+//
+// Deprecated: Use clientcore.ConnID.
+type ConnID = connID
+
+// Dial is a request to connect.
+//
+// Deprecated: Use clientcore.Dial.
+type Dial = dial
+
+// Done is the result of a call.
+//
+// Deprecated: Use clientcore.Done.
+type Done = done
+
+// Never is returned by Core.Deadline when no call to Tick is needed.
+//
+// Deprecated: Use clientcore.Never.
+const Never = never
+
+// NewCore returns a Core that has no connections yet.
+//
+// Deprecated: Use clientcore.NewCore.
+func NewCore(o CoreOptions) (*Core, error) { return newCore(o) }
