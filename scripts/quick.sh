@@ -28,14 +28,14 @@ changed=$({ git diff --name-only "$base" && git ls-files --others --exclude-stan
 grep -h '^--- ' sim/mutants/bugs/*.patch | cut -c 5- | grep -q -x -F "$changed" && changed="$changed
 sim/mutants/bugs"
 
-# affected lists the packages that have a changed file, and those whose code or tests depend on one of them. A file in a folder
+# affected lists the tested packages that have a changed file, and those whose code or tests depend on one of them. A file in a folder
 # that is no package, such as testdata, belongs to the package above it.
 affected() {
 	"$GO" list -f '{{.Dir}} {{.ImportPath}}' ./... >"$logs/folders" &&
 		"$GO" list -test -f '{{if .ForTest}}{{else}}{{.ImportPath}} {{join .Deps " "}}{{end}}' ./... >"$logs/packages" || return 1
 	printf '%s\n' "$changed" | awk -v root="$PWD" '
 		FILENAME == ARGV[1] { package[$1] = $2; next }
-		FILENAME == ARGV[2] { sub(/\.test$/, "", $1); needs[$1] = needs[$1] " " $0 " "; next }
+		FILENAME == ARGV[2] { if (sub(/\.test$/, "", $1)) needs[$1] = " " $0 " "; next }
 		/^go\.(mod|sum)$/ { all = 1 }
 		!/\.md$/ {
 			for (at = root "/" $0; at != root && !(at in package);) sub(/\/[^\/]*$/, "", at)
@@ -51,16 +51,18 @@ affected() {
 		}' "$logs/folders" "$logs/packages" - | grep -v '/internal/floorplan$' | sort >"$logs/affected"
 }
 
+# Many tests wait for timers, so more packages run at once than two cores would allow by default.
 short_tests() {
 	# shellcheck disable=SC2046
-	[ ! -s "$logs/affected" ] || "$GO" test -short -vet=off -timeout 5m $(cat "$logs/affected")
+	[ ! -s "$logs/affected" ] || GOGC=400 "$GO" test -short -vet=off -p 4 -timeout 5m $(cat "$logs/affected")
 }
 
 echo "oarlock: make quick (changes since $(git log -1 --format='%h %s' "$base"))"
 echo
 phase "format: gofmt would change nothing" formatted
-phase "vet" "$GO" vet ./...
-phase "rules: floor plan, sizes, documents" "$GO" test -short ./internal/floorplan
+phase "rules: imports, sizes, documents" "$GO" test -short -vet=off ./internal/floorplan
+begin vet nice -n 19 env GOGC=400 "$GO" vet ./...
 affected || exit 1
 phase "tests: short ones of $(wc -l <"$logs/affected" | tr -d ' ') packages that the change touches" short_tests
+await vet "vet (begun with the tests)"
 finish

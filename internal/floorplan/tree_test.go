@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -108,6 +109,22 @@ func walk(t *testing.T, visit func(name, full string)) {
 
 // sources parses every Go file of the module.
 func sources(t *testing.T) []*source {
+	t.Helper()
+	parsed.Lock()
+	defer parsed.Unlock()
+	if parsed.sources == nil {
+		parsed.sources = parseSources(t)
+	}
+	return parsed.sources
+}
+
+// parsed is shared by all tests, which must not change it.
+var parsed struct {
+	sync.Mutex
+	sources []*source
+}
+
+func parseSources(t *testing.T) []*source {
 	t.Helper()
 	var all []*source
 	walk(t, func(name, full string) {
