@@ -231,7 +231,7 @@ func rateKey(language string, clients int, way string) string {
 }
 
 func (b *bindingsTrial) report() report {
-	columns := []string{"clients", "mode", "language", "ops/s", "÷ first language", "slowest", "fastest"}
+	columns := []string{"clients", "mode", "language", "ops/s", "relative to " + b.languages[0].name, "slowest", "fastest"}
 	var rows [][]string
 	for _, n := range b.clients {
 		for _, way := range ways {

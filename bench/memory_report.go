@@ -36,7 +36,7 @@ const memtables = 2
 const memoryFactor = 1.5
 
 func (t *trial) report(s seen) report {
-	columns := []string{"leader's queue", "limit", "sampled peak", "peak recorded by the queue", "refused", ""}
+	columns := []string{"leader's queue", "limit", "sampled peak", "peak recorded by the queue", "refusals", "peak versus limit"}
 	var rows [][]string
 	over := 0
 	for _, q := range s.Queues {

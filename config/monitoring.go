@@ -10,7 +10,7 @@ import (
 // Metrics configures a server's monitoring port. It corresponds to the [metrics] table.
 type Metrics struct {
 	// Listen is the port or address to listen on. If it is empty, the monitoring port is disabled. "{id}" is replaced
-	// by the member's id.
+	// by the member's id. A port without a host binds to 127.0.0.1.
 	Listen string
 	// Profiles enables the pprof endpoints on the monitoring port.
 	Profiles bool

@@ -146,7 +146,7 @@ func (m Membership) Validate() error {
 	case !m.Changing() && len(m.Outgoing)+len(m.WantedLearners) > 0:
 		return errors.New("membership is joint or has target learners, but no change is in progress")
 	case m.Joint() && !slices.EqualFunc(m.Voters, m.WantedVoters, Member.same):
-		return errors.New("the voters of a joint membership differ from the target voters of the change")
+		return errors.New("invalid joint membership: its new voters must equal the target voters")
 	case m.Joint():
 		return disjoint(m.Outgoing, m.Learners)
 	}

@@ -249,7 +249,7 @@ func (p *proposal) opensSession() bool { return p.Kind == raft.KindSession && p.
 
 // diskFull is what a client is told whose command is not taken.
 func (r *replica) diskFull() error {
-	return fmt.Errorf("%w: %s; the command was not executed, and reads still work", ErrDiskFull, r.fullServers())
+	return fmt.Errorf("%w: the command was not executed (reads still work): %s", ErrDiskFull, r.fullServers())
 }
 
 // fullServers says which servers have no room, and what is known of how much is needed.

@@ -22,7 +22,8 @@ var (
 	ErrBackup = wire.ErrBackup
 	// ErrSnapshot means that taking a snapshot failed. The message gives the reason. The server keeps running.
 	ErrSnapshot = wire.ErrSnapshot
-	// ErrSetBack means that the group's state cannot be replaced with this backup. The message gives the reason.
+	// ErrSetBack means that a request to roll the group back to a backup (see client.Client.SetBack) was refused or
+	// failed. The message gives the reason.
 	ErrSetBack = wire.ErrSetBack
 	// ErrClosed means that the server or the client is closed.
 	ErrClosed = wire.ErrClosed

@@ -46,7 +46,8 @@ func (r *replica) changeEnded(e *raft.ChangeEnded) {
 		case why != nil:
 			r.answer(o.done, nil, why)
 		default:
-			r.answer(o.done, nil, fmt.Errorf("%w: a different membership was committed at entry %d", ErrChangeGivenUp, e.At.Index))
+			r.answer(o.done, nil, fmt.Errorf("%w: the membership committed at entry %d lacks some of the requested changes; "+
+				"check the members before you try again", ErrChangeGivenUp, e.At.Index))
 		}
 	}
 }

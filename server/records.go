@@ -222,7 +222,7 @@ func readRecord(r io.Reader) ([]byte, error) {
 		return nil, fmt.Errorf("%w: snapshot: unexpected byte 0x%02x at the start of a record", wire.ErrMalformed, head[0])
 	}
 	if size > recordBytesMax {
-		return nil, fmt.Errorf("%w: snapshot: a record of %d bytes is too large", wire.ErrMalformed, size)
+		return nil, fmt.Errorf("%w: snapshot: invalid record length %d (the maximum is %d bytes)", wire.ErrMalformed, size, int64(recordBytesMax))
 	}
 	// The claim is not believed before the bytes are there: memory grows with what arrives.
 	record := make([]byte, 0, min(size, 64<<10))

@@ -135,7 +135,7 @@ var memberVerbs = []memberVerb{
 			"Before you run this command, make sure that the server is not running on its old data directory. Move\n" +
 			"that directory away, format a new store with `oarlock join`, and start the server. The command fails\n" +
 			"while the old store is reachable.",
-		force: "replace the store even if the old one is reachable, or the cluster could lose its majority",
+		force: "replace the store even if the old one is reachable, and even if the cluster could lose its majority",
 	},
 	{
 		word: "address", use: "address [CONFIG] ID ADDRESS", kind: raft.ChangeAddress,

@@ -199,7 +199,7 @@ func TestRecordsRefuseWhatCannotBe(t *testing.T) {
 			_, err := DecodeTrail(AppendTrail(nil, []raft.TermRun{{First: 5, Term: 2}, {First: 6, Term: 2}}))
 			return err
 		},
-		"the voters of a joint membership differ from the target voters of the change": func() error {
+		"invalid joint membership: its new voters must equal the target voters": func() error {
 			m := raft.Membership{
 				Voters: []raft.Member{{ID: 1}}, Outgoing: []raft.Member{{ID: 1, Store: raft.StoreID{1}}},
 				WantedVoters: []raft.Member{{ID: 1, Store: raft.StoreID{1}}},

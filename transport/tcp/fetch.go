@@ -119,7 +119,8 @@ func (l *lane) chunkCame(frame wire.Frame) error {
 	if c.Offset != f.request.Offset || len(c.Bytes) > f.request.BytesMax {
 		err = fmt.Errorf("%w: received a chunk of %d bytes at offset %d, but requested up to %d bytes at offset %d",
 			wire.ErrMalformed, len(c.Bytes), c.Offset, f.request.BytesMax, f.request.Offset)
-		f.end(transport.Chunk{}, fmt.Errorf("%w: %w", transport.ErrUnreachable, err))
+		f.end(transport.Chunk{}, fmt.Errorf("the peer sent an invalid snapshot chunk (%w), so the connection was closed (%w)",
+			err, transport.ErrUnreachable))
 		return err
 	}
 	f.end(transport.Chunk{Offset: c.Offset, Bytes: c.Bytes, Last: c.Last}, nil)
