@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -40,6 +41,7 @@ func TestCompletionThatPanicsStopsTheReplicaAndNotTheProcess(t *testing.T) {
 		try(func() { s.SubmitQuery(group, nil, touchy(&called[3])) })
 		try(func() { s.SubmitQuery(group, nil, touchy(&called[4])) })
 		time.Sleep(time.Second)
+		synctest.Wait() // unlike Sleep, it orders the writes to called before the reads below
 		require.ErrorContains(t, s.Err(), "a completion that panics")
 		for range 3 {
 			if err := <-answers; err != nil {
