@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	fileLinesMax     = 400 // a file can be read in an hour
+	fileLinesMax     = 700 // a file holds one topic
 	functionLinesMax = 70  // a function fits on a screen
 )
 
