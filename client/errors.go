@@ -28,9 +28,11 @@ var (
 	ErrBackup = wire.ErrBackup
 	// ErrSnapshot means that taking a snapshot failed. The message gives the reason. The server keeps running.
 	ErrSnapshot = wire.ErrSnapshot
-	// ErrSetBack means that SetBack cannot replace the group's state with the given backup. The message gives the
+	// ErrRollback means that Rollback cannot replace the group's state with the given backup. The message gives the
 	// reason.
-	ErrSetBack = wire.ErrSetBack
+	ErrRollback = wire.ErrSetBack
+	// ErrSetBack is the former name of ErrRollback.
+	ErrSetBack = ErrRollback
 	// ErrClosed means that the server or the client is closed.
 	ErrClosed = wire.ErrClosed
 	// ErrFenced means that the replica has stopped after a failure, which the message describes. If a write to the

@@ -14,8 +14,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SetBackOptions are the settings of SetBack. The zero value suits most callers.
-type SetBackOptions struct {
+// RollbackOptions are the settings of Rollback. The zero value suits most callers.
+type RollbackOptions struct {
 	// DryRun only asks the leader whether it would accept the backup. The backup's state is not read, and nothing
 	// changes.
 	DryRun bool
@@ -23,9 +23,12 @@ type SetBackOptions struct {
 	// recovery changed the id after the backup was taken.
 	OtherCluster bool
 	// Progress, if not nil, is called after each chunk with the number of bytes sent so far and the total. It runs on
-	// the goroutine that called SetBack.
+	// the goroutine that called Rollback.
 	Progress func(done, total int64)
 }
+
+// SetBackOptions is the former name of RollbackOptions.
+type SetBackOptions = RollbackOptions
 
 const (
 	setBackPartBytes = 512 << 10
@@ -35,7 +38,12 @@ const (
 	restorePatience = 10 * time.Minute
 )
 
-// SetBack rolls a running group back to the state in a backup and returns the index of the log entry that replaced the
+// SetBack is the former name of Rollback.
+func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader, o SetBackOptions) (raft.Index, error) {
+	return c.Rollback(ctx, info, state, o)
+}
+
+// Rollback rolls a running group back to the state in a backup and returns the index of the log entry that replaced the
 // state. Earlier writes that are not in the backup are lost, and all sessions are closed. The membership is unchanged,
 // and log indexes, terms and cluster time keep increasing. All members must be reachable.
 //
@@ -43,11 +51,11 @@ const (
 // made with BackupOptions.History, obtain both arguments from server.Replay. To restore directly from a file, use
 // config.SetBack.
 //
-// SetBack first runs a trial restore on one server. If the state machine fails to restore the backup, that server stops
-// and must be restarted. If SetBack returns an error that does not match ErrUnknown, the group's state is unchanged.
-// SetBack continues across leader changes and takes effect at most once. To abort it, cancel ctx; closing the Client
+// Rollback first runs a trial restore on one server. If the state machine fails to restore the backup, that server stops
+// and must be restarted. If Rollback returns an error that does not match ErrUnknown, the group's state is unchanged.
+// Rollback continues across leader changes and takes effect at most once. To abort it, cancel ctx; closing the Client
 // does not abort it.
-func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader, o SetBackOptions) (raft.Index, error) {
+func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader, o RollbackOptions) (raft.Index, error) {
 	meta := info.Snapshot
 	switch {
 	case info.Last != meta.Index || meta.Size <= 0:
@@ -102,7 +110,7 @@ func unchanged(err error) error {
 // setBack is one call of SetBack.
 type setBack struct {
 	c           *Client
-	options     SetBackOptions
+	options     RollbackOptions
 	leader      stepLink
 	description []byte
 	total       int64
