@@ -12,12 +12,13 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 	"github.com/oarlock/oarlock/raft"
 )
 
-var storeKind = storedir.Kind{Name: "dblog", Title: "oarlock database", Version: 1}
+var storeKind = storedir.Kind{Name: "dblog", Title: storefile.TitleDatabase, Version: 1}
 
 // databaseName is Place.Dir in the directory of the store.
 const databaseName = "database"

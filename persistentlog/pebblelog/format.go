@@ -6,6 +6,7 @@ import (
 	"io/fs"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
@@ -16,7 +17,7 @@ const FormatVersion = 1
 const pebbleName = "pebble"
 
 // storeKind is what tells this log's directories from those of other logs.
-var storeKind = storedir.Kind{Name: "pebblelog", Title: "oarlock store", Version: FormatVersion}
+var storeKind = storedir.Kind{Name: "pebblelog", Title: storefile.TitlePebble, Version: FormatVersion}
 
 // Format creates a store in dir, which must be empty or not exist. If identity.Store is zero, the store gets a random
 // id. The error matches ErrFormatted if there is already a store, and ErrInUse if another process uses the directory.

@@ -7,14 +7,15 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
 const (
 	// spareName is the prepared file; Pebble takes no notice of names that it does not know.
-	spareName = "wal-spare"
+	spareName = storefile.SpareWALName
 	// spareUnfinished is one that is still being written.
-	spareUnfinished = "wal-spare.tmp"
+	spareUnfinished = spareName + ".tmp"
 )
 
 // spare keeps one file of zeros, written and synced, ready to become the next file of the write-ahead log. A sync of a

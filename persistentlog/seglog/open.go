@@ -10,13 +10,14 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // storeKind is what tells this log's directories from those of other logs.
-var storeKind = storedir.Kind{Name: "seglog", Title: "oarlock segments", Version: FormatVersion}
+var storeKind = storedir.Kind{Name: "seglog", Title: storefile.TitleSegments, Version: FormatVersion}
 
 // Log is an open store. It implements persistentlog.PersistentLog.
 type Log struct {

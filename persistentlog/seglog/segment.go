@@ -7,12 +7,14 @@ import (
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/internal/storefile"
 )
 
 const (
 	segmentsName     = "segments"
 	segmentSuffix    = ".segment"
-	spareSuffix      = ".spare"
+	spareSuffix      = storefile.SpareSegmentSuffix
 	unfinishedSuffix = ".tmp"
 )
 

@@ -11,10 +11,12 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+
+	"github.com/oarlock/oarlock/internal/storefile"
 )
 
 // LockName is the name of the lock file that excludes other processes from the directory.
-const LockName = "LOCK"
+const LockName = storefile.LockName
 
 // held are the directories that this process has open. The lock of a file does not do: on Unix it belongs to the
 // process, so that a second opener in the same process gets it too, and the first one loses it when the second one

@@ -4,26 +4,24 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"strconv"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
-	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // Names of the files that every store has.
 const (
 	// IdentityName is the name of the identity file, which marks a directory as a store.
-	IdentityName = "identity"
+	IdentityName = storefile.IdentityName
 	// IdentityUnfinished is the temporary name of the identity file while Format is running.
 	IdentityUnfinished = "identity.tmp"
 	// LockName is the name of the file that is locked while a store is open.
-	LockName = owndir.LockName
+	LockName = storefile.LockName
 
-	identityBytesMax = 4 << 10
-	titlePrefix      = "oarlock "
+	identityBytesMax = storefile.IdentityBytesMax
 )
 
 // Kind describes a directory-based log implementation.
@@ -36,22 +34,17 @@ type Kind struct {
 	Version int
 }
 
-// castagnoli is the polynomial of all checksums on disk.
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
-// EncodeIdentity returns the contents of the identity file. The file is plain text so that an operator can see which
-// server a directory belongs to. The last line is a CRC32C of the preceding lines.
+// EncodeIdentity returns the contents of the identity file.
 func (k Kind) EncodeIdentity(id persistentlog.Identity) []byte {
-	text := fmt.Sprintf("%s\nversion %d\ncluster %s\nserver %d\nstore %s\n", k.Title, k.Version, id.Cluster, id.Server, id.Store)
-	return fmt.Appendf(nil, "%scrc32c %08x\n", text, crc32.Checksum([]byte(text), castagnoli))
+	return storefile.EncodeIdentity(k.Title, k.Version, id.Cluster, id.Server, id.Store)
 }
 
 // DecodeIdentity parses an identity file. The first two lines and the last line have the same layout in every format
 // version, so a file from a newer version or a different log implementation is not mistaken for a damaged file.
 func (k Kind) DecodeIdentity(b []byte) (id persistentlog.Identity, err error) {
 	text := string(b)
-	last := strings.LastIndex(text, "crc32c ")
-	if last < 0 || text[last:] != fmt.Sprintf("crc32c %08x\n", crc32.Checksum(b[:last], castagnoli)) {
+	last := strings.LastIndex(text, storefile.KeyChecksum+" ")
+	if last < 0 || text[last:] != storefile.ChecksumLine(b[:last]) {
 		return id, fmt.Errorf("%w: checksum does not match", persistentlog.ErrDamaged)
 	}
 	lines := strings.Split(strings.TrimSuffix(text[:last], "\n"), "\n")
@@ -64,10 +57,10 @@ func (k Kind) DecodeIdentity(b []byte) (id persistentlog.Identity, err error) {
 		}
 		return strings.TrimPrefix(lines[line], name+" ")
 	}
-	if lines[0] != k.Title && strings.HasPrefix(lines[0], titlePrefix) {
+	if lines[0] != k.Title && strings.HasPrefix(lines[0], storefile.TitlePrefix) {
 		return id, fmt.Errorf("the store is of kind %q, not %q (set log.kind to match the store)", lines[0], k.Title)
 	}
-	version := value(1, "version")
+	version := value(1, storefile.KeyVersion)
 	if err != nil || lines[0] != k.Title {
 		return id, errors.Join(err, fmt.Errorf("%w: not an identity file", persistentlog.ErrDamaged))
 	}
@@ -75,7 +68,7 @@ func (k Kind) DecodeIdentity(b []byte) (id persistentlog.Identity, err error) {
 		return id, fmt.Errorf("%w: the store has format %s, but this release reads format %d (install the version that wrote the store)",
 			persistentlog.ErrFormatVersion, version, k.Version)
 	}
-	cluster, server, store := value(2, "cluster"), value(3, "server"), value(4, "store")
+	cluster, server, store := value(2, storefile.KeyCluster), value(3, storefile.KeyServer), value(4, storefile.KeyStore)
 	if err != nil {
 		return id, err
 	}

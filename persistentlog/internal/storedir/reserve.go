@@ -12,13 +12,14 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
 // ReserveName is the name of the file that records the target size of a store's disk space reserve. The files that
 // occupy the reserved space have the same name with a numeric suffix. All of these files can be removed at any time;
 // they are recreated when space is available.
-const ReserveName = "reserve"
+const ReserveName = storefile.ReserveName
 
 const (
 	// reserveShare is which part of a file system a reserve may take, and of the room that there is when it is first

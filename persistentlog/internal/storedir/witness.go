@@ -1,30 +1,22 @@
 package storedir
 
 import (
-	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // WitnessName is the name of the file that records the last acknowledged save separately from the log.
-const WitnessName = "witness"
+const WitnessName = storefile.SyncMarkerName
 
-const (
-	witnessMagic     = "oarwitn1"
-	witnessLostMagic = "oarlost1" // in the place of the other one: the store has lost what it had acknowledged, for good
-	witnessSlotBytes = 4096       // the two slots lie in pages of their own, so that one torn write spares the other
-	witnessBytes     = 8 + 16 + 8 + 4 + 4
-	witnessSyncEvery = time.Second
-)
+const witnessSyncEvery = time.Second
 
 // Witness detects the loss of acknowledged saves at the end of a log. The log alone cannot reveal such a loss, because
 // a truncated log looks like a valid shorter one. The witness is a small file that records the number and checksum of
@@ -46,23 +38,16 @@ type Witness struct {
 	synced time.Time
 	dirty  bool
 	lost   bool
-	buf    [witnessBytes]byte
+	buf    [storefile.SlotBytes]byte
 }
 
 // CreateWitness creates and syncs the witness file. A sum of 0 means that the checksum is unknown.
 func CreateWitness(f vfs.FS, dir string, store raft.StoreID, number uint64, sum uint32) error {
-	b := make([]byte, 2*witnessSlotBytes)
-	putWitness(b, witnessMagic, store, number, sum)
-	putWitness(b[witnessSlotBytes:], witnessMagic, store, number, sum)
+	b := make([]byte, storefile.SlotCount*storefile.SlotSpacing)
+	for i := range storefile.SlotCount {
+		storefile.Slot{Store: store, Number: number, Checksum: sum}.Encode(b[i*storefile.SlotSpacing:])
+	}
 	return WriteFile(f, dir, WitnessName, b)
-}
-
-func putWitness(b []byte, magic string, store raft.StoreID, number uint64, sum uint32) {
-	copy(b, magic)
-	copy(b[8:], store[:])
-	binary.BigEndian.PutUint64(b[24:], number)
-	binary.BigEndian.PutUint32(b[32:], sum)
-	binary.BigEndian.PutUint32(b[36:], crc32.Checksum(b[:36], castagnoli))
 }
 
 // OpenWitness opens and reads the witness file. now is the clock used to schedule syncs. If the file is missing, the
@@ -87,21 +72,21 @@ func (k Kind) OpenWitness(f vfs.FS, dir string, store raft.StoreID, now func() t
 
 func (w *Witness) read() error {
 	found := false
-	for slot := range 2 {
-		b := make([]byte, witnessBytes)
-		if _, err := w.file.ReadAt(b, int64(slot*witnessSlotBytes)); err != nil && !errors.Is(err, io.EOF) {
+	for i := range storefile.SlotCount {
+		b := make([]byte, storefile.SlotBytes)
+		if _, err := w.file.ReadAt(b, int64(i*storefile.SlotSpacing)); err != nil && !errors.Is(err, io.EOF) {
 			return fmt.Errorf("%s: %w", w.path, err)
 		}
-		magic := string(b[:8])
-		if magic != witnessMagic && magic != witnessLostMagic || binary.BigEndian.Uint32(b[36:]) != crc32.Checksum(b[:36], castagnoli) {
-			continue // a write that a power cut tore; the other slot holds the one before
+		slot, ok := storefile.DecodeSlot(b)
+		if !ok {
+			continue // A power failure tore this write. The other slot holds the previous save.
 		}
-		if !bytes.Equal(b[8:24], w.store[:]) {
-			return Damaged(w.path, 0, 0, "the file belongs to store %x, but this is store %s", b[8:24], w.store)
+		if slot.Store != w.store {
+			return Damaged(w.path, 0, 0, "the file belongs to store %x, but this is store %s", slot.Store[:], w.store)
 		}
-		w.lost = w.lost || magic == witnessLostMagic
-		if number := binary.BigEndian.Uint64(b[24:]); !found || number > w.number {
-			w.newest, w.number, w.sum, found = slot, number, binary.BigEndian.Uint32(b[32:]), true
+		w.lost = w.lost || slot.TailLost
+		if !found || slot.Number > w.number {
+			w.newest, w.number, w.sum, found = i, slot.Number, slot.Checksum, true
 		}
 	}
 	if !found {
@@ -164,12 +149,8 @@ func (w *Witness) Lost(place, format string, args ...any) error {
 // Note records that a save is durable. Call it before acknowledging the save.
 func (w *Witness) Note(number uint64, sum uint32) error {
 	slot := 1 - w.newest
-	magic := witnessMagic
-	if w.lost {
-		magic = witnessLostMagic
-	}
-	putWitness(w.buf[:], magic, w.store, number, sum)
-	if _, err := w.file.WriteAt(w.buf[:], int64(slot*witnessSlotBytes)); err != nil {
+	storefile.Slot{Store: w.store, Number: number, Checksum: sum, TailLost: w.lost}.Encode(w.buf[:])
+	if _, err := w.file.WriteAt(w.buf[:], int64(slot*storefile.SlotSpacing)); err != nil {
 		return err
 	}
 	w.newest, w.number, w.sum, w.dirty = slot, number, sum, true

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -76,13 +77,13 @@ func TestATornSlotLeavesTheOneBefore(t *testing.T) {
 	require.NoError(t, err)
 	flip := func(slot, at int) {
 		b := make([]byte, 1)
-		_, err := file.ReadAt(b, int64(slot*witnessSlotBytes+at))
+		_, err := file.ReadAt(b, int64(slot*storefile.SlotSpacing+at))
 		require.NoError(t, err)
 		b[0] ^= 0x10
-		_, err = file.WriteAt(b, int64(slot*witnessSlotBytes+at))
+		_, err = file.WriteAt(b, int64(slot*storefile.SlotSpacing+at))
 		require.NoError(t, err)
 	}
-	for at := range witnessBytes {
+	for at := range storefile.SlotBytes {
 		flip(newest, at)
 		w := openWitness(t, mem, c)
 		number, _ := w.Newest()
