@@ -2,9 +2,9 @@ package monitor
 
 import (
 	"context"
-	"errors"
 	"sync"
 
+	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -21,8 +21,6 @@ type question struct {
 	answered chan struct{} // closed when err is set
 	err      error
 }
-
-var errStopping = errors.New("the server is shutting down")
 
 func (r *readiness) check(ctx context.Context) error {
 	q := r.ask()
@@ -43,25 +41,11 @@ func (r *readiness) ask() *question {
 	q := &question{answered: make(chan struct{})}
 	r.now = q
 	go func() {
-		err := r.level()
+		err := health.Confirm(context.Background(), r.server)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.now, q.err = nil, err
 		close(q.answered)
 	}()
 	return q
-}
-
-// level waits until all groups are. It ends at the latest when the server does.
-func (r *readiness) level() error {
-	st := r.server.Status()
-	if st.Stopping {
-		return errStopping
-	}
-	for _, g := range st.Groups {
-		if err := r.server.Barrier(context.Background(), g.Group); err != nil {
-			return err
-		}
-	}
-	return nil
 }

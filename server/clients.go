@@ -148,6 +148,9 @@ func (b clientBackend) Limits(id raft.GroupID) raft.GroupLimits {
 func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
 	st := wire.ClientStatus{Server: uint64(b.shared.identity.Server), Cluster: b.shared.identity.Cluster[:], Store: b.shared.identity.Store[:], Groups: []wire.ClientGroup{}}
 	st.Troubles, st.Stopping, st.Version = b.shared.troubles.texts(), b.stopping(), version()
+	for _, unopened := range b.unopenedGroups() {
+		st.Unopened = append(st.Unopened, uint64(unopened))
+	}
 	for _, g := range b.sorted() {
 		if id == 0 || id == g.id {
 			st.Groups = append(st.Groups, b.clientGroup(g.id, g.status()))

@@ -26,8 +26,9 @@ type Server struct {
 	clock   Clock
 
 	groups   atomic.Pointer[map[raft.GroupID]*group]
-	opening  chan struct{} // has room for the one group that is being opened, which waits for the log
-	mu       sync.Mutex    // changes groups, closing, failed; never held while something is waited for
+	stored   []raft.GroupID // the groups that the log held when the server was opened
+	opening  chan struct{}  // has room for the one group that is being opened, which waits for the log
+	mu       sync.Mutex     // changes groups, closing, failed; never held while something is waited for
 	closing  bool
 	failed   error // why the store was given up
 	doneOnce sync.Once
@@ -85,6 +86,7 @@ func Open(o Options) (*Server, error) {
 	s.alarm = newAlarm(s.clock)
 	s.writer = newWriter(s.options.Log, s.clock, &s.shared.latency.disk, s.storeFailed)
 	s.queueLog()
+	s.listStoredGroups()
 	s.shared.troubles.look = s.lookForTroubles
 	s.clients = clients.New(clientBackend{s}, clients.Options(s.options.Clients), s.named(s.options.Logger))
 	if o.Subscription != nil {

@@ -17,6 +17,8 @@ type Status struct {
 	Version  string // version of the oarlock module in the running program
 	Err      error  // errors that have stopped replicas, or nil if all are running
 	Groups   []GroupStatus
+	// UnopenedGroups lists, in ascending order, the groups that are in the server's store but have not been opened.
+	UnopenedGroups []raft.GroupID
 
 	Inbox, Uncommitted, Unapplied BoundStatus // queue usage, summed over all groups
 	TailBytes, TailBytesMax       int64
@@ -72,13 +74,15 @@ type GroupStatus struct {
 func (s *Server) Status() Status {
 	// Reading a group waits for its current turn. A turn answers calls before it counts its events, so the groups come
 	// first: the counters then include the effects of every call that has returned.
+	// The unopened groups are read before that, so that a group that is being opened is in at least one of the lists.
+	unopened := s.unopenedGroups()
 	var groups []GroupStatus
 	for _, g := range s.sorted() {
 		groups = append(groups, g.status())
 	}
 	b := &s.shared.bounds
 	st := Status{
-		Groups:   groups,
+		Groups: groups, UnopenedGroups: unopened,
 		Identity: s.shared.identity, Err: toStatus(s.Err()), Inbox: b.inbox.Status(), Uncommitted: b.uncommitted.Status(),
 		Unapplied: b.unapplied.Status(), TailBytes: s.shared.tails.bytes.Load(), TailBytesMax: s.shared.tails.max,
 		Saves: s.writer.saves.Load(), SaveCalls: s.writer.calls.Load(), SaveBytes: s.writer.bytes.Load(),

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -84,6 +85,10 @@ func (s *Server) belongsWith(peer raft.ServerID) bool {
 
 // lookForTroubles returns what is wrong around the server now, beside what SetTrouble was told.
 func (s *Server) lookForTroubles() (all []string) {
+	if unopened := s.unopenedGroups(); len(unopened) > 0 {
+		all = append(all, fmt.Sprintf("groups %v are in this server's store, but not open, so this server does not count "+
+			"towards their majorities; the application must open them after every start", unopened))
+	}
 	if err := logqueue.Of(s.options.Logger).Trouble(); err != nil {
 		all = append(all, err.Error())
 	}
@@ -93,4 +98,29 @@ func (s *Server) lookForTroubles() (all []string) {
 		}
 	}
 	return all
+}
+
+// listStoredGroups reads the ids of the groups in the log. It runs once, before any group is open, so that Status never
+// waits for the disk. A group that is added later is open, and stays open until the server is closed.
+func (s *Server) listStoredGroups() {
+	list := func() (err error) {
+		defer guard(func() string { return "list the log's groups" }, &err)
+		s.stored, err = s.options.Log.Groups()
+		return err
+	}
+	// The groups that the application opens work without the list, so a failure is reported but stops nothing.
+	if err := list(); err != nil {
+		s.shared.troubles.set("stored groups", fmt.Errorf("cannot list the groups in this server's store, so groups "+
+			"that are not open go unnoticed; check the store, and restart the server: %w", err))
+	}
+}
+
+// unopenedGroups returns the groups that are in the log but not open.
+func (s *Server) unopenedGroups() (unopened []raft.GroupID) {
+	for _, id := range s.stored {
+		if s.group(id) == nil {
+			unopened = append(unopened, id)
+		}
+	}
+	return unopened
 }

@@ -56,7 +56,8 @@ var plan = []room{
 		"server/replicacore", "client/clientcore",
 	}},
 	{path: "sim/mutants", floor: 6}, // it compiles package sim's tests and imports nothing
-	{path: "monitor", floor: 5, may: []string{"server", "raft"}},
+	{path: "internal/health", floor: 5, may: []string{"server", "raft"}},
+	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health"}},
 	{path: "config", floor: 5, may: []string{
 		"monitor", "backup", "server", "client", "raft", "statemachine/...", "persistentlog/...", "transport/...", "internal/wire", "internal/logqueue", "internal/descriptors",
 	}},

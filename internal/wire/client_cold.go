@@ -45,6 +45,8 @@ type ClientStatus struct {
 	Troubles []string `msgpack:"troubles,omitempty"`
 	Version  string   `msgpack:"version,omitempty"`  // omitted by old servers
 	Stopping bool     `msgpack:"stopping,omitempty"` // shutting down, but serving until another server can lead
+	// Unopened lists the groups that are in the server's store but not open; omitted if empty, and by old servers.
+	Unopened []uint64 `msgpack:"unopened,omitempty"`
 }
 
 // ClientGroup is one replica's part of ClientStatus.

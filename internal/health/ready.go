@@ -1,0 +1,198 @@
+package health
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+var (
+	// ErrRefused means that the other servers reject this server's messages. Waiting does not help.
+	ErrRefused = errors.New("the other servers refuse this server")
+	// ErrTimeout means that the server was not ready when the context's deadline passed.
+	ErrTimeout error = timeoutError{}
+)
+
+// timeoutError also matches context.DeadlineExceeded, which Go callers expect from a call that takes a context.
+type timeoutError struct{}
+
+func (timeoutError) Error() string        { return "timeout" }
+func (timeoutError) Is(target error) bool { return target == context.DeadlineExceeded }
+
+// NotReady returns why the replica is not ready, or "" if it is. A replica is ready if it runs, is accepted by its
+// peers, knows a leader, and has applied the log up to target. The caller chooses target: an index that the leader has
+// committed, or 0 to check the other conditions only.
+func (r Replica) NotReady(target raft.Index) string {
+	switch {
+	case r.Failure != "":
+		return "stopped after a failure: " + r.Failure
+	case r.Refusal != "":
+		return r.Refusal
+	case r.NoSnapshot != "":
+		return r.NoSnapshot
+	case r.Leader == 0 && len(r.Missing) > 0:
+		return fmt.Sprintf("the group is not bootstrapped yet: servers %v have not answered", r.Missing)
+	case r.Leader == 0 && !r.Bootstrapped:
+		return "no leader is known: this server has not been added to the group yet"
+	case r.Leader == 0:
+		return "no leader is known"
+	case r.Applied < target:
+		return fmt.Sprintf("server %d is leader, but this server has applied only %d of %d entries", r.Leader, r.Applied, target)
+	}
+	return ""
+}
+
+// pollInterval is how often WaitReady reads the status. No event reports each applied entry, so it has to poll.
+const pollInterval = 5 * time.Millisecond
+
+// refusalGrace is how long a refusal must last before WaitReady reports it. A refusal can be out of date: during
+// bootstrap, the answer to an early request can arrive after the server has been accepted.
+const refusalGrace = time.Second
+
+// WaitReady waits until the server knows the group's leader, and has applied all entries that were committed when it
+// learned of that leader. If group is 0, WaitReady waits for all groups, including those that are in the server's store
+// but not open yet. It checks once even if ctx is already done.
+//
+// The error matches ErrRefused, server.ErrFenced, server.ErrClosed, server.ErrNoGroup (the given group is not open),
+// ErrTimeout, or the cause with which ctx was cancelled. In the last two cases, it says why the server is not ready.
+func WaitReady(ctx context.Context, s *server.Server, group raft.GroupID) error {
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	waits := make(groupWaits)
+	for {
+		reason, err := waits.check(s, group)
+		if err != nil || reason == "" {
+			return err
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			cause := context.Cause(ctx)
+			if errors.Is(cause, context.DeadlineExceeded) {
+				cause = ErrTimeout
+			}
+			return fmt.Errorf("%w: %s", cause, reason)
+		}
+	}
+}
+
+// groupWaits holds the state of one WaitReady call for each group.
+type groupWaits map[raft.GroupID]*groupWait
+
+// check returns why the server is not ready yet, or "" if it is ready. An error means that waiting does not help.
+func (w groupWaits) check(s *server.Server, group raft.GroupID) (reason string, err error) {
+	if group != 0 {
+		g, ok := s.GroupStatus(group)
+		if !ok {
+			return "", fmt.Errorf("%w: %d", server.ErrNoGroup, group)
+		}
+		return w.of(group).check(g)
+	}
+	st := s.Status()
+	for _, g := range st.Groups {
+		why, err := w.of(g.Group).check(g)
+		if err != nil {
+			return "", inGroup(st, g.Group, err)
+		}
+		if reason == "" && why != "" {
+			reason = inGroup(st, g.Group, errors.New(why)).Error()
+		}
+	}
+	switch {
+	case isFailure(st.Err):
+		return "", fmt.Errorf("%w: %w", server.ErrFenced, st.Err)
+	case st.Stopping:
+		return "", server.ErrClosed
+	case len(st.UnopenedGroups) > 0:
+		return unopenedReason(st), nil
+	case len(st.Groups) == 0:
+		return "no group is open", nil
+	}
+	return reason, nil
+}
+
+func (w groupWaits) of(group raft.GroupID) *groupWait {
+	if w[group] == nil {
+		w[group] = new(groupWait)
+	}
+	return w[group]
+}
+
+// inGroup adds the group's id to err, unless the server has only the default group.
+func inGroup(st server.Status, group raft.GroupID, err error) error {
+	if len(st.Groups) == 1 && group == raft.DefaultGroup {
+		return err
+	}
+	return fmt.Errorf("group %d: %w", group, err)
+}
+
+func unopenedReason(st server.Status) string {
+	return fmt.Sprintf("the application has not opened these groups of the server's store yet: %v", st.UnopenedGroups)
+}
+
+// groupWait remembers the index that one replica must apply. The index is fixed for each leader and term, because a
+// replica under load might never catch up with a commit index that keeps moving.
+type groupWait struct {
+	refusedSince time.Time // zero while no peer refuses this server
+	leader       raft.ServerID
+	term         raft.Term
+	target       raft.Index
+}
+
+func (w *groupWait) check(g server.GroupStatus) (reason string, err error) {
+	switch {
+	case g.Refusal == "":
+		w.refusedSince = time.Time{}
+	case w.refusedSince.IsZero():
+		w.refusedSince = time.Now()
+	}
+	switch {
+	case isFailure(g.Fenced):
+		return "", fmt.Errorf("%w: %w", server.ErrFenced, g.Fenced)
+	case g.Fenced != nil:
+		return "", server.ErrClosed
+	case g.Refusal != "" && time.Since(w.refusedSince) >= refusalGrace:
+		return "", fmt.Errorf("%w: %s", ErrRefused, g.Refusal)
+	}
+	replica := ReplicaOf(g)
+	if reason = replica.NotReady(0); reason == "" && g.Commit == 0 {
+		reason = "nothing is committed yet"
+	}
+	if reason != "" {
+		w.leader = 0
+		return reason, nil
+	}
+	if w.leader != g.Leader || w.term != g.Term {
+		w.leader, w.term, w.target = g.Leader, g.Term, g.Commit
+		if g.Role == raft.RoleLeader {
+			// A new leader serves reads and proposals without delay only after it has applied its own first entry.
+			w.target = g.Next - 1
+		}
+	}
+	return replica.NotReady(w.target), nil
+}
+
+var errShuttingDown = errors.New("the server is shutting down")
+
+// Confirm returns nil once the server has applied, in all groups, everything that the cluster had acknowledged before
+// the call. Unlike WaitReady, it gets each commit index from the leader, so it also detects a server that was cut off
+// and cannot tell that it is behind. It fails at once if a group is not open or has no leader.
+func Confirm(ctx context.Context, s *server.Server) error {
+	st := s.Status()
+	switch {
+	case st.Stopping:
+		return errShuttingDown
+	case len(st.UnopenedGroups) > 0:
+		return errors.New(unopenedReason(st))
+	}
+	for _, g := range st.Groups {
+		if err := s.Barrier(ctx, g.Group); err != nil {
+			return inGroup(st, g.Group, err)
+		}
+	}
+	return nil
+}
