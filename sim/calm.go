@@ -12,6 +12,40 @@ import (
 // trickle is how many commands a group is given while it rests.
 const trickle = 8
 
+// recordDelay records a step that starts now and takes d, if a fault has made it longer than the normal maximum.
+func (w *world) recordDelay(d, normalMax time.Duration) {
+	if d > normalMax {
+		w.delayedUntil = max(w.delayedUntil, w.now+d)
+	}
+}
+
+// waitForDelayedSteps waits for the steps that a fault has delayed past the end of the fault phase. The duration of a
+// step is fixed when the step starts, so a slow sync or apply can outlast its fault. A leader that waits an election
+// timeout for such a step is right to transfer leadership. The check for needless elections can therefore only start
+// after these steps, the saves queued behind them and any resulting transfer have completed.
+func (w *world) waitForDelayedSteps(within time.Duration) {
+	if w.delayedUntil < startTime+w.plan.Trouble {
+		return
+	}
+	w.run(max(w.now, w.delayedUntil))
+	w.wait(within, checkConverges, w.pendingSaves)
+	w.wait(within, checkJoint, w.unsettled)
+	w.wait(within, checkPreferred, w.preferred)
+	w.wait(within, checkConverges, w.together())
+}
+
+// pendingSaves names a server that has a save in progress, or returns "" if no server has one.
+func (w *world) pendingSaves() string {
+	for _, h := range w.hosts {
+		for _, r := range h.replicas {
+			if h.up && r.saves > 0 {
+				return sprintf("server %v has not completed a save of group %d", h, r.group)
+			}
+		}
+	}
+	return ""
+}
+
 // rest lets time pass in which nothing fails and little happens: no term may change, and no more messages may be sent
 // than heartbeats and a few entries need.
 func (w *world) rest(d time.Duration) {

@@ -60,6 +60,7 @@ func (w *world) heal() {
 	w.wait(w.answersWithin(), checkAnswered, func() string { return unanswered(w.oracle.ops) })
 	w.wait(within, checkConverges, w.together())
 	w.wait(within, checkTold, w.told)
+	w.waitForDelayedSteps(within)
 	w.rest(6 * timeout)
 	w.spared()
 	w.disturb()

@@ -162,6 +162,7 @@ func (r *replica) stepDelay(j replicacore.Job) time.Duration {
 		if _, applies := j.(*replicacore.ApplyJob); applies {
 			d += max(0, h.applyHeldUntil-h.w.now)
 		}
+		h.w.recordDelay(d, h.w.plan.StepMax)
 		return d
 	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.MeasureJob:
 		d *= 5
@@ -204,6 +205,7 @@ func (r *replica) step(j replicacore.Job, next func()) {
 			if d = h.diskDelay(0); h.slowDisk > 0 {
 				d = h.diskDelay(upTo(h.w.disks, h.w.plan.StepMax))
 			}
+			h.w.recordDelay(d, h.w.plan.StepMax)
 		}
 		switch {
 		case !done:
@@ -322,8 +324,9 @@ func (x *writer) save() {
 			h.hangsAtCut = 0
 		}
 	}
-	d := h.diskDelay(upTo(h.w.jobs, 2*h.w.plan.StepMax))
-	h.after(max(d, h.saveHungUntil-h.w.now), func() { x.saved(err) })
+	d := max(h.diskDelay(upTo(h.w.jobs, 2*h.w.plan.StepMax)), h.saveHungUntil-h.w.now)
+	h.w.recordDelay(d, 2*h.w.plan.StepMax)
+	h.after(d, func() { x.saved(err) })
 }
 
 func (x *writer) saved(err error) {

@@ -32,6 +32,9 @@ type world struct {
 	failure  *Failure
 	guests   *guests // nil: no user's machine is tested
 
+	// delayedUntil is the time at which the last save, apply or query that a fault has delayed completes.
+	delayedUntil time.Duration
+
 	// Streams of random numbers, each for a part of its own, so that a fault less in one part disturbs the others
 	// less.
 	jobs, disks, nets, people *rand.Rand
