@@ -9,11 +9,14 @@ COUNT    ?= 6
 PREFIX   ?= /usr/local
 LIBDIR   ?= $(PREFIX)/lib
 
-# How many seeds `make sim` runs, from which on; or the one to be told.
+# `make sim` and `make torture` run RUNS seeds, starting at FROM. Unless FROM is given, it is a new random number each
+# time, because seeds that have passed before rarely find a bug. SEED selects a single seed and prints its trace.
 RUNS ?= 1000
-FROM ?= 1
+ifeq ($(origin FROM),undefined)
+FROM := $(shell od -An -N4 -tu4 /dev/urandom | awk '{ printf "%.0f", $$1 * 100000 + 1 }')
+endif
 SEED ?= 0
-# Something, and `make sim SEED=n` says only what came of it.
+# With QUIET=1, `make sim SEED=n` prints only the result.
 QUIET ?=
 
 # How long `make soak` runs. With ONLY, a part of their names, it has some kinds of faults alone.
@@ -78,8 +81,9 @@ race: tools ## run all Go tests with the race detector
 fuzz: tools ## run each fuzz target for FUZZTIME (20s)
 	@GO="$(GO)" FUZZTIME="$(FUZZTIME)" sh scripts/fuzz.sh
 
-sim: tools ## simulate RUNS (1000) clusters, starting at seed FROM (1); SEED=n traces one run (QUIET=1: result only)
+sim: tools ## simulate RUNS (1000) clusters, starting at seed FROM (random); SEED=n traces one run (QUIET=1: result only)
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)" $(call given,SEED) $(if $(call given,SEED),$(if $(call given,RUNS)$(call given,FROM),"alone=RUNS and FROM"))
+	@$(if $(call given,SEED),:,echo "To repeat these runs: make sim RUNS=$(RUNS) FROM=$(FROM)")
 	$(GO) test ./sim -count=1 -timeout 0 -run TestNoSeedBreaksARule -v -sim.runs=$(RUNS) -sim.from=$(FROM) -sim.seed=$(SEED) -sim.quiet=$(if $(filter-out 0,$(QUIET)),true,false)
 
 soak: tools ## inject faults into real servers under load for LONG (5m); SEED=n repeats a fault sequence
@@ -93,8 +97,9 @@ mutants: tools ## check that the simulator finds each known bug within RUNS (200
 	$(GO) run ./sim/mutants -go="$(GO)" -only="$(ONLY)" -runs=$(RUNS) $(if $(PAGE),-markdown=$(PAGE))
 
 torture: RUNS = 2000
-torture: tools ## test each log with disk errors, power loss and corruption: RUNS (2000) runs, starting at seed FROM (1)
+torture: tools ## test each log with disk errors, power loss and corruption: RUNS (2000) runs, starting at seed FROM (random)
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)"
+	@echo "To repeat these runs: make torture RUNS=$(RUNS) FROM=$(FROM)"
 	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestTortured -v -tortures=$(RUNS) -seed=$(FROM)
 
 bench: tools ## compare speed and memory with etcd, other libraries and our goals (25 min); rewrites docs/performance.md

@@ -3,6 +3,7 @@ package floorplan
 import (
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -68,7 +69,7 @@ func TestSettingsOfTargetsThatCannotBeAreNamedBeforeAnythingIsBuilt(t *testing.T
 func TestSettingsOfTargetsArePassedOn(t *testing.T) {
 	needsMake(t)
 	for arguments, want := range map[string]string{
-		"sim":                                  "-sim.runs=1000 -sim.from=1 -sim.seed=0",
+		"sim|FROM=1":                           "-sim.runs=1000 -sim.from=1 -sim.seed=0",
 		"sim|SEED=18446744073709551615":        "-sim.seed=18446744073709551615",
 		"sim|SEED=17":                          "-sim.quiet=false",
 		"sim|SEED=17|QUIET=1":                  "-sim.quiet=true",
@@ -80,6 +81,25 @@ func TestSettingsOfTargetsArePassedOn(t *testing.T) {
 	} {
 		if said, failed := made(t, arguments); failed || !strings.Contains(said, want) {
 			t.Errorf("make %s: %q, want %q", arguments, said, want)
+		}
+	}
+}
+
+func TestLongRunsStartAtANewSeedAndPrintIt(t *testing.T) {
+	needsMake(t)
+	for target, flag := range map[string]string{"sim": "-sim.from=", "torture": "-seed="} {
+		hint := regexp.MustCompile(`To repeat these runs: make ` + target + ` RUNS=\d+ FROM=(\d+)\n`)
+		var seeds []string
+		for range 2 {
+			output, failed := made(t, target)
+			match := hint.FindStringSubmatch(output)
+			if failed || match == nil || !slices.Contains(strings.Fields(output), flag+match[1]) {
+				t.Fatalf("make %s does not print the first seed that it uses: %q", target, output)
+			}
+			seeds = append(seeds, match[1])
+		}
+		if seeds[0] == seeds[1] {
+			t.Errorf("make %s started at seed %s twice", target, seeds[0])
 		}
 	}
 }
