@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/google/btree"
 	"github.com/stretchr/testify/require"
+	"github.com/tidwall/btree"
 
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -62,6 +62,7 @@ func BenchmarkApply(b *testing.B) {
 			fill(m, benchKeys, 1)
 			entries, results := benchCommands(1<<16), make([][]byte, size)
 			b.ReportAllocs()
+			b.ResetTimer()
 			for i := 0; i < b.N; i += size {
 				at := i & (1<<16 - 1)
 				m.ApplyBatch(entries[at:at+size], results)
@@ -110,7 +111,7 @@ type published struct {
 
 func (p *published) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	p.Machine.ApplyBatch(entries, results)
-	p.items.Store(p.state.items.Clone())
+	p.items.Store(p.state.items.Copy())
 }
 
 func (p *published) Query(query []byte) ([]byte, error) {
@@ -137,7 +138,7 @@ func BenchmarkQueriesBesideCommands(b *testing.B) {
 				var machine besides = m
 				if kind == "clone" {
 					p := &published{Machine: m}
-					p.items.Store(m.state.items.Clone())
+					p.items.Store(m.state.items.Copy())
 					machine = p
 				}
 				benchBeside(b, machine, size)

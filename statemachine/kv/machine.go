@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/cespare/xxhash/v2"
-	"github.com/google/btree"
+	"github.com/tidwall/btree"
 
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -66,7 +66,10 @@ var (
 func New() *Machine { return &Machine{state: newState()} }
 
 func newState() *state {
-	return &state{items: btree.NewG(degree, itemLess), dues: btree.NewG(degree, deadlineLess)}
+	// The trees need no locks of their own. Machine.mu guards the live trees, and a write copies each node that it
+	// shares with a clone before it changes the node.
+	options := btree.Options{Degree: degree, NoLocks: true}
+	return &state{items: btree.NewBTreeGOptions(itemLess, options), dues: btree.NewBTreeGOptions(deadlineLess, options)}
 }
 
 // Application returns the name and version that are recorded in backups. The version changes whenever the behavior of a
@@ -234,14 +237,14 @@ func mix(h uint64) uint64 {
 }
 
 func (s *state) put(it item) (existed bool) {
-	old, existed := s.items.ReplaceOrInsert(it)
+	old, existed := s.items.Set(it)
 	if existed {
 		s.forget(old)
 	}
 	s.hash += it.hash
 	s.bytes += it.memory()
 	if it.due != 0 {
-		s.dues.ReplaceOrInsert(deadline{due: it.due, key: it.key})
+		s.dues.Set(deadline{due: it.due, key: it.key})
 	}
 	return existed
 }

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"github.com/google/btree"
+	"github.com/tidwall/btree"
 )
 
 // Query executes the queries that Get, Scan, Count and HashOf encode. Errors match ErrBadQuery.
@@ -79,8 +79,8 @@ func (m *Machine) count(from, to []byte) int {
 	if len(from) == 0 && to == nil {
 		return m.Len()
 	}
-	m.mu.Lock() // Clone changes its receiver.
-	items := m.state.items.Clone()
+	m.mu.Lock() // Copy changes its receiver.
+	items := m.state.items.Copy()
 	m.mu.Unlock()
 	n := 0
 	ascend(items, from, to, func(item) bool { n++; return true })
@@ -90,8 +90,9 @@ func (m *Machine) count(from, to []byte) int {
 func ascend(items *btree.BTreeG[item], from, to []byte, each func(item) bool) {
 	first := item{key: string(from)}
 	if to == nil {
-		items.AscendGreaterOrEqual(first, each)
+		items.Ascend(first, each)
 		return
 	}
-	items.AscendRange(first, item{key: string(to)}, each)
+	end := string(to)
+	items.Ascend(first, func(it item) bool { return it.key < end && each(it) })
 }

@@ -8,7 +8,7 @@ import (
 	"hash/crc32"
 	"io"
 
-	"github.com/google/btree"
+	"github.com/tidwall/btree"
 
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -32,9 +32,9 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Snapshot captures the state. This takes less than a microsecond, however large the state is.
 func (m *Machine) Snapshot() (statemachine.Snapshot, error) {
-	m.mu.Lock() // Clone changes its receiver, which queries may be reading.
+	m.mu.Lock() // Copy changes its receiver, which queries may be reading.
 	defer m.mu.Unlock()
-	return &snapshot{items: m.state.items.Clone()}, nil
+	return &snapshot{items: m.state.items.Copy()}, nil
 }
 
 type snapshot struct {
@@ -59,7 +59,7 @@ func (s *snapshot) WriteTo(w io.Writer) (int64, error) {
 	head = binary.BigEndian.AppendUint64(append(head, 0xcf), uint64(s.items.Len()))
 	out.Write(head) //nolint:errcheck // A bufio.Writer keeps its first error and Flush returns it.
 	var buf []byte
-	s.items.Ascend(func(it item) bool {
+	s.items.Scan(func(it item) bool {
 		buf = appendBinHeader(append(buf[:0], 0x93), len(it.key))
 		buf = appendBinHeader(append(buf, it.key...), len(it.value))
 		out.Write(buf)                                  //nolint:errcheck // As above.
