@@ -17,8 +17,12 @@ type Status struct {
 	Cluster raft.ClusterID
 	// Store identifies the server's data directory. It is zero if the server's version is too old to report it.
 	Store raft.StoreID
-	// Groups contains the status of each group that the server hosts.
+	// Groups contains the status of the client's group (Client.Status), or of each group that the server has opened
+	// (Client.ServerStatus).
 	Groups []GroupStatus
+	// UnopenedGroups lists the groups that are in the server's store, but that its application has not opened. Servers
+	// older than 0.3.0 do not report them.
+	UnopenedGroups []raft.GroupID
 	// Troubles lists server-wide problems that need an operator's attention, such as an expiring certificate. Each
 	// message says what to do.
 	Troubles []string
@@ -114,6 +118,10 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
+	return parseStatus(raw)
+}
+
+func parseStatus(raw []byte) (Status, error) {
 	var answer wire.ClientStatus
 	if err := (&wire.ClientResponse{Result: raw}).ClientValue(&answer); err != nil {
 		return Status{}, err
@@ -121,6 +129,9 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	s := Status{Server: raft.ServerID(answer.Server), Troubles: answer.Troubles, Stopping: answer.Stopping, Version: answer.Version}
 	copy(s.Cluster[:], answer.Cluster)
 	copy(s.Store[:], answer.Store)
+	for _, id := range answer.Unopened {
+		s.UnopenedGroups = append(s.UnopenedGroups, raft.GroupID(id))
+	}
 	for _, g := range answer.Groups {
 		status, err := groupStatus(g)
 		if err != nil {

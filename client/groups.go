@@ -1,0 +1,221 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ErrSeveralGroups means that an operation on the whole cluster was refused, because it would cover only the default
+// group. The message names the other groups. Set Options.Group to work on one group at a time.
+var ErrSeveralGroups = errors.New("the cluster has several groups")
+
+const (
+	// groupsWaitMax is how long Groups keeps trying while no server answers.
+	groupsWaitMax = 10 * time.Second
+	// groupsRetryPause is the pause between those attempts.
+	groupsRetryPause = 100 * time.Millisecond
+	// slowServerWait is how long Groups waits for the remaining servers after a leader has answered. Replacing a server
+	// that hangs must not be delayed for long by that same server.
+	slowServerWait = time.Second
+)
+
+// RequireSingleGroup checks that a backup, a rollback or a membership change through this client covers the whole
+// cluster. If Groups finds a group other than raft.DefaultGroup, the error matches ErrSeveralGroups. If Options.Group
+// is set, the caller has chosen one group, and RequireSingleGroup returns nil without asking any server.
+func (c *Client) RequireSingleGroup(ctx context.Context) error {
+	if c.o.Group != 0 {
+		return nil
+	}
+	groups, err := c.Groups(ctx)
+	if err != nil {
+		return err
+	}
+	missed := slices.DeleteFunc(groups, func(g raft.GroupID) bool { return g == raft.DefaultGroup })
+	if len(missed) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: this operation covers only group %d and would miss groups %v; nothing was done; "+
+		"repeat it for each group, and name the group", ErrSeveralGroups, raft.DefaultGroup, missed)
+}
+
+// Groups returns the ids of the cluster's groups in ascending order, including groups that a server has stored but not
+// opened. It asks every server that the client knows or learns of, because a server need not host every group. Servers
+// that do not answer are skipped, so a group is missed if none of its servers answers.
+//
+// If no server answers, Groups retries for up to 10 s or until ctx is done. The error then matches ErrNotSent.
+func (c *Client) Groups(ctx context.Context) ([]raft.GroupID, error) {
+	for began := time.Now(); ; {
+		groups, unreachable, err := c.collectGroups(ctx)
+		if err != nil || unreachable == nil {
+			return groups, err
+		}
+		if time.Since(began) >= groupsWaitMax {
+			return nil, fmt.Errorf("%w: cannot list the cluster's groups: %w", ErrNotSent, unreachable)
+		}
+		select {
+		case <-time.After(groupsRetryPause):
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: %w (cannot list the cluster's groups: %w)", ErrNotSent, context.Cause(ctx), unreachable)
+		}
+	}
+}
+
+// groupSurvey is one attempt to ask all servers for their groups.
+type groupSurvey struct {
+	client  *Client
+	answers chan surveyAnswer
+	asked   map[string]bool // by address
+	pending int
+}
+
+type surveyAnswer struct {
+	address string
+	status  Status
+	members []wire.ClientAddress
+	err     error
+}
+
+// ask requests the status of the server at address in the background, unless the survey has already done so.
+func (s *groupSurvey) ask(ctx context.Context, address string) {
+	if address == "" || s.asked[address] {
+		return
+	}
+	s.asked[address] = true
+	s.pending++
+	go func() {
+		limited, cancel := context.WithTimeout(ctx, s.client.dialTimeout())
+		defer cancel()
+		a := surveyAnswer{address: address}
+		a.status, a.members, a.err = s.client.fetchStatus(limited, address)
+		select {
+		case s.answers <- a:
+		case <-ctx.Done():
+		}
+	}()
+}
+
+// collectGroups asks each server once. If no server answers, or ctx ends first, unreachable says why, and another
+// attempt may succeed. Another attempt does not help after err.
+func (c *Client) collectGroups(ctx context.Context) (groups []raft.GroupID, unreachable, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	s := &groupSurvey{client: c, answers: make(chan surveyAnswer), asked: make(map[string]bool)}
+	addresses, err := c.knownAddresses()
+	for _, address := range addresses {
+		s.ask(ctx, address)
+	}
+	found := make(map[raft.GroupID]bool)
+	var failures []error
+	var enough <-chan time.Time // nil until a leader has answered
+	for answered := false; err == nil; s.pending-- {
+		if s.pending == 0 && !answered {
+			return noServerAnswered(failures)
+		}
+		if s.pending == 0 {
+			return slices.Sorted(maps.Keys(found)), nil, nil
+		}
+		var a surveyAnswer
+		select {
+		case a = <-s.answers:
+		case <-enough:
+			return slices.Sorted(maps.Keys(found)), nil, nil
+		case <-ctx.Done():
+			return nil, errors.Join(append(failures, errors.New("not every server has answered"))...), nil
+		}
+		if errors.Is(a.err, ErrTooLarge) {
+			// This server runs, and probably hosts many groups. Skipping it could hide them all.
+			err = fmt.Errorf("client: cannot list the groups of %s; raise Options.ResponseBytesMax: %w", a.address, a.err)
+		}
+		if a.err != nil {
+			failures = append(failures, fmt.Errorf("%s: %w", a.address, a.err))
+			continue
+		}
+		answered = true
+		if leads := a.status.addGroupsTo(found); leads && enough == nil {
+			enough = time.After(slowServerWaitWithin(ctx))
+		}
+		for _, m := range a.members {
+			if id := raft.ServerID(m.ID); id != a.status.Server && c.o.Addresses[id] == "" {
+				s.ask(ctx, m.Address)
+			}
+		}
+	}
+	return nil, nil, err
+}
+
+// addGroupsTo adds the server's groups to the set, and reports whether the server leads one of them.
+func (s *Status) addGroupsTo(set map[raft.GroupID]bool) (leads bool) {
+	for _, id := range s.UnopenedGroups {
+		set[id] = true
+	}
+	for _, g := range s.Groups {
+		set[g.Group] = true
+		leads = leads || g.Leader == s.Server
+	}
+	return leads
+}
+
+// noServerAnswered returns the results of collectGroups for a survey in which every request has failed.
+func noServerAnswered(failures []error) (groups []raft.GroupID, unreachable, err error) {
+	all := errors.Join(failures...)
+	mayPass := func(err error) bool {
+		return !errors.Is(err, ErrDenied) && !errors.Is(err, ErrCluster) && !errors.Is(err, ErrVersion)
+	}
+	if errors.Is(all, ErrDenied) || !slices.ContainsFunc(failures, mayPass) {
+		return nil, nil, fmt.Errorf("client: cannot list the cluster's groups: %w", all)
+	}
+	return nil, all, nil
+}
+
+// slowServerWaitWithin shortens slowServerWait, so that most of the time of ctx is left for the caller's operation.
+func slowServerWaitWithin(ctx context.Context) time.Duration {
+	if deadline, ok := ctx.Deadline(); ok {
+		return min(slowServerWait, time.Until(deadline)/2)
+	}
+	return slowServerWait
+}
+
+// knownAddresses returns the addresses from the options, and those that the client has learned since.
+func (c *Client) knownAddresses() ([]string, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.closed {
+		return nil, ErrClosed
+	}
+	return slices.Clone(c.core.addresses), nil
+}
+
+// ServerStatus returns the state of the server at the given client address, with all of its groups, whichever group the
+// client is for. It makes one attempt on a connection of its own, and needs no leader.
+func (c *Client) ServerStatus(ctx context.Context, address string) (Status, error) {
+	status, _, err := c.fetchStatus(ctx, address)
+	return status, err
+}
+
+// fetchStatus implements ServerStatus. It also returns the members that the server knows.
+func (c *Client) fetchStatus(ctx context.Context, address string) (_ Status, _ []wire.ClientAddress, err error) {
+	defer func() {
+		if err != nil && ctx.Err() != nil { // The connection was closed because ctx ended.
+			err = fmt.Errorf("%w (the server did not answer)", context.Cause(ctx))
+		}
+	}()
+	k, err := c.dialPlain(ctx, address)
+	if err != nil {
+		return Status{}, nil, err
+	}
+	defer k.close()
+	k.endWith(ctx)
+	answer, err := k.call(wire.ClientRequest{Method: wire.MethodStatus}) // Group 0 asks for all groups.
+	if err != nil {
+		return Status{}, nil, err
+	}
+	status, err := parseStatus(answer.Result)
+	return status, k.hello.Members, err
+}
