@@ -23,14 +23,12 @@ struct oar_call_object *oar_call_new(enum oar_call_way way, const void *body, si
     call->body_len = body_len;
     if (body_len > 0) memcpy(call->body, body, body_len);
     call->completion.struct_size = sizeof call->completion;
-    if (way == OAR_WAITED) (void)sem_init(&call->done, 0, 0); /* fails only for values that are too large */
     atomic_fetch_add(&oar_calls_under_way, 1);
     return call;
 }
 
 void oar_call_unref(struct oar_call_object *call) {
     if (atomic_fetch_sub(&call->refs, 1) != 1) return;
-    if (call->way == OAR_WAITED) (void)sem_destroy(&call->done);
     free((void *)(uintptr_t)call->completion.result);
     free((void *)(uintptr_t)call->completion.text);
     free((void *)(uintptr_t)call->completion.leader_address);
@@ -59,7 +57,7 @@ static void complete(struct oar_call_object *call, oar_completion *c) {
         return;
     }
     atomic_store(&call->completed, true);
-    (void)sem_post(&call->done); /* cannot overflow: a call completes once */
+    oar_semaphore_post(&call->done);
     oar_call_unref(call);
 }
 
@@ -121,9 +119,10 @@ oar_status oar_answer_place(void **result, size_t *result_len) {
 
 bool oar_call_await(struct oar_call_object *call, const struct timespec *deadline, bool interruptible, bool *interrupted) {
     for (;;) {
-        if (sem_clockwait(&call->done, CLOCK_MONOTONIC, deadline) == 0) return true;
-        if (errno == EINTR && !interruptible) continue;
-        *interrupted = errno == EINTR;
+        int error = oar_semaphore_wait(&call->done, deadline);
+        if (error == 0) return true;
+        if (error == EINTR && !interruptible) continue;
+        *interrupted = error == EINTR;
         return false;
     }
 }
@@ -179,7 +178,7 @@ static void give_up(struct oar_call_object *call) {
     if (call->client != 0) {
         OAR_GO(oargo_client_cancel(call->client, call, false)); /* it ends at once, and says how */
     } else if (!atomic_exchange(&call->given_up, true)) {
-        (void)sem_post(&call->done);
+        oar_semaphore_post(&call->done);
     }
 }
 
@@ -211,7 +210,7 @@ oar_status oar_call_wait(oar_call *handle, int64_t timeout, void **result, size_
             call->taken = true; /* the next one sees it: the semaphore lets one in at a time */
             status = oar_call_answer(call, result, result_len);
         }
-        (void)sem_post(&call->done);
+        oar_semaphore_post(&call->done);
     }
     oar_handle_leave(handle);
     return status;

@@ -148,6 +148,19 @@ struct timespec oar_deadline(int64_t timeout);
 /* A condition variable whose deadlines are of that time. */
 void oar_cond_init(pthread_cond_t *cond);
 
+/* ---- Semaphores (semaphore.c) ---- */
+
+/* A semaphore with monotonic timeouts. All zero bytes are a valid semaphore with a count of 0. Its memory must stay
+ * valid until oar_semaphore_post has returned, even if the waiting thread has already woken up. */
+struct oar_semaphore {
+    atomic_uint count;
+    atomic_uint sleepers; /* threads that may be waiting in the kernel */
+};
+
+void oar_semaphore_post(struct oar_semaphore *s);
+/* Decrements the count, waiting until it is positive. Returns 0, ETIMEDOUT, or EINTR if a signal handler has run. */
+int oar_semaphore_wait(struct oar_semaphore *s, const struct timespec *deadline);
+
 /* ---- Handles (handle.c) ---- */
 
 enum oar_type { OAR_CONFIG = 1, OAR_SERVER, OAR_CLIENT, OAR_CALL, OAR_QUEUE, OAR_EVENTS, OAR_CLUSTER, OAR_TYPES };
@@ -218,7 +231,7 @@ struct oar_call_object {
     bool taken;    /* the answer was handed out */
     atomic_bool completed;
     atomic_bool given_up;
-    sem_t done; /* of OAR_WAITED: posted when it completed or was given up */
+    struct oar_semaphore done; /* of OAR_WAITED: posted when it completed or was given up */
     oar_completion_callback callback;
     void *user_data;
     struct oar_queue_object *queue;

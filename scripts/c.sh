@@ -49,7 +49,7 @@ plain() { # plain [NAME...]
 
 # Whose signals are whose depends on the order in which the library's parts are linked.
 static() {
-	gcc build/c/tests.o build/lib/liboarlock.a -lpthread -lm -ldl -o build/c/static && TEST_JOBS=$jobs build/c/static signals
+	gcc build/c/tests.o build/lib/liboarlock.a -lpthread -lm -ldl -lresolv -o build/c/static && TEST_JOBS=$jobs build/c/static signals
 }
 
 # The tests look for ASAN_OPTIONS, too: what counts by the thousand counts by the hundred there.
@@ -81,6 +81,8 @@ fi
 	step tests plain
 	step static static
 	step header sh bindings/c/tests/header.sh
+	step glibc sh bindings/c/tests/glibc.sh
+	step toolchain sh bindings/c/tests/toolchain.sh
 	step install sh scripts/install-test.sh
 ) &
 lanes=$!

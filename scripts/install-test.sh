@@ -129,5 +129,5 @@ else
 	echo "cmake: skipped, it is not on this machine (Debian: apt install cmake)"
 fi
 
-gcc -I"$root/include" "$work/version.c" "$root/lib/liboarlock.a" -lpthread -lm -ldl -o "$work/by-archive" || exit 1
+gcc -I"$root/include" "$work/version.c" "$root/lib/liboarlock.a" -lpthread -lm -ldl -lresolv -o "$work/by-archive" || exit 1
 runs archive "$work/by-archive"

@@ -56,7 +56,7 @@ Description: A replicated log that applications plug into
 Version: $version
 Cflags: -I\${includedir}
 Libs: -L\${libdir} -loarlock
-Libs.private: -lpthread -lm -ldl
+Libs.private: -lpthread -lm -ldl -lresolv
 END
 
 cat >"$lib/cmake/oarlock/oarlockConfig.cmake" <<END || exit 1
@@ -79,7 +79,7 @@ if(NOT TARGET oarlock::oarlock)
   set_target_properties(oarlock::static PROPERTIES
     IMPORTED_LOCATION "${_oarlock_libdir}/liboarlock.a"
     INTERFACE_INCLUDE_DIRECTORIES "${_oarlock_prefix}/include"
-    INTERFACE_LINK_LIBRARIES "Threads::Threads;m;${CMAKE_DL_LIBS}")
+    INTERFACE_LINK_LIBRARIES "Threads::Threads;m;resolv;${CMAKE_DL_LIBS}")
 endif()
 unset(_oarlock_prefix)
 unset(_oarlock_libdir)

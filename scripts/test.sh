@@ -9,7 +9,7 @@
 lean="$("$GO" env GOFLAGS) -tags=pebblegozstd -gcflags=all=-dwarf=false -ldflags=-w"
 # Tests are compiled as scripts/lib.sh compiles the library and the command, so that each package is compiled once for all
 # three. The race detector needs its own build anyway, and uses Go's unchanged runtime.
-overlay=$(sh scripts/overlay.sh) || exit 1
+. scripts/overlay.sh
 GOFLAGS="$lean -trimpath -buildmode=pie '-overlay=$overlay'"
 export GOFLAGS
 

@@ -43,7 +43,7 @@
  *   - Cluster time: a clock that is replicated through the log, so every server sees the same time for an entry.
  *   - Result and answer: the bytes that the state machine returns for a command and for a query, respectively.
  *
- * Requires 64-bit Linux with glibc 2.34 or later. Compiles as C89 to C23 and as C++98 to C++20. MIT licence.
+ * Requires 64-bit Linux with glibc 2.28 or later. Compiles as C89 to C23 and as C++98 to C++20. MIT licence.
  */
 #ifndef OARLOCK_H
 #define OARLOCK_H
