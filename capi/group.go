@@ -10,6 +10,7 @@ import (
 	"unsafe"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -18,11 +19,11 @@ import (
 type moreGroups struct {
 	config   *config.Config
 	member   config.Member
-	first    *pastResults // of the first group
-	declared declared     // the same
+	first    *apply.ResultCheck // of the first group
+	declared declared           // the same
 
 	frames []*frame
-	pasts  []*pastResults
+	pasts  []*apply.ResultCheck
 }
 
 //export oargo_server_open_group
@@ -53,7 +54,7 @@ func (s *serverBox) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.stru
 	for _, member := range unsafe.Slice(o.members, o.member_count) {
 		g.Founders = append(g.Founders, raft.ServerID(member))
 	}
-	f, past := new(frame), s.groups.first.ofGroup(uint64(id))
+	f, past := new(frame), s.groups.first.ForGroup(uint64(id))
 	d := s.groups.declared
 	d.resultBytesMax = uint64(o.result_bytes_max)
 	if m != nil {
@@ -65,7 +66,7 @@ func (s *serverBox) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.stru
 	if err != nil {
 		return err
 	}
-	past.begin()
+	past.Load()
 	if err := started.OpenGroup(options); err != nil {
 		return err
 	}
@@ -75,7 +76,7 @@ func (s *serverBox) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.stru
 
 func (g *moreGroups) close() {
 	for _, past := range g.pasts {
-		past.close()
+		past.Close()
 	}
 }
 

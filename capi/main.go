@@ -12,7 +12,7 @@
 //	request.c            proposals and queries, of servers and of clients, each in four ways
 //	machine.c, push.go   state machines that the library calls
 //	work.c, pull.go      state machines whose work a host fetches
-//	abilities.go, durable.go, past_results.go  optional parts of machines, their storage, and how one without is found out
+//	abilities.go, durable.go, result_check.go  optional parts of machines, their storage, and how one without is found out
 //	signals.c, apart.go  whose signals are whose, and what takes long
 //	server.c, server.go  servers; events.go, log.go what they tell
 //	group.c, group.go    further groups of a server

@@ -11,6 +11,7 @@ import (
 	"runtime/cgo"
 	"unsafe"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -24,7 +25,7 @@ type pullHost struct {
 }
 
 func pulled(
-	q *C.struct_oar_work_queue, group C.uint64_t, f *frame, flags C.uint32_t, past *pastResults, d declared,
+	q *C.struct_oar_work_queue, group C.uint64_t, f *frame, flags C.uint32_t, past *apply.ResultCheck, d declared,
 ) statemachine.StateMachine {
 	var h host = &pullHost{queue: q, group: group, frame: f, none: flags&C.OAR_PULL_NO_SNAPSHOTS != 0}
 	if past != nil && flags&C.OAR_PULL_RESULTS_REPEAT != 0 && flags&C.OAR_PULL_DURABLE == 0 {

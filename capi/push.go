@@ -11,6 +11,7 @@ import (
 	"runtime/cgo"
 	"unsafe"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -20,7 +21,7 @@ type pushHost struct {
 	frame *frame
 }
 
-func pushed(m *C.struct_oar_machine, f *frame, past *pastResults, d declared) statemachine.StateMachine {
+func pushed(m *C.struct_oar_machine, f *frame, past *apply.ResultCheck, d declared) statemachine.StateMachine {
 	v := &m.vtable
 	var h host = &pushHost{m: m, frame: f}
 	if past != nil && v.flags&C.OAR_MACHINE_RESULTS_VARY == 0 && v.load == nil {

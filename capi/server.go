@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -57,16 +58,16 @@ type running struct {
 type source func(machine statemachine.StateMachine, logger *slog.Logger, tune func(*server.Options)) (*running, error)
 
 // memberOf opens a member as the configuration has it.
-func memberOf(c *config.Config, id raft.ServerID, past *pastResults) source {
+func memberOf(c *config.Config, id raft.ServerID, past *apply.ResultCheck) source {
 	return func(machine statemachine.StateMachine, logger *slog.Logger, tune func(*server.Options)) (*running, error) {
-		past.begin()
+		past.Load()
 		s, err := c.OpenServerWith(id, machine, logger, tune)
 		if err != nil {
 			return nil, err
 		}
 		return &running{s.Server, func() error {
 			err := s.Close()
-			past.close()
+			past.Close()
 			return err
 		}}, nil
 	}
@@ -74,7 +75,7 @@ func memberOf(c *config.Config, id raft.ServerID, past *pastResults) source {
 
 // newServerBox makes a box for the object, whose machine, or queue of work, is there. past is nil for a server without a disk.
 func newServerBox(
-	object *C.struct_oar_server_object, from source, patience time.Duration, pullFlags C.uint32_t, past *pastResults, d declared,
+	object *C.struct_oar_server_object, from source, patience time.Duration, pullFlags C.uint32_t, past *apply.ResultCheck, d declared,
 ) *serverBox {
 	s := &serverBox{
 		object: object, source: from, patience: patience, frames: new(frame), stopped: make(chan struct{}),
@@ -113,7 +114,7 @@ func oargo_server_open(
 	if err != nil {
 		return fail(missing{err}, C.OAR_ERR_NOT_FOUND)
 	}
-	past := newPastResults(filepath.Join(c.DataDir(member), "log"), uint64(o.program))
+	past := apply.NewResultCheck(filepath.Join(c.DataDir(member), "log"), uint64(o.program))
 	d := declared{
 		resultBytesMax: uint64(o.result_bytes_max), application: C.GoString(o.application), version: C.GoString(o.application_version),
 	}

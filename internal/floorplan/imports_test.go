@@ -25,6 +25,7 @@ var plan = []room{
 	{path: "internal/logqueue", floor: 2},
 	{path: "internal/descriptors", floor: 2},
 	{path: "internal/storefile", floor: 2, may: []string{"raft"}},
+	{path: "internal/apply", floor: 3, may: []string{"statemachine"}},
 	{path: "backup", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "persistentlog/logtest", floor: 3, may: []string{"raft", "persistentlog", "internal/wire"}, never: []string{"testing"}},
 	{path: "persistentlog/dblog/dbtest", floor: 3, never: []string{"testing"}, may: []string{

@@ -1,0 +1,2 @@
+// Package apply contains everything between a committed log entry and the state machine.
+package apply

@@ -1,0 +1,8 @@
+//go:build !linux
+
+package apply
+
+import "time"
+
+// programVersion returns a unique version, so that no results are compared. Only Linux lists a program's files.
+func programVersion() uint64 { return uint64(time.Now().UnixNano()) }
