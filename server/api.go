@@ -204,7 +204,7 @@ func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
 	g, err := s.local(group, q)
 	if err == nil {
 		j := g.replica.localQuery(q, done)
-		if err = g.inbox.admitLocal(j.bytes); err == nil {
+		if err = g.inbox.admitLocal(j); err == nil {
 			g.replica.counts.levels[raft.Stale].Add(1)
 			g.apply.push(j)
 			return
@@ -236,7 +236,8 @@ func (r *replica) localQuery(q []byte, done Completion) *queryJob {
 	}
 }
 
-// QueryLocal reads this server's local state, which may be arbitrarily stale. It works without a leader.
+// QueryLocal reads this server's local state, which may be arbitrarily stale. It works without a leader. On a server
+// that is not the leader, it fails with ErrBehind while the state machine is too far behind to get to the query.
 func (s *Server) QueryLocal(ctx context.Context, group raft.GroupID, q []byte) ([]byte, error) {
 	return s.await(ctx, ErrNotSent, func(w *waiter) { s.SubmitLocal(group, w.keep(ctx, q), w) })
 }

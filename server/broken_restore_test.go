@@ -66,8 +66,12 @@ func TestNobodyReadsWhatAFailedRestoreHasLeft(t *testing.T) {
 				time.Sleep(time.Second)
 				far.server.SubmitLocal(group, []byte("slow"), completion(func(_ []byte, err error) { require.NoError(t, err) }))
 				<-h.asked // the lane is busy, and what comes now stands behind that together
+				first := far.status().First
 				c.net.Heal()
-				time.Sleep(3 * time.Second)
+				for far.status().First == first { // the snapshot is not installed yet
+					time.Sleep(10 * time.Millisecond)
+				}
+				time.Sleep(electionTimeoutMax / 2) // after a longer wait, the follower would refuse the reads as behind
 				answers := make(chan error, 5)
 				for range cap(answers) {
 					far.server.SubmitLocal(group, nil, completion(func(result []byte, err error) {

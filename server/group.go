@@ -113,6 +113,7 @@ func (g *group) turn() {
 	g.crowd.note(len(in.proposals) + len(in.queries) + in.shared.others())
 	g.replica.counts.levels[raft.Linearizable].Add(uint64(in.shared.others()))
 	work := g.guarded(in)
+	g.publishLag()
 	if g.inbox.holdQueries(g.replica.confirming()) {
 		g.wake()
 	}

@@ -56,6 +56,10 @@ type inbox struct {
 	// confirming: so do linearizable reads (replica.confirming).
 	confirming bool
 
+	follower   bool        // the replica was not the leader after its last turn
+	lag        error       // why the replica refuses reads; nil while it serves them
+	localReads []localRead // stale reads that may still be queued in the apply lane, oldest first
+
 	now func() time.Duration // the clock of the turns; nil: there is none
 }
 
@@ -65,9 +69,18 @@ func newInbox(own, all *bounds) *inbox {
 	return b
 }
 
+// requestKind selects the limits that apply to a request.
+type requestKind uint8
+
+const (
+	requestProposal   requestKind = iota
+	requestLeaderRead             // a read that only the leader serves
+	requestRead                   // a read that any server serves
+)
+
 // admit accounts for bytes at the door, or refuses them. The caller holds mu.
-func (b *inbox) admit(bytes int64, proposal bool) error {
-	if err := b.door(bytes, proposal); err != nil {
+func (b *inbox) admit(bytes int64, kind requestKind) error {
+	if err := b.door(bytes, kind); err != nil {
 		return err
 	}
 	b.own.inbox.add(bytes)
@@ -77,21 +90,31 @@ func (b *inbox) admit(bytes int64, proposal bool) error {
 }
 
 // door says why bytes more find no room, after counting it at the bound that is full. The caller holds mu.
-func (b *inbox) door(bytes int64, proposal bool) error {
+func (b *inbox) door(bytes int64, kind requestKind) error {
 	if b.closed != nil {
 		return b.closed
+	}
+	if kind == requestRead && b.lag != nil {
+		return b.lag
 	}
 	for _, s := range [...]*bounds{b.own, b.all} {
 		if b.waiting > 0 || s.inbox.full(bytes) {
 			s.inbox.refused.Add(1)
 			return ErrBusy
 		}
-		if proposal && s.uncommitted.full(bytes) {
+		if b.follower && kind != requestRead {
+			// The next turn refuses the request and names the leader. ErrBusy would make the client retry here.
+			continue
+		}
+		if kind == requestProposal && s.uncommitted.full(bytes) {
 			s.uncommitted.refused.Add(1)
 			return ErrBusy
 		}
 		if s.behind.Load() || s.unapplied.full(bytes) {
 			s.unapplied.refused.Add(1)
+			if b.follower && s.behind.Load() {
+				return errApplyQueueFull
+			}
 			return ErrBusy
 		}
 	}
@@ -105,7 +128,7 @@ func proposalSize(command int) int64 { return int64(command) + entryOverhead }
 func (b *inbox) refuses(command int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.door(proposalSize(command), true)
+	return b.door(proposalSize(command), requestProposal)
 }
 
 // propose takes a proposal; wake says whether a turn should follow for its sake.
@@ -113,7 +136,7 @@ func (b *inbox) propose(p Proposal, done Completion) (wake bool, err error) {
 	bytes := proposalSize(len(p.Command))
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err := b.admit(bytes, true); err != nil {
+	if err := b.admit(bytes, requestProposal); err != nil {
 		return false, err
 	}
 	if len(b.in.proposals) == 0 && b.now != nil {
@@ -156,10 +179,13 @@ func (q *query) size() int64 { return int64(len(q.query)) + entryOverhead }
 
 // query takes a read; wake says whether a turn should follow for its sake.
 func (b *inbox) query(q query) (wake bool, err error) {
-	bytes := q.size()
+	kind := requestRead
+	if q.leader {
+		kind = requestLeaderRead
+	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err := b.admit(bytes, false); err != nil {
+	if err := b.admit(q.size(), kind); err != nil {
 		return false, err
 	}
 	b.in.queries = append(b.in.queries, q)
@@ -176,12 +202,14 @@ func (b *inbox) holdQueries(confirming bool) (wake bool) {
 }
 
 // admitLocal accounts for a read that goes to the apply lane without a turn, and is given back by its job.
-func (b *inbox) admitLocal(bytes int64) error {
+func (b *inbox) admitLocal(j *queryJob) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	err := b.admit(bytes, false)
+	err := b.admit(j.bytes, requestRead)
 	if err == nil {
-		b.in.bytes -= bytes // no turn takes it out
+		b.in.bytes -= j.bytes // no turn takes it out
+		b.dropStartedReads()
+		b.localReads = append(b.localReads, localRead{job: j, query: &j.queries[0]})
 	}
 	return err
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/oarlock/oarlock/raft"
 )
@@ -16,6 +17,8 @@ type queryJob struct {
 	memory  []query   // to be used again
 	bytes   int64     // what the queries count as until they are answered,
 	counted [2]*bound // and where: they are given back at once, because no turn need follow
+
+	started atomic.Bool // the job has left the queue of the apply lane
 }
 
 // Lane implements job.
@@ -24,6 +27,7 @@ func (j *queryJob) Lane() laneID { return laneApply }
 // Step implements job.
 func (j *queryJob) Step() (done bool) {
 	done = true
+	j.started.Store(true)
 	if j.a.answering != nil {
 		j.a.answering(true)
 		defer j.a.answering(false)
@@ -40,6 +44,7 @@ func (j *queryJob) Step() (done bool) {
 		var result []byte
 		var err error
 		switch {
+		case atomic.LoadUint32(&q.taken) != 0: // the query was refused while it was queued
 		case j.a.through < j.index:
 			err = behind(j.index, j.a.through) // a snapshot has taken the place of entries that were to be applied before, and is yet to be restored
 		case !q.confirm:
@@ -57,6 +62,7 @@ func (j *queryJob) Step() (done bool) {
 // Drop implements job.
 func (j *queryJob) Drop(why error) {
 	j.err = why
+	j.started.Store(true)
 	defer j.release()
 	for i := range j.queries {
 		if q := &j.queries[i]; take(&q.taken) {

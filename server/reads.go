@@ -244,7 +244,8 @@ func (r *replica) dispatchReads() {
 			kept = append(kept, b)
 			continue
 		}
-		if b.index <= r.applied && r.setBack.trials == 0 {
+		// The caller of a confirmed read queries the state machine itself, and would block there if it hangs.
+		if b.index <= r.applied && r.setBack.trials == 0 && !r.readiness.abandoned {
 			b.queries = r.confirmed(b.queries)
 		}
 		if len(b.queries) == 0 {
@@ -290,19 +291,22 @@ func (r *replica) expireReads(now time.Duration) {
 		if now >= b.by && r.role == raft.RoleLeader && b.index <= r.commit {
 			b.by = now + readPatience*r.group.ElectionTimeoutMax
 		}
-		if now < b.by {
+		why := r.cannotReach(b.index)
+		if why == nil && now < b.by {
 			kept = append(kept, b)
 			continue
 		}
 		for i := range b.queries {
-			shared, _ := b.queries[i].done.(*sharedRead)
-			r.counts.behind.Add(uint64(1 + shared.others()))
+			r.countBehind(&b.queries[i])
 		}
-		if b.index <= r.applied {
-			r.answerBatch(&b, fmt.Errorf("%w: a snapshot is being restored", ErrBehind))
-			continue
+		switch {
+		case why != nil:
+		case b.index <= r.applied:
+			why = fmt.Errorf("%w: a snapshot is being restored", ErrBehind)
+		default:
+			why = behind(b.index, r.applied)
 		}
-		r.answerBatch(&b, behind(b.index, r.applied))
+		r.answerBatch(&b, why)
 	}
 	clear(r.decided[len(kept):])
 	r.decided = kept
@@ -311,6 +315,9 @@ func (r *replica) expireReads(now time.Duration) {
 // readsDeadline is when the first of the reads that wait is refused.
 func (r *replica) readsDeadline() time.Duration {
 	at := raft.Never
+	if r.lag.err == nil {
+		at = r.laggingAt()
+	}
 	for i := range r.decided {
 		at = min(at, r.decided[i].by)
 	}

@@ -148,3 +148,17 @@ func TestAQueryWhoseEntriesWereTakenAwayIsRefused(t *testing.T) {
 	require.Equal(t, 2, h.n)
 	require.ErrorIs(t, h.last, ErrBehind)
 }
+
+func TestFollowerWithAFullDiskRefusesOnlyReadsOfEntriesThatItLacks(t *testing.T) {
+	r := newTestReplica(t)
+	r.room.Full, r.tail.next = true, 10
+	var has, lacks heard
+	r.read(time.Hour, []query{
+		{done: &has, consistency: Consistency{Level: Bounded, MinIndex: 9}},
+		{done: &lacks, consistency: Consistency{Level: Bounded, MinIndex: 10}},
+	})
+	r.expireReads(time.Hour)
+	require.Zero(t, has.n)
+	require.ErrorIs(t, lacks.last, ErrBehind)
+	require.ErrorContains(t, lacks.last, "disk is full")
+}

@@ -104,6 +104,7 @@ type replica struct {
 	idle    [][]query    // memory of batches that were answered
 	latest  confirmation // the newest that is known: for reads that may be of some age
 	counts  readCounters
+	lag     lagState
 
 	snapshot snapshotState
 	fetch    *fetchJob

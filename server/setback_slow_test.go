@@ -52,7 +52,11 @@ func TestSlowTrialIsNotSeenByReadsAndOutlastsTheIdleTime(t *testing.T) {
 			before := c.agree()
 			_, err := c.setBack(taken, func() {})
 			require.NoError(t, err)
-			require.Equal(t, answer{result: []byte(before)}, <-local)
+			if servers == 1 {
+				require.Equal(t, answer{result: []byte(before)}, <-local)
+			} else { // a follower does not keep a read waiting for so long
+				require.ErrorIs(t, (<-local).err, server.ErrBehind)
+			}
 			require.Equal(t, want, c.agree())
 		})
 	}

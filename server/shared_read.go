@@ -38,7 +38,7 @@ func (b *inbox) shareRead() (_ *sharedRead, wake bool, err error) {
 		return b.in.shared, false, nil
 	}
 	q := query{confirm: true}
-	if err := b.admit(q.size(), false); err != nil {
+	if err := b.admit(q.size(), requestRead); err != nil {
 		return nil, false, err
 	}
 	b.in.shared = &sharedRead{answered: make(chan struct{})}
