@@ -60,7 +60,7 @@ func openDisk(dir string, logger *slog.Logger) (FS, error) {
 	case err != nil:
 		return nil, err
 	default:
-		if err := syncPath(filepath.Dir(dir)); err != nil {
+		if err := syncParent(dir); err != nil {
 			return nil, err
 		}
 	}
@@ -71,7 +71,7 @@ func openDisk(dir string, logger *slog.Logger) (FS, error) {
 	} else if changed {
 		logger.Info("persistentlog: removed group write permission from the snapshot directory", "dir", dir)
 	}
-	lock, err := owndir.Acquire(dir)
+	lock, err := owndir.AcquireIfSupported(dir)
 	if busy := new(owndir.InUseError); errors.As(err, &busy) {
 		return nil, fmt.Errorf("%w: %w (stop that process first, or use another directory)", ErrInUse, err)
 	}
@@ -153,8 +153,13 @@ func (d diskFS) SyncDir(dir string) error {
 
 func (d diskFS) Close() error { return errors.Join(d.root.Close(), d.lock.Close()) }
 
-func syncPath(dir string) error {
-	f, err := os.Open(dir)
+// syncParent makes the entry of a newly created directory durable.
+func syncParent(dir string) error {
+	parent := filepath.Dir(dir)
+	f, err := os.Open(parent)
+	if errors.Is(err, fs.ErrPermission) {
+		return owndir.SyncUnreadable(parent, dir)
+	}
 	if err != nil {
 		return err
 	}

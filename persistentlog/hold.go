@@ -12,7 +12,7 @@ import (
 // server, and close the returned Closer to release the lock. The error matches ErrInUse if a server has the directory
 // open.
 func Hold(dir string) (io.Closer, error) {
-	lock, err := owndir.Acquire(dir)
+	lock, err := owndir.AcquireIfSupported(dir)
 	if busy := new(owndir.InUseError); errors.As(err, &busy) {
 		return nil, fmt.Errorf("%w: %s: %w; stop the server first", ErrInUse, dir, err)
 	}

@@ -4,6 +4,8 @@ import (
 	"errors"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
 )
 
 // writeBack has the kernel begin to write a range to the disk, and waits until what it began to write before is there. In
@@ -15,10 +17,12 @@ func (f diskFile) writeBack(from, size int64) error {
 	}
 	var failed error
 	err = raw.Control(func(fd uintptr) {
-		failed = unix.SyncFileRange(int(fd), 0, from, unix.SYNC_FILE_RANGE_WAIT_BEFORE)
-		if failed == nil {
-			failed = unix.SyncFileRange(int(fd), from, size, unix.SYNC_FILE_RANGE_WRITE)
-		}
+		failed = eintr.Retry(func() error {
+			if err := unix.SyncFileRange(int(fd), 0, from, unix.SYNC_FILE_RANGE_WAIT_BEFORE); err != nil {
+				return err
+			}
+			return unix.SyncFileRange(int(fd), from, size, unix.SYNC_FILE_RANGE_WRITE)
+		})
 	})
 	if errors.Is(failed, unix.ENOSYS) || errors.Is(failed, unix.EINVAL) || errors.Is(failed, unix.EOPNOTSUPP) {
 		return f.Sync()

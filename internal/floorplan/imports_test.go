@@ -31,7 +31,7 @@ var plan = []room{
 	{path: "persistentlog/dblog/dbtest", floor: 3, never: []string{"testing"}, may: []string{
 		"raft", "persistentlog", "persistentlog/dblog", "persistentlog/logtest",
 	}},
-	{path: "persistentlog", floor: 3, may: []string{"raft", "internal/wire", "persistentlog/internal/owndir"}},
+	{path: "persistentlog", floor: 3, may: []string{"raft", "internal/wire", "persistentlog/internal/owndir", "persistentlog/internal/eintr"}},
 	{path: "persistentlog/...", floor: 3, may: []string{"raft", "internal/wire", "internal/logqueue", "internal/storefile", "persistentlog", "persistentlog/internal/..."}},
 	{path: "transport/transporttest", floor: 3, may: []string{"raft", "transport"}, never: []string{"testing"}},
 	{path: "transport", floor: 3, may: []string{"raft"}},

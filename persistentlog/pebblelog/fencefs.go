@@ -41,6 +41,11 @@ func newFenceFS(inner vfs.FS, f *fence) *fenceFS { return &fenceFS{FS: inner, fe
 // Unwrap lets Pebble find the file system beneath.
 func (f *fenceFS) Unwrap() vfs.FS { return f.FS }
 
+// Lock takes Pebble's own lock on its directory in the same way as the lock on the store.
+func (f *fenceFS) Lock(name string) (io.Closer, error) {
+	return storedir.LockDir(f.FS, f.PathDir(name))
+}
+
 // change runs one change of a directory. The only error that it returns is that a file that is to go is not there.
 func (f *fenceFS) change(op, path string, do func() error) error {
 	if f.fence.Down() {

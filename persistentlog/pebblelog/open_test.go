@@ -133,7 +133,7 @@ func TestFilesAreTheOwnersAlone(t *testing.T) {
 func TestASecondProcessIsRefusedAndToldWhoHasTheStore(t *testing.T) {
 	if dir := os.Getenv("PEBBLELOG_TEST_SECOND"); dir != "" {
 		_, err := Open(dir, diskOptions())
-		if errors.Is(err, persistentlog.ErrInUse) && (runtime.GOOS == "windows" || strings.Contains(err.Error(), "process "+strconv.Itoa(os.Getppid()))) {
+		if errors.Is(err, persistentlog.ErrInUse) && (runtime.GOOS != "linux" || strings.Contains(err.Error(), "process "+strconv.Itoa(os.Getppid()))) {
 			return
 		}
 		t.Fatalf("second process: %v", err)

@@ -15,21 +15,18 @@ import (
 	"github.com/oarlock/oarlock/internal/storefile"
 )
 
-// LockName is the name of the lock file that excludes other processes from the directory.
-const LockName = storefile.LockName
-
-// held are the directories that this process has open. The lock of a file does not do: on Unix it belongs to the
-// process, so that a second opener in the same process gets it too, and the first one loses it when the second one
-// closes the file.
-var held struct {
+// openDirs lists the directories that this process has locked. The list lets an error name the path under which a
+// directory is already open. It also excludes a second opener in this process where the file lock cannot: a POSIX lock
+// belongs to the whole process, and some file systems have no locks.
+var openDirs struct {
 	sync.Mutex
-	dirs []*Hold
+	list []*openDir
 }
 
-// Hold is an in-process lock on a directory. It does not exclude other processes.
-type Hold struct {
+// openDir is an entry of openDirs.
+type openDir struct {
 	path string
-	dir  *os.File // open, so that the directory's number is not given to another one
+	file *os.File // The directory stays open so that its inode number cannot be reused.
 	info fs.FileInfo
 }
 
@@ -50,10 +47,8 @@ func (e *InUseError) Error() string {
 	return "another process has it open"
 }
 
-// Take locks a directory within this process. The error is an *InUseError if this process already holds the directory.
-// Take accesses no file in the directory, because opening and closing the lock file would release any file lock that
-// this process holds on it.
-func Take(dir string) (*Hold, error) {
+// registerDir adds dir to openDirs. The error is an *InUseError if the directory is already in the list.
+func registerDir(dir string) (*openDir, error) {
 	file, err := os.Open(dir)
 	if err != nil {
 		return nil, err
@@ -63,56 +58,63 @@ func Take(dir string) (*Hold, error) {
 		return nil, errors.Join(err, file.Close())
 	}
 	path := dir
-	if whole, err := filepath.Abs(dir); err == nil {
-		path = whole
+	if absolute, err := filepath.Abs(dir); err == nil {
+		path = absolute
 	}
-	h := &Hold{path: path, dir: file, info: info}
-	held.Lock()
-	defer held.Unlock()
-	for _, other := range held.dirs {
+	d := &openDir{path: path, file: file, info: info}
+	openDirs.Lock()
+	defer openDirs.Unlock()
+	for _, other := range openDirs.list {
 		if os.SameFile(other.info, info) {
 			return nil, errors.Join(&InUseError{Path: other.path}, file.Close())
 		}
 	}
-	held.dirs = append(held.dirs, h)
-	return h, nil
+	openDirs.list = append(openDirs.list, d)
+	return d, nil
 }
 
-// Close releases the in-process lock.
-func (h *Hold) Close() error {
-	held.Lock()
-	defer held.Unlock()
-	at := slices.Index(held.dirs, h)
-	if at < 0 {
-		return fs.ErrClosed
-	}
-	held.dirs = slices.Delete(held.dirs, at, at+1)
-	return h.dir.Close()
+func (d *openDir) unregister() error {
+	openDirs.Lock()
+	defer openDirs.Unlock()
+	openDirs.list = slices.DeleteFunc(openDirs.list, func(other *openDir) bool { return other == d })
+	return d.file.Close()
 }
 
-// Lock is an exclusive lock on a directory, effective both within this process and across processes.
+// Lock is an exclusive lock on a directory, effective both within this process and across processes. The lock stays in
+// force when this process opens and closes the lock file, for example to copy the directory (decision 54).
 type Lock struct {
-	hold *Hold
-	file *os.File
-	once sync.Once
+	dir    *openDir
+	unlock func() error // releases the lock on the lock file
+	once   sync.Once
 }
 
-// Acquire locks a directory. The error is an *InUseError if the directory is already locked.
-func Acquire(dir string) (*Lock, error) {
-	hold, err := Take(dir)
+// Acquire locks a directory. The error is an *InUseError if the directory is already locked. Acquire fails on a file
+// system that has no locks.
+func Acquire(dir string) (*Lock, error) { return acquire(dir, false) }
+
+// AcquireIfSupported is like Acquire, but on a file system that has no locks it succeeds and excludes only other
+// callers in this process. Snapshots may be stored on such a file system, because the log's lock excludes other
+// servers.
+func AcquireIfSupported(dir string) (*Lock, error) { return acquire(dir, true) }
+
+func acquire(dir string, allowUnsupported bool) (*Lock, error) {
+	d, err := registerDir(dir)
 	if err != nil {
 		return nil, err
 	}
-	file, err := lockFile(filepath.Join(dir, LockName))
-	if err != nil {
-		return nil, errors.Join(err, hold.Close())
+	unlock, err := lockFile(filepath.Join(dir, storefile.LockName))
+	if allowUnsupported && isLockingUnsupported(err) {
+		unlock, err = func() error { return nil }, nil
 	}
-	return &Lock{hold: hold, file: file}, nil
+	if err != nil {
+		return nil, errors.Join(err, d.unregister())
+	}
+	return &Lock{dir: d, unlock: unlock}, nil
 }
 
 // Close unlocks the directory. It leaves the lock file in place, because removing it would allow two processes to lock
 // different files with the same name. A second Close does nothing.
 func (l *Lock) Close() (err error) {
-	l.once.Do(func() { err = errors.Join(l.file.Close(), l.hold.Close()) })
+	l.once.Do(func() { err = errors.Join(l.unlock(), l.dir.unregister()) })
 	return err
 }

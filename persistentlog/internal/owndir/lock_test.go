@@ -26,7 +26,7 @@ func busy(t *testing.T, dir string) *owndir.InUseError {
 // process must not end it: the second process, which is this test again, has to be refused afterwards.
 func TestDirectoryHasOneOpenerWhateverPathNamesIt(t *testing.T) {
 	if dir := os.Getenv("OWNDIR_TEST_SECOND"); dir != "" {
-		if who := busy(t, dir); runtime.GOOS != "windows" {
+		if who := busy(t, dir); runtime.GOOS == "linux" {
 			require.Equal(t, os.Getppid(), who.Process)
 		}
 		return

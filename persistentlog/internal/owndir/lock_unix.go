@@ -6,48 +6,67 @@ import (
 	"errors"
 	"io"
 	"os"
-	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
 )
 
-// lockFile makes the file if need be and locks it against other processes.
-func lockFile(path string) (*os.File, error) {
-	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+// lockFile creates the file if necessary and locks it against other processes. Every kind of lock used here conflicts
+// with a POSIX lock on the whole file, which is the lock that versions 0.1.0 and 0.2.0 take.
+func lockFile(path string) (unlock func() error, err error) {
+	file, err := openLockFile(path)
 	if err != nil {
 		return nil, err
 	}
-	lock := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart}
-	err = unix.FcntlFlock(file.Fd(), unix.F_SETLK, &lock)
+	unlock, err = lockOpenFile(file)
+	if isLockingUnsupported(err) || errors.Is(err, unix.EINVAL) {
+		// Only a POSIX lock is left to try. The process loses such a lock when it closes any descriptor of the file.
+		unlock, err = file.Close, setLock(file, unix.F_SETLK, unix.F_WRLCK, 0, toEndOfFile)
+	}
 	switch {
 	case err == nil:
-		return file, nil
-	case errors.Is(err, syscall.ENOLCK) || errors.Is(err, syscall.ENOTSUP) || errors.Is(err, syscall.ENOSYS):
-		// A file system without locks, on which there are snapshots from before this lock. The log's lock keeps other servers away.
-		return file, nil
-	case errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.EACCES):
-		err = &InUseError{Process: holder(file)}
+		return unlock, nil
+	case isLockConflict(err):
+		pid, _ := findLock(file, 0)
+		err = &InUseError{Process: pid}
 	default:
 		err = &os.PathError{Op: "lock", Path: path, Err: err}
 	}
 	return nil, errors.Join(err, file.Close())
 }
 
-// Holder returns the id of the process that has locked the file at path, or 0 if unknown. The caller must hold the
-// directory (see Take), because Holder opens and closes the file, which releases all of this process's locks on it.
-func Holder(path string) int {
-	file, err := os.Open(path)
-	if err != nil {
-		return 0
-	}
-	defer func() { _ = file.Close() }() // opened for reading: nothing can be lost
-	return holder(file)
+func openLockFile(path string) (*os.File, error) {
+	return os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, fileMode)
 }
 
-func holder(file *os.File) int {
-	lock := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart}
-	if err := unix.FcntlFlock(file.Fd(), unix.F_GETLK, &lock); err != nil || lock.Type == unix.F_UNLCK {
-		return 0
+// toEndOfFile is the length of a lock that covers every byte from its start onwards.
+const toEndOfFile = 0
+
+// setLock locks or unlocks a byte range without waiting.
+func setLock(file *os.File, command int, lockType int16, start, length int64) error {
+	lock := unix.Flock_t{Type: lockType, Whence: io.SeekStart, Start: start, Len: length}
+	return eintr.Retry(func() error { return unix.FcntlFlock(file.Fd(), command, &lock) })
+}
+
+// findLock reports whether the byte at offset is locked, ignoring the POSIX locks of this process. pid is the holder's
+// process id, or 0 if the kernel does not report one.
+func findLock(file *os.File, offset int64) (pid int, locked bool) {
+	lock := unix.Flock_t{Type: unix.F_WRLCK, Whence: io.SeekStart, Start: offset, Len: 1}
+	err := eintr.Retry(func() error { return unix.FcntlFlock(file.Fd(), unix.F_GETLK, &lock) })
+	if err != nil || lock.Type == unix.F_UNLCK {
+		return 0, false
 	}
-	return int(lock.Pid)
+	return max(int(lock.Pid), 0), true
+}
+
+// isLockConflict reports whether err means that a lock is already held. A *os.PathError comes from opening the file, and
+// there EACCES means missing permissions.
+func isLockConflict(err error) bool {
+	var open *os.PathError
+	return !errors.As(err, &open) && (errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES))
+}
+
+func isLockingUnsupported(err error) bool {
+	return errors.Is(err, unix.ENOLCK) || errors.Is(err, errors.ErrUnsupported)
 }

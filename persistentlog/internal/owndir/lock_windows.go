@@ -7,8 +7,9 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// lockFile makes the file if need be and opens it so that nobody else can.
-func lockFile(path string) (*os.File, error) {
+// lockFile creates the file if necessary and opens it without sharing. Until unlock is called, every other attempt to
+// open the file fails, even in this process. Windows does not report which process has the file open.
+func lockFile(path string) (unlock func() error, err error) {
 	name, err := windows.UTF16PtrFromString(path)
 	if err != nil {
 		return nil, &os.PathError{Op: "lock", Path: path, Err: err}
@@ -21,8 +22,7 @@ func lockFile(path string) (*os.File, error) {
 	if err != nil {
 		return nil, &os.PathError{Op: "lock", Path: path, Err: err}
 	}
-	return os.NewFile(uintptr(handle), path), nil
+	return os.NewFile(uintptr(handle), path).Close, nil
 }
 
-// Holder always returns 0, because Windows does not report which process holds a lock.
-func Holder(string) int { return 0 }
+func isLockingUnsupported(error) bool { return false }

@@ -6,7 +6,6 @@ import (
 	"io"
 	"io/fs"
 	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -20,8 +19,7 @@ import (
 // the identity file.
 func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 	names, err := f.List(dir)
-	made := errors.Is(err, fs.ErrNotExist)
-	if made {
+	if errors.Is(err, fs.ErrNotExist) {
 		err = f.MkdirAll(dir, DirMode)
 	}
 	if err != nil {
@@ -30,9 +28,8 @@ func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 	if err := k.vacant(dir, names, own); err != nil {
 		return nil, err
 	}
-	// A Format that was killed, or whoever else made the directory, may not have come so far. Who may not read the directories above
-	// has not made them.
-	if err := k.syncParents(f, dir); err != nil && (made || !errors.Is(err, fs.ErrPermission)) {
+	// An existing directory needs this sync too: an interrupted Format or the user may have created it a moment ago.
+	if err := k.syncParents(f, dir); err != nil {
 		return nil, err
 	}
 	lock, err := k.Lock(f, dir)
@@ -73,11 +70,18 @@ func (k Kind) vacant(dir string, names, own []string) error {
 	return nil
 }
 
-// syncParents makes the directory's entry durable, and those of the directories above, which MkdirAll may have made. A file system that
-// knows no sync, as read-only ones do, has nothing to lose.
+// syncParents syncs every directory above dir, because MkdirAll may have created several levels. EINVAL is ignored: it
+// comes from a file system that has no sync, such as a read-only one.
 func (k Kind) syncParents(f vfs.FS, dir string) error {
 	for parent := f.PathDir(dir); ; parent = f.PathDir(parent) {
-		if err := SyncDir(f, parent); err != nil && !errors.Is(err, syscall.EINVAL) {
+		err := SyncDir(f, parent)
+		if errors.Is(err, fs.ErrPermission) {
+			err = nil
+			if isOSFileSystem(f) {
+				err = owndir.SyncUnreadable(parent, dir)
+			}
+		}
+		if err != nil && !errors.Is(err, syscall.EINVAL) {
 			return fmt.Errorf("%s: cannot format %s: %w", k.Name, dir, err)
 		}
 		if up := f.PathDir(parent); up == parent || up == "." && parent == "." {
@@ -131,60 +135,4 @@ func (k Kind) ReadIdentity(f vfs.FS, dir string) (id persistentlog.Identity, tex
 		return id, nil, fmt.Errorf("%s: %s: %w", k.Name, path, err)
 	}
 	return id, text, nil
-}
-
-// lockedHere is how Pebble says that the lock is taken already in this process.
-const lockedHere = "lock held by current process"
-
-// storeLock is the lock of a directory.
-type storeLock struct {
-	file io.Closer
-	hold *owndir.Hold // nil on a file system in memory
-}
-
-// Close gives the file up first: as long as the directory is held nobody else in this process touches it.
-func (l storeLock) Close() error {
-	err := l.file.Close()
-	if l.hold != nil {
-		err = errors.Join(err, l.hold.Close())
-	}
-	return err
-}
-
-// Lock locks the directory, regardless of the path used to reach it. The error matches ErrInUse if this or another
-// process already holds the lock.
-func (k Kind) Lock(f vfs.FS, dir string) (io.Closer, error) {
-	var lock storeLock
-	var err error
-	if vfs.Root(f) == vfs.Default {
-		if lock.hold, err = owndir.Take(dir); err != nil {
-			return nil, k.notLocked(dir, err)
-		}
-	}
-	path := f.PathJoin(dir, LockName)
-	if lock.file, err = f.Lock(path); err == nil {
-		return lock, nil
-	}
-	if isLocked(err) {
-		busy := &owndir.InUseError{}
-		if strings.Contains(err.Error(), lockedHere) {
-			busy.Path = dir
-		} else if lock.hold != nil {
-			busy.Process = owndir.Holder(path)
-		}
-		err = busy
-	}
-	if lock.hold != nil {
-		err = errors.Join(err, lock.hold.Close())
-	}
-	return nil, k.notLocked(dir, err)
-}
-
-func (k Kind) notLocked(dir string, err error) error {
-	var busy *owndir.InUseError
-	if errors.As(err, &busy) {
-		return fmt.Errorf("%w: %s: %w (servers cannot share a directory: stop the other server first, or use another directory)",
-			persistentlog.ErrInUse, dir, err)
-	}
-	return fmt.Errorf("%s: %s cannot be written: %w", k.Name, dir, err)
 }

@@ -5,15 +5,14 @@ package storedir
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"log/slog"
 	"os"
-	"strings"
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
 	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
 )
 
@@ -23,46 +22,77 @@ const (
 	FileMode fs.FileMode = 0o600
 )
 
-// private makes everything that is created under it the owner's alone, whatever the umask says: a log holds the
-// application's data.
-type private struct{ vfs.FS }
+// privateFS is the operating system's file system as the logs use it. New files and directories are accessible only to
+// their owner, regardless of the umask, because a log contains the application's data. Calls that Pebble's vfs makes
+// without package os are repeated if a signal interrupts them.
+type privateFS struct{ vfs.FS }
 
-// PrivateFS wraps inner so that new files and directories are accessible only to their owner.
-func PrivateFS(inner vfs.FS) vfs.FS { return private{inner} }
+// PrivateFS wraps inner so that new files and directories are accessible only to their owner, and so that no call fails
+// with EINTR.
+func PrivateFS(inner vfs.FS) vfs.FS { return privateFS{inner} }
 
-func (p private) Unwrap() vfs.FS { return p.FS }
+func (p privateFS) Unwrap() vfs.FS { return p.FS }
 
-func (p private) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return restrict(name)(p.FS.Create(name, category))
+func (p privateFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	file, err := p.FS.Create(name, category)
+	return makePrivate(name, file, err)
 }
 
-func (p private) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
-	return restrict(name)(p.FS.OpenReadWrite(name, category, opts...))
+func (p privateFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+	file, err := p.FS.OpenReadWrite(name, category, opts...)
+	return makePrivate(name, file, err)
 }
 
-func (p private) Lock(name string) (io.Closer, error) {
-	lock, err := p.FS.Lock(name)
+func (p privateFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	file, err := p.FS.ReuseForWrite(oldname, newname, category)
+	return makePrivate(newname, file, err)
+}
+
+func (p privateFS) MkdirAll(dir string, _ fs.FileMode) error { return p.FS.MkdirAll(dir, DirMode) }
+
+func (p privateFS) GetDiskUsage(path string) (usage vfs.DiskUsage, err error) {
+	err = eintr.Retry(func() (err error) {
+		usage, err = p.FS.GetDiskUsage(path)
+		return err
+	})
+	return usage, err
+}
+
+// makePrivate takes the results of opening a file for writing, sets the file's mode and wraps the file.
+func makePrivate(name string, file vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
 	if err := os.Chmod(name, FileMode); err != nil {
-		return nil, errors.Join(err, lock.Close())
+		return nil, errors.Join(err, file.Close())
 	}
-	return lock, nil
+	return retryingFile{withYieldingSync(file)}, nil
 }
 
-func (p private) MkdirAll(dir string, _ fs.FileMode) error { return p.FS.MkdirAll(dir, DirMode) }
+// retryingFile repeats calls that a signal has interrupted. The other methods of vfs.File use package os, which does so
+// itself.
+type retryingFile struct{ vfs.File }
 
-func restrict(name string) func(vfs.File, error) (vfs.File, error) {
-	return func(file vfs.File, err error) (vfs.File, error) {
-		if err != nil {
-			return nil, err
-		}
-		if err := os.Chmod(name, FileMode); err != nil {
-			return nil, errors.Join(err, file.Close())
-		}
-		return withYieldingSync(file), nil
+func (f retryingFile) SyncData() error { return eintr.Retry(f.File.SyncData) }
+
+func (f retryingFile) SyncTo(length int64) (fullSync bool, err error) {
+	err = eintr.Retry(func() (err error) {
+		fullSync, err = f.File.SyncTo(length)
+		return err
+	})
+	return fullSync, err
+}
+
+func (f retryingFile) Preallocate(offset, length int64) error {
+	return eintr.Retry(func() error { return f.File.Preallocate(offset, length) })
+}
+
+// allocatedBytes returns how much of a file is backed by disk blocks. For an in-memory file it returns the size.
+func allocatedBytes(info fs.FileInfo) int64 {
+	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
+		return min(info.Size(), stat.Blocks*512)
 	}
+	return info.Size()
 }
 
 // CheckModes checks the permissions of dir. It makes a group-writable directory private, returns an error if that would
@@ -86,11 +116,12 @@ func (k Kind) CheckModes(dir string, logger *slog.Logger) error {
 	return nil
 }
 
-// isLocked tells the refusal of a lock from a failure to open its file.
-func isLocked(err error) bool {
+// isLockConflict reports whether an error from vfs.FS.Lock means that the lock is already held, as opposed to a failure
+// to open the lock file.
+func isLockConflict(err error) bool {
 	var path *fs.PathError
 	if errors.As(err, &path) {
 		return false
 	}
-	return errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.EACCES) || strings.Contains(err.Error(), lockedHere)
+	return errors.Is(err, syscall.EAGAIN) || errors.Is(err, syscall.EACCES)
 }

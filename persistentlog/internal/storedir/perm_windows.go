@@ -4,7 +4,6 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
-	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/windows"
@@ -23,6 +22,9 @@ func PrivateFS(inner vfs.FS) vfs.FS { return inner }
 // CheckModes does nothing on Windows.
 func (k Kind) CheckModes(string, *slog.Logger) error { return nil }
 
-func isLocked(err error) bool {
-	return errors.Is(err, windows.ERROR_SHARING_VIOLATION) || strings.Contains(err.Error(), lockedHere)
+// allocatedBytes returns the size of the file. Files on Windows are not sparse unless their creator asks for it.
+func allocatedBytes(info fs.FileInfo) int64 { return info.Size() }
+
+func isLockConflict(err error) bool {
+	return errors.Is(err, windows.ERROR_SHARING_VIOLATION)
 }

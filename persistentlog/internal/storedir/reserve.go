@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io/fs"
+	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -239,7 +240,7 @@ func (r *Reserve) open(want, free int64) error {
 		info, err := r.fs.Stat(r.piece(k))
 		switch {
 		case err == nil:
-			r.held[k] = info.Size()
+			r.held[k] = allocatedBytes(info) // A sparse piece counts as too small, so resize replaces it.
 		case !errors.Is(err, fs.ErrNotExist):
 			return fmt.Errorf("cannot check the reserve %s: %w", r.piece(k), err)
 		}
@@ -291,7 +292,7 @@ func (r *Reserve) make(k int, size int64) (err error) {
 	if err != nil {
 		return err
 	}
-	if err = allocate(file, size); err != nil {
+	if !tryAllocate(file, size) {
 		err = writeNoise(file, size)
 	}
 	if err = errors.Join(err, file.Close()); err != nil {
@@ -301,15 +302,22 @@ func (r *Reserve) make(k int, size int64) (err error) {
 	return err
 }
 
-// writeNoise writes bytes that cannot be compressed, and has them take their blocks.
+// tryAllocate tries to give file size bytes of disk blocks without writing them, and reports whether the file has them.
+func tryAllocate(file vfs.File, size int64) bool {
+	if allocate(file, size) != nil {
+		return false
+	}
+	info, err := file.Stat()
+	return err == nil && allocatedBytes(info) == size
+}
+
+// writeNoise fills file with random bytes and syncs it. The bytes never repeat, within a file or across files, so a
+// file system cannot save blocks by compression or deduplication.
 func writeNoise(file vfs.File, size int64) error {
-	noise, x := make([]byte, min(size, noiseBytes)+8), uint64(size)|1
+	noise, random := make([]byte, min(size, noiseBytes)+8), rand.NewPCG(rand.Uint64(), rand.Uint64())
 	for left := size; left > 0; left -= noiseBytes {
 		for at := 0; at+8 <= len(noise); at += 8 {
-			x ^= x << 13
-			x ^= x >> 7
-			x ^= x << 17
-			binary.LittleEndian.PutUint64(noise[at:], x)
+			binary.LittleEndian.PutUint64(noise[at:], random.Uint64())
 		}
 		if _, err := file.Write(noise[:min(left, noiseBytes)]); err != nil {
 			return err

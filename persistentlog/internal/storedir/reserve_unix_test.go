@@ -3,8 +3,11 @@
 package storedir
 
 import (
+	"bytes"
+	"compress/flate"
 	"fmt"
 	"os"
+	"path/filepath"
 	"syscall"
 	"testing"
 
@@ -12,22 +15,72 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The reserve takes blocks of a real disk: a figure alone would be eaten by the next process.
-func TestReserveHoldsRealBlocks(t *testing.T) {
-	dir := t.TempDir()
-	room := NewReserve(vfs.Default, dir, 1<<20)
-	s, err := room.Look(0)
+// createAndCheckReserve creates a reserve in dir, checks that its files occupy disk blocks, and returns their contents.
+func createAndCheckReserve(t *testing.T, f vfs.FS, dir string, size int64) (contents []byte) {
+	t.Helper()
+	state, err := NewReserve(f, dir, size).Look(0)
 	require.NoError(t, err)
-	if s.ReserveMax < 1<<20 {
-		t.Skipf("the disk of %s has too little room", dir)
+	if state.ReserveMax < size {
+		t.Skipf("the disk of %s has too little free space", dir)
 	}
-	var blocks int64
+	var allocated int64
 	for k := range reservePieces {
-		info, err := os.Stat(fmt.Sprintf("%s/%s.%d", dir, ReserveName, k+1))
+		path := fmt.Sprintf("%s/%s.%d", dir, ReserveName, k+1)
+		info, err := os.Stat(path)
 		require.NoError(t, err)
-		if stat, ok := info.Sys().(*syscall.Stat_t); ok {
-			blocks += stat.Blocks * 512
-		}
+		allocated += info.Sys().(*syscall.Stat_t).Blocks * 512
+		piece, err := os.ReadFile(path)
+		require.NoError(t, err)
+		contents = append(contents, piece...)
 	}
-	require.GreaterOrEqual(t, blocks, int64(1<<20))
+	require.GreaterOrEqual(t, allocated, size)
+	return contents
+}
+
+// Only allocated blocks are safe from other processes that fill the disk.
+func TestReserveHoldsRealBlocks(t *testing.T) {
+	createAndCheckReserve(t, vfs.Default, t.TempDir(), 1<<20)
+}
+
+func TestSparseReserveFilesAreReplaced(t *testing.T) {
+	dir := t.TempDir()
+	for k := range reservePieces {
+		path := fmt.Sprintf("%s/%s.%d", dir, ReserveName, k+1)
+		require.NoError(t, os.WriteFile(path, nil, 0o600))
+		require.NoError(t, os.Truncate(path, 1<<20/reservePieces))
+	}
+	createAndCheckReserve(t, vfs.Default, dir, 1<<20)
+}
+
+// fakeAllocateFS imitates a file system on which fallocate succeeds without allocating: the call reaches another file.
+type fakeAllocateFS struct {
+	vfs.FS
+	decoy *os.File
+}
+
+func (f fakeAllocateFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	file, err := f.FS.Create(name, category)
+	return fakeAllocateFile{file, f.decoy}, err
+}
+
+type fakeAllocateFile struct {
+	vfs.File
+	decoy *os.File
+}
+
+func (f fakeAllocateFile) Fd() uintptr { return f.decoy.Fd() }
+
+// The whole reserve fits into the compressor's window, so the test also fails if two of its files are equal.
+func TestReserveIsIncompressibleDataWhereFallocateAllocatesNothing(t *testing.T) {
+	const size = 32 << 10
+	decoy, err := os.Create(filepath.Join(t.TempDir(), "decoy"))
+	require.NoError(t, err)
+	defer decoy.Close()
+	contents := createAndCheckReserve(t, fakeAllocateFS{vfs.Default, decoy}, t.TempDir(), size)
+	var compressed bytes.Buffer
+	compressor, err := flate.NewWriter(&compressed, flate.BestCompression)
+	require.NoError(t, err)
+	compressor.Write(contents)
+	require.NoError(t, compressor.Close())
+	require.GreaterOrEqual(t, compressed.Len(), size)
 }

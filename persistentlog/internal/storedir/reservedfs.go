@@ -45,7 +45,9 @@ func WithoutReserve(f vfs.FS) vfs.FS {
 }
 
 // IsNoRoom reports whether err indicates a full disk or an exceeded disk quota.
-func IsNoRoom(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, errQuota) }
+func IsNoRoom(err error) bool {
+	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}
 
 // insist runs a call, and repeats it where it fails for want of room.
 func (f *reservedFS) insist(path string, call func() error) error {
@@ -134,7 +136,7 @@ func (f *reservedFile) WriteAt(p []byte, at int64) (int, error) {
 // write hands over p, and after a write that found no room what of it is left.
 func (f *reservedFile) write(p []byte, write func([]byte) (int, error)) (int, error) {
 	n, err := write(p)
-	if err == nil || !IsNoRoom(err) || !reportsOwnErrors(f.File) {
+	if err == nil || !IsNoRoom(err) || !canResumeWrite(f.File) {
 		return n, err
 	}
 	err = f.fs.repeat(f.path, err, func() error {

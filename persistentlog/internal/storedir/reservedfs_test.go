@@ -137,7 +137,7 @@ func TestUsedUpQuotaIsAFullDisk(t *testing.T) {
 	d, r := reserveOn(t, 8000*kib)
 	look(t, r)
 	d.refuse = true
-	r.short(newFence(), "store/file", errQuota)
+	r.short(newFence(), "store/file", syscall.EDQUOT)
 	require.True(t, r.yield())
 	_, err := r.Look(0)
 	require.Error(t, err)

@@ -4,5 +4,5 @@ package storedir
 
 import "github.com/cockroachdb/pebble/v2/vfs"
 
-// withYieldingSync returns the file as it is: its syncs are ordinary system calls.
+// withYieldingSync returns file unchanged. On this platform a sync is an ordinary system call.
 func withYieldingSync(file vfs.File) vfs.File { return file }
