@@ -84,7 +84,7 @@ func DecodeChunk(f Frame) (Chunk, error) {
 func AppendChunkRefusal(dst []byte, r ChunkRefusal) []byte {
 	at := len(dst)
 	dst = appendUint(appendArray(beginFrame(dst), 2), r.ID)
-	dst = appendStr(dst, r.Reason[:min(len(r.Reason), refusalReasonBytesMax)])
+	dst = appendStr(dst, validText(r.Reason, refusalReasonBytesMax))
 	return endFrame(dst, at, FrameChunkRefusal, 0)
 }
 

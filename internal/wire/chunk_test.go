@@ -3,6 +3,7 @@ package wire
 import (
 	"bytes"
 	"testing"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
@@ -66,7 +67,9 @@ func FuzzChunk(f *testing.F) {
 			require.ErrorIs(t, err, ErrMalformed)
 		}
 		if r, err := DecodeChunkRefusal(frame); err == nil {
-			require.Equal(t, head, AppendChunkRefusal(nil, r)[FrameHeaderSize:])
+			if utf8.ValidString(r.Reason) { // any other reason is repaired when it is sent
+				require.Equal(t, head, AppendChunkRefusal(nil, r)[FrameHeaderSize:])
+			}
 		} else {
 			require.ErrorIs(t, err, ErrMalformed)
 		}

@@ -109,7 +109,7 @@ func AppendClientValue(buf []byte, id uint32, result any) ([]byte, error) {
 
 // AppendClientEncoded appends a response whose result is what EncodeClientValue returned.
 func AppendClientEncoded(buf []byte, id uint32, result []byte) []byte {
-	return append(appendResponseHead(buf, id), result...)
+	return appendWithValidTexts(appendResponseHead(buf, id), result)
 }
 
 // EncodeClientValue encodes a result, such as a ClientStatus, for use in a response.

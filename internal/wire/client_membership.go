@@ -3,6 +3,7 @@ package wire
 import (
 	"fmt"
 	"time"
+	"unicode/utf8"
 
 	"github.com/oarlock/oarlock/raft"
 )
@@ -192,7 +193,11 @@ func AppendClientChange(buf []byte, c raft.MembershipChange) []byte {
 		} else {
 			buf = rpcAppendBytes(buf, change.Member.Store[:])
 		}
-		buf = rpcAppendText(buf, change.Member.Address)
+		if address := change.Member.Address; utf8.ValidString(address) {
+			buf = rpcAppendText(buf, address)
+		} else { // a repaired address would be a different address
+			buf = rpcAppendBytes(buf, []byte(address))
+		}
 	}
 	buf = appendUint(buf, uint64(c.From))
 	return appendBool(appendBool(buf, c.Forced), c.Cancel)

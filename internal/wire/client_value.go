@@ -17,10 +17,7 @@ func rpcAppendBytes(buf, b []byte) []byte { return append(raft.AppendEntryHeader
 const rpcTextMax = 1 << 12
 
 func rpcAppendText(buf []byte, s string) []byte {
-	if len(s) > rpcTextMax {
-		s = s[:rpcTextMax]
-	}
-	return appendStr(buf, s)
+	return appendStr(buf, validText(s, rpcTextMax))
 }
 
 // rpcToken is one MessagePack token: a scalar with its payload, or the header of an array or a map.

@@ -174,7 +174,7 @@ func AppendWelcome(dst []byte, w Welcome) []byte {
 func AppendRefused(dst []byte, r *Refused) []byte {
 	at := len(dst)
 	dst = appendUint(appendArray(beginFrame(dst), 2), uint64(r.Code))
-	dst = appendStr(dst, r.Reason[:min(len(r.Reason), refusalReasonBytesMax)])
+	dst = appendStr(dst, validText(r.Reason, refusalReasonBytesMax))
 	return endFrame(dst, at, FrameRefusal, 0)
 }
 
