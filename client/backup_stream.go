@@ -145,7 +145,7 @@ func (s *backupStream) next() ([]byte, error) {
 			return part, nil
 		case s.ctx.Err() != nil:
 			return nil, context.Cause(s.ctx)
-		case errors.As(err, &remote):
+		case errors.As(err, &remote), errors.Is(err, ErrResultTooLarge):
 			return nil, err
 		case time.Since(began) >= backupResumeMax:
 			return nil, fmt.Errorf("the connection was lost after %d bytes, and reconnecting failed: %w", s.offset, err)

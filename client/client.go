@@ -69,8 +69,9 @@ type Options struct {
 	// SubmittedBytesMax limits the memory used by pending Submit calls. Above the limit, Submit returns ErrBusy. The
 	// limit does not apply to blocking methods such as Propose. Default: 256 MiB.
 	SubmittedBytesMax int64
-	// ResponseBytesMax is the maximum size of a response. The client closes the connection if a response is larger.
-	// Default: 4 MiB.
+	// ResponseBytesMax limits the size of an encoded result, which is up to 15 bytes more than the result itself. The
+	// client discards a larger result, and the call fails with ErrResultTooLarge. Backup needs a little over 1 MiB.
+	// Default: the client accepts every result that the cluster's limits.result_bytes_max allows.
 	ResponseBytesMax int
 	// DialTimeout is the time limit for connecting to a server and receiving its first response. Default: 3 s.
 	DialTimeout time.Duration
@@ -90,7 +91,7 @@ func (o Options) core() coreOptions {
 	return coreOptions{
 		Group: o.Group, Cluster: o.Cluster, Addresses: o.Servers, ByID: o.Addresses, ReadFrom: o.ReadFrom, Sessionless: o.Sessionless, OutstandingMax: o.OutstandingMax,
 		OutstandingBytesMax: o.OutstandingBytesMax, DialTimeout: o.DialTimeout, SilenceMax: o.SilenceMax,
-		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, Seed: o.Seed,
+		BackoffMin: o.BackoffMin, BackoffMax: o.BackoffMax, Seed: o.Seed, ResponseBytesMax: o.ResponseBytesMax,
 	}
 }
 
@@ -149,7 +150,6 @@ func New(o Options) (*Client, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
 	}
-	orDefault(&o.ResponseBytesMax, 4<<20)
 	orDefault(&o.SubmittedBytesMax, 256<<20)
 	orDefault(&o.CloseTimeout, time.Second)
 	if o.Dial == nil {

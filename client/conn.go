@@ -114,7 +114,7 @@ func (k *conn) stands() error {
 }
 
 func (k *conn) read(socket net.Conn) error {
-	r := wire.NewClientReader(socket, k.c.o.ResponseBytesMax, false)
+	r := wire.NewResponseReader(socket, k.c.o.ResponseBytesMax)
 	for {
 		if err := r.Fill(); err != nil {
 			return err
@@ -130,19 +130,15 @@ func (k *conn) read(socket net.Conn) error {
 }
 
 // deliver hands everything that has arrived to the core in one go. The caller holds mu.
-func (k *conn) deliver(r *wire.ClientReader) error {
+func (k *conn) deliver(r *wire.ResponseReader) error {
 	if k.c.closed {
 		return errFinished
 	}
 	now := k.c.now()
 	k.c.core.Heard(now, k.id)
 	for {
-		raw, err := r.Buffered()
-		if err != nil || raw == nil {
-			return err
-		}
-		response, err := wire.ParseClientResponse(raw)
-		if err != nil {
+		response, ok, err := r.Next()
+		if !ok {
 			return err
 		}
 		k.c.core.Received(now, k.id, &response)

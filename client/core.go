@@ -3,7 +3,6 @@ package client
 import (
 	"fmt"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -49,7 +48,6 @@ type core struct {
 	lookPause time.Duration            // and how long after that the next time
 	looking   bool                     // they were asked for
 	cluster   raft.ClusterID
-	limit     int        // bytes of a command or query, as the last server said
 	seen      raft.Index // the highest that an answer has reflected
 
 	conns connID
@@ -82,6 +80,9 @@ type coreOptions struct {
 	OutstandingMax int
 	// OutstandingBytesMax limits the total size of the proposals in flight. Default: 12 MiB.
 	OutstandingBytesMax int
+	// ResponseBytesMax limits the size of an encoded result. A call with a larger result fails with ErrResultTooLarge.
+	// Default: no limit.
+	ResponseBytesMax int
 	// DialTimeout is the time limit for connecting to a server and receiving its first response. Default: 3 s.
 	DialTimeout time.Duration
 	// SilenceMax is how long a server may leave calls and pings unanswered before the client closes the connection. The
@@ -153,7 +154,7 @@ func newCore(o coreOptions) (*core, error) {
 	o = o.withDefaults()
 	c := &core{
 		o: o, random: rand.New(rand.NewPCG(o.Seed, 0x6f61726c6f636b)), cluster: o.Cluster,
-		byID: make(map[raft.ServerID]string), limit: math.MaxInt,
+		byID:  make(map[raft.ServerID]string),
 		moved: make(map[string]string), failed: make(map[string]time.Duration), lookDue: never, lookPause: lookMin,
 	}
 	c.window.reset()

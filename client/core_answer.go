@@ -55,7 +55,10 @@ func (c *core) answer(l *link, k *call, r *wire.ClientResponse) {
 		return
 	}
 	result := r.Result
-	if k.op == OpPropose || k.op.queries() {
+	if r.DroppedBytes > 0 && k.indexed {
+		c.seen = max(c.seen, r.Index)
+	}
+	if r.DroppedBytes == 0 && (k.op == OpPropose || k.op.queries()) {
 		var index raft.Index
 		var err error
 		if k.indexed {
@@ -70,13 +73,34 @@ func (c *core) answer(l *link, k *call, r *wire.ClientResponse) {
 		c.seen = max(c.seen, index)
 	}
 	c.succeeded(k)
+	if err := checkResultSize(r, c.o.ResponseBytesMax, k.op.acts()); err != nil {
+		c.finish(k, nil, err)
+		return
+	}
 	c.finish(k, result, nil)
+}
+
+// checkResultSize returns an error if the result of a successful response exceeds limit (0 means none) or was dropped.
+// A retry would get the same result, so the error is final. If hasEffect is set, it says that the request was executed.
+func checkResultSize(r *wire.ClientResponse, limit int, hasEffect bool) error {
+	if r.DroppedBytes == 0 && (limit == 0 || r.ResultBytes() <= int64(limit)) {
+		return nil
+	}
+	outcome := wire.ErrAnswerTooLarge
+	if hasEffect {
+		outcome = ErrResultTooLarge
+	}
+	return fmt.Errorf("%w: the response has %d bytes, but this client accepts at most %d; raise its ResponseBytesMax "+
+		"(response_bytes_max in C and Python)", outcome, r.ResultBytes(), limit)
 }
 
 // succeeded takes an answer to a call in flight.
 func (c *core) succeeded(k *call) {
 	k.link.route.succeeded()
 	k.link.pings = 0
+	if k.op != OpStatus { // a server reports its status even if it can serve nothing else
+		k.link.busyDoubtAt = 0
+	}
 	k.link.route.proven = k.link == k.link.route.active
 	if k.session != 0 && k.session == c.session {
 		c.sessionUsed = max(c.sessionUsed, k.sent)
@@ -228,6 +252,9 @@ func (c *core) react(l *link, err error) {
 		}
 		c.redirect(l, hint)
 	case wire.CodeBusy, wire.CodeUnknown, wire.CodeSequence:
+		if wire.CodeOf(err) == wire.CodeBusy && l.busyDoubtAt == 0 {
+			l.busyDoubtAt = c.now + busyDelay
+		}
 		if c.now >= r.holdUntil {
 			r.holdUntil = c.now + c.pause(r)
 		}
@@ -268,6 +295,9 @@ func (c *core) answerOwn(l *link, k *call, r *wire.ClientResponse) {
 		}
 	case opPing:
 		l.pings++
+		if l.flight.n > 0 { // the server is working on a call instead of refusing it
+			l.busyDoubtAt = 0
+		}
 		l.lag = max(c.now-sent, l.lag-l.lag/8)
 	case opAsk:
 		c.toldLeader(l, r.Err)
@@ -312,9 +342,7 @@ func (c *core) greeted(l *link, r *wire.ClientResponse) {
 	c.know(l.server, l.address)
 	c.meet(hello.Members)
 	c.lookLater()
-	if hello.CommandBytesMax > 0 {
-		c.limit = hello.CommandBytesMax
-	}
+	l.commandBytesMax = hello.CommandBytesMax
 	c.arrived(l)
 }
 
@@ -367,6 +395,7 @@ func (c *core) sessionOpened(l *link, r *wire.ClientResponse, sent time.Duration
 		return
 	}
 	l.route.succeeded()
+	l.busyDoubtAt = 0
 	if c.session == 0 {
 		c.session, c.sessionExpiry, c.sessionUsed = session.Session, time.Duration(session.ExpiryNanos), sent
 		if session.Window > 0 {

@@ -38,6 +38,11 @@ type link struct {
 	asking   bool          // the server was asked who leads, and has not answered
 	askAt    time.Duration // when to ask it again
 	askings  int
+
+	commandBytesMax int // the server's limit for a command or query; 0 if it has not reported one
+	// busyDoubtAt is when the client starts to try other servers because this one keeps answering ErrBusy. It is 0 if
+	// the server has not answered ErrBusy since it last served a call.
+	busyDoubtAt time.Duration
 }
 
 var (

@@ -21,6 +21,9 @@ const (
 	// doubtDelay is how long a ping may be unanswered before other servers are asked, beside what the connection usually
 	// takes.
 	doubtDelay = 150 * time.Millisecond
+	// busyDelay is how long a server may answer only ErrBusy before other servers are asked. A follower of version 0.2.0
+	// or older whose state machine is far behind answers ErrBusy instead of naming the leader.
+	busyDelay = 250 * time.Millisecond
 	// burstBytesMax is what a connection may have to carry before a ping gets through, if its silence is to say anything.
 	burstBytesMax = 64 << 10
 )
@@ -40,7 +43,15 @@ func (c *core) doubtAt(r *route) time.Duration {
 		return never
 	case !l.up && c.wanted(r):
 		return r.otherAt
-	case l.up && l.pinged && l.flight.n > 0:
+	case l.busyDoubtAt != 0 && (l.flight.n > 0 || c.wanted(r)):
+		return min(l.busyDoubtAt, c.silenceDoubtAt(l))
+	}
+	return c.silenceDoubtAt(l)
+}
+
+// silenceDoubtAt returns when an unanswered ping on l is overdue, or never if no ping is pending.
+func (c *core) silenceDoubtAt(l *link) time.Duration {
+	if l.up && l.pinged && l.flight.n > 0 {
 		return l.pingedAt + min(doubtDelay+2*l.lag, c.o.SilenceMax/3)
 	}
 	return never
@@ -105,7 +116,7 @@ func (c *core) other(r *route) string {
 			again++
 		}
 	}
-	if r.active.up && again == 1 {
+	if c.now >= c.silenceDoubtAt(r.active) && again == 1 {
 		return r.active.address
 	}
 	return ""
@@ -166,7 +177,7 @@ func (c *core) toldLeader(l *link, err error) {
 	}
 	if err == nil {
 		// A second connection to the same server proves that the first one is dead, unless that has much to carry.
-		if l.server != silent.server || silent.carries() <= burstBytesMax {
+		if l.server != silent.server || c.now >= c.silenceDoubtAt(silent) && silent.carries() <= burstBytesMax {
 			c.overtake(l)
 		}
 		return
@@ -207,7 +218,7 @@ func (c *core) settled(r *route) bool {
 	if r.active == nil {
 		return !c.wanted(r)
 	}
-	return r.active.up && (r.proven || r.active.flight.n == 0 && !c.wanted(r))
+	return r.active.up && (r.proven && r.active.busyDoubtAt == 0 || r.active.flight.n == 0 && !c.wanted(r))
 }
 
 // carries returns how many bytes of requests may be under way to the server, or waiting for its answer.

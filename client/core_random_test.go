@@ -26,7 +26,7 @@ func trouble(seed uint64, f modelFaults, calls int) *model {
 			m.run(m.now + time.Duration(m.random.Int64N(int64(20*time.Millisecond))))
 		}
 	}
-	m.faults = modelFaults{old: f.old}
+	m.faults = modelFaults{old: f.old, sickSaysBusy: f.sickSaysBusy, responseBytesMax: f.responseBytesMax} // a sick server stays sick
 	m.leader = 1 + m.random.IntN(m.servers)
 	m.run(m.now + 5*time.Second) // until no server stands still any more, which could lose the entry
 	m.start(OpPropose, 1)        // that the last query may wait for
@@ -41,6 +41,14 @@ func (m *model) check(t require.TestingT) {
 		n := m.executed[k.command]
 		require.LessOrEqual(t, n, 1, "%s was executed more than once", k.command)
 		switch {
+		case errors.Is(k.err, ErrResultTooLarge):
+			require.ErrorContains(t, k.err, fmt.Sprintf("at most %d; raise its ResponseBytesMax", m.faults.responseBytesMax))
+			if k.op == OpPropose {
+				require.Equal(t, 1, n, "%s: a result without an execution", k.command)
+				require.Greater(t, len(m.results[k.command])+15, m.faults.responseBytesMax)
+			}
+		case m.faults.responseBytesMax > 0 && len(k.result) > m.faults.responseBytesMax:
+			require.Fail(t, "the limit was not enforced", k.command)
 		case k.op != OpPropose && k.err == nil:
 			require.Equal(t, fmt.Sprintf("answer to %s at %d", k.command, k.saw), k.result)
 			m.checkRead(t, k)
@@ -73,6 +81,7 @@ func drawFaults(t *rapid.T) modelFaults {
 		window: uint64(p("small window", 10)), resultBytesMax: int(p("few results", 500)),
 		freeze:  p("freeze", 0.02),
 		readAny: rapid.Bool().Draw(t, "read any"), old: p("old", 1) == 1, behind: p("behind", 0.3),
+		sicken: p("sicken", 0.02), sickSaysBusy: rapid.Bool().Draw(t, "sick says busy"), responseBytesMax: int(p("small responses", 60)),
 	}
 }
 
@@ -115,12 +124,17 @@ func TestSameSeedMakesTheSameRun(t *testing.T) {
 
 // The harness must be able to see what it looks for: each fault on its own leaves its mark somewhere.
 func TestModelShowsEachFault(t *testing.T) {
-	unknowns, expired, notSent, overtook := 0, 0, 0, 0
+	unknowns, expired, notSent, overtook, sickRefusals, tooLarge := 0, 0, 0, 0, 0, 0
 	for seed := range uint64(30) {
 		f := modelFaults{cut: 0.03, expire: 0.03, swallow: 0.05, ghost: 0.05, cancel: 0.3, move: 0.1, freeze: 0.02}
+		f.sicken, f.sickSaysBusy, f.responseBytesMax = 0.02, seed%2 == 0, 60
 		m := trouble(seed, f, 200)
 		overtook += m.overtook
+		sickRefusals += m.sickRefusals
 		for _, k := range m.calls {
+			if errors.Is(k.err, ErrResultTooLarge) {
+				tooLarge++
+			}
 			if errors.Is(k.err, ErrUnknown) {
 				unknowns++
 			}
@@ -136,6 +150,8 @@ func TestModelShowsEachFault(t *testing.T) {
 	require.Positive(t, expired)
 	require.Positive(t, notSent)
 	require.Positive(t, overtook)
+	require.Positive(t, sickRefusals)
+	require.Positive(t, tooLarge)
 }
 
 // The others elect a leader within 0.6 s. A client is to follow soon, whatever it was about to do, and whoever it
@@ -157,5 +173,61 @@ func TestLeaderThatFallsSilentCostsAClientLessThanASecond(t *testing.T) {
 			require.NoError(t, k.err)
 			require.Less(t, k.over-k.began, time.Second, "seed %d: %s began at %v", seed, k.command, k.began)
 		}
+	}
+}
+
+// The follower never recovers. In some runs it was the leader a moment before, so the client is connected to it.
+func TestFollowerThatIsFarBehindDelaysNoCallForLong(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		m := newModel(rapid.Uint64().Draw(t, "seed"), modelFaults{
+			sickSaysBusy: rapid.Bool().Draw(t, "sick says busy"), readAny: rapid.Bool().Draw(t, "read any"),
+			sessionless: rapid.Bool().Draw(t, "sessionless"),
+		})
+		ops := rapid.SampledFrom([][]Op{{OpPropose}, {OpQuery}, {OpPropose, OpQuery}}).Draw(t, "operations")
+		level := rapid.SampledFrom([]Consistency{{}, {Level: Stale}, {Level: Lease}}).Draw(t, "level")
+		for range 4 {
+			// The sick server is the one that the client uses or is about to use.
+			r := m.core.routes()[m.random.IntN(len(m.core.routes()))]
+			address := r.target
+			if r.active != nil {
+				address = r.active.address
+			}
+			m.sick = int(address[1] - '0')
+			m.leader = 1 + (m.sick+m.random.IntN(2))%m.servers
+			for range 10 {
+				if op := ops[m.random.IntN(len(ops))]; op == OpQuery {
+					m.start(op, 5, level)
+				} else {
+					m.start(op, 5)
+				}
+				m.run(m.now + time.Duration(m.random.Int64N(int64(100*time.Millisecond))))
+			}
+			m.run(m.now + 3*time.Second)
+		}
+		m.check(t)
+		for _, k := range m.calls {
+			require.NoError(t, k.err)
+			require.Less(t, k.over-k.began, 2*time.Second, k.command)
+		}
+	})
+}
+
+// Another server takes over only if it confirms that it leads, so an overloaded leader keeps its connection.
+func TestLeaderThatStaysBusyIsNotLeft(t *testing.T) {
+	for seed := range uint64(20) {
+		m := newModel(seed, modelFaults{sessionless: true})
+		m.start(OpPropose, 1)
+		m.run(time.Second)
+		leader := m.core.lead.active
+		m.faults.busy = 1
+		k := m.start(OpPropose, 1)
+		m.run(10 * time.Second)
+		require.Same(t, leader, m.core.lead.active)
+		require.LessOrEqual(t, len(m.conns), 5)
+		m.faults.busy = 0
+		m.run(11 * time.Second)
+		m.check(t)
+		require.NoError(t, k.err)
+		require.Len(t, m.core.links, 1)
 	}
 }

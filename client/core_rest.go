@@ -7,7 +7,7 @@ func (c *core) behind(l *link, k *call) {
 	switch {
 	case l != r.active: // it was left already
 		c.requeue(k)
-	case r.any:
+	case r.any, k.consistency.Level == Stale:
 		c.requeue(k)
 		r.trouble = k.last
 		c.leave(l)

@@ -48,7 +48,7 @@ func (c *core) pumpRoute(r *route) {
 		c.sendInSession(l)
 	}
 	for k := r.reads.first; k != nil && l.reads < c.o.OutstandingMax; k = r.reads.first {
-		if c.fits(k) {
+		if c.fits(l, k) {
 			c.lift(k)
 			l.reads++
 			c.send(l, k)
@@ -76,7 +76,7 @@ func (c *core) keepAt() time.Duration {
 
 func (c *core) sendSessionless(l *link) {
 	for k := c.proposals.first; k != nil && c.stray < c.o.OutstandingMax && c.room(k); k = c.proposals.first {
-		if c.fits(k) {
+		if c.fits(l, k) {
 			c.lift(k)
 			c.stray++
 			c.sendProposal(l, k)
@@ -98,13 +98,13 @@ func (c *core) sendInSession(l *link) {
 	}
 	// What was sent before goes first and with its old number: that is what makes a retry harmless.
 	for s := c.window.floor; s < c.window.next && c.window.waiting > 0; s++ {
-		if k := c.window.at(s); k != nil && k.state == callWaiting && c.fits(k) {
+		if k := c.window.at(s); k != nil && k.state == callWaiting && c.fits(l, k) {
 			c.lift(k)
 			c.sendProposal(l, k)
 		}
 	}
 	for k := c.proposals.first; k != nil && !c.window.full() && c.room(k); k = c.proposals.first {
-		if c.fits(k) {
+		if c.fits(l, k) {
 			c.lift(k)
 			k.session = c.session
 			c.window.add(k)
@@ -119,11 +119,11 @@ func (c *core) room(k *call) bool {
 }
 
 // fits ends a call whose body is longer than the server takes. Sent all the same, it would end the connection.
-func (c *core) fits(k *call) bool {
-	if len(k.body) <= c.limit {
+func (c *core) fits(l *link, k *call) bool {
+	if l.commandBytesMax <= 0 || len(k.body) <= l.commandBytesMax {
 		return true
 	}
-	c.giveUp(k, fmt.Errorf("%w: the request is %d bytes, but the server accepts at most %d (sizes.command_bytes_max)", ErrTooLarge, len(k.body), c.limit))
+	c.giveUp(k, fmt.Errorf("%w: the request is %d bytes, but the server accepts at most %d (sizes.command_bytes_max)", ErrTooLarge, len(k.body), l.commandBytesMax))
 	return false
 }
 

@@ -385,7 +385,9 @@ func TestBusyServerIsAskedAgainAfterAPause(t *testing.T) {
 		s.fail(id, r, ErrBusy)
 		require.Empty(t, s.sent[id])
 		before := s.now
-		s.wake()
+		for len(s.sent[id]) == 0 {
+			s.wake()
+		}
 		require.GreaterOrEqual(t, s.now-before, 50*time.Millisecond)
 	}
 	s.succeed(id, s.next(id, wire.MethodPropose))

@@ -27,6 +27,9 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
+// largeResultBytes is the size of the result of a command that begins with "large", and of the query "large".
+const largeResultBytes = 5 << 20
+
 // tally is a state machine that counts how often it was given each command; that is also the result.
 type tally struct {
 	mu     sync.Mutex
@@ -41,6 +44,9 @@ func (m *tally) Apply(e statemachine.Entry) []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.counts[string(e.Command)]++
+	if bytes.HasPrefix(e.Command, []byte("large")) {
+		return make([]byte, largeResultBytes)
+	}
 	return fmt.Append(nil, m.counts[string(e.Command)])
 }
 
@@ -49,6 +55,9 @@ func (m *tally) Query(q []byte) ([]byte, error) {
 	defer m.mu.Unlock()
 	if len(q) == 0 {
 		return nil, errors.New("count what?")
+	}
+	if string(q) == "large" {
+		return make([]byte, largeResultBytes), nil
 	}
 	return fmt.Append(nil, m.counts[string(q)]), nil
 }
@@ -131,7 +140,8 @@ func (h *house) start(r *room) {
 			Cluster: identity.Cluster, Server: r.id, Store: identity.Store, Run: raft.RunID(uint64(r.id)<<32 + r.runs),
 		}),
 		Group: server.GroupOptions{
-			ID: raft.DefaultGroup, StateMachine: r.machine, Founders: founders, Limits: raft.GroupLimits{SessionExpiryNanos: int64(time.Minute)},
+			ID: raft.DefaultGroup, StateMachine: r.machine, Founders: founders,
+			Limits: raft.GroupLimits{SessionExpiryNanos: int64(time.Minute), ResultBytesMax: largeResultBytes},
 		},
 	})
 	require.NoError(h.t, err)
@@ -366,5 +376,91 @@ func TestClientFromInsideUsesAPipe(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "1", string(result))
 		require.NoError(t, c.Close())
+	})
+}
+
+func TestClientAcceptsEveryResultThatTheClusterAllows(t *testing.T) {
+	inHouse(t, func(t *testing.T, h *house) {
+		c := h.client(client.Options{})
+		result, err := c.Propose(t.Context(), []byte("large"))
+		require.NoError(t, err)
+		require.Equal(t, largeResultBytes, len(result))
+		result, err = c.Query(t.Context(), []byte("large"))
+		require.NoError(t, err)
+		require.Equal(t, largeResultBytes, len(result))
+	})
+}
+
+func TestResultAboveTheClientsLimitFailsOnlyItsOwnCall(t *testing.T) {
+	inHouse(t, func(t *testing.T, h *house) {
+		for _, sessionless := range []bool{false, true} {
+			c := h.client(client.Options{ResponseBytesMax: 100, Sessionless: sessionless})
+			require.NoError(t, c.Barrier(t.Context()))
+			command := fmt.Appendf(nil, "large %t", sessionless)
+			_, err := c.Propose(t.Context(), command)
+			require.ErrorIs(t, err, client.ErrResultTooLarge)
+			require.NotErrorIs(t, err, client.ErrUnknown)
+			require.ErrorContains(t, err, "at most 100; raise its ResponseBytesMax")
+			status, _ := h.leader().server.GroupStatus(raft.DefaultGroup)
+			require.Equal(t, status.Commit, c.Seen(), "later reads reflect the command")
+
+			var calls sync.WaitGroup
+			for i := range 10 {
+				calls.Go(func() {
+					if _, err := c.Query(t.Context(), []byte("large")); !errors.Is(err, client.ErrResultTooLarge) {
+						t.Errorf("query %d: %v", i, err)
+					}
+				})
+				calls.Go(func() {
+					if _, err := c.Propose(t.Context(), fmt.Append(nil, "small", sessionless, i)); err != nil {
+						t.Errorf("command %d: %v", i, err)
+					}
+				})
+			}
+			calls.Wait()
+			count, err := c.Query(t.Context(), command)
+			require.NoError(t, err)
+			require.Equal(t, "1", string(count))
+			_, err = c.Status(t.Context())
+			require.ErrorIs(t, err, client.ErrResultTooLarge)
+		}
+	})
+}
+
+func TestBackupAboveTheClientsLimitFailsWithoutRetrying(t *testing.T) {
+	inHouse(t, func(t *testing.T, h *house) {
+		c := h.client(client.Options{ResponseBytesMax: 5000})
+		_, err := c.Propose(t.Context(), bytes.Repeat([]byte("k"), 200_000))
+		require.NoError(t, err)
+		began := time.Now()
+		_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{})
+		require.ErrorContains(t, err, "at most 5000; raise its ResponseBytesMax")
+		require.Less(t, time.Since(began), 5*time.Second)
+	})
+}
+
+func TestCallsThatBeginAtAFollowerWithAStuckStateMachineAreServed(t *testing.T) {
+	inHouse(t, func(t *testing.T, h *house) {
+		healthy := h.client(client.Options{})
+		require.NoError(t, healthy.Barrier(t.Context()))
+		stuck, gate := h.rooms[int(h.leader().id)%len(h.rooms)], make(chan struct{})
+		stuck.machine.gate.Store(&gate)
+		defer close(gate)
+		_, err := healthy.Propose(t.Context(), []byte("x"))
+		require.NoError(t, err)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for seed := range uint64(12) { // the seed selects the first server
+			c := h.client(client.Options{Seed: seed + 1, ReadFrom: client.ReadFrom(seed % 2)})
+			_, err := c.QueryLocal(ctx, []byte("x"))
+			require.NoError(t, err)
+			count, err := c.Query(ctx, []byte("x"))
+			require.NoError(t, err)
+			require.Equal(t, "1", string(count))
+			_, err = c.Propose(ctx, []byte("y"))
+			require.NoError(t, err)
+		}
+		status, _ := stuck.server.GroupStatus(raft.DefaultGroup)
+		require.Positive(t, status.Reads.Behind, "some reads began at the stuck server")
 	})
 }

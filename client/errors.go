@@ -64,8 +64,8 @@ var (
 	ErrTransferFailed = wire.ErrTransferFailed
 	// ErrTooLarge means that the command or query is larger than the setting sizes.command_bytes_max allows.
 	ErrTooLarge = wire.ErrTooLarge
-	// ErrResultTooLarge means that the command was executed, but its result exceeded limits.result_bytes_max and was
-	// discarded.
+	// ErrResultTooLarge means that the command was executed, but its result was discarded because it
+	// exceeded limits.result_bytes_max or Options.ResponseBytesMax. The message says which.
 	ErrResultTooLarge = wire.ErrResultTooLarge
 	// ErrMalformed means that a request, response or argument is invalid.
 	ErrMalformed = wire.ErrMalformed

@@ -44,6 +44,9 @@ type model struct {
 
 	frozen   [4]time.Duration // until when each server stands still
 	overtook int              // how often one was left that did
+
+	sick         int // the server whose state machine is far behind; 0 if there is none
+	sickRefusals int // how many requests such a server has refused
 }
 
 // modelFaults says what may go wrong, each with a probability per chance.
@@ -58,6 +61,10 @@ type modelFaults struct {
 	old     bool    // servers tell no index and know two levels
 	behind  float64 // a server that does not have what a query has to see stays behind
 	freeze  float64 // a server stands still for a while, and its connections stay open
+
+	sicken           float64 // another follower falls far behind, and the previous one recovers
+	sickSaysBusy     bool    // such a follower answers ErrBusy to everything, as version 0.2.0 does
+	responseBytesMax int     // the client's limit; 0 means none
 }
 
 type modelSession struct {
@@ -119,7 +126,7 @@ func newModel(seed uint64, f modelFaults) *model {
 		random: rand.New(rand.NewPCG(seed, 1)), faults: f, limit: f.resultBytesMax, leader: 1, servers: 3, sessions: map[uint64]*modelSession{},
 		executed: map[string]int{}, results: map[string]string{}, conns: map[connID]*modelConn{},
 	}
-	core, err := newCore(coreOptions{Addresses: []string{"s1", "s2", "s3"}, Seed: seed, Sessionless: f.sessionless, OutstandingBytesMax: f.outstandingBytesMax, ReadFrom: f.readFrom()})
+	core, err := newCore(coreOptions{Addresses: []string{"s1", "s2", "s3"}, Seed: seed, Sessionless: f.sessionless, OutstandingBytesMax: f.outstandingBytesMax, ReadFrom: f.readFrom(), ResponseBytesMax: f.responseBytesMax})
 	if err != nil {
 		panic(err)
 	}
@@ -329,13 +336,16 @@ func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 		m.respond(conn, raw)
 		return
 	case wire.MethodBarrier:
-		m.leads(conn, r)
+		if !m.refuseAsSick(conn, r) {
+			m.leads(conn, r)
+		}
 		return
 	case wire.MethodPing, wire.MethodSessionClose:
 		m.respond(conn, wire.AppendClientTrue(nil, r.ID))
 		return
 	}
 	switch {
+	case m.refuseAsSick(conn, r):
 	case m.chance(m.faults.busy):
 		m.refuse(conn, r.ID, wire.ErrBusy)
 	case r.Method == wire.MethodQuery && (r.Any || r.Consistency.Level == raft.Stale):
@@ -368,6 +378,22 @@ func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 			}
 		})
 	}
+}
+
+// refuseAsSick reports whether the server is a follower that is far behind and has refused the request for that reason.
+func (m *model) refuseAsSick(conn *modelConn, r wire.ClientRequest) bool {
+	switch {
+	case conn.server != m.sick || conn.server == m.leader:
+		return false
+	case m.faults.sickSaysBusy:
+		m.refuse(conn, r.ID, wire.ErrBusy)
+	case r.Method == wire.MethodQuery && (r.Any || r.Consistency.Level == raft.Stale):
+		m.refuse(conn, r.ID, wire.ErrBehind)
+	default:
+		return false
+	}
+	m.sickRefusals++
+	return true
 }
 
 // leads answers a server's question of the client's own: whether it leads.
@@ -441,6 +467,10 @@ func (m *model) disturb() {
 	}
 	if m.chance(m.faults.freeze) {
 		m.freeze(1+m.random.IntN(m.servers), time.Duration(m.random.Int64N(int64(4*time.Second))))
+	}
+	if m.chance(m.faults.sicken) {
+		m.sick = 1 + m.random.IntN(m.servers)
+		m.note("server %d is far behind", m.sick)
 	}
 	if m.chance(m.faults.expire) {
 		for _, id := range sortedKeys(m.sessions) {

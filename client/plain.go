@@ -23,7 +23,8 @@ const (
 // plainConn is a connection for one call after the other to one chosen server, beside those that follow the leader.
 type plainConn struct {
 	conn   net.Conn
-	r      *wire.ClientReader
+	r      *wire.ResponseReader
+	limit  int
 	hello  wire.ClientHello
 	id     uint32
 	broken bool // nothing can be called any more
@@ -41,7 +42,7 @@ func (c *Client) dialPlain(ctx context.Context, address string) (_ *plainConn, e
 	if err != nil {
 		return nil, err
 	}
-	k := &plainConn{conn: conn, r: wire.NewClientReader(conn, c.o.ResponseBytesMax, false)}
+	k := &plainConn{conn: conn, r: wire.NewResponseReader(conn, c.o.ResponseBytesMax), limit: c.o.ResponseBytesMax}
 	k.endWith(ctx)
 	hello := wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion, Cluster: c.o.Cluster}
 	answer, err := k.call(hello)
@@ -87,23 +88,23 @@ func (k *plainConn) call(r wire.ClientRequest) (answer wire.ClientResponse, err 
 	}
 	pinged := false
 	for {
-		raw, err := k.r.Buffered()
-		if err != nil {
+		var ok bool
+		if answer, ok, err = k.r.Next(); err != nil {
 			return answer, err
 		}
-		if raw == nil {
+		if !ok {
 			if err := k.wait(&pinged); err != nil {
 				return answer, err
 			}
 			continue
 		}
-		if answer, err = wire.ParseClientResponse(raw); err != nil {
-			return answer, err
-		}
 		if answer.Notification || answer.ID == k.id {
 			k.broken = answer.Notification // the server closes the connection after it
 			if k.broken && answer.Err == nil {
 				answer.Err = ErrMalformed
+			}
+			if answer.Err == nil && r.Method != wire.MethodHello && r.Method != wire.MethodSetBack {
+				return answer, checkResultSize(&answer, k.limit, false)
 			}
 			return answer, answer.Err
 		}

@@ -18,7 +18,13 @@ type ClientResponse struct {
 	Index raft.Index
 	// Result is the encoded result, one MessagePack value. It shares memory with the message.
 	Result []byte
+	// DroppedBytes is the size of a successful response whose result ResponseReader discarded, and otherwise 0. Result
+	// is then empty. If the request asked for an index, Index holds it.
+	DroppedBytes int64
 }
+
+// ResultBytes returns the size of the encoded result. For a discarded result, it includes the response's header.
+func (r *ClientResponse) ResultBytes() int64 { return max(int64(len(r.Result)), r.DroppedBytes) }
 
 func appendResponseHead(buf []byte, id uint32) []byte {
 	return append(appendUint(append(buf, 0x94, 0x01), uint64(id)), rpcNil)

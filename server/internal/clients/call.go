@@ -66,8 +66,11 @@ func (c *Call) answer(result []byte, err error) {
 
 // lay lays the response. The caller holds k.mu.
 func (c *Call) lay(o *outbox, result []byte, err error) {
-	if unread := c.k.unread(); err == nil && len(result) > shortBytes && unread > 0 && unread+len(result) > c.k.c.options.UnreadBytesMax {
-		err = withheld(c.method)
+	// A result of any size may follow a few unread bytes. Otherwise the response to a ping could displace a result that
+	// is larger than the limit, on every attempt.
+	limit, unread := c.k.c.options.UnreadBytesMax, c.k.unread()
+	if err == nil && len(result) > shortBytes && unread > min(pieceBytes, limit/2) && unread+len(result) > limit {
+		err = withheld(c.method, limit)
 	}
 	if err != nil {
 		result = nil
@@ -91,8 +94,9 @@ func (c *Call) lay(o *outbox, result []byte, err error) {
 }
 
 // withheld is what is said instead of an answer that finds no room: it is true of what was only asked that nothing was done.
-func withheld(m wire.Method) error {
-	err := fmt.Errorf("%w: the response was dropped because the client is reading responses too slowly", wire.ErrBusy)
+func withheld(m wire.Method, limit int) error {
+	err := fmt.Errorf("%w: the response was dropped because the client is reading responses too slowly: "+
+		"its unread responses would exceed %d bytes (ClientOptions.UnreadBytesMax)", wire.ErrBusy, limit)
 	switch m {
 	case wire.MethodQuery, wire.MethodMembers, wire.MethodPlanMembership, wire.MethodBackupOpen, wire.MethodBackupRead:
 		return err

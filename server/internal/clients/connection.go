@@ -151,6 +151,9 @@ func (k *connection) busy() bool {
 
 // refuseRest tells the client why nothing more of what it sends is read.
 func (k *connection) refuseRest(r *wire.ClientReader, why error) error {
+	if errors.Is(why, wire.ErrTooLarge) {
+		why = fmt.Errorf("%w (sizes.command_bytes_max plus %d)", why, requestOverhead)
+	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.told = true

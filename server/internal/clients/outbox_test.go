@@ -172,3 +172,14 @@ func TestCommandThatFindsNoRoomIsRefusedBeforeItIsCopied(t *testing.T) {
 		require.Equal(t, 1, f.submitted)
 	})
 }
+
+func TestUnreadPingDoesNotDisplaceAResultLargerThanTheBound(t *testing.T) {
+	served(t, Options{UnreadBytesMax: 1000}, func(t *testing.T, f *fakeBackend, c *Service) {
+		f.result = bytes.Repeat([]byte{7}, 5000)
+		v := visit(t, c)
+		v.say(wire.ClientRequest{ID: 1, Method: wire.MethodPing}, propose(2, "x"))
+		synctest.Wait()
+		require.NoError(t, v.hear().Err)
+		require.NoError(t, v.hear().Err)
+	})
+}
