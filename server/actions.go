@@ -1,6 +1,9 @@
 package server
 
-import "github.com/oarlock/oarlock/raft"
+import (
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/raft"
+)
 
 // carry carries the Node's actions out, in the order in which their fields stand.
 func (r *replica) carry(a *raft.Actions) {
@@ -62,7 +65,7 @@ func (r *replica) carry(a *raft.Actions) {
 // carryRole answers those who wait for entries of a leadership that has ended. What is committed will still be executed.
 func (r *replica) carryRole(a *raft.Actions) {
 	for i := range r.fresh {
-		r.fresh[i].term = a.Term
+		r.fresh[i].Term = a.Term
 	}
 	r.waiters = append(r.waiters, r.fresh...) // before they are looked at: leadership may have ended in the turn that appended them
 	clear(r.fresh)
@@ -94,12 +97,12 @@ func (r *replica) carryRole(a *raft.Actions) {
 // dropWaiters gives up on entries above the commit index.
 func (r *replica) dropWaiters(commit raft.Index) {
 	k := len(r.waiters)
-	for k > r.waitersHead && r.waiters[k-1].index > commit {
+	for k > r.waitersHead && r.waiters[k-1].Index > commit {
 		k--
 	}
 	lost := r.waiters[k:]
 	for i := range lost {
-		r.answer(lost[i].done, nil, errUnknownDeposed)
+		r.answer(lost[i].Done, nil, apply.ErrLostLeadership)
 	}
 	clear(lost)
 	r.waiters = r.waiters[:k]

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -252,7 +253,7 @@ func (r *replica) dropOrders() {
 func (r *replica) stopOrders(why error) {
 	for _, list := range [][]order{r.orders.changes, r.orders.transfers, r.orders.retiring, r.orders.leaving, r.orders.awaiting} {
 		for _, o := range list {
-			r.answer(o.done, nil, unknown(why))
+			r.answer(o.done, nil, apply.UnknownError(why))
 		}
 	}
 	r.orders.changes, r.orders.transfers, r.orders.retiring, r.orders.leaving, r.orders.awaiting = nil, nil, nil, nil, nil

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -180,7 +182,7 @@ func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consis
 		return nil, err
 	}
 	g := s.group(group)
-	if g == nil || !g.replica.apply.concurrent || c.Level == raft.Stale || len(q) > s.options.CommandBytesMax {
+	if g == nil || !g.replica.apply.ConcurrentQueries() || c.Level == raft.Stale || len(q) > s.options.CommandBytesMax {
 		return s.await(ctx, ErrNotSent, func(w *waiter) { s.SubmitQuery(group, w.keep(ctx, q), w, c) })
 	}
 	if c == (Consistency{}) {
@@ -217,7 +219,7 @@ func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
 // inputs.Finished, like any other job. If the replica has not applied any entries yet, ok is false and done is not
 // called. Only programs that drive a replica directly need this method. With a Server, use SubmitLocal.
 func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
-	if r.apply.progress.Load() == 0 {
+	if r.apply.Applied() == 0 {
 		return nil, false
 	}
 	r.counts.levels[raft.Stale].Add(1)
@@ -232,7 +234,7 @@ func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
 func (r *replica) localQuery(q []byte, done Completion) *queryJob {
 	local := query{query: q, done: done}
 	return &queryJob{
-		a: r.apply, queries: []query{local}, bytes: local.size(), counted: [2]*bound{&r.bounds.inbox, &r.shared.bounds.inbox},
+		a: r.apply, answering: r.answering, queries: []query{local}, bytes: local.size(), counted: [2]*bound{&r.bounds.inbox, &r.shared.bounds.inbox},
 	}
 }
 
@@ -250,7 +252,7 @@ func (s *Server) local(id raft.GroupID, q []byte) (*group, error) {
 		return nil, err
 	case len(q) > s.options.CommandBytesMax:
 		return nil, s.tooLarge("a query", q)
-	case g.replica.apply.progress.Load() == 0:
+	case g.replica.apply.Applied() == 0:
 		return nil, fmt.Errorf("%w: this server has not restored group %d yet", ErrNotReady, id)
 	}
 	return g, nil
@@ -263,11 +265,11 @@ func (g *group) queryHere(q []byte) (result []byte, err error) {
 		if thrown != nil {
 			g.inbox.stop(thrown)
 			g.wake()
-			err = fenced(thrown)
+			err = apply.StoppedError(thrown)
 		}
 	}()
-	defer guard(func() string { return "query" }, &thrown)
-	return g.replica.apply.query(q)
+	defer panics.Recover(func() string { return "query" }, &thrown)
+	return g.replica.apply.Query(q)
 }
 
 // Barrier waits until this server's state machine has executed enough of the log to answer a Query with the given

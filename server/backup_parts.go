@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -50,7 +51,7 @@ func (b *madeBytes) Write(p []byte) (int, error) {
 
 // readBackup returns the part at offset. The caller holds b.mu.
 func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error) {
-	defer guard(func() string { return "read a backup" }, &err)
+	defer panics.Recover(func() string { return "read a backup" }, &err)
 	switch offset {
 	case b.offset + int64(b.part):
 	case b.offset:

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -85,7 +87,7 @@ func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion)
 // beginBackup waits until this server has executed what the leader had committed, and takes a snapshot of that. A
 // backup that ended earlier would lack acknowledged writes.
 func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, err error) {
-	defer guard(func() string { return "begin a backup" }, &err)
+	defer panics.Recover(func() string { return "begin a backup" }, &err)
 	ctx := context.Background() // everything ends with the server
 	executed := make(executedIndex, 1)
 	s.SubmitBarrier(group, executed)
@@ -181,7 +183,7 @@ func beginningOf(group raft.GroupID, birth raft.Birth) raft.SnapshotMeta {
 func (s *Server) describeBackup(b *openBackup, meta raft.SnapshotMeta) (err error) {
 	id := s.shared.identity
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: time.Now(), Snapshot: meta, Last: b.last}
-	info.Application, info.Version = applicationOf(s.group(b.group).replica.group.StateMachine)
+	info.Application, info.Version = apply.Application(s.group(b.group).replica.group.StateMachine)
 	if times := s.backups.times.Load(); times != nil && b.last > meta.Index {
 		if info.Moments, err = (*times)(meta.Index, b.last); err != nil {
 			return err

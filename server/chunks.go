@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -72,7 +73,7 @@ func (s *Server) fetchSome(j *fetchJob) {
 }
 
 func (s *Server) fetchChunk(ctx context.Context, from raft.Member, request transport.ChunkRequest) (chunk transport.Chunk, err error) {
-	defer guard(func() string { return "fetch chunk" }, &err)
+	defer panics.Recover(func() string { return "fetch chunk" }, &err)
 	return s.options.Transport.FetchChunk(ctx, from, request)
 }
 
@@ -155,7 +156,7 @@ func (c *chunkReaders) close() {
 
 // ServeChunk implements transport.Handler.
 func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (chunk transport.Chunk, err error) {
-	defer guard(func() string { return "serve chunk" }, &err)
+	defer panics.Recover(func() string { return "serve chunk" }, &err)
 	meta := request.Snapshot
 	g := s.group(meta.Group)
 	if g == nil {

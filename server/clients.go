@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
@@ -142,7 +143,7 @@ func (b clientBackend) Limits(id raft.GroupID) raft.GroupLimits {
 	if g.replica.birth == nil {
 		return raft.GroupLimits{}
 	}
-	return limitsWithDefaults(g.replica.birth.Limits)
+	return apply.LimitsWithDefaults(g.replica.birth.Limits)
 }
 
 func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -28,28 +28,13 @@ type IndexCompletion interface {
 	CompleteAt(index raft.Index, result []byte, err error)
 }
 
-// complete gives an answer that reflects the log up to index.
-func complete(done Completion, index raft.Index, result []byte, err error) {
-	if at, ok := done.(IndexCompletion); ok && (err == nil || wire.ClassOf(err) == wire.ClassResult) {
-		at.CompleteAt(index, result, err)
-		return
-	}
-	done.Complete(result, err)
-}
-
 // answer answers from within a turn. What a Completion throws stops the replica at the end of the turn; those behind it
 // are answered all the same.
 func (r *replica) answer(done Completion, result []byte, err error) {
 	var thrown error
 	defer func() { r.fail(thrown) }()
-	defer guard(func() string { return "a Completion" }, &thrown)
+	defer panics.Recover(func() string { return "a Completion" }, &thrown)
 	done.Complete(result, err)
-}
-
-// lastWord answers for a replica that has its reason to stop already, so that what a Completion throws changes nothing.
-func lastWord(done Completion, err error) {
-	defer func() { _ = recover() }()
-	done.Complete(nil, err)
 }
 
 // Proposal is a request to append an entry to the log. Its effect depends on Kind:
@@ -125,41 +110,8 @@ func (w *waiter) wait(ctx context.Context, lost error) ([]byte, error) {
 	return a.result, a.err
 }
 
-// unknown says why an outcome is not known.
-func unknown(why error) error {
-	if why == nil {
-		return ErrUnknown
-	}
-	return fmt.Errorf("%w: %w", ErrUnknown, why)
-}
-
-// unknownFor keeps the reasons that are the same for many waiters from being built for each.
-var (
-	errUnknownDeposed = fmt.Errorf("%w: the server lost leadership before the entry was committed", ErrUnknown)
-	errUnknownHung    = fmt.Errorf("%w: this server's state machine is unresponsive, and the server is no longer the leader", ErrUnknown)
-)
-
-// waiting is who waits for the entry at an index.
-type waiting struct {
-	index raft.Index
-	term  raft.Term
-	done  Completion
-	taken uint32 // 1: it has its answer, or is about to have it (replica.abandon)
-}
-
 // take reports whether the caller is the first one, and has to answer.
 func take(taken *uint32) bool { return atomic.CompareAndSwapUint32(taken, 0, 1) }
 
-// Complete implements Completion.
-func (w *waiting) Complete(result []byte, err error) {
-	if take(&w.taken) {
-		w.done.Complete(result, err)
-	}
-}
-
-// CompleteAt implements IndexCompletion.
-func (w *waiting) CompleteAt(index raft.Index, result []byte, err error) {
-	if take(&w.taken) {
-		complete(w.done, index, result, err)
-	}
-}
+// errUnknownHung is the outcome of the proposals that wait for a hung state machine after its server has stepped down.
+var errUnknownHung = fmt.Errorf("%w: this server's state machine is unresponsive, and the server is no longer the leader", ErrUnknown)

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -51,7 +52,7 @@ func roomOf(o *Options) *diskRoom {
 // little larger than the last one, and entries that are under way. A log's own code may panic: that is no reason to
 // stop.
 func (r *diskRoom) look() (state persistentlog.RoomState, err error) {
-	defer guard(func() string { return "check the log's disk space" }, &err)
+	defer panics.Recover(func() string { return "check the log's disk space" }, &err)
 	snapshots := r.snapshotBytes.Load()
 	entries := r.entries()
 	state, err = r.room.Look(snapshots + snapshots/4 + entries)
@@ -90,7 +91,7 @@ func (r *diskRoom) entries() int64 {
 // spend says that bytes are about to be written. After many of them the next look comes at once: a fast writer fills
 // a small disk between two.
 func (r *diskRoom) spend(bytes int64) (err error) {
-	defer guard(func() string { return "check the log's disk space" }, &err)
+	defer panics.Recover(func() string { return "check the log's disk space" }, &err)
 	r.written.Add(bytes)
 	if r.left.Add(-bytes) < 0 {
 		select {

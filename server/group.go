@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -154,9 +156,9 @@ func (g *group) guarded(in *inputs) (work *work) {
 		if r == nil {
 			return
 		}
-		err := fmt.Errorf("group %d: %w", g.id, newPanicError(r))
+		err := fmt.Errorf("group %d: %w", g.id, panics.NewError(r))
 		g.replica.fail(err)
-		in.giveUp(unknown(fenced(err)))
+		in.giveUp(apply.UnknownError(apply.StoppedError(err)))
 		work = g.replica.stopped()
 	}()
 	return g.replica.Turn(g.s.clock.Now(), in)
@@ -202,7 +204,7 @@ func back(j job) bool {
 // stopped ends what still runs for a replica that has stopped.
 func (g *group) stopped(work *work) {
 	cause := work.Fenced // work is used again in the next turn
-	why := fenced(cause)
+	why := apply.StoppedError(cause)
 	g.inbox.mu.Lock()
 	g.inbox.shut(why)
 	g.inbox.mu.Unlock()
@@ -219,6 +221,6 @@ func (g *group) stopped(work *work) {
 // timed tells who watches of a state machine that holds up what comes behind it.
 func (g *group) timed(j *applyJob, took time.Duration) {
 	if took >= g.s.options.SlowApplyMin {
-		g.s.hub.publish([]Event{{Kind: EventSlowApply, Group: g.id, Index: j.to - 1, Elapsed: took}})
+		g.s.hub.publish([]Event{{Kind: EventSlowApply, Group: g.id, Index: j.batch.To - 1, Elapsed: took}})
 	}
 }

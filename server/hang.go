@@ -21,9 +21,9 @@ type readiness struct {
 func (r *replica) watchMachine(now time.Duration) {
 	until := raft.Index(0)
 	if len(r.readiness.applies) > 0 {
-		until = r.readiness.applies[0].to - 1
+		until = r.readiness.applies[0].batch.To - 1
 	}
-	r.node.Executing(now, raft.Index(r.apply.progress.Load()), until)
+	r.node.Executing(now, r.apply.Applied(), until)
 }
 
 // hangRepeatMax is how long after one another, at most, it is told that a state machine still hangs.
@@ -106,12 +106,12 @@ func (r *replica) abandon() {
 	}
 	r.readiness.abandoned = true
 	for _, j := range r.readiness.applies {
-		for i := range j.waitersKept {
-			r.answer(&j.waitersKept[i], nil, errUnknownHung)
+		for i := range j.batch.Waiters {
+			r.answer(&j.batch.Waiters[i], nil, errUnknownHung)
 		}
 	}
 	for _, w := range r.waiters[r.waitersHead:] { // for what is committed, and was not given to the lane yet
-		r.answer(w.done, nil, errUnknownHung)
+		r.answer(w.Done, nil, errUnknownHung)
 	}
 	clear(r.waiters)
 	r.waiters, r.waitersHead = r.waiters[:0], 0

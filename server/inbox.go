@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -303,7 +304,7 @@ func (b *inbox) fetched(f fetched) {
 func (b *inbox) stop(why error) {
 	b.mu.Lock()
 	b.in.stop = why
-	b.shut(fenced(why))
+	b.shut(apply.StoppedError(why))
 	b.mu.Unlock()
 }
 

@@ -3,6 +3,7 @@ package server
 import (
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -42,19 +43,19 @@ type fetched struct {
 // giveUp answers what a turn that ended half way did not take care of.
 func (in *inputs) giveUp(why error) {
 	for ; in.proposed < len(in.proposals); in.proposed++ {
-		lastWord(in.proposals[in.proposed].done, why)
+		apply.FailCall(in.proposals[in.proposed].done, why)
 	}
 	if !in.asked {
 		in.asked = true
 		for i := range in.queries {
-			lastWord(in.queries[i].done, why)
+			apply.FailCall(in.queries[i].done, why)
 		}
 	}
 	for ; in.ordered < len(in.orders); in.ordered++ {
-		lastWord(in.orders[in.ordered].done, why)
+		apply.FailCall(in.orders[in.ordered].done, why)
 	}
 	for _, done := range in.snapshots {
-		lastWord(done, why)
+		apply.FailCall(done, why)
 	}
 	in.snapshots = in.snapshots[:0]
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -92,7 +93,7 @@ func (j *fetchJob) Step() (done bool) {
 func (j *fetchJob) Want() (request transport.ChunkRequest, ok bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	defer guard(func() string { return "fetch snapshot" }, &j.err)
+	defer panics.Recover(func() string { return "fetch snapshot" }, &j.err)
 	if j.ended || j.err != nil {
 		return request, false
 	}
@@ -141,7 +142,7 @@ func (j *fetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 		done = j.ended || j.err != nil
 		j.moved.Broadcast()
 	}()
-	defer guard(func() string { return "fetch snapshot" }, &j.err)
+	defer panics.Recover(func() string { return "fetch snapshot" }, &j.err)
 	if j.ended {
 		return
 	}
@@ -241,7 +242,7 @@ func (j *fetchJob) Drop(why error) {
 	j.cancel()
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	defer guard(func() string { return "drop snapshot" }, &j.err)
+	defer panics.Recover(func() string { return "drop snapshot" }, &j.err)
 	j.end(why)
 }
 
@@ -271,7 +272,7 @@ func (r *replica) finishFetch(now time.Duration, j *fetchJob) {
 		return
 	}
 	meta := j.install.Snapshot
-	if !r.apply.upload.pin.replace(meta.Index, func() bool { return r.node.Installed(now, meta) }) {
+	if !r.apply.ReplaceLog(meta.Index, func() bool { return r.node.Installed(now, meta) }) {
 		r.fetch, r.setBack.fetched = j, j
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -28,7 +29,7 @@ func (j *fillJob) Lane() laneID { return laneFill }
 // Step implements job.
 func (j *fillJob) Step() (done bool) {
 	done = true
-	defer guard(func() string { return fmt.Sprintf("read entries from %d", j.fill.First) }, &j.err)
+	defer panics.Recover(func() string { return fmt.Sprintf("read entries from %d", j.fill.First) }, &j.err)
 	if j.result == raft.FillRead {
 		return done // the tail held it
 	}
@@ -75,9 +76,9 @@ func (r *replica) carryFill(f raft.Fill) {
 	// The tail may hold the beginning after all, and what is not saved yet stands nowhere else.
 	if k := r.tail.find(f.First); k >= 0 {
 		bytes, next := 0, f.First
-		for ; k < len(r.tail.blocks) && next < f.Next && (bytes == 0 || bytes+r.tail.blocks[k].block.Size() <= f.MaxBytes); k++ {
-			bytes += r.tail.blocks[k].block.Size()
-			next = min(f.Next, r.tail.blocks[k].block.Next())
+		for ; k < len(r.tail.blocks) && next < f.Next && (bytes == 0 || bytes+r.tail.blocks[k].Block.Size() <= f.MaxBytes); k++ {
+			bytes += r.tail.blocks[k].Block.Size()
+			next = min(f.Next, r.tail.blocks[k].Block.Next())
 		}
 		if blocks, ok := r.tail.slice(nil, f.First, next); ok {
 			j.blocks, j.result = blocks, raft.FillRead

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -31,7 +32,7 @@ func (j *measureJob) Lane() laneID { return laneSnapshot }
 // Step implements job.
 func (j *measureJob) Step() (done bool) {
 	done = true
-	defer guard(func() string { return "measure the log" }, &j.err)
+	defer panics.Recover(func() string { return "measure the log" }, &j.err)
 	piece := max(1, (j.to-j.from)/measurePlaces)
 	var bytes int64
 	for next := j.to; next > j.from; {

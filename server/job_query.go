@@ -5,18 +5,21 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // queryJob runs queries against the state machine once their consistency requirements are met.
 type queryJob struct {
 	outcome
-	a       *applier
-	index   raft.Index // what they have to see
-	queries []query
-	memory  []query   // to be used again
-	bytes   int64     // what the queries count as until they are answered,
-	counted [2]*bound // and where: they are given back at once, because no turn need follow
+	a         *apply.Applier
+	answering func(begins bool) // Options.Answering for this group, or nil
+	index     raft.Index        // what they have to see
+	queries   []query
+	memory    []query   // to be used again
+	bytes     int64     // what the queries count as until they are answered,
+	counted   [2]*bound // and where: they are given back at once, because no turn need follow
 
 	started atomic.Bool // the job has left the queue of the apply lane
 }
@@ -28,9 +31,9 @@ func (j *queryJob) Lane() laneID { return laneApply }
 func (j *queryJob) Step() (done bool) {
 	done = true
 	j.started.Store(true)
-	if j.a.answering != nil {
-		j.a.answering(true)
-		defer j.a.answering(false)
+	if j.answering != nil {
+		j.answering(true)
+		defer j.answering(false)
 	}
 	defer j.release()
 	defer func() {
@@ -38,21 +41,22 @@ func (j *queryJob) Step() (done bool) {
 			j.Drop(j.err)
 		}
 	}()
-	defer guard(func() string { return fmt.Sprintf("query after entry %d", j.a.index) }, &j.err)
+	defer panics.Recover(func() string { return fmt.Sprintf("query after entry %d", j.a.Applied()) }, &j.err)
+	applied := j.a.Applied()
 	for len(j.queries) > 0 {
 		q := &j.queries[0]
 		var result []byte
 		var err error
 		switch {
 		case atomic.LoadUint32(&q.taken) != 0: // the query was refused while it was queued
-		case j.a.through < j.index:
-			err = behind(j.index, j.a.through) // a snapshot has taken the place of entries that were to be applied before, and is yet to be restored
+		case applied < j.index:
+			err = behind(j.index, applied) // a snapshot has taken the place of entries that were to be applied before, and is yet to be restored
 		case !q.confirm:
-			result, err = j.a.query(q.query)
+			result, err = j.a.Query(q.query)
 		}
 		j.queries = j.queries[1:]
 		if take(&q.taken) {
-			complete(q.done, j.a.through, result, err)
+			apply.CompleteAt(q.done, applied, result, err)
 		}
 	}
 	j.queries = nil
@@ -66,7 +70,7 @@ func (j *queryJob) Drop(why error) {
 	defer j.release()
 	for i := range j.queries {
 		if q := &j.queries[i]; take(&q.taken) {
-			lastWord(q.done, fenced(why))
+			apply.FailCall(q.done, apply.StoppedError(why))
 		}
 	}
 	j.queries = nil

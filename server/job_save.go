@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -73,7 +74,7 @@ func (j *saveJob) Finish(err error) { j.err = err }
 
 // Step implements job.
 func (j *saveJob) Step() bool {
-	defer guard(func() string { return "save" }, &j.err)
+	defer panics.Recover(func() string { return "save" }, &j.err)
 	j.err = j.log.Save([]persistentlog.Update{j.update})
 	return true
 }

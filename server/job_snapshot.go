@@ -1,33 +1,23 @@
 package server
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/statemachine"
 )
-
-// snapshotImage is a captured state: what a snapshot's file will hold.
-type snapshotImage struct {
-	meta     raft.SnapshotMeta
-	at       wire.Applied
-	sessions []sessionImage
-	state    statemachine.Snapshot
-}
 
 // captureJob calls the state machine's Snapshot method. No commands are executed while the job runs.
 type captureJob struct {
 	outcome
 	timed
-	a     *applier
-	image snapshotImage
+	a     *apply.Applier
+	image *apply.Image
 	soft  error // the machine could not; it goes on and is asked again later
 }
 
@@ -37,35 +27,13 @@ func (j *captureJob) Lane() laneID { return laneApply }
 // Step implements job.
 func (j *captureJob) Step() (done bool) {
 	done = true
-	defer guard(func() string { return fmt.Sprintf("snapshot after entry %d", j.a.index) }, &j.err)
-	a := j.a
-	if a.index == 0 {
-		j.soft = errNothingApplied
-		return done
-	}
-	if a.upload.ID != 0 {
-		j.soft = errUploading
-		return done
-	}
-	state, err := a.machine.Snapshot()
-	if err != nil {
-		j.soft = fmt.Errorf("snapshot after entry %d: %w", a.index, err)
-		return done
-	}
-	j.image = snapshotImage{
-		meta: raft.SnapshotMeta{
-			Group: a.group, Index: a.index, Term: a.term, Time: a.time, Chain: a.chain, Membership: a.membership.Membership,
-			MembershipIndex: a.membership.Index, Limits: a.sessions.limits,
-		},
-		at: a.at(), sessions: a.sessions.capture(), state: state,
-	}
+	defer panics.Recover(func() string { return fmt.Sprintf("snapshot after entry %d", j.a.Applied()) }, &j.err)
+	j.image, j.soft = j.a.Capture()
 	return done
 }
 
 // Drop implements job.
 func (j *captureJob) Drop(why error) { j.err = why }
-
-var errNothingApplied = errors.New("nothing was executed yet, so there is no state to snapshot")
 
 // writeJob writes the state captured by a captureJob to a snapshot file and makes it durable. Commands continue to be
 // executed while the job runs.
@@ -73,13 +41,12 @@ type writeJob struct {
 	outcome
 	timed
 	snapshots persistentlog.Snapshots
-	image     snapshotImage
+	image     *apply.Image
 	meta      raft.SnapshotMeta // with size and checksum
 	pointer   raft.Index        // the newest one that the log names
 	bytes     int64             // its size
 	room      *diskRoom
 	soft      error
-	closed    bool
 }
 
 // Lane implements job.
@@ -88,23 +55,19 @@ func (j *writeJob) Lane() laneID { return laneSnapshot }
 // Step implements job.
 func (j *writeJob) Step() (done bool) {
 	done = true
-	defer guard(func() string { return fmt.Sprintf("write snapshot at %d", j.image.meta.Index) }, &j.err)
+	defer panics.Recover(func() string { return fmt.Sprintf("write snapshot at %d", j.image.Meta.Index) }, &j.err)
 	defer j.close()
 	if j.meta, j.soft = j.write(); j.soft != nil {
-		j.soft = fmt.Errorf("cannot write snapshot at %d: %w", j.image.meta.Index, j.soft)
+		j.soft = fmt.Errorf("cannot write snapshot at %d: %w", j.image.Meta.Index, j.soft)
 	}
 	return done
 }
-
-// snapshotBufferBytes is what gathers the small pieces in which a machine writes and reads its state. The files below work in
-// pieces of their own.
-const snapshotBufferBytes = 64 << 10
 
 func (j *writeJob) write() (meta raft.SnapshotMeta, err error) {
 	if err := j.giveUpOlder(); err != nil {
 		return meta, err
 	}
-	file, err := j.snapshots.Create(j.image.meta)
+	file, err := j.snapshots.Create(j.image.Meta)
 	if err != nil {
 		return meta, err
 	}
@@ -114,14 +77,7 @@ func (j *writeJob) write() (meta raft.SnapshotMeta, err error) {
 			err = errors.Join(err, file.Abort(false))
 		}
 	}()
-	buffered := bufio.NewWriterSize(roomWriter{file, j.room}, snapshotBufferBytes)
-	if err := writeStateRecords(buffered, j.image.at, j.image.sessions); err != nil {
-		return meta, err
-	}
-	if _, err := j.image.state.WriteTo(buffered); err != nil {
-		return meta, err
-	}
-	if err := buffered.Flush(); err != nil {
+	if err := j.image.Write(roomWriter{file, j.room}); err != nil {
 		return meta, err
 	}
 	committed = true
@@ -129,19 +85,15 @@ func (j *writeJob) write() (meta raft.SnapshotMeta, err error) {
 }
 
 func (j *writeJob) close() {
-	if j.closed || j.image.state == nil {
-		return
-	}
-	j.closed = true
-	if err := j.image.state.Close(); err != nil && j.soft == nil {
-		j.soft = fmt.Errorf("cannot close snapshot at %d: %w", j.image.meta.Index, err)
+	if err := j.image.Close(); err != nil && j.soft == nil {
+		j.soft = fmt.Errorf("cannot close snapshot at %d: %w", j.image.Meta.Index, err)
 	}
 }
 
 // Drop implements job.
 func (j *writeJob) Drop(why error) {
 	j.err = why
-	defer guard(func() string { return "close snapshot" }, &j.err)
+	defer panics.Recover(func() string { return "close snapshot" }, &j.err)
 	j.close()
 }
 
@@ -169,7 +121,7 @@ func (j *compactJob) Lane() laneID { return laneSnapshot }
 // snapshot and the log. Obsolete snapshot files are removed last.
 func (j *compactJob) Step() (done bool) {
 	done = true
-	defer guard(func() string { return "compact" }, &j.err)
+	defer panics.Recover(func() string { return "compact" }, &j.err)
 	list, err := j.snapshots.List(j.group)
 	if err != nil {
 		j.soft = fmt.Errorf("list snapshots: %w", err)
@@ -209,7 +161,7 @@ func (j *compactJob) choose(list []raft.SnapshotMeta) (kept, drop []raft.Snapsho
 		case len(kept) == snapshotsKept:
 			drop = append(drop, meta)
 		default:
-			if err := verifySnapshot(j.snapshots, meta); err != nil {
+			if err := apply.VerifySnapshot(j.snapshots, meta); err != nil {
 				j.soft = errors.Join(j.soft, fmt.Errorf("snapshot at %d is damaged: %w", meta.Index, err))
 				if errors.Is(err, persistentlog.ErrDamaged) {
 					drop = append(drop, meta)
@@ -222,16 +174,6 @@ func (j *compactJob) choose(list []raft.SnapshotMeta) (kept, drop []raft.Snapsho
 	return kept, drop
 }
 
-// verifySnapshot reads a snapshot from end to end; what is damaged is an error.
-func verifySnapshot(snapshots persistentlog.Snapshots, meta raft.SnapshotMeta) error {
-	file, err := snapshots.Open(meta, 0)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(io.Discard, file)
-	return errors.Join(err, file.Close())
-}
-
 // Drop implements job.
 func (j *compactJob) Drop(why error) { j.err = why }
 
@@ -241,7 +183,7 @@ func (r *replica) finishCapture(j *captureJob) {
 		(&writeJob{image: j.image}).close()
 		return
 	}
-	if errors.Is(j.soft, errUploading) {
+	if errors.Is(j.soft, apply.ErrUploading) {
 		r.snapshot.running, r.snapshot.wanted = false, true
 		r.answerSnapshots(j.soft)
 		return
@@ -296,7 +238,7 @@ func (j *writeJob) giveUpOlder() error {
 	if err != nil || state.Free+state.Reserve > j.bytes+j.bytes/4+state.ReserveMax/2 {
 		return err
 	}
-	list, err := j.snapshots.List(j.image.meta.Group)
+	list, err := j.snapshots.List(j.image.Meta.Group)
 	if err != nil {
 		return err
 	}
@@ -305,7 +247,7 @@ func (j *writeJob) giveUpOlder() error {
 		switch {
 		case meta.Index > j.pointer: // a transfer's
 		case !sound:
-			if err := verifySnapshot(j.snapshots, meta); err != nil {
+			if err := apply.VerifySnapshot(j.snapshots, meta); err != nil {
 				return fmt.Errorf("there is no disk space for a third snapshot, and the older snapshot must be kept because the newest cannot be read: %w", err)
 			}
 			sound = true

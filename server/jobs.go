@@ -1,10 +1,5 @@
 package server
 
-import (
-	"errors"
-	"fmt"
-)
-
 // job is work that a replica delegates to its caller because it may block on the disk, the network or the state
 // machine. A job does not run by itself: call Step, on any goroutine, until it returns true. Then pass the job to the
 // next replica.Turn call in inputs.Finished. Jobs in the same lane must be passed back in the order in which they
@@ -48,11 +43,3 @@ type outcome struct {
 
 // Err returns the error that the job failed with, or nil.
 func (o *outcome) Err() error { return o.err }
-
-// fenced says that a replica has stopped, and why.
-func fenced(why error) error {
-	if why == nil || errors.Is(why, ErrClosed) || errors.Is(why, ErrFenced) {
-		return why
-	}
-	return fmt.Errorf("%w: %w", ErrFenced, why)
-}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -124,7 +125,7 @@ func (g *group) publishLag() {
 	for _, read := range g.inbox.setLag(r.role != raft.RoleLeader, r.lag.err) {
 		if !read.job.started.Load() && take(&read.query.taken) {
 			r.countBehind(read.query)
-			lastWord(read.query.done, r.lag.err)
+			apply.FailCall(read.query.done, r.lag.err)
 		}
 	}
 }

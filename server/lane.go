@@ -1,9 +1,12 @@
 package server
 
 import (
+	"errors"
 	"runtime"
 	"sync"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
 )
 
 // lane runs the jobs of one lane of one group, one at a time, in order, on a goroutine of the elastic pool that it
@@ -55,7 +58,7 @@ func (l *lane) run() {
 		turn := false
 		for i, j := range jobs {
 			l.do(j)
-			if a, ok := j.(*applyJob); ok && len(a.waitersKept) > 1 && len(a.waitersKept) <= smallBatchEntries {
+			if a, ok := j.(*applyJob); ok && len(a.batch.Waiters) > 1 && len(a.batch.Waiters) <= smallBatchEntries {
 				runtime.Gosched() // the callers that were just answered may have more commands for the next batch
 			}
 			if back(j) {
@@ -94,11 +97,13 @@ func (l *lane) do(j job) {
 		case *applyJob:
 			l.g.timed(j, took)
 			l.breaks(j.err)
-			if done && len(j.waitersKept) > 0 { // else they are not the commands of this server
+			if done && len(j.batch.Waiters) > 0 { // else they are not the commands of this server
 				l.g.s.shared.latency.apply.add(ended - j.since)
 			}
 		case *restoreJob:
-			l.breaks(j.a.unusable())
+			if !errors.Is(j.err, apply.ErrSnapshotUnusable) {
+				l.breaks(j.err)
+			}
 		case *setBackJob:
 			l.breaks(j.err)
 		}
@@ -116,7 +121,7 @@ func (l *lane) breaks(why error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed == nil {
-		l.closed = fenced(why)
+		l.closed = apply.StoppedError(why)
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -238,18 +239,8 @@ func (g GroupOptions) withDefaults() GroupOptions {
 	orDefault(&g.SnapshotKeepBytes, 1<<30)
 	// The state machine gets no more commands of one client at a time than results can fit in here (sessions.mustSettle).
 	orDefault(&g.Limits.SessionResultBytes, 32<<20)
-	g.Limits = limitsWithDefaults(g.Limits)
+	g.Limits = apply.LimitsWithDefaults(g.Limits)
 	return g
-}
-
-// limitsWithDefaults completes the limits that a group has had since its birth, so its figures never change.
-func limitsWithDefaults(l raft.GroupLimits) raft.GroupLimits {
-	orDefault(&l.SessionsMax, 10_000)
-	orDefault(&l.SessionResultsMax, 256)
-	orDefault(&l.SessionResultBytes, 1<<20)
-	orDefault(&l.SessionExpiryNanos, int64(time.Hour))
-	orDefault(&l.ResultBytesMax, 2<<20)
-	return l
 }
 
 // Validate returns an error for the first invalid setting or pair of conflicting settings.

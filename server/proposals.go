@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -164,7 +165,7 @@ func (r *replica) build(first raft.Index, ps []proposal, bytes int) {
 			c := commandOf(&ps[i])
 			buf = wire.AppendCommand(raft.AppendEntryHeader(buf, c.Size()), c)
 		}
-		r.fresh = append(r.fresh, waiting{index: first + raft.Index(i), done: ps[i].done})
+		r.fresh = append(r.fresh, apply.Waiter{Index: first + raft.Index(i), Done: ps[i].done})
 	}
 	r.built = append(r.built, builtBlock{first: first, buf: buf})
 }

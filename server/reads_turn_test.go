@@ -142,7 +142,6 @@ func TestAQueryWhoseEntriesWereTakenAwayIsRefused(t *testing.T) {
 	r := newTestReplica(t)
 	var h heard
 	j := &queryJob{a: r.apply, index: 5, counted: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied}, queries: []query{{done: &h, query: []byte("x")}, {done: &h, confirm: true}}}
-	r.apply.through = 4
 	require.True(t, j.Step())
 	require.NoError(t, j.err)
 	require.Equal(t, 2, h.n)

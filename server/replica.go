@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -52,7 +53,7 @@ type replica struct {
 	bounds bounds
 	node   *raft.Node
 	tail   tail
-	apply  *applier
+	apply  *apply.Applier
 	birth  *raft.Birth
 	fence  error // why the replica has stopped for good
 	ended  bool  // and everybody was told
@@ -73,9 +74,9 @@ type replica struct {
 	held  []raft.Send // messages that wait for a save, in the order of the saves
 
 	// Proposals.
-	built       []builtBlock // this turn's own blocks, to be completed by what the Node says of them
-	fresh       []waiting    // this turn's waiters
-	waiters     []waiting    // by index
+	built       []builtBlock   // this turn's own blocks, to be completed by what the Node says of them
+	fresh       []apply.Waiter // this turn's waiters
+	waiters     []apply.Waiter // by index
 	waitersHead int
 	pointed     int        // how often elsewhere was asked
 	own         []ownBlock // appended as leader and not committed
@@ -96,6 +97,7 @@ type replica struct {
 	jobs      int               // ApplyJobs that it has not reported
 	spare     []*applyJob
 	readiness readiness
+	answering func(begins bool) // Options.Answering for this group, or nil
 
 	// Reads.
 	readID  raft.ReadID
@@ -167,10 +169,10 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	if err != nil {
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
 	}
-	r := &replica{shared: s, group: g, node: node, apply: newApplier(g.ID, g.StateMachine)}
-	r.apply.upload.history = logHistory(o.Log, g.ID)
+	r := &replica{shared: s, group: g, node: node}
+	r.apply = apply.New(apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots})
 	if o.Answering != nil {
-		r.apply.answering = func(begins bool) { o.Answering(g.ID, begins) }
+		r.answering = func(begins bool) { o.Answering(g.ID, begins) }
 	}
 	r.bounds.inbox.Max = int64(o.InboxBytesMax)
 	r.bounds.uncommitted.Max = int64(o.UncommittedBytesMax)
@@ -187,8 +189,8 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r.noteSnapshotSize(state.Snapshot.Size)
 	node.Restoring()
 	r.add(&restoreJob{
-		a: r.apply, log: o.Log, snapshots: o.Snapshots, birth: r.birth, pointer: state.Snapshot, first: state.First,
-		next: state.Next, start: true,
+		a: r.apply, start: true,
+		stored: apply.Stored{Bootstrap: r.birth, Snapshot: state.Snapshot, First: state.First, Next: state.Next},
 	})
 	r.work.Members = r.members()
 	return r, nil

@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -37,7 +38,7 @@ func (r *replica) failRead(why error) {
 
 // stopped ends a turn of a replica that has stopped: nothing leaves it any more, and everybody is answered.
 func (r *replica) stopped() *work {
-	why := fenced(r.fence)
+	why := apply.StoppedError(r.fence)
 	clear(r.work.Sends)
 	r.work.Sends = r.work.Sends[:0]
 	for _, j := range r.work.Jobs {
@@ -61,7 +62,7 @@ func (r *replica) stopped() *work {
 	r.waiters = append(r.waiters, r.fresh...)
 	r.fresh = nil
 	for _, w := range r.waiters[r.waitersHead:] {
-		r.answer(w.done, nil, unknown(why))
+		r.answer(w.Done, nil, apply.UnknownError(why))
 	}
 	r.waiters, r.waitersHead = nil, 0
 	for _, list := range [][]readBatch{r.reads, r.decided} {
@@ -84,7 +85,7 @@ func (r *replica) stopped() *work {
 
 // refuseAll answers what arrived at a replica that has stopped. None of it was appended.
 func (r *replica) refuseAll(in *inputs) {
-	why := fenced(r.fence)
+	why := apply.StoppedError(r.fence)
 	for i := range in.proposals {
 		r.answer(in.proposals[i].done, nil, why)
 	}

@@ -103,19 +103,6 @@ type answerKept struct{ err error }
 // Complete implements Completion.
 func (a *answerKept) Complete(_ []byte, err error) { a.err = err }
 
-func TestWaiterIsNotAnsweredWithTheResultOfTheEntryThatTookThePlaceOfItsOwn(t *testing.T) {
-	a := newApplier(1, nothing{})
-	b := received(7, 2, 3, 0)
-	var deposed, early, own answerKept
-	w := []waiting{{index: 6, term: 3, done: &early}, {index: 7, term: 2, done: &deposed}, {index: 8, term: 3, done: &own}}
-	require.Nil(t, a.waiter(&w, b, 7))
-	require.ErrorIs(t, deposed.err, ErrUnknown)
-	require.ErrorIs(t, early.err, ErrUnknown)
-	a.waiter(&w, b, 8).Complete(nil, errBeforeMachine)
-	require.Same(t, errBeforeMachine, own.err)
-	require.Empty(t, w)
-}
-
 // shelf is a snapshot store that only lists, and notes what is removed.
 type shelf struct {
 	persistentlog.Snapshots

@@ -8,9 +8,11 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // Restore writes a backup into an empty log and snapshot store. The server that owns the log becomes the group's only
@@ -83,9 +85,9 @@ func (r *restorer) state(from *backup.Reader, meta raft.SnapshotMeta) (err error
 			err = errors.Join(err, file.Abort(false))
 		}
 	}()
-	buffered := bufio.NewWriterSize(file, snapshotBufferBytes)
-	state := bufio.NewReaderSize(from, snapshotBufferBytes)
-	at, images, err := readStateRecords(state)
+	buffered := bufio.NewWriterSize(file, apply.BufferBytes)
+	state := bufio.NewReaderSize(from, apply.BufferBytes)
+	at, images, err := apply.ReadHeader(state)
 	if err != nil {
 		return fmt.Errorf("%w: reading the snapshot's header records: %w", backup.ErrDamaged, err)
 	}
@@ -94,7 +96,7 @@ func (r *restorer) state(from *backup.Reader, meta raft.SnapshotMeta) (err error
 			backup.ErrDamaged, meta.Index, at.Index)
 	}
 	at.Membership, at.MembershipIndex = wire.AppendMembership(nil, r.membership), 0
-	if err := writeStateRecords(buffered, at, images); err != nil {
+	if err := apply.WriteHeader(buffered, at, images); err != nil {
 		return err
 	}
 	if _, err := io.Copy(buffered, state); err != nil {
@@ -212,4 +214,12 @@ func (r *restorer) flush() error {
 	u := persistentlog.Update{Group: r.meta.Group, Hard: &raft.HardState{Term: r.term}, Blocks: r.pending}
 	r.pending, r.bytes = nil, 0
 	return r.log.Save([]persistentlog.Update{u})
+}
+
+// Replay rebuilds a state from a backup with history. It restores the backup into the given state machine and executes
+// the log entries up to and including the index `until`. The state machine must be new, empty and not in use by a
+// server. Replay then writes the resulting state to the given writer and returns the state's metadata. To roll a group
+// back to that state, pass the state and its metadata to client.Client.SetBack.
+func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
+	return apply.Replay(from, until, machine, to)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -68,7 +69,7 @@ func salvageState(
 		if meta.Index+1 < loaded.First || meta.Index > loaded.Snapshot.Index {
 			continue
 		}
-		if err := verifySnapshot(snapshots, meta); err != nil {
+		if err := apply.VerifySnapshot(snapshots, meta); err != nil {
 			all = errors.Join(all, err)
 			continue
 		}

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/logqueue"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
@@ -142,7 +143,7 @@ func (s *Server) mayOpen(id raft.GroupID) error {
 	case s.closing:
 		return fmt.Errorf("server: open group %d: %w", id, ErrClosed)
 	case s.failed != nil:
-		return fmt.Errorf("server: open group %d: %w", id, fenced(s.failed))
+		return fmt.Errorf("server: open group %d: %w", id, apply.StoppedError(s.failed))
 	case s.group(id) != nil:
 		return fmt.Errorf("server: group %d is already open", id)
 	}
@@ -310,4 +311,14 @@ func (s *Server) Unreachable(peer raft.ServerID, store raft.StoreID) {
 		g.inbox.unreachable(raft.Member{ID: peer, Store: store})
 		g.wake()
 	}
+}
+
+func compare(a, b uint64) int {
+	switch {
+	case a < b:
+		return -1
+	case a > b:
+		return 1
+	}
+	return 0
 }

@@ -1,13 +1,12 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/statemachine"
 )
 
 // setBackState is what a replica's turns know of set-backs.
@@ -18,10 +17,7 @@ type setBackState struct {
 	fetched  *fetchJob  // its snapshot is installed when the log is no longer pinned
 }
 
-// errUploading is why no snapshot is taken.
-var errUploading = errors.New("the group is being rolled back to a backup: try again when the rollback has finished")
-
-func (r *replica) uploading() bool { return r.apply.upload.open.Load() != 0 }
+func (r *replica) uploading() bool { return r.apply.OpenUpload() != 0 }
 
 // admitSetBack reports whether the next proposal, a step of a set-back, is to be appended. Otherwise it takes the
 // proposal and sees to its answer.
@@ -33,17 +29,16 @@ func (r *replica) admitSetBack(in *inputs) bool {
 	}
 	switch {
 	case err != nil, s.Op == wire.SetBackCheck:
-		result, err := setBackAnswer(uint64(r.commit), err)
+		result, err := apply.RollbackResult(uint64(r.commit), err)
 		r.answer(p.done, result, err)
-	case s.Op == wire.SetBackBegin, s.Op != wire.SetBackTry && s.Upload == r.apply.upload.open.Load():
+	case s.Op == wire.SetBackBegin, s.Op != wire.SetBackTry && s.Upload == r.apply.OpenUpload():
 		return true
 	default:
 		if s.Data = nil; s.Op == wire.SetBackTry {
 			r.setBack.trials++
 		}
 		r.add(&setBackJob{
-			a: r.apply, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, pointer: r.snapshot.pointer,
-			step: s, state: state, done: p.done,
+			a: r.apply, request: apply.RollbackRequest{Step: s, State: state, Snapshot: r.snapshot.pointer}, done: p.done,
 		})
 	}
 	in.proposed++
@@ -68,7 +63,7 @@ func decodeStep(body []byte) (s wire.SetBack, state wire.SetBackState, err error
 
 // checkStep returns why this server refuses a step now.
 func (r *replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
-	switch open := r.apply.upload.open.Load(); {
+	switch open := r.apply.OpenUpload(); {
 	case s.Op == wire.SetBackTry:
 		// The way back from a trial is the newest snapshot and the saved log.
 		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.next > r.tail.saved {
@@ -82,7 +77,7 @@ func (r *replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 	case s.Op != wire.SetBackBegin && s.Op != wire.SetBackCheck:
 		return nil
 	case s.Op == wire.SetBackCheck && open > s.Upload:
-		return otherUpload(open)
+		return apply.UploadOpenError(open)
 	}
 	if err := r.checkState(state); err != nil {
 		return fmt.Errorf("%w: %w", ErrSetBack, err)
@@ -101,7 +96,7 @@ func (r *replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 
 // checkState refuses a state that does not fit the group.
 func (r *replica) checkState(state wire.SetBackState) error {
-	if name, _ := applicationOf(r.group.StateMachine); state.Application != "" && state.Application != name {
+	if name, _ := apply.Application(r.group.StateMachine); state.Application != "" && state.Application != name {
 		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, name)
 	}
 	if now := r.node.Status(); state.Index >= uint64(now.Next) || state.Term > uint64(now.Term) || state.Time > now.ClusterTime {
@@ -112,13 +107,6 @@ func (r *replica) checkState(state wire.SetBackState) error {
 	return nil
 }
 
-func applicationOf(m statemachine.StateMachine) (name, version string) {
-	if named, ok := m.(statemachine.Identified); ok {
-		return named.Application()
-	}
-	return "", ""
-}
-
 // followSetBack does what follows from the apply lane's work on a set-back.
 func (r *replica) followSetBack(now time.Duration) {
 	s := &r.setBack
@@ -126,7 +114,7 @@ func (r *replica) followSetBack(now time.Duration) {
 		s.fetched = nil
 		r.finishFetch(now, j)
 	}
-	if at := raft.Index(r.apply.upload.finished.Load()); at > s.reported {
+	if at := r.apply.LastRollback(); at > s.reported {
 		s.reported, r.snapshot.wanted = at, true // otherwise a start restores the old state first, and then the new one
 		r.event(Event{Kind: EventSetBack, Index: at})
 	}

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -18,7 +20,7 @@ func (s *Server) SubmitSnapshot(group raft.GroupID, done Completion) {
 }
 
 func (s *Server) snapshotNow(group raft.GroupID) (answer []byte, err error) {
-	defer guard(func() string { return "take a snapshot" }, &err)
+	defer panics.Recover(func() string { return "take a snapshot" }, &err)
 	if err := s.TakeSnapshot(context.Background(), group); err != nil { // which ends with the server
 		if wire.CodeOf(err) == wire.CodeUnknown {
 			err = fmt.Errorf("%w: %s", ErrSnapshot, err.Error())
@@ -27,7 +29,7 @@ func (s *Server) snapshotNow(group raft.GroupID) (answer []byte, err error) {
 	}
 	list, err := s.options.Snapshots.List(group)
 	if len(list) == 0 {
-		return nil, fmt.Errorf("%w: %w", ErrSnapshot, cmp.Or(err, errNothingApplied))
+		return nil, fmt.Errorf("%w: %w", ErrSnapshot, cmp.Or(err, apply.ErrNothingApplied))
 	}
 	return wire.EncodeClientValue(wire.ClientSnapshot{Index: uint64(list[0].Index)})
 }

@@ -88,7 +88,7 @@ func (r *replica) snapshotDue() time.Duration {
 		return 0 // the log must not grow without end
 	case s.logBytes >= r.group.SnapshotLogBytes:
 		return rested
-	case r.apply.durable == nil && s.replay >= r.group.SnapshotReplayTime:
+	case !r.apply.Durable() && s.replay >= r.group.SnapshotReplayTime:
 		if s.failed {
 			rested = max(rested, s.begun+snapshotRetry)
 		}

@@ -119,8 +119,8 @@ func (g *group) status() GroupStatus {
 // Status returns the state of the replica.
 func (r *replica) Status() GroupStatus {
 	st := GroupStatus{
-		Status: r.node.Status(), Applied: raft.Index(r.apply.progress.Load()), Sessions: r.apply.open.Load(),
-		Commands: r.apply.applied.Load(), TailBytes: r.tail.bytes, Inbox: r.bounds.inbox.Status(),
+		Status: r.node.Status(), Applied: r.apply.Applied(), Sessions: r.apply.Sessions(),
+		Commands: r.apply.Commands(), TailBytes: r.tail.bytes, Inbox: r.bounds.inbox.Status(),
 		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: toStatus(r.lost), Fenced: toStatus(r.fence),
 		Reads: r.counts.read(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.took,
 	}

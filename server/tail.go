@@ -4,6 +4,7 @@ import (
 	"sort"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -19,16 +20,10 @@ func (b *tailBudget) share() int64 { return b.max / max(1, b.replicas.Load()) }
 
 func (b *tailBudget) exceeded() bool { return b.bytes.Load() > b.max }
 
-// chained is a block and the chain hash after its last entry.
-type chained struct {
-	block raft.Block
-	after uint64
-}
-
 // tail holds a replica's recent blocks, contiguous up to the end of its log: followers are fed from it and commands are
 // applied from it. What is not yet saved is always in it, so a range that it lacks can be read from the log.
 type tail struct {
-	blocks []chained // from head on
+	blocks []apply.ChainedBlock // from head on
 	head   int
 	next   raft.Index // the end of the log, also when no block is held
 	chain  uint64     // the chain hash there
@@ -38,14 +33,14 @@ type tail struct {
 	budget *tailBudget
 }
 
-func (t *tail) held() []chained { return t.blocks[t.head:] }
+func (t *tail) held() []apply.ChainedBlock { return t.blocks[t.head:] }
 
 // first is the first index that is held; next when there is none.
 func (t *tail) first() raft.Index {
 	if t.head == len(t.blocks) {
 		return t.next
 	}
-	return t.blocks[t.head].block.First()
+	return t.blocks[t.head].Block.First()
 }
 
 // reset empties the tail at the end of a log that begins anew.
@@ -73,7 +68,7 @@ func (t *tail) append(b raft.Block) bool {
 	}
 	t.makeRoom(int64(b.Size()))
 	t.chain, t.next = b.ChainAfter(), b.Next()
-	t.blocks = append(t.blocks, chained{block: b, after: t.chain})
+	t.blocks = append(t.blocks, apply.ChainedBlock{Block: b, ChainAfter: t.chain})
 	t.add(int64(b.Size()))
 	return true
 }
@@ -83,23 +78,23 @@ func (t *tail) append(b raft.Block) bool {
 func (t *tail) truncate(from raft.Index, chain uint64) bool {
 	for len(t.blocks) > t.head {
 		last := &t.blocks[len(t.blocks)-1]
-		if last.block.Next() <= from {
+		if last.Block.Next() <= from {
 			break
 		}
-		t.add(-int64(last.block.Size()))
-		part := last.block.Clip(last.block.First(), from)
+		t.add(-int64(last.Block.Size()))
+		part := last.Block.Clip(last.Block.First(), from)
 		if part.Meta().Count > 0 {
-			*last = chained{block: part, after: part.ChainAfter()}
+			*last = apply.ChainedBlock{Block: part, ChainAfter: part.ChainAfter()}
 			t.add(int64(part.Size()))
 			break
 		}
-		*last = chained{}
+		*last = apply.ChainedBlock{}
 		t.blocks = t.blocks[:len(t.blocks)-1]
 	}
 	t.next, t.chain = from, chain
 	t.saved = min(t.saved, from)
 	if n := len(t.blocks); n > t.head {
-		return t.blocks[n-1].after == chain
+		return t.blocks[n-1].ChainAfter == chain
 	}
 	return true
 }
@@ -107,10 +102,10 @@ func (t *tail) truncate(from raft.Index, chain uint64) bool {
 // find returns the position of the block that holds index, or -1.
 func (t *tail) find(index raft.Index) int {
 	held := t.held()
-	if index >= t.next || len(held) == 0 || index < held[0].block.First() {
+	if index >= t.next || len(held) == 0 || index < held[0].Block.First() {
 		return -1
 	}
-	return t.head + sort.Search(len(held), func(k int) bool { return held[k].block.Next() > index })
+	return t.head + sort.Search(len(held), func(k int) bool { return held[k].Block.Next() > index })
 }
 
 // slice appends the blocks that hold the entries from index from up to, not including, index to, clipped at both ends.
@@ -120,8 +115,8 @@ func (t *tail) slice(dst []raft.Block, from, to raft.Index) ([]raft.Block, bool)
 	if k < 0 || to > t.next {
 		return dst, false
 	}
-	for ; k < len(t.blocks) && t.blocks[k].block.First() < to; k++ {
-		dst = append(dst, t.blocks[k].block.Clip(from, to))
+	for ; k < len(t.blocks) && t.blocks[k].Block.First() < to; k++ {
+		dst = append(dst, t.blocks[k].Block.Clip(from, to))
 	}
 	return dst, true
 }
@@ -133,16 +128,16 @@ func (t *tail) chainBefore(index raft.Index) (chain uint64, term raft.Term, ok b
 		return 0, 0, false
 	}
 	b := t.blocks[k]
-	if b.block.Next() == index {
-		return b.after, b.block.Term(), true
+	if b.Block.Next() == index {
+		return b.ChainAfter, b.Block.Term(), true
 	}
-	return b.block.Clip(b.block.First(), index).ChainAfter(), b.block.Term(), true
+	return b.Block.Clip(b.Block.First(), index).ChainAfter(), b.Block.Term(), true
 }
 
 // unsaved returns how many bytes of blocks are not durable yet.
 func (t *tail) unsaved() (bytes int64) {
-	for k := len(t.blocks) - 1; k >= t.head && t.blocks[k].block.Next() > t.saved; k-- {
-		bytes += int64(t.blocks[k].block.Size())
+	for k := len(t.blocks) - 1; k >= t.head && t.blocks[k].Block.Next() > t.saved; k-- {
+		bytes += int64(t.blocks[k].Block.Size())
 	}
 	return bytes
 }
@@ -166,7 +161,7 @@ const tailBytesKept = 4 << 20
 
 // release drops saved blocks before the index needed, as long as tailBytesKept remain.
 func (t *tail) release(needed raft.Index) {
-	for t.head < len(t.blocks) && t.bytes-int64(t.blocks[t.head].block.Size()) >= tailBytesKept {
+	for t.head < len(t.blocks) && t.bytes-int64(t.blocks[t.head].Block.Size()) >= tailBytesKept {
 		if !t.dropFront(min(needed, t.saved)) {
 			break
 		}
@@ -176,11 +171,11 @@ func (t *tail) release(needed raft.Index) {
 // dropFront drops the oldest block if all its entries are before the index, and reports whether it did.
 func (t *tail) dropFront(before raft.Index) bool {
 	front := &t.blocks[t.head]
-	if front.block.Next() > before {
+	if front.Block.Next() > before {
 		return false
 	}
-	t.add(-int64(front.block.Size()))
-	*front = chained{}
+	t.add(-int64(front.Block.Size()))
+	*front = apply.ChainedBlock{}
 	t.head++
 	if t.head > 32 && t.head > len(t.blocks)/2 {
 		n := copy(t.blocks, t.blocks[t.head:])

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/internal/logqueue"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -104,7 +105,7 @@ func (s *Server) lookForTroubles() (all []string) {
 // waits for the disk. A group that is added later is open, and stays open until the server is closed.
 func (s *Server) listStoredGroups() {
 	list := func() (err error) {
-		defer guard(func() string { return "list the log's groups" }, &err)
+		defer panics.Recover(func() string { return "list the log's groups" }, &err)
 		s.stored, err = s.options.Log.Groups()
 		return err
 	}

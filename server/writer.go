@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -90,7 +91,7 @@ func (w *writer) turn() {
 func (w *writer) save() (err error) {
 	w.stuck.Store(true)
 	defer w.stuck.Store(false)
-	defer guard(func() string { return "save" }, &err)
+	defer panics.Recover(func() string { return "save" }, &err)
 	if room := w.room.Load(); room != nil {
 		_ = room.spend(int64(w.size)) // what it says is for others: what is in a log's way is always saved
 	}

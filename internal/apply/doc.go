@@ -1,2 +1,16 @@
-// Package apply contains everything between a committed log entry and the state machine.
+// Package apply contains everything between a committed log entry and the state machine (decision 52).
+//
+// An [Applier] owns one state machine and the replicated state that advances with it: sessions, cluster time, the
+// membership and the upload of a rollback. No other code in a server calls a method that reads or changes the
+// machine's state. The package starts no goroutine for an Applier and knows nothing about roles, peers or clients.
+//
+//	Applier.Start, Applier.Restore   bring the machine to a stored state    restore.go
+//	Applier.Execute                  execute a Batch of committed entries   batch.go, applier.go, sessions.go, durable.go
+//	Applier.Query                    read from the machine                  applier.go
+//	Applier.Capture, Image.Write     produce a snapshot                     snapshot.go, records.go
+//	Applier.AnswerRollback, Replay   roll back to a backup                  rollback.go, upload.go, replay.go
+//	ResultCheck                      compare the results of a replay        result_check.go
+//
+// The server calls the methods of an Applier one at a time, from the replica's apply queue. A method that may be
+// called from other goroutines says so.
 package apply

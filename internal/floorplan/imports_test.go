@@ -25,7 +25,8 @@ var plan = []room{
 	{path: "internal/logqueue", floor: 2},
 	{path: "internal/descriptors", floor: 2},
 	{path: "internal/storefile", floor: 2, may: []string{"raft"}},
-	{path: "internal/apply", floor: 3, may: []string{"statemachine"}},
+	{path: "internal/apply", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics"}},
+	{path: "internal/panics", floor: 2, may: []string{"statemachine"}},
 	{path: "backup", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "persistentlog/logtest", floor: 3, may: []string{"raft", "persistentlog", "internal/wire"}, never: []string{"testing"}},
 	{path: "persistentlog/dblog/dbtest", floor: 3, never: []string{"testing"}, may: []string{
@@ -43,6 +44,7 @@ var plan = []room{
 	{path: "server/internal/clients", floor: 3, may: []string{"raft", "internal/wire", "internal/descriptors"}},
 	{path: "server", floor: 4, may: []string{
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/logqueue", "internal/descriptors",
+		"internal/apply", "internal/panics",
 	}},
 	{path: "server/replicacore", floor: 4, may: []string{"server"}},
 	{path: "client/clientcore", floor: 4, may: []string{"client"}},

@@ -1,4 +1,4 @@
-package server
+package apply
 
 import (
 	"bufio"
@@ -8,16 +8,14 @@ import (
 	"math"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Replay rebuilds a state from a backup with history. It restores the backup into the given state machine and executes
-// the log entries up to and including the index `until`. The state machine must be new, empty and not in use by a
-// server. Replay then writes the resulting state to the given writer and returns the state's metadata. To roll a group
-// back to that state, pass the state and its metadata to client.Client.SetBack.
+// Replay implements server.Replay.
 func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
-	defer guard(func() string { return "execute the backup's entries" }, &err)
+	defer panics.Recover(func() string { return "execute the backup's entries" }, &err)
 	r, err := readBackupAt(from)
 	if err != nil {
 		return info, err
@@ -26,12 +24,12 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	if until == 0 || until < info.Snapshot.Index || until > info.Last {
 		return info, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d", until, info.Snapshot.Index, info.Last)
 	}
-	name, version := applicationOf(machine)
+	name, version := Application(machine)
 	if info.Application != "" && (name != info.Application || version != info.Version) {
 		return info, fmt.Errorf("the backup's entries are for %q version %q, but the state machine is %q version %q: use the program that made the backup",
 			info.Application, info.Version, name, version)
 	}
-	a := newApplier(info.Snapshot.Group, machine)
+	a := New(Config{Group: info.Snapshot.Group, Machine: machine})
 	a.upload.history = backupHistory(from)
 	if err := a.beginReplay(r); err != nil {
 		return info, err
@@ -39,7 +37,7 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	for a.index < until {
 		b, err := r.Next()
 		if err == nil {
-			err = a.apply(b, b.ChainAfter(), until+1, new([]waiting))
+			err = a.apply(b, b.ChainAfter(), until+1, new(Batch))
 		}
 		if err == nil {
 			err = a.flush()
@@ -59,7 +57,7 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 }
 
 func readBackupAt(from io.ReaderAt) (*backup.Reader, error) {
-	return backup.NewReader(bufio.NewReaderSize(io.NewSectionReader(from, 0, math.MaxInt64), snapshotBufferBytes))
+	return backup.NewReader(bufio.NewReaderSize(io.NewSectionReader(from, 0, math.MaxInt64), BufferBytes))
 }
 
 // backupHistory reads the entries of a backup once more, for a set-back among them.
@@ -76,7 +74,7 @@ func backupHistory(file io.ReaderAt) pastEntries {
 }
 
 // beginReplay brings a new applier to the state with which a backup begins.
-func (a *applier) beginReplay(r *backup.Reader) error {
+func (a *Applier) beginReplay(r *backup.Reader) error {
 	if a.durable != nil {
 		index, _, err := a.durable.Load()
 		if err != nil {
@@ -91,22 +89,16 @@ func (a *applier) beginReplay(r *backup.Reader) error {
 		a.begin(&raft.Birth{Membership: meta.Membership, Limits: meta.Limits})
 		return nil
 	}
-	return (&restoreJob{a: a}).fromStream(r, meta)
+	return a.restoreStream(r, meta)
 }
 
 // writeState writes a snapshot stream without sessions.
-func (a *applier) writeState(to io.Writer) (err error) {
+func (a *Applier) writeState(to io.Writer) (err error) {
 	state, err := a.machine.Snapshot()
 	if err != nil {
 		return fmt.Errorf("snapshot after entry %d: %w", a.index, err)
 	}
-	defer func() { err = errors.Join(err, state.Close()) }()
-	buffered := bufio.NewWriterSize(to, snapshotBufferBytes)
-	if err := writeStateRecords(buffered, a.at(), nil); err != nil {
-		return err
-	}
-	if _, err := state.WriteTo(buffered); err != nil {
-		return err
-	}
-	return buffered.Flush()
+	image := &Image{at: a.at(), state: state}
+	defer func() { err = errors.Join(err, image.Close()) }()
+	return image.Write(to)
 }

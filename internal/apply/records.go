@@ -1,4 +1,4 @@
-package server
+package apply
 
 import (
 	"encoding/binary"
@@ -75,7 +75,7 @@ func resultKey(id, sequence uint64) []byte {
 }
 
 // readRecords takes a durable machine's records apart.
-func readRecords(records []statemachine.Record) (at wire.Applied, images []sessionImage, err error) {
+func readRecords(records []statemachine.Record) (at wire.Applied, images []SessionImage, err error) {
 	var known bool
 	byID := make(map[uint64]int)
 	for _, r := range records {
@@ -85,7 +85,7 @@ func readRecords(records []statemachine.Record) (at wire.Applied, images []sessi
 				return at, nil, err
 			}
 			byID[s.ID] = len(images)
-			images = append(images, sessionImage{Session: s})
+			images = append(images, SessionImage{Session: s})
 		}
 	}
 	for _, r := range records {
@@ -116,7 +116,7 @@ func readRecords(records []statemachine.Record) (at wire.Applied, images []sessi
 }
 
 // recordsOf is the reverse: what a durable machine has to keep after it was restored.
-func recordsOf(at wire.Applied, images []sessionImage) []statemachine.Record {
+func recordsOf(at wire.Applied, images []SessionImage) []statemachine.Record {
 	var c changes
 	c.put([]byte{keyApplied}, wire.AppendApplied(nil, at))
 	for _, s := range images {
@@ -135,8 +135,8 @@ func recordsOf(at wire.Applied, images []sessionImage) []statemachine.Record {
 // recordBytesMax is the longest record a reader takes: a result and room around it.
 const recordBytesMax = 1<<31 - 1
 
-// writeStateRecords writes the records in front of the machine's bytes.
-func writeStateRecords(w io.Writer, at wire.Applied, images []sessionImage) error {
+// WriteHeader writes the records in front of the machine's bytes.
+func WriteHeader(w io.Writer, at wire.Applied, images []SessionImage) error {
 	var buf []byte
 	put := func(record []byte) error {
 		buf = raft.AppendEntryHeader(buf[:0], len(record))
@@ -166,8 +166,8 @@ func writeStateRecords(w io.Writer, at wire.Applied, images []sessionImage) erro
 	return nil
 }
 
-// readStateRecords reads them back and leaves r at the machine's first byte. r is read in small pieces.
-func readStateRecords(r io.Reader) (at wire.Applied, images []sessionImage, err error) {
+// ReadHeader reads them back and leaves r at the machine's first byte. r is read in small pieces.
+func ReadHeader(r io.Reader) (at wire.Applied, images []SessionImage, err error) {
 	record, err := readRecord(r)
 	if err != nil {
 		return at, nil, err
@@ -179,7 +179,7 @@ func readStateRecords(r io.Reader) (at wire.Applied, images []sessionImage, err 
 		if record, err = readRecord(r); err != nil {
 			return at, nil, err
 		}
-		var image sessionImage
+		var image SessionImage
 		if image.Session, err = wire.DecodeSession(record); err != nil {
 			return at, nil, err
 		}

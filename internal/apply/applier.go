@@ -1,4 +1,4 @@
-package server
+package apply
 
 import (
 	"fmt"
@@ -7,15 +7,18 @@ import (
 	"sync/atomic"
 
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// applier is a state machine with what has to move in step with it: the sessions, cluster time, the membership and the
+// Applier is a state machine with what has to move in step with it: the sessions, cluster time, the membership and the
 // chain hash as of the last entry. It belongs to the apply lane; only queries of a ConcurrentQuerier and the counters
 // are for others.
-type applier struct {
+type Applier struct {
 	group      raft.GroupID
+	log        persistentlog.PersistentLog
+	snapshots  persistentlog.Snapshots
 	machine    statemachine.StateMachine
 	batcher    statemachine.BatchApplier
 	scheduled  statemachine.Scheduled
@@ -34,12 +37,11 @@ type applier struct {
 	upload     upload
 
 	// The batch under way, of a machine that takes batches.
-	entries   []statemachine.Entry
-	results   [][]byte
-	calls     []call
-	changes   changes
-	answering func(begins bool) // is told when a step begins and when all that it answers is answered; nil: nobody wants to know
-	batch     durableBatch      // of a durable machine
+	entries []statemachine.Entry
+	results [][]byte
+	calls   []call
+	changes changes
+	batch   durableBatch // of a durable machine
 
 	// gate is held shared by queries that run beside applies, and alone by a restore.
 	gate     sync.RWMutex
@@ -54,14 +56,28 @@ type call struct {
 	index    raft.Index
 	session  *session
 	sequence uint64
-	done     Completion
+	done     *Waiter
 }
 
 // batchMax is how many commands one ApplyBatch is given at most.
 const batchMax = 4096
 
-func newApplier(group raft.GroupID, m statemachine.StateMachine) *applier {
-	a := &applier{group: group, machine: m, sessions: newSessions(limitsWithDefaults(raft.GroupLimits{}))}
+// Config contains the parts that an Applier works with.
+type Config struct {
+	Group     raft.GroupID
+	Machine   statemachine.StateMachine
+	Log       persistentlog.PersistentLog // only read
+	Snapshots persistentlog.Snapshots     // only read
+}
+
+// New returns an Applier that has executed nothing. It calls no method that reads or changes the machine's state.
+func New(c Config) *Applier {
+	m := c.Machine
+	a := &Applier{
+		group: c.Group, machine: m, log: c.Log, snapshots: c.Snapshots,
+		sessions: newSessions(LimitsWithDefaults(raft.GroupLimits{})),
+	}
+	a.upload.history = logHistory(c.Log, c.Group)
 	a.batcher, _ = m.(statemachine.BatchApplier)
 	a.scheduled, _ = m.(statemachine.Scheduled)
 	_, a.concurrent = m.(statemachine.ConcurrentQuerier)
@@ -77,16 +93,16 @@ func newApplier(group raft.GroupID, m statemachine.StateMachine) *applier {
 }
 
 // begin tells an applier that has nothing before the first entry how its group was born.
-func (a *applier) begin(b *raft.Birth) {
+func (a *Applier) begin(b *raft.Birth) {
 	if b != nil && a.index == 0 {
-		a.sessions.limits = limitsWithDefaults(b.Limits)
+		a.sessions.limits = LimitsWithDefaults(b.Limits)
 		a.membership = raft.MembershipAt{Membership: b.Membership}
 	}
 }
 
 // apply executes the entries of one block up to, not including, index to. after is the chain hash behind the block.
 // Waiters are taken off the front of w as their entries come.
-func (a *applier) apply(b raft.Block, after uint64, to raft.Index, w *[]waiting) error {
+func (a *Applier) apply(b raft.Block, after uint64, to raft.Index, batch *Batch) error {
 	switch first := b.First(); {
 	case first > a.index+1:
 		return fmt.Errorf("cannot execute entry %d after entry %d: entries between them are missing", first, a.index)
@@ -104,7 +120,7 @@ func (a *applier) apply(b raft.Block, after uint64, to raft.Index, w *[]waiting)
 			if a.durable != nil {
 				a.ahead = raft.ChainNext(a.chain, b.Term(), b.Kind(), b.Time(), body)
 			}
-			if err := a.entry(b, i, body, a.waiter(w, b, i)); err != nil {
+			if err := a.entry(b, i, body, batch.takeWaiter(i, b.Term())); err != nil {
 				return err
 			}
 		}
@@ -122,28 +138,14 @@ func (a *applier) apply(b raft.Block, after uint64, to raft.Index, w *[]waiting)
 
 // took moves the applier to an entry. A durable machine may be brought to any entry and keeps the chain hash there; for
 // the others the one at the end of the block will do.
-func (a *applier) took(b raft.Block, i raft.Index) {
+func (a *Applier) took(b raft.Block, i raft.Index) {
 	a.index, a.term, a.time = i, b.Term(), b.Time()
 	if a.durable != nil {
 		a.chain = a.ahead
 	}
 }
 
-// waiter takes who waits for entry i off the front of w. Who waits for an entry of another term waits for one that is
-// not in the log any more.
-func (a *applier) waiter(w *[]waiting, b raft.Block, i raft.Index) Completion {
-	for len(*w) > 0 && (*w)[0].index <= i {
-		head := &(*w)[0]
-		*w = (*w)[1:]
-		if head.index == i && head.term == b.Term() {
-			return head
-		}
-		head.Complete(nil, errUnknownDeposed)
-	}
-	return nil
-}
-
-func (a *applier) entry(b raft.Block, i raft.Index, body []byte, done Completion) error {
+func (a *Applier) entry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
 	if a.upload.ID != 0 && a.upload.due() <= b.Time() {
 		a.changeUpload(wire.Upload{})
 	}
@@ -178,7 +180,7 @@ func (a *applier) entry(b raft.Block, i raft.Index, body []byte, done Completion
 	return nil
 }
 
-func (a *applier) command(b raft.Block, i raft.Index, body []byte, done Completion) error {
+func (a *Applier) command(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
 	c, err := wire.DecodeCommand(body)
 	if err != nil {
 		answerUnknown(done, err)
@@ -201,7 +203,7 @@ func (a *applier) command(b raft.Block, i raft.Index, body []byte, done Completi
 				if kept != nil {
 					result, err = answerOf(kept)
 				}
-				complete(done, i, result, err)
+				done.completeAt(i, result, err)
 			}
 			return nil
 		}
@@ -226,26 +228,26 @@ func (a *applier) command(b raft.Block, i raft.Index, body []byte, done Completi
 }
 
 // limited replaces a result that is longer than the group keeps by the error that says so, on every replica alike.
-func (a *applier) limited(result []byte) ([]byte, error) {
+func (a *Applier) limited(result []byte) ([]byte, error) {
 	if len(result) > int(a.sessions.limits.ResultBytesMax) {
-		return nil, ErrResultTooLarge
+		return nil, wire.ErrResultTooLarge
 	}
 	return result, nil
 }
 
-func (a *applier) finish(c call, result []byte) {
+func (a *Applier) finish(c call, result []byte) {
 	result, err := a.limited(result)
 	if c.session != nil {
 		a.sessions.settle(c.session, c.sequence, result, err)
 	}
 	a.applied.Add(1)
 	if c.done != nil {
-		complete(c.done, c.index, result, err)
+		c.done.completeAt(c.index, result, err)
 	}
 }
 
 // flush has the machine execute the batch under way, and brings a durable one to the last entry taken.
-func (a *applier) flush() error {
+func (a *Applier) flush() error {
 	if a.durable != nil {
 		return a.commit()
 	}
@@ -268,7 +270,7 @@ func (a *applier) flush() error {
 
 // bounded checks what the batch was put together by. If a result is longer than the machine has promised, a command after
 // it may have been executed that other replicas refuse.
-func (a *applier) bounded() error {
+func (a *Applier) bounded() error {
 	for k, result := range a.results {
 		if uint64(len(result)) > uint64(a.sessions.resultBytes) {
 			return fmt.Errorf("entry %d: %w: the result is %d bytes, but the state machine declared a maximum of %d",
@@ -278,7 +280,7 @@ func (a *applier) bounded() error {
 	return nil
 }
 
-func (a *applier) clearBatch(calls []call) {
+func (a *Applier) clearBatch(calls []call) {
 	clear(calls)
 	clear(a.entries)
 	clear(a.results)
@@ -286,22 +288,22 @@ func (a *applier) clearBatch(calls []call) {
 }
 
 // giveUp answers those whose commands were in a batch that failed.
-func (a *applier) giveUp(why error) {
+func (a *Applier) giveUp(why error) {
 	for _, c := range a.calls {
 		if c.done != nil {
-			lastWord(c.done, unknown(why))
+			FailCall(c.done, UnknownError(why))
 		}
 	}
 	a.calls = nil
 }
 
-func (a *applier) came() {
+func (a *Applier) came() {
 	a.through = a.index
 	a.progress.Store(uint64(a.index))
 	a.open.Store(int64(len(a.sessions.byID)))
 }
 
-func (a *applier) sessionEntry(b raft.Block, i raft.Index, body []byte, done Completion) error {
+func (a *Applier) sessionEntry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
 	if err := a.flush(); err != nil {
 		answerUnknown(done, err)
 		return err
@@ -329,7 +331,7 @@ func (a *applier) sessionEntry(b raft.Block, i raft.Index, body []byte, done Com
 }
 
 // clock executes what falls due at a clock entry. The sessions that do were ended before, by the entry's time.
-func (a *applier) clock(b raft.Block, i raft.Index) error {
+func (a *Applier) clock(b raft.Block, i raft.Index) error {
 	if err := a.flush(); err != nil {
 		return err
 	}
@@ -347,8 +349,8 @@ func (a *applier) clock(b raft.Block, i raft.Index) error {
 	return nil
 }
 
-// nextDue is the earliest cluster time at which a session, an upload or something in the machine falls due.
-func (a *applier) nextDue() (int64, bool) {
+// NextDue is the earliest cluster time at which a session, an upload or something in the machine falls due.
+func (a *Applier) NextDue() (int64, bool) {
 	due, ok := a.sessions.nextDue()
 	if d := a.upload.due(); a.upload.ID != 0 && (!ok || d < due) {
 		due, ok = d, true
@@ -361,16 +363,16 @@ func (a *applier) nextDue() (int64, bool) {
 	return due, ok
 }
 
-// query runs one query; the caller is on the apply lane, or the machine takes queries beside it.
-func (a *applier) query(q []byte) ([]byte, error) {
+// Query runs one query; the caller is on the apply lane, or the machine takes queries beside it.
+func (a *Applier) Query(q []byte) ([]byte, error) {
 	a.gate.RLock()
 	defer a.gate.RUnlock()
 	if a.broken != nil {
-		return nil, fenced(a.broken)
+		return nil, StoppedError(a.broken)
 	}
 	result, err := a.machine.Query(q)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrQuery, err)
+		return nil, fmt.Errorf("%w: %w", wire.ErrQuery, err)
 	}
 	if most := a.sessions.limits.ResultBytesMax; len(result) > int(most) {
 		return nil, fmt.Errorf("%w: it has %d bytes, but limits.result_bytes_max is %d", wire.ErrAnswerTooLarge, len(result), most)
@@ -378,15 +380,31 @@ func (a *applier) query(q []byte) ([]byte, error) {
 	return result, nil
 }
 
-// unusable returns why the machine must not be touched any more, nil while it may.
-func (a *applier) unusable() error {
-	a.gate.RLock()
-	defer a.gate.RUnlock()
-	return a.broken
+func answerUnknown(done *Waiter, why error) {
+	if done != nil {
+		done.Complete(nil, UnknownError(why))
+	}
 }
 
-func answerUnknown(done Completion, why error) {
-	if done != nil {
-		done.Complete(nil, unknown(why))
+// Applied returns the last entry that the state machine has executed. It is safe for concurrent use.
+func (a *Applier) Applied() raft.Index { return raft.Index(a.progress.Load()) }
+
+// Sessions returns the number of open sessions. It is safe for concurrent use.
+func (a *Applier) Sessions() int64 { return a.open.Load() }
+
+// Commands returns the number of commands executed since New. It is safe for concurrent use.
+func (a *Applier) Commands() uint64 { return a.applied.Load() }
+
+// Durable reports whether the state machine is a statemachine.Durable. It is safe for concurrent use.
+func (a *Applier) Durable() bool { return a.durable != nil }
+
+// ConcurrentQueries reports whether Query may be called from any goroutine. It is safe for concurrent use.
+func (a *Applier) ConcurrentQueries() bool { return a.concurrent }
+
+// Application returns the name and version of a state machine, or empty strings if it has none.
+func Application(m statemachine.StateMachine) (name, version string) {
+	if named, ok := m.(statemachine.Identified); ok {
+		return named.Application()
 	}
+	return "", ""
 }

@@ -1,7 +1,8 @@
-package server
+package apply
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -55,7 +56,7 @@ func (t *releasedSessions) expire(time int64) {
 func (t *releasedSessions) command(c wire.Command, index raft.Index, time int64, execute func() []byte) ([]byte, error) {
 	s := t.find(c.Session)
 	if s == nil {
-		return nil, ErrSessionExpired
+		return nil, wire.ErrSessionExpired
 	}
 	t.use(s, index, time)
 	if c.Floor > s.Floor {
@@ -63,7 +64,7 @@ func (t *releasedSessions) command(c wire.Command, index raft.Index, time int64,
 		s.results = slices.DeleteFunc(s.results, func(r wire.Result) bool { return r.Sequence < s.Floor })
 	}
 	if c.Sequence < s.Floor || c.Sequence-s.Floor >= uint64(t.limits.SessionResultsMax) {
-		return nil, ErrSequence
+		return nil, wire.ErrSequence
 	}
 	kept := 0
 	for k := range s.results {
@@ -73,14 +74,14 @@ func (t *releasedSessions) command(c wire.Command, index raft.Index, time int64,
 		kept += len(s.results[k].Result)
 	}
 	if kept >= int(t.limits.SessionResultBytes) {
-		return nil, ErrSequence
+		return nil, wire.ErrSequence
 	}
 	r := wire.Result{Sequence: c.Sequence, Result: execute()}
 	if len(r.Result) > int(t.limits.ResultBytesMax) {
 		r.Code, r.Result = wire.CodeResultTooLarge, nil
 	}
 	s.results = append(s.results, r)
-	slices.SortFunc(s.results, func(a, b wire.Result) int { return compare(a.Sequence, b.Sequence) })
+	slices.SortFunc(s.results, func(a, b wire.Result) int { return cmp.Compare(a.Sequence, b.Sequence) })
 	return answerOf(&r)
 }
 
@@ -95,7 +96,7 @@ func (t *releasedSessions) session(e wire.SessionEntry, index raft.Index, time i
 	case e.Op == wire.SessionClose:
 		t.drop(e.Session)
 	case s == nil:
-		return nil, ErrSessionExpired
+		return nil, wire.ErrSessionExpired
 	default:
 		t.use(s, index, time)
 	}
@@ -104,18 +105,18 @@ func (t *releasedSessions) session(e wire.SessionEntry, index raft.Index, time i
 
 // image is the table as a snapshot holds it.
 func (t *releasedSessions) image(t0 *testing.T, at wire.Applied) []byte {
-	var images []sessionImage
+	var images []SessionImage
 	for _, s := range t.open {
-		image := sessionImage{Session: s.Session, results: s.results}
+		image := SessionImage{Session: s.Session, results: s.results}
 		image.Results = uint32(len(s.results))
 		images = append(images, image)
 	}
 	return encodedState(t0, at, images)
 }
 
-func encodedState(t *testing.T, at wire.Applied, images []sessionImage) []byte {
+func encodedState(t *testing.T, at wire.Applied, images []SessionImage) []byte {
 	var b bytes.Buffer
-	require.NoError(t, writeStateRecords(&b, at, images))
+	require.NoError(t, WriteHeader(&b, at, images))
 	return b.Bytes()
 }
 
@@ -181,7 +182,7 @@ func (m *durableSizer) ApplyDurable(entries []statemachine.Entry, results [][]by
 func (m *durableSizer) RestoreDurable(io.Reader, uint64, []statemachine.Record) error { return nil }
 
 // kept returns the table that the records hold.
-func (m *durableSizer) kept(t *testing.T) []sessionImage {
+func (m *durableSizer) kept(t *testing.T) []SessionImage {
 	var records []statemachine.Record
 	for k, v := range m.records {
 		records = append(records, statemachine.Record{Key: []byte(k), Value: v})
@@ -318,17 +319,17 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 	case "durable":
 		machine, own = durable, &durable.sizer
 	}
-	a := newApplier(1, machine)
+	a := New(Config{Group: 1, Machine: machine})
 	birth := &raft.Birth{Limits: h.limits}
 	for step := range 40 {
 		var want []string
 		got := make([]string, 0, 1000) // waiters point into it
-		job := &applyJob{a: a, birth: birth, from: h.next}
+		batch := &Batch{Bootstrap: birth, From: h.next}
 		for range 1 + h.r.IntN(6) {
 			b := h.block(func(kind raft.Kind, index raft.Index, body []byte) {
 				released.expire(h.time)
 				want, got = append(want, ""), append(got, "")
-				job.waiters = append(job.waiters, waiting{index: index, term: 1, done: saidTo{&got[len(got)-1]}})
+				batch.Waiters = append(batch.Waiters, Waiter{Index: index, Term: 1, Done: saidTo{&got[len(got)-1]}})
 				switch kind {
 				case raft.KindCommand:
 					c, err := wire.DecodeCommand(body)
@@ -337,7 +338,7 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 					if c.Session != 0 {
 						want[len(want)-1] = said(released.command(c, index, h.time, execute))
 					} else if result := execute(); len(result) > int(h.limits.ResultBytesMax) {
-						want[len(want)-1] = said(nil, ErrResultTooLarge)
+						want[len(want)-1] = said(nil, wire.ErrResultTooLarge)
 					} else {
 						want[len(want)-1] = said(result, nil)
 					}
@@ -346,14 +347,15 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 					require.NoError(t, err)
 					want[len(want)-1] = said(released.session(e, index, h.time))
 				default: // nobody waits for it
-					job.waiters = job.waiters[:len(job.waiters)-1]
+					batch.Waiters = batch.Waiters[:len(batch.Waiters)-1]
 				}
 			})
-			job.blocks = append(job.blocks, chained{b, b.ChainAfter()})
+			batch.Blocks = append(batch.Blocks, ChainedBlock{b, b.ChainAfter()})
 		}
-		job.to = h.next
-		require.True(t, job.Step())
-		require.NoError(t, job.Err())
+		batch.To = h.next
+		done, err := a.Execute(batch)
+		require.NoError(t, err)
+		require.True(t, done)
 		where := fmt.Sprintf("%s, seed %d, step %d, limits %+v", kind, seed, step, h.limits)
 		if !slices.Equal(want, got) { // require.Equal alone is slow
 			require.Equal(t, want, got, "answers: "+where)

@@ -1,4 +1,4 @@
-package server
+package apply
 
 import (
 	"errors"
@@ -32,7 +32,7 @@ func logHistory(log persistentlog.PersistentLog, group raft.GroupID) pastEntries
 		var blocks []raft.Block
 		return func() (b raft.Block, err error) {
 			if len(blocks) == 0 {
-				if blocks, err = log.Blocks(group, from, to, applyReadBytes); err != nil {
+				if blocks, err = log.Blocks(group, from, to, LogReadBytes); err != nil {
 					return b, fmt.Errorf("cannot read entries from %d: %w", from, err)
 				}
 			}
@@ -133,9 +133,10 @@ func (p *logPin) release() {
 	p.held = false
 }
 
-// replace calls install, which reports whether it has installed the snapshot at index. If the log is pinned, it does
+// ReplaceLog calls install, which reports whether it has installed the snapshot at index. If the log is pinned, it does
 // nothing and returns false.
-func (p *logPin) replace(index raft.Index, install func() bool) bool {
+func (a *Applier) ReplaceLog(index raft.Index, install func() bool) bool {
+	p := &a.upload.pin
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.held && install() {

@@ -1,4 +1,5 @@
-package server
+// Package panics turns panics of the application and of plug-ins into errors, so that they never end the process.
+package panics
 
 import (
 	"errors"
@@ -23,8 +24,8 @@ type panicError struct {
 // framesMax is how many calls of a stack are kept.
 const framesMax = 64
 
-// newPanicError takes what recover returned. It is called by the deferred function that recovers, or by one that it calls.
-func newPanicError(value any) *panicError {
+// NewError takes what recover returned. It is called by the deferred function that recovers, or by one that it calls.
+func NewError(value any) error {
 	calls := make([]uintptr, framesMax)
 	frames := runtime.CallersFrames(calls[:runtime.Callers(1, calls)])
 	e := &panicError{value: value}
@@ -62,14 +63,14 @@ func (e *panicError) Stack() string {
 
 func place(f runtime.Frame) string { return fmt.Sprintf("%s at %s:%d", f.Function, f.File, f.Line) }
 
-// guard turns a panic into an error, so that what a plug-in throws never reaches the host's process. what names the
+// Recover turns a panic into an error, so that what a plug-in throws never reaches the host's process. what names the
 // thing that was done. A machine that gives a reason of its own by statemachine.Broken needs no stack.
-func guard(what func() string, err *error) {
+func Recover(what func() string, err *error) {
 	switch r := recover().(type) {
 	case nil:
 	case *statemachine.Broken:
 		*err = fmt.Errorf("%s: %w", what(), r)
 	default:
-		*err = fmt.Errorf("%s: %w", what(), newPanicError(r))
+		*err = fmt.Errorf("%s: %w", what(), NewError(r))
 	}
 }

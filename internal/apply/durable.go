@@ -1,4 +1,4 @@
-package server
+package apply
 
 import (
 	"errors"
@@ -13,7 +13,13 @@ type durableBatch struct {
 	collect func() []statemachine.Record // applier.collect, once for all calls
 	asked   bool                         // the machine has asked for the changes
 	records []statemachine.Record        // what it was given
-	answers []answer                     // what each command's waiter is told
+	answers []outcome                    // what each command's waiter is told
+}
+
+// outcome is the result of a command, or the error that replaces it.
+type outcome struct {
+	result []byte
+	err    error
 }
 
 // errNotAsked is what a machine is stopped for that keeps its state and not the records of the same index.
@@ -21,7 +27,7 @@ var errNotAsked = errors.New("ApplyDurable returned without calling changes (its
 
 // commit has a durable machine execute the batch under way, in one transaction with all that it changes of the server's
 // own state: where the machine stands, the sessions, and the results that they keep of this very batch.
-func (a *applier) commit() error {
+func (a *Applier) commit() error {
 	if a.through == a.index {
 		return nil
 	}
@@ -41,7 +47,7 @@ func (a *applier) commit() error {
 		a.calls = calls[k+1:] // everybody is answered once, even if a waiter panics
 		a.applied.Add(1)
 		if done := calls[k].done; done != nil {
-			complete(done, calls[k].index, a.batch.answers[k].result, a.batch.answers[k].err)
+			done.completeAt(calls[k].index, a.batch.answers[k].result, a.batch.answers[k].err)
 		}
 	}
 	clear(a.batch.answers)
@@ -52,7 +58,7 @@ func (a *applier) commit() error {
 
 // collect is what the machine calls once the results are there: it settles the batch's commands in their sessions and
 // returns every record that is another one now. A machine that asks again gets the same answer.
-func (a *applier) collect() []statemachine.Record {
+func (a *Applier) collect() []statemachine.Record {
 	b := &a.batch
 	if b.asked {
 		return b.records
@@ -60,7 +66,7 @@ func (a *applier) collect() []statemachine.Record {
 	b.asked, b.answers = true, b.answers[:0]
 	for k, c := range a.calls {
 		result, err := a.limited(a.results[k])
-		b.answers = append(b.answers, answer{result, err})
+		b.answers = append(b.answers, outcome{result, err})
 		if c.session != nil {
 			a.sessions.settle(c.session, c.sequence, result, err)
 		}
@@ -71,7 +77,7 @@ func (a *applier) collect() []statemachine.Record {
 }
 
 // at is where the machine stands, as its snapshots and its records say it.
-func (a *applier) at() wire.Applied {
+func (a *Applier) at() wire.Applied {
 	return wire.Applied{
 		Index: uint64(a.index), Term: uint64(a.term), Time: a.time, Chain: a.chain,
 		MembershipIndex: uint64(a.membership.Index), Membership: wire.AppendMembership(nil, a.membership.Membership),

@@ -1,10 +1,12 @@
-package server
+package apply
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
 	"sort"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -45,23 +47,23 @@ func newSessions(limits raft.GroupLimits) *sessions {
 func (t *sessions) admit(c wire.Command, index raft.Index, time int64) (*session, *wire.Result, error) {
 	s, ok := t.byID[c.Session]
 	if !ok {
-		return nil, nil, fmt.Errorf("%w: session %d", ErrSessionExpired, c.Session)
+		return nil, nil, fmt.Errorf("%w: session %d", wire.ErrSessionExpired, c.Session)
 	}
 	t.raiseFloor(s, c.Floor)
 	t.use(s, index, time) // a durable machine keeps the floor of now with it
 	if c.Sequence < s.Floor {
-		return nil, nil, fmt.Errorf("%w: sequence %d of session %d is below its floor (lowest pending sequence number) of %d", ErrSequence, c.Sequence, c.Session, s.Floor)
+		return nil, nil, fmt.Errorf("%w: sequence %d of session %d is below its floor (lowest pending sequence number) of %d", wire.ErrSequence, c.Sequence, c.Session, s.Floor)
 	}
 	if c.Sequence-s.Floor >= uint64(t.limits.SessionResultsMax) {
 		return nil, nil, fmt.Errorf("%w: sequence %d of session %d is %d or more above the session's floor (lowest pending sequence number) of %d: wait for earlier commands to complete",
-			ErrSequence, c.Sequence, c.Session, t.limits.SessionResultsMax, s.Floor)
+			wire.ErrSequence, c.Sequence, c.Session, t.limits.SessionResultsMax, s.Floor)
 	}
 	if k, found := s.find(c.Sequence); found {
 		return s, &s.results[k], nil
 	}
 	if s.bytes >= int(t.limits.SessionResultBytes) && len(s.results) > 0 {
 		return nil, nil, fmt.Errorf("%w: session %d has a full result cache (%d bytes, starting at sequence %d): raise the floor (lowest pending sequence number) to release old results",
-			ErrSequence, c.Session, s.bytes, s.Floor)
+			wire.ErrSequence, c.Session, s.bytes, s.Floor)
 	}
 	k, _ := slices.BinarySearch(s.running, c.Sequence)
 	s.running = slices.Insert(s.running, k, c.Sequence)
@@ -122,7 +124,7 @@ func answerOf(r *wire.Result) ([]byte, error) {
 	case 0:
 		return r.Result, nil
 	case wire.CodeResultTooLarge:
-		return nil, ErrResultTooLarge
+		return nil, wire.ErrResultTooLarge
 	}
 	return nil, &wire.RemoteError{Code: r.Code}
 }
@@ -158,7 +160,7 @@ func (t *sessions) open(index raft.Index, time int64) uint64 {
 func (t *sessions) keep(id uint64, index raft.Index, time int64) error {
 	s, ok := t.byID[id]
 	if !ok {
-		return fmt.Errorf("%w: session %d", ErrSessionExpired, id)
+		return fmt.Errorf("%w: session %d", wire.ErrSessionExpired, id)
 	}
 	t.use(s, index, time)
 	return nil
@@ -235,17 +237,17 @@ func (t *sessions) drop(s *session) {
 	t.changes.dropSession(s.ID)
 }
 
-// sessionImage is a session as a snapshot holds it.
-type sessionImage struct {
+// SessionImage is a session as a snapshot holds it.
+type SessionImage struct {
 	wire.Session
 	results []wire.Result
 }
 
 // capture copies the table, least recently used first. The results' bytes are shared, because nobody changes them.
-func (t *sessions) capture() []sessionImage {
-	images := make([]sessionImage, 0, len(t.byID))
+func (t *sessions) capture() []SessionImage {
+	images := make([]SessionImage, 0, len(t.byID))
 	for s := t.least; s != nil; s = s.next {
-		image := sessionImage{Session: s.Session, results: slices.Clone(s.results)}
+		image := SessionImage{Session: s.Session, results: slices.Clone(s.results)}
 		image.Results = uint32(len(image.results))
 		images = append(images, image)
 	}
@@ -253,13 +255,13 @@ func (t *sessions) capture() []sessionImage {
 }
 
 // restore replaces the table by what capture returned, in any order.
-func (t *sessions) restore(images []sessionImage) {
-	slices.SortFunc(images, func(a, b sessionImage) int { return compare(a.UsedIndex, b.UsedIndex) })
+func (t *sessions) restore(images []SessionImage) {
+	slices.SortFunc(images, func(a, b SessionImage) int { return cmp.Compare(a.UsedIndex, b.UsedIndex) })
 	t.byID = make(map[uint64]*session, len(images))
 	t.least, t.most = nil, nil
 	for _, image := range images {
 		s := &session{Session: image.Session, results: image.results}
-		slices.SortFunc(s.results, func(a, b wire.Result) int { return compare(a.Sequence, b.Sequence) })
+		slices.SortFunc(s.results, func(a, b wire.Result) int { return cmp.Compare(a.Sequence, b.Sequence) })
 		for _, r := range s.results {
 			s.bytes += len(r.Result)
 		}
@@ -268,12 +270,12 @@ func (t *sessions) restore(images []sessionImage) {
 	}
 }
 
-func compare(a, b uint64) int {
-	switch {
-	case a < b:
-		return -1
-	case a > b:
-		return 1
-	}
-	return 0
+// LimitsWithDefaults completes the limits that a group has had since its birth, so its figures never change.
+func LimitsWithDefaults(l raft.GroupLimits) raft.GroupLimits {
+	l.SessionsMax = cmp.Or(l.SessionsMax, 10_000)
+	l.SessionResultsMax = cmp.Or(l.SessionResultsMax, 256)
+	l.SessionResultBytes = cmp.Or(l.SessionResultBytes, 1<<20)
+	l.SessionExpiryNanos = cmp.Or(l.SessionExpiryNanos, int64(time.Hour))
+	l.ResultBytesMax = cmp.Or(l.ResultBytesMax, 2<<20)
+	return l
 }

@@ -1,7 +1,8 @@
-package server
+package panics
 
 import (
 	"errors"
+	"io"
 	"strings"
 	"testing"
 
@@ -10,7 +11,7 @@ import (
 
 // guarded is what becomes of a panic in f.
 func guarded(f func()) (err error) {
-	defer guard(func() string { return "apply" }, &err)
+	defer Recover(func() string { return "apply" }, &err)
 	f()
 	return nil
 }
@@ -19,9 +20,9 @@ func outOfRange() { _ = []int{1, 2}[len(errPanic.Error())] }
 
 func TestPanicIsToldInOneLineWithItsPlace(t *testing.T) {
 	err := guarded(outOfRange)
-	require.Regexp(t, `^apply: panic: runtime error: index out of range \[5\] with length 2, in \S+server\.outOfRange at \S*panic_stack_test\.go:\d+$`, err.Error())
+	require.Regexp(t, `^apply: panic: runtime error: index out of range \[5\] with length 2, in \S+panics\.outOfRange at \S*panics_test\.go:\d+$`, err.Error())
 	require.True(t, strings.HasPrefix(guarded(func() { panic("a\nb") }).Error(), "apply: panic: a; b, in "))
-	require.NotErrorIs(t, guarded(func() { panic(ErrClosed) }), ErrClosed)
+	require.NotErrorIs(t, guarded(func() { panic(io.EOF) }), io.EOF)
 	require.NoError(t, guarded(func() {}))
 }
 
@@ -30,9 +31,9 @@ func TestStackOfAPanicHasEveryCallUpToTheOneThatRecovered(t *testing.T) {
 	require.True(t, errors.As(guarded(func() { outOfRange() }), &p))
 	stack := strings.Split(p.Stack(), "\n")
 	require.Greater(t, len(stack), 2)
-	require.Contains(t, stack[0], "server.outOfRange at ")
+	require.Contains(t, stack[0], "panics.outOfRange at ")
 	require.Contains(t, stack[1], "TestStackOfAPanicHasEveryCallUpToTheOneThatRecovered.func1 at ")
-	require.Contains(t, stack[2], "server.guarded at ")
+	require.Contains(t, stack[2], "panics.guarded at ")
 }
 
 func TestPanicOfADeferredCallHidesTheOneBefore(t *testing.T) {
@@ -43,5 +44,5 @@ func TestPanicOfADeferredCallHidesTheOneBefore(t *testing.T) {
 	require.ErrorContains(t, err, "panic: second, in ")
 	var p interface{ Stack() string }
 	require.True(t, errors.As(err, &p))
-	require.Contains(t, p.Stack(), "server.outOfRange at ", "what led to it")
+	require.Contains(t, p.Stack(), "panics.outOfRange at ", "what led to it")
 }

@@ -1,4 +1,4 @@
-package server
+package apply
 
 import (
 	"testing"
@@ -11,8 +11,8 @@ import (
 )
 
 // openedSessions is an applier that has opened some sessions, with the ids 1 to n, and default limits.
-func openedSessions(t *testing.T, m statemachine.StateMachine, n int) *applier {
-	a := newApplier(1, m)
+func openedSessions(t *testing.T, m statemachine.StateMachine, n int) *Applier {
+	a := New(Config{Group: 1, Machine: m})
 	for id := range n {
 		buf := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), wire.AppendSessionEntry(nil, wire.SessionEntry{Op: wire.SessionOpen}))
 		meta := raft.BlockMeta{Group: 1, First: raft.Index(id + 1), Count: 1, Term: 1, Kind: raft.KindSession, Chain: a.chain}
@@ -22,14 +22,13 @@ func openedSessions(t *testing.T, m statemachine.StateMachine, n int) *applier {
 }
 
 // executed has a job execute a block.
-func executed(a *applier, b raft.Block) error {
-	j := &applyJob{a: a, from: b.First(), to: b.Next(), blocks: []chained{{b, b.ChainAfter()}}}
-	j.Step()
-	return j.Err()
+func executed(a *Applier, b raft.Block) error {
+	_, err := a.Execute(&Batch{From: b.First(), To: b.Next(), Blocks: []ChainedBlock{{b, b.ChainAfter()}}})
+	return err
 }
 
 // proposed is a block of commands whose results have one byte.
-func proposed(a *applier, commands []wire.Command) raft.Block {
+func proposed(a *Applier, commands []wire.Command) raft.Block {
 	buf := make([]byte, raft.BlockHeaderSize)
 	for _, c := range commands {
 		c.Command = []byte{1}

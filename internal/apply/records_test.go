@@ -1,4 +1,4 @@
-package server
+package apply
 
 import (
 	"bytes"
@@ -20,14 +20,14 @@ func TestSnapshotStreamKeepsItsBytes(t *testing.T) {
 	at := wire.Applied{
 		Index: 300, Term: 2, Time: 77, Chain: 1 << 63, MembershipIndex: 3, Membership: wire.AppendMembership(nil, membership),
 	}
-	images := []sessionImage{
+	images := []SessionImage{
 		{Session: wire.Session{ID: 5, Floor: 6, UsedIndex: 200, UsedTime: 50, Results: 2}, results: []wire.Result{
 			{Sequence: 6, Result: []byte("ok")}, {Sequence: 7, Code: wire.CodeResultTooLarge},
 		}},
 		{Session: wire.Session{ID: 9, Floor: 1, UsedIndex: 299, UsedTime: 77}},
 	}
 	var stream bytes.Buffer
-	require.NoError(t, writeStateRecords(&stream, at, images))
+	require.NoError(t, WriteHeader(&stream, at, images))
 	stream.WriteString("machine")
 	var text strings.Builder
 	for b := stream.Bytes(); len(b) > 0; b = b[min(32, len(b)):] {
@@ -37,7 +37,7 @@ func TestSnapshotStreamKeepsItsBytes(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, string(want), text.String())
 
-	got, gotImages, err := readStateRecords(&stream)
+	got, gotImages, err := ReadHeader(&stream)
 	require.NoError(t, err)
 	at.Sessions = 2
 	require.Equal(t, at, got)
@@ -55,12 +55,12 @@ func TestSnapshotStreamKeepsItsBytes(t *testing.T) {
 
 func TestSnapshotStreamThatEndsAnywhereIsAnError(t *testing.T) {
 	var stream bytes.Buffer
-	images := []sessionImage{{Session: wire.Session{ID: 5, Floor: 6, Results: 1}, results: []wire.Result{{Sequence: 6, Result: make([]byte, 300)}}}}
-	require.NoError(t, writeStateRecords(&stream, wire.Applied{Index: 1, Term: 1}, images))
+	images := []SessionImage{{Session: wire.Session{ID: 5, Floor: 6, Results: 1}, results: []wire.Result{{Sequence: 6, Result: make([]byte, 300)}}}}
+	require.NoError(t, WriteHeader(&stream, wire.Applied{Index: 1, Term: 1}, images))
 	for n := range stream.Len() {
-		_, _, err := readStateRecords(bytes.NewReader(stream.Bytes()[:n]))
+		_, _, err := ReadHeader(bytes.NewReader(stream.Bytes()[:n]))
 		require.Error(t, err, "%d bytes", n)
 	}
-	_, _, err := readStateRecords(bytes.NewReader(stream.Bytes()))
+	_, _, err := ReadHeader(bytes.NewReader(stream.Bytes()))
 	require.NoError(t, err)
 }

@@ -1,0 +1,136 @@
+package apply
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ChainedBlock is a block together with the chain hash after its last entry.
+type ChainedBlock struct {
+	Block      raft.Block
+	ChainAfter uint64
+}
+
+// Batch is a range of committed entries to execute, and the callers that wait for their results.
+type Batch struct {
+	From, To  raft.Index     // the range, which excludes To
+	Blocks    []ChainedBlock // the entries of the range; if empty, Execute reads them from the log
+	Waiters   []Waiter       // sorted by index
+	Bootstrap *raft.Birth    // the group's bootstrap record, or nil if the server has none yet
+
+	// ExecutedBytes is the size of the blocks that Execute has executed.
+	ExecutedBytes int64
+	// Superseded is set by Execute if an installed snapshot has replaced the entries. Restore must follow.
+	Superseded bool
+
+	next       raft.Index // the first entry of the next step
+	nextWaiter int        // the first element of Waiters that Execute has not reached
+}
+
+// LogReadBytes is about how many bytes of entries one call to Execute reads from the log.
+const LogReadBytes = 1 << 20
+
+// Execute executes the blocks of a batch, or the next LogReadBytes of its entries from the log, and completes their
+// waiters. Call it until done is true; every waiter then has an outcome. After an error the replica must stop.
+func (a *Applier) Execute(batch *Batch) (done bool, err error) {
+	defer func() {
+		if err != nil {
+			done = true
+			a.giveUp(StoppedError(err)) // no command stays pending between two calls
+			batch.FailWaiters(StoppedError(err))
+		}
+	}()
+	defer panics.Recover(func() string { return fmt.Sprintf("apply entries %d to %d", a.through+1, a.index) }, &err)
+	if a.broken != nil {
+		return true, a.broken
+	}
+	a.begin(batch.Bootstrap)
+	done, err = a.executeStep(batch)
+	if errors.Is(err, errSuperseded) {
+		batch.Superseded, a.gap, err = true, true, nil
+	}
+	if err == nil {
+		err = a.flush()
+	}
+	if done && err == nil {
+		batch.FailWaiters(nil) // any remaining waiter's entry was covered by a snapshot that was restored meanwhile
+	}
+	return done, err
+}
+
+func (a *Applier) executeStep(batch *Batch) (done bool, err error) {
+	if len(batch.Blocks) > 0 && a.gap && batch.Blocks[0].Block.First() > a.index+1 {
+		batch.Superseded = true // what stood before it is gone, too: the restore that covers both comes behind this job
+		batch.FailWaiters(nil)
+		return true, nil
+	}
+	if len(batch.Blocks) > 0 {
+		for i := range batch.Blocks {
+			if err := a.executeBlock(batch, batch.Blocks[i].Block, batch.Blocks[i].ChainAfter); err != nil {
+				return true, err
+			}
+		}
+		return true, nil
+	}
+	from := max(batch.next, batch.From, a.index+1)
+	if from >= batch.To {
+		return true, nil
+	}
+	if a.gap && from > a.index+1 {
+		return true, errSuperseded
+	}
+	blocks, err := a.log.Blocks(a.group, from, batch.To, LogReadBytes)
+	if errors.Is(err, persistentlog.ErrCompacted) {
+		batch.Superseded, a.gap = true, true
+		batch.FailWaiters(nil)
+		return true, nil
+	}
+	if err != nil {
+		return true, fmt.Errorf("cannot read entries from %d: %w", from, err)
+	}
+	for _, b := range blocks {
+		if err := a.executeBlock(batch, b, b.ChainAfter()); err != nil {
+			return true, err
+		}
+	}
+	return batch.next >= batch.To, nil
+}
+
+func (a *Applier) executeBlock(batch *Batch, b raft.Block, after uint64) error {
+	if b.Next() <= a.index+1 {
+		batch.next = b.Next()
+		return nil // a restore came in between and covers it
+	}
+	if err := a.apply(b, after, batch.To, batch); err != nil {
+		return err
+	}
+	batch.next = min(b.Next(), batch.To)
+	batch.ExecutedBytes += int64(b.Size())
+	return nil
+}
+
+// takeWaiter returns the waiter for an entry, or nil. A waiter with an earlier index or another term proposed an entry
+// that a later leader has replaced, so takeWaiter fails it.
+func (b *Batch) takeWaiter(index raft.Index, term raft.Term) *Waiter {
+	for b.nextWaiter < len(b.Waiters) && b.Waiters[b.nextWaiter].Index <= index {
+		w := &b.Waiters[b.nextWaiter]
+		b.nextWaiter++
+		if w.Index == index && w.Term == term {
+			return w
+		}
+		w.Complete(nil, ErrLostLeadership)
+	}
+	return nil
+}
+
+// FailWaiters fails the remaining waiters with wire.ErrUnknown. Their entries are committed, but this state machine will not
+// return the results. The cause may be nil.
+func (b *Batch) FailWaiters(cause error) {
+	for ; b.nextWaiter < len(b.Waiters); b.nextWaiter++ {
+		FailCall(&b.Waiters[b.nextWaiter], UnknownError(cause))
+	}
+}

@@ -1,0 +1,255 @@
+package apply
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Stored describes what a server's log contains for a group when the replica starts.
+type Stored struct {
+	Bootstrap   *raft.Birth       // nil if the group is not bootstrapped yet
+	Snapshot    raft.SnapshotMeta // the newest snapshot that the log refers to; zero if there is none
+	First, Next raft.Index        // the range of entries in the log, which excludes Next
+}
+
+// Recovery reports the damage that Start has found. Both fields are nil after a normal start.
+type Recovery struct {
+	Damaged error // why the newest snapshot could not be used
+	Lost    error // why no older state could be used either; only a snapshot from the leader can help
+}
+
+// Start brings the state machine to the newest state from which the log continues: the state that a durable machine
+// has stored, the newest snapshot, an older snapshot, or the empty state. After an error the replica must stop.
+func (a *Applier) Start(stored Stored) (Recovery, error) {
+	s := &startup{a: a, Stored: stored}
+	err := a.exclusively(fmt.Sprintf("restore at %d", stored.Snapshot.Index), s.fromStart)
+	return s.Recovery, err
+}
+
+// Restore replaces the state with a snapshot that was fetched from the leader. If the error matches
+// ErrSnapshotUnusable, the state is unchanged. After any other error the replica must stop.
+func (a *Applier) Restore(meta raft.SnapshotMeta) (err error) {
+	var unusable error
+	err = a.exclusively(fmt.Sprintf("restore at %d", meta.Index), func() error {
+		err := a.restoreFile(meta)
+		if errors.Is(err, ErrSnapshotUnusable) {
+			unusable, err = err, nil
+		}
+		return err
+	})
+	return cmp.Or(err, unusable)
+}
+
+// startup is the state of one call to Start.
+type startup struct {
+	a *Applier
+	Stored
+	Recovery
+	tried bool // the durable machine still holds the state of a rollback's trial restore
+}
+
+func (s *startup) fromStart() error {
+	var kept *keptMachine
+	if s.a.durable != nil {
+		var err error
+		if kept, err = s.loadMachine(); err != nil {
+			return err
+		}
+		if kept != nil && kept.index >= s.Snapshot.Index {
+			s.fromMachine(kept)
+			return nil
+		}
+	}
+	if s.Snapshot.IsZero() {
+		if s.tried {
+			return errors.New("the state machine still contains data from the trial restore of a backup, and this server has no snapshot from which to recover the previous state; you must empty the state machine's storage")
+		}
+		s.a.begin(s.Bootstrap)
+		if s.First > 1 {
+			return fmt.Errorf("%w: the log begins at index %d, but there is no snapshot of the earlier entries", persistentlog.ErrDamaged, s.First)
+		}
+		return nil
+	}
+	err := s.a.restoreFile(s.Snapshot)
+	if err == nil || !errors.Is(err, ErrSnapshotUnusable) {
+		return err
+	}
+	s.Damaged = err
+	return s.fallBack(kept)
+}
+
+// fallBack looks for another place from which the log goes on without a gap: where a durable machine was found, an older
+// snapshot, the very beginning.
+func (s *startup) fallBack(kept *keptMachine) error {
+	if kept != nil && kept.index+1 >= s.First && (kept.upload.ID == 0 || kept.upload.ID >= uint64(s.First)) {
+		s.fromMachine(kept)
+		return nil
+	}
+	older, listErr := s.a.snapshots.List(s.a.group)
+	for _, meta := range older {
+		if meta.Index >= s.Snapshot.Index || meta.Index+1 < s.First {
+			continue
+		}
+		if err := s.a.restoreFile(meta); err == nil || !errors.Is(err, ErrSnapshotUnusable) {
+			return err
+		}
+	}
+	if s.First == 1 && kept == nil && !s.tried { // a durable machine is new
+		s.a.begin(s.Bootstrap)
+		return nil
+	}
+	s.Lost = errors.Join(fmt.Errorf("snapshot at %d cannot be read, and the state cannot be rebuilt from a log that begins at index %d", s.Snapshot.Index, s.First), s.Damaged, listErr)
+	return nil
+}
+
+// ErrSnapshotUnusable marks a failure that came before the state machine was touched, so that another snapshot may be tried.
+var ErrSnapshotUnusable = errors.New("snapshot cannot be used")
+
+// restoreFile restores the machine from one snapshot. The file is read and checked as a whole first, because a machine that was
+// given half of a damaged one could not be used again.
+func (a *Applier) restoreFile(meta raft.SnapshotMeta) error {
+	if err := VerifySnapshot(a.snapshots, meta); err != nil {
+		return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
+	}
+	file, err := a.snapshots.Open(meta, 0)
+	if err != nil {
+		return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
+	}
+	defer func() { _ = file.Close() }() // read only: a failure to close loses nothing
+	return a.restoreStream(file, meta)
+}
+
+// restoreStream restores the machine from a snapshot stream.
+func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
+	r := bufio.NewReaderSize(file, BufferBytes)
+	at, images, err := ReadHeader(r)
+	if err != nil {
+		return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
+	}
+	if at.Index != uint64(meta.Index) || at.Term != uint64(meta.Term) {
+		return fmt.Errorf("%w: its metadata specifies index %d, term %d, but its first record has index %d, term %d", ErrSnapshotUnusable, meta.Index, meta.Term, at.Index, at.Term)
+	}
+	if err := a.restoreMachine(r, meta.Index, a.durableRecords(at, images)); err != nil {
+		return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
+	}
+	a.setUpload(wire.Upload{})
+	a.gap = false
+	a.sessions.limits = LimitsWithDefaults(meta.Limits)
+	a.sessions.restore(images)
+	a.index, a.term, a.time, a.chain = meta.Index, meta.Term, meta.Time, meta.Chain
+	a.membership = raft.MembershipAt{Index: meta.MembershipIndex, Membership: meta.Membership}
+	a.came()
+	return nil
+}
+
+// keptMachine is what a durable machine was found with.
+type keptMachine struct {
+	index      raft.Index
+	at         wire.Applied
+	membership raft.Membership
+	sessions   []SessionImage
+	upload     wire.Upload
+}
+
+// loadMachine asks a durable machine where it stands: nil where it is new.
+func (s *startup) loadMachine() (*keptMachine, error) {
+	index, records, err := s.a.durable.Load()
+	if err != nil {
+		return nil, fmt.Errorf("cannot load the state machine: %w", err)
+	}
+	records, upload, tried, err := takeUploadRecords(records)
+	if s.tried = tried; tried || err != nil {
+		return nil, err
+	}
+	at, images, err := readRecords(records)
+	switch end := max(s.Next, s.Snapshot.Index+1); {
+	case err != nil:
+		return nil, fmt.Errorf("cannot load the state machine: %w", err)
+	case at.Index != index:
+		return nil, fmt.Errorf("the state machine is at entry %d, but the records that it stores for the server are at entry %d: state and records were not saved in one transaction", index, at.Index)
+	case raft.Index(index) >= end:
+		return nil, fmt.Errorf("the state machine is at entry %d, but the log ends at %d: the state machine's storage belongs to a different log, or the log was replaced with an older copy", index, end-1)
+	case index == 0:
+		return nil, nil
+	}
+	if err := s.follows(raft.Index(index), at); err != nil {
+		return nil, err
+	}
+	m, err := wire.DecodeMembership(at.Membership)
+	if err != nil {
+		return nil, fmt.Errorf("cannot load the state machine: %w", err)
+	}
+	return &keptMachine{index: raft.Index(index), at: at, membership: m, sessions: images, upload: upload}, nil
+}
+
+// follows looks whether a durable machine has come to where it is by this very log: an older copy of the log may be long enough and
+// hold other entries at its end, which were replaced after it was made.
+func (s *startup) follows(index raft.Index, at wire.Applied) error {
+	term, chain := s.Snapshot.Term, s.Snapshot.Chain
+	switch {
+	case index >= s.First && index < s.Next:
+		blocks, err := s.a.log.Blocks(s.a.group, index, index+1, 1)
+		if errors.Is(err, persistentlog.ErrCompacted) {
+			return nil // so long did this take that a snapshot was installed, from which the machine is restored next
+		}
+		if err != nil {
+			return fmt.Errorf("cannot compare the state machine with the log: %w", err)
+		}
+		term, chain = blocks[0].Term(), blocks[0].ChainAfter()
+	case index != s.Snapshot.Index:
+		return nil // it lags behind the log's beginning, or what it had was compacted
+	}
+	if uint64(term) != at.Term || chain != at.Chain {
+		return fmt.Errorf("the state machine is at index %d with chain hash %016x and term %d, but that log entry has chain hash %016x and term %d: "+
+			"the state machine's storage belongs to a different log, or the log was replaced with an older copy", index, at.Chain, at.Term, chain, term)
+	}
+	return nil
+}
+
+// fromMachine takes a durable machine at its word.
+func (s *startup) fromMachine(kept *keptMachine) {
+	a := s.a
+	a.begin(s.Bootstrap)
+	if !s.Snapshot.IsZero() {
+		a.sessions.limits = LimitsWithDefaults(s.Snapshot.Limits)
+	}
+	a.sessions.restore(kept.sessions)
+	a.setUpload(kept.upload)
+	a.index, a.term, a.time, a.chain = kept.index, raft.Term(kept.at.Term), kept.at.Time, kept.at.Chain
+	a.membership = raft.MembershipAt{Index: raft.Index(kept.at.MembershipIndex), Membership: kept.membership}
+	a.came()
+}
+
+// exclusively replaces the machine's state while no query runs. After a failure, no query runs any more.
+func (a *Applier) exclusively(action string, replace func() error) (err error) {
+	a.gate.Lock()
+	defer a.gate.Unlock()
+	defer func() { a.broken = cmp.Or(a.broken, err) }()
+	defer panics.Recover(func() string { return action }, &err)
+	return replace()
+}
+
+// restoreMachine replaces the machine's state. index and records are for a durable one.
+func (a *Applier) restoreMachine(state io.Reader, index raft.Index, records []statemachine.Record) error {
+	if a.durable != nil {
+		return a.durable.RestoreDurable(state, uint64(index), records)
+	}
+	return a.machine.Restore(state)
+}
+
+// durableRecords returns the records that a durable machine must store with a restored state, or nil for other machines.
+func (a *Applier) durableRecords(at wire.Applied, images []SessionImage) []statemachine.Record {
+	if a.durable == nil {
+		return nil
+	}
+	return recordsOf(at, images)
+}

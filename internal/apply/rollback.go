@@ -1,0 +1,261 @@
+package apply
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// setBackEntry executes an entry of kind set-back. What it does depends only on the entries before it.
+func (a *Applier) setBackEntry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
+	var result uint64
+	var refused error
+	s, err := a.executeFinish(b, i, body)
+	if err != nil {
+		answerUnknown(done, err)
+		return fmt.Errorf("entry %d: %w", i, err)
+	}
+	switch u := a.upload.Upload; {
+	case s.Op == wire.SetBackBegin && u.ID == 0:
+		result = uint64(i)
+		a.changeUpload(wire.Upload{ID: result, Token: s.Hash, Time: b.Time(), Began: b.Time()})
+	case s.Op == wire.SetBackBegin && s.Hash == u.Token:
+		result = u.ID
+	case s.Op == wire.SetBackBegin:
+		refused = UploadOpenError(u.ID)
+	case s.Op == wire.SetBackCancel && (s.Upload == u.ID || s.Upload == 0):
+		a.changeUpload(wire.Upload{})
+	case u.ID == 0 || s.Upload != u.ID:
+		result, refused = a.closedUpload(s)
+	case s.Op == wire.SetBackPart:
+		addPart(&u, b, s)
+		u.Time, result = b.Time(), u.Bytes
+		a.changeUpload(u)
+	default:
+		refused = fmt.Errorf("%w: backup upload %d cannot be applied because no server has verified it with a trial restore", wire.ErrSetBack, u.ID)
+	}
+	a.took(b, i)
+	if done != nil {
+		done.Complete(RollbackResult(result, refused))
+	}
+	return nil
+}
+
+// RollbackResult encodes the outcome of a rollback step for the client.
+func RollbackResult(result uint64, refused error) ([]byte, error) {
+	if refused != nil {
+		return nil, refused
+	}
+	return wire.AppendSetBackResult(nil, result), nil
+}
+
+// UploadOpenError returns the error for a rollback that is refused because the upload with the given id is open.
+func UploadOpenError(id uint64) error {
+	return fmt.Errorf("%w: another restore from a backup is in progress (started at entry %d); if its client has exited, that restore is cancelled automatically after %v",
+		wire.ErrSetBack, id, wire.UploadIdle)
+}
+
+// closedUpload answers a step for an upload that is not open. One that has finished has left a session as its receipt.
+func (a *Applier) closedUpload(s wire.SetBack) (uint64, error) {
+	if receipt, ok := a.sessions.byID[s.Upload]; ok && s.Op == wire.SetBackFinish {
+		return receipt.UsedIndex, nil
+	}
+	return 0, fmt.Errorf("%w: backup upload %d is not open: it was completed or cancelled, was idle for %v, or took longer than %v",
+		wire.ErrSetBack, s.Upload, wire.UploadIdle, wire.UploadLife)
+}
+
+// executeFinish decodes a step. If that finishes the open upload, it replaces the state.
+func (a *Applier) executeFinish(b raft.Block, i raft.Index, body []byte) (s wire.SetBack, err error) {
+	defer panics.Recover(func() string { return "set back" }, &err) // so that the entry's caller is answered
+	if s, err = wire.DecodeSetBack(body); err != nil {
+		return s, err
+	}
+	if s.Op > wire.SetBackCancel {
+		return s, fmt.Errorf("%w: set_back step %s is not valid in a log entry", wire.ErrMalformed, s.Op)
+	}
+	u := a.upload.Upload
+	if s.Op != wire.SetBackFinish || s.Upload != u.ID || s.Hash != u.Hash || u.Bytes == 0 {
+		return s, nil
+	}
+	if err := a.flush(); err != nil {
+		return s, err
+	}
+	if !a.upload.pin.hold(a.index) {
+		return s, errSuperseded
+	}
+	defer a.upload.pin.release()
+	if _, err := io.Copy(io.Discard, a.upload.reader(a.index)); err != nil {
+		return s, err
+	}
+	state := bufio.NewReaderSize(a.upload.reader(a.index), BufferBytes)
+	if _, _, err := ReadHeader(state); err != nil {
+		return s, err
+	}
+	return s, a.exclusively("restore", func() error {
+		a.took(b, i)
+		receipt := []SessionImage{{Session: wire.Session{ID: u.ID, Floor: 1, UsedIndex: uint64(i), UsedTime: a.time}}}
+		if err := a.restoreMachine(state, i, recordsOf(a.at(), receipt)); err != nil {
+			return err
+		}
+		a.changes.records = nil // they were about the records that have just been replaced
+		a.sessions.restore(receipt)
+		a.setUpload(wire.Upload{})
+		a.upload.finished.Store(uint64(i))
+		a.came()
+		return nil
+	})
+}
+
+func (a *Applier) setUpload(u wire.Upload) {
+	a.upload.Upload = u
+	a.upload.open.Store(u.ID)
+}
+
+// changeUpload is setUpload for a change that a durable machine has to store.
+func (a *Applier) changeUpload(u wire.Upload) {
+	a.setUpload(u)
+	switch {
+	case a.durable == nil:
+	case u.ID == 0:
+		a.changes.put([]byte{keyUpload}, nil)
+	default:
+		a.changes.put([]byte{keyUpload}, wire.AppendUpload(nil, u))
+	}
+}
+
+// due returns the cluster time at which the open upload is closed.
+func (u *upload) due() int64 {
+	return min(u.Time+int64(wire.UploadIdle), u.Began+int64(wire.UploadLife))
+}
+
+// takeUploadRecords takes the records of a set-back out of those of a durable machine.
+func takeUploadRecords(all []statemachine.Record) (rest []statemachine.Record, u wire.Upload, trial bool, err error) {
+	for _, r := range all {
+		switch string(r.Key) {
+		case string(keyTrial):
+			trial = true
+		case string(keyUpload):
+			u, err = wire.DecodeUpload(r.Value)
+		default:
+			rest = append(rest, r)
+		}
+	}
+	return rest, u, trial, err
+}
+
+// RollbackRequest is a step of a rollback that is not written to the log: a trial restore, or a step for a closed upload.
+type RollbackRequest struct {
+	Step     wire.SetBack
+	State    wire.SetBackState // the client's description of the uploaded state
+	Snapshot raft.Index        // this server's newest snapshot, from which a trial returns to the current state
+}
+
+// AnswerRollback performs a request and passes the outcome to done. After an error the replica must stop.
+func (a *Applier) AnswerRollback(r RollbackRequest, done Completion) (err error) {
+	defer panics.Recover(func() string { return "a Completion" }, &err)
+	result, refused := a.runRequest(r, &err)
+	if err != nil {
+		refused = StoppedError(err)
+	}
+	done.Complete(RollbackResult(result, refused))
+	return err
+}
+
+func (a *Applier) runRequest(r RollbackRequest, failure *error) (result uint64, refused error) {
+	defer panics.Recover(func() string { return "try a backup" }, failure)
+	u := a.upload.Upload
+	switch {
+	case a.broken != nil:
+		return 0, StoppedError(a.broken)
+	case u.ID != r.Step.Upload && uint64(a.index) >= r.Step.Upload:
+		return a.closedUpload(r.Step)
+	case u.ID != r.Step.Upload || r.Step.Op != wire.SetBackTry || u.Bytes < r.State.Bytes || !a.upload.pin.hold(a.index):
+		return 0, fmt.Errorf("%w: this server has not yet applied all log entries of backup upload %d", wire.ErrBusy, r.Step.Upload)
+	}
+	defer a.upload.pin.release()
+	own, err := a.ownSnapshot(r.Snapshot)
+	var state io.Reader
+	if err == nil {
+		state, err = a.verified(r.State)
+	}
+	if err != nil {
+		return 0, fmt.Errorf("%w: %w", wire.ErrSetBack, err)
+	}
+	if err := a.exclusively("restore", func() error { return a.try(state, own) }); err != nil {
+		*failure = fmt.Errorf("the trial restore of a backup failed (no data was changed); start this server again: %w", err)
+	}
+	return u.Hash, nil
+}
+
+// ownSnapshot returns the snapshot with which the machine returns to the present, after it has read that and the
+// log after it.
+func (a *Applier) ownSnapshot(index raft.Index) (raft.SnapshotMeta, error) {
+	list, err := a.snapshots.List(a.group)
+	for _, meta := range list {
+		if meta.Index == index {
+			err := VerifySnapshot(a.snapshots, meta)
+			next := a.upload.history(meta.Index+1, a.index+1)
+			for b := (raft.Block{}); err == nil && b.Next() <= a.index; {
+				b, err = next()
+			}
+			return meta, err
+		}
+	}
+	return raft.SnapshotMeta{}, errors.Join(errors.New("a trial restore needs a snapshot of this server's current state: take a snapshot before uploading the backup"), err)
+}
+
+// verified compares the upload with its description, and returns the machine's part of it.
+func (a *Applier) verified(want wire.SetBackState) (io.Reader, error) {
+	var sum streamSum
+	if _, err := io.Copy(&sum, a.upload.reader(a.index)); err != nil {
+		return nil, err
+	}
+	if uint64(sum.bytes) != want.Bytes || sum.checksum != want.Checksum {
+		return nil, fmt.Errorf("the uploaded backup is %d bytes with checksum %08x, expected %d bytes with checksum %08x: verify the backup",
+			sum.bytes, sum.checksum, want.Bytes, want.Checksum)
+	}
+	state := bufio.NewReaderSize(a.upload.reader(a.index), BufferBytes)
+	at, _, err := ReadHeader(state)
+	if err != nil {
+		return nil, fmt.Errorf("the uploaded backup does not contain a valid snapshot: %w", err)
+	}
+	if at.Index != want.Index || at.Term != want.Term || at.Time != want.Time {
+		return nil, fmt.Errorf("the uploaded state (entry %d) does not match the backup's metadata: verify the backup", at.Index)
+	}
+	return state, nil
+}
+
+// try restores the machine from state, and brings it back as a start would. A second applier does that, so that the
+// replica's position, sessions and counters stay as they are.
+func (a *Applier) try(state io.Reader, own raft.SnapshotMeta) error {
+	if err := a.restoreMachine(state, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
+		return fmt.Errorf("the state machine cannot restore the backup: %w", err)
+	}
+	again := New(Config{Group: a.group, Machine: a.machine, Log: a.log, Snapshots: a.snapshots})
+	if err := again.restoreFile(own); err != nil {
+		return err
+	}
+	replay := &Batch{From: own.Index + 1, To: a.index + 1}
+	for done := false; !done; {
+		var err error
+		if done, err = again.Execute(replay); err != nil {
+			return err
+		}
+	}
+	if again.index != a.index || again.chain != a.chain {
+		return fmt.Errorf("log replay after the trial restore ended at entry %d with chain hash %016x; expected entry %d with chain hash %016x", again.index, again.chain, a.index, a.chain)
+	}
+	return nil
+}
+
+// OpenUpload returns the id of the backup upload in progress, or 0. It is safe for concurrent use.
+func (a *Applier) OpenUpload() uint64 { return a.upload.open.Load() }
+
+// LastRollback returns the latest entry that has rolled the state back since New, or 0. It is safe for concurrent use.
+func (a *Applier) LastRollback() raft.Index { return raft.Index(a.upload.finished.Load()) }

@@ -1,0 +1,84 @@
+package apply
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Image is a captured state that has not been written yet. Its methods may run while the Applier executes commands.
+type Image struct {
+	Meta raft.SnapshotMeta // without size and checksum
+
+	at       wire.Applied
+	sessions []SessionImage
+	state    statemachine.Snapshot
+}
+
+// ErrNothingApplied means that there is no state to capture yet.
+var ErrNothingApplied = errors.New("nothing was executed yet, so there is no state to snapshot")
+
+// ErrUploading is why no snapshot is taken.
+var ErrUploading = errors.New("the group is being rolled back to a backup: try again when the rollback has finished")
+
+// BufferBytes is what gathers the small pieces in which a machine writes and reads its state. The files below work in
+// pieces of their own.
+const BufferBytes = 64 << 10
+
+// Capture captures the state and the sessions. After an error the Applier is still usable. The caller closes the image.
+func (a *Applier) Capture() (*Image, error) {
+	if a.index == 0 {
+		return nil, ErrNothingApplied
+	}
+	if a.upload.ID != 0 {
+		return nil, ErrUploading
+	}
+	state, err := a.machine.Snapshot()
+	if err != nil {
+		return nil, fmt.Errorf("snapshot after entry %d: %w", a.index, err)
+	}
+	image := &Image{at: a.at(), sessions: a.sessions.capture(), state: state}
+	image.Meta = raft.SnapshotMeta{
+		Group: a.group, Index: a.index, Term: a.term, Time: a.time, Chain: a.chain, Membership: a.membership.Membership,
+		MembershipIndex: a.membership.Index, Limits: a.sessions.limits,
+	}
+	return image, nil
+}
+
+// Write writes the snapshot stream: the header, and then the state machine's bytes. Call it at most once.
+func (m *Image) Write(to io.Writer) error {
+	buffered := bufio.NewWriterSize(to, BufferBytes)
+	if err := WriteHeader(buffered, m.at, m.sessions); err != nil {
+		return err
+	}
+	if _, err := m.state.WriteTo(buffered); err != nil {
+		return err
+	}
+	return buffered.Flush()
+}
+
+// Close releases the state machine's snapshot. Further calls, and calls on a nil Image, do nothing.
+func (m *Image) Close() error {
+	if m == nil || m.state == nil {
+		return nil
+	}
+	state := m.state
+	m.state = nil
+	return state.Close()
+}
+
+// VerifySnapshot reads a snapshot from end to end; what is damaged is an error.
+func VerifySnapshot(snapshots persistentlog.Snapshots, meta raft.SnapshotMeta) error {
+	file, err := snapshots.Open(meta, 0)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(io.Discard, file)
+	return errors.Join(err, file.Close())
+}

@@ -1,0 +1,82 @@
+package apply
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Completion receives the outcome of a call. It has the same method as server.Completion.
+type Completion interface {
+	Complete(result []byte, err error)
+}
+
+// indexCompletion is the optional method of server.IndexCompletion.
+type indexCompletion interface {
+	CompleteAt(index raft.Index, result []byte, err error)
+}
+
+// CompleteAt passes an outcome to done. If the call was executed and done wants the log index, done receives that too.
+func CompleteAt(done Completion, index raft.Index, result []byte, err error) {
+	if at, ok := done.(indexCompletion); ok && (err == nil || wire.ClassOf(err) == wire.ClassResult) {
+		at.CompleteAt(index, result, err)
+		return
+	}
+	done.Complete(result, err)
+}
+
+// FailCall passes err to done on behalf of a replica that is already stopping. A panic in done is ignored, because it
+// could only stop the replica a second time.
+func FailCall(done Completion, err error) {
+	defer func() { _ = recover() }()
+	done.Complete(nil, err)
+}
+
+// UnknownError returns an error that matches ErrUnknown and includes the cause, which may be nil.
+func UnknownError(cause error) error {
+	if cause == nil {
+		return wire.ErrUnknown
+	}
+	return fmt.Errorf("%w: %w", wire.ErrUnknown, cause)
+}
+
+// StoppedError returns the error for calls to a replica that has stopped: ErrClosed, or ErrFenced with the cause.
+func StoppedError(cause error) error {
+	if cause == nil || errors.Is(cause, wire.ErrClosed) || errors.Is(cause, wire.ErrFenced) {
+		return cause
+	}
+	return fmt.Errorf("%w: %w", wire.ErrFenced, cause)
+}
+
+// ErrLostLeadership is the outcome of a proposal whose leader stepped down before the entry was committed.
+var ErrLostLeadership = fmt.Errorf("%w: the server lost leadership before the entry was committed", wire.ErrUnknown)
+
+// Waiter is a caller that waits for the result of the entry with the given index and term.
+type Waiter struct {
+	Index raft.Index
+	Term  raft.Term
+	Done  Completion
+
+	// claimed is 1 once the call is being completed. If the state machine hangs, the event loop fails the call while
+	// the Applier still holds it, and only the first of the two may call Done.
+	claimed uint32
+}
+
+func (w *Waiter) claim() bool { return atomic.CompareAndSwapUint32(&w.claimed, 0, 1) }
+
+// Complete completes the call unless it is already complete. It is safe for concurrent use.
+func (w *Waiter) Complete(result []byte, err error) {
+	if w.claim() {
+		w.Done.Complete(result, err)
+	}
+}
+
+// completeAt is like Complete, but also passes the log index.
+func (w *Waiter) completeAt(index raft.Index, result []byte, err error) {
+	if w.claim() {
+		CompleteAt(w.Done, index, result, err)
+	}
+}
