@@ -8,20 +8,20 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// abilities are the optional parts that a host's machine has.
+// machineFeatures lists the optional interfaces that a host's state machine implements.
 type abilities struct {
 	scheduled, hashed, concurrent, durable bool
 	declared
 }
 
-// declared is what the options of a server state about its machine.
+// machineMetadata holds what a server's options declare about its state machine.
 type declared struct {
-	resultBytesMax       uint64 // 0: not known
-	application, version string // empty: not known
+	resultBytesMax       uint64 // 0 if unknown
+	application, version string // empty if unknown
 }
 
-// The optional parts, one method set each. Servers look for them by type assertion, so a machine is put together of those that its
-// host has.
+// Each of these types implements optional interfaces of package statemachine. A server detects those interfaces by type
+// assertion, so newStateMachine embeds only the types for the features that the host has.
 type (
 	hashed     struct{ h host }
 	concurrent struct{}
@@ -31,7 +31,7 @@ type (
 	}
 )
 
-// NextDue implements statemachine.Scheduled. In a host without timers nothing is ever due.
+// NextDue implements statemachine.Scheduled. If the host has no timers, nothing is ever due.
 func (m machine) NextDue() (int64, bool) {
 	if !m.scheduled {
 		return 0, false

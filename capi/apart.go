@@ -7,8 +7,9 @@ import "C"
 
 import "runtime"
 
-// apart does what takes long on a thread of the library: one of the host's would keep its signals waiting for as long as it runs Go
-// code. The host's thread waits for the errand in C, so what f uses stays. f notes its failure on the thread that it runs on.
+// runInBackground runs a long operation on a library thread. An application thread must not run it, because such a
+// thread blocks its signals while it runs Go code. The application thread waits for the task in C, so the arguments
+// that f uses stay valid. The goroutine is locked to its thread, because f records its failure in thread-local storage.
 func apart(e *C.struct_oar_errand, f func() C.oar_status) {
 	go func() {
 		runtime.LockOSThread()

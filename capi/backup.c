@@ -3,7 +3,8 @@
 
 #include "_cgo_export.h"
 
-/* Also called before the work, so that an invalid struct is refused while nothing is done. */
+/* Copies *from to the caller's struct. It is also called before the operation, so that an invalid struct is rejected
+ * before anything has been done. */
 static oar_status give_info(oar_backup_info *to, const oar_backup_info *from) {
     return to == NULL ? OAR_OK : oar_give(to, from, sizeof *from, "oar_backup_info", sizeof *from);
 }

@@ -57,7 +57,9 @@ func oargo_server_restore(
 		info, err := restoreMember(c, raft.ServerID(id), C.GoString(path), options)
 		describeBackup(out, info)
 		if o.until_index != 0 || o.until_time != 0 {
-			return fail(err, C.OAR_ERR_ARGUMENT) // damage and errors of the disk keep their own statuses
+			// Damage and disk errors have their own statuses. Any other error means that the backup lacks the requested
+			// point.
+			return fail(err, C.OAR_ERR_ARGUMENT)
 		}
 		return fail(err, C.OAR_ERR_IO)
 	})
@@ -68,7 +70,7 @@ func describeBackup(out *C.oar_backup_info, info backup.Info) {
 	out.first_index, out.last_index = C.uint64_t(info.Snapshot.Index), C.uint64_t(info.Last)
 }
 
-// restoreMember makes a member's store from a backup, and the folder that its data directory is to stand in.
+// restoreMember creates a member's store from a backup. It first creates the parent of the data directory.
 func restoreMember(c *config.Config, id raft.ServerID, path string, o config.RestoreOptions) (backup.Info, error) {
 	m, err := c.Member(id)
 	if err != nil {

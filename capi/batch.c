@@ -1,4 +1,4 @@
-/* Many calls of a client that are handed in together. A host with an event loop has them at the end of each turn. */
+/* Submitting many calls of a client at once. An event loop typically does this at the end of each iteration. */
 #include "internal.h"
 
 static void forget(struct oar_call_object *list, bool expected) {
@@ -11,7 +11,7 @@ static void forget(struct oar_call_object *list, bool expected) {
     }
 }
 
-/* Makes the calls, in order, or none of them. */
+/* Creates a list of all the calls, in order. On failure, it creates none. */
 static oar_status make(const void *bodies, const size_t *lengths, size_t count, oar_queue *queue, uint64_t tag,
                        struct oar_call_object **calls) {
     struct oar_call_object **end = calls;
@@ -33,7 +33,7 @@ static oar_status make(const void *bodies, const size_t *lengths, size_t count, 
     return OAR_OK;
 }
 
-/* Completes a call that was refused, with what this thread was told. */
+/* Completes a rejected call with this thread's last error message. */
 static void refuse(struct oar_call_object *call, oar_status status) {
     const struct oar_thread *t = oar_thread_mine();
     struct oar_failure f = {.status = status, .cause = status};
@@ -46,7 +46,7 @@ static void refuse(struct oar_call_object *call, oar_status status) {
 
 static void submit(struct oar_client_object *c, const struct oar_request *request, struct oar_call_object *calls) {
     const struct oar_thread *t = oar_thread_mine();
-    bool hold = t != NULL && t->holding == NULL; /* otherwise this is a callback, whose calls are held back already */
+    bool hold = t != NULL && t->holding == NULL; /* inside a completion callback, calls are already deferred */
     if (hold) oar_door_hold(&c->door);
     while (calls != NULL) {
         struct oar_call_object *call = calls;

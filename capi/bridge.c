@@ -1,4 +1,4 @@
-/* What Go calls that takes a struct in C: the pointers that Go passes must be arguments. */
+/* Wrappers that build a struct oar_failure for Go. cgo allows Go pointers as arguments, but not inside a struct. */
 #include "bridge.h"
 
 static struct oar_failure failure(oar_status status, oar_status cause, const char *text, size_t text_len, uint64_t leader,

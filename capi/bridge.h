@@ -1,4 +1,4 @@
-/* What Go calls that takes a struct in C: the pointers that Go passes must be arguments. */
+/* Wrappers that build a struct oar_failure for Go. cgo allows Go pointers as arguments, but not inside a struct. */
 #ifndef OAR_BRIDGE_H
 #define OAR_BRIDGE_H
 

@@ -1,5 +1,4 @@
-/* Calls: what is under way between a caller and the library, and how its answer comes back: to a waiting thread, to a
- * callback, or to a queue. */
+/* Pending calls, and the delivery of their results to a waiting thread, a callback or a queue. */
 #include "internal.h"
 
 #include <errno.h>
@@ -38,10 +37,11 @@ void oar_call_unref(struct oar_call_object *call) {
 
 static char *copy(const char *text, size_t len) {
     if (text == NULL || len == 0) return NULL;
-    return strndup(text, len); /* NULL: the status has a text of its own */
+    return strndup(text, len); /* if this fails, the status's default text is used */
 }
 
-/* Completes a call with what its completion says; the result and the texts are still the library's. */
+/* Delivers a completion. For a callback, the caller keeps ownership of the result and the messages. Otherwise the call
+ * takes ownership of them. */
 static void complete(struct oar_call_object *call, oar_completion *c) {
     if (call->charged != NULL) (void)atomic_fetch_sub(call->charged, call->size);
     if (call->way == OAR_CALLED_BACK) {
@@ -70,7 +70,8 @@ void oar_call_succeed(struct oar_call_object *call, const void *result, size_t r
     if (call->way != OAR_CALLED_BACK) {
         c.text = c.leader_address = NULL;
         c.result = result_len == 0 ? NULL : malloc(result_len);
-        if (result_len > 0 && c.result == NULL) { /* it was applied, but who asked cannot be told the result */
+        /* The command was executed, but there is no memory to return its result. */
+        if (result_len > 0 && c.result == NULL) {
             c.result_len = 0;
             c.status = call->proposes ? OAR_ERR_UNKNOWN : OAR_ERR_NO_MEMORY;
             c.cause = OAR_ERR_NO_MEMORY;
@@ -144,7 +145,7 @@ oar_status oar_call_answer(struct oar_call_object *call, void **result, size_t *
     return OAR_OK;
 }
 
-/* What the end of the time means for a call of a server, which goes on without its caller. */
+/* Returns the error for a server's call whose timeout has expired. The call continues without its caller. */
 static oar_status time_over(const struct oar_call_object *call) {
     if (!call->proposes) return oar_failed(OAR_ERR_TIMEOUT, "timed out before the answer arrived");
     return oar_failed_by(OAR_ERR_UNKNOWN, OAR_ERR_TIMEOUT, "timed out before the result arrived; the request may "
@@ -158,7 +159,7 @@ oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void *
     if (oar_call_await(call, &deadline, false, &interrupted)) {
         status = oar_call_answer(call, result, result_len);
     } else if (call->client != 0) {
-        /* A client's call that is given up ends at once, and only it knows whether it was sent. */
+        /* A client completes a cancelled call at once, and only the client knows whether the request was sent. */
         OAR_GO(oargo_client_cancel(call->client, call, true));
         deadline = oar_deadline(-1);
         (void)oar_call_await(call, &deadline, false, &interrupted);
@@ -170,19 +171,19 @@ oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void *
     return status;
 }
 
-/* ---- Handles of calls ---- */
+/* ---- Call handles ---- */
 
-/* Ends the waiting for a call whose answer nobody wants any more. */
+/* Cancels a call and wakes the threads that wait for it. */
 static void give_up(struct oar_call_object *call) {
     if (atomic_load(&call->completed)) return;
     if (call->client != 0) {
-        OAR_GO(oargo_client_cancel(call->client, call, false)); /* it ends at once, and says how */
+        OAR_GO(oargo_client_cancel(call->client, call, false)); /* the client completes the call at once */
     } else if (!atomic_exchange(&call->given_up, true)) {
         oar_semaphore_post(&call->done);
     }
 }
 
-/* How a call of a server ends that was given up. */
+/* Returns the error for a server's call that was cancelled. */
 static oar_status given_up(const struct oar_call_object *call) {
     return oar_failed_by(call->proposes ? OAR_ERR_UNKNOWN : OAR_ERR_NOT_SENT, OAR_ERR_CANCELLED,
                          "the call was cancelled before its result arrived");
@@ -207,7 +208,7 @@ oar_status oar_call_wait(oar_call *handle, int64_t timeout, void **result, size_
         } else if (call->taken) {
             status = oar_failed(OAR_ERR_ORDER, "the result of this call was already returned");
         } else {
-            call->taken = true; /* the next one sees it: the semaphore lets one in at a time */
+            call->taken = true; /* no lock is needed: the semaphore admits one thread at a time */
             status = oar_call_answer(call, result, result_len);
         }
         oar_semaphore_post(&call->done);
@@ -230,7 +231,7 @@ oar_status oar_call_free(oar_call *handle) {
     if (handle == NULL) return OAR_OK;
     struct oar_call_object *call = oar_handle_end_begin(handle, OAR_CALL);
     if (call == NULL) return OAR_ERR_HANDLE;
-    give_up(call); /* so that those inside come out */
+    give_up(call); /* wakes the threads in oar_call_wait */
     oar_handle_end_finish(handle);
     oar_call_unref(call);
     return OAR_OK;

@@ -1,4 +1,4 @@
-/* Checks of state machines: what Go calls back for them. */
+/* State machine checks: the public functions, and the callbacks that Go calls during a check. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -12,7 +12,7 @@ oar_status oar_check_machine(struct oar_check *c, uint64_t number, struct oar_ma
     oar_said(text, oar_callback_leave(), status, "machine_new");
     (*machine)->user_data = user_data;
     if (status != OAR_OK) {
-        oar_machine_free(*machine); /* there is nothing to destroy */
+        oar_machine_free(*machine); /* the factory created nothing to destroy */
         *machine = NULL;
     }
     return status;
@@ -32,7 +32,7 @@ oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, 
     return status;
 }
 
-/* ---- The functions ---- */
+/* ---- Public functions ---- */
 
 static oar_status check_options(const oar_check_options *o) {
     if (o->flags & ~(OAR_CHECK_SNAPSHOTS_VARY | OAR_CHECK_SNAPSHOTS_UNCHECKED | OAR_CHECK_SERVER_THREADS))
@@ -41,7 +41,7 @@ static oar_status check_options(const oar_check_options *o) {
         return oar_failed(OAR_ERR_ARGUMENT, "oar_check_options.%s is NULL", o->machine == NULL ? "machine" : "machine_new");
     if (o->commands > 1000000 || o->clusters > 1000000)
         return oar_failed(OAR_ERR_ARGUMENT, "too many commands (%u) or clusters (%u): the maximum is a million of each", o->commands, o->clusters);
-    if (o->clusters_from > UINT64_MAX - 1000000) /* they count up from it */
+    if (o->clusters_from > UINT64_MAX - 1000000) /* the seeds count up from it and must not overflow */
         return oar_failed(OAR_ERR_ARGUMENT, "clusters_from is %llu; the maximum is UINT64_MAX - 1000000",
                           (unsigned long long)o->clusters_from);
     return OAR_OK;

@@ -17,30 +17,31 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// errCheck is what a machine that breaks a promise is told as.
+// errCheckFailed is the error for a state machine that violates a rule.
 var errCheck = errors.New("the state machine failed the check")
 
-// checkRun is one call of oar_state_machine_check or oar_sim_run. The suites run on the goroutine that C has called, and so on its
-// thread.
+// checkRun is one call of oar_state_machine_check or oar_sim_run. The checks run on the goroutine that C has called,
+// and therefore on the caller's thread.
 type checkRun struct {
 	c       *C.struct_oar_check
-	number  uint64                  // of the machines made so far
-	alive   map[*checkHost]struct{} // those that nobody has closed
-	threads *checkThreads           // nil: callbacks run on the calling thread
-	ended   error                   // why the host wants an end: nothing of it is called any more
+	number  uint64                  // the number of state machines created so far
+	alive   map[*checkHost]struct{} // the state machines that have not been closed
+	threads *checkThreads           // nil if callbacks run on the calling thread
+	ended   error                   // why the host aborted the run; once set, no callback is called
 }
 
-// errEnded is what a machine is broken by when nobody is to call it any more.
+// errAborted is the failure of every state machine after the host has aborted the run.
 var errEnded = errors.New("the check has ended")
 
-// end has the host left alone from now on. The suites go on, with machines that fail, and are soon through.
+// abort ensures that the host is not called again. The checks cannot be interrupted, but they finish quickly, because
+// every state machine now fails.
 func (r *checkRun) end(why error) {
 	if r.ended == nil {
 		r.ended = why
 	}
 }
 
-// goOn panics with what stops a machine, once the host wants an end.
+// panicIfAborted stops the calling state machine if the host has aborted the run.
 func (r *checkRun) goOn() {
 	if r.ended != nil {
 		panic(&statemachine.Broken{Err: errEnded})
@@ -69,7 +70,7 @@ func oargo_check(c *C.struct_oar_check, o *C.oar_check_options, clusters C.bool,
 	return fail(report.err(), C.OAR_ERR_CHECK_FAILED)
 }
 
-// check runs the suites. The error of a host that has ended them is not among what it returns.
+// check runs the checks. If the host aborts the run, the reason is in r.abortErr and is not returned.
 func (r *checkRun) check(o *C.oar_check_options, clusters bool) (*checkReport, error) {
 	options := smtest.Options{
 		Commands: int(o.commands), Seed: uint64(o.seed), Inline: true,
@@ -114,10 +115,10 @@ func (r *checkRun) check(o *C.oar_check_options, clusters bool) (*checkReport, e
 	return report, nil
 }
 
-// clustersUsual is how many clusters there are if the options do not say.
+// defaultClusters is the number of simulated clusters if the options specify none.
 const clustersUsual = 20
 
-// machine is the factory of the suites. One that fails ends the run.
+// newMachine is the factory that the checks use. If the host's factory fails, the run is aborted.
 func (r *checkRun) machine() statemachine.StateMachine {
 	r.goOn()
 	h := &checkHost{run: r, captures: make(map[*checkSnapshot]struct{})}
@@ -138,7 +139,7 @@ func (r *checkRun) machine() statemachine.StateMachine {
 	})
 }
 
-// generate has the host make a command or a query. If it cannot, that ends the run.
+// generate asks the host for a command or a query. If the host fails, the run is aborted.
 func (r *checkRun) generate(query bool, random *rand.Rand) []byte {
 	number := C.uint64_t(random.Uint64())
 	if r.ended != nil {
@@ -157,5 +158,5 @@ func (r *checkRun) generate(query bool, random *rand.Rand) []byte {
 	return append([]byte{}, unsafe.Slice((*byte)(into.bytes.at), int(into.bytes.len))...)
 }
 
-// errGenerator is why a check without commands ends.
+// errGenerator wraps a failure of the host's command or query generator.
 var errGenerator = errors.New("a command or query could not be generated")

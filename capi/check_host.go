@@ -13,25 +13,25 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// checkHost is a machine that a check has made.
+// checkHost is a state machine that a check has created.
 type checkHost struct {
 	run      *checkRun
 	m        *C.struct_oar_machine
 	push     *pushHost
-	captures map[*checkSnapshot]struct{} // that were not closed
+	captures map[*checkSnapshot]struct{} // snapshots that have not been closed
 
 	lent      []*lent
 	lentBytes uintptr
 }
 
-// release closes what is open of the machine and destroys it, once.
+// release closes the state machine's open snapshots and destroys it. Further calls do nothing.
 func (h *checkHost) release() {
 	if _, is := h.run.alive[h]; !is {
 		return
 	}
 	delete(h.run.alive, h)
 	for s := range h.captures {
-		_ = s.release() // it never fails
+		_ = s.release() // releasing a snapshot cannot fail
 	}
 	for _, l := range h.lent {
 		l.frame.free()
@@ -39,7 +39,8 @@ func (h *checkHost) release() {
 	C.oar_check_release(h.m)
 }
 
-// on has the host do f. A failure that says that the host wants an end, ends the run.
+// callHost runs f, which calls one of the host's callbacks. If the callback returns OAR_ERR_CANCELLED, the run is
+// aborted.
 func (h *checkHost) on(f func() error) error {
 	h.run.goOn()
 	if n := len(h.lent); n > 0 && h.lent[n-1].commands != nil {
@@ -55,7 +56,7 @@ func (h *checkHost) on(f func() error) error {
 	return &hostWords{err}
 }
 
-// apply lends each batch memory of its own.
+// apply passes each batch to the host in a separate buffer; see retainedBatch.
 func (h *checkHost) apply(entries []statemachine.Entry, results [][]byte) error {
 	return h.on(func() error {
 		l := &lent{frame: frame{exact: true}}
@@ -73,17 +74,18 @@ func (h *checkHost) apply(entries []statemachine.Entry, results [][]byte) error 
 	})
 }
 
-// lent is the memory of a batch, which stays when the batch is over: what the suites then write over its commands is written here,
-// too, so that a machine that keeps a pointer is found by the check that is about that.
+// retainedBatch is the buffer of a batch that has been applied. The checks overwrite the commands after Apply, to
+// detect a state machine that keeps pointers to them. The host sees only the copy in this buffer, so the buffer is kept
+// and overwritten in the same way.
 type lent struct {
 	frame    frame
 	commands [][]byte
 }
 
-// lentBytesMax is how much memory of batches a machine is left.
+// retainedBytesMax limits the total size of the batches that are retained for one state machine.
 const lentBytesMax = 16 << 20
 
-// spoil does what was done to the commands since they were lent.
+// copyOverwrites copies the commands, which the check may have overwritten since Apply, into the buffer again.
 func (l *lent) spoil() {
 	at := uintptr(len(l.commands)) * entryBytes
 	bytes := unsafe.Slice((*byte)(l.frame.at), l.frame.size)
@@ -93,7 +95,8 @@ func (l *lent) spoil() {
 	l.commands = nil
 }
 
-// query passes on an error, which is an answer; but an answer that is none is a mistake of the machine's.
+// query returns the host's error, because a query may be rejected. A misuse of the interface is a bug in the state
+// machine, however, and stops it.
 func (h *checkHost) query(query []byte) (answer []byte, err error) {
 	err = h.on(func() (err error) { answer, err = h.push.query(query); return err })
 	if wrong := (*misused)(nil); errors.As(err, &wrong) {
@@ -139,10 +142,10 @@ func (h *checkHost) hash() (hash uint64, err error) {
 	return hash, err
 }
 
-// Close implements io.Closer: the suites close the machines that they do not need any more.
+// Close implements io.Closer. The checks close each state machine that they no longer need.
 func (h *checkHost) Close() error { h.release(); return nil }
 
-// checkSnapshot is a capture of a machine.
+// checkSnapshot is a state that a checkHost has captured.
 type checkSnapshot struct {
 	host     *checkHost
 	captured statemachine.Snapshot
@@ -157,7 +160,7 @@ func (s *checkSnapshot) WriteTo(w io.Writer) (n int64, err error) {
 // Close implements statemachine.Snapshot.
 func (s *checkSnapshot) Close() error { return s.release() }
 
-// release closes the capture, if that was not done.
+// release releases the captured state. Further calls do nothing.
 func (s *checkSnapshot) release() error {
 	if _, open := s.host.captures[s]; !open {
 		return nil
@@ -166,7 +169,7 @@ func (s *checkSnapshot) release() error {
 	return s.host.run.threads.run(s.captured.Close)
 }
 
-// load and commit are not called: a check gives each machine a new life, and a capture of its state.
+// load and commit are never called, because a check always starts a state machine empty or from a snapshot.
 func (h *checkHost) load() (uint64, []statemachine.Record, error)     { return 0, nil, errNoStorage }
 func (h *checkHost) commit(uint64, []statemachine.Record, bool) error { return errNoStorage }
 

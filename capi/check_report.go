@@ -11,14 +11,14 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// checkReport is what came of a check, as JSON.
+// checkReport is the JSON report of a check.
 type checkReport struct {
 	Findings  []checkFinding `json:"findings"`
-	Unchecked []string       `json:"unchecked"` // what could not be looked at, and what would change that
-	Checks    int            `json:"checks"`    // promises that were looked at
-	Commands  int            `json:"commands"`  // of a run
-	Final     string         `json:"final"`     // hash of the state after them, as in smtest.Report
-	// Of the clusters, all together.
+	Unchecked []string       `json:"unchecked"` // the rules that could not be checked, and how to enable them
+	Checks    int            `json:"checks"`    // the number of rules that were checked
+	Commands  int            `json:"commands"`  // the number of commands in one run
+	Final     string         `json:"final"`     // the state hash after the last command, as in smtest.Report
+	// The remaining fields are totals over all simulated clusters.
 	Clusters  int           `json:"clusters"`
 	Changes   int           `json:"changes"`
 	Queries   int           `json:"queries"`
@@ -28,12 +28,13 @@ type checkReport struct {
 	Virtual   time.Duration `json:"virtual_nanos"`
 }
 
-// checkFinding is a finding with the seed that repeats it: of the commands or, in a cluster, of the cluster.
+// checkFinding is a finding with the seed that reproduces it. If Clustered is set, the seed is that of the cluster;
+// otherwise it is that of the commands.
 type checkFinding struct {
 	smtest.Finding
 	Seed      uint64 `json:"seed"`
 	Clustered bool   `json:"clustered"`
-	Whole     string `json:"whole"` // all of it in words, but the story
+	Whole     string `json:"whole"` // the whole finding as text, without the trace
 }
 
 func (r *checkReport) add(f smtest.Finding, seed uint64, clustered bool) {
@@ -55,7 +56,7 @@ func (r *checkReport) note(what string) {
 	r.Unchecked = append(r.Unchecked, what)
 }
 
-// alone takes what was found by calling one machine after the other.
+// addStandalone adds the results of the check that calls the state machine directly.
 func (r *checkReport) alone(from *smtest.Report, seed uint64) {
 	r.Checks, r.Commands, r.Final = from.Checks, from.Commands, from.Final
 	for i := range from.Findings {
@@ -66,7 +67,7 @@ func (r *checkReport) alone(from *smtest.Report, seed uint64) {
 	}
 }
 
-// cluster takes what was found in one cluster.
+// addCluster adds the results of one simulated cluster.
 func (r *checkReport) cluster(from *sim.MachineReport, seed uint64) {
 	for i := range from.Findings {
 		r.add(from.Findings[i], seed, true)
@@ -83,7 +84,7 @@ func (r *checkReport) cluster(from *sim.MachineReport, seed uint64) {
 	r.Virtual += from.Virtual
 }
 
-// err is nil for a machine that passed.
+// err returns nil if the state machine passed, and otherwise an error that lists the findings.
 func (r *checkReport) err() error {
 	if len(r.Findings) == 0 {
 		return nil

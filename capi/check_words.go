@@ -7,19 +7,20 @@ import (
 	"strings"
 )
 
-// The suites speak of a machine in Go. A report for C and Python speaks of what oarlock.h has; what is only in C, Python says in its own
-// words (_report.py). Words are looked for, and not sentences: a text that has changed since stays as it is, and no worse.
+// The checks describe a state machine with the names of the Go interface. This file replaces those with the names in
+// oarlock.h; the Python package then replaces the C names with its own. The replacement works on single terms, not on
+// sentences, so a message that is reworded later at worst keeps its Go names.
 
-// hostWords is an error whose text a host has chosen: it is not touched, whatever words are in it.
+// verbatimError is an error whose message comes from the host. The message is never translated.
 type hostWords struct{ err error }
 
-// What stands around a host's words until the report is made. %q leaves it as it is.
+// These markers enclose a host's message until the report is written. The %q verb does not escape them.
 const wordsBegin, wordsEnd = "⟦host⟧", "⟦/host⟧"
 
 // Error implements error.
 func (w *hostWords) Error() string { return wordsBegin + w.err.Error() + wordsEnd }
 
-// Unwrap gives the error behind it.
+// Unwrap returns the host's error.
 func (w *hostWords) Unwrap() error { return w.err }
 
 var words = map[string]string{
@@ -29,7 +30,7 @@ var words = map[string]string{
 	"WriteTo": "writing it", "panicked": "failed",
 	"Options.SnapshotsVary": "OAR_CHECK_SNAPSHOTS_VARY", "SnapshotsVary": "OAR_CHECK_SNAPSHOTS_VARY",
 	"Options.SnapshotsUnchecked": "OAR_CHECK_SNAPSHOTS_UNCHECKED", "SnapshotsUnchecked": "OAR_CHECK_SNAPSHOTS_UNCHECKED",
-	// Several that go together.
+	// These phrases are replaced as a whole.
 	"implement Hasher": "implement state_hash", "implement statemachine.Hasher": "implement state_hash", "statemachine: NextDue": "next_due",
 	"provide Options.Query": "provide queries", "provide Options.Query or Options.QueryExamples": "provide queries", "provide Options.Command": "provide commands",
 	"provide Options.Command or Options.Examples": "provide commands", "provide Options.Command, a generator": "provide a command generator",
@@ -38,16 +39,18 @@ var words = map[string]string{
 }
 
 var (
-	// oneWord is what may be one of them, or is to be left alone: the words of a host, and in quotes the bytes of a command.
+	// termPattern matches a term that may need translation, or text that must be skipped: a host's message or a quoted
+	// command.
 	oneWord = regexp.MustCompile(`(?s)` + wordsBegin + `.*?` + wordsEnd + `|"(?:[^"\\]|\\.)*"|` + "`[^`]*`|" +
 		`\b(?:implement (?:statemachine\.)?Hasher|statemachine: NextDue|provide Options\.Command(?: or Options\.Examples|, a generator)?|provide Options\.Query(?: or Options\.QueryExamples)?|` +
 		`have Snapshot return an error|ApplyBatch equals Apply|[A-Za-z]+(?:\.[A-Z][A-Za-z]*)*)\b`)
 	marks = strings.NewReplacer(wordsBegin, "", wordsEnd, "")
-	// noAnswer is a query whose answer was none. To a server that is an error for whoever asked, and stops nothing.
+	// failedQueryPattern matches the finding about a query callback that misused the interface. On a server, that fails
+	// only the query and does not stop the replica, so the finding is reworded.
 	noAnswer = regexp.MustCompile(`(?s)^Query of (.*?) panicked(, which would stop every replica| on server \d+, which would stop it): `)
 )
 
-// inC has a text of the suites speak of what oarlock.h has.
+// translateToC replaces the Go names in a message with those of oarlock.h.
 func inC(text string) string {
 	text = noAnswer.ReplaceAllString(text, "the query $1 got no answer: ")
 	return marks.Replace(oneWord.ReplaceAllStringFunc(text, func(word string) string {

@@ -1,4 +1,4 @@
-/* Clients: their life, and what they ask that is neither a proposal nor a query. */
+/* Opening and closing clients, and the client functions other than proposals, queries and admin requests. */
 #include "internal.h"
 
 #include "_cgo_export.h"

@@ -24,11 +24,11 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// clientBox is a client with its calls under way.
+// clientBinding is the Go side of an oar_client: the client and its pending calls.
 type clientBox struct {
 	client   *client.Client
-	patience time.Duration // how long closing may take
-	door     sync.Mutex    // held by who empties the door
+	patience time.Duration // the time limit for close
+	door     sync.Mutex    // held by the goroutine that drains the inbox
 
 	answers *deliverer
 	parts   parts
@@ -37,14 +37,15 @@ type clientBox struct {
 	calls map[*C.struct_oar_call_object]*clientCall
 }
 
-// clientCall is the completion of one call.
+// clientCall is one pending call of a client. It implements client.Completion.
 type clientCall struct {
 	box   *clientBox
 	call  *C.struct_oar_call_object
 	op    C.enum_oar_op
 	timer *time.Timer
 
-	// Guarded by box.mu. handle names the call once it was submitted; a cancellation that comes before waits here.
+	// These fields are guarded by owner.mu. The handle is valid once submitted is true. If the call is cancelled before
+	// that, cancelled keeps the cause until acceptCall can pass it on.
 	handle    client.Handle
 	submitted bool
 	cancelled error
@@ -81,7 +82,9 @@ func (k *clientCall) cancel(cause error) {
 	}
 	h := k.handle
 	k.box.mu.Unlock()
-	_ = k.box.client.Cancel(h, cause) // a client that has fenced itself has ended all its calls
+	// Cancel fails only if the client has stopped after a failure, and such a client has already completed all its
+	// calls.
+	_ = k.box.client.Cancel(h, cause)
 }
 
 func clientOf(h C.uintptr_t) *clientBox { return cgo.Handle(h).Value().(*clientBox) }
@@ -95,10 +98,11 @@ var clientOps = map[C.enum_oar_op]client.Op{
 //export oargo_client_empty
 func oargo_client_empty(h C.uintptr_t, door *C.struct_oar_door) {
 	b := clientOf(h)
-	goThrough(&b.door, door, b.take, func() {}) // one at a time, so that calls stay in order
+	// The lock admits one goroutine at a time, which keeps the calls in order.
+	goThrough(&b.door, door, b.take, func() {})
 }
 
-// take hands a call to the client. From then on it is the client's, which completes it, whatever happens.
+// acceptCall passes a call to the client. From then on the client is responsible for completing the call.
 func (b *clientBox) take(call *C.struct_oar_call_object) {
 	defer func() { _ = recover() }()
 	b.answers.underWay.Add(1)
@@ -112,7 +116,8 @@ func (b *clientBox) take(call *C.struct_oar_call_object) {
 	b.mu.Unlock()
 	handle, err := b.submit(r, k)
 	if err != nil {
-		// It is not known whether the call will complete: it does now, if it has not.
+		// After an error from submitRequest, the client may or may not have completed the call. Complete it here if it
+		// is still pending.
 		b.mu.Lock()
 		_, under := b.calls[call]
 		b.mu.Unlock()
@@ -130,7 +135,7 @@ func (b *clientBox) take(call *C.struct_oar_call_object) {
 	}
 }
 
-// submit begins a call with the client.
+// submitRequest converts a request and submits it to the client.
 func (b *clientBox) submit(r *C.struct_oar_request, k *clientCall) (client.Handle, error) {
 	body, err := clientBody(r, unsafe.Slice((*byte)(r.body), int(r.body_len)))
 	switch {
@@ -144,13 +149,14 @@ func (b *clientBox) submit(r *C.struct_oar_request, k *clientCall) (client.Handl
 
 //export oargo_client_cancel
 func oargo_client_cancel(h C.uintptr_t, call *C.struct_oar_call_object, late C.bool) {
-	defer func() { _ = recover() }() // the client was freed, and its calls have ended
+	// clientOf panics if the client was freed. All its calls have completed by then, so there is nothing to cancel.
+	defer func() { _ = recover() }()
 	b := clientOf(h)
 	b.mu.Lock()
 	k := b.calls[call]
 	b.mu.Unlock()
 	switch {
-	case k == nil: // it has ended
+	case k == nil: // the call has already completed
 	case bool(late):
 		k.cancel(context.DeadlineExceeded)
 	default:
@@ -175,14 +181,15 @@ func oargo_client_open(
 	return status
 }
 
-// openClient makes a client of the options that C gives; whose says of which cluster.
+// openClient creates a client from the C options. The function selectCluster adds the cluster's id, addresses and
+// dialer.
 func openClient(
 	o *C.oar_client_options, object *C.struct_oar_client_object, out *C.uintptr_t, whose func(*client.Options) error,
 ) C.oar_status {
 	options := client.Options{
 		Group: raft.GroupID(o.group), Sessionless: o.flags&C.OAR_CLIENT_SESSIONLESS != 0, OutstandingMax: int(o.outstanding_max),
 		OutstandingBytesMax: int(o.outstanding_bytes_max), ResponseBytesMax: int(o.response_bytes_max),
-		SubmittedBytesMax: math.MaxInt64, // the C side has counted already, to refuse before it copies
+		SubmittedBytesMax: math.MaxInt64, // the C code enforces this limit before it copies a call
 		DialTimeout:       time.Duration(o.dial_timeout), SilenceMax: time.Duration(o.silence_max),
 		BackoffMin: time.Duration(o.backoff_min), BackoffMax: time.Duration(o.backoff_max), CloseTimeout: time.Duration(o.close_timeout),
 	}
@@ -216,7 +223,7 @@ func openClient(
 //export oargo_client_seen
 func oargo_client_seen(h C.uintptr_t) C.uint64_t { return C.uint64_t(clientOf(h).client.Seen()) }
 
-// configure takes the cluster, its addresses and its TLS from a configuration.
+// configureClient copies the cluster id, the addresses and the TLS settings of a configuration into o.
 func configure(o *client.Options, c *config.Config) error {
 	if err := c.Validate(); err != nil {
 		return err
@@ -229,7 +236,8 @@ func configure(o *client.Options, c *config.Config) error {
 		return fmt.Errorf("tls.certificate (%q) and tls.key (%q) refer to a server's files, but a client needs its own "+
 			"signed client certificate and key: point both settings at the client's files, or use a separate configuration file for clients", c.TLS.Certificate, c.TLS.Key)
 	}
-	if err := o.Validate(); err != nil { // while there is no Dial, for which an address may be anything
+	// Validate checks the form of the addresses only while Dial is nil, so it must run before Dial is set.
+	if err := o.Validate(); err != nil {
 		return err
 	}
 	dial, err := c.ClientDial(c.TLSFor(config.Member{}))
@@ -264,10 +272,10 @@ func oargo_client_json(h C.uintptr_t, op C.enum_oar_op, timeout C.int64_t, out *
 	})
 }
 
-// member is one member as JSON shows it.
+// memberJSON is one member in the output of oar_client_members_json.
 type member struct {
 	ID      raft.ServerID
-	Role    string // voter, outgoing, learner, or joining: wanted and not there yet
+	Role    string // voter, outgoing, learner, or joining (added, but still catching up)
 	Address string
 	Store   raft.StoreID
 }
@@ -287,8 +295,8 @@ func memberList(m raft.Membership) []member {
 	return list
 }
 
-// close fails only while something is still running, and may be called again then. That a fault had ended the client before
-// is what its calls ended with.
+// close closes the client. It fails only if a goroutine or a callback is still running, and may then be called again.
+// An earlier failure of the client is not returned, because the client's calls have already reported it.
 func (b *clientBox) close() error {
 	over := time.After(b.patience)
 	err := b.client.Close()

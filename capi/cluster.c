@@ -1,4 +1,4 @@
-/* Clusters in memory, for tests: the life of their servers. */
+/* In-memory clusters for tests: starting and stopping their servers. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -6,18 +6,18 @@
 enum { SERVERS_FIRST_MAX = 9, SERVERS_MAX = 16 };
 
 struct server_place {
-    _Atomic(oar_server *) handle; /* of the newest run, NULL: there was none */
-    bool runs;                    /* it was started and not stopped */
-    char *address;                /* that oar_cluster_add gave; NULL: it was not asked */
+    _Atomic(oar_server *) handle; /* the handle from the latest start, or NULL if there was none */
+    bool runs;                    /* the server has been started and not stopped */
+    char *address;                /* the address returned by oar_cluster_add or oar_cluster_replace, or NULL */
 };
 
 struct oar_cluster_object {
     uintptr_t go;
-    pthread_mutex_t mutex; /* held by who starts and who stops */
-    bool freeing;          /* nothing starts any more */
+    pthread_mutex_t mutex; /* held while a server is started or stopped */
+    bool freeing;          /* oar_cluster_free has begun, so no server may start */
     bool pull;
     uint32_t pull_flags;
-    atomic_uint servers; /* how many there are by now: the first places */
+    atomic_uint servers; /* the number of slots in use */
     oar_state_machine vtable;
     oar_machine_factory machine_new;
     void *user_data;
@@ -41,7 +41,7 @@ oar_status oar_machine_user(oar_machine_factory factory, void *user_data, uint64
     return status;
 }
 
-/* ---- Making one ---- */
+/* ---- Creating a cluster ---- */
 
 static oar_status check_options(oar_cluster_options *o) {
     if (o->flags & ~OAR_CLUSTER_PULL || o->pull_flags & ~OAR_PULL_ALL)
@@ -64,7 +64,7 @@ static void object_free(struct oar_cluster_object *c) {
     oar_release(c, sizeof *c);
 }
 
-/* Copies the vtable, once it is known to be one that can be. */
+/* Validates the callbacks and copies them into the cluster. */
 static oar_status take_vtable(struct oar_cluster_object *c, const oar_state_machine *vtable) {
     struct oar_machine *m;
     OAR_TRY(oar_machine_make(vtable, NULL, &m));
@@ -112,7 +112,7 @@ oar_status oar_cluster_new(const oar_cluster_options *options, oar_cluster **clu
 /* ---- Starting and stopping. The caller holds the mutex. ---- */
 
 static void destroy(struct oar_machine *m) {
-    oar_callback_enter(); /* it must not come back here: the mutex is held */
+    oar_callback_enter(); /* the mutex is held, so destroy must not call a cluster function */
     oar_machine_destroy(m);
     free(oar_callback_leave());
 }
@@ -125,14 +125,14 @@ static void forget(struct server_place *p) {
     oar_server_object_free(s);
 }
 
-/* The machine, or the queue of work, of a server that starts. */
+/* Creates the state machine or the work queue for a server that is about to start. */
 static oar_status fill(struct oar_cluster_object *c, uint64_t id, struct oar_server_object *s) {
     void *user_data;
     s->in_cluster = true;
     if (c->pull) return (s->work = oar_work_queue_new()) == NULL ? OAR_ERR_NO_MEMORY : OAR_OK;
     OAR_TRY(oar_machine_make(&c->vtable, NULL, &s->machine));
     oar_status status = oar_machine_user(c->machine_new, c->user_data, id, &user_data);
-    if (status != OAR_OK) s->machine->vtable.destroy = NULL; /* there is nothing to destroy */
+    if (status != OAR_OK) s->machine->vtable.destroy = NULL; /* the factory created nothing to destroy */
     s->machine->user_data = user_data;
     return status;
 }
@@ -175,7 +175,7 @@ static oar_status stop(struct oar_cluster_object *c, uint64_t id, bool power_cut
     return status;
 }
 
-/* ---- The functions of servers ---- */
+/* ---- Public functions for single servers ---- */
 
 static oar_status known(const struct oar_cluster_object *c, uint64_t server_id, uint64_t least) {
     if (server_id >= least && server_id <= c->servers) return OAR_OK;
@@ -183,7 +183,7 @@ static oar_status known(const struct oar_cluster_object *c, uint64_t server_id, 
                       c->servers);
 }
 
-/* The cluster, with its mutex held. 0 stands for all servers. */
+/* Enters the handle, validates server_id, and locks the cluster's mutex. A server_id of 0 means all servers. */
 static oar_status enter(oar_cluster *cluster, uint64_t server_id, struct oar_cluster_object **out) {
     OAR_TRY(oar_may_wait());
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
@@ -218,7 +218,7 @@ oar_status oar_cluster_start(oar_cluster *cluster, uint64_t server_id) {
     return status;
 }
 
-/* Fills in *change for a server that was added, or replaced. The caller holds the mutex. */
+/* Adds a server or replaces a server's disk, and fills in *change. The caller holds the mutex. */
 static oar_status added(struct oar_cluster_object *c, uint64_t replace, oar_change *change) {
     char *address = NULL;
     if (c->freeing) return oar_failed(OAR_ERR_CLOSED, "the cluster is being freed");
@@ -229,7 +229,8 @@ static oar_status added(struct oar_cluster_object *c, uint64_t replace, oar_chan
     if (p->address == NULL) {
         p->address = address;
     } else {
-        free(address); /* it is the same, and may be in the host's hands */
+        /* The address has not changed, and the application may still be using the first copy. */
+        free(address);
     }
     change->address = p->address;
     if (replace == 0) atomic_store(&c->servers, (unsigned)change->id);
@@ -259,7 +260,7 @@ oar_status oar_cluster_replace(oar_cluster *cluster, uint64_t server_id, oar_cha
     return enter_and_add(cluster, server_id, change);
 }
 
-/* Stops one, or with 0 all, the others too where one is stuck: the last failure is told. */
+/* Stops one server, or all if server_id is 0. It continues after a failure, and returns the last failure. */
 static oar_status stop_some(struct oar_cluster_object *c, uint64_t server_id, bool power_cut) {
     uint64_t first = server_id == 0 ? 1 : server_id, last = server_id == 0 ? c->servers : server_id;
     oar_status failed = OAR_OK;
@@ -288,7 +289,7 @@ oar_status oar_cluster_crash(oar_cluster *cluster, uint64_t server_id) {
     return enter_and_stop(cluster, server_id, true);
 }
 
-/* Without the mutex, which may be held for as long as something is stuck. */
+/* This function does not lock the mutex, because a server whose shutdown hangs may hold it for a long time. */
 oar_status oar_cluster_server(oar_cluster *cluster, uint64_t server_id, oar_server **server) {
     OAR_ENTER();
     if (server == NULL) return oar_failed(OAR_ERR_ARGUMENT, "server is NULL");
@@ -377,7 +378,7 @@ oar_status oar_cluster_heal(oar_cluster *cluster) {
     return status;
 }
 
-/* ---- The end ---- */
+/* ---- Freeing a cluster ---- */
 
 oar_status oar_cluster_free(oar_cluster *cluster) {
     OAR_ENTER();
@@ -391,8 +392,8 @@ oar_status oar_cluster_free(oar_cluster *cluster) {
     }
     leave(cluster, c);
     if (status != OAR_OK) return status;
-    if (oar_handle_end_begin(cluster, OAR_CLUSTER) == NULL) return OAR_ERR_HANDLE; /* another thread was faster */
-    OAR_GO(oargo_cluster_end(c->go)); /* whoever waits comes out */
+    if (oar_handle_end_begin(cluster, OAR_CLUSTER) == NULL) return OAR_ERR_HANDLE; /* another thread is freeing it */
+    OAR_GO(oargo_cluster_end(c->go)); /* wakes the waiting calls */
     oar_handle_end_finish(cluster);
     for (uint32_t i = 0; i < c->servers; i++) forget(&c->places[i]);
     OAR_GO(oargo_cluster_free(c->go));

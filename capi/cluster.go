@@ -21,14 +21,14 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// clusterBox is a cluster in memory from oar_cluster_new to oar_cluster_free.
+// clusterBinding is the Go side of an oar_cluster, from oar_cluster_new to oar_cluster_free.
 type clusterBox struct {
 	*memory
-	freeing chan struct{} // closed by who begins to free it
+	freeing chan struct{} // closed when oar_cluster_free begins, to wake waiting calls
 	once    sync.Once
 }
 
-// The times of a cluster whose options name none. Tests wait for elections.
+// These timeouts apply if the cluster has no configuration. They are short, because tests wait for elections.
 const (
 	clusterElectionMin = 100 * time.Millisecond
 	clusterElectionMax = 200 * time.Millisecond
@@ -58,7 +58,8 @@ func oargo_cluster_new(conf C.uintptr_t, servers C.uint32_t, out *C.uintptr_t) (
 	return C.OAR_OK
 }
 
-// oargo_cluster_open makes the server of a member, for the object, whose machine or queue is there.
+// oargo_cluster_open creates the Go side of a member's server. The C object must already have its state machine or work
+// queue.
 //
 //export oargo_cluster_open
 func oargo_cluster_open(
@@ -78,7 +79,8 @@ func oargo_cluster_open(
 	return C.OAR_OK
 }
 
-// oargo_cluster_close stops a server, in good order or by a power cut. ended says that nothing of it is left, even if it failed.
+// oargo_cluster_close stops a server, either cleanly or by a simulated power failure. It sets *ended if the server has
+// stopped completely, which can be true even if an error is returned.
 //
 //export oargo_cluster_close
 func oargo_cluster_close(h C.uintptr_t, id C.uint64_t, object *C.struct_oar_server_object, crash C.bool, ended *C.bool, e *C.struct_oar_errand) {
@@ -100,7 +102,7 @@ func oargo_cluster_close(h C.uintptr_t, id C.uint64_t, object *C.struct_oar_serv
 	})
 }
 
-// close stops every server, for oar_shutdown.
+// close stops every server of the cluster. oar_shutdown calls it.
 func (b *clusterBox) close() (all error) {
 	for _, m := range b.all() {
 		m.mu.Lock()
@@ -113,7 +115,7 @@ func (b *clusterBox) close() (all error) {
 	return all
 }
 
-// alive returns the servers that run.
+// runningServers returns the servers that have been started and not closed.
 func (b *clusterBox) alive() map[raft.ServerID]*running {
 	found := make(map[raft.ServerID]*running)
 	for _, m := range b.all() {
@@ -134,10 +136,10 @@ func (b *clusterBox) alive() map[raft.ServerID]*running {
 	return found
 }
 
-// barrierWithin is how long a server that says that it leads may take to prove it, before others are looked at.
+// leaderConfirmTimeout is how long findLeader waits for one server to confirm its leadership before it tries the next.
 const barrierWithin = 500 * time.Millisecond
 
-// leads finds the server that leads, as a majority knows; nil: none does at the moment.
+// findLeader returns the server whose leadership a majority confirms, or nil if there is none at the moment.
 func (b *clusterBox) leads(ctx context.Context) (raft.ServerID, *running) {
 	for id, s := range b.alive() {
 		st, ok := s.GroupStatus(raft.DefaultGroup)
@@ -148,13 +150,14 @@ func (b *clusterBox) leads(ctx context.Context) (raft.ServerID, *running) {
 		err := s.Barrier(short, raft.DefaultGroup)
 		cancel()
 		if st, _ = s.GroupStatus(raft.DefaultGroup); err == nil && st.Role == raft.RoleLeader {
-			return id, s // and not one that follows another since
+			// A barrier also succeeds on a follower, so the role is checked again.
+			return id, s
 		}
 	}
 	return 0, nil
 }
 
-// pause waits for the next look.
+// waitForTick waits until the next poll is due. It fails if ctx is done or the cluster is being freed.
 func (b *clusterBox) pause(ctx context.Context, ticker *time.Ticker) error {
 	select {
 	case <-b.freeing:
@@ -197,10 +200,10 @@ func oargo_cluster_settle(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_erra
 	})
 }
 
-// settle waits until all servers that run have applied what the leader, when it was found, had. Whoever has stopped by itself never
-// will.
+// settle finds the leader, and waits until all running servers have applied the entries that the leader had applied at
+// that moment. It fails if a server has stopped after a failure, because that server would never catch up.
 func (b *clusterBox) settle(ctx context.Context) error {
-	var goal raft.Index // 0: no leader was found yet
+	var goal raft.Index // 0 until a leader is found
 	ticker := time.NewTicker(readyLookEvery)
 	defer ticker.Stop()
 	for {
@@ -222,13 +225,14 @@ func (b *clusterBox) settle(ctx context.Context) error {
 	}
 }
 
-// outside reports whether a server was removed from the group, or is yet to be added.
+// isNonMember reports whether a server has been removed from the group or has not been added yet.
 func outside(s *running, st *server.GroupStatus) bool {
 	store := s.Status().Identity.Store
 	return st.Removed || !slices.ContainsFunc(st.Membership.Members(), func(m raft.Member) bool { return m.ID == st.ID && m.Store == store })
 }
 
-// behind names a server that has not applied everything up to an index. The error is of one that never will.
+// findLaggingServer describes a member that has not applied the log up to goal, or returns "" if there is none. It
+// returns an error if a server has stopped after a failure.
 func (b *clusterBox) behind(goal raft.Index) (why string, err error) {
 	for id, s := range b.alive() {
 		st, ok := s.GroupStatus(raft.DefaultGroup)
@@ -255,7 +259,8 @@ func oargo_cluster_client(
 	})
 }
 
-// oargo_cluster_add makes one more server, or takes the disk of one that does not run, and says how the group is to take it.
+// oargo_cluster_add adds a server, or replaces the disk of the stopped server `replace`. It fills in the membership
+// change that makes the group accept the new store.
 //
 //export oargo_cluster_add
 func oargo_cluster_add(h C.uintptr_t, replace C.uint64_t, out *C.oar_change, address **C.char) (status C.oar_status) {
@@ -324,8 +329,8 @@ func oargo_cluster_heal(h C.uintptr_t) (status C.oar_status) {
 	return C.OAR_OK
 }
 
-// oargo_cluster_close_all closes the cluster, in which no server runs any more. The failure, of a message that did not survive its
-// encoding, is told once.
+// oargo_cluster_close_all closes the cluster after all its servers have stopped. If a message was changed by encoding
+// and decoding during the test, the first call reports that.
 //
 //export oargo_cluster_close_all
 func oargo_cluster_close_all(h C.uintptr_t, e *C.struct_oar_errand) {
@@ -335,7 +340,7 @@ func oargo_cluster_close_all(h C.uintptr_t, e *C.struct_oar_errand) {
 	})
 }
 
-// oargo_cluster_end has whoever waits in the cluster come out. Its servers have been closed.
+// oargo_cluster_end wakes all calls that are waiting for the cluster. Its servers must already be closed.
 //
 //export oargo_cluster_end
 func oargo_cluster_end(h C.uintptr_t) {

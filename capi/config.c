@@ -1,4 +1,4 @@
-/* Configurations. What they are is on the Go side; the handle's object is its number there. */
+/* Configurations. Their data lives in Go, so the object behind an oar_config is just a Go handle. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -21,7 +21,7 @@ static oar_status text(const char *argument, const char *name) {
     return argument == NULL ? oar_failed(OAR_ERR_ARGUMENT, "%s is NULL", name) : OAR_OK;
 }
 
-/* The configuration's number on the Go side; 0 with the failure noted. */
+/* Enters the handle and returns the configuration's Go handle. On failure, sets the last error and returns 0. */
 static uintptr_t enter(oar_config *config) { return (uintptr_t)oar_handle_enter(config, OAR_CONFIG); }
 
 oar_status oar_config_new(oar_config **config) {

@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// configBox is a configuration that several threads may use.
+// configBinding is the Go side of an oar_config. Several threads may use it at once.
 type configBox struct {
 	mu     sync.Mutex
 	config *config.Config
@@ -23,14 +23,14 @@ type configBox struct {
 
 func configOf(h C.uintptr_t) *configBox { return cgo.Handle(h).Value().(*configBox) }
 
-// copied returns the configuration as it is now. Later changes by the host do not affect it.
+// clone returns a copy of the configuration. Later changes by the host do not affect the copy.
 func (b *configBox) copied() *config.Config {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.config.Clone()
 }
 
-// checked is copied for a server, which needs a valid configuration.
+// validatedClone returns a copy of the configuration, and an error if the configuration is not valid for a server.
 func (b *configBox) checked() (*config.Config, error) {
 	c := b.copied()
 	return c, c.Validate()

@@ -22,10 +22,10 @@ var errDatabase = errors.New("the application's database failed")
 // hostDatabase is an open oar_database. It implements dblog.Database.
 type hostDatabase struct {
 	part *C.struct_oar_part
-	db   C.uintptr_t // the host's pointer, which may be any number
+	db   C.uintptr_t // the host's pointer, kept as an integer because it may be any number
 }
 
-// ofDatabase makes the error of a callback, and frees its text.
+// takeDatabaseError converts the status of a database callback into an error, and frees the message.
 func ofDatabase(status C.oar_status, text **C.char) error {
 	if status == C.OAR_OK {
 		return nil
@@ -55,7 +55,7 @@ func databaseOpener(p *C.struct_oar_part) dblog.Opener {
 	}
 }
 
-// pinned lends bytes to C without a copy.
+// pinBytes pins a slice, so that C can read it without a copy.
 func pinned(pins *runtime.Pinner, b []byte) (unsafe.Pointer, C.size_t) {
 	pins.Pin(&b[0])
 	return unsafe.Pointer(&b[0]), C.size_t(len(b))
@@ -136,7 +136,7 @@ func oargo_database_check(p *C.struct_oar_part, directory *C.char, e *C.struct_o
 	})
 }
 
-// checkFailed notes a broken rule, whatever errors it has caused.
+// checkFailed reports a violated rule as OAR_ERR_CHECK_FAILED, even if the error wraps one that has its own status.
 func checkFailed(what string, broken error) C.oar_status {
 	text := fmt.Sprintf("the %s failed the check: %v", what, broken)
 	return failure{status: C.OAR_ERR_CHECK_FAILED, cause: C.OAR_ERR_CHECK_FAILED, text: text}.note()

@@ -14,48 +14,49 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// deliverer brings answers to C. Where many calls are under way their answers go together: one step from Go into C, one
-// back for all that the callbacks propose in their turn, and a thread that is woken does not push aside the goroutine
-// that applies. Its goroutine begins with the first answers that go together, and ends with the server or client.
+// deliverer passes the results of calls from Go to C. If many calls are pending, it passes their results in batches
+// from its own goroutine. A batch needs only one call into C, and one call back into Go for all the proposals that the
+// callbacks make. Batching also keeps the woken threads from displacing the goroutine that applies commands. The
+// goroutine starts with the first batch and ends when the server or client is closed.
 type deliverer struct {
 	door  *C.struct_oar_door
 	kind  C.enum_oar_type
-	owner C.uintptr_t // the handle of the server or client, for what callbacks submit
+	owner C.uintptr_t // the handle of the server or client, needed for the calls that callbacks submit
 
-	underWay atomic.Int64 // calls that were taken and not answered
+	underWay atomic.Int64 // calls that were accepted and have no result yet
 
 	mu         sync.Mutex
 	waiting    []answer
 	spare      []answer
 	running    bool
-	gathering  int           // batches whose answers are being brought
-	kick       chan struct{} // has room for one, which wakes the goroutine; nil: there is none yet
-	delivering int           // run, and those who deliver their answer themselves
-	idle       chan struct{} // closed when nobody delivers any more; nil: nobody waits for it
+	gathering  int           // the number of applied batches whose results are still arriving
+	kick       chan struct{} // wakes the goroutine; capacity 1; nil until the goroutine starts
+	delivering int           // the number of goroutines that are delivering results
+	idle       chan struct{} // closed when delivering drops to 0; nil unless stop is waiting
 
-	at   *C.struct_oar_answer // C memory for the answers of one delivery, with their results behind them
+	at   *C.struct_oar_answer // C memory for one batch: the oar_answer structs, followed by the results
 	size uintptr
 }
 
-// answer is one call's.
+// callResult is the outcome of one call.
 type answer struct {
 	call   *C.struct_oar_call_object
 	result []byte
-	index  raft.Index // that the result reflects; 0: not known
-	failed *failure   // nil: it succeeded
+	index  raft.Index // the log index that the result reflects, or 0 if unknown
+	failed *failure   // nil if the call succeeded
 }
 
-// directMax is how many calls may be under way for an answer to be delivered at once, by whoever brings it.
+// directDeliveryMax is the number of pending calls below which add delivers a result itself, without batching.
 const directMax = 4
 
-// deliveryBytesMax is how much memory a deliverer keeps.
+// deliveryBytesMax limits the size of the C buffer for one batch.
 const deliveryBytesMax = 1 << 20
 
 func newDeliverer(door *C.struct_oar_door, kind C.enum_oar_type) *deliverer {
 	return &deliverer{door: door, kind: kind}
 }
 
-// bring delivers an answer, or has it delivered.
+// add delivers a result at once if few calls are pending, and otherwise queues it for the goroutine.
 func (d *deliverer) bring(a answer) {
 	left := d.underWay.Add(-1)
 	d.mu.Lock()
@@ -69,26 +70,29 @@ func (d *deliverer) bring(a answer) {
 		return
 	}
 	d.waiting = append(d.waiting, a)
-	// An answer without an index comes from no batch. It must not wait for one, whose state machine may hang.
+	// A result without an index does not come from an applied batch. It must not wait for the end of a batch, because
+	// that batch's state machine may hang.
 	if d.gathering == 0 || a.index == 0 {
 		d.start()
 	}
 	d.mu.Unlock()
 }
 
-// gather has the answers of a batch delivered together, once it has ended.
+// markBatch is called before and after a group completes the calls of an applied batch. Their results are held back in
+// between, so that they are delivered together.
 func (d *deliverer) gather(begins bool) {
 	d.mu.Lock()
 	if begins {
 		d.gathering++
 	} else {
 		d.gathering--
-		d.start() // even if another group gathers: with many groups, one always may
+		// Deliver even if another group is in the middle of a batch. With many groups, that may always be the case.
+		d.start()
 	}
 	d.mu.Unlock()
 }
 
-// start sees to it that somebody delivers what waits. The caller holds mu.
+// wake makes the goroutine deliver the queued results, and starts the goroutine if necessary. The caller holds mu.
 func (d *deliverer) start() {
 	if !d.running && len(d.waiting) > 0 {
 		d.running = true
@@ -101,14 +105,15 @@ func (d *deliverer) start() {
 	}
 }
 
-// work is the goroutine. It is kept because a new one would first have to grow a stack for C.
+// loop is the body of the goroutine. The goroutine is reused, because a new one would have to grow its stack before it
+// could call C.
 func (d *deliverer) work(kick <-chan struct{}) {
 	for range kick {
 		d.run()
 	}
 }
 
-// delivered says that one of those who deliver has ended. The caller holds mu.
+// endDelivery records that one goroutine has finished delivering. The caller holds mu.
 func (d *deliverer) delivered() {
 	d.delivering--
 	if d.delivering == 0 && d.idle != nil {
@@ -125,7 +130,7 @@ func (a *answer) deliver() {
 	C.oar_call_succeed(a.call, unsafe.Pointer(unsafe.SliceData(a.result)), C.size_t(len(a.result)), C.uint64_t(a.index))
 }
 
-// run delivers until there is nothing left.
+// drainQueue delivers results until the queue is empty.
 func (d *deliverer) run() {
 	d.mu.Lock()
 	for len(d.waiting) > 0 {
@@ -148,7 +153,8 @@ func (d *deliverer) deliver(all []answer) {
 		for n < len(all) && all[n].failed == nil && len(all[n].result) <= deliveryBytesMax/4 {
 			n++
 		}
-		if n == 0 { // a failure, or a large result, goes alone
+		// A failure or a large result is delivered on its own.
+		if n == 0 {
 			all[0].deliver()
 			all = all[1:]
 			continue
@@ -158,7 +164,7 @@ func (d *deliverer) deliver(all []answer) {
 	}
 }
 
-// together lays answers out in C memory and delivers them with one call.
+// deliverBatches copies successful results into C memory, and delivers each full buffer with one call into C.
 func (d *deliverer) together(all []answer) {
 	for len(all) > 0 {
 		n, need := 0, uintptr(0)
@@ -194,7 +200,8 @@ func (d *deliverer) lay(all []answer, need uintptr) {
 	}
 }
 
-// end returns true when no answer is being delivered, and false if over comes before. Nobody brings any more.
+// stop waits until no result is being delivered, and ends the goroutine. It returns false if the timeout channel fires
+// first. The caller must ensure that no further results are added.
 func (d *deliverer) end(over <-chan time.Time) bool {
 	for {
 		d.mu.Lock()
@@ -219,7 +226,7 @@ func (d *deliverer) end(over <-chan time.Time) bool {
 	}
 }
 
-// free gives the C memory back, after end.
+// free releases the C memory. Call it after stop.
 func (d *deliverer) free() {
 	C.free(unsafe.Pointer(d.at))
 	d.at, d.size = nil, 0

@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// durable is a machine whose host has storage of its own. What the host's apply, expire and restore change belongs to the transaction
-// that its commit ends.
+// durableMachine is a state machine whose host stores the state itself. The changes made by the host's apply, expire
+// and restore callbacks belong to the transaction that its next commit callback ends.
 type durable struct{ machine }
 
 // Load implements statemachine.Durable.
@@ -41,7 +41,7 @@ func (d durable) RestoreDurable(snapshot io.Reader, index uint64, records []stat
 	return ofStorage(d.host.commit(index, records, true))
 }
 
-// ofStorage marks a failure as the host's.
+// asBroken wraps an error of the host's storage, so that it is reported as a failure of the state machine.
 func ofStorage(err error) error {
 	if err == nil {
 		return nil
@@ -58,27 +58,30 @@ func commitFlags(all bool) C.uint32_t {
 	return 0
 }
 
-// layRecords copies records into one piece of C memory, which the caller frees: the structs, then keys and values.
+// recordsToC copies records into one block of C memory: first the structs, then the keys and values. The caller frees
+// the block.
 func layRecords(records []statemachine.Record) *C.oar_record {
 	head := uintptr(len(records)) * unsafe.Sizeof(C.oar_record{})
 	need := head
 	for _, r := range records {
 		need += uintptr(len(r.Key) + len(r.Value))
 	}
-	at := C.malloc(C.size_t(need + 1)) // Go ends the process if there is none, as it does with its own memory
+	// C.malloc never returns nil: Go ends the process if memory runs out.
+	at := C.malloc(C.size_t(need + 1))
 	list, bytes := unsafe.Slice((*C.oar_record)(at), len(records)), unsafe.Slice((*byte)(at), need+1)
 	for i, r := range records {
 		list[i] = C.oar_record{key: unsafe.Pointer(&bytes[head]), key_len: C.size_t(len(r.Key)), value_len: C.size_t(len(r.Value))}
 		head += uintptr(copy(bytes[head:], r.Key))
 		if r.Value != nil {
-			list[i].value = unsafe.Pointer(&bytes[head]) // an empty value has a place, too: NULL deletes
+			// An empty value also gets a pointer, because NULL means that the key is deleted.
+			list[i].value = unsafe.Pointer(&bytes[head])
 			head += uintptr(copy(bytes[head:], r.Value))
 		}
 	}
 	return (*C.oar_record)(at)
 }
 
-// takeRecords copies whole records from C memory: for each its two lengths, its key and its value.
+// recordsFromC copies records out of C memory. Each record consists of two lengths, the key and the value.
 func takeRecords(from []byte) (records []statemachine.Record) {
 	all := append([]byte(nil), from...)
 	for len(all) > 0 {

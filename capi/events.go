@@ -16,25 +16,25 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// eventsPumped is how many events wait between a server and its subscribers in C.
+// eventBufferSize is the number of events that can wait between a server and forwardEvents.
 const eventsPumped = 4096
 
-// happened is an event of a server, or a line of its log.
+// eventOrLog is either an event of a server or a line of its log.
 type happened struct {
 	server.Event
 	log *logLine
 }
 
-// eventsBox is one subscription: a bounded queue that drops and counts what does not fit.
+// eventQueue is the Go side of an oar_events subscription. If the queue is full, it drops events and counts them.
 type eventsBox struct {
 	server *serverBox
-	levels *config.Levels // nil: no log
+	levels *config.Levels // nil if the subscriber wants no log lines
 	queue  chan happened
-	ended  chan struct{} // the server has closed
+	ended  chan struct{} // closed when the server is closed
 	freed  chan struct{}
 
 	mu     sync.Mutex
-	owed   uint64 // dropped and not told yet
+	owed   uint64 // events that were dropped and have not been reported yet
 	closed bool
 }
 
@@ -64,7 +64,7 @@ func (b *eventsBox) end() {
 	}
 }
 
-// pump hands a server's events to all who have subscribed in C, until the server closes.
+// forwardEvents passes a server's events to all subscribers in C, until the server is closed.
 func (s *serverBox) pump(from *server.Subscription) {
 	for e := range from.Events() {
 		closed := e.Kind == server.EventFenced && errors.Is(e.Err, server.ErrClosed)
@@ -115,7 +115,7 @@ func oargo_events_open(h C.uintptr_t, room C.uint32_t, levels *C.char, out *C.ui
 	return C.OAR_OK
 }
 
-// oargo_events_now hands out an event that is there. Without one it is OAR_ERR_TIMEOUT.
+// oargo_events_now returns the next event without waiting, or OAR_ERR_TIMEOUT if there is none.
 //
 //export oargo_events_now
 func oargo_events_now(h C.uintptr_t, out *C.oar_event, text, component **C.char) (status C.oar_status) {
@@ -145,18 +145,21 @@ func (b *eventsBox) next(timeout C.int64_t, out *C.oar_event, text, component **
 	case <-b.ended:
 	case <-ctx.Done():
 		select {
-		case <-b.ended: // select draws lots where both are ready, as with a timeout of 0
+		// If both channels are ready, as with a timeout of 0, select chooses at random. A closed server takes
+		// precedence.
+		case <-b.ended:
 		default:
 			return fail(errTimeout, C.OAR_ERR_TIMEOUT)
 		}
 	}
-	if e, ok := b.now(); ok { // what came before the end
+	// Events that arrived before the server was closed are still delivered.
+	if e, ok := b.now(); ok {
 		return give(e, out, text, component)
 	}
 	return fail(server.ErrClosed, C.OAR_ERR_CLOSED)
 }
 
-// now takes an event without waiting. Behind the last one comes how many were dropped.
+// poll returns the next event without waiting. Once the queue is empty, it reports the number of dropped events.
 func (b *eventsBox) now() (e happened, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -199,7 +202,8 @@ func roleNumber(r raft.Role) C.uint32_t {
 	return C.OAR_ROLE_FOLLOWER
 }
 
-// oargo_events_end ends a subscription: whoever waits for an event comes out, and may still come in until oargo_events_free.
+// oargo_events_end ends a subscription and wakes the threads that wait for an event. Threads may still use the
+// subscription until oargo_events_free.
 //
 //export oargo_events_end
 func oargo_events_end(h C.uintptr_t) {
@@ -213,7 +217,8 @@ func oargo_events_end(h C.uintptr_t) {
 //export oargo_events_free
 func oargo_events_free(h C.uintptr_t) { cgo.Handle(h).Delete() }
 
-// handler is where a server's log goes: to the callback and to subscribers, each by its levels.
+// logHandler returns the handler for a server's log. It passes each line to the log callback and to the subscribers,
+// each of which has its own levels.
 func (s *serverBox) handler() slog.Handler {
 	return newLineHandler(func(l *logLine) {
 		s.log.put(l)
@@ -221,7 +226,7 @@ func (s *serverBox) handler() slog.Handler {
 	}, s.wantsLog)
 }
 
-// wantsLog reports whether anybody takes lines of a component from a level on.
+// wantsLog reports whether the log callback or any subscriber accepts a component's lines at the given level.
 func (s *serverBox) wantsLog(component string, level slog.Level) bool {
 	if s.log != nil && level >= s.log.levels.Of(component) {
 		return true

@@ -23,7 +23,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Reasons that only the C interface knows.
+// These errors occur only in the C interface.
 var (
 	errPanic     = errors.New("internal library error")
 	errCancelled = errors.New("cancelled by the caller")
@@ -35,10 +35,11 @@ var (
 	errSnapshot  = errors.New("the state machine failed to take a snapshot")
 )
 
-// missing is the error about a server that there is not: it is no file.
+// unknownServerError marks an error about a server id that does not exist. It maps to OAR_ERR_NOT_FOUND, like a missing
+// file.
 type missing struct{ error }
 
-// Is reports whether target is errMissing.
+// Is reports whether target is errUnknownServer.
 func (missing) Is(target error) bool { return target == errMissing }
 
 type known struct {
@@ -46,7 +47,8 @@ type known struct {
 	status C.oar_status
 }
 
-// statuses is ordered: the first error that matches is the status. Unknown comes before all.
+// statuses maps errors to status codes. The first match wins. ErrUnknown comes first, because no other status may hide
+// that a command might have been executed.
 var statuses = []known{
 	{server.ErrUnknown, C.OAR_ERR_UNKNOWN},
 	{errPending, C.OAR_ERR_PENDING},
@@ -106,7 +108,8 @@ var statuses = []known{
 	{errGenerator, C.OAR_ERR_STATE_MACHINE},
 }
 
-// causes say why an outcome is unknown, a wait ended or a replica stopped, in this order.
+// causes maps errors to the `cause` field, which explains an unknown outcome, an ended wait or a stopped replica. The
+// first match wins.
 var causes = []known{
 	{errCancelled, C.OAR_ERR_CANCELLED},
 	{context.DeadlineExceeded, C.OAR_ERR_TIMEOUT},
@@ -139,23 +142,23 @@ func first(list []known, err error, otherwise C.oar_status) C.oar_status {
 	return otherwise
 }
 
-// failure is a Go error as C hears of it.
+// failure is a Go error in the form in which C receives it.
 type failure struct {
 	status, cause C.oar_status
 	text          string
 	leader        raft.ServerID
 	address       string
 	errno         syscall.Errno
-	index         raft.Index // of an error that is an answer: what it reflects
+	index         raft.Index // the log index that the failed query or command reflects, if any
 }
 
-// failureOf says what err is; otherwise is the status of an error that nothing is known of.
+// newFailure classifies err. If err matches no known error, the status is `otherwise`.
 func failureOf(err error, otherwise C.oar_status) failure {
 	f := failure{text: err.Error()}
 	var broken *statemachine.Broken
 	var bad *config.Error
 	f.status = first(statuses, err, 0)
-	errors.As(err, &f.errno) // stays 0 where there is none
+	errors.As(err, &f.errno) // errno stays 0 if err contains none
 	switch {
 	case f.status != 0:
 	case errors.As(err, &broken):
@@ -176,7 +179,8 @@ func failureOf(err error, otherwise C.oar_status) failure {
 			f.cause = first(causes, err, f.status)
 		}
 	}
-	if errors.Is(err, server.ErrClosed) { // a machine whose work was dropped by a close is no broken one
+	// Closing a server fails its unfetched work items. That must not be reported as a failure of the state machine.
+	if errors.Is(err, server.ErrClosed) {
 		switch f.status {
 		case C.OAR_ERR_FENCED, C.OAR_ERR_STATE_MACHINE:
 			f.status, f.cause = C.OAR_ERR_CLOSED, C.OAR_ERR_CLOSED
@@ -191,7 +195,7 @@ func failureOf(err error, otherwise C.oar_status) failure {
 	return f
 }
 
-// through replaces the leader's address by the one that clients use, where the configuration has another.
+// withClientAddress replaces the leader's peer address with its client address, if addresses contains one.
 func (f failure) through(addresses map[raft.ServerID]string) failure {
 	if a := addresses[f.leader]; a != "" {
 		f.address = a
@@ -203,14 +207,14 @@ func chars(s string) (*C.char, C.size_t) {
 	return (*C.char)(unsafe.Pointer(unsafe.StringData(s))), C.size_t(len(s))
 }
 
-// note makes f the last failure of the calling thread, which is the one that C called from.
+// setLastError stores f as the last failure of the current thread, and returns its status.
 func (f failure) note() C.oar_status {
 	text, n := chars(f.text)
 	address, m := chars(f.address)
 	return C.oar_go_failed(f.status, f.cause, text, n, C.uint64_t(f.leader), address, m, C.int32_t(f.errno))
 }
 
-// fail notes err and returns its status; OAR_OK for nil.
+// fail stores err as the last failure of the current thread, and returns its status. It returns OAR_OK if err is nil.
 func fail(err error, otherwise C.oar_status) C.oar_status {
 	if err == nil {
 		return C.OAR_OK
@@ -218,14 +222,15 @@ func fail(err error, otherwise C.oar_status) C.oar_status {
 	return failureOf(err, otherwise).note()
 }
 
-// failCall ends a call with err.
+// failCall completes a call with a failure.
 func failCall(call *C.struct_oar_call_object, f failure) {
 	text, n := chars(f.text)
 	address, m := chars(f.address)
 	C.oar_go_call_fail(call, f.status, f.cause, text, n, C.uint64_t(f.leader), address, m, C.int32_t(f.errno), C.uint64_t(f.index))
 }
 
-// caught is deferred by every function that C calls: nothing that is thrown gets into the host.
+// recoverAsStatus turns a panic into OAR_ERR_INTERNAL. Every function that C calls defers it, so that a panic cannot
+// end the host's process.
 func caught(status *C.oar_status) {
 	if r := recover(); r != nil {
 		*status = fail(thrown(r), C.OAR_ERR_INTERNAL)

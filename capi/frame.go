@@ -11,20 +11,21 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// frame is a piece of C memory in which a batch is laid out for the host: the entries, and behind them their commands.
-// It is reused, because there is one batch at a time.
+// entryBuffer is the C memory in which the host receives a batch: first the oar_entry structs, then their commands. The
+// buffer is reused, because a state machine executes one batch at a time.
 type frame struct {
 	at    unsafe.Pointer
 	size  uintptr
-	exact bool // no more than is needed, so that a sanitizer sees who reads beyond it
+	exact bool // allocate no spare bytes, so that a sanitizer detects reads past the end
 }
 
-// frameKeepMax is how much memory a frame keeps for the next batch.
+// keptBufferBytesMax is the size of the largest buffer that is kept for the next batch.
 const frameKeepMax = 4 << 20
 
 const entryBytes = unsafe.Sizeof(C.oar_entry{})
 
-// lay copies the entries and returns how many bytes they take. at stays until the next lay.
+// fill copies the entries into the buffer, and returns their address and total size. The address is valid until the
+// next call.
 func (f *frame) lay(entries []statemachine.Entry) (at *C.oar_entry, size uintptr) {
 	head := uintptr(len(entries)) * entryBytes
 	need := head
@@ -37,7 +38,8 @@ func (f *frame) lay(entries []statemachine.Entry) (at *C.oar_entry, size uintptr
 		if !f.exact {
 			f.size = max(need, 64<<10)
 		}
-		f.at = C.malloc(C.size_t(f.size)) // Go ends the process if there is none, as it does with its own memory
+		// C.malloc never returns nil: Go ends the process if memory runs out.
+		f.at = C.malloc(C.size_t(f.size))
 	}
 	list := unsafe.Slice((*C.oar_entry)(f.at), len(entries))
 	bytes := unsafe.Slice((*byte)(f.at), need)
@@ -59,10 +61,11 @@ func (f *frame) free() {
 	f.at, f.size = nil, 0
 }
 
-// resultChunk is how many small results share a piece of memory: a session that keeps one of them keeps the piece.
+// resultChunkBytes is the size of an allocation that small results share. It is small, because a session that caches
+// one result keeps the whole allocation alive.
 const resultChunk = 4 << 10
 
-// takeResults copies results that stand one behind the other in C memory.
+// resultsFromC copies concatenated results out of C memory.
 func takeResults(results [][]byte, lengths []uint32, bytes []byte) {
 	var chunk []byte
 	for i, n := range lengths {

@@ -1,4 +1,4 @@
-/* Groups of a server other than the first one. */
+/* Additional groups of a server. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -21,7 +21,8 @@ static oar_status open_group(struct oar_server_object *s, uint64_t group, oar_gr
     if (o->machine != NULL) OAR_TRY(oar_machine_make(o->machine, o->machine_user_data, &m));
     oar_status status = OAR_APART(oargo_server_open_group(s->go, group, o, m, &errand));
     if (status == OAR_OK && m != NULL)
-        m->next = atomic_exchange(&s->more_machines, m); /* the list is read only when nobody uses the handle any more */
+        /* Nothing reads the list until the handle is freed, so m->next may be set after m is published. */
+        m->next = atomic_exchange(&s->more_machines, m);
     else
         oar_machine_free(m);
     return status;

@@ -1,8 +1,9 @@
-/* The table of handles. A handle is a number made to look like a pointer: the place in the table, the type, and the
- * generation of the place, so that one that was freed is never taken for its successor. */
+/* The handle table. A handle looks like a pointer, but encodes a slot number, a type and the slot's generation. The
+ * generation changes when a handle is freed, so a stale handle is never mistaken for the slot's next object. */
 #include "internal.h"
 
-/* A place's word: generation in the upper 32 bits, then the bit `ending`, then how many threads are inside. */
+/* A slot's word holds the generation in its upper 32 bits, then the ENDING bit, then the number of threads that are
+ * using the handle. */
 #define ENDING ((uint64_t)1 << 31)
 #define INSIDE (ENDING - 1)
 
@@ -11,12 +12,12 @@ enum { CHUNK_BITS = 8, CHUNK = 1 << CHUNK_BITS, CHUNKS = 1 << 14 };
 struct place {
     _Atomic uint64_t word;
     _Atomic(void *) object;
-    atomic_int type; /* 0: free */
+    atomic_int type; /* 0 if the slot is free */
     struct place *next_free;
     uint32_t index;
 };
 
-/* Chunks never move and are never given back, so that a place can be looked at without a lock. */
+/* Chunks are never moved or freed, so a slot can be read without a lock. */
 static _Atomic(struct place *) chunks[CHUNKS];
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static pthread_cond_t left = PTHREAD_COND_INITIALIZER;
@@ -28,7 +29,8 @@ static void *to_handle(const struct place *p, uint64_t word, int type) {
     return (void *)(uintptr_t)((word >> 32) << 32 | (uint64_t)p->index << 4 | (uint64_t)type);
 }
 
-/* The place that a handle names, if it may still name one. */
+/* Returns the slot to which a handle refers, or NULL if the handle cannot be valid. The caller checks the
+ * generation. */
 static struct place *find(const void *handle, enum oar_type type, uint64_t *generation) {
     uint64_t h = (uint64_t)(uintptr_t)handle;
     uint32_t index = (uint32_t)h >> 4;
@@ -62,7 +64,7 @@ void *oar_handle_new(enum oar_type type, void *object) {
     struct place *p = free_places;
     free_places = p->next_free;
     uint64_t word = atomic_load(&p->word);
-    if (word == 0) word = (uint64_t)1 << 32; /* so that no handle is NULL */
+    if (word == 0) word = (uint64_t)1 << 32; /* generation 0 is skipped, so that no handle is NULL */
     atomic_store(&p->object, object);
     atomic_store(&p->word, word);
     atomic_store(&p->type, (int)type);
@@ -87,7 +89,7 @@ static void *no_handle(const void *handle, enum oar_type type) {
     return NULL;
 }
 
-/* Moves a place's word by `add`, if it is still of this generation and not ending. */
+/* Adds `add` to the slot's word. Returns NULL if the handle is stale or is being freed. */
 static struct place *change(const void *handle, enum oar_type type, uint64_t add) {
     uint64_t generation;
     struct place *p = find(handle, type, &generation);
@@ -130,7 +132,7 @@ void oar_handle_end_finish(const void *handle) {
     atomic_fetch_sub(&counts[atomic_load(&p->type)], 1);
     atomic_store(&p->type, 0);
     atomic_store(&p->object, NULL);
-    /* A thread that looked at the old word and has not entered yet must not find it again. */
+    /* The new generation makes the compare-and-swap fail in a thread that has read the old word but not yet entered. */
     atomic_store(&p->word, ((atomic_load(&p->word) >> 32) + 1) << 32);
     p->next_free = free_places;
     free_places = p;

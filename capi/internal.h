@@ -1,4 +1,5 @@
-/* What the C files of the library share. Nothing here is visible outside. */
+/* Declarations that the library's C and Go files share. None of them is exported. "The host" is the application that
+ * has loaded the library. */
 #ifndef OAR_INTERNAL_H
 #define OAR_INTERNAL_H
 
@@ -16,66 +17,71 @@
 
 /* ---- The calling thread (thread.c) ---- */
 
-/* What the library keeps of a thread. A thread has one pointer of thread-local storage; this hangs on it. */
+/* The library's state for one thread. It is on the heap, and the thread's only thread-local variable points to it. */
 struct oar_thread {
-    int callbacks; /* depth of callbacks, and of work that was fetched and not reported */
-    const void *owes; /* the handle of the server whose work that is */
+    int callbacks; /* the depth of nested callbacks; an unfinished work item counts as one */
+    const void *owes; /* the handle of the server whose work item this thread has fetched */
     oar_error_detail detail;
-    char *text; /* of the last failure */
+    char *text; /* the message of the last failure */
     size_t text_cap;
-    char *address; /* of the leader in the last failure */
+    char *address; /* the leader's address from the last failure */
     size_t address_cap;
-    char *fail_text; /* of oar_fail, until its callback returns */
-    /* While answers are delivered: the door for which calls are held back, to go in together, and these, newest first. */
+    char *fail_text; /* the message from oar_fail, kept until its callback returns */
+    /* While this thread delivers a batch of results, the calls that callbacks submit to deferred_inbox are collected
+     * here, newest first. They are added to the inbox together. */
     const struct oar_door *holding;
     struct oar_call_object *held, *held_first;
     size_t held_count;
-    const sigset_t *outside; /* while it runs Go code for the host: the host's signal mask */
+    const sigset_t *outside; /* the host's signal mask, while this thread runs Go code for the host */
 };
 
 extern atomic_bool oar_forked;
 
-struct oar_thread *oar_thread_mine(void); /* NULL: out of memory */
+struct oar_thread *oar_thread_mine(void); /* returns NULL if memory runs out */
 
-/* How something failed. Texts need not end with a zero, and are their owner's. */
+/* The details of a failure. The strings are borrowed and need not end with a NUL byte. */
 struct oar_failure {
     oar_status status, cause;
-    const char *text; /* NULL: that of the status */
+    const char *text; /* NULL selects the status's default text */
     size_t text_len;
     uint64_t leader;
     const char *address;
     size_t address_len;
     int32_t system_error;
-    uint64_t index; /* of an answer that is an error: what it reflects; 0: not known */
+    uint64_t index; /* the log index that the failed call reflects, or 0 if unknown */
 };
 
-/* Notes a failure for oar_last_error and returns its status. The format may be NULL: the status' own text. */
+/* These functions store a failure for oar_last_error, and return its status. A NULL format selects the status's default
+ * text. */
 oar_status oar_failed(oar_status status, const char *format, ...) __attribute__((format(printf, 2, 3)));
 oar_status oar_failed_by(oar_status status, oar_status cause, const char *text);
 oar_status oar_failed_with(const struct oar_failure *failure);
-/* The class bits of a status with its cause. */
+/* Returns the class bits for a status and its cause. */
 uint32_t oar_class_of(oar_status status, oar_status cause);
 
-/* The first line of every function that is not said to work after fork. */
+/* Every public function begins with this check, unless oarlock.h says that the function works in a forked child. */
 #define OAR_ENTER()                                                                                                    \
     do {                                                                                                               \
         if (atomic_load_explicit(&oar_forked, memory_order_relaxed)) return oar_failed(OAR_ERR_FORKED, NULL);          \
     } while (0)
 
-/* For functions that wait, or that hold what a callback may be holding: not in a callback. */
+/* Fails inside a callback. A function calls it before waiting, or before taking a lock that the callback's caller may
+ * hold. */
 oar_status oar_may_wait(void);
 oar_status oar_check_timeout(int64_t timeout);
 
-/* Around a callback. leave returns the text that oar_fail gave, the caller's to free, or NULL. */
+/* Call these two functions before and after a callback. oar_callback_leave returns the message from oar_fail, or NULL.
+ * The caller frees the message. */
 void oar_callback_enter(void);
 char *oar_callback_leave(void);
 
-/* Structs of the caller. oar_take copies one that it filled in, of whatever version, to `to` (size bytes); what it does not
- * have is zero. oar_give writes `from` to one that it wants filled in. first is the size of the first version. */
+/* These functions copy structs whose size depends on the caller's version of the header. oar_struct_copy_in copies the
+ * caller's struct to `to`, which has `size` bytes, and zeroes the fields that the caller lacks. oar_struct_copy_out
+ * copies `from` to the caller's struct. `first` is the size of the struct's first version. */
 oar_status oar_take(void *to, size_t size, const void *from, const char *name, size_t first);
 oar_status oar_give(void *to, const void *from, size_t size, const char *name, size_t first);
 
-/* The size of a struct that ends before a member: of the version before that had it. */
+/* The size of a struct in the version before `member` was added. */
 #define OAR_UP_TO(type, member) offsetof(type, member)
 
 #define OAR_TRY(expression)                                                                                            \
@@ -86,16 +92,16 @@ oar_status oar_give(void *to, const void *from, size_t size, const char *name, s
 
 /* ---- Signals (signals.c) ---- */
 
-/* The stay of a thread in Go. */
+/* The saved signal state of a host thread during one call into Go. */
 struct oar_passage {
-    sigset_t mask; /* of the thread outside */
+    sigset_t mask; /* the thread's mask before the call */
     const sigset_t *before;
 };
 
 void oar_go_enter(struct oar_passage *passage);
 void oar_go_leave(struct oar_passage *passage);
 
-/* Calls one of Go's functions. The thread's signals wait until it returns, so it must not take long. */
+/* Calls a Go function. The thread's signals are blocked until the function returns, so it must not take long. */
 #define OAR_GO(call)                                                                                                   \
     ({                                                                                                                 \
         struct oar_passage passage_ __attribute__((cleanup(oar_go_leave)));                                           \
@@ -103,23 +109,23 @@ void oar_go_leave(struct oar_passage *passage);
         call;                                                                                                          \
     })
 
-/* Around a callback: the host's code runs with the host's signals. */
+/* Call these two functions before and after a callback, so that the host's code runs with the host's signal mask. */
 void oar_signals_of_host(const struct oar_thread *thread);
 void oar_signals_of_go(const struct oar_thread *thread);
 
-/* What takes long is done by a thread of the library, and the host's thread waits for it in C, where its signals arrive. */
+/* A long operation that runs on a library thread. The host's thread waits for it in C, where it can receive signals. */
 struct oar_errand {
     sem_t done;
     oar_status status;
-    oar_error_detail detail; /* how it failed, like the next two */
+    oar_error_detail detail; /* this field and the two strings describe a failure */
     char *text, *address;
 };
 
 void oar_errand_begin(struct oar_errand *errand);
-void oar_errand_ends(struct oar_errand *errand, oar_status status); /* on the library's thread */
-oar_status oar_errand_end(struct oar_errand *errand);               /* waits, and notes a failure */
+void oar_errand_ends(struct oar_errand *errand, oar_status status); /* called on the library's thread */
+oar_status oar_errand_end(struct oar_errand *errand);               /* waits, and sets the last error */
 
-/* Calls one of Go's functions that takes an errand, as &errand, and returns its status. */
+/* Runs a Go function as a background task, waits for it, and evaluates to its status. The call must pass `&task`. */
 #define OAR_APART(call)                                                                                                \
     ({                                                                                                                 \
         struct oar_errand errand;                                                                                      \
@@ -128,24 +134,24 @@ oar_status oar_errand_end(struct oar_errand *errand);               /* waits, an
         oar_errand_end(&errand);                                                                                       \
     })
 
-/* ---- Memory (thread.c): counted, for oar_debug_counts ---- */
+/* ---- Memory that oar_debug_counts reports (thread.c) ---- */
 
-void *oar_alloc(size_t bytes);     /* zeroed */
-void *oar_alloc_raw(size_t bytes); /* as it comes: faster, as malloc keeps small pieces of a thread at hand and calloc does not */
+void *oar_alloc(size_t bytes);     /* returns zeroed memory */
+/* Returns uninitialised memory. This is faster, because malloc has a per-thread cache and calloc does not use it. */
+void *oar_alloc_raw(size_t bytes);
 void oar_release(void *memory, size_t bytes);
 extern atomic_ullong oar_bytes_held;
-/* Told where Go has its heap: an address in it. */
 
-/* For LeakSanitizer, see leak_search.go. */
+/* These functions support LeakSanitizer; see leak_sanitizer.go. */
 bool oar_leaks_are_searched(void);
 void oar_pointers_are_in(uintptr_t begin, uintptr_t end);
-uintptr_t oar_vdso(void); /* 0 if there is none */
+uintptr_t oar_vdso(void); /* returns 0 if the process has no vDSO */
 
 /* ---- Time (thread.c) ---- */
 
-/* The monotonic time at which a timeout ends. */
+/* Returns the time on the monotonic clock at which a timeout expires. */
 struct timespec oar_deadline(int64_t timeout);
-/* A condition variable whose deadlines are of that time. */
+/* Initialises a condition variable that uses the monotonic clock for its deadlines. */
 void oar_cond_init(pthread_cond_t *cond);
 
 /* ---- Semaphores (semaphore.c) ---- */
@@ -165,14 +171,17 @@ int oar_semaphore_wait(struct oar_semaphore *s, const struct timespec *deadline)
 
 enum oar_type { OAR_CONFIG = 1, OAR_SERVER, OAR_CLIENT, OAR_CALL, OAR_QUEUE, OAR_EVENTS, OAR_CLUSTER, OAR_TYPES };
 
-/* Gives an object a handle; NULL: out of memory. */
+/* Creates a handle for an object. Returns NULL if memory runs out. */
 void *oar_handle_new(enum oar_type type, void *object);
-/* The object, which stays until oar_handle_leave, or NULL with the failure noted. */
+/* Returns the handle's object, which stays valid until oar_handle_leave. On failure, sets the last error and returns
+ * NULL. */
 void *oar_handle_enter(const void *handle, enum oar_type type);
 void oar_handle_leave(const void *handle);
-/* Takes a handle out of use: waits until nobody is inside and returns the object, or NULL with the failure noted. */
+/* Invalidates a handle, waits until no thread is using it, and returns its object. On failure, sets the last error and
+ * returns NULL. */
 void *oar_handle_end(const void *handle, enum oar_type type);
-/* The same in two halves: after begin nobody comes in any more, and `finish` waits for those inside. */
+/* These are the two steps of oar_handle_end. After the first, no thread can enter the handle. The second waits for the
+ * threads that have already entered. */
 void *oar_handle_end_begin(const void *handle, enum oar_type type);
 void oar_handle_end_finish(const void *handle);
 uint32_t oar_handle_count(enum oar_type type);
@@ -191,30 +200,30 @@ enum oar_op {
     OAR_OP_MEMBERS,
     OAR_OP_TRANSFER,
     OAR_OP_STEP_DOWN,
-    OAR_OP_STATUS_JSON, /* a client's, like the next */
+    OAR_OP_STATUS_JSON, /* this and the next are only for clients */
     OAR_OP_MEMBERS_JSON
 };
 
-/* What a call asks for. Go reads the fields. */
+/* The parameters of a call. Go reads these fields. */
 struct oar_request {
     enum oar_op op;
     uint64_t group, session, sequence, floor;
-    uint32_t consistency;         /* of a query or barrier, like the next */
+    uint32_t consistency;         /* this and the next two are for queries and barriers */
     int64_t max_age;
     uint64_t min_index;
-    uint64_t to;     /* of a transfer */
-    int64_t timeout; /* of a call that nobody waits for; 0: none */
+    uint64_t to;     /* the target of a leadership transfer */
+    int64_t timeout; /* the timeout of an asynchronous call, or 0 for none */
     const void *body;
     size_t body_len;
 };
 
 struct oar_call_object;
 
-/* Where calls wait to be handed to Go. A call from C into Go is cheap when one thread makes it and dear when hundreds do
- * at once, more than there are processors: so whoever finds the door empty goes through and takes all that have come
- * meanwhile. Go empties it, in order. */
+/* The calls that wait to be passed to Go. A call from C into Go is cheap for one thread, but expensive if more threads
+ * than processors make it at once. So only the thread that finds the inbox empty calls Go, which then takes all calls
+ * that have arrived in the meantime, in order. */
 struct oar_door {
-    _Atomic(struct oar_call_object *) pending; /* the newest first */
+    _Atomic(struct oar_call_object *) pending; /* newest first */
 };
 
 /* ---- Calls (call.c) ---- */
@@ -223,63 +232,70 @@ enum oar_call_way { OAR_WAITED, OAR_CALLED_BACK, OAR_QUEUED };
 
 struct oar_queue_object;
 
-/* A proposal, query or other request under way. It belongs to whoever waits and to the library: refs. */
+/* A pending proposal, query or other request. It is reference-counted, because both the caller and the library use
+ * it. */
 struct oar_call_object {
     atomic_int refs;
     enum oar_call_way way;
-    bool proposes; /* when time is over, nobody knows */
-    bool taken;    /* the answer was handed out */
+    bool proposes; /* the request changes something, so a timeout leaves its outcome unknown */
+    bool taken;    /* the result has been returned to the caller */
     atomic_bool completed;
     atomic_bool given_up;
-    struct oar_semaphore done; /* of OAR_WAITED: posted when it completed or was given up */
+    struct oar_semaphore done; /* for OAR_WAITED: posted when the call completes or is cancelled */
     oar_completion_callback callback;
     void *user_data;
     struct oar_queue_object *queue;
-    struct oar_call_object *next; /* at the door, later in the queue */
+    struct oar_call_object *next; /* links the call in the inbox, and later in the queue */
     struct oar_request request;
-    oar_completion completion;    /* result and texts are owned, unless it is being called back */
-    uintptr_t client;             /* the client's, for oargo_client_cancel; 0: it is a server's */
-    atomic_ullong *charged;       /* where its size counts until it completes; NULL: nowhere */
+    oar_completion completion;    /* owns its result and messages; unused for OAR_CALLED_BACK */
+    uintptr_t client;             /* the client's Go handle, for oargo_client_cancel; 0 for a server's call */
+    atomic_ullong *charged;       /* the counter that includes `size` until the call completes, or NULL */
     size_t body_len;
-    size_t size; /* of this memory */
+    size_t size; /* the size of this allocation */
     unsigned char body[];
 };
 
 extern atomic_uint oar_calls_under_way;
 
-/* A call with a copy of body; NULL with the failure noted. It has two references: the caller's and the library's. */
+/* Creates a call with a copy of body and two references: the caller's and the library's. On failure, sets the last
+ * error and returns NULL. */
 struct oar_call_object *oar_call_new(enum oar_call_way way, const void *body, size_t body_len);
 void oar_call_unref(struct oar_call_object *call);
-/* Called by the library exactly once. The memory of the arguments stays the caller's. Gives up the library's reference. */
+/* The library calls one of these two functions exactly once for each call. They do not keep their arguments, and they
+ * release the library's reference. */
 void oar_call_succeed(struct oar_call_object *call, const void *result, size_t result_len, uint64_t index);
 void oar_call_fail(struct oar_call_object *call, const struct oar_failure *failure);
-/* Waits; false: the deadline passed, or with interruptible a signal came (*interrupted). */
+/* Waits for a call. Returns false if the deadline passes, or if `interruptible` is set and a signal handler runs;
+ * *interrupted tells which. */
 bool oar_call_await(struct oar_call_object *call, const struct timespec *deadline, bool interruptible, bool *interrupted);
-/* Empties where an answer goes, and checks it. */
+/* Clears the output parameters for a result, and checks that either both or neither are NULL. */
 oar_status oar_answer_place(void **result, size_t *result_len);
-/* Answers of calls, delivered together. Go fills them in. */
+/* One successful result in a batch. Go fills in these structs. */
 struct oar_answer {
     struct oar_call_object *call;
     const void *result;
     size_t result_len;
-    uint64_t index; /* that it reflects; 0: not known */
+    uint64_t index; /* the log index that the result reflects, or 0 if unknown */
 };
 
-/* Completes calls. What their callbacks submit at this door goes in together. */
+/* Completes several calls. The calls that their callbacks submit to this inbox are added to it together. */
 void oar_calls_succeed(const struct oar_answer *answers, size_t count, struct oar_door *door, enum oar_type type,
                        uintptr_t go);
-/* Hands the answer of a completed call out. */
+/* Returns the status and the result of a completed call. */
 oar_status oar_call_answer(struct oar_call_object *call, void **result, size_t *result_len);
-/* Waits until the deadline and hands out; what is given up by then is unknown, or timed out. Releases the call. */
+/* Waits for a call, returns its result, and releases the caller's reference. If the timeout expires, a request that
+ * changes something has an unknown outcome. */
 oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void **result, size_t *result_len);
 
-/* Calls that are submitted at a door by this thread are held back between these two. */
+/* Between these two calls, the calls that this thread submits to the inbox are deferred, so that they are added
+ * together. */
 void oar_door_hold(const struct oar_door *door);
 void oar_door_release(struct oar_door *door, enum oar_type type, uintptr_t go);
 
-/* A request without a body; group 0 is the default one. */
+/* Returns a request without a body. Group 0 selects the default group. */
 struct oar_request oar_request_plain(enum oar_op op, uint64_t group);
-/* Asks a server or a client (OAR_SERVER, OAR_CLIENT), each in its way. */
+/* These functions submit a request to a server (OAR_SERVER) or a client (OAR_CLIENT). Each returns the result in one of
+ * the four ways. */
 oar_status oar_request_called_back(const void *handle, enum oar_type type, const struct oar_request *request,
                                    oar_completion_callback callback, void *user_data);
 oar_status oar_request_queued(const void *handle, enum oar_type type, const struct oar_request *request, oar_queue *queue,
@@ -288,23 +304,23 @@ oar_status oar_request_start(const void *handle, enum oar_type type, const struc
 oar_status oar_request_wait(const void *handle, enum oar_type type, const struct oar_request *request, int64_t timeout,
                             void **result, size_t *result_len);
 
-/* Hands a call in. If that fails the call will not complete, and both references are the caller's. */
+/* Submits a call. On failure, the call never completes, and the caller must release both references. */
 oar_status oar_request_submit(void *object, enum oar_type type, const struct oar_request *request,
                               struct oar_call_object *call, bool waits);
-/* What a client is asked for with these options, which may be NULL. */
+/* These functions validate a client's options, which may be NULL, and build the request. */
 oar_status oar_client_propose_request(struct oar_request *r, const oar_propose_options *o, const void *command, size_t len);
 oar_status oar_client_query_request(struct oar_request *r, const oar_query_options *o, const void *query, size_t len);
 
 /* ---- Queues (queue.c) ---- */
 
-/* Takes a reference for a call that the queue will get. */
+/* Registers a call whose completion the queue will receive. The queue stays alive until then. */
 oar_status oar_queue_expect(oar_queue *queue, struct oar_call_object *call);
 void oar_queue_put(struct oar_queue_object *queue, struct oar_call_object *call);
 void oar_queue_unexpect(struct oar_call_object *call);
 
 /* ---- State machines (machine.c, work.c) ---- */
 
-/* What takes bytes that grow. Go reads the fields. */
+/* A growable buffer. Go reads these fields. */
 struct oar_bytes {
     unsigned char *at;
     size_t len;
@@ -316,17 +332,17 @@ void oar_bytes_free(struct oar_bytes *b);
 
 struct oar_results {
     struct oar_bytes bytes;
-    uint32_t *lengths; /* of the results, in order */
-    size_t cap;        /* of lengths */
-    size_t count;      /* of the batch's entries */
-    size_t ended;  /* results that are complete */
-    size_t begins; /* where the one under way begins in bytes */
+    uint32_t *lengths; /* the length of each result */
+    size_t cap;        /* the capacity of `lengths` */
+    size_t count;      /* the number of entries in the batch */
+    size_t ended;  /* the number of complete results */
+    size_t begins; /* the offset in `bytes` at which the current result begins */
 };
 
-/* Records that a host gives: for each its two lengths, its key and its value. */
+/* The records that the host passes to oar_records_add. Each consists of two lengths, the key and the value. */
 struct oar_records {
     struct oar_bytes bytes;
-    bool incomplete; /* one could not be added */
+    bool incomplete; /* adding a record has failed */
 };
 
 struct oar_buf {
@@ -342,25 +358,28 @@ struct oar_reader {
     uintptr_t go;
 };
 
-/* A pushed machine: the vtable, copied. */
+/* A state machine in push mode, with a copy of its callbacks. */
 struct oar_machine {
     oar_state_machine vtable;
     void *user_data;
     struct oar_results results; /* reused by every batch */
-    struct oar_machine *next;   /* in more_machines of a server */
+    struct oar_machine *next;   /* links the machines of a server's additional groups */
 };
 
-/* Makes one of a vtable, which is checked, and releases it. destroy calls the vtable's, once. */
+/* oar_machine_new validates and copies the callbacks, and oar_machine_free releases the copy. oar_machine_destroy calls
+ * the destroy callback, at most once. */
 oar_status oar_machine_make(const oar_state_machine *vtable, void *user_data, struct oar_machine **machine);
 void oar_machine_free(struct oar_machine *m);
 void oar_machine_destroy(struct oar_machine *m);
-/* Sets *text to what a callback said of its failure, which has a text even if it gave none; NULL for OAR_OK. */
+/* Sets *text to the error message of the callback named `what`, or to NULL for OAR_OK. It takes ownership of `message`,
+ * and composes a default if that is NULL. */
 void oar_said(char **text, char *said, oar_status status, const char *what);
-/* Has a factory make what the callbacks get. */
+/* Calls the host's factory, which creates the user_data for a new state machine. */
 oar_status oar_machine_user(oar_machine_factory factory, void *user_data, uint64_t number, void **machine_user_data);
 
-/* Each calls the callback of its name. *text is set to what oar_fail said, the caller's to free, or NULL. A snapshot is a
- * pointer to the host's pointer, which may be any number: Go must not hold it. */
+/* Each of these functions calls the callback of the same name. *text is set to the error message, which the caller
+ * frees, or to NULL. `snapshot` points to the host's pointer, because that pointer may be any number and Go must not
+ * hold it. */
 oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text);
 oar_status oar_machine_query(struct oar_machine *m, const void *query, size_t query_len, struct oar_buf *answer, char **text);
 oar_status oar_machine_prepare(struct oar_machine *m, void **snapshot, char **text);
@@ -373,32 +392,34 @@ uint64_t oar_machine_hash(struct oar_machine *m);
 oar_status oar_machine_load(struct oar_machine *m, uint64_t *index, struct oar_records *records, char **text);
 oar_status oar_machine_commit(struct oar_machine *m, uint64_t index, uint32_t flags, const oar_record *records, size_t count, char **text);
 
-/* A piece of work for a pulled machine. */
+/* A work item for a state machine in pull mode. */
 struct oar_work_item {
     oar_work work;
     struct oar_writer writer;
     struct oar_reader reader;
-    uintptr_t go; /* who is told; 0: nobody */
+    uintptr_t go; /* the Go handle to notify on completion, or 0 */
     bool taken;
-    pthread_t by; /* whoever has taken it */
+    pthread_t by; /* the thread that has fetched the item */
     struct oar_work_item *next;
 };
 
 struct oar_work_queue {
     pthread_mutex_t mutex;
     pthread_cond_t changed;
-    struct oar_work_item *first; /* waiting and taken, in order */
+    struct oar_work_item *first; /* the waiting and the fetched items, oldest first */
     uint64_t last_id;
-    unsigned waiting; /* threads in oar_work_next */
-    bool closed;    /* CLOSED follows what is left */
-    bool abandoned; /* everything is failed at once */
+    unsigned waiting; /* the number of threads in oar_work_next */
+    bool closed;    /* OAR_WORK_CLOSED follows the remaining items */
+    bool abandoned; /* every item fails at once */
 };
 
 struct oar_work_queue *oar_work_queue_new(void);
 void oar_work_queue_free(struct oar_work_queue *q);
-/* Adds work and returns its id; 0: out of memory. data is the caller's until the work is done or the queue freed. */
+/* Queues a copy of the item and returns its id, or 0 if memory runs out. The item's data must stay valid until the item
+ * is done or the queue is freed. */
 uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *item);
-/* Fails what nobody has fetched, but for releases; oar_work_next says CLOSED once those are gone. */
+/* Fails all items that have not been fetched, except SNAPSHOT_RELEASE. Once those are gone too, oar_work_next returns
+ * OAR_WORK_CLOSED. */
 void oar_work_close(struct oar_work_queue *q);
 
 #define OAR_PULL_ALL                                                                                                   \
@@ -407,13 +428,13 @@ void oar_work_close(struct oar_work_queue *q);
 
 /* ---- Memberships and plans (membership.c) ---- */
 
-/* What their bytes begin with. */
+/* The magic numbers with which an encoded membership and an encoded plan begin. */
 #define OAR_MARK_MEMBERSHIP 0x4d52414fu
 #define OAR_MARK_PLAN 0x5052414fu
 
 /* ---- Checks of state machines (check.c) ---- */
 
-/* What a check knows of the machines that it makes. It lives on the stack of who called. */
+/* The host's callbacks for one check. The struct lives on the stack of the calling thread. */
 struct oar_check {
     oar_state_machine vtable;
     oar_machine_factory machine_new;
@@ -421,23 +442,24 @@ struct oar_check {
     void *user_data;
 };
 
-/* Makes a machine; *text is set to what a failed factory said, the caller's to free, or NULL. */
+/* Creates a state machine. *text is set to the factory's error message, which the caller frees, or to NULL. */
 oar_status oar_check_machine(struct oar_check *c, uint64_t number, struct oar_machine **machine, char **text);
-/* Destroys and releases it. */
+/* Destroys a state machine and frees it. */
 void oar_check_release(struct oar_machine *m);
-/* Has a command, or a query, be made. */
+/* Calls the host's generator of commands or of queries. */
 oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, struct oar_buf *made, char **text);
 
 /* ---- Databases and networks (parts.c) ---- */
 
-/* The callbacks of one of the two; those of the other are NULL. */
+/* A database or a network of the host. The callbacks of the other kind are NULL. */
 struct oar_part {
     oar_database database;
     oar_network network;
     void *user_data;
 };
 
-/* Each calls the callback of its name, and sets *text as oar_machine_apply does. destroy also releases the part. */
+/* Each of these functions calls the callback of the same name, and sets *text as oar_machine_apply does.
+ * oar_part_destroy also frees the part. */
 oar_status oar_part_open(struct oar_part *p, const char *directory, const char *name, uint32_t flags, uintptr_t *db, char **text);
 oar_status oar_part_write(struct oar_part *p, uintptr_t db, const oar_key_range *deleted, size_t deleted_count,
                           const oar_record *records, size_t record_count, char **text);
@@ -457,41 +479,42 @@ enum oar_server_state { OAR_OPENED, OAR_STARTED, OAR_CLOSED_ONE };
 struct oar_server_object {
     uintptr_t go;
     struct oar_door door;
-    atomic_int state; /* enum oar_server_state */
-    struct oar_machine *machine;  /* push */
-    _Atomic(struct oar_machine *) more_machines; /* of further groups */
-    struct oar_work_queue *work;  /* pull */
+    atomic_int state; /* an enum oar_server_state */
+    struct oar_machine *machine;  /* set in push mode */
+    _Atomic(struct oar_machine *) more_machines; /* the state machines of additional groups */
+    struct oar_work_queue *work;  /* set in pull mode */
     void (*log)(void *log_user_data, const oar_log_record *record);
     void *log_user_data;
     void (*log_destroy)(void *log_user_data);
-    bool in_cluster; /* it is a cluster's to start and to end */
+    bool in_cluster; /* only its oar_cluster may start and stop the server */
 };
 
 void oar_server_object_free(struct oar_server_object *s);
-/* Destroys and releases more_machines. */
+/* Destroys and frees the state machines of the additional groups. */
 void oar_groups_destroy(struct oar_server_object *s);
 
 struct oar_client_object {
     uintptr_t go;
     struct oar_door door;
-    atomic_ullong waiting_bytes; /* of calls under way that nobody waits for */
+    atomic_ullong waiting_bytes; /* the total size of the pending asynchronous calls */
     uint64_t waiting_bytes_max;
 };
 
-/* Copies a client's options, or the defaults, and checks them. waiting_bytes_max is never 0 afterwards. */
+/* Copies and validates a client's options, which may be NULL. It replaces a waiting_bytes_max of 0 with the default. */
 oar_status oar_client_take(oar_client_options *o, const oar_client_options *options);
-/* Gives a handle to a client that was made with a status, or releases it. */
+/* Finishes opening a client. If `status` is OAR_OK, it creates the handle; otherwise it frees the object. */
 oar_status oar_client_made(oar_status status, struct oar_client_object *c, oar_client **client);
 
 struct oar_events_object {
     uintptr_t go;
-    char *text, *component; /* of the last event */
+    char *text, *component; /* the strings of the last event */
 };
 
-/* Told by Go, so that what comes too early or too late is answered without it. */
+/* Go reports each change of state here, so that C can reject calls on a server that is not running without calling
+ * Go. */
 void oar_server_is(struct oar_server_object *s, int state);
 
-/* Hands a line to the log callback. */
+/* Passes one line to the log callback. */
 void oar_server_log(struct oar_server_object *s, int level, const char *component, const char *text);
 
 #endif

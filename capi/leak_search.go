@@ -9,11 +9,11 @@ import (
 	"github.com/oarlock/oarlock/capi/internal/goheap"
 )
 
-// heapBytes is a size that Go allocates on its heap.
+// heapBytes is large enough that Go allocates a slice of this size on its heap.
 const heapBytes = 1 << 20
 
-// LeakSanitizer, which is a part of AddressSanitizer, looks for pointers to what was allocated in C, but not in Go's heap, where
-// the log keeps some. So it is told where that heap is.
+// LeakSanitizer, a part of AddressSanitizer, reports C memory to which it finds no pointer. It does not search Go's
+// heap, where the log keeps such pointers. So init registers that heap as a root region.
 func init() {
 	if C.oar_leaks_are_searched() {
 		heap := uintptr(unsafe.Pointer(unsafe.SliceData(make([]byte, heapBytes))))

@@ -1,4 +1,4 @@
-/* The library as a whole: versions, statuses, tuning, counts. */
+/* Functions that concern the whole library: versions, status codes, runtime settings and counters. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -38,7 +38,7 @@ uint32_t oar_status_class(oar_status status) {
     case number: return class_bits;
         OAR_STATUS_LIST(CLASS)
 #undef CLASS
-    default: return OAR_CLASS_MAYBE_COMMITTED; /* who does not know must not claim that nothing happened */
+    default: return OAR_CLASS_MAYBE_COMMITTED; /* an unknown status must not claim that nothing happened */
     }
 }
 

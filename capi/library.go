@@ -14,10 +14,10 @@ import (
 	"time"
 )
 
-// closer is a server or a client that is open.
+// closer is an open server, client or cluster.
 type closer interface{ close() error }
 
-// open is what oar_shutdown closes.
+// openObjects holds everything that oar_shutdown must close.
 var open struct {
 	mu  sync.Mutex
 	all map[closer]struct{}
@@ -76,7 +76,7 @@ func oargo_shutdown(timeout C.int64_t, e *C.struct_oar_errand) {
 	})
 }
 
-// within is the context of a timeout in nanoseconds; a negative one never ends.
+// timeoutContext returns a context that ends after a timeout in nanoseconds. A negative timeout never expires.
 func within(timeout C.int64_t) (context.Context, context.CancelFunc) {
 	if timeout < 0 {
 		return context.WithCancel(context.Background())

@@ -18,15 +18,15 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// logLine is a record of the log as C gets it.
+// logLine is a log record in the form in which C receives it.
 type logLine struct {
 	level     slog.Level
 	component string
 	text      string
 }
 
-// logBox hands lines to a callback on a goroutine of its own, so that a slow one delays only itself. Its nil value takes
-// nothing.
+// logForwarder calls the log callback on its own goroutine, so that a slow callback does not delay the server. A nil
+// logForwarder discards all lines.
 type logBox struct {
 	object *C.struct_oar_server_object
 	levels config.Levels
@@ -38,7 +38,7 @@ type logBox struct {
 	done    chan struct{}
 }
 
-// logLinesMax is how many lines wait for the callback.
+// logLinesMax is the number of lines that can wait for the callback.
 const logLinesMax = 4096
 
 func newLogBox(object *C.struct_oar_server_object, levels string) (*logBox, error) {
@@ -86,7 +86,7 @@ func (b *logBox) put(l *logLine) {
 	b.dropped++
 }
 
-// close returns true when the callback has had everything, and false if over comes before.
+// close waits until the callback has received all lines. It returns false if the timeout channel fires first.
 func (b *logBox) close(over <-chan time.Time) bool {
 	if b == nil {
 		return true
@@ -105,7 +105,7 @@ func (b *logBox) close(over <-chan time.Time) bool {
 	}
 }
 
-// lineHandler makes lines of records. Handlers that were derived from one another share the sink.
+// lineHandler formats each log record as one line. Handlers derived with WithAttrs or WithGroup share the sink.
 type lineHandler struct {
 	sink      *lineSink
 	text      slog.Handler
@@ -113,7 +113,7 @@ type lineHandler struct {
 	grouped   bool
 }
 
-// lineSink receives what the text handler writes of one record at a time.
+// lineSink receives the text handler's output, one record at a time.
 type lineSink struct {
 	take  func(l *logLine)
 	wants func(component string, level slog.Level) bool
@@ -135,7 +135,7 @@ func newLineHandler(take func(l *logLine), wants func(component string, level sl
 	return &lineHandler{sink: sink, text: text}
 }
 
-// Write implements io.Writer: it is called once for each record, while Handle holds mu.
+// Write implements io.Writer. The text handler calls it once for each record, while Handle holds mu.
 func (s *lineSink) Write(p []byte) (int, error) {
 	rest := strings.TrimSpace(string(bytes.TrimSpace(p)))
 	line := s.line

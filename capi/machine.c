@@ -1,11 +1,11 @@
-/* Pushed state machines: calling the host's callbacks, and what they are given to write to and read from. */
+/* Push mode: calling the application's callbacks, and the buffers and streams that the callbacks use. */
 #include "internal.h"
 
 #include <stdio.h>
 
 #include "_cgo_export.h"
 
-/* ---- Bytes that grow ---- */
+/* ---- Growable buffers ---- */
 
 oar_status oar_bytes_append(struct oar_bytes *b, const void *piece, size_t piece_len) {
     if (piece == NULL && piece_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "the data pointer is NULL, but its length is %zu", piece_len);
@@ -28,7 +28,7 @@ void oar_bytes_free(struct oar_bytes *b) {
     memset(b, 0, sizeof *b);
 }
 
-/* ---- What callbacks are given ---- */
+/* ---- Functions that callbacks call ---- */
 
 oar_status oar_results_append(oar_results *results, const void *piece, size_t piece_len) {
     OAR_ENTER();
@@ -94,7 +94,7 @@ oar_status oar_reader_read(oar_reader *reader, void *buffer, size_t buffer_len, 
     return OAR_GO(oargo_reader_read(reader->go, buffer, buffer_len, got));
 }
 
-/* ---- The callbacks ---- */
+/* ---- Calling the callbacks ---- */
 
 void oar_said(char **text, char *said, oar_status status, const char *what) {
     if (status != OAR_OK && said == NULL) {
@@ -125,7 +125,8 @@ oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, si
     oar_callback_enter();
     oar_status status = m->vtable.apply(m->user_data, entries, count, r);
     oar_said(text, oar_callback_leave(), status, "apply");
-    if (status == OAR_OK && r->bytes.len > r->begins) (void)oar_results_end(r); /* appended and not ended: ended here */
+    /* the callback left its last result open */
+    if (status == OAR_OK && r->bytes.len > r->begins) (void)oar_results_end(r);
     return status;
 }
 
@@ -151,7 +152,7 @@ oar_status oar_machine_write(struct oar_machine *m, void **snapshot, uintptr_t g
     oar_callback_enter();
     oar_status status = m->vtable.snapshot_write(m->user_data, *snapshot, &writer);
     char *said = oar_callback_leave();
-    if (status == OAR_OK) status = writer.failed; /* a callback that did not look */
+    if (status == OAR_OK) status = writer.failed; /* the callback may have ignored a failed write */
     oar_said(text, said, status, "snapshot_write");
     return status;
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// host is an application on the other side of the C interface, pushed or pulled.
+// host is the application's state machine on the other side of the C interface, in push or pull mode.
 type host interface {
 	apply(entries []statemachine.Entry, results [][]byte) error
 	query(query []byte) ([]byte, error)
@@ -29,10 +29,11 @@ type host interface {
 	commit(index uint64, records []statemachine.Record, all bool) error
 }
 
-// machine makes a state machine of a host. What fails in the host stops the replica, with the host's words.
+// hostMachine adapts a host to statemachine.StateMachine. A failure in the host stops the replica with the host's error
+// message.
 type machine struct {
 	host      host
-	scheduled bool // it has timers
+	scheduled bool // the host has timers
 
 	declared
 }
@@ -72,7 +73,7 @@ func (m machine) Restore(r io.Reader) error {
 	return nil
 }
 
-// Close implements io.Closer, which only checks look for.
+// Close implements io.Closer. Only the state machine checks call it.
 func (m machine) Close() error {
 	if c, ok := m.host.(io.Closer); ok {
 		return c.Close()
@@ -80,10 +81,10 @@ func (m machine) Close() error {
 	return nil
 }
 
-// errNoSnapshots is what a machine without snapshots answers. Its servers are not asked to take any.
+// errNoSnapshots is the error for a snapshot or a restore on a state machine that supports neither.
 var errNoSnapshots = errors.New("the state machine does not support snapshots")
 
-// ofSnapshot marks what a host said instead of giving a snapshot.
+// snapshotError wraps an error of the host's snapshot callbacks, so that it maps to OAR_ERR_SNAPSHOT.
 func ofSnapshot(err error) error {
 	if err == nil || errors.Is(err, errNoSnapshots) || errors.Is(err, server.ErrClosed) {
 		return err
@@ -91,7 +92,7 @@ func ofSnapshot(err error) error {
 	return fmt.Errorf("%w: %w", errSnapshot, err)
 }
 
-// said is what a host said of its failure.
+// callbackError converts the status and the message of a failed callback or work item into an error.
 func said(status C.oar_status, text string) error {
 	if status == C.OAR_ERR_CLOSED && text == "" {
 		return server.ErrClosed
@@ -108,17 +109,18 @@ func said(status C.oar_status, text string) error {
 	return errors.New(text)
 }
 
-// misused is a failure that nobody has meant to report: the library refused the host's answer, or what came back is no status.
-// To a server it is a failure like others.
+// misuseError is a failure that the host did not intend to report: either the library rejected the callback's output,
+// or the callback returned a number that is not a status. A server treats it like any other failure, but a check
+// reports it as a bug.
 type misused struct{ text string }
 
 // Error implements error.
 func (m *misused) Error() string { return m.text }
 
-// noStatus is no status of oarlock.h.
+// invalidStatus is a number that oarlock.h never uses as a status.
 const noStatus = -1
 
-// snapshotWriter is where a host writes a snapshot to.
+// snapshotWriter is the Go side of an oar_writer.
 type snapshotWriter struct {
 	w io.Writer
 	n int64
@@ -133,13 +135,13 @@ func oargo_writer_write(h C.uintptr_t, bytes unsafe.Pointer, n C.size_t) (status
 	return fail(err, C.OAR_ERR_IO)
 }
 
-// snapshotReader is what a host reads a snapshot from. It notes a failure: a host need not look.
+// snapshotReader is the Go side of an oar_reader. It remembers a read error, because the host might ignore the error.
 type snapshotReader struct {
 	r      io.Reader
 	failed error
 }
 
-// fill reads until b is full, or the snapshot ends, or it cannot be read on.
+// readFull reads until b is full, the snapshot ends, or a read fails.
 func (s *snapshotReader) fill(b []byte) (n int, err error) {
 	for n < len(b) && s.failed == nil {
 		var read int
@@ -158,9 +160,9 @@ func (s *snapshotReader) fill(b []byte) (n int, err error) {
 	return n, nil
 }
 
-// left tells what is wrong after a host has said that it restored a snapshot: that it did not come to the end, where half a state is
-// what nobody would complain of. Of a machine in Go this is not asked: the contract of statemachine.StateMachine lets it leave what
-// it does not need; oarlock.h and the Python package say that it is an error.
+// checkFullyRead returns an error if the host reported a successful restore without reading the whole snapshot. A
+// partly restored state would otherwise go unnoticed. Only oarlock.h and the Python package have this rule; a Go state
+// machine may leave bytes unread.
 func (s *snapshotReader) left() error {
 	if s.failed != nil {
 		return s.failed
@@ -173,8 +175,8 @@ func (s *snapshotReader) left() error {
 	return nil
 }
 
-// errBehind is a snapshot that cannot be read on behind all that the host wanted of it: a server's snapshot is damaged then. In a check it is
-// none of the machine's business.
+// errSnapshotTail reports a read error after the last byte that the host asked for. On a server, it means that the
+// snapshot is damaged. A check ignores it, because the state machine is not at fault.
 var errBehind = errors.New("cannot read the rest of the snapshot")
 
 //export oargo_reader_read

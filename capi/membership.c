@@ -1,4 +1,4 @@
-/* Readers of memberships and plans: bytes that orders.go lays out, in the machine's byte order. */
+/* Decoding of memberships and plans. admin.go encodes them in native byte order. */
 #include "internal.h"
 
 struct membership_head {
@@ -34,14 +34,14 @@ struct plan_member_piece {
 
 static oar_status malformed(const char *what) { return oar_failed(OAR_ERR_MALFORMED, "the buffer does not contain a valid %s", what); }
 
-/* Copies what stands at a place, if it is inside. */
+/* Copies `size` bytes from offset `at`. Returns false if they are not inside the buffer. */
 static bool copy(void *to, size_t size, const void *from, size_t len, size_t at) {
     if (at > len || size > len - at) return false;
     memcpy(to, (const unsigned char *)from + at, size);
     return true;
 }
 
-/* A text inside, or NULL. */
+/* Returns the string at offset `at`, or NULL if it does not end inside the buffer. */
 static const char *text(const void *from, size_t len, size_t at) {
     const char *found = (const char *)from + at;
     return at < len && memchr(found, 0, len - at) != NULL ? found : NULL;

@@ -19,33 +19,34 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// memory is a cluster in memory with the settings of a configuration.
+// memoryCluster is an in-memory cluster that uses the settings of a configuration.
 type memory struct {
 	*servertest.Cluster
-	patience time.Duration // how long closing a server may take
+	patience time.Duration // the time limit for closing one server
 
 	mu      sync.Mutex
-	members []*memoryMember // they become more
+	members []*memoryMember // grows when a server is added
 }
 
-// memoryMember is what a cluster is told of a server that starts, and how it is to end.
+// memoryMember holds what the cluster needs to start and stop one server.
 type memoryMember struct {
 	cluster *memory
 	id      raft.ServerID
 
-	// Set by open for the time of one start.
+	// The method open sets these two fields, and the cluster reads them while it starts the server.
 	machine statemachine.StateMachine
 	options func(*server.Options)
 
 	mu    sync.Mutex
-	crash bool // it ends by a power cut
+	crash bool // the next stop simulates a power failure
 	box   *serverBox
 }
 
-// memoryMembersMax is how many servers a cluster has at most.
+// memoryMembersMax is the maximum number of servers in a cluster.
 const memoryMembersMax = 16
 
-// newMemory makes a cluster of the settings of a configuration, of whose members nothing but the priority means something.
+// newMemoryCluster creates a cluster with the settings of a configuration. Of the configured members, it uses only the
+// priorities.
 func newMemory(c *config.Config, servers int) (*memory, error) {
 	priorities := make(map[raft.ServerID]uint8)
 	for _, m := range c.Members {
@@ -80,7 +81,7 @@ func newMemory(c *config.Config, servers int) (*memory, error) {
 	return m, err
 }
 
-// at returns the member of an id.
+// member returns the member with the given id.
 func (m *memory) at(id raft.ServerID) (*memoryMember, error) {
 	all := m.all()
 	if id < 1 || int(id) > len(all) {
@@ -89,14 +90,14 @@ func (m *memory) at(id raft.ServerID) (*memoryMember, error) {
 	return all[id-1], nil
 }
 
-// all returns every member there is by now.
+// allMembers returns the members that exist now.
 func (m *memory) all() []*memoryMember {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.members[:len(m.members):len(m.members)]
 }
 
-// add makes one more member.
+// addMember creates a member with an empty disk.
 func (m *memory) add() (raft.Member, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -110,12 +111,12 @@ func (m *memory) add() (raft.Member, error) {
 	return added, err
 }
 
-// configure has a client come in by the cluster's network.
+// configureClient makes a client connect through the cluster's in-memory network.
 func (m *memory) configure(o *client.Options) {
 	o.Servers, o.Dial = m.Addresses(), m.Network().DialAddress
 }
 
-// open is the member's source. The cluster has one start of a server at a time.
+// open starts the member's server. The C code never starts two servers of a cluster at once.
 func (m *memoryMember) open(machine statemachine.StateMachine, logger *slog.Logger, tune func(*server.Options)) (*running, error) {
 	m.machine, m.options = machine, func(o *server.Options) {
 		o.Logger, o.TraceLogger = logger.With(config.ComponentKey, "server"), logger.With(config.ComponentKey, "raft")
@@ -130,7 +131,7 @@ func (m *memoryMember) open(machine statemachine.StateMachine, logger *slog.Logg
 	return &running{m.cluster.Server(m.id), m.end}, nil
 }
 
-// end stops the server. If something is stuck it may be called again.
+// stop stops the server. After a timeout, it may be called again.
 func (m *memoryMember) end() error {
 	m.mu.Lock()
 	crash := m.crash
@@ -145,7 +146,7 @@ func (m *memoryMember) end() error {
 	return nil
 }
 
-// endsByCrash says that the next end is a power cut.
+// crashAtNextStop makes the next stop simulate a power failure.
 func (m *memoryMember) endsByCrash() {
 	m.mu.Lock()
 	defer m.mu.Unlock()

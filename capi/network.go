@@ -39,7 +39,7 @@ func (n hostNetwork) Dial(ctx context.Context, address string) (conn net.Conn, e
 	}
 	defer cancelled.Close() //nolint:errcheck // a pipe without data to lose
 	defer cancel.Close()    //nolint:errcheck // the same
-	// The write fails only if the callback has returned.
+	// The write fails only if Dial has already returned and closed the pipe.
 	defer context.AfterFunc(ctx, func() { _, _ = cancel.Write([]byte{1}) })()
 	conn, err = socketOf(address, false, net.FileConn, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
 		return C.oar_part_connect(n.part, at, C.int(cancelled.Fd()), fd, text)
@@ -50,7 +50,7 @@ func (n hostNetwork) Dial(ctx context.Context, address string) (conn net.Conn, e
 	return conn, nil
 }
 
-// socketOf calls a callback and takes over its socket.
+// adoptSocket calls a callback, validates the socket that it returns, and takes ownership of the socket.
 func socketOf[T any](
 	address string, listening bool, duplicate func(*os.File) (T, error), callback func(*C.char, *C.int, **C.char) C.oar_status,
 ) (none T, _ error) {
@@ -62,7 +62,8 @@ func socketOf[T any](
 		return none, errors.New(C.GoString(text))
 	}
 	kind, err := syscall.GetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_TYPE)
-	if err != nil { // it stays open: the number may be that of any file of the host
+	// The descriptor is not closed, because the number may belong to any other file of the host.
+	if err != nil {
 		return none, fmt.Errorf("the callback returned file descriptor %d, which is not a socket: %w", fd, err)
 	}
 	file := os.NewFile(uintptr(fd), address)

@@ -20,12 +20,12 @@ import (
 // networkCheck implements transporttest.Network and transporttest.T.
 type networkCheck struct {
 	network config.Network
-	used    sync.Map // addresses
+	used    sync.Map // the addresses that have been used
 	broken  error
 }
 
-// checkNetwork returns the first broken rule. The suite needs a minute to notice that nothing arrives, and cannot say
-// why, so single connections are tried first.
+// checkNetwork returns the first violated rule. It tests single connections first, because the transport suite needs a
+// minute to notice that nothing arrives, and cannot tell why.
 func checkNetwork(n config.Network) error {
 	c := &networkCheck{network: n}
 	c.broken = c.connections()
@@ -41,7 +41,7 @@ func (*networkCheck) Helper()                             {}
 func (*networkCheck) Close() error                        { return nil }
 func (c *networkCheck) Errorf(format string, args ...any) { c.broken = fmt.Errorf(format, args...) }
 
-// listen listens on a new address. Its TCP port is free, in case that the host uses it.
+// listen listens on an unused address. The address has a free TCP port, in case the host really listens on that port.
 func (c *networkCheck) listen() (net.Listener, string, error) {
 	for {
 		free, err := net.Listen("tcp", "127.0.0.1:0")
@@ -75,7 +75,8 @@ func (c *networkCheck) Open(local transport.Local) (transport.Transport, string,
 	return t, address, nil
 }
 
-// connections checks that two addresses lead to different listeners, and that a server can restart.
+// checkConnections checks that two addresses lead to different listeners, and that an address can be reused after a
+// restart.
 func (c *networkCheck) connections() error {
 	first, a, err := c.listen()
 	if err != nil {
@@ -96,7 +97,8 @@ func (c *networkCheck) connections() error {
 	return errors.Join(c.reach(a), endFirst())
 }
 
-// greet sends the address on each connection, and closes it. The other side notices every failure.
+// serveGreetings writes the address to each accepted connection and closes it. Errors are ignored here, because
+// expectGreeting detects them.
 func greet(listener net.Listener, address string) (end func() error) {
 	var accepting sync.WaitGroup
 	accepting.Go(func() {
@@ -111,7 +113,7 @@ func greet(listener net.Listener, address string) (end func() error) {
 	}
 }
 
-// reach expects what greet sends.
+// expectGreeting connects to an address and checks that it receives that address from serveGreetings.
 func (c *networkCheck) reach(address string) error {
 	deadline := time.Now().Add(30 * time.Second)
 	ctx, cancel := context.WithDeadline(context.Background(), deadline)

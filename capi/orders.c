@@ -1,4 +1,4 @@
-/* What is asked of a group's members and of its leadership, of servers and of clients. */
+/* Admin requests of servers and clients: membership changes and leadership transfers. */
 #include "internal.h"
 
 static const enum oar_op ops[] = {0, OAR_OP_CHANGE, OAR_OP_PLAN, OAR_OP_MEMBERS, OAR_OP_TRANSFER, OAR_OP_STEP_DOWN};
@@ -6,9 +6,9 @@ static const char *const names[] = {"", "OAR_ORDER_CHANGE", "OAR_ORDER_PLAN", "O
 
 enum { CHANGES_MAX = 256, ADDRESS_MAX = 255 };
 
-/* ---- Changes, as the body of a request: Go reads it ---- */
+/* ---- Encoding changes as a request body, which admin.go decodes ---- */
 
-/* The change at a place of the caller's array, whose structs are as long as the first says. */
+/* Copies element i of the caller's array of changes. The struct_size of the first element is the array's stride. */
 static oar_status take_change(oar_change *to, const oar_order *o, size_t i) {
     uint32_t stride, size;
     memcpy(&stride, o->changes, sizeof stride);
@@ -46,7 +46,7 @@ static oar_status append_changes(struct oar_bytes *b, const oar_order *o) {
     return OAR_OK;
 }
 
-/* ---- Orders ---- */
+/* ---- Validating and submitting admin requests ---- */
 
 static oar_status check_kind(oar_order *o, uint32_t kind) {
     if (o->kind == 0) o->kind = kind;
@@ -70,7 +70,8 @@ static oar_status check_order(const oar_order *o) {
     return oar_check_timeout(o->timeout);
 }
 
-/* The request of an order, whose body is in b. kind is the function's, 0 for one that takes all kinds. */
+/* Validates an admin request and converts it into *r, whose body is stored in b. `kind` is the only kind that the
+ * calling function accepts, or 0 if it accepts all kinds. */
 static oar_status order_request(struct oar_request *r, struct oar_bytes *b, const oar_order *order, uint32_t kind, enum oar_type type) {
     oar_order o;
     OAR_TRY(oar_take(&o, sizeof o, order, "oar_order", sizeof o));

@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// readsOnly reports whether nothing can have been done by a request that failed.
+// isReadOnly reports whether an operation changes nothing, so that its outcome is never unknown.
 func readsOnly(op C.enum_oar_op) bool {
 	switch op {
 	case C.OAR_OP_QUERY, C.OAR_OP_BARRIER, C.OAR_OP_PLAN, C.OAR_OP_MEMBERS:
@@ -24,7 +24,7 @@ func readsOnly(op C.enum_oar_op) bool {
 	return false
 }
 
-// changeOf reads the body of an order, as orders.c has laid it out.
+// decodeChange decodes the membership change that admin.c has encoded as the body of a request.
 func changeOf(body []byte) (c raft.MembershipChange, err error) {
 	r := pieces{left: body}
 	flags := r.u32()
@@ -46,7 +46,7 @@ func changeOf(body []byte) (c raft.MembershipChange, err error) {
 	return c, err
 }
 
-// pieces takes numbers and bytes from the front of what is left.
+// byteReader reads integers and bytes from the start of a buffer. It sets truncated if the buffer ends too early.
 type pieces struct {
 	left  []byte
 	short bool
@@ -65,7 +65,7 @@ func (p *pieces) bytes(n int) []byte {
 func (p *pieces) u32() uint32 { return binary.NativeEndian.Uint32(p.bytes(4)) }
 func (p *pieces) u64() uint64 { return binary.NativeEndian.Uint64(p.bytes(8)) }
 
-// order hands an order to a server, which answers done.
+// submitAdminRequest submits an admin request to a server, which passes the result to done.
 func order(s *running, r *C.struct_oar_request, body []byte, done server.Completion) {
 	group := raft.GroupID(r.group)
 	change, err := raft.MembershipChange{}, error(nil)
@@ -90,7 +90,7 @@ func order(s *running, r *C.struct_oar_request, body []byte, done server.Complet
 	}
 }
 
-// clientBody is the body of a request as a client takes it.
+// clientRequestBody converts the body of a request into the encoding that client.Submit expects.
 func clientBody(r *C.struct_oar_request, body []byte) ([]byte, error) {
 	switch r.op {
 	case C.OAR_OP_CHANGE, C.OAR_OP_PLAN:
@@ -102,7 +102,8 @@ func clientBody(r *C.struct_oar_request, body []byte) ([]byte, error) {
 	return body, nil
 }
 
-// answerOf lays the answer of an order out for the readers of membership.c; other answers stay as they are.
+// encodeAdminResult converts the result of an admin request into the layout that membership.c reads. It returns the
+// results of other operations unchanged.
 func answerOf(op C.enum_oar_op, result []byte) ([]byte, error) {
 	switch op {
 	case C.OAR_OP_CHANGE, C.OAR_OP_MEMBERS:
@@ -117,7 +118,7 @@ func answerOf(op C.enum_oar_op, result []byte) ([]byte, error) {
 	return result, nil
 }
 
-// membershipDone and planDone lay answers out.
+// membershipCompletion and planCompletion convert a result with encodeAdminResult before they pass it on.
 type (
 	membershipDone struct{ inner server.Completion }
 	planDone       struct{ inner server.Completion }
@@ -146,9 +147,10 @@ const (
 	planMemberPiece = 48
 )
 
-// texts are appended behind the pieces that point to them.
+// stringTable collects the strings of a result. They are appended after the fixed-size records, which refer to them by
+// offset.
 type texts struct {
-	at  int // where the first one begins
+	at  int // the offset of the first string in the result
 	all []byte
 }
 
@@ -167,7 +169,8 @@ func u32s(b []byte, numbers ...uint32) []byte {
 
 func u64(b []byte, n uint64) []byte { return binary.NativeEndian.AppendUint64(b, n) }
 
-// finished appends the texts and notes the length, behind the mark.
+// finishLayout appends the strings, pads the result to a multiple of 8 bytes, and stores the total length after the
+// magic number.
 func finished(b []byte, t *texts) []byte {
 	b = append(b, t.all...)
 	for len(b)%8 != 0 {
@@ -177,7 +180,7 @@ func finished(b []byte, t *texts) []byte {
 	return b
 }
 
-// roles are the members of a membership, each once, with all that it is.
+// memberRoles lists each member once, and returns the OAR_MEMBER_ bits of all its roles.
 func roles(m raft.Membership) (members []raft.Member, bits map[raft.Member]uint32) {
 	bits = make(map[raft.Member]uint32)
 	for _, part := range []struct {

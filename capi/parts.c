@@ -1,4 +1,4 @@
-/* Databases and networks of the host: taking them over, calling them, checking them. */
+/* Databases and networks that the application implements: registering, calling and checking their callbacks. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -59,9 +59,9 @@ oar_status oar_network_check(const oar_network *network, void *user_data) {
     return OAR_APART(oargo_network_check(&part, &errand));
 }
 
-/* ---- The callbacks ---- */
+/* ---- Calling the callbacks ---- */
 
-/* The status of a callback; sets *text. */
+/* Calls a callback and evaluates to its status. Sets *text to the callback's error message. */
 #define CALLED(name, call)                                                                                             \
     ({                                                                                                                 \
         oar_callback_enter();                                                                                          \

@@ -11,7 +11,8 @@ import (
 	"sync/atomic"
 )
 
-// part is a database or a network of the host. A configuration shares it with its servers and clients.
+// hostPart is a database or a network that the host has implemented. A configuration shares it with its servers and
+// clients, and the last user destroys it.
 type part struct {
 	c     *C.struct_oar_part
 	users atomic.Int64
@@ -19,10 +20,10 @@ type part struct {
 
 func (p *part) isDatabase() bool { return p.c.database.open != nil }
 
-// parts are those that one configuration, server or client keeps alive.
+// hostParts are the parts to which one configuration, server or client holds a reference.
 type parts []*part
 
-// release is called after the last callback of its caller has returned.
+// release drops the references. The owner must call it only after its last callback has returned.
 func (list parts) release() {
 	for _, p := range list {
 		if p.users.Add(-1) == 0 {
@@ -31,7 +32,8 @@ func (list parts) release() {
 	}
 }
 
-// share returns the parts for a server or client that has copied the configuration before.
+// retainParts returns new references to the configuration's parts, for a server or client that has copied the
+// configuration.
 func (b *configBox) share() parts {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -15,13 +15,13 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// pullHost is an application whose threads fetch work. The goroutine that has some waits here and not in C, where it
-// would keep a processor of the runtime.
+// pullHost is a state machine in pull mode, where application threads fetch the work. The goroutine that submits a work
+// item waits in Go, because waiting in C would occupy one of the scheduler's processors.
 type pullHost struct {
 	queue *C.struct_oar_work_queue
 	group C.uint64_t
 	frame *frame
-	none  bool // it has no snapshots
+	none  bool // the state machine does not support snapshots
 }
 
 func pulled(
@@ -38,10 +38,10 @@ func pulled(
 	})
 }
 
-// pullWork is a piece of work that somebody waits for.
+// pendingWork is a work item whose completion a goroutine is waiting for.
 type pullWork struct {
-	take func(data []byte) // copies what was answered; data is C memory
-	done chan error        // one slot
+	take func(data []byte) // copies the item's output, which is in C memory
+	done chan error        // capacity 1
 }
 
 //export oargo_work_done
@@ -60,7 +60,7 @@ func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.
 	return C.OAR_OK
 }
 
-// do has the host do a piece of work and waits. It returns the work's id.
+// submitAndWait queues a work item, waits until the host has completed it, and returns the item's id.
 func (p *pullHost) do(item *C.struct_oar_work_item, take func(data []byte)) (id C.uint64_t, err error) {
 	w := &pullWork{take: take, done: make(chan error, 1)}
 	h := cgo.NewHandle(w)
@@ -109,7 +109,7 @@ func (p *pullHost) prepare() (statemachine.Snapshot, error) {
 	return &pullSnapshot{host: p, id: id}, nil
 }
 
-// pullSnapshot is a capture, which the host knows by the id of the work that asked for it.
+// pullSnapshot is a captured state. The host identifies it by the id of the work item that captured it.
 type pullSnapshot struct {
 	host *pullHost
 	id   C.uint64_t
@@ -126,7 +126,7 @@ func (s *pullSnapshot) WriteTo(w io.Writer) (int64, error) {
 	return to.n, ofSnapshot(err)
 }
 
-// Close implements statemachine.Snapshot. Nobody waits for it.
+// Close implements statemachine.Snapshot. It does not wait for the host to release the state.
 func (s *pullSnapshot) Close() error {
 	item := s.host.work(C.OAR_WORK_SNAPSHOT_RELEASE)
 	item.work.snapshot = s.id

@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// pushHost is an application whose callbacks the library calls.
+// pushHost is a state machine in push mode, where the library calls the application's callbacks.
 type pushHost struct {
 	m     *C.struct_oar_machine
 	frame *frame
@@ -33,7 +33,7 @@ func pushed(m *C.struct_oar_machine, f *frame, past *apply.ResultCheck, d declar
 	})
 }
 
-// saidIn is what a callback said of its failure; its text is given back.
+// takeCallbackError is like callbackError, but takes the message as a C string and frees it. It returns nil for OAR_OK.
 func saidIn(status C.oar_status, text *C.char) error {
 	if status == C.OAR_OK {
 		return nil
@@ -86,7 +86,8 @@ func (p *pushHost) prepare() (statemachine.Snapshot, error) {
 
 const captureBytes = C.size_t(unsafe.Sizeof(uintptr(0)))
 
-// pushSnapshot is a capture. at is C memory that holds the host's pointer, which may be anything.
+// pushSnapshot is a captured state. The host's pointer to the state is kept in C memory, because it may be any number,
+// and Go's garbage collector rejects invalid pointers.
 type pushSnapshot struct {
 	m  *C.struct_oar_machine
 	at *unsafe.Pointer

@@ -1,4 +1,4 @@
-/* Completion queues: what has completed waits here for a thread of the host. */
+/* Completion queues, in which completed calls wait for an application thread. */
 #include "internal.h"
 
 #include <errno.h>
@@ -8,21 +8,21 @@
 struct oar_queue_object {
     pthread_mutex_t mutex;
     pthread_cond_t changed;
-    struct oar_call_object *first, *last; /* completed, in order */
-    struct oar_call_object *taken;        /* handed out by the last oar_queue_next */
-    size_t expected;                      /* calls under way */
+    struct oar_call_object *first, *last; /* completed calls, oldest first */
+    struct oar_call_object *taken;        /* the calls that the last oar_queue_next returned */
+    size_t expected;                      /* the number of pending calls */
     unsigned waiting;
-    int fd;     /* for event loops; -1: nobody asked for it */
+    int fd;     /* for event loops; -1 until oar_queue_fd is called */
     bool shown; /* fd is readable */
     bool closed;
-    bool freed; /* only calls under way still hold it */
+    bool freed; /* the handle is gone, and only pending calls still refer to the queue */
 };
 
-/* Whether oar_queue_next would return at once. */
+/* Reports whether oar_queue_next would return at once. */
 static bool has_news(const struct oar_queue_object *q) { return q->first != NULL || (q->closed && q->expected == 0); }
 
-/* Makes fd readable while there are news. The caller holds the mutex. An event file of which at most 1 is read and written
- * neither blocks nor fails. */
+/* Keeps fd readable exactly while oar_queue_next would return at once. The caller holds the mutex. The counter of the
+ * eventfd is always 0 or 1, so reading and writing it can neither block nor fail. */
 static void show(struct oar_queue_object *q) {
     eventfd_t one;
     bool news = has_news(q);
@@ -93,7 +93,7 @@ oar_status oar_queue_expect(oar_queue *handle, struct oar_call_object *call) {
     return closed ? oar_failed(OAR_ERR_CLOSED, "the queue is closed") : OAR_OK;
 }
 
-/* One call less is under way. Returns whether the queue goes with it. */
+/* Decrements the number of pending calls. Returns true if the caller must now destroy the queue. */
 static bool settled(struct oar_queue_object *q) {
     q->expected--;
     return q->freed && q->expected == 0;
@@ -199,10 +199,10 @@ oar_status oar_queue_free(oar_queue *handle) {
     if (q == NULL) return OAR_ERR_HANDLE;
     pthread_mutex_lock(&q->mutex);
     q->closed = q->freed = true;
-    q->expected++; /* our own, so that it stays until we are through */
+    q->expected++; /* an extra reference keeps the queue alive until this function ends */
     pthread_cond_broadcast(&q->changed);
     pthread_mutex_unlock(&q->mutex);
-    oar_handle_end_finish(handle); /* those inside oar_queue_next come out, and nobody asks for fd any more */
+    oar_handle_end_finish(handle); /* waits for the threads in oar_queue_next and oar_queue_fd */
     pthread_mutex_lock(&q->mutex);
     if (q->fd >= 0) (void)close(q->fd);
     q->fd = -1;

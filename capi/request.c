@@ -1,5 +1,5 @@
-/* Proposals, queries and what is like them, of servers and of clients, in each of the four ways: waited for, called back,
- * queued, and as a handle. */
+/* Proposals, queries, barriers and session requests of servers and clients. A result is returned in one of four ways:
+ * by a blocking call, to a callback, to a queue, or through a call handle. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -14,7 +14,8 @@ static bool proposes(enum oar_op op) {
     }
 }
 
-/* Puts a chain of calls at the door, the newest first, and, if nobody is there who would, has Go empty it. */
+/* Adds a chain of calls, newest first, to an inbox. If the inbox was empty, no other thread is going to drain it, so
+ * this thread calls Go to do so. */
 static void enter_door(struct oar_door *door, enum oar_type type, uintptr_t go, struct oar_call_object *newest,
                        struct oar_call_object *oldest) {
     struct oar_call_object *head = atomic_load_explicit(&door->pending, memory_order_relaxed);
@@ -29,7 +30,7 @@ static void enter_door(struct oar_door *door, enum oar_type type, uintptr_t go, 
     }
 }
 
-/* How many calls are held back at most. */
+/* The maximum number of calls that a thread defers before it adds them to the inbox. */
 enum { HELD_MAX = 1024 };
 
 static void let_in(struct oar_thread *t, struct oar_door *door, enum oar_type type, uintptr_t go) {
@@ -63,10 +64,12 @@ static void arrive(struct oar_door *door, enum oar_type type, uintptr_t go, stru
     if (++t->held_count == HELD_MAX) let_in(t, door, type, go);
 }
 
-/* Counts a call that nobody waits for. A host that is faster than its cluster is told so before the memory is used up. */
+/* Counts an asynchronous call against waiting_bytes_max. An application that submits faster than the cluster executes
+ * then gets OAR_ERR_BUSY instead of running out of memory. */
 static oar_status charge(struct oar_client_object *c, struct oar_call_object *call) {
     unsigned long long before = atomic_fetch_add(&c->waiting_bytes, call->size);
-    if (before == 0 || before + call->size <= c->waiting_bytes_max) { /* one that is larger than the bound goes alone */
+    /* a call above the limit is accepted if it is the only one */
+    if (before == 0 || before + call->size <= c->waiting_bytes_max) {
         call->charged = &c->waiting_bytes;
         return OAR_OK;
     }
@@ -100,7 +103,7 @@ static void forget(struct oar_call_object *call) {
     oar_call_unref(call);
 }
 
-/* A call, or NULL with *status set. */
+/* Creates a call for a request. On failure, returns NULL and sets *status. */
 static struct oar_call_object *begin(const struct oar_request *request, enum oar_call_way way, oar_status *status) {
     struct oar_call_object *call = oar_call_new(way, request->body, request->body_len);
     *status = call == NULL ? oar_thread_mine()->detail.status : OAR_OK;
@@ -113,7 +116,7 @@ oar_status oar_request_wait(const void *handle, enum oar_type type, const struct
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_may_wait());
     struct oar_request waited = *request;
-    waited.timeout = 0; /* the call's own timeout is the one that counts */
+    waited.timeout = 0; /* a blocking call uses its timeout argument instead */
     oar_status status;
     void *object = oar_handle_enter(handle, type);
     if (object == NULL) return OAR_ERR_HANDLE;
@@ -169,7 +172,7 @@ oar_status oar_request_queued(const void *handle, enum oar_type type, const stru
 oar_status oar_request_start(const void *handle, enum oar_type type, const struct oar_request *request, oar_call **out) {
     if (out == NULL) return oar_failed(OAR_ERR_ARGUMENT, "call is NULL");
     *out = NULL;
-    OAR_TRY(oar_may_wait()); /* a call that a callback could not wait for is not begun in one */
+    OAR_TRY(oar_may_wait()); /* a callback could not wait for the call, so it may not start one */
     void *object = oar_handle_enter(handle, type);
     if (object == NULL) return OAR_ERR_HANDLE;
     oar_status status;

@@ -1,4 +1,4 @@
-/* Servers: their life, and looks at them. */
+/* Opening, starting, inspecting and closing servers. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -28,7 +28,8 @@ oar_status oar_machine_make(const oar_state_machine *vtable, void *user_data, st
     const size_t first = OAR_UP_TO(oar_state_machine, load);
     oar_status status = oar_take(&m->vtable, sizeof m->vtable, vtable, "oar_state_machine", first);
     if (status == OAR_OK) status = check_machine(&m->vtable);
-    if (status == OAR_OK && vtable->struct_size == first) m->vtable.flags |= OAR_MACHINE_RESULTS_VARY; /* it was compiled before */
+    /* A program compiled for ABI 1.1 does not expect its results to be compared after a restart. */
+    if (status == OAR_OK && vtable->struct_size == first) m->vtable.flags |= OAR_MACHINE_RESULTS_VARY;
     if (status == OAR_OK) return OAR_OK;
     oar_machine_free(m);
     *machine = NULL;
@@ -45,7 +46,7 @@ void oar_machine_free(struct oar_machine *m) {
 void oar_machine_destroy(struct oar_machine *m) {
     if (m == NULL || m->vtable.destroy == NULL) return;
     m->vtable.destroy(m->user_data);
-    m->vtable.destroy = NULL; /* once */
+    m->vtable.destroy = NULL; /* ensures that destroy is called only once */
 }
 
 void oar_server_object_free(struct oar_server_object *s) {
@@ -66,7 +67,7 @@ static oar_status check_options(const oar_server_options *o) {
     return OAR_OK;
 }
 
-/* Fills in the object from options that were checked, but for its Go side. */
+/* Fills in the C side of a server from validated options. */
 static oar_status fill(struct oar_server_object *s, const oar_server_options *o) {
     s->log = o->log;
     s->log_user_data = o->log_user_data;
@@ -118,15 +119,15 @@ oar_status oar_server_format_joining(oar_config *config, uint64_t server_id) {
     return format(config, server_id, true);
 }
 
-/* ---- Life ---- */
+/* ---- Starting, waiting and closing ---- */
 
-/* What starts and ends a server is the cluster's that it is in. */
+/* Fails if the server belongs to an oar_cluster, because only the cluster may start and stop such a server. */
 static oar_status own(const struct oar_server_object *s) {
     if (!s->in_cluster) return OAR_OK;
     return oar_failed(OAR_ERR_ORDER, "this server belongs to an oar_cluster: use oar_cluster_start, oar_cluster_stop or oar_cluster_free instead");
 }
 
-/* The server's number on the Go side; 0 with the failure noted. */
+/* Enters the handle and returns the server's Go handle. On failure, sets the last error and returns 0. */
 static uintptr_t enter(oar_server *server) {
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     return s == NULL ? 0 : s->go;
@@ -194,7 +195,7 @@ oar_status oar_server_free(oar_server *server) {
     return OAR_OK;
 }
 
-/* ---- Looks ---- */
+/* ---- Status ---- */
 
 oar_status oar_server_group_info(oar_server *server, uint64_t group, oar_group_info *info) {
     OAR_ENTER();
@@ -315,7 +316,7 @@ oar_status oar_events_free(oar_events *events) {
     if (events == NULL) return OAR_OK;
     struct oar_events_object *e = oar_handle_end_begin(events, OAR_EVENTS);
     if (e == NULL) return OAR_ERR_HANDLE;
-    OAR_GO(oargo_events_end(e->go)); /* whoever is inside oar_events_next comes out */
+    OAR_GO(oargo_events_end(e->go)); /* wakes the threads in oar_events_next */
     oar_handle_end_finish(events);
     OAR_GO(oargo_events_free(e->go));
     texts_free(e);

@@ -1,26 +1,30 @@
-/* Signals are the host's. The library's threads take none that a host can wait for, and while a thread of the host runs Go
- * code its signals wait, because a handler without SA_ONSTACK would run on a goroutine's stack: small, and in Go's heap. */
+/* Signals belong to the application. Library threads block every signal that an application can wait for. An
+ * application thread blocks its signals while it runs Go code, because a handler without SA_ONSTACK would run on a
+ * goroutine's stack, which is small and lies in Go's heap. */
 #include "internal.h"
 
 #include <errno.h>
 
 /* ---- The library's own threads ---- */
 
-/* Go's first thread is made by a constructor without a priority and passes its mask on to all others. These two stand around
- * it: the first has a priority, and the last is linked behind Go's object. A test looks at the mask of each thread. */
+/* A constructor without a priority creates Go's first thread, which passes its signal mask on to all other Go threads.
+ * The two constructors below run before and after that constructor: the first has a priority, and the second is linked
+ * after Go's object file. A test checks the mask of every thread. */
 static sigset_t loading;
 
 __attribute__((constructor(101))) static void before_go(void) {
     sigset_t all;
     (void)sigfillset(&all);
-    (void)pthread_sigmask(SIG_SETMASK, &all, &loading); /* fails only for a `how` that is none, here and below */
+    /* pthread_sigmask fails only if its first argument is invalid, so this file ignores its result. */
+    (void)pthread_sigmask(SIG_SETMASK, &all, &loading);
 }
 
 __attribute__((constructor)) static void after_go(void) { (void)pthread_sigmask(SIG_SETMASK, &loading, NULL); }
 
-/* ---- Threads of the host in Go ---- */
+/* ---- Application threads that run Go code ---- */
 
-/* All but what a fault raises: Go turns its own into an error, and a blocked one ends the process. */
+/* Blocks all signals except those that a fault raises. Go turns a fault in its own code into an error, but a fault
+ * whose signal is blocked ends the process. */
 static void hold(sigset_t *before) {
     static const int faults[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGTRAP, SIGSYS};
     sigset_t held;
@@ -51,24 +55,25 @@ void oar_signals_of_go(const struct oar_thread *t) {
     if (t->outside != NULL) hold(&unused);
 }
 
-/* ---- What takes long ---- */
+/* ---- Background tasks ---- */
 
 void oar_errand_begin(struct oar_errand *e) {
     memset(e, 0, sizeof *e);
-    (void)sem_init(&e->done, 0, 0); /* fails only for values that are too large */
+    (void)sem_init(&e->done, 0, 0); /* fails only if the initial value is too large */
 }
 
 void oar_errand_ends(struct oar_errand *e, oar_status status) {
     struct oar_thread *t = oar_thread_mine();
     e->status = status;
-    if (t != NULL && status != OAR_OK) { /* its texts go along, and it gets new ones when it needs them */
+    /* The task takes over the thread's error messages. The thread allocates new buffers at its next failure. */
+    if (t != NULL && status != OAR_OK) {
         e->detail = t->detail;
         e->text = t->text;
         e->address = t->address;
         t->text = t->address = NULL;
         t->text_cap = t->address_cap = 0;
     }
-    (void)sem_post(&e->done); /* cannot overflow; the errand may be gone from here on */
+    (void)sem_post(&e->done); /* cannot overflow; the waiting thread may now free the task */
 }
 
 oar_status oar_errand_end(struct oar_errand *e) {

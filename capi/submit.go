@@ -19,8 +19,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// The completions of a server's calls are a box with a pointer to C memory, and a reference to that memory which completing
-// the call gives up.
+// proposalCompletion and queryCompletion pass the result of a server's call to C. Each holds a reference to the call's
+// C memory, which is released when the result has been delivered.
 type (
 	proposalDone struct {
 		box  *serverBox
@@ -58,7 +58,8 @@ func (d *queryDone) CompleteAt(index raft.Index, result []byte, err error) {
 	d.box.answers.bring(a)
 }
 
-// ofQuery is what a failure is called where nothing can have been applied.
+// asReadFailure adjusts a failure for an operation that changes nothing. Such an operation never has an unknown
+// outcome.
 func ofQuery(f failure) failure {
 	switch {
 	case f.status == C.OAR_ERR_RESULT_TOO_LARGE:
@@ -71,7 +72,7 @@ func ofQuery(f failure) failure {
 	return f
 }
 
-// timedDone ends a call of a server at a time, whatever becomes of it then.
+// timeoutCompletion completes a server's call when its timeout expires, and then ignores the real result.
 type timedDone struct {
 	inner server.IndexCompletion
 	ended atomic.Bool
@@ -108,8 +109,9 @@ func timed(inner server.IndexCompletion, timeout time.Duration, query bool) serv
 	return d
 }
 
-// goThrough empties a door, or leaves it to whoever is doing so, who looks once more after having let go of the lock. Nobody
-// waits here: two who empty a door each may have calls for the other's.
+// drainExclusively drains an inbox, unless another goroutine is already doing so. That goroutine checks the inbox again
+// after it has released the lock, so no call is left behind. The function never waits for the lock: two goroutines that
+// drain different inboxes may each have calls for the other's inbox, and would deadlock.
 func goThrough(lock *sync.Mutex, door *C.struct_oar_door, take func(call *C.struct_oar_call_object), flush func()) {
 	pending := (*unsafe.Pointer)(unsafe.Pointer(&door.pending))
 	for lock.TryLock() {
@@ -123,8 +125,8 @@ func goThrough(lock *sync.Mutex, door *C.struct_oar_door, take func(call *C.stru
 	}
 }
 
-// empty takes the calls that wait at a door, in the order in which they came, until there are none.
-// flush is called after each look that found some.
+// drainInbox passes the calls in an inbox to accept, oldest first, until the inbox is empty. It calls flush after each
+// group of calls.
 func empty(door *C.struct_oar_door, take func(call *C.struct_oar_call_object), flush func()) {
 	pending := (*unsafe.Pointer)(unsafe.Pointer(&door.pending))
 	for {
@@ -137,7 +139,7 @@ func empty(door *C.struct_oar_door, take func(call *C.struct_oar_call_object), f
 			return
 		}
 		for call := first; call != nil; {
-			next := call.next // call may be gone when take returns
+			next := call.next // accept may free the call
 			take(call)
 			call = next
 		}
@@ -148,16 +150,17 @@ func empty(door *C.struct_oar_door, take func(call *C.struct_oar_call_object), f
 //export oargo_server_empty
 func oargo_server_empty(h C.uintptr_t, door *C.struct_oar_door) {
 	b := serverOf(h)
-	goThrough(&b.door, door, b.take, b.flush) // one at a time, so that calls stay in order
+	// The lock admits one goroutine at a time, which keeps the calls in order.
+	goThrough(&b.door, door, b.take, b.flush)
 }
 
-// flush hands the proposals in that take has gathered. The caller holds door.
+// submitProposals submits the proposals that acceptCall has collected. The caller holds inboxMu.
 func (b *serverBox) flush() {
 	if len(b.batch) == 0 {
 		return
 	}
 	defer func() {
-		_ = recover() // what was handed in is the server's, which completes it
+		_ = recover() // even after a panic, the server completes the proposals that it has received
 		clear(b.batch)
 		b.batch = b.batch[:0]
 	}()
@@ -166,7 +169,7 @@ func (b *serverBox) flush() {
 	}
 }
 
-// take hands a call to the server. From then on it is the server's, which completes it, whatever happens.
+// acceptCall passes a call to the server. From then on the server is responsible for completing the call.
 func (b *serverBox) take(call *C.struct_oar_call_object) {
 	submitted := false
 	b.answers.underWay.Add(1)
@@ -190,7 +193,8 @@ func (b *serverBox) take(call *C.struct_oar_call_object) {
 	}
 	body := unsafe.Slice((*byte)(r.body), int(r.body_len))
 	if r.timeout > 0 {
-		body = bytes.Clone(body) // C frees its copy when the call ends, and the server may still have it then
+		// C frees the body when the call times out, but the server may still be using it then.
+		body = bytes.Clone(body)
 		done = timed(done, time.Duration(r.timeout), query)
 	}
 	submitted = true
@@ -206,7 +210,7 @@ func (b *serverBox) take(call *C.struct_oar_call_object) {
 	ask(s, r, body, done)
 }
 
-// proposal is what a request proposes; ok is false for one that reads.
+// toProposal converts a request into a proposal. It returns false if the request is not a proposal.
 func proposal(r *C.struct_oar_request, body []byte) (p server.Proposal, ok bool) {
 	p = server.Proposal{Group: raft.GroupID(r.group), Kind: raft.KindSession, Session: uint64(r.session)}
 	switch r.op {
@@ -237,12 +241,12 @@ func ask(s *running, r *C.struct_oar_request, body []byte, done server.Completio
 	}
 }
 
-// consistencyOf is what a query's answer has to reflect. The levels are the numbers of Go.
+// consistencyOf returns the consistency that a query requests. The levels have the same numbers in C and Go.
 func consistencyOf(r *C.struct_oar_request) raft.Consistency {
 	return raft.Consistency{Level: raft.Level(r.consistency), MaxAge: time.Duration(r.max_age), MinIndex: raft.Index(r.min_index)}
 }
 
-// sessionDone hands the id of a new session to C as the eight bytes of its number.
+// sessionCompletion passes the id of a new session to C as a 64-bit integer in native byte order.
 type sessionDone struct{ inner server.Completion }
 
 // Complete implements server.Completion.

@@ -1,5 +1,5 @@
-/* What the library knows of the calling thread: its last failure, whether it is in a callback, whether the process is a
- * forked child. Memory and time are here too. */
+/* The state of the calling thread: its last failure, whether it is inside a callback, and whether the process is a
+ * forked child. This file also has the helpers for memory and time. */
 #include "internal.h"
 
 #include <stdarg.h>
@@ -9,7 +9,7 @@
 atomic_bool oar_forked;
 atomic_ullong oar_bytes_held;
 
-/* One pointer: a library with much thread-local storage cannot be loaded by dlopen. */
+/* Only a pointer is thread-local, because dlopen cannot load a library that has much thread-local storage. */
 static __thread struct oar_thread *mine;
 static pthread_key_t ends;
 static bool has_key;
@@ -23,23 +23,24 @@ static void thread_ends(void *at) {
     free(t);
 }
 
-/* The child has one thread and none of the library's. Whatever needs another one would wait for ever. */
+/* A forked child has none of the library's threads, so any call that needs one of them would wait forever. */
 static void child(void) { atomic_store(&oar_forked, true); }
 
 __attribute__((constructor)) static void load(void) {
     has_key = pthread_key_create(&ends, thread_ends) == 0;
-    (void)pthread_atfork(NULL, NULL, child); /* fails only without memory, while the library is loaded */
+    (void)pthread_atfork(NULL, NULL, child); /* fails only if memory runs out during loading */
 }
 
 struct oar_thread *oar_thread_mine(void) {
     if (mine == NULL && (mine = calloc(1, sizeof *mine)) != NULL) {
         mine->detail.struct_size = sizeof mine->detail;
-        if (has_key) (void)pthread_setspecific(ends, mine); /* without it the thread's block lives to the end */
+        /* without the key, the state is leaked when the thread exits */
+        if (has_key) (void)pthread_setspecific(ends, mine);
     }
     return mine;
 }
 
-/* Keeps a text, or an empty one where there is no memory. */
+/* Copies a string into a buffer that grows as needed. If memory runs out, the buffer becomes an empty string. */
 static void keep(char **text, size_t *cap, const char *from, size_t len) {
     if (len + 1 > *cap) {
         char *larger = realloc(*text, len + 1);
@@ -114,7 +115,8 @@ oar_status oar_check_timeout(int64_t timeout) {
 
 void oar_callback_enter(void) {
     struct oar_thread *t = oar_thread_mine();
-    if (t == NULL) return; /* a call that would deadlock is not noticed, and nothing else */
+    /* Without memory for the thread's state, the library only loses its detection of calls that would deadlock. */
+    if (t == NULL) return;
     t->callbacks++;
     oar_signals_of_host(t);
 }
@@ -157,7 +159,8 @@ oar_status oar_take(void *to, size_t size, const void *from, const char *name, s
 oar_status oar_give(void *to, const void *from, size_t size, const char *name, size_t first) {
     uint32_t theirs = 0;
     OAR_TRY(check_size(to, name, first, size, &theirs));
-    for (size_t i = size; i < theirs; i++) /* of a later version, whose OAR_INIT has zeroed it; or what a forgotten one left there */
+    /* Extra bytes that are not zero mean that OAR_INIT was not called, so struct_size cannot be trusted. */
+    for (size_t i = size; i < theirs; i++)
         if (((const unsigned char *)to)[i] != 0)
             return oar_failed(OAR_ERR_STRUCT_SIZE, "%s.struct_size is %u, but must be %zu: initialise the struct with OAR_INIT", name, theirs, size);
     memset(to, 0, theirs);
@@ -214,7 +217,7 @@ struct timespec oar_deadline(int64_t timeout) {
 void oar_cond_init(pthread_cond_t *cond) {
     pthread_condattr_t attr;
     (void)pthread_condattr_init(&attr);
-    (void)pthread_condattr_setclock(&attr, CLOCK_MONOTONIC); /* known to glibc */
+    (void)pthread_condattr_setclock(&attr, CLOCK_MONOTONIC); /* glibc always supports this clock */
     (void)pthread_cond_init(cond, &attr);
     (void)pthread_condattr_destroy(&attr);
 }

@@ -1,4 +1,4 @@
-/* Pulled state machines: work waits here for threads of the host. */
+/* Pull mode: the queue in which work items wait for application threads. */
 #include "internal.h"
 
 #include "_cgo_export.h"
@@ -27,7 +27,8 @@ static oar_status no_pull(void) {
     return oar_failed(OAR_ERR_ORDER, "this function requires OAR_SERVER_PULL, but the server was opened with callbacks");
 }
 
-/* Whether work is failed and not handed out. What was captured has to be released in any case but an abandoned one. */
+/* Reports whether items of this kind are failed instead of handed out. A closed queue still hands out SNAPSHOT_RELEASE,
+ * so that the application can free captured states. An abandoned queue hands out nothing. */
 static bool refused(const struct oar_work_queue *q, uint32_t kind) {
     return q->abandoned || (q->closed && kind != OAR_WORK_SNAPSHOT_RELEASE);
 }
@@ -45,9 +46,9 @@ uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *ite
     bool no = refused(q, mine->work.kind);
     if (!no) {
         struct oar_work_item **end = &q->first;
-        while (*end != NULL) end = &(*end)->next; /* a few at most */
+        while (*end != NULL) end = &(*end)->next; /* the list never has more than a few items */
         *end = mine;
-        if (q->waiting > 0) pthread_cond_broadcast(&q->changed); /* who takes it depends on the kind */
+        if (q->waiting > 0) pthread_cond_broadcast(&q->changed); /* not every thread accepts every kind */
     }
     pthread_mutex_unlock(&q->mutex);
     if (!no) return id;
@@ -56,7 +57,8 @@ uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *ite
     return id;
 }
 
-/* Takes everything out that is refused from now on, and fails it. */
+/* Removes the items that the queue now rejects, and fails them. If `fetched` is true, this includes items that a thread
+ * has already fetched. */
 static void fail_refused(struct oar_work_queue *q, bool fetched) {
     struct oar_work_item *out = NULL;
     pthread_mutex_lock(&q->mutex);
@@ -155,7 +157,7 @@ oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oa
     return status;
 }
 
-/* Whether a results frame has a length for each entry and as many bytes as they say. */
+/* Reports whether the output of an APPLY item has one length for each entry, followed by exactly that many bytes. */
 static bool frame_fits(const struct oar_work_item *item, const void *data, size_t data_len) {
     size_t head = item->work.entry_count * sizeof(uint32_t), sum = 0;
     if (data_len < head) return false;
@@ -167,7 +169,7 @@ static bool frame_fits(const struct oar_work_item *item, const void *data, size_
     return sum == data_len - head;
 }
 
-/* Whether a records frame has an index and whole records. */
+/* Reports whether the output of a LOAD item has an index, followed by complete records. */
 static bool records_fit(const unsigned char *data, size_t data_len) {
     if (data_len < sizeof(uint64_t)) return false;
     for (size_t at = sizeof(uint64_t), left; (left = data_len - at) > 0;) {
@@ -191,7 +193,7 @@ static bool fits(const struct oar_work_item *item, oar_status status, const void
     }
 }
 
-/* Takes a piece of work that this thread has fetched out of the queue. */
+/* Removes an item that this thread has fetched from the queue, provided that the item's output is valid. */
 static oar_status take_out(struct oar_work_queue *q, uint64_t id, oar_status status, const void *data, size_t data_len,
                            struct oar_work_item **out) {
     oar_status said = OAR_OK;
@@ -214,7 +216,7 @@ static oar_status take_out(struct oar_work_queue *q, uint64_t id, oar_status sta
     return OAR_OK;
 }
 
-/* This thread is no longer in the callback that work of a server is. */
+/* A thread that has fetched a work item counts as being inside a callback. This function ends that state. */
 static void owes_nothing(const oar_server *server) {
     struct oar_thread *t = oar_thread_mine();
     if (t == NULL || t->owes != server) return;
@@ -242,7 +244,8 @@ oar_status oar_work_done(oar_server *server, uint64_t id, oar_status status, con
     if (data == NULL && data_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "the data pointer is NULL, but its length is %zu", data_len);
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) {
-        owes_nothing(server); /* freed meanwhile: a release waits for nobody */
+        /* The server was freed in the meantime. That is possible because nothing waits for a SNAPSHOT_RELEASE item. */
+        owes_nothing(server);
         return OAR_ERR_HANDLE;
     }
     oar_status said = s->work == NULL ? no_pull() : done(server, s->work, id, status, data, data_len);

@@ -4,13 +4,14 @@ package goheap
 const (
 	arenaBytes    = 64 << 20
 	searchedBytes = 64 << 30
-	vdsoBytes     = 1 << 20 // more than the kernel's pages beside the vDSO take
+	vdsoBytes     = 1 << 20 // more than the size of the kernel's pages next to the vDSO
 )
 
-// Region returns the region in which Go's heap is and will grow, for an address in it. The heap begins at a random address and
-// grows upwards in arenas of 64 MiB; the address may be in the second one. What is further below may be the sanitizer's own
-// memory, which takes it minutes to search. The kernel's pages below the vDSO count as readable, but reading them can end
-// the process, so the region does not contain them.
+// Region returns the address range that Go's heap occupies and will grow into, given one address in the heap. The heap
+// begins at a random address and grows upwards in arenas of 64 MiB, and the given address may be in the second arena.
+// The range starts no lower, because the memory below may be the sanitizer's own, which takes minutes to search. The
+// range also excludes the kernel's pages below the vDSO: they are mapped as readable, but reading them can end the
+// process.
 func Region(heap, vdso uint64) (begin, end uint64) {
 	begin = (heap/arenaBytes - 1) * arenaBytes
 	end = begin + searchedBytes

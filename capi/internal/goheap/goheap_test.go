@@ -20,7 +20,8 @@ func TestLeaksAreSearchedInTheHeapButNotInTheKernelsPages(t *testing.T) {
 			require.Less(t, begin, heap)
 			require.Greater(t, end, heap+1<<20)
 			if vdso != 0 {
-				kernel := vdso - 6*4096 // its readable pages, of which some cannot be read
+				// The kernel's pages are mapped as readable, but reading some of them fails.
+				kernel := vdso - 6*4096
 				require.True(t, end <= kernel || begin > vdso, "%#x to %#x", begin, end)
 			}
 		})
