@@ -9,13 +9,13 @@ import (
 )
 
 // machineFeatures lists the optional interfaces that a host's state machine implements.
-type abilities struct {
+type machineFeatures struct {
 	scheduled, hashed, concurrent, durable bool
-	declared
+	machineMetadata
 }
 
 // machineMetadata holds what a server's options declare about its state machine.
-type declared struct {
+type machineMetadata struct {
 	resultBytesMax       uint64 // 0 if unknown
 	application, version string // empty if unknown
 }
@@ -23,33 +23,33 @@ type declared struct {
 // Each of these types implements optional interfaces of package statemachine. A server detects those interfaces by type
 // assertion, so newStateMachine embeds only the types for the features that the host has.
 type (
-	hashed     struct{ h host }
-	concurrent struct{}
-	both       struct {
-		hashed
-		concurrent
+	withStateHash              struct{ h host }
+	withConcurrentQuery        struct{}
+	withHashAndConcurrentQuery struct {
+		withStateHash
+		withConcurrentQuery
 	}
 )
 
 // NextDue implements statemachine.Scheduled. If the host has no timers, nothing is ever due.
-func (m machine) NextDue() (int64, bool) {
+func (m hostMachine) NextDue() (int64, bool) {
 	if !m.scheduled {
 		return 0, false
 	}
 	nanos, ok, err := m.host.nextDue()
-	broken(err)
+	panicIfFailed(err)
 	return nanos, ok
 }
 
 // Expire implements statemachine.Scheduled.
-func (m machine) Expire(index uint64, nanos int64) {
+func (m hostMachine) Expire(index uint64, nanos int64) {
 	if m.scheduled {
-		broken(m.host.expire(index, nanos))
+		panicIfFailed(m.host.expire(index, nanos))
 	}
 }
 
 // ResultBytesMax implements statemachine.BoundedResults.
-func (m machine) ResultBytesMax() int {
+func (m hostMachine) ResultBytesMax() int {
 	if m.resultBytesMax == 0 {
 		return math.MaxInt
 	}
@@ -57,53 +57,53 @@ func (m machine) ResultBytesMax() int {
 }
 
 // Application implements statemachine.Identified.
-func (m machine) Application() (name, version string) { return m.application, m.version }
+func (m hostMachine) Application() (name, version string) { return m.application, m.version }
 
 // StateHash implements statemachine.Hasher.
-func (s hashed) StateHash() uint64 {
+func (s withStateHash) StateHash() uint64 {
 	hash, err := s.h.hash()
-	broken(err)
+	panicIfFailed(err)
 	return hash
 }
 
 // ConcurrentQuery implements statemachine.ConcurrentQuerier.
-func (concurrent) ConcurrentQuery() {}
+func (withConcurrentQuery) ConcurrentQuery() {}
 
-func machineOf(h host, has abilities) statemachine.StateMachine {
-	m, x, c := machine{h, has.scheduled, has.declared}, hashed{h}, concurrent{}
-	d := durable{m}
+func newStateMachine(h host, has machineFeatures) statemachine.StateMachine {
+	m, x, c := hostMachine{h, has.scheduled, has.machineMetadata}, withStateHash{h}, withConcurrentQuery{}
+	d := durableMachine{m}
 	switch {
 	case has.durable && has.hashed && has.concurrent:
 		return struct {
-			durable
-			both
-		}{d, both{x, c}}
+			durableMachine
+			withHashAndConcurrentQuery
+		}{d, withHashAndConcurrentQuery{x, c}}
 	case has.durable && has.hashed:
 		return struct {
-			durable
-			hashed
+			durableMachine
+			withStateHash
 		}{d, x}
 	case has.durable && has.concurrent:
 		return struct {
-			durable
-			concurrent
+			durableMachine
+			withConcurrentQuery
 		}{d, c}
 	case has.durable:
 		return d
 	case has.hashed && has.concurrent:
 		return struct {
-			machine
-			both
-		}{m, both{x, c}}
+			hostMachine
+			withHashAndConcurrentQuery
+		}{m, withHashAndConcurrentQuery{x, c}}
 	case has.hashed:
 		return struct {
-			machine
-			hashed
+			hostMachine
+			withStateHash
 		}{m, x}
 	case has.concurrent:
 		return struct {
-			machine
-			concurrent
+			hostMachine
+			withConcurrentQuery
 		}{m, c}
 	}
 	return m

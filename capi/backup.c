@@ -5,63 +5,63 @@
 
 /* Copies *from to the caller's struct. It is also called before the operation, so that an invalid struct is rejected
  * before anything has been done. */
-static oar_status give_info(oar_backup_info *to, const oar_backup_info *from) {
-    return to == NULL ? OAR_OK : oar_give(to, from, sizeof *from, "oar_backup_info", sizeof *from);
+static oar_status copy_info_out(oar_backup_info *to, const oar_backup_info *from) {
+    return to == NULL ? OAR_OK : oar_struct_copy_out(to, from, sizeof *from, "oar_backup_info", sizeof *from);
 }
 
-static oar_status backup(oar_client *client, const oar_backup_options *options, const char *path, int64_t timeout,
+static oar_status write_backup(oar_client *client, const oar_backup_options *options, const char *path, int64_t timeout,
                          oar_backup_info *info) {
     oar_backup_options o = {0};
     oar_backup_info made = {.struct_size = sizeof made};
-    OAR_TRY(give_info(info, &made));
-    if (options != NULL) OAR_TRY(oar_take(&o, sizeof o, options, "oar_backup_options", sizeof o));
+    OAR_TRY(copy_info_out(info, &made));
+    if (options != NULL) OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_backup_options", sizeof o));
     if (o.flags & ~OAR_BACKUP_HISTORY) return oar_failed(OAR_ERR_FLAGS, "oar_backup_options.flags (%#x) contains an unknown flag", o.flags);
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
     if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_client_backup(c->go, &o, (char *)(uintptr_t)path, timeout, &made, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_client_backup(c->go, &o, (char *)(uintptr_t)path, timeout, &made, &task));
     oar_handle_leave(client);
-    return status == OAR_OK ? give_info(info, &made) : status;
+    return status == OAR_OK ? copy_info_out(info, &made) : status;
 }
 
 oar_status oar_client_backup(oar_client *client, const char *path, int64_t timeout) {
     OAR_ENTER();
-    return backup(client, NULL, path, timeout, NULL);
+    return write_backup(client, NULL, path, timeout, NULL);
 }
 
 oar_status oar_client_backup_with(oar_client *client, const oar_backup_options *options, const char *path, int64_t timeout,
                                   oar_backup_info *info) {
     OAR_ENTER();
-    return backup(client, options, path, timeout, info);
+    return write_backup(client, options, path, timeout, info);
 }
 
-static oar_status restore(oar_config *config, uint64_t server_id, const oar_restore_options *options, const char *path,
+static oar_status restore_store(oar_config *config, uint64_t server_id, const oar_restore_options *options, const char *path,
                           oar_backup_info *info) {
     oar_restore_options o = {0};
     oar_backup_info restored = {.struct_size = sizeof restored};
-    OAR_TRY(give_info(info, &restored));
-    if (options != NULL) OAR_TRY(oar_take(&o, sizeof o, options, "oar_restore_options", sizeof o));
+    OAR_TRY(copy_info_out(info, &restored));
+    if (options != NULL) OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_restore_options", sizeof o));
     if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_restore_options.flags (%#x) contains an unknown flag", o.flags);
     if (o.until_index != 0 && o.until_time != 0)
         return oar_failed(OAR_ERR_ARGUMENT, "oar_restore_options has both until_index and until_time: set only one");
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     uintptr_t conf = (uintptr_t)oar_handle_enter(config, OAR_CONFIG);
     if (conf == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_server_restore(conf, server_id, &o, (char *)(uintptr_t)path, &restored, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_restore(conf, server_id, &o, (char *)(uintptr_t)path, &restored, &task));
     oar_handle_leave(config);
-    return status == OAR_OK ? give_info(info, &restored) : status;
+    return status == OAR_OK ? copy_info_out(info, &restored) : status;
 }
 
 oar_status oar_server_restore(oar_config *config, uint64_t server_id, const char *path) {
     OAR_ENTER();
-    return restore(config, server_id, NULL, path, NULL);
+    return restore_store(config, server_id, NULL, path, NULL);
 }
 
 oar_status oar_server_restore_with(oar_config *config, uint64_t server_id, const oar_restore_options *options, const char *path,
                                    oar_backup_info *info) {
     OAR_ENTER();
-    return restore(config, server_id, options, path, info);
+    return restore_store(config, server_id, options, path, info);
 }

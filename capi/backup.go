@@ -21,11 +21,11 @@ import (
 
 //export oargo_client_backup
 func oargo_client_backup(
-	h C.uintptr_t, o *C.oar_backup_options, path *C.char, timeout C.int64_t, out *C.oar_backup_info, e *C.struct_oar_errand,
+	h C.uintptr_t, o *C.oar_backup_options, path *C.char, timeout C.int64_t, out *C.oar_backup_info, e *C.struct_oar_task,
 ) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
-		ctx, cancel := within(timeout)
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
+		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		options := client.BackupOptions{Server: raft.ServerID(o.server), History: o.flags&C.OAR_BACKUP_HISTORY != 0}
 		err := backup.CreateFile(C.GoString(path), func(to io.Writer) error {
@@ -34,7 +34,7 @@ func oargo_client_backup(
 			return err
 		})
 		if err != nil {
-			return ofQuery(failureOf(err, C.OAR_ERR_IO)).note()
+			return asReadFailure(newFailure(err, C.OAR_ERR_IO)).setLastError()
 		}
 		return C.OAR_OK
 	})
@@ -42,11 +42,11 @@ func oargo_client_backup(
 
 //export oargo_server_restore
 func oargo_server_restore(
-	conf C.uintptr_t, id C.uint64_t, o *C.oar_restore_options, path *C.char, out *C.oar_backup_info, e *C.struct_oar_errand,
+	conf C.uintptr_t, id C.uint64_t, o *C.oar_restore_options, path *C.char, out *C.oar_backup_info, e *C.struct_oar_task,
 ) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
-		c, err := configOf(conf).checked()
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
+		c, err := configOf(conf).validatedClone()
 		if err != nil {
 			return fail(err, C.OAR_ERR_CONFIG)
 		}
@@ -74,7 +74,7 @@ func describeBackup(out *C.oar_backup_info, info backup.Info) {
 func restoreMember(c *config.Config, id raft.ServerID, path string, o config.RestoreOptions) (backup.Info, error) {
 	m, err := c.Member(id)
 	if err != nil {
-		return backup.Info{}, missing{err}
+		return backup.Info{}, unknownServerError{err}
 	}
 	if err := os.MkdirAll(filepath.Dir(c.DataDir(m)), 0o700); err != nil {
 		return backup.Info{}, err

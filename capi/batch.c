@@ -1,10 +1,10 @@
 /* Submitting many calls of a client at once. An event loop typically does this at the end of each iteration. */
 #include "internal.h"
 
-static void forget(struct oar_call_object *list, bool expected) {
+static void discard_calls(struct oar_call_object *list, bool registered) {
     while (list != NULL) {
         struct oar_call_object *next = list->next;
-        if (expected) oar_queue_unexpect(list);
+        if (registered) oar_queue_remove_pending(list);
         oar_call_unref(list);
         oar_call_unref(list);
         list = next;
@@ -12,16 +12,16 @@ static void forget(struct oar_call_object *list, bool expected) {
 }
 
 /* Creates a list of all the calls, in order. On failure, it creates none. */
-static oar_status make(const void *bodies, const size_t *lengths, size_t count, oar_queue *queue, uint64_t tag,
+static oar_status new_calls(const void *bodies, const size_t *lengths, size_t count, oar_queue *queue, uint64_t tag,
                        struct oar_call_object **calls) {
     struct oar_call_object **end = calls;
     const unsigned char *at = bodies;
     for (size_t i = 0; i < count; i++) {
         struct oar_call_object *call = oar_call_new(OAR_QUEUED, at, lengths[i]);
-        oar_status status = call == NULL ? oar_thread_mine()->detail.status : oar_queue_expect(queue, call);
+        oar_status status = call == NULL ? oar_current_thread()->detail.status : oar_queue_add_pending(queue, call);
         if (status != OAR_OK) {
-            forget(*calls, true);
-            forget(call, false);
+            discard_calls(*calls, true);
+            discard_calls(call, false);
             *calls = NULL;
             return status;
         }
@@ -34,8 +34,8 @@ static oar_status make(const void *bodies, const size_t *lengths, size_t count, 
 }
 
 /* Completes a rejected call with this thread's last error message. */
-static void refuse(struct oar_call_object *call, oar_status status) {
-    const struct oar_thread *t = oar_thread_mine();
+static void fail_with_last_error(struct oar_call_object *call, oar_status status) {
+    const struct oar_thread *t = oar_current_thread();
     struct oar_failure f = {.status = status, .cause = status};
     if (t != NULL && t->text != NULL) {
         f.text = t->text;
@@ -44,30 +44,30 @@ static void refuse(struct oar_call_object *call, oar_status status) {
     oar_call_fail(call, &f);
 }
 
-static void submit(struct oar_client_object *c, const struct oar_request *request, struct oar_call_object *calls) {
-    const struct oar_thread *t = oar_thread_mine();
-    bool hold = t != NULL && t->holding == NULL; /* inside a completion callback, calls are already deferred */
-    if (hold) oar_door_hold(&c->door);
+static void submit_calls(struct oar_client_object *c, const struct oar_request *request, struct oar_call_object *calls) {
+    const struct oar_thread *t = oar_current_thread();
+    bool defer = t != NULL && t->deferred_inbox == NULL; /* inside a completion callback, calls are already deferred */
+    if (defer) oar_inbox_defer(&c->inbox);
     while (calls != NULL) {
         struct oar_call_object *call = calls;
         struct oar_request one = *request;
         calls = call->next;
         one.body_len = call->body_len;
         oar_status status = oar_request_submit(c, OAR_CLIENT, &one, call, false);
-        if (status != OAR_OK) refuse(call, status);
+        if (status != OAR_OK) fail_with_last_error(call, status);
         oar_call_unref(call);
     }
-    if (hold) oar_door_release(&c->door, OAR_CLIENT, c->go);
+    if (defer) oar_inbox_flush(&c->inbox, OAR_CLIENT, c->go);
 }
 
-static oar_status batch(const oar_client *client, const struct oar_request *request, const void *bodies, const size_t *lengths,
+static oar_status submit_batch(const oar_client *client, const struct oar_request *request, const void *bodies, const size_t *lengths,
                         size_t count, oar_queue *queue, uint64_t tag) {
     if (lengths == NULL && count > 0) return oar_failed(OAR_ERR_ARGUMENT, "lengths is NULL");
     struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
     if (c == NULL) return OAR_ERR_HANDLE;
     struct oar_call_object *calls = NULL;
-    oar_status status = make(bodies, lengths, count, queue, tag, &calls);
-    if (status == OAR_OK) submit(c, request, calls);
+    oar_status status = new_calls(bodies, lengths, count, queue, tag, &calls);
+    if (status == OAR_OK) submit_calls(c, request, calls);
     oar_handle_leave(client);
     return status;
 }
@@ -77,7 +77,7 @@ oar_status oar_client_propose_batch(oar_client *client, const oar_propose_option
     struct oar_request r;
     OAR_ENTER();
     OAR_TRY(oar_client_propose_request(&r, options, NULL, 0));
-    return batch(client, &r, commands, lengths, count, queue, tag);
+    return submit_batch(client, &r, commands, lengths, count, queue, tag);
 }
 
 oar_status oar_client_query_batch(oar_client *client, const oar_query_options *options, const void *queries,
@@ -85,5 +85,5 @@ oar_status oar_client_query_batch(oar_client *client, const oar_query_options *o
     struct oar_request r;
     OAR_ENTER();
     OAR_TRY(oar_client_query_request(&r, options, NULL, 0));
-    return batch(client, &r, queries, lengths, count, queue, tag);
+    return submit_batch(client, &r, queries, lengths, count, queue, tag);
 }

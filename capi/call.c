@@ -5,9 +5,9 @@
 
 #include "_cgo_export.h"
 
-atomic_uint oar_calls_under_way;
+atomic_uint oar_pending_calls;
 
-struct oar_call_object *oar_call_new(enum oar_call_way way, const void *body, size_t body_len) {
+struct oar_call_object *oar_call_new(enum oar_call_mode mode, const void *body, size_t body_len) {
     if (body == NULL && body_len > 0) {
         oar_failed(OAR_ERR_ARGUMENT, "the data pointer is NULL, but its length is %zu", body_len);
         return NULL;
@@ -18,11 +18,11 @@ struct oar_call_object *oar_call_new(enum oar_call_way way, const void *body, si
     memset(call, 0, sizeof *call);
     call->size = size;
     call->refs = 2;
-    call->way = way;
+    call->mode = mode;
     call->body_len = body_len;
     if (body_len > 0) memcpy(call->body, body, body_len);
     call->completion.struct_size = sizeof call->completion;
-    atomic_fetch_add(&oar_calls_under_way, 1);
+    atomic_fetch_add(&oar_pending_calls, 1);
     return call;
 }
 
@@ -31,20 +31,20 @@ void oar_call_unref(struct oar_call_object *call) {
     free((void *)(uintptr_t)call->completion.result);
     free((void *)(uintptr_t)call->completion.text);
     free((void *)(uintptr_t)call->completion.leader_address);
-    atomic_fetch_sub(&oar_calls_under_way, 1);
+    atomic_fetch_sub(&oar_pending_calls, 1);
     oar_release(call, call->size);
 }
 
-static char *copy(const char *text, size_t len) {
+static char *copy_string(const char *text, size_t len) {
     if (text == NULL || len == 0) return NULL;
     return strndup(text, len); /* if this fails, the status's default text is used */
 }
 
 /* Delivers a completion. For a callback, the caller keeps ownership of the result and the messages. Otherwise the call
  * takes ownership of them. */
-static void complete(struct oar_call_object *call, oar_completion *c) {
-    if (call->charged != NULL) (void)atomic_fetch_sub(call->charged, call->size);
-    if (call->way == OAR_CALLED_BACK) {
+static void deliver_completion(struct oar_call_object *call, oar_completion *c) {
+    if (call->size_counter != NULL) (void)atomic_fetch_sub(call->size_counter, call->size);
+    if (call->mode == OAR_CALLED_BACK) {
         oar_callback_enter();
         call->callback(call->user_data, c);
         free(oar_callback_leave());
@@ -52,7 +52,7 @@ static void complete(struct oar_call_object *call, oar_completion *c) {
         return;
     }
     call->completion = *c;
-    if (call->way == OAR_QUEUED) {
+    if (call->mode == OAR_QUEUED) {
         oar_queue_put(call->queue, call);
         return;
     }
@@ -67,28 +67,28 @@ void oar_call_succeed(struct oar_call_object *call, const void *result, size_t r
     c.text = c.leader_address = "";
     c.result_len = result_len;
     c.result = result;
-    if (call->way != OAR_CALLED_BACK) {
+    if (call->mode != OAR_CALLED_BACK) {
         c.text = c.leader_address = NULL;
         c.result = result_len == 0 ? NULL : malloc(result_len);
         /* The command was executed, but there is no memory to return its result. */
         if (result_len > 0 && c.result == NULL) {
             c.result_len = 0;
-            c.status = call->proposes ? OAR_ERR_UNKNOWN : OAR_ERR_NO_MEMORY;
+            c.status = call->changes_state ? OAR_ERR_UNKNOWN : OAR_ERR_NO_MEMORY;
             c.cause = OAR_ERR_NO_MEMORY;
             c.class_bits = oar_class_of(c.status, c.cause);
         } else if (result_len > 0) {
             memcpy((void *)(uintptr_t)c.result, result, result_len);
         }
     }
-    complete(call, &c);
+    deliver_completion(call, &c);
 }
 
-void oar_calls_succeed(const struct oar_answer *answers, size_t count, struct oar_door *door, enum oar_type type,
+void oar_calls_succeed(const struct oar_answer *answers, size_t count, struct oar_inbox *inbox, enum oar_type type,
                        uintptr_t go) {
-    oar_door_hold(door);
+    oar_inbox_defer(inbox);
     for (size_t i = 0; i < count; i++) 
         oar_call_succeed(answers[i].call, answers[i].result, answers[i].result_len, answers[i].index);
-    oar_door_release(door, type, go);
+    oar_inbox_flush(inbox, type, go);
 }
 
 void oar_call_fail(struct oar_call_object *call, const struct oar_failure *f) {
@@ -99,20 +99,20 @@ void oar_call_fail(struct oar_call_object *call, const struct oar_failure *f) {
     c.leader = f->leader;
     c.system_error = f->system_error;
     c.index = f->index;
-    char *text = copy(f->text, f->text_len), *address = copy(f->address, f->address_len);
+    char *text = copy_string(f->text, f->text_len), *address = copy_string(f->address, f->address_len);
     c.text = text;
     c.leader_address = address;
-    bool ours = call->way == OAR_CALLED_BACK;
-    if (ours && text == NULL) c.text = oar_status_text(c.status);
-    if (ours && address == NULL) c.leader_address = "";
-    complete(call, &c);
-    if (ours) {
+    bool free_here = call->mode == OAR_CALLED_BACK;
+    if (free_here && text == NULL) c.text = oar_status_text(c.status);
+    if (free_here && address == NULL) c.leader_address = "";
+    deliver_completion(call, &c);
+    if (free_here) {
         free(text);
         free(address);
     }
 }
 
-oar_status oar_answer_place(void **result, size_t *result_len) {
+oar_status oar_clear_result(void **result, size_t *result_len) {
     if (result != NULL) *result = NULL;
     if (result_len != NULL) *result_len = 0;
     return (result == NULL) == (result_len == NULL) ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "the result and length output pointers must both be set or both be NULL");
@@ -128,7 +128,7 @@ bool oar_call_await(struct oar_call_object *call, const struct timespec *deadlin
     }
 }
 
-oar_status oar_call_answer(struct oar_call_object *call, void **result, size_t *result_len) {
+oar_status oar_call_result(struct oar_call_object *call, void **result, size_t *result_len) {
     oar_completion *c = &call->completion;
     if (c->status != OAR_OK) {
         struct oar_failure f = {.status = c->status, .cause = c->cause, .text = c->text, .leader = c->leader,
@@ -146,9 +146,9 @@ oar_status oar_call_answer(struct oar_call_object *call, void **result, size_t *
 }
 
 /* Returns the error for a server's call whose timeout has expired. The call continues without its caller. */
-static oar_status time_over(const struct oar_call_object *call) {
-    if (!call->proposes) return oar_failed(OAR_ERR_TIMEOUT, "timed out before the answer arrived");
-    return oar_failed_by(OAR_ERR_UNKNOWN, OAR_ERR_TIMEOUT, "timed out before the result arrived; the request may "
+static oar_status timeout_error(const struct oar_call_object *call) {
+    if (!call->changes_state) return oar_failed(OAR_ERR_TIMEOUT, "timed out before the answer arrived");
+    return oar_failed_because(OAR_ERR_UNKNOWN, OAR_ERR_TIMEOUT, "timed out before the result arrived; the request may "
                                                            "have been executed, or may still be");
 }
 
@@ -157,15 +157,15 @@ oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void *
     bool interrupted = false;
     oar_status status;
     if (oar_call_await(call, &deadline, false, &interrupted)) {
-        status = oar_call_answer(call, result, result_len);
+        status = oar_call_result(call, result, result_len);
     } else if (call->client != 0) {
         /* A client completes a cancelled call at once, and only the client knows whether the request was sent. */
         OAR_GO(oargo_client_cancel(call->client, call, true));
         deadline = oar_deadline(-1);
         (void)oar_call_await(call, &deadline, false, &interrupted);
-        status = oar_call_answer(call, result, result_len);
+        status = oar_call_result(call, result, result_len);
     } else {
-        status = time_over(call);
+        status = timeout_error(call);
     }
     oar_call_unref(call);
     return status;
@@ -174,42 +174,42 @@ oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void *
 /* ---- Call handles ---- */
 
 /* Cancels a call and wakes the threads that wait for it. */
-static void give_up(struct oar_call_object *call) {
+static void cancel_call(struct oar_call_object *call) {
     if (atomic_load(&call->completed)) return;
     if (call->client != 0) {
         OAR_GO(oargo_client_cancel(call->client, call, false)); /* the client completes the call at once */
-    } else if (!atomic_exchange(&call->given_up, true)) {
+    } else if (!atomic_exchange(&call->cancelled, true)) {
         oar_semaphore_post(&call->done);
     }
 }
 
 /* Returns the error for a server's call that was cancelled. */
-static oar_status given_up(const struct oar_call_object *call) {
-    return oar_failed_by(call->proposes ? OAR_ERR_UNKNOWN : OAR_ERR_NOT_SENT, OAR_ERR_CANCELLED,
+static oar_status cancellation_error(const struct oar_call_object *call) {
+    return oar_failed_because(call->changes_state ? OAR_ERR_UNKNOWN : OAR_ERR_NOT_SENT, OAR_ERR_CANCELLED,
                          "the call was cancelled before its result arrived");
 }
 
 oar_status oar_call_wait(oar_call *handle, int64_t timeout, void **result, size_t *result_len) {
     OAR_ENTER();
-    OAR_TRY(oar_answer_place(result, result_len));
+    OAR_TRY(oar_clear_result(result, result_len));
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     oar_status status;
     struct oar_call_object *call = oar_handle_enter(handle, OAR_CALL);
     if (call == NULL) return OAR_ERR_HANDLE;
     struct timespec deadline = oar_deadline(timeout);
     bool interrupted = false;
     if (!oar_call_await(call, &deadline, true, &interrupted)) {
-        status = oar_failed_by(OAR_ERR_PENDING, interrupted ? OAR_ERR_INTERRUPTED : OAR_ERR_TIMEOUT,
+        status = oar_failed_because(OAR_ERR_PENDING, interrupted ? OAR_ERR_INTERRUPTED : OAR_ERR_TIMEOUT,
                                "no result yet: the call is still in progress");
     } else {
         if (!atomic_load(&call->completed)) {
-            status = given_up(call);
+            status = cancellation_error(call);
         } else if (call->taken) {
             status = oar_failed(OAR_ERR_ORDER, "the result of this call was already returned");
         } else {
             call->taken = true; /* no lock is needed: the semaphore admits one thread at a time */
-            status = oar_call_answer(call, result, result_len);
+            status = oar_call_result(call, result, result_len);
         }
         oar_semaphore_post(&call->done);
     }
@@ -221,7 +221,7 @@ oar_status oar_call_cancel(oar_call *handle) {
     OAR_ENTER();
     struct oar_call_object *call = oar_handle_enter(handle, OAR_CALL);
     if (call == NULL) return OAR_ERR_HANDLE;
-    give_up(call);
+    cancel_call(call);
     oar_handle_leave(handle);
     return OAR_OK;
 }
@@ -231,7 +231,7 @@ oar_status oar_call_free(oar_call *handle) {
     if (handle == NULL) return OAR_OK;
     struct oar_call_object *call = oar_handle_end_begin(handle, OAR_CALL);
     if (call == NULL) return OAR_ERR_HANDLE;
-    give_up(call); /* wakes the threads in oar_call_wait */
+    cancel_call(call); /* wakes the threads in oar_call_wait */
     oar_handle_end_finish(handle);
     oar_call_unref(call);
     return OAR_OK;

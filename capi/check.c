@@ -3,13 +3,13 @@
 
 #include "_cgo_export.h"
 
-oar_status oar_check_machine(struct oar_check *c, uint64_t number, struct oar_machine **machine, char **text) {
+oar_status oar_check_new_machine(struct oar_check *c, uint64_t number, struct oar_machine **machine, char **text) {
     void *user_data = NULL;
     *text = NULL;
-    OAR_TRY(oar_machine_make(&c->vtable, NULL, machine));
+    OAR_TRY(oar_machine_new(&c->vtable, NULL, machine));
     oar_callback_enter();
     oar_status status = c->machine_new(c->user_data, number, &user_data);
-    oar_said(text, oar_callback_leave(), status, "machine_new");
+    oar_callback_message(text, oar_callback_leave(), status, "machine_new");
     (*machine)->user_data = user_data;
     if (status != OAR_OK) {
         oar_machine_free(*machine); /* the factory created nothing to destroy */
@@ -28,7 +28,7 @@ void oar_check_release(struct oar_machine *m) {
 oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, struct oar_buf *made, char **text) {
     oar_callback_enter();
     oar_status status = (query ? c->query : c->command)(c->user_data, random, made);
-    oar_said(text, oar_callback_leave(), status, query ? "oar_check_options.query" : "oar_check_options.command");
+    oar_callback_message(text, oar_callback_leave(), status, query ? "oar_check_options.query" : "oar_check_options.command");
     return status;
 }
 
@@ -47,9 +47,9 @@ static oar_status check_options(const oar_check_options *o) {
     return OAR_OK;
 }
 
-static oar_status take_vtable(struct oar_check *c, const oar_state_machine *vtable) {
+static oar_status copy_vtable(struct oar_check *c, const oar_state_machine *vtable) {
     struct oar_machine *m;
-    OAR_TRY(oar_machine_make(vtable, NULL, &m));
+    OAR_TRY(oar_machine_new(vtable, NULL, &m));
     c->vtable = m->vtable;
     c->vtable.struct_size = sizeof c->vtable;
     oar_machine_free(m);
@@ -57,32 +57,32 @@ static oar_status take_vtable(struct oar_check *c, const oar_state_machine *vtab
     return oar_failed(OAR_ERR_ARGUMENT, "the check compares states using snapshots: set snapshot_write and restore in oar_state_machine");
 }
 
-static oar_status run(const oar_check_options *options, char **report, bool clusters) {
-    char *unwanted = NULL;
-    if (report == NULL) report = &unwanted;
+static oar_status run_check(const oar_check_options *options, char **report, bool clusters) {
+    char *discarded = NULL;
+    if (report == NULL) report = &discarded;
     *report = NULL;
     oar_check_options o;
     struct oar_check c;
     memset(&c, 0, sizeof c);
-    OAR_TRY(oar_take(&o, sizeof o, options, "oar_check_options", sizeof o));
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_check_options", sizeof o));
     OAR_TRY(check_options(&o));
-    OAR_TRY(take_vtable(&c, o.machine));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(copy_vtable(&c, o.machine));
+    OAR_TRY(oar_check_may_wait());
     c.machine_new = o.machine_new;
     c.command = o.command;
     c.query = o.query;
     c.user_data = o.user_data;
     oar_status status = OAR_GO(oargo_check(&c, &o, clusters, report));
-    free(unwanted);
+    free(discarded);
     return status;
 }
 
 oar_status oar_state_machine_check(const oar_check_options *options, char **report) {
     OAR_ENTER();
-    return run(options, report, false);
+    return run_check(options, report, false);
 }
 
 oar_status oar_sim_run(const oar_check_options *options, char **report) {
     OAR_ENTER();
-    return run(options, report, true);
+    return run_check(options, report, true);
 }

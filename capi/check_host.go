@@ -15,60 +15,60 @@ import (
 
 // checkHost is a state machine that a check has created.
 type checkHost struct {
-	run      *checkRun
-	m        *C.struct_oar_machine
-	push     *pushHost
-	captures map[*checkSnapshot]struct{} // snapshots that have not been closed
+	run           *checkRun
+	m             *C.struct_oar_machine
+	push          *pushHost
+	openSnapshots map[*checkSnapshot]struct{} // snapshots that have not been closed
 
-	lent      []*lent
-	lentBytes uintptr
+	retained      []*retainedBatch
+	retainedBytes uintptr
 }
 
 // release closes the state machine's open snapshots and destroys it. Further calls do nothing.
 func (h *checkHost) release() {
-	if _, is := h.run.alive[h]; !is {
+	if _, is := h.run.openMachines[h]; !is {
 		return
 	}
-	delete(h.run.alive, h)
-	for s := range h.captures {
+	delete(h.run.openMachines, h)
+	for s := range h.openSnapshots {
 		_ = s.release() // releasing a snapshot cannot fail
 	}
-	for _, l := range h.lent {
-		l.frame.free()
+	for _, l := range h.retained {
+		l.buffer.free()
 	}
 	C.oar_check_release(h.m)
 }
 
 // callHost runs f, which calls one of the host's callbacks. If the callback returns OAR_ERR_CANCELLED, the run is
 // aborted.
-func (h *checkHost) on(f func() error) error {
-	h.run.goOn()
-	if n := len(h.lent); n > 0 && h.lent[n-1].commands != nil {
-		h.lent[n-1].spoil()
+func (h *checkHost) callHost(f func() error) error {
+	h.run.panicIfAborted()
+	if n := len(h.retained); n > 0 && h.retained[n-1].commands != nil {
+		h.retained[n-1].copyOverwrites()
 	}
 	err := h.run.threads.run(f)
 	if errors.Is(err, errCancelled) {
-		h.run.end(err)
+		h.run.abort(err)
 	}
 	if err == nil {
 		return nil
 	}
-	return &hostWords{err}
+	return &verbatimError{err}
 }
 
 // apply passes each batch to the host in a separate buffer; see retainedBatch.
 func (h *checkHost) apply(entries []statemachine.Entry, results [][]byte) error {
-	return h.on(func() error {
-		l := &lent{frame: frame{exact: true}}
-		h.push.frame = &l.frame
+	return h.callHost(func() error {
+		l := &retainedBatch{buffer: entryBuffer{exact: true}}
+		h.push.entries = &l.buffer
 		err := h.push.apply(entries, results)
 		for i := range entries {
 			l.commands = append(l.commands, entries[i].Command)
 		}
-		h.lent = append(h.lent, l)
-		for h.lentBytes += l.frame.size; h.lentBytes > lentBytesMax && len(h.lent) > 1; h.lent = h.lent[1:] {
-			h.lentBytes -= h.lent[0].frame.size
-			h.lent[0].frame.free()
+		h.retained = append(h.retained, l)
+		for h.retainedBytes += l.buffer.size; h.retainedBytes > retainedBytesMax && len(h.retained) > 1; h.retained = h.retained[1:] {
+			h.retainedBytes -= h.retained[0].buffer.size
+			h.retained[0].buffer.free()
 		}
 		return err
 	})
@@ -77,18 +77,18 @@ func (h *checkHost) apply(entries []statemachine.Entry, results [][]byte) error 
 // retainedBatch is the buffer of a batch that has been applied. The checks overwrite the commands after Apply, to
 // detect a state machine that keeps pointers to them. The host sees only the copy in this buffer, so the buffer is kept
 // and overwritten in the same way.
-type lent struct {
-	frame    frame
+type retainedBatch struct {
+	buffer   entryBuffer
 	commands [][]byte
 }
 
 // retainedBytesMax limits the total size of the batches that are retained for one state machine.
-const lentBytesMax = 16 << 20
+const retainedBytesMax = 16 << 20
 
 // copyOverwrites copies the commands, which the check may have overwritten since Apply, into the buffer again.
-func (l *lent) spoil() {
+func (l *retainedBatch) copyOverwrites() {
 	at := uintptr(len(l.commands)) * entryBytes
-	bytes := unsafe.Slice((*byte)(l.frame.at), l.frame.size)
+	bytes := unsafe.Slice((*byte)(l.buffer.at), l.buffer.size)
 	for _, c := range l.commands {
 		at += uintptr(copy(bytes[at:], c))
 	}
@@ -98,18 +98,18 @@ func (l *lent) spoil() {
 // query returns the host's error, because a query may be rejected. A misuse of the interface is a bug in the state
 // machine, however, and stops it.
 func (h *checkHost) query(query []byte) (answer []byte, err error) {
-	err = h.on(func() (err error) { answer, err = h.push.query(query); return err })
-	if wrong := (*misused)(nil); errors.As(err, &wrong) {
-		broken(err)
+	err = h.callHost(func() (err error) { answer, err = h.push.query(query); return err })
+	if wrong := (*misuseError)(nil); errors.As(err, &wrong) {
+		panicIfFailed(err)
 	}
 	return answer, err
 }
 
 func (h *checkHost) prepare() (statemachine.Snapshot, error) {
 	s := &checkSnapshot{host: h}
-	err := h.on(func() (err error) {
+	err := h.callHost(func() (err error) {
 		if s.captured, err = h.push.prepare(); err == nil {
-			h.captures[s] = struct{}{}
+			h.openSnapshots[s] = struct{}{}
 		}
 		return err
 	})
@@ -120,8 +120,8 @@ func (h *checkHost) prepare() (statemachine.Snapshot, error) {
 }
 
 func (h *checkHost) restore(r io.Reader) error {
-	return h.on(func() error {
-		if err := h.push.restore(r); !errors.Is(err, errBehind) {
+	return h.callHost(func() error {
+		if err := h.push.restore(r); !errors.Is(err, errSnapshotTail) {
 			return err
 		}
 		return nil
@@ -129,16 +129,16 @@ func (h *checkHost) restore(r io.Reader) error {
 }
 
 func (h *checkHost) nextDue() (nanos int64, due bool, err error) {
-	err = h.on(func() (err error) { nanos, due, err = h.push.nextDue(); return err })
+	err = h.callHost(func() (err error) { nanos, due, err = h.push.nextDue(); return err })
 	return nanos, due, err
 }
 
 func (h *checkHost) expire(index uint64, nanos int64) error {
-	return h.on(func() error { return h.push.expire(index, nanos) })
+	return h.callHost(func() error { return h.push.expire(index, nanos) })
 }
 
 func (h *checkHost) hash() (hash uint64, err error) {
-	err = h.on(func() (err error) { hash, err = h.push.hash(); return err })
+	err = h.callHost(func() (err error) { hash, err = h.push.hash(); return err })
 	return hash, err
 }
 
@@ -153,7 +153,7 @@ type checkSnapshot struct {
 
 // WriteTo implements statemachine.Snapshot.
 func (s *checkSnapshot) WriteTo(w io.Writer) (n int64, err error) {
-	err = s.host.on(func() (err error) { n, err = s.captured.WriteTo(w); return err })
+	err = s.host.callHost(func() (err error) { n, err = s.captured.WriteTo(w); return err })
 	return n, err
 }
 
@@ -162,10 +162,10 @@ func (s *checkSnapshot) Close() error { return s.release() }
 
 // release releases the captured state. Further calls do nothing.
 func (s *checkSnapshot) release() error {
-	if _, open := s.host.captures[s]; !open {
+	if _, open := s.host.openSnapshots[s]; !open {
 		return nil
 	}
-	delete(s.host.captures, s)
+	delete(s.host.openSnapshots, s)
 	return s.host.run.threads.run(s.captured.Close)
 }
 

@@ -37,8 +37,8 @@ type checkFinding struct {
 	Whole     string `json:"whole"` // the whole finding as text, without the trace
 }
 
-func (r *checkReport) add(f smtest.Finding, seed uint64, clustered bool) {
-	f.Check, f.Text, f.Story = inC(f.Check), inC(f.Text), inC(f.Story)
+func (r *checkReport) addFinding(f smtest.Finding, seed uint64, clustered bool) {
+	f.Check, f.Text, f.Story = translateToC(f.Check), translateToC(f.Text), translateToC(f.Story)
 	f.Repeat = fmt.Sprintf("seed=%d", seed)
 	if clustered {
 		f.Repeat = fmt.Sprintf("clusters_from=%d, clusters=1", seed)
@@ -46,8 +46,8 @@ func (r *checkReport) add(f smtest.Finding, seed uint64, clustered bool) {
 	r.Findings = append(r.Findings, checkFinding{f, seed, clustered, f.String()})
 }
 
-func (r *checkReport) note(what string) {
-	what = inC(what)
+func (r *checkReport) addUnchecked(what string) {
+	what = translateToC(what)
 	for _, known := range r.Unchecked {
 		if known == what {
 			return
@@ -57,23 +57,23 @@ func (r *checkReport) note(what string) {
 }
 
 // addStandalone adds the results of the check that calls the state machine directly.
-func (r *checkReport) alone(from *smtest.Report, seed uint64) {
+func (r *checkReport) addStandalone(from *smtest.Report, seed uint64) {
 	r.Checks, r.Commands, r.Final = from.Checks, from.Commands, from.Final
 	for i := range from.Findings {
-		r.add(from.Findings[i], seed, false)
+		r.addFinding(from.Findings[i], seed, false)
 	}
 	for _, what := range from.Unchecked {
-		r.note(what)
+		r.addUnchecked(what)
 	}
 }
 
 // addCluster adds the results of one simulated cluster.
-func (r *checkReport) cluster(from *sim.MachineReport, seed uint64) {
+func (r *checkReport) addCluster(from *sim.MachineReport, seed uint64) {
 	for i := range from.Findings {
-		r.add(from.Findings[i], seed, true)
+		r.addFinding(from.Findings[i], seed, true)
 	}
 	for _, what := range from.Unchecked {
-		r.note(what)
+		r.addUnchecked(what)
 	}
 	r.Clusters += from.Runs
 	r.Changes += from.Changes
@@ -93,5 +93,5 @@ func (r *checkReport) err() error {
 	for i := range r.Findings {
 		all[i] = errors.New(r.Findings[i].Whole)
 	}
-	return fmt.Errorf("%w: %w", errCheck, errors.Join(all...))
+	return fmt.Errorf("%w: %w", errCheckFailed, errors.Join(all...))
 }

@@ -19,16 +19,16 @@ const threadsAdvice = "a server calls the state machine from several different t
 // checkThreads runs callbacks one at a time, each on a different thread than the one before. A nil checkThreads runs
 // them on the calling thread.
 type checkThreads struct {
-	calls [2]chan func()
-	next  int
-	ended sync.WaitGroup
+	calls      [2]chan func()
+	next       int
+	goroutines sync.WaitGroup
 }
 
 func newCheckThreads() *checkThreads {
 	t := new(checkThreads)
 	for i := range t.calls {
 		t.calls[i] = make(chan func())
-		t.ended.Go(func() {
+		t.goroutines.Go(func() {
 			runtime.LockOSThread()
 			defer runtime.UnlockOSThread()
 			for call := range t.calls[i] {
@@ -44,13 +44,13 @@ func (t *checkThreads) run(f func() error) (err error) {
 	if t == nil {
 		return f()
 	}
-	thrown := make(chan any)
+	panics := make(chan any)
 	t.next = (t.next + 1) % len(t.calls)
 	t.calls[t.next] <- func() {
-		defer func() { thrown <- recover() }()
+		defer func() { panics <- recover() }()
 		err = f()
 	}
-	if value := <-thrown; value != nil {
+	if value := <-panics; value != nil {
 		panic(value)
 	}
 	return err
@@ -60,17 +60,17 @@ func (t *checkThreads) close() {
 	for _, calls := range t.calls {
 		close(calls)
 	}
-	t.ended.Wait()
+	t.goroutines.Wait()
 }
 
-// onServerThreads repeats the checks that have passed on the calling thread. Any difference is due to the threads.
-func (r *checkRun) onServerThreads(options smtest.Options, report *checkReport) error {
+// checkOnServerThreads repeats the checks that have passed on the calling thread. Any difference is due to the threads.
+func (r *checkRun) checkOnServerThreads(options smtest.Options, report *checkReport) error {
 	r.threads = newCheckThreads()
 	defer func() {
 		r.threads.close()
 		r.threads = nil
 	}()
-	again, err := smtest.Check(r.machine, options)
+	again, err := smtest.Check(r.newMachine, options)
 	if err != nil {
 		return err
 	}
@@ -82,12 +82,12 @@ func (r *checkRun) onServerThreads(options smtest.Options, report *checkReport) 
 	case again.Final != report.Final:
 		found.Text = fmt.Sprintf("the final state has hash %s on other threads, but %s on the calling thread", again.Final, report.Final)
 	case report.Final == "":
-		report.note("whether other threads reach the same state; implement state_hash to check this")
+		report.addUnchecked("whether other threads reach the same state; implement state_hash to check this")
 		return nil
 	default:
 		return nil
 	}
 	found.Check, found.Text = threadsRule, threadsAdvice+found.Text
-	report.add(found, max(options.Seed, 1), false)
+	report.addFinding(found, max(options.Seed, 1), false)
 	return nil
 }

@@ -12,18 +12,18 @@ import (
 // sentences, so a message that is reworded later at worst keeps its Go names.
 
 // verbatimError is an error whose message comes from the host. The message is never translated.
-type hostWords struct{ err error }
+type verbatimError struct{ err error }
 
 // These markers enclose a host's message until the report is written. The %q verb does not escape them.
-const wordsBegin, wordsEnd = "⟦host⟧", "⟦/host⟧"
+const verbatimBegin, verbatimEnd = "⟦host⟧", "⟦/host⟧"
 
 // Error implements error.
-func (w *hostWords) Error() string { return wordsBegin + w.err.Error() + wordsEnd }
+func (w *verbatimError) Error() string { return verbatimBegin + w.err.Error() + verbatimEnd }
 
 // Unwrap returns the host's error.
-func (w *hostWords) Unwrap() error { return w.err }
+func (w *verbatimError) Unwrap() error { return w.err }
 
-var words = map[string]string{
+var cNames = map[string]string{
 	"Apply": "apply", "ApplyBatch": "apply", "Query": "query", "Restore": "restore", "Expire": "expire",
 	"NextDue": "next_due", "StateHash": "state_hash", "Hash": "state_hash", "Entry.Command": "a command",
 	"Snapshot": "capturing a snapshot", "Snapshot.WriteTo": "writing a snapshot", "Snapshot.Close": "releasing a snapshot",
@@ -41,20 +41,20 @@ var words = map[string]string{
 var (
 	// termPattern matches a term that may need translation, or text that must be skipped: a host's message or a quoted
 	// command.
-	oneWord = regexp.MustCompile(`(?s)` + wordsBegin + `.*?` + wordsEnd + `|"(?:[^"\\]|\\.)*"|` + "`[^`]*`|" +
+	termPattern = regexp.MustCompile(`(?s)` + verbatimBegin + `.*?` + verbatimEnd + `|"(?:[^"\\]|\\.)*"|` + "`[^`]*`|" +
 		`\b(?:implement (?:statemachine\.)?Hasher|statemachine: NextDue|provide Options\.Command(?: or Options\.Examples|, a generator)?|provide Options\.Query(?: or Options\.QueryExamples)?|` +
 		`have Snapshot return an error|ApplyBatch equals Apply|[A-Za-z]+(?:\.[A-Z][A-Za-z]*)*)\b`)
-	marks = strings.NewReplacer(wordsBegin, "", wordsEnd, "")
+	markerRemover = strings.NewReplacer(verbatimBegin, "", verbatimEnd, "")
 	// failedQueryPattern matches the finding about a query callback that misused the interface. On a server, that fails
 	// only the query and does not stop the replica, so the finding is reworded.
-	noAnswer = regexp.MustCompile(`(?s)^Query of (.*?) panicked(, which would stop every replica| on server \d+, which would stop it): `)
+	failedQueryPattern = regexp.MustCompile(`(?s)^Query of (.*?) panicked(, which would stop every replica| on server \d+, which would stop it): `)
 )
 
 // translateToC replaces the Go names in a message with those of oarlock.h.
-func inC(text string) string {
-	text = noAnswer.ReplaceAllString(text, "the query $1 got no answer: ")
-	return marks.Replace(oneWord.ReplaceAllStringFunc(text, func(word string) string {
-		if here, is := words[word]; is {
+func translateToC(text string) string {
+	text = failedQueryPattern.ReplaceAllString(text, "the query $1 got no answer: ")
+	return markerRemover.Replace(termPattern.ReplaceAllStringFunc(text, func(word string) string {
+		if here, is := cNames[word]; is {
 			return here
 		}
 		return word

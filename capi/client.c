@@ -3,10 +3,10 @@
 
 #include "_cgo_export.h"
 
-oar_status oar_client_take(oar_client_options *o, const oar_client_options *options) {
+oar_status oar_client_copy_options(oar_client_options *o, const oar_client_options *options) {
     memset(o, 0, sizeof *o);
     if (options != NULL)
-        OAR_TRY(oar_take(o, sizeof *o, options, "oar_client_options", OAR_UP_TO(oar_client_options, waiting_bytes_max)));
+        OAR_TRY(oar_struct_copy_in(o, sizeof *o, options, "oar_client_options", OAR_SIZE_BEFORE(oar_client_options, waiting_bytes_max)));
     if (o->waiting_bytes_max == 0) o->waiting_bytes_max = (uint64_t)256 << 20;
     if (o->flags & ~(OAR_CLIENT_SESSIONLESS | OAR_CLIENT_READ_ANY) || o->reserved != 0)
         return oar_failed(OAR_ERR_FLAGS, "oar_client_options: unknown bit in flags (%#x), or reserved is not 0", o->flags);
@@ -15,7 +15,7 @@ oar_status oar_client_take(oar_client_options *o, const oar_client_options *opti
     return OAR_OK;
 }
 
-oar_status oar_client_made(oar_status status, struct oar_client_object *c, oar_client **client) {
+oar_status oar_client_finish_open(oar_status status, struct oar_client_object *c, oar_client **client) {
     if (status == OAR_OK && (*client = oar_handle_new(OAR_CLIENT, c)) == NULL) {
         OAR_GO(oargo_client_free(c->go));
         status = OAR_ERR_NO_MEMORY;
@@ -29,7 +29,7 @@ oar_status oar_client_open(oar_config *config, const oar_client_options *options
     if (client == NULL) return oar_failed(OAR_ERR_ARGUMENT, "client is NULL");
     *client = NULL;
     oar_client_options o;
-    OAR_TRY(oar_client_take(&o, options));
+    OAR_TRY(oar_client_copy_options(&o, options));
     if (config == NULL && o.servers == NULL)
         return oar_failed(OAR_ERR_ARGUMENT, "a client needs a configuration or a list of servers");
     uintptr_t conf = 0;
@@ -38,29 +38,29 @@ oar_status oar_client_open(oar_config *config, const oar_client_options *options
     if (c != NULL) c->waiting_bytes_max = o.waiting_bytes_max;
     oar_status status = c == NULL ? OAR_ERR_NO_MEMORY : OAR_GO(oargo_client_open(conf, &o, c, &c->go));
     if (config != NULL) oar_handle_leave(config);
-    return oar_client_made(status, c, client);
+    return oar_client_finish_open(status, c, client);
 }
 
-static oar_status json(oar_client *client, enum oar_op op, int64_t timeout, char **out) {
+static oar_status request_json(oar_client *client, enum oar_op op, int64_t timeout, char **out) {
     if (out == NULL) return oar_failed(OAR_ERR_ARGUMENT, "json is NULL");
     *out = NULL;
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
     if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_client_json(c->go, op, timeout, out, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_client_json(c->go, op, timeout, out, &task));
     oar_handle_leave(client);
     return status;
 }
 
 oar_status oar_client_status_json(oar_client *client, int64_t timeout, char **out) {
     OAR_ENTER();
-    return json(client, OAR_OP_STATUS_JSON, timeout, out);
+    return request_json(client, OAR_OP_STATUS_JSON, timeout, out);
 }
 
 oar_status oar_client_members_json(oar_client *client, int64_t timeout, char **out) {
     OAR_ENTER();
-    return json(client, OAR_OP_MEMBERS_JSON, timeout, out);
+    return request_json(client, OAR_OP_MEMBERS_JSON, timeout, out);
 }
 
 oar_status oar_client_seen(oar_client *client, uint64_t *index) {
@@ -76,10 +76,10 @@ oar_status oar_client_seen(oar_client *client, uint64_t *index) {
 
 oar_status oar_client_close(oar_client *client) {
     OAR_ENTER();
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
     if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_client_close(c->go, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_client_close(c->go, &task));
     oar_handle_leave(client);
     return status;
 }

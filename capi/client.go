@@ -25,13 +25,13 @@ import (
 )
 
 // clientBinding is the Go side of an oar_client: the client and its pending calls.
-type clientBox struct {
-	client   *client.Client
-	patience time.Duration // the time limit for close
-	door     sync.Mutex    // held by the goroutine that drains the inbox
+type clientBinding struct {
+	client       *client.Client
+	closeTimeout time.Duration // the time limit for close
+	inboxMu      sync.Mutex    // held by the goroutine that drains the inbox
 
-	answers *deliverer
-	parts   parts
+	results *deliverer
+	parts   hostParts
 
 	mu    sync.Mutex
 	calls map[*C.struct_oar_call_object]*clientCall
@@ -39,7 +39,7 @@ type clientBox struct {
 
 // clientCall is one pending call of a client. It implements client.Completion.
 type clientCall struct {
-	box   *clientBox
+	owner *clientBinding
 	call  *C.struct_oar_call_object
 	op    C.enum_oar_op
 	timer *time.Timer
@@ -53,41 +53,41 @@ type clientCall struct {
 
 // Complete implements client.Completion.
 func (k *clientCall) Complete(result []byte, err error) {
-	k.box.mu.Lock()
-	delete(k.box.calls, k.call)
-	k.box.mu.Unlock()
+	k.owner.mu.Lock()
+	delete(k.owner.calls, k.call)
+	k.owner.mu.Unlock()
 	if k.timer != nil {
 		k.timer.Stop()
 	}
 	if err == nil {
-		result, err = answerOf(k.op, result)
+		result, err = encodeAdminResult(k.op, result)
 	}
-	a := answer{call: k.call, result: result}
+	a := callResult{call: k.call, result: result}
 	if err != nil {
-		f := failureOf(err, C.OAR_ERR_UNKNOWN)
-		if readsOnly(k.op) {
-			f = ofQuery(f)
+		f := newFailure(err, C.OAR_ERR_UNKNOWN)
+		if isReadOnly(k.op) {
+			f = asReadFailure(f)
 		}
-		a.failed = &f
+		a.failure = &f
 	}
-	k.box.answers.bring(a)
+	k.owner.results.add(a)
 }
 
 func (k *clientCall) cancel(cause error) {
-	k.box.mu.Lock()
+	k.owner.mu.Lock()
 	if !k.submitted {
 		k.cancelled = cause
-		k.box.mu.Unlock()
+		k.owner.mu.Unlock()
 		return
 	}
 	h := k.handle
-	k.box.mu.Unlock()
+	k.owner.mu.Unlock()
 	// Cancel fails only if the client has stopped after a failure, and such a client has already completed all its
 	// calls.
-	_ = k.box.client.Cancel(h, cause)
+	_ = k.owner.client.Cancel(h, cause)
 }
 
-func clientOf(h C.uintptr_t) *clientBox { return cgo.Handle(h).Value().(*clientBox) }
+func clientOf(h C.uintptr_t) *clientBinding { return cgo.Handle(h).Value().(*clientBinding) }
 
 var clientOps = map[C.enum_oar_op]client.Op{
 	C.OAR_OP_PROPOSE: client.OpPropose, C.OAR_OP_QUERY: client.OpQuery, C.OAR_OP_BARRIER: client.OpBarrier,
@@ -95,26 +95,26 @@ var clientOps = map[C.enum_oar_op]client.Op{
 	C.OAR_OP_TRANSFER: client.OpTransferLeadership, C.OAR_OP_STEP_DOWN: client.OpStepDown,
 }
 
-//export oargo_client_empty
-func oargo_client_empty(h C.uintptr_t, door *C.struct_oar_door) {
+//export oargo_client_drain
+func oargo_client_drain(h C.uintptr_t, inbox *C.struct_oar_inbox) {
 	b := clientOf(h)
 	// The lock admits one goroutine at a time, which keeps the calls in order.
-	goThrough(&b.door, door, b.take, func() {})
+	drainExclusively(&b.inboxMu, inbox, b.acceptCall, func() {})
 }
 
 // acceptCall passes a call to the client. From then on the client is responsible for completing the call.
-func (b *clientBox) take(call *C.struct_oar_call_object) {
+func (b *clientBinding) acceptCall(call *C.struct_oar_call_object) {
 	defer func() { _ = recover() }()
-	b.answers.underWay.Add(1)
+	b.results.pendingCalls.Add(1)
 	r := &call.request
-	k := &clientCall{box: b, call: call, op: r.op}
+	k := &clientCall{owner: b, call: call, op: r.op}
 	if r.timeout > 0 {
 		k.timer = time.AfterFunc(time.Duration(r.timeout), func() { k.cancel(context.DeadlineExceeded) })
 	}
 	b.mu.Lock()
 	b.calls[call] = k
 	b.mu.Unlock()
-	handle, err := b.submit(r, k)
+	handle, err := b.submitRequest(r, k)
 	if err != nil {
 		// After an error from submitRequest, the client may or may not have completed the call. Complete it here if it
 		// is still pending.
@@ -136,8 +136,8 @@ func (b *clientBox) take(call *C.struct_oar_call_object) {
 }
 
 // submitRequest converts a request and submits it to the client.
-func (b *clientBox) submit(r *C.struct_oar_request, k *clientCall) (client.Handle, error) {
-	body, err := clientBody(r, unsafe.Slice((*byte)(r.body), int(r.body_len)))
+func (b *clientBinding) submitRequest(r *C.struct_oar_request, k *clientCall) (client.Handle, error) {
+	body, err := clientRequestBody(r, unsafe.Slice((*byte)(r.body), int(r.body_len)))
 	switch {
 	case err != nil:
 		return client.Handle{}, err
@@ -168,15 +168,15 @@ func oargo_client_cancel(h C.uintptr_t, call *C.struct_oar_call_object, late C.b
 func oargo_client_open(
 	conf C.uintptr_t, o *C.oar_client_options, object *C.struct_oar_client_object, out *C.uintptr_t,
 ) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	status = openClient(o, object, out, func(options *client.Options) error {
 		if conf == 0 {
 			return nil
 		}
-		return configure(options, configOf(conf).copied())
+		return configureClient(options, configOf(conf).clone())
 	})
 	if status == C.OAR_OK && conf != 0 {
-		clientOf(*out).parts = configOf(conf).share()
+		clientOf(*out).parts = configOf(conf).retainParts()
 	}
 	return status
 }
@@ -184,7 +184,7 @@ func oargo_client_open(
 // openClient creates a client from the C options. The function selectCluster adds the cluster's id, addresses and
 // dialer.
 func openClient(
-	o *C.oar_client_options, object *C.struct_oar_client_object, out *C.uintptr_t, whose func(*client.Options) error,
+	o *C.oar_client_options, object *C.struct_oar_client_object, out *C.uintptr_t, selectCluster func(*client.Options) error,
 ) C.oar_status {
 	options := client.Options{
 		Group: raft.GroupID(o.group), Sessionless: o.flags&C.OAR_CLIENT_SESSIONLESS != 0, OutstandingMax: int(o.outstanding_max),
@@ -204,19 +204,19 @@ func openClient(
 			options.Servers = append(options.Servers, strings.TrimSpace(address))
 		}
 	}
-	if err := whose(&options); err != nil {
+	if err := selectCluster(&options); err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
 	c, err := client.New(options)
 	if err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
-	box := &clientBox{
-		client: c, patience: options.CloseTimeout, calls: make(map[*C.struct_oar_call_object]*clientCall), answers: newDeliverer(&object.door, C.OAR_CLIENT),
+	box := &clientBinding{
+		client: c, closeTimeout: options.CloseTimeout, calls: make(map[*C.struct_oar_call_object]*clientCall), results: newDeliverer(&object.inbox, C.OAR_CLIENT),
 	}
-	enlist(box)
+	registerOpen(box)
 	*out = C.uintptr_t(cgo.NewHandle(box))
-	box.answers.owner = *out
+	box.results.owner = *out
 	return C.OAR_OK
 }
 
@@ -224,7 +224,7 @@ func openClient(
 func oargo_client_seen(h C.uintptr_t) C.uint64_t { return C.uint64_t(clientOf(h).client.Seen()) }
 
 // configureClient copies the cluster id, the addresses and the TLS settings of a configuration into o.
-func configure(o *client.Options, c *config.Config) error {
+func configureClient(o *client.Options, c *config.Config) error {
 	if err := c.Validate(); err != nil {
 		return err
 	}
@@ -246,11 +246,11 @@ func configure(o *client.Options, c *config.Config) error {
 }
 
 //export oargo_client_json
-func oargo_client_json(h C.uintptr_t, op C.enum_oar_op, timeout C.int64_t, out **C.char, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+func oargo_client_json(h C.uintptr_t, op C.enum_oar_op, timeout C.int64_t, out **C.char, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		b := clientOf(h)
-		ctx, cancel := within(timeout)
+		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		var value any
 		var err error
@@ -262,7 +262,7 @@ func oargo_client_json(h C.uintptr_t, op C.enum_oar_op, timeout C.int64_t, out *
 			value = memberList(at.Membership)
 		}
 		if err != nil {
-			return ofQuery(failureOf(err, C.OAR_ERR_IO)).note()
+			return asReadFailure(newFailure(err, C.OAR_ERR_IO)).setLastError()
 		}
 		text, err := monitor.JSON(value)
 		if err == nil {
@@ -273,22 +273,22 @@ func oargo_client_json(h C.uintptr_t, op C.enum_oar_op, timeout C.int64_t, out *
 }
 
 // memberJSON is one member in the output of oar_client_members_json.
-type member struct {
+type memberJSON struct {
 	ID      raft.ServerID
 	Role    string // voter, outgoing, learner, or joining (added, but still catching up)
 	Address string
 	Store   raft.StoreID
 }
 
-func memberList(m raft.Membership) []member {
-	list := []member{}
+func memberList(m raft.Membership) []memberJSON {
+	list := []memberJSON{}
 	for _, part := range []struct {
 		role    string
 		members []raft.Member
 	}{{"voter", m.Voters}, {"outgoing", m.Outgoing}, {"learner", m.Learners}, {"joining", m.WantedVoters}, {"joining", m.WantedLearners}} {
 		for _, one := range part.members {
-			if !slices.ContainsFunc(list, func(o member) bool { return o.ID == one.ID && o.Store == one.Store }) {
-				list = append(list, member{ID: one.ID, Role: part.role, Address: one.Address, Store: one.Store})
+			if !slices.ContainsFunc(list, func(o memberJSON) bool { return o.ID == one.ID && o.Store == one.Store }) {
+				list = append(list, memberJSON{ID: one.ID, Role: part.role, Address: one.Address, Store: one.Store})
 			}
 		}
 	}
@@ -297,11 +297,11 @@ func memberList(m raft.Membership) []member {
 
 // close closes the client. It fails only if a goroutine or a callback is still running, and may then be called again.
 // An earlier failure of the client is not returned, because the client's calls have already reported it.
-func (b *clientBox) close() error {
-	over := time.After(b.patience)
+func (b *clientBinding) close() error {
+	expired := time.After(b.closeTimeout)
 	err := b.client.Close()
 	switch {
-	case !b.answers.end(over):
+	case !b.results.stop(expired):
 		return errors.Join(fmt.Errorf("%w: a completion callback has not returned", server.ErrStuck), err)
 	case errors.Is(err, client.ErrStuck):
 		return err
@@ -310,9 +310,9 @@ func (b *clientBox) close() error {
 }
 
 //export oargo_client_close
-func oargo_client_close(h C.uintptr_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+func oargo_client_close(h C.uintptr_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		return fail(clientOf(h).close(), C.OAR_ERR_IO)
 	})
 }
@@ -320,9 +320,9 @@ func oargo_client_close(h C.uintptr_t, e *C.struct_oar_errand) {
 //export oargo_client_free
 func oargo_client_free(h C.uintptr_t) {
 	b := clientOf(h)
-	strike(b)
-	b.answers.end(nil)
-	b.answers.free()
+	unregisterOpen(b)
+	b.results.stop(nil)
+	b.results.free()
 	b.parts.release()
 	cgo.Handle(h).Delete()
 }

@@ -5,9 +5,9 @@
 
 enum { SERVERS_FIRST_MAX = 9, SERVERS_MAX = 16 };
 
-struct server_place {
+struct server_slot {
     _Atomic(oar_server *) handle; /* the handle from the latest start, or NULL if there was none */
-    bool runs;                    /* the server has been started and not stopped */
+    bool running;                    /* the server has been started and not stopped */
     char *address;                /* the address returned by oar_cluster_add or oar_cluster_replace, or NULL */
 };
 
@@ -21,23 +21,23 @@ struct oar_cluster_object {
     oar_state_machine vtable;
     oar_machine_factory machine_new;
     void *user_data;
-    struct server_place places[SERVERS_MAX];
+    struct server_slot slots[SERVERS_MAX];
 };
 
-oar_status oar_machine_user(oar_machine_factory factory, void *user_data, uint64_t number, void **machine_user_data) {
+oar_status oar_call_factory(oar_machine_factory factory, void *user_data, uint64_t number, void **machine_user_data) {
     *machine_user_data = NULL;
     oar_callback_enter();
     oar_status status = factory(user_data, number, machine_user_data);
-    char *said = oar_callback_leave();
+    char *message = oar_callback_leave();
     if (status != OAR_OK) {
-        if (said != NULL) {
-            (void)oar_failed_by(OAR_ERR_STATE_MACHINE, OAR_ERR_STATE_MACHINE, said);
+        if (message != NULL) {
+            (void)oar_failed_because(OAR_ERR_STATE_MACHINE, OAR_ERR_STATE_MACHINE, message);
         } else {
             (void)oar_failed(OAR_ERR_STATE_MACHINE, "machine_new returned %d (%s)", (int)status, oar_status_name(status));
         }
         status = OAR_ERR_STATE_MACHINE;
     }
-    free(said);
+    free(message);
     return status;
 }
 
@@ -58,30 +58,30 @@ static oar_status check_options(oar_cluster_options *o) {
     return OAR_OK;
 }
 
-static void object_free(struct oar_cluster_object *c) {
-    for (size_t i = 0; i < SERVERS_MAX; i++) free(c->places[i].address);
+static void free_cluster(struct oar_cluster_object *c) {
+    for (size_t i = 0; i < SERVERS_MAX; i++) free(c->slots[i].address);
     (void)pthread_mutex_destroy(&c->mutex);
     oar_release(c, sizeof *c);
 }
 
 /* Validates the callbacks and copies them into the cluster. */
-static oar_status take_vtable(struct oar_cluster_object *c, const oar_state_machine *vtable) {
+static oar_status copy_vtable(struct oar_cluster_object *c, const oar_state_machine *vtable) {
     struct oar_machine *m;
-    OAR_TRY(oar_machine_make(vtable, NULL, &m));
+    OAR_TRY(oar_machine_new(vtable, NULL, &m));
     c->vtable = m->vtable;
     c->vtable.struct_size = sizeof c->vtable;
     oar_machine_free(m);
     return OAR_OK;
 }
 
-static oar_status make(struct oar_cluster_object *c, const oar_cluster_options *o) {
+static oar_status init_cluster(struct oar_cluster_object *c, const oar_cluster_options *o) {
     (void)pthread_mutex_init(&c->mutex, NULL);
     c->pull = (o->flags & OAR_CLUSTER_PULL) != 0;
     c->pull_flags = o->pull_flags;
     c->servers = o->servers;
     c->machine_new = o->machine_new;
     c->user_data = o->machine_new_user_data;
-    if (!c->pull) OAR_TRY(take_vtable(c, o->machine));
+    if (!c->pull) OAR_TRY(copy_vtable(c, o->machine));
     if (o->config == NULL) return OAR_GO(oargo_cluster_new(0, o->servers, &c->go));
     uintptr_t conf = (uintptr_t)oar_handle_enter(o->config, OAR_CONFIG);
     if (conf == 0) return OAR_ERR_HANDLE;
@@ -95,29 +95,29 @@ oar_status oar_cluster_new(const oar_cluster_options *options, oar_cluster **clu
     if (cluster == NULL) return oar_failed(OAR_ERR_ARGUMENT, "cluster is NULL");
     *cluster = NULL;
     oar_cluster_options o;
-    OAR_TRY(oar_take(&o, sizeof o, options, "oar_cluster_options", sizeof o));
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_cluster_options", sizeof o));
     OAR_TRY(check_options(&o));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_cluster_object *c = oar_alloc(sizeof *c);
     if (c == NULL) return OAR_ERR_NO_MEMORY;
-    oar_status status = make(c, &o);
+    oar_status status = init_cluster(c, &o);
     if (status == OAR_OK && (*cluster = oar_handle_new(OAR_CLUSTER, c)) == NULL) {
         OAR_GO(oargo_cluster_free(c->go));
         status = OAR_ERR_NO_MEMORY;
     }
-    if (status != OAR_OK) object_free(c);
+    if (status != OAR_OK) free_cluster(c);
     return status;
 }
 
 /* ---- Starting and stopping. The caller holds the mutex. ---- */
 
-static void destroy(struct oar_machine *m) {
+static void destroy_machine(struct oar_machine *m) {
     oar_callback_enter(); /* the mutex is held, so destroy must not call a cluster function */
     oar_machine_destroy(m);
     free(oar_callback_leave());
 }
 
-static void forget(struct server_place *p) {
+static void free_server(struct server_slot *p) {
     oar_server *handle = atomic_exchange(&p->handle, NULL);
     struct oar_server_object *s = handle == NULL ? NULL : oar_handle_end(handle, OAR_SERVER);
     if (s == NULL) return;
@@ -126,50 +126,50 @@ static void forget(struct server_place *p) {
 }
 
 /* Creates the state machine or the work queue for a server that is about to start. */
-static oar_status fill(struct oar_cluster_object *c, uint64_t id, struct oar_server_object *s) {
+static oar_status init_server(struct oar_cluster_object *c, uint64_t id, struct oar_server_object *s) {
     void *user_data;
     s->in_cluster = true;
     if (c->pull) return (s->work = oar_work_queue_new()) == NULL ? OAR_ERR_NO_MEMORY : OAR_OK;
-    OAR_TRY(oar_machine_make(&c->vtable, NULL, &s->machine));
-    oar_status status = oar_machine_user(c->machine_new, c->user_data, id, &user_data);
+    OAR_TRY(oar_machine_new(&c->vtable, NULL, &s->machine));
+    oar_status status = oar_call_factory(c->machine_new, c->user_data, id, &user_data);
     if (status != OAR_OK) s->machine->vtable.destroy = NULL; /* the factory created nothing to destroy */
     s->machine->user_data = user_data;
     return status;
 }
 
-static oar_status start(struct oar_cluster_object *c, uint64_t id) {
-    struct server_place *p = &c->places[id - 1];
+static oar_status start_server(struct oar_cluster_object *c, uint64_t id) {
+    struct server_slot *p = &c->slots[id - 1];
     if (c->freeing) return oar_failed(OAR_ERR_CLOSED, "the cluster is being freed");
-    if (p->runs) return oar_failed(OAR_ERR_ORDER, "server %llu is already running; call oar_cluster_stop first", (unsigned long long)id);
-    forget(p);
+    if (p->running) return oar_failed(OAR_ERR_ORDER, "server %llu is already running; call oar_cluster_stop first", (unsigned long long)id);
+    free_server(p);
     struct oar_server_object *s = oar_alloc(sizeof *s);
     if (s == NULL) return OAR_ERR_NO_MEMORY;
-    oar_status status = fill(c, id, s);
+    oar_status status = init_server(c, id, s);
     if (status == OAR_OK) status = OAR_GO(oargo_cluster_open(c->go, id, s, c->pull_flags, &s->go));
     oar_server *handle = NULL;
     if (status == OAR_OK && (handle = oar_handle_new(OAR_SERVER, s)) == NULL) status = OAR_ERR_NO_MEMORY;
-    if (status == OAR_OK && (status = OAR_APART(oargo_server_start(s->go, &errand))) == OAR_OK) {
-        p->runs = true;
+    if (status == OAR_OK && (status = OAR_IN_BACKGROUND(oargo_server_start(s->go, &task))) == OAR_OK) {
+        p->running = true;
         atomic_store(&p->handle, handle);
         return OAR_OK;
     }
     if (handle != NULL) (void)oar_handle_end(handle, OAR_SERVER);
-    destroy(s->machine);
+    destroy_machine(s->machine);
     if (s->go != 0) OAR_GO(oargo_server_free(s->go));
     oar_server_object_free(s);
     return status;
 }
 
-static oar_status stop(struct oar_cluster_object *c, uint64_t id, bool power_cut) {
-    struct server_place *p = &c->places[id - 1];
-    if (!p->runs) return OAR_OK;
+static oar_status stop_server(struct oar_cluster_object *c, uint64_t id, bool power_cut) {
+    struct server_slot *p = &c->slots[id - 1];
+    if (!p->running) return OAR_OK;
     struct oar_server_object *s = oar_handle_enter(atomic_load(&p->handle), OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;
     bool ended = false;
-    oar_status status = OAR_APART(oargo_cluster_close(c->go, id, s, power_cut, &ended, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_cluster_close(c->go, id, s, power_cut, &ended, &task));
     if (ended) {
-        p->runs = false;
-        destroy(s->machine);
+        p->running = false;
+        destroy_machine(s->machine);
     }
     oar_handle_leave(atomic_load(&p->handle));
     return status;
@@ -177,18 +177,18 @@ static oar_status stop(struct oar_cluster_object *c, uint64_t id, bool power_cut
 
 /* ---- Public functions for single servers ---- */
 
-static oar_status known(const struct oar_cluster_object *c, uint64_t server_id, uint64_t least) {
+static oar_status check_server_id(const struct oar_cluster_object *c, uint64_t server_id, uint64_t least) {
     if (server_id >= least && server_id <= c->servers) return OAR_OK;
     return oar_failed(OAR_ERR_NOT_FOUND, "the cluster has no server %llu; valid ids are 1 to %u", (unsigned long long)server_id,
                       c->servers);
 }
 
 /* Enters the handle, validates server_id, and locks the cluster's mutex. A server_id of 0 means all servers. */
-static oar_status enter(oar_cluster *cluster, uint64_t server_id, struct oar_cluster_object **out) {
-    OAR_TRY(oar_may_wait());
+static oar_status lock_cluster(oar_cluster *cluster, uint64_t server_id, struct oar_cluster_object **out) {
+    OAR_TRY(oar_check_may_wait());
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = known(c, server_id, 0);
+    oar_status status = check_server_id(c, server_id, 0);
     if (status != OAR_OK) {
         oar_handle_leave(cluster);
         return status;
@@ -198,7 +198,7 @@ static oar_status enter(oar_cluster *cluster, uint64_t server_id, struct oar_clu
     return OAR_OK;
 }
 
-static void leave(oar_cluster *cluster, struct oar_cluster_object *c) {
+static void unlock_cluster(oar_cluster *cluster, struct oar_cluster_object *c) {
     pthread_mutex_unlock(&c->mutex);
     oar_handle_leave(cluster);
 }
@@ -206,26 +206,26 @@ static void leave(oar_cluster *cluster, struct oar_cluster_object *c) {
 oar_status oar_cluster_start(oar_cluster *cluster, uint64_t server_id) {
     OAR_ENTER();
     struct oar_cluster_object *c;
-    OAR_TRY(enter(cluster, server_id, &c));
+    OAR_TRY(lock_cluster(cluster, server_id, &c));
     oar_status status = OAR_OK;
     if (server_id != 0) {
-        status = start(c, server_id);
+        status = start_server(c, server_id);
     } else {
         for (uint64_t id = 1; id <= c->servers && status == OAR_OK; id++)
-            if (!c->places[id - 1].runs) status = start(c, id);
+            if (!c->slots[id - 1].running) status = start_server(c, id);
     }
-    leave(cluster, c);
+    unlock_cluster(cluster, c);
     return status;
 }
 
 /* Adds a server or replaces a server's disk, and fills in *change. The caller holds the mutex. */
-static oar_status added(struct oar_cluster_object *c, uint64_t replace, oar_change *change) {
+static oar_status add_or_replace(struct oar_cluster_object *c, uint64_t replace, oar_change *change) {
     char *address = NULL;
     if (c->freeing) return oar_failed(OAR_ERR_CLOSED, "the cluster is being freed");
-    if (replace != 0 && c->places[replace - 1].runs)
+    if (replace != 0 && c->slots[replace - 1].running)
         return oar_failed(OAR_ERR_ORDER, "server %llu is still running; call oar_cluster_stop first", (unsigned long long)replace);
     OAR_TRY(OAR_GO(oargo_cluster_add(c->go, replace, change, &address)));
-    struct server_place *p = &c->places[change->id - 1];
+    struct server_slot *p = &c->slots[change->id - 1];
     if (p->address == NULL) {
         p->address = address;
     } else {
@@ -237,56 +237,56 @@ static oar_status added(struct oar_cluster_object *c, uint64_t replace, oar_chan
     return OAR_OK;
 }
 
-static oar_status enter_and_add(oar_cluster *cluster, uint64_t replace, oar_change *change) {
+static oar_status lock_and_add(oar_cluster *cluster, uint64_t replace, oar_change *change) {
     struct oar_cluster_object *c;
     oar_change now;
     OAR_INIT(&now);
-    OAR_TRY(oar_give(change, &now, sizeof now, "oar_change", sizeof now));
-    OAR_TRY(enter(cluster, replace, &c));
-    oar_status status = added(c, replace, &now);
-    if (status == OAR_OK) (void)oar_give(change, &now, sizeof now, "oar_change", sizeof now);
-    leave(cluster, c);
+    OAR_TRY(oar_struct_copy_out(change, &now, sizeof now, "oar_change", sizeof now));
+    OAR_TRY(lock_cluster(cluster, replace, &c));
+    oar_status status = add_or_replace(c, replace, &now);
+    if (status == OAR_OK) (void)oar_struct_copy_out(change, &now, sizeof now, "oar_change", sizeof now);
+    unlock_cluster(cluster, c);
     return status;
 }
 
 oar_status oar_cluster_add(oar_cluster *cluster, oar_change *change) {
     OAR_ENTER();
-    return enter_and_add(cluster, 0, change);
+    return lock_and_add(cluster, 0, change);
 }
 
 oar_status oar_cluster_replace(oar_cluster *cluster, uint64_t server_id, oar_change *change) {
     OAR_ENTER();
     if (server_id == 0) return oar_failed(OAR_ERR_NOT_FOUND, "there is no server 0");
-    return enter_and_add(cluster, server_id, change);
+    return lock_and_add(cluster, server_id, change);
 }
 
 /* Stops one server, or all if server_id is 0. It continues after a failure, and returns the last failure. */
-static oar_status stop_some(struct oar_cluster_object *c, uint64_t server_id, bool power_cut) {
+static oar_status stop_servers(struct oar_cluster_object *c, uint64_t server_id, bool power_cut) {
     uint64_t first = server_id == 0 ? 1 : server_id, last = server_id == 0 ? c->servers : server_id;
     oar_status failed = OAR_OK;
     for (uint64_t id = first; id <= last; id++) {
-        oar_status status = stop(c, id, power_cut);
+        oar_status status = stop_server(c, id, power_cut);
         if (status != OAR_OK) failed = status;
     }
     return failed;
 }
 
-static oar_status enter_and_stop(oar_cluster *cluster, uint64_t server_id, bool power_cut) {
+static oar_status lock_and_stop(oar_cluster *cluster, uint64_t server_id, bool power_cut) {
     struct oar_cluster_object *c;
-    OAR_TRY(enter(cluster, server_id, &c));
-    oar_status status = stop_some(c, server_id, power_cut);
-    leave(cluster, c);
+    OAR_TRY(lock_cluster(cluster, server_id, &c));
+    oar_status status = stop_servers(c, server_id, power_cut);
+    unlock_cluster(cluster, c);
     return status;
 }
 
 oar_status oar_cluster_stop(oar_cluster *cluster, uint64_t server_id) {
     OAR_ENTER();
-    return enter_and_stop(cluster, server_id, false);
+    return lock_and_stop(cluster, server_id, false);
 }
 
 oar_status oar_cluster_crash(oar_cluster *cluster, uint64_t server_id) {
     OAR_ENTER();
-    return enter_and_stop(cluster, server_id, true);
+    return lock_and_stop(cluster, server_id, true);
 }
 
 /* This function does not lock the mutex, because a server whose shutdown hangs may hold it for a long time. */
@@ -294,11 +294,11 @@ oar_status oar_cluster_server(oar_cluster *cluster, uint64_t server_id, oar_serv
     OAR_ENTER();
     if (server == NULL) return oar_failed(OAR_ERR_ARGUMENT, "server is NULL");
     *server = NULL;
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = known(c, server_id, 1);
-    if (status == OAR_OK && (*server = atomic_load(&c->places[server_id - 1].handle)) == NULL)
+    oar_status status = check_server_id(c, server_id, 1);
+    if (status == OAR_OK && (*server = atomic_load(&c->slots[server_id - 1].handle)) == NULL)
         status = oar_failed(OAR_ERR_ORDER, "server %llu was not started; call oar_cluster_start first", (unsigned long long)server_id);
     oar_handle_leave(cluster);
     return status;
@@ -311,10 +311,10 @@ oar_status oar_cluster_leader(oar_cluster *cluster, int64_t timeout, uint64_t *s
     if (server_id == NULL) return oar_failed(OAR_ERR_ARGUMENT, "server_id is NULL");
     *server_id = 0;
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_cluster_leader(c->go, timeout, server_id, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_cluster_leader(c->go, timeout, server_id, &task));
     oar_handle_leave(cluster);
     return status;
 }
@@ -322,10 +322,10 @@ oar_status oar_cluster_leader(oar_cluster *cluster, int64_t timeout, uint64_t *s
 oar_status oar_cluster_settle(oar_cluster *cluster, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_cluster_settle(c->go, timeout, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_cluster_settle(c->go, timeout, &task));
     oar_handle_leave(cluster);
     return status;
 }
@@ -337,16 +337,16 @@ oar_status oar_cluster_client(oar_cluster *cluster, const oar_client_options *op
     if (client == NULL) return oar_failed(OAR_ERR_ARGUMENT, "client is NULL");
     *client = NULL;
     oar_client_options o;
-    OAR_TRY(oar_client_take(&o, options));
+    OAR_TRY(oar_client_copy_options(&o, options));
     if (o.servers != NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_client_options.servers must be NULL for a client of an oar_cluster");
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
     if (c == NULL) return OAR_ERR_HANDLE;
-    struct oar_client_object *made = oar_alloc(sizeof *made);
-    if (made != NULL) made->waiting_bytes_max = o.waiting_bytes_max;
-    oar_status status = made == NULL ? OAR_ERR_NO_MEMORY : OAR_GO(oargo_cluster_client(c->go, &o, made, &made->go));
+    struct oar_client_object *new_client = oar_alloc(sizeof *new_client);
+    if (new_client != NULL) new_client->waiting_bytes_max = o.waiting_bytes_max;
+    oar_status status = new_client == NULL ? OAR_ERR_NO_MEMORY : OAR_GO(oargo_cluster_client(c->go, &o, new_client, &new_client->go));
     oar_handle_leave(cluster);
-    return oar_client_made(status, made, client);
+    return oar_client_finish_open(status, new_client, client);
 }
 
 oar_status oar_cluster_split(oar_cluster *cluster, const uint64_t *server_ids, size_t count) {
@@ -384,19 +384,19 @@ oar_status oar_cluster_free(oar_cluster *cluster) {
     OAR_ENTER();
     if (cluster == NULL) return OAR_OK;
     struct oar_cluster_object *c;
-    OAR_TRY(enter(cluster, 0, &c));
-    oar_status status = stop_some(c, 0, false);
+    OAR_TRY(lock_cluster(cluster, 0, &c));
+    oar_status status = stop_servers(c, 0, false);
     if (status == OAR_OK) {
         c->freeing = true;
-        status = OAR_APART(oargo_cluster_close_all(c->go, &errand));
+        status = OAR_IN_BACKGROUND(oargo_cluster_close_all(c->go, &task));
     }
-    leave(cluster, c);
+    unlock_cluster(cluster, c);
     if (status != OAR_OK) return status;
     if (oar_handle_end_begin(cluster, OAR_CLUSTER) == NULL) return OAR_ERR_HANDLE; /* another thread is freeing it */
     OAR_GO(oargo_cluster_end(c->go)); /* wakes the waiting calls */
     oar_handle_end_finish(cluster);
-    for (uint32_t i = 0; i < c->servers; i++) forget(&c->places[i]);
+    for (uint32_t i = 0; i < c->servers; i++) free_server(&c->slots[i]);
     OAR_GO(oargo_cluster_free(c->go));
-    object_free(c);
+    free_cluster(c);
     return OAR_OK;
 }

@@ -22,10 +22,10 @@ import (
 )
 
 // clusterBinding is the Go side of an oar_cluster, from oar_cluster_new to oar_cluster_free.
-type clusterBox struct {
-	*memory
-	freeing chan struct{} // closed when oar_cluster_free begins, to wake waiting calls
-	once    sync.Once
+type clusterBinding struct {
+	*memoryCluster
+	freeing     chan struct{} // closed when oar_cluster_free begins, to wake waiting calls
+	freeingOnce sync.Once
 }
 
 // These timeouts apply if the cluster has no configuration. They are short, because tests wait for elections.
@@ -35,25 +35,25 @@ const (
 	clusterHeartbeat   = 20 * time.Millisecond
 )
 
-func clusterOf(h C.uintptr_t) *clusterBox { return cgo.Handle(h).Value().(*clusterBox) }
+func clusterOf(h C.uintptr_t) *clusterBinding { return cgo.Handle(h).Value().(*clusterBinding) }
 
 //export oargo_cluster_new
 func oargo_cluster_new(conf C.uintptr_t, servers C.uint32_t, out *C.uintptr_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	var c *config.Config
 	if conf != 0 {
-		c = configOf(conf).copied()
+		c = configOf(conf).clone()
 	} else {
 		c = config.Default()
 		t := &c.Timing
 		t.ElectionTimeoutMin, t.ElectionTimeoutMax, t.HeartbeatInterval = clusterElectionMin, clusterElectionMax, clusterHeartbeat
 	}
-	m, err := newMemory(c, int(servers))
+	m, err := newMemoryCluster(c, int(servers))
 	if err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
-	b := &clusterBox{memory: m, freeing: make(chan struct{})}
-	enlist(b)
+	b := &clusterBinding{memoryCluster: m, freeing: make(chan struct{})}
+	registerOpen(b)
 	*out = C.uintptr_t(cgo.NewHandle(b))
 	return C.OAR_OK
 }
@@ -65,16 +65,16 @@ func oargo_cluster_new(conf C.uintptr_t, servers C.uint32_t, out *C.uintptr_t) (
 func oargo_cluster_open(
 	h C.uintptr_t, id C.uint64_t, object *C.struct_oar_server_object, pullFlags C.uint32_t, out *C.uintptr_t,
 ) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := clusterOf(h)
-	m, err := b.at(raft.ServerID(id))
+	m, err := b.member(raft.ServerID(id))
 	if err != nil {
 		return fail(err, C.OAR_ERR_NOT_FOUND)
 	}
-	s := newServerBox(object, m.open, b.patience, pullFlags, nil, declared{})
-	*out = s.named()
+	s := newServerBox(object, m.open, b.closeTimeout, pullFlags, nil, machineMetadata{})
+	*out = s.newHandle()
 	m.mu.Lock()
-	m.box = s
+	m.binding = s
 	m.mu.Unlock()
 	return C.OAR_OK
 }
@@ -83,15 +83,15 @@ func oargo_cluster_open(
 // stopped completely, which can be true even if an error is returned.
 //
 //export oargo_cluster_close
-func oargo_cluster_close(h C.uintptr_t, id C.uint64_t, object *C.struct_oar_server_object, crash C.bool, ended *C.bool, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
-		m, err := clusterOf(h).at(raft.ServerID(id))
+func oargo_cluster_close(h C.uintptr_t, id C.uint64_t, object *C.struct_oar_server_object, crash C.bool, ended *C.bool, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
+		m, err := clusterOf(h).member(raft.ServerID(id))
 		if err != nil {
 			return fail(err, C.OAR_ERR_NOT_FOUND)
 		}
 		if crash {
-			m.endsByCrash()
+			m.crashAtNextStop()
 		}
 		s := serverOf(object._go)
 		err = s.close()
@@ -103,10 +103,10 @@ func oargo_cluster_close(h C.uintptr_t, id C.uint64_t, object *C.struct_oar_serv
 }
 
 // close stops every server of the cluster. oar_shutdown calls it.
-func (b *clusterBox) close() (all error) {
-	for _, m := range b.all() {
+func (b *clusterBinding) close() (all error) {
+	for _, m := range b.allMembers() {
 		m.mu.Lock()
-		s := m.box
+		s := m.binding
 		m.mu.Unlock()
 		if s != nil {
 			all = errors.Join(all, s.close())
@@ -116,11 +116,11 @@ func (b *clusterBox) close() (all error) {
 }
 
 // runningServers returns the servers that have been started and not closed.
-func (b *clusterBox) alive() map[raft.ServerID]*running {
+func (b *clusterBinding) runningServers() map[raft.ServerID]*running {
 	found := make(map[raft.ServerID]*running)
-	for _, m := range b.all() {
+	for _, m := range b.allMembers() {
 		m.mu.Lock()
-		s := m.box
+		s := m.binding
 		m.mu.Unlock()
 		if s == nil {
 			continue
@@ -137,16 +137,16 @@ func (b *clusterBox) alive() map[raft.ServerID]*running {
 }
 
 // leaderConfirmTimeout is how long findLeader waits for one server to confirm its leadership before it tries the next.
-const barrierWithin = 500 * time.Millisecond
+const leaderConfirmTimeout = 500 * time.Millisecond
 
 // findLeader returns the server whose leadership a majority confirms, or nil if there is none at the moment.
-func (b *clusterBox) leads(ctx context.Context) (raft.ServerID, *running) {
-	for id, s := range b.alive() {
+func (b *clusterBinding) findLeader(ctx context.Context) (raft.ServerID, *running) {
+	for id, s := range b.runningServers() {
 		st, ok := s.GroupStatus(raft.DefaultGroup)
 		if !ok || st.Role != raft.RoleLeader {
 			continue
 		}
-		short, cancel := context.WithTimeout(ctx, barrierWithin)
+		short, cancel := context.WithTimeout(ctx, leaderConfirmTimeout)
 		err := s.Barrier(short, raft.DefaultGroup)
 		cancel()
 		if st, _ = s.GroupStatus(raft.DefaultGroup); err == nil && st.Role == raft.RoleLeader {
@@ -158,7 +158,7 @@ func (b *clusterBox) leads(ctx context.Context) (raft.ServerID, *running) {
 }
 
 // waitForTick waits until the next poll is due. It fails if ctx is done or the cluster is being freed.
-func (b *clusterBox) pause(ctx context.Context, ticker *time.Ticker) error {
+func (b *clusterBinding) waitForTick(ctx context.Context, ticker *time.Ticker) error {
 	select {
 	case <-b.freeing:
 		return server.ErrClosed
@@ -170,31 +170,31 @@ func (b *clusterBox) pause(ctx context.Context, ticker *time.Ticker) error {
 }
 
 //export oargo_cluster_leader
-func oargo_cluster_leader(h C.uintptr_t, timeout C.int64_t, out *C.uint64_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
-		ctx, cancel := within(timeout)
+func oargo_cluster_leader(h C.uintptr_t, timeout C.int64_t, out *C.uint64_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
+		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		b := clusterOf(h)
 		ticker := time.NewTicker(readyLookEvery)
 		defer ticker.Stop()
 		for {
-			if id, s := b.leads(ctx); s != nil {
+			if id, s := b.findLeader(ctx); s != nil {
 				*out = C.uint64_t(id)
 				return C.OAR_OK
 			}
-			if err := b.pause(ctx, ticker); err != nil {
-				return fail(fmt.Errorf("%w: %d of %d servers are running, but none is leader", err, len(b.alive()), len(b.all())), C.OAR_ERR_TIMEOUT)
+			if err := b.waitForTick(ctx, ticker); err != nil {
+				return fail(fmt.Errorf("%w: %d of %d servers are running, but none is leader", err, len(b.runningServers()), len(b.allMembers())), C.OAR_ERR_TIMEOUT)
 			}
 		}
 	})
 }
 
 //export oargo_cluster_settle
-func oargo_cluster_settle(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
-		ctx, cancel := within(timeout)
+func oargo_cluster_settle(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
+		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		return fail(clusterOf(h).settle(ctx), C.OAR_ERR_TIMEOUT)
 	})
@@ -202,44 +202,44 @@ func oargo_cluster_settle(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_erra
 
 // settle finds the leader, and waits until all running servers have applied the entries that the leader had applied at
 // that moment. It fails if a server has stopped after a failure, because that server would never catch up.
-func (b *clusterBox) settle(ctx context.Context) error {
+func (b *clusterBinding) settle(ctx context.Context) error {
 	var goal raft.Index // 0 until a leader is found
 	ticker := time.NewTicker(readyLookEvery)
 	defer ticker.Stop()
 	for {
-		why, err := b.behind(goal)
+		why, err := b.findLaggingServer(goal)
 		if err != nil || why == "" && goal > 0 {
 			return err
 		}
 		if goal == 0 {
-			if _, s := b.leads(ctx); s != nil {
+			if _, s := b.findLeader(ctx); s != nil {
 				st, _ := s.GroupStatus(raft.DefaultGroup)
 				goal = max(st.Applied, 1)
 				continue
 			}
 			why = "there is no leader"
 		}
-		if err := b.pause(ctx, ticker); err != nil {
+		if err := b.waitForTick(ctx, ticker); err != nil {
 			return fmt.Errorf("%w: %s", err, why)
 		}
 	}
 }
 
 // isNonMember reports whether a server has been removed from the group or has not been added yet.
-func outside(s *running, st *server.GroupStatus) bool {
+func isNonMember(s *running, st *server.GroupStatus) bool {
 	store := s.Status().Identity.Store
 	return st.Removed || !slices.ContainsFunc(st.Membership.Members(), func(m raft.Member) bool { return m.ID == st.ID && m.Store == store })
 }
 
 // findLaggingServer describes a member that has not applied the log up to goal, or returns "" if there is none. It
 // returns an error if a server has stopped after a failure.
-func (b *clusterBox) behind(goal raft.Index) (why string, err error) {
-	for id, s := range b.alive() {
+func (b *clusterBinding) findLaggingServer(goal raft.Index) (why string, err error) {
+	for id, s := range b.runningServers() {
 		st, ok := s.GroupStatus(raft.DefaultGroup)
 		switch {
 		case ok && st.Fenced != nil:
 			return "", fmt.Errorf("%w: server %d: %w", server.ErrFenced, id, st.Fenced)
-		case ok && st.Applied < goal && outside(s, &st):
+		case ok && st.Applied < goal && isNonMember(s, &st):
 		case !ok || st.Applied < goal:
 			why = fmt.Sprintf("server %d has applied only %d of %d entries", id, st.Applied, goal)
 		}
@@ -251,10 +251,10 @@ func (b *clusterBox) behind(goal raft.Index) (why string, err error) {
 func oargo_cluster_client(
 	h C.uintptr_t, o *C.oar_client_options, object *C.struct_oar_client_object, out *C.uintptr_t,
 ) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := clusterOf(h)
 	return openClient(o, object, out, func(options *client.Options) error {
-		b.configure(options)
+		b.configureClient(options)
 		return nil
 	})
 }
@@ -264,7 +264,7 @@ func oargo_cluster_client(
 //
 //export oargo_cluster_add
 func oargo_cluster_add(h C.uintptr_t, replace C.uint64_t, out *C.oar_change, address **C.char) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := clusterOf(h)
 	var m raft.Member
 	var err error
@@ -273,7 +273,7 @@ func oargo_cluster_add(h C.uintptr_t, replace C.uint64_t, out *C.oar_change, add
 		m, err = b.Replace(raft.ServerID(replace))
 	} else {
 		out.kind = C.OAR_CHANGE_ADD_VOTER
-		m, err = b.add()
+		m, err = b.addMember()
 	}
 	if err != nil {
 		return fail(err, C.OAR_ERR_ORDER)
@@ -288,17 +288,17 @@ func oargo_cluster_add(h C.uintptr_t, replace C.uint64_t, out *C.oar_change, add
 
 //export oargo_cluster_split
 func oargo_cluster_split(h C.uintptr_t, ids *C.uint64_t, count C.size_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := clusterOf(h)
 	var sides [2][]raft.ServerID
 	one := make(map[raft.ServerID]bool)
 	for _, id := range unsafe.Slice(ids, int(count)) {
-		if _, err := b.at(raft.ServerID(id)); err != nil {
+		if _, err := b.member(raft.ServerID(id)); err != nil {
 			return fail(err, C.OAR_ERR_NOT_FOUND)
 		}
 		one[raft.ServerID(id)] = true
 	}
-	for _, m := range b.all() {
+	for _, m := range b.allMembers() {
 		side := 0
 		if one[m.id] {
 			side = 1
@@ -311,10 +311,10 @@ func oargo_cluster_split(h C.uintptr_t, ids *C.uint64_t, count C.size_t) (status
 
 //export oargo_cluster_cut
 func oargo_cluster_cut(h C.uintptr_t, from, to C.uint64_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := clusterOf(h)
-	_, noFrom := b.at(raft.ServerID(from))
-	_, noTo := b.at(raft.ServerID(to))
+	_, noFrom := b.member(raft.ServerID(from))
+	_, noTo := b.member(raft.ServerID(to))
 	if err := errors.Join(noFrom, noTo); err != nil {
 		return fail(err, C.OAR_ERR_NOT_FOUND)
 	}
@@ -324,7 +324,7 @@ func oargo_cluster_cut(h C.uintptr_t, from, to C.uint64_t) (status C.oar_status)
 
 //export oargo_cluster_heal
 func oargo_cluster_heal(h C.uintptr_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	clusterOf(h).Heal()
 	return C.OAR_OK
 }
@@ -333,9 +333,9 @@ func oargo_cluster_heal(h C.uintptr_t) (status C.oar_status) {
 // and decoding during the test, the first call reports that.
 //
 //export oargo_cluster_close_all
-func oargo_cluster_close_all(h C.uintptr_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+func oargo_cluster_close_all(h C.uintptr_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		return fail(clusterOf(h).Close(), C.OAR_ERR_INTERNAL)
 	})
 }
@@ -345,11 +345,11 @@ func oargo_cluster_close_all(h C.uintptr_t, e *C.struct_oar_errand) {
 //export oargo_cluster_end
 func oargo_cluster_end(h C.uintptr_t) {
 	b := clusterOf(h)
-	b.once.Do(func() { close(b.freeing) })
+	b.freeingOnce.Do(func() { close(b.freeing) })
 }
 
 //export oargo_cluster_free
 func oargo_cluster_free(h C.uintptr_t) {
-	strike(clusterOf(h))
+	unregisterOpen(clusterOf(h))
 	cgo.Handle(h).Delete()
 }

@@ -3,7 +3,7 @@
 
 #include "_cgo_export.h"
 
-static oar_status made(oar_status status, const uintptr_t *go, oar_config **config) {
+static oar_status finish_open(oar_status status, const uintptr_t *go, oar_config **config) {
     if (status != OAR_OK) return status;
     *config = oar_handle_new(OAR_CONFIG, (void *)*go);
     if (*config != NULL) return OAR_OK;
@@ -11,55 +11,55 @@ static oar_status made(oar_status status, const uintptr_t *go, oar_config **conf
     return OAR_ERR_NO_MEMORY;
 }
 
-static oar_status place(void *out, const char *name) {
+static oar_status clear_output(void *out, const char *name) {
     if (out == NULL) return oar_failed(OAR_ERR_ARGUMENT, "%s is NULL", name);
     memset(out, 0, sizeof(void *));
     return OAR_OK;
 }
 
-static oar_status text(const char *argument, const char *name) {
+static oar_status require_string(const char *argument, const char *name) {
     return argument == NULL ? oar_failed(OAR_ERR_ARGUMENT, "%s is NULL", name) : OAR_OK;
 }
 
 /* Enters the handle and returns the configuration's Go handle. On failure, sets the last error and returns 0. */
-static uintptr_t enter(oar_config *config) { return (uintptr_t)oar_handle_enter(config, OAR_CONFIG); }
+static uintptr_t enter_config(oar_config *config) { return (uintptr_t)oar_handle_enter(config, OAR_CONFIG); }
 
 oar_status oar_config_new(oar_config **config) {
     uintptr_t go = 0;
     OAR_ENTER();
-    OAR_TRY(place(config, "config"));
-    return made(OAR_GO(oargo_config_new(&go)), &go, config);
+    OAR_TRY(clear_output(config, "config"));
+    return finish_open(OAR_GO(oargo_config_new(&go)), &go, config);
 }
 
 oar_status oar_config_load_file(const char *path, oar_config **config) {
     uintptr_t go = 0;
     OAR_ENTER();
-    OAR_TRY(place(config, "config"));
-    OAR_TRY(text(path, "path"));
-    return made(OAR_GO(oargo_config_load((char *)(uintptr_t)path, &go)), &go, config);
+    OAR_TRY(clear_output(config, "config"));
+    OAR_TRY(require_string(path, "path"));
+    return finish_open(OAR_GO(oargo_config_load((char *)(uintptr_t)path, &go)), &go, config);
 }
 
 oar_status oar_config_parse(const char *toml, size_t toml_len, const char *path, oar_config **config) {
     uintptr_t go = 0;
     OAR_ENTER();
-    OAR_TRY(place(config, "config"));
+    OAR_TRY(clear_output(config, "config"));
     if (toml == NULL && toml_len > 0) return oar_failed(OAR_ERR_ARGUMENT, "text is NULL, but text_len is %zu", toml_len);
-    return made(OAR_GO(oargo_config_parse((char *)(uintptr_t)toml, toml_len, (char *)(uintptr_t)path, &go)), &go, config);
+    return finish_open(OAR_GO(oargo_config_parse((char *)(uintptr_t)toml, toml_len, (char *)(uintptr_t)path, &go)), &go, config);
 }
 
 oar_status oar_config_generate(uint32_t members, const char *data_dir, uint16_t port_first, oar_config **config) {
     uintptr_t go = 0;
     OAR_ENTER();
-    OAR_TRY(place(config, "config"));
-    OAR_TRY(text(data_dir, "data_dir"));
-    return made(OAR_GO(oargo_config_generate(members, (char *)(uintptr_t)data_dir, port_first, &go)), &go, config);
+    OAR_TRY(clear_output(config, "config"));
+    OAR_TRY(require_string(data_dir, "data_dir"));
+    return finish_open(OAR_GO(oargo_config_generate(members, (char *)(uintptr_t)data_dir, port_first, &go)), &go, config);
 }
 
 oar_status oar_config_set(oar_config *config, const char *key, const char *value) {
     OAR_ENTER();
-    OAR_TRY(text(key, "key"));
-    OAR_TRY(text(value, "value"));
-    uintptr_t go = enter(config);
+    OAR_TRY(require_string(key, "key"));
+    OAR_TRY(require_string(value, "value"));
+    uintptr_t go = enter_config(config);
     if (go == 0) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_config_set(go, (char *)(uintptr_t)key, (char *)(uintptr_t)value));
     oar_handle_leave(config);
@@ -68,9 +68,9 @@ oar_status oar_config_set(oar_config *config, const char *key, const char *value
 
 oar_status oar_config_value(oar_config *config, const char *key, char **value) {
     OAR_ENTER();
-    OAR_TRY(place(value, "value"));
-    OAR_TRY(text(key, "key"));
-    uintptr_t go = enter(config);
+    OAR_TRY(clear_output(value, "value"));
+    OAR_TRY(require_string(key, "key"));
+    uintptr_t go = enter_config(config);
     if (go == 0) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_config_value(go, (char *)(uintptr_t)key, value));
     oar_handle_leave(config);
@@ -79,7 +79,7 @@ oar_status oar_config_value(oar_config *config, const char *key, char **value) {
 
 oar_status oar_config_validate(oar_config *config) {
     OAR_ENTER();
-    uintptr_t go = enter(config);
+    uintptr_t go = enter_config(config);
     if (go == 0) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_config_validate(go));
     oar_handle_leave(config);
@@ -90,7 +90,7 @@ oar_status oar_config_members(oar_config *config, uint64_t *ids, size_t room, si
     OAR_ENTER();
     if (count == NULL || (ids == NULL && room > 0)) return oar_failed(OAR_ERR_ARGUMENT, "count is NULL, or ids is NULL although room is not 0");
     *count = 0;
-    uintptr_t go = enter(config);
+    uintptr_t go = enter_config(config);
     if (go == 0) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_config_members(go, ids, room, count));
     oar_handle_leave(config);
@@ -99,8 +99,8 @@ oar_status oar_config_members(oar_config *config, uint64_t *ids, size_t room, si
 
 oar_status oar_config_dump(oar_config *config, char **toml) {
     OAR_ENTER();
-    OAR_TRY(place(toml, "toml"));
-    uintptr_t go = enter(config);
+    OAR_TRY(clear_output(toml, "toml"));
+    uintptr_t go = enter_config(config);
     if (go == 0) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_config_dump(go, toml));
     oar_handle_leave(config);
@@ -109,8 +109,8 @@ oar_status oar_config_dump(oar_config *config, char **toml) {
 
 oar_status oar_config_write_file(oar_config *config, const char *path) {
     OAR_ENTER();
-    OAR_TRY(text(path, "path"));
-    uintptr_t go = enter(config);
+    OAR_TRY(require_string(path, "path"));
+    uintptr_t go = enter_config(config);
     if (go == 0) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_config_write(go, (char *)(uintptr_t)path));
     oar_handle_leave(config);

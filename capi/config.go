@@ -15,24 +15,24 @@ import (
 )
 
 // configBinding is the Go side of an oar_config. Several threads may use it at once.
-type configBox struct {
+type configBinding struct {
 	mu     sync.Mutex
 	config *config.Config
-	parts  parts
+	parts  hostParts
 }
 
-func configOf(h C.uintptr_t) *configBox { return cgo.Handle(h).Value().(*configBox) }
+func configOf(h C.uintptr_t) *configBinding { return cgo.Handle(h).Value().(*configBinding) }
 
 // clone returns a copy of the configuration. Later changes by the host do not affect the copy.
-func (b *configBox) copied() *config.Config {
+func (b *configBinding) clone() *config.Config {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.config.Clone()
 }
 
 // validatedClone returns a copy of the configuration, and an error if the configuration is not valid for a server.
-func (b *configBox) checked() (*config.Config, error) {
-	c := b.copied()
+func (b *configBinding) validatedClone() (*config.Config, error) {
+	c := b.clone()
 	return c, c.Validate()
 }
 
@@ -40,40 +40,40 @@ func newConfig(c *config.Config, err error, out *C.uintptr_t) C.oar_status {
 	if err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
-	*out = C.uintptr_t(cgo.NewHandle(&configBox{config: c}))
+	*out = C.uintptr_t(cgo.NewHandle(&configBinding{config: c}))
 	return C.OAR_OK
 }
 
 //export oargo_config_new
 func oargo_config_new(out *C.uintptr_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	return newConfig(config.Default(), nil, out)
 }
 
 //export oargo_config_load
 func oargo_config_load(path *C.char, out *C.uintptr_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	c, err := config.Load(C.GoString(path))
 	return newConfig(c, err, out)
 }
 
 //export oargo_config_parse
 func oargo_config_parse(text *C.char, n C.size_t, path *C.char, out *C.uintptr_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	c, err := config.Parse(C.GoString(path), C.GoBytes(unsafe.Pointer(text), C.int(n)))
 	return newConfig(c, err, out)
 }
 
 //export oargo_config_generate
 func oargo_config_generate(members C.uint32_t, dir *C.char, port C.uint16_t, out *C.uintptr_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	c, err := config.Generate(int(members), C.GoString(dir), int(port))
 	return newConfig(c, err, out)
 }
 
 //export oargo_config_set
 func oargo_config_set(h C.uintptr_t, key, value *C.char) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := configOf(h)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -82,7 +82,7 @@ func oargo_config_set(h C.uintptr_t, key, value *C.char) (status C.oar_status) {
 
 //export oargo_config_value
 func oargo_config_value(h C.uintptr_t, key *C.char, value **C.char) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := configOf(h)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -95,7 +95,7 @@ func oargo_config_value(h C.uintptr_t, key *C.char, value **C.char) (status C.oa
 
 //export oargo_config_validate
 func oargo_config_validate(h C.uintptr_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := configOf(h)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -104,7 +104,7 @@ func oargo_config_validate(h C.uintptr_t) (status C.oar_status) {
 
 //export oargo_config_members
 func oargo_config_members(h C.uintptr_t, ids *C.uint64_t, room C.size_t, count *C.size_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := configOf(h)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -120,7 +120,7 @@ func oargo_config_members(h C.uintptr_t, ids *C.uint64_t, room C.size_t, count *
 
 //export oargo_config_dump
 func oargo_config_dump(h C.uintptr_t, toml **C.char) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := configOf(h)
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -134,7 +134,7 @@ func oargo_config_dump(h C.uintptr_t, toml **C.char) (status C.oar_status) {
 
 //export oargo_config_write
 func oargo_config_write(h C.uintptr_t, path *C.char) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	b := configOf(h)
 	b.mu.Lock()
 	defer b.mu.Unlock()

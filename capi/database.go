@@ -26,7 +26,7 @@ type hostDatabase struct {
 }
 
 // takeDatabaseError converts the status of a database callback into an error, and frees the message.
-func ofDatabase(status C.oar_status, text **C.char) error {
+func takeDatabaseError(status C.oar_status, text **C.char) error {
 	if status == C.OAR_OK {
 		return nil
 	}
@@ -48,7 +48,7 @@ func databaseOpener(p *C.struct_oar_part) dblog.Opener {
 		}
 		var db C.uintptr_t
 		var text *C.char
-		if err := ofDatabase(C.oar_part_open(p, dir, name, flags, &db, &text), &text); err != nil {
+		if err := takeDatabaseError(C.oar_part_open(p, dir, name, flags, &db, &text), &text); err != nil {
 			return nil, err
 		}
 		return hostDatabase{p, db}, nil
@@ -56,14 +56,14 @@ func databaseOpener(p *C.struct_oar_part) dblog.Opener {
 }
 
 // pinBytes pins a slice, so that C can read it without a copy.
-func pinned(pins *runtime.Pinner, b []byte) (unsafe.Pointer, C.size_t) {
+func pinBytes(pins *runtime.Pinner, b []byte) (unsafe.Pointer, C.size_t) {
 	pins.Pin(&b[0])
 	return unsafe.Pointer(&b[0]), C.size_t(len(b))
 }
 
-func pinnedRange(pins *runtime.Pinner, keys dblog.Range) (r C.oar_key_range) {
-	r.from, r.from_len = pinned(pins, keys.From)
-	r.to, r.to_len = pinned(pins, keys.To)
+func pinRange(pins *runtime.Pinner, keys dblog.Range) (r C.oar_key_range) {
+	r.from, r.from_len = pinBytes(pins, keys.From)
+	r.to, r.to_len = pinBytes(pins, keys.To)
 	return r
 }
 
@@ -73,16 +73,16 @@ func (d hostDatabase) Write(deleted []dblog.Range, records []dblog.Record) error
 	defer pins.Unpin()
 	ranges, list := make([]C.oar_key_range, len(deleted)), make([]C.oar_record, len(records))
 	for i, keys := range deleted {
-		ranges[i] = pinnedRange(&pins, keys)
+		ranges[i] = pinRange(&pins, keys)
 	}
 	for i, r := range records {
-		list[i].key, list[i].key_len = pinned(&pins, r.Key)
-		list[i].value, list[i].value_len = pinned(&pins, r.Value)
+		list[i].key, list[i].key_len = pinBytes(&pins, r.Key)
+		list[i].value, list[i].value_len = pinBytes(&pins, r.Value)
 	}
 	var text *C.char
 	status := C.oar_part_write(d.part, d.db, unsafe.SliceData(ranges), C.size_t(len(ranges)),
 		unsafe.SliceData(list), C.size_t(len(list)), &text)
-	return ofDatabase(status, &text)
+	return takeDatabaseError(status, &text)
 }
 
 // Read implements dblog.Database.
@@ -92,14 +92,14 @@ func (d hostDatabase) Read(keys dblog.Range, bytesWanted int) (records []dblog.R
 	var text *C.char
 	var found C.struct_oar_records
 	defer C.oar_bytes_free(&found.bytes)
-	r := pinnedRange(&pins, keys)
-	if err := ofDatabase(C.oar_part_read(d.part, d.db, &r, C.size_t(bytesWanted), &found, &text), &text); err != nil {
+	r := pinRange(&pins, keys)
+	if err := takeDatabaseError(C.oar_part_read(d.part, d.db, &r, C.size_t(bytesWanted), &found, &text), &text); err != nil {
 		return nil, err
 	}
 	if found.incomplete {
 		return nil, fmt.Errorf("%w: the read callback ignored a failure of oar_records_add", errDatabase)
 	}
-	for _, r := range takeRecords(unsafe.Slice((*byte)(found.bytes.at), int(found.bytes.len))) {
+	for _, r := range recordsFromC(unsafe.Slice((*byte)(found.bytes.at), int(found.bytes.len))) {
 		records = append(records, dblog.Record(r))
 	}
 	return records, nil
@@ -108,13 +108,13 @@ func (d hostDatabase) Read(keys dblog.Range, bytesWanted int) (records []dblog.R
 // Close implements dblog.Database.
 func (d hostDatabase) Close() error {
 	var text *C.char
-	return ofDatabase(C.oar_part_close(d.part, d.db, &text), &text)
+	return takeDatabaseError(C.oar_part_close(d.part, d.db, &text), &text)
 }
 
 //export oargo_database_check
-func oargo_database_check(p *C.struct_oar_part, directory *C.char, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+func oargo_database_check(p *C.struct_oar_part, directory *C.char, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		dir, err := os.MkdirTemp(C.GoString(directory), "oarlock-check-")
 		if err != nil {
 			return fail(err, C.OAR_ERR_IO)
@@ -128,16 +128,16 @@ func oargo_database_check(p *C.struct_oar_part, directory *C.char, e *C.struct_o
 				C.oar_part_fail_next_write(p, db.(hostDatabase).db, C.uint64_t(seed))
 			}
 		}
-		broken := dbtest.Check(o)
-		if err = os.RemoveAll(dir); broken != nil {
-			return checkFailed("database", errors.Join(broken, err))
+		violation := dbtest.Check(o)
+		if err = os.RemoveAll(dir); violation != nil {
+			return checkFailed("database", errors.Join(violation, err))
 		}
 		return fail(err, C.OAR_ERR_IO)
 	})
 }
 
 // checkFailed reports a violated rule as OAR_ERR_CHECK_FAILED, even if the error wraps one that has its own status.
-func checkFailed(what string, broken error) C.oar_status {
-	text := fmt.Sprintf("the %s failed the check: %v", what, broken)
-	return failure{status: C.OAR_ERR_CHECK_FAILED, cause: C.OAR_ERR_CHECK_FAILED, text: text}.note()
+func checkFailed(what string, violation error) C.oar_status {
+	text := fmt.Sprintf("the %s failed the check: %v", what, violation)
+	return failure{status: C.OAR_ERR_CHECK_FAILED, cause: C.OAR_ERR_CHECK_FAILED, text: text}.setLastError()
 }

@@ -19,102 +19,102 @@ import (
 // callbacks make. Batching also keeps the woken threads from displacing the goroutine that applies commands. The
 // goroutine starts with the first batch and ends when the server or client is closed.
 type deliverer struct {
-	door  *C.struct_oar_door
+	inbox *C.struct_oar_inbox
 	kind  C.enum_oar_type
 	owner C.uintptr_t // the handle of the server or client, needed for the calls that callbacks submit
 
-	underWay atomic.Int64 // calls that were accepted and have no result yet
+	pendingCalls atomic.Int64 // calls that were accepted and have no result yet
 
-	mu         sync.Mutex
-	waiting    []answer
-	spare      []answer
-	running    bool
-	gathering  int           // the number of applied batches whose results are still arriving
-	kick       chan struct{} // wakes the goroutine; capacity 1; nil until the goroutine starts
-	delivering int           // the number of goroutines that are delivering results
-	idle       chan struct{} // closed when delivering drops to 0; nil unless stop is waiting
+	mu          sync.Mutex
+	queue       []callResult
+	spareQueue  []callResult
+	running     bool
+	openBatches int           // the number of applied batches whose results are still arriving
+	wakeup      chan struct{} // wakes the goroutine; capacity 1; nil until the goroutine starts
+	delivering  int           // the number of goroutines that are delivering results
+	idle        chan struct{} // closed when delivering drops to 0; nil unless stop is waiting
 
-	at   *C.struct_oar_answer // C memory for one batch: the oar_answer structs, followed by the results
-	size uintptr
+	buffer      *C.struct_oar_answer // C memory for one batch: the oar_answer structs, followed by the results
+	bufferBytes uintptr
 }
 
 // callResult is the outcome of one call.
-type answer struct {
-	call   *C.struct_oar_call_object
-	result []byte
-	index  raft.Index // the log index that the result reflects, or 0 if unknown
-	failed *failure   // nil if the call succeeded
+type callResult struct {
+	call    *C.struct_oar_call_object
+	result  []byte
+	index   raft.Index // the log index that the result reflects, or 0 if unknown
+	failure *failure   // nil if the call succeeded
 }
 
 // directDeliveryMax is the number of pending calls below which add delivers a result itself, without batching.
-const directMax = 4
+const directDeliveryMax = 4
 
 // deliveryBytesMax limits the size of the C buffer for one batch.
 const deliveryBytesMax = 1 << 20
 
-func newDeliverer(door *C.struct_oar_door, kind C.enum_oar_type) *deliverer {
-	return &deliverer{door: door, kind: kind}
+func newDeliverer(inbox *C.struct_oar_inbox, kind C.enum_oar_type) *deliverer {
+	return &deliverer{inbox: inbox, kind: kind}
 }
 
 // add delivers a result at once if few calls are pending, and otherwise queues it for the goroutine.
-func (d *deliverer) bring(a answer) {
-	left := d.underWay.Add(-1)
+func (d *deliverer) add(a callResult) {
+	left := d.pendingCalls.Add(-1)
 	d.mu.Lock()
-	if left < directMax && !d.running && len(d.waiting) == 0 && len(a.result) <= resultChunk {
+	if left < directDeliveryMax && !d.running && len(d.queue) == 0 && len(a.result) <= resultChunkBytes {
 		d.delivering++
 		d.mu.Unlock()
 		a.deliver()
 		d.mu.Lock()
-		d.delivered()
+		d.endDelivery()
 		d.mu.Unlock()
 		return
 	}
-	d.waiting = append(d.waiting, a)
+	d.queue = append(d.queue, a)
 	// A result without an index does not come from an applied batch. It must not wait for the end of a batch, because
 	// that batch's state machine may hang.
-	if d.gathering == 0 || a.index == 0 {
-		d.start()
+	if d.openBatches == 0 || a.index == 0 {
+		d.wake()
 	}
 	d.mu.Unlock()
 }
 
 // markBatch is called before and after a group completes the calls of an applied batch. Their results are held back in
 // between, so that they are delivered together.
-func (d *deliverer) gather(begins bool) {
+func (d *deliverer) markBatch(begins bool) {
 	d.mu.Lock()
 	if begins {
-		d.gathering++
+		d.openBatches++
 	} else {
-		d.gathering--
+		d.openBatches--
 		// Deliver even if another group is in the middle of a batch. With many groups, that may always be the case.
-		d.start()
+		d.wake()
 	}
 	d.mu.Unlock()
 }
 
 // wake makes the goroutine deliver the queued results, and starts the goroutine if necessary. The caller holds mu.
-func (d *deliverer) start() {
-	if !d.running && len(d.waiting) > 0 {
+func (d *deliverer) wake() {
+	if !d.running && len(d.queue) > 0 {
 		d.running = true
 		d.delivering++
-		if d.kick == nil {
-			d.kick = make(chan struct{}, 1)
-			go d.work(d.kick)
+		if d.wakeup == nil {
+			d.wakeup = make(chan struct{}, 1)
+			go d.loop(d.wakeup)
 		}
-		d.kick <- struct{}{}
+		d.wakeup <- struct{}{}
 	}
 }
 
 // loop is the body of the goroutine. The goroutine is reused, because a new one would have to grow its stack before it
 // could call C.
-func (d *deliverer) work(kick <-chan struct{}) {
+func (d *deliverer) loop(kick <-chan struct{}) {
 	for range kick {
-		d.run()
+		d.drainQueue()
 	}
 }
 
 // endDelivery records that one goroutine has finished delivering. The caller holds mu.
-func (d *deliverer) delivered() {
+func (d *deliverer) endDelivery() {
 	d.delivering--
 	if d.delivering == 0 && d.idle != nil {
 		close(d.idle)
@@ -122,35 +122,35 @@ func (d *deliverer) delivered() {
 	}
 }
 
-func (a *answer) deliver() {
-	if a.failed != nil {
-		failCall(a.call, *a.failed)
+func (a *callResult) deliver() {
+	if a.failure != nil {
+		failCall(a.call, *a.failure)
 		return
 	}
 	C.oar_call_succeed(a.call, unsafe.Pointer(unsafe.SliceData(a.result)), C.size_t(len(a.result)), C.uint64_t(a.index))
 }
 
 // drainQueue delivers results until the queue is empty.
-func (d *deliverer) run() {
+func (d *deliverer) drainQueue() {
 	d.mu.Lock()
-	for len(d.waiting) > 0 {
-		all := d.waiting
-		d.waiting, d.spare = d.spare[:0], nil
+	for len(d.queue) > 0 {
+		all := d.queue
+		d.queue, d.spareQueue = d.spareQueue[:0], nil
 		d.mu.Unlock()
 		d.deliver(all)
 		clear(all)
 		d.mu.Lock()
-		d.spare = all[:0]
+		d.spareQueue = all[:0]
 	}
 	d.running = false
-	d.delivered()
+	d.endDelivery()
 	d.mu.Unlock()
 }
 
-func (d *deliverer) deliver(all []answer) {
+func (d *deliverer) deliver(all []callResult) {
 	for len(all) > 0 {
 		n := 0
-		for n < len(all) && all[n].failed == nil && len(all[n].result) <= deliveryBytesMax/4 {
+		for n < len(all) && all[n].failure == nil && len(all[n].result) <= deliveryBytesMax/4 {
 			n++
 		}
 		// A failure or a large result is delivered on its own.
@@ -159,13 +159,13 @@ func (d *deliverer) deliver(all []answer) {
 			all = all[1:]
 			continue
 		}
-		d.together(all[:n])
+		d.deliverBatches(all[:n])
 		all = all[n:]
 	}
 }
 
 // deliverBatches copies successful results into C memory, and delivers each full buffer with one call into C.
-func (d *deliverer) together(all []answer) {
+func (d *deliverer) deliverBatches(all []callResult) {
 	for len(all) > 0 {
 		n, need := 0, uintptr(0)
 		for n < len(all) {
@@ -176,20 +176,20 @@ func (d *deliverer) together(all []answer) {
 			need += more
 			n++
 		}
-		d.lay(all[:n], need)
-		C.oar_calls_succeed(d.at, C.size_t(n), d.door, d.kind, d.owner)
+		d.fillBuffer(all[:n], need)
+		C.oar_calls_succeed(d.buffer, C.size_t(n), d.inbox, d.kind, d.owner)
 		all = all[n:]
 	}
 }
 
-func (d *deliverer) lay(all []answer, need uintptr) {
-	if need > d.size {
-		C.free(unsafe.Pointer(d.at))
-		d.size = max(need, 16<<10)
-		d.at = (*C.struct_oar_answer)(C.malloc(C.size_t(d.size)))
+func (d *deliverer) fillBuffer(all []callResult, need uintptr) {
+	if need > d.bufferBytes {
+		C.free(unsafe.Pointer(d.buffer))
+		d.bufferBytes = max(need, 16<<10)
+		d.buffer = (*C.struct_oar_answer)(C.malloc(C.size_t(d.bufferBytes)))
 	}
-	list := unsafe.Slice(d.at, len(all))
-	bytes := unsafe.Slice((*byte)(unsafe.Pointer(d.at)), need)
+	list := unsafe.Slice(d.buffer, len(all))
+	bytes := unsafe.Slice((*byte)(unsafe.Pointer(d.buffer)), need)
 	at := uintptr(len(all)) * unsafe.Sizeof(C.struct_oar_answer{})
 	for i := range all {
 		list[i] = C.struct_oar_answer{call: all[i].call, result_len: C.size_t(len(all[i].result)), index: C.uint64_t(all[i].index)}
@@ -202,13 +202,13 @@ func (d *deliverer) lay(all []answer, need uintptr) {
 
 // stop waits until no result is being delivered, and ends the goroutine. It returns false if the timeout channel fires
 // first. The caller must ensure that no further results are added.
-func (d *deliverer) end(over <-chan time.Time) bool {
+func (d *deliverer) stop(expired <-chan time.Time) bool {
 	for {
 		d.mu.Lock()
 		if d.delivering == 0 {
-			if d.kick != nil {
-				close(d.kick)
-				d.kick = nil
+			if d.wakeup != nil {
+				close(d.wakeup)
+				d.wakeup = nil
 			}
 			d.mu.Unlock()
 			return true
@@ -220,7 +220,7 @@ func (d *deliverer) end(over <-chan time.Time) bool {
 		d.mu.Unlock()
 		select {
 		case <-idle:
-		case <-over:
+		case <-expired:
 			return false
 		}
 	}
@@ -228,6 +228,6 @@ func (d *deliverer) end(over <-chan time.Time) bool {
 
 // free releases the C memory. Call it after stop.
 func (d *deliverer) free() {
-	C.free(unsafe.Pointer(d.at))
-	d.at, d.size = nil, 0
+	C.free(unsafe.Pointer(d.buffer))
+	d.buffer, d.bufferBytes = nil, 0
 }

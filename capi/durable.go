@@ -15,34 +15,34 @@ import (
 
 // durableMachine is a state machine whose host stores the state itself. The changes made by the host's apply, expire
 // and restore callbacks belong to the transaction that its next commit callback ends.
-type durable struct{ machine }
+type durableMachine struct{ hostMachine }
 
 // Load implements statemachine.Durable.
-func (d durable) Load() (uint64, []statemachine.Record, error) {
+func (d durableMachine) Load() (uint64, []statemachine.Record, error) {
 	index, records, err := d.host.load()
-	return index, records, ofStorage(err)
+	return index, records, asBroken(err)
 }
 
 // ApplyDurable implements statemachine.Durable.
-func (d durable) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
+func (d durableMachine) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
 	if len(entries) > 0 {
 		if err := d.host.apply(entries, results); err != nil {
-			return ofStorage(err)
+			return asBroken(err)
 		}
 	}
-	return ofStorage(d.host.commit(through, changes(), false))
+	return asBroken(d.host.commit(through, changes(), false))
 }
 
 // RestoreDurable implements statemachine.Durable.
-func (d durable) RestoreDurable(snapshot io.Reader, index uint64, records []statemachine.Record) error {
+func (d durableMachine) RestoreDurable(snapshot io.Reader, index uint64, records []statemachine.Record) error {
 	if err := d.host.restore(snapshot); err != nil {
-		return ofStorage(err)
+		return asBroken(err)
 	}
-	return ofStorage(d.host.commit(index, records, true))
+	return asBroken(d.host.commit(index, records, true))
 }
 
 // asBroken wraps an error of the host's storage, so that it is reported as a failure of the state machine.
-func ofStorage(err error) error {
+func asBroken(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -60,7 +60,7 @@ func commitFlags(all bool) C.uint32_t {
 
 // recordsToC copies records into one block of C memory: first the structs, then the keys and values. The caller frees
 // the block.
-func layRecords(records []statemachine.Record) *C.oar_record {
+func recordsToC(records []statemachine.Record) *C.oar_record {
 	head := uintptr(len(records)) * unsafe.Sizeof(C.oar_record{})
 	need := head
 	for _, r := range records {
@@ -82,7 +82,7 @@ func layRecords(records []statemachine.Record) *C.oar_record {
 }
 
 // recordsFromC copies records out of C memory. Each record consists of two lengths, the key and the value.
-func takeRecords(from []byte) (records []statemachine.Record) {
+func recordsFromC(from []byte) (records []statemachine.Record) {
 	all := append([]byte(nil), from...)
 	for len(all) > 0 {
 		key, value := binary.NativeEndian.Uint32(all), binary.NativeEndian.Uint32(all[4:])

@@ -17,64 +17,64 @@ import (
 )
 
 // eventBufferSize is the number of events that can wait between a server and forwardEvents.
-const eventsPumped = 4096
+const eventBufferSize = 4096
 
 // eventOrLog is either an event of a server or a line of its log.
-type happened struct {
+type eventOrLog struct {
 	server.Event
 	log *logLine
 }
 
 // eventQueue is the Go side of an oar_events subscription. If the queue is full, it drops events and counts them.
-type eventsBox struct {
-	server *serverBox
-	levels *config.Levels // nil if the subscriber wants no log lines
-	queue  chan happened
-	ended  chan struct{} // closed when the server is closed
-	freed  chan struct{}
+type eventQueue struct {
+	server       *serverBinding
+	levels       *config.Levels // nil if the subscriber wants no log lines
+	queue        chan eventOrLog
+	serverClosed chan struct{} // closed when the server is closed
+	freed        chan struct{}
 
-	mu     sync.Mutex
-	owed   uint64 // events that were dropped and have not been reported yet
-	closed bool
+	mu      sync.Mutex
+	dropped uint64 // events that were dropped and have not been reported yet
+	closed  bool
 }
 
-func (b *eventsBox) put(e happened) {
+func (b *eventQueue) put(e eventOrLog) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.owed > 0 && cap(b.queue)-len(b.queue) >= 2 {
-		b.queue <- happened{Event: server.Event{Kind: server.EventDroppedEvents, Dropped: b.owed}}
-		b.owed = 0
+	if b.dropped > 0 && cap(b.queue)-len(b.queue) >= 2 {
+		b.queue <- eventOrLog{Event: server.Event{Kind: server.EventDroppedEvents, Dropped: b.dropped}}
+		b.dropped = 0
 	}
-	if b.owed == 0 {
+	if b.dropped == 0 {
 		select {
 		case b.queue <- e:
 			return
 		default:
 		}
 	}
-	b.owed++
+	b.dropped++
 }
 
-func (b *eventsBox) end() {
+func (b *eventQueue) markServerClosed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if !b.closed {
 		b.closed = true
-		close(b.ended)
+		close(b.serverClosed)
 	}
 }
 
 // forwardEvents passes a server's events to all subscribers in C, until the server is closed.
-func (s *serverBox) pump(from *server.Subscription) {
+func (s *serverBinding) forwardEvents(from *server.Subscription) {
 	for e := range from.Events() {
 		closed := e.Kind == server.EventFenced && errors.Is(e.Err, server.ErrClosed)
 		if e.Kind != server.EventTrace && !closed {
-			s.tell(happened{Event: e})
+			s.publish(eventOrLog{Event: e})
 		}
 	}
 }
 
-func (s *serverBox) tell(e happened) {
+func (s *serverBinding) publish(e eventOrLog) {
 	s.eventsMu.Lock()
 	defer s.eventsMu.Unlock()
 	for b := range s.events {
@@ -84,18 +84,18 @@ func (s *serverBox) tell(e happened) {
 	}
 }
 
-func (s *serverBox) endEvents() {
+func (s *serverBinding) closeEventQueues() {
 	s.eventsMu.Lock()
 	defer s.eventsMu.Unlock()
 	for b := range s.events {
-		b.end()
+		b.markServerClosed()
 	}
 }
 
 //export oargo_events_open
 func oargo_events_open(h C.uintptr_t, room C.uint32_t, levels *C.char, out *C.uintptr_t) (status C.oar_status) {
-	defer caught(&status)
-	b := &eventsBox{server: serverOf(h), queue: make(chan happened, int(room)), ended: make(chan struct{}), freed: make(chan struct{})}
+	defer recoverAsStatus(&status)
+	b := &eventQueue{server: serverOf(h), queue: make(chan eventOrLog, int(room)), serverClosed: make(chan struct{}), freed: make(chan struct{})}
 	if levels != nil {
 		parsed, err := config.ParseLevels(C.GoString(levels))
 		if err != nil {
@@ -108,7 +108,7 @@ func oargo_events_open(h C.uintptr_t, room C.uint32_t, levels *C.char, out *C.ui
 	b.server.eventsMu.Unlock()
 	select {
 	case <-b.server.stopped:
-		b.end()
+		b.markServerClosed()
 	default:
 	}
 	*out = C.uintptr_t(cgo.NewHandle(b))
@@ -119,48 +119,48 @@ func oargo_events_open(h C.uintptr_t, room C.uint32_t, levels *C.char, out *C.ui
 //
 //export oargo_events_now
 func oargo_events_now(h C.uintptr_t, out *C.oar_event, text, component **C.char) (status C.oar_status) {
-	defer caught(&status)
-	return cgo.Handle(h).Value().(*eventsBox).next(0, out, text, component)
+	defer recoverAsStatus(&status)
+	return cgo.Handle(h).Value().(*eventQueue).next(0, out, text, component)
 }
 
 //export oargo_events_next
-func oargo_events_next(h C.uintptr_t, timeout C.int64_t, out *C.oar_event, text, component **C.char, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
-		return cgo.Handle(h).Value().(*eventsBox).next(timeout, out, text, component)
+func oargo_events_next(h C.uintptr_t, timeout C.int64_t, out *C.oar_event, text, component **C.char, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
+		return cgo.Handle(h).Value().(*eventQueue).next(timeout, out, text, component)
 	})
 }
 
-func (b *eventsBox) next(timeout C.int64_t, out *C.oar_event, text, component **C.char) C.oar_status {
-	ctx, cancel := within(timeout)
+func (b *eventQueue) next(timeout C.int64_t, out *C.oar_event, text, component **C.char) C.oar_status {
+	ctx, cancel := timeoutContext(timeout)
 	defer cancel()
-	if e, ok := b.now(); ok {
-		return give(e, out, text, component)
+	if e, ok := b.poll(); ok {
+		return copyEventToC(e, out, text, component)
 	}
 	select {
 	case e := <-b.queue:
-		return give(e, out, text, component)
+		return copyEventToC(e, out, text, component)
 	case <-b.freed:
 		return fail(server.ErrClosed, C.OAR_ERR_CLOSED)
-	case <-b.ended:
+	case <-b.serverClosed:
 	case <-ctx.Done():
 		select {
 		// If both channels are ready, as with a timeout of 0, select chooses at random. A closed server takes
 		// precedence.
-		case <-b.ended:
+		case <-b.serverClosed:
 		default:
 			return fail(errTimeout, C.OAR_ERR_TIMEOUT)
 		}
 	}
 	// Events that arrived before the server was closed are still delivered.
-	if e, ok := b.now(); ok {
-		return give(e, out, text, component)
+	if e, ok := b.poll(); ok {
+		return copyEventToC(e, out, text, component)
 	}
 	return fail(server.ErrClosed, C.OAR_ERR_CLOSED)
 }
 
 // poll returns the next event without waiting. Once the queue is empty, it reports the number of dropped events.
-func (b *eventsBox) now() (e happened, ok bool) {
+func (b *eventQueue) poll() (e eventOrLog, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	select {
@@ -168,15 +168,15 @@ func (b *eventsBox) now() (e happened, ok bool) {
 		return e, true
 	default:
 	}
-	if b.owed == 0 {
+	if b.dropped == 0 {
 		return e, false
 	}
-	e.Event = server.Event{Kind: server.EventDroppedEvents, Dropped: b.owed}
-	b.owed = 0
+	e.Event = server.Event{Kind: server.EventDroppedEvents, Dropped: b.dropped}
+	b.dropped = 0
 	return e, true
 }
 
-func give(e happened, out *C.oar_event, text, component **C.char) C.oar_status {
+func copyEventToC(e eventOrLog, out *C.oar_event, text, component **C.char) C.oar_status {
 	out.kind, out.group, out.term, out.index = C.uint32_t(e.Kind), C.uint64_t(e.Group), C.uint64_t(e.Term), C.uint64_t(e.Index)
 	out.server, out.role, out.dropped = C.uint64_t(e.Server), roleNumber(e.Role), C.uint64_t(e.Dropped)
 	out.elapsed = C.int64_t(e.Elapsed)
@@ -207,7 +207,7 @@ func roleNumber(r raft.Role) C.uint32_t {
 //
 //export oargo_events_end
 func oargo_events_end(h C.uintptr_t) {
-	b := cgo.Handle(h).Value().(*eventsBox)
+	b := cgo.Handle(h).Value().(*eventQueue)
 	b.server.eventsMu.Lock()
 	delete(b.server.events, b)
 	b.server.eventsMu.Unlock()
@@ -219,15 +219,15 @@ func oargo_events_free(h C.uintptr_t) { cgo.Handle(h).Delete() }
 
 // logHandler returns the handler for a server's log. It passes each line to the log callback and to the subscribers,
 // each of which has its own levels.
-func (s *serverBox) handler() slog.Handler {
+func (s *serverBinding) logHandler() slog.Handler {
 	return newLineHandler(func(l *logLine) {
 		s.log.put(l)
-		s.tell(happened{log: l})
+		s.publish(eventOrLog{log: l})
 	}, s.wantsLog)
 }
 
 // wantsLog reports whether the log callback or any subscriber accepts a component's lines at the given level.
-func (s *serverBox) wantsLog(component string, level slog.Level) bool {
+func (s *serverBinding) wantsLog(component string, level slog.Level) bool {
 	if s.log != nil && level >= s.log.levels.Of(component) {
 		return true
 	}

@@ -25,38 +25,38 @@ import (
 
 // These errors occur only in the C interface.
 var (
-	errPanic     = errors.New("internal library error")
-	errCancelled = errors.New("cancelled by the caller")
-	errOrder     = errors.New("not allowed in this state")
-	errPending   = errors.New("still in progress")
-	errRefused   = errors.New("the other servers refuse this server")
-	errTimeout   = errors.New("timeout")
-	errMissing   = errors.New("there is no such server")
-	errSnapshot  = errors.New("the state machine failed to take a snapshot")
+	errPanic         = errors.New("internal library error")
+	errCancelled     = errors.New("cancelled by the caller")
+	errWrongState    = errors.New("not allowed in this state")
+	errPending       = errors.New("still in progress")
+	errRefused       = errors.New("the other servers refuse this server")
+	errTimeout       = errors.New("timeout")
+	errUnknownServer = errors.New("there is no such server")
+	errSnapshot      = errors.New("the state machine failed to take a snapshot")
 )
 
 // unknownServerError marks an error about a server id that does not exist. It maps to OAR_ERR_NOT_FOUND, like a missing
 // file.
-type missing struct{ error }
+type unknownServerError struct{ error }
 
 // Is reports whether target is errUnknownServer.
-func (missing) Is(target error) bool { return target == errMissing }
+func (unknownServerError) Is(target error) bool { return target == errUnknownServer }
 
-type known struct {
+type statusMapping struct {
 	err    error
 	status C.oar_status
 }
 
 // statuses maps errors to status codes. The first match wins. ErrUnknown comes first, because no other status may hide
 // that a command might have been executed.
-var statuses = []known{
+var statuses = []statusMapping{
 	{server.ErrUnknown, C.OAR_ERR_UNKNOWN},
 	{errPending, C.OAR_ERR_PENDING},
 	{server.ErrNotSent, C.OAR_ERR_NOT_SENT},
 	{errTimeout, C.OAR_ERR_TIMEOUT},
 	{server.ErrStuck, C.OAR_ERR_TIMEOUT},
 	{client.ErrStuck, C.OAR_ERR_TIMEOUT},
-	{errOrder, C.OAR_ERR_ORDER},
+	{errWrongState, C.OAR_ERR_ORDER},
 	{errPanic, C.OAR_ERR_INTERNAL},
 	{errRefused, C.OAR_ERR_REFUSED},
 	{server.ErrNotLeader, C.OAR_ERR_NOT_LEADER},
@@ -97,20 +97,20 @@ var statuses = []known{
 	{errDatabase, C.OAR_ERR_STORAGE},
 	{errListen, C.OAR_ERR_ADDRESS},
 	{fs.ErrNotExist, C.OAR_ERR_NOT_FOUND},
-	{errMissing, C.OAR_ERR_NOT_FOUND},
+	{errUnknownServer, C.OAR_ERR_NOT_FOUND},
 	{fs.ErrExist, C.OAR_ERR_EXISTS},
 	{syscall.EADDRINUSE, C.OAR_ERR_ADDRESS},
 	{syscall.EADDRNOTAVAIL, C.OAR_ERR_ADDRESS},
 	{errNoSnapshots, C.OAR_ERR_UNSUPPORTED},
 	{errSnapshot, C.OAR_ERR_SNAPSHOT},
-	{errCheck, C.OAR_ERR_CHECK_FAILED},
+	{errCheckFailed, C.OAR_ERR_CHECK_FAILED},
 	{errCancelled, C.OAR_ERR_CANCELLED},
 	{errGenerator, C.OAR_ERR_STATE_MACHINE},
 }
 
 // causes maps errors to the `cause` field, which explains an unknown outcome, an ended wait or a stopped replica. The
 // first match wins.
-var causes = []known{
+var causes = []statusMapping{
 	{errCancelled, C.OAR_ERR_CANCELLED},
 	{context.DeadlineExceeded, C.OAR_ERR_TIMEOUT},
 	{errPanic, C.OAR_ERR_INTERNAL},
@@ -133,7 +133,7 @@ var causes = []known{
 	{server.ErrTransferOpen, C.OAR_ERR_TRANSFER_OPEN},
 }
 
-func first(list []known, err error, otherwise C.oar_status) C.oar_status {
+func firstMatch(list []statusMapping, err error, otherwise C.oar_status) C.oar_status {
 	for _, k := range list {
 		if errors.Is(err, k.err) {
 			return k.status
@@ -153,11 +153,11 @@ type failure struct {
 }
 
 // newFailure classifies err. If err matches no known error, the status is `otherwise`.
-func failureOf(err error, otherwise C.oar_status) failure {
+func newFailure(err error, otherwise C.oar_status) failure {
 	f := failure{text: err.Error()}
 	var broken *statemachine.Broken
 	var bad *config.Error
-	f.status = first(statuses, err, 0)
+	f.status = firstMatch(statuses, err, 0)
 	errors.As(err, &f.errno) // errno stays 0 if err contains none
 	switch {
 	case f.status != 0:
@@ -176,7 +176,7 @@ func failureOf(err error, otherwise C.oar_status) failure {
 		if errors.As(err, &broken) {
 			f.cause = C.OAR_ERR_STATE_MACHINE
 		} else {
-			f.cause = first(causes, err, f.status)
+			f.cause = firstMatch(causes, err, f.status)
 		}
 	}
 	// Closing a server fails its unfetched work items. That must not be reported as a failure of the state machine.
@@ -196,21 +196,21 @@ func failureOf(err error, otherwise C.oar_status) failure {
 }
 
 // withClientAddress replaces the leader's peer address with its client address, if addresses contains one.
-func (f failure) through(addresses map[raft.ServerID]string) failure {
+func (f failure) withClientAddress(addresses map[raft.ServerID]string) failure {
 	if a := addresses[f.leader]; a != "" {
 		f.address = a
 	}
 	return f
 }
 
-func chars(s string) (*C.char, C.size_t) {
+func borrowString(s string) (*C.char, C.size_t) {
 	return (*C.char)(unsafe.Pointer(unsafe.StringData(s))), C.size_t(len(s))
 }
 
 // setLastError stores f as the last failure of the current thread, and returns its status.
-func (f failure) note() C.oar_status {
-	text, n := chars(f.text)
-	address, m := chars(f.address)
+func (f failure) setLastError() C.oar_status {
+	text, n := borrowString(f.text)
+	address, m := borrowString(f.address)
 	return C.oar_go_failed(f.status, f.cause, text, n, C.uint64_t(f.leader), address, m, C.int32_t(f.errno))
 }
 
@@ -219,22 +219,22 @@ func fail(err error, otherwise C.oar_status) C.oar_status {
 	if err == nil {
 		return C.OAR_OK
 	}
-	return failureOf(err, otherwise).note()
+	return newFailure(err, otherwise).setLastError()
 }
 
 // failCall completes a call with a failure.
 func failCall(call *C.struct_oar_call_object, f failure) {
-	text, n := chars(f.text)
-	address, m := chars(f.address)
+	text, n := borrowString(f.text)
+	address, m := borrowString(f.address)
 	C.oar_go_call_fail(call, f.status, f.cause, text, n, C.uint64_t(f.leader), address, m, C.int32_t(f.errno), C.uint64_t(f.index))
 }
 
 // recoverAsStatus turns a panic into OAR_ERR_INTERNAL. Every function that C calls defers it, so that a panic cannot
 // end the host's process.
-func caught(status *C.oar_status) {
+func recoverAsStatus(status *C.oar_status) {
 	if r := recover(); r != nil {
-		*status = fail(thrown(r), C.OAR_ERR_INTERNAL)
+		*status = fail(panicError(r), C.OAR_ERR_INTERNAL)
 	}
 }
 
-func thrown(r any) error { return fmt.Errorf("%w: %v\n%s", errPanic, r, debug.Stack()) }
+func panicError(r any) error { return fmt.Errorf("%w: %v\n%s", errPanic, r, debug.Stack()) }

@@ -14,7 +14,7 @@ import (
 func formatMember(c *config.Config, id raft.ServerID, joining bool) error {
 	m, err := c.Member(id)
 	if err != nil {
-		return missing{err}
+		return unknownServerError{err}
 	}
 	if err := os.MkdirAll(filepath.Dir(c.DataDir(m)), 0o700); err != nil {
 		return err

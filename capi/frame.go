@@ -13,26 +13,26 @@ import (
 
 // entryBuffer is the C memory in which the host receives a batch: first the oar_entry structs, then their commands. The
 // buffer is reused, because a state machine executes one batch at a time.
-type frame struct {
+type entryBuffer struct {
 	at    unsafe.Pointer
 	size  uintptr
 	exact bool // allocate no spare bytes, so that a sanitizer detects reads past the end
 }
 
 // keptBufferBytesMax is the size of the largest buffer that is kept for the next batch.
-const frameKeepMax = 4 << 20
+const keptBufferBytesMax = 4 << 20
 
 const entryBytes = unsafe.Sizeof(C.oar_entry{})
 
 // fill copies the entries into the buffer, and returns their address and total size. The address is valid until the
 // next call.
-func (f *frame) lay(entries []statemachine.Entry) (at *C.oar_entry, size uintptr) {
+func (f *entryBuffer) fill(entries []statemachine.Entry) (at *C.oar_entry, size uintptr) {
 	head := uintptr(len(entries)) * entryBytes
 	need := head
 	for i := range entries {
 		need += uintptr(len(entries[i].Command))
 	}
-	if need > f.size || f.size > frameKeepMax && need <= frameKeepMax {
+	if need > f.size || f.size > keptBufferBytesMax && need <= keptBufferBytesMax {
 		f.free()
 		f.size = max(need, 1)
 		if !f.exact {
@@ -56,17 +56,17 @@ func (f *frame) lay(entries []statemachine.Entry) (at *C.oar_entry, size uintptr
 	return (*C.oar_entry)(f.at), need
 }
 
-func (f *frame) free() {
+func (f *entryBuffer) free() {
 	C.free(f.at)
 	f.at, f.size = nil, 0
 }
 
 // resultChunkBytes is the size of an allocation that small results share. It is small, because a session that caches
 // one result keeps the whole allocation alive.
-const resultChunk = 4 << 10
+const resultChunkBytes = 4 << 10
 
 // resultsFromC copies concatenated results out of C memory.
-func takeResults(results [][]byte, lengths []uint32, bytes []byte) {
+func resultsFromC(results [][]byte, lengths []uint32, bytes []byte) {
 	var chunk []byte
 	for i, n := range lengths {
 		from := bytes[:n]
@@ -74,11 +74,11 @@ func takeResults(results [][]byte, lengths []uint32, bytes []byte) {
 		switch {
 		case n == 0:
 			results[i] = nil
-		case n > resultChunk/4:
+		case n > resultChunkBytes/4:
 			results[i] = append([]byte(nil), from...)
 		default:
 			if cap(chunk)-len(chunk) < int(n) {
-				chunk = make([]byte, 0, min(resultChunk, len(from)+len(bytes)))
+				chunk = make([]byte, 0, min(resultChunkBytes, len(from)+len(bytes)))
 			}
 			at := len(chunk)
 			chunk = append(chunk, from...)

@@ -18,11 +18,11 @@ static oar_status check_options(const struct oar_server_object *s, const oar_gro
 static oar_status open_group(struct oar_server_object *s, uint64_t group, oar_group_options *o) {
     struct oar_machine *m = NULL;
     OAR_TRY(check_options(s, o));
-    if (o->machine != NULL) OAR_TRY(oar_machine_make(o->machine, o->machine_user_data, &m));
-    oar_status status = OAR_APART(oargo_server_open_group(s->go, group, o, m, &errand));
+    if (o->machine != NULL) OAR_TRY(oar_machine_new(o->machine, o->machine_user_data, &m));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_open_group(s->go, group, o, m, &task));
     if (status == OAR_OK && m != NULL)
         /* Nothing reads the list until the handle is freed, so m->next may be set after m is published. */
-        m->next = atomic_exchange(&s->more_machines, m);
+        m->next = atomic_exchange(&s->group_machines, m);
     else
         oar_machine_free(m);
     return status;
@@ -31,8 +31,8 @@ static oar_status open_group(struct oar_server_object *s, uint64_t group, oar_gr
 oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_group_options *options) {
     OAR_ENTER();
     oar_group_options o;
-    OAR_TRY(oar_take(&o, sizeof o, options, "oar_group_options", sizeof o));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_group_options", sizeof o));
+    OAR_TRY(oar_check_may_wait());
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;
     oar_status status = open_group(s, group == 0 ? OAR_GROUP_DEFAULT : group, &o);
@@ -41,7 +41,7 @@ oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_g
 }
 
 void oar_groups_destroy(struct oar_server_object *s) {
-    for (struct oar_machine *m = atomic_exchange(&s->more_machines, NULL), *next; m != NULL; m = next) {
+    for (struct oar_machine *m = atomic_exchange(&s->group_machines, NULL), *next; m != NULL; m = next) {
         next = m->next;
         oar_machine_destroy(m);
         oar_machine_free(m);

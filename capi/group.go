@@ -15,29 +15,29 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// moreGroups are the groups of a server other than the first one. serverBox.mu guards them.
+// moreGroups are the groups of a server other than the first one. serverBinding.mu guards them.
 type moreGroups struct {
 	config   *config.Config
 	member   config.Member
 	first    *apply.ResultCheck // of the first group
-	declared declared           // the same
+	declared machineMetadata    // the same
 
-	frames []*frame
+	frames []*entryBuffer
 	pasts  []*apply.ResultCheck
 }
 
 //export oargo_server_open_group
 func oargo_server_open_group(
-	h C.uintptr_t, group C.uint64_t, o *C.oar_group_options, m *C.struct_oar_machine, e *C.struct_oar_errand,
+	h C.uintptr_t, group C.uint64_t, o *C.oar_group_options, m *C.struct_oar_machine, e *C.struct_oar_task,
 ) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		return fail(serverOf(h).openGroup(raft.GroupID(group), o, m), C.OAR_ERR_CONFIG)
 	})
 }
 
 // openGroup opens a group. m is nil if the host fetches the work.
-func (s *serverBox) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.struct_oar_machine) error {
+func (s *serverBinding) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.struct_oar_machine) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -48,19 +48,19 @@ func (s *serverBox) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.stru
 		return err
 	}
 	if _, open := started.GroupStatus(id); open {
-		return fmt.Errorf("%w: group %d is already open", errOrder, id)
+		return fmt.Errorf("%w: group %d is already open", errWrongState, id)
 	}
 	g := config.Group{ID: id, New: o.flags&C.OAR_OPEN_NEW_GROUP != 0}
 	for _, member := range unsafe.Slice(o.members, o.member_count) {
 		g.Founders = append(g.Founders, raft.ServerID(member))
 	}
-	f, past := new(frame), s.groups.first.ForGroup(uint64(id))
+	f, past := new(entryBuffer), s.groups.first.ForGroup(uint64(id))
 	d := s.groups.declared
 	d.resultBytesMax = uint64(o.result_bytes_max)
 	if m != nil {
-		g.StateMachine = pushed(m, f, past, d)
+		g.StateMachine = newPushMachine(m, f, past, d)
 	} else {
-		g.StateMachine = pulled(s.object.work, C.uint64_t(id), f, o.pull_flags, past, d)
+		g.StateMachine = newPullMachine(s.object.work, C.uint64_t(id), f, o.pull_flags, past, d)
 	}
 	options, err := s.groups.config.GroupOptions(s.groups.member, g)
 	if err != nil {

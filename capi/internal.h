@@ -20,7 +20,7 @@
 /* The library's state for one thread. It is on the heap, and the thread's only thread-local variable points to it. */
 struct oar_thread {
     int callbacks; /* the depth of nested callbacks; an unfinished work item counts as one */
-    const void *owes; /* the handle of the server whose work item this thread has fetched */
+    const void *work_server; /* the handle of the server whose work item this thread has fetched */
     oar_error_detail detail;
     char *text; /* the message of the last failure */
     size_t text_cap;
@@ -29,15 +29,15 @@ struct oar_thread {
     char *fail_text; /* the message from oar_fail, kept until its callback returns */
     /* While this thread delivers a batch of results, the calls that callbacks submit to deferred_inbox are collected
      * here, newest first. They are added to the inbox together. */
-    const struct oar_door *holding;
-    struct oar_call_object *held, *held_first;
-    size_t held_count;
-    const sigset_t *outside; /* the host's signal mask, while this thread runs Go code for the host */
+    const struct oar_inbox *deferred_inbox;
+    struct oar_call_object *deferred, *deferred_oldest;
+    size_t deferred_count;
+    const sigset_t *host_mask; /* the host's signal mask, while this thread runs Go code for the host */
 };
 
 extern atomic_bool oar_forked;
 
-struct oar_thread *oar_thread_mine(void); /* returns NULL if memory runs out */
+struct oar_thread *oar_current_thread(void); /* returns NULL if memory runs out */
 
 /* The details of a failure. The strings are borrowed and need not end with a NUL byte. */
 struct oar_failure {
@@ -54,7 +54,7 @@ struct oar_failure {
 /* These functions store a failure for oar_last_error, and return its status. A NULL format selects the status's default
  * text. */
 oar_status oar_failed(oar_status status, const char *format, ...) __attribute__((format(printf, 2, 3)));
-oar_status oar_failed_by(oar_status status, oar_status cause, const char *text);
+oar_status oar_failed_because(oar_status status, oar_status cause, const char *text);
 oar_status oar_failed_with(const struct oar_failure *failure);
 /* Returns the class bits for a status and its cause. */
 uint32_t oar_class_of(oar_status status, oar_status cause);
@@ -67,7 +67,7 @@ uint32_t oar_class_of(oar_status status, oar_status cause);
 
 /* Fails inside a callback. A function calls it before waiting, or before taking a lock that the callback's caller may
  * hold. */
-oar_status oar_may_wait(void);
+oar_status oar_check_may_wait(void);
 oar_status oar_check_timeout(int64_t timeout);
 
 /* Call these two functions before and after a callback. oar_callback_leave returns the message from oar_fail, or NULL.
@@ -78,11 +78,11 @@ char *oar_callback_leave(void);
 /* These functions copy structs whose size depends on the caller's version of the header. oar_struct_copy_in copies the
  * caller's struct to `to`, which has `size` bytes, and zeroes the fields that the caller lacks. oar_struct_copy_out
  * copies `from` to the caller's struct. `first` is the size of the struct's first version. */
-oar_status oar_take(void *to, size_t size, const void *from, const char *name, size_t first);
-oar_status oar_give(void *to, const void *from, size_t size, const char *name, size_t first);
+oar_status oar_struct_copy_in(void *to, size_t size, const void *from, const char *name, size_t first);
+oar_status oar_struct_copy_out(void *to, const void *from, size_t size, const char *name, size_t first);
 
 /* The size of a struct in the version before `member` was added. */
-#define OAR_UP_TO(type, member) offsetof(type, member)
+#define OAR_SIZE_BEFORE(type, member) offsetof(type, member)
 
 #define OAR_TRY(expression)                                                                                            \
     do {                                                                                                               \
@@ -93,45 +93,45 @@ oar_status oar_give(void *to, const void *from, size_t size, const char *name, s
 /* ---- Signals (signals.c) ---- */
 
 /* The saved signal state of a host thread during one call into Go. */
-struct oar_passage {
+struct oar_go_call {
     sigset_t mask; /* the thread's mask before the call */
     const sigset_t *before;
 };
 
-void oar_go_enter(struct oar_passage *passage);
-void oar_go_leave(struct oar_passage *passage);
+void oar_go_enter(struct oar_go_call *passage);
+void oar_go_leave(struct oar_go_call *passage);
 
 /* Calls a Go function. The thread's signals are blocked until the function returns, so it must not take long. */
 #define OAR_GO(call)                                                                                                   \
     ({                                                                                                                 \
-        struct oar_passage passage_ __attribute__((cleanup(oar_go_leave)));                                           \
-        oar_go_enter(&passage_);                                                                                       \
+        struct oar_go_call saved_ __attribute__((cleanup(oar_go_leave)));                                           \
+        oar_go_enter(&saved_);                                                                                       \
         call;                                                                                                          \
     })
 
 /* Call these two functions before and after a callback, so that the host's code runs with the host's signal mask. */
-void oar_signals_of_host(const struct oar_thread *thread);
-void oar_signals_of_go(const struct oar_thread *thread);
+void oar_use_host_signals(const struct oar_thread *thread);
+void oar_use_go_signals(const struct oar_thread *thread);
 
 /* A long operation that runs on a library thread. The host's thread waits for it in C, where it can receive signals. */
-struct oar_errand {
+struct oar_task {
     sem_t done;
     oar_status status;
     oar_error_detail detail; /* this field and the two strings describe a failure */
     char *text, *address;
 };
 
-void oar_errand_begin(struct oar_errand *errand);
-void oar_errand_ends(struct oar_errand *errand, oar_status status); /* called on the library's thread */
-oar_status oar_errand_end(struct oar_errand *errand);               /* waits, and sets the last error */
+void oar_task_init(struct oar_task *task);
+void oar_task_complete(struct oar_task *task, oar_status status); /* called on the library's thread */
+oar_status oar_task_wait(struct oar_task *task);               /* waits, and sets the last error */
 
 /* Runs a Go function as a background task, waits for it, and evaluates to its status. The call must pass `&task`. */
-#define OAR_APART(call)                                                                                                \
+#define OAR_IN_BACKGROUND(call)                                                                                                \
     ({                                                                                                                 \
-        struct oar_errand errand;                                                                                      \
-        oar_errand_begin(&errand);                                                                                     \
+        struct oar_task task;                                                                                      \
+        oar_task_init(&task);                                                                                     \
         OAR_GO(call);                                                                                                  \
-        oar_errand_end(&errand);                                                                                       \
+        oar_task_wait(&task);                                                                                       \
     })
 
 /* ---- Memory that oar_debug_counts reports (thread.c) ---- */
@@ -140,11 +140,11 @@ void *oar_alloc(size_t bytes);     /* returns zeroed memory */
 /* Returns uninitialised memory. This is faster, because malloc has a per-thread cache and calloc does not use it. */
 void *oar_alloc_raw(size_t bytes);
 void oar_release(void *memory, size_t bytes);
-extern atomic_ullong oar_bytes_held;
+extern atomic_ullong oar_bytes_allocated;
 
 /* These functions support LeakSanitizer; see leak_sanitizer.go. */
-bool oar_leaks_are_searched(void);
-void oar_pointers_are_in(uintptr_t begin, uintptr_t end);
+bool oar_has_leak_sanitizer(void);
+void oar_register_root_region(uintptr_t begin, uintptr_t end);
 uintptr_t oar_vdso(void); /* returns 0 if the process has no vDSO */
 
 /* ---- Time (thread.c) ---- */
@@ -222,13 +222,13 @@ struct oar_call_object;
 /* The calls that wait to be passed to Go. A call from C into Go is cheap for one thread, but expensive if more threads
  * than processors make it at once. So only the thread that finds the inbox empty calls Go, which then takes all calls
  * that have arrived in the meantime, in order. */
-struct oar_door {
+struct oar_inbox {
     _Atomic(struct oar_call_object *) pending; /* newest first */
 };
 
 /* ---- Calls (call.c) ---- */
 
-enum oar_call_way { OAR_WAITED, OAR_CALLED_BACK, OAR_QUEUED };
+enum oar_call_mode { OAR_WAITED, OAR_CALLED_BACK, OAR_QUEUED };
 
 struct oar_queue_object;
 
@@ -236,11 +236,11 @@ struct oar_queue_object;
  * it. */
 struct oar_call_object {
     atomic_int refs;
-    enum oar_call_way way;
-    bool proposes; /* the request changes something, so a timeout leaves its outcome unknown */
+    enum oar_call_mode mode;
+    bool changes_state; /* the request changes something, so a timeout leaves its outcome unknown */
     bool taken;    /* the result has been returned to the caller */
     atomic_bool completed;
-    atomic_bool given_up;
+    atomic_bool cancelled;
     struct oar_semaphore done; /* for OAR_WAITED: posted when the call completes or is cancelled */
     oar_completion_callback callback;
     void *user_data;
@@ -249,17 +249,17 @@ struct oar_call_object {
     struct oar_request request;
     oar_completion completion;    /* owns its result and messages; unused for OAR_CALLED_BACK */
     uintptr_t client;             /* the client's Go handle, for oargo_client_cancel; 0 for a server's call */
-    atomic_ullong *charged;       /* the counter that includes `size` until the call completes, or NULL */
+    atomic_ullong *size_counter;       /* the counter that includes `size` until the call completes, or NULL */
     size_t body_len;
     size_t size; /* the size of this allocation */
     unsigned char body[];
 };
 
-extern atomic_uint oar_calls_under_way;
+extern atomic_uint oar_pending_calls;
 
 /* Creates a call with a copy of body and two references: the caller's and the library's. On failure, sets the last
  * error and returns NULL. */
-struct oar_call_object *oar_call_new(enum oar_call_way way, const void *body, size_t body_len);
+struct oar_call_object *oar_call_new(enum oar_call_mode mode, const void *body, size_t body_len);
 void oar_call_unref(struct oar_call_object *call);
 /* The library calls one of these two functions exactly once for each call. They do not keep their arguments, and they
  * release the library's reference. */
@@ -269,7 +269,7 @@ void oar_call_fail(struct oar_call_object *call, const struct oar_failure *failu
  * *interrupted tells which. */
 bool oar_call_await(struct oar_call_object *call, const struct timespec *deadline, bool interruptible, bool *interrupted);
 /* Clears the output parameters for a result, and checks that either both or neither are NULL. */
-oar_status oar_answer_place(void **result, size_t *result_len);
+oar_status oar_clear_result(void **result, size_t *result_len);
 /* One successful result in a batch. Go fills in these structs. */
 struct oar_answer {
     struct oar_call_object *call;
@@ -279,24 +279,24 @@ struct oar_answer {
 };
 
 /* Completes several calls. The calls that their callbacks submit to this inbox are added to it together. */
-void oar_calls_succeed(const struct oar_answer *answers, size_t count, struct oar_door *door, enum oar_type type,
+void oar_calls_succeed(const struct oar_answer *answers, size_t count, struct oar_inbox *inbox, enum oar_type type,
                        uintptr_t go);
 /* Returns the status and the result of a completed call. */
-oar_status oar_call_answer(struct oar_call_object *call, void **result, size_t *result_len);
+oar_status oar_call_result(struct oar_call_object *call, void **result, size_t *result_len);
 /* Waits for a call, returns its result, and releases the caller's reference. If the timeout expires, a request that
  * changes something has an unknown outcome. */
 oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void **result, size_t *result_len);
 
 /* Between these two calls, the calls that this thread submits to the inbox are deferred, so that they are added
  * together. */
-void oar_door_hold(const struct oar_door *door);
-void oar_door_release(struct oar_door *door, enum oar_type type, uintptr_t go);
+void oar_inbox_defer(const struct oar_inbox *inbox);
+void oar_inbox_flush(struct oar_inbox *inbox, enum oar_type type, uintptr_t go);
 
 /* Returns a request without a body. Group 0 selects the default group. */
-struct oar_request oar_request_plain(enum oar_op op, uint64_t group);
+struct oar_request oar_request_without_body(enum oar_op op, uint64_t group);
 /* These functions submit a request to a server (OAR_SERVER) or a client (OAR_CLIENT). Each returns the result in one of
  * the four ways. */
-oar_status oar_request_called_back(const void *handle, enum oar_type type, const struct oar_request *request,
+oar_status oar_request_async(const void *handle, enum oar_type type, const struct oar_request *request,
                                    oar_completion_callback callback, void *user_data);
 oar_status oar_request_queued(const void *handle, enum oar_type type, const struct oar_request *request, oar_queue *queue,
                               uint64_t tag);
@@ -314,9 +314,9 @@ oar_status oar_client_query_request(struct oar_request *r, const oar_query_optio
 /* ---- Queues (queue.c) ---- */
 
 /* Registers a call whose completion the queue will receive. The queue stays alive until then. */
-oar_status oar_queue_expect(oar_queue *queue, struct oar_call_object *call);
+oar_status oar_queue_add_pending(oar_queue *queue, struct oar_call_object *call);
 void oar_queue_put(struct oar_queue_object *queue, struct oar_call_object *call);
-void oar_queue_unexpect(struct oar_call_object *call);
+void oar_queue_remove_pending(struct oar_call_object *call);
 
 /* ---- State machines (machine.c, work.c) ---- */
 
@@ -336,7 +336,7 @@ struct oar_results {
     size_t cap;        /* the capacity of `lengths` */
     size_t count;      /* the number of entries in the batch */
     size_t ended;  /* the number of complete results */
-    size_t begins; /* the offset in `bytes` at which the current result begins */
+    size_t current_start; /* the offset in `bytes` at which the current result begins */
 };
 
 /* The records that the host passes to oar_records_add. Each consists of two lengths, the key and the value. */
@@ -368,14 +368,14 @@ struct oar_machine {
 
 /* oar_machine_new validates and copies the callbacks, and oar_machine_free releases the copy. oar_machine_destroy calls
  * the destroy callback, at most once. */
-oar_status oar_machine_make(const oar_state_machine *vtable, void *user_data, struct oar_machine **machine);
+oar_status oar_machine_new(const oar_state_machine *vtable, void *user_data, struct oar_machine **machine);
 void oar_machine_free(struct oar_machine *m);
 void oar_machine_destroy(struct oar_machine *m);
 /* Sets *text to the error message of the callback named `what`, or to NULL for OAR_OK. It takes ownership of `message`,
  * and composes a default if that is NULL. */
-void oar_said(char **text, char *said, oar_status status, const char *what);
+void oar_callback_message(char **text, char *message, oar_status status, const char *what);
 /* Calls the host's factory, which creates the user_data for a new state machine. */
-oar_status oar_machine_user(oar_machine_factory factory, void *user_data, uint64_t number, void **machine_user_data);
+oar_status oar_call_factory(oar_machine_factory factory, void *user_data, uint64_t number, void **machine_user_data);
 
 /* Each of these functions calls the callback of the same name. *text is set to the error message, which the caller
  * frees, or to NULL. `snapshot` points to the host's pointer, because that pointer may be any number and Go must not
@@ -399,7 +399,7 @@ struct oar_work_item {
     struct oar_reader reader;
     uintptr_t go; /* the Go handle to notify on completion, or 0 */
     bool taken;
-    pthread_t by; /* the thread that has fetched the item */
+    pthread_t worker; /* the thread that has fetched the item */
     struct oar_work_item *next;
 };
 
@@ -429,8 +429,8 @@ void oar_work_close(struct oar_work_queue *q);
 /* ---- Memberships and plans (membership.c) ---- */
 
 /* The magic numbers with which an encoded membership and an encoded plan begin. */
-#define OAR_MARK_MEMBERSHIP 0x4d52414fu
-#define OAR_MARK_PLAN 0x5052414fu
+#define OAR_MAGIC_MEMBERSHIP 0x4d52414fu
+#define OAR_MAGIC_PLAN 0x5052414fu
 
 /* ---- Checks of state machines (check.c) ---- */
 
@@ -443,7 +443,7 @@ struct oar_check {
 };
 
 /* Creates a state machine. *text is set to the factory's error message, which the caller frees, or to NULL. */
-oar_status oar_check_machine(struct oar_check *c, uint64_t number, struct oar_machine **machine, char **text);
+oar_status oar_check_new_machine(struct oar_check *c, uint64_t number, struct oar_machine **machine, char **text);
 /* Destroys a state machine and frees it. */
 void oar_check_release(struct oar_machine *m);
 /* Calls the host's generator of commands or of queries. */
@@ -474,14 +474,14 @@ void oar_part_destroy(struct oar_part *p);
 
 /* ---- Servers (server.c) ---- */
 
-enum oar_server_state { OAR_OPENED, OAR_STARTED, OAR_CLOSED_ONE };
+enum oar_server_state { OAR_STATE_OPENED, OAR_STATE_STARTED, OAR_STATE_CLOSED };
 
 struct oar_server_object {
     uintptr_t go;
-    struct oar_door door;
+    struct oar_inbox inbox;
     atomic_int state; /* an enum oar_server_state */
     struct oar_machine *machine;  /* set in push mode */
-    _Atomic(struct oar_machine *) more_machines; /* the state machines of additional groups */
+    _Atomic(struct oar_machine *) group_machines; /* the state machines of additional groups */
     struct oar_work_queue *work;  /* set in pull mode */
     void (*log)(void *log_user_data, const oar_log_record *record);
     void *log_user_data;
@@ -495,15 +495,15 @@ void oar_groups_destroy(struct oar_server_object *s);
 
 struct oar_client_object {
     uintptr_t go;
-    struct oar_door door;
+    struct oar_inbox inbox;
     atomic_ullong waiting_bytes; /* the total size of the pending asynchronous calls */
     uint64_t waiting_bytes_max;
 };
 
 /* Copies and validates a client's options, which may be NULL. It replaces a waiting_bytes_max of 0 with the default. */
-oar_status oar_client_take(oar_client_options *o, const oar_client_options *options);
+oar_status oar_client_copy_options(oar_client_options *o, const oar_client_options *options);
 /* Finishes opening a client. If `status` is OAR_OK, it creates the handle; otherwise it frees the object. */
-oar_status oar_client_made(oar_status status, struct oar_client_object *c, oar_client **client);
+oar_status oar_client_finish_open(oar_status status, struct oar_client_object *c, oar_client **client);
 
 struct oar_events_object {
     uintptr_t go;
@@ -512,7 +512,7 @@ struct oar_events_object {
 
 /* Go reports each change of state here, so that C can reject calls on a server that is not running without calling
  * Go. */
-void oar_server_is(struct oar_server_object *s, int state);
+void oar_server_set_state(struct oar_server_object *s, int state);
 
 /* Passes one line to the log callback. */
 void oar_server_log(struct oar_server_object *s, int level, const char *component, const char *text);

@@ -45,7 +45,7 @@ uint32_t oar_status_class(oar_status status) {
 oar_status oar_runtime_configure(const oar_runtime_options *options) {
     OAR_ENTER();
     oar_runtime_options o;
-    OAR_TRY(oar_take(&o, sizeof o, options, "oar_runtime_options", sizeof o));
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_runtime_options", sizeof o));
     if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_runtime_options.flags is %#x, but must be 0", o.flags);
     if (o.gc_percent < 0 || o.memory_bytes_soft < 0 || o.processors < 0 || o.processors > 4096)
         return oar_failed(OAR_ERR_ARGUMENT, "oar_runtime_options: fields must not be negative, and processors must be at most 4096");
@@ -60,17 +60,17 @@ oar_status oar_debug_counts(oar_counts *counts) {
     now.configs = oar_handle_count(OAR_CONFIG);
     now.servers = oar_handle_count(OAR_SERVER);
     now.clients = oar_handle_count(OAR_CLIENT);
-    now.calls = atomic_load(&oar_calls_under_way);
+    now.calls = atomic_load(&oar_pending_calls);
     now.queues = oar_handle_count(OAR_QUEUE);
     now.events = oar_handle_count(OAR_EVENTS);
     now.clusters = oar_handle_count(OAR_CLUSTER);
-    now.bytes = atomic_load(&oar_bytes_held);
-    return oar_give(counts, &now, sizeof now, "oar_counts", sizeof now);
+    now.bytes = atomic_load(&oar_bytes_allocated);
+    return oar_struct_copy_out(counts, &now, sizeof now, "oar_counts", sizeof now);
 }
 
 oar_status oar_shutdown(int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
-    return OAR_APART(oargo_shutdown(timeout, &errand));
+    OAR_TRY(oar_check_may_wait());
+    return OAR_IN_BACKGROUND(oargo_shutdown(timeout, &task));
 }

@@ -18,50 +18,50 @@ import (
 type closer interface{ close() error }
 
 // openObjects holds everything that oar_shutdown must close.
-var open struct {
+var openObjects struct {
 	mu  sync.Mutex
 	all map[closer]struct{}
 }
 
-func enlist(c closer) {
-	open.mu.Lock()
-	defer open.mu.Unlock()
-	if open.all == nil {
-		open.all = make(map[closer]struct{})
+func registerOpen(c closer) {
+	openObjects.mu.Lock()
+	defer openObjects.mu.Unlock()
+	if openObjects.all == nil {
+		openObjects.all = make(map[closer]struct{})
 	}
-	open.all[c] = struct{}{}
+	openObjects.all[c] = struct{}{}
 }
 
-func strike(c closer) {
-	open.mu.Lock()
-	defer open.mu.Unlock()
-	delete(open.all, c)
+func unregisterOpen(c closer) {
+	openObjects.mu.Lock()
+	defer openObjects.mu.Unlock()
+	delete(openObjects.all, c)
 }
 
 //export oargo_shutdown
-func oargo_shutdown(timeout C.int64_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
-		open.mu.Lock()
+func oargo_shutdown(timeout C.int64_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
+		openObjects.mu.Lock()
 		var all []closer
-		for c := range open.all {
+		for c := range openObjects.all {
 			all = append(all, c)
 		}
-		open.mu.Unlock()
+		openObjects.mu.Unlock()
 		ended := make(chan error, len(all))
 		for _, c := range all {
 			go func() {
 				var err error
 				defer func() {
 					if r := recover(); r != nil {
-						err = thrown(r)
+						err = panicError(r)
 					}
 					ended <- err
 				}()
 				err = c.close()
 			}()
 		}
-		ctx, cancel := within(timeout)
+		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		var errs []error
 		for range all {
@@ -77,7 +77,7 @@ func oargo_shutdown(timeout C.int64_t, e *C.struct_oar_errand) {
 }
 
 // timeoutContext returns a context that ends after a timeout in nanoseconds. A negative timeout never expires.
-func within(timeout C.int64_t) (context.Context, context.CancelFunc) {
+func timeoutContext(timeout C.int64_t) (context.Context, context.CancelFunc) {
 	if timeout < 0 {
 		return context.WithCancel(context.Background())
 	}
@@ -86,7 +86,7 @@ func within(timeout C.int64_t) (context.Context, context.CancelFunc) {
 
 //export oargo_runtime_configure
 func oargo_runtime_configure(gcPercent C.int32_t, memory C.int64_t, processors C.int32_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	if gcPercent > 0 {
 		debug.SetGCPercent(int(gcPercent))
 	}

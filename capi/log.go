@@ -27,7 +27,7 @@ type logLine struct {
 
 // logForwarder calls the log callback on its own goroutine, so that a slow callback does not delay the server. A nil
 // logForwarder discards all lines.
-type logBox struct {
+type logForwarder struct {
 	object *C.struct_oar_server_object
 	levels config.Levels
 	lines  chan *logLine
@@ -41,29 +41,29 @@ type logBox struct {
 // logLinesMax is the number of lines that can wait for the callback.
 const logLinesMax = 4096
 
-func newLogBox(object *C.struct_oar_server_object, levels string) (*logBox, error) {
+func newLogForwarder(object *C.struct_oar_server_object, levels string) (*logForwarder, error) {
 	parsed, err := config.ParseLevels(levels)
 	if err != nil {
 		return nil, err
 	}
-	b := &logBox{object: object, levels: parsed, lines: make(chan *logLine, logLinesMax), done: make(chan struct{})}
+	b := &logForwarder{object: object, levels: parsed, lines: make(chan *logLine, logLinesMax), done: make(chan struct{})}
 	go func() {
 		defer close(b.done)
 		for l := range b.lines {
-			b.call(l)
+			b.callHost(l)
 		}
 	}()
 	return b, nil
 }
 
-func (b *logBox) call(l *logLine) {
+func (b *logForwarder) callHost(l *logLine) {
 	component, text := C.CString(l.component), C.CString(l.text)
 	defer C.free(unsafe.Pointer(component))
 	defer C.free(unsafe.Pointer(text))
 	C.oar_server_log(b.object, C.int(l.level), component, text)
 }
 
-func (b *logBox) put(l *logLine) {
+func (b *logForwarder) put(l *logLine) {
 	if b == nil || l.level < b.levels.Of(l.component) {
 		return
 	}
@@ -87,7 +87,7 @@ func (b *logBox) put(l *logLine) {
 }
 
 // close waits until the callback has received all lines. It returns false if the timeout channel fires first.
-func (b *logBox) close(over <-chan time.Time) bool {
+func (b *logForwarder) close(expired <-chan time.Time) bool {
 	if b == nil {
 		return true
 	}
@@ -100,7 +100,7 @@ func (b *logBox) close(over <-chan time.Time) bool {
 	select {
 	case <-b.done:
 		return true
-	case <-over:
+	case <-expired:
 		return false
 	}
 }
@@ -115,14 +115,14 @@ type lineHandler struct {
 
 // lineSink receives the text handler's output, one record at a time.
 type lineSink struct {
-	take  func(l *logLine)
+	emit  func(l *logLine)
 	wants func(component string, level slog.Level) bool
 	mu    sync.Mutex
 	line  logLine
 }
 
-func newLineHandler(take func(l *logLine), wants func(component string, level slog.Level) bool) slog.Handler {
-	sink := &lineSink{take: take, wants: wants}
+func newLineHandler(emit func(l *logLine), wants func(component string, level slog.Level) bool) slog.Handler {
+	sink := &lineSink{emit: emit, wants: wants}
 	text := slog.NewTextHandler(sink, &slog.HandlerOptions{Level: slog.LevelDebug, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 		switch a.Key {
 		case slog.TimeKey, slog.LevelKey, slog.MessageKey, config.ComponentKey:
@@ -142,7 +142,7 @@ func (s *lineSink) Write(p []byte) (int, error) {
 	if rest != "" {
 		line.text += " " + rest
 	}
-	s.take(&line)
+	s.emit(&line)
 	return len(p), nil
 }
 

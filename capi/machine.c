@@ -35,7 +35,7 @@ oar_status oar_results_append(oar_results *results, const void *piece, size_t pi
     if (results == NULL) return oar_failed(OAR_ERR_ARGUMENT, "results is NULL");
     if (results->ended == results->count)
         return oar_failed(OAR_ERR_ARGUMENT, "cannot add more results than the batch has entries (%zu)", results->count);
-    if (piece_len > UINT32_MAX - (results->bytes.len - results->begins))
+    if (piece_len > UINT32_MAX - (results->bytes.len - results->current_start))
         return oar_failed(OAR_ERR_ARGUMENT, "the result exceeds the limit of 4 GiB");
     return oar_bytes_append(&results->bytes, piece, piece_len);
 }
@@ -45,8 +45,8 @@ oar_status oar_results_end(oar_results *results) {
     if (results == NULL) return oar_failed(OAR_ERR_ARGUMENT, "results is NULL");
     if (results->ended == results->count)
         return oar_failed(OAR_ERR_ARGUMENT, "cannot add more results than the batch has entries (%zu)", results->count);
-    results->lengths[results->ended++] = (uint32_t)(results->bytes.len - results->begins);
-    results->begins = results->bytes.len;
+    results->lengths[results->ended++] = (uint32_t)(results->bytes.len - results->current_start);
+    results->current_start = results->bytes.len;
     return OAR_OK;
 }
 
@@ -96,17 +96,17 @@ oar_status oar_reader_read(oar_reader *reader, void *buffer, size_t buffer_len, 
 
 /* ---- Calling the callbacks ---- */
 
-void oar_said(char **text, char *said, oar_status status, const char *what) {
-    if (status != OAR_OK && said == NULL) {
+void oar_callback_message(char **text, char *message, oar_status status, const char *what) {
+    if (status != OAR_OK && message == NULL) {
         char line[160];
         (void)snprintf(line, sizeof line, "%s returned %d (%s)", what, (int)status, oar_status_name(status));
-        said = strdup(line);
+        message = strdup(line);
     }
     if (status == OAR_OK) {
-        free(said);
-        said = NULL;
+        free(message);
+        message = NULL;
     }
-    *text = said;
+    *text = message;
 }
 
 oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text) {
@@ -121,19 +121,19 @@ oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, si
         r->cap = count;
     }
     r->count = count;
-    r->ended = r->begins = r->bytes.len = 0;
+    r->ended = r->current_start = r->bytes.len = 0;
     oar_callback_enter();
     oar_status status = m->vtable.apply(m->user_data, entries, count, r);
-    oar_said(text, oar_callback_leave(), status, "apply");
+    oar_callback_message(text, oar_callback_leave(), status, "apply");
     /* the callback left its last result open */
-    if (status == OAR_OK && r->bytes.len > r->begins) (void)oar_results_end(r);
+    if (status == OAR_OK && r->bytes.len > r->current_start) (void)oar_results_end(r);
     return status;
 }
 
 oar_status oar_machine_query(struct oar_machine *m, const void *query, size_t query_len, struct oar_buf *answer, char **text) {
     oar_callback_enter();
     oar_status status = m->vtable.query(m->user_data, query, query_len, answer);
-    oar_said(text, oar_callback_leave(), status, "query");
+    oar_callback_message(text, oar_callback_leave(), status, "query");
     return status;
 }
 
@@ -143,7 +143,7 @@ oar_status oar_machine_prepare(struct oar_machine *m, void **snapshot, char **te
     if (m->vtable.snapshot_prepare == NULL) return OAR_OK;
     oar_callback_enter();
     oar_status status = m->vtable.snapshot_prepare(m->user_data, snapshot);
-    oar_said(text, oar_callback_leave(), status, "snapshot_prepare");
+    oar_callback_message(text, oar_callback_leave(), status, "snapshot_prepare");
     return status;
 }
 
@@ -151,9 +151,9 @@ oar_status oar_machine_write(struct oar_machine *m, void **snapshot, uintptr_t g
     oar_writer writer = {go, OAR_OK};
     oar_callback_enter();
     oar_status status = m->vtable.snapshot_write(m->user_data, *snapshot, &writer);
-    char *said = oar_callback_leave();
+    char *message = oar_callback_leave();
     if (status == OAR_OK) status = writer.failed; /* the callback may have ignored a failed write */
-    oar_said(text, said, status, "snapshot_write");
+    oar_callback_message(text, message, status, "snapshot_write");
     return status;
 }
 
@@ -168,7 +168,7 @@ oar_status oar_machine_restore(struct oar_machine *m, uintptr_t go, char **text)
     oar_reader reader = {go};
     oar_callback_enter();
     oar_status status = m->vtable.restore(m->user_data, &reader);
-    oar_said(text, oar_callback_leave(), status, "restore");
+    oar_callback_message(text, oar_callback_leave(), status, "restore");
     return status;
 }
 
@@ -182,7 +182,7 @@ int oar_machine_next_due(struct oar_machine *m, int64_t *time) {
 oar_status oar_machine_expire(struct oar_machine *m, uint64_t index, int64_t time, char **text) {
     oar_callback_enter();
     oar_status status = m->vtable.expire(m->user_data, index, time);
-    oar_said(text, oar_callback_leave(), status, "expire");
+    oar_callback_message(text, oar_callback_leave(), status, "expire");
     return status;
 }
 
@@ -196,13 +196,13 @@ uint64_t oar_machine_hash(struct oar_machine *m) {
 oar_status oar_machine_load(struct oar_machine *m, uint64_t *index, struct oar_records *records, char **text) {
     oar_callback_enter();
     oar_status status = m->vtable.load(m->user_data, index, records);
-    oar_said(text, oar_callback_leave(), status, "load");
+    oar_callback_message(text, oar_callback_leave(), status, "load");
     return status;
 }
 
 oar_status oar_machine_commit(struct oar_machine *m, uint64_t index, uint32_t flags, const oar_record *records, size_t count, char **text) {
     oar_callback_enter();
     oar_status status = m->vtable.commit(m->user_data, index, flags, records, count);
-    oar_said(text, oar_callback_leave(), status, "commit");
+    oar_callback_message(text, oar_callback_leave(), status, "commit");
     return status;
 }

@@ -31,42 +31,42 @@ type host interface {
 
 // hostMachine adapts a host to statemachine.StateMachine. A failure in the host stops the replica with the host's error
 // message.
-type machine struct {
+type hostMachine struct {
 	host      host
 	scheduled bool // the host has timers
 
-	declared
+	machineMetadata
 }
 
-func broken(err error) {
+func panicIfFailed(err error) {
 	if err != nil {
 		panic(&statemachine.Broken{Err: err})
 	}
 }
 
 // Apply implements statemachine.StateMachine; the server calls ApplyBatch instead.
-func (m machine) Apply(e statemachine.Entry) []byte {
+func (m hostMachine) Apply(e statemachine.Entry) []byte {
 	var results [1][]byte
 	m.ApplyBatch([]statemachine.Entry{e}, results[:])
 	return results[0]
 }
 
 // ApplyBatch implements statemachine.BatchApplier.
-func (m machine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
-	broken(m.host.apply(entries, results))
+func (m hostMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
+	panicIfFailed(m.host.apply(entries, results))
 }
 
 // Query implements statemachine.StateMachine.
-func (m machine) Query(query []byte) ([]byte, error) { return m.host.query(query) }
+func (m hostMachine) Query(query []byte) ([]byte, error) { return m.host.query(query) }
 
 // Snapshot implements statemachine.StateMachine.
-func (m machine) Snapshot() (statemachine.Snapshot, error) {
+func (m hostMachine) Snapshot() (statemachine.Snapshot, error) {
 	s, err := m.host.prepare()
-	return s, ofSnapshot(err)
+	return s, snapshotError(err)
 }
 
 // Restore implements statemachine.StateMachine.
-func (m machine) Restore(r io.Reader) error {
+func (m hostMachine) Restore(r io.Reader) error {
 	if err := m.host.restore(r); err != nil {
 		return &statemachine.Broken{Err: err}
 	}
@@ -74,7 +74,7 @@ func (m machine) Restore(r io.Reader) error {
 }
 
 // Close implements io.Closer. Only the state machine checks call it.
-func (m machine) Close() error {
+func (m hostMachine) Close() error {
 	if c, ok := m.host.(io.Closer); ok {
 		return c.Close()
 	}
@@ -85,7 +85,7 @@ func (m machine) Close() error {
 var errNoSnapshots = errors.New("the state machine does not support snapshots")
 
 // snapshotError wraps an error of the host's snapshot callbacks, so that it maps to OAR_ERR_SNAPSHOT.
-func ofSnapshot(err error) error {
+func snapshotError(err error) error {
 	if err == nil || errors.Is(err, errNoSnapshots) || errors.Is(err, server.ErrClosed) {
 		return err
 	}
@@ -93,7 +93,7 @@ func ofSnapshot(err error) error {
 }
 
 // callbackError converts the status and the message of a failed callback or work item into an error.
-func said(status C.oar_status, text string) error {
+func callbackError(status C.oar_status, text string) error {
 	if status == C.OAR_ERR_CLOSED && text == "" {
 		return server.ErrClosed
 	}
@@ -103,8 +103,8 @@ func said(status C.oar_status, text string) error {
 	switch {
 	case status == C.OAR_ERR_CANCELLED:
 		return fmt.Errorf("%w: %s", errCancelled, text)
-	case status == C.OAR_ERR_ARGUMENT || C.oar_status_name(status) == C.oar_status_name(noStatus):
-		return &misused{text}
+	case status == C.OAR_ERR_ARGUMENT || C.oar_status_name(status) == C.oar_status_name(invalidStatus):
+		return &misuseError{text}
 	}
 	return errors.New(text)
 }
@@ -112,13 +112,13 @@ func said(status C.oar_status, text string) error {
 // misuseError is a failure that the host did not intend to report: either the library rejected the callback's output,
 // or the callback returned a number that is not a status. A server treats it like any other failure, but a check
 // reports it as a bug.
-type misused struct{ text string }
+type misuseError struct{ text string }
 
 // Error implements error.
-func (m *misused) Error() string { return m.text }
+func (m *misuseError) Error() string { return m.text }
 
 // invalidStatus is a number that oarlock.h never uses as a status.
-const noStatus = -1
+const invalidStatus = -1
 
 // snapshotWriter is the Go side of an oar_writer.
 type snapshotWriter struct {
@@ -128,7 +128,7 @@ type snapshotWriter struct {
 
 //export oargo_writer_write
 func oargo_writer_write(h C.uintptr_t, bytes unsafe.Pointer, n C.size_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	w := cgo.Handle(h).Value().(*snapshotWriter)
 	written, err := w.w.Write(unsafe.Slice((*byte)(bytes), int(n)))
 	w.n += int64(written)
@@ -137,13 +137,13 @@ func oargo_writer_write(h C.uintptr_t, bytes unsafe.Pointer, n C.size_t) (status
 
 // snapshotReader is the Go side of an oar_reader. It remembers a read error, because the host might ignore the error.
 type snapshotReader struct {
-	r      io.Reader
-	failed error
+	r       io.Reader
+	readErr error
 }
 
 // readFull reads until b is full, the snapshot ends, or a read fails.
-func (s *snapshotReader) fill(b []byte) (n int, err error) {
-	for n < len(b) && s.failed == nil {
+func (s *snapshotReader) readFull(b []byte) (n int, err error) {
+	for n < len(b) && s.readErr == nil {
 		var read int
 		read, err = s.r.Read(b[n:])
 		n += read
@@ -151,11 +151,11 @@ func (s *snapshotReader) fill(b []byte) (n int, err error) {
 			return n, nil
 		}
 		if err != nil {
-			s.failed = fmt.Errorf("reading the snapshot: %w", err)
+			s.readErr = fmt.Errorf("reading the snapshot: %w", err)
 		}
 	}
-	if s.failed != nil {
-		return 0, s.failed
+	if s.readErr != nil {
+		return 0, s.readErr
 	}
 	return n, nil
 }
@@ -163,27 +163,27 @@ func (s *snapshotReader) fill(b []byte) (n int, err error) {
 // checkFullyRead returns an error if the host reported a successful restore without reading the whole snapshot. A
 // partly restored state would otherwise go unnoticed. Only oarlock.h and the Python package have this rule; a Go state
 // machine may leave bytes unread.
-func (s *snapshotReader) left() error {
-	if s.failed != nil {
-		return s.failed
+func (s *snapshotReader) checkFullyRead() error {
+	if s.readErr != nil {
+		return s.readErr
 	}
 	if n, err := io.Copy(io.Discard, s.r); n > 0 {
 		return fmt.Errorf("restore has left %d bytes of the snapshot unread: it must read to the end or return an error", n)
 	} else if err != nil {
-		return fmt.Errorf("%w: %w", errBehind, err)
+		return fmt.Errorf("%w: %w", errSnapshotTail, err)
 	}
 	return nil
 }
 
 // errSnapshotTail reports a read error after the last byte that the host asked for. On a server, it means that the
 // snapshot is damaged. A check ignores it, because the state machine is not at fault.
-var errBehind = errors.New("cannot read the rest of the snapshot")
+var errSnapshotTail = errors.New("cannot read the rest of the snapshot")
 
 //export oargo_reader_read
 func oargo_reader_read(h C.uintptr_t, buffer unsafe.Pointer, n C.size_t, got *C.size_t) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	*got = 0
-	read, err := cgo.Handle(h).Value().(*snapshotReader).fill(unsafe.Slice((*byte)(buffer), int(n)))
+	read, err := cgo.Handle(h).Value().(*snapshotReader).readFull(unsafe.Slice((*byte)(buffer), int(n)))
 	*got = C.size_t(read)
 	return fail(err, C.OAR_ERR_IO)
 }

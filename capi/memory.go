@@ -20,9 +20,9 @@ import (
 )
 
 // memoryCluster is an in-memory cluster that uses the settings of a configuration.
-type memory struct {
+type memoryCluster struct {
 	*servertest.Cluster
-	patience time.Duration // the time limit for closing one server
+	closeTimeout time.Duration // the time limit for closing one server
 
 	mu      sync.Mutex
 	members []*memoryMember // grows when a server is added
@@ -30,16 +30,16 @@ type memory struct {
 
 // memoryMember holds what the cluster needs to start and stop one server.
 type memoryMember struct {
-	cluster *memory
+	cluster *memoryCluster
 	id      raft.ServerID
 
 	// The method open sets these two fields, and the cluster reads them while it starts the server.
 	machine statemachine.StateMachine
 	options func(*server.Options)
 
-	mu    sync.Mutex
-	crash bool // the next stop simulates a power failure
-	box   *serverBox
+	mu      sync.Mutex
+	crash   bool // the next stop simulates a power failure
+	binding *serverBinding
 }
 
 // memoryMembersMax is the maximum number of servers in a cluster.
@@ -47,14 +47,14 @@ const memoryMembersMax = 16
 
 // newMemoryCluster creates a cluster with the settings of a configuration. Of the configured members, it uses only the
 // priorities.
-func newMemory(c *config.Config, servers int) (*memory, error) {
+func newMemoryCluster(c *config.Config, servers int) (*memoryCluster, error) {
 	priorities := make(map[raft.ServerID]uint8)
 	for _, m := range c.Members {
 		priorities[m.ID] = m.Priority
 	}
 	c.TLS, c.Members = config.TLS{}, nil
 	c.Cluster = raft.ClusterID{1}
-	m := &memory{patience: c.Timing.CloseTimeout}
+	m := &memoryCluster{closeTimeout: c.Timing.CloseTimeout}
 	for k := range memoryMembersMax {
 		id, number := raft.ServerID(k+1), strconv.Itoa(k+1)
 		c.Members = append(c.Members, config.Member{
@@ -70,39 +70,39 @@ func newMemory(c *config.Config, servers int) (*memory, error) {
 	var err error
 	m.Cluster, err = servertest.New(servertest.Options{
 		Servers: servers,
-		Machine: func(id raft.ServerID) statemachine.StateMachine { return m.all()[id-1].machine },
+		Machine: func(id raft.ServerID) statemachine.StateMachine { return m.allMembers()[id-1].machine },
 		Configure: func(id raft.ServerID, o *server.Options) {
 			seed := o.Seed
 			*o = c.ServerOptions(c.Members[id-1], nil)
 			o.Seed = seed
-			m.all()[id-1].options(o)
+			m.allMembers()[id-1].options(o)
 		},
 	})
 	return m, err
 }
 
 // member returns the member with the given id.
-func (m *memory) at(id raft.ServerID) (*memoryMember, error) {
-	all := m.all()
+func (m *memoryCluster) member(id raft.ServerID) (*memoryMember, error) {
+	all := m.allMembers()
 	if id < 1 || int(id) > len(all) {
-		return nil, missing{fmt.Errorf("the cluster has no server %d; valid ids are 1 to %d", id, len(all))}
+		return nil, unknownServerError{fmt.Errorf("the cluster has no server %d; valid ids are 1 to %d", id, len(all))}
 	}
 	return all[id-1], nil
 }
 
 // allMembers returns the members that exist now.
-func (m *memory) all() []*memoryMember {
+func (m *memoryCluster) allMembers() []*memoryMember {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.members[:len(m.members):len(m.members)]
 }
 
 // addMember creates a member with an empty disk.
-func (m *memory) add() (raft.Member, error) {
+func (m *memoryCluster) addMember() (raft.Member, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(m.members) == memoryMembersMax {
-		return raft.Member{}, fmt.Errorf("%w: the cluster already has %d servers, the maximum", errOrder, memoryMembersMax)
+		return raft.Member{}, fmt.Errorf("%w: the cluster already has %d servers, the maximum", errWrongState, memoryMembersMax)
 	}
 	added, err := m.Cluster.Add()
 	if err == nil {
@@ -112,7 +112,7 @@ func (m *memory) add() (raft.Member, error) {
 }
 
 // configureClient makes a client connect through the cluster's in-memory network.
-func (m *memory) configure(o *client.Options) {
+func (m *memoryCluster) configureClient(o *client.Options) {
 	o.Servers, o.Dial = m.Addresses(), m.Network().DialAddress
 }
 
@@ -128,11 +128,11 @@ func (m *memoryMember) open(machine statemachine.StateMachine, logger *slog.Logg
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.crash = false
-	return &running{m.cluster.Server(m.id), m.end}, nil
+	return &running{m.cluster.Server(m.id), m.stop}, nil
 }
 
 // stop stops the server. After a timeout, it may be called again.
-func (m *memoryMember) end() error {
+func (m *memoryMember) stop() error {
 	m.mu.Lock()
 	crash := m.crash
 	m.mu.Unlock()
@@ -147,7 +147,7 @@ func (m *memoryMember) end() error {
 }
 
 // crashAtNextStop makes the next stop simulate a power failure.
-func (m *memoryMember) endsByCrash() {
+func (m *memoryMember) crashAtNextStop() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.crash = true

@@ -9,7 +9,7 @@ import "github.com/oarlock/oarlock/monitor"
 
 //export oargo_server_metrics
 func oargo_server_metrics(h C.uintptr_t, out **C.char) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	s, err := serverOf(h).running()
 	if err != nil {
 		return fail(err, C.OAR_ERR_ORDER)

@@ -22,7 +22,7 @@ type hostNetwork struct{ part *C.struct_oar_part }
 
 // Listen implements config.Network.
 func (n hostNetwork) Listen(address string) (net.Listener, error) {
-	listener, err := socketOf(address, true, net.FileListener, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
+	listener, err := adoptSocket(address, true, net.FileListener, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
 		return C.oar_part_listen(n.part, at, fd, text)
 	})
 	if err != nil {
@@ -41,7 +41,7 @@ func (n hostNetwork) Dial(ctx context.Context, address string) (conn net.Conn, e
 	defer cancel.Close()    //nolint:errcheck // the same
 	// The write fails only if Dial has already returned and closed the pipe.
 	defer context.AfterFunc(ctx, func() { _, _ = cancel.Write([]byte{1}) })()
-	conn, err = socketOf(address, false, net.FileConn, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
+	conn, err = adoptSocket(address, false, net.FileConn, func(at *C.char, fd *C.int, text **C.char) C.oar_status {
 		return C.oar_part_connect(n.part, at, C.int(cancelled.Fd()), fd, text)
 	})
 	if err != nil {
@@ -51,7 +51,7 @@ func (n hostNetwork) Dial(ctx context.Context, address string) (conn net.Conn, e
 }
 
 // adoptSocket calls a callback, validates the socket that it returns, and takes ownership of the socket.
-func socketOf[T any](
+func adoptSocket[T any](
 	address string, listening bool, duplicate func(*os.File) (T, error), callback func(*C.char, *C.int, **C.char) C.oar_status,
 ) (none T, _ error) {
 	var text *C.char
@@ -85,11 +85,11 @@ func socketOf[T any](
 }
 
 //export oargo_network_check
-func oargo_network_check(p *C.struct_oar_part, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
-		if broken := checkNetwork(hostNetwork{p}); broken != nil {
-			return checkFailed("network", broken)
+func oargo_network_check(p *C.struct_oar_part, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
+		if violation := checkNetwork(hostNetwork{p}); violation != nil {
+			return checkFailed("network", violation)
 		}
 		return C.OAR_OK
 	})

@@ -19,27 +19,27 @@ import (
 
 // networkCheck implements transporttest.Network and transporttest.T.
 type networkCheck struct {
-	network config.Network
-	used    sync.Map // the addresses that have been used
-	broken  error
+	network       config.Network
+	usedAddresses sync.Map // the addresses that have been used
+	violation     error
 }
 
 // checkNetwork returns the first violated rule. It tests single connections first, because the transport suite needs a
 // minute to notice that nothing arrives, and cannot tell why.
 func checkNetwork(n config.Network) error {
 	c := &networkCheck{network: n}
-	c.broken = c.connections()
+	c.violation = c.checkConnections()
 	for _, story := range transporttest.Stories() {
-		if c.broken == nil {
+		if c.violation == nil {
 			story.Check(c, func() (transporttest.Network, error) { return c, nil })
 		}
 	}
-	return c.broken
+	return c.violation
 }
 
 func (*networkCheck) Helper()                             {}
 func (*networkCheck) Close() error                        { return nil }
-func (c *networkCheck) Errorf(format string, args ...any) { c.broken = fmt.Errorf(format, args...) }
+func (c *networkCheck) Errorf(format string, args ...any) { c.violation = fmt.Errorf(format, args...) }
 
 // listen listens on an unused address. The address has a free TCP port, in case the host really listens on that port.
 func (c *networkCheck) listen() (net.Listener, string, error) {
@@ -52,7 +52,7 @@ func (c *networkCheck) listen() (net.Listener, string, error) {
 			return nil, "", err
 		}
 		address := free.Addr().String()
-		if _, used := c.used.LoadOrStore(address, true); !used {
+		if _, used := c.usedAddresses.LoadOrStore(address, true); !used {
 			listener, err := c.network.Listen(address)
 			return listener, address, err
 		}
@@ -77,7 +77,7 @@ func (c *networkCheck) Open(local transport.Local) (transport.Transport, string,
 
 // checkConnections checks that two addresses lead to different listeners, and that an address can be reused after a
 // restart.
-func (c *networkCheck) connections() error {
+func (c *networkCheck) checkConnections() error {
 	first, a, err := c.listen()
 	if err != nil {
 		return err
@@ -86,20 +86,20 @@ func (c *networkCheck) connections() error {
 	if err != nil {
 		return errors.Join(err, first.Close())
 	}
-	endFirst, endSecond := greet(first, a), greet(second, b)
-	if err := errors.Join(c.reach(a), c.reach(b), endFirst(), endSecond()); err != nil {
+	endFirst, endSecond := serveGreetings(first, a), serveGreetings(second, b)
+	if err := errors.Join(c.expectGreeting(a), c.expectGreeting(b), endFirst(), endSecond()); err != nil {
 		return err
 	}
 	if first, err = c.network.Listen(a); err != nil {
 		return fmt.Errorf("cannot listen on the same address again after closing the previous socket: %w", err)
 	}
-	endFirst = greet(first, a)
-	return errors.Join(c.reach(a), endFirst())
+	endFirst = serveGreetings(first, a)
+	return errors.Join(c.expectGreeting(a), endFirst())
 }
 
 // serveGreetings writes the address to each accepted connection and closes it. Errors are ignored here, because
 // expectGreeting detects them.
-func greet(listener net.Listener, address string) (end func() error) {
+func serveGreetings(listener net.Listener, address string) (end func() error) {
 	var accepting sync.WaitGroup
 	accepting.Go(func() {
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
@@ -114,7 +114,7 @@ func greet(listener net.Listener, address string) (end func() error) {
 }
 
 // expectGreeting connects to an address and checks that it receives that address from serveGreetings.
-func (c *networkCheck) reach(address string) error {
+func (c *networkCheck) expectGreeting(address string) error {
 	deadline := time.Now().Add(30 * time.Second)
 	ctx, cancel := context.WithDeadline(context.Background(), deadline)
 	defer cancel()

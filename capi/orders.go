@@ -16,7 +16,7 @@ import (
 )
 
 // isReadOnly reports whether an operation changes nothing, so that its outcome is never unknown.
-func readsOnly(op C.enum_oar_op) bool {
+func isReadOnly(op C.enum_oar_op) bool {
 	switch op {
 	case C.OAR_OP_QUERY, C.OAR_OP_BARRIER, C.OAR_OP_PLAN, C.OAR_OP_MEMBERS:
 		return true
@@ -25,8 +25,8 @@ func readsOnly(op C.enum_oar_op) bool {
 }
 
 // decodeChange decodes the membership change that admin.c has encoded as the body of a request.
-func changeOf(body []byte) (c raft.MembershipChange, err error) {
-	r := pieces{left: body}
+func decodeChange(body []byte) (c raft.MembershipChange, err error) {
+	r := byteReader{rest: body}
 	flags := r.u32()
 	c.Forced, c.Cancel = flags&C.OAR_ORDER_FORCED != 0, flags&C.OAR_ORDER_CANCEL != 0
 	c.From = raft.Index(r.u64())
@@ -35,52 +35,52 @@ func changeOf(body []byte) (c raft.MembershipChange, err error) {
 		one.Member.ID = raft.ServerID(r.u64())
 		copy(one.Member.Store[:], r.bytes(len(one.Member.Store)))
 		one.Member.Address = string(r.bytes(int(r.u32())))
-		if r.short {
+		if r.truncated {
 			break
 		}
 		c.Changes = append(c.Changes, one)
 	}
-	if r.short {
+	if r.truncated {
 		err = fmt.Errorf("%w: the encoded change is truncated after %d bytes", server.ErrMalformed, len(body))
 	}
 	return c, err
 }
 
 // byteReader reads integers and bytes from the start of a buffer. It sets truncated if the buffer ends too early.
-type pieces struct {
-	left  []byte
-	short bool
+type byteReader struct {
+	rest      []byte
+	truncated bool
 }
 
-func (p *pieces) bytes(n int) []byte {
-	if n > len(p.left) {
-		p.short, p.left = true, nil
+func (p *byteReader) bytes(n int) []byte {
+	if n > len(p.rest) {
+		p.truncated, p.rest = true, nil
 		return make([]byte, min(n, 16))
 	}
-	b := p.left[:n]
-	p.left = p.left[n:]
+	b := p.rest[:n]
+	p.rest = p.rest[n:]
 	return b
 }
 
-func (p *pieces) u32() uint32 { return binary.NativeEndian.Uint32(p.bytes(4)) }
-func (p *pieces) u64() uint64 { return binary.NativeEndian.Uint64(p.bytes(8)) }
+func (p *byteReader) u32() uint32 { return binary.NativeEndian.Uint32(p.bytes(4)) }
+func (p *byteReader) u64() uint64 { return binary.NativeEndian.Uint64(p.bytes(8)) }
 
 // submitAdminRequest submits an admin request to a server, which passes the result to done.
-func order(s *running, r *C.struct_oar_request, body []byte, done server.Completion) {
+func submitAdminRequest(s *running, r *C.struct_oar_request, body []byte, done server.Completion) {
 	group := raft.GroupID(r.group)
 	change, err := raft.MembershipChange{}, error(nil)
 	if r.op == C.OAR_OP_CHANGE || r.op == C.OAR_OP_PLAN {
-		change, err = changeOf(body)
+		change, err = decodeChange(body)
 	}
 	switch {
 	case err != nil:
 		done.Complete(nil, err)
 	case r.op == C.OAR_OP_CHANGE:
-		s.SubmitChange(group, change, membershipDone{done})
+		s.SubmitChange(group, change, membershipCompletion{done})
 	case r.op == C.OAR_OP_PLAN:
-		s.SubmitPlan(group, change, planDone{done})
+		s.SubmitPlan(group, change, planCompletion{done})
 	case r.op == C.OAR_OP_MEMBERS:
-		s.SubmitMembers(group, membershipDone{done})
+		s.SubmitMembers(group, membershipCompletion{done})
 	case r.op == C.OAR_OP_TRANSFER:
 		s.SubmitTransfer(group, raft.ServerID(r.to), done)
 	case r.op == C.OAR_OP_STEP_DOWN:
@@ -91,10 +91,10 @@ func order(s *running, r *C.struct_oar_request, body []byte, done server.Complet
 }
 
 // clientRequestBody converts the body of a request into the encoding that client.Submit expects.
-func clientBody(r *C.struct_oar_request, body []byte) ([]byte, error) {
+func clientRequestBody(r *C.struct_oar_request, body []byte) ([]byte, error) {
 	switch r.op {
 	case C.OAR_OP_CHANGE, C.OAR_OP_PLAN:
-		change, err := changeOf(body)
+		change, err := decodeChange(body)
 		return client.AppendChange(nil, change), err
 	case C.OAR_OP_TRANSFER:
 		return client.AppendTransfer(nil, raft.ServerID(r.to)), nil
@@ -104,14 +104,14 @@ func clientBody(r *C.struct_oar_request, body []byte) ([]byte, error) {
 
 // encodeAdminResult converts the result of an admin request into the layout that membership.c reads. It returns the
 // results of other operations unchanged.
-func answerOf(op C.enum_oar_op, result []byte) ([]byte, error) {
+func encodeAdminResult(op C.enum_oar_op, result []byte) ([]byte, error) {
 	switch op {
 	case C.OAR_OP_CHANGE, C.OAR_OP_MEMBERS:
 		at, err := server.ParseMembership(result)
-		return membershipBytes(at), err
+		return encodeMembership(at), err
 	case C.OAR_OP_PLAN:
 		plan, err := server.ParsePlan(result)
-		return planBytes(plan), err
+		return encodePlan(plan), err
 	case C.OAR_OP_TRANSFER, C.OAR_OP_STEP_DOWN:
 		return nil, nil
 	}
@@ -120,59 +120,61 @@ func answerOf(op C.enum_oar_op, result []byte) ([]byte, error) {
 
 // membershipCompletion and planCompletion convert a result with encodeAdminResult before they pass it on.
 type (
-	membershipDone struct{ inner server.Completion }
-	planDone       struct{ inner server.Completion }
+	membershipCompletion struct{ inner server.Completion }
+	planCompletion       struct{ inner server.Completion }
 )
 
 // Complete implements server.Completion.
-func (d membershipDone) Complete(result []byte, err error) {
-	laid(d.inner, C.OAR_OP_MEMBERS, result, err)
+func (d membershipCompletion) Complete(result []byte, err error) {
+	completeEncoded(d.inner, C.OAR_OP_MEMBERS, result, err)
 }
 
 // Complete implements server.Completion.
-func (d planDone) Complete(result []byte, err error) { laid(d.inner, C.OAR_OP_PLAN, result, err) }
+func (d planCompletion) Complete(result []byte, err error) {
+	completeEncoded(d.inner, C.OAR_OP_PLAN, result, err)
+}
 
-func laid(done server.Completion, op C.enum_oar_op, result []byte, err error) {
+func completeEncoded(done server.Completion, op C.enum_oar_op, result []byte, err error) {
 	if err == nil {
-		result, err = answerOf(op, result)
+		result, err = encodeAdminResult(op, result)
 	}
 	done.Complete(result, err)
 }
 
 const (
-	membershipHead  = 32
-	memberPiece     = 32
-	planHead        = 40
-	stagePiece      = 8
-	planMemberPiece = 48
+	membershipHeaderBytes = 32
+	memberRecordBytes     = 32
+	planHeaderBytes       = 40
+	stageRecordBytes      = 8
+	planMemberRecordBytes = 48
 )
 
 // stringTable collects the strings of a result. They are appended after the fixed-size records, which refer to them by
 // offset.
-type texts struct {
-	at  int // the offset of the first string in the result
-	all []byte
+type stringTable struct {
+	offset int // the offset of the first string in the result
+	data   []byte
 }
 
-func (t *texts) add(text string) uint32 {
-	at := t.at + len(t.all)
-	t.all = append(append(t.all, text...), 0)
+func (t *stringTable) add(text string) uint32 {
+	at := t.offset + len(t.data)
+	t.data = append(append(t.data, text...), 0)
 	return uint32(at)
 }
 
-func u32s(b []byte, numbers ...uint32) []byte {
+func appendUint32s(b []byte, numbers ...uint32) []byte {
 	for _, n := range numbers {
 		b = binary.NativeEndian.AppendUint32(b, n)
 	}
 	return b
 }
 
-func u64(b []byte, n uint64) []byte { return binary.NativeEndian.AppendUint64(b, n) }
+func appendUint64(b []byte, n uint64) []byte { return binary.NativeEndian.AppendUint64(b, n) }
 
 // finishLayout appends the strings, pads the result to a multiple of 8 bytes, and stores the total length after the
 // magic number.
-func finished(b []byte, t *texts) []byte {
-	b = append(b, t.all...)
+func finishLayout(b []byte, t *stringTable) []byte {
+	b = append(b, t.data...)
 	for len(b)%8 != 0 {
 		b = append(b, 0)
 	}
@@ -181,7 +183,7 @@ func finished(b []byte, t *texts) []byte {
 }
 
 // memberRoles lists each member once, and returns the OAR_MEMBER_ bits of all its roles.
-func roles(m raft.Membership) (members []raft.Member, bits map[raft.Member]uint32) {
+func memberRoles(m raft.Membership) (members []raft.Member, bits map[raft.Member]uint32) {
 	bits = make(map[raft.Member]uint32)
 	for _, part := range []struct {
 		bit  uint32
@@ -203,10 +205,10 @@ func roles(m raft.Membership) (members []raft.Member, bits map[raft.Member]uint3
 	return members, bits
 }
 
-func membershipBytes(at raft.MembershipAt) []byte {
+func encodeMembership(at raft.MembershipAt) []byte {
 	m := at.Membership
-	members, bits := roles(m)
-	t := texts{at: membershipHead + memberPiece*len(members)}
+	members, bits := memberRoles(m)
+	t := stringTable{offset: membershipHeaderBytes + memberRecordBytes*len(members)}
 	flags := uint32(0)
 	if m.Changing() {
 		flags |= C.OAR_MEMBERSHIP_CHANGING
@@ -214,41 +216,41 @@ func membershipBytes(at raft.MembershipAt) []byte {
 	if m.Joint() {
 		flags |= C.OAR_MEMBERSHIP_JOINT
 	}
-	b := u64(u32s(nil, C.OAR_MARK_MEMBERSHIP, 0), uint64(at.Index))
-	b = u32s(b, flags, uint32(len(members)), uint32(len(m.Voters)), uint32(len(m.Learners)))
+	b := appendUint64(appendUint32s(nil, C.OAR_MAGIC_MEMBERSHIP, 0), uint64(at.Index))
+	b = appendUint32s(b, flags, uint32(len(members)), uint32(len(m.Voters)), uint32(len(m.Learners)))
 	for _, member := range members {
-		b = append(u64(b, uint64(member.ID)), member.Store[:]...)
-		b = u32s(b, bits[member], t.add(member.Address))
+		b = append(appendUint64(b, uint64(member.ID)), member.Store[:]...)
+		b = appendUint32s(b, bits[member], t.add(member.Address))
 	}
-	return finished(b, &t)
+	return finishLayout(b, &t)
 }
 
-func planBytes(p raft.MembershipPlan) []byte {
-	t := texts{at: planHead + stagePiece*(len(p.Stages)+1) + planMemberPiece*len(p.Members)}
+func encodePlan(p raft.MembershipPlan) []byte {
+	t := stringTable{offset: planHeaderBytes + stageRecordBytes*(len(p.Stages)+1) + planMemberRecordBytes*len(p.Members)}
 	refused, why := int32(C.OAR_OK), ""
 	if p.Refused != nil {
-		f := failureOf(p.Refused, C.OAR_ERR_REFUSED)
+		f := newFailure(p.Refused, C.OAR_ERR_REFUSED)
 		refused, why = int32(f.status), f.text
 	}
 	number := func(n int) uint32 { return uint32(int32(max(math.MinInt32, min(math.MaxInt32, n)))) }
-	b := u32s(nil, C.OAR_MARK_PLAN, 0, uint32(flag(p.Committed)), uint32(refused), number(p.Before), number(p.During), number(p.After),
+	b := appendUint32s(nil, C.OAR_MAGIC_PLAN, 0, uint32(boolToC(p.Committed)), uint32(refused), number(p.Before), number(p.During), number(p.After),
 		uint32(len(p.Stages)), uint32(len(p.Members)), t.add(why))
 	table := len(b)
-	b = append(b, make([]byte, stagePiece*(len(p.Stages)+1))...)
+	b = append(b, make([]byte, stageRecordBytes*(len(p.Stages)+1))...)
 	for _, m := range p.Members {
 		silent := int64(m.Silent)
 		if m.Silent == raft.Never {
 			silent = -1
 		}
-		b = append(u64(b, uint64(m.Member.ID)), m.Member.Store[:]...)
-		b = u64(u64(b, uint64(silent)), uint64(m.Behind))
-		b = u32s(b, planFlags(m), t.add(m.Member.Address))
+		b = append(appendUint64(b, uint64(m.Member.ID)), m.Member.Store[:]...)
+		b = appendUint64(appendUint64(b, uint64(silent)), uint64(m.Behind))
+		b = appendUint32s(b, planFlags(m), t.add(m.Member.Address))
 	}
-	b = finished(b, &t)
+	b = finishLayout(b, &t)
 	for k, at := range append([]raft.MembershipAt{p.From}, stagesOf(p)...) {
-		stage := membershipBytes(at)
-		binary.NativeEndian.PutUint32(b[table+stagePiece*k:], uint32(len(b)))
-		binary.NativeEndian.PutUint32(b[table+stagePiece*k+4:], uint32(len(stage)))
+		stage := encodeMembership(at)
+		binary.NativeEndian.PutUint32(b[table+stageRecordBytes*k:], uint32(len(b)))
+		binary.NativeEndian.PutUint32(b[table+stageRecordBytes*k+4:], uint32(len(stage)))
 		b = append(b, stage...)
 	}
 	binary.NativeEndian.PutUint32(b[4:], uint32(len(b)))

@@ -3,22 +3,22 @@
 
 #include "_cgo_export.h"
 
-static oar_status take_database(struct oar_part *p, const oar_database *database) {
+static oar_status copy_database(struct oar_part *p, const oar_database *database) {
     const oar_database *d = &p->database;
-    OAR_TRY(oar_take(&p->database, sizeof *d, database, "oar_database", sizeof *d));
+    OAR_TRY(oar_struct_copy_in(&p->database, sizeof *d, database, "oar_database", sizeof *d));
     if (d->flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_database.flags must be 0");
     const char *missing = !d->open ? "open" : !d->write ? "write" : !d->read ? "read" : !d->close ? "close" : NULL;
     return missing == NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "oar_database.%s is NULL", missing);
 }
 
-static oar_status take_network(struct oar_part *p, const oar_network *network) {
+static oar_status copy_network(struct oar_part *p, const oar_network *network) {
     const oar_network *n = &p->network;
-    OAR_TRY(oar_take(&p->network, sizeof *n, network, "oar_network", sizeof *n));
+    OAR_TRY(oar_struct_copy_in(&p->network, sizeof *n, network, "oar_network", sizeof *n));
     if (n->flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_network.flags must be 0");
     return n->connect != NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "oar_network.connect is NULL");
 }
 
-static oar_status use(oar_config *config, const struct oar_part *part) {
+static oar_status attach_part(oar_config *config, const struct oar_part *part) {
     uintptr_t conf = (uintptr_t)oar_handle_enter(config, OAR_CONFIG);
     if (conf == 0) return OAR_ERR_HANDLE;
     struct oar_part *kept = oar_alloc(sizeof *kept);
@@ -32,62 +32,62 @@ static oar_status use(oar_config *config, const struct oar_part *part) {
 oar_status oar_config_use_database(oar_config *config, const oar_database *database, void *user_data) {
     OAR_ENTER();
     struct oar_part part = {.user_data = user_data};
-    OAR_TRY(take_database(&part, database));
-    return use(config, &part);
+    OAR_TRY(copy_database(&part, database));
+    return attach_part(config, &part);
 }
 
 oar_status oar_config_use_network(oar_config *config, const oar_network *network, void *user_data) {
     OAR_ENTER();
     struct oar_part part = {.user_data = user_data};
-    OAR_TRY(take_network(&part, network));
-    return use(config, &part);
+    OAR_TRY(copy_network(&part, network));
+    return attach_part(config, &part);
 }
 
 oar_status oar_database_check(const oar_database *database, void *user_data, const char *directory) {
     OAR_ENTER();
     struct oar_part part = {.user_data = user_data};
-    OAR_TRY(take_database(&part, database));
-    OAR_TRY(oar_may_wait());
-    return OAR_APART(oargo_database_check(&part, (char *)(uintptr_t)directory, &errand));
+    OAR_TRY(copy_database(&part, database));
+    OAR_TRY(oar_check_may_wait());
+    return OAR_IN_BACKGROUND(oargo_database_check(&part, (char *)(uintptr_t)directory, &task));
 }
 
 oar_status oar_network_check(const oar_network *network, void *user_data) {
     OAR_ENTER();
     struct oar_part part = {.user_data = user_data};
-    OAR_TRY(take_network(&part, network));
-    OAR_TRY(oar_may_wait());
-    return OAR_APART(oargo_network_check(&part, &errand));
+    OAR_TRY(copy_network(&part, network));
+    OAR_TRY(oar_check_may_wait());
+    return OAR_IN_BACKGROUND(oargo_network_check(&part, &task));
 }
 
 /* ---- Calling the callbacks ---- */
 
 /* Calls a callback and evaluates to its status. Sets *text to the callback's error message. */
-#define CALLED(name, call)                                                                                             \
+#define CALL_HOST(name, call)                                                                                             \
     ({                                                                                                                 \
         oar_callback_enter();                                                                                          \
         oar_status status_ = (call);                                                                                   \
-        oar_said(text, oar_callback_leave(), status_, name);                                                           \
+        oar_callback_message(text, oar_callback_leave(), status_, name);                                                           \
         status_;                                                                                                       \
     })
 
 oar_status oar_part_open(struct oar_part *p, const char *directory, const char *name, uint32_t flags, uintptr_t *db, char **text) {
     void *opened = NULL;
-    oar_status status = CALLED("open", p->database.open(p->user_data, directory, name, flags, &opened));
+    oar_status status = CALL_HOST("open", p->database.open(p->user_data, directory, name, flags, &opened));
     *db = (uintptr_t)opened;
     return status;
 }
 
 oar_status oar_part_write(struct oar_part *p, uintptr_t db, const oar_key_range *deleted, size_t deleted_count,
                           const oar_record *records, size_t record_count, char **text) {
-    return CALLED("write", p->database.write((void *)db, deleted, deleted_count, records, record_count));
+    return CALL_HOST("write", p->database.write((void *)db, deleted, deleted_count, records, record_count));
 }
 
 oar_status oar_part_read(struct oar_part *p, uintptr_t db, const oar_key_range *range, size_t bytes_wanted,
                          struct oar_records *records, char **text) {
-    return CALLED("read", p->database.read((void *)db, range, bytes_wanted, records));
+    return CALL_HOST("read", p->database.read((void *)db, range, bytes_wanted, records));
 }
 
-oar_status oar_part_close(struct oar_part *p, uintptr_t db, char **text) { return CALLED("close", p->database.close((void *)db)); }
+oar_status oar_part_close(struct oar_part *p, uintptr_t db, char **text) { return CALL_HOST("close", p->database.close((void *)db)); }
 
 void oar_part_crash(struct oar_part *p, uintptr_t db) {
     oar_callback_enter();
@@ -102,11 +102,11 @@ void oar_part_fail_next_write(struct oar_part *p, uintptr_t db, uint64_t seed) {
 }
 
 oar_status oar_part_listen(struct oar_part *p, const char *address, int *fd, char **text) {
-    return CALLED("listen", p->network.listen ? p->network.listen(p->user_data, address, fd) : oar_fail("oar_network.listen is NULL"));
+    return CALL_HOST("listen", p->network.listen ? p->network.listen(p->user_data, address, fd) : oar_fail("oar_network.listen is NULL"));
 }
 
 oar_status oar_part_connect(struct oar_part *p, const char *address, int cancel_fd, int *fd, char **text) {
-    return CALLED("connect", p->network.connect(p->user_data, address, cancel_fd, fd));
+    return CALL_HOST("connect", p->network.connect(p->user_data, address, cancel_fd, fd));
 }
 
 void oar_part_destroy(struct oar_part *p) {

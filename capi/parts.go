@@ -13,18 +13,18 @@ import (
 
 // hostPart is a database or a network that the host has implemented. A configuration shares it with its servers and
 // clients, and the last user destroys it.
-type part struct {
+type hostPart struct {
 	c     *C.struct_oar_part
 	users atomic.Int64
 }
 
-func (p *part) isDatabase() bool { return p.c.database.open != nil }
+func (p *hostPart) isDatabase() bool { return p.c.database.open != nil }
 
 // hostParts are the parts to which one configuration, server or client holds a reference.
-type parts []*part
+type hostParts []*hostPart
 
 // release drops the references. The owner must call it only after its last callback has returned.
-func (list parts) release() {
+func (list hostParts) release() {
 	for _, p := range list {
 		if p.users.Add(-1) == 0 {
 			C.oar_part_destroy(p.c)
@@ -34,7 +34,7 @@ func (list parts) release() {
 
 // retainParts returns new references to the configuration's parts, for a server or client that has copied the
 // configuration.
-func (b *configBox) share() parts {
+func (b *configBinding) retainParts() hostParts {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, p := range b.parts {
@@ -45,12 +45,12 @@ func (b *configBox) share() parts {
 
 //export oargo_config_use
 func oargo_config_use(h C.uintptr_t, c *C.struct_oar_part) (status C.oar_status) {
-	defer caught(&status)
-	b, p := configOf(h), &part{c: c}
+	defer recoverAsStatus(&status)
+	b, p := configOf(h), &hostPart{c: c}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if slices.ContainsFunc(b.parts, func(other *part) bool { return other.isDatabase() == p.isDatabase() }) {
-		return fail(fmt.Errorf("%w: a configuration's database and network can each be set only once", errOrder), C.OAR_ERR_ORDER)
+	if slices.ContainsFunc(b.parts, func(other *hostPart) bool { return other.isDatabase() == p.isDatabase() }) {
+		return fail(fmt.Errorf("%w: a configuration's database and network can each be set only once", errWrongState), C.OAR_ERR_ORDER)
 	}
 	if p.isDatabase() {
 		b.config.UseDatabase(databaseOpener(c))

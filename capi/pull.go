@@ -18,91 +18,91 @@ import (
 // pullHost is a state machine in pull mode, where application threads fetch the work. The goroutine that submits a work
 // item waits in Go, because waiting in C would occupy one of the scheduler's processors.
 type pullHost struct {
-	queue *C.struct_oar_work_queue
-	group C.uint64_t
-	frame *frame
-	none  bool // the state machine does not support snapshots
+	queue       *C.struct_oar_work_queue
+	group       C.uint64_t
+	entries     *entryBuffer
+	noSnapshots bool // the state machine does not support snapshots
 }
 
-func pulled(
-	q *C.struct_oar_work_queue, group C.uint64_t, f *frame, flags C.uint32_t, past *apply.ResultCheck, d declared,
+func newPullMachine(
+	q *C.struct_oar_work_queue, group C.uint64_t, f *entryBuffer, flags C.uint32_t, past *apply.ResultCheck, d machineMetadata,
 ) statemachine.StateMachine {
-	var h host = &pullHost{queue: q, group: group, frame: f, none: flags&C.OAR_PULL_NO_SNAPSHOTS != 0}
+	var h host = &pullHost{queue: q, group: group, entries: f, noSnapshots: flags&C.OAR_PULL_NO_SNAPSHOTS != 0}
 	if past != nil && flags&C.OAR_PULL_RESULTS_REPEAT != 0 && flags&C.OAR_PULL_DURABLE == 0 {
 		h = comparedHost{h, past}
 	}
-	return machineOf(h, abilities{
+	return newStateMachine(h, machineFeatures{
 		scheduled: flags&C.OAR_PULL_SCHEDULED != 0, hashed: flags&C.OAR_PULL_STATE_HASH != 0,
 		concurrent: flags&C.OAR_PULL_CONCURRENT_QUERIES != 0, durable: flags&C.OAR_PULL_DURABLE != 0,
-		declared: d,
+		machineMetadata: d,
 	})
 }
 
 // pendingWork is a work item whose completion a goroutine is waiting for.
-type pullWork struct {
-	take func(data []byte) // copies the item's output, which is in C memory
-	done chan error        // capacity 1
+type pendingWork struct {
+	copyOutput func(data []byte) // copies the item's output, which is in C memory
+	done       chan error        // capacity 1
 }
 
 //export oargo_work_done
 func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.size_t) (status C.oar_status) {
-	defer caught(&status)
-	w := cgo.Handle(h).Value().(*pullWork)
+	defer recoverAsStatus(&status)
+	w := cgo.Handle(h).Value().(*pendingWork)
 	answer := unsafe.Slice((*byte)(data), int(n))
 	if with != C.OAR_OK {
-		w.done <- said(with, string(answer))
+		w.done <- callbackError(with, string(answer))
 		return C.OAR_OK
 	}
-	if w.take != nil {
-		w.take(answer)
+	if w.copyOutput != nil {
+		w.copyOutput(answer)
 	}
 	w.done <- nil
 	return C.OAR_OK
 }
 
 // submitAndWait queues a work item, waits until the host has completed it, and returns the item's id.
-func (p *pullHost) do(item *C.struct_oar_work_item, take func(data []byte)) (id C.uint64_t, err error) {
-	w := &pullWork{take: take, done: make(chan error, 1)}
+func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(data []byte)) (id C.uint64_t, err error) {
+	w := &pendingWork{copyOutput: copyOutput, done: make(chan error, 1)}
 	h := cgo.NewHandle(w)
 	defer h.Delete()
 	item._go = C.uintptr_t(h)
 	if id = C.oar_work_push(p.queue, item); id == 0 {
-		return 0, said(C.OAR_ERR_NO_MEMORY, "")
+		return 0, callbackError(C.OAR_ERR_NO_MEMORY, "")
 	}
 	return id, <-w.done
 }
 
-func (p *pullHost) work(kind C.uint32_t) *C.struct_oar_work_item {
+func (p *pullHost) newItem(kind C.uint32_t) *C.struct_oar_work_item {
 	item := new(C.struct_oar_work_item)
 	item.work.kind, item.work.group = kind, p.group
 	return item
 }
 
 func (p *pullHost) apply(entries []statemachine.Entry, results [][]byte) error {
-	at, size := p.frame.lay(entries)
-	item := p.work(C.OAR_WORK_APPLY)
+	at, size := p.entries.fill(entries)
+	item := p.newItem(C.OAR_WORK_APPLY)
 	item.work.entries, item.work.entry_count = at, C.size_t(len(entries))
 	item.work.data, item.work.data_len = unsafe.Pointer(at), C.size_t(size)
-	_, err := p.do(item, func(data []byte) {
+	_, err := p.submitAndWait(item, func(data []byte) {
 		lengths := unsafe.Slice((*uint32)(unsafe.Pointer(unsafe.SliceData(data))), len(entries))
-		takeResults(results, lengths, data[4*len(entries):])
+		resultsFromC(results, lengths, data[4*len(entries):])
 	})
 	return err
 }
 
 func (p *pullHost) query(query []byte) (answer []byte, err error) {
-	item := p.work(C.OAR_WORK_QUERY)
+	item := p.newItem(C.OAR_WORK_QUERY)
 	item.work.data, item.work.data_len = C.CBytes(query), C.size_t(len(query))
 	defer C.free(item.work.data)
-	_, err = p.do(item, func(data []byte) { answer = append([]byte(nil), data...) })
+	_, err = p.submitAndWait(item, func(data []byte) { answer = append([]byte(nil), data...) })
 	return answer, err
 }
 
 func (p *pullHost) prepare() (statemachine.Snapshot, error) {
-	if p.none {
+	if p.noSnapshots {
 		return nil, errNoSnapshots
 	}
-	id, err := p.do(p.work(C.OAR_WORK_SNAPSHOT_PREPARE), nil)
+	id, err := p.submitAndWait(p.newItem(C.OAR_WORK_SNAPSHOT_PREPARE), nil)
 	if err != nil {
 		return nil, err
 	}
@@ -120,18 +120,18 @@ func (s *pullSnapshot) WriteTo(w io.Writer) (int64, error) {
 	to := &snapshotWriter{w: w}
 	h := cgo.NewHandle(to)
 	defer h.Delete()
-	item := s.host.work(C.OAR_WORK_SNAPSHOT_WRITE)
+	item := s.host.newItem(C.OAR_WORK_SNAPSHOT_WRITE)
 	item.work.snapshot, item.writer._go = s.id, C.uintptr_t(h)
-	_, err := s.host.do(item, nil)
-	return to.n, ofSnapshot(err)
+	_, err := s.host.submitAndWait(item, nil)
+	return to.n, snapshotError(err)
 }
 
 // Close implements statemachine.Snapshot. It does not wait for the host to release the state.
 func (s *pullSnapshot) Close() error {
-	item := s.host.work(C.OAR_WORK_SNAPSHOT_RELEASE)
+	item := s.host.newItem(C.OAR_WORK_SNAPSHOT_RELEASE)
 	item.work.snapshot = s.id
 	if C.oar_work_push(s.host.queue, item) == 0 {
-		return said(C.OAR_ERR_NO_MEMORY, "")
+		return callbackError(C.OAR_ERR_NO_MEMORY, "")
 	}
 	return nil
 }
@@ -140,16 +140,16 @@ func (p *pullHost) restore(r io.Reader) error {
 	from := &snapshotReader{r: r}
 	h := cgo.NewHandle(from)
 	defer h.Delete()
-	item := p.work(C.OAR_WORK_RESTORE)
+	item := p.newItem(C.OAR_WORK_RESTORE)
 	item.reader._go = C.uintptr_t(h)
-	if _, err := p.do(item, nil); err != nil {
+	if _, err := p.submitAndWait(item, nil); err != nil {
 		return err
 	}
-	return from.left()
+	return from.checkFullyRead()
 }
 
 func (p *pullHost) nextDue() (nanos int64, due bool, err error) {
-	_, err = p.do(p.work(C.OAR_WORK_NEXT_DUE), func(data []byte) {
+	_, err = p.submitAndWait(p.newItem(C.OAR_WORK_NEXT_DUE), func(data []byte) {
 		if due = len(data) == 8; due {
 			nanos = int64(binary.NativeEndian.Uint64(data))
 		}
@@ -158,29 +158,29 @@ func (p *pullHost) nextDue() (nanos int64, due bool, err error) {
 }
 
 func (p *pullHost) expire(index uint64, nanos int64) error {
-	item := p.work(C.OAR_WORK_EXPIRE)
+	item := p.newItem(C.OAR_WORK_EXPIRE)
 	item.work.index, item.work.time = C.uint64_t(index), C.int64_t(nanos)
-	_, err := p.do(item, nil)
+	_, err := p.submitAndWait(item, nil)
 	return err
 }
 
 func (p *pullHost) hash() (hash uint64, err error) {
-	_, err = p.do(p.work(C.OAR_WORK_STATE_HASH), func(data []byte) { hash = binary.NativeEndian.Uint64(data) })
+	_, err = p.submitAndWait(p.newItem(C.OAR_WORK_STATE_HASH), func(data []byte) { hash = binary.NativeEndian.Uint64(data) })
 	return hash, err
 }
 
 func (p *pullHost) load() (index uint64, records []statemachine.Record, err error) {
-	_, err = p.do(p.work(C.OAR_WORK_LOAD), func(data []byte) {
-		index, records = binary.NativeEndian.Uint64(data), takeRecords(data[8:])
+	_, err = p.submitAndWait(p.newItem(C.OAR_WORK_LOAD), func(data []byte) {
+		index, records = binary.NativeEndian.Uint64(data), recordsFromC(data[8:])
 	})
 	return index, records, err
 }
 
 func (p *pullHost) commit(index uint64, records []statemachine.Record, all bool) error {
-	item := p.work(C.OAR_WORK_COMMIT)
+	item := p.newItem(C.OAR_WORK_COMMIT)
 	item.work.index, item.work.flags = C.uint64_t(index), commitFlags(all)
-	item.work.records, item.work.record_count = layRecords(records), C.size_t(len(records))
+	item.work.records, item.work.record_count = recordsToC(records), C.size_t(len(records))
 	defer C.free(unsafe.Pointer(item.work.records))
-	_, err := p.do(item, nil)
+	_, err := p.submitAndWait(item, nil)
 	return err
 }

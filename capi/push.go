@@ -17,41 +17,41 @@ import (
 
 // pushHost is a state machine in push mode, where the library calls the application's callbacks.
 type pushHost struct {
-	m     *C.struct_oar_machine
-	frame *frame
+	m       *C.struct_oar_machine
+	entries *entryBuffer
 }
 
-func pushed(m *C.struct_oar_machine, f *frame, past *apply.ResultCheck, d declared) statemachine.StateMachine {
+func newPushMachine(m *C.struct_oar_machine, f *entryBuffer, past *apply.ResultCheck, d machineMetadata) statemachine.StateMachine {
 	v := &m.vtable
-	var h host = &pushHost{m: m, frame: f}
+	var h host = &pushHost{m: m, entries: f}
 	if past != nil && v.flags&C.OAR_MACHINE_RESULTS_VARY == 0 && v.load == nil {
 		h = comparedHost{h, past}
 	}
-	return machineOf(h, abilities{
+	return newStateMachine(h, machineFeatures{
 		scheduled: v.next_due != nil, hashed: v.state_hash != nil, concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0, durable: v.load != nil,
-		declared: d,
+		machineMetadata: d,
 	})
 }
 
 // takeCallbackError is like callbackError, but takes the message as a C string and frees it. It returns nil for OAR_OK.
-func saidIn(status C.oar_status, text *C.char) error {
+func takeCallbackError(status C.oar_status, text *C.char) error {
 	if status == C.OAR_OK {
 		return nil
 	}
 	defer C.free(unsafe.Pointer(text))
-	return said(status, C.GoString(text))
+	return callbackError(status, C.GoString(text))
 }
 
 func (p *pushHost) apply(entries []statemachine.Entry, results [][]byte) error {
-	at, _ := p.frame.lay(entries)
+	at, _ := p.entries.fill(entries)
 	var text *C.char
-	if err := saidIn(C.oar_machine_apply(p.m, at, C.size_t(len(entries)), &text), text); err != nil {
+	if err := takeCallbackError(C.oar_machine_apply(p.m, at, C.size_t(len(entries)), &text), text); err != nil {
 		return err
 	}
 	r := &p.m.results
 	lengths := unsafe.Slice((*uint32)(unsafe.Pointer(r.lengths)), int(r.ended))
-	takeResults(results, lengths, unsafe.Slice((*byte)(r.bytes.at), int(r.bytes.len)))
-	if r.bytes.cap > frameKeepMax {
+	resultsFromC(results, lengths, unsafe.Slice((*byte)(r.bytes.at), int(r.bytes.len)))
+	if r.bytes.cap > keptBufferBytesMax {
 		C.oar_bytes_free(&r.bytes)
 	}
 	return nil
@@ -62,7 +62,7 @@ func (p *pushHost) query(query []byte) ([]byte, error) {
 	var answer C.struct_oar_buf
 	defer C.oar_bytes_free(&answer.bytes)
 	status := C.oar_machine_query(p.m, unsafe.Pointer(unsafe.SliceData(query)), C.size_t(len(query)), &answer, &text)
-	if err := saidIn(status, text); err != nil {
+	if err := takeCallbackError(status, text); err != nil {
 		return nil, err
 	}
 	return append([]byte(nil), unsafe.Slice((*byte)(answer.bytes.at), int(answer.bytes.len))...), nil
@@ -73,24 +73,24 @@ func (p *pushHost) prepare() (statemachine.Snapshot, error) {
 		return nil, errNoSnapshots
 	}
 	var text *C.char
-	s := &pushSnapshot{m: p.m, at: (*unsafe.Pointer)(C.oar_alloc(captureBytes))}
-	if s.at == nil {
-		return nil, said(C.OAR_ERR_NO_MEMORY, "")
+	s := &pushSnapshot{m: p.m, hostPointer: (*unsafe.Pointer)(C.oar_alloc(pointerBytes))}
+	if s.hostPointer == nil {
+		return nil, callbackError(C.OAR_ERR_NO_MEMORY, "")
 	}
-	if err := saidIn(C.oar_machine_prepare(p.m, s.at, &text), text); err != nil {
-		C.oar_release(unsafe.Pointer(s.at), captureBytes)
+	if err := takeCallbackError(C.oar_machine_prepare(p.m, s.hostPointer, &text), text); err != nil {
+		C.oar_release(unsafe.Pointer(s.hostPointer), pointerBytes)
 		return nil, err
 	}
 	return s, nil
 }
 
-const captureBytes = C.size_t(unsafe.Sizeof(uintptr(0)))
+const pointerBytes = C.size_t(unsafe.Sizeof(uintptr(0)))
 
 // pushSnapshot is a captured state. The host's pointer to the state is kept in C memory, because it may be any number,
 // and Go's garbage collector rejects invalid pointers.
 type pushSnapshot struct {
-	m  *C.struct_oar_machine
-	at *unsafe.Pointer
+	m           *C.struct_oar_machine
+	hostPointer *unsafe.Pointer
 }
 
 // WriteTo implements statemachine.Snapshot.
@@ -99,14 +99,14 @@ func (s *pushSnapshot) WriteTo(w io.Writer) (int64, error) {
 	h := cgo.NewHandle(to)
 	defer h.Delete()
 	var text *C.char
-	err := saidIn(C.oar_machine_write(s.m, s.at, C.uintptr_t(h), &text), text)
-	return to.n, ofSnapshot(err)
+	err := takeCallbackError(C.oar_machine_write(s.m, s.hostPointer, C.uintptr_t(h), &text), text)
+	return to.n, snapshotError(err)
 }
 
 // Close implements statemachine.Snapshot.
 func (s *pushSnapshot) Close() error {
-	C.oar_machine_release(s.m, s.at)
-	C.oar_release(unsafe.Pointer(s.at), captureBytes)
+	C.oar_machine_release(s.m, s.hostPointer)
+	C.oar_release(unsafe.Pointer(s.hostPointer), pointerBytes)
 	return nil
 }
 
@@ -118,10 +118,10 @@ func (p *pushHost) restore(r io.Reader) error {
 	h := cgo.NewHandle(from)
 	defer h.Delete()
 	var text *C.char
-	if err := saidIn(C.oar_machine_restore(p.m, C.uintptr_t(h), &text), text); err != nil {
+	if err := takeCallbackError(C.oar_machine_restore(p.m, C.uintptr_t(h), &text), text); err != nil {
 		return err
 	}
-	return from.left()
+	return from.checkFullyRead()
 }
 
 func (p *pushHost) nextDue() (int64, bool, error) {
@@ -132,7 +132,7 @@ func (p *pushHost) nextDue() (int64, bool, error) {
 
 func (p *pushHost) expire(index uint64, nanos int64) error {
 	var text *C.char
-	err := saidIn(C.oar_machine_expire(p.m, C.uint64_t(index), C.int64_t(nanos), &text), text)
+	err := takeCallbackError(C.oar_machine_expire(p.m, C.uint64_t(index), C.int64_t(nanos), &text), text)
 	if err != nil {
 		return fmt.Errorf("expire: %w", err)
 	}
@@ -146,15 +146,15 @@ func (p *pushHost) load() (uint64, []statemachine.Record, error) {
 	var index C.uint64_t
 	var given C.struct_oar_records
 	defer C.oar_bytes_free(&given.bytes)
-	if err := saidIn(C.oar_machine_load(p.m, &index, &given, &text), text); err != nil {
+	if err := takeCallbackError(C.oar_machine_load(p.m, &index, &given, &text), text); err != nil {
 		return 0, nil, err
 	}
-	return uint64(index), takeRecords(unsafe.Slice((*byte)(given.bytes.at), int(given.bytes.len))), nil
+	return uint64(index), recordsFromC(unsafe.Slice((*byte)(given.bytes.at), int(given.bytes.len))), nil
 }
 
 func (p *pushHost) commit(index uint64, records []statemachine.Record, all bool) error {
-	at := layRecords(records)
+	at := recordsToC(records)
 	defer C.free(unsafe.Pointer(at))
 	var text *C.char
-	return saidIn(C.oar_machine_commit(p.m, C.uint64_t(index), commitFlags(all), at, C.size_t(len(records)), &text), text)
+	return takeCallbackError(C.oar_machine_commit(p.m, C.uint64_t(index), commitFlags(all), at, C.size_t(len(records)), &text), text)
 }

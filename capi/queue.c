@@ -10,25 +10,25 @@ struct oar_queue_object {
     pthread_cond_t changed;
     struct oar_call_object *first, *last; /* completed calls, oldest first */
     struct oar_call_object *taken;        /* the calls that the last oar_queue_next returned */
-    size_t expected;                      /* the number of pending calls */
+    size_t pending;                      /* the number of pending calls */
     unsigned waiting;
     int fd;     /* for event loops; -1 until oar_queue_fd is called */
-    bool shown; /* fd is readable */
+    bool fd_readable; /* fd is readable */
     bool closed;
     bool freed; /* the handle is gone, and only pending calls still refer to the queue */
 };
 
 /* Reports whether oar_queue_next would return at once. */
-static bool has_news(const struct oar_queue_object *q) { return q->first != NULL || (q->closed && q->expected == 0); }
+static bool is_readable(const struct oar_queue_object *q) { return q->first != NULL || (q->closed && q->pending == 0); }
 
 /* Keeps fd readable exactly while oar_queue_next would return at once. The caller holds the mutex. The counter of the
  * eventfd is always 0 or 1, so reading and writing it can neither block nor fail. */
-static void show(struct oar_queue_object *q) {
+static void update_fd(struct oar_queue_object *q) {
     eventfd_t one;
-    bool news = has_news(q);
-    if (q->fd < 0 || q->shown == news) return;
-    (void)(news ? eventfd_write(q->fd, 1) : eventfd_read(q->fd, &one));
-    q->shown = news;
+    bool readable = is_readable(q);
+    if (q->fd < 0 || q->fd_readable == readable) return;
+    (void)(readable ? eventfd_write(q->fd, 1) : eventfd_read(q->fd, &one));
+    q->fd_readable = readable;
 }
 
 oar_status oar_queue_new(oar_queue **handle) {
@@ -60,20 +60,20 @@ oar_status oar_queue_fd(oar_queue *handle, int *fd) {
     if (q->fd < 0 && (q->fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) < 0) {
         status = oar_failed_with(&(struct oar_failure){.status = OAR_ERR_IO, .cause = OAR_ERR_IO, .system_error = errno});
     }
-    show(q);
+    update_fd(q);
     *fd = q->fd;
     pthread_mutex_unlock(&q->mutex);
     oar_handle_leave(handle);
     return status;
 }
 
-static void destroy(struct oar_queue_object *q) {
+static void destroy_queue(struct oar_queue_object *q) {
     (void)pthread_cond_destroy(&q->changed);
     (void)pthread_mutex_destroy(&q->mutex);
     oar_release(q, sizeof *q);
 }
 
-static void drop(struct oar_call_object *list) {
+static void release_calls(struct oar_call_object *list) {
     while (list != NULL) {
         struct oar_call_object *next = list->next;
         oar_call_unref(list);
@@ -81,12 +81,12 @@ static void drop(struct oar_call_object *list) {
     }
 }
 
-oar_status oar_queue_expect(oar_queue *handle, struct oar_call_object *call) {
+oar_status oar_queue_add_pending(oar_queue *handle, struct oar_call_object *call) {
     struct oar_queue_object *q = oar_handle_enter(handle, OAR_QUEUE);
     if (q == NULL) return OAR_ERR_HANDLE;
     pthread_mutex_lock(&q->mutex);
     bool closed = q->closed;
-    if (!closed) q->expected++;
+    if (!closed) q->pending++;
     pthread_mutex_unlock(&q->mutex);
     call->queue = q;
     oar_handle_leave(handle);
@@ -94,37 +94,37 @@ oar_status oar_queue_expect(oar_queue *handle, struct oar_call_object *call) {
 }
 
 /* Decrements the number of pending calls. Returns true if the caller must now destroy the queue. */
-static bool settled(struct oar_queue_object *q) {
-    q->expected--;
-    return q->freed && q->expected == 0;
+static bool drop_pending(struct oar_queue_object *q) {
+    q->pending--;
+    return q->freed && q->pending == 0;
 }
 
-void oar_queue_unexpect(struct oar_call_object *call) {
+void oar_queue_remove_pending(struct oar_call_object *call) {
     struct oar_queue_object *q = call->queue;
     pthread_mutex_lock(&q->mutex);
-    bool last = settled(q);
+    bool last = drop_pending(q);
     if (q->closed) pthread_cond_broadcast(&q->changed);
-    show(q);
+    update_fd(q);
     pthread_mutex_unlock(&q->mutex);
-    if (last) destroy(q);
+    if (last) destroy_queue(q);
 }
 
 void oar_queue_put(struct oar_queue_object *q, struct oar_call_object *call) {
     pthread_mutex_lock(&q->mutex);
-    bool last = settled(q), freed = q->freed, wake = q->waiting > 0;
+    bool last = drop_pending(q), freed = q->freed, wake = q->waiting > 0;
     if (!freed) {
         call->next = NULL;
         *(q->first == NULL ? &q->first : &q->last->next) = call;
         q->last = call;
     }
     if (wake) pthread_cond_signal(&q->changed);
-    show(q);
+    update_fd(q);
     pthread_mutex_unlock(&q->mutex);
     if (freed) oar_call_unref(call);
-    if (last) destroy(q);
+    if (last) destroy_queue(q);
 }
 
-static void hand_out(struct oar_queue_object *q, unsigned char *at, size_t size, size_t most, size_t *count) {
+static void copy_completions(struct oar_queue_object *q, unsigned char *at, size_t size, size_t most, size_t *count) {
     size_t n = 0;
     struct oar_call_object **end = &q->taken;
     for (; n < most && q->first != NULL; n++, at += size) {
@@ -149,10 +149,10 @@ oar_status oar_queue_next(oar_queue *handle, int64_t timeout, oar_completion *co
     if (count != NULL) *count = 0;
     if (completions == NULL || count == NULL || most == 0)
         return oar_failed(OAR_ERR_ARGUMENT, "completions and count must not be NULL, and `most` must be at least 1");
-    if (completion_size < OAR_UP_TO(oar_completion, index) || completion_size > 4096 || completion_size % 8 != 0)
+    if (completion_size < OAR_SIZE_BEFORE(oar_completion, index) || completion_size > 4096 || completion_size % 8 != 0)
         return oar_failed(OAR_ERR_STRUCT_SIZE, "completion_size is %zu, must be sizeof(oar_completion)", completion_size);
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     oar_status status = OAR_OK;
     struct oar_queue_object *q = oar_handle_enter(handle, OAR_QUEUE);
     if (q == NULL) return OAR_ERR_HANDLE;
@@ -161,19 +161,19 @@ oar_status oar_queue_next(oar_queue *handle, int64_t timeout, oar_completion *co
     struct oar_call_object *old = q->taken;
     q->taken = NULL;
     pthread_mutex_unlock(&q->mutex);
-    drop(old);
-    bool late = false;
+    release_calls(old);
+    bool timed_out = false;
     pthread_mutex_lock(&q->mutex);
     q->waiting++;
-    while (!has_news(q) && !late && !q->freed)
-        late = pthread_cond_timedwait(&q->changed, &q->mutex, &deadline) != 0;
+    while (!is_readable(q) && !timed_out && !q->freed)
+        timed_out = pthread_cond_timedwait(&q->changed, &q->mutex, &deadline) != 0;
     q->waiting--;
     if (q->first != NULL) {
-        hand_out(q, (unsigned char *)completions, completion_size, most, count);
+        copy_completions(q, (unsigned char *)completions, completion_size, most, count);
     } else {
-        status = q->freed || has_news(q) ? OAR_ERR_CLOSED : OAR_ERR_TIMEOUT;
+        status = q->freed || is_readable(q) ? OAR_ERR_CLOSED : OAR_ERR_TIMEOUT;
     }
-    show(q);
+    update_fd(q);
     pthread_mutex_unlock(&q->mutex);
     oar_handle_leave(handle);
     return status == OAR_OK ? OAR_OK : oar_failed(status, NULL);
@@ -186,7 +186,7 @@ oar_status oar_queue_close(oar_queue *handle) {
     pthread_mutex_lock(&q->mutex);
     q->closed = true;
     pthread_cond_broadcast(&q->changed);
-    show(q);
+    update_fd(q);
     pthread_mutex_unlock(&q->mutex);
     oar_handle_leave(handle);
     return OAR_OK;
@@ -199,7 +199,7 @@ oar_status oar_queue_free(oar_queue *handle) {
     if (q == NULL) return OAR_ERR_HANDLE;
     pthread_mutex_lock(&q->mutex);
     q->closed = q->freed = true;
-    q->expected++; /* an extra reference keeps the queue alive until this function ends */
+    q->pending++; /* an extra reference keeps the queue alive until this function ends */
     pthread_cond_broadcast(&q->changed);
     pthread_mutex_unlock(&q->mutex);
     oar_handle_end_finish(handle); /* waits for the threads in oar_queue_next and oar_queue_fd */
@@ -208,10 +208,10 @@ oar_status oar_queue_free(oar_queue *handle) {
     q->fd = -1;
     struct oar_call_object *taken = q->taken, *completed = q->first;
     q->taken = q->first = NULL;
-    bool last = settled(q);
+    bool last = drop_pending(q);
     pthread_mutex_unlock(&q->mutex);
-    drop(taken);
-    drop(completed);
-    if (last) destroy(q);
+    release_calls(taken);
+    release_calls(completed);
+    if (last) destroy_queue(q);
     return OAR_OK;
 }

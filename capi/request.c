@@ -4,7 +4,7 @@
 
 #include "_cgo_export.h"
 
-static bool proposes(enum oar_op op) {
+static bool changes_state(enum oar_op op) {
     switch (op) {
     case OAR_OP_QUERY:
     case OAR_OP_BARRIER:
@@ -16,61 +16,61 @@ static bool proposes(enum oar_op op) {
 
 /* Adds a chain of calls, newest first, to an inbox. If the inbox was empty, no other thread is going to drain it, so
  * this thread calls Go to do so. */
-static void enter_door(struct oar_door *door, enum oar_type type, uintptr_t go, struct oar_call_object *newest,
+static void push_to_inbox(struct oar_inbox *inbox, enum oar_type type, uintptr_t go, struct oar_call_object *newest,
                        struct oar_call_object *oldest) {
-    struct oar_call_object *head = atomic_load_explicit(&door->pending, memory_order_relaxed);
+    struct oar_call_object *head = atomic_load_explicit(&inbox->pending, memory_order_relaxed);
     do {
         oldest->next = head;
-    } while (!atomic_compare_exchange_weak(&door->pending, &head, newest));
+    } while (!atomic_compare_exchange_weak(&inbox->pending, &head, newest));
     if (head != NULL) return;
     if (type == OAR_CLIENT) {
-        OAR_GO(oargo_client_empty(go, door));
+        OAR_GO(oargo_client_drain(go, inbox));
     } else {
-        OAR_GO(oargo_server_empty(go, door));
+        OAR_GO(oargo_server_drain(go, inbox));
     }
 }
 
 /* The maximum number of calls that a thread defers before it adds them to the inbox. */
-enum { HELD_MAX = 1024 };
+enum { DEFERRED_MAX = 1024 };
 
-static void let_in(struct oar_thread *t, struct oar_door *door, enum oar_type type, uintptr_t go) {
-    struct oar_call_object *newest = t->held, *oldest = t->held_first;
-    t->held = t->held_first = NULL;
-    t->held_count = 0;
-    if (newest != NULL) enter_door(door, type, go, newest, oldest);
+static void flush_deferred(struct oar_thread *t, struct oar_inbox *inbox, enum oar_type type, uintptr_t go) {
+    struct oar_call_object *newest = t->deferred, *oldest = t->deferred_oldest;
+    t->deferred = t->deferred_oldest = NULL;
+    t->deferred_count = 0;
+    if (newest != NULL) push_to_inbox(inbox, type, go, newest, oldest);
 }
 
-void oar_door_hold(const struct oar_door *door) {
-    struct oar_thread *t = oar_thread_mine();
-    if (t != NULL) t->holding = door;
+void oar_inbox_defer(const struct oar_inbox *inbox) {
+    struct oar_thread *t = oar_current_thread();
+    if (t != NULL) t->deferred_inbox = inbox;
 }
 
-void oar_door_release(struct oar_door *door, enum oar_type type, uintptr_t go) {
-    struct oar_thread *t = oar_thread_mine();
-    if (t == NULL || t->holding != door) return;
-    t->holding = NULL;
-    let_in(t, door, type, go);
+void oar_inbox_flush(struct oar_inbox *inbox, enum oar_type type, uintptr_t go) {
+    struct oar_thread *t = oar_current_thread();
+    if (t == NULL || t->deferred_inbox != inbox) return;
+    t->deferred_inbox = NULL;
+    flush_deferred(t, inbox, type, go);
 }
 
-static void arrive(struct oar_door *door, enum oar_type type, uintptr_t go, struct oar_call_object *call) {
-    struct oar_thread *t = oar_thread_mine();
-    if (t == NULL || t->holding != door) {
-        enter_door(door, type, go, call, call);
+static void enqueue_call(struct oar_inbox *inbox, enum oar_type type, uintptr_t go, struct oar_call_object *call) {
+    struct oar_thread *t = oar_current_thread();
+    if (t == NULL || t->deferred_inbox != inbox) {
+        push_to_inbox(inbox, type, go, call, call);
         return;
     }
-    call->next = t->held;
-    t->held = call;
-    if (t->held_first == NULL) t->held_first = call;
-    if (++t->held_count == HELD_MAX) let_in(t, door, type, go);
+    call->next = t->deferred;
+    t->deferred = call;
+    if (t->deferred_oldest == NULL) t->deferred_oldest = call;
+    if (++t->deferred_count == DEFERRED_MAX) flush_deferred(t, inbox, type, go);
 }
 
 /* Counts an asynchronous call against waiting_bytes_max. An application that submits faster than the cluster executes
  * then gets OAR_ERR_BUSY instead of running out of memory. */
-static oar_status charge(struct oar_client_object *c, struct oar_call_object *call) {
+static oar_status count_waiting_bytes(struct oar_client_object *c, struct oar_call_object *call) {
     unsigned long long before = atomic_fetch_add(&c->waiting_bytes, call->size);
     /* a call above the limit is accepted if it is the only one */
     if (before == 0 || before + call->size <= c->waiting_bytes_max) {
-        call->charged = &c->waiting_bytes;
+        call->size_counter = &c->waiting_bytes;
         return OAR_OK;
     }
     (void)atomic_fetch_sub(&c->waiting_bytes, call->size);
@@ -82,39 +82,39 @@ oar_status oar_request_submit(void *object, enum oar_type type, const struct oar
                               struct oar_call_object *call, bool waits) {
     call->request = *request;
     call->request.body = call->body;
-    call->proposes = proposes(request->op);
+    call->changes_state = changes_state(request->op);
     if (type == OAR_CLIENT) {
         struct oar_client_object *c = object;
         call->client = c->go;
-        if (!waits) OAR_TRY(charge(c, call));
-        arrive(&c->door, type, c->go, call);
+        if (!waits) OAR_TRY(count_waiting_bytes(c, call));
+        enqueue_call(&c->inbox, type, c->go, call);
         return OAR_OK;
     }
     struct oar_server_object *s = object;
     switch (atomic_load(&s->state)) {
-    case OAR_OPENED: return oar_failed(OAR_ERR_ORDER, "the server was not started; call oar_server_start first");
-    case OAR_CLOSED_ONE: return oar_failed(OAR_ERR_CLOSED, "the server is closed");
-    default: arrive(&s->door, type, s->go, call); return OAR_OK;
+    case OAR_STATE_OPENED: return oar_failed(OAR_ERR_ORDER, "the server was not started; call oar_server_start first");
+    case OAR_STATE_CLOSED: return oar_failed(OAR_ERR_CLOSED, "the server is closed");
+    default: enqueue_call(&s->inbox, type, s->go, call); return OAR_OK;
     }
 }
 
-static void forget(struct oar_call_object *call) {
+static void discard_call(struct oar_call_object *call) {
     oar_call_unref(call);
     oar_call_unref(call);
 }
 
 /* Creates a call for a request. On failure, returns NULL and sets *status. */
-static struct oar_call_object *begin(const struct oar_request *request, enum oar_call_way way, oar_status *status) {
-    struct oar_call_object *call = oar_call_new(way, request->body, request->body_len);
-    *status = call == NULL ? oar_thread_mine()->detail.status : OAR_OK;
+static struct oar_call_object *new_call(const struct oar_request *request, enum oar_call_mode mode, oar_status *status) {
+    struct oar_call_object *call = oar_call_new(mode, request->body, request->body_len);
+    *status = call == NULL ? oar_current_thread()->detail.status : OAR_OK;
     return call;
 }
 
 oar_status oar_request_wait(const void *handle, enum oar_type type, const struct oar_request *request, int64_t timeout,
                             void **result, size_t *result_len) {
-    OAR_TRY(oar_answer_place(result, result_len));
+    OAR_TRY(oar_clear_result(result, result_len));
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_request waited = *request;
     waited.timeout = 0; /* a blocking call uses its timeout argument instead */
     oar_status status;
@@ -122,11 +122,11 @@ oar_status oar_request_wait(const void *handle, enum oar_type type, const struct
     if (object == NULL) return OAR_ERR_HANDLE;
     if (timeout == 0) {
         oar_handle_leave(handle);
-        return oar_failed_by(OAR_ERR_NOT_SENT, OAR_ERR_TIMEOUT, "a timeout of 0 leaves no time to send anything");
+        return oar_failed_because(OAR_ERR_NOT_SENT, OAR_ERR_TIMEOUT, "a timeout of 0 leaves no time to send anything");
     }
-    struct oar_call_object *call = begin(&waited, OAR_WAITED, &status);
+    struct oar_call_object *call = new_call(&waited, OAR_WAITED, &status);
     if (call != NULL && (status = oar_request_submit(object, type, &waited, call, true)) != OAR_OK) {
-        forget(call);
+        discard_call(call);
     } else if (call != NULL) {
         status = oar_call_finish(call, timeout, result, result_len);
     }
@@ -134,13 +134,13 @@ oar_status oar_request_wait(const void *handle, enum oar_type type, const struct
     return status;
 }
 
-oar_status oar_request_called_back(const void *handle, enum oar_type type, const struct oar_request *request,
+oar_status oar_request_async(const void *handle, enum oar_type type, const struct oar_request *request,
                                    oar_completion_callback callback, void *user_data) {
     if (callback == NULL) return oar_failed(OAR_ERR_ARGUMENT, "callback is NULL");
     void *object = oar_handle_enter(handle, type);
     if (object == NULL) return OAR_ERR_HANDLE;
     oar_status status;
-    struct oar_call_object *call = begin(request, OAR_CALLED_BACK, &status);
+    struct oar_call_object *call = new_call(request, OAR_CALLED_BACK, &status);
     if (call != NULL) {
         call->callback = callback;
         call->user_data = user_data;
@@ -157,11 +157,11 @@ oar_status oar_request_queued(const void *handle, enum oar_type type, const stru
     void *object = oar_handle_enter(handle, type);
     if (object == NULL) return OAR_ERR_HANDLE;
     oar_status status;
-    struct oar_call_object *call = begin(request, OAR_QUEUED, &status);
+    struct oar_call_object *call = new_call(request, OAR_QUEUED, &status);
     if (call != NULL) {
         call->completion.tag = tag;
-        if ((status = oar_queue_expect(queue, call)) == OAR_OK && (status = oar_request_submit(object, type, request, call, false)) != OAR_OK)
-            oar_queue_unexpect(call);
+        if ((status = oar_queue_add_pending(queue, call)) == OAR_OK && (status = oar_request_submit(object, type, request, call, false)) != OAR_OK)
+            oar_queue_remove_pending(call);
         oar_call_unref(call);
         if (status != OAR_OK) oar_call_unref(call);
     }
@@ -172,11 +172,11 @@ oar_status oar_request_queued(const void *handle, enum oar_type type, const stru
 oar_status oar_request_start(const void *handle, enum oar_type type, const struct oar_request *request, oar_call **out) {
     if (out == NULL) return oar_failed(OAR_ERR_ARGUMENT, "call is NULL");
     *out = NULL;
-    OAR_TRY(oar_may_wait()); /* a callback could not wait for the call, so it may not start one */
+    OAR_TRY(oar_check_may_wait()); /* a callback could not wait for the call, so it may not start one */
     void *object = oar_handle_enter(handle, type);
     if (object == NULL) return OAR_ERR_HANDLE;
     oar_status status;
-    struct oar_call_object *call = begin(request, OAR_WAITED, &status);
+    struct oar_call_object *call = new_call(request, OAR_WAITED, &status);
     if (call != NULL) {
         void *h = oar_handle_new(OAR_CALL, call);
         status = h == NULL ? OAR_ERR_NO_MEMORY : oar_request_submit(object, type, request, call, false);
@@ -184,7 +184,7 @@ oar_status oar_request_start(const void *handle, enum oar_type type, const struc
             *out = h;
         } else {
             if (h != NULL) (void)oar_handle_end(h, OAR_CALL);
-            forget(call);
+            discard_call(call);
         }
     }
     oar_handle_leave(handle);
@@ -193,7 +193,7 @@ oar_status oar_request_start(const void *handle, enum oar_type type, const struc
 
 /* ---- Options ---- */
 
-struct oar_request oar_request_plain(enum oar_op op, uint64_t group) {
+struct oar_request oar_request_without_body(enum oar_op op, uint64_t group) {
     struct oar_request r;
     memset(&r, 0, sizeof r);
     r.op = op;
@@ -203,11 +203,11 @@ struct oar_request oar_request_plain(enum oar_op op, uint64_t group) {
 
 static oar_status propose_request(struct oar_request *r, const oar_propose_options *options, const void *command, size_t len) {
     oar_propose_options o;
-    *r = oar_request_plain(OAR_OP_PROPOSE, 0);
+    *r = oar_request_without_body(OAR_OP_PROPOSE, 0);
     r->body = command;
     r->body_len = len;
     if (options == NULL) return OAR_OK;
-    OAR_TRY(oar_take(&o, sizeof o, options, "oar_propose_options", sizeof o));
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_propose_options", sizeof o));
     if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_propose_options.flags is %#x, but must be 0", o.flags);
     OAR_TRY(oar_check_timeout(o.timeout));
     if (o.group != 0) r->group = o.group;
@@ -237,11 +237,11 @@ static oar_status check_consistency(const oar_query_options *o) {
 
 static oar_status query_request(struct oar_request *r, const oar_query_options *options, const void *query, size_t len) {
     oar_query_options o;
-    *r = oar_request_plain(OAR_OP_QUERY, 0);
+    *r = oar_request_without_body(OAR_OP_QUERY, 0);
     r->body = query;
     r->body_len = len;
     if (options == NULL) return OAR_OK;
-    OAR_TRY(oar_take(&o, sizeof o, options, "oar_query_options", OAR_UP_TO(oar_query_options, max_age)));
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_query_options", OAR_SIZE_BEFORE(oar_query_options, max_age)));
     if (o.flags != 0 || o.reserved != 0) return oar_failed(OAR_ERR_FLAGS, "oar_query_options: flags and reserved must be 0");
     OAR_TRY(oar_check_timeout(o.timeout));
     if (o.group != 0) r->group = o.group;
@@ -252,7 +252,7 @@ static oar_status query_request(struct oar_request *r, const oar_query_options *
     return check_consistency(&o);
 }
 
-static oar_status of_client(const struct oar_request *r, uint64_t group) {
+static oar_status check_client_request(const struct oar_request *r, uint64_t group) {
     if (group != 0) return oar_failed(OAR_ERR_ARGUMENT, "group must be 0: a client's group is set by oar_client_open");
     if (r->session != 0) return oar_failed(OAR_ERR_ARGUMENT, "session must be 0: a client manages its own session");
     return OAR_OK;
@@ -260,12 +260,12 @@ static oar_status of_client(const struct oar_request *r, uint64_t group) {
 
 oar_status oar_client_propose_request(struct oar_request *r, const oar_propose_options *o, const void *command, size_t len) {
     OAR_TRY(propose_request(r, o, command, len));
-    return of_client(r, o == NULL ? 0 : o->group);
+    return check_client_request(r, o == NULL ? 0 : o->group);
 }
 
 oar_status oar_client_query_request(struct oar_request *r, const oar_query_options *o, const void *query, size_t len) {
     OAR_TRY(query_request(r, o, query, len));
-    return of_client(r, o == NULL ? 0 : o->group);
+    return check_client_request(r, o == NULL ? 0 : o->group);
 }
 
 /* ---- Servers ---- */
@@ -283,7 +283,7 @@ oar_status oar_propose_async(oar_server *server, const oar_propose_options *opti
     struct oar_request r;
     OAR_ENTER();
     OAR_TRY(propose_request(&r, options, command, command_len));
-    return oar_request_called_back(server, OAR_SERVER, &r, callback, user_data);
+    return oar_request_async(server, OAR_SERVER, &r, callback, user_data);
 }
 
 oar_status oar_propose_queued(oar_server *server, const oar_propose_options *options, const void *command,
@@ -315,7 +315,7 @@ oar_status oar_query_async(oar_server *server, const oar_query_options *options,
     struct oar_request r;
     OAR_ENTER();
     OAR_TRY(query_request(&r, options, query, query_len));
-    return oar_request_called_back(server, OAR_SERVER, &r, callback, user_data);
+    return oar_request_async(server, OAR_SERVER, &r, callback, user_data);
 }
 
 oar_status oar_query_queued(oar_server *server, const oar_query_options *options, const void *query, size_t query_len,
@@ -336,7 +336,7 @@ oar_status oar_query_start(oar_server *server, const oar_query_options *options,
 
 oar_status oar_barrier(oar_server *server, uint64_t group, int64_t timeout) {
     OAR_ENTER();
-    struct oar_request r = oar_request_plain(OAR_OP_BARRIER, group);
+    struct oar_request r = oar_request_without_body(OAR_OP_BARRIER, group);
     return oar_request_wait(server, OAR_SERVER, &r, timeout, NULL, NULL);
 }
 
@@ -352,7 +352,7 @@ oar_status oar_session_open(oar_server *server, uint64_t group, int64_t timeout,
     OAR_ENTER();
     if (session == NULL) return oar_failed(OAR_ERR_ARGUMENT, "session is NULL");
     *session = 0;
-    struct oar_request r = oar_request_plain(OAR_OP_SESSION_OPEN, group);
+    struct oar_request r = oar_request_without_body(OAR_OP_SESSION_OPEN, group);
     void *result = NULL;
     size_t result_len = 0;
     OAR_TRY(oar_request_wait(server, OAR_SERVER, &r, timeout, &result, &result_len));
@@ -362,21 +362,21 @@ oar_status oar_session_open(oar_server *server, uint64_t group, int64_t timeout,
     return status;
 }
 
-static oar_status session(oar_server *server, enum oar_op op, uint64_t group, uint64_t session, int64_t timeout) {
+static oar_status session_request(oar_server *server, enum oar_op op, uint64_t group, uint64_t session, int64_t timeout) {
     if (session == 0) return oar_failed(OAR_ERR_ARGUMENT, "the session id must not be 0");
-    struct oar_request r = oar_request_plain(op, group);
+    struct oar_request r = oar_request_without_body(op, group);
     r.session = session;
     return oar_request_wait(server, OAR_SERVER, &r, timeout, NULL, NULL);
 }
 
 oar_status oar_session_keep(oar_server *server, uint64_t group, uint64_t id, int64_t timeout) {
     OAR_ENTER();
-    return session(server, OAR_OP_SESSION_KEEP, group, id, timeout);
+    return session_request(server, OAR_OP_SESSION_KEEP, group, id, timeout);
 }
 
 oar_status oar_session_close(oar_server *server, uint64_t group, uint64_t id, int64_t timeout) {
     OAR_ENTER();
-    return session(server, OAR_OP_SESSION_CLOSE, group, id, timeout);
+    return session_request(server, OAR_OP_SESSION_CLOSE, group, id, timeout);
 }
 
 /* ---- Clients ---- */
@@ -394,7 +394,7 @@ oar_status oar_client_propose_async(oar_client *client, const oar_propose_option
     struct oar_request r;
     OAR_ENTER();
     OAR_TRY(oar_client_propose_request(&r, options, command, command_len));
-    return oar_request_called_back(client, OAR_CLIENT, &r, callback, user_data);
+    return oar_request_async(client, OAR_CLIENT, &r, callback, user_data);
 }
 
 oar_status oar_client_propose_queued(oar_client *client, const oar_propose_options *options, const void *command,
@@ -426,7 +426,7 @@ oar_status oar_client_query_async(oar_client *client, const oar_query_options *o
     struct oar_request r;
     OAR_ENTER();
     OAR_TRY(oar_client_query_request(&r, options, query, query_len));
-    return oar_request_called_back(client, OAR_CLIENT, &r, callback, user_data);
+    return oar_request_async(client, OAR_CLIENT, &r, callback, user_data);
 }
 
 oar_status oar_client_query_queued(oar_client *client, const oar_query_options *options, const void *query,
@@ -447,6 +447,6 @@ oar_status oar_client_query_start(oar_client *client, const oar_query_options *o
 
 oar_status oar_client_barrier(oar_client *client, int64_t timeout) {
     OAR_ENTER();
-    struct oar_request r = oar_request_plain(OAR_OP_BARRIER, 0);
+    struct oar_request r = oar_request_without_body(OAR_OP_BARRIER, 0);
     return oar_request_wait(client, OAR_CLIENT, &r, timeout, NULL, NULL);
 }

@@ -21,12 +21,12 @@ static oar_status check_machine(const oar_state_machine *m) {
     return OAR_OK;
 }
 
-oar_status oar_machine_make(const oar_state_machine *vtable, void *user_data, struct oar_machine **machine) {
+oar_status oar_machine_new(const oar_state_machine *vtable, void *user_data, struct oar_machine **machine) {
     struct oar_machine *m = *machine = oar_alloc(sizeof *m);
     if (m == NULL) return OAR_ERR_NO_MEMORY;
     m->user_data = user_data;
-    const size_t first = OAR_UP_TO(oar_state_machine, load);
-    oar_status status = oar_take(&m->vtable, sizeof m->vtable, vtable, "oar_state_machine", first);
+    const size_t first = OAR_SIZE_BEFORE(oar_state_machine, load);
+    oar_status status = oar_struct_copy_in(&m->vtable, sizeof m->vtable, vtable, "oar_state_machine", first);
     if (status == OAR_OK) status = check_machine(&m->vtable);
     /* A program compiled for ABI 1.1 does not expect its results to be compared after a restart. */
     if (status == OAR_OK && vtable->struct_size == first) m->vtable.flags |= OAR_MACHINE_RESULTS_VARY;
@@ -68,7 +68,7 @@ static oar_status check_options(const oar_server_options *o) {
 }
 
 /* Fills in the C side of a server from validated options. */
-static oar_status fill(struct oar_server_object *s, const oar_server_options *o) {
+static oar_status init_server(struct oar_server_object *s, const oar_server_options *o) {
     s->log = o->log;
     s->log_user_data = o->log_user_data;
     s->log_destroy = o->log_destroy;
@@ -76,7 +76,7 @@ static oar_status fill(struct oar_server_object *s, const oar_server_options *o)
         s->work = oar_work_queue_new();
         return s->work == NULL ? OAR_ERR_NO_MEMORY : OAR_OK;
     }
-    return oar_machine_make(o->machine, o->machine_user_data, &s->machine);
+    return oar_machine_new(o->machine, o->machine_user_data, &s->machine);
 }
 
 oar_status oar_server_open(oar_config *config, uint64_t server_id, const oar_server_options *options, oar_server **server) {
@@ -84,12 +84,12 @@ oar_status oar_server_open(oar_config *config, uint64_t server_id, const oar_ser
     if (server == NULL) return oar_failed(OAR_ERR_ARGUMENT, "server is NULL");
     *server = NULL;
     oar_server_options o;
-    OAR_TRY(oar_take(&o, sizeof o, options, "oar_server_options", OAR_UP_TO(oar_server_options, program)));
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_server_options", OAR_SIZE_BEFORE(oar_server_options, program)));
     OAR_TRY(check_options(&o));
     uintptr_t conf = (uintptr_t)oar_handle_enter(config, OAR_CONFIG);
     if (conf == 0) return OAR_ERR_HANDLE;
     struct oar_server_object *s = oar_alloc(sizeof *s);
-    oar_status status = s == NULL ? OAR_ERR_NO_MEMORY : fill(s, &o);
+    oar_status status = s == NULL ? OAR_ERR_NO_MEMORY : init_server(s, &o);
     if (status == OAR_OK) status = OAR_GO(oargo_server_open(conf, server_id, s, &o, &s->go));
     oar_handle_leave(config);
     if (status == OAR_OK && (*server = oar_handle_new(OAR_SERVER, s)) == NULL) {
@@ -100,61 +100,61 @@ oar_status oar_server_open(oar_config *config, uint64_t server_id, const oar_ser
     return status;
 }
 
-static oar_status format(oar_config *config, uint64_t server_id, bool joining) {
-    OAR_TRY(oar_may_wait());
+static oar_status format_store(oar_config *config, uint64_t server_id, bool joining) {
+    OAR_TRY(oar_check_may_wait());
     uintptr_t conf = (uintptr_t)oar_handle_enter(config, OAR_CONFIG);
     if (conf == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_server_format(conf, server_id, joining, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_format(conf, server_id, joining, &task));
     oar_handle_leave(config);
     return status;
 }
 
 oar_status oar_server_format(oar_config *config, uint64_t server_id) {
     OAR_ENTER();
-    return format(config, server_id, false);
+    return format_store(config, server_id, false);
 }
 
 oar_status oar_server_format_joining(oar_config *config, uint64_t server_id) {
     OAR_ENTER();
-    return format(config, server_id, true);
+    return format_store(config, server_id, true);
 }
 
 /* ---- Starting, waiting and closing ---- */
 
 /* Fails if the server belongs to an oar_cluster, because only the cluster may start and stop such a server. */
-static oar_status own(const struct oar_server_object *s) {
+static oar_status check_not_in_cluster(const struct oar_server_object *s) {
     if (!s->in_cluster) return OAR_OK;
     return oar_failed(OAR_ERR_ORDER, "this server belongs to an oar_cluster: use oar_cluster_start, oar_cluster_stop or oar_cluster_free instead");
 }
 
 /* Enters the handle and returns the server's Go handle. On failure, sets the last error and returns 0. */
-static uintptr_t enter(oar_server *server) {
+static uintptr_t enter_server(oar_server *server) {
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     return s == NULL ? 0 : s->go;
 }
 
 oar_status oar_server_start(oar_server *server) {
     OAR_ENTER();
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;
-    oar_status status = own(s);
-    if (status == OAR_OK) status = OAR_APART(oargo_server_start(s->go, &errand));
+    oar_status status = check_not_in_cluster(s);
+    if (status == OAR_OK) status = OAR_IN_BACKGROUND(oargo_server_start(s->go, &task));
     oar_handle_leave(server);
     return status;
 }
 
-void oar_server_is(struct oar_server_object *s, int state) { atomic_store(&s->state, state); }
+void oar_server_set_state(struct oar_server_object *s, int state) { atomic_store(&s->state, state); }
 
 oar_status oar_server_wait_ready(oar_server *server, int64_t timeout) { return oar_server_wait_group_ready(server, 0, timeout); }
 
 oar_status oar_server_wait_group_ready(oar_server *server, uint64_t group, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
-    uintptr_t go = enter(server);
+    OAR_TRY(oar_check_may_wait());
+    uintptr_t go = enter_server(server);
     if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_server_wait_ready(go, group == 0 ? OAR_GROUP_DEFAULT : group, timeout, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_wait_ready(go, group == 0 ? OAR_GROUP_DEFAULT : group, timeout, &task));
     oar_handle_leave(server);
     return status;
 }
@@ -162,21 +162,21 @@ oar_status oar_server_wait_group_ready(oar_server *server, uint64_t group, int64
 oar_status oar_server_wait_stopped(oar_server *server, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
-    uintptr_t go = enter(server);
+    OAR_TRY(oar_check_may_wait());
+    uintptr_t go = enter_server(server);
     if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_server_wait_stopped(go, timeout, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_wait_stopped(go, timeout, &task));
     oar_handle_leave(server);
     return status;
 }
 
 oar_status oar_server_close(oar_server *server) {
     OAR_ENTER();
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;
-    oar_status status = own(s);
-    if (status == OAR_OK) status = OAR_APART(oargo_server_close(s->go, &errand));
+    oar_status status = check_not_in_cluster(s);
+    if (status == OAR_OK) status = OAR_IN_BACKGROUND(oargo_server_close(s->go, &task));
     oar_handle_leave(server);
     return status;
 }
@@ -201,12 +201,12 @@ oar_status oar_server_group_info(oar_server *server, uint64_t group, oar_group_i
     OAR_ENTER();
     oar_group_info now;
     OAR_INIT(&now);
-    OAR_TRY(oar_give(info, &now, sizeof now, "oar_group_info", OAR_UP_TO(oar_group_info, membership_index)));
-    OAR_TRY(oar_may_wait());
-    uintptr_t go = enter(server);
+    OAR_TRY(oar_struct_copy_out(info, &now, sizeof now, "oar_group_info", OAR_SIZE_BEFORE(oar_group_info, membership_index)));
+    OAR_TRY(oar_check_may_wait());
+    uintptr_t go = enter_server(server);
     if (go == 0) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_server_group_info(go, group == 0 ? OAR_GROUP_DEFAULT : group, &now));
-    if (status == OAR_OK) (void)oar_give(info, &now, sizeof now, "oar_group_info", OAR_UP_TO(oar_group_info, membership_index));
+    if (status == OAR_OK) (void)oar_struct_copy_out(info, &now, sizeof now, "oar_group_info", OAR_SIZE_BEFORE(oar_group_info, membership_index));
     oar_handle_leave(server);
     return status;
 }
@@ -215,12 +215,12 @@ oar_status oar_server_identity(oar_server *server, oar_identity *identity) {
     OAR_ENTER();
     oar_identity now;
     OAR_INIT(&now);
-    OAR_TRY(oar_give(identity, &now, sizeof now, "oar_identity", sizeof now));
-    OAR_TRY(oar_may_wait());
-    uintptr_t go = enter(server);
+    OAR_TRY(oar_struct_copy_out(identity, &now, sizeof now, "oar_identity", sizeof now));
+    OAR_TRY(oar_check_may_wait());
+    uintptr_t go = enter_server(server);
     if (go == 0) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_server_identity(go, &now));
-    if (status == OAR_OK) (void)oar_give(identity, &now, sizeof now, "oar_identity", sizeof now);
+    if (status == OAR_OK) (void)oar_struct_copy_out(identity, &now, sizeof now, "oar_identity", sizeof now);
     oar_handle_leave(server);
     return status;
 }
@@ -229,8 +229,8 @@ oar_status oar_server_status_json(oar_server *server, char **json) {
     OAR_ENTER();
     if (json == NULL) return oar_failed(OAR_ERR_ARGUMENT, "json is NULL");
     *json = NULL;
-    OAR_TRY(oar_may_wait());
-    uintptr_t go = enter(server);
+    OAR_TRY(oar_check_may_wait());
+    uintptr_t go = enter_server(server);
     if (go == 0) return OAR_ERR_HANDLE;
     oar_status status = OAR_GO(oargo_server_status_json(go, json));
     oar_handle_leave(server);
@@ -240,10 +240,10 @@ oar_status oar_server_status_json(oar_server *server, char **json) {
 oar_status oar_server_snapshot(oar_server *server, uint64_t group, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
-    uintptr_t go = enter(server);
+    OAR_TRY(oar_check_may_wait());
+    uintptr_t go = enter_server(server);
     if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_APART(oargo_server_snapshot(go, group == 0 ? OAR_GROUP_DEFAULT : group, timeout, &errand));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_snapshot(go, group == 0 ? OAR_GROUP_DEFAULT : group, timeout, &task));
     oar_handle_leave(server);
     return status;
 }
@@ -262,13 +262,13 @@ oar_status oar_events_open(oar_server *server, const oar_events_options *options
     if (events == NULL) return oar_failed(OAR_ERR_ARGUMENT, "events is NULL");
     *events = NULL;
     oar_events_options o = {.struct_size = sizeof o};
-    if (options != NULL) OAR_TRY(oar_take(&o, sizeof o, options, "oar_events_options", sizeof o));
+    if (options != NULL) OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_events_options", sizeof o));
     if (o.flags != 0 || o.reserved != 0) return oar_failed(OAR_ERR_FLAGS, "oar_events_options: flags and reserved must be 0");
     if (o.room == 0) o.room = 1024;
     if (o.room < 2 || o.room > 1 << 24) return oar_failed(OAR_ERR_ARGUMENT, "oar_events_options.room is %u, but must be from 2 to 2^24", o.room);
     struct oar_events_object *e = oar_alloc(sizeof *e);
     if (e == NULL) return OAR_ERR_NO_MEMORY;
-    uintptr_t go = enter(server);
+    uintptr_t go = enter_server(server);
     oar_status status = OAR_ERR_HANDLE;
     if (go != 0) {
         status = OAR_GO(oargo_events_open(go, o.room, (char *)(uintptr_t)o.log_levels, &e->go));
@@ -283,7 +283,7 @@ oar_status oar_events_open(oar_server *server, const oar_events_options *options
     return status;
 }
 
-static void texts_free(struct oar_events_object *e) {
+static void free_event_strings(struct oar_events_object *e) {
     free(e->text);
     free(e->component);
     e->text = e->component = NULL;
@@ -293,19 +293,19 @@ oar_status oar_events_next(oar_events *events, int64_t timeout, oar_event *event
     OAR_ENTER();
     oar_event now;
     OAR_INIT(&now);
-    OAR_TRY(oar_give(event, &now, sizeof now, "oar_event", sizeof now));
+    OAR_TRY(oar_struct_copy_out(event, &now, sizeof now, "oar_event", sizeof now));
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_events_object *e = oar_handle_enter(events, OAR_EVENTS);
     if (e == NULL) return OAR_ERR_HANDLE;
-    texts_free(e);
+    free_event_strings(e);
     oar_status status = OAR_GO(oargo_events_now(e->go, &now, &e->text, &e->component));
     if (status == OAR_ERR_TIMEOUT && timeout != 0)
-        status = OAR_APART(oargo_events_next(e->go, timeout, &now, &e->text, &e->component, &errand));
+        status = OAR_IN_BACKGROUND(oargo_events_next(e->go, timeout, &now, &e->text, &e->component, &task));
     if (status == OAR_OK) {
         now.text = e->text == NULL ? "" : e->text;
         now.component = e->component == NULL ? "" : e->component;
-        (void)oar_give(event, &now, sizeof now, "oar_event", sizeof now);
+        (void)oar_struct_copy_out(event, &now, sizeof now, "oar_event", sizeof now);
     }
     oar_handle_leave(events);
     return status;
@@ -319,7 +319,7 @@ oar_status oar_events_free(oar_events *events) {
     OAR_GO(oargo_events_end(e->go)); /* wakes the threads in oar_events_next */
     oar_handle_end_finish(events);
     OAR_GO(oargo_events_free(e->go));
-    texts_free(e);
+    free_event_strings(e);
     oar_release(e, sizeof *e);
     return OAR_OK;
 }

@@ -22,30 +22,30 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// serverBox is a server from oar_server_open to oar_server_free.
-type serverBox struct {
-	object    *C.struct_oar_server_object
-	source    source
-	patience  time.Duration // how long closing may take
-	machine   statemachine.StateMachine
-	frames    *frame
-	groups    moreGroups
-	parts     parts
-	log       *logBox                  // nil: no callback
-	addresses map[raft.ServerID]string // where clients reach each server; nil: where servers do
+// serverBinding is a server from oar_server_open to oar_server_free.
+type serverBinding struct {
+	object       *C.struct_oar_server_object
+	source       source
+	closeTimeout time.Duration // how long closing may take
+	machine      statemachine.StateMachine
+	entries      *entryBuffer
+	groups       moreGroups
+	parts        hostParts
+	log          *logForwarder            // nil: no callback
+	addresses    map[raft.ServerID]string // where clients reach each server; nil: where servers do
 
-	door    sync.Mutex // held by who empties the door
+	inboxMu sync.Mutex // held by who empties the door
 	batch   []server.Submission
-	answers *deliverer
+	results *deliverer
 	started atomic.Pointer[running]
 	stopped chan struct{} // closed by the first close
 
-	mu     sync.Mutex // taken by who starts and who closes
-	closed bool
-	pumped sync.WaitGroup
+	mu         sync.Mutex // taken by who starts and who closes
+	closed     bool
+	forwarders sync.WaitGroup
 
 	eventsMu sync.Mutex
-	events   map[*eventsBox]struct{}
+	events   map[*eventQueue]struct{}
 }
 
 // running is a server that was started, with what closes it and its parts.
@@ -75,25 +75,25 @@ func memberOf(c *config.Config, id raft.ServerID, past *apply.ResultCheck) sourc
 
 // newServerBox makes a box for the object, whose machine, or queue of work, is there. past is nil for a server without a disk.
 func newServerBox(
-	object *C.struct_oar_server_object, from source, patience time.Duration, pullFlags C.uint32_t, past *apply.ResultCheck, d declared,
-) *serverBox {
-	s := &serverBox{
-		object: object, source: from, patience: patience, frames: new(frame), stopped: make(chan struct{}),
-		events: make(map[*eventsBox]struct{}), answers: newDeliverer(&object.door, C.OAR_SERVER),
+	object *C.struct_oar_server_object, from source, closeTimeout time.Duration, pullFlags C.uint32_t, past *apply.ResultCheck, d machineMetadata,
+) *serverBinding {
+	s := &serverBinding{
+		object: object, source: from, closeTimeout: closeTimeout, entries: new(entryBuffer), stopped: make(chan struct{}),
+		events: make(map[*eventQueue]struct{}), results: newDeliverer(&object.inbox, C.OAR_SERVER),
 	}
 	if object.work != nil {
-		s.machine = pulled(object.work, C.uint64_t(raft.DefaultGroup), s.frames, pullFlags, past, d)
+		s.machine = newPullMachine(object.work, C.uint64_t(raft.DefaultGroup), s.entries, pullFlags, past, d)
 	} else {
-		s.machine = pushed(object.machine, s.frames, past, d)
+		s.machine = newPushMachine(object.machine, s.entries, past, d)
 	}
 	return s
 }
 
 //export oargo_server_format
-func oargo_server_format(conf C.uintptr_t, id C.uint64_t, joining C.bool, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
-		c, err := configOf(conf).checked()
+func oargo_server_format(conf C.uintptr_t, id C.uint64_t, joining C.bool, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
+		c, err := configOf(conf).validatedClone()
 		if err != nil {
 			return fail(err, C.OAR_ERR_CONFIG)
 		}
@@ -105,17 +105,17 @@ func oargo_server_format(conf C.uintptr_t, id C.uint64_t, joining C.bool, e *C.s
 func oargo_server_open(
 	conf C.uintptr_t, id C.uint64_t, object *C.struct_oar_server_object, o *C.oar_server_options, out *C.uintptr_t,
 ) (status C.oar_status) {
-	defer caught(&status)
-	c, err := configOf(conf).checked()
+	defer recoverAsStatus(&status)
+	c, err := configOf(conf).validatedClone()
 	if err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
 	member, err := c.Member(raft.ServerID(id))
 	if err != nil {
-		return fail(missing{err}, C.OAR_ERR_NOT_FOUND)
+		return fail(unknownServerError{err}, C.OAR_ERR_NOT_FOUND)
 	}
 	past := apply.NewResultCheck(filepath.Join(c.DataDir(member), "log"), uint64(o.program))
-	d := declared{
+	d := machineMetadata{
 		resultBytesMax: uint64(o.result_bytes_max), application: C.GoString(o.application), version: C.GoString(o.application_version),
 	}
 	s := newServerBox(object, memberOf(c, member.ID, past), c.Timing.CloseTimeout, o.pull_flags, past, d)
@@ -125,24 +125,24 @@ func oargo_server_open(
 		}
 	}
 	if object.log != nil {
-		if s.log, err = newLogBox(object, C.GoString(o.log_levels)); err != nil {
+		if s.log, err = newLogForwarder(object, C.GoString(o.log_levels)); err != nil {
 			return fail(err, C.OAR_ERR_CONFIG)
 		}
 	}
-	s.groups, s.parts = moreGroups{config: c, member: member, first: past, declared: d}, configOf(conf).share()
-	enlist(s)
-	*out = s.named()
+	s.groups, s.parts = moreGroups{config: c, member: member, first: past, declared: d}, configOf(conf).retainParts()
+	registerOpen(s)
+	*out = s.newHandle()
 	return C.OAR_OK
 }
 
-// named gives the box its handle.
-func (s *serverBox) named() C.uintptr_t {
-	s.answers.owner = C.uintptr_t(cgo.NewHandle(s))
-	return s.answers.owner
+// newHandle gives the box its handle.
+func (s *serverBinding) newHandle() C.uintptr_t {
+	s.results.owner = C.uintptr_t(cgo.NewHandle(s))
+	return s.results.owner
 }
 
 // running returns the server that was started.
-func (s *serverBox) running() (*running, error) {
+func (s *serverBinding) running() (*running, error) {
 	if started := s.started.Load(); started != nil {
 		return started, nil
 	}
@@ -150,51 +150,51 @@ func (s *serverBox) running() (*running, error) {
 	case <-s.stopped:
 		return nil, server.ErrClosed
 	default:
-		return nil, fmt.Errorf("%w: the server was not started; call oar_server_start first", errOrder)
+		return nil, fmt.Errorf("%w: the server was not started; call oar_server_start first", errWrongState)
 	}
 }
 
 //export oargo_server_start
-func oargo_server_start(h C.uintptr_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+func oargo_server_start(h C.uintptr_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		return fail(serverOf(h).start(), C.OAR_ERR_CONFIG)
 	})
 }
 
-func (s *serverBox) start() error {
+func (s *serverBinding) start() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case s.closed:
 		return server.ErrClosed
 	case s.started.Load() != nil:
-		return fmt.Errorf("%w: the server was already started", errOrder)
+		return fmt.Errorf("%w: the server was already started", errWrongState)
 	}
-	events := server.NewSubscription(eventsPumped)
-	opened, err := s.source(s.machine, slog.New(s.handler()), func(o *server.Options) {
+	events := server.NewSubscription(eventBufferSize)
+	opened, err := s.source(s.machine, slog.New(s.logHandler()), func(o *server.Options) {
 		o.Subscription = events
-		o.Answering = func(_ raft.GroupID, begins bool) { s.answers.gather(begins) }
+		o.Answering = func(_ raft.GroupID, begins bool) { s.results.markBatch(begins) }
 	})
 	if err != nil {
 		return err
 	}
-	s.pumped.Go(func() { s.pump(events) })
+	s.forwarders.Go(func() { s.forwardEvents(events) })
 	s.started.Store(opened)
-	C.oar_server_is(s.object, C.OAR_STARTED)
+	C.oar_server_set_state(s.object, C.OAR_STATE_STARTED)
 	return nil
 }
 
 //export oargo_server_close
-func oargo_server_close(h C.uintptr_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+func oargo_server_close(h C.uintptr_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		return fail(serverOf(h).close(), C.OAR_ERR_IO)
 	})
 }
 
 // close may be called again after a failure.
-func (s *serverBox) close() error {
+func (s *serverBinding) close() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -205,24 +205,24 @@ func (s *serverBox) close() error {
 	default:
 		close(s.stopped)
 	}
-	C.oar_server_is(s.object, C.OAR_CLOSED_ONE)
+	C.oar_server_set_state(s.object, C.OAR_STATE_CLOSED)
 	if s.object.work != nil {
 		C.oar_work_close(s.object.work)
 	}
-	over := time.After(s.patience)
+	expired := time.After(s.closeTimeout)
 	var failed error
 	if started := s.started.Load(); started != nil {
 		if failed = started.close(); errors.Is(failed, server.ErrStuck) {
 			return failed
 		}
-		s.pumped.Wait()
+		s.forwarders.Wait()
 		s.groups.close()
 	}
-	if !s.answers.end(over) {
+	if !s.results.stop(expired) {
 		return fmt.Errorf("%w: a completion callback has not returned", server.ErrStuck)
 	}
-	s.endEvents()
-	if !s.log.close(over) {
+	s.closeEventQueues()
+	if !s.log.close(expired) {
 		return fmt.Errorf("%w: the log callback has not returned", server.ErrStuck)
 	}
 	s.closed = true // also if a part has ended badly: that is told once
@@ -232,14 +232,14 @@ func (s *serverBox) close() error {
 //export oargo_server_free
 func oargo_server_free(h C.uintptr_t) {
 	s := serverOf(h)
-	strike(s)
+	unregisterOpen(s)
 	s.mu.Lock()
 	s.closed = true // of one that never started, too: nobody is to close what is gone
 	s.mu.Unlock()
 	s.log.close(nil)
-	s.answers.end(nil)
-	s.answers.free()
-	s.frames.free()
+	s.results.stop(nil)
+	s.results.free()
+	s.entries.free()
 	s.groups.free()
 	s.parts.release()
 	cgo.Handle(h).Delete()
@@ -249,15 +249,15 @@ func oargo_server_free(h C.uintptr_t) {
 const readyLookEvery = 5 * time.Millisecond
 
 //export oargo_server_wait_ready
-func oargo_server_wait_ready(h C.uintptr_t, group C.uint64_t, timeout C.int64_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+func oargo_server_wait_ready(h C.uintptr_t, group C.uint64_t, timeout C.int64_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		b := serverOf(h)
 		s, err := b.running()
 		if err != nil {
 			return fail(err, C.OAR_ERR_ORDER)
 		}
-		ctx, cancel := within(timeout)
+		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		ticker := time.NewTicker(readyLookEvery)
 		defer ticker.Stop()
@@ -334,11 +334,11 @@ func (r *ready) look(s *running, group raft.GroupID) (bool, error) {
 }
 
 //export oargo_server_wait_stopped
-func oargo_server_wait_stopped(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+func oargo_server_wait_stopped(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		b := serverOf(h)
-		ctx, cancel := within(timeout)
+		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		s := b.started.Load()
 		if s == nil {
@@ -363,14 +363,14 @@ func oargo_server_wait_stopped(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar
 }
 
 //export oargo_server_snapshot
-func oargo_server_snapshot(h C.uintptr_t, group C.uint64_t, timeout C.int64_t, e *C.struct_oar_errand) {
-	apart(e, func() (status C.oar_status) {
-		defer caught(&status)
+func oargo_server_snapshot(h C.uintptr_t, group C.uint64_t, timeout C.int64_t, e *C.struct_oar_task) {
+	runInBackground(e, func() (status C.oar_status) {
+		defer recoverAsStatus(&status)
 		s, err := serverOf(h).running()
 		if err != nil {
 			return fail(err, C.OAR_ERR_ORDER)
 		}
-		ctx, cancel := within(timeout)
+		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		err = s.TakeSnapshot(ctx, raft.GroupID(group))
 		if err != nil && ctx.Err() != nil && !errors.Is(err, server.ErrNotSent) {

@@ -15,7 +15,7 @@ import (
 
 //export oargo_server_group_info
 func oargo_server_group_info(h C.uintptr_t, group C.uint64_t, out *C.oar_group_info) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	s, err := serverOf(h).running()
 	if err != nil {
 		return fail(err, C.OAR_ERR_ORDER)
@@ -28,7 +28,7 @@ func oargo_server_group_info(h C.uintptr_t, group C.uint64_t, out *C.oar_group_i
 		struct_size: out.struct_size, role: roleNumber(st.Role), group: group, term: C.uint64_t(st.Term), leader: C.uint64_t(st.Leader),
 		commit_index: C.uint64_t(st.Commit), applied_index: C.uint64_t(st.Applied), last_index: C.uint64_t(max(st.Next, 1) - 1),
 		snapshot_index: C.uint64_t(st.Snapshot), sessions: C.uint64_t(max(st.Sessions, 0)), commands: C.uint64_t(st.Commands),
-		fenced: flag(st.Fenced != nil), refused: flag(st.Refusal != ""),
+		fenced: boolToC(st.Fenced != nil), refused: boolToC(st.Refusal != ""),
 		voters: C.uint32_t(len(st.Membership.Voters)), learners: C.uint32_t(len(st.Membership.Learners)),
 		membership_index: C.uint64_t(st.MembershipIndex), successor: C.uint64_t(st.Successor), flags: groupFlags(&st),
 		priority: C.uint32_t(st.Priority),
@@ -57,7 +57,7 @@ func groupFlags(st *server.GroupStatus) (flags C.uint32_t) {
 
 //export oargo_server_identity
 func oargo_server_identity(h C.uintptr_t, out *C.oar_identity) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	s, err := serverOf(h).running()
 	if err != nil {
 		return fail(err, C.OAR_ERR_ORDER)
@@ -73,7 +73,7 @@ func oargo_server_identity(h C.uintptr_t, out *C.oar_identity) (status C.oar_sta
 	return C.OAR_OK
 }
 
-func flag(b bool) C.uint32_t {
+func boolToC(b bool) C.uint32_t {
 	if b {
 		return 1
 	}
@@ -82,7 +82,7 @@ func flag(b bool) C.uint32_t {
 
 //export oargo_server_status_json
 func oargo_server_status_json(h C.uintptr_t, out **C.char) (status C.oar_status) {
-	defer caught(&status)
+	defer recoverAsStatus(&status)
 	s, err := serverOf(h).running()
 	if err != nil {
 		return fail(err, C.OAR_ERR_ORDER)

@@ -22,45 +22,45 @@ import (
 // proposalCompletion and queryCompletion pass the result of a server's call to C. Each holds a reference to the call's
 // C memory, which is released when the result has been delivered.
 type (
-	proposalDone struct {
-		box  *serverBox
-		call *C.struct_oar_call_object
+	proposalCompletion struct {
+		owner *serverBinding
+		call  *C.struct_oar_call_object
 	}
-	queryDone struct {
-		box  *serverBox
-		call *C.struct_oar_call_object
+	queryCompletion struct {
+		owner *serverBinding
+		call  *C.struct_oar_call_object
 	}
 )
 
 // Complete implements server.Completion.
-func (d *proposalDone) Complete(result []byte, err error) { d.CompleteAt(0, result, err) }
+func (d *proposalCompletion) Complete(result []byte, err error) { d.CompleteAt(0, result, err) }
 
 // Complete implements server.Completion.
-func (d *queryDone) Complete(result []byte, err error) { d.CompleteAt(0, result, err) }
+func (d *queryCompletion) Complete(result []byte, err error) { d.CompleteAt(0, result, err) }
 
 // CompleteAt implements server.IndexCompletion.
-func (d *proposalDone) CompleteAt(index raft.Index, result []byte, err error) {
-	a := answer{call: d.call, result: result, index: index}
+func (d *proposalCompletion) CompleteAt(index raft.Index, result []byte, err error) {
+	a := callResult{call: d.call, result: result, index: index}
 	if err != nil {
-		f := failureOf(err, C.OAR_ERR_UNKNOWN).through(d.box.addresses)
-		f.index, a.failed = index, &f
+		f := newFailure(err, C.OAR_ERR_UNKNOWN).withClientAddress(d.owner.addresses)
+		f.index, a.failure = index, &f
 	}
-	d.box.answers.bring(a)
+	d.owner.results.add(a)
 }
 
 // CompleteAt implements server.IndexCompletion.
-func (d *queryDone) CompleteAt(index raft.Index, result []byte, err error) {
-	a := answer{call: d.call, result: result, index: index}
+func (d *queryCompletion) CompleteAt(index raft.Index, result []byte, err error) {
+	a := callResult{call: d.call, result: result, index: index}
 	if err != nil {
-		f := ofQuery(failureOf(err, C.OAR_ERR_UNKNOWN).through(d.box.addresses))
-		f.index, a.failed = index, &f
+		f := asReadFailure(newFailure(err, C.OAR_ERR_UNKNOWN).withClientAddress(d.owner.addresses))
+		f.index, a.failure = index, &f
 	}
-	d.box.answers.bring(a)
+	d.owner.results.add(a)
 }
 
 // asReadFailure adjusts a failure for an operation that changes nothing. Such an operation never has an unknown
 // outcome.
-func ofQuery(f failure) failure {
+func asReadFailure(f failure) failure {
 	switch {
 	case f.status == C.OAR_ERR_RESULT_TOO_LARGE:
 		f.status, f.cause = C.OAR_ERR_ANSWER_TOO_LARGE, C.OAR_ERR_ANSWER_TOO_LARGE
@@ -73,37 +73,37 @@ func ofQuery(f failure) failure {
 }
 
 // timeoutCompletion completes a server's call when its timeout expires, and then ignores the real result.
-type timedDone struct {
-	inner server.IndexCompletion
-	ended atomic.Bool
-	timer *time.Timer
+type timeoutCompletion struct {
+	inner     server.IndexCompletion
+	completed atomic.Bool
+	timer     *time.Timer
 }
 
 // Complete implements server.Completion.
-func (d *timedDone) Complete(result []byte, err error) {
-	if d.ended.CompareAndSwap(false, true) {
+func (d *timeoutCompletion) Complete(result []byte, err error) {
+	if d.completed.CompareAndSwap(false, true) {
 		d.timer.Stop()
 		d.inner.Complete(result, err)
 	}
 }
 
 // CompleteAt implements server.IndexCompletion.
-func (d *timedDone) CompleteAt(index raft.Index, result []byte, err error) {
-	if d.ended.CompareAndSwap(false, true) {
+func (d *timeoutCompletion) CompleteAt(index raft.Index, result []byte, err error) {
+	if d.completed.CompareAndSwap(false, true) {
 		d.timer.Stop()
 		d.inner.CompleteAt(index, result, err)
 	}
 }
 
-func timed(inner server.IndexCompletion, timeout time.Duration, query bool) server.IndexCompletion {
-	d := &timedDone{inner: inner}
-	over := fmt.Errorf("%w: %w", server.ErrUnknown, context.DeadlineExceeded)
+func withTimeout(inner server.IndexCompletion, timeout time.Duration, query bool) server.IndexCompletion {
+	d := &timeoutCompletion{inner: inner}
+	expired := fmt.Errorf("%w: %w", server.ErrUnknown, context.DeadlineExceeded)
 	if query {
-		over = errTimeout
+		expired = errTimeout
 	}
 	d.timer = time.AfterFunc(timeout, func() {
-		if d.ended.CompareAndSwap(false, true) {
-			d.inner.Complete(nil, over)
+		if d.completed.CompareAndSwap(false, true) {
+			d.inner.Complete(nil, expired)
 		}
 	})
 	return d
@@ -112,12 +112,12 @@ func timed(inner server.IndexCompletion, timeout time.Duration, query bool) serv
 // drainExclusively drains an inbox, unless another goroutine is already doing so. That goroutine checks the inbox again
 // after it has released the lock, so no call is left behind. The function never waits for the lock: two goroutines that
 // drain different inboxes may each have calls for the other's inbox, and would deadlock.
-func goThrough(lock *sync.Mutex, door *C.struct_oar_door, take func(call *C.struct_oar_call_object), flush func()) {
-	pending := (*unsafe.Pointer)(unsafe.Pointer(&door.pending))
+func drainExclusively(lock *sync.Mutex, inbox *C.struct_oar_inbox, accept func(call *C.struct_oar_call_object), flush func()) {
+	pending := (*unsafe.Pointer)(unsafe.Pointer(&inbox.pending))
 	for lock.TryLock() {
 		func() {
 			defer lock.Unlock()
-			empty(door, take, flush)
+			drainInbox(inbox, accept, flush)
 		}()
 		if atomic.LoadPointer(pending) == nil {
 			return
@@ -127,8 +127,8 @@ func goThrough(lock *sync.Mutex, door *C.struct_oar_door, take func(call *C.stru
 
 // drainInbox passes the calls in an inbox to accept, oldest first, until the inbox is empty. It calls flush after each
 // group of calls.
-func empty(door *C.struct_oar_door, take func(call *C.struct_oar_call_object), flush func()) {
-	pending := (*unsafe.Pointer)(unsafe.Pointer(&door.pending))
+func drainInbox(inbox *C.struct_oar_inbox, accept func(call *C.struct_oar_call_object), flush func()) {
+	pending := (*unsafe.Pointer)(unsafe.Pointer(&inbox.pending))
 	for {
 		var first *C.struct_oar_call_object
 		for call := (*C.struct_oar_call_object)(atomic.SwapPointer(pending, nil)); call != nil; {
@@ -140,22 +140,22 @@ func empty(door *C.struct_oar_door, take func(call *C.struct_oar_call_object), f
 		}
 		for call := first; call != nil; {
 			next := call.next // accept may free the call
-			take(call)
+			accept(call)
 			call = next
 		}
 		flush()
 	}
 }
 
-//export oargo_server_empty
-func oargo_server_empty(h C.uintptr_t, door *C.struct_oar_door) {
+//export oargo_server_drain
+func oargo_server_drain(h C.uintptr_t, inbox *C.struct_oar_inbox) {
 	b := serverOf(h)
 	// The lock admits one goroutine at a time, which keeps the calls in order.
-	goThrough(&b.door, door, b.take, b.flush)
+	drainExclusively(&b.inboxMu, inbox, b.acceptCall, b.submitProposals)
 }
 
 // submitProposals submits the proposals that acceptCall has collected. The caller holds inboxMu.
-func (b *serverBox) flush() {
+func (b *serverBinding) submitProposals() {
 	if len(b.batch) == 0 {
 		return
 	}
@@ -170,20 +170,20 @@ func (b *serverBox) flush() {
 }
 
 // acceptCall passes a call to the server. From then on the server is responsible for completing the call.
-func (b *serverBox) take(call *C.struct_oar_call_object) {
+func (b *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 	submitted := false
-	b.answers.underWay.Add(1)
+	b.results.pendingCalls.Add(1)
 	defer func() {
 		if r := recover(); r != nil && !submitted {
-			f := failureOf(thrown(r), C.OAR_ERR_INTERNAL)
-			b.answers.bring(answer{call: call, failed: &f})
+			f := newFailure(panicError(r), C.OAR_ERR_INTERNAL)
+			b.results.add(callResult{call: call, failure: &f})
 		}
 	}()
 	r := &call.request
-	query := readsOnly(r.op)
-	var done server.IndexCompletion = &proposalDone{b, call}
+	query := isReadOnly(r.op)
+	var done server.IndexCompletion = &proposalCompletion{b, call}
 	if query {
-		done = &queryDone{b, call}
+		done = &queryCompletion{b, call}
 	}
 	s, err := b.running()
 	if err != nil {
@@ -195,23 +195,23 @@ func (b *serverBox) take(call *C.struct_oar_call_object) {
 	if r.timeout > 0 {
 		// C frees the body when the call times out, but the server may still be using it then.
 		body = bytes.Clone(body)
-		done = timed(done, time.Duration(r.timeout), query)
+		done = withTimeout(done, time.Duration(r.timeout), query)
 	}
 	submitted = true
-	if p, ok := proposal(r, body); ok {
-		var told server.Completion = done
+	if p, ok := toProposal(r, body); ok {
+		var completion server.Completion = done
 		if r.op == C.OAR_OP_SESSION_OPEN {
-			told = sessionDone{done}
+			completion = sessionCompletion{done}
 		}
-		b.batch = append(b.batch, server.Submission{Proposal: p, Done: told})
+		b.batch = append(b.batch, server.Submission{Proposal: p, Done: completion})
 		return
 	}
-	b.flush()
-	ask(s, r, body, done)
+	b.submitProposals()
+	submitOther(s, r, body, done)
 }
 
 // toProposal converts a request into a proposal. It returns false if the request is not a proposal.
-func proposal(r *C.struct_oar_request, body []byte) (p server.Proposal, ok bool) {
+func toProposal(r *C.struct_oar_request, body []byte) (p server.Proposal, ok bool) {
 	p = server.Proposal{Group: raft.GroupID(r.group), Kind: raft.KindSession, Session: uint64(r.session)}
 	switch r.op {
 	case C.OAR_OP_PROPOSE:
@@ -227,7 +227,7 @@ func proposal(r *C.struct_oar_request, body []byte) (p server.Proposal, ok bool)
 	return p, true
 }
 
-func ask(s *running, r *C.struct_oar_request, body []byte, done server.Completion) {
+func submitOther(s *running, r *C.struct_oar_request, body []byte, done server.Completion) {
 	group := raft.GroupID(r.group)
 	switch {
 	case r.op == C.OAR_OP_QUERY && r.consistency == C.OAR_LINEARIZABLE:
@@ -237,7 +237,7 @@ func ask(s *running, r *C.struct_oar_request, body []byte, done server.Completio
 	case r.op == C.OAR_OP_BARRIER:
 		s.SubmitBarrier(group, done, consistencyOf(r))
 	default:
-		order(s, r, body, done)
+		submitAdminRequest(s, r, body, done)
 	}
 }
 
@@ -247,10 +247,10 @@ func consistencyOf(r *C.struct_oar_request) raft.Consistency {
 }
 
 // sessionCompletion passes the id of a new session to C as a 64-bit integer in native byte order.
-type sessionDone struct{ inner server.Completion }
+type sessionCompletion struct{ inner server.Completion }
 
 // Complete implements server.Completion.
-func (d sessionDone) Complete(result []byte, err error) {
+func (d sessionCompletion) Complete(result []byte, err error) {
 	if err != nil {
 		d.inner.Complete(nil, err)
 		return
@@ -260,4 +260,4 @@ func (d sessionDone) Complete(result []byte, err error) {
 	d.inner.Complete(number[:], err)
 }
 
-func serverOf(h C.uintptr_t) *serverBox { return cgo.Handle(h).Value().(*serverBox) }
+func serverOf(h C.uintptr_t) *serverBinding { return cgo.Handle(h).Value().(*serverBinding) }

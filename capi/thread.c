@@ -7,16 +7,16 @@
 #include <sys/auxv.h>
 
 atomic_bool oar_forked;
-atomic_ullong oar_bytes_held;
+atomic_ullong oar_bytes_allocated;
 
 /* Only a pointer is thread-local, because dlopen cannot load a library that has much thread-local storage. */
-static __thread struct oar_thread *mine;
-static pthread_key_t ends;
+static __thread struct oar_thread *current;
+static pthread_key_t exit_key;
 static bool has_key;
 
-static void thread_ends(void *at) {
+static void free_thread_state(void *at) {
     struct oar_thread *t = at;
-    mine = NULL;
+    current = NULL;
     free(t->text);
     free(t->address);
     free(t->fail_text);
@@ -24,24 +24,24 @@ static void thread_ends(void *at) {
 }
 
 /* A forked child has none of the library's threads, so any call that needs one of them would wait forever. */
-static void child(void) { atomic_store(&oar_forked, true); }
+static void mark_forked(void) { atomic_store(&oar_forked, true); }
 
-__attribute__((constructor)) static void load(void) {
-    has_key = pthread_key_create(&ends, thread_ends) == 0;
-    (void)pthread_atfork(NULL, NULL, child); /* fails only if memory runs out during loading */
+__attribute__((constructor)) static void init_library(void) {
+    has_key = pthread_key_create(&exit_key, free_thread_state) == 0;
+    (void)pthread_atfork(NULL, NULL, mark_forked); /* fails only if memory runs out during loading */
 }
 
-struct oar_thread *oar_thread_mine(void) {
-    if (mine == NULL && (mine = calloc(1, sizeof *mine)) != NULL) {
-        mine->detail.struct_size = sizeof mine->detail;
+struct oar_thread *oar_current_thread(void) {
+    if (current == NULL && (current = calloc(1, sizeof *current)) != NULL) {
+        current->detail.struct_size = sizeof current->detail;
         /* without the key, the state is leaked when the thread exits */
-        if (has_key) (void)pthread_setspecific(ends, mine);
+        if (has_key) (void)pthread_setspecific(exit_key, current);
     }
-    return mine;
+    return current;
 }
 
 /* Copies a string into a buffer that grows as needed. If memory runs out, the buffer becomes an empty string. */
-static void keep(char **text, size_t *cap, const char *from, size_t len) {
+static void store_string(char **text, size_t *cap, const char *from, size_t len) {
     if (len + 1 > *cap) {
         char *larger = realloc(*text, len + 1);
         if (larger == NULL) {
@@ -60,7 +60,7 @@ uint32_t oar_class_of(oar_status status, oar_status cause) {
 }
 
 oar_status oar_failed_with(const struct oar_failure *f) {
-    struct oar_thread *t = oar_thread_mine();
+    struct oar_thread *t = oar_current_thread();
     if (t == NULL) return f->status;
     t->detail.status = f->status;
     t->detail.cause = f->cause;
@@ -68,12 +68,12 @@ oar_status oar_failed_with(const struct oar_failure *f) {
     t->detail.leader = f->leader;
     t->detail.system_error = f->system_error;
     const char *text = f->text == NULL ? oar_status_text(f->status) : f->text;
-    keep(&t->text, &t->text_cap, text, f->text == NULL ? strlen(text) : f->text_len);
-    keep(&t->address, &t->address_cap, f->address, f->address == NULL ? 0 : f->address_len);
+    store_string(&t->text, &t->text_cap, text, f->text == NULL ? strlen(text) : f->text_len);
+    store_string(&t->address, &t->address_cap, f->address, f->address == NULL ? 0 : f->address_len);
     return f->status;
 }
 
-oar_status oar_failed_by(oar_status status, oar_status cause, const char *text) {
+oar_status oar_failed_because(oar_status status, oar_status cause, const char *text) {
     struct oar_failure f = {.status = status, .cause = cause, .text = text, .text_len = strlen(text)};
     return oar_failed_with(&f);
 }
@@ -92,17 +92,17 @@ oar_status oar_failed(oar_status status, const char *format, ...) {
     return oar_failed_with(&f);
 }
 
-const char *oar_last_error(void) { return mine == NULL || mine->text == NULL ? "" : mine->text; }
+const char *oar_last_error(void) { return current == NULL || current->text == NULL ? "" : current->text; }
 
 oar_status oar_last_error_detail(oar_error_detail *detail) {
     oar_error_detail now = {.struct_size = sizeof now, .leader_address = ""};
-    if (mine != NULL) now = mine->detail;
-    now.leader_address = mine == NULL || mine->address == NULL ? "" : mine->address;
-    return oar_give(detail, &now, sizeof now, "oar_error_detail", sizeof now);
+    if (current != NULL) now = current->detail;
+    now.leader_address = current == NULL || current->address == NULL ? "" : current->address;
+    return oar_struct_copy_out(detail, &now, sizeof now, "oar_error_detail", sizeof now);
 }
 
-oar_status oar_may_wait(void) {
-    if (mine != NULL && mine->callbacks > 0)
+oar_status oar_check_may_wait(void) {
+    if (current != NULL && current->callbacks > 0)
         return oar_failed(OAR_ERR_WOULD_DEADLOCK, "a callback must not wait for the library, because that could deadlock; "
                                                   "use the non-blocking _async and _queued functions instead");
     return OAR_OK;
@@ -114,24 +114,24 @@ oar_status oar_check_timeout(int64_t timeout) {
 }
 
 void oar_callback_enter(void) {
-    struct oar_thread *t = oar_thread_mine();
+    struct oar_thread *t = oar_current_thread();
     /* Without memory for the thread's state, the library only loses its detection of calls that would deadlock. */
     if (t == NULL) return;
     t->callbacks++;
-    oar_signals_of_host(t);
+    oar_use_host_signals(t);
 }
 
 char *oar_callback_leave(void) {
-    if (mine == NULL || mine->callbacks == 0) return NULL;
-    mine->callbacks--;
-    oar_signals_of_go(mine);
-    char *text = mine->fail_text;
-    mine->fail_text = NULL;
+    if (current == NULL || current->callbacks == 0) return NULL;
+    current->callbacks--;
+    oar_use_go_signals(current);
+    char *text = current->fail_text;
+    current->fail_text = NULL;
     return text;
 }
 
 oar_status oar_fail(const char *text) {
-    struct oar_thread *t = oar_thread_mine();
+    struct oar_thread *t = oar_current_thread();
     if (t == NULL) return OAR_ERR_STATE_MACHINE;
     free(t->fail_text);
     t->fail_text = text == NULL ? NULL : strdup(text);
@@ -145,46 +145,46 @@ static oar_status check_size(const void *s, const char *name, size_t first, size
     return oar_failed(OAR_ERR_STRUCT_SIZE, "%s.struct_size is %u, but must be %zu: initialise the struct with OAR_INIT", name, *size, now);
 }
 
-oar_status oar_take(void *to, size_t size, const void *from, const char *name, size_t first) {
-    uint32_t theirs = 0;
-    OAR_TRY(check_size(from, name, first, size, &theirs));
-    for (size_t i = size; i < theirs; i++)
+oar_status oar_struct_copy_in(void *to, size_t size, const void *from, const char *name, size_t first) {
+    uint32_t caller_size = 0;
+    OAR_TRY(check_size(from, name, first, size, &caller_size));
+    for (size_t i = size; i < caller_size; i++)
         if (((const unsigned char *)from)[i] != 0)
-            return oar_failed(OAR_ERR_STRUCT_SIZE, "%s sets a field that needs a newer library (struct_size is %u; this library supports %zu)", name, theirs, size);
+            return oar_failed(OAR_ERR_STRUCT_SIZE, "%s sets a field that needs a newer library (struct_size is %u; this library supports %zu)", name, caller_size, size);
     memset(to, 0, size);
-    memcpy(to, from, theirs < size ? theirs : size);
+    memcpy(to, from, caller_size < size ? caller_size : size);
     return OAR_OK;
 }
 
-oar_status oar_give(void *to, const void *from, size_t size, const char *name, size_t first) {
-    uint32_t theirs = 0;
-    OAR_TRY(check_size(to, name, first, size, &theirs));
+oar_status oar_struct_copy_out(void *to, const void *from, size_t size, const char *name, size_t first) {
+    uint32_t caller_size = 0;
+    OAR_TRY(check_size(to, name, first, size, &caller_size));
     /* Extra bytes that are not zero mean that OAR_INIT was not called, so struct_size cannot be trusted. */
-    for (size_t i = size; i < theirs; i++)
+    for (size_t i = size; i < caller_size; i++)
         if (((const unsigned char *)to)[i] != 0)
-            return oar_failed(OAR_ERR_STRUCT_SIZE, "%s.struct_size is %u, but must be %zu: initialise the struct with OAR_INIT", name, theirs, size);
-    memset(to, 0, theirs);
-    memcpy(to, from, theirs < size ? theirs : size);
-    memcpy(to, &theirs, sizeof theirs);
+            return oar_failed(OAR_ERR_STRUCT_SIZE, "%s.struct_size is %u, but must be %zu: initialise the struct with OAR_INIT", name, caller_size, size);
+    memset(to, 0, caller_size);
+    memcpy(to, from, caller_size < size ? caller_size : size);
+    memcpy(to, &caller_size, sizeof caller_size);
     return OAR_OK;
 }
 
-static void *counted(void *memory, size_t bytes) {
+static void *count_allocation(void *memory, size_t bytes) {
     if (memory == NULL) {
         oar_failed(OAR_ERR_NO_MEMORY, "out of memory allocating %zu bytes", bytes);
         return NULL;
     }
-    atomic_fetch_add_explicit(&oar_bytes_held, bytes, memory_order_relaxed);
+    atomic_fetch_add_explicit(&oar_bytes_allocated, bytes, memory_order_relaxed);
     return memory;
 }
 
-void *oar_alloc(size_t bytes) { return counted(calloc(1, bytes), bytes); }
+void *oar_alloc(size_t bytes) { return count_allocation(calloc(1, bytes), bytes); }
 
-void *oar_alloc_raw(size_t bytes) { return counted(malloc(bytes), bytes); }
+void *oar_alloc_raw(size_t bytes) { return count_allocation(malloc(bytes), bytes); }
 
 void oar_release(void *memory, size_t bytes) {
     if (memory == NULL) return;
-    atomic_fetch_sub_explicit(&oar_bytes_held, bytes, memory_order_relaxed);
+    atomic_fetch_sub_explicit(&oar_bytes_allocated, bytes, memory_order_relaxed);
     free(memory);
 }
 
@@ -192,9 +192,9 @@ void oar_free(void *memory) { free(memory); }
 
 extern void __lsan_register_root_region(const void *begin, size_t size) __attribute__((weak));
 
-bool oar_leaks_are_searched(void) { return __lsan_register_root_region != NULL; }
+bool oar_has_leak_sanitizer(void) { return __lsan_register_root_region != NULL; }
 
-void oar_pointers_are_in(uintptr_t begin, uintptr_t end) { __lsan_register_root_region((const void *)begin, end - begin); }
+void oar_register_root_region(uintptr_t begin, uintptr_t end) { __lsan_register_root_region((const void *)begin, end - begin); }
 
 uintptr_t oar_vdso(void) { return getauxval(AT_SYSINFO_EHDR); }
 

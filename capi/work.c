@@ -23,48 +23,48 @@ void oar_work_queue_free(struct oar_work_queue *q) {
     oar_release(q, sizeof *q);
 }
 
-static oar_status no_pull(void) {
+static oar_status not_pull_mode_error(void) {
     return oar_failed(OAR_ERR_ORDER, "this function requires OAR_SERVER_PULL, but the server was opened with callbacks");
 }
 
 /* Reports whether items of this kind are failed instead of handed out. A closed queue still hands out SNAPSHOT_RELEASE,
  * so that the application can free captured states. An abandoned queue hands out nothing. */
-static bool refused(const struct oar_work_queue *q, uint32_t kind) {
+static bool rejects_kind(const struct oar_work_queue *q, uint32_t kind) {
     return q->abandoned || (q->closed && kind != OAR_WORK_SNAPSHOT_RELEASE);
 }
 
 uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *item) {
-    struct oar_work_item *mine = oar_alloc(sizeof *mine);
-    if (mine == NULL) return 0;
-    *mine = *item;
-    mine->next = NULL;
-    mine->work.struct_size = sizeof mine->work;
-    if (mine->work.kind == OAR_WORK_SNAPSHOT_WRITE) mine->work.writer = &mine->writer;
-    if (mine->work.kind == OAR_WORK_RESTORE) mine->work.reader = &mine->reader;
+    struct oar_work_item *queued = oar_alloc(sizeof *queued);
+    if (queued == NULL) return 0;
+    *queued = *item;
+    queued->next = NULL;
+    queued->work.struct_size = sizeof queued->work;
+    if (queued->work.kind == OAR_WORK_SNAPSHOT_WRITE) queued->work.writer = &queued->writer;
+    if (queued->work.kind == OAR_WORK_RESTORE) queued->work.reader = &queued->reader;
     pthread_mutex_lock(&q->mutex);
-    uint64_t id = mine->work.id = ++q->last_id;
-    bool no = refused(q, mine->work.kind);
-    if (!no) {
+    uint64_t id = queued->work.id = ++q->last_id;
+    bool rejected = rejects_kind(q, queued->work.kind);
+    if (!rejected) {
         struct oar_work_item **end = &q->first;
         while (*end != NULL) end = &(*end)->next; /* the list never has more than a few items */
-        *end = mine;
+        *end = queued;
         if (q->waiting > 0) pthread_cond_broadcast(&q->changed); /* not every thread accepts every kind */
     }
     pthread_mutex_unlock(&q->mutex);
-    if (!no) return id;
-    if (mine->go != 0) OAR_GO(oargo_work_done(mine->go, OAR_ERR_CLOSED, NULL, 0));
-    oar_release(mine, sizeof *mine);
+    if (!rejected) return id;
+    if (queued->go != 0) OAR_GO(oargo_work_done(queued->go, OAR_ERR_CLOSED, NULL, 0));
+    oar_release(queued, sizeof *queued);
     return id;
 }
 
 /* Removes the items that the queue now rejects, and fails them. If `fetched` is true, this includes items that a thread
  * has already fetched. */
-static void fail_refused(struct oar_work_queue *q, bool fetched) {
+static void fail_rejected_items(struct oar_work_queue *q, bool fetched) {
     struct oar_work_item *out = NULL;
     pthread_mutex_lock(&q->mutex);
     for (struct oar_work_item **at = &q->first; *at != NULL;) {
         struct oar_work_item *item = *at;
-        if (!refused(q, item->work.kind) || (item->taken && !fetched)) {
+        if (!rejects_kind(q, item->work.kind) || (item->taken && !fetched)) {
             at = &item->next;
             continue;
         }
@@ -86,46 +86,46 @@ void oar_work_close(struct oar_work_queue *q) {
     pthread_mutex_lock(&q->mutex);
     q->closed = true;
     pthread_mutex_unlock(&q->mutex);
-    fail_refused(q, false);
+    fail_rejected_items(q, false);
 }
 
 oar_status oar_work_abandon(oar_server *server) {
     OAR_ENTER();
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;
-    oar_status status = s->work == NULL ? no_pull() : OAR_OK;
+    oar_status status = s->work == NULL ? not_pull_mode_error() : OAR_OK;
     if (status == OAR_OK) {
         pthread_mutex_lock(&s->work->mutex);
         s->work->closed = s->work->abandoned = true;
         pthread_mutex_unlock(&s->work->mutex);
-        fail_refused(s->work, true);
+        fail_rejected_items(s->work, true);
     }
     oar_handle_leave(server);
     return status;
 }
 
-static struct oar_work_item *pick(struct oar_work_queue *q, uint32_t kinds) {
+static struct oar_work_item *find_unfetched(struct oar_work_queue *q, uint32_t kinds) {
     for (struct oar_work_item *i = q->first; i != NULL; i = i->next)
         if (!i->taken && (i->work.kind & kinds) != 0) return i;
     return NULL;
 }
 
-static oar_status next(struct oar_work_queue *q, uint32_t kinds, int64_t timeout, oar_work *work) {
+static oar_status wait_for_item(struct oar_work_queue *q, uint32_t kinds, int64_t timeout, oar_work *work) {
     struct timespec deadline = oar_deadline(timeout);
     struct oar_work_item *item = NULL;
-    bool late = false, closed = false;
+    bool timed_out = false, closed = false;
     pthread_mutex_lock(&q->mutex);
     q->waiting++;
     for (;;) {
-        item = pick(q, kinds);
+        item = find_unfetched(q, kinds);
         closed = q->closed && item == NULL;
-        if (item != NULL || closed || late) break;
-        late = pthread_cond_timedwait(&q->changed, &q->mutex, &deadline) != 0;
+        if (item != NULL || closed || timed_out) break;
+        timed_out = pthread_cond_timedwait(&q->changed, &q->mutex, &deadline) != 0;
     }
     q->waiting--;
     if (item != NULL) {
         item->taken = true;
-        item->by = pthread_self();
+        item->worker = pthread_self();
         *work = item->work;
     }
     pthread_mutex_unlock(&q->mutex);
@@ -143,22 +143,22 @@ oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oa
     OAR_ENTER();
     oar_work work;
     OAR_INIT(&work);
-    OAR_TRY(oar_give(out, &work, sizeof work, "oar_work", OAR_UP_TO(oar_work, records)));
+    OAR_TRY(oar_struct_copy_out(out, &work, sizeof work, "oar_work", OAR_SIZE_BEFORE(oar_work, records)));
     if ((kinds & OAR_WORK_ALL) == 0 || (kinds & ~OAR_WORK_ALL) != 0)
         return oar_failed(OAR_ERR_FLAGS, "kinds is %#x, but must be a combination of OAR_WORK_ bits", kinds);
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_may_wait());
+    OAR_TRY(oar_check_may_wait());
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;
-    oar_status status = s->work == NULL ? no_pull() : next(s->work, kinds, timeout, &work);
-    if (status == OAR_OK) (void)oar_give(out, &work, sizeof work, "oar_work", OAR_UP_TO(oar_work, records));
-    if (status == OAR_OK && work.kind != OAR_WORK_CLOSED && oar_thread_mine() != NULL) oar_thread_mine()->owes = server;
+    oar_status status = s->work == NULL ? not_pull_mode_error() : wait_for_item(s->work, kinds, timeout, &work);
+    if (status == OAR_OK) (void)oar_struct_copy_out(out, &work, sizeof work, "oar_work", OAR_SIZE_BEFORE(oar_work, records));
+    if (status == OAR_OK && work.kind != OAR_WORK_CLOSED && oar_current_thread() != NULL) oar_current_thread()->work_server = server;
     oar_handle_leave(server);
     return status;
 }
 
 /* Reports whether the output of an APPLY item has one length for each entry, followed by exactly that many bytes. */
-static bool frame_fits(const struct oar_work_item *item, const void *data, size_t data_len) {
+static bool valid_apply_output(const struct oar_work_item *item, const void *data, size_t data_len) {
     size_t head = item->work.entry_count * sizeof(uint32_t), sum = 0;
     if (data_len < head) return false;
     for (size_t i = 0; i < item->work.entry_count; i++) {
@@ -170,7 +170,7 @@ static bool frame_fits(const struct oar_work_item *item, const void *data, size_
 }
 
 /* Reports whether the output of a LOAD item has an index, followed by complete records. */
-static bool records_fit(const unsigned char *data, size_t data_len) {
+static bool valid_load_output(const unsigned char *data, size_t data_len) {
     if (data_len < sizeof(uint64_t)) return false;
     for (size_t at = sizeof(uint64_t), left; (left = data_len - at) > 0;) {
         uint32_t lengths[2];
@@ -182,61 +182,61 @@ static bool records_fit(const unsigned char *data, size_t data_len) {
     return true;
 }
 
-static bool fits(const struct oar_work_item *item, oar_status status, const void *data, size_t data_len) {
+static bool valid_output(const struct oar_work_item *item, oar_status status, const void *data, size_t data_len) {
     if (status != OAR_OK) return true;
     switch (item->work.kind) {
-    case OAR_WORK_APPLY: return frame_fits(item, data, data_len);
+    case OAR_WORK_APPLY: return valid_apply_output(item, data, data_len);
     case OAR_WORK_STATE_HASH: return data_len == 8;
     case OAR_WORK_NEXT_DUE: return data_len == 8 || data_len == 0;
-    case OAR_WORK_LOAD: return records_fit(data, data_len);
+    case OAR_WORK_LOAD: return valid_load_output(data, data_len);
     default: return true;
     }
 }
 
 /* Removes an item that this thread has fetched from the queue, provided that the item's output is valid. */
-static oar_status take_out(struct oar_work_queue *q, uint64_t id, oar_status status, const void *data, size_t data_len,
+static oar_status remove_fetched_item(struct oar_work_queue *q, uint64_t id, oar_status status, const void *data, size_t data_len,
                            struct oar_work_item **out) {
-    oar_status said = OAR_OK;
+    oar_status outcome = OAR_OK;
     pthread_mutex_lock(&q->mutex);
     struct oar_work_item **at = &q->first;
     while (*at != NULL && (*at)->work.id != id) at = &(*at)->next;
-    if (*at == NULL || !(*at)->taken || !pthread_equal((*at)->by, pthread_self())) {
-        said = OAR_ERR_ORDER;
-    } else if (!fits(*at, status, data, data_len)) {
-        said = OAR_ERR_ARGUMENT;
+    if (*at == NULL || !(*at)->taken || !pthread_equal((*at)->worker, pthread_self())) {
+        outcome = OAR_ERR_ORDER;
+    } else if (!valid_output(*at, status, data, data_len)) {
+        outcome = OAR_ERR_ARGUMENT;
     } else {
         *out = *at;
         *at = (*at)->next;
     }
     pthread_mutex_unlock(&q->mutex);
-    if (said == OAR_ERR_ORDER)
-        return oar_failed(said, "this thread has no unfinished work with id %llu", (unsigned long long)id);
-    if (said != OAR_OK)
-        return oar_failed(said, "work item %llu: the data (%zu bytes) is not valid output for this kind of work", (unsigned long long)id, data_len);
+    if (outcome == OAR_ERR_ORDER)
+        return oar_failed(outcome, "this thread has no unfinished work with id %llu", (unsigned long long)id);
+    if (outcome != OAR_OK)
+        return oar_failed(outcome, "work item %llu: the data (%zu bytes) is not valid output for this kind of work", (unsigned long long)id, data_len);
     return OAR_OK;
 }
 
 /* A thread that has fetched a work item counts as being inside a callback. This function ends that state. */
-static void owes_nothing(const oar_server *server) {
-    struct oar_thread *t = oar_thread_mine();
-    if (t == NULL || t->owes != server) return;
-    t->owes = NULL;
+static void leave_work_item(const oar_server *server) {
+    struct oar_thread *t = oar_current_thread();
+    if (t == NULL || t->work_server != server) return;
+    t->work_server = NULL;
     free(oar_callback_leave());
 }
 
-static oar_status done(const oar_server *server, struct oar_work_queue *q, uint64_t id, oar_status status, const void *data,
+static oar_status complete_item(const oar_server *server, struct oar_work_queue *q, uint64_t id, oar_status status, const void *data,
                        size_t data_len) {
     struct oar_work_item *item = NULL;
-    oar_status said = take_out(q, id, status, data, data_len, &item);
-    if (said != OAR_OK) {
-        if (said == OAR_ERR_ORDER && q->abandoned) owes_nothing(server);
-        return said;
+    oar_status outcome = remove_fetched_item(q, id, status, data, data_len, &item);
+    if (outcome != OAR_OK) {
+        if (outcome == OAR_ERR_ORDER && q->abandoned) leave_work_item(server);
+        return outcome;
     }
-    owes_nothing(server);
+    leave_work_item(server);
     if (status == OAR_OK && item->writer.failed != OAR_OK) status = item->writer.failed;
-    if (item->go != 0) said = OAR_GO(oargo_work_done(item->go, status, (void *)(uintptr_t)data, data_len));
+    if (item->go != 0) outcome = OAR_GO(oargo_work_done(item->go, status, (void *)(uintptr_t)data, data_len));
     oar_release(item, sizeof *item);
-    return said;
+    return outcome;
 }
 
 oar_status oar_work_done(oar_server *server, uint64_t id, oar_status status, const void *data, size_t data_len) {
@@ -245,10 +245,10 @@ oar_status oar_work_done(oar_server *server, uint64_t id, oar_status status, con
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) {
         /* The server was freed in the meantime. That is possible because nothing waits for a SNAPSHOT_RELEASE item. */
-        owes_nothing(server);
+        leave_work_item(server);
         return OAR_ERR_HANDLE;
     }
-    oar_status said = s->work == NULL ? no_pull() : done(server, s->work, id, status, data, data_len);
+    oar_status outcome = s->work == NULL ? not_pull_mode_error() : complete_item(server, s->work, id, status, data, data_len);
     oar_handle_leave(server);
-    return said;
+    return outcome;
 }

@@ -44,7 +44,7 @@ readelf -d "$lib/liboarlock.so.1" | grep -q 'soname: \[liboarlock.so.1\]' || fai
 printf 'exports: %s functions\n' "$(wc -l <"$work/declared")"
 
 # A handler of the host must not run on a goroutine's stack, so its threads enter Go only through the two macros of internal.h.
-grep -n 'oargo_[a-z_]*(' capi/*.c | grep -v 'OAR_GO(oargo_\|OAR_APART(oargo_' && fail "these lines call Go without OAR_GO or OAR_APART"
+grep -n 'oargo_[a-z_]*(' capi/*.c | grep -v 'OAR_GO(oargo_\|OAR_IN_BACKGROUND(oargo_' && fail "these lines call Go without OAR_GO or OAR_IN_BACKGROUND"
 echo "calls into Go: ok"
 
 gcc -std=gnu99 -Wall -Wextra -Werror -Ibindings/c/include bindings/c/tests/programs/loads.c -lpthread -ldl -o "$work/loads" || exit 1
