@@ -93,7 +93,7 @@ func (s *groupSurvey) ask(ctx context.Context, address string) {
 		limited, cancel := context.WithTimeout(ctx, s.client.dialTimeout())
 		defer cancel()
 		a := surveyAnswer{address: address}
-		a.status, a.members, a.err = s.client.fetchStatus(limited, address)
+		a.status, a.members, a.err = s.client.fetchStatus(limited, address, 0)
 		select {
 		case s.answers <- a:
 		case <-ctx.Done():
@@ -192,15 +192,17 @@ func (c *Client) knownAddresses() ([]string, error) {
 	return slices.Clone(c.core.addresses), nil
 }
 
-// ServerStatus returns the state of the server at the given client address, with all of its groups, whichever group the
-// client is for. It makes one attempt on a connection of its own, and needs no leader.
+// ServerStatus returns the state of the server at the given client address. It makes one attempt on a connection of its
+// own, and needs no leader. Status.Groups lists all groups that the server has opened. If Options.Group is set, it lists
+// only that group, and is empty if the server has not opened it.
 func (c *Client) ServerStatus(ctx context.Context, address string) (Status, error) {
-	status, _, err := c.fetchStatus(ctx, address)
+	status, _, err := c.fetchStatus(ctx, address, c.o.Group)
 	return status, err
 }
 
-// fetchStatus implements ServerStatus. It also returns the members that the server knows.
-func (c *Client) fetchStatus(ctx context.Context, address string) (_ Status, _ []wire.ClientAddress, err error) {
+// fetchStatus returns the state of a server with one group, or with all groups if group is 0. It also returns the
+// members that the server knows.
+func (c *Client) fetchStatus(ctx context.Context, address string, group raft.GroupID) (_ Status, _ []wire.ClientAddress, err error) {
 	defer func() {
 		if err != nil && ctx.Err() != nil { // The connection was closed because ctx ended.
 			err = fmt.Errorf("%w (the server did not answer)", context.Cause(ctx))
@@ -212,10 +214,17 @@ func (c *Client) fetchStatus(ctx context.Context, address string) (_ Status, _ [
 	}
 	defer k.close()
 	k.endWith(ctx)
-	answer, err := k.call(wire.ClientRequest{Method: wire.MethodStatus}) // Group 0 asks for all groups.
+	answer, err := k.call(wire.ClientRequest{Method: wire.MethodStatus, Group: group})
+	if errors.Is(err, ErrNoGroup) { // The caller still needs the part of the status that describes the server.
+		answer, err = k.call(wire.ClientRequest{Method: wire.MethodStatus})
+	}
 	if err != nil {
 		return Status{}, nil, err
 	}
 	status, err := parseStatus(answer.Result)
+	if other := func(id raft.GroupID) bool { return id != group }; group != 0 {
+		status.Groups = slices.DeleteFunc(status.Groups, func(g GroupStatus) bool { return other(g.Group) })
+		status.UnopenedGroups = slices.DeleteFunc(status.UnopenedGroups, other)
+	}
 	return status, k.hello.Members, err
 }

@@ -27,6 +27,7 @@ type backupFlags struct {
 	history bool
 	check   bool
 	info    bool
+	group   groupFlag
 }
 
 func newBackup() *cobra.Command {
@@ -37,7 +38,8 @@ func newBackup() *cobra.Command {
 		Long: "Writes a backup of the running cluster to FILE, or to standard output if FILE is -. The backup contains\n" +
 			"every write that was acknowledged before the command began. FILE is created or replaced only after the\n" +
 			"backup is complete and durable. Progress is printed on standard error.\n\n" +
-			"A backup contains all of the cluster's data, unencrypted. Encrypt it with a tool of your choice:\n" +
+			"A backup holds one group. If the cluster has several groups, back up each of them with --group.\n\n" +
+			"A backup contains all of the group's data, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
 			"`oarlock init CONFIG --from-backup FILE` creates the first server of a new cluster from the backup.",
 		Args: func(c *cobra.Command, given []string) error {
@@ -59,6 +61,7 @@ func newBackup() *cobra.Command {
 	c.Flags().Uint32Var(&f.rate, "max-rate", 0, "read at most this many `MiB` per second (default: no limit)")
 	c.Flags().BoolVar(&f.check, "check", false, "verify all of an existing FILE instead of taking a backup; needs no cluster")
 	c.Flags().BoolVar(&f.info, "info", false, "describe an existing FILE, without verifying all of it")
+	f.group.addTo(c, groupRequired)
 	c.MarkFlagsMutuallyExclusive("check", "info")
 	return c
 }
@@ -69,13 +72,16 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	if err != nil {
 		return err
 	}
-	c, err := newClient(conf, client.ReadLeader)
+	c, err := newAdminClient(conf, f.group.id)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 	ctx, stop := signalContext(ctx)
 	defer stop()
+	if err := requireSingleGroup(ctx, c); err != nil {
+		return err
+	}
 	var info backup.Info
 	write := func(to io.Writer) (err error) {
 		progress := &backupProgress{next: time.Now().Add(progressPause)}
@@ -94,8 +100,12 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(os.Stderr, "backed up everything up to entry %d, from server %d: %s\n",
-		info.Last, info.Server, inBytes(info.Bytes))
+	what := "everything"
+	if f.group.id != 0 {
+		what = fmt.Sprintf("group %d", f.group.id)
+	}
+	fmt.Fprintf(os.Stderr, "backed up %s up to entry %d, from server %d: %s\n",
+		what, info.Last, info.Server, inBytes(info.Bytes))
 	return nil
 }
 
@@ -149,6 +159,9 @@ func describeBackup(path string, whole bool) error {
 	}
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "cluster\t%s\n", info.Cluster)
+	if group := info.Snapshot.Group; group > raft.DefaultGroup {
+		fmt.Fprintf(w, "group\t%d\n", group)
+	}
 	fmt.Fprintf(w, "taken\t%s from server %d\n", info.Taken.Format(time.RFC3339), info.Server)
 	if info.Application != "" {
 		fmt.Fprintf(w, "application\t%s, version %s\n", info.Application, info.Version)

@@ -17,7 +17,7 @@ const (
 	exitUsage    = 2 // wrong words or a config that cannot be used, of every command but node and cluster
 	exitStorage  = 3 // the server stopped itself: its store or its state machine failed
 	exitLost     = 4 // the demo found something lost
-	exitNoResult = 5 // kv, restore: the cluster gave no result, so the outcome is unknown
+	exitNoResult = 5 // kv, rollback: the cluster gave no result, so the outcome is unknown
 
 	// The Go runtime ends a process that crashes with status 2. A supervisor has to start such a server again, and must
 	// not start one whose config cannot be used, so node and cluster have the statuses of sysexits(3) in the place of

@@ -153,10 +153,15 @@ func (f *kvFlags) runLong(call func(context.Context, *client.Client, []string) e
 }
 
 func newClient(conf *config.Config, from client.ReadFrom) (*client.Client, error) {
-	dial, err := dialer(conf)
-	if err != nil {
+	return newClientWith(conf, client.Options{Addresses: conf.ClientAddresses(), ReadFrom: from})
+}
+
+// newClientWith completes the options with the cluster's id and the TLS files of the command line.
+func newClientWith(conf *config.Config, o client.Options) (c *client.Client, err error) {
+	if o.Dial, err = dialer(conf); err != nil {
 		return nil, err
 	}
-	c, err := client.New(client.Options{Addresses: conf.ClientAddresses(), Cluster: conf.Cluster, Dial: dial, ReadFrom: from})
+	o.Cluster = conf.Cluster
+	c, err = client.New(o)
 	return c, withCode(exitUsage, err)
 }

@@ -29,8 +29,14 @@ func newLeader() *cobra.Command {
 	}
 	show, transfer, down := &memberFlags{}, &memberFlags{}, &memberFlags{}
 	c.AddCommand(
-		show.groupCommand("show [CONFIG]", "Show the leader", func(g *groupCall, _ []string) error { return g.printLeader("", min(g.waits(), g.f.timeout)) }),
-		transfer.groupCommand("transfer [CONFIG] [ID]", "Transfer leadership to server ID, or to the most suitable other voter", func(g *groupCall, words []string) error {
+		show.groupCommand("show [CONFIG]", "Show the leader", groupShown, func(g *groupCall, _ []string) error {
+			if err := g.printLeader("", min(g.waits(), g.f.timeout)); err != nil {
+				return err
+			}
+			g.mentionOtherGroups()
+			return nil
+		}),
+		transfer.groupCommand("transfer [CONFIG] [ID]", "Transfer leadership to server ID, or to the most suitable other voter", groupRequired, func(g *groupCall, words []string) error {
 			var to raft.ServerID
 			if len(words) > 0 {
 				id, err := parseServer(words[0])
@@ -41,7 +47,7 @@ func newLeader() *cobra.Command {
 			}
 			return g.move(func() error { return g.client.TransferLeadership(g.ctx, to) })
 		}),
-		down.groupCommand("step-down [CONFIG]", "Make the leader step down, even if no other server can take over", func(g *groupCall, _ []string) error {
+		down.groupCommand("step-down [CONFIG]", "Make the leader step down, even if no other server can take over", groupRequired, func(g *groupCall, _ []string) error {
 			return g.move(func() error { return g.client.StepDown(g.ctx) })
 		}),
 	)
@@ -55,7 +61,7 @@ func (g *groupCall) move(order func() error) error {
 	}
 	err := order()
 	if errors.Is(err, client.ErrUnknown) {
-		return fmt.Errorf("%w; leadership may have been transferred: see `oarlock leader show %s`", err, g.conf.Path())
+		return fmt.Errorf("%w; leadership may have been transferred: see `oarlock leader show %s`", err, g.target())
 	}
 	if err != nil {
 		return err

@@ -25,22 +25,22 @@ type askedMember struct {
 	err     error
 }
 
-func (a *askedMember) group() (client.GroupStatus, bool) {
+func (a *askedMember) group(id raft.GroupID) (client.GroupStatus, bool) {
 	if a.err != nil {
 		return client.GroupStatus{}, false
 	}
-	return groupOf(a.status)
+	return groupOf(a.status, id)
 }
 
-func (a *askedMember) leads() bool {
-	g, ok := a.group()
+func (a *askedMember) leads(group raft.GroupID) bool {
+	g, ok := a.group(group)
 	return ok && g.Role == raft.RoleLeader.String()
 }
 
 // groupOf is what a server says of the one group that the command runs.
-func groupOf(s client.Status) (client.GroupStatus, bool) {
+func groupOf(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
 	for _, g := range s.Groups {
-		if g.Group == raft.DefaultGroup {
+		if g.Group == id {
 			return g, true
 		}
 	}
@@ -48,12 +48,12 @@ func groupOf(s client.Status) (client.GroupStatus, bool) {
 }
 
 // askMembers asks servers by their addresses for clients, all at once, and tells as each answers.
-func askMembers(conf *config.Config, addresses map[raft.ServerID]string, timeout time.Duration) <-chan askedMember {
+func askMembers(conf *config.Config, addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) <-chan askedMember {
 	told := make(chan askedMember, len(addresses)) // has room for all, so that who stops listening holds up none
 	for id, address := range addresses {
 		go func() {
 			a := askedMember{id: id, address: address}
-			a.status, a.err = askAddress(conf, address, timeout)
+			a.status, a.err = askServer(conf, address, group, timeout)
 			told <- a
 		}()
 	}
@@ -62,16 +62,17 @@ func askMembers(conf *config.Config, addresses map[raft.ServerID]string, timeout
 
 // outlook is what the members said; if one of them leads, there is no need to wait for the others.
 type outlook struct {
+	group   raft.GroupID
 	answers []askedMember
 	leader  *askedMember
 }
 
 func (o *outlook) take(conf *config.Config, addresses map[raft.ServerID]string) {
-	told := askMembers(conf, addresses, askTime)
+	told := askMembers(conf, addresses, o.group, askTime)
 	for range addresses {
 		a := <-told
 		o.answers = append(o.answers, a)
-		if a.leads() {
+		if a.leads(o.group) {
 			o.leader = &a
 			return
 		}
@@ -79,12 +80,12 @@ func (o *outlook) take(conf *config.Config, addresses map[raft.ServerID]string) 
 }
 
 // look asks the members of the file who leads, and those that are members only by what these say.
-func look(conf *config.Config) *outlook {
-	o := &outlook{}
+func look(conf *config.Config, group raft.GroupID) *outlook {
+	o := &outlook{group: group}
 	o.take(conf, conf.ClientAddresses())
 	others := make(map[raft.ServerID]string)
 	if known, _ := o.knows(); o.leader == nil && known != nil {
-		g, _ := known.group()
+		g, _ := known.group(o.group)
 		for _, m := range g.Membership.Membership.Members() {
 			others[m.ID] = m.Address
 		}
@@ -104,7 +105,7 @@ func look(conf *config.Config) *outlook {
 func (o *outlook) knows() (most *askedMember, named raft.ServerID) {
 	var best client.GroupStatus
 	for i := range o.answers {
-		g, ok := o.answers[i].group()
+		g, ok := o.answers[i].group(o.group)
 		if ok && g.Leader != 0 {
 			named = g.Leader
 		}
@@ -148,6 +149,8 @@ func (o *outlook) nobody(path string) error {
 	switch {
 	case most == nil && len(silent) == len(o.answers):
 		return say("")
+	case most == nil && o.group != raft.DefaultGroup:
+		return say("none of the servers that answer runs group %d", o.group)
 	case most == nil:
 		return say("the servers that answer are not part of a running cluster yet")
 	}
@@ -163,11 +166,11 @@ func (o *outlook) nobody(path string) error {
 
 // available returns the voters that can take part in an election, of those that most knows, and how many voters there are.
 func (o *outlook) available(most *askedMember) (alive []raft.ServerID, voters int) {
-	g, _ := most.group()
+	g, _ := most.group(o.group)
 	for _, v := range g.Membership.Membership.Voters {
 		for i := range o.answers {
 			a := &o.answers[i]
-			if its, ok := a.group(); ok && a.status.Server == v.ID && a.status.Store == v.Store && its.Fenced == "" && !its.LostData {
+			if its, ok := a.group(o.group); ok && a.status.Server == v.ID && a.status.Store == v.Store && its.Fenced == "" && !its.LostData {
 				alive = append(alive, v.ID)
 			}
 		}
@@ -182,7 +185,7 @@ func (g *groupCall) waits() time.Duration { return 2*g.conf.Timing.ElectionTimeo
 // find waits until somebody leads, for as long as is given, and for no longer than the caller does.
 func (g *groupCall) find(patience time.Duration) (*outlook, error) {
 	for began := time.Now(); ; {
-		o := look(g.conf)
+		o := look(g.conf, g.group)
 		if o.leader != nil {
 			return o, nil
 		}
@@ -196,6 +199,14 @@ func (g *groupCall) find(patience time.Duration) (*outlook, error) {
 // await is for a command that the leader has to carry out: if nobody leads, it says so, and waits as long as it may.
 // Who is named by others as the leader, and is not to be asked from here, a client may reach all the same.
 func (g *groupCall) await() error {
+	if err := g.awaitLeader(); err != nil {
+		return err
+	}
+	// The groups are listed only now, so that servers which have started during the wait are asked too.
+	return requireSingleGroup(g.ctx, g.client)
+}
+
+func (g *groupCall) awaitLeader() error {
 	o, err := g.find(g.waits())
 	if err == nil || g.ctx.Err() != nil {
 		return err
@@ -214,7 +225,7 @@ func (g *groupCall) explained(err error) error {
 	if err == nil || !errors.Is(err, context.DeadlineExceeded) || errors.As(err, &nobody) {
 		return err
 	}
-	if o := look(g.conf); o.leader == nil {
+	if o := look(g.conf, g.group); o.leader == nil {
 		return fmt.Errorf("%w; %w", err, o.nobody(g.conf.Path()))
 	}
 	return err
@@ -248,11 +259,7 @@ func (g *groupCall) askLeader(patience time.Duration, since time.Time) (at atLea
 }
 
 func (g *groupCall) asked(address string, since time.Time) (at atLeader, err error) {
-	dial, err := dialer(g.conf)
-	if err != nil {
-		return at, err
-	}
-	cl, err := client.New(client.Options{Servers: []string{address}, Cluster: g.conf.Cluster, Dial: dial, Sessionless: true})
+	cl, err := newClientWith(g.conf, client.Options{Servers: []string{address}, Group: g.group, Sessionless: true})
 	if err != nil {
 		return at, err
 	}
@@ -269,8 +276,7 @@ func (g *groupCall) asked(address string, since time.Time) (at atLeader, err err
 		if at.status, err = cl.Status(ctx); err != nil {
 			return at, err
 		}
-		a := askedMember{status: at.status}
-		if at.group, _ = a.group(); !a.leads() {
+		if at.group, _ = groupOf(at.status, g.group); at.group.Role != raft.RoleLeader.String() {
 			return at, errors.New("the server is no longer the leader")
 		}
 		at.recent = asked.Sub(since)

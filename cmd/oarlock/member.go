@@ -27,10 +27,11 @@ type memberFlags struct {
 	given   func(flag string) bool // whether a flag was
 	store   string
 	address string
+	group   groupFlag
 }
 
 // groupCommand makes a command below `member` or `leader` that talks to the cluster.
-func (f *memberFlags) groupCommand(use, short string, run func(g *groupCall, words []string) error) *cobra.Command {
+func (f *memberFlags) groupCommand(use, short, groupHelp string, run func(g *groupCall, words []string) error) *cobra.Command {
 	c := onConfig(&cobra.Command{Use: use, Short: short}, func(c *cobra.Command, path string, words []string) error {
 		if err := checkTimes(c); err != nil {
 			return err
@@ -39,25 +40,22 @@ func (f *memberFlags) groupCommand(use, short string, run func(g *groupCall, wor
 		if err != nil {
 			return err
 		}
-		dial, err := dialer(conf)
+		cl, err := newAdminClient(conf, f.group.id)
 		if err != nil {
 			return err
-		}
-		cl, err := client.New(client.Options{Addresses: conf.ClientAddresses(), Cluster: conf.Cluster, Dial: dial, Sessionless: true})
-		if err != nil {
-			return withCode(exitUsage, err)
 		}
 		defer cl.Close() //nolint:errcheck // it has no session to end
 		ctx, stop := signalContext(c.Context())
 		defer stop()
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
 		defer cancel()
-		g := &groupCall{f: f, conf: conf, client: cl, ctx: ctx}
+		g := &groupCall{f: f, conf: conf, client: cl, ctx: ctx, group: f.group.orDefault()}
 		return g.explained(run(g, words))
 	})
 	f.given = func(flag string) bool { return c.Flags().Changed(flag) }
 	c.Flags().DurationVar(&f.timeout, "timeout", time.Minute, "how long to wait for the result")
 	c.Flags().BoolVar(&f.json, "json", false, "print JSON")
+	f.group.addTo(c, groupHelp)
 	return c
 }
 
@@ -76,6 +74,15 @@ type groupCall struct {
 	conf   *config.Config
 	client *client.Client
 	ctx    context.Context
+	group  raft.GroupID // never 0
+}
+
+// target returns the arguments with which another command works on the same cluster and group.
+func (g *groupCall) target() string {
+	if g.f.group.id == 0 && g.group == raft.DefaultGroup {
+		return g.conf.Path()
+	}
+	return fmt.Sprintf("%s --group %d", g.conf.Path(), g.group)
 }
 
 func newMember() *cobra.Command {
@@ -85,7 +92,9 @@ func newMember() *cobra.Command {
 		Long: "Membership changes are atomic. A new voter first receives the log, and starts voting once it has caught\n" +
 			"up. If it does not catch up, the membership stays unchanged. It is safe to repeat a command: if the\n" +
 			"whole change has already been made, the command does nothing and succeeds. Use `oarlock member plan` to\n" +
-			"preview a change.\n\n" + severalChanges,
+			"preview a change.\n\n" +
+			"Each group has its own members. If the cluster has several groups, repeat a change for each of them with\n" +
+			"--group.\n\n" + severalChanges,
 		Args: subcommand, RunE: showHelp,
 	}
 	c.AddCommand(memberList(), memberWait(), memberPlan(), memberCancel())
@@ -155,7 +164,7 @@ const severalChanges = "To make several changes atomically, list them in one com
 
 func memberChange(v memberVerb) *cobra.Command {
 	f := &memberFlags{}
-	c := f.groupCommand(v.use, v.short, func(g *groupCall, words []string) error {
+	c := f.groupCommand(v.use, v.short, groupRequired, func(g *groupCall, words []string) error {
 		changes, err := g.changes(append([]string{v.word}, words...))
 		if err != nil {
 			return err
@@ -172,7 +181,7 @@ func memberChange(v memberVerb) *cobra.Command {
 
 func memberPlan() *cobra.Command {
 	f := &memberFlags{}
-	c := f.groupCommand("plan [CONFIG] CHANGE...", "Show what a change would do, without making it", func(g *groupCall, words []string) error {
+	c := f.groupCommand("plan [CONFIG] CHANGE...", "Show what a change would do, without making it", groupRequired, func(g *groupCall, words []string) error {
 		changes, err := g.changes(words)
 		if err != nil {
 			return err
@@ -207,7 +216,7 @@ func (f *memberFlags) changeFlags(c *cobra.Command, verbs ...memberVerb) {
 
 func memberCancel() *cobra.Command {
 	f := &memberFlags{}
-	return f.groupCommand("cancel [CONFIG]", "Cancel a change while its new servers are catching up", func(g *groupCall, _ []string) error {
+	return f.groupCommand("cancel [CONFIG]", "Cancel a change while its new servers are catching up", groupRequired, func(g *groupCall, _ []string) error {
 		return g.change(raft.MembershipChange{Cancel: true})
 	})
 }
@@ -248,7 +257,7 @@ func (g *groupCall) change(c raft.MembershipChange) error {
 		return err
 	})
 	if errors.Is(err, client.ErrUnknown) {
-		return fmt.Errorf("%w; the change may have begun, in which case it continues: see `oarlock member list %s`", err, g.conf.Path())
+		return fmt.Errorf("%w; the change may have begun, in which case it continues: see `oarlock member list %s`", err, g.target())
 	}
 	if err != nil {
 		return err

@@ -77,16 +77,17 @@ type memberTable struct {
 
 func memberList() *cobra.Command {
 	f := &memberFlags{}
-	c := f.groupCommand("list [CONFIG]", "Show the members and their state", func(g *groupCall, _ []string) error {
+	c := f.groupCommand("list [CONFIG]", "Show the members and their state", groupShown, func(g *groupCall, _ []string) error {
 		at, seen, err := g.askLeader(min(g.waits(), g.f.timeout), time.Now())
 		if err == nil {
+			defer g.mentionOtherGroups()
 			return g.show(at.members, at.status.Server, at.stateOf)
 		}
 		most, _ := seen.knows()
 		if most == nil {
 			return err
 		}
-		group, _ := most.group()
+		group, _ := most.group(g.group)
 		if err := g.show(group.Membership, 0, seen.stateOf); err != nil {
 			return err
 		}
@@ -165,11 +166,13 @@ func roughly(d time.Duration) time.Duration {
 // stateOf says how a member is doing where no leader can say it.
 func (o *outlook) stateOf(m raft.Member) string {
 	for i := range o.answers {
-		g, ok := o.answers[i].group()
+		g, ok := o.answers[i].group(o.group)
 		switch {
 		case o.answers[i].id != m.ID:
-		case !ok:
+		case o.answers[i].err != nil:
 			return "does not answer"
+		case !ok:
+			return "has not opened the group"
 		case o.answers[i].status.Store != m.Store:
 			return "runs on another store"
 		default:

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -17,7 +19,7 @@ import (
 
 func memberWait() *cobra.Command {
 	f := &memberFlags{}
-	c := f.groupCommand("wait [CONFIG] [ID...]", "Wait until servers are ready after a restart", func(g *groupCall, words []string) error {
+	c := f.groupCommand("wait [CONFIG] [ID...]", "Wait until servers are ready after a restart", groupNarrows, func(g *groupCall, words []string) error {
 		var ids []raft.ServerID
 		for _, word := range words {
 			id, err := parseServer(word)
@@ -29,8 +31,8 @@ func memberWait() *cobra.Command {
 		return g.waitReady(ids)
 	})
 	c.Long = "Waits until the given servers are ready (default: all members). A server is ready when it responds,\n" +
-		"follows the leader, and has applied the entries that the leader had committed. It is then safe to\n" +
-		"restart the next server.\n\n" +
+		"follows the leader, and has applied the entries that the leader had committed, in every group of which\n" +
+		"it is a member. It is then safe to restart the next server.\n\n" +
 		"Exit status 1: a server was not ready within --timeout, or there is no leader. If so, do not restart\n" +
 		"another server. The error shows which server is not ready; see that server's log for the reason.\n\n" +
 		"When you restart a server, stop its old process before you run this command. Otherwise the command\n" +
@@ -41,16 +43,21 @@ func memberWait() *cobra.Command {
 // notReady says why a server is not ready yet.
 type notReady struct {
 	server raft.ServerID // 0: the cluster
+	group  raft.GroupID  // 0 if the message need not name the group
 	what   string
 	detail string // which may change from one look to the next
 	final  bool   // waiting does not help
 }
 
 func (n *notReady) Error() string {
-	if n.server == 0 {
-		return n.what + n.detail
+	text := n.what + n.detail
+	if n.server != 0 {
+		text = fmt.Sprintf("server %d %s", n.server, text)
 	}
-	return fmt.Sprintf("server %d %s%s", n.server, n.what, n.detail)
+	if n.group != 0 {
+		text = fmt.Sprintf("group %d: %s", n.group, text)
+	}
+	return text
 }
 
 // waitQuiet is how long a wait goes on before it says what it waits for.
@@ -63,7 +70,7 @@ func (g *groupCall) waitReady(ids []raft.ServerID) error {
 	var said notReady
 	var last *notReady
 	for confirmed := false; ; {
-		ready, why := g.lookReady(ids)
+		ready, why := g.checkAllGroups(ids)
 		if why == nil {
 			if confirmed || !pause(g.ctx, g.conf.Timing.ElectionTimeoutMax) && errors.Is(g.ctx.Err(), context.DeadlineExceeded) {
 				return g.printReady(ready)
@@ -78,7 +85,7 @@ func (g *groupCall) waitReady(ids []raft.ServerID) error {
 		case g.ctx.Err() != nil:
 			why = cmp.Or(last, why) // this look had no time left
 			return fmt.Errorf("not ready after %v: %w; do not restart another server until all are ready", time.Since(began).Round(time.Second), why)
-		case time.Since(began) > waitQuiet && (why.server != said.server || why.what != said.what):
+		case time.Since(began) > waitQuiet && (why.server != said.server || why.group != said.group || why.what != said.what):
 			fmt.Fprintf(os.Stderr, "waiting: %v\n", why)
 			said = *why
 		}
@@ -92,6 +99,9 @@ type readyMember struct {
 	ID      raft.ServerID `json:"id"`
 	Role    string        `json:"role"`
 	Applied raft.Index    `json:"applied"`
+	// Groups lists the groups in which the server is ready, unless only the default group was checked. Role and Applied
+	// describe the first of them.
+	Groups []raft.GroupID `json:"groups,omitempty"`
 }
 
 func (g *groupCall) printReady(ready []readyMember) error {
@@ -99,9 +109,83 @@ func (g *groupCall) printReady(ready []readyMember) error {
 		return printJSON(ready)
 	}
 	for _, m := range ready {
-		fmt.Printf("server %d is ready: %s, entry %d executed\n", m.ID, m.Role, m.Applied)
+		if len(m.Groups) > 0 {
+			fmt.Printf("server %d is ready: in groups %v\n", m.ID, m.Groups)
+		} else {
+			fmt.Printf("server %d is ready: %s, entry %d executed\n", m.ID, m.Role, m.Applied)
+		}
 	}
 	return nil
+}
+
+// checkAllGroups checks once whether the given servers, or all members if ids is empty, are ready in every group of
+// which they are members. Each group's leader supplies the members, so the check also catches a server that does not
+// report the group at all.
+func (g *groupCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notReady) {
+	groups, why := g.groupsToCheck()
+	if why != nil {
+		return nil, why
+	}
+	nameGroups := len(withoutDefaultGroup(groups)) > 0
+	results, reasons := make([][]readyMember, len(groups)), make([]*notReady, len(groups))
+	var failed atomic.Bool // One reason is enough, and each further group could take an election timeout.
+	forEachGroup(groups, func(i int, group raft.GroupID) {
+		if failed.Load() {
+			return
+		}
+		call := *g
+		call.group = group
+		if results[i], reasons[i] = call.lookReady(ids); reasons[i] != nil {
+			failed.Store(true)
+		}
+	})
+	var ready []readyMember
+	for i, group := range groups {
+		if why := reasons[i]; why != nil {
+			if nameGroups {
+				why.group = group
+			}
+			return nil, why
+		}
+		for _, m := range results[i] {
+			at := indexOfServer(ready, m.ID)
+			if at < 0 {
+				at, ready = len(ready), append(ready, m)
+			}
+			if nameGroups {
+				ready[at].Groups = append(ready[at].Groups, group)
+			}
+		}
+	}
+	for _, id := range ids {
+		if indexOfServer(ready, id) < 0 {
+			hint := fmt.Sprintf(" (`oarlock member list %s` shows the members)", g.target())
+			return nil, &notReady{server: id, what: "is not a member", detail: hint, final: true}
+		}
+	}
+	return ready, nil
+}
+
+func indexOfServer(ready []readyMember, id raft.ServerID) int {
+	return slices.IndexFunc(ready, func(m readyMember) bool { return m.ID == id })
+}
+
+// groupsToCheck returns the group that the user has chosen, or else all groups of the cluster.
+func (g *groupCall) groupsToCheck() ([]raft.GroupID, *notReady) {
+	if g.f.group.id != 0 {
+		return []raft.GroupID{g.group}, nil
+	}
+	ctx, cancel := context.WithTimeout(g.ctx, 2*askTime)
+	defer cancel()
+	groups, err := g.client.Groups(ctx)
+	if err == nil && len(groups) > 0 {
+		return groups, nil
+	}
+	// The search for a leader gives the more helpful message: it names the servers that do not answer.
+	if _, _, noLeader := g.askLeader(0, time.Time{}); noLeader != nil {
+		err = noLeader
+	}
+	return nil, &notReady{what: cmp.Or(err, errors.New("no server has opened a group")).Error()}
 }
 
 // lookReady asks the leader, then each server, then the leader whether it has heard from them since.
@@ -115,11 +199,9 @@ func (g *groupCall) lookReady(ids []raft.ServerID) (ready []readyMember, why *no
 		members = nil
 	}
 	for _, id := range ids {
-		m, known := at.members.Membership.Member(id)
-		if !known {
-			return nil, &notReady{server: id, what: "is not a member", detail: fmt.Sprintf(" (`oarlock member list %s` shows the members)", g.conf.Path()), final: true}
+		if m, known := at.members.Membership.Member(id); known {
+			members = append(members, m)
 		}
-		members = append(members, m)
 	}
 	began := time.Now()
 	for _, m := range members {
@@ -154,26 +236,28 @@ func (g *groupCall) level(at *atLeader, m raft.Member) (one readyMember, why *no
 		return one, why
 	}
 	for began := time.Now(); ; pause(g.ctx, g.conf.Timing.HeartbeatInterval) {
-		status, err := askAddress(g.conf, address, askTime)
+		status, err := askServer(g.conf, address, g.group, askTime)
 		if errors.Is(err, client.ErrCluster) || err == nil && status.Server != m.ID {
 			return no("is not running", ": %v", wrongServer(m.ID, address, status, err))
 		}
 		if err != nil {
 			return no("does not answer", " at %s: %v", address, err)
 		}
-		group, there := groupOf(status)
+		group, open := groupOf(status, g.group)
+		replica := replicaHealth(group)
 		switch {
 		case status.Stopping:
 			return no("is stopping, but still answers", "")
 		case status.Store != m.Store:
-			return no("runs on the wrong store", ": %s, but the membership lists %s; check its data directory", status.Store, m.Store)
-		case !there || !group.Born:
+			return no("runs on the wrong store", ": %s, but the membership lists %s; check its data directory, or, "+
+				"if its disk was lost, run `oarlock member replace %s %d`", status.Store, m.Store, g.target(), m.ID)
+		case !open:
+			return no("has not opened the group", ": its application must open the group after every start")
+		case !group.Born:
 			return no("has not joined the cluster yet", "")
-		case group.Fenced != "":
-			return no("has stopped after a failure", ": %s", group.Fenced)
-		case group.Refusal != "":
-			return no("is refused by another server", ": %s", group.Refusal)
-		case group.Applied >= at.group.Commit:
+		case replica.NotReady(0) != "":
+			return no("is not ready", ": %s", replica.NotReady(0))
+		case replica.NotReady(at.group.Commit) == "":
 			return readyMember{ID: m.ID, Role: group.Role, Applied: group.Applied}, nil
 		case time.Since(began) > g.conf.Timing.ElectionTimeoutMax || g.ctx.Err() != nil:
 			return no("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.group.Commit)

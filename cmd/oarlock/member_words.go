@@ -161,7 +161,7 @@ func (g *groupCall) newcomer(n namedChange) (raft.Member, error) {
 	if err != nil {
 		return m, err
 	}
-	if c, ok := groupOf(status); ok && c.LostData {
+	if c, ok := groupOf(status, g.group); ok && c.LostData {
 		return m, g.lostData(n, status.Store)
 	}
 	m.Store = status.Store
@@ -193,7 +193,7 @@ func (g *groupCall) lostData(n namedChange, store raft.StoreID) error {
 // of itself. otherwise is what helps where it cannot be asked.
 func (g *groupCall) there(id raft.ServerID, address, forClients, otherwise string) (client.Status, error) {
 	door := cmp.Or(forClients, address)
-	status, err := askAddress(g.conf, door, min(g.f.timeout, 5*time.Second))
+	status, err := askServer(g.conf, door, g.group, min(g.f.timeout, 5*time.Second))
 	switch wrong := wrongServer(id, door, status, err); {
 	case wrong != nil:
 		return status, wrong
@@ -203,6 +203,8 @@ func (g *groupCall) there(id raft.ServerID, address, forClients, otherwise strin
 	case err != nil:
 		return status, fmt.Errorf("server %d does not answer at %s: %w; start it (`oarlock node %s %d`), or %s",
 			id, door, err, g.conf.Path(), id, otherwise)
+	case len(status.Groups) == 0:
+		return status, fmt.Errorf("server %d has not opened group %d; its application must open the group first", id, g.group)
 	}
 	return status, nil
 }

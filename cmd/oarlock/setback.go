@@ -24,23 +24,32 @@ type setBackFlags struct {
 	options config.SetBackOptions
 	until   string
 	confirm string
+	group   groupFlag
+	// doneVerb is the verb of the final message. Scripts that call the alias `restore` expect its own wording.
+	doneVerb string
 }
 
 func newRestore() *cobra.Command {
 	var f setBackFlags
 	c := &cobra.Command{
-		Use:   "restore [CONFIG] FILE",
-		Short: "Roll a running cluster back to a backup",
+		Use:     "rollback [CONFIG] FILE",
+		Aliases: []string{"restore"},
+		Short:   "Roll a running cluster back to a backup",
 		Long: "Replaces the state of the running cluster with the state of the backup in FILE. All writes that are not\n" +
 			"in FILE are lost, so first back up the current state to a different file. The cluster keeps its id and\n" +
 			"its members, which must all be reachable. The command verifies FILE, and asks for the cluster's id\n" +
 			"before it changes anything.\n\n" +
 			"One server restores the backup first, as a test. If its state machine fails, that server stops, and the\n" +
 			"cluster keeps its current state. In that case, restart the stopped server.\n\n" +
+			"A backup holds one group. If the cluster has several groups, roll back each of them with --group.\n\n" +
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
 			path, file := configAndFile(a)
+			f.doneVerb = "rolled back"
+			if c.CalledAs() == "restore" {
+				f.doneVerb = "set back"
+			}
 			return setBack(c.Context(), path, file, f)
 		},
 	}
@@ -50,6 +59,7 @@ func newRestore() *cobra.Command {
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
 	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a temporary copy of the backup's state (default: the "+
 		"system's temporary directory)")
+	f.group.addTo(c, groupRequired)
 	return c
 }
 
@@ -67,13 +77,16 @@ func setBack(ctx context.Context, configPath, path string, f setBackFlags) (err 
 	if o.Machine, err = machineFor(path); err != nil {
 		return err
 	}
-	c, err := newClient(conf, client.ReadLeader)
+	c, err := newAdminClient(conf, f.group.id)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	if err := requireSingleGroup(ctx, c); err != nil {
+		return err
+	}
 	o.Progress = (&backupProgress{next: time.Now().Add(progressPause)}).show
 	o.Confirm = func(info backup.Info) error {
 		if err := f.ask(conf.Cluster, info); err != nil {
@@ -92,8 +105,10 @@ func setBack(ctx context.Context, configPath, path string, f setBackFlags) (err 
 		return err
 	case o.DryRun:
 		fmt.Println("dry run: nothing was changed")
+	case f.group.id != 0:
+		fmt.Printf("group %d was %s by entry %d\n", f.group.id, f.doneVerb, index)
 	default:
-		fmt.Printf("the cluster was set back by entry %d\n", index)
+		fmt.Printf("the cluster was %s by entry %d\n", f.doneVerb, index)
 	}
 	return nil
 }

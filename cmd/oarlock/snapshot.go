@@ -11,18 +11,18 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func newSnapshot() *cobra.Command {
 	var timeout time.Duration
+	var group groupFlag
 	c := onConfig(&cobra.Command{
 		Use: "snapshot [CONFIG] [ID...]", Short: "Take a snapshot now",
-		Long: "Makes the servers take a snapshot now. This is useful before a planned restart, because it shortens the\n" +
-			"log replay. If no ID is given, every server in CONFIG takes a snapshot. A server does nothing if its\n" +
-			"latest snapshot is already up to date. No leader is needed.",
+		Long: "Makes the servers take a snapshot of each of their groups now. This is useful before a planned restart,\n" +
+			"because it shortens the log replay. If no ID is given, every server in CONFIG takes snapshots. A server\n" +
+			"does nothing if its latest snapshot is already up to date. No leader is needed.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkTimes(c); err != nil {
 			return err
@@ -35,9 +35,14 @@ func newSnapshot() *cobra.Command {
 		if err != nil {
 			return withCode(exitUsage, err)
 		}
-		return takeSnapshots(c.Context(), conf, ids, timeout)
+		ctx, stop := signalContext(c.Context())
+		defer stop()
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		return takeSnapshots(ctx, conf, ids, group.id, len(rest) > 0)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 10*time.Minute, "how long to wait until the snapshots are complete")
+	group.addTo(c, groupNarrows)
 	return c
 }
 
@@ -61,28 +66,79 @@ func chosenServers(conf *config.Config, words []string) (ids []raft.ServerID, er
 	return slices.Compact(ids), nil
 }
 
-func takeSnapshots(ctx context.Context, conf *config.Config, ids []raft.ServerID, timeout time.Duration) (err error) {
-	c, err := newClient(conf, client.ReadLeader)
-	if err != nil {
+// takeSnapshots makes the servers take a snapshot of one group, or of all their groups if group is 0. A server that does
+// not host the chosen group is skipped, unless the user has named that server.
+func takeSnapshots(ctx context.Context, conf *config.Config, ids []raft.ServerID, group raft.GroupID, named bool) error {
+	if _, err := dialer(conf); err != nil { // Report missing TLS files once, and not for each server.
 		return err
 	}
-	defer func() { err = errors.Join(err, c.Close()) }()
-	ctx, stop := signalContext(ctx)
-	defer stop()
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	taken, failed := make([]raft.Index, len(ids)), make([]error, len(ids))
+	taken, failed := make([][]takenSnapshot, len(ids)), make([]error, len(ids))
 	var running sync.WaitGroup
 	for i, id := range ids {
-		running.Go(func() { taken[i], failed[i] = c.TakeSnapshot(ctx, conf.ClientAddresses()[id]) })
+		running.Go(func() { taken[i], failed[i] = snapshotServer(ctx, conf, conf.ClientAddresses()[id], group) })
 	}
 	running.Wait()
+	hosted := slices.ContainsFunc(failed, func(err error) bool { return !errors.Is(err, errNotHosted) })
 	for i, id := range ids {
+		for _, s := range taken[i] {
+			if len(taken[i]) == 1 && s.group == raft.DefaultGroup {
+				fmt.Printf("server %d: the newest snapshot includes entry %d\n", id, s.index)
+			} else {
+				fmt.Printf("server %d, group %d: the newest snapshot includes entry %d\n", id, s.group, s.index)
+			}
+		}
+		if errors.Is(failed[i], errNotHosted) && group != 0 && hosted && !named {
+			failed[i] = nil
+		}
 		if failed[i] != nil {
 			failed[i] = fmt.Errorf("server %d: %w", id, failed[i])
-			continue
 		}
-		fmt.Printf("server %d: the newest snapshot includes entry %d\n", id, taken[i])
 	}
 	return errors.Join(failed...)
+}
+
+type takenSnapshot struct {
+	group raft.GroupID
+	index raft.Index
+}
+
+var errNotHosted = errors.New("no snapshot was taken, because the server does not host the group")
+
+// snapshotServer makes one server take its snapshots. It takes them one at a time, so that they do not compete for the
+// disk, and continues after a failure.
+func snapshotServer(ctx context.Context, conf *config.Config, address string, group raft.GroupID) (taken []takenSnapshot, err error) {
+	c, err := newAdminClient(conf, group)
+	if err != nil {
+		return nil, err
+	}
+	status, err := c.ServerStatus(ctx, address)
+	if err = errors.Join(err, c.Close()); err != nil {
+		return nil, fmt.Errorf("%s: %w", address, err)
+	}
+	switch {
+	case len(status.UnopenedGroups) > 0:
+		err = fmt.Errorf("no snapshot was taken of groups %v, because the application has not opened them", status.UnopenedGroups)
+	case len(status.Groups) == 0:
+		return nil, errNotHosted
+	}
+	for _, g := range status.Groups {
+		index, failure := snapshotGroup(ctx, conf, address, g.Group)
+		switch {
+		case failure == nil:
+			taken = append(taken, takenSnapshot{g.Group, index})
+		case len(status.Groups) > 1:
+			failure = fmt.Errorf("group %d: %w", g.Group, failure)
+		}
+		err = errors.Join(err, failure)
+	}
+	return taken, err
+}
+
+func snapshotGroup(ctx context.Context, conf *config.Config, address string, group raft.GroupID) (raft.Index, error) {
+	c, err := newAdminClient(conf, group)
+	if err != nil {
+		return 0, err
+	}
+	index, err := c.TakeSnapshot(ctx, address)
+	return index, errors.Join(err, c.Close())
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"time"
 
@@ -13,21 +12,23 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func newStatus() *cobra.Command {
 	var timeout time.Duration
 	var asJSON bool
+	var group groupFlag
 	c := onConfig(&cobra.Command{
 		Use:   "status [CONFIG]",
 		Short: "Show the state of every server",
-		Long: "Asks every server in CONFIG for its state. The NOTE column is empty for a healthy server; otherwise it\n" +
-			"describes the problem and what to do. The command works without a majority.\n\n" +
+		Long: "Asks every server in CONFIG for the state of all its groups. The NOTE column is empty for a healthy server;\n" +
+			"otherwise it describes the problem and what to do. The command works without a majority.\n\n" +
 			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +
 			"elected.\n\n" +
-			"The exit status is 1 if any of these is true: no server knows of a leader; two servers report themselves\n" +
-			"as leader; a server runs on a store that the others do not recognize.\n\n" + aboutStatusJSON,
+			"The exit status is 1 if any of these is true: a group has no leader; two servers report themselves as\n" +
+			"leader of a group; a server runs on a store that the others do not recognize.\n\n" + aboutStatusJSON,
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if err := checkTimes(c); err != nil {
 			return err
@@ -36,16 +37,23 @@ func newStatus() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return printStatus(conf, timeout, asJSON)
+		return printStatus(conf, group.id, timeout, asJSON)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 2*time.Second, "how long to wait for each server")
 	c.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	group.addTo(c, groupNarrows)
 	return c
 }
 
-// askAll asks all members of the file, and returns their answers by id.
+// askAll asks all members in the configuration file for all their groups.
 func askAll(conf *config.Config, timeout time.Duration) []askedMember {
-	told := askMembers(conf, conf.ClientAddresses(), timeout)
+	return askAllAbout(conf, 0, timeout)
+}
+
+// askAllAbout asks all members in the configuration file for one group, or for all groups if group is 0. The answers
+// are sorted by server id.
+func askAllAbout(conf *config.Config, group raft.GroupID, timeout time.Duration) []askedMember {
+	told := askMembers(conf, conf.ClientAddresses(), group, timeout)
 	var answers []askedMember
 	for range conf.Members {
 		answers = append(answers, <-told)
@@ -54,21 +62,27 @@ func askAll(conf *config.Config, timeout time.Duration) []askedMember {
 	return answers
 }
 
-func printStatus(conf *config.Config, timeout time.Duration, asJSON bool) error {
-	answers := askAll(conf, timeout)
+func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON bool) error {
+	answers := askAllAbout(conf, group, timeout)
 	disputed := disputes(answers)
 	if len(disputed) > 0 {
-		// A leader that was deposed, and has not heard of it, steps down within that time.
+		// Two leaders are normal for a moment: a deposed leader may need an election timeout to notice and step down.
 		time.Sleep(conf.Timing.ElectionTimeoutMax)
-		answers = askAll(conf, timeout)
+		answers = askAllAbout(conf, group, timeout)
 		disputed = disputes(answers)
 	}
 	view := viewStatus(answers, disputed)
+	groups, leaderless := view.leaderlessGroups()
+	onlyDefault := len(withoutDefaultGroup(groups)) == 0
 	show := func() error {
-		if err := view.print(); err != nil || view.led() {
-			return err
+		err := view.print()
+		for _, id := range leaderless {
+			if !onlyDefault {
+				fmt.Printf("\ngroup %d has no leader:", id)
+			}
+			err = errors.Join(err, printElections(answers, id))
 		}
-		return printElections(answers)
+		return err
 	}
 	if asJSON {
 		show = func() error { return printJSON(view) }
@@ -79,13 +93,17 @@ func printStatus(conf *config.Config, timeout time.Duration, asJSON bool) error 
 	if denied := slices.IndexFunc(answers, func(a askedMember) bool { return errors.Is(a.err, client.ErrDenied) }); denied >= 0 {
 		return answers[denied].err
 	}
-	if !slices.ContainsFunc(answers, func(a askedMember) bool { return a.err == nil }) {
+	switch {
+	case !slices.ContainsFunc(answers, func(a askedMember) bool { return a.err == nil }):
 		return fmt.Errorf("no server of %s answers; start them: `oarlock node %s ID`", conf.Path(), conf.Path())
-	}
-	if !view.led() {
+	case len(groups) == 0:
+		return fmt.Errorf("no server of %s that answers has group %d", conf.Path(), cmp.Or(group, raft.DefaultGroup))
+	case len(leaderless) > 0 && onlyDefault:
 		return fmt.Errorf("no server of %s knows a leader: writes and linearizable reads are unavailable", conf.Path())
-	}
-	if len(disputed) > 0 {
+	case len(leaderless) > 0:
+		return fmt.Errorf("no server of %s knows a leader of groups %v: their writes and linearizable reads are unavailable",
+			conf.Path(), leaderless)
+	case len(disputed) > 0:
 		return fmt.Errorf("the servers of %s may have diverged into two histories: see the NOTE column for what to do", conf.Path())
 	}
 	return nil
@@ -95,68 +113,46 @@ func askStatus(conf *config.Config, m config.Member, timeout time.Duration) (cli
 	return askAddress(conf, conf.ClientAddresses()[m.ID], timeout)
 }
 
-// probeTimeout is how long a command waits for a server that need not be there.
+// probeTimeout is how long a command waits for a server that may not be running.
 const probeTimeout = 2 * time.Second
 
-// askAddress asks the one server at an address.
+// askAddress asks the server at an address for the status of its default group.
 func askAddress(conf *config.Config, address string, timeout time.Duration) (client.Status, error) {
-	dial, err := dialer(conf)
-	if err != nil {
-		return client.Status{}, err
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
-	// A client would go on trying. Here one refusal is the answer: nobody is there.
-	once := func(ctx context.Context, address string) (net.Conn, error) {
-		conn, err := dial(ctx, address)
-		if err != nil {
-			end(err)
-		}
-		return conn, err
-	}
-	c, err := client.New(client.Options{Servers: []string{address}, Cluster: conf.Cluster, Dial: once, Sessionless: true})
-	if err != nil {
-		return client.Status{}, err
-	}
-	defer c.Close() //nolint:errcheck // it has no session to end
-	status, err := c.Status(ctx)
-	if cause := context.Cause(ctx); err != nil && cause != nil && !errors.Is(cause, context.DeadlineExceeded) {
-		err = cause
-	}
-	return status, err
+	return askServer(conf, address, raft.DefaultGroup, timeout)
 }
 
-// note says what an operator should know of a group beyond its numbers.
-func note(g client.GroupStatus) (notes []string) {
-	if g.Fenced != "" {
-		notes = append(notes, "stopped: "+g.Fenced)
+// askServer makes one attempt to get a server's status, with one group, or with all groups if group is 0.
+func askServer(conf *config.Config, address string, group raft.GroupID, timeout time.Duration) (client.Status, error) {
+	c, err := newClientWith(conf, client.Options{Servers: []string{address}, Group: group, ResponseBytesMax: statusBytesMax})
+	if err != nil {
+		return client.Status{}, err
 	}
-	switch {
-	case !g.Born && len(g.Missing) == 0:
-		notes = append(notes, "not a member yet: run `oarlock member add` if its id is new, or `oarlock member replace` "+
-			"if the server has lost its disk")
-	case !g.Born:
-		notes = append(notes, fmt.Sprintf("not bootstrapped yet: start servers %v, and check that all servers reach each other", g.Missing))
+	defer c.Close() //nolint:errcheck // The client has no session to close.
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return c.ServerStatus(ctx, address)
+}
+
+// replicaHealth returns the facts by which package health judges a remote replica.
+func replicaHealth(g client.GroupStatus) health.Replica {
+	return health.Replica{
+		Leader: g.Leader, Applied: g.Applied, Bootstrapped: g.Born, Missing: g.Missing, Removed: g.Removed,
+		LostData: g.LostData, StorageHung: g.StorageHung, Failure: g.Fenced, Refusal: g.Refusal, NoSnapshot: g.NoSnapshot,
 	}
-	if g.Refusal != "" {
-		notes = append(notes, g.Refusal)
-	}
-	if g.NoSnapshot != "" {
-		notes = append(notes, "waits for the leader's snapshot: "+g.NoSnapshot)
-	}
-	if g.StorageHung {
-		notes = append(notes, "its disk does not respond")
+}
+
+// replicaNotes returns the NOTE column of a replica: its problems, then the states that it is passing through.
+func replicaNotes(g client.GroupStatus) []string {
+	replica := replicaHealth(g)
+	notes := append([]string{}, replica.Problems()...)
+	if waiting := replica.Waiting(); waiting != "" {
+		notes = append(notes, waiting)
 	}
 	if g.Transferring {
 		notes = append(notes, "transferring leadership")
 	}
 	if g.Membership.Membership.Changing() && g.Role == raft.RoleLeader.String() {
 		notes = append(notes, "changing the membership: "+stageOf(g.Membership.Membership))
-	}
-	if g.Born && g.Fenced == "" && g.Leader == 0 && !g.Removed {
-		notes = append(notes, "knows no leader")
 	}
 	return notes
 }

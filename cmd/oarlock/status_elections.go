@@ -13,7 +13,7 @@ import (
 )
 
 // printElections says of each server of a cluster without a leader how far its log goes, and why it does not lead.
-func printElections(answers []askedMember) error {
+func printElections(answers []askedMember, group raft.GroupID) error {
 	if !slices.ContainsFunc(answers, func(a askedMember) bool { return a.err == nil }) {
 		return nil // there is nothing to add
 	}
@@ -21,17 +21,19 @@ func printElections(answers []askedMember) error {
 	fmt.Fprintln(w, "\nSERVER\tLAST TERM\tLAST ENTRY\tELECTION")
 	for i := range answers {
 		a := &answers[i]
-		g, ok := a.group()
-		if !ok {
+		switch g, ok := a.group(group); {
+		case a.err != nil:
 			fmt.Fprintf(w, "%d\t-\t-\tdoes not answer\n", a.id)
-			continue
+		case !ok:
+			fmt.Fprintf(w, "%d\t-\t-\thas not opened the group\n", a.id)
+		default:
+			fmt.Fprintf(w, "%d\t%d\t%d\t%s\n", a.id, g.LastTerm, max(g.Next, 1)-1, electionNote(a, g, answers))
 		}
-		fmt.Fprintf(w, "%d\t%d\t%d\t%s\n", a.id, g.LastTerm, max(g.Next, 1)-1, electionNote(a, answers))
 	}
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	o := outlook{answers: answers}
+	o := outlook{group: group, answers: answers}
 	most, _ := o.knows()
 	if most == nil {
 		return nil
@@ -42,12 +44,11 @@ func printElections(answers []askedMember) error {
 }
 
 // electionNote adds to what a server says the reason that only a comparison shows: others refuse a shorter log.
-func electionNote(a *askedMember, answers []askedMember) string {
-	g, _ := a.group()
+func electionNote(a *askedMember, g client.GroupStatus, answers []askedMember) string {
 	text := cmp.Or(g.Election, "not reported by this version")
 	var ahead []string
 	for i := range answers {
-		o, ok := answers[i].group()
+		o, ok := answers[i].group(g.Group)
 		if ok && answers[i].id != a.id && votes(o, &answers[i]) && newerLog(o, g) {
 			ahead = append(ahead, fmt.Sprint(answers[i].id))
 		}

@@ -26,7 +26,7 @@ func TestStatusWithoutALeaderSaysWhoseLogIsTooShort(t *testing.T) {
 		{id: 3, err: errors.New("refused")},
 		says(4, 0, 9, ""), // an old version
 	}
-	text, err := printed(t, &cobra.Command{RunE: func(*cobra.Command, []string) error { return printElections(answers) }})
+	text, err := printed(t, &cobra.Command{RunE: func(*cobra.Command, []string) error { return printElections(answers, raft.DefaultGroup) }})
 	require.NoError(t, err)
 	require.Equal(t, `
 SERVER  LAST TERM  LAST ENTRY  ELECTION

@@ -3,10 +3,13 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -17,7 +20,10 @@ const aboutStatusJSON = "--json prints an object with the list \"servers\". Each
 	"  store         the id of the store that the server runs on\n" +
 	"  stopping      true: the server is shutting down\n" +
 	"  version       the server's oarlock version; empty if the server is too old to report it\n" +
-	"  groups        the server's Raft groups: one, unless your application opens more\n\n" +
+	"  groups        the server's Raft groups: one, unless your application opens more\n" +
+	"  unopened      the ids of groups that the server has stored or is a member of, but has not opened;\n" +
+	"                absent if there are none\n" +
+	"  notes         the server's problems if it has no open group; otherwise they are in its first group\n\n" +
 	"Each group has:\n\n" +
 	"  group, role, term, leader, first, next, commit, applied\n" +
 	"                the columns of the table; leader is 0 if the server knows of no leader\n" +
@@ -44,6 +50,10 @@ type serverView struct {
 	Stopping bool        `json:"stopping"`
 	Version  string      `json:"version"` // empty: it is too old to say
 	Groups   []groupView `json:"groups"`
+	// Unopened lists the groups that the server should run, but has not opened.
+	Unopened []raft.GroupID `json:"unopened,omitempty"`
+	// Notes holds the server's problems only if Groups is empty. Scripts expect them in the notes of the first group.
+	Notes []string `json:"notes,omitempty"`
 }
 
 // groupView is a server's replica of one group.
@@ -67,6 +77,7 @@ type groupView struct {
 
 func viewStatus(answers []askedMember, disputed map[replicaKey][]string) statusView {
 	view := statusView{Servers: []serverView{}}
+	memberOf := groupsByMember(answers)
 	for _, a := range answers {
 		s := serverView{ID: a.id, Address: a.address, Groups: []groupView{}}
 		if a.err != nil {
@@ -78,8 +89,12 @@ func viewStatus(answers []askedMember, disputed map[replicaKey][]string) statusV
 		if !a.status.Store.IsZero() { // servers of old versions do not say
 			s.Store = a.status.Store.String()
 		}
+		s.Unopened = unopenedGroups(a.status, memberOf[a.id])
+		if len(a.status.Groups) == 0 {
+			s.Notes = a.status.Troubles
+		}
 		for i, g := range a.status.Groups {
-			notes := append(append([]string{}, note(g)...), disputed[replicaKey{a.id, g.Group}]...)
+			notes := append(replicaNotes(g), disputed[replicaKey{a.id, g.Group}]...)
 			if i == 0 { // they are the server's
 				notes = append(notes, a.status.Troubles...)
 			}
@@ -94,28 +109,66 @@ func viewStatus(answers []askedMember, disputed map[replicaKey][]string) statusV
 	return view
 }
 
-// led reports whether a server knows a leader.
-func (v statusView) led() bool {
-	for _, s := range v.Servers {
-		for _, g := range s.Groups {
-			if g.Leader != 0 {
-				return true
+// groupsByMember returns, for each server, the groups whose leader lists it as a member.
+func groupsByMember(answers []askedMember) map[raft.ServerID][]raft.GroupID {
+	groups := make(map[raft.ServerID][]raft.GroupID)
+	for _, a := range answers {
+		for _, g := range a.status.Groups {
+			if g.Role != raft.RoleLeader.String() {
+				continue
+			}
+			for _, m := range g.Membership.Membership.Members() {
+				groups[m.ID] = append(groups[m.ID], g.Group)
 			}
 		}
 	}
-	return false
+	return groups
+}
+
+// unopenedGroups returns the groups that a server has stored or is a member of, but has not opened. The server's own
+// list is not enough: servers older than 0.3.0 send none, and a server with a new disk has stored nothing.
+func unopenedGroups(s client.Status, memberOf []raft.GroupID) []raft.GroupID {
+	unopened := make(map[raft.GroupID]bool)
+	for _, id := range slices.Concat(s.UnopenedGroups, memberOf) {
+		unopened[id] = true
+	}
+	for _, g := range s.Groups {
+		delete(unopened, g.Group)
+	}
+	return slices.Sorted(maps.Keys(unopened))
+}
+
+// leaderlessGroups returns all groups in the view, and those for which no running replica knows a leader.
+func (v statusView) leaderlessGroups() (all, leaderless []raft.GroupID) {
+	led := make(map[raft.GroupID]bool)
+	for _, s := range v.Servers {
+		all = append(all, s.Unopened...)
+		for _, g := range s.Groups {
+			all = append(all, g.Group)
+			led[g.Group] = led[g.Group] || g.Leader != 0 && g.Stopped == ""
+		}
+	}
+	slices.Sort(all)
+	all = slices.Compact(all)
+	return all, slices.DeleteFunc(slices.Clone(all), func(id raft.GroupID) bool { return led[id] })
 }
 
 func (v statusView) print() error {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "SERVER\tADDRESS\tGROUP\tROLE\tTERM\tLEADER\tFIRST\tNEXT\tCOMMIT\tAPPLIED\tVERSION\tNOTE")
 	for _, s := range v.Servers {
-		if s.Error != "" {
-			fmt.Fprintf(w, "%d\t%s\t-\t-\t-\t-\t-\t-\t-\t-\t-\t%s\n", s.ID, s.Address, s.Error)
+		printEmptyRow := func(group any, note string) {
+			fmt.Fprintf(w, "%d\t%s\t%v\t-\t-\t-\t-\t-\t-\t-\t%s\t%s\n", s.ID, s.Address, group, cmp.Or(s.Version, "-"), note)
+		}
+		if len(s.Groups) == 0 && (len(s.Unopened) == 0 || len(s.Notes) > 0) {
+			printEmptyRow("-", cmp.Or(s.Error, strings.Join(s.Notes, "; ")))
 		}
 		for _, g := range s.Groups {
 			fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%s\t%s\n",
 				s.ID, s.Address, g.Group, g.Role, g.Term, g.Leader, g.First, g.Next, g.Commit, g.Applied, cmp.Or(s.Version, "-"), strings.Join(g.Notes, "; "))
+		}
+		for _, id := range s.Unopened {
+			printEmptyRow(id, "not open: the application must open this group after every start")
 		}
 	}
 	return w.Flush()

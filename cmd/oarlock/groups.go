@@ -1,0 +1,103 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// groupFlag is the value of --group. Its id is 0 if the flag was not given: the command must then cover all groups, or
+// refuse to run if there are several.
+type groupFlag struct{ id raft.GroupID }
+
+// The help texts of --group.
+const (
+	groupNarrows  = "limit the command to group `N` (default: all groups)"
+	groupRequired = "work on group `N`; required if there are several groups"
+	groupShown    = "show group `N` (default: group 1)"
+)
+
+func (f *groupFlag) addTo(c *cobra.Command, help string) { c.PersistentFlags().Var(f, "group", help) }
+
+// Set implements pflag.Value.
+func (f *groupFlag) Set(word string) error {
+	id, err := strconv.ParseUint(word, 10, 64)
+	if err != nil || id == 0 {
+		return errors.New("a group id is a positive whole number")
+	}
+	f.id = raft.GroupID(id)
+	return nil
+}
+
+// String implements pflag.Value.
+func (f *groupFlag) String() string { return strconv.FormatUint(uint64(f.id), 10) }
+
+// Type implements pflag.Value.
+func (f *groupFlag) Type() string { return "group" }
+
+func (f groupFlag) orDefault() raft.GroupID { return cmp.Or(f.id, raft.DefaultGroup) }
+
+// statusBytesMax bounds the responses that the admin commands accept. A status has some hundred bytes for each group.
+const statusBytesMax = 64 << 20
+
+// newAdminClient returns a client for admin requests. group is 0 unless the user has chosen one.
+func newAdminClient(conf *config.Config, group raft.GroupID) (*client.Client, error) {
+	return newClientWith(conf, client.Options{
+		Addresses: conf.ClientAddresses(), Group: group, Sessionless: true, ResponseBytesMax: statusBytesMax,
+	})
+}
+
+// requireSingleGroup fails if the cluster has several groups and the user has not chosen one.
+func requireSingleGroup(ctx context.Context, c *client.Client) error {
+	err := c.RequireSingleGroup(ctx)
+	if errors.Is(err, client.ErrSeveralGroups) {
+		return fmt.Errorf("%w with --group N", err)
+	}
+	return err
+}
+
+// mentionOtherGroups tells the user of a command that shows one group that the cluster has more. The note goes to
+// standard error, so that scripts read the same output as with a single group.
+func (g *groupCall) mentionOtherGroups() {
+	if g.f.group.id != 0 {
+		return
+	}
+	groups, err := g.client.Groups(g.ctx)
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "this is group %d, and there may be others: %v\n", g.group, err)
+	} else if others := withoutDefaultGroup(groups); len(others) > 0 {
+		fmt.Fprintf(os.Stderr, "this is group %d; the cluster also has groups %v: show one with --group N\n", g.group, others)
+	}
+}
+
+func withoutDefaultGroup(groups []raft.GroupID) []raft.GroupID {
+	return slices.DeleteFunc(slices.Clone(groups), func(id raft.GroupID) bool { return id == raft.DefaultGroup })
+}
+
+// groupsAtOnce limits how many groups a command works on concurrently, because each one needs its own connections.
+const groupsAtOnce = 16
+
+// forEachGroup calls do concurrently for each group, with the group's position in the list.
+func forEachGroup(groups []raft.GroupID, do func(i int, group raft.GroupID)) {
+	var running sync.WaitGroup
+	slots := make(chan struct{}, groupsAtOnce)
+	for i, group := range groups {
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			do(i, group)
+		})
+	}
+	running.Wait()
+}
