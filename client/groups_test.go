@@ -1,0 +1,152 @@
+package client_test
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/memlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine/kv"
+	"github.com/oarlock/oarlock/transport"
+	"github.com/oarlock/oarlock/transport/memnet"
+)
+
+// groupPlacement says which groups a server has besides the default group, and whether clients can reach the server.
+type groupPlacement struct {
+	open, unopened []raft.GroupID
+	refuses, hangs bool
+}
+
+// startPlacedServers starts one server for each placement, with ids from 1. All are members of the default group. The
+// result dials them.
+func startPlacedServers(t *testing.T, placements []groupPlacement) func(context.Context, string) (net.Conn, error) {
+	network := memnet.New(1)
+	var members []raft.Member
+	for i := range placements {
+		members = append(members, raft.Member{ID: raft.ServerID(i + 1), Address: memnet.Address(raft.ServerID(i + 1))})
+	}
+	var servers []*server.Server
+	for i, p := range placements {
+		id := persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: members[i].ID, Store: raft.StoreID{byte(i + 1)}}
+		log := memlog.New(id)
+		for _, group := range p.unopened {
+			require.NoError(t, log.Save([]persistentlog.Update{{Group: group, Hard: &raft.HardState{Term: 1}}}))
+		}
+		files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
+		require.NoError(t, err)
+		s, err := server.Open(server.Options{
+			Log: log, Snapshots: files, Workers: 1,
+			Transport: network.Transport(transport.Local{Cluster: id.Cluster, Server: id.Server, Store: id.Store, Run: raft.RunID(i + 1)}),
+			Group:     server.GroupOptions{ID: raft.DefaultGroup, StateMachine: kv.New(), Founders: members},
+		})
+		require.NoError(t, err)
+		t.Cleanup(func() {
+			require.NoError(t, s.CloseNow())
+			require.NoError(t, files.Close())
+		})
+		for _, group := range p.open {
+			require.NoError(t, s.OpenGroup(server.GroupOptions{ID: group, StateMachine: kv.New(), Founders: members[i : i+1]}))
+		}
+		servers = append(servers, s)
+	}
+	time.Sleep(time.Minute) // in virtual time: the groups bootstrap and elect their leaders
+	return func(ctx context.Context, address string) (net.Conn, error) {
+		i := slices.IndexFunc(members, func(m raft.Member) bool { return m.Address == address })
+		switch {
+		case placements[i].refuses:
+			return nil, fmt.Errorf("%s refuses connections", address)
+		case placements[i].hangs:
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		near, far := net.Pipe()
+		go servers[i].ServeConn(far)
+		return near, nil
+	}
+}
+
+func newGroupsClient(t *testing.T, dial func(context.Context, string) (net.Conn, error), group raft.GroupID) *client.Client {
+	c, err := client.New(client.Options{Servers: []string{memnet.Address(1)}, Dial: dial, Group: group})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, c.Close()) })
+	return c
+}
+
+// The client knows only server 1, which often hosts none of the additional groups.
+func TestGroupsListsEveryGroupOfAReachableServer(t *testing.T) {
+	seed := rand.Uint64()
+	t.Log("seed", seed)
+	random := rand.New(rand.NewPCG(seed, 0))
+	for range 15 {
+		placements := make([]groupPlacement, 3)
+		want := map[raft.GroupID]bool{raft.DefaultGroup: true}
+		for i := range placements {
+			p := &placements[i]
+			p.refuses, p.hangs = i > 0 && random.IntN(5) == 0, i > 0 && random.IntN(5) == 0
+			for n, list := range []*[]raft.GroupID{&p.open, &p.unopened} {
+				if group := raft.GroupID(2 + 2*i + n); random.IntN(4) == 0 {
+					*list = append(*list, group)
+					if !p.refuses && !p.hangs {
+						want[group] = true
+					}
+				}
+			}
+		}
+		synctest.Test(t, func(t *testing.T) {
+			dial := startPlacedServers(t, placements)
+			c := newGroupsClient(t, dial, 0)
+			groups, err := c.Groups(t.Context())
+			require.NoError(t, err)
+			require.Equal(t, slices.Sorted(maps.Keys(want)), groups, "%+v", placements)
+			if err := c.RequireSingleGroup(t.Context()); len(groups) == 1 {
+				require.NoError(t, err)
+			} else {
+				require.ErrorIs(t, err, client.ErrSeveralGroups)
+				require.ErrorContains(t, err, fmt.Sprintf("would miss groups %v", groups[1:]))
+			}
+			require.NoError(t, newGroupsClient(t, dial, raft.DefaultGroup).RequireSingleGroup(t.Context()))
+		})
+	}
+}
+
+func TestRequireSingleGroupFailsIfNoServerAnswers(t *testing.T) {
+	for _, p := range []groupPlacement{{refuses: true}, {hangs: true}} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newGroupsClient(t, startPlacedServers(t, []groupPlacement{p}), 0)
+			require.ErrorIs(t, c.RequireSingleGroup(t.Context()), client.ErrNotSent)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			err := c.RequireSingleGroup(ctx)
+			require.ErrorIs(t, err, client.ErrNotSent)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+		})
+	}
+}
+
+func TestServerStatusListsAllGroupsUnlessOneIsChosen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dial := startPlacedServers(t, []groupPlacement{{open: []raft.GroupID{2}, unopened: []raft.GroupID{3}}})
+		for chosen, want := range map[raft.GroupID]string{0: "[1 2] [3]", 2: "[2] []", 3: "[] [3]", 4: "[] []"} {
+			status, err := newGroupsClient(t, dial, chosen).ServerStatus(t.Context(), memnet.Address(1))
+			require.NoError(t, err)
+			require.EqualValues(t, 1, status.Server)
+			var open []raft.GroupID
+			for _, g := range status.Groups {
+				open = append(open, g.Group)
+			}
+			require.Equal(t, want, fmt.Sprint(open, status.UnopenedGroups), "group %d", chosen)
+		}
+	})
+}
