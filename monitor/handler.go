@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"net/http/pprof"
 	"strings"
 	"time"
 
@@ -40,13 +39,9 @@ func Handler(s *server.Server, o Options) http.Handler {
 	routes.HandleFunc("/status", h.status)
 	routes.HandleFunc("/events", h.events)
 	if o.Profiles {
-		routes.HandleFunc("/debug/pprof/", pprof.Index)
-		routes.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
-		routes.HandleFunc("/debug/pprof/profile", pprof.Profile)
-		routes.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
-		routes.HandleFunc("/debug/pprof/trace", pprof.Trace)
+		routes.HandleFunc(profilesRoute, serveProfiles)
 	} else {
-		routes.HandleFunc("/debug/pprof/", func(w http.ResponseWriter, _ *http.Request) {
+		routes.HandleFunc(profilesRoute, func(w http.ResponseWriter, _ *http.Request) {
 			http.Error(w, "profiles are off; set metrics.profiles = true, and restart the server", http.StatusForbidden)
 		})
 	}
