@@ -13,7 +13,7 @@
 
 #include "oarlock.h"
 
-#define OAR_VERSION "0.1.0"
+#define OAR_VERSION "0.3.0-dev"
 
 /* ---- The calling thread (thread.c) ---- */
 

@@ -1,46 +1,57 @@
 package server
 
 import (
+	"regexp"
 	"runtime/debug"
 	"sync"
 )
 
-// release is the version of this source, for programs whose build does not know it.
-const release = "0.1.0"
+// release is the version of this source code. It is reported if the build does not name a tagged version.
+const release = "0.3.0-dev"
 
 // modulePath is this module's name in the build information of a program.
 const modulePath = "github.com/oarlock/oarlock"
 
-// version returns the version of oarlock in the running program: that of the module, as the Go command recorded it, or
-// that of the source with "-dev" and the commit, if the program was built in a working copy.
+// Version returns the version of oarlock in the running program: the module's tag, or else the version of the source
+// code followed by the commit, if that is known. It is meant for people. Do not use it to detect features, because
+// releases 0.1.0 and 0.2.0 both report 0.1.0.
+func Version() string { return version() }
+
 var version = sync.OnceValue(func() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
-		return release + "-dev"
+		return release
 	}
 	return versionOf(info)
 })
 
+// pseudoVersion matches the end of the version that the go command makes up for a commit without a tag. The number at
+// its start says nothing about the source code, so only the commit is used.
+var pseudoVersion = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+dirty)?$`)
+
 func versionOf(info *debug.BuildInfo) string {
-	main := info.Main
-	if main.Path != modulePath {
-		for _, d := range info.Deps {
-			if d.Path == modulePath {
-				main = *d
-				for main.Replace != nil {
-					main = *main.Replace
-				}
+	module := info.Main
+	for _, d := range info.Deps {
+		if d.Path == modulePath {
+			module = *d
+			for module.Replace != nil {
+				module = *module.Replace
 			}
 		}
 	}
-	if main.Version != "" && main.Version != "(devel)" {
-		return main.Version
+	if found := pseudoVersion.FindStringSubmatch(module.Version); found != nil {
+		if found[2] != "" {
+			return release + "+" + found[1] + ".dirty"
+		}
+		return release + "+" + found[1]
 	}
-	version := release + "-dev"
+	if module.Version != "" && module.Version != "(devel)" {
+		return module.Version
+	}
 	for _, s := range info.Settings {
 		if s.Key == "vcs.revision" && info.Main.Path == modulePath && len(s.Value) >= 12 {
-			version += "+" + s.Value[:12]
+			return release + "+" + s.Value[:12]
 		}
 	}
-	return version
+	return release
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"runtime/debug"
 	"slices"
 	"strings"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/server"
 )
 
 func main() {
@@ -31,7 +31,7 @@ func newRoot() *cobra.Command {
 		Long: "Runs the servers of a replicated key-value store, and manages clusters. One TOML file describes all\n" +
 			"members of a cluster. `oarlock init` writes this file and formats the data directories.\n\n" +
 			"OARLOCK_LOG sets the log level of a server, globally or per component: OARLOCK_LOG=raft=debug,info",
-		Version: version(), SilenceUsage: true, SilenceErrors: true,
+		Version: server.Version(), SilenceUsage: true, SilenceErrors: true,
 		Args: subcommand, RunE: showHelp,
 	}
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return withCode(exitUsage, err) })
@@ -40,14 +40,6 @@ func newRoot() *cobra.Command {
 	root.AddCommand(newSnapshot(), newLog(), newRepair(), newRestore())
 	describeConfig(root)
 	return root
-}
-
-// version is that of the module, as the Go command stamped it.
-func version() string {
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
-		return info.Main.Version
-	}
-	return "unknown"
 }
 
 // args checks the number of arguments and calls what is missing by its name.
