@@ -234,7 +234,7 @@ func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
 func (r *replica) localQuery(q []byte, done Completion) *queryJob {
 	local := query{query: q, done: done}
 	return &queryJob{
-		a: r.apply, answering: r.answering, queries: []query{local}, bytes: local.size(), counted: [2]*bound{&r.bounds.inbox, &r.shared.bounds.inbox},
+		ctx: r.ctx, a: r.apply, answering: r.answering, queries: []query{local}, bytes: local.size(), counted: [2]*bound{&r.bounds.inbox, &r.shared.bounds.inbox},
 	}
 }
 

@@ -18,8 +18,11 @@ var ErrStuck = errors.New("server: close: shutdown did not complete in time")
 // election timeout, but at most half of CloseTimeout. If all other voters are still catching up after a restart, the
 // limit is three quarters of CloseTimeout instead.
 //
-// Proposals in progress then fail with ErrUnknown, and calls that have not started are rejected. Finally, Close closes
-// the transport and the log.
+// Proposals in progress then fail with ErrUnknown, and calls that have not started are rejected. Close cancels long
+// jobs, such as writing, fetching, verifying or restoring a snapshot, a backup and a rollback. The state machine gets an
+// error from the writer of Snapshot.WriteTo or the reader of Restore within the next 64 KiB, and should return that
+// error. A cancelled job is not a failure, and the next start repeats it if necessary. Finally, Close closes the
+// transport and the log.
 //
 // If a system call, the state machine or another component hangs, the log stays open, and Close returns an error that
 // matches ErrStuck and identifies the component. In that case you may call Close again. Otherwise, repeated calls
@@ -185,10 +188,14 @@ func (s *Server) shutDown(c *closer, parts bool) (failed error) {
 
 // busyIn names what runs beside the loops of groups and does not end.
 func busyIn(groups []*group) []error {
+	calls := findBlockedCalls()
 	all := []error{errors.New("background jobs are still running")}
 	for _, g := range groups {
 		if g.apply.busy() {
 			all = append(all, fmt.Errorf("a call to the state machine of group %d has not returned", g.id))
+			if call, ok := calls[g.apply.address()]; ok {
+				all = append(all, selfWaitError(g.id, call))
+			}
 		}
 		if g.files.busy() {
 			all = append(all, fmt.Errorf("a snapshot of group %d is still being written", g.id))

@@ -32,6 +32,8 @@ type cluster struct {
 	members []*member
 	machine func(*member) statemachine.StateMachine
 	options func(*server.Options)
+
+	blockBytesMax, frameBytesMax int // the limits of the transports; 0 selects the default
 }
 
 // member is a server that can crash and come back on what its disk kept.
@@ -126,6 +128,7 @@ func (m *member) open() error {
 		Log: m.log, Snapshots: m.files, Seed: uint64(m.id)*1000 + m.runs, Workers: 2,
 		Transport: m.c.net.Transport(transport.Local{
 			Cluster: identity.Cluster, Server: identity.Server, Store: identity.Store, Run: raft.RunID(uint64(m.id)<<32 + m.runs),
+			BlockBytesMax: m.c.blockBytesMax, FrameBytesMax: m.c.frameBytesMax,
 		}),
 		Group: server.GroupOptions{
 			ID: group, StateMachine: m.machine, Founders: m.c.founders(), SnapshotKeepBytes: 1, // the default is longer than any test's log
@@ -316,6 +319,10 @@ func machineOf(m statemachine.StateMachine) *ledger {
 	case *slowWriter:
 		return &m.ledger
 	case *paced:
+		return &m.ledger
+	case *slowIO:
+		return &m.ledger
+	case *reentrant:
 		return &m.ledger
 	case *plodder:
 		return &m.ledger

@@ -95,6 +95,9 @@ func (r *replica) finishFill(now time.Duration, j *fillJob) {
 		}
 		j.result = raft.FillDropped
 	}
+	if j.late == nil {
+		r.checkOversized(now, j)
+	}
 	next, bytes := j.read()
 	if j.late == nil {
 		m, send := r.node.Filled(now, j.fill.To, j.fill.ToStore, j.fill.Seq, j.result, next, bytes)

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 // queryJob runs queries against the state machine once their consistency requirements are met.
 type queryJob struct {
 	outcome
+	ctx       context.Context
 	a         *apply.Applier
 	answering func(begins bool) // Options.Answering for this group, or nil
 	index     raft.Index        // what they have to see
@@ -44,6 +46,10 @@ func (j *queryJob) Step() (done bool) {
 	defer panics.Recover(func() string { return fmt.Sprintf("query after entry %d", j.a.Applied()) }, &j.err)
 	applied := j.a.Applied()
 	for len(j.queries) > 0 {
+		if j.ctx.Err() != nil {
+			j.err = context.Cause(j.ctx)
+			return done
+		}
 		q := &j.queries[0]
 		var result []byte
 		var err error

@@ -135,6 +135,9 @@ func (r *replica) carrySave(a *raft.Actions) {
 			return
 		}
 		r.snapshot.log.appended(b, r.group.SnapshotKeepBytes)
+		if b.Size() > r.shared.options.BlockBytesMax {
+			r.oversized.next = b.Next()
+		}
 		if b.Kind() == raft.KindSetBack {
 			r.setBack.appended = b.First()
 		}

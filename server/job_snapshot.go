@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -40,6 +41,7 @@ func (j *captureJob) Drop(why error) { j.err = why }
 type writeJob struct {
 	outcome
 	timed
+	ctx       context.Context
 	snapshots persistentlog.Snapshots
 	image     *apply.Image
 	meta      raft.SnapshotMeta // with size and checksum
@@ -77,7 +79,7 @@ func (j *writeJob) write() (meta raft.SnapshotMeta, err error) {
 			err = errors.Join(err, file.Abort(false))
 		}
 	}()
-	if err := j.image.Write(roomWriter{file, j.room}); err != nil {
+	if err := j.image.Write(j.ctx, roomWriter{file, j.room}); err != nil {
 		return meta, err
 	}
 	committed = true
@@ -100,6 +102,7 @@ func (j *writeJob) Drop(why error) {
 // compactJob deletes the log entries and snapshots that are no longer needed.
 type compactJob struct {
 	outcome
+	ctx       context.Context
 	log       persistentlog.PersistentLog
 	snapshots persistentlog.Snapshots
 	group     raft.GroupID
@@ -161,7 +164,7 @@ func (j *compactJob) choose(list []raft.SnapshotMeta) (kept, drop []raft.Snapsho
 		case len(kept) == snapshotsKept:
 			drop = append(drop, meta)
 		default:
-			if err := apply.VerifySnapshot(j.snapshots, meta); err != nil {
+			if err := apply.VerifySnapshot(j.ctx, j.snapshots, meta); err != nil {
 				j.soft = errors.Join(j.soft, fmt.Errorf("snapshot at %d is damaged: %w", meta.Index, err))
 				if errors.Is(err, persistentlog.ErrDamaged) {
 					drop = append(drop, meta)
@@ -195,7 +198,7 @@ func (r *replica) finishCapture(j *captureJob) {
 		return
 	}
 	r.add(&writeJob{
-		snapshots: r.shared.options.Snapshots, image: j.image, pointer: r.snapshot.pointer, bytes: r.snapshot.bytes,
+		ctx: r.ctx, snapshots: r.shared.options.Snapshots, image: j.image, pointer: r.snapshot.pointer, bytes: r.snapshot.bytes,
 		room: r.shared.room,
 	})
 }
@@ -247,7 +250,7 @@ func (j *writeJob) giveUpOlder() error {
 		switch {
 		case meta.Index > j.pointer: // a transfer's
 		case !sound:
-			if err := apply.VerifySnapshot(j.snapshots, meta); err != nil {
+			if err := apply.VerifySnapshot(j.ctx, j.snapshots, meta); err != nil {
 				return fmt.Errorf("there is no disk space for a third snapshot, and the older snapshot must be kept because the newest cannot be read: %w", err)
 			}
 			sound = true

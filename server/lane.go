@@ -19,6 +19,9 @@ type lane struct {
 	running bool
 	closed  error
 	job     func()
+
+	steps    uint64    // the number of steps that have begun
+	watchdog *watchdog // nil unless this is the apply queue
 }
 
 func (l *lane) init(g *group) {
@@ -38,6 +41,9 @@ func (l *lane) push(j job) {
 	l.queue = append(l.queue, j)
 	start := !l.running
 	l.running = true
+	if start && l.watchdog != nil && !l.watchdog.armed {
+		l.armWatchdog()
+	}
 	l.mu.Unlock()
 	if start {
 		l.g.s.elastic.run(l.job)
@@ -81,6 +87,7 @@ func (l *lane) do(j job) {
 	for {
 		l.mu.Lock()
 		why := l.closed
+		l.steps++
 		l.mu.Unlock()
 		if why != nil {
 			j.Drop(why)
@@ -133,6 +140,7 @@ func (l *lane) close(why error) {
 	}
 	jobs := l.queue
 	l.queue = nil
+	l.stopWatchdog()
 	l.mu.Unlock()
 	for _, j := range jobs {
 		j.Drop(why)

@@ -258,7 +258,7 @@ func (r *replica) dispatchReads() {
 			continue
 		}
 		j := &queryJob{
-			a: r.apply, answering: r.answering, index: b.index, queries: b.queries, memory: b.queries, bytes: b.bytes,
+			ctx: r.ctx, a: r.apply, answering: r.answering, index: b.index, queries: b.queries, memory: b.queries, bytes: b.bytes,
 			counted: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied},
 		}
 		r.readiness.queries = append(r.readiness.queries, j)

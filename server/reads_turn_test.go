@@ -141,7 +141,7 @@ func TestAnAnswerThatComesLateDoesNotMakeOlderWhatIsConfirmed(t *testing.T) {
 func TestAQueryWhoseEntriesWereTakenAwayIsRefused(t *testing.T) {
 	r := newTestReplica(t)
 	var h heard
-	j := &queryJob{a: r.apply, index: 5, counted: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied}, queries: []query{{done: &h, query: []byte("x")}, {done: &h, confirm: true}}}
+	j := &queryJob{ctx: r.ctx, a: r.apply, index: 5, counted: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied}, queries: []query{{done: &h, query: []byte("x")}, {done: &h, confirm: true}}}
 	require.True(t, j.Step())
 	require.NoError(t, j.err)
 	require.Equal(t, 2, h.n)

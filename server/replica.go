@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -58,6 +59,10 @@ type replica struct {
 	fence  error // why the replica has stopped for good
 	ended  bool  // and everybody was told
 
+	// ctx is cancelled when the replica stops. Long jobs watch it, so that Close does not have to wait for them.
+	ctx        context.Context
+	cancelJobs context.CancelCauseFunc
+
 	started bool
 	now     time.Duration // of the turn
 
@@ -113,7 +118,8 @@ type replica struct {
 	room     roomView
 	setBack  setBackState
 
-	refusals map[raft.ServerID]raft.Refusal // told as events already: what each peer said last
+	oversized oversizedEntries
+	refusals  map[raft.ServerID]raft.Refusal // told as events already: what each peer said last
 
 	work work
 }
@@ -170,7 +176,8 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
 	}
 	r := &replica{shared: s, group: g, node: node}
-	r.apply = apply.New(apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots})
+	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
+	r.apply = apply.New(r.ctx, apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots})
 	if o.Answering != nil {
 		r.answering = func(begins bool) { o.Answering(g.ID, begins) }
 	}

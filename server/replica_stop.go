@@ -56,6 +56,8 @@ func (r *replica) stopped() *work {
 		return &r.work
 	}
 	r.ended = true
+	r.cancelJobs(why)
+	r.clearOversized()
 	r.hangEnded()
 	r.work.Fenced = r.fence
 	r.event(Event{Kind: EventFenced, Err: r.fence})

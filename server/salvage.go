@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -69,7 +70,7 @@ func salvageState(
 		if meta.Index+1 < loaded.First || meta.Index > loaded.Snapshot.Index {
 			continue
 		}
-		if err := apply.VerifySnapshot(snapshots, meta); err != nil {
+		if err := apply.VerifySnapshot(context.Background(), snapshots, meta); err != nil {
 			all = errors.Join(all, err)
 			continue
 		}

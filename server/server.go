@@ -21,6 +21,11 @@ import (
 )
 
 // Server is a running server with one replica for each of its groups. Its methods may be called from any goroutine.
+//
+// A state machine must not wait for its own group. A call to Propose, Query, Barrier, TakeSnapshot or Close from inside
+// Apply, Query, Snapshot, Restore or a Completion needs the state machine, so it blocks the group until its context is
+// done. The same is true for calls through oarlock.Node, Model.Read or a client. Use Submit, or make the call on another
+// goroutine and do not wait for it. The server detects such a call within seconds, and reports it in its log and status.
 type Server struct {
 	shared  *shared
 	options Options
@@ -48,6 +53,7 @@ type Server struct {
 	backups   backups
 	hub       hub
 	expiries  expiries
+	stacks    stackSampler
 	waiters   sync.Pool
 	logged    chan struct{}
 	log       *logqueue.Queue // by which this server writes its log; nil if that is the caller's, or there is none
@@ -128,6 +134,7 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 	opened.inbox.now = s.clock.Now
 	opened.apply.init(opened)
 	opened.files.init(opened)
+	opened.apply.watchdog = new(watchdog)
 	if err := s.enter(opened); err != nil {
 		s.shared.tails.replicas.Add(-1)
 		return err

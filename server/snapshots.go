@@ -165,7 +165,7 @@ func (r *replica) pointerSaved(now time.Duration, meta raft.SnapshotMeta) {
 	}
 	alive := 10 * r.group.ElectionTimeoutMax
 	r.add(&compactJob{
-		log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, newest: meta.Index,
+		ctx: r.ctx, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, newest: meta.Index,
 		upTo: r.cutThrough(now, alive, meta.Index), offered: r.node.Offered(now, alive),
 	})
 }

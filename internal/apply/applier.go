@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"context"
 	"fmt"
 	"math"
 	"sync"
@@ -16,6 +17,7 @@ import (
 // chain hash as of the last entry. It belongs to the apply lane; only queries of a ConcurrentQuerier and the counters
 // are for others.
 type Applier struct {
+	ctx        context.Context // cancels long work
 	group      raft.GroupID
 	log        persistentlog.PersistentLog
 	snapshots  persistentlog.Snapshots
@@ -71,13 +73,16 @@ type Config struct {
 }
 
 // New returns an Applier that has executed nothing. It calls no method that reads or changes the machine's state.
-func New(c Config) *Applier {
+//
+// Cancelling ctx makes Execute return before the next entry, and fails the readers and writers of snapshots and
+// uploads. The Applier must not be used after that.
+func New(ctx context.Context, c Config) *Applier {
 	m := c.Machine
 	a := &Applier{
-		group: c.Group, machine: m, log: c.Log, snapshots: c.Snapshots,
+		ctx: ctx, group: c.Group, machine: m, log: c.Log, snapshots: c.Snapshots,
 		sessions: newSessions(LimitsWithDefaults(raft.GroupLimits{})),
 	}
-	a.upload.history = logHistory(c.Log, c.Group)
+	a.upload.history = logHistory(ctx, c.Log, c.Group)
 	a.batcher, _ = m.(statemachine.BatchApplier)
 	a.scheduled, _ = m.(statemachine.Scheduled)
 	_, a.concurrent = m.(statemachine.ConcurrentQuerier)
@@ -117,6 +122,9 @@ func (a *Applier) apply(b raft.Block, after uint64, to raft.Index, batch *Batch)
 			break
 		}
 		if i >= from {
+			if a.ctx.Err() != nil {
+				return context.Cause(a.ctx)
+			}
 			if a.durable != nil {
 				a.ahead = raft.ChainNext(a.chain, b.Term(), b.Kind(), b.Time(), body)
 			}

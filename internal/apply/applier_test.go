@@ -16,7 +16,7 @@ import (
 // first of them finds its entries gone, and those behind it held theirs in memory.
 func TestEntriesBehindThoseThatASnapshotCoversWaitForItsRestore(t *testing.T) {
 	for _, gap := range []bool{false, true} {
-		a := New(Config{Group: 1, Machine: new(sizer)})
+		a := New(t.Context(), Config{Group: 1, Machine: new(sizer)})
 		a.gap = gap
 		block := raft.NewBlock(raft.BlockMeta{Group: 1, First: 7, Count: 1, Term: 3, Kind: raft.KindNoOp},
 			raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil))
@@ -38,7 +38,7 @@ func (replacedLog) Blocks(_ raft.GroupID, from, _ raft.Index, _ int) ([]raft.Blo
 // While a durable machine is being opened, which may take long, the log that it was to be compared with may go: a snapshot is installed,
 // and the machine restored from it next (sim seed 15, with slow restores).
 func TestDurableMachineThatIsOpenedSlowlySurvivesTheInstallOfASnapshot(t *testing.T) {
-	j := &startup{a: New(Config{Group: 1, Log: replacedLog{}}), Stored: Stored{First: 1, Next: 50}}
+	j := &startup{a: New(t.Context(), Config{Group: 1, Log: replacedLog{}}), Stored: Stored{First: 1, Next: 50}}
 	require.NoError(t, j.follows(14, wire.Applied{Index: 14, Term: 1}))
 }
 

@@ -12,7 +12,7 @@ import (
 
 // openedSessions is an applier that has opened some sessions, with the ids 1 to n, and default limits.
 func openedSessions(t *testing.T, m statemachine.StateMachine, n int) *Applier {
-	a := New(Config{Group: 1, Machine: m})
+	a := New(t.Context(), Config{Group: 1, Machine: m})
 	for id := range n {
 		buf := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), wire.AppendSessionEntry(nil, wire.SessionEntry{Op: wire.SessionOpen}))
 		meta := raft.BlockMeta{Group: 1, First: raft.Index(id + 1), Count: 1, Term: 1, Kind: raft.KindSession, Chain: a.chain}

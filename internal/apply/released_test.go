@@ -319,7 +319,7 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 	case "durable":
 		machine, own = durable, &durable.sizer
 	}
-	a := New(Config{Group: 1, Machine: machine})
+	a := New(t.Context(), Config{Group: 1, Machine: machine})
 	birth := &raft.Birth{Limits: h.limits}
 	for step := range 40 {
 		var want []string

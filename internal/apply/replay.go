@@ -2,6 +2,7 @@ package apply
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -29,7 +30,7 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 		return info, fmt.Errorf("the backup's entries are for %q version %q, but the state machine is %q version %q: use the program that made the backup",
 			info.Application, info.Version, name, version)
 	}
-	a := New(Config{Group: info.Snapshot.Group, Machine: machine})
+	a := New(context.Background(), Config{Group: info.Snapshot.Group, Machine: machine})
 	a.upload.history = backupHistory(from)
 	if err := a.beginReplay(r); err != nil {
 		return info, err
@@ -100,5 +101,5 @@ func (a *Applier) writeState(to io.Writer) (err error) {
 	}
 	image := &Image{at: a.at(), state: state}
 	defer func() { err = errors.Join(err, image.Close()) }()
-	return image.Write(to)
+	return image.Write(a.ctx, to)
 }

@@ -3,6 +3,7 @@ package apply
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -117,7 +118,9 @@ var ErrSnapshotUnusable = errors.New("snapshot cannot be used")
 // restoreFile restores the machine from one snapshot. The file is read and checked as a whole first, because a machine that was
 // given half of a damaged one could not be used again.
 func (a *Applier) restoreFile(meta raft.SnapshotMeta) error {
-	if err := VerifySnapshot(a.snapshots, meta); err != nil {
+	if err := VerifySnapshot(a.ctx, a.snapshots, meta); a.ctx.Err() != nil {
+		return context.Cause(a.ctx) // the snapshot is not damaged, so Start must not fall back to an older one
+	} else if err != nil {
 		return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
 	}
 	file, err := a.snapshots.Open(meta, 0)
@@ -130,7 +133,7 @@ func (a *Applier) restoreFile(meta raft.SnapshotMeta) error {
 
 // restoreStream restores the machine from a snapshot stream.
 func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
-	r := bufio.NewReaderSize(file, BufferBytes)
+	r := bufio.NewReaderSize(cancellableReader{a.ctx, file}, BufferBytes)
 	at, images, err := ReadHeader(r)
 	if err != nil {
 		return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)

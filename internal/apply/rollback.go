@@ -93,7 +93,7 @@ func (a *Applier) executeFinish(b raft.Block, i raft.Index, body []byte) (s wire
 	if _, err := io.Copy(io.Discard, a.upload.reader(a.index)); err != nil {
 		return s, err
 	}
-	state := bufio.NewReaderSize(a.upload.reader(a.index), BufferBytes)
+	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.reader(a.index)}, BufferBytes)
 	if _, _, err := ReadHeader(state); err != nil {
 		return s, err
 	}
@@ -199,7 +199,7 @@ func (a *Applier) ownSnapshot(index raft.Index) (raft.SnapshotMeta, error) {
 	list, err := a.snapshots.List(a.group)
 	for _, meta := range list {
 		if meta.Index == index {
-			err := VerifySnapshot(a.snapshots, meta)
+			err := VerifySnapshot(a.ctx, a.snapshots, meta)
 			next := a.upload.history(meta.Index+1, a.index+1)
 			for b := (raft.Block{}); err == nil && b.Next() <= a.index; {
 				b, err = next()
@@ -220,7 +220,7 @@ func (a *Applier) verified(want wire.SetBackState) (io.Reader, error) {
 		return nil, fmt.Errorf("the uploaded backup is %d bytes with checksum %08x, expected %d bytes with checksum %08x: verify the backup",
 			sum.bytes, sum.checksum, want.Bytes, want.Checksum)
 	}
-	state := bufio.NewReaderSize(a.upload.reader(a.index), BufferBytes)
+	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.reader(a.index)}, BufferBytes)
 	at, _, err := ReadHeader(state)
 	if err != nil {
 		return nil, fmt.Errorf("the uploaded backup does not contain a valid snapshot: %w", err)
@@ -237,7 +237,7 @@ func (a *Applier) try(state io.Reader, own raft.SnapshotMeta) error {
 	if err := a.restoreMachine(state, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
 		return fmt.Errorf("the state machine cannot restore the backup: %w", err)
 	}
-	again := New(Config{Group: a.group, Machine: a.machine, Log: a.log, Snapshots: a.snapshots})
+	again := New(a.ctx, Config{Group: a.group, Machine: a.machine, Log: a.log, Snapshots: a.snapshots})
 	if err := again.restoreFile(own); err != nil {
 		return err
 	}

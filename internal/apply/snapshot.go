@@ -2,6 +2,7 @@ package apply
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -51,9 +52,10 @@ func (a *Applier) Capture() (*Image, error) {
 	return image, nil
 }
 
-// Write writes the snapshot stream: the header, and then the state machine's bytes. Call it at most once.
-func (m *Image) Write(to io.Writer) error {
-	buffered := bufio.NewWriterSize(to, BufferBytes)
+// Write writes the snapshot stream: the header, and then the state machine's bytes. Call it at most once. After
+// ctx is cancelled, the state machine gets an error from its writer within BufferBytes.
+func (m *Image) Write(ctx context.Context, to io.Writer) error {
+	buffered := bufio.NewWriterSize(cancellableWriter{ctx, to}, BufferBytes)
 	if err := WriteHeader(buffered, m.at, m.sessions); err != nil {
 		return err
 	}
@@ -74,11 +76,39 @@ func (m *Image) Close() error {
 }
 
 // VerifySnapshot reads a snapshot from end to end; what is damaged is an error.
-func VerifySnapshot(snapshots persistentlog.Snapshots, meta raft.SnapshotMeta) error {
+func VerifySnapshot(ctx context.Context, snapshots persistentlog.Snapshots, meta raft.SnapshotMeta) error {
 	file, err := snapshots.Open(meta, 0)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(io.Discard, file)
+	_, err = io.Copy(io.Discard, cancellableReader{ctx, file})
 	return errors.Join(err, file.Close())
+}
+
+// cancellableReader fails once its context is cancelled.
+type cancellableReader struct {
+	ctx  context.Context
+	from io.Reader
+}
+
+// Read implements io.Reader.
+func (r cancellableReader) Read(p []byte) (int, error) {
+	if r.ctx.Err() != nil {
+		return 0, context.Cause(r.ctx)
+	}
+	return r.from.Read(p)
+}
+
+// cancellableWriter fails once its context is cancelled.
+type cancellableWriter struct {
+	ctx context.Context
+	to  io.Writer
+}
+
+// Write implements io.Writer.
+func (w cancellableWriter) Write(p []byte) (int, error) {
+	if w.ctx.Err() != nil {
+		return 0, context.Cause(w.ctx)
+	}
+	return w.to.Write(p)
 }

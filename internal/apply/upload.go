@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -27,10 +28,13 @@ type upload struct {
 type pastEntries func(from, to raft.Index) (next func() (raft.Block, error))
 
 // logHistory reads from a log.
-func logHistory(log persistentlog.PersistentLog, group raft.GroupID) pastEntries {
+func logHistory(ctx context.Context, log persistentlog.PersistentLog, group raft.GroupID) pastEntries {
 	return func(from, to raft.Index) func() (raft.Block, error) {
 		var blocks []raft.Block
 		return func() (b raft.Block, err error) {
+			if ctx.Err() != nil {
+				return b, context.Cause(ctx)
+			}
 			if len(blocks) == 0 {
 				if blocks, err = log.Blocks(group, from, to, LogReadBytes); err != nil {
 					return b, fmt.Errorf("cannot read entries from %d: %w", from, err)

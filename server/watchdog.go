@@ -1,0 +1,175 @@
+package server
+
+import (
+	"fmt"
+	"path"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+const (
+	// watchdogInterval is how often the watchdog checks a busy apply queue.
+	watchdogInterval = time.Second
+	// stackSampleInterval is the shortest time between two samples, because each one pauses the whole process.
+	stackSampleInterval = 10 * time.Second
+	// stackSampleBytesMax limits the memory for a sample. Goroutines beyond the limit are not examined.
+	stackSampleBytesMax = 64 << 20
+)
+
+// watchdog reports a state machine that calls into oarlock and waits, which usually means that it waits for itself
+// (decision 52). The timer runs only while the apply queue is busy. The queue's mutex guards all fields.
+type watchdog struct {
+	timer *time.Timer
+	armed bool
+
+	steps    uint64     // the queue's step count when progress was last seen
+	applied  raft.Index // the last executed entry at that time
+	since    time.Time  // when progress was last seen
+	reported bool       // the server's status lists the problem
+}
+
+// armWatchdog schedules the next check. The caller holds l.mu.
+func (l *lane) armWatchdog() {
+	w := l.watchdog
+	w.armed = true
+	if w.timer == nil {
+		w.timer = time.AfterFunc(watchdogInterval, l.checkProgress)
+		return
+	}
+	w.timer.Reset(watchdogInterval)
+}
+
+// stopWatchdog stops the timer and withdraws the report. The caller holds l.mu.
+func (l *lane) stopWatchdog() {
+	if w := l.watchdog; w != nil && w.armed {
+		w.armed = false
+		w.timer.Stop()
+		l.setSelfWait(nil)
+	}
+}
+
+// checkProgress runs on the watchdog's timer. If the queue has not moved since the previous check, checkProgress looks
+// for a blocked call on the stack of the queue's goroutine.
+func (l *lane) checkProgress() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.running || l.closed != nil {
+		l.stopWatchdog()
+		return
+	}
+	w, applied := l.watchdog, l.g.replica.apply.Applied()
+	if w.steps != l.steps || w.applied != applied || w.since.IsZero() {
+		w.steps, w.applied, w.since = l.steps, applied, time.Now()
+		l.setSelfWait(nil)
+	} else {
+		since := w.since
+		l.mu.Unlock() // the event loop takes the mutex, and must not wait for a sample
+		calls, fresh := l.g.s.stacks.sampleAfter(since)
+		l.mu.Lock()
+		if l.closed != nil {
+			return
+		}
+		if call, blocked := calls[l.address()]; blocked {
+			l.setSelfWait(selfWaitError(l.g.id, call))
+		} else if fresh {
+			l.setSelfWait(nil)
+		}
+	}
+	l.armWatchdog()
+}
+
+// setSelfWait reports the problem, or withdraws it if err is nil. The caller holds l.mu.
+func (l *lane) setSelfWait(err error) {
+	if err != nil || l.watchdog.reported {
+		l.watchdog.reported = err != nil
+		l.g.s.SetTrouble(fmt.Sprintf("blocked call in the state machine of group %d", l.g.id), err)
+	}
+}
+
+// address returns the queue's address in the form in which stack traces print it.
+func (l *lane) address() string { return fmt.Sprintf("%p", l) }
+
+func selfWaitError(group raft.GroupID, call string) error {
+	return fmt.Errorf("the state machine of group %d is blocked in %s: a call from inside Apply, Query, Read or a Completion "+
+		"waits for itself if it needs the same group; make the call after that function has returned, or on another "+
+		"goroutine without waiting for it", group, call)
+}
+
+// stackSampler shares one sample of all goroutine stacks among the groups of a server.
+type stackSampler struct {
+	mu    sync.Mutex
+	taken time.Time
+	calls map[string]string
+}
+
+// sampleAfter returns the result of findBlockedCalls from a time after since. If the previous sample is older than that,
+// and it is too early for a new one, fresh is false.
+func (s *stackSampler) sampleAfter(since time.Time) (calls map[string]string, fresh bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.taken) >= stackSampleInterval {
+		s.taken, s.calls = time.Now(), findBlockedCalls()
+	}
+	if !s.taken.After(since) {
+		return nil, false
+	}
+	return s.calls, true
+}
+
+// findBlockedCalls examines the goroutines that run job queues. For each one that is blocked in a public method of
+// oarlock, the result maps the queue's address to a description of that call.
+func findBlockedCalls() map[string]string {
+	stacks := make([]byte, 1<<20)
+	n := runtime.Stack(stacks, true)
+	for n == len(stacks) && n < stackSampleBytesMax {
+		stacks = make([]byte, 4*n)
+		n = runtime.Stack(stacks, true)
+	}
+	calls := make(map[string]string)
+	for stack := range strings.SplitSeq(string(stacks[:n]), "\n\n") {
+		if queue, call := parseBlockedCall(stack); call != "" {
+			calls[strings.Clone(queue)] = call
+		}
+	}
+	return calls
+}
+
+// parseBlockedCall parses the stack trace of one goroutine. The trace has a header, and then two lines for each frame,
+// innermost first: the function with its arguments, and the source position. The result describes the outermost public
+// method above lane.run, which is the one that the application called.
+func parseBlockedCall(stack string) (queue, call string) {
+	header, rest, _ := strings.Cut(stack, "\n")
+	inner, outer, ok := strings.Cut(rest, modulePath+"/server.(*lane).run(")
+	if !ok || strings.Contains(header, "[runnable") { // not blocked; only the caller itself is shown as "running"
+		return "", ""
+	}
+	lines := strings.Split(inner, "\n")
+	for i := len(lines) - 4; i >= 0; i-- {
+		if method, ok := publicMethod(lines[i]); ok {
+			caller, _, _ := strings.Cut(strings.TrimSpace(lines[i+3]), " +0x")
+			queue, _, _ = strings.Cut(outer, ")")
+			return strings.TrimSuffix(queue, "?"), fmt.Sprintf("%s, called at %s", method, caller)
+		}
+	}
+	return "", ""
+}
+
+// publicMethod returns a name such as "server.Server.Propose" if a line of a stack trace is the call of an exported
+// method of an exported type in one of the packages through which an application reaches a group.
+func publicMethod(line string) (string, bool) {
+	name, ok := strings.CutPrefix(line, modulePath)
+	arguments := strings.LastIndexByte(name, '(')
+	if !ok || arguments < 0 {
+		return "", false
+	}
+	name = path.Base(modulePath + strings.NewReplacer("(*", "", ")", "", "[...]", "").Replace(name[:arguments]))
+	parts := strings.Split(name, ".")
+	exported := func(s string) bool { return s != "" && 'A' <= s[0] && s[0] <= 'Z' }
+	return name, len(parts) == 3 && exported(parts[1]) && exported(parts[2]) &&
+		slices.Contains([]string{"oarlock", "server", "client", "config", "slim"}, parts[0])
+}
