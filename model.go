@@ -92,7 +92,8 @@ func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 }
 
 // Read calls the given function with the node's state. Consistency works as in Node.Query. Commands are blocked while
-// the function runs. Copy the data you need; do not modify the state or keep references to it.
+// the function runs. Copy the data you need; do not modify the state or keep references to it. The function
+// must not call Propose, Query or Read: such a call waits for itself, and the node reports it as a problem.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
 	m.mu.Lock()
 	m.readSeq++

@@ -16,6 +16,12 @@ import (
 //
 // Methods are called one at a time, but not always on the same goroutine. Only Snapshot.WriteTo and Snapshot.Close run
 // concurrently with other methods, unless the state machine implements ConcurrentQuerier.
+//
+// A method must not call its own node, server or cluster and wait for the result, for example with Propose, Query, Read
+// or Close. Such a call waits for the state machine, and so for itself. The server reports it in its log and status.
+//
+// When the server closes, the reader of Restore and the writer of Snapshot.WriteTo return an error. Return that error
+// promptly. It does not count as a failure.
 type StateMachine interface {
 	// Apply executes a committed command and returns its result, which may be nil. Each command is applied once, in log
 	// order. The caller owns the result.
