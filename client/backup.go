@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -34,8 +33,16 @@ type BackupOptions struct {
 	Progress func(done, total int64)
 }
 
-// backupLeaderMax is how long Backup waits for a leader.
-const backupLeaderMax = 10 * time.Second
+const (
+	// backupLeaderMax is how long Backup waits for a leader.
+	backupLeaderMax = 10 * time.Second
+	// backupResumeMax is how long Backup tries to reconnect. The server keeps an unread backup open for a minute.
+	backupResumeMax = 45 * time.Second
+	// backupRetryPause is the pause between two attempts.
+	backupRetryPause = 200 * time.Millisecond
+	// backupRateMin is the lowest rate limit, in bytes per second. At this rate, a part is read every 16 s.
+	backupRateMin = 64 << 10
+)
 
 // Backup streams a backup of the group to the given writer while the cluster keeps serving requests. The backup
 // contains every write that was acknowledged before the call. Backup waits up to 10 s for a leader and uses a few MiB
@@ -52,36 +59,33 @@ func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (bac
 		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)
 	}
 	for began := time.Now(); ; {
-		stream, err := c.openBackup(ctx, o)
+		download, err := c.openBackup(ctx, o)
 		if err == nil {
-			defer stream.close()
-			return stream.copy(to)
+			defer download.stream.close()
+			return download.copyTo(to)
 		}
 		if !errors.Is(err, ErrNoLeader) || ctx.Err() != nil || time.Since(began) >= backupLeaderMax {
 			return backup.Info{}, err
 		}
-		select {
-		case <-time.After(backupResumePause):
-		case <-ctx.Done():
-		}
+		sleep(ctx, backupRetryPause)
 	}
 }
 
 // openBackup has the first server that can begin a backup.
-func (c *Client) openBackup(ctx context.Context, o BackupOptions) (*backupStream, error) {
+func (c *Client) openBackup(ctx context.Context, o BackupOptions) (*backupDownload, error) {
 	sources, err := c.backupSources(ctx, o.Server)
 	if err != nil {
 		return nil, err
 	}
 	var refused []error
 	for _, s := range sources {
-		stream := &backupStream{c: c, ctx: ctx, address: s.address, options: o}
-		err := stream.open()
+		download := &backupDownload{ctx: ctx, stream: &stream{client: c, address: s.address}, options: o}
+		err := download.open()
 		if err == nil {
-			return stream, nil
+			return download, nil
 		}
-		stream.close()
-		refused = append(refused, fmt.Errorf("server %d at %s: %w", s.server, s.address, explainRefusal(err)))
+		download.stream.close()
+		refused = append(refused, fmt.Errorf("server %d at %s: %w", s.server, s.address, err))
 		if ctx.Err() != nil {
 			break
 		}
@@ -89,18 +93,120 @@ func (c *Client) openBackup(ctx context.Context, o BackupOptions) (*backupStream
 	return nil, fmt.Errorf("client: the backup failed on every server: %w", errors.Join(refused...))
 }
 
-// explainRefusal adds what the text of a server cannot know.
-func explainRefusal(err error) error {
-	if unknownMethod(err) {
+// backupDownload is an io.Reader for a backup that a server has opened. It fetches one part at a time.
+type backupDownload struct {
+	ctx     context.Context
+	stream  *stream
+	options BackupOptions
+
+	id         uint64    // the server's id for this backup
+	offset     int64     // bytes received so far
+	total      int64     // the estimated size of the backup
+	unread     []byte    // the rest of the latest part, which Read has not returned yet
+	err        error     // the error that ended the download
+	nextPartAt time.Time // when the rate limit allows the next request
+}
+
+// open asks the server to start a backup. This takes as long as taking a snapshot.
+func (d *backupDownload) open() error {
+	request := wire.ClientRequest{Method: wire.MethodBackupOpen, Group: d.stream.client.group(), History: d.options.History}
+	var opened wire.ClientBackup
+	err := d.stream.callAndDecode(d.ctx, request, &opened)
+	if isUnknownMethod(err) {
 		return fmt.Errorf("the server's version does not support backups; update it or choose a different server: %w", err)
 	}
+	d.id = opened.Backup
 	return err
 }
 
-// unknownMethod reports whether a server refuses a request because its version does not have it.
-func unknownMethod(err error) bool {
-	var remote *wire.RemoteError
-	return errors.As(err, &remote) && remote.Code == wire.CodeMalformed && strings.Contains(remote.Text, "no method")
+// copyTo writes the backup to the writer and verifies it at the same time.
+func (d *backupDownload) copyTo(to io.Writer) (backup.Info, error) {
+	output := &errorRecordingWriter{to: to}
+	r, err := backup.NewReader(io.TeeReader(d, output))
+	for err == nil {
+		d.total = r.Info().Snapshot.Size
+		_, err = r.Next()
+	}
+	switch {
+	case errors.Is(err, io.EOF):
+		return r.Info(), nil
+	case output.err != nil:
+		return backup.Info{}, output.err
+	case d.err != nil: // if d.err matches io.EOF, the backup reader has replaced it with "ends too early"
+		err = d.err
+	}
+	return backup.Info{}, fmt.Errorf("client: backup from %s: %w", d.stream.address, err)
+}
+
+// errorRecordingWriter remembers a write error, which io.TeeReader would present as a read error.
+type errorRecordingWriter struct {
+	to  io.Writer
+	err error
+}
+
+func (w *errorRecordingWriter) Write(p []byte) (n int, err error) {
+	n, err = w.to.Write(p)
+	w.err = err
+	return n, err
+}
+
+// Read implements io.Reader.
+func (d *backupDownload) Read(p []byte) (int, error) {
+	if len(d.unread) == 0 {
+		part, err := d.fetchThrottled()
+		if err != nil {
+			d.err = err
+			return 0, err
+		}
+		if len(part) == 0 {
+			return 0, io.EOF
+		}
+		d.unread = part
+		d.offset += int64(len(part))
+		if d.options.Progress != nil {
+			d.options.Progress(d.offset, max(d.total, d.offset))
+		}
+	}
+	n := copy(p, d.unread)
+	d.unread = d.unread[n:]
+	return n, nil
+}
+
+// fetchThrottled calls fetchPart as soon as the rate limit allows. It does not speed up to make up for a delay.
+func (d *backupDownload) fetchThrottled() ([]byte, error) {
+	rate := d.options.BytesPerSecondMax
+	if rate == 0 {
+		return d.fetchPart()
+	}
+	if !sleep(d.ctx, time.Until(d.nextPartAt)) {
+		return nil, context.Cause(d.ctx)
+	}
+	began := time.Now()
+	part, err := d.fetchPart()
+	d.nextPartAt = began.Add(time.Duration(len(part)) * time.Second / time.Duration(rate))
+	return part, err
+}
+
+// fetchPart requests the part at the current offset. It retries after a lost connection, which is safe because the
+// server can send its latest part again.
+func (d *backupDownload) fetchPart() ([]byte, error) {
+	request := wire.ClientRequest{
+		Method: wire.MethodBackupRead, Group: d.stream.client.group(), Backup: d.id, Offset: uint64(d.offset),
+	}
+	for began := time.Now(); ; sleep(d.ctx, backupRetryPause) {
+		response, err := d.stream.call(d.ctx, request)
+		var remote *wire.RemoteError
+		switch {
+		case err == nil:
+			return response.ClientBytes()
+		case d.ctx.Err() != nil:
+			return nil, context.Cause(d.ctx)
+		case errors.As(err, &remote), errors.Is(err, ErrResultTooLarge), errors.Is(err, ErrCluster):
+			return nil, err
+		case time.Since(began) >= backupResumeMax:
+			return nil, fmt.Errorf("the connection was lost after %d bytes, and reconnecting failed: %w", d.offset, err)
+		}
+	}
 }
 
 // backupSource is a server that may be able to give a backup.
@@ -206,20 +312,14 @@ func (c *Client) askAll(ctx context.Context, addresses []string, asked map[strin
 }
 
 func (c *Client) askSource(ctx context.Context, s *backupSource) error {
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(c.o.DialTimeout, defaultDialTimeout))
+	ctx, cancel := context.WithTimeout(ctx, c.dialTimeout())
 	defer cancel()
-	k, err := c.dialPlain(ctx, s.address)
-	if err != nil {
-		return err
-	}
-	defer k.close()
-	s.server, s.cluster, s.members = raft.ServerID(k.hello.Server), raft.ClusterID(k.hello.Cluster), k.hello.Members
-	answer, err := k.call(wire.ClientRequest{Method: wire.MethodStatus, Group: c.group()})
-	if err != nil {
-		return err
-	}
+	server := stream{client: c, address: s.address}
+	defer server.close()
 	var status wire.ClientStatus
-	if err := answer.ClientValue(&status); err != nil {
+	err := server.callAndDecode(ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: c.group()}, &status)
+	s.server, s.cluster, s.members = raft.ServerID(server.hello.Server), server.cluster, server.hello.Members
+	if err != nil {
 		return err
 	}
 	for _, g := range status.Groups {
@@ -238,4 +338,27 @@ func (c *Client) askSource(ctx context.Context, s *backupSource) error {
 		}
 	}
 	return nil
+}
+
+// workingServers returns the servers that respond and have a usable state, followers first.
+func (c *Client) workingServers(ctx context.Context) ([]backupSource, error) {
+	servers, err := c.backupSources(ctx, 0)
+	if why := errors.Unwrap(err); why != nil {
+		err = fmt.Errorf("no server is available: %w", why)
+	}
+	return servers, err
+}
+
+// findLeader returns the address of a server that reports itself as the leader.
+func (c *Client) findLeader(ctx context.Context) (address string, err error) {
+	servers, err := c.workingServers(ctx)
+	if err != nil {
+		return "", err
+	}
+	for _, s := range servers {
+		if s.leads {
+			return s.address, nil
+		}
+	}
+	return "", ErrNoLeader
 }

@@ -129,9 +129,9 @@ func (c *Client) collectGroups(ctx context.Context) (groups []raft.GroupID, unre
 		case <-ctx.Done():
 			return nil, errors.Join(append(failures, errors.New("not every server has answered"))...), nil
 		}
-		if errors.Is(a.err, ErrTooLarge) {
+		if errors.Is(a.err, ErrResultTooLarge) {
 			// This server runs, and probably hosts many groups. Skipping it could hide them all.
-			err = fmt.Errorf("client: cannot list the groups of %s; raise Options.ResponseBytesMax: %w", a.address, a.err)
+			err = fmt.Errorf("client: cannot list the groups of %s: %w", a.address, a.err)
 		}
 		if a.err != nil {
 			failures = append(failures, fmt.Errorf("%s: %w", a.address, a.err))
@@ -202,21 +202,12 @@ func (c *Client) ServerStatus(ctx context.Context, address string) (Status, erro
 
 // fetchStatus returns the state of a server with one group, or with all groups if group is 0. It also returns the
 // members that the server knows.
-func (c *Client) fetchStatus(ctx context.Context, address string, group raft.GroupID) (_ Status, _ []wire.ClientAddress, err error) {
-	defer func() {
-		if err != nil && ctx.Err() != nil { // The connection was closed because ctx ended.
-			err = fmt.Errorf("%w (the server did not answer)", context.Cause(ctx))
-		}
-	}()
-	k, err := c.dialPlain(ctx, address)
-	if err != nil {
-		return Status{}, nil, err
-	}
-	defer k.close()
-	k.endWith(ctx)
-	answer, err := k.call(wire.ClientRequest{Method: wire.MethodStatus, Group: group})
+func (c *Client) fetchStatus(ctx context.Context, address string, group raft.GroupID) (Status, []wire.ClientAddress, error) {
+	server := stream{client: c, address: address}
+	defer server.close()
+	answer, err := server.call(ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: group})
 	if errors.Is(err, ErrNoGroup) { // The caller still needs the part of the status that describes the server.
-		answer, err = k.call(wire.ClientRequest{Method: wire.MethodStatus})
+		answer, err = server.call(ctx, wire.ClientRequest{Method: wire.MethodStatus})
 	}
 	if err != nil {
 		return Status{}, nil, err
@@ -226,5 +217,5 @@ func (c *Client) fetchStatus(ctx context.Context, address string, group raft.Gro
 		status.Groups = slices.DeleteFunc(status.Groups, func(g GroupStatus) bool { return other(g.Group) })
 		status.UnopenedGroups = slices.DeleteFunc(status.UnopenedGroups, other)
 	}
-	return status, k.hello.Members, err
+	return status, server.hello.Members, err
 }

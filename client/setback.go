@@ -36,6 +36,8 @@ const (
 	setBackPatience = 15 * time.Second
 	// restorePatience is the same for steps that wait while a server restores a large state.
 	restorePatience = 10 * time.Minute
+	// stepPause is the pause between two attempts of a step.
+	stepPause = 100 * time.Millisecond
 )
 
 // SetBack is the former name of Rollback.
@@ -70,7 +72,7 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	if err != nil {
 		return 0, err
 	}
-	s := &setBack{c: c, options: o, leader: stepLink{c: c}, description: description, total: meta.Size}
+	s := &setBack{c: c, options: o, leader: stream{client: c, toLeader: true}, description: description, total: meta.Size}
 	defer s.leader.close()
 	if err := s.check(ctx); err != nil {
 		return 0, unchanged(err)
@@ -86,11 +88,11 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	if err != nil {
 		return 0, unchanged(errors.Join(err, s.cancel(ctx)))
 	}
-	index, err := s.leader.repeat(ctx, restorePatience, wire.SetBack{Op: wire.SetBackFinish, Upload: s.upload, Hash: hash})
+	index, err := s.leader.runStep(ctx, restorePatience, wire.SetBack{Op: wire.SetBackFinish, Upload: s.upload, Hash: hash})
 	switch {
 	case err == nil:
 		return raft.Index(index), nil
-	case s.leader.unsure:
+	case s.leader.maybeExecuted:
 		return 0, fmt.Errorf("%w: the cluster may have been set back to the backup; check its data before you try again: %w", ErrUnknown, err)
 	}
 	return 0, unchanged(errors.Join(err, s.cancel(ctx)))
@@ -111,14 +113,14 @@ func unchanged(err error) error {
 type setBack struct {
 	c           *Client
 	options     RollbackOptions
-	leader      stepLink
+	leader      stream
 	description []byte
 	total       int64
 	upload      uint64
 }
 
 func (s *setBack) check(ctx context.Context) error {
-	_, err := s.leader.repeat(ctx, setBackPatience, wire.SetBack{Op: wire.SetBackCheck, Upload: s.upload, Data: s.description})
+	_, err := s.leader.runStep(ctx, setBackPatience, wire.SetBack{Op: wire.SetBackCheck, Upload: s.upload, Data: s.description})
 	return err
 }
 
@@ -129,7 +131,7 @@ func (s *setBack) prepare(ctx context.Context, state io.Reader) (hash uint64, er
 		return 0, err
 	}
 	begin := wire.SetBack{Op: wire.SetBackBegin, Hash: rand.Uint64(), Data: s.description}
-	if s.upload, err = s.leader.repeat(ctx, setBackPatience, begin); err != nil {
+	if s.upload, err = s.leader.runStep(ctx, setBackPatience, begin); err != nil {
 		return 0, err
 	}
 	defer s.keepOpen(ctx)()
@@ -139,9 +141,9 @@ func (s *setBack) prepare(ctx context.Context, state io.Reader) (hash uint64, er
 	if err := s.check(ctx); err != nil { // the trial may stop a server, so no other one must have failed meanwhile
 		return 0, err
 	}
-	link := stepLink{c: s.c, cluster: s.leader.cluster, only: trier.address}
+	link := stream{client: s.c, cluster: s.leader.cluster, address: trier.address}
 	defer link.close()
-	if hash, err = link.repeat(ctx, restorePatience, wire.SetBack{Op: wire.SetBackTry, Upload: s.upload, Data: s.description}); err != nil {
+	if hash, err = link.runStep(ctx, restorePatience, wire.SetBack{Op: wire.SetBackTry, Upload: s.upload, Data: s.description}); err != nil {
 		return 0, fmt.Errorf("the trial restore on server %d failed (if that server has stopped, start it again): %w", trier.server, err)
 	}
 	return hash, nil
@@ -156,21 +158,21 @@ func (s *setBack) chooseTrier(ctx context.Context) (backupSource, error) {
 	// A follower may not have executed the end of an earlier upload yet.
 	for began := time.Now(); ; {
 		_, err := s.c.TakeSnapshot(ctx, servers[0].address)
-		if !errors.Is(err, ErrSnapshot) || time.Since(began) >= time.Second || !pause(ctx, stepPause) {
+		if !errors.Is(err, ErrSnapshot) || time.Since(began) >= time.Second || !sleep(ctx, stepPause) {
 			return servers[0], err
 		}
 	}
 }
 
 func (s *setBack) send(ctx context.Context, state io.Reader) error {
-	buf := make([]byte, max(1, min(setBackPartBytes, s.leader.conn.hello.CommandBytesMax-wire.SetBackOverhead)))
+	buf := make([]byte, max(1, min(setBackPartBytes, s.leader.hello.CommandBytesMax-wire.SetBackOverhead)))
 	for sent := int64(0); sent < s.total; {
 		part := buf[:min(int64(len(buf)), s.total-sent)]
 		if _, err := io.ReadFull(state, part); err != nil {
 			return fmt.Errorf("reading the state from the backup failed after %d of %d bytes: %w", sent, s.total, err)
 		}
 		step := wire.SetBack{Op: wire.SetBackPart, Upload: s.upload, Offset: uint64(sent), Data: part}
-		have, err := s.leader.repeat(ctx, setBackPatience, step)
+		have, err := s.leader.runStep(ctx, setBackPatience, step)
 		if err != nil {
 			return err
 		}
@@ -189,14 +191,14 @@ func (s *setBack) send(ctx context.Context, state io.Reader) error {
 func (s *setBack) keepOpen(ctx context.Context) (stop func()) {
 	const every = wire.UploadIdle / 6
 	ctx, cancel := context.WithCancel(ctx)
-	link := stepLink{c: s.c, cluster: s.leader.cluster}
+	link := stream{client: s.c, cluster: s.leader.cluster, toLeader: true}
 	var running sync.WaitGroup
 	running.Go(func() {
 		defer link.close()
-		for pause(ctx, every) {
+		for sleep(ctx, every) {
 			brief, end := context.WithTimeout(ctx, every)
 			// If these fail until the upload is closed, the next step reports that.
-			_, _ = link.repeat(brief, every, wire.SetBack{Op: wire.SetBackPart, Upload: s.upload})
+			_, _ = link.runStep(brief, every, wire.SetBack{Op: wire.SetBackPart, Upload: s.upload})
 			end()
 		}
 	})
@@ -213,9 +215,41 @@ func (s *setBack) cancel(ctx context.Context) error {
 	}
 	ctx, end := context.WithTimeout(context.WithoutCancel(ctx), defaultDialTimeout)
 	defer end()
-	_, err := s.leader.repeat(ctx, setBackPatience, wire.SetBack{Op: wire.SetBackCancel, Upload: s.upload})
+	_, err := s.leader.runStep(ctx, setBackPatience, wire.SetBack{Op: wire.SetBackCancel, Upload: s.upload})
 	if err == nil || errors.Is(err, ErrSetBack) { // it is not open
 		return nil
 	}
 	return fmt.Errorf("backup upload %d could not be cancelled and will expire after %v: %s", s.upload, wire.UploadIdle, err.Error())
+}
+
+// runStep sends one step of a rollback, and retries until the step has a result or has kept failing for retryFor.
+// Afterwards, maybeExecuted reports whether any of the attempts may have been executed.
+func (s *stream) runStep(ctx context.Context, retryFor time.Duration, step wire.SetBack) (result uint64, err error) {
+	s.maybeExecuted = false
+	request := wire.ClientRequest{Method: wire.MethodSetBack, Group: s.client.group(), Body: wire.AppendSetBack(nil, step)}
+	var firstFailure time.Time
+	for {
+		err = s.callAndDecode(ctx, request, &result)
+		if firstFailure.IsZero() {
+			firstFailure = time.Now()
+		}
+		busy := errors.Is(err, ErrBusy)
+		switch code := wire.CodeOf(err); {
+		case err == nil:
+			return result, nil
+		case isUnknownMethod(err):
+			return 0, fmt.Errorf("a server's version does not support restoring a backup into a running cluster; upgrade all servers: %w", err)
+		case code.Class() == wire.ClassUsage, code.Lasts(), time.Since(firstFailure) >= retryFor:
+			return 0, err
+		case ctx.Err() != nil && errors.Is(err, context.Cause(ctx)):
+			return 0, err
+		case !s.toLeader && !busy: // the trial restore may have stopped the server, so it must not be repeated
+			return 0, errors.Join(context.Cause(ctx), err)
+		case !busy:
+			s.close() // the next attempt looks for the leader again
+		}
+		if !sleep(ctx, stepPause) {
+			return 0, fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		}
+	}
 }

@@ -286,6 +286,7 @@ func (r *replica) confirmed(qs []query) []query {
 // leader has committed it there is nothing to wait for but the machine, and no other server to ask; but a leader may have been
 // told of an index above its commit index, before it was elected, and may be deposed before it has committed that.
 func (r *replica) expireReads(now time.Duration) {
+	r.updateLag(now)
 	kept := r.decided[:0]
 	for _, b := range r.decided {
 		if now >= b.by && r.role == raft.RoleLeader && b.index <= r.commit {

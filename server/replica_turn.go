@@ -64,7 +64,6 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	r.answerLeaving()
 	r.dispatch()
 	r.watchMachine(now)
-	r.updateLag(now)
 	r.expireReads(now)
 	r.tellReadOnly()
 	r.clearOversized()
