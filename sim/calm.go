@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// trickle is how many commands a group is given while it rests.
-const trickle = 8
+// idleCommands is how many commands a group is given while it rests.
+const idleCommands = 8
 
 // recordDelay records a step that starts now and takes d, if a fault has made it longer than the normal maximum.
 func (w *world) recordDelay(d, normalMax time.Duration) {
@@ -27,18 +27,18 @@ func (w *world) waitForDelayedSteps(within time.Duration) {
 	if w.delayedUntil < startTime+w.plan.Trouble {
 		return
 	}
-	w.run(max(w.now, w.delayedUntil))
-	w.wait(within, checkConverges, w.pendingSaves)
-	w.wait(within, checkJoint, w.unsettled)
-	w.wait(within, checkPreferred, w.preferred)
-	w.wait(within, checkConverges, w.together())
+	w.runUntil(max(w.now, w.delayedUntil))
+	w.waitFor(within, checkConverges, w.pendingSaves)
+	w.waitFor(within, checkChangeCompletes, w.pendingChange)
+	w.waitFor(within, checkPriority, w.wrongLeaderPriority)
+	w.waitFor(within, checkConverges, w.convergenceCondition())
 }
 
 // pendingSaves names a server that has a save in progress, or returns "" if no server has one.
 func (w *world) pendingSaves() string {
 	for _, h := range w.hosts {
 		for _, r := range h.replicas {
-			if h.up && r.saves > 0 {
+			if h.up && r.savesInFlight > 0 {
 				return sprintf("server %v has not completed a save of group %d", h, r.group)
 			}
 		}
@@ -46,9 +46,9 @@ func (w *world) pendingSaves() string {
 	return ""
 }
 
-// rest lets time pass in which nothing fails and little happens: no term may change, and no more messages may be sent
+// checkIdlePeriod lets time pass in which nothing fails and little happens: no term may change, and no more messages may be sent
 // than heartbeats and a few entries need.
-func (w *world) rest(d time.Duration) {
+func (w *world) checkIdlePeriod(d time.Duration) {
 	if w.failure != nil {
 		return
 	}
@@ -58,45 +58,45 @@ func (w *world) rest(d time.Duration) {
 	}
 	began := w.now
 	var calls []*op
-	for range trickle {
+	for range idleCommands {
 		for g := range w.oracle.groups {
 			if w.failure == nil && w.leaderOf(g) != nil {
-				calls = append(calls, w.probeOne(g, CallAppend))
+				calls = append(calls, w.probeGroup(g, CallAppend))
 			}
 		}
-		w.run(w.now + d/trickle)
+		w.runUntil(w.now + d/idleCommands)
 	}
-	w.wait(w.servesWithin(), checkServes, func() string { return unanswered(calls) })
+	w.waitFor(w.probeTimeout(), checkAvailability, func() string { return describeUnanswered(calls) })
 	for g, o := range w.oracle.groups {
 		if r := w.leaderOf(g); w.failure == nil && (r == nil || r.seen.term != terms[g]) {
-			w.fail(checkStable, "group %d: term %d has ended, although nothing had failed", o.group, terms[g])
+			w.fail(checkNoNeedlessElection, "group %d: term %d has ended, although nothing had failed", o.group, terms[g])
 		}
-		w.countMessages(o, o.messages-before[g].messages, int(o.commitMax-before[g].commitMax), w.now-began)
+		w.checkMessageCount(o, o.messages-before[g].messages, int(o.commitMax-before[g].commitMax), w.now-began)
 	}
 }
 
-// serves waits for new commands to be answered. Where somebody fetches a snapshot, or begins to, there may be no majority without it,
+// waitForProbes waits for new commands to be answered. Where somebody fetches a snapshot, or begins to, there may be no majority without it,
 // and the answer that it waits for may be lost.
-func (w *world) serves(calls []*op) {
-	missing := func() string { return unanswered(calls) }
-	began, within := w.now, w.servesWithin()
-	for w.failure == nil && w.now < began+within && !w.fetching() && missing() != "" {
-		w.run(w.now + 20*time.Millisecond)
+func (w *world) waitForProbes(calls []*op) {
+	missing := func() string { return describeUnanswered(calls) }
+	began, within := w.now, w.probeTimeout()
+	for w.failure == nil && w.now < began+within && !w.isFetchingSnapshot() && missing() != "" {
+		w.runUntil(w.now + 20*time.Millisecond)
 	}
-	if w.fetching() {
+	if w.isFetchingSnapshot() {
 		within += chunkTimeout
 	}
-	w.waitSince(began, within, checkServes, missing)
+	w.waitForSince(began, within, checkAvailability, missing)
 }
 
-// countMessages bounds what a group's replicas send: a request and an answer for each heartbeat and peer, a few for each entry and
+// checkMessageCount bounds what a group's replicas send: a request and an answer for each heartbeat and peer, a few for each entry and
 // peer, and what a server that is refused, or was told that it has lost its log, goes on asking everybody.
-func (w *world) countMessages(o *groupOracle, sent, entries int, d time.Duration) {
+func (w *world) checkMessageCount(o *groupOracle, sent, entries int, d time.Duration) {
 	peers := len(w.hosts) - 1
 	beats := int(d/w.plan.HeartbeatInterval) + 2
 	most := peers * (2*beats + 6*(entries+1))
 	for _, h := range w.hosts {
-		if !h.sound() || !w.isMember(int(o.group-1), h) {
+		if !h.hasIntactStore() || !w.isMember(int(o.group-1), h) {
 			most += 4 * peers * beats
 		}
 	}
@@ -105,93 +105,95 @@ func (w *world) countMessages(o *groupOracle, sent, entries int, d time.Duration
 	}
 }
 
-// spared looks for what goes on without need once all is well.
-func (w *world) spared() {
+// checkSnapshotsAndMembership looks for what goes on without need once all is well.
+func (w *world) checkSnapshotsAndMembership() {
 	for g, o := range w.oracle.groups {
 		if w.failure != nil {
 			return
 		}
 		taken := 0 // snapshots that the group may have needed since the last fault
 		for _, h := range w.hosts {
-			if h.up && h.sound() {
-				taken = max(taken, h.replicas[g].taken)
-				if m := h.replicas[g].r.Status().Membership; w.isMember(g, h) && !m.Equal(o.inForce().Membership) {
-					w.fail(checkJoint, "group %d: server %v ends with the membership %+v", o.group, h, m)
+			if h.up && h.hasIntactStore() {
+				taken = max(taken, h.replicas[g].snapshotsTaken)
+				if m := h.replicas[g].core.Status().Membership; w.isMember(g, h) && !m.Equal(o.committedMembership().Membership) {
+					w.fail(checkChangeCompletes, "group %d: server %v ends with the membership %+v", o.group, h, m)
 				}
 			}
 		}
 		for _, h := range w.hosts {
 			offers := 0
 			for k := range o.offers {
-				if k.to == (candidate{h.id, h.identity.Store}) {
+				if k.to == (storeRef{h.id, h.identity.Store}) {
 					offers++
 				}
 			}
 			if h.up && h.replicas[g].fetches > 2+taken {
-				w.fail(checkOffers, "group %d: server %v has fetched %d snapshots, but the leader took only %d", o.group, h, h.replicas[g].fetches, taken)
+				w.fail(checkSnapshotOffers, "group %d: server %v has fetched %d snapshots, but the leader took only %d", o.group, h, h.replicas[g].fetches, taken)
 			}
 			if offers > 2+taken {
-				w.fail(checkOffers, "group %d: server %v was offered %d snapshots, but the leader took only %d", o.group, h, offers, taken)
+				w.fail(checkSnapshotOffers, "group %d: server %v was offered %d snapshots, but the leader took only %d", o.group, h, offers, taken)
 			}
 		}
 	}
 }
 
-// standStill is what is left where more was destroyed than can be lost: nobody leads, nobody is told anything wrong, every call ends
+// checkStoppedCluster is what is left where more was destroyed than can be lost: nobody leads, nobody is told anything wrong, every call ends
 // when its caller gives up, and each server says what has become of it.
-func (w *world) standStill() {
-	w.saw(sawNoMajority)
-	w.run(w.now + electionTimeouts*w.plan.ElectionTimeoutMax)
+func (w *world) checkStoppedCluster() {
+	w.countSituation(sawNoMajority)
+	w.runUntil(w.now + leaderWaitTimeouts*w.plan.ElectionTimeoutMax)
 	sound := 0
 	for g, o := range w.oracle.groups {
 		sound = 0
-		left := func(h *host) bool { return h.gone == nil && h.formats == 1 && !o.mirrors[h.number-1].now.hard.Lost }
+		left := func(h *host) bool {
+			return h.damage == nil && h.formatCount == 1 && !o.logs[h.number-1].requested.hard.Lost
+		}
 		for _, h := range w.hosts {
 			if left(h) {
 				sound++
 			}
 		}
-		if r := w.leaderOf(g); r != nil && !decides(r.seen.membership, func(v raft.Member) bool { return left(w.hostOf(v)) }) {
-			w.fail(checkStops, "group %d has the leader %v, although only %d of %d stores are left", o.group, r.h, sound, len(w.hosts))
+		if r := w.leaderOf(g); r != nil && !hasQuorum(r.seen.membership, func(v raft.Member) bool { return left(w.hostOf(v)) }) {
+			w.fail(checkMajorityLossStops, "group %d has the leader %v, although only %d of %d stores are left", o.group, r.h, sound, len(w.hosts))
 		}
 	}
 	for _, h := range w.hosts {
-		h.explains(sound)
+		h.checkReportsFailure(sound)
 	}
 	for _, c := range w.clients {
 		for _, k := range w.oracle.ops {
 			if k.client == c && !k.ended && w.failure == nil {
-				c.core.Cancel(w.now, k.handle, errGivenUp)
-				c.act()
+				c.core.Cancel(w.now, k.handle, errCallCancelled)
+				c.runActions()
 			}
 		}
 	}
-	w.wait(time.Second, checkAnswered, func() string { return unanswered(w.oracle.ops) })
+	w.waitFor(time.Second, checkAnswered, func() string { return describeUnanswered(w.oracle.ops) })
 }
 
-var errGivenUp = client.ErrNotSent
+var errCallCancelled = client.ErrNotSent
 
-// explains looks whether a server that is lost to its group says why: a damaged store with the error that says so, and a wiped one
+// checkReportsFailure looks whether a server that is lost to its group says why: a damaged store with the error that says so, and a wiped one
 // as soon as anybody is there who knows better.
-func (h *host) explains(sound int) {
+func (h *host) checkReportsFailure(sound int) {
 	w := h.w
-	if h.gone != nil && (!errors.Is(h.gone, persistentlog.ErrDamaged) || h.up) {
-		w.fail(checkStops, "server %v has stopped for a reason other than damage: %s", h, firstLine(h.gone))
+	if h.damage != nil && (!errors.Is(h.damage, persistentlog.ErrDamaged) || h.up) {
+		w.fail(checkMajorityLossStops, "server %v has stopped for a reason other than damage: %s", h, firstLine(h.damage))
 	}
 	for g, o := range w.oracle.groups {
-		if h.up && o.mirrors[h.number-1].disk.hard.Lost && h.replicas[g].r.Status().Refused.Reason != raft.RefusalLostLog {
-			w.fail(checkStops, "group %d: server %v has lost log entries, but does not report it", o.group, h)
+		if h.up && o.logs[h.number-1].durable.hard.Lost && h.replicas[g].core.Status().Refused.Reason != raft.RefusalLostLog {
+			w.fail(checkMajorityLossStops, "group %d: server %v has lost log entries, but does not report it", o.group, h)
 		}
 	}
-	if h.formats == 1 || !h.up || sound == 0 {
+	if h.formatCount == 1 || !h.up || sound == 0 {
 		return
 	}
 	for g, r := range h.replicas {
-		st := r.r.Status()
+		st := r.core.Status()
 		switch st.Refused.Reason {
 		case raft.RefusalStranger, raft.RefusalLostBirth, raft.RefusalBorn:
 		default:
-			w.fail(checkStops, "group %d: server %d has a new, empty store, but reports %q", g+1, h.id, st.Refusal)
+			w.fail(checkMajorityLossStops, "group %d: server %d has a new, empty store, but reports %q", g+1, h.id, st.Refusal)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func threeServerPlan(seed uint64) *Plan {
 
 // The leader starts a very slow sync shortly before the faults end. The followers commit without the leader's disk, so
 // the group looks healthy until the leader has waited an election timeout and transfers leadership.
-func TestTransferCausedByASyncThatOutlastsItsFaultPassesTheChecks(t *testing.T) {
+func TestLeaderMayStepDownForASlowSyncThatEndsAfterTheFaultPhase(t *testing.T) {
 	lateTransfers := 0
 	for seed := uint64(1); seed <= 10; seed++ {
 		p := threeServerPlan(seed)
@@ -47,20 +47,20 @@ func TestTransferCausedByASyncThatOutlastsItsFaultPassesTheChecks(t *testing.T) 
 	require.NotZero(t, lateTransfers, "no run had the transfer that this test is about")
 }
 
-func TestElectionWithoutAFaultFailsTheRunAlsoAfterADelayedSync(t *testing.T) {
+func TestNeedlessElectionIsStillDetectedAfterASlowSync(t *testing.T) {
 	p := threeServerPlan(1)
 	w := newWorld(p)
-	w.begin()
-	w.run(startTime + p.Trouble)
+	w.schedulePlan()
+	w.runUntil(startTime + p.Trouble)
 	w.recordDelay(time.Second, p.StepMax)
 	w.after(2*time.Second, func() {
 		leader := w.leaderOf(0)
 		leader.in.TransferLeadership(0, ignoredCompletion{})
-		leader.poke()
+		leader.scheduleTurn()
 	})
-	w.heal()
+	w.runRecoveryPhase()
 	require.NotNil(t, w.failure)
-	require.Equal(t, checkStable.number, w.failure.Check, w.failure)
+	require.Equal(t, checkNoNeedlessElection.number, w.failure.Check, w.failure)
 }
 
 type ignoredCompletion struct{}

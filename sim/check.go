@@ -107,7 +107,7 @@ func Check(t T, factory func() statemachine.StateMachine, options smtest.Options
 		f := &report.Findings[i]
 		t.Errorf("sim: %s", f)
 		if f.Story != "" {
-			t.Logf("sim: trace of the failed run:\n%s", lastLines(f.Story, storyLines))
+			t.Logf("sim: trace of the failed run:\n%s", lastLines(f.Story, loggedTraceLines))
 		}
 	}
 	for _, what := range report.Unchecked {
@@ -137,7 +137,7 @@ func CheckMachine(factory func() statemachine.StateMachine, options smtest.Optio
 	}
 	report.Alone = alone
 	for _, what := range alone.Unchecked {
-		report.note(what)
+		report.addUnchecked(what)
 	}
 	return report, nil
 }
@@ -153,31 +153,31 @@ func CheckClusters(factory func() statemachine.StateMachine, options smtest.Opti
 		return nil, errors.New("sim: factory is nil: pass a function that returns a new machine")
 	}
 	clusters = clusters.withDefaults()
-	c := &checker{factory: factory, options: options, clusters: clusters, report: new(MachineReport)}
+	c := &machineChecker{factory: factory, options: options, clusters: clusters, report: new(MachineReport)}
 	c.command, c.query = options.Generators()
 	if c.timeout = options.Timeout; c.timeout == 0 {
 		c.timeout = time.Minute
 	}
-	if !c.look() {
+	if !c.probeMachine() {
 		return c.report, nil
 	}
 	for k := range uint64(clusters.Runs) {
-		if f := c.run(clusters.From + k); f != nil {
+		if f := c.runSeed(clusters.From + k); f != nil {
 			c.report.Findings = append(c.report.Findings, *f)
 			break
 		}
-		if c.failed != nil {
-			return nil, c.failed
+		if c.generatorErr != nil {
+			return nil, c.generatorErr
 		}
 	}
-	if c.report.Queries > 0 && c.refused >= c.report.Queries {
-		c.report.note(parts.Unanswered(c.refusal))
+	if c.report.Queries > 0 && c.failedQueries >= c.report.Queries {
+		c.report.addUnchecked(parts.Unanswered(c.lastQueryError))
 	}
 	return c.report, nil
 }
 
-// note notes what could not be looked at, once: what stands before a colon says what.
-func (r *MachineReport) note(what string) {
+// addUnchecked notes what could not be looked at, once: what stands before a colon says what.
+func (r *MachineReport) addUnchecked(what string) {
 	name, _, _ := strings.Cut(what, ":")
 	for _, known := range r.Unchecked {
 		if before, _, _ := strings.Cut(known, ":"); before == name {
@@ -187,107 +187,107 @@ func (r *MachineReport) note(what string) {
 	r.Unchecked = append(r.Unchecked, what)
 }
 
-// checker is one call of CheckClusters.
-type checker struct {
+// machineChecker is one call of CheckClusters.
+type machineChecker struct {
 	factory        func() statemachine.StateMachine
 	options        smtest.Options
 	clusters       Clusters
 	command, query func(*rand.Rand) []byte
 	timeout        time.Duration
 	batches        bool
-	watch          watch
+	watchdog       callWatchdog
 	report         *MachineReport
-	refused        int   // queries that were answered with an error
-	refusal        error // the last such error
-	failed         error // of a generator
+	failedQueries  int   // queries that were answered with an error
+	lastQueryError error // the last such error
+	generatorErr   error // of a generator
 }
 
-// look makes one machine to see of what kind it is, and reports whether clusters can run it.
-func (c *checker) look() bool {
-	probe := &Plan{Seed: 1, Groups: 0, guest: c.guestPlan()}
+// probeMachine makes one machine to see of what kind it is, and reports whether clusters can run it.
+func (c *machineChecker) probeMachine() bool {
+	probe := &Plan{Seed: 1, Groups: 0, user: c.newUserPlan()}
 	w := newWorld(probe)
-	defer w.guests.close()
+	defer w.userOracle.close()
 	if w.failure != nil {
 		c.report.Findings = append(c.report.Findings, smtest.Finding{Check: w.failure.Name, Text: w.failure.Text})
 		return false
 	}
-	machine := w.guests.newGuest(0).machine
+	machine := w.userOracle.newMachine(0).machine
 	if _, durable := machine.(statemachine.Durable); durable {
-		c.report.note("clusters of a machine with storage of its own (statemachine.Durable): the simulator gives machines no disk; " +
+		c.report.addUnchecked("clusters of a machine with storage of its own (statemachine.Durable): the simulator gives machines no disk; " +
 			"package smtest tests its crash recovery")
 		return false
 	}
 	_, c.batches = machine.(statemachine.BatchApplier)
 	_, hashed := machine.(statemachine.Hasher)
 	if !hashed && c.options.SnapshotsVary {
-		c.report.note("differences between replicas that no result or query reveals: to detect them, implement statemachine.Hasher")
+		c.report.addUnchecked("differences between replicas that no result or query reveals: to detect them, implement statemachine.Hasher")
 	}
 	return true
 }
 
-func (c *checker) guestPlan() *guestPlan {
-	return &guestPlan{factory: c.factory, batches: c.batches, vary: c.options.SnapshotsVary, watch: &c.watch}
+func (c *machineChecker) newUserPlan() *userPlan {
+	return &userPlan{factory: c.factory, batches: c.batches, snapshotsVary: c.options.SnapshotsVary, watchdog: &c.watchdog}
 }
 
-// run runs the cluster of one seed.
-func (c *checker) run(seed uint64) *smtest.Finding {
+// runSeed runs the cluster of one seed.
+func (c *machineChecker) runSeed(seed uint64) *smtest.Finding {
 	var p *Plan
-	if c.failed = parts.Generated(func() { p = c.plan(seed) }); c.failed != nil {
+	if c.generatorErr = parts.Generated(func() { p = c.buildPlan(seed) }); c.generatorErr != nil {
 		return nil
 	}
-	r, late := c.inTime(p, RunOptions{SkipHistories: true})
+	r, late := c.runWithTimeout(p, RunOptions{SkipHistories: true})
 	if late != nil {
-		late.Repeat = repeat(seed)
+		late.Repeat = repeatHint(seed)
 		return late
 	}
 	c.report.Runs++
-	c.report.Changes += len(r.guests.changes)
-	c.report.Queries += r.guests.queries
-	if c.refused += r.guests.refused; r.guests.refusal != nil {
-		c.refusal = r.guests.refusal
+	c.report.Changes += len(r.userOracle.changes)
+	c.report.Queries += r.userOracle.queries
+	if c.failedQueries += r.userOracle.failedQueries; r.userOracle.lastQueryError != nil {
+		c.lastQueryError = r.userOracle.lastQueryError
 	}
-	c.report.Snapshots += r.guests.snapshots
-	c.report.Restores += r.guests.restores
+	c.report.Snapshots += r.userOracle.snapshots
+	c.report.Restores += r.userOracle.restores
 	c.report.Faults += r.Faults
 	c.report.Virtual += r.Virtual
 	if r.Failure == nil {
 		return nil
 	}
-	return c.finding(p, r)
+	return c.buildFinding(p, r)
 }
 
-func repeat(seed uint64) string { return fmt.Sprintf("sim.Clusters{From: %d, Runs: 1}", seed) }
+func repeatHint(seed uint64) string { return fmt.Sprintf("sim.Clusters{From: %d, Runs: 1}", seed) }
 
-// finding makes a failure smaller and describes it.
-func (c *checker) finding(p *Plan, r *Result) *smtest.Finding {
+// buildFinding makes a failure smaller and describes it.
+func (c *machineChecker) buildFinding(p *Plan, r *Result) *smtest.Finding {
 	seed := p.Seed
 	story, ok := "", false
 	if p, r, ok = c.shrink(p, r); ok {
-		r, story = c.tell(p, r)
+		r, story = c.rerunWithTrace(p, r)
 	}
-	f := &smtest.Finding{Check: r.Failure.Name, Text: r.Failure.Text, Repeat: repeat(seed), Story: story}
-	failed := r.guests.failed
+	f := &smtest.Finding{Check: r.Failure.Name, Text: r.Failure.Text, Repeat: repeatHint(seed), Story: story}
+	failed := r.userOracle.failure
 	if failed == nil {
 		f.Check = LibraryRule + f.Check
 		return f
 	}
-	if failed.sums != nil {
-		f.Hashes = []string{fmt.Sprintf("%016x", failed.sums[0]), fmt.Sprintf("%016x", failed.sums[1])}
+	if failed.hashes != nil {
+		f.Hashes = []string{fmt.Sprintf("%016x", failed.hashes[0]), fmt.Sprintf("%016x", failed.hashes[1])}
 	}
-	last := uint64(len(r.guests.changes))
+	last := uint64(len(r.userOracle.changes))
 	if failed.count > 0 {
 		last = min(last, failed.count)
 	}
-	for _, ch := range r.guests.changes[:last] {
+	for _, ch := range r.userOracle.changes[:last] {
 		if !ch.entry.expire {
-			f.Script = append(f.Script, p.guest.described(len(f.Script), ch.entry.Entry))
+			f.Script = append(f.Script, p.user.describeCommand(len(f.Script), ch.entry.Entry))
 		}
 	}
 	switch e := failed.entry; {
 	case e != nil && !e.expire && len(f.Script) > 0 && f.Script[len(f.Script)-1].Index == e.Index:
 		f.Command = &f.Script[len(f.Script)-1]
 	case e != nil && !e.expire:
-		command := p.guest.described(len(f.Script), e.Entry)
+		command := p.user.describeCommand(len(f.Script), e.Entry)
 		f.Script = append(f.Script, command)
 		f.Command = &command
 	case len(f.Script) > 0:
@@ -296,18 +296,18 @@ func (c *checker) finding(p *Plan, r *Result) *smtest.Finding {
 	return f
 }
 
-// plan expands a seed, as for the simulator's own runs but for what would only cost time, and gives every call something for
+// buildPlan expands a seed, as for the simulator's own runs but for what would only cost time, and gives every call something for
 // the user's machine.
-func (c *checker) plan(seed uint64) *Plan {
+func (c *machineChecker) buildPlan(seed uint64) *Plan {
 	p := NewPlan(seed)
-	p.Lossy, p.Durable, p.Groups, p.Batches, p.guest = false, false, 1, c.batches, c.guestPlan()
+	p.Lossy, p.Durable, p.Groups, p.Batches, p.user = false, false, 1, c.batches, c.newUserPlan()
 	p.Spares, p.Orders, p.Priorities = 0, nil, nil
 	for i := range p.Clients {
 		p.Clients[i].Group = raft.DefaultGroup
 	}
 	r, harm := rand.New(rand.NewPCG(seed, 21)), rand.New(rand.NewPCG(seed, 22))
-	p.guest.command, p.guest.query = own(c.command(r)), own(c.query(r))
-	longest := len(p.guest.command)
+	p.user.command, p.user.query = cloneBytes(c.command(r)), cloneBytes(c.query(r))
+	longest := len(p.user.command)
 	for i := range p.Calls {
 		call := &p.Calls[i]
 		switch {
@@ -315,14 +315,14 @@ func (c *checker) plan(seed uint64) *Plan {
 			call.Kind = CallSet
 			fallthrough
 		case call.Kind < CallRead:
-			call.Input = p.guest.damageSome(harm, own(c.command(r)))
+			call.Input = p.user.maybeDamage(harm, cloneBytes(c.command(r)))
 		case call.Kind == CallRead || call.Kind == CallLocal:
-			call.Input = own(c.query(r))
+			call.Input = cloneBytes(c.query(r))
 		}
 		call.Size = 0
 		longest = max(longest, len(call.Input))
 	}
-	p.Calls = thinOut(p.Calls)
+	p.Calls = limitInputBytes(p.Calls)
 	// Snapshots are what a machine is most often wrong about, so no cluster goes without.
 	p.SnapshotLogBytes, p.SnapshotKeepBytes, p.StateBytes = min(p.SnapshotLogBytes, 4000), min(p.SnapshotKeepBytes, 500), 0
 	// The sizes of the plan are small, so that their bounds are met; a user's commands may be larger.
@@ -338,8 +338,8 @@ func (c *checker) plan(seed uint64) *Plan {
 // server longer to catch up with than the end of a run waits, and real time.
 const inputBytesMax = 2 << 20
 
-// thinOut leaves out calls, evenly, where there are too many bytes in them.
-func thinOut(calls []Call) (kept []Call) {
+// limitInputBytes leaves out calls, evenly, where there are too many bytes in them.
+func limitInputBytes(calls []Call) (kept []Call) {
 	bytes := 0
 	for i := range calls {
 		bytes += len(calls[i].Input)
@@ -353,5 +353,5 @@ func thinOut(calls []Call) (kept []Call) {
 	return kept
 }
 
-// own is a copy, which is not nil.
-func own(b []byte) []byte { return append([]byte{}, b...) }
+// cloneBytes is a copy, which is not nil.
+func cloneBytes(b []byte) []byte { return append([]byte{}, b...) }

@@ -8,25 +8,25 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// damagedEvery is how many commands of a cluster there are for one that no client should have sent.
-const damagedEvery = 25
+// damagedCommandInterval is how many commands of a cluster there are for one that no client should have sent.
+const damagedCommandInterval = 25
 
-// damageSome returns the command, or now and then something damaged in its place, and remembers how.
-func (p *guestPlan) damageSome(r *rand.Rand, command []byte) []byte {
-	if r.IntN(damagedEvery) > 0 {
+// maybeDamage returns the command, or now and then something damaged in its place, and remembers how.
+func (p *userPlan) maybeDamage(r *rand.Rand, command []byte) []byte {
+	if r.IntN(damagedCommandInterval) > 0 {
 		return command
 	}
 	damaged, how := parts.Damage(r, command)
-	if p.damaged == nil {
-		p.damaged = map[string]string{}
+	if p.damageByCommand == nil {
+		p.damageByCommand = map[string]string{}
 	}
-	p.damaged[string(damaged)] = how
-	return own(damaged)
+	p.damageByCommand[string(damaged)] = how
+	return cloneBytes(damaged)
 }
 
-// described is a command of a finding, with what was done to it.
-func (p *guestPlan) described(number int, e statemachine.Entry) smtest.Command {
+// describeCommand is a command of a finding, with what was done to it.
+func (p *userPlan) describeCommand(number int, e statemachine.Entry) smtest.Command {
 	c := smtest.NewCommand(number, e)
-	c.Damage = p.damaged[string(c.Bytes)]
+	c.Damage = p.damageByCommand[string(c.Bytes)]
 	return c
 }

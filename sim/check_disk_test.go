@@ -12,96 +12,96 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// retold is a machine behind another language: what it is given as an error comes back as a text. Its snapshots are
+// errorFlatteningMachine is a machine behind another language: what it is given as an error comes back as a text. Its snapshots are
 // larger than what a server gathers before it writes.
-type retold struct {
-	summed
-	of *troubledWorld
+type errorFlatteningMachine struct {
+	hashedCounters
+	world *failingDiskWorld
 }
 
-// troubledWorld has disks that fail while a machine reads its snapshot.
-type troubledWorld struct {
+// failingDiskWorld has disks that fail while a machine reads its snapshot.
+type failingDiskWorld struct {
 	*world
-	restores, read, wrote int
-	ignores               bool // the machine ignores the reader's error
+	restores, failedReads, failedWrites int
+	ignoresReadError                    bool // the machine ignores the reader's error
 }
 
-func (m retold) Restore(r io.Reader) error {
-	if _, fromDisk := r.(*watchedReader); fromDisk && m.of.now < startTime+m.of.plan.Trouble {
-		if m.of.restores++; m.of.restores%2 == 1 {
-			for _, h := range m.of.hosts {
-				h.mayFail, h.store.disk.reads = errDisk, 1
+func (m errorFlatteningMachine) Restore(r io.Reader) error {
+	if _, fromDisk := r.(*recordingReader); fromDisk && m.world.now < startTime+m.world.plan.Trouble {
+		if m.world.restores++; m.world.restores%2 == 1 {
+			for _, h := range m.world.hosts {
+				h.expectedDiskError, h.store.disk.readFailCountdown = errDisk, 1
 			}
 		}
 	}
-	from := &watchedReader{r: r}
-	err := m.summed.Restore(from)
+	from := &recordingReader{r: r}
+	err := m.hashedCounters.Restore(from)
 	if from.err != nil {
-		if m.of.read++; m.of.ignores {
+		if m.world.failedReads++; m.world.ignoresReadError {
 			return nil
 		}
 	}
-	return asText(err)
+	return flattenError(err)
 }
 
-func (m retold) Snapshot() (statemachine.Snapshot, error) {
-	s, err := m.summed.Snapshot()
-	return retoldSnapshot{s, m.of}, err
+func (m errorFlatteningMachine) Snapshot() (statemachine.Snapshot, error) {
+	s, err := m.hashedCounters.Snapshot()
+	return errorFlatteningSnapshot{s, m.world}, err
 }
 
-type retoldSnapshot struct {
+type errorFlatteningSnapshot struct {
 	statemachine.Snapshot
-	of *troubledWorld
+	world *failingDiskWorld
 }
 
-func (s retoldSnapshot) WriteTo(w io.Writer) (int64, error) {
-	to := &watched{w: w}
+func (s errorFlatteningSnapshot) WriteTo(w io.Writer) (int64, error) {
+	to := &recordingWriter{w: w}
 	n, err := s.Snapshot.WriteTo(to)
 	padding, padErr := io.WriteString(to, strings.Repeat("\n", 100_000))
 	if to.err != nil {
-		s.of.wrote++
+		s.world.failedWrites++
 	}
-	return n + int64(padding), asText(errors.Join(err, padErr))
+	return n + int64(padding), flattenError(errors.Join(err, padErr))
 }
 
-func asText(err error) error {
+func flattenError(err error) error {
 	if err == nil {
 		return nil
 	}
 	return fmt.Errorf("RuntimeError: %s", err) //nolint:errorlint // that the cause is lost is the point
 }
 
-// run runs the cluster of a seed with such disks.
-func (t *troubledWorld) run(seed uint64) *Failure {
-	c := &checker{options: counterOptions()}
-	c.factory = func() statemachine.StateMachine { return retold{summed{newCounters("")}, t} }
+// runSeed runs the cluster of a seed with such disks.
+func (t *failingDiskWorld) runSeed(seed uint64) *Failure {
+	c := &machineChecker{options: counterOptions()}
+	c.factory = func() statemachine.StateMachine { return errorFlatteningMachine{hashedCounters{newCounters("")}, t} }
 	c.command, c.query = c.options.Generators()
-	p := c.plan(seed)
+	p := c.buildPlan(seed)
 	t.world = newWorld(p)
-	t.begin()
-	t.world.run(startTime + p.Trouble)
+	t.schedulePlan()
+	t.world.runUntil(startTime + p.Trouble)
 	if t.failure == nil {
-		t.heal()
+		t.runRecoveryPhase()
 	}
 	return t.failure
 }
 
-func TestAMachineIsNotBlamedForTheSimulatedDisk(t *testing.T) {
-	w := new(troubledWorld)
-	for seed := uint64(1); seed < 40 && (w.read < 5 || w.wrote < 2); seed++ {
-		require.Nil(t, w.run(seed), "seed %d", seed)
+func TestSimulatedDiskErrorsAreNotReportedAsMachineBugs(t *testing.T) {
+	w := new(failingDiskWorld)
+	for seed := uint64(1); seed < 40 && (w.failedReads < 5 || w.failedWrites < 2); seed++ {
+		require.Nil(t, w.runSeed(seed), "seed %d", seed)
 	}
-	require.Positive(t, w.read, "no Restore met a disk that failed")
-	require.Positive(t, w.wrote, "no WriteTo met a disk that failed")
+	require.Positive(t, w.failedReads, "no Restore met a disk that failed")
+	require.Positive(t, w.failedWrites, "no WriteTo met a disk that failed")
 }
 
-func TestAMachineThatIgnoresItsReadersErrorIsBlamed(t *testing.T) {
-	w := &troubledWorld{ignores: true}
+func TestRestoreThatIgnoresAReadErrorIsReported(t *testing.T) {
+	w := &failingDiskWorld{ignoresReadError: true}
 	var failure *Failure
 	for seed := uint64(1); seed < 40 && failure == nil; seed++ {
-		failure = w.run(seed)
+		failure = w.runSeed(seed)
 	}
 	require.NotNil(t, failure)
-	require.Equal(t, guestSnapshots.name, failure.Name)
+	require.Equal(t, checkUserSnapshot.name, failure.Name)
 	require.Contains(t, failure.Text, "returned no error although its reader failed (")
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-func TestSettingsOfAProgramThatIsWrongAreNamedAsWhatTheyAre(t *testing.T) {
+func TestBrokenFactoriesAndGeneratorsAreReported(t *testing.T) {
 	right := func() statemachine.StateMachine { return newCounters("") }
 	for _, check := range []func(func() statemachine.StateMachine, smtest.Options, Clusters) (*MachineReport, error){CheckMachine, CheckClusters} {
 		_, err := check(nil, counterOptions(), Clusters{Runs: 1})
@@ -41,28 +41,28 @@ func TestSettingsOfAProgramThatIsWrongAreNamedAsWhatTheyAre(t *testing.T) {
 	}
 }
 
-// leaver is counters that end the goroutine that they are called on.
-type leaver struct{ *counters }
+// goexitMachine is counters that end the goroutine that they are called on.
+type goexitMachine struct{ *counters }
 
-func (l leaver) Apply(statemachine.Entry) []byte {
+func (l goexitMachine) Apply(statemachine.Entry) []byte {
 	runtime.Goexit()
 	return nil
 }
 
-func TestAMachineThatEndsItsGoroutineInAClusterIsNoticedAtOnce(t *testing.T) {
+func TestGoexitInAMachineIsReportedWithoutWaitingForTheTimeout(t *testing.T) {
 	o := counterOptions()
 	o.Timeout = 24 * time.Hour
-	report, err := CheckClusters(func() statemachine.StateMachine { return leaver{newCounters("")} }, o, Clusters{Runs: 1})
+	report, err := CheckClusters(func() statemachine.StateMachine { return goexitMachine{newCounters("")} }, o, Clusters{Runs: 1})
 	require.NoError(t, err)
 	require.Len(t, report.Findings, 1)
 	require.Contains(t, report.Findings[0].Text, "did not return, and its goroutine was ended")
 	require.Contains(t, report.Findings[0].Text, "Apply: the command at index")
 }
 
-func TestAClusterThatIsSlowIsNotStuck(t *testing.T) {
-	w := new(watch)
-	w.at("Apply")
-	require.Equal(t, parts.PromiseInTime, w.late(time.Hour).Check)
+func TestTimeoutDistinguishesASlowClusterFromABlockedCall(t *testing.T) {
+	w := new(callWatchdog)
+	w.recordCall("Apply")
+	require.Equal(t, parts.PromiseInTime, w.timeoutFinding(time.Hour).Check)
 	w.since = time.Now().Add(-time.Hour)
-	require.Equal(t, parts.PromiseReturns, w.late(time.Hour).Check)
+	require.Equal(t, parts.PromiseReturns, w.timeoutFinding(time.Hour).Check)
 }

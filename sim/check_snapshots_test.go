@@ -11,31 +11,31 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// busy refuses every other snapshot, and each one of an empty state.
-type busy struct {
+// refusingMachine refuses every other snapshot, and each one of an empty state.
+type refusingMachine struct {
 	statemachine.StateMachine
 	calls, commands int
 }
 
-func (b *busy) Apply(e statemachine.Entry) []byte {
+func (b *refusingMachine) Apply(e statemachine.Entry) []byte {
 	b.commands++
 	return b.StateMachine.Apply(e)
 }
 
-func (b *busy) Snapshot() (statemachine.Snapshot, error) {
+func (b *refusingMachine) Snapshot() (statemachine.Snapshot, error) {
 	if b.calls++; b.calls%2 == 1 || b.commands == 0 {
 		return nil, errors.New("later")
 	}
 	return b.StateMachine.Snapshot()
 }
 
-func TestAMachineThatRefusesASnapshotNowAndThenPasses(t *testing.T) {
+func TestMachineThatSometimesRefusesASnapshotPasses(t *testing.T) {
 	for _, plain := range []bool{false, true} {
 		factory := func() statemachine.StateMachine {
 			if plain {
-				return &busy{StateMachine: newCounters("")}
+				return &refusingMachine{StateMachine: newCounters("")}
 			}
-			return &busy{StateMachine: kv.New()}
+			return &refusingMachine{StateMachine: kv.New()}
 		}
 		o := counterOptions()
 		if !plain {
@@ -49,13 +49,13 @@ func TestAMachineThatRefusesASnapshotNowAndThenPasses(t *testing.T) {
 	}
 }
 
-func TestBytesThatDifferInAClusterAreShown(t *testing.T) {
+func TestFindingShowsTheSnapshotBytesThatDiffer(t *testing.T) {
 	for fault, says := range map[string]string{
 		"random":                      " bytes that differ from byte ",
 		"Restore forgets what is due": " bytes that differ from byte ",
 		"snapshot is live":            " bytes that differ from byte ",
 	} {
-		f := clusters(t, "plain", fault, counterOptions(), Clusters{Runs: 40}).Findings[0]
+		f := runClusters(t, "plain", fault, counterOptions(), Clusters{Runs: 40}).Findings[0]
 		require.Contains(t, f.Text, says, fault)
 		require.Contains(t, f.Text, "; snapshots of ", fault)
 	}

@@ -23,12 +23,12 @@ import (
 
 // counters is a user's machine: numbers by name, and when something falls due. It can be told to break a promise.
 type counters struct {
-	fault  string
-	values map[string]int
-	Due    int64
-	kept   [][]byte
-	hidden int
-	batch  int
+	fault            string
+	values           map[string]int
+	Due              int64
+	retainedCommands [][]byte
+	hidden           int
+	batch            int
 }
 
 func (c *counters) names() []string {
@@ -54,7 +54,7 @@ func (c *counters) Apply(e statemachine.Entry) []byte {
 	case "random result":
 		return fmt.Append(nil, rand.IntN(1000))
 	case "keeps the command":
-		c.kept = append(c.kept, e.Command)
+		c.retainedCommands = append(c.retainedCommands, e.Command)
 	case "hidden state":
 		return fmt.Append(nil, c.hidden)
 	case "panics":
@@ -108,14 +108,14 @@ func (c *counters) Expire(_ uint64, nanos int64) {
 	}
 }
 
-// liveImage is a snapshot that reads what it refers to when it is written.
-type liveImage struct{ of *counters }
+// liveSnapshot is a snapshot that reads what it refers to when it is written.
+type liveSnapshot struct{ of *counters }
 
-func (i liveImage) WriteTo(w io.Writer) (int64, error) {
+func (i liveSnapshot) WriteTo(w io.Writer) (int64, error) {
 	n, err := w.Write(i.of.encode())
 	return int64(n), err
 }
-func (i liveImage) Close() error { return nil }
+func (i liveSnapshot) Close() error { return nil }
 
 func (c *counters) encode() []byte {
 	var b bytes.Buffer
@@ -123,7 +123,7 @@ func (c *counters) encode() []byte {
 	for _, k := range c.names() {
 		fmt.Fprintf(&b, "=%x %d\n", k, c.values[k])
 	}
-	for _, k := range c.kept {
+	for _, k := range c.retainedCommands {
 		fmt.Fprintf(&b, "kept %x\n", k)
 	}
 	return b.Bytes()
@@ -132,7 +132,7 @@ func (c *counters) encode() []byte {
 func (c *counters) Snapshot() (statemachine.Snapshot, error) {
 	switch c.fault {
 	case "snapshot is live":
-		return liveImage{c}, nil
+		return liveSnapshot{c}, nil
 	case "no snapshot":
 		return nil, errors.New("no room")
 	}
@@ -170,18 +170,18 @@ func (c *counters) Restore(r io.Reader) error {
 	return nil
 }
 
-// summed is counters with a hash.
-type summed struct{ *counters }
+// hashedCounters is counters with a hash.
+type hashedCounters struct{ *counters }
 
-func (s summed) StateHash() uint64 {
+func (s hashedCounters) StateHash() uint64 {
 	sum := uint64(s.Due)
 	for k, v := range s.values {
 		for _, b := range []byte(k) {
 			v = v*31 + int(b)
 		}
-		sum += mixed(uint64(v), 1)
+		sum += mixHash(uint64(v), 1)
 	}
-	for _, k := range s.kept {
+	for _, k := range s.retainedCommands {
 		for _, b := range k {
 			sum = sum*31 + uint64(b)
 		}
@@ -189,10 +189,10 @@ func (s summed) StateHash() uint64 {
 	return sum
 }
 
-// inBatches is counters that take batches.
-type inBatches struct{ summed }
+// batchCounters is counters that take batches.
+type batchCounters struct{ hashedCounters }
 
-func (b inBatches) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
+func (b batchCounters) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	for i := range entries {
 		results[i] = b.Apply(entries[i])
 	}
@@ -202,10 +202,10 @@ func (b inBatches) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	}
 }
 
-var kinds = map[string]func(fault string) statemachine.StateMachine{
+var machineKinds = map[string]func(fault string) statemachine.StateMachine{
 	"plain":   func(fault string) statemachine.StateMachine { return newCounters(fault) },
-	"summed":  func(fault string) statemachine.StateMachine { return summed{newCounters(fault)} },
-	"batches": func(fault string) statemachine.StateMachine { return inBatches{summed{newCounters(fault)}} },
+	"summed":  func(fault string) statemachine.StateMachine { return hashedCounters{newCounters(fault)} },
+	"batches": func(fault string) statemachine.StateMachine { return batchCounters{hashedCounters{newCounters(fault)}} },
 }
 
 func newCounters(fault string) *counters { return &counters{fault: fault, values: map[string]int{}} }
@@ -217,17 +217,17 @@ func counterOptions() smtest.Options {
 	}
 }
 
-func clusters(t *testing.T, kind, fault string, o smtest.Options, c Clusters) *MachineReport {
+func runClusters(t *testing.T, kind, fault string, o smtest.Options, c Clusters) *MachineReport {
 	t.Helper()
-	report, err := CheckClusters(func() statemachine.StateMachine { return kinds[kind](fault) }, o, c)
+	report, err := CheckClusters(func() statemachine.StateMachine { return machineKinds[kind](fault) }, o, c)
 	require.NoError(t, err)
 	return report
 }
 
-func TestRightMachinesPassInClusters(t *testing.T) {
+func TestCorrectMachinesPassInClusters(t *testing.T) {
 	runs := max(8, *simRuns)
-	for kind := range kinds {
-		report := clusters(t, kind, "", counterOptions(), Clusters{From: *simFrom, Runs: runs})
+	for kind := range machineKinds {
+		report := runClusters(t, kind, "", counterOptions(), Clusters{From: *simFrom, Runs: runs})
 		require.NoError(t, report.Err(), kind)
 		t.Log(report.Line())
 		require.Equal(t, runs, report.Runs)
@@ -265,7 +265,7 @@ func TestClustersCatchBrokenMachines(t *testing.T) {
 		{"batches", "batches count", "", "hash"},
 	} {
 		t.Run(c.kind+" "+c.fault, func(t *testing.T) {
-			report := clusters(t, c.kind, c.fault, counterOptions(), Clusters{Runs: 40})
+			report := runClusters(t, c.kind, c.fault, counterOptions(), Clusters{Runs: 40})
 			require.Len(t, report.Findings, 1)
 			f := &report.Findings[0]
 			t.Log(f)
@@ -282,89 +282,89 @@ func TestClustersCatchBrokenMachines(t *testing.T) {
 	}
 }
 
-// memos are commands of which those that are cut after four bytes are another command.
-func memos(seen *int) smtest.Options {
+// memoOptions are commands of which those that are cut after four bytes are another command.
+func memoOptions(seen *int) smtest.Options {
 	return smtest.Options{Command: func(r *rand.Rand) []byte {
 		*seen++
 		return fmt.Appendf(nil, "memo %d", r.IntN(10))
 	}}
 }
 
-func TestClustersExecuteACommandThatIsDamagedNowAndThen(t *testing.T) {
+func TestClustersOccasionallySendDamagedCommands(t *testing.T) {
 	made, damaged := 0, map[string]bool{}
 	report, err := CheckClusters(func() statemachine.StateMachine {
-		return spy{newCounters(""), func(command string) {
+		return spyMachine{newCounters(""), func(command string) {
 			if len(command) != len("memo 1") || !strings.HasPrefix(command, "memo ") {
 				damaged[command] = true
 			}
 		}}
-	}, memos(&made), Clusters{Runs: 4})
+	}, memoOptions(&made), Clusters{Runs: 4})
 	require.NoError(t, err)
 	require.NoError(t, report.Err())
 	require.Greater(t, len(damaged), made/200)
 	require.Less(t, len(damaged), made/10)
 
-	report = clusters(t, "plain", "panics on what is cut", memos(&made), Clusters{Runs: 40})
+	report = runClusters(t, "plain", "panics on what is cut", memoOptions(&made), Clusters{Runs: 40})
 	require.Len(t, report.Findings, 1)
 	require.Equal(t, "every command is executed", report.Findings[0].Check)
 	require.Equal(t, "cut", report.Findings[0].Command.Damage)
 	require.Contains(t, report.Findings[0].String(), `"memo", cut`)
 }
 
-// spy is counters that tell of their commands.
-type spy struct {
+// spyMachine is counters that tell of their commands.
+type spyMachine struct {
 	*counters
-	tell func(command string)
+	onCommand func(command string)
 }
 
-func (s spy) Apply(e statemachine.Entry) []byte {
-	s.tell(string(e.Command))
+func (s spyMachine) Apply(e statemachine.Entry) []byte {
+	s.onCommand(string(e.Command))
 	return s.counters.Apply(e)
 }
 
-func TestAMachineThatBlocksIsAFinding(t *testing.T) {
+func TestBlockingMachineIsReported(t *testing.T) {
 	o := counterOptions()
 	o.Timeout = 2 * time.Second
-	report := clusters(t, "summed", "blocks", o, Clusters{Runs: 5})
+	report := runClusters(t, "summed", "blocks", o, Clusters{Runs: 5})
 	require.Len(t, report.Findings, 1)
 	require.Contains(t, report.Findings[0].Text, "the last call was Apply: the command at index")
 }
 
-func TestMachinesThatAreRightInTheirWayPass(t *testing.T) {
+func TestMachinesWithVaryingSnapshotBytesPass(t *testing.T) {
 	o := counterOptions()
 	o.SnapshotsVary = true
-	report := clusters(t, "plain", "map order", o, Clusters{Runs: 4})
+	report := runClusters(t, "plain", "map order", o, Clusters{Runs: 4})
 	require.NoError(t, report.Err())
 	require.Contains(t, report.Unchecked[0], "implement statemachine.Hasher")
-	require.NoError(t, clusters(t, "summed", "map order", counterOptions(), Clusters{Runs: 4}).Err())
+	require.NoError(t, runClusters(t, "summed", "map order", counterOptions(), Clusters{Runs: 4}).Err())
 }
 
-// stored is counters that say that they have storage of their own, and that are closed.
-type stored struct {
+// durableCounters is counters that say that they have storage of their own, and that are closed.
+type durableCounters struct {
 	*counters
 	closed *int
 }
 
-func (s stored) Load() (uint64, []statemachine.Record, error) { return 0, nil, nil }
+func (s durableCounters) Load() (uint64, []statemachine.Record, error) { return 0, nil, nil }
 
-func (s stored) ApplyDurable([]statemachine.Entry, [][]byte, uint64, func() []statemachine.Record) error {
+func (s durableCounters) ApplyDurable([]statemachine.Entry, [][]byte, uint64, func() []statemachine.Record) error {
 	return errors.New("not in clusters")
 }
 
-func (s stored) RestoreDurable(io.Reader, uint64, []statemachine.Record) error {
+func (s durableCounters) RestoreDurable(io.Reader, uint64, []statemachine.Record) error {
 	return errors.New("not in clusters")
 }
 
-func (s stored) Close() error {
+func (s durableCounters) Close() error {
 	*s.closed++
 	return nil
 }
 
-func TestMachinesWithStorageOfTheirOwnAreLeftOutAndSaidSo(t *testing.T) {
+func TestDurableMachinesAreSkippedAndListedAsUnchecked(t *testing.T) {
 	made, closed := 0, 0
 	report, err := CheckClusters(func() statemachine.StateMachine {
 		made++
-		return stored{newCounters(""), &closed}
+		return durableCounters{newCounters(""), &closed}
 	}, counterOptions(), Clusters{})
 	require.NoError(t, err)
 	require.Empty(t, report.Findings)
@@ -373,13 +373,13 @@ func TestMachinesWithStorageOfTheirOwnAreLeftOutAndSaidSo(t *testing.T) {
 	require.Equal(t, made, closed)
 }
 
-// closing is counters that count how many of them are open.
-type closing struct {
+// closableCounters is counters that count how many of them are open.
+type closableCounters struct {
 	*counters
 	open *int
 }
 
-func (c closing) Close() error {
+func (c closableCounters) Close() error {
 	*c.open--
 	return nil
 }
@@ -389,7 +389,7 @@ func TestEveryMachineOfAClusterIsClosed(t *testing.T) {
 	report, err := CheckClusters(func() statemachine.StateMachine {
 		open++
 		made++
-		return closing{newCounters(""), &open}
+		return closableCounters{newCounters(""), &open}
 	}, counterOptions(), Clusters{Runs: 2})
 	require.NoError(t, err)
 	require.NoError(t, report.Err())
@@ -437,17 +437,17 @@ func TestCheckRunsTheMachineAloneAndThenInClusters(t *testing.T) {
 	require.Contains(t, strings.Join(r.logs, "\n"), "clusters, because the machine already fails without a cluster")
 }
 
-func TestTheSeedOfAFindingFindsItAgain(t *testing.T) {
-	first := clusters(t, "summed", "hidden state", counterOptions(), Clusters{ShrinkRuns: -1}).Findings[0]
+func TestSeedOfAFindingReproducesIt(t *testing.T) {
+	first := runClusters(t, "summed", "hidden state", counterOptions(), Clusters{ShrinkRuns: -1}).Findings[0]
 	var from uint64
 	_, err := fmt.Sscanf(first.Repeat, "sim.Clusters{From: %d, Runs: 1}", &from)
 	require.NoError(t, err)
-	again := clusters(t, "summed", "hidden state", counterOptions(), Clusters{From: from, Runs: 1, ShrinkRuns: -1}).Findings[0]
+	again := runClusters(t, "summed", "hidden state", counterOptions(), Clusters{From: from, Runs: 1, ShrinkRuns: -1}).Findings[0]
 	require.Equal(t, first, again)
 }
 
 func TestAMachineReportCanBeWrittenAsJSON(t *testing.T) {
-	raw, err := json.Marshal(clusters(t, "summed", "random", counterOptions(), Clusters{Runs: 2, ShrinkRuns: -1}))
+	raw, err := json.Marshal(runClusters(t, "summed", "random", counterOptions(), Clusters{Runs: 2, ShrinkRuns: -1}))
 	require.NoError(t, err)
 	var back MachineReport
 	require.NoError(t, json.Unmarshal(raw, &back))
@@ -455,7 +455,7 @@ func TestAMachineReportCanBeWrittenAsJSON(t *testing.T) {
 	require.Len(t, back.Findings[0].Hashes, 2)
 }
 
-func TestSettingsOfClustersThatCannotBeAreNamed(t *testing.T) {
+func TestInvalidClusterSettingsAreRejected(t *testing.T) {
 	_, err := CheckMachine(func() statemachine.StateMachine { return kv.New() }, smtest.Options{}, Clusters{Runs: -1})
 	require.ErrorContains(t, err, "Clusters.Runs is -1")
 	_, err = CheckClusters(func() statemachine.StateMachine { return kv.New() }, smtest.Options{Timeout: -1}, Clusters{})
@@ -465,13 +465,13 @@ func TestSettingsOfClustersThatCannotBeAreNamed(t *testing.T) {
 	require.ErrorContains(t, report.Err(), "the state machine factory returned")
 }
 
-// silent is counters that answer nothing.
-type silent struct{ *counters }
+// failingQueryMachine is counters that answer nothing.
+type failingQueryMachine struct{ *counters }
 
-func (silent) Query([]byte) ([]byte, error) { return nil, errors.New("never") }
+func (failingQueryMachine) Query([]byte) ([]byte, error) { return nil, errors.New("never") }
 
-func TestQueriesThatAreNeverAnsweredAreToldOnce(t *testing.T) {
-	factory := func() statemachine.StateMachine { return silent{newCounters("")} }
+func TestAlwaysFailingQueriesAreReportedOnce(t *testing.T) {
+	factory := func() statemachine.StateMachine { return failingQueryMachine{newCounters("")} }
 	for _, check := range []func(func() statemachine.StateMachine, smtest.Options, Clusters) (*MachineReport, error){CheckMachine, CheckClusters} {
 		o := counterOptions()
 		o.SnapshotsUnchecked = true

@@ -2,8 +2,8 @@ package sim
 
 import "strings"
 
-// storyLines is how much of a story Check logs.
-const storyLines = 60
+// loggedTraceLines is how much of a story Check logs.
+const loggedTraceLines = 60
 
 // lastLines returns the end of a text.
 func lastLines(text string, n int) string {

@@ -10,41 +10,41 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// watch notes the calls of a machine, so that a cluster that does not end in time can be told why.
-type watch struct {
-	mu    sync.Mutex
-	doing string
-	since time.Time
-	calls int
+// callWatchdog notes the calls of a machine, so that a cluster that does not end in time can be told why.
+type callWatchdog struct {
+	mu          sync.Mutex
+	currentCall string
+	since       time.Time
+	calls       int
 }
 
-func (w *watch) at(what string) {
+func (w *callWatchdog) recordCall(what string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.doing, w.since = what, time.Now()
+	w.currentCall, w.since = what, time.Now()
 	w.calls++
 }
 
-func (w *watch) now() (what string, since time.Duration) {
+func (w *callWatchdog) lastCall() (what string, since time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.doing, time.Since(w.since)
+	return w.currentCall, time.Since(w.since)
 }
 
-// late says why a cluster is not through. A call counts as stuck when it has been under way for most of the time.
-func (w *watch) late(timeout time.Duration) *smtest.Finding {
-	what, since := w.now()
+// timeoutFinding says why a cluster is not through. A call counts as stuck when it has been under way for most of the time.
+func (w *callWatchdog) timeoutFinding(timeout time.Duration) *smtest.Finding {
+	what, since := w.lastCall()
 	calls := w.calls
 	if since > timeout/2 {
-		return &smtest.Finding{Check: guestReturns.name, Text: fmt.Sprintf("a cluster did not finish within %s; the last call was %s, which has not returned for %s",
+		return &smtest.Finding{Check: checkUserReturns.name, Text: fmt.Sprintf("a cluster did not finish within %s; the last call was %s, which has not returned for %s",
 			timeout, what, since.Round(time.Millisecond))}
 	}
 	return &smtest.Finding{Check: parts.PromiseInTime, Text: fmt.Sprintf("a cluster took longer than Options.Timeout (%s), although nothing is stuck: %d calls were made; raise Timeout", timeout, calls)}
 }
 
-// inTime runs a plan on a goroutine of its own, so that a machine that blocks is a finding and not a hanging test.
-func (c *checker) inTime(p *Plan, o RunOptions) (r *Result, late *smtest.Finding) {
-	c.watch.at(theFactory)
+// runWithTimeout runs a plan on a goroutine of its own, so that a machine that blocks is a finding and not a hanging test.
+func (c *machineChecker) runWithTimeout(p *Plan, o RunOptions) (r *Result, late *smtest.Finding) {
+	c.watchdog.recordCall(factoryCallName)
 	done := make(chan *Result, 1)
 	c.options.Start(func() {
 		var r *Result
@@ -56,17 +56,17 @@ func (c *checker) inTime(p *Plan, o RunOptions) (r *Result, late *smtest.Finding
 	select {
 	case r = <-done:
 		if r == nil {
-			what, _ := c.watch.now()
-			return nil, &smtest.Finding{Check: guestReturns.name, Text: what + " did not return, and its goroutine was ended by runtime.Goexit, which t.Fatal, t.FailNow and t.Skip call"}
+			what, _ := c.watchdog.lastCall()
+			return nil, &smtest.Finding{Check: checkUserReturns.name, Text: what + " did not return, and its goroutine was ended by runtime.Goexit, which t.Fatal, t.FailNow and t.Skip call"}
 		}
 		return r, nil
 	case <-timer.C:
-		return nil, c.watch.late(c.timeout)
+		return nil, c.watchdog.timeoutFinding(c.timeout)
 	}
 }
 
 // shrink makes a failure smaller, in the time that one cluster has. ok is false where a run is stuck and left behind.
-func (c *checker) shrink(p *Plan, r *Result) (_ *Plan, _ *Result, ok bool) {
+func (c *machineChecker) shrink(p *Plan, r *Result) (_ *Plan, _ *Result, ok bool) {
 	type smaller struct {
 		plan   *Plan
 		result *Result
@@ -89,10 +89,10 @@ func (c *checker) shrink(p *Plan, r *Result) (_ *Plan, _ *Result, ok bool) {
 	return p, r, false
 }
 
-// tell runs a plan that has failed again, for its story. A machine that leaves things to chance may behave this time.
-func (c *checker) tell(p *Plan, r *Result) (*Result, string) {
+// rerunWithTrace runs a plan that has failed again, for its story. A machine that leaves things to chance may behave this time.
+func (c *machineChecker) rerunWithTrace(p *Plan, r *Result) (*Result, string) {
 	for range 3 {
-		told, late := c.inTime(p, RunOptions{Story: true, SkipHistories: true})
+		told, late := c.runWithTimeout(p, RunOptions{Story: true, SkipHistories: true})
 		if late != nil {
 			break
 		}

@@ -10,99 +10,99 @@ import (
 type check struct {
 	number int
 	name   string
-	// turn, if it is not nil, looks at a replica after each of its turns. The other rules are held where what they are
+	// afterTurn, if it is not nil, looks at a replica after each of its turns. The other rules are held where what they are
 	// about happens: see where their variables are used.
-	turn func(r *replica, st *look) error
+	afterTurn func(r *replica, st *replicaState) error
 }
 
 // The rules. Numbers up to 40 are those of the list that package raft's own tests use as well. Of these 8, that another entry is never
 // committed in the place of one that was, is part of 7; 21, that the joint phase is left only when both halves have it, of 10 and 19.
 var (
-	checkElection     = &check{1, "a term has at most one leader", electionSafety}
-	checkVoteOnce     = &check{2, "a server votes at most once in a term, even across restarts", nil}
-	checkElected      = &check{23, "a leader was elected by a majority of its membership, and each vote came from the store that the membership lists", electedByMajority}
-	checkVoteDurable  = &check{3, "term and vote are durable before a message contains them", nil}
-	checkAppend       = &check{4, "acknowledged entries are durable, and equal to the leader's", nil}
-	checkAppendOnly   = &check{5, "a leader only appends to its log", nil}
-	checkMatching     = &check{6, "if two logs have an entry with the same index and term, all entries before it are equal", nil}
-	checkCommitted    = &check{7, "a committed entry is never lost or replaced on any server", committedForever}
-	checkCompleteness = &check{9, "a leader has all entries that were committed in earlier terms", leaderCompleteness}
-	checkQuorum       = &check{10, "a leader commits an entry of its own term when a majority has saved it", commitOnQuorum}
-	checkBound        = &check{11, "a follower commits only entries that a message of the leader has verified", followerBound}
-	checkMonotonic    = &check{12, "term, commit, applied, snapshot, first log index and cluster time never decrease", monotonic}
-	checkOrder        = &check{13, "first <= snapshot+1, snapshot <= applied <= commit <= last", indexOrder}
-	checkTerms        = &check{14, "terms in the log do not decrease, and are at most the server's term", nil}
-	checkMachines     = &check{15, "all servers have the same state after the same entry", nil}
-	checkApplyOrder   = &check{16, "each entry is applied once, in order, after it was committed", nil}
-	checkSnapshot     = &check{17, "a snapshot has the state at its index, which is committed", nil}
-	checkInForce      = &check{18, "a server uses the last membership in its log", membershipInForce}
-	checkOneChange    = &check{19, "a leader appends a membership only after it has committed an entry of its term and the previous membership", nil}
-	checkOverlap      = &check{20, "majorities of two consecutive memberships overlap", nil}
-	checkChanged      = &check{51, "a membership change that was reported as complete was committed", nil}
-	checkOutside      = &check{22, "a leader that is no longer a voter steps down", leadsOutside}
-	checkLease        = &check{26, "while a leader has a lease, no other server becomes leader", leaseHolds}
-	checkTransfer     = &check{52, "the reported result of a leadership transfer is true", nil}
-	checkQuiet        = &check{53, "removed servers do not increase the term", nil}
-	checkCaughtUp     = &check{54, "a new voter has all entries from before its membership change", nil}
-	checkHung         = &check{55, "a leader whose disk hangs steps down within three election timeouts", hungLeads}
-	checkPreferred    = &check{56, "when nothing fails, a server with the highest priority becomes leader", nil}
-	checkTold         = &check{57, "when nothing fails, removed servers learn that they were removed, and no other server reports itself as removed", nil}
-	checkBack         = &check{58, "within one process run, a server never answers a read with an older state than it did before", nil}
-	checkLinear       = &check{24, "histories of clients are linearizable", nil}
-	checkRead         = &check{25, "a linearizable read includes all writes that were answered before it began", nil}
-	checkOnce         = &check{27, "a command is executed at most once, and its answer has the result of that execution", nil}
-	checkPhantom      = &check{28, "every executed command was sent by a client, and every value that is read was written", nil}
-	checkRefused      = &check{29, "a refused command is never executed", nil}
-	checkKept         = &check{30, "in the end, every member has all acknowledged writes", nil}
-	checkLeader       = &check{31, "when nothing fails, there is a leader within ten election timeouts", nil}
-	checkServes       = &check{32, "when nothing fails, new commands are executed", nil}
-	checkConverges    = &check{33, "when nothing fails, all members reach the same state", nil}
-	checkJoint        = &check{34, "every membership change is completed or undone", nil}
-	checkOffers       = &check{35, "a follower is not offered snapshots again and again", nil}
-	checkStable       = &check{36, "while nothing fails, there are no elections", nil}
-	checkStays        = &check{47, "a leader that only one follower cannot reach stays leader, in the same term", nil}
-	checkReplaced     = &check{48, "a leader that receives no messages is replaced", nil}
-	checkMessages     = &check{37, "servers send no more messages than entries and heartbeats need", nil}
-	checkAnswered     = &check{38, "every call is answered exactly once", waitersDropped}
-	checkQueues       = &check{39, "every queue stays within its limit", queuesBounded}
-	checkFormed       = &check{40, "no server sends messages that are malformed", nil}
-	checkStart        = &check{42, "a server starts with the state that its store contains", nil}
-	checkFence        = &check{43, "a replica stops only after a disk failure, and reports it", nil}
-	checkDurable      = &check{44, "after a crash, a store has every completed save, and no partial update", nil}
-	checkSilent       = &check{45, "a replica that has stopped sends nothing", nil}
-	checkCompact      = &check{46, "the log keeps all entries after the older of two snapshots", nil}
-	checkMute         = &check{50, "a server whose store has lost log entries does not vote or acknowledge entries", nil}
-	checkWitness      = &check{60, "a server detects that acknowledged saves are missing at the end of its log", nil}
-	checkLostLog      = &check{59, "a server reports lost log entries only if a fault has removed some", nil}
-	checkLearners     = &check{61, "learners receive only committed entries", nil}
-	checkReady        = &check{62, "a server is elected only after it has restored its state machine", nil}
-	checkAnswers      = &check{63, "when nothing else fails, leadership goes to a server that can execute commands, if there is one", nil}
-	checkRound        = &check{64, "an entry that hangs on every server does not cause elections again and again", nil}
-	checkBehindLeads  = &check{65, "there is a leader even if no server has executed all committed entries", nil}
-	checkReadOnly     = &check{66, "new commands are refused while no majority of the disks has free space, and only then", nil}
-	checkFullServes   = &check{67, "full disks prevent neither elections nor reads", nil}
-	checkRoomLeads    = &check{68, "leadership goes to a server with free disk space, if there is one", nil}
-	checkResumes      = &check{69, "commands are accepted again when there is free disk space", nil}
-	checkRepaired     = &check{70, "when nothing fails, a server that replaces its damaged store becomes a member again without displacing any other store", nil}
-	checkStops        = &check{49, "a group that has lost the data of a majority stops, and reports why", nil}
+	checkElection              = &check{1, "a term has at most one leader", electionSafety}
+	checkVoteOnce              = &check{2, "a server votes at most once in a term, even across restarts", nil}
+	checkElected               = &check{23, "a leader was elected by a majority of its membership, and each vote came from the store that the membership lists", electedByMajority}
+	checkVoteDurable           = &check{3, "term and vote are durable before a message contains them", nil}
+	checkAppend                = &check{4, "acknowledged entries are durable, and equal to the leader's", nil}
+	checkAppendOnly            = &check{5, "a leader only appends to its log", nil}
+	checkMatching              = &check{6, "if two logs have an entry with the same index and term, all entries before it are equal", nil}
+	checkCommitted             = &check{7, "a committed entry is never lost or replaced on any server", committedForever}
+	checkCompleteness          = &check{9, "a leader has all entries that were committed in earlier terms", leaderCompleteness}
+	checkQuorum                = &check{10, "a leader commits an entry of its own term when a majority has saved it", commitOnQuorum}
+	checkFollowerCommit        = &check{11, "a follower commits only entries that a message of the leader has verified", followerCommitBounded}
+	checkMonotonic             = &check{12, "term, commit, applied, snapshot, first log index and cluster time never decrease", countersMonotonic}
+	checkIndexOrder            = &check{13, "first <= snapshot+1, snapshot <= applied <= commit <= last", indexOrder}
+	checkTerms                 = &check{14, "terms in the log do not decrease, and are at most the server's term", nil}
+	checkSameState             = &check{15, "all servers have the same state after the same entry", nil}
+	checkApplyOrder            = &check{16, "each entry is applied once, in order, after it was committed", nil}
+	checkSnapshot              = &check{17, "a snapshot has the state at its index, which is committed", nil}
+	checkLatestMembership      = &check{18, "a server uses the last membership in its log", usesLatestMembership}
+	checkOneChange             = &check{19, "a leader appends a membership only after it has committed an entry of its term and the previous membership", nil}
+	checkOverlap               = &check{20, "majorities of two consecutive memberships overlap", nil}
+	checkChangeCommitted       = &check{51, "a membership change that was reported as complete was committed", nil}
+	checkNonVoterStepsDown     = &check{22, "a leader that is no longer a voter steps down", nonVoterStepsDown}
+	checkLease                 = &check{26, "while a leader has a lease, no other server becomes leader", leaseHolds}
+	checkTransfer              = &check{52, "the reported result of a leadership transfer is true", nil}
+	checkRemovedKeepTerm       = &check{53, "removed servers do not increase the term", nil}
+	checkCaughtUp              = &check{54, "a new voter has all entries from before its membership change", nil}
+	checkHungDiskStepsDown     = &check{55, "a leader whose disk hangs steps down within three election timeouts", hungLeaderStepsDown}
+	checkPriority              = &check{56, "when nothing fails, a server with the highest priority becomes leader", nil}
+	checkRemovalKnown          = &check{57, "when nothing fails, removed servers learn that they were removed, and no other server reports itself as removed", nil}
+	checkMonotonicReads        = &check{58, "within one process run, a server never answers a read with an older state than it did before", nil}
+	checkLinearizable          = &check{24, "histories of clients are linearizable", nil}
+	checkFreshRead             = &check{25, "a linearizable read includes all writes that were answered before it began", nil}
+	checkAtMostOnce            = &check{27, "a command is executed at most once, and its answer has the result of that execution", nil}
+	checkNoPhantoms            = &check{28, "every executed command was sent by a client, and every value that is read was written", nil}
+	checkRefusedNotExecuted    = &check{29, "a refused command is never executed", nil}
+	checkWritesKept            = &check{30, "in the end, every member has all acknowledged writes", nil}
+	checkLeaderElected         = &check{31, "when nothing fails, there is a leader within ten election timeouts", nil}
+	checkAvailability          = &check{32, "when nothing fails, new commands are executed", nil}
+	checkConverges             = &check{33, "when nothing fails, all members reach the same state", nil}
+	checkChangeCompletes       = &check{34, "every membership change is completed or undone", nil}
+	checkSnapshotOffers        = &check{35, "a follower is not offered snapshots again and again", nil}
+	checkNoNeedlessElection    = &check{36, "while nothing fails, there are no elections", nil}
+	checkLeaderStays           = &check{47, "a leader that only one follower cannot reach stays leader, in the same term", nil}
+	checkLeaderReplaced        = &check{48, "a leader that receives no messages is replaced", nil}
+	checkMessages              = &check{37, "servers send no more messages than entries and heartbeats need", nil}
+	checkAnswered              = &check{38, "every call is answered exactly once", waitersReleased}
+	checkQueues                = &check{39, "every queue stays within its limit", queuesBounded}
+	checkWellFormed            = &check{40, "no server sends messages that are malformed", nil}
+	checkStart                 = &check{42, "a server starts with the state that its store contains", nil}
+	checkStopHasCause          = &check{43, "a replica stops only after a disk failure, and reports it", nil}
+	checkDurable               = &check{44, "after a crash, a store has every completed save, and no partial update", nil}
+	checkStoppedSendsNothing   = &check{45, "a replica that has stopped sends nothing", nil}
+	checkCompact               = &check{46, "the log keeps all entries after the older of two snapshots", nil}
+	checkLostLogAbstains       = &check{50, "a server whose store has lost log entries does not vote or acknowledge entries", nil}
+	checkSyncMarker            = &check{60, "a server detects that acknowledged saves are missing at the end of its log", nil}
+	checkLostLog               = &check{59, "a server reports lost log entries only if a fault has removed some", nil}
+	checkLearners              = &check{61, "learners receive only committed entries", nil}
+	checkRestoredBeforeElected = &check{62, "a server is elected only after it has restored its state machine", nil}
+	checkLeaderExecutes        = &check{63, "when nothing else fails, leadership goes to a server that can execute commands, if there is one", nil}
+	checkNoElectionLoop        = &check{64, "an entry that hangs on every server does not cause elections again and again", nil}
+	checkLeaderDespiteLag      = &check{65, "there is a leader even if no server has executed all committed entries", nil}
+	checkDiskFullRefusal       = &check{66, "new commands are refused while no majority of the disks has free space, and only then", nil}
+	checkFullDisksServeReads   = &check{67, "full disks prevent neither elections nor reads", nil}
+	checkLeaderHasSpace        = &check{68, "leadership goes to a server with free disk space, if there is one", nil}
+	checkResumesWithSpace      = &check{69, "commands are accepted again when there is free disk space", nil}
+	checkRepaired              = &check{70, "when nothing fails, a server that replaces its damaged store becomes a member again without displacing any other store", nil}
+	checkMajorityLossStops     = &check{49, "a group that has lost the data of a majority stops, and reports why", nil}
 )
 
-// checks is the table of all rules.
-var checks = []*check{
+// allChecks is the table of all rules.
+var allChecks = []*check{
 	checkElection, checkElected, checkVoteOnce, checkVoteDurable, checkAppend, checkAppendOnly, checkMatching, checkCommitted, checkCompleteness,
-	checkQuorum, checkBound, checkMonotonic, checkOrder, checkTerms, checkMachines, checkApplyOrder, checkSnapshot,
-	checkInForce, checkOneChange, checkOverlap, checkOutside, checkLease, checkChanged, checkTransfer, checkQuiet,
-	checkCaughtUp, checkHung, checkPreferred, checkTold, checkBack, checkLinear,
-	checkRead, checkOnce, checkPhantom, checkRefused, checkKept, checkLeader, checkServes, checkConverges, checkJoint,
-	checkOffers, checkStable, checkStays, checkReplaced, checkMessages, checkAnswered, checkQueues, checkFormed, checkStart, checkFence, checkDurable, checkSilent, checkCompact,
-	checkStops, checkMute, checkLostLog, checkWitness, checkLearners, checkReady, checkAnswers, checkRound, checkBehindLeads,
-	checkReadOnly, checkFullServes, checkRoomLeads, checkResumes, checkRepaired,
+	checkQuorum, checkFollowerCommit, checkMonotonic, checkIndexOrder, checkTerms, checkSameState, checkApplyOrder, checkSnapshot,
+	checkLatestMembership, checkOneChange, checkOverlap, checkNonVoterStepsDown, checkLease, checkChangeCommitted, checkTransfer, checkRemovedKeepTerm,
+	checkCaughtUp, checkHungDiskStepsDown, checkPriority, checkRemovalKnown, checkMonotonicReads, checkLinearizable,
+	checkFreshRead, checkAtMostOnce, checkNoPhantoms, checkRefusedNotExecuted, checkWritesKept, checkLeaderElected, checkAvailability, checkConverges, checkChangeCompletes,
+	checkSnapshotOffers, checkNoNeedlessElection, checkLeaderStays, checkLeaderReplaced, checkMessages, checkAnswered, checkQueues, checkWellFormed, checkStart, checkStopHasCause, checkDurable, checkStoppedSendsNothing, checkCompact,
+	checkMajorityLossStops, checkLostLogAbstains, checkLostLog, checkSyncMarker, checkLearners, checkRestoredBeforeElected, checkLeaderExecutes, checkNoElectionLoop, checkLeaderDespiteLag,
+	checkDiskFullRefusal, checkFullDisksServeReads, checkLeaderHasSpace, checkResumesWithSpace, checkRepaired,
 }
 
 // turnChecks are those that look at a replica after a turn.
 var turnChecks = func() (list []*check) {
-	for _, c := range checks {
-		if c.turn != nil {
+	for _, c := range allChecks {
+		if c.afterTurn != nil {
 			list = append(list, c)
 		}
 	}
@@ -111,12 +111,12 @@ var turnChecks = func() (list []*check) {
 
 // EachCheck calls f with every rule that is checked in a run.
 func EachCheck(f func(number int, name string)) {
-	for _, c := range checks {
+	for _, c := range allChecks {
 		f(c.number, c.name)
 	}
 }
 
-func electionSafety(r *replica, st *look) error {
+func electionSafety(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader {
 		return nil
 	}
@@ -130,99 +130,99 @@ func electionSafety(r *replica, st *look) error {
 
 // electedByMajority holds a new leader against the votes that were given, each by a server with the store that the membership names.
 // Its own is the one on its disk.
-func electedByMajority(r *replica, st *look) error {
+func electedByMajority(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader || r.seen.role == raft.RoleLeader && r.seen.term == st.term {
 		return nil
 	}
-	who := candidate{r.h.id, r.h.identity.Store}
+	who := storeRef{r.h.id, r.h.identity.Store}
 	voted := func(v raft.Member) bool {
-		if r.h.is(v) {
-			hard := &r.mirror.disk.hard
+		if r.h.isMember(v) {
+			hard := &r.log.durable.hard
 			return hard.Term == st.term && hard.Vote == who.id && hard.VoteStore == who.store
 		}
-		return r.oracle.given[given{ballot{v.Store, st.term}, who}]
+		return r.oracle.votesCast[castVote{voterTerm{v.Store, st.term}, who}]
 	}
-	if in := r.mirror.now.membership(); !decides(in, voted) {
+	if in := r.log.requested.membership(); !hasQuorum(in, voted) {
 		return fmt.Errorf("the server is leader of term %d without votes from a majority of %s", st.term, describeMembership(in))
 	}
 	return nil
 }
 
-func committedForever(r *replica, st *look) error {
+func committedForever(r *replica, st *replicaState) error {
 	o := r.oracle
 	for i := r.seen.commit + 1; i <= st.commit; i++ {
-		term, chain, ok := r.mirror.now.at(i)
+		term, chain, ok := r.log.requested.entryAt(i)
 		switch {
 		case !ok: // a snapshot covers it, and the hash at its end covers the rest
 			continue
-		case i < raft.Index(len(o.committed)) && o.committed[i] != 0:
-			if o.committed[i] != chain {
+		case i < raft.Index(len(o.committedChains)) && o.committedChains[i] != 0:
+			if o.committedChains[i] != chain {
 				return fmt.Errorf("the server's committed log up to index %d differs from the entries that were already committed", i)
 			}
 			continue
 		}
-		o.commit(i, term, chain)
+		o.recordCommit(i, term, chain)
 	}
-	o.membershipsCommitted(r, st.commit)
+	o.recordCommittedMemberships(r, st.commit)
 	if st.role == raft.RoleLeader {
-		o.committedBy[st.term] = st.commit
+		o.commitByTerm[st.term] = st.commit
 	}
 	return nil
 }
 
-func leaderCompleteness(r *replica, st *look) error {
+func leaderCompleteness(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader || r.seen.role == raft.RoleLeader && r.seen.term == st.term {
 		return nil
 	}
-	for term, index := range r.oracle.committedBy {
-		if term < st.term && index > 0 && !r.mirror.now.holds(index, r.oracle.committed[index]) {
+	for term, index := range r.oracle.commitByTerm {
+		if term < st.term && index > 0 && !r.log.requested.holds(index, r.oracle.committedChains[index]) {
 			return fmt.Errorf("the server is leader of term %d, but lacks entry %d, which was committed in term %d", st.term, index, term)
 		}
 	}
 	return nil
 }
 
-func commitOnQuorum(r *replica, st *look) error {
+func commitOnQuorum(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader || r.seen.role != raft.RoleLeader || st.commit == r.seen.commit {
 		return nil
 	}
-	term, chain, ok := r.mirror.now.at(st.commit)
+	term, chain, ok := r.log.requested.entryAt(st.commit)
 	if !ok || term != st.term {
 		return fmt.Errorf("the server is leader of term %d, but commits entry %d of term %d by counting replicas", st.term, st.commit, term)
 	}
-	if !r.onMajority(st.commit, chain) {
-		return fmt.Errorf("entry %d is committed, but is not on the disks of a majority of %s", st.commit, describeMembership(r.mirror.now.membership()))
+	if !r.isOnMajority(st.commit, chain) {
+		return fmt.Errorf("entry %d is committed, but is not on the disks of a majority of %s", st.commit, describeMembership(r.log.requested.membership()))
 	}
 	return nil
 }
 
-// onMajority reports whether an entry is on the disks of a majority of the membership that a replica counts by. It may go on to
+// isOnMajority reports whether an entry is on the disks of a majority of the membership that a replica counts by. It may go on to
 // another one in the turn in which it has counted by the one before.
-func (r *replica) onMajority(i raft.Index, chain uint64) bool {
+func (r *replica) isOnMajority(i raft.Index, chain uint64) bool {
 	holds := func(v raft.Member) bool {
 		h := r.h.w.hostOf(v)
 		if h == nil {
 			return false
 		}
-		m := r.oracle.mirrors[h.number-1]
-		return m.disk.holds(i, chain) || m.former != nil && m.former.holds(i, chain)
+		m := r.oracle.logs[h.number-1]
+		return m.durable.holds(i, chain) || m.beforeLoss != nil && m.beforeLoss.holds(i, chain)
 	}
-	return decides(r.mirror.now.membership(), holds) || decides(r.seen.membership, holds)
+	return hasQuorum(r.log.requested.membership(), holds) || hasQuorum(r.seen.membership, holds)
 }
 
-// followerBound is for all who have not led all through the turn. Who has led until now may have committed as a leader before.
-func followerBound(r *replica, st *look) error {
+// followerCommitBounded is for all who have not led all through the turn. Who has led until now may have committed as a leader before.
+func followerCommitBounded(r *replica, st *replicaState) error {
 	led := r.seen.role == raft.RoleLeader
-	if led && st.role == raft.RoleLeader || st.commit <= max(r.seen.commit, r.seen.bound, r.kept) {
+	if led && st.role == raft.RoleLeader || st.commit <= max(r.seen.commit, r.seen.verifiedIndex, r.machineStoreIndex) {
 		return nil
 	}
-	if term, chain, ok := r.mirror.now.at(st.commit); led && ok && term == r.seen.term && r.onMajority(st.commit, chain) {
+	if term, chain, ok := r.log.requested.entryAt(st.commit); led && ok && term == r.seen.term && r.isOnMajority(st.commit, chain) {
 		return nil
 	}
-	return fmt.Errorf("the commit index went from %d to %d, but the messages received confirm the log only up to entry %d", r.seen.commit, st.commit, r.seen.bound)
+	return fmt.Errorf("the commit index went from %d to %d, but the messages received confirm the log only up to entry %d", r.seen.commit, st.commit, r.seen.verifiedIndex)
 }
 
-func monotonic(r *replica, st *look) error {
+func countersMonotonic(r *replica, st *replicaState) error {
 	s := &r.seen
 	for _, x := range [...]struct {
 		name     string
@@ -242,39 +242,39 @@ func monotonic(r *replica, st *look) error {
 	return nil
 }
 
-func indexOrder(_ *replica, st *look) error {
+func indexOrder(_ *replica, st *replicaState) error {
 	if st.first > st.snapshot+1 || st.snapshot > st.applied || st.applied > st.commit || st.commit >= st.next {
 		return fmt.Errorf("indexes are out of order: first %d, snapshot %d, applied %d, commit %d, next %d", st.first, st.snapshot, st.applied, st.commit, st.next)
 	}
 	return nil
 }
 
-// weighed is by how much the consensus module may be wrong about the bytes of a range of entries.
-const weighed = 8 << 10
+// sizeEstimateSlack is by how much the consensus module may be wrong about the bytes of a range of entries.
+const sizeEstimateSlack = 8 << 10
 
-// readCounts is what a replica counts a read of old entries as, whose size it does not know. Such a read waits until nothing else
+// assumedReadBytes is what a replica counts a read of old entries as, whose size it does not know. Such a read waits until nothing else
 // is on its way, or until there is that much room.
-const readCounts = 1 << 20
+const assumedReadBytes = 1 << 20
 
-// readsOver is by how much the reads of so many groups may be over a bound, where as much is on its way as one of them counts: a group
+// readOverrun is by how much the reads of so many groups may be over a bound, where as much is on its way as one of them counts: a group
 // that has nothing on its way may always read, also where there is no room.
-func readsOver(groups int, is int64, atMost int) int {
+func readOverrun(groups int, is int64, atMost int) int {
 	switch {
-	case is < readCounts:
+	case is < assumedReadBytes:
 		return 0
-	case atMost >= readCounts: // the first of them had room
+	case atMost >= assumedReadBytes: // the first of them had room
 		groups--
 	}
-	return groups * readCounts
+	return groups * assumedReadBytes
 }
 
-func queuesBounded(r *replica, st *look) error {
+func queuesBounded(r *replica, st *replicaState) error {
 	p := r.h.w.plan
 	// What is empty takes anything, and a block more is let in by whoever looked before it came.
 	slack := 2 * p.BlockBytesMax
 	var uncommitted, unapplied, tails int64
 	for _, other := range r.h.replicas {
-		l := &other.seen.look
+		l := &other.seen.replicaState
 		if other == r {
 			l = st
 		}
@@ -292,9 +292,9 @@ func queuesBounded(r *replica, st *look) error {
 	}{
 		{"are uncommitted", st.uncommitted, p.UncommittedBytesMax, slack},
 		{"are uncommitted on the whole server", uncommitted, p.UncommittedBytesMax * p.ServerBytesFactor, all},
-		{"are unapplied", st.unapplied, p.UnappliedBytesMax, slack + readsOver(1, st.unapplied, p.UnappliedBytesMax)},
-		{"are unapplied on the whole server", unapplied, p.UnappliedBytesMax * p.ServerBytesFactor, all + readsOver(len(r.h.replicas), unapplied, p.UnappliedBytesMax*p.ServerBytesFactor)},
-		{"are in flight to a follower", st.inflight, p.InflightBytesMax, slack + weighed},
+		{"are unapplied", st.unapplied, p.UnappliedBytesMax, slack + readOverrun(1, st.unapplied, p.UnappliedBytesMax)},
+		{"are unapplied on the whole server", unapplied, p.UnappliedBytesMax * p.ServerBytesFactor, all + readOverrun(len(r.h.replicas), unapplied, p.UnappliedBytesMax*p.ServerBytesFactor)},
+		{"are in flight to a follower", st.inflight, p.InflightBytesMax, slack + sizeEstimateSlack},
 		{"are cached in the log tails of all groups", tails, p.TailBytesMax, all + unsaved},
 	} {
 		if q.is > int64(q.atMost+q.besides) {
@@ -304,16 +304,16 @@ func queuesBounded(r *replica, st *look) error {
 	return nil
 }
 
-// waitersDropped: who does not lead owes nobody an answer for an entry that is not committed, because nobody knows whether it
+// waitersReleased: who does not lead owes nobody an answer for an entry that is not committed, because nobody knows whether it
 // ever will be. Who waits for one that an installed snapshot covers is answered when the machine lets go of what it was at.
-func waitersDropped(r *replica, st *look) error {
+func waitersReleased(r *replica, st *replicaState) error {
 	committed := int(st.commit - st.applied)
 	if at := raft.Index(r.machine.index); st.snapshot > at {
 		committed = int(st.commit - at)
 	}
-	if st.role != raft.RoleLeader && r.owedWrites > committed {
+	if st.role != raft.RoleLeader && r.pendingWrites > committed {
 		return fmt.Errorf("the server is not leader, but %d callers are still waiting for log entries, while only "+
-			"%d entries are committed and not yet applied", r.owedWrites, committed)
+			"%d entries are committed and not yet applied", r.pendingWrites, committed)
 	}
 	return nil
 }

@@ -7,17 +7,17 @@ const (
 	sawElection situation = iota
 	sawDeposed
 	sawTruncation
-	sawCutLogElection
+	sawElectionAfterTruncation
 	sawSnapshotTaken
 	sawSnapshotInstalled
-	sawInstalledBesideSaves
+	sawInstallDuringSaves
 	sawInstalledOverTruncation
 	sawTransferResumed
 	sawTransferFailed
 	sawSnapshotFallback
 	sawSnapshotLost
 	sawLateFillDropped
-	sawFill
+	sawOldEntriesRead
 	sawDuplicateCaught
 	sawSessionExpired
 	sawSequenceRefused
@@ -29,7 +29,7 @@ const (
 	sawMembers
 	sawNotLeader
 	sawBusy
-	sawUnknown
+	sawUnknownOutcome
 	sawCancelled
 	sawTooLarge
 	sawResultTooLarge
@@ -47,18 +47,18 @@ const (
 	sawStartFailed
 	sawHungStart
 	sawSlowApplyRead
-	sawRoomAgain
+	sawSpaceFreed
 	sawRolledBack
-	sawLied
-	sawWentAstray
-	sawOverwritten
+	sawFakeSyncLoss
+	sawLostWrite
+	sawWriteToWrongFile
 	sawTailLost
 	sawMachineAhead
-	sawMachineKept
+	sawMachineResumed
 	sawDiskFailed
 	sawTornSave
 	sawStoreDamaged
-	sawStranger
+	sawUnrecognizedServer
 	sawLostLog
 	sawRefusedMessage
 	sawMisrouted
@@ -66,9 +66,9 @@ const (
 	sawCompaction
 	sawClockEntry
 	sawNoMajority
-	sawChanged
+	sawMembershipChanged
 	sawChangeGivenUp
-	sawCancelOrdered
+	sawChangeCancelled
 	sawChangeUnsafe
 	sawChangeOpen
 	sawChangeMoved
@@ -76,14 +76,14 @@ const (
 	sawCrashInCatchUp
 	sawCrashInJoint
 	sawChangeInherited
-	sawMembershipCut
+	sawMembershipTruncated
 	sawReplaced
-	sawOldCopy
-	sawNewcomerInstalled
+	sawReplacedServerReturned
+	sawNewMemberInstalled
 	sawPromotedAfterSnapshot
 	sawLeaderLeft
-	sawRemovedTold
-	sawQuiet
+	sawRemovalLearned
+	sawRemovedRestarted
 	sawTransferred
 	sawTransferTimeout
 	sawSuccessorCrashed
@@ -96,76 +96,76 @@ const (
 	sawFollowerRead
 	sawFollowerReadRefused
 	sawBoundedRead
-	sawOldAnswers
-	sawLateAnswer
-	sawPromiseTested
-	sawTwins
+	sawStaleAcks
+	sawLateReadIndex
+	sawLeasePromiseLost
+	sawDuplicateIDCandidates
 	sawSlowRestore
-	sawRunChecked
+	sawHistoryChecked
 	sawCheckUnfinished
 	sawHungMachine
 	sawBehindLeader
-	sawDelayed
+	sawElectionDelayed
 	sawFullLeader
 	sawFullGroup
 	sawRepaired
-	situations
+	situationCount
 )
 
-var situationNames = [situations]string{
+var situationNames = [situationCount]string{
 	sawElection: "a leader was elected", sawDeposed: "a leader was deposed with uncommitted entries",
-	sawTruncation: "the end of a log was replaced", sawCutLogElection: "a leader was elected after the end of its log had been replaced",
+	sawTruncation: "the end of a log was replaced", sawElectionAfterTruncation: "a leader was elected after the end of its log had been replaced",
 	sawSnapshotTaken: "a snapshot was taken", sawSnapshotInstalled: "a snapshot was installed",
-	sawInstalledBesideSaves:    "a snapshot was installed while saves were under way",
+	sawInstallDuringSaves:      "a snapshot was installed while saves were under way",
 	sawInstalledOverTruncation: "a snapshot was installed while a truncation was under way",
 	sawTransferResumed:         "a snapshot's transfer was resumed", sawTransferFailed: "the transfer of a snapshot failed",
 	sawSnapshotFallback: "a damaged snapshot was replaced by an older one or the log",
 	sawSnapshotLost:     "a server had no snapshot to start from and got the leader's",
-	sawLateFillDropped:  "a late read of old entries was dropped", sawFill: "old entries were read for a follower",
+	sawLateFillDropped:  "a late read of old entries was dropped", sawOldEntriesRead: "old entries were read for a follower",
 	sawDuplicateCaught: "a session recognized a repeated command", sawSessionExpired: "a session expired",
 	sawSequenceRefused: "a sequence number was refused", sawReadRefused: "a read was refused", sawReadServed: "a linearizable read was served",
 	sawLocalRead: "a local read was served", sawBarrier: "a barrier was answered", sawStatus: "a status request was answered", sawMembers: "a request for the members was answered",
 	sawNotLeader: "a request was redirected", sawBusy: "a request was refused as busy",
-	sawUnknown: "an outcome was unknown", sawCancelled: "a call was cancelled", sawTooLarge: "a command was over the limit",
+	sawUnknownOutcome: "an outcome was unknown", sawCancelled: "a call was cancelled", sawTooLarge: "a command was over the limit",
 	sawResultTooLarge: "a result was over the limit", sawResponseLost: "a response was lost after its command was executed",
 	sawPauseOfLeader: "a leader was paused until another server could have become leader", sawTimeJump: "a server noticed a jump of its clock",
 	sawBatchedSave: "several saves of a group shared one call", sawSharedSave: "saves of several groups shared one call",
 	sawCrash: "a server crashed", sawKilled: "a process was killed and its unsynced writes survived in the page cache", sawCrashInSave: "a server crashed while saving", sawCrashInSnapshot: "a server crashed while writing a snapshot",
 	sawCrashInTurn: "a server crashed between two messages of a turn", sawCrashInStart: "a server crashed while starting", sawStartFailed: "a start failed because of the disk", sawHungStart: "a start waited for a hung disk", sawSlowApplyRead: "a state machine waited for a slow disk to read committed entries",
-	sawRoomAgain:  "a full disk had room again",
-	sawRolledBack: "an older copy of a store was put back", sawLied: "a disk lost data that it had reported as synced",
-	sawWentAstray: "a server started with a store that had lost a write", sawOverwritten: "a server started with a store in which a write had reached the wrong file", sawTailLost: "a log ended before the last save in its witness",
-	sawMachineAhead: "a machine's storage was ahead of its log", sawMachineKept: "a state machine continued from its own storage",
+	sawSpaceFreed: "a full disk had room again",
+	sawRolledBack: "an older copy of a store was put back", sawFakeSyncLoss: "a disk lost data that it had reported as synced",
+	sawLostWrite: "a server started with a store that had lost a write", sawWriteToWrongFile: "a server started with a store in which a write had reached the wrong file", sawTailLost: "a log ended before the last save in its witness",
+	sawMachineAhead: "a machine's storage was ahead of its log", sawMachineResumed: "a state machine continued from its own storage",
 	sawDiskFailed: "a replica stopped because its disk failed",
 	sawTornSave:   "part of an unfinished save survived a crash", sawStoreDamaged: "a store was found damaged",
-	sawStranger: "a server with a new, empty store was refused", sawLostLog: "a server was refused because its log had lost entries",
+	sawUnrecognizedServer: "a server with a new, empty store was refused", sawLostLog: "a server was refused because its log had lost entries",
 	sawRefusedMessage: "a message was refused", sawMisrouted: "a message reached the wrong server", sawGarbage: "a malformed message was dropped",
 	sawCompaction: "a log was compacted", sawClockEntry: "a clock entry was applied",
-	sawChanged: "a membership was changed", sawChangeGivenUp: "a change of the membership was given up",
-	sawCancelOrdered: "a change was cancelled", sawChangeUnsafe: "a change was refused because it could stop the group",
+	sawMembershipChanged: "a membership was changed", sawChangeGivenUp: "a change of the membership was given up",
+	sawChangeCancelled: "a change was cancelled", sawChangeUnsafe: "a change was refused because it could stop the group",
 	sawChangeOpen: "a change was refused because another one was in progress", sawChangeMoved: "a change was refused because the membership had changed",
 	sawChangeUnknown: "the outcome of a change was unknown", sawCrashInCatchUp: "a leader crashed while new members were catching up",
 	sawCrashInJoint: "a leader crashed in the joint phase", sawChangeInherited: "a new leader continued the change of the previous one",
-	sawMembershipCut: "a truncation restored the previous membership", sawReplaced: "a server was replaced by one with another store",
-	sawOldCopy: "the old copy of a replaced server came back", sawNewcomerInstalled: "a new member installed a snapshot",
+	sawMembershipTruncated: "a truncation restored the previous membership", sawReplaced: "a server was replaced by one with another store",
+	sawReplacedServerReturned: "the old copy of a replaced server came back", sawNewMemberInstalled: "a new member installed a snapshot",
 	sawPromotedAfterSnapshot: "a server became a voter after it had installed a snapshot", sawLeaderLeft: "a leader completed its own removal",
-	sawRemovedTold: "a server learned that it was removed", sawQuiet: "removed servers started again",
+	sawRemovalLearned: "a server learned that it was removed", sawRemovedRestarted: "removed servers started again",
 	sawTransferred: "leadership was transferred on request", sawTransferTimeout: "a leadership transfer failed",
 	sawSuccessorCrashed: "the successor crashed during a leadership transfer", sawPriority: "a leader transferred leadership to a server with a higher priority",
 	sawHungLeader: "a leader with a hung disk transferred leadership", sawLease: "a leader had a lease",
 	sawLeaseRead: "a read was answered with a lease", sawLeaseOvertaken: "a leader was elected during a lease, because clocks differed more than configured", sawLeasePaused: "a leader was paused beyond its lease",
 	sawFollowerRead: "a linearizable read was served by a server that was not leader", sawFollowerReadRefused: "a server that was not leader refused a read",
-	sawBoundedRead:   "a bounded read was served by a server that was not leader",
-	sawOldAnswers:    "a server that became leader again received acknowledgements from its earlier leadership",
-	sawLateAnswer:    "a request for a read index was answered late",
-	sawTwins:         "two servers with the same id were candidates in the same term",
-	sawPromiseTested: "a crash made a server forget its promise not to vote during the leader's lease",
-	sawSlowRestore:   "a leader was elected while another server's state machine was being restored",
-	sawHungMachine:   "a leader whose state machine hung transferred leadership", sawBehindLeader: "a leader that was still executing its log transferred leadership",
-	sawDelayed:    "a server that was still executing its log delayed its election",
-	sawFullLeader: "a leader with a full disk transferred leadership", sawFullGroup: "a group with full disks refused a command",
+	sawBoundedRead:           "a bounded read was served by a server that was not leader",
+	sawStaleAcks:             "a server that became leader again received acknowledgements from its earlier leadership",
+	sawLateReadIndex:         "a request for a read index was answered late",
+	sawDuplicateIDCandidates: "two servers with the same id were candidates in the same term",
+	sawLeasePromiseLost:      "a crash made a server forget its promise not to vote during the leader's lease",
+	sawSlowRestore:           "a leader was elected while another server's state machine was being restored",
+	sawHungMachine:           "a leader whose state machine hung transferred leadership", sawBehindLeader: "a leader that was still executing its log transferred leadership",
+	sawElectionDelayed: "a server that was still executing its log delayed its election",
+	sawFullLeader:      "a leader with a full disk transferred leadership", sawFullGroup: "a group with full disks refused a command",
 	sawRepaired:   "a server replaced its own damaged store",
-	sawNoMajority: "a group had no majority for a while", sawRunChecked: "a history was checked", sawCheckUnfinished: "a history was too long to be checked",
+	sawNoMajority: "a group had no majority for a while", sawHistoryChecked: "a history was checked", sawCheckUnfinished: "a history was too long to be checked",
 }
 
 // Coverage counts how often each situation occurred. A situation is an event that the simulator should exercise, such
@@ -186,4 +186,4 @@ func (c *Coverage) Each(f func(name string, count int)) {
 	}
 }
 
-func (w *world) saw(s situation) { w.tally.situations[s]++ }
+func (w *world) countSituation(s situation) { w.counts.situations[s]++ }

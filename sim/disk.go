@@ -21,34 +21,34 @@ import (
 // A power cut keeps what was synced, and of the rest any subset: of a file's data by sectors, of a directory's changes by
 // names. Nothing about it depends on the order of a map, which is why it is not vfs.MemFS.
 type disk struct {
-	root  *node
-	calls int // that change something
-	looks int // that only read
+	root      *inode
+	mutations int // that change something
+	readCalls int // that only read
 	diskFaults
 }
 
-// node is a file or a directory.
-type node struct {
-	dir      bool
-	data     []byte
-	synced   []byte           // what a power cut leaves; it differs from data between from and to, and in lost sectors
-	from, to int              // what was written and not synced lies between these
-	lost     map[int]bool     // sectors that a failed sync has given up: readers see what no later sync makes durable
-	children map[string]*node // of a directory, now
-	durable  map[string]*node // and after a power cut
+// inode is a file or a directory.
+type inode struct {
+	dir                bool
+	data               []byte
+	synced             []byte            // what a power cut leaves; it differs from data between from and to, and in lost sectors
+	dirtyFrom, dirtyTo int               // what was written and not synced lies between these
+	lostSectors        map[int]bool      // sectors that a failed sync has given up: readers see what no later sync makes durable
+	children           map[string]*inode // of a directory, now
+	durableChildren    map[string]*inode // and after a power cut
 }
 
 var errNotADir = errors.New("sim: not a directory")
 
 func newDisk() *disk {
-	return &disk{root: &node{dir: true, children: map[string]*node{}, durable: map[string]*node{}}}
+	return &disk{root: &inode{dir: true, children: map[string]*inode{}, durableChildren: map[string]*inode{}}}
 }
 
 // files returns the names of all files below the root, in order.
 func (d *disk) files() []string {
 	var all []string
-	var walk func(at string, n *node)
-	walk = func(at string, n *node) {
+	var walk func(at string, n *inode)
+	walk = func(at string, n *inode) {
 		for _, name := range slices.Sorted(maps.Keys(n.children)) {
 			c := n.children[name]
 			if c.dir {
@@ -62,7 +62,7 @@ func (d *disk) files() []string {
 	return all
 }
 
-func split(name string) []string {
+func splitPath(name string) []string {
 	name = strings.Trim(path.Clean("/"+name), "/")
 	if name == "" {
 		return nil
@@ -70,9 +70,9 @@ func split(name string) []string {
 	return strings.Split(name, "/")
 }
 
-func (d *disk) find(name string) (*node, error) {
+func (d *disk) find(name string) (*inode, error) {
 	n := d.root
-	for _, part := range split(name) {
+	for _, part := range splitPath(name) {
 		if n = n.children[part]; n == nil {
 			return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrNotExist}
 		}
@@ -81,8 +81,8 @@ func (d *disk) find(name string) (*node, error) {
 }
 
 // parent finds the directory that a name stands in.
-func (d *disk) parent(name string) (*node, string, error) {
-	parts := split(name)
+func (d *disk) parent(name string) (*inode, string, error) {
+	parts := splitPath(name)
 	if len(parts) == 0 {
 		return nil, "", &fs.PathError{Op: "open", Path: name, Err: fs.ErrInvalid}
 	}
@@ -95,7 +95,7 @@ func (d *disk) parent(name string) (*node, string, error) {
 
 // Create implements vfs.FS.
 func (d *disk) Create(name string, _ vfs.DiskWriteCategory) (vfs.File, error) {
-	if err := d.change(); err != nil {
+	if err := d.beginMutation(); err != nil {
 		return nil, err
 	}
 	dir, base, err := d.parent(name)
@@ -103,12 +103,12 @@ func (d *disk) Create(name string, _ vfs.DiskWriteCategory) (vfs.File, error) {
 		return nil, err
 	}
 	if d.full {
-		d.hurt = true
+		d.mutationFailed = true
 		return nil, errFull
 	}
-	n := new(node)
+	n := new(inode)
 	dir.children[base] = n
-	d.made(name)
+	d.noteCreated(name)
 	return &file{d: d, n: n, name: base}, nil
 }
 
@@ -118,11 +118,11 @@ func (d *disk) Link(from, to string) error {
 	if err != nil {
 		return err
 	}
-	return d.put(to, n)
+	return d.link(to, n)
 }
 
-func (d *disk) put(name string, n *node) error {
-	if err := d.change(); err != nil {
+func (d *disk) link(name string, n *inode) error {
+	if err := d.beginMutation(); err != nil {
 		return err
 	}
 	dir, base, err := d.parent(name)
@@ -130,13 +130,13 @@ func (d *disk) put(name string, n *node) error {
 		return err
 	}
 	dir.children[base] = n
-	d.made(name)
+	d.noteCreated(name)
 	return nil
 }
 
 // Open implements vfs.FS.
 func (d *disk) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
-	if err := d.look(); err != nil {
+	if err := d.beginRead(); err != nil {
 		return nil, err
 	}
 	n, err := d.find(name)
@@ -153,7 +153,7 @@ func (d *disk) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 // OpenReadWrite implements vfs.FS.
 func (d *disk) OpenReadWrite(name string, c vfs.DiskWriteCategory, _ ...vfs.OpenOption) (vfs.File, error) {
 	if n, err := d.find(name); err == nil {
-		if err := d.look(); err != nil {
+		if err := d.beginRead(); err != nil {
 			return nil, err
 		}
 		return &file{d: d, n: n, name: path.Base(name)}, nil
@@ -166,7 +166,7 @@ func (d *disk) OpenDir(name string) (vfs.File, error) { return d.Open(name) }
 
 // Remove implements vfs.FS.
 func (d *disk) Remove(name string) error {
-	if err := d.change(); err != nil {
+	if err := d.beginMutation(); err != nil {
 		return err
 	}
 	dir, base, err := d.parent(name)
@@ -194,15 +194,15 @@ func (d *disk) Rename(from, to string) error {
 	if err != nil {
 		return err
 	}
-	if err := d.put(to, n); err != nil {
+	if err := d.link(to, n); err != nil {
 		return err
 	}
 	dir, base, err := d.parent(from)
 	if err == nil {
 		delete(dir.children, base)
 	}
-	if d.spoilt && len(n.lost) > 0 && d.fuse == 0 {
-		d.fuse = 8 + d.cut.IntN(16)
+	if d.syncFailed && len(n.lostSectors) > 0 && d.powerCutCountdown == 0 {
+		d.powerCutCountdown = 8 + d.rand.IntN(16)
 	}
 	return err
 }
@@ -218,17 +218,17 @@ func (d *disk) ReuseForWrite(from, to string, c vfs.DiskWriteCategory) (vfs.File
 // MkdirAll implements vfs.FS.
 func (d *disk) MkdirAll(name string, _ os.FileMode) error {
 	n := d.root
-	for _, part := range split(name) {
+	for _, part := range splitPath(name) {
 		next := n.children[part]
 		if next == nil {
-			if err := d.change(); err != nil {
+			if err := d.beginMutation(); err != nil {
 				return err
 			}
 			if d.full {
-				d.hurt = true
+				d.mutationFailed = true
 				return errFull
 			}
-			next = &node{dir: true, children: map[string]*node{}, durable: map[string]*node{}}
+			next = &inode{dir: true, children: map[string]*inode{}, durableChildren: map[string]*inode{}}
 			n.children[part] = next
 		}
 		if n = next; !n.dir {
@@ -240,19 +240,19 @@ func (d *disk) MkdirAll(name string, _ os.FileMode) error {
 
 // Lock implements vfs.FS. It always succeeds, because no other process uses the disk.
 func (d *disk) Lock(name string) (io.Closer, error) {
-	if err := d.look(); err != nil {
+	if err := d.beginRead(); err != nil {
 		return nil, &fs.PathError{Op: "open", Path: name, Err: err}
 	}
-	return unlocked{}, nil
+	return noLock{}, nil
 }
 
-type unlocked struct{}
+type noLock struct{}
 
-func (unlocked) Close() error { return nil }
+func (noLock) Close() error { return nil }
 
 // List implements vfs.FS.
 func (d *disk) List(name string) ([]string, error) {
-	if err := d.look(); err != nil {
+	if err := d.beginRead(); err != nil {
 		return nil, err
 	}
 	n, err := d.find(name)
@@ -264,14 +264,14 @@ func (d *disk) List(name string) ([]string, error) {
 
 // Stat implements vfs.FS.
 func (d *disk) Stat(name string) (vfs.FileInfo, error) {
-	if err := d.look(); err != nil {
+	if err := d.beginRead(); err != nil {
 		return nil, err
 	}
 	n, err := d.find(name)
 	if err != nil {
 		return nil, err
 	}
-	return info{n, path.Base(name)}, nil
+	return fileInfo{n, path.Base(name)}, nil
 }
 
 // PathBase implements vfs.FS.
@@ -291,21 +291,21 @@ func (d *disk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 // Unwrap implements vfs.FS.
 func (d *disk) Unwrap() vfs.FS { return nil }
 
-// info is what Stat says.
-type info struct {
-	n    *node
+// fileInfo is what Stat says.
+type fileInfo struct {
+	n    *inode
 	name string
 }
 
-func (i info) Name() string           { return i.name }
-func (i info) Size() int64            { return int64(len(i.n.data)) }
-func (i info) Mode() fs.FileMode      { return 0o600 }
-func (i info) ModTime() time.Time     { return time.Time{} }
-func (i info) IsDir() bool            { return i.n.dir }
-func (i info) Sys() any               { return nil }
-func (i info) DeviceID() vfs.DeviceID { return vfs.DeviceID{} }
+func (i fileInfo) Name() string           { return i.name }
+func (i fileInfo) Size() int64            { return int64(len(i.n.data)) }
+func (i fileInfo) Mode() fs.FileMode      { return 0o600 }
+func (i fileInfo) ModTime() time.Time     { return time.Time{} }
+func (i fileInfo) IsDir() bool            { return i.n.dir }
+func (i fileInfo) Sys() any               { return nil }
+func (i fileInfo) DeviceID() vfs.DeviceID { return vfs.DeviceID{} }
 
 var _ fmt.Stringer = (*disk)(nil)
 
 // String names the disk.
-func (d *disk) String() string { return fmt.Sprintf("disk after %d changes", d.calls) }
+func (d *disk) String() string { return fmt.Sprintf("disk after %d changes", d.mutations) }

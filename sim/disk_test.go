@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// written makes a disk with a file of which the first part was synced, and one that nobody has made durable.
-func written(t *testing.T) *disk {
+// newDiskWithUnsyncedData makes a disk with a file of which the first part was synced, and one that nobody has made durable.
+func newDiskWithUnsyncedData(t *testing.T) *disk {
 	d := newDisk()
 	require.NoError(t, d.MkdirAll("dir", 0o700))
 	root, err := d.OpenDir("")
@@ -35,7 +35,7 @@ func written(t *testing.T) *disk {
 }
 
 func TestAPowerCutKeepsWhatWasSyncedAndAnySubsetOfTheRest(t *testing.T) {
-	d := written(t)
+	d := newDiskWithUnsyncedData(t)
 	sizes, lost := map[int]bool{}, 0
 	for seed := range uint64(200) {
 		after := d.crash(rand.New(rand.NewPCG(seed, 0)))
@@ -54,7 +54,7 @@ func TestAPowerCutKeepsWhatWasSyncedAndAnySubsetOfTheRest(t *testing.T) {
 }
 
 func TestTheSameSeedLosesTheSameBytes(t *testing.T) {
-	d := written(t)
+	d := newDiskWithUnsyncedData(t)
 	for seed := range uint64(20) {
 		one, two := d.crash(rand.New(rand.NewPCG(seed, 0))), d.crash(rand.New(rand.NewPCG(seed, 0)))
 		require.Equal(t, one.files(), two.files())
@@ -68,9 +68,9 @@ func TestTheSameSeedLosesTheSameBytes(t *testing.T) {
 	}
 }
 
-func TestPowerGoesAtTheChosenCallAndStaysAway(t *testing.T) {
-	d := written(t)
-	d.fuse, d.cut = 2, rand.New(rand.NewPCG(1, 1))
+func TestPowerCutFailsTheChosenCallAndAllLaterOnes(t *testing.T) {
+	d := newDiskWithUnsyncedData(t)
+	d.powerCutCountdown, d.rand = 2, rand.New(rand.NewPCG(1, 1))
 	f, err := d.OpenReadWrite("dir/kept", vfs.WriteCategoryUnspecified)
 	require.NoError(t, err)
 	_, err = f.Write([]byte("one"))
@@ -78,16 +78,16 @@ func TestPowerGoesAtTheChosenCallAndStaysAway(t *testing.T) {
 	_, err = f.Write([]byte("two"))
 	require.ErrorIs(t, err, errPower)
 	require.ErrorIs(t, f.Sync(), errPower)
-	require.NotNil(t, d.image)
-	require.Same(t, d.image, d.crash(nil), "what is left was decided when the power went")
+	require.NotNil(t, d.afterPowerCut)
+	require.Same(t, d.afterPowerCut, d.crash(nil), "what is left was decided when the power went")
 }
 
-func TestAFlippedBitIsOneBit(t *testing.T) {
-	d := written(t)
+func TestFlipBitChangesExactlyOneBit(t *testing.T) {
+	d := newDiskWithUnsyncedData(t)
 	n, err := d.find("dir/kept")
 	require.NoError(t, err)
 	before := string(n.data)
-	require.True(t, d.flip("dir/kept", rand.New(rand.NewPCG(1, 1))))
+	require.True(t, d.flipBit("dir/kept", rand.New(rand.NewPCG(1, 1))))
 	bits := 0
 	for i := range n.data {
 		for x := n.data[i] ^ before[i]; x != 0; x &= x - 1 {
@@ -97,26 +97,26 @@ func TestAFlippedBitIsOneBit(t *testing.T) {
 	require.Equal(t, 1, bits)
 }
 
-// open opens the file that written has made.
-func open(t *testing.T, d *disk) vfs.File {
+// openKeptFile opens the file that written has made.
+func openKeptFile(t *testing.T, d *disk) vfs.File {
 	t.Helper()
 	f, err := d.OpenReadWrite("dir/kept", vfs.WriteCategoryUnspecified)
 	require.NoError(t, err)
 	return f
 }
 
-func TestADiskThatLiesLosesWhatItSaidWasSyncedUnlessThatWouldCostTooMuch(t *testing.T) {
+func TestFakedSyncsLoseDataUnlessTheWritesMustBeKept(t *testing.T) {
 	for _, forgiven := range []bool{false, true} {
-		d := written(t)
-		d.lies, d.forgive = true, func() bool { return forgiven }
-		f := open(t, d)
+		d := newDiskWithUnsyncedData(t)
+		d.fakesSyncs, d.mustKeepWrites = true, func() bool { return forgiven }
+		f := openKeptFile(t, d)
 		_, err := f.WriteAt([]byte("promised"), 0)
 		require.NoError(t, err)
 		require.NoError(t, f.Sync())
 		lost := 0
 		for seed := range uint64(50) {
 			after := d.crash(rand.New(rand.NewPCG(seed, 0)))
-			require.Equal(t, !forgiven, after.forgot)
+			require.Equal(t, !forgiven, after.lostFakedSyncs)
 			n, err := after.find("dir/kept")
 			require.NoError(t, err)
 			if string(n.data[:8]) != "promised" {
@@ -127,21 +127,21 @@ func TestADiskThatLiesLosesWhatItSaidWasSyncedUnlessThatWouldCostTooMuch(t *test
 	}
 }
 
-func TestALostWriteIsReportedAndAMisdirectedOneLandsElsewhere(t *testing.T) {
+func TestLostAndMisdirectedWritesReportSuccessButMissTheirTarget(t *testing.T) {
 	for _, far := range []bool{false, true} {
-		d := written(t)
-		f := open(t, d)
+		d := newDiskWithUnsyncedData(t)
+		f := openKeptFile(t, d)
 		n, err := d.find("dir/kept")
 		require.NoError(t, err)
 		before := string(n.data)
-		d.stray, d.far = 2, far
+		d.strayCountdown, d.misdirects = 2, far
 		_, err = f.WriteAt([]byte("first"), 0)
 		require.NoError(t, err)
 		count, err := f.WriteAt([]byte("second"), 0)
 		require.NoError(t, err)
 		require.Equal(t, 6, count)
 		require.Equal(t, "first", string(n.data[:5]), "it did not come to pass there")
-		require.Equal(t, 1, d.astray)
+		require.Equal(t, 1, d.strayWrites)
 		require.Equal(t, far, string(n.data[5:]) != before[5:], "and elsewhere only if it was misdirected")
 		_, err = f.WriteAt([]byte("third"), 0)
 		require.NoError(t, err)
@@ -151,14 +151,14 @@ func TestALostWriteIsReportedAndAMisdirectedOneLandsElsewhere(t *testing.T) {
 
 func TestAMisdirectedWriteMayLandInAnotherFileAndIsDurableThere(t *testing.T) {
 	for seed := range uint64(20) {
-		d := written(t)
-		f := open(t, d)
+		d := newDiskWithUnsyncedData(t)
+		f := openKeptFile(t, d)
 		other, err := d.Create("dir/other.segment", vfs.WriteCategoryUnspecified)
 		require.NoError(t, err)
 		_, err = other.Write(make([]byte, 1500))
 		require.NoError(t, err)
 		require.NoError(t, other.Sync())
-		d.stray, d.far, d.abroad, d.cut = 1, true, true, rand.New(rand.NewPCG(seed, 0))
+		d.strayCountdown, d.misdirects, d.crossesFiles, d.rand = 1, true, true, rand.New(rand.NewPCG(seed, 0))
 		_, err = f.WriteAt([]byte("misdirected"), 0)
 		require.NoError(t, err)
 		kept, err := d.find("dir/kept")
@@ -170,13 +170,13 @@ func TestAMisdirectedWriteMayLandInAnotherFileAndIsDurableThere(t *testing.T) {
 		require.GreaterOrEqual(t, at, 0)
 		require.Zero(t, at%sectorBytes)
 		require.Equal(t, n.data, n.synced)
-		require.True(t, d.overlaid && d.strange)
+		require.True(t, d.hitSegment && d.hitOtherFile)
 	}
 }
 
-func TestAFullDiskTakesWhatNeedsNoRoom(t *testing.T) {
-	d := written(t)
-	f := open(t, d)
+func TestFullDiskAllowsOverwritesAndRemovalsOnly(t *testing.T) {
+	d := newDiskWithUnsyncedData(t)
+	f := openKeptFile(t, d)
 	n, err := d.find("dir/kept")
 	require.NoError(t, err)
 	size := len(n.data)
@@ -190,18 +190,18 @@ func TestAFullDiskTakesWhatNeedsNoRoom(t *testing.T) {
 	_, err = d.Create("dir/new", vfs.WriteCategoryUnspecified)
 	require.ErrorIs(t, err, syscall.ENOSPC)
 	require.NoError(t, d.Remove("dir/kept"), "what is removed makes room")
-	d.mend()
+	d.clearFaults()
 	_, err = d.Create("dir/new", vfs.WriteCategoryUnspecified)
 	require.NoError(t, err)
 }
 
-func TestWhatAFailedSyncHasGivenUpIsReadAndNeverDurableUntilItIsWrittenAgain(t *testing.T) {
+func TestDataOfAFailedSyncIsReadableButNotDurableUntilRewritten(t *testing.T) {
 	lost := 0
 	for calls := range 20 {
-		d := written(t)
-		f := open(t, d)
+		d := newDiskWithUnsyncedData(t)
+		f := openKeptFile(t, d)
 		require.NoError(t, f.Sync())
-		d.calls += calls // by which it is decided what of it has reached the disk all the same
+		d.mutations += calls // by which it is decided what of it has reached the disk all the same
 		_, err := f.WriteAt([]byte("not durable"), 0)
 		require.NoError(t, err)
 		d.failAt(1, true)
@@ -231,8 +231,8 @@ func TestWhatAFailedSyncHasGivenUpIsReadAndNeverDurableUntilItIsWrittenAgain(t *
 
 func TestACallThatFailsOnceSucceedsWhenItIsTriedAgain(t *testing.T) {
 	for _, once := range []bool{false, true} {
-		d := written(t)
-		f := open(t, d)
+		d := newDiskWithUnsyncedData(t)
+		f := openKeptFile(t, d)
 		d.failAt(2, once)
 		_, err := f.WriteAt([]byte("one"), 0)
 		require.NoError(t, err)
@@ -243,9 +243,9 @@ func TestACallThatFailsOnceSucceedsWhenItIsTriedAgain(t *testing.T) {
 	}
 }
 
-func TestAnyReadingCallMayFail(t *testing.T) {
-	d := written(t)
-	f := open(t, d)
+func TestReadErrorsCanBeInjectedIntoEveryReadingCall(t *testing.T) {
+	d := newDiskWithUnsyncedData(t)
+	f := openKeptFile(t, d)
 	for name, call := range map[string]func() error{
 		"Stat":          func() error { _, err := d.Stat("dir/kept"); return err },
 		"Lock":          func() error { _, err := d.Lock("dir/LOCK"); return err },
@@ -256,7 +256,7 @@ func TestAnyReadingCallMayFail(t *testing.T) {
 		"File.ReadAt":   func() error { _, err := f.ReadAt(make([]byte, 1), 0); return err },
 		"File.Close":    f.Close,
 	} {
-		d.reads = 1
+		d.readFailCountdown = 1
 		require.ErrorIs(t, call(), errDisk, name)
 		require.NoError(t, call(), name)
 	}

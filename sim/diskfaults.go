@@ -12,35 +12,35 @@ import (
 
 // diskFaults is what is wrong with a disk, or will be.
 type diskFaults struct {
-	fuse  int   // after so many more calls that change something the power goes
-	armed int   // what fuse becomes when the log begins another segment; 0: nothing
-	image *disk // what was left when it went; nil: it is on
-	cut   *rand.Rand
-	fails int  // the n-th call that changes something from now on fails, and every one after it unless once; 0: none
-	once  bool // only that call fails
-	doom  int  // what fuse becomes when it has failed; 0: nothing
+	powerCutCountdown     int   // after so many more calls that change something the power goes
+	countdownAtNewSegment int   // what fuse becomes when the log begins another segment; 0: nothing
+	afterPowerCut         *disk // what was left when it went; nil: it is on
+	rand                  *rand.Rand
+	failCountdown         int  // the n-th call that changes something from now on fails, and every one after it unless once; 0: none
+	failOnce              bool // only that call fails
+	countdownAfterFailure int  // what fuse becomes when it has failed; 0: nothing
 
-	spoil      int    // the n-th sync of a file of a kind fails, once; 0: none
-	spoilsKind string // how its name ends
-	spoilt     bool   // it has failed: should a file get its last name with what that gave up, the power goes soon
-	reads      int    // the n-th read from now on fails, once; 0: none
-	full       bool   // nothing grows and nothing is made
-	hurt       bool   // a call that changes something has failed
+	syncFailCountdown int    // the n-th sync of a file of a kind fails, once; 0: none
+	syncFailSuffix    string // how its name ends
+	syncFailed        bool   // it has failed: should a file get its last name with what that gave up, the power goes soon
+	readFailCountdown int    // the n-th read from now on fails, once; 0: none
+	full              bool   // nothing grows and nothing is made
+	mutationFailed    bool   // a call that changes something has failed
 
 	// A disk that lies reports syncs that it does not do; lied counts them. What it has not made durable goes with the power, if
 	// forgive does not say that nobody could do without it: then it is made durable at the last moment.
-	lies    bool
-	lied    int
-	forgive func() bool
-	forgot  bool // the power went since, and took it along
+	fakesSyncs     bool
+	fakedSyncs     int
+	mustKeepWrites func() bool
+	lostFakedSyncs bool // the power went since, and took it along
 
 	// The n-th write from now on is reported and never comes to pass or, if far, comes to pass somewhere else, in its file or,
 	// if abroad, in another one. astray counts those that did; overlaid says that one of them has hit a segment of the log, and
 	// strange that it was another file's.
-	stray             int
-	far, abroad       bool
-	astray            int
-	overlaid, strange bool
+	strayCountdown           int
+	misdirects, crossesFiles bool
+	strayWrites              int
+	hitSegment, hitOtherFile bool
 }
 
 // sectorBytes is the piece that a disk writes whole or not at all.
@@ -52,27 +52,27 @@ var (
 	errPower = errors.New("sim: power failure")
 )
 
-// change counts a call that changes something and says whether it still comes to pass.
-func (d *disk) change() error {
-	if d.image != nil {
+// beginMutation counts a call that changes something and says whether it still comes to pass.
+func (d *disk) beginMutation() error {
+	if d.afterPowerCut != nil {
 		return errPower
 	}
-	d.calls++
-	if d.fuse > 0 {
-		if d.fuse--; d.fuse == 0 {
-			d.image = d.crash(d.cut)
+	d.mutations++
+	if d.powerCutCountdown > 0 {
+		if d.powerCutCountdown--; d.powerCutCountdown == 0 {
+			d.afterPowerCut = d.crash(d.rand)
 			return errPower
 		}
 	}
-	if d.fails > 0 {
-		if d.fails > 1 {
-			d.fails--
+	if d.failCountdown > 0 {
+		if d.failCountdown > 1 {
+			d.failCountdown--
 			return nil
 		}
-		d.hurt = true
-		if d.once {
-			d.fails, d.once = 0, false
-			d.fuse, d.doom = max(d.fuse, d.doom), 0
+		d.mutationFailed = true
+		if d.failOnce {
+			d.failCountdown, d.failOnce = 0, false
+			d.powerCutCountdown, d.countdownAfterFailure = max(d.powerCutCountdown, d.countdownAfterFailure), 0
 		}
 		return errDisk
 	}
@@ -80,54 +80,56 @@ func (d *disk) change() error {
 }
 
 // failAt has the n-th call from now on that changes something fail, and every one after it unless once.
-func (d *disk) failAt(n int, once bool) { d.fails, d.once, d.doom = n, once, 0 }
+func (d *disk) failAt(n int, once bool) {
+	d.failCountdown, d.failOnce, d.countdownAfterFailure = n, once, 0
+}
 
-// made tells that a file was made, or got a name.
-func (d *disk) made(name string) {
-	if d.armed > 0 && isSegment(name) {
-		d.fuse, d.armed = d.armed, 0
+// noteCreated tells that a file was made, or got a name.
+func (d *disk) noteCreated(name string) {
+	if d.countdownAtNewSegment > 0 && isSegment(name) {
+		d.powerCutCountdown, d.countdownAtNewSegment = d.countdownAtNewSegment, 0
 	}
 }
 
-// look counts a call that only reads and says whether it succeeds.
-func (d *disk) look() error {
-	if d.image != nil {
+// beginRead counts a call that only reads and says whether it succeeds.
+func (d *disk) beginRead() error {
+	if d.afterPowerCut != nil {
 		return errPower
 	}
-	d.looks++
-	if d.reads > 0 {
-		if d.reads--; d.reads == 0 {
+	d.readCalls++
+	if d.readFailCountdown > 0 {
+		if d.readFailCountdown--; d.readFailCountdown == 0 {
 			return errDisk
 		}
 	}
 	return nil
 }
 
-// goesAstray reports whether a write is one that is lost, and puts it elsewhere if it is one that is misdirected.
-func (f *file) goesAstray(p []byte, at int64) bool {
+// divertWrite reports whether a write is one that is lost, and puts it elsewhere if it is one that is misdirected.
+func (f *file) divertWrite(p []byte, at int64) bool {
 	d := f.d
-	if d.stray == 0 {
+	if d.strayCountdown == 0 {
 		return false
 	}
-	if d.stray--; d.stray > 0 {
+	if d.strayCountdown--; d.strayCountdown > 0 {
 		return false
 	}
-	d.astray++
+	d.strayWrites++
 	sectors := len(f.n.data) / sectorBytes
 	switch {
-	case !d.far || d.abroad && d.misdirect(f.n, p):
+	case !d.misdirects || d.crossesFiles && d.writeToOtherFile(f.n, p):
 	case sectors > 1:
-		other := (int(at)/sectorBytes + 1 + d.calls%(sectors-1)) % sectors
+		other := (int(at)/sectorBytes + 1 + d.mutations%(sectors-1)) % sectors
 		room := len(f.n.data) - other*sectorBytes
 		f.write(p[:min(len(p), room)], int64(other*sectorBytes))
-		d.overlaid = d.overlaid || isSegment(f.name)
+		d.hitSegment = d.hitSegment || isSegment(f.name)
 	}
 	return true
 }
 
-// misdirect puts a write into another file than its own, from a sector's beginning on, and reports whether there is one. It is durable
+// writeToOtherFile puts a write into another file than its own, from a sector's beginning on, and reports whether there is one. It is durable
 // there: nobody who syncs that file knows of it.
-func (d *disk) misdirect(own *node, p []byte) bool {
+func (d *disk) writeToOtherFile(own *inode, p []byte) bool {
 	var others []string
 	for _, name := range d.files() {
 		if n, err := d.find(name); err == nil && n != own && len(n.data) > 0 {
@@ -137,59 +139,59 @@ func (d *disk) misdirect(own *node, p []byte) bool {
 	if len(others) == 0 {
 		return false
 	}
-	name := others[d.cut.IntN(len(others))]
+	name := others[d.rand.IntN(len(others))]
 	n, err := d.find(name)
 	if err != nil {
 		return false
 	}
-	at := d.cut.IntN((len(n.data)+sectorBytes-1)/sectorBytes) * sectorBytes
+	at := d.rand.IntN((len(n.data)+sectorBytes-1)/sectorBytes) * sectorBytes
 	copy(n.data[at:], p)
 	if at < len(n.synced) {
 		copy(n.synced[at:], p)
 	}
-	d.strange = true
-	d.overlaid = d.overlaid || isSegment(name)
+	d.hitOtherFile = true
+	d.hitSegment = d.hitSegment || isSegment(name)
 	return true
 }
 
 func isSegment(name string) bool { return strings.HasSuffix(name, ".segment") }
 
-// mend ends what was to fail; what the disk has lost by then stays lost.
-func (d *disk) mend() {
+// clearFaults ends what was to fail; what the disk has lost by then stays lost.
+func (d *disk) clearFaults() {
 	d.failAt(0, false)
-	d.fuse, d.armed, d.reads, d.spoil, d.stray, d.full, d.lies, d.spoilt = 0, 0, 0, 0, 0, false, false, false
+	d.powerCutCountdown, d.countdownAtNewSegment, d.readFailCountdown, d.syncFailCountdown, d.strayCountdown, d.full, d.fakesSyncs, d.syncFailed = 0, 0, 0, 0, 0, false, false, false
 }
 
 // crash returns what a power cut leaves.
 func (d *disk) crash(r *rand.Rand) *disk {
-	if d.image != nil {
-		return d.image
+	if d.afterPowerCut != nil {
+		return d.afterPowerCut
 	}
-	lost := d.lied > 0
-	if lost && d.forgive() {
+	lost := d.fakedSyncs > 0
+	if lost && d.mustKeepWrites() {
 		lost = false
-		d.root.confess()
+		d.root.syncTree()
 	}
 	keep := [...]float64{0, 1, 0.5, 0.1, 0.9}[r.IntN(5)]
-	return &disk{root: d.root.crash(r, keep), diskFaults: diskFaults{full: d.full, forgot: lost}}
+	return &disk{root: d.root.crash(r, keep), diskFaults: diskFaults{full: d.full, lostFakedSyncs: lost}}
 }
 
-// confess makes everything durable after all.
-func (n *node) confess() {
+// syncTree makes everything durable after all.
+func (n *inode) syncTree() {
 	n.sync()
 	for _, name := range slices.Sorted(maps.Keys(n.children)) {
-		n.children[name].confess()
+		n.children[name].syncTree()
 	}
 }
 
-func (n *node) crash(r *rand.Rand, keep float64) *node {
-	c := &node{dir: n.dir}
+func (n *inode) crash(r *rand.Rand, keep float64) *inode {
+	c := &inode{dir: n.dir}
 	if !n.dir {
 		c.data = slices.Clone(n.synced)
-		for at := n.from / sectorBytes * sectorBytes; at < n.to; at += sectorBytes {
+		for at := n.dirtyFrom / sectorBytes * sectorBytes; at < n.dirtyTo; at += sectorBytes {
 			end := min(at+sectorBytes, len(n.data))
 			same := end <= len(n.synced) && string(n.data[at:end]) == string(n.synced[at:end])
-			if same || n.lost[at/sectorBytes] || !chance(r, keep) {
+			if same || n.lostSectors[at/sectorBytes] || !chance(r, keep) {
 				continue
 			}
 			if grow := end - len(c.data); grow > 0 {
@@ -200,11 +202,11 @@ func (n *node) crash(r *rand.Rand, keep float64) *node {
 		c.synced = slices.Clone(c.data)
 		return c
 	}
-	c.children = make(map[string]*node)
+	c.children = make(map[string]*inode)
 	names := maps.Clone(n.children)
-	maps.Copy(names, n.durable)
+	maps.Copy(names, n.durableChildren)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		now, was := n.children[name], n.durable[name]
+		now, was := n.children[name], n.durableChildren[name]
 		kept := was
 		if now != was && chance(r, keep) {
 			kept = now
@@ -213,32 +215,32 @@ func (n *node) crash(r *rand.Rand, keep float64) *node {
 			c.children[name] = kept.crash(r, keep)
 		}
 	}
-	c.durable = maps.Clone(c.children)
+	c.durableChildren = maps.Clone(c.children)
 	return c
 }
 
-// copyOf returns a file or a directory as it is now, with all that was written and not synced.
-func (n *node) copyOf() *node {
-	c := &node{dir: n.dir, data: slices.Clone(n.data), synced: slices.Clone(n.data)}
+// clone returns a file or a directory as it is now, with all that was written and not synced.
+func (n *inode) clone() *inode {
+	c := &inode{dir: n.dir, data: slices.Clone(n.data), synced: slices.Clone(n.data)}
 	if n.dir {
-		c.children = make(map[string]*node)
+		c.children = make(map[string]*inode)
 		for _, name := range slices.Sorted(maps.Keys(n.children)) {
-			c.children[name] = n.children[name].copyOf()
+			c.children[name] = n.children[name].clone()
 		}
-		c.durable = maps.Clone(c.children)
+		c.durableChildren = maps.Clone(c.children)
 	}
 	return c
 }
 
 // replace puts a file or a directory in the place of another, durably.
-func (d *disk) replace(dir, name string, n *node) {
+func (d *disk) replace(dir, name string, n *inode) {
 	if parent, err := d.find(dir); err == nil {
-		parent.children[name], parent.durable[name] = n, n
+		parent.children[name], parent.durableChildren[name] = n, n
 	}
 }
 
-// flip changes one bit of a file for good.
-func (d *disk) flip(name string, r *rand.Rand) bool {
+// flipBit changes one bit of a file for good.
+func (d *disk) flipBit(name string, r *rand.Rand) bool {
 	n, err := d.find(name)
 	if err != nil || len(n.data) == 0 {
 		return false

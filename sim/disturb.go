@@ -2,18 +2,18 @@ package sim
 
 // How long the end of the second phase disturbs a group, in election timeouts.
 const (
-	deafTimeouts  = 5
-	afterTimeouts = 2
+	cutOffTimeouts = 5
+	settleTimeouts = 2
 )
 
-// disturb is the end of the second phase: one thing goes wrong, alone, so that it can be said exactly what must come of it.
-func (w *world) disturb() {
+// checkSingleFault is the end of the second phase: one thing goes wrong, alone, so that it can be said exactly what must come of it.
+func (w *world) checkSingleFault() {
 	if w.failure != nil {
 		return
 	}
-	voters, sound := w.oracle.groups[0].inForce().Membership.Voters, 0
+	voters, sound := w.oracle.groups[0].committedMembership().Membership.Voters, 0
 	for _, v := range voters {
-		if w.hostOf(v).sound() {
+		if w.hostOf(v).hasIntactStore() {
 			sound++
 		}
 	}
@@ -22,47 +22,47 @@ func (w *world) disturb() {
 	}
 	switch w.plan.Seed % 3 {
 	case 0:
-		w.deafFollower()
+		w.checkCutOffFollower()
 	case 1:
-		w.deafLeader()
+		w.checkLeaderWithoutInput()
 	default:
-		w.quiet()
+		w.checkRemovedServersRestart()
 	}
 }
 
-// deafFollower has one follower not hear its leader, and everybody else, and then again. It asks the others for their votes
+// checkCutOffFollower has one follower not hear its leader, and everybody else, and then again. It asks the others for their votes
 // all the time; they follow a leader, so that one has to stay.
-func (w *world) deafFollower() {
+func (w *world) checkCutOffFollower() {
 	o, leader := w.oracle.groups[0], w.leaderOf(0)
 	term := leader.seen.term
 	deaf := leader.h.number%len(w.hosts) + 1
-	for w.hosts[deaf-1].gone != nil || !w.hosts[deaf-1].sound() || !w.isMember(0, w.hosts[deaf-1]) {
+	for w.hosts[deaf-1].damage != nil || !w.hosts[deaf-1].hasIntactStore() || !w.isMember(0, w.hosts[deaf-1]) {
 		deaf = deaf%len(w.hosts) + 1
 	}
 	if deaf == leader.h.number {
 		return
 	}
-	w.note("server %d does not receive messages of server %d any more", deaf, leader.h.id)
+	w.traceBoth("server %d does not receive messages of server %d any more", deaf, leader.h.id)
 	end := w.net.addCut(func(from, to int) bool { return from == leader.h.number && to == deaf })
-	w.run(w.now + deafTimeouts*w.plan.ElectionTimeoutMax)
+	w.runUntil(w.now + cutOffTimeouts*w.plan.ElectionTimeoutMax)
 	end()
-	w.run(w.now + afterTimeouts*w.plan.ElectionTimeoutMax)
+	w.runUntil(w.now + settleTimeouts*w.plan.ElectionTimeoutMax)
 	if r := w.leaderOf(0); w.failure == nil && (r != leader || r.seen.term != term) {
-		w.fail(checkStays, "group %d: server %d was leader of term %d and lost leadership, although only server %d did not receive its messages", o.group, leader.h.id, term, deaf)
+		w.fail(checkLeaderStays, "group %d: server %d was leader of term %d and lost leadership, although only server %d did not receive its messages", o.group, leader.h.id, term, deaf)
 	}
 }
 
-// deafLeader has a leader hear nobody, while everybody hears it. It has to give up, or else nobody else could begin.
-func (w *world) deafLeader() {
+// checkLeaderWithoutInput has a leader hear nobody, while everybody hears it. It has to give up, or else nobody else could begin.
+func (w *world) checkLeaderWithoutInput() {
 	o, leader := w.oracle.groups[0], w.leaderOf(0)
-	w.note("server %d does not receive messages any more", leader.h.id)
+	w.traceBoth("server %d does not receive messages any more", leader.h.id)
 	end := w.net.addCut(func(_, to int) bool { return to == leader.h.number })
-	w.wait(electionTimeouts*w.plan.ElectionTimeoutMax, checkReplaced, func() string {
+	w.waitFor(leaderWaitTimeouts*w.plan.ElectionTimeoutMax, checkLeaderReplaced, func() string {
 		if r := w.leaderOf(0); r == nil || r == leader {
 			return sprintf("the leader of group %d is still server %d, which receives no messages", o.group, leader.h.id)
 		}
 		return ""
 	})
 	end()
-	w.wait(convergesWithin, checkConverges, w.together())
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 }

@@ -12,44 +12,44 @@ import (
 
 // conn is one connection of a client to a server. What is written to it arrives in order, in pieces of any size.
 type conn struct {
-	w      *world
-	client *simClient
-	id     clientcore.ConnID
-	host   *host
-	life   int // of the process that it leads to
-	open   bool
+	w           *world
+	client      *simClient
+	id          clientcore.ConnID
+	host        *host
+	incarnation int // of the process that it leads to
+	open        bool
 
-	toServer, toClient time.Duration // when the last bytes arrive
-	pieces             []byte        // arrived at the server and not read
-	reader             *wire.ClientReader
+	lastArrivalAtServer, lastArrivalAtClient time.Duration // when the last bytes arrive
+	unread                                   []byte        // arrived at the server and not read
+	reader                                   *wire.ClientReader
 }
 
 // Read implements io.Reader for the server's end.
 func (c *conn) Read(p []byte) (int, error) {
-	n := copy(p, c.pieces)
-	c.pieces = c.pieces[n:]
+	n := copy(p, c.unread)
+	c.unread = c.unread[n:]
 	if n == 0 {
-		return 0, errNothingThere
+		return 0, errNoData
 	}
 	return n, nil
 }
 
-var errNothingThere = fmt.Errorf("sim: no data to read yet")
+var errNoData = fmt.Errorf("sim: no data to read yet")
 
-// lost ends a connection at both ends. The client may not hear of it.
-func (c *conn) lost() {
+// disconnect ends a connection at both ends. The client may not hear of it.
+func (c *conn) disconnect() {
 	if !c.open {
 		return
 	}
 	c.open = false
 	w := c.w
-	if chance(w.nets, 0.25) {
+	if chance(w.netRand, 0.25) {
 		return
 	}
 	w.after(w.net.delay(), func() {
-		c.client.do(func() {
+		c.client.whenAwake(func() {
 			c.client.core.Disconnected(w.now, c.id, errReset)
-			c.client.act()
+			c.client.runActions()
 		})
 	})
 }
@@ -61,29 +61,29 @@ func (c *conn) write(raw []byte) {
 	w := c.w
 	for len(raw) > 0 {
 		n := len(raw)
-		if chance(w.nets, 0.1) {
-			n = 1 + w.nets.IntN(n)
+		if chance(w.netRand, 0.1) {
+			n = 1 + w.netRand.IntN(n)
 		}
 		piece := raw[:n]
 		raw = raw[n:]
-		c.toServer = max(c.toServer, w.now+w.net.delay(), c.client.stalledUntil)
-		w.at(c.toServer, func() {
+		c.lastArrivalAtServer = max(c.lastArrivalAtServer, w.now+w.net.delay(), c.client.stalledUntil)
+		w.at(c.lastArrivalAtServer, func() {
 			switch {
-			case !c.open || !c.host.up || c.host.life != c.life:
-			case c.client.apart(c.host):
-				c.lost()
+			case !c.open || !c.host.up || c.host.incarnation != c.incarnation:
+			case c.client.isCutOffFrom(c.host):
+				c.disconnect()
 			default:
-				c.host.after(0, func() { c.arrived(piece) })
+				c.host.after(0, func() { c.receiveBytes(piece) })
 			}
 		})
 	}
 }
 
-func (c *conn) arrived(piece []byte) {
+func (c *conn) receiveBytes(piece []byte) {
 	if !c.open {
 		return
 	}
-	c.pieces = append(c.pieces, piece...)
+	c.unread = append(c.unread, piece...)
 	for {
 		raw, err := c.reader.Buffered()
 		if err != nil {
@@ -102,17 +102,17 @@ func (c *conn) arrived(piece []byte) {
 			return
 		}
 		r.Body = c.reader.Keep(r.Body)
-		c.request(&r)
+		c.handleRequest(&r)
 		if !c.open {
 			return
 		}
 	}
 }
 
-// request does what the server's own door does with it.
-func (c *conn) request(r *wire.ClientRequest) {
+// handleRequest does what the server's own door does with it.
+func (c *conn) handleRequest(r *wire.ClientRequest) {
 	h, p := c.host, c.w.plan
-	call := &doorCall{c: c, id: r.ID, method: r.Method, at: c.w.now, indexed: r.Indexed, consistency: r.Consistency, group: r.Group}
+	call := &serverCall{c: c, id: r.ID, method: r.Method, arrivedAt: c.w.now, indexed: r.Indexed, consistency: r.Consistency, group: r.Group}
 	switch r.Method {
 	case wire.MethodHello:
 		id := h.identity
@@ -130,7 +130,7 @@ func (c *conn) request(r *wire.ClientRequest) {
 		return
 	}
 	if (r.Method == wire.MethodStatus || r.Method == wire.MethodMembers) && int(r.Group) <= len(h.replicas) {
-		c.cold(r)
+		c.answerFromStatus(r)
 		return
 	}
 	if r.Group < 1 || int(r.Group) > len(h.replicas) {
@@ -142,14 +142,14 @@ func (c *conn) request(r *wire.ClientRequest) {
 		return
 	}
 	rep := h.replicas[r.Group-1]
-	if rep.full(r) || !c.w.calm && chance(c.w.people, 0.003) {
+	if rep.rejectsAsBusy(r) || !c.w.faultsEnded && chance(c.w.clientRand, 0.003) {
 		call.Complete(nil, server.ErrBusy)
 		return
 	}
 	call.r = rep
-	call.r.owed[call] = true
-	if call.writes() {
-		call.r.owedWrites++
+	call.r.pendingCalls[call] = true
+	if call.waitsForLog() {
+		call.r.pendingWrites++
 	}
 	c.submit(rep, r, call)
 }
@@ -157,34 +157,34 @@ func (c *conn) request(r *wire.ClientRequest) {
 // requestOverhead is what a request counts as beside its bytes.
 const requestOverhead = 64
 
-// full reports whether a request finds no room, as the inbox of a server does. What is empty takes anything.
-func (r *replica) full(request *wire.ClientRequest) bool {
+// rejectsAsBusy reports whether a request finds no room, as the inbox of a server does. What is empty takes anything.
+func (r *replica) rejectsAsBusy(request *wire.ClientRequest) bool {
 	p, bytes := r.h.w.plan, int64(len(request.Body)+requestOverhead)
 	over := func(has int64, most int) bool { return has > 0 && has+bytes > int64(most) }
 	var uncommitted, unapplied int64
 	for _, other := range r.h.replicas {
-		uncommitted, unapplied = uncommitted+other.seen.uncommitted+other.waiting, unapplied+other.seen.unapplied+other.waiting
+		uncommitted, unapplied = uncommitted+other.seen.uncommitted+other.queuedBytes, unapplied+other.seen.unapplied+other.queuedBytes
 	}
-	if over(r.seen.unapplied+r.waiting, p.UnappliedBytesMax) || over(unapplied, p.UnappliedBytesMax*p.ServerBytesFactor) ||
-		request.Method == wire.MethodPropose && (over(r.seen.uncommitted+r.waiting, p.UncommittedBytesMax) ||
+	if over(r.seen.unapplied+r.queuedBytes, p.UnappliedBytesMax) || over(unapplied, p.UnappliedBytesMax*p.ServerBytesFactor) ||
+		request.Method == wire.MethodPropose && (over(r.seen.uncommitted+r.queuedBytes, p.UncommittedBytesMax) ||
 			over(uncommitted, p.UncommittedBytesMax*p.ServerBytesFactor)) {
 		return true
 	}
-	r.waiting += bytes
-	r.poke() // its turn gives the room back, also where the request itself needs none
+	r.queuedBytes += bytes
+	r.scheduleTurn() // its turn gives the room back, also where the request itself needs none
 	return false
 }
 
-// cold answers what needs no log: with what the replica says of itself.
-func (c *conn) cold(r *wire.ClientRequest) {
+// answerFromStatus answers what needs no log: with what the replica says of itself.
+func (c *conn) answerFromStatus(r *wire.ClientRequest) {
 	rep := c.host.replicas[r.Group-1]
-	st := rep.r.Status()
+	st := rep.core.Status()
 	var value any = wire.ClientStatus{Server: uint64(c.host.id), Groups: []wire.ClientGroup{{
 		Group: uint64(r.Group), Role: st.Role.String(), Term: uint64(st.Term), Leader: uint64(st.Leader), First: uint64(st.First),
 		Next: uint64(st.Next), Commit: uint64(st.Commit), Applied: uint64(st.Applied), Born: st.Born, Missing: []uint64{},
 	}}}
 	if r.Method == wire.MethodMembers {
-		value = wire.ClientMembershipOf(rep.r.CommittedMembership())
+		value = wire.ClientMembershipOf(rep.core.CommittedMembership())
 	}
 	raw, err := wire.AppendClientValue(nil, r.ID, value)
 	if err != nil {
@@ -193,7 +193,7 @@ func (c *conn) cold(r *wire.ClientRequest) {
 	c.respond(raw)
 }
 
-func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *doorCall) {
+func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *serverCall) {
 	switch r.Method {
 	case wire.MethodPropose:
 		rep.in.Propose(server.Proposal{
@@ -201,12 +201,12 @@ func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *doorCall) {
 		}, call)
 	case wire.MethodQuery:
 		if r.Consistency.Level == raft.Stale {
-			j, ok := rep.r.QueryLocal(r.Body, call)
+			j, ok := rep.core.QueryLocal(r.Body, call)
 			if !ok {
 				call.Complete(nil, server.ErrNotReady)
 				return
 			}
-			rep.start(j)
+			rep.startJob(j)
 			return
 		}
 		rep.in.Query(r.Body, r.Consistency, !r.Any, call)
@@ -222,17 +222,17 @@ func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *doorCall) {
 		call.Complete(nil, server.ErrMalformed)
 		return
 	}
-	rep.poke()
+	rep.scheduleTurn()
 }
 
-// doorCall is one request under way: the Completion that turns an answer into bytes.
-type doorCall struct {
-	c      *conn
-	id     uint32
-	method wire.Method
-	at     time.Duration
-	r      *replica // that owes the answer; nil: the door gives it
-	ended  bool
+// serverCall is one request under way: the Completion that turns an answer into bytes.
+type serverCall struct {
+	c         *conn
+	id        uint32
+	method    wire.Method
+	arrivedAt time.Duration
+	r         *replica // that owes the answer; nil: the door gives it
+	ended     bool
 
 	group       raft.GroupID
 	consistency raft.Consistency
@@ -241,13 +241,13 @@ type doorCall struct {
 }
 
 // CompleteAt implements server.IndexCompletion.
-func (d *doorCall) CompleteAt(index raft.Index, result []byte, err error) {
+func (d *serverCall) CompleteAt(index raft.Index, result []byte, err error) {
 	d.index = index
 	d.Complete(result, err)
 }
 
-// writes reports whether the answer waits for an entry of the log.
-func (d *doorCall) writes() bool {
+// waitsForLog reports whether the answer waits for an entry of the log.
+func (d *serverCall) waitsForLog() bool {
 	switch d.method {
 	case wire.MethodPropose, wire.MethodSessionOpen, wire.MethodSessionClose, wire.MethodSessionKeep:
 		return true
@@ -256,26 +256,26 @@ func (d *doorCall) writes() bool {
 }
 
 // Complete implements server.Completion.
-func (d *doorCall) Complete(result []byte, err error) {
+func (d *serverCall) Complete(result []byte, err error) {
 	c := d.c
 	if d.ended {
 		c.w.fail(checkAnswered, "server %d answers a request twice: %s", c.host.id, firstLine(err))
 	}
 	if d.ended = true; d.r != nil {
-		delete(d.r.owed, d)
-		if d.writes() {
-			d.r.owedWrites--
+		delete(d.r.pendingCalls, d)
+		if d.waitsForLog() {
+			d.r.pendingWrites--
 		}
 	}
 	if !c.open {
 		if err == nil && d.method == wire.MethodPropose {
-			c.w.saw(sawResponseLost)
+			c.w.countSituation(sawResponseLost)
 		}
 		return
 	}
-	c.w.sawError(err)
+	c.w.countError(err)
 	if d.method == wire.MethodQuery {
-		d.sawRead(result, err)
+		d.observeRead(result, err)
 	}
 	switch {
 	case err != nil && d.indexed && d.index > 0 && wire.ClassOf(err) == wire.ClassResult:
@@ -289,7 +289,7 @@ func (d *doorCall) Complete(result []byte, err error) {
 	case d.method == wire.MethodSessionOpen:
 		session, err := server.SessionID(result)
 		if err != nil {
-			c.w.fail(checkOnce, "a session is opened with %x: %v", result, err)
+			c.w.fail(checkAtMostOnce, "a session is opened with %x: %v", result, err)
 			return
 		}
 		limits := &c.w.plan.Limits
@@ -301,16 +301,16 @@ func (d *doorCall) Complete(result []byte, err error) {
 	}
 }
 
-func (w *world) sawError(err error) {
+func (w *world) countError(err error) {
 	switch wire.CodeOf(err) {
 	case wire.CodeNotLeader:
-		w.saw(sawNotLeader)
+		w.countSituation(sawNotLeader)
 	case wire.CodeBusy:
-		w.saw(sawBusy)
+		w.countSituation(sawBusy)
 	case wire.CodeSessionExpired:
-		w.saw(sawSessionExpired)
+		w.countSituation(sawSessionExpired)
 	case wire.CodeSequence:
-		w.saw(sawSequenceRefused)
+		w.countSituation(sawSequenceRefused)
 	}
 }
 
@@ -320,14 +320,14 @@ func (c *conn) respond(raw []byte) {
 	if !c.open {
 		return
 	}
-	c.toClient = max(c.toClient, w.now+w.net.delay(), c.client.stalledUntil)
-	w.at(c.toClient, func() {
+	c.lastArrivalAtClient = max(c.lastArrivalAtClient, w.now+w.net.delay(), c.client.stalledUntil)
+	w.at(c.lastArrivalAtClient, func() {
 		switch {
 		case !c.open:
-		case c.client.apart(c.host):
-			c.lost()
+		case c.client.isCutOffFrom(c.host):
+			c.disconnect()
 		default:
-			c.client.do(func() { c.client.received(c, raw) })
+			c.client.whenAwake(func() { c.client.receive(c, raw) })
 		}
 	})
 }

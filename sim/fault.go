@@ -40,13 +40,13 @@ const (
 	FaultStartError                     // at the next start of Server, the Nth write (N even) or read (N odd) fails; if X < 0.5, only one call fails
 	FaultFull                           // the disk of Server is full
 	FaultRotLog                         // a bit flips in the acknowledged log of Server; the next read finds it
-	FaultRotWitness                     // a bit flips in the witness file of Server, which records the last acknowledged save
+	FaultRotSyncMarker                  // a bit flips in the witness file of Server, which records the last acknowledged save
 	FaultRotIdentity                    // a bit flips in the identity file of Server
 	FaultRotSnapshot                    // a bit flips in one snapshot of Server, or in all if N is odd
 	FaultWipe                           // the store of Server is lost and formatted again
 	FaultRollback                       // the store of Server is replaced by a copy of age For
 	FaultTail                           // the log of Server, but not its witness, is replaced by a copy of age For
-	FaultLie                            // the disk of Server only pretends to sync, and loses power after For
+	FaultFakeSync                       // the disk of Server only pretends to sync, and loses power after For
 	FaultLostWrite                      // the Nth write of Server reports success, but is lost
 	FaultStrayWrite                     // the Nth write of Server goes to the wrong place; if X < 0.5, it may hit another file
 	FaultSlowApply                      // the state machine of Server is X times slower
@@ -65,9 +65,9 @@ var faultNames = [faultKinds]string{
 	FaultMisroute: "misrouting", FaultGarbage: "garbage", FaultSlowDisk: "slow disk", FaultHungDisk: "hung disk",
 	FaultSaveError: "save error", FaultCompactError: "compact error", FaultReadError: "read error",
 	FaultSnapshotError: "snapshot error", FaultHungSave: "hung save", FaultStartError: "error during a start", FaultFull: "full disk",
-	FaultRotLog: "bit rot in the log", FaultRotWitness: "bit rot in the witness", FaultRotIdentity: "bit rot in the identity",
+	FaultRotLog: "bit rot in the log", FaultRotSyncMarker: "bit rot in the witness", FaultRotIdentity: "bit rot in the identity",
 	FaultRotSnapshot: "bit rot in a snapshot", FaultWipe: "wiped store", FaultRollback: "store rolled back",
-	FaultTail: "log older than its witness", FaultLie: "faked syncs", FaultLostWrite: "lost write", FaultStrayWrite: "misdirected write",
+	FaultTail: "log older than its witness", FaultFakeSync: "faked syncs", FaultLostWrite: "lost write", FaultStrayWrite: "misdirected write",
 	FaultSlowApply: "slow apply", FaultBreak: "broken connections", FaultStall: "stalled connections", FaultSleep: "client asleep",
 	FaultSnapshot: "snapshot on demand", FaultHungApply: "hung apply",
 }
@@ -92,8 +92,8 @@ type Fault struct {
 	X      float64
 }
 
-// once reports whether one call of a disk fails, and those after it succeed again.
-func (f *Fault) once() bool { return f.X < 0.5 }
+// failsOnce reports whether one call of a disk fails, and those after it succeed again.
+func (f *Fault) failsOnce() bool { return f.X < 0.5 }
 
 // String describes a fault in one line.
 func (f *Fault) String() string {
@@ -109,19 +109,19 @@ var faultWeights = [faultKinds]int{
 	FaultCrash: 22, FaultCrashAll: 2, FaultPowerCut: 8, FaultPause: 7, FaultClock: 3, FaultLoss: 4, FaultDelay: 4, FaultRepeat: 4,
 	FaultPartition: 6, FaultOneWay: 4, FaultBridge: 2, FaultChain: 2, FaultRing: 2, FaultIsolate: 7, FaultRejoin: 2, FaultDiverge: 8, FaultMute: 4, FaultMisroute: 3,
 	FaultGarbage: 2, FaultSlowDisk: 3, FaultHungDisk: 3, FaultSaveError: 4, FaultCompactError: 1, FaultReadError: 3,
-	FaultSnapshotError: 2, FaultHungSave: 3, FaultStartError: 3, FaultFull: 3, FaultRotLog: 1, FaultRotWitness: 1, FaultRotIdentity: 1,
-	FaultRotSnapshot: 4, FaultWipe: 1, FaultRollback: 3, FaultTail: 2, FaultLie: 3, FaultLostWrite: 2, FaultStrayWrite: 2,
+	FaultSnapshotError: 2, FaultHungSave: 3, FaultStartError: 3, FaultFull: 3, FaultRotLog: 1, FaultRotSyncMarker: 1, FaultRotIdentity: 1,
+	FaultRotSnapshot: 4, FaultWipe: 1, FaultRollback: 3, FaultTail: 2, FaultFakeSync: 3, FaultLostWrite: 2, FaultStrayWrite: 2,
 	FaultSlowApply: 3, FaultBreak: 4, FaultStall: 3, FaultSleep: 3, FaultSnapshot: 4,
 }
 
-// destroying are the kinds of which a store does not recover, and says so.
-var destroying = []FaultKind{FaultWipe, FaultRotLog, FaultRotIdentity, FaultRotSnapshot, FaultTail}
+// destructiveFaults are the kinds of which a store does not recover, and says so.
+var destructiveFaults = []FaultKind{FaultWipe, FaultRotLog, FaultRotIdentity, FaultRotSnapshot, FaultTail}
 
-// plantFaults plans what goes wrong, and when.
-func (p *Plan) plantFaults(r *rand.Rand) {
+// addFaults plans what goes wrong, and when.
+func (p *Plan) addFaults(r *rand.Rand) {
 	weights := faultWeights
 	if p.Lossy {
-		for _, k := range destroying {
+		for _, k := range destructiveFaults {
 			weights[k] = 8
 		}
 	}
@@ -140,11 +140,11 @@ func (p *Plan) plantFaults(r *rand.Rand) {
 			n -= weights[kind]
 			kind++
 		}
-		f := p.fault(r, kind)
+		f := p.randomFault(r, kind)
 		// Trouble comes in company: two faults at a time find what one alone does not.
 		if n := len(p.Faults); n > 0 && r.IntN(3) == 0 {
 			near := &p.Faults[n-1]
-			f.At = near.At + upTo(r, p.ElectionTimeoutMax)
+			f.At = near.At + randomDuration(r, p.ElectionTimeoutMax)
 			if r.IntN(2) == 0 {
 				f.Server, f.N = near.Server, f.N&^3|near.N&3
 			}
@@ -153,13 +153,13 @@ func (p *Plan) plantFaults(r *rand.Rand) {
 	}
 }
 
-func (p *Plan) fault(r *rand.Rand, kind FaultKind) Fault {
-	f := Fault{At: upTo(r, p.Trouble), Kind: kind, Server: r.IntN(p.Servers), N: r.IntN(64)}
+func (p *Plan) randomFault(r *rand.Rand, kind FaultKind) Fault {
+	f := Fault{At: randomDuration(r, p.Trouble), Kind: kind, Server: r.IntN(p.Servers), N: r.IntN(64)}
 	if r.IntN(3) == 0 {
 		f.Server = leaderServer
 	}
 	timeout := p.ElectionTimeoutMax
-	f.For = pick(r, timeout/4, timeout, 3*timeout, 8*timeout) + upTo(r, timeout)
+	f.For = pick(r, timeout/4, timeout, 3*timeout, 8*timeout) + randomDuration(r, timeout)
 	f.X = r.Float64()
 	switch kind {
 	case FaultCrash:
@@ -191,7 +191,7 @@ func (p *Plan) fault(r *rand.Rand, kind FaultKind) Fault {
 	case FaultReadError:
 		f.N = 1 + r.IntN(pick(r, 5, 15))
 	case FaultSleep:
-		f.For += upTo(r, time.Duration(p.Limits.SessionExpiryNanos))
+		f.For += randomDuration(r, time.Duration(p.Limits.SessionExpiryNanos))
 	}
 	return f
 }

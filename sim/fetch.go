@@ -22,47 +22,47 @@ const (
 // startFetch runs a transfer once the one before, which was cancelled, has let go of its file.
 func (r *replica) startFetch(j *replicacore.FetchJob) {
 	if r.fetch != nil {
-		if r.next != nil {
-			r.next.Drop(context.Canceled)
-			r.finished(r.next)
+		if r.nextFetch != nil {
+			r.nextFetch.Drop(context.Canceled)
+			r.returnJob(r.nextFetch)
 		}
-		r.next = j
+		r.nextFetch = j
 		return
 	}
 	r.fetch = j
-	if r.h.w.calm {
+	if r.h.w.faultsEnded {
 		r.fetches++
 	}
-	if w, h := r.h.w, r.h; !w.calm && h.since == nil && chance(w.disks, 0.08) { // so that it has to be resumed
-		h.mayFail, h.store.disk.cut = errDisk, w.disks
-		h.store.disk.spoil, h.store.disk.spoilsKind = 1, ".partial"
+	if w, h := r.h.w, r.h; !w.faultsEnded && h.logsBeforeFault == nil && chance(w.diskRand, 0.08) { // so that it has to be resumed
+		h.expectedDiskError, h.store.disk.rand = errDisk, w.diskRand
+		h.store.disk.syncFailCountdown, h.store.disk.syncFailSuffix = 1, ".partial"
 	}
-	for range 1 + r.h.w.jobs.IntN(4) {
-		r.asking++
-		r.h.after(r.stepDelay(j), func() { r.ask(j) })
+	for range 1 + r.h.w.jobRand.IntN(4) {
+		r.chunkWorkers++
+		r.h.after(r.stepDelay(j), func() { r.requestChunk(j) })
 	}
 }
 
-// ask sends one request, if one is wanted.
-func (r *replica) ask(j *replicacore.FetchJob) {
+// requestChunk sends one request, if one is wanted.
+func (r *replica) requestChunk(j *replicacore.FetchJob) {
 	h, w := r.h, r.h.w
-	if r.r.Err() != nil {
-		j.Drop(r.r.Err())
-		r.asked(j)
+	if r.core.Err() != nil {
+		j.Drop(r.core.Err())
+		r.endChunkWorker(j)
 		return
 	}
 	request, ok := j.Want()
-	if h.store.dead() {
-		h.crash(h.downFor)
+	if h.store.lostPower() {
+		h.crash(h.downtime)
 		return
 	}
-	if !ok || h.burn() {
+	if !ok || h.countEffect() {
 		if h.up {
-			r.asked(j)
+			r.endChunkWorker(j)
 		}
 		return
 	}
-	r.oracle.wants(r, request)
+	r.oracle.observeChunkRequest(r, request)
 	answered := false
 	take := func(chunk transport.Chunk, err error) {
 		if answered {
@@ -71,27 +71,27 @@ func (r *replica) ask(j *replicacore.FetchJob) {
 		answered = true
 		done := j.Take(request, chunk, err)
 		switch {
-		case h.store.dead():
-			h.crash(h.downFor)
-		case h.burn():
+		case h.store.lostPower():
+			h.crash(h.downtime)
+		case h.countEffect():
 		case done:
-			r.asked(j)
+			r.endChunkWorker(j)
 		case err != nil:
-			h.after(chunkPause, func() { r.ask(j) })
+			h.after(chunkPause, func() { r.requestChunk(j) })
 		default:
-			h.after(r.stepDelay(j), func() { r.ask(j) })
+			h.after(r.stepDelay(j), func() { r.requestChunk(j) })
 		}
 	}
 	h.after(chunkTimeout, func() { take(transport.Chunk{}, context.DeadlineExceeded) })
-	from := w.find(j.From().ID, j.From().Store)
-	if w.net.lost(h.number, from.number) {
+	from := w.findHost(j.From().ID, j.From().Store)
+	if w.net.isLost(h.number, from.number) {
 		h.after(w.net.delay(), func() { take(transport.Chunk{}, transport.ErrUnreachable) })
 		return
 	}
-	life := h.life
+	life := h.incarnation
 	w.after(w.net.delay(), func() {
 		w.serveChunk(h, from, request, func(chunk transport.Chunk, err error) {
-			w.after(w.net.delay(), func() { h.do(life, func() { take(chunk, err) }) })
+			w.after(w.net.delay(), func() { h.runInProcess(life, func() { take(chunk, err) }) })
 		})
 	})
 }
@@ -102,7 +102,7 @@ func (w *world) serveChunk(to, peer *host, request transport.ChunkRequest, answe
 		answer(transport.Chunk{}, transport.ErrUnreachable)
 		return
 	}
-	peer.after(peer.diskDelay(upTo(w.jobs, w.plan.StepMax)), func() {
+	peer.after(peer.diskDelay(randomDuration(w.jobRand, w.plan.StepMax)), func() {
 		chunk, err := peer.readChunk(request)
 		if err != nil {
 			err = fmt.Errorf("%w: %w", transport.ErrChunkRefused, err)
@@ -112,7 +112,7 @@ func (w *world) serveChunk(to, peer *host, request transport.ChunkRequest, answe
 				By: raft.Member{ID: to.id, Store: to.identity.Store}, Snapshot: request.Snapshot, Offset: chunk.Offset + int64(len(chunk.Bytes)),
 			})
 		}
-		if !w.net.lost(peer.number, to.number) {
+		if !w.net.isLost(peer.number, to.number) {
 			answer(chunk, err)
 		}
 	})
@@ -128,26 +128,26 @@ func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error
 		return transport.Chunk{}, err
 	}
 	most := int64(chunkBytesMax)
-	if h.w.guests != nil {
+	if h.w.userOracle != nil {
 		most = max(most, meta.Size/4) // however large the state of a user's machine is
 	}
-	size := min(int64(request.BytesMax), 1+h.w.nets.Int64N(most), meta.Size-request.Offset)
+	size := min(int64(request.BytesMax), 1+h.w.netRand.Int64N(most), meta.Size-request.Offset)
 	bytes := make([]byte, size)
 	_, err = io.ReadFull(file, bytes)
 	err = errors.Join(err, file.Close())
 	return transport.Chunk{Offset: request.Offset, Bytes: bytes, Last: request.Offset+size == meta.Size}, err
 }
 
-// asked ends one of the askers; the last one ends the transfer.
-func (r *replica) asked(j *replicacore.FetchJob) {
-	if r.asking--; r.asking > 0 {
+// endChunkWorker ends one of the askers; the last one ends the transfer.
+func (r *replica) endChunkWorker(j *replicacore.FetchJob) {
+	if r.chunkWorkers--; r.chunkWorkers > 0 {
 		return
 	}
 	j.Cancel()
 	r.fetch = nil
-	r.finished(j)
-	if next := r.next; next != nil {
-		r.next = nil
+	r.returnJob(j)
+	if next := r.nextFetch; next != nil {
+		r.nextFetch = nil
 		r.startFetch(next)
 	}
 }

@@ -12,7 +12,7 @@ import (
 // file is an open file, or directory, of a disk.
 type file struct {
 	d    *disk
-	n    *node
+	n    *inode
 	name string
 	pos  int
 }
@@ -20,7 +20,7 @@ type file struct {
 var _ vfs.File = (*file)(nil)
 
 // Close implements vfs.File.
-func (f *file) Close() error { return f.d.look() }
+func (f *file) Close() error { return f.d.beginRead() }
 
 // Read implements vfs.File.
 func (f *file) Read(p []byte) (int, error) {
@@ -33,7 +33,7 @@ func (f *file) Read(p []byte) (int, error) {
 
 // ReadAt implements vfs.File.
 func (f *file) ReadAt(p []byte, at int64) (int, error) {
-	if err := f.d.look(); err != nil {
+	if err := f.d.beginRead(); err != nil {
 		return 0, err
 	}
 	if at >= int64(len(f.n.data)) {
@@ -55,19 +55,19 @@ func (f *file) Write(p []byte) (int, error) {
 
 // WriteAt implements vfs.File. A write that fails may have reached the file in part.
 func (f *file) WriteAt(p []byte, at int64) (int, error) {
-	if f.d.fuse == 1 && f.d.image == nil {
-		f.write(p[:f.d.cut.IntN(len(p)+1)], at) // the power goes in the middle of it
+	if f.d.powerCutCountdown == 1 && f.d.afterPowerCut == nil {
+		f.write(p[:f.d.rand.IntN(len(p)+1)], at) // the power goes in the middle of it
 	}
-	if err := f.d.change(); err != nil {
+	if err := f.d.beginMutation(); err != nil {
 		f.write(p[:len(p)/2], at)
 		return 0, err
 	}
 	if room := max(0, len(f.n.data)-int(at)); f.d.full && len(p) > room {
-		f.d.hurt = true
+		f.d.mutationFailed = true
 		f.write(p[:room], at)
 		return room, errFull
 	}
-	if !f.goesAstray(p, at) {
+	if !f.divertWrite(p, at) {
 		f.write(p, at)
 	}
 	return len(p), nil
@@ -83,41 +83,41 @@ func (f *file) write(p []byte, at int64) {
 	copy(f.n.data[at:], p)
 	end := int(at) + len(p)
 	for s := int(at) / sectorBytes; s*sectorBytes < end; s++ {
-		delete(f.n.lost, s) // it is dirty again, as a whole
+		delete(f.n.lostSectors, s) // it is dirty again, as a whole
 	}
-	if f.n.to == f.n.from {
-		f.n.from, f.n.to = len(f.n.synced), len(f.n.synced)
-		f.n.from = min(f.n.from, int(at))
+	if f.n.dirtyTo == f.n.dirtyFrom {
+		f.n.dirtyFrom, f.n.dirtyTo = len(f.n.synced), len(f.n.synced)
+		f.n.dirtyFrom = min(f.n.dirtyFrom, int(at))
 	}
-	f.n.from, f.n.to = min(f.n.from, int(at)), max(f.n.to, end)
+	f.n.dirtyFrom, f.n.dirtyTo = min(f.n.dirtyFrom, int(at)), max(f.n.dirtyTo, end)
 }
 
 // Preallocate implements vfs.File.
-func (f *file) Preallocate(int64, int64) error { return f.d.change() }
+func (f *file) Preallocate(int64, int64) error { return f.d.beginMutation() }
 
 // Stat implements vfs.File.
 func (f *file) Stat() (vfs.FileInfo, error) {
-	if err := f.d.look(); err != nil {
+	if err := f.d.beginRead(); err != nil {
 		return nil, err
 	}
-	return info{f.n, f.name}, nil
+	return fileInfo{f.n, f.name}, nil
 }
 
 // Sync implements vfs.File.
 func (f *file) Sync() error {
-	if f.d.spoil > 0 && strings.HasSuffix(f.name, f.d.spoilsKind) {
-		if f.d.spoil--; f.d.spoil == 0 {
-			f.d.fails, f.d.once, f.d.spoilt = 1, true, true
+	if f.d.syncFailCountdown > 0 && strings.HasSuffix(f.name, f.d.syncFailSuffix) {
+		if f.d.syncFailCountdown--; f.d.syncFailCountdown == 0 {
+			f.d.failCountdown, f.d.failOnce, f.d.syncFailed = 1, true, true
 		}
 	}
-	if err := f.d.change(); err != nil {
-		if errors.Is(err, errDisk) && f.d.lied == 0 { // what was lied about is the disk's, and no sync gives it up
-			f.n.giveUp(f.d.calls)
+	if err := f.d.beginMutation(); err != nil {
+		if errors.Is(err, errDisk) && f.d.fakedSyncs == 0 { // what was lied about is the disk's, and no sync gives it up
+			f.n.dropDirtySectors(f.d.mutations)
 		}
 		return err
 	}
-	if f.d.lies {
-		f.d.lied++
+	if f.d.fakesSyncs {
+		f.d.fakedSyncs++
 		return nil
 	}
 	f.n.sync()
@@ -125,47 +125,47 @@ func (f *file) Sync() error {
 }
 
 // sync makes a file or a directory durable as it is.
-func (n *node) sync() {
+func (n *inode) sync() {
 	if n.dir {
-		n.durable = maps.Clone(n.children)
+		n.durableChildren = maps.Clone(n.children)
 		return
 	}
 	if grow := len(n.data) - len(n.synced); grow > 0 {
 		n.synced = append(n.synced, make([]byte, grow)...)
 	}
-	for at := n.from / sectorBytes * sectorBytes; at < n.to; at += sectorBytes {
-		if end := min(at+sectorBytes, len(n.data)); !n.lost[at/sectorBytes] {
+	for at := n.dirtyFrom / sectorBytes * sectorBytes; at < n.dirtyTo; at += sectorBytes {
+		if end := min(at+sectorBytes, len(n.data)); !n.lostSectors[at/sectorBytes] {
 			copy(n.synced[at:end], n.data[at:end])
 		}
 	}
-	n.from, n.to = 0, 0
+	n.dirtyFrom, n.dirtyTo = 0, 0
 }
 
-// giveUp is what a failed sync does to a file, as Linux does it after EIO: some of what was written may have reached the disk, and the
+// dropDirtySectors is what a failed sync does to a file, as Linux does it after EIO: some of what was written may have reached the disk, and the
 // rest counts as clean from then on. Readers still see it, a later sync has nothing to write, and a power cut takes it.
 // The names in a directory stay to be synced: they stand in a journal, and a file system whose journal fails takes nothing more.
-func (n *node) giveUp(calls int) {
+func (n *inode) dropDirtySectors(calls int) {
 	if n.dir {
 		return
 	}
 	some := calls%2 == 0
-	for at := n.from / sectorBytes * sectorBytes; at < n.to; at += sectorBytes {
+	for at := n.dirtyFrom / sectorBytes * sectorBytes; at < n.dirtyTo; at += sectorBytes {
 		s, end := at/sectorBytes, min(at+sectorBytes, len(n.data))
 		switch {
-		case n.lost[s]:
+		case n.lostSectors[s]:
 		case some && (s+calls/2)%3 == 0:
 			if grow := end - len(n.synced); grow > 0 {
 				n.synced = append(n.synced, make([]byte, grow)...)
 			}
 			copy(n.synced[at:end], n.data[at:end])
 		default:
-			if n.lost == nil {
-				n.lost = make(map[int]bool)
+			if n.lostSectors == nil {
+				n.lostSectors = make(map[int]bool)
 			}
-			n.lost[s] = true
+			n.lostSectors[s] = true
 		}
 	}
-	n.from, n.to = 0, 0
+	n.dirtyFrom, n.dirtyTo = 0, 0
 }
 
 // SyncTo implements vfs.File.

@@ -13,28 +13,28 @@ import (
 // can be said exactly what must come of it. The disks themselves take everything: what is tried is that nothing comes
 // that would not fit.
 
-// setRoom tells all replicas of a server whether there is room beyond the reserve.
-func (h *host) setRoom(full bool) {
+// setDiskFull tells all replicas of a server whether there is room beyond the reserve.
+func (h *host) setDiskFull(full bool) {
 	state := persistentlog.RoomState{Path: "disk", Free: 1 << 30, Reserve: 1 << 20, ReserveMax: 1 << 20}
 	if full {
 		state = persistentlog.RoomState{Path: "disk", Reserve: 1 << 20, ReserveMax: 1 << 20, Full: true, Low: true, Missing: 1 << 20}
 	}
 	for _, r := range h.replicas {
 		r.in.Room(state)
-		r.poke()
+		r.scheduleTurn()
 	}
 }
 
-// fillDisks has the disks of the first group's servers become full.
-func (w *world) fillDisks() {
+// checkFullDisks has the disks of the first group's servers become full.
+func (w *world) checkFullDisks() {
 	if w.failure != nil {
 		return
 	}
 	leader := w.leaderOf(0)
 	var voters []*host
-	for _, v := range w.oracle.groups[0].inForce().Membership.Voters {
+	for _, v := range w.oracle.groups[0].committedMembership().Membership.Voters {
 		h := w.hostOf(v)
-		if !h.sound() || !h.up {
+		if !h.hasIntactStore() || !h.up {
 			return // each of them may be needed
 		}
 		voters = append(voters, h)
@@ -43,29 +43,29 @@ func (w *world) fillDisks() {
 		return
 	}
 	if w.plan.Seed/5%2 == 0 {
-		w.fullLeader(leader)
+		w.checkFullLeaderDisk(leader)
 	} else {
-		w.fullGroup(leader, voters)
+		w.checkAllDisksFull(leader, voters)
 	}
 	for _, h := range voters {
 		if h.up {
-			h.setRoom(false)
+			h.setDiskFull(false)
 		}
 	}
-	w.run(w.now + w.plan.ElectionTimeoutMax)
-	w.resumes()
+	w.runUntil(w.now + w.plan.ElectionTimeoutMax)
+	w.checkCommandsResume()
 }
 
-// fullLeader fills the leader's disk alone: who has room leads then, and no command is refused.
-func (w *world) fullLeader(leader *replica) {
+// checkFullLeaderDisk fills the leader's disk alone: who has room leads then, and no command is refused.
+func (w *world) checkFullLeaderDisk(leader *replica) {
 	timeout := w.plan.ElectionTimeoutMax
-	w.run(w.now + timeout) // it has heard from the others how far they are
+	w.runUntil(w.now + timeout) // it has heard from the others how far they are
 	if leader != w.leaderOf(0) {
 		return // it had a reason of its own
 	}
-	w.note("the disk of server %v is full, and that server is the leader", leader.h)
-	leader.h.setRoom(true)
-	w.wait(relieveTimeouts*timeout, checkRoomLeads, func() string {
+	w.traceBoth("the disk of server %v is full, and that server is the leader", leader.h)
+	leader.h.setDiskFull(true)
+	w.waitFor(reactionTimeouts*timeout, checkLeaderHasSpace, func() string {
 		if r := w.leaderOf(0); r == nil || r == leader {
 			return sprintf("group 1 has no leader other than server %v, whose disk is full, although others have free space", leader.h)
 		}
@@ -74,46 +74,46 @@ func (w *world) fullLeader(leader *replica) {
 	if w.failure != nil {
 		return
 	}
-	w.saw(sawFullLeader)
-	w.run(w.now + timeout) // the new leader knows of the full disk, too
-	if k := w.tried(timeout); k != nil && errors.Is(k.err, server.ErrDiskFull) {
-		w.fail(checkReadOnly, "group 1: a command is refused because the disk of one server is full: %s", firstLine(k.err))
+	w.countSituation(sawFullLeader)
+	w.runUntil(w.now + timeout) // the new leader knows of the full disk, too
+	if k := w.tryCommand(timeout); k != nil && errors.Is(k.err, server.ErrDiskFull) {
+		w.fail(checkDiskFullRefusal, "group 1: a command is refused because the disk of one server is full: %s", firstLine(k.err))
 	}
 }
 
-// tried has whoever leads execute a command, and returns it when its time is over.
-func (w *world) tried(within time.Duration) *op {
+// tryCommand has whoever leads execute a command, and returns it when its time is over.
+func (w *world) tryCommand(within time.Duration) *op {
 	if w.failure != nil || w.leaderOf(0) == nil {
 		return nil
 	}
-	k := w.probeOne(0, CallAppend)
-	w.run(w.now + within)
+	k := w.probeGroup(0, CallAppend)
+	w.runUntil(w.now + within)
 	return k
 }
 
-// fullGroup fills all disks. New commands are refused, and everything else goes on: sessions, elections and reads.
-func (w *world) fullGroup(leader *replica, voters []*host) {
+// checkAllDisksFull fills all disks. New commands are refused, and everything else goes on: sessions, elections and reads.
+func (w *world) checkAllDisksFull(leader *replica, voters []*host) {
 	timeout := w.plan.ElectionTimeoutMax
-	w.note("all disks of group 1 are full")
+	w.traceBoth("all disks of group 1 are full")
 	for _, h := range voters {
-		h.setRoom(true)
+		h.setDiskFull(true)
 	}
-	w.run(w.now + timeout) // the leader is told with the answers to its heartbeats
+	w.runUntil(w.now + timeout) // the leader is told with the answers to its heartbeats
 	if w.failure != nil || leader != w.leaderOf(0) {
 		return
 	}
-	kept := new(keeping)
+	kept := new(keepAliveCompletion)
 	leader.in.Propose(server.Proposal{Group: leader.group, Kind: raft.KindSession, Session: 1, Keep: true}, kept)
-	if k := w.tried(timeout); k != nil && !errors.Is(k.err, server.ErrDiskFull) {
-		w.fail(checkReadOnly, "group 1: all disks are full, but a command is not refused with a disk-full error: %s", firstLine(k.err))
+	if k := w.tryCommand(timeout); k != nil && !errors.Is(k.err, server.ErrDiskFull) {
+		w.fail(checkDiskFullRefusal, "group 1: all disks are full, but a command is not refused with a disk-full error: %s", firstLine(k.err))
 		return
 	}
 	if errors.Is(kept.err, server.ErrDiskFull) {
-		w.fail(checkReadOnly, "group 1: all disks are full, and a session keep-alive is refused")
+		w.fail(checkDiskFullRefusal, "group 1: all disks are full, and a session keep-alive is refused")
 		return
 	}
-	w.saw(sawFullGroup)
-	w.wait(relieveTimeouts*timeout, checkFullServes, func() string {
+	w.countSituation(sawFullGroup)
+	w.waitFor(reactionTimeouts*timeout, checkFullDisksServeReads, func() string {
 		if !kept.done && leader == w.leaderOf(0) {
 			return "group 1: all disks are full, and a session keep-alive is still waiting for its log entry"
 		}
@@ -122,8 +122,8 @@ func (w *world) fullGroup(leader *replica, voters []*host) {
 	if w.failure != nil || leader != w.leaderOf(0) {
 		return
 	}
-	leader.h.crash(relieveTimeouts * timeout)
-	w.wait(relieveTimeouts*timeout, checkFullServes, func() string {
+	leader.h.crash(reactionTimeouts * timeout)
+	w.waitFor(reactionTimeouts*timeout, checkFullDisksServeReads, func() string {
 		if r := w.leaderOf(0); r == nil || r == leader {
 			return "group 1 has no leader, because all disks are full"
 		}
@@ -132,23 +132,23 @@ func (w *world) fullGroup(leader *replica, voters []*host) {
 	if w.failure != nil {
 		return
 	}
-	reads := []*op{w.probeOne(0, CallRead)}
-	w.wait(relieveTimeouts*timeout, checkFullServes, func() string { return unanswered(reads) })
+	reads := []*op{w.probeGroup(0, CallRead)}
+	w.waitFor(reactionTimeouts*timeout, checkFullDisksServeReads, func() string { return describeUnanswered(reads) })
 }
 
-// keeping is the Completion of a session that is kept.
-type keeping struct {
+// keepAliveCompletion is the Completion of a session that is kept.
+type keepAliveCompletion struct {
 	done bool
 	err  error
 }
 
 // Complete implements server.Completion.
-func (k *keeping) Complete(_ []byte, err error) { k.done, k.err = true, err }
+func (k *keepAliveCompletion) Complete(_ []byte, err error) { k.done, k.err = true, err }
 
-// resumes demands that commands are taken again when there is room, without anybody's doing.
-func (w *world) resumes() {
-	w.wait(electionTimeouts*w.plan.ElectionTimeoutMax, checkLeader, w.led)
-	if k := w.tried(w.plan.ElectionTimeoutMax); k != nil && errors.Is(k.err, server.ErrDiskFull) {
-		w.fail(checkResumes, "group 1: there is free disk space again, but a command is refused: %s", firstLine(k.err))
+// checkCommandsResume demands that commands are taken again when there is room, without anybody's doing.
+func (w *world) checkCommandsResume() {
+	w.waitFor(leaderWaitTimeouts*w.plan.ElectionTimeoutMax, checkLeaderElected, w.missingLeader)
+	if k := w.tryCommand(w.plan.ElectionTimeoutMax); k != nil && errors.Is(k.err, server.ErrDiskFull) {
+		w.fail(checkResumesWithSpace, "group 1: there is free disk space again, but a command is refused: %s", firstLine(k.err))
 	}
 }

@@ -10,52 +10,52 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// guestState is the state of a copy of a user's machine, in a few bytes and, in a run that is told, as a snapshot.
-type guestState struct {
-	sum    uint64
-	known  bool
-	stream []byte // nil: not kept
+// userState is the state of a copy of a user's machine, in a few bytes and, in a run that is told, as a snapshot.
+type userState struct {
+	hash     uint64
+	known    bool
+	snapshot []byte // nil: not kept
 }
 
-// apart returns the hashes of two states that differ, nil if they are not known to.
-func (s guestState) apart(o guestState) *[2]uint64 {
-	if !s.known || !o.known || s.sum == o.sum {
+// differingHashes returns the hashes of two states that differ, nil if they are not known to.
+func (s userState) differingHashes(o userState) *[2]uint64 {
+	if !s.known || !o.known || s.hash == o.hash {
 		return nil
 	}
-	return &[2]uint64{s.sum, o.sum}
+	return &[2]uint64{s.hash, o.hash}
 }
 
-// bytesApart says, for the end of a sentence, in which bytes two states differ, if they were kept.
-func (s guestState) bytesApart(o guestState) string {
-	if s.stream == nil || o.stream == nil {
+// describeDifference says, for the end of a sentence, in which bytes two states differ, if they were kept.
+func (s userState) describeDifference(o userState) string {
+	if s.snapshot == nil || o.snapshot == nil {
 		return ""
 	}
-	return "; " + parts.Difference(s.stream, o.stream)
+	return "; " + parts.Difference(s.snapshot, o.snapshot)
 }
 
-// streamMax is how large snapshots are kept that are compared byte for byte.
-const streamMax = 64 << 10
+// keptSnapshotBytesMax is how large snapshots are kept that are compared byte for byte.
+const keptSnapshotBytesMax = 64 << 10
 
 // fingerprint is a machine's state, if it can be had.
-func (g *guests) fingerprint(who *guest) (s guestState) {
+func (g *userOracle) fingerprint(who *userMachine) (s userState) {
 	if g.w.failure != nil {
 		return s
 	}
 	if h, ok := who.machine.(statemachine.Hasher); ok {
-		s.known = g.call(who, 0, nil, "StateHash", func() { s.sum = h.StateHash() })
+		s.known = g.callMachine(who, 0, nil, "StateHash", func() { s.hash = h.StateHash() })
 		return s
 	}
-	if g.plan.vary {
+	if g.plan.snapshotsVary {
 		return s
 	}
 	h, kept := fnv.New64a(), new(bytes.Buffer)
 	to := io.Writer(h)
-	if g.w.story != nil {
+	if g.w.fullTrace != nil {
 		to = io.MultiWriter(h, kept)
 	}
 	var failed error
 	refused := false
-	ok := g.call(who, 0, nil, "Snapshot", func() {
+	ok := g.callMachine(who, 0, nil, "Snapshot", func() {
 		captured, err := parts.TakeSnapshot(who.machine)
 		if refused = err != nil || captured == nil; refused {
 			return
@@ -64,11 +64,11 @@ func (g *guests) fingerprint(who *guest) (s guestState) {
 		failed = errors.Join(failed, captured.Close())
 	})
 	if ok && failed != nil {
-		g.fail(guestCaptures, who, 0, nil, nil, "a snapshot of server %d cannot be written: %v", who.who, failed)
+		g.fail(checkUserCapture, who, 0, nil, nil, "a snapshot of server %d cannot be written: %v", who.server, failed)
 	}
-	s.sum, s.known = h.Sum64(), ok && failed == nil && !refused
-	if kept.Len() > 0 && kept.Len() <= streamMax {
-		s.stream = kept.Bytes()
+	s.hash, s.known = h.Sum64(), ok && failed == nil && !refused
+	if kept.Len() > 0 && kept.Len() <= keptSnapshotBytesMax {
+		s.snapshot = kept.Bytes()
 	}
 	return s
 }

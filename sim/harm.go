@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// target is the server that a fault is for; nil: nobody leads the group that it is for.
-func (w *world) target(f *Fault) *host {
+// faultTarget is the server that a fault is for; nil: nobody leads the group that it is for.
+func (w *world) faultTarget(f *Fault) *host {
 	if f.Server != leaderServer {
 		return w.hosts[f.Server%len(w.hosts)]
 	}
@@ -20,17 +20,17 @@ func (w *world) target(f *Fault) *host {
 			continue
 		}
 		s := &h.replicas[f.N%w.plan.Groups].seen
-		if s.role == raft.RoleLeader && s.term > term && !s.ended {
+		if s.role == raft.RoleLeader && s.term > term && !s.stopped {
 			found, term = h, s.term
 		}
 	}
 	return found
 }
 
-// strike has a fault come to pass.
-func (w *world) strike(f *Fault) {
-	h := w.target(f)
-	if h == nil || w.calm {
+// injectFault has a fault come to pass.
+func (w *world) injectFault(f *Fault) {
+	h := w.faultTarget(f)
+	if h == nil || w.faultsEnded {
 		return
 	}
 	end := startTime + w.plan.Trouble
@@ -39,46 +39,46 @@ func (w *world) strike(f *Fault) {
 		short.For = max(0, end-w.now)
 		f = &short
 	}
-	if !w.harm(f, h) {
+	if !w.applyFault(f, h) {
 		return
 	}
 	w.faults++
-	w.tally.faults[f.Kind]++
-	w.note("FAULT %v (server %v)", f, h)
+	w.counts.faults[f.Kind]++
+	w.traceBoth("FAULT %v (server %v)", f, h)
 }
 
-// scheme begins a plot in the place of a fault, now and then.
-func (w *world) scheme(f *Fault, h *host) bool {
+// startScenario begins a plot in the place of a fault, now and then.
+func (w *world) startScenario(f *Fault, h *host) bool {
 	switch f.Kind {
 	case FaultIsolate:
 		if f.N%3 == 2 {
-			w.lonely(h, f)
+			w.stepDownWhileIsolated(h, f)
 		}
-		return f.N%3 == 1 && w.comeback(f)
+		return f.N%3 == 1 && w.startStaleAckScenario(f)
 	case FaultPartition:
-		return f.N%2 == 1 && w.comeback(f)
+		return f.N%2 == 1 && w.startStaleAckScenario(f)
 	case FaultDelay:
-		return f.N%2 == 1 && w.lateAnswer(f)
+		return f.N%2 == 1 && w.startLateReadIndexScenario(f)
 	case FaultCrash:
-		return f.N%3 == 1 && w.brokenPromise(f)
+		return f.N%3 == 1 && w.startLostPromiseScenario(f)
 	case FaultClock:
-		return f.N%3 != 0 && w.unequal(f)
+		return f.N%3 != 0 && w.startClockSkewScenario(f)
 	case FaultPause:
-		return f.N%4 == 0 && w.hearsay(f)
+		return f.N%4 == 0 && w.startStaleHeartbeatScenario(f)
 	case FaultSlowApply:
-		return f.N%3 == 0 && w.slowHeirs(f)
+		return f.N%3 == 0 && w.startSlowFollowersScenario(f)
 	}
 	return false
 }
 
-// harm does what a fault does, and reports whether it applied.
-func (w *world) harm(f *Fault, h *host) bool {
-	if w.scheme(f, h) {
+// applyFault does what a fault does, and reports whether it applied.
+func (w *world) applyFault(f *Fault, h *host) bool {
+	if w.startScenario(f, h) {
 		return true
 	}
-	if end := w.startNet(f, h.number); end != nil {
+	if end := w.startNetworkFault(f, h.number); end != nil {
 		w.after(f.For, func() {
-			if !w.calm {
+			if !w.faultsEnded {
 				end()
 			}
 		})
@@ -87,128 +87,128 @@ func (w *world) harm(f *Fault, h *host) bool {
 	switch f.Kind {
 	case FaultCrashAll:
 		for _, other := range w.hosts {
-			other.crash(f.For/2 + upTo(w.jobs, f.For+1))
+			other.crash(f.For/2 + randomDuration(w.jobRand, f.For+1))
 		}
 		return true
 	case FaultBreak, FaultStall, FaultSleep:
-		return w.harmClients(f)
-	case FaultWipe, FaultRotLog, FaultRotWitness, FaultRotIdentity, FaultRotSnapshot, FaultRollback, FaultTail, FaultLie, FaultLostWrite, FaultStrayWrite:
-		if !h.mayHarm() || h.gone != nil || h.forgets || h.formats > 1 || !h.harmStore(f) {
+		return w.injectClientFault(f)
+	case FaultWipe, FaultRotLog, FaultRotSyncMarker, FaultRotIdentity, FaultRotSnapshot, FaultRollback, FaultTail, FaultFakeSync, FaultLostWrite, FaultStrayWrite:
+		if !h.canDamageStore() || h.damage != nil || h.losesWrites || h.formatCount > 1 || !h.injectStoreFault(f) {
 			return false
 		}
-		h.budget = true
+		h.countsAsDamaged = true
 		return true
 	}
-	down := !h.up && h.gone == nil && (f.Kind == FaultSlowDisk || f.Kind == FaultHungDisk) // its next start is slow
-	if !h.up && !down || h.repairing {
+	down := !h.up && h.damage == nil && (f.Kind == FaultSlowDisk || f.Kind == FaultHungDisk) // its next start is slow
+	if !h.up && !down || h.restartPending {
 		return false
 	}
 	switch f.Kind {
 	case FaultSlowDisk, FaultHungDisk, FaultSaveError, FaultCompactError, FaultReadError, FaultSnapshotError, FaultPowerCut,
 		FaultHungSave, FaultStartError, FaultFull:
-		return h.harmDisk(f)
+		return h.injectDiskFault(f)
 	case FaultCrash:
-		h.downFor = f.For
-		h.fuse, h.kills = max(1, f.N), f.X < 0.25
+		h.downtime = f.For
+		h.crashCountdown, h.killOnly = max(1, f.N), f.X < 0.25
 		if f.N == 0 {
-			h.burn()
+			h.countEffect()
 		}
 	case FaultPause:
 		h.pause(f.For)
 	case FaultClock:
-		h.setRate(f.X)
-		w.after(f.For, func() { h.setRate(1) })
+		h.setClockRate(f.X)
+		w.after(f.For, func() { h.setClockRate(1) })
 	case FaultSlowApply:
-		h.slowApply = f.X
-		w.after(f.For, func() { h.slowApply = 0 })
+		h.applySlowdown = f.X
+		w.after(f.For, func() { h.applySlowdown = 0 })
 	case FaultHungApply:
 		w.hangMachines(f, h)
 	case FaultSnapshot:
 		for _, r := range h.replicas {
-			r.in.TakeSnapshot(ignored{})
-			r.poke()
+			r.in.TakeSnapshot(ignoredResult{})
+			r.scheduleTurn()
 		}
 	}
 	return true
 }
 
-// ignored is a Completion that nobody waits for.
-type ignored struct{}
+// ignoredResult is a Completion that nobody waits for.
+type ignoredResult struct{}
 
 // Complete implements server.Completion.
-func (ignored) Complete([]byte, error) {}
+func (ignoredResult) Complete([]byte, error) {}
 
-var _ server.Completion = ignored{}
+var _ server.Completion = ignoredResult{}
 
 // pause stops a process; its clock goes on.
 func (h *host) pause(d time.Duration) {
 	h.pausedUntil = max(h.pausedUntil, h.w.now+d)
 	for _, r := range h.replicas {
-		r.outside, r.savedAt = 0, h.local()+time.Duration(float64(h.pausedUntil-h.w.now)*h.rate)
+		r.nonVoterLeaderSince, r.saveWaitSince = 0, h.localTime()+time.Duration(float64(h.pausedUntil-h.w.now)*h.clockRate)
 		if r.seen.role == raft.RoleLeader && d > h.w.plan.ElectionTimeoutMin {
-			if h.w.saw(sawPauseOfLeader); r.seen.lease {
-				h.w.saw(sawLeasePaused)
+			if h.w.countSituation(sawPauseOfLeader); r.seen.lease {
+				h.w.countSituation(sawLeasePaused)
 			}
 		}
 	}
 }
 
-func (h *host) harmDisk(f *Fault) bool {
+func (h *host) injectDiskFault(f *Fault) bool {
 	w := h.w
-	if h.store.mem != nil && h.since != nil {
+	if h.store.memoryLog != nil && h.logsBeforeFault != nil {
 		return false // a log in memory that has failed cannot tell the truth any more
 	}
 	switch f.Kind {
 	case FaultSlowDisk:
-		h.slowDisk = f.X
-		w.after(f.For, func() { h.slowDisk = 0 })
+		h.diskSlowdown = f.X
+		w.after(f.For, func() { h.diskSlowdown = 0 })
 	case FaultHungDisk:
-		h.hungUntil = max(h.hungUntil, w.now+f.For)
+		h.diskHungUntil = max(h.diskHungUntil, w.now+f.For)
 	case FaultSaveError, FaultCompactError, FaultReadError: // an apply that cannot read stops its replica
-		h.mayFail, h.downFor = errDisk, f.For
-		h.store.fail(f)
+		h.expectedDiskError, h.downtime = errDisk, f.For
+		h.store.injectLogError(f)
 	case FaultSnapshotError:
-		h.mayFail = errDisk // and so does a restore
+		h.expectedDiskError = errDisk // and so does a restore
 		disk := h.store.disk
 		if f.X < 0.2 {
-			disk.spoil, disk.spoilsKind, disk.cut = 1+f.N%3, ".partial", w.disks
+			disk.syncFailCountdown, disk.syncFailSuffix, disk.rand = 1+f.N%3, ".partial", w.diskRand
 			break
 		}
-		disk.failAt(f.N, f.once())
+		disk.failAt(f.N, f.failsOnce())
 		w.after(f.For, func() { disk.failAt(0, false) })
 	case FaultPowerCut:
-		h.downFor = f.For
-		if h.store.disk.cut = w.disks; f.N > 6 && h.store.mem == nil {
-			h.store.disk.armed = f.N - 6 // a new segment is where the order of calls matters most
+		h.downtime = f.For
+		if h.store.disk.rand = w.diskRand; f.N > 6 && h.store.memoryLog == nil {
+			h.store.disk.countdownAtNewSegment = f.N - 6 // a new segment is where the order of calls matters most
 			break
 		}
-		h.store.disk.fuse = f.N
+		h.store.disk.powerCutCountdown = f.N
 	case FaultHungSave:
 		h.saveHungUntil = max(h.saveHungUntil, w.now+f.For)
 	case FaultStartError:
-		h.startError, h.startErrorOnce = f.N, f.once()
+		h.startError, h.startErrorOnce = f.N, f.failsOnce()
 		h.crash(f.For)
 	case FaultFull:
-		h.fill(f.For)
+		h.fillDisk(f.For)
 	}
 	return true
 }
 
-// fill lets nothing more onto a disk for a time.
-func (h *host) fill(d time.Duration) {
-	h.store.full(true)
-	h.mayFail = errFull
+// fillDisk lets nothing more onto a disk for a time.
+func (h *host) fillDisk(d time.Duration) {
+	h.store.setFull(true)
+	h.expectedDiskError = errFull
 	h.w.after(d, func() {
 		if h.store.disk.full {
-			h.w.saw(sawRoomAgain)
-			h.store.full(false)
+			h.w.countSituation(sawSpaceFreed)
+			h.store.setFull(false)
 		}
 	})
 }
 
-// mayHarm reports whether one more store may be harmed: no run that must lose nothing destroys what others need, and none
+// canDamageStore reports whether one more store may be harmed: no run that must lose nothing destroys what others need, and none
 // harms a store before every group has had a leader, because a group's birth needs all of them.
-func (h *host) mayHarm() bool {
+func (h *host) canDamageStore() bool {
 	w := h.w
 	for _, o := range w.oracle.groups {
 		if o.termMax == 0 {
@@ -216,9 +216,9 @@ func (h *host) mayHarm() bool {
 		}
 	}
 	for _, o := range w.oracle.groups {
-		for _, m := range slices.Concat(o.live(), o.wanted()) {
-			for _, half := range halves(m) {
-				if h.in(half) && !w.plan.Lossy && w.harmed(half, h) > (len(half)-1)/2 {
+		for _, m := range slices.Concat(o.liveMemberships(), o.requestedMemberships()) {
+			for _, half := range voterSets(m) {
+				if h.isAmong(half) && !w.plan.Lossy && w.countDamaged(half, h) > (len(half)-1)/2 {
 					return false
 				}
 			}
@@ -227,27 +227,27 @@ func (h *host) mayHarm() bool {
 	return true
 }
 
-// harmed counts those of a list whose store was harmed, one that is about to be among them.
-func (w *world) harmed(list []raft.Member, next *host) (count int) {
+// countDamaged counts those of a list whose store was harmed, one that is about to be among them.
+func (w *world) countDamaged(list []raft.Member, next *host) (count int) {
 	for _, v := range list {
-		if h := w.hostOf(v); h.budget || h == next {
+		if h := w.hostOf(v); h.countsAsDamaged || h == next {
 			count++
 		}
 	}
 	return count
 }
 
-// onlyMemory reports whether no other founder's store is left that knows of the group: then a wiped one would found it anew.
-func (h *host) onlyMemory() bool {
+// hasLastInitialStore reports whether no other founder's store is left that knows of the group: then a wiped one would found it anew.
+func (h *host) hasLastInitialStore() bool {
 	for _, other := range h.w.hosts[:h.w.plan.Servers] {
-		if other != h && other.formats == 1 {
+		if other != h && other.formatCount == 1 {
 			return false
 		}
 	}
 	return true
 }
 
-func (w *world) harmClients(f *Fault) bool {
+func (w *world) injectClientFault(f *Fault) bool {
 	done := false
 	for k, c := range w.clients {
 		if f.N%3 != 0 && k != f.N%len(w.clients) {
@@ -257,7 +257,7 @@ func (w *world) harmClients(f *Fault) bool {
 		switch f.Kind {
 		case FaultBreak:
 			for _, conn := range c.conns {
-				conn.lost()
+				conn.disconnect()
 			}
 		case FaultStall:
 			c.stalledUntil = max(c.stalledUntil, w.now+f.For)

@@ -13,28 +13,28 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// homebody panics away from the goroutine that it was made for.
-type homebody struct {
+// goroutineBoundMachine panics away from the goroutine that it was made for.
+type goroutineBoundMachine struct {
 	statemachine.StateMachine
-	home string
+	goroutine string
 }
 
-func (h homebody) Apply(e statemachine.Entry) []byte {
-	if goroutine() != h.home {
+func (h goroutineBoundMachine) Apply(e statemachine.Entry) []byte {
+	if goroutineID() != h.goroutine {
 		panic("called on another goroutine")
 	}
 	return h.StateMachine.Apply(e)
 }
 
-// goroutine is the number of the one that calls, as a stack's first line has it.
-func goroutine() string {
+// goroutineID is the number of the one that calls, as a stack's first line has it.
+func goroutineID() string {
 	var stack [64]byte
 	return string(bytes.Fields(stack[:runtime.Stack(stack[:], false)])[1])
 }
 
-func TestInlineClustersRunOnTheGoroutineThatAskedForThem(t *testing.T) {
-	home := goroutine()
-	factory := func() statemachine.StateMachine { return homebody{kv.New(), home} }
+func TestInlineClustersRunOnTheCallersGoroutine(t *testing.T) {
+	home := goroutineID()
+	factory := func() statemachine.StateMachine { return goroutineBoundMachine{kv.New(), home} }
 	o := smtest.Options{Examples: [][]byte{kv.Put([]byte("a"), []byte("1")), kv.Put([]byte("a"), []byte("2"))}}
 	report, err := sim.CheckClusters(factory, o, sim.Clusters{Runs: 2})
 	require.NoError(t, err)

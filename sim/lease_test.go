@@ -9,7 +9,7 @@ import (
 
 // A lease is worth what its bound on clocks is: where they differ by more, and nobody makes allowances for it, runs break a rule of reads.
 // It shows that these rules look at leases, and that the runs that keep them come that far.
-func TestClocksThatDifferByMoreThanWasSaidBreakLeases(t *testing.T) {
+func TestClockDriftAboveTheConfiguredBoundBreaksLeases(t *testing.T) {
 	tried := 0
 	for seed := uint64(1); tried < 200; seed++ {
 		p := NewPlan(seed)
@@ -19,7 +19,7 @@ func TestClocksThatDifferByMoreThanWasSaidBreakLeases(t *testing.T) {
 		tried++
 		p.Drifts = false // which is not true
 		if r := Run(p, RunOptions{}); r.Failure != nil {
-			require.True(t, slices.Contains([]int{checkLinear.number, checkRead.number, checkLease.number}, r.Failure.Check), "seed %d: %v", seed, r.Failure)
+			require.True(t, slices.Contains([]int{checkLinearizable.number, checkFreshRead.number, checkLease.number}, r.Failure.Check), "seed %d: %v", seed, r.Failure)
 			t.Logf("plan %d of this kind, of seed %d: %v", tried, seed, r.Failure)
 			return
 		}

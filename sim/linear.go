@@ -14,8 +14,8 @@ import (
 // The checker of histories knows nothing of the order in which commands were executed: it gets what a client could have
 // written down, for each key alone, and looks for an order that explains it.
 
-// linearTimeout bounds each search for one key. It is real time; a history that takes longer counts as not checked.
-const linearTimeout = 10 * time.Second
+// linearizabilityTimeout bounds each search for one key. It is real time; a history that takes longer counts as not checked.
+const linearizabilityTimeout = 10 * time.Second
 
 type linearInput struct {
 	kind   CallKind
@@ -46,7 +46,7 @@ var linearModel = porcupine.Model{
 		}
 		if in.kind == CallAppend {
 			s.length++
-			s.list = mixed(s.list, uint64(in.number))
+			s.list = mixHash(s.list, uint64(in.number))
 			return !out.known || out.length == s.length, s
 		}
 		fits := !out.known || out.register == s.register
@@ -69,7 +69,7 @@ var linearModel = porcupine.Model{
 // is found at once, where dozens of calls that all waited through one long outage can keep a search busy for minutes.
 func linearHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcupine.Operation) {
 	for _, k := range ops {
-		if k.group != o || int(k.key) != key || k.kind > CallRead || k.refused || !k.linear() {
+		if k.group != o || int(k.key) != key || k.kind > CallRead || k.refused || !k.mustBeLinearizable() {
 			continue
 		}
 		p := porcupine.Operation{
@@ -77,17 +77,17 @@ func linearHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcup
 		}
 		switch {
 		case k.err == nil && k.ended:
-			p.Output = k.output()
-		case k.reads():
+			p.Output = k.linearOutput()
+		case k.isReadOnly():
 			continue
 		case errors.Is(k.err, client.ErrResultTooLarge):
-		case k.executed == 0:
+		case k.changeNumber == 0:
 			continue // it may take effect at the very end, after all that anybody has seen
 		default:
 			p.Return = math.MaxInt64
 		}
 		history = append(history, p)
-		if k.executed != 0 {
+		if k.changeNumber != 0 {
 			p.Call, p.Return = max(p.Call, int64(k.executedAt)), min(p.Return, int64(k.executedAt))
 		}
 		hinted = append(hinted, p)
@@ -95,14 +95,14 @@ func linearHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcup
 	return history, hinted
 }
 
-func (k *op) output() linearOutput {
+func (k *op) linearOutput() linearOutput {
 	b := k.result[8:]
 	out := linearOutput{known: true}
 	switch k.kind {
 	case CallRead:
 		out.register, out.length = binary.BigEndian.Uint32(b), len(b)/4-1
 		for i := range out.length {
-			out.list = mixed(out.list, uint64(binary.BigEndian.Uint32(b[4+4*i:])))
+			out.list = mixHash(out.list, uint64(binary.BigEndian.Uint32(b[4+4*i:])))
 		}
 	case CallSwap:
 		out.swapped, out.register = b[0] == 1, binary.BigEndian.Uint32(b[1:])
@@ -122,17 +122,17 @@ func (w *world) checkHistories() {
 			if len(history) == 0 {
 				continue
 			}
-			if porcupine.CheckOperationsTimeout(linearModel, hinted, linearTimeout) == porcupine.Ok {
-				w.saw(sawRunChecked)
+			if porcupine.CheckOperationsTimeout(linearModel, hinted, linearizabilityTimeout) == porcupine.Ok {
+				w.countSituation(sawHistoryChecked)
 				continue
 			}
-			switch porcupine.CheckOperationsTimeout(linearModel, history, linearTimeout) {
+			switch porcupine.CheckOperationsTimeout(linearModel, history, linearizabilityTimeout) {
 			case porcupine.Ok:
-				w.saw(sawRunChecked)
+				w.countSituation(sawHistoryChecked)
 			case porcupine.Illegal:
-				w.fail(checkLinear, "the answers that clients of group %d received for key %d are not linearizable", o.group, key)
+				w.fail(checkLinearizable, "the answers that clients of group %d received for key %d are not linearizable", o.group, key)
 			case porcupine.Unknown:
-				w.saw(sawCheckUnfinished)
+				w.countSituation(sawCheckUnfinished)
 			}
 		}
 	}

@@ -51,61 +51,61 @@ func decodeCommand(b []byte) command {
 	}
 }
 
-// cell is what a key holds.
-type cell struct {
+// keyValue is what a key holds.
+type keyValue struct {
 	register uint32
 	list     []uint32
 }
 
-func (c *cell) hash(key int) uint64 {
+func (c *keyValue) hash(key int) uint64 {
 	if c.register == 0 && len(c.list) == 0 {
 		return 0
 	}
-	h := mixed(uint64(key)+1, uint64(c.register))
+	h := mixHash(uint64(key)+1, uint64(c.register))
 	for _, v := range c.list {
-		h = mixed(h, uint64(v))
+		h = mixHash(h, uint64(v))
 	}
 	return h
 }
 
-func mixed(a, b uint64) uint64 {
+func mixHash(a, b uint64) uint64 {
 	x := (a ^ b + 0x9e3779b97f4a7c15) * 0xbf58476d1ce4e5b9
 	return x ^ x>>31
 }
 
 // machine is the simulated application: registers and lists, and a count of its changes, which goes into every answer.
 type machine struct {
-	o     *groupOracle
-	who   raft.ServerID
-	index uint64 // of the last entry that changed it
-	count uint64 // of changes
-	order uint64 // a hash of all changes in their order
-	cells [keysMax]cell
-	sums  [keysMax]uint64 // hash of each cell
-	sum   uint64          // of them all
-	due   int64
-	guest *guest // the user's machine that is tested; nil: none
+	o           *groupOracle
+	server      raft.ServerID
+	index       uint64 // of the last entry that changed it
+	count       uint64 // of changes
+	historyHash uint64 // a hash of all changes in their order
+	cells       [keysMax]keyValue
+	cellHashes  [keysMax]uint64 // hash of each cell
+	cellHashSum uint64          // of them all
+	due         int64
+	user        *userMachine // the user's machine that is tested; nil: none
 }
 
 // How much later something falls due, and by how much its execution may be late when nothing fails, both by cluster time.
 const (
-	dueAfter = int64(300e6)
-	dueLate  = int64(1e9)
+	timerDelayNanos       = int64(300e6)
+	timerLatenessMaxNanos = int64(1e9)
 )
 
-// isRestored is where a machine stands after Restore.
-const isRestored = "is restored from a snapshot"
+// restoredDescription is where a machine stands after Restore.
+const restoredDescription = "is restored from a snapshot"
 
 func newMachine(o *groupOracle, who raft.ServerID) *machine {
-	m := &machine{o: o, who: who}
-	if o.w.guests != nil {
-		m.guest = o.w.guests.newGuest(who)
+	m := &machine{o: o, server: who}
+	if o.w.userOracle != nil {
+		m.user = o.w.userOracle.newMachine(who)
 	}
 	return m
 }
 
 // hash is the state in a few bytes.
-func (m *machine) hash() uint64 { return mixed(m.order, m.sum+uint64(m.due)) }
+func (m *machine) hash() uint64 { return mixHash(m.historyHash, m.cellHashSum+uint64(m.due)) }
 
 // StateHash implements statemachine.Hasher.
 func (m *machine) StateHash() uint64 { return m.hash() }
@@ -113,8 +113,8 @@ func (m *machine) StateHash() uint64 { return m.hash() }
 // Apply implements statemachine.StateMachine.
 func (m *machine) Apply(e statemachine.Entry) []byte {
 	result := m.apply(e)
-	if m.guest != nil {
-		m.guest.apply(m.count, e)
+	if m.user != nil {
+		m.user.apply(m.count, e)
 	}
 	return result
 }
@@ -137,7 +137,7 @@ func (m *machine) apply(e statemachine.Entry) []byte {
 		cell.list = append(cell.list, c.number)
 		was = uint32(len(cell.list))
 	case commandDue:
-		m.due = e.Time + dueAfter
+		m.due = e.Time + timerDelayNanos
 		fallthrough
 	default:
 		cell.register = c.number
@@ -147,52 +147,52 @@ func (m *machine) apply(e statemachine.Entry) []byte {
 		result = make([]byte, m.o.resultMax+1)
 	}
 	k := int(c.key % keysMax)
-	m.sum -= m.sums[k]
-	m.sums[k] = cell.hash(k)
-	m.sum += m.sums[k]
-	m.changed(e.Index, uint64(c.number)<<8|uint64(c.kind))
-	m.o.executed(m, c, e, result)
+	m.cellHashSum -= m.cellHashes[k]
+	m.cellHashes[k] = cell.hash(k)
+	m.cellHashSum += m.cellHashes[k]
+	m.recordChange(e.Index, uint64(c.number)<<8|uint64(c.kind))
+	m.o.recordExecution(m, c, e, result)
 	return result
 }
 
-func (m *machine) changed(index, what uint64) {
+func (m *machine) recordChange(index, what uint64) {
 	if index <= m.index {
-		m.o.w.fail(checkApplyOrder, "server %d applies entry %d after entry %d", m.who, index, m.index)
+		m.o.w.fail(checkApplyOrder, "server %d applies entry %d after entry %d", m.server, index, m.index)
 	}
 	m.index = index
-	m.order = mixed(m.order, what^index<<20)
+	m.historyHash = mixHash(m.historyHash, what^index<<20)
 }
 
 // NextDue implements statemachine.Scheduled.
 func (m *machine) NextDue() (int64, bool) {
-	if m.guest != nil {
-		return m.guest.nextDue(m.due)
+	if m.user != nil {
+		return m.user.nextDue(m.due)
 	}
 	return m.due, m.due != 0
 }
 
 // Expire implements statemachine.Scheduled.
 func (m *machine) Expire(index uint64, nanos int64) {
-	m.o.w.saw(sawClockEntry)
+	m.o.w.countSituation(sawClockEntry)
 	due := m.due != 0 && m.due <= nanos
-	if !due && !m.guest.schedules() {
+	if !due && !m.user.isScheduled() {
 		return
 	}
 	if due {
 		m.due = 0
 	}
 	m.count++
-	m.changed(index, uint64(nanos))
-	m.o.expired(m, index)
-	if m.guest != nil {
-		m.guest.expire(m.count, index, nanos)
+	m.recordChange(index, uint64(nanos))
+	m.o.recordExpiry(m, index)
+	if m.user != nil {
+		m.user.expire(m.count, index, nanos)
 	}
 }
 
 // Query implements statemachine.StateMachine: the count of changes, a register and a list.
 func (m *machine) Query(q []byte) ([]byte, error) {
-	if m.guest != nil && len(q) > 0 {
-		m.guest.query(m.count, q[1:])
+	if m.user != nil && len(q) > 0 {
+		m.user.query(m.count, q[1:])
 		q = q[:1]
 	}
 	if len(q) != 1 || q[0] >= keysMax {
@@ -209,9 +209,9 @@ func (m *machine) Query(q []byte) ([]byte, error) {
 
 // Snapshot implements statemachine.StateMachine.
 func (m *machine) Snapshot() (statemachine.Snapshot, error) {
-	m.o.standsAt(m, "captures a snapshot")
+	m.o.checkMachineState(m, "captures a snapshot")
 	var b []byte
-	for _, v := range [...]uint64{m.index, m.count, m.order, uint64(m.due)} {
+	for _, v := range [...]uint64{m.index, m.count, m.historyHash, uint64(m.due)} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
 	for k := range m.cells {
@@ -225,8 +225,8 @@ func (m *machine) Snapshot() (statemachine.Snapshot, error) {
 	for i := range m.o.w.plan.StateBytes {
 		b = append(b, byte(i)^byte(m.count))
 	}
-	if m.guest != nil {
-		return m.guest.snapshot(m.count, b)
+	if m.user != nil {
+		return m.user.snapshot(m.count, b)
 	}
 	return statemachine.Encoded(b), nil
 }
@@ -234,8 +234,8 @@ func (m *machine) Snapshot() (statemachine.Snapshot, error) {
 // Restore implements statemachine.StateMachine.
 func (m *machine) Restore(r io.Reader) error {
 	theirs := r
-	if m.guest != nil {
-		own, err := ownPart(r)
+	if m.user != nil {
+		own, err := readSimPart(r)
 		if err != nil {
 			return err
 		}
@@ -247,7 +247,7 @@ func (m *machine) Restore(r io.Reader) error {
 			return err
 		}
 	}
-	*m = machine{o: m.o, who: m.who, guest: m.guest, index: four[0], count: four[1], order: four[2], due: int64(four[3])}
+	*m = machine{o: m.o, server: m.server, user: m.user, index: four[0], count: four[1], historyHash: four[2], due: int64(four[3])}
 	for k := range m.cells {
 		var two [2]uint32
 		if err := binary.Read(r, binary.BigEndian, &two); err != nil {
@@ -258,8 +258,8 @@ func (m *machine) Restore(r io.Reader) error {
 		if err := binary.Read(r, binary.BigEndian, c.list); err != nil {
 			return err
 		}
-		m.sums[k] = c.hash(k)
-		m.sum += m.sums[k]
+		m.cellHashes[k] = c.hash(k)
+		m.cellHashSum += m.cellHashes[k]
 	}
 	rest, err := io.ReadAll(r)
 	if err != nil {
@@ -267,15 +267,15 @@ func (m *machine) Restore(r io.Reader) error {
 	}
 	for i, got := range rest {
 		if got != byte(i)^byte(m.count) {
-			m.o.w.fail(checkSnapshot, "server %d group %d is restored from a snapshot in which byte %d of %d is wrong", m.who, m.o.group, i, len(rest))
+			m.o.w.fail(checkSnapshot, "server %d group %d is restored from a snapshot in which byte %d of %d is wrong", m.server, m.o.group, i, len(rest))
 		}
 	}
-	if m.guest != nil {
-		if err := m.guest.restore(theirs); err != nil {
+	if m.user != nil {
+		if err := m.user.restore(theirs); err != nil {
 			return err
 		}
 	}
-	m.o.standsAt(m, isRestored)
+	m.o.checkMachineState(m, restoredDescription)
 	return nil
 }
 
@@ -288,7 +288,7 @@ func (m batchMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte)
 	for i := range entries {
 		results[i] = m.apply(entries[i])
 	}
-	if m.guest != nil {
-		m.guest.applyBatch(first, entries)
+	if m.user != nil {
+		m.user.applyBatch(first, entries)
 	}
 }

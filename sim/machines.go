@@ -12,23 +12,23 @@ import (
 
 // How long state machines are held, and how soon something has to come of it, in election timeouts.
 const (
-	heldTimeouts    = 12
-	relieveTimeouts = 5
+	hangTimeouts     = 12
+	reactionTimeouts = 5
 )
 
-// hold keeps the state machines of a server from executing anything until a time.
-func (h *host) hold(until time.Duration) { h.applyHeldUntil = max(h.applyHeldUntil, until) }
+// hangApplyUntil keeps the state machines of a server from executing anything until a time.
+func (h *host) hangApplyUntil(until time.Duration) { h.applyHungUntil = max(h.applyHungUntil, until) }
 
-// holdMachines has state machines of the first group hang, alone, so that it can be said exactly what must come of it.
-func (w *world) holdMachines() {
+// checkHungMachines has state machines of the first group hang, alone, so that it can be said exactly what must come of it.
+func (w *world) checkHungMachines() {
 	if w.failure != nil {
 		return
 	}
 	leader := w.leaderOf(0)
 	var others []*host
-	for _, v := range w.oracle.groups[0].inForce().Membership.Voters {
+	for _, v := range w.oracle.groups[0].committedMembership().Membership.Voters {
 		h := w.hostOf(v)
-		if !h.sound() || !h.up {
+		if !h.hasIntactStore() || !h.up {
 			return // each of them may be needed
 		}
 		if leader != nil && h != leader.h {
@@ -47,44 +47,44 @@ func (w *world) holdMachines() {
 	began := w.now
 	switch w.plan.Seed / 3 % 4 {
 	case 0:
-		w.heldHeir(leader, others[first])
+		w.checkHungSuccessor(leader, others[first])
 	case 1:
-		w.heldLeader(leader, others[first])
+		w.checkHungLeader(leader, others[first])
 	case 2:
-		w.heldEntry(leader, others)
+		w.checkEntryHungEverywhere(leader, others)
 	default:
-		w.heldVoters(leader, others)
+		w.checkHungFollowers(leader, others)
 	}
-	w.run(max(w.now, began+heldTimeouts*w.plan.ElectionTimeoutMax))
-	w.wait(convergesWithin, checkConverges, w.together())
+	w.runUntil(max(w.now, began+hangTimeouts*w.plan.ElectionTimeoutMax))
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 }
 
-// heldHeir has one follower execute nothing while commands are executed, and then the leader give leadership away.
-func (w *world) heldHeir(leader *replica, heir *host) {
+// checkHungSuccessor has one follower execute nothing while commands are executed, and then the leader give leadership away.
+func (w *world) checkHungSuccessor(leader *replica, heir *host) {
 	timeout, term := w.plan.ElectionTimeoutMax, leader.seen.term
-	w.note("the state machine of server %v executes nothing, and then leadership is transferred", heir)
-	heir.hold(w.now + heldTimeouts*timeout)
-	calls := []*op{w.probeOne(0, CallAppend)}
-	w.run(w.now + 2*timeout)
+	w.traceBoth("the state machine of server %v executes nothing, and then leadership is transferred", heir)
+	heir.hangApplyUntil(w.now + hangTimeouts*timeout)
+	calls := []*op{w.probeGroup(0, CallAppend)}
+	w.runUntil(w.now + 2*timeout)
 	if w.failure != nil || leader != w.leaderOf(0) || leader.seen.term != term {
 		return // it had a reason of its own
 	}
 	leader.in.StepDown(nobody{})
-	leader.poke()
-	w.run(w.now + timeout)
+	leader.scheduleTurn()
+	w.runUntil(w.now + timeout)
 	if w.failure == nil && w.oracle.groups[0].leaders[term+1] == heir.number { // it may have given it away again since
-		w.fail(checkAnswers, "group 1: leadership was transferred to server %v, whose state machine hangs, although others work", heir)
+		w.fail(checkLeaderExecutes, "group 1: leadership was transferred to server %v, whose state machine hangs, although others work", heir)
 		return
 	}
-	w.wait(relieveTimeouts*timeout, checkAnswers, func() string { return w.led1(heir) })
+	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return w.missingWorkingLeader(heir) })
 	if w.failure == nil {
-		calls = append(calls, w.probeOne(0, CallAppend))
+		calls = append(calls, w.probeGroup(0, CallAppend))
 	}
-	w.wait(relieveTimeouts*timeout, checkAnswers, func() string { return unanswered(calls) })
+	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return describeUnanswered(calls) })
 }
 
-// led1 says whether the first group has no leader, or one of those that execute nothing.
-func (w *world) led1(held ...*host) string {
+// missingWorkingLeader says whether the first group has no leader, or one of those that execute nothing.
+func (w *world) missingWorkingLeader(held ...*host) string {
 	r := w.leaderOf(0)
 	if r == nil {
 		return "group 1 has no leader"
@@ -97,51 +97,51 @@ func (w *world) led1(held ...*host) string {
 	return ""
 }
 
-// heldLeader has the leader execute nothing any more, and one of the others neither.
-func (w *world) heldLeader(leader *replica, other *host) {
+// checkHungLeader has the leader execute nothing any more, and one of the others neither.
+func (w *world) checkHungLeader(leader *replica, other *host) {
 	timeout := w.plan.ElectionTimeoutMax
-	w.note("the state machines of the leader, server %v, and of server %v execute nothing", leader.h, other)
-	leader.h.hold(w.now + heldTimeouts*timeout)
-	other.hold(w.now + heldTimeouts*timeout)
-	w.probeOne(0, CallAppend) // its caller is answered when the leader executes again
-	w.wait(relieveTimeouts*timeout, checkAnswers, func() string { return w.led1(leader.h, other) })
+	w.traceBoth("the state machines of the leader, server %v, and of server %v execute nothing", leader.h, other)
+	leader.h.hangApplyUntil(w.now + hangTimeouts*timeout)
+	other.hangApplyUntil(w.now + hangTimeouts*timeout)
+	w.probeGroup(0, CallAppend) // its caller is answered when the leader executes again
+	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return w.missingWorkingLeader(leader.h, other) })
 	if w.failure != nil {
 		return
 	}
-	calls := []*op{w.probeOne(0, CallAppend)}
-	w.wait(relieveTimeouts*timeout, checkAnswers, func() string { return unanswered(calls) })
+	calls := []*op{w.probeGroup(0, CallAppend)}
+	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return describeUnanswered(calls) })
 }
 
-// heldEntry has an entry hang everywhere. Leadership must not go round: each server that takes over has executed more
+// checkEntryHungEverywhere has an entry hang everywhere. Leadership must not go round: each server that takes over has executed more
 // than the one before.
-func (w *world) heldEntry(leader *replica, others []*host) {
+func (w *world) checkEntryHungEverywhere(leader *replica, others []*host) {
 	timeout, term := w.plan.ElectionTimeoutMax, leader.seen.term
-	w.note("no state machine executes anything")
+	w.traceBoth("no state machine executes anything")
 	for _, h := range append(others, leader.h) {
-		h.hold(w.now + heldTimeouts*timeout)
+		h.hangApplyUntil(w.now + hangTimeouts*timeout)
 	}
-	w.probeOne(0, CallAppend)
-	w.run(w.now + (heldTimeouts-1)*timeout)
+	w.probeGroup(0, CallAppend)
+	w.runUntil(w.now + (hangTimeouts-1)*timeout)
 	if r := w.leaderOf(0); w.failure == nil && (r == nil || r.seen.term > term+2) {
-		w.fail(checkRound, "group 1: there were elections again and again since term %d, while all state machines hang", term)
+		w.fail(checkNoElectionLoop, "group 1: there were elections again and again since term %d, while all state machines hang", term)
 	}
 }
 
-// heldVoters has the leader crash while none of the others executes anything. One of them has to lead all the same: it
+// checkHungFollowers has the leader crash while none of the others executes anything. One of them has to lead all the same: it
 // has the log.
-func (w *world) heldVoters(leader *replica, others []*host) {
+func (w *world) checkHungFollowers(leader *replica, others []*host) {
 	timeout := w.plan.ElectionTimeoutMax
-	w.note("all state machines except the leader's hang, and then the leader crashes")
+	w.traceBoth("all state machines except the leader's hang, and then the leader crashes")
 	for _, h := range others {
-		h.hold(w.now + heldTimeouts*timeout)
+		h.hangApplyUntil(w.now + hangTimeouts*timeout)
 	}
-	call := w.probeOne(0, CallAppend)
-	w.wait(relieveTimeouts*timeout, checkAnswers, func() string { return unanswered([]*op{call}) })
+	call := w.probeGroup(0, CallAppend)
+	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return describeUnanswered([]*op{call}) })
 	if w.failure != nil || leader != w.leaderOf(0) {
 		return
 	}
-	leader.h.crash(heldTimeouts * timeout)
-	w.wait(relieveTimeouts*timeout, checkBehindLeads, func() string {
+	leader.h.crash(hangTimeouts * timeout)
+	w.waitFor(reactionTimeouts*timeout, checkLeaderDespiteLag, func() string {
 		if r := w.leaderOf(0); r == nil || r == leader {
 			return "group 1 has no leader, because no server has executed all committed entries"
 		}
@@ -153,29 +153,29 @@ func (w *world) heldVoters(leader *replica, others []*host) {
 func (w *world) hangMachines(f *Fault, h *host) {
 	for _, other := range w.hosts {
 		if other == h || f.N%4 == 0 {
-			other.hold(w.now + f.For)
+			other.hangApplyUntil(w.now + f.For)
 		}
 	}
 }
 
-// plantHangs plans state machines that hang.
-func (p *Plan) plantHangs(r *rand.Rand) {
+// addApplyHangs plans state machines that hang.
+func (p *Plan) addApplyHangs(r *rand.Rand) {
 	if r.IntN(3) != 0 {
 		return
 	}
 	for range 1 + r.IntN(3) {
-		p.plant(p.fault(r, FaultHungApply))
+		p.addFault(p.randomFault(r, FaultHungApply))
 	}
 }
 
-// tellMachines counts what came of state machines that do not get on.
-func (w *world) tellMachines(t *raft.Trace) {
+// countHangTrace counts what came of state machines that do not get on.
+func (w *world) countHangTrace(t *raft.Trace) {
 	switch {
 	case t.Kind == raft.TraceTransfer && t.Reason == "its state machine hangs":
-		w.saw(sawHungMachine)
+		w.countSituation(sawHungMachine)
 	case t.Kind == raft.TraceTransfer && t.Reason == "its state machine is behind":
-		w.saw(sawBehindLeader)
+		w.countSituation(sawBehindLeader)
 	case t.Kind == raft.TraceDelayed:
-		w.saw(sawDelayed)
+		w.countSituation(sawElectionDelayed)
 	}
 }

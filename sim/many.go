@@ -24,7 +24,7 @@ type Totals struct {
 	// Failures are the seeds of the runs that broke a rule, in the order in which they were found.
 	Failures []uint64
 
-	tally tally
+	counts eventCounts
 }
 
 // Many runs the plans of many seeds.
@@ -84,8 +84,8 @@ func (t *Totals) add(seed uint64, r *Result, took time.Duration) {
 	t.Steps += r.Steps
 	t.Virtual += r.Virtual
 	t.Real += took
-	t.tally.add(&r.tally)
-	t.ByKind, t.Coverage = t.tally.released()
+	t.counts.add(&r.counts)
+	t.ByKind, t.Coverage = t.counts.exportedCounts()
 	if r.Failure != nil {
 		t.Failures = append(t.Failures, seed)
 	}

@@ -9,18 +9,18 @@ import (
 )
 
 // membership is the one in force for whoever has this log: the last one in it.
-func (m *image) membership() raft.Membership { return m.latest().Membership }
+func (m *logImage) membership() raft.Membership { return m.latestMembership().Membership }
 
-func (m *image) latest() raft.MembershipAt {
-	if len(m.members) == 0 {
+func (m *logImage) latestMembership() raft.MembershipAt {
+	if len(m.memberships) == 0 {
 		return raft.MembershipAt{}
 	}
-	return m.members[len(m.members)-1]
+	return m.memberships[len(m.memberships)-1]
 }
 
 // membershipAt is what was in force at an index.
-func (m *image) membershipAt(i raft.Index) (at raft.MembershipAt, ok bool) {
-	for _, at := range slices.Backward(m.members) {
+func (m *logImage) membershipAt(i raft.Index) (at raft.MembershipAt, ok bool) {
+	for _, at := range slices.Backward(m.memberships) {
 		if at.Index <= i {
 			return at, true
 		}
@@ -28,10 +28,10 @@ func (m *image) membershipAt(i raft.Index) (at raft.MembershipAt, ok bool) {
 	return raft.MembershipAt{}, false
 }
 
-// takeMembership takes the membership that a block holds, if it holds one.
-func (m *image) takeMembership(o *groupOracle, b *raft.Block) {
-	for len(m.members) > 1 && m.latest().Index >= b.First() {
-		m.members = m.members[:len(m.members)-1]
+// applyMembership takes the membership that a block holds, if it holds one.
+func (m *logImage) applyMembership(o *groupOracle, b *raft.Block) {
+	for len(m.memberships) > 1 && m.latestMembership().Index >= b.First() {
+		m.memberships = m.memberships[:len(m.memberships)-1]
 	}
 	if b.Kind() != raft.KindMembership {
 		return
@@ -39,27 +39,27 @@ func (m *image) takeMembership(o *groupOracle, b *raft.Block) {
 	for body := range b.Entries() {
 		value, err := wire.DecodeMembership(body)
 		if err != nil {
-			o.w.fail(checkInForce, "group %d: the membership at index %d cannot be read: %v", o.group, b.First(), err)
+			o.w.fail(checkLatestMembership, "group %d: the membership at index %d cannot be read: %v", o.group, b.First(), err)
 			return
 		}
-		m.members = append(slices.Clip(m.members), raft.MembershipAt{Index: b.First(), Membership: value})
+		m.memberships = append(slices.Clip(m.memberships), raft.MembershipAt{Index: b.First(), Membership: value})
 	}
 }
 
-// halves are the lists of voters of which each has to decide.
-func halves(m raft.Membership) [][]raft.Member {
+// voterSets are the lists of voters of which each has to decide.
+func voterSets(m raft.Membership) [][]raft.Member {
 	if m.Joint() {
 		return [][]raft.Member{m.Voters, m.Outgoing}
 	}
 	return [][]raft.Member{m.Voters}
 }
 
-// decides reports whether a majority of each half satisfies ok.
-func decides(m raft.Membership, ok func(raft.Member) bool) bool {
+// hasQuorum reports whether a majority of each half satisfies ok.
+func hasQuorum(m raft.Membership, ok func(raft.Member) bool) bool {
 	if len(m.Voters) == 0 {
 		return false
 	}
-	for _, half := range halves(m) {
+	for _, half := range voterSets(m) {
 		count := 0
 		for _, v := range half {
 			if ok(v) {
@@ -74,19 +74,19 @@ func decides(m raft.Membership, ok func(raft.Member) bool) bool {
 }
 
 // votes reports whether a server counts in a list.
-func (h *host) in(list []raft.Member) bool {
-	return slices.ContainsFunc(list, func(m raft.Member) bool { return h.is(m) })
+func (h *host) isAmong(list []raft.Member) bool {
+	return slices.ContainsFunc(list, func(m raft.Member) bool { return h.isMember(m) })
 }
 
-// is reports whether a host is a member. A store that was formatted anew is still looked for where it was.
-func (h *host) is(m raft.Member) bool {
-	return h.id == m.ID && (h.identity.Store == m.Store || h.formats > 1 && m.Store == storeOf(h.number, 1))
+// isMember reports whether a host is a member. A store that was formatted anew is still looked for where it was.
+func (h *host) isMember(m raft.Member) bool {
+	return h.id == m.ID && (h.identity.Store == m.Store || h.formatCount > 1 && m.Store == storeOf(h.number, 1))
 }
 
 // hostOf is the host of a member.
 func (w *world) hostOf(m raft.Member) *host {
 	for _, h := range w.hosts {
-		if h.is(m) {
+		if h.isMember(m) {
 			return h
 		}
 	}
@@ -95,14 +95,14 @@ func (w *world) hostOf(m raft.Member) *host {
 
 func storeOf(number, formats int) raft.StoreID { return raft.StoreID{byte(number), byte(formats)} }
 
-// live are the memberships that may still decide something: the newest that is committed, and those behind it in anybody's log.
+// liveMemberships are the memberships that may still decide something: the newest that is committed, and those behind it in anybody's log.
 // Before the birth it is the founders'.
-func (o *groupOracle) live() (list []raft.Membership) {
-	list = append(list, o.inForce().Membership)
-	settled := o.inForce().Index
-	for _, m := range o.mirrors {
-		for _, in := range [...]*image{&m.now, &m.disk} {
-			for _, at := range in.members {
+func (o *groupOracle) liveMemberships() (list []raft.Membership) {
+	list = append(list, o.committedMembership().Membership)
+	settled := o.committedMembership().Index
+	for _, m := range o.logs {
+		for _, in := range [...]*logImage{&m.requested, &m.durable} {
+			for _, at := range in.memberships {
 				if at.Index > settled && !slices.ContainsFunc(list, at.Membership.Equal) {
 					list = append(list, at.Membership)
 				}
@@ -112,8 +112,8 @@ func (o *groupOracle) live() (list []raft.Membership) {
 	return list
 }
 
-// inForce is the newest membership that is known to be committed; before the birth it is the founders'.
-func (o *groupOracle) inForce() raft.MembershipAt {
+// committedMembership is the newest membership that is known to be committed; before the birth it is the founders'.
+func (o *groupOracle) committedMembership() raft.MembershipAt {
 	if n := len(o.memberships); n > 0 {
 		return o.memberships[n-1]
 	}
@@ -124,22 +124,22 @@ func (o *groupOracle) inForce() raft.MembershipAt {
 	return at
 }
 
-// membershipsCommitted notes those up to an index.
-func (o *groupOracle) membershipsCommitted(r *replica, commit raft.Index) {
+// recordCommittedMemberships notes those up to an index.
+func (o *groupOracle) recordCommittedMemberships(r *replica, commit raft.Index) {
 	last := raft.Index(0)
 	if n := len(o.memberships); n > 0 {
 		last = o.memberships[n-1].Index
 	}
-	for _, at := range r.mirror.now.members {
+	for _, at := range r.log.requested.memberships {
 		if at.Index <= commit && (at.Index > last || len(o.memberships) == 0) {
 			o.memberships = append(o.memberships, at)
 		}
 	}
 }
 
-// successorOf says what is wrong with a membership that follows another one in a log: their majorities have to overlap, so the voters
+// validateSuccessor says what is wrong with a membership that follows another one in a log: their majorities have to overlap, so the voters
 // are the same, or one is the joint of the other's with new ones; and whoever leaves the joint phase leaves it for its new half.
-func successorOf(was, now raft.Membership) error {
+func validateSuccessor(was, now raft.Membership) error {
 	same := func(a, b []raft.Member) bool {
 		return slices.EqualFunc(a, b, func(x, y raft.Member) bool { return x.ID == y.ID && x.Store == y.Store })
 	}
@@ -154,36 +154,36 @@ func successorOf(was, now raft.Membership) error {
 	return nil
 }
 
-// membershipAppended looks at a membership that comes to a log.
-func (o *groupOracle) membershipAppended(r *replica, st *look, b *raft.Block) {
+// checkAppendedMembership looks at a membership that comes to a log.
+func (o *groupOracle) checkAppendedMembership(r *replica, st *replicaState, b *raft.Block) {
 	if b.Kind() != raft.KindMembership {
 		return
 	}
-	w, in := o.w, &r.mirror.now
+	w, in := o.w, &r.log.requested
 	at, _ := in.membershipAt(b.First())
 	was, ok := in.membershipAt(b.First() - 1)
 	if !ok || at.Index != b.First() {
 		return // a snapshot took the place of what was before
 	}
 	if at.Index <= raft.FromBirth {
-		w.fail(checkInForce, "server %v group %d: a membership is at index %d, which is reserved for the initial one", r.h, o.group, at.Index)
+		w.fail(checkLatestMembership, "server %v group %d: a membership is at index %d, which is reserved for the initial one", r.h, o.group, at.Index)
 	}
-	if err := successorOf(was.Membership, at.Membership); err != nil {
+	if err := validateSuccessor(was.Membership, at.Membership); err != nil {
 		w.fail(checkOverlap, "server %v group %d: the membership at index %d, %s, cannot follow %s at index %d: %v",
 			r.h, o.group, at.Index, describeMembership(at.Membership), describeMembership(was.Membership), was.Index, err)
 	}
 	if st.role != raft.RoleLeader || b.Term() != st.term {
 		return
 	}
-	o.goesOn(r, st, was, at)
-	if term, _, ok := in.at(st.commit); was.Index > st.commit || ok && term != st.term {
+	o.checkChangeProgress(r, st, was, at)
+	if term, _, ok := in.entryAt(st.commit); was.Index > st.commit || ok && term != st.term {
 		w.fail(checkOneChange, "server %v group %d, leader of term %d, appends a membership at index %d too early: it has committed up to index %d, term %d, and the previous membership is at index %d",
 			r.h, o.group, st.term, at.Index, st.commit, term, was.Index)
 	}
 }
 
-// snapshotMembership holds the membership of a snapshot against that of the log at its index.
-func (o *groupOracle) snapshotMembership(r *replica, s *raft.SnapshotMeta) {
+// checkSnapshotMembership holds the membership of a snapshot against that of the log at its index.
+func (o *groupOracle) checkSnapshotMembership(r *replica, s *raft.SnapshotMeta) {
 	k := len(o.memberships) - 1
 	for k > 0 && o.memberships[k].Index > s.Index {
 		k--
@@ -198,9 +198,9 @@ func (o *groupOracle) snapshotMembership(r *replica, s *raft.SnapshotMeta) {
 	}
 }
 
-// membershipInForce holds what a replica goes by against what is in its log.
-func membershipInForce(r *replica, st *look) error {
-	if in := r.mirror.now.membership(); !in.Equal(st.membership) {
+// usesLatestMembership holds what a replica goes by against what is in its log.
+func usesLatestMembership(r *replica, st *replicaState) error {
+	if in := r.log.requested.membership(); !in.Equal(st.membership) {
 		return fmt.Errorf("the server uses the membership %s, but the last one in its log is %s", describeMembership(st.membership), describeMembership(in))
 	}
 	return nil
@@ -236,11 +236,11 @@ func describeMembership(m raft.Membership) string {
 	return s + "]"
 }
 
-// wanted are the memberships that somebody has asked for, where nobody knows yet whether they will come about.
-func (o *groupOracle) wanted() (list []raft.Membership) {
+// requestedMemberships are the memberships that somebody has asked for, where nobody knows yet whether they will come about.
+func (o *groupOracle) requestedMemberships() (list []raft.Membership) {
 	for _, h := range o.w.hosts {
 		if h.up && int(o.group) <= len(h.replicas) {
-			list = append(list, h.replicas[o.group-1].wants...)
+			list = append(list, h.replicas[o.group-1].requestedMemberships...)
 		}
 	}
 	return list
@@ -248,11 +248,11 @@ func (o *groupOracle) wanted() (list []raft.Membership) {
 
 // isMember reports whether the newest membership that is committed has a host in it.
 func (w *world) isMember(g int, h *host) bool {
-	return h.in(w.oracle.groups[g].inForce().Membership.Members())
+	return h.isAmong(w.oracle.groups[g].committedMembership().Membership.Members())
 }
 
-// wasInForce reports whether a membership was ever committed.
-func (o *groupOracle) wasInForce(at raft.MembershipAt) bool {
+// wasCommitted reports whether a membership was ever committed.
+func (o *groupOracle) wasCommitted(at raft.MembershipAt) bool {
 	return slices.ContainsFunc(o.memberships, func(m raft.MembershipAt) bool {
 		return m.Index == at.Index && m.Membership.Equal(at.Membership)
 	})

@@ -9,22 +9,22 @@ import (
 // network is what lies between servers, and between them and clients. Every fault of it has a depth, so that two that
 // overlap end one after the other.
 type network struct {
-	w        *world
-	loss     float64
-	late     float64
-	repeat   float64
-	misroute float64
-	garbage  float64
-	cuts     []cut // of faults that have not ended
-	plot     plot  // that watches what is sent; nil: none
+	w            *world
+	lossRate     float64
+	delayRate    float64
+	repeatRate   float64
+	misrouteRate float64
+	garbageRate  float64
+	cuts         []linkCut // of faults that have not ended
+	scenario     scenario  // that watches what is sent; nil: none
 }
 
-// cut says whether nothing gets from one host to another, by their numbers.
-type cut func(from, to int) bool
+// linkCut says whether nothing gets from one host to another, by their numbers.
+type linkCut func(from, to int) bool
 
-// lost says whether something that leaves now is lost on the way.
-func (n *network) lost(from, to int) bool {
-	return n.isCut(from, to) || chance(n.w.nets, n.loss)
+// isLost says whether something that leaves now is lost on the way.
+func (n *network) isLost(from, to int) bool {
+	return n.isCut(from, to) || chance(n.w.netRand, n.lossRate)
 }
 
 func (n *network) isCut(from, to int) bool {
@@ -38,52 +38,52 @@ func (n *network) isCut(from, to int) bool {
 
 // delay is how long something is under way. Some of it takes long: up to several election timeouts.
 func (n *network) delay() time.Duration {
-	r, p := n.w.nets, n.w.plan
-	d := p.DelayMax/20 + upTo(r, p.DelayMax)
-	if chance(r, n.late) {
-		d += upTo(r, 4*p.ElectionTimeoutMax)
+	r, p := n.w.netRand, n.w.plan
+	d := p.DelayMax/20 + randomDuration(r, p.DelayMax)
+	if chance(r, n.delayRate) {
+		d += randomDuration(r, 4*p.ElectionTimeoutMax)
 	}
 	return d
 }
 
-// removedAgain is how late a server may hear again that it was removed.
-const removedAgain = 10 * time.Second
+// lateRemovalDelayMax is how late a server may hear again that it was removed.
+const lateRemovalDelayMax = 10 * time.Second
 
 // send takes a message to where it is for.
 func (n *network) send(from *host, m *raft.Message) {
 	w := n.w
-	w.mix(uint64(m.Type)<<56 ^ uint64(m.From)<<48 ^ uint64(m.To)<<40 ^ uint64(m.Term)<<20 ^ uint64(m.Next+m.Match))
-	to := w.find(m.To, m.ToStore)
-	lost := to != nil && n.lost(from.number, to.number)
-	if w.story != nil {
-		w.fullNote("%d to %d: group %d %s", m.From, m.To, m.Group, describe(m, lost))
+	w.addToDigest(uint64(m.Type)<<56 ^ uint64(m.From)<<48 ^ uint64(m.To)<<40 ^ uint64(m.Term)<<20 ^ uint64(m.Next+m.Match))
+	to := w.findHost(m.To, m.ToStore)
+	lost := to != nil && n.isLost(from.number, to.number)
+	if w.fullTrace != nil {
+		w.traceFull("%d to %d: group %d %s", m.From, m.To, m.Group, describeMessage(m, lost))
 	}
 	m.FromStore, m.FromRun = from.identity.Store, from.run
 	if to == nil {
 		return
 	}
 	if lost {
-		n.unreachable(from, m)
+		n.reportUnreachable(from, m)
 		return
 	}
-	if n.plot != nil && n.plot.takes(from, m) {
+	if n.scenario != nil && n.scenario.intercept(from, m) {
 		return
 	}
 	n.deliver(*m, to, from)
-	if m.Type == raft.MessageRefusal && m.Refusal == raft.RefusalRemoved && chance(w.nets, 0.5) { // and may be no news any more
+	if m.Type == raft.MessageRefusal && m.Refusal == raft.RefusalRemoved && chance(w.netRand, 0.5) { // and may be no news any more
 		late := *m
-		w.after(upTo(w.nets, removedAgain), func() { n.deliver(late, to, from) })
+		w.after(randomDuration(w.netRand, lateRemovalDelayMax), func() { n.deliver(late, to, from) })
 	}
-	if chance(w.nets, n.repeat) {
+	if chance(w.netRand, n.repeatRate) {
 		n.deliver(*m, to, from)
 	}
-	if chance(w.nets, n.misroute) {
-		w.saw(sawMisrouted)
-		n.misrouted(*m, to)
+	if chance(w.netRand, n.misrouteRate) {
+		w.countSituation(sawMisrouted)
+		n.misroute(*m, to)
 	}
-	if chance(w.nets, n.garbage) {
-		w.saw(sawGarbage)
-		n.deliver(n.spoil(*m), to, from)
+	if chance(w.netRand, n.garbageRate) {
+		w.countSituation(sawGarbage)
+		n.deliver(n.malform(*m), to, from)
 	}
 }
 
@@ -93,16 +93,16 @@ func (n *network) deliver(m raft.Message, to, from *host) {
 	w.after(n.delay(), func() {
 		// A transport drops what is for another store than the one that its connection leads to.
 		if !to.up || !m.ToStore.IsZero() && m.ToStore != to.identity.Store || n.isCut(from.number, to.number) {
-			n.unreachable(from, &m)
+			n.reportUnreachable(from, &m)
 			return
 		}
 		to.after(0, func() { to.receive(m) })
 	})
 }
 
-// unreachable tells a sender now and then that messages are lost, as a connection does that breaks.
-func (n *network) unreachable(from *host, m *raft.Message) {
-	if !chance(n.w.nets, 0.2) {
+// reportUnreachable tells a sender now and then that messages are lost, as a connection does that breaks.
+func (n *network) reportUnreachable(from *host, m *raft.Message) {
+	if !chance(n.w.netRand, 0.2) {
 		return
 	}
 	peer, group := raft.Member{ID: m.To, Store: m.ToStore}, m.Group
@@ -112,7 +112,7 @@ func (n *network) unreachable(from *host, m *raft.Message) {
 		}
 		r := from.replicas[group-1]
 		r.in.Unreachable = append(r.in.Unreachable, peer)
-		r.poke()
+		r.scheduleTurn()
 	})
 }
 
@@ -124,18 +124,18 @@ func (h *host) receive(m raft.Message) {
 	}
 	r := h.replicas[m.Group-1]
 	r.in.Messages = append(r.in.Messages, m)
-	r.poke()
+	r.scheduleTurn()
 }
 
-// misrouted has a message reach a server, or a group, that it is not for. A transport that keeps its promises drops the
+// misroute has a message reach a server, or a group, that it is not for. A transport that keeps its promises drops the
 // former (it compares the message's ends with the connection's), and the replica has to as well.
-func (n *network) misrouted(m raft.Message, meant *host) {
+func (n *network) misroute(m raft.Message, meant *host) {
 	w := n.w
-	to := w.hosts[w.nets.IntN(len(w.hosts))]
-	if chance(w.nets, 0.5) {
+	to := w.hosts[w.netRand.IntN(len(w.hosts))]
+	if chance(w.netRand, 0.5) {
 		to = meant // another group of the right one
 	}
-	group := raft.GroupID(1 + w.nets.IntN(w.plan.Groups))
+	group := raft.GroupID(1 + w.netRand.IntN(w.plan.Groups))
 	if to.id == m.To && group == m.Group {
 		group = raft.GroupID(1 + int(m.Group)%w.plan.Groups)
 	}
@@ -144,17 +144,17 @@ func (n *network) misrouted(m raft.Message, meant *host) {
 			if int(group) <= len(to.replicas) && (to != meant || group != m.Group) {
 				r := to.replicas[group-1]
 				r.in.Messages = append(r.in.Messages, m)
-				r.poke()
+				r.scheduleTurn()
 			}
 		})
 	})
 }
 
-// spoil makes a message wrong in one of the ways that internal/wire and the transports let through, because they know
+// malform makes a message wrong in one of the ways that internal/wire and the transports let through, because they know
 // neither the group nor its history: an impossible term or index, a time that is negative, a sender that is its own receiver,
 // another store at either end, blocks of which the range does not tell, an unknown type.
-func (n *network) spoil(m raft.Message) raft.Message {
-	switch n.w.nets.IntN(9) {
+func (n *network) malform(m raft.Message) raft.Message {
+	switch n.w.netRand.IntN(9) {
 	case 0:
 		m.Term = 1<<63 + 5
 	case 1:
@@ -179,8 +179,8 @@ func (n *network) spoil(m raft.Message) raft.Message {
 	return m
 }
 
-// startNet begins a fault of the network and returns what ends it; nil means that it does not apply.
-func (w *world) startNet(f *Fault, who int) (end func()) {
+// startNetworkFault begins a fault of the network and returns what ends it; nil means that it does not apply.
+func (w *world) startNetworkFault(f *Fault, who int) (end func()) {
 	n := w.net
 	add := func(field *float64) func() {
 		*field += f.X
@@ -191,15 +191,15 @@ func (w *world) startNet(f *Fault, who int) (end func()) {
 	last := len(w.hosts)
 	switch f.Kind {
 	case FaultLoss:
-		return add(&n.loss)
+		return add(&n.lossRate)
 	case FaultDelay:
-		return add(&n.late)
+		return add(&n.delayRate)
 	case FaultRepeat:
-		return add(&n.repeat)
+		return add(&n.repeatRate)
 	case FaultMisroute:
-		return add(&n.misroute)
+		return add(&n.misrouteRate)
 	case FaultGarbage:
-		return add(&n.garbage)
+		return add(&n.garbageRate)
 	case FaultPartition:
 		return n.addCut(func(from, to int) bool { return side(from) != side(to) })
 	case FaultOneWay:
@@ -212,20 +212,20 @@ func (w *world) startNet(f *Fault, who int) (end func()) {
 	case FaultRing:
 		return n.addCut(func(from, to int) bool { return apart(from, to, 1) && !apart(from, to, last-2) })
 	case FaultIsolate:
-		if h := w.target(&Fault{Server: leaderServer, N: f.N}); f.N%3 == 0 && h != nil {
-			return n.usurp(h)
+		if h := w.faultTarget(&Fault{Server: leaderServer, N: f.N}); f.N%3 == 0 && h != nil {
+			return n.startLateVoteScenario(h)
 		}
 		return n.addCut(func(from, to int) bool { return from == who || to == who })
 	case FaultRejoin:
 		end := n.addCut(func(from, to int) bool { return from == who || to == who })
 		return func() {
 			end()
-			w.hosts[who-1].hangsAtCut = 3 * f.For
+			w.hosts[who-1].truncationHang = 3 * f.For
 		}
 	case FaultDiverge:
 		other := f.N%w.plan.Servers + 1
 		if h := w.hosts[other-1]; h.up && other != who {
-			h.hungUntil = max(h.hungUntil, min(w.now+f.For+2*w.plan.ElectionTimeoutMax, startTime+w.plan.Trouble))
+			h.diskHungUntil = max(h.diskHungUntil, min(w.now+f.For+2*w.plan.ElectionTimeoutMax, startTime+w.plan.Trouble))
 		}
 		few := func(number int) bool { return number == who || number == other }
 		return n.addCut(func(from, to int) bool { return few(from) != few(to) })
@@ -235,11 +235,11 @@ func (w *world) startNet(f *Fault, who int) (end func()) {
 	return nil
 }
 
-func (n *network) addCut(c cut) func() {
+func (n *network) addCut(c linkCut) func() {
 	n.cuts = append(n.cuts, c)
 	at := len(n.cuts) - 1
 	return func() { n.cuts[at] = nil }
 }
 
-// heal ends every fault of the network.
-func (n *network) heal() { *n = network{w: n.w} }
+// endFaults ends every fault of the network.
+func (n *network) endFaults() { *n = network{w: n.w} }

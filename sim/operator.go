@@ -15,11 +15,11 @@ type operator struct {
 }
 
 // Of an order that is refused for now: how often it is given again.
-const orderTries = 8
+const adminTriesMax = 8
 
-// request is an order on its way.
-type request struct {
-	*Order
+// adminCall is an order on its way.
+type adminCall struct {
+	*AdminRequest
 	w       *world
 	group   *groupOracle
 	change  raft.MembershipChange
@@ -30,118 +30,118 @@ type request struct {
 	term    raft.Term
 }
 
-// give carries out an order.
-func (p *operator) give(o *Order) {
+// submit carries out an order.
+func (p *operator) submit(o *AdminRequest) {
 	w := p.w
-	if w.calm || o.Group >= len(w.oracle.groups) {
+	if w.faultsEnded || o.Group >= len(w.oracle.groups) {
 		return
 	}
-	if o.Kind == OrderReplace {
-		p.replace(o)
+	if o.Kind == AdminReplace {
+		p.replaceServer(o)
 		return
 	}
-	q := &request{Order: o, w: w, group: w.oracle.groups[o.Group]}
-	q.ask()
+	q := &adminCall{AdminRequest: o, w: w, group: w.oracle.groups[o.Group]}
+	q.send()
 }
 
-// leading is the replica that leads a group, as far as anybody can tell from outside.
-func (w *world) leading(g int) *replica {
-	if h := w.target(&Fault{Server: leaderServer, N: g}); h != nil {
+// claimedLeader is the replica that leads a group, as far as anybody can tell from outside.
+func (w *world) claimedLeader(g int) *replica {
+	if h := w.faultTarget(&Fault{Server: leaderServer, N: g}); h != nil {
 		return h.replicas[g]
 	}
 	return nil
 }
 
-// ask asks whoever leads.
-func (q *request) ask() {
+// send asks whoever leads.
+func (q *adminCall) send() {
 	w := q.w
-	if q.ended || w.calm || w.failure != nil {
+	if q.ended || w.faultsEnded || w.failure != nil {
 		return
 	}
-	if q.tries++; q.tries > orderTries {
+	if q.tries++; q.tries > adminTriesMax {
 		return
 	}
-	r := w.leading(q.Group)
+	r := w.claimedLeader(q.Group)
 	if r == nil || !r.seen.born {
-		q.later()
+		q.retryLater()
 		return
 	}
 	q.replica, q.term = r, r.seen.term
 	switch q.Kind {
-	case OrderTransfer:
-		q.transfer(r)
-	case OrderStepDown:
-		w.note("ORDER to server %v: step down in group %d", r.h, r.group)
-		r.in.StepDown(&reply{request: q})
+	case AdminTransfer:
+		q.requestTransfer(r)
+	case AdminStepDown:
+		w.traceBoth("ORDER to server %v: step down in group %d", r.h, r.group)
+		r.in.StepDown(&adminCompletion{adminCall: q})
 		if q.N%2 == 0 { // somebody asks for something in the very turn
-			r.command()
+			r.proposeLocally()
 		}
-		r.poke()
+		r.scheduleTurn()
 	default:
-		q.reform(r)
+		q.requestChange(r)
 	}
 }
 
-// later asks again after a while, or as soon as another leader is there.
-func (q *request) later() {
+// retryLater asks again after a while, or as soon as another leader is there.
+func (q *adminCall) retryLater() {
 	n := q.tries
 	again := func() {
 		if q.tries == n {
-			q.ask()
+			q.send()
 		}
 	}
-	q.group.hopes = append(q.group.hopes, again)
+	q.group.leaderWaiters = append(q.group.leaderWaiters, again)
 	q.w.after(q.w.plan.ElectionTimeoutMin, again)
 }
 
-// elected has those ask at once who wait for a leader.
-func (o *groupOracle) elected() {
-	hopes := o.hopes
-	o.hopes = nil
+// notifyLeaderWaiters has those ask at once who wait for a leader.
+func (o *groupOracle) notifyLeaderWaiters() {
+	hopes := o.leaderWaiters
+	o.leaderWaiters = nil
 	for _, ask := range hopes {
 		o.w.after(0, ask)
 	}
 }
 
-// reply is one answer that an order waits for.
-type reply struct {
-	*request
-	given bool
+// adminCompletion is one answer that an order waits for.
+type adminCompletion struct {
+	*adminCall
+	answered bool
 }
 
-// reform asks for a change.
-func (q *request) reform(r *replica) {
-	if len(q.change.Changes) == 0 && q.Kind != OrderCancel {
-		if q.change.Changes = q.compose(r); len(q.change.Changes) == 0 {
+// requestChange asks for a change.
+func (q *adminCall) requestChange(r *replica) {
+	if len(q.change.Changes) == 0 && q.Kind != AdminCancel {
+		if q.change.Changes = q.buildChanges(r); len(q.change.Changes) == 0 {
 			return
 		}
 	}
 	c := q.change
 	// A change that is forced may wait for what only a snapshot can bring, and then the leader's has to be one that can be read.
-	rotten := slices.ContainsFunc(q.w.hosts, func(h *host) bool { return h.flipped })
-	c.Forced, c.Cancel = q.Forced && !rotten, q.Kind == OrderCancel
+	rotten := slices.ContainsFunc(q.w.hosts, func(h *host) bool { return h.snapshotCorrupted })
+	c.Forced, c.Cancel = q.Forced && !rotten, q.Kind == AdminCancel
 	if q.N%3 == 0 && q.tries == 1 { // it is asked for as what follows the membership of now, however long that takes
 		q.change.From = max(r.seen.membershipIndex, raft.FromBirth) // it is 0 of the membership that the group was born with
 		c.From = q.change.From
 	}
-	after, ok := r.outcomes(c.Changes)
-	if !ok || !q.w.bearable(after) {
+	after, ok := r.possibleMemberships(c.Changes)
+	if !ok || !q.w.keepIntactMajority(after) {
 		return // a change that takes from a group what it can do without already
 	}
-	r.wants = append(r.wants, after...)
-	q.w.note("ORDER to server %v: group %d, %s from %d: %s", r.h, r.group, q.Kind, c.From, describeChanges(c.Changes))
-	q.w.orders[q.Kind]++
+	r.requestedMemberships = append(r.requestedMemberships, after...)
+	q.w.traceBoth("ORDER to server %v: group %d, %s from %d: %s", r.h, r.group, q.Kind, c.From, describeChanges(c.Changes))
+	q.w.adminCounts[q.Kind]++
 	if q.Ambush.Stage != stageNone {
-		q.group.ambush = &q.Ambush
+		q.group.stageFault = &q.Ambush
 	}
-	q.w.operatorChanges(r.group, c.Changes)
-	r.in.ChangeMembership(c, &reply{request: q})
-	r.poke()
+	q.w.recordOperatorChanges(r.group, c.Changes)
+	r.in.ChangeMembership(c, &adminCompletion{adminCall: q})
+	r.scheduleTurn()
 }
 
-// outcomes are the memberships to which changes may lead, from what is there or from what an open change makes of it. ok is
+// possibleMemberships are the memberships to which changes may lead, from what is there or from what an open change makes of it. ok is
 // false where there are none.
-func (r *replica) outcomes(changes []raft.Change) (list []raft.Membership, ok bool) {
+func (r *replica) possibleMemberships(changes []raft.Change) (list []raft.Membership, ok bool) {
 	m := r.seen.membership
 	for _, from := range []raft.Membership{
 		{Voters: m.Voters, Learners: m.Learners}, {Voters: m.WantedVoters, Learners: m.WantedLearners}, {Voters: m.Outgoing, Learners: m.Learners},
@@ -156,15 +156,17 @@ func (r *replica) outcomes(changes []raft.Change) (list []raft.Membership, ok bo
 	return list, len(changes) == 0 || len(list) > 0
 }
 
-// bearable reports whether a majority of the voters is sound in each of several memberships.
-func (w *world) bearable(list []raft.Membership) bool {
+// keepIntactMajority reports whether a majority of the voters is sound in each of several memberships.
+func (w *world) keepIntactMajority(list []raft.Membership) bool {
 	return !slices.ContainsFunc(list, func(m raft.Membership) bool {
-		return w.harmed(m.Voters, nil) > (len(m.Voters)-1)/2
+		return w.countDamaged(m.Voters, nil) > (len(m.Voters)-1)/2
 	})
 }
 
-// harmless reports whether a server may be added: nothing has happened to its store.
-func (h *host) harmless() bool { return h.gone == nil && !h.budget && h.formats == 1 && !h.retired }
+// isUndamaged reports whether a server may be added: nothing has happened to its store.
+func (h *host) isUndamaged() bool {
+	return h.damage == nil && !h.countsAsDamaged && h.formatCount == 1 && !h.retired
+}
 
 // voters bounds how many a group is given.
 const votersMax = 7
@@ -174,30 +176,30 @@ func (h *host) member() raft.Member {
 	return raft.Member{ID: h.id, Store: h.identity.Store, Address: address(h.number)}
 }
 
-func (q *request) transfer(r *replica) {
+func (q *adminCall) requestTransfer(r *replica) {
 	voters := r.seen.membership.Voters
 	if q.to == 0 && q.Server >= 0 && len(voters) > 0 {
 		q.to = voters[q.Server%len(voters)].ID
 	}
-	q.w.note("ORDER to server %v: transfer leadership of group %d to server %d", r.h, r.group, q.to)
-	q.w.orders[q.Kind]++
-	answer := &reply{request: q}
+	q.w.traceBoth("ORDER to server %v: transfer leadership of group %d to server %d", r.h, r.group, q.to)
+	q.w.adminCounts[q.Kind]++
+	answer := &adminCompletion{adminCall: q}
 	r.in.TransferLeadership(q.to, answer)
-	r.poke()
-	q.due(r, answer)
+	r.scheduleTurn()
+	q.checkTransferDeadline(r, answer)
 	if k := slices.IndexFunc(voters, func(v raft.Member) bool { return v.ID == q.to }); k >= 0 && q.N%4 == 0 {
 		successor := q.w.hostOf(voters[k])
-		q.w.after(upTo(q.w.people, q.w.plan.StepMax+q.w.plan.DelayMax), func() { successor.crash(q.For) })
+		q.w.after(randomDuration(q.w.clientRand, q.w.plan.StepMax+q.w.plan.DelayMax), func() { successor.crash(q.For) })
 	}
 }
 
-// due holds a leader that hands over to answering in time, by its own clock and while it runs.
-func (q *request) due(r *replica, answer *reply) {
+// checkTransferDeadline holds a leader that hands over to answering in time, by its own clock and while it runs.
+func (q *adminCall) checkTransferDeadline(r *replica, answer *adminCompletion) {
 	w, h, patience := q.w, r.h, 3*q.w.plan.ElectionTimeoutMax
 	var look func()
 	look = func() {
 		switch {
-		case answer.given || w.calm || r.seen.ended || r.seen.role != raft.RoleLeader || r.seen.term != q.term:
+		case answer.answered || w.faultsEnded || r.seen.stopped || r.seen.role != raft.RoleLeader || r.seen.term != q.term:
 		case h.pausedUntil > w.now-patience:
 			h.after(patience, look)
 		default:
@@ -210,19 +212,19 @@ func (q *request) due(r *replica, answer *reply) {
 // hostsMax is how many servers a run has at most.
 const hostsMax = 11
 
-// replace has a server with a new store take the place of one in every group of which it is a member. The old one is lost, or
+// replaceServer has a server with a new store take the place of one in every group of which it is a member. The old one is lost, or
 // down and comes back, or nothing is wrong with it.
-func (p *operator) replace(o *Order) {
+func (p *operator) replaceServer(o *AdminRequest) {
 	w := p.w
-	r := w.leading(o.Group)
+	r := w.claimedLeader(o.Group)
 	if r == nil || !r.seen.born || len(w.hosts) >= hostsMax {
 		return
 	}
 	var from []*host
 	for _, m := range r.seen.membership.Members() {
-		if h := w.hostOf(m); h != r.h && h.heir == nil {
+		if h := w.hostOf(m); h != r.h && h.replacement == nil {
 			from = append(from, h)
-			if !h.harmless() {
+			if !h.isUndamaged() {
 				from = append(from, h, h, h) // that is what it is for
 			}
 		}
@@ -233,87 +235,87 @@ func (p *operator) replace(o *Order) {
 	old := from[max(o.Server, o.N)%len(from)]
 	forced := o.Forced
 	switch {
-	case !old.harmless():
-	case o.N%3 == 0 && old.mayHarm() && w.hostsBorn():
+	case !old.isUndamaged():
+	case o.N%3 == 0 && old.canDamageStore() && w.allGroupsBootstrapped():
 		old.retired = true
 		old.crash(o.For)
 	case o.N%3 == 1:
 		forced = true
 	}
-	old.heir = w.addHost(old.id)
-	old.heir.joins, old.heir.began = true, true
-	w.note("ORDER: server %v takes the place of server %v", old.heir, old)
-	w.after(upTo(w.people, w.plan.ElectionTimeoutMax), old.heir.start)
+	old.replacement = w.addHost(old.id)
+	old.replacement.joinsLater, old.replacement.startScheduled = true, true
+	w.traceBoth("ORDER: server %v takes the place of server %v", old.replacement, old)
+	w.after(randomDuration(w.clientRand, w.plan.ElectionTimeoutMax), old.replacement.start)
 	for g, group := range w.oracle.groups {
-		q := &request{Order: o, w: w, group: group}
-		q.Order = &Order{At: o.At, Kind: OrderReplace, Group: g, N: o.N, Forced: forced}
+		q := &adminCall{AdminRequest: o, w: w, group: group}
+		q.AdminRequest = &AdminRequest{At: o.At, Kind: AdminReplace, Group: g, N: o.N, Forced: forced}
 		if g == o.Group {
-			q.Order.Ambush = o.Ambush
+			q.AdminRequest.Ambush = o.Ambush
 		}
-		q.change.Changes = []raft.Change{{Kind: raft.ChangeReplace, Member: old.heir.member()}}
-		w.after(upTo(w.people, 2*w.plan.ElectionTimeoutMax), q.ask)
+		q.change.Changes = []raft.Change{{Kind: raft.ChangeReplace, Member: old.replacement.member()}}
+		w.after(randomDuration(w.clientRand, 2*w.plan.ElectionTimeoutMax), q.send)
 	}
 }
 
-// hostsBorn reports whether every group has had a leader, so that its birth is over.
-func (w *world) hostsBorn() bool {
+// allGroupsBootstrapped reports whether every group has had a leader, so that its birth is over.
+func (w *world) allGroupsBootstrapped() bool {
 	return !slices.ContainsFunc(w.oracle.groups, func(o *groupOracle) bool { return o.termMax == 0 })
 }
 
 // Complete implements server.Completion.
-func (q *reply) Complete(_ []byte, err error) {
+func (q *adminCompletion) Complete(_ []byte, err error) {
 	w := q.w
-	w.note("ORDER answered: group %d, %s %s: %s", q.group.group, q.Kind, describeChanges(q.change.Changes), firstLine(err))
-	if q.given {
-		w.fail(checkAnswered, "the admin request %v was answered twice: %s", q.Order, firstLine(err))
+	w.traceBoth("ORDER answered: group %d, %s %s: %s", q.group.group, q.Kind, describeChanges(q.change.Changes), firstLine(err))
+	if q.answered {
+		w.fail(checkAnswered, "the admin request %v was answered twice: %s", q.AdminRequest, firstLine(err))
 		return
 	}
-	if q.given = true; q.ended {
+	if q.answered = true; q.ended {
 		return
 	}
 	switch q.Kind {
-	case OrderTransfer, OrderStepDown:
-		q.transferred(err)
+	case AdminTransfer, AdminStepDown:
+		q.handleTransferResult(err)
 	default:
-		q.changed(err)
+		q.handleChangeResult(err)
 	}
 }
 
-// changed looks at the answer to a change.
-func (q *request) changed(err error) {
+// handleChangeResult looks at the answer to a change.
+func (q *adminCall) handleChangeResult(err error) {
 	w := q.w
 	switch {
 	case err == nil:
 		q.ended = true
 		w.after(0, func() { // when the turn that says so has been looked at
-			if q.Kind != OrderCancel && !q.group.everHeld(q.change.Changes) {
-				w.fail(checkChanged, "group %d: the change%s was reported as complete, but no committed membership has it", q.group.group, describeChanges(q.change.Changes))
+			if q.Kind != AdminCancel && !q.group.hasCommittedChanges(q.change.Changes) {
+				w.fail(checkChangeCommitted, "group %d: the change%s was reported as complete, but no committed membership has it", q.group.group, describeChanges(q.change.Changes))
 			}
 		})
-		if w.saw(sawChanged); q.Kind == OrderCancel {
-			w.saw(sawCancelOrdered)
+		if w.countSituation(sawMembershipChanged); q.Kind == AdminCancel {
+			w.countSituation(sawChangeCancelled)
 		}
 	case errors.Is(err, server.ErrChangeGivenUp):
 		q.ended = true
-		w.saw(sawChangeGivenUp)
+		w.countSituation(sawChangeGivenUp)
 	default:
-		w.sawOrderRefused(err)
+		w.countRefusedChange(err)
 		if errors.Is(err, server.ErrChangeMoved) {
 			q.change.From = 0
 		}
-		q.later()
+		q.retryLater()
 	}
 }
 
-// everHeld reports whether a membership that is committed holds what changes ask for.
-func (o *groupOracle) everHeld(changes []raft.Change) bool {
+// hasCommittedChanges reports whether a membership that is committed holds what changes ask for.
+func (o *groupOracle) hasCommittedChanges(changes []raft.Change) bool {
 	return slices.ContainsFunc(o.memberships, func(at raft.MembershipAt) bool {
 		return !at.Membership.Changing() && at.Membership.Holds(changes)
 	})
 }
 
-// transferred looks at the answer to a transfer. That leadership was given away is seen in the turn that says so.
-func (q *request) transferred(err error) {
+// handleTransferResult looks at the answer to a transfer. That leadership was given away is seen in the turn that says so.
+func (q *adminCall) handleTransferResult(err error) {
 	switch {
 	case err == nil:
 		q.ended = true
@@ -321,7 +323,7 @@ func (q *request) transferred(err error) {
 		q.ended = true
 	default:
 		if q.tries < 3 {
-			q.later()
+			q.retryLater()
 		}
 	}
 }
@@ -334,4 +336,4 @@ func describeChanges(changes []raft.Change) (s string) {
 	return s
 }
 
-var _ server.Completion = (*reply)(nil)
+var _ server.Completion = (*adminCompletion)(nil)

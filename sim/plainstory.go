@@ -12,111 +12,111 @@ import (
 // A run of a user's machine has two stories. The full one has every message; it is for a broken rule of oarlock's own. The plain
 // one, for a broken promise of the machine, has what its author needs: commands, queries, snapshots, and what went wrong around them.
 
-// plainNote writes a line of the plain story.
-func (w *world) plainNote(format string, args ...any) {
-	if w.plain == nil {
+// traceUser writes a line of the plain story.
+func (w *world) traceUser(format string, args ...any) {
+	if w.userTrace == nil {
 		return
 	}
-	fmt.Fprintf(w.plain, "%10.3f ", (w.now - startTime).Seconds())
-	fmt.Fprintf(w.plain, format, args...)
-	w.plain.WriteByte('\n')
+	fmt.Fprintf(w.userTrace, "%10.3f ", (w.now - startTime).Seconds())
+	fmt.Fprintf(w.userTrace, format, args...)
+	w.userTrace.WriteByte('\n')
 }
 
-// fullNote writes a line of the full story alone.
-func (w *world) fullNote(format string, args ...any) {
-	if w.story == nil {
+// traceFull writes a line of the full story alone.
+func (w *world) traceFull(format string, args ...any) {
+	if w.fullTrace == nil {
 		return
 	}
-	fmt.Fprintf(w.story, "%12.6f ", (w.now - startTime).Seconds())
-	fmt.Fprintf(w.story, format, args...)
-	w.story.WriteByte('\n')
+	fmt.Fprintf(w.fullTrace, "%12.6f ", (w.now - startTime).Seconds())
+	fmt.Fprintf(w.fullTrace, format, args...)
+	w.fullTrace.WriteByte('\n')
 }
 
-// beginPlain begins the plain story.
-func (w *world) beginPlain() {
+// startUserTrace begins the plain story.
+func (w *world) startUserTrace() {
 	p := w.plan
-	w.plain = new(strings.Builder)
-	fmt.Fprintf(w.plain, "seed %d: %d servers, %d clients, %d calls and %d faults planned\n", p.Seed, p.Servers, len(p.Clients), len(p.Calls), len(p.Faults))
+	w.userTrace = new(strings.Builder)
+	fmt.Fprintf(w.userTrace, "seed %d: %d servers, %d clients, %d calls and %d faults planned\n", p.Seed, p.Servers, len(p.Clients), len(p.Calls), len(p.Faults))
 	for i := range p.Faults {
-		fmt.Fprintf(w.plain, "  %v\n", &p.Faults[i])
+		fmt.Fprintf(w.userTrace, "  %v\n", &p.Faults[i])
 	}
 }
 
-// storyTold is the story that suits what has failed.
-func (w *world) storyTold() string {
+// selectedTrace is the story that suits what has failed.
+func (w *world) selectedTrace() string {
 	switch {
-	case w.plain != nil && w.guests.failed != nil:
-		return w.plain.String()
-	case w.story != nil:
-		return w.story.String()
+	case w.userTrace != nil && w.userOracle.failure != nil:
+		return w.userTrace.String()
+	case w.fullTrace != nil:
+		return w.fullTrace.String()
 	}
 	return ""
 }
 
-// plainCall tells of a client's call, if it is for the user's machine.
-func (c *simClient) plainCall(k *op, p *Call) {
+// traceUserCall tells of a client's call, if it is for the user's machine.
+func (c *simClient) traceUserCall(k *op, p *Call) {
 	switch {
 	case k.kind < CallRead:
-		c.w.plainNote("client %d, call %d: sends the command %s", c.number, k.number, text(p.Input))
+		c.w.traceUser("client %d, call %d: sends the command %s", c.number, k.number, formatText(p.Input))
 	case k.kind < CallBarrier:
-		c.w.plainNote("client %d, call %d: sends the query %s", c.number, k.number, text(p.Input))
+		c.w.traceUser("client %d, call %d: sends the query %s", c.number, k.number, formatText(p.Input))
 	}
 }
 
-// plainEnd tells of a call's end, and of a command's result, which is the user's machine's.
-func (k *op) plainEnd() {
+// traceUserEnd tells of a call's end, and of a command's result, which is the user's machine's.
+func (k *op) traceUserEnd() {
 	w, how := k.group.w, "is answered"
 	switch {
-	case w.plain == nil || k.client == nil || k.kind >= CallBarrier: // or nobody has heard that it began
+	case w.userTrace == nil || k.client == nil || k.kind >= CallBarrier: // or nobody has heard that it began
 		return
 	case k.err != nil:
 		how = "ends with: " + firstLine(k.err)
-	case k.executed > 0 && k.executed <= uint64(len(w.guests.changes)):
-		how = "is answered with " + text(w.guests.changes[k.executed-1].result)
+	case k.changeNumber > 0 && k.changeNumber <= uint64(len(w.userOracle.changes)):
+		how = "is answered with " + formatText(w.userOracle.changes[k.changeNumber-1].result)
 	}
-	w.plainNote("call %d %s", k.number, how)
+	w.traceUser("call %d %s", k.number, how)
 }
 
-// plainEvent tells of an event that has to do with who leads, or with snapshots.
-func (w *world) plainEvent(h *host, e *server.Event) {
+// traceUserEvent tells of an event that has to do with who leads, or with snapshots.
+func (w *world) traceUserEvent(h *host, e *server.Event) {
 	switch {
 	case e.Kind == server.EventRole && e.Role == raft.RoleLeader:
-		w.plainNote("server %v becomes leader in term %d", h, e.Term)
+		w.traceUser("server %v becomes leader in term %d", h, e.Term)
 	case e.Kind == server.EventSnapshotFetch:
-		w.plainNote("server %v fetches the snapshot of index %d from server %d", h, e.Index, e.Server)
+		w.traceUser("server %v fetches the snapshot of index %d from server %d", h, e.Index, e.Server)
 	case e.Kind == server.EventTrouble:
-		w.plainNote("server %v reports a problem: %s", h, firstLine(e.Err))
+		w.traceUser("server %v reports a problem: %s", h, firstLine(e.Err))
 	}
 }
 
-// plainChange tells of a command that a server has executed, or of what fell due there.
-func (g *guests) plainChange(who *guest, e *guestEntry, result []byte, now guestChange) {
+// traceUserChange tells of a command that a server has executed, or of what fell due there.
+func (g *userOracle) traceUserChange(who *userMachine, e *userEntry, result []byte, now userChange) {
 	what := fmt.Sprintf("fires the timers that are due by time %d, at index %d", e.Time, e.Index)
 	if !e.expire {
-		what = fmt.Sprintf("executes the command at index %d, %s, with the result %s", e.Index, text(e.Command), text(result))
+		what = fmt.Sprintf("executes the command at index %d, %s, with the result %s", e.Index, formatText(e.Command), formatText(result))
 	}
 	if now.state.known {
-		what += fmt.Sprintf("; its state has the hash %016x", now.state.sum)
+		what += fmt.Sprintf("; its state has the hash %016x", now.state.hash)
 	}
-	g.w.plainNote("server %d %s", who.who, what)
+	g.w.traceUser("server %d %s", who.server, what)
 }
 
-// plainPlace says where a machine stands.
-func (g *guests) plainPlace(count uint64) string {
+// describeIndex says where a machine stands.
+func (g *userOracle) describeIndex(count uint64) string {
 	if count == 0 || count > uint64(len(g.changes)) {
 		return "has executed nothing"
 	}
 	return fmt.Sprintf("has executed everything up to index %d", g.changes[count-1].entry.Index)
 }
 
-// textMax is how much of a command is shown as text.
-const textMax = 100
+// textBytesMax is how much of a command is shown as text.
+const textBytesMax = 100
 
-// text is b as text in quotes if it can be printed, and otherwise as shown has it.
-func text(b []byte) string {
-	part := b[:min(len(b), textMax)]
+// formatText is b as text in quotes if it can be printed, and otherwise as shown has it.
+func formatText(b []byte) string {
+	part := b[:min(len(b), textBytesMax)]
 	if len(b) == 0 || strings.ContainsFunc(string(part), func(r rune) bool { return r == unicode.ReplacementChar || !unicode.IsGraphic(r) }) {
-		return shown(b)
+		return formatBytes(b)
 	}
 	quoted := fmt.Sprintf("%q", part)
 	if len(part) < len(b) {

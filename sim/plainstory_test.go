@@ -13,27 +13,29 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// numbered gives every command but the one that it saw first a result that no other copy gives. What the simulator itself
+// divergingMachine gives every command but the one that it saw first a result that no other copy gives. What the simulator itself
 // asks for at the end of a run is one command again and again, so it takes a client to find this out.
-type numbered struct {
+type divergingMachine struct {
 	*kv.Machine
-	first *string
-	given *int
+	first   *string
+	counter *int
 }
 
-func (n numbered) Apply(e statemachine.Entry) []byte {
+func (n divergingMachine) Apply(e statemachine.Entry) []byte {
 	if *n.first == "" {
 		*n.first = string(e.Command)
 	}
 	if string(e.Command) != *n.first {
-		*n.given++
+		*n.counter++
 	}
-	return fmt.Append(nil, "result ", *n.given)
+	return fmt.Append(nil, "result ", *n.counter)
 }
 
-func TestTheStoryOfAUsersMachineIsOfItsOwnCommands(t *testing.T) {
+func TestUserTraceShowsCommandsAndOmitsRaftMessages(t *testing.T) {
 	given := 0
-	report, err := CheckClusters(func() statemachine.StateMachine { return onlyMachine{numbered{kv.New(), new(string), &given}} }, smtest.Options{
+	report, err := CheckClusters(func() statemachine.StateMachine {
+		return minimalMachine{divergingMachine{kv.New(), new(string), &given}}
+	}, smtest.Options{
 		Command:            func(r *rand.Rand) []byte { return fmt.Appendf(nil, "join guest-%d", r.IntN(30)) },
 		SnapshotsUnchecked: true,
 	}, Clusters{Runs: 5})
@@ -50,29 +52,29 @@ func TestTheStoryOfAUsersMachineIsOfItsOwnCommands(t *testing.T) {
 	}
 }
 
-// onlyMachine hides what a machine has beside the four methods.
-type onlyMachine struct{ statemachine.StateMachine }
+// minimalMachine hides what a machine has beside the four methods.
+type minimalMachine struct{ statemachine.StateMachine }
 
-func TestABrokenRuleOfOarlocksOwnHasTheFullStory(t *testing.T) {
+func TestLibraryFailureGetsTheFullTrace(t *testing.T) {
 	plan := NewPlan(1)
-	plan.guest = &guestPlan{}
-	w := &world{plan: plan, guests: &guests{}, story: new(strings.Builder)}
-	w.beginPlain()
-	w.fullNote("a message")
-	w.note("a crash")
-	require.Regexp(t, "a message\n.*a crash\n", w.storyTold())
-	w.guests.failed = new(guestFailure)
-	require.Contains(t, w.storyTold(), "a crash")
-	require.NotContains(t, w.storyTold(), "a message")
+	plan.user = &userPlan{}
+	w := &world{plan: plan, userOracle: &userOracle{}, fullTrace: new(strings.Builder)}
+	w.startUserTrace()
+	w.traceFull("a message")
+	w.traceBoth("a crash")
+	require.Regexp(t, "a message\n.*a crash\n", w.selectedTrace())
+	w.userOracle.failure = new(userFailure)
+	require.Contains(t, w.selectedTrace(), "a crash")
+	require.NotContains(t, w.selectedTrace(), "a message")
 }
 
-func TestBytesThatCanBePrintedAreShownAsText(t *testing.T) {
+func TestPrintableBytesAreShownAsText(t *testing.T) {
 	for from, want := range map[string]string{
 		"":                       "no bytes",
 		"note a1 t22":            `"note a1 t22"`,
 		"a\x00":                  "61 00",
 		strings.Repeat("x", 101): `"` + strings.Repeat("x", 100) + `" … (101 bytes)`,
 	} {
-		require.Equal(t, want, text([]byte(from)))
+		require.Equal(t, want, formatText([]byte(from)))
 	}
 }

@@ -62,11 +62,11 @@ type Plan struct {
 	Trouble time.Duration
 
 	Clients []ClientPlan
-	Calls   []Call  // sorted by time
-	Faults  []Fault // sorted by time
-	Orders  []Order // admin requests, sorted by time
+	Calls   []Call         // sorted by time
+	Faults  []Fault        // sorted by time
+	Orders  []AdminRequest // admin requests, sorted by time
 
-	guest *guestPlan // the user's machine that is tested; nil: none
+	user *userPlan // the user's machine that is tested; nil: none
 }
 
 // ClientPlan is one client.
@@ -131,30 +131,30 @@ func NewPlan(seed uint64) *Plan {
 	p.HeartbeatInterval = p.ElectionTimeoutMin / pick[time.Duration](r, 3, 4, 5)
 	p.DelayMax = pick[time.Duration](r, 1, 2, 5, 20) * time.Millisecond
 	p.StepMax = pick[time.Duration](r, 1, 2, 10) * time.Millisecond
-	p.sizes(r)
+	p.chooseSizes(r)
 	more := rand.New(rand.NewPCG(seed, 3))
 	p.Durable, p.ServerBytesFactor = more.IntN(4) == 0, pick(more, 1, 2, 50)
-	p.lean(more)
+	p.chooseShape(more)
 	orders := rand.New(rand.NewPCG(seed, 4))
-	p.plantOperator(orders)
-	p.Trouble = 18*time.Second + upTo(r, 14*time.Second)
-	p.plantCalls(r)
-	p.plantFaults(rand.New(rand.NewPCG(seed, 2)))
-	p.plantShape(more)
+	p.chooseOperator(orders)
+	p.Trouble = 18*time.Second + randomDuration(r, 14*time.Second)
+	p.addCalls(r)
+	p.addFaults(rand.New(rand.NewPCG(seed, 2)))
+	p.addShapeFaults(more)
 	if more.IntN(4) == 0 { // while the groups are born, which does not take long
-		p.plant(Fault{
-			At: upTo(more, 2*p.HeartbeatInterval), Kind: pick(more, FaultCrash, FaultCrash, FaultPowerCut), Server: more.IntN(p.Servers),
-			N: 1 + more.IntN(12), For: upTo(more, 2*p.ElectionTimeoutMax),
+		p.addFault(Fault{
+			At: randomDuration(more, 2*p.HeartbeatInterval), Kind: pick(more, FaultCrash, FaultCrash, FaultPowerCut), Server: more.IntN(p.Servers),
+			N: 1 + more.IntN(12), For: randomDuration(more, 2*p.ElectionTimeoutMax),
 		})
 	}
-	p.plantOrders(orders)
-	p.drift(rand.New(rand.NewPCG(seed, 5)))
-	p.plantReads(rand.New(rand.NewPCG(seed, 6)))
+	p.addAdminRequests(orders)
+	p.chooseClockDrift(rand.New(rand.NewPCG(seed, 5)))
+	p.chooseReadConsistency(rand.New(rand.NewPCG(seed, 6)))
 	if rand.New(rand.NewPCG(seed, 7)).IntN(5) == 0 {
 		p.RestoreMax = 3 * p.ElectionTimeoutMax
 	}
-	p.plantHangs(rand.New(rand.NewPCG(seed, 8)))
-	p.plantRepairs(rand.New(rand.NewPCG(seed, 9)))
+	p.addApplyHangs(rand.New(rand.NewPCG(seed, 8)))
+	p.addRepairs(rand.New(rand.NewPCG(seed, 9)))
 	sortBy(p.Faults, func(f *Fault) time.Duration { return f.At })
 	sortBy(p.Calls, func(c *Call) time.Duration { return c.At })
 	return p
@@ -162,7 +162,7 @@ func NewPlan(seed uint64) *Plan {
 
 func pick[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choices))] }
 
-func (p *Plan) sizes(r *rand.Rand) {
+func (p *Plan) chooseSizes(r *rand.Rand) {
 	p.CommandBytesMax = pick(r, 500, 1500, 5000)
 	p.BlockBytesMax = p.CommandBytesMax + 200 + r.IntN(2*p.CommandBytesMax)
 	p.InflightBytesMax = p.frameBytesMax() * pick(r, 1, 1, 3)
@@ -183,8 +183,8 @@ func (p *Plan) sizes(r *rand.Rand) {
 
 func (p *Plan) frameBytesMax() int { return p.BlockBytesMax + 5000 }
 
-// plantReads decides who answers reads, and what each has to reflect.
-func (p *Plan) plantReads(r *rand.Rand) {
+// chooseReadConsistency decides who answers reads, and what each has to reflect.
+func (p *Plan) chooseReadConsistency(r *rand.Rand) {
 	for i := range p.Clients {
 		p.Clients[i].ReadAny = r.IntN(3) == 0
 	}
@@ -197,37 +197,37 @@ func (p *Plan) plantReads(r *rand.Rand) {
 		case n < 2:
 			c.Consistency.Level = raft.Lease
 		case n < 4:
-			c.Consistency = raft.Consistency{Level: raft.Bounded, MaxAge: 1 + pick(r, 0, upTo(r, p.HeartbeatInterval/2), upTo(r, p.ElectionTimeoutMax))}
+			c.Consistency = raft.Consistency{Level: raft.Bounded, MaxAge: 1 + pick(r, 0, randomDuration(r, p.HeartbeatInterval/2), randomDuration(r, p.ElectionTimeoutMax))}
 			if n == 3 && c.At%2 == 0 {
-				c.Consistency = ownReads
+				c.Consistency = readOwnWrites
 			}
 		}
 	}
-	p.askBehindErrors()
+	p.addReadsAfterErrors()
 }
 
-// ownReads bounds a query by no age, only by what its client has seen.
-var ownReads = raft.Consistency{Level: raft.Bounded, MinIndex: 1}
+// readOwnWrites bounds a query by no age, only by what its client has seen.
+var readOwnWrites = raft.Consistency{Level: raft.Bounded, MinIndex: 1}
 
-// askBehindErrors has clients that read anywhere ask for what a command has done of which they were not told the result.
-func (p *Plan) askBehindErrors() {
+// addReadsAfterErrors has clients that read anywhere ask for what a command has done of which they were not told the result.
+func (p *Plan) addReadsAfterErrors() {
 	large := make([]bool, len(p.Clients))
 	for i := range p.Calls {
 		c := &p.Calls[i]
 		if large[c.Client] && p.Clients[c.Client].ReadAny {
-			c.Kind, c.Size, c.Cancel, c.Consistency = CallRead, 0, 0, ownReads
+			c.Kind, c.Size, c.Cancel, c.Consistency = CallRead, 0, 0, readOwnWrites
 		}
 		large[c.Client] = c.Kind == CallLarge
 	}
 }
 
-// drift decides about leases, and keeps the clocks within their bound where there is to be one.
-func (p *Plan) drift(r *rand.Rand) {
+// chooseClockDrift decides about leases, and keeps the clocks within their bound where there is to be one.
+func (p *Plan) chooseClockDrift(r *rand.Rand) {
 	p.ClockDriftPPM = pick[uint32](r, 0, 1000, 20_000, 100_000)
 	p.Drifts = p.ClockDriftPPM > 0 && r.IntN(6) == 0
 	if p.Drifts || r.IntN(3) == 0 { // clocks as far apart as can be, see unequal
 		for range 1 + p.ClockDriftPPM/25_000 {
-			p.plant(Fault{At: upTo(r, p.Trouble), Kind: FaultClock, Server: leaderServer, N: 1 + 3*r.IntN(20), X: 1.3, For: 4 * p.ElectionTimeoutMax})
+			p.addFault(Fault{At: randomDuration(r, p.Trouble), Kind: FaultClock, Server: leaderServer, N: 1 + 3*r.IntN(20), X: 1.3, For: 4 * p.ElectionTimeoutMax})
 		}
 	}
 	if p.Drifts || p.ClockDriftPPM == 0 {
@@ -240,8 +240,8 @@ func (p *Plan) drift(r *rand.Rand) {
 	}
 }
 
-// plantCalls plans what clients ask for: a steady rain, and bursts.
-func (p *Plan) plantCalls(r *rand.Rand) {
+// addCalls plans what clients ask for: a steady rain, and bursts.
+func (p *Plan) addCalls(r *rand.Rand) {
 	clients := p.Groups + 1 + r.IntN(3)
 	for k := range clients {
 		p.Clients = append(p.Clients, ClientPlan{Group: raft.GroupID(k%p.Groups + 1), Sessionless: r.IntN(4) == 0})
@@ -249,25 +249,25 @@ func (p *Plan) plantCalls(r *rand.Rand) {
 	keys := 10 + r.IntN(keysMax-10+1)
 	calls := 250 + r.IntN(250)
 	for len(p.Calls) < calls {
-		at := upTo(r, p.Trouble)
+		at := randomDuration(r, p.Trouble)
 		burst, heavy := 1, false
 		if r.IntN(25) == 0 {
 			burst, heavy = 2+r.IntN(12), r.IntN(3) == 0
 		}
 		client := r.IntN(clients)
 		for range burst {
-			c := p.call(r, at, client, keys)
+			c := p.randomCall(r, at, client, keys)
 			if heavy {
 				c.Size = max(c.Size, r.IntN(p.CommandBytesMax))
 			}
 			p.Calls = append(p.Calls, c)
-			at += upTo(r, 3*time.Millisecond)
+			at += randomDuration(r, 3*time.Millisecond)
 		}
 	}
 	sortBy(p.Calls, func(c *Call) time.Duration { return c.At })
 }
 
-func (p *Plan) call(r *rand.Rand, at time.Duration, client, keys int) Call {
+func (p *Plan) randomCall(r *rand.Rand, at time.Duration, client, keys int) Call {
 	c := Call{At: at, Client: client, Key: uint8(r.IntN(keys)), Size: commandBytes + r.IntN(60)}
 	switch n := r.IntN(100); {
 	case n < 22:
@@ -296,7 +296,7 @@ func (p *Plan) call(r *rand.Rand, at time.Duration, client, keys int) Call {
 		c.Size = r.IntN(p.CommandBytesMax)
 	}
 	if r.IntN(12) == 0 {
-		c.Cancel = 1 + upTo(r, 800*time.Millisecond)
+		c.Cancel = 1 + randomDuration(r, 800*time.Millisecond)
 	}
 	return c
 }

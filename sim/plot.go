@@ -9,140 +9,140 @@ import (
 // Some harm needs several things one after the other, at the right moments, which chance rarely brings. A plot is a fault that
 // watches what happens and does the next thing then.
 
-type plot interface {
-	// takes reports whether it has taken a message that leaves a server, to deliver it when it likes.
-	takes(from *host, m *raft.Message) bool
+type scenario interface {
+	// intercept reports whether it has taken a message that leaves a server, to deliver it when it likes.
+	intercept(from *host, m *raft.Message) bool
 }
 
-// usurpation is a plot around an election. A leader is cut off until somebody asks for votes. Then all but the candidate
+// lateVoteScenario is a plot around an election. A leader is cut off until somebody asks for votes. Then all but the candidate
 // hear the leader again for a short while, and the requests for votes come late: to servers that have gone on meanwhile.
-type usurpation struct {
-	n         *network
-	leader    *host
-	candidate *host         // nil: nobody has asked yet
-	open      time.Duration // until then the leader is heard again
+type lateVoteScenario struct {
+	n              *network
+	leader         *host
+	candidate      *host         // nil: nobody has asked yet
+	reachableUntil time.Duration // until then the leader is heard again
 }
 
-func (n *network) usurp(leader *host) (end func()) {
-	u := &usurpation{n: n, leader: leader}
-	n.plot = u
+func (n *network) startLateVoteScenario(leader *host) (end func()) {
+	u := &lateVoteScenario{n: n, leader: leader}
+	n.scenario = u
 	restore := n.addCut(u.cut)
 	return func() {
 		restore()
-		if n.plot == u {
-			n.plot = nil
+		if n.scenario == u {
+			n.scenario = nil
 		}
 	}
 }
 
-func (u *usurpation) cut(from, to int) bool {
+func (u *lateVoteScenario) cut(from, to int) bool {
 	switch {
 	case from != u.leader.number && to != u.leader.number:
 		return false
 	case u.candidate == nil || from == u.candidate.number || to == u.candidate.number:
 		return true
 	}
-	return u.n.w.now > u.open
+	return u.n.w.now > u.reachableUntil
 }
 
-func (u *usurpation) takes(from *host, m *raft.Message) bool {
+func (u *lateVoteScenario) intercept(from *host, m *raft.Message) bool {
 	if m.Type != raft.MessageVoteRequest || from == u.leader {
 		return false
 	}
 	w := u.n.w
 	timeout := w.plan.ElectionTimeoutMin
 	if u.candidate == nil {
-		u.candidate, u.open = from, w.now+timeout/2
+		u.candidate, u.reachableUntil = from, w.now+timeout/2
 	}
 	if from != u.candidate {
 		return false
 	}
 	late := *m // the slice that it stands in is used again
-	w.after(timeout+upTo(w.nets, timeout), func() { u.n.deliver(late, w.find(late.To, late.ToStore), from) })
+	w.after(timeout+randomDuration(w.netRand, timeout), func() { u.n.deliver(late, w.findHost(late.To, late.ToStore), from) })
 	return true
 }
 
-// hearsay is a plot around reads. The answers to a leader's last heartbeats are held up, and then it is cut off and paused. The
+// staleHeartbeatScenario is a plot around reads. The answers to a leader's last heartbeats are held up, and then it is cut off and paused. The
 // others elect another one and go on. When it runs again it finds reads that were asked meanwhile, and then those answers
 // come, which were given long before.
-type hearsay struct {
-	w      *world
-	leader *host
-	group  int
-	awake  bool // the leader is not paused: it may still hope for a lease when the answers come, as soon as another one is elected
-	held   []raft.Message
+type staleHeartbeatScenario struct {
+	w             *world
+	leader        *host
+	group         int
+	skipsPause    bool // the leader is not paused: it may still hope for a lease when the answers come, as soon as another one is elected
+	heldResponses []raft.Message
 }
 
-// hearsay begins the plot, if there is a leader.
-func (w *world) hearsay(f *Fault) bool {
-	leader := w.target(&Fault{Server: leaderServer, N: f.N})
+// startStaleHeartbeatScenario begins the plot, if there is a leader.
+func (w *world) startStaleHeartbeatScenario(f *Fault) bool {
+	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil {
 		return false
 	}
-	p := &hearsay{w: w, leader: leader, group: f.N % w.plan.Groups, awake: f.N%8 == 0}
-	w.net.plot = p
-	w.after(w.plan.HeartbeatInterval*3/2, p.part)
+	p := &staleHeartbeatScenario{w: w, leader: leader, group: f.N % w.plan.Groups, skipsPause: f.N%8 == 0}
+	w.net.scenario = p
+	w.after(w.plan.HeartbeatInterval*3/2, p.isolateLeader)
 	return true
 }
 
-func (p *hearsay) takes(_ *host, m *raft.Message) bool {
+func (p *staleHeartbeatScenario) intercept(_ *host, m *raft.Message) bool {
 	if m.To != p.leader.id || !m.ToStore.IsZero() && m.ToStore != p.leader.identity.Store || m.Type != raft.MessageHeartbeatResponse && m.Type != raft.MessageAppendResponse {
 		return false
 	}
-	p.held = append(p.held, *m)
+	p.heldResponses = append(p.heldResponses, *m)
 	return true
 }
 
-// part cuts the leader off and pauses it.
-func (p *hearsay) part() {
+// isolateLeader cuts the leader off and pauses it.
+func (p *staleHeartbeatScenario) isolateLeader() {
 	w := p.w
-	if w.calm || w.net.plot != p {
+	if w.faultsEnded || w.net.scenario != p {
 		return
 	}
-	w.net.plot = nil
-	if p.awake {
-		p.listen()
+	w.net.scenario = nil
+	if p.skipsPause {
+		p.deliverAfterElection()
 		return
 	}
-	pause := w.plan.ElectionTimeoutMax + upTo(w.nets, w.plan.ElectionTimeoutMax)
+	pause := w.plan.ElectionTimeoutMax + randomDuration(w.netRand, w.plan.ElectionTimeoutMax)
 	p.leader.pause(pause)
-	w.note("server %d is cut off and pauses for %v, and %d responses to it are delayed", p.leader.id, pause, len(p.held))
+	w.traceBoth("server %d is cut off and pauses for %v, and %d responses to it are delayed", p.leader.id, pause, len(p.heldResponses))
 	end := w.net.addCut(func(from, to int) bool { return from == p.leader.number || to == p.leader.number })
-	for _, m := range p.held {
-		w.after(pause+w.plan.StepMax/2+upTo(w.nets, w.plan.StepMax), func() {
+	for _, m := range p.heldResponses {
+		w.after(pause+w.plan.StepMax/2+randomDuration(w.netRand, w.plan.StepMax), func() {
 			p.leader.after(0, func() { p.leader.receive(m) })
 		})
 	}
-	p.leader.after(pause, p.ask)
+	p.leader.after(pause, p.readAtOldLeader)
 	w.after(pause+w.plan.ElectionTimeoutMin, func() {
-		if !w.calm {
+		if !w.faultsEnded {
 			end()
 		}
 	})
 }
 
-// listen cuts the leader off and has it hear what it was answered when somebody else leads.
-func (p *hearsay) listen() {
+// deliverAfterElection cuts the leader off and has it hear what it was answered when somebody else leads.
+func (p *staleHeartbeatScenario) deliverAfterElection() {
 	w, o, timeout := p.w, p.w.oracle.groups[p.group], p.w.plan.ElectionTimeoutMax
-	w.note("server %v is cut off, and %d responses to it are delayed until another server is leader", p.leader, len(p.held))
+	w.traceBoth("server %v is cut off, and %d responses to it are delayed until another server is leader", p.leader, len(p.heldResponses))
 	end := w.net.addCut(func(from, to int) bool { return from == p.leader.number || to == p.leader.number })
 	was, until := o.termMax, w.now+2*timeout
 	var look func()
 	look = func() {
 		switch {
-		case w.calm:
+		case w.faultsEnded:
 			return
 		case o.termMax > was:
-			for _, m := range p.held {
+			for _, m := range p.heldResponses {
 				p.leader.after(0, func() { p.leader.receive(m) })
 			}
-			p.leader.after(w.plan.StepMax, p.ask)
+			p.leader.after(w.plan.StepMax, p.readAtOldLeader)
 		case w.now < until:
 			w.after(w.plan.StepMax, look)
 			return
 		}
 		w.after(w.plan.ElectionTimeoutMin/2, func() {
-			if !w.calm {
+			if !w.faultsEnded {
 				end()
 			}
 		})
@@ -150,21 +150,21 @@ func (p *hearsay) listen() {
 	look()
 }
 
-// ask has somebody who knows of nothing read at the former leader.
-func (p *hearsay) ask() {
+// readAtOldLeader has somebody who knows of nothing read at the former leader.
+func (p *staleHeartbeatScenario) readAtOldLeader() {
 	for _, r := range p.leader.replicas {
-		if o := r.oracle; r.seen.role == raft.RoleLeader && !r.seen.ended {
-			k := &op{kind: CallRead, group: o, invoked: p.w.now, floor: o.told}
-			r.in.Query([]byte{k.key}, raft.Consistency{}, true, probeDone{k})
-			r.poke()
+		if o := r.oracle; r.seen.role == raft.RoleLeader && !r.seen.stopped {
+			k := &op{kind: CallRead, group: o, invoked: p.w.now, acknowledgedAtStart: o.acknowledged}
+			r.in.Query([]byte{k.key}, raft.Consistency{}, true, probeCompletion{k})
+			r.scheduleTurn()
 		}
 	}
 }
 
-// slowHeirs slows the state machines of all servers but the leader's, and then has the leader crash: whoever comes after it has
+// startSlowFollowersScenario slows the state machines of all servers but the leader's, and then has the leader crash: whoever comes after it has
 // much to execute that was answered already.
-func (w *world) slowHeirs(f *Fault) bool {
-	leader := w.target(&Fault{Server: leaderServer, N: f.N})
+func (w *world) startSlowFollowersScenario(f *Fault) bool {
+	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil {
 		return false
 	}
@@ -172,35 +172,35 @@ func (w *world) slowHeirs(f *Fault) bool {
 	slow := float64(p.ElectionTimeoutMax) / float64(p.StepMax) * (1 + 4*f.X/slowApplyMax) // an election is not over before they are done
 	for _, h := range w.hosts {
 		if h != leader {
-			h.slowApply = slow
-			w.after(f.For, func() { h.slowApply = 0 })
+			h.applySlowdown = slow
+			w.after(f.For, func() { h.applySlowdown = 0 })
 		}
 	}
 	w.after(f.For/2, func() {
-		if !w.calm {
+		if !w.faultsEnded {
 			leader.crash(f.For)
 		}
 	})
 	return true
 }
 
-// lonely has a leader that is being cut off told to step down, and in the same turn asked for something, while it still leads.
-func (w *world) lonely(h *host, f *Fault) {
-	w.after(min(f.For, w.plan.ElectionTimeoutMin/2+upTo(w.nets, w.plan.ElectionTimeoutMin/2)), func() {
+// stepDownWhileIsolated has a leader that is being cut off told to step down, and in the same turn asked for something, while it still leads.
+func (w *world) stepDownWhileIsolated(h *host, f *Fault) {
+	w.after(min(f.For, w.plan.ElectionTimeoutMin/2+randomDuration(w.netRand, w.plan.ElectionTimeoutMin/2)), func() {
 		for _, r := range h.replicas {
-			if w.calm || w.late() || r.seen.role != raft.RoleLeader || r.seen.ended {
+			if w.faultsEnded || w.tooLateForTransfer() || r.seen.role != raft.RoleLeader || r.seen.stopped {
 				continue
 			}
-			w.note("server %v is told to step down in group %d", h, r.group)
-			r.command()
+			w.traceBoth("server %v is told to step down in group %d", h, r.group)
+			r.proposeLocally()
 			r.in.StepDown(nobody{})
-			r.poke()
+			r.scheduleTurn()
 		}
 	})
 }
 
-// late reports whether it is too late to have leadership given away: that would still be under way when nothing fails any more.
-func (w *world) late() bool {
+// tooLateForTransfer reports whether it is too late to have leadership given away: that would still be under way when nothing fails any more.
+func (w *world) tooLateForTransfer() bool {
 	return w.now+2*w.plan.ElectionTimeoutMax >= startTime+w.plan.Trouble
 }
 

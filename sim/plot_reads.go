@@ -6,38 +6,38 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// lateAnswer is a plot around the reads of a server that does not lead. It gets no entries for a while, its first question for
+// lateReadIndexScenario is a plot around the reads of a server that does not lead. It gets no entries for a while, its first question for
 // an index is answered late, and the others go on meanwhile. The late answer comes when the question has been answered again and
 // a newer one is under way; or it comes for its own question, and somebody wants what is hardly older than a moment.
-type lateAnswer struct {
-	w        *world
-	follower *host
-	group    int
-	aged     bool // the answer comes for its own question
-	first    raft.Message
-	answers  int
-	round    raft.Round // of the first question
-	floor    uint64     // what was known when it was asked
-	again    bool       // it was answered again
-	next     bool       // a newer question was asked for
-	ready    bool       // and is on its way
-	left     int        // so often it is still looked
+type lateReadIndexScenario struct {
+	w                   *world
+	follower            *host
+	group               int
+	answersOwnRequest   bool // the answer comes for its own question
+	heldResponse        raft.Message
+	heldCount           int
+	round               raft.Round // of the first question
+	acknowledgedAtStart uint64     // what was known when it was asked
+	answeredAgain       bool       // it was answered again
+	secondReadStarted   bool       // a newer question was asked for
+	secondRequestSent   bool       // and is on its way
+	pollsLeft           int        // so often it is still looked
 }
 
-// lateAnswer begins the plot, if somebody leads and somebody follows.
-func (w *world) lateAnswer(f *Fault) bool {
-	leader := w.target(&Fault{Server: leaderServer, N: f.N})
+// startLateReadIndexScenario begins the plot, if somebody leads and somebody follows.
+func (w *world) startLateReadIndexScenario(f *Fault) bool {
+	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil {
 		return false
 	}
-	p := &lateAnswer{w: w, group: f.N % w.plan.Groups, aged: f.N%4 == 1, left: int(6 * w.plan.ElectionTimeoutMax / w.plan.StepMax)}
+	p := &lateReadIndexScenario{w: w, group: f.N % w.plan.Groups, answersOwnRequest: f.N%4 == 1, pollsLeft: int(6 * w.plan.ElectionTimeoutMax / w.plan.StepMax)}
 	lead := &leader.replicas[p.group].seen
 	for k := range w.hosts {
 		h := w.hosts[(k+f.N)%len(w.hosts)]
-		if h == leader || !h.up || h.pausedUntil > w.now || !h.in(lead.membership.Voters) {
+		if h == leader || !h.up || h.pausedUntil > w.now || !h.isAmong(lead.membership.Voters) {
 			continue
 		}
-		if r := h.replicas[p.group]; r.seen.leader == leader.id && r.seen.applied == lead.commit && !r.seen.ended {
+		if r := h.replicas[p.group]; r.seen.leader == leader.id && r.seen.applied == lead.commit && !r.seen.stopped {
 			p.follower = h
 			break
 		}
@@ -45,108 +45,108 @@ func (w *world) lateAnswer(f *Fault) bool {
 	if p.follower == nil || len(lead.membership.Voters) < 3 {
 		return false
 	}
-	w.note("server %v gets no entries, and its first request for a read index is answered late", p.follower)
-	p.floor = w.oracle.groups[p.group].told
-	w.net.plot = p
-	p.ask(raft.Consistency{})
-	p.look()
+	w.traceBoth("server %v gets no entries, and its first request for a read index is answered late", p.follower)
+	p.acknowledgedAtStart = w.oracle.groups[p.group].acknowledged
+	w.net.scenario = p
+	p.readAtFollower(raft.Consistency{})
+	p.poll()
 	return true
 }
 
-func (p *lateAnswer) takes(from *host, m *raft.Message) bool {
+func (p *lateReadIndexScenario) intercept(from *host, m *raft.Message) bool {
 	if int(m.Group) != p.group+1 {
 		return false
 	}
-	to := p.w.find(m.To, m.ToStore)
+	to := p.w.findHost(m.To, m.ToStore)
 	switch {
 	case m.Type == raft.MessageAppendRequest && to == p.follower:
 		return true
 	case m.Type == raft.MessageReadIndexRequest && from == p.follower:
-		p.ready = p.ready || p.next && m.Round > p.round
-		return p.ready
+		p.secondRequestSent = p.secondRequestSent || p.secondReadStarted && m.Round > p.round
+		return p.secondRequestSent
 	case m.Type != raft.MessageReadIndexResponse || to != p.follower:
 		return false
-	case p.answers == 0 || p.aged && m.Round == p.round:
-		if p.answers == 0 {
-			p.first, p.round = *m, m.Round
+	case p.heldCount == 0 || p.answersOwnRequest && m.Round == p.round:
+		if p.heldCount == 0 {
+			p.heldResponse, p.round = *m, m.Round
 		}
-		p.answers++
+		p.heldCount++
 		return true
 	}
-	p.again = p.again || m.Round == p.round
-	return p.next
+	p.answeredAgain = p.answeredAgain || m.Round == p.round
+	return p.secondReadStarted
 }
 
-// ask has somebody read at the follower.
-func (p *lateAnswer) ask(c raft.Consistency) {
-	p.follower.replicas[p.group].asksWithin(c)
+// readAtFollower has somebody read at the follower.
+func (p *lateReadIndexScenario) readAtFollower(c raft.Consistency) {
+	p.follower.replicas[p.group].readLocally(c)
 }
 
-// look does what is next, as soon as its time has come.
-func (p *lateAnswer) look() {
+// poll does what is next, as soon as its time has come.
+func (p *lateReadIndexScenario) poll() {
 	w := p.w
-	if w.calm || w.net.plot != p {
+	if w.faultsEnded || w.net.scenario != p {
 		return
 	}
-	if p.left--; p.left == 0 || !p.follower.up {
-		w.net.plot = nil
+	if p.pollsLeft--; p.pollsLeft == 0 || !p.follower.up {
+		w.net.scenario = nil
 		return
 	}
-	passed := p.answers > 0 && w.oracle.groups[p.group].told > p.floor
+	passed := p.heldCount > 0 && w.oracle.groups[p.group].acknowledged > p.acknowledgedAtStart
 	switch {
 	case !passed:
-	case p.aged:
-		w.after(8*w.plan.StepMax, p.come) // what was told then was not told a moment ago
+	case p.answersOwnRequest:
+		w.after(8*w.plan.StepMax, p.deliverResponse) // what was told then was not told a moment ago
 		w.after(9*w.plan.StepMax, func() {
-			if !w.calm && p.follower.up {
-				p.ask(raft.Consistency{Level: raft.Bounded, MaxAge: w.plan.StepMax * 2})
+			if !w.faultsEnded && p.follower.up {
+				p.readAtFollower(raft.Consistency{Level: raft.Bounded, MaxAge: w.plan.StepMax * 2})
 			}
 		})
 		return
-	case p.ready:
-		p.come()
+	case p.secondRequestSent:
+		p.deliverResponse()
 		return
-	case p.again && !p.next:
-		p.next = true
-		p.ask(raft.Consistency{})
+	case p.answeredAgain && !p.secondReadStarted:
+		p.secondReadStarted = true
+		p.readAtFollower(raft.Consistency{})
 	}
-	w.after(w.plan.StepMax/2, p.look)
+	w.after(w.plan.StepMax/2, p.poll)
 }
 
-// come has the late answer arrive.
-func (p *lateAnswer) come() {
+// deliverResponse has the late answer arrive.
+func (p *lateReadIndexScenario) deliverResponse() {
 	w := p.w
-	if w.calm || w.net.plot != p {
+	if w.faultsEnded || w.net.scenario != p {
 		return
 	}
-	w.saw(sawLateAnswer)
-	w.note("the late answer comes to server %v", p.follower)
-	p.follower.after(0, func() { p.follower.receive(p.first) })
+	w.countSituation(sawLateReadIndex)
+	w.traceBoth("the late answer comes to server %v", p.follower)
+	p.follower.after(0, func() { p.follower.receive(p.heldResponse) })
 	w.after(w.plan.StepMax*4, func() {
-		if !w.calm && w.net.plot == p {
-			w.net.plot = nil
+		if !w.faultsEnded && w.net.scenario == p {
+			w.net.scenario = nil
 		}
 	})
 }
 
-// brokenPromise is a plot around a lease that rests on one follower alone, which has promised to vote for nobody else for a
+// lostPromiseScenario is a plot around a lease that rests on one follower alone, which has promised to vote for nobody else for a
 // while. The third server has long lost the leader, and as soon as it asks, the follower starts anew and hears nothing but that.
-type brokenPromise struct {
+type lostPromiseScenario struct {
 	w                       *world
 	leader, follower, rival *host
 	group                   int
-	begun                   bool
-	left                    int // so often it is still looked
-	end                     []func()
+	triggered               bool
+	pollsLeft               int // so often it is still looked
+	removeCuts              []func()
 }
 
-// brokenPromise begins the plot, if a leader of three has a lease.
-func (w *world) brokenPromise(f *Fault) bool {
-	leader := w.target(&Fault{Server: leaderServer, N: f.N})
+// startLostPromiseScenario begins the plot, if a leader of three has a lease.
+func (w *world) startLostPromiseScenario(f *Fault) bool {
+	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil || w.plan.Drifts {
 		return false
 	}
-	p := &brokenPromise{w: w, leader: leader, group: f.N % w.plan.Groups, left: int(4 * w.plan.ElectionTimeoutMax / w.plan.StepMax)}
+	p := &lostPromiseScenario{w: w, leader: leader, group: f.N % w.plan.Groups, pollsLeft: int(4 * w.plan.ElectionTimeoutMax / w.plan.StepMax)}
 	seen := &leader.replicas[p.group].seen
 	var others []*host
 	for _, m := range seen.membership.Voters {
@@ -161,55 +161,55 @@ func (w *world) brokenPromise(f *Fault) bool {
 		slices.Reverse(others)
 	}
 	p.follower, p.rival = others[0], others[1]
-	w.note("server %v will lose its lease promise to server %v when server %v requests a vote", p.follower, leader, p.rival)
-	w.net.plot = p
-	p.cut(leader, p.rival)
-	p.look()
+	w.traceBoth("server %v will lose its lease promise to server %v when server %v requests a vote", p.follower, leader, p.rival)
+	w.net.scenario = p
+	p.cutLink(leader, p.rival)
+	p.poll()
 	return true
 }
 
-func (p *brokenPromise) cut(a, b *host) {
-	p.end = append(p.end, p.w.net.addCut(func(from, to int) bool {
+func (p *lostPromiseScenario) cutLink(a, b *host) {
+	p.removeCuts = append(p.removeCuts, p.w.net.addCut(func(from, to int) bool {
 		return from == a.number && to == b.number || from == b.number && to == a.number
 	}))
 }
 
-func (p *brokenPromise) takes(from *host, m *raft.Message) bool {
+func (p *lostPromiseScenario) intercept(from *host, m *raft.Message) bool {
 	w := p.w
-	if p.begun || from != p.rival || m.Type != raft.MessagePreVoteRequest || int(m.Group) != p.group+1 ||
-		w.find(m.To, m.ToStore) != p.follower || !p.leader.up || !p.leader.replicas[p.group].seen.lease {
+	if p.triggered || from != p.rival || m.Type != raft.MessagePreVoteRequest || int(m.Group) != p.group+1 ||
+		w.findHost(m.To, m.ToStore) != p.follower || !p.leader.up || !p.leader.replicas[p.group].seen.lease {
 		return false
 	}
-	p.begun = true
+	p.triggered = true
 	late := *m // the slice that it stands in is used again
 	w.after(0, func() {
-		w.saw(sawPromiseTested)
-		p.cut(p.leader, p.follower)
+		w.countSituation(sawLeasePromiseLost)
+		p.cutLink(p.leader, p.follower)
 		p.follower.crash(w.plan.StepMax / 2)
 	})
 	w.after(w.plan.StepMax, func() { w.net.deliver(late, p.follower, p.rival) })
-	w.after(w.plan.ElectionTimeoutMin, p.over)
+	w.after(w.plan.ElectionTimeoutMin, p.finish)
 	return true
 }
 
-// look ends the plot if nothing comes of it.
-func (p *brokenPromise) look() {
-	if p.left--; p.left > 0 && p.leader.up && !p.begun {
-		p.w.after(p.w.plan.StepMax, p.look)
-	} else if !p.begun {
-		p.over()
+// poll ends the plot if nothing comes of it.
+func (p *lostPromiseScenario) poll() {
+	if p.pollsLeft--; p.pollsLeft > 0 && p.leader.up && !p.triggered {
+		p.w.after(p.w.plan.StepMax, p.poll)
+	} else if !p.triggered {
+		p.finish()
 	}
 }
 
-func (p *brokenPromise) over() {
-	if p.w.calm || len(p.end) == 0 {
+func (p *lostPromiseScenario) finish() {
+	if p.w.faultsEnded || len(p.removeCuts) == 0 {
 		return
 	}
-	for _, end := range p.end {
+	for _, end := range p.removeCuts {
 		end()
 	}
-	p.end = nil
-	if p.w.net.plot == p {
-		p.w.net.plot = nil
+	p.removeCuts = nil
+	if p.w.net.scenario == p {
+		p.w.net.scenario = nil
 	}
 }

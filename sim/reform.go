@@ -10,120 +10,120 @@ import (
 	"github.com/oarlock/oarlock/server/replicacore"
 )
 
-// reformed looks at what a turn shows of membership and leadership.
-func (o *groupOracle) reformed(r *replica, st *look, work *replicacore.Work) {
+// checkLeadershipEvents looks at what a turn shows of membership and leadership.
+func (o *groupOracle) checkLeadershipEvents(r *replica, st *replicaState, work *replicacore.Work) {
 	for i := range work.Events {
 		switch e := &work.Events[i]; e.Kind {
 		case server.EventTrace:
-			o.w.traceLead(&e.Trace)
+			o.w.countTransferTrace(&e.Trace)
 		case server.EventTransferEnded:
-			o.transferEnded(r, st, e)
+			o.checkTransferResult(r, st, e)
 		case server.EventRemoved:
-			o.w.saw(sawRemovedTold)
+			o.w.countSituation(sawRemovalLearned)
 		}
 	}
 	if st.role == raft.RoleLeader && r.seen.role != raft.RoleLeader {
-		o.elected()
-		o.leasesOf(r, st.term)
+		o.notifyLeaderWaiters()
+		o.checkOtherLeases(r, st.term)
 		for _, h := range o.w.hosts {
-			if h.up && h != r.h && h.replicas[o.group-1].restores > 0 {
-				o.w.saw(sawSlowRestore)
+			if h.up && h != r.h && h.replicas[o.group-1].pendingRestores > 0 {
+				o.w.countSituation(sawSlowRestore)
 			}
 		}
-		if r.restores > 0 {
-			o.w.fail(checkReady, "server %v group %d was elected in term %d while its state machine was being restored", r.h, o.group, st.term)
+		if r.pendingRestores > 0 {
+			o.w.fail(checkRestoredBeforeElected, "server %v group %d was elected in term %d while its state machine was being restored", r.h, o.group, st.term)
 		}
 	}
-	o.lieInWait(r, st)
-	o.meetTwins(r, st)
+	o.triggerStageFault(r, st)
+	o.startDuplicateIDScenario(r, st)
 }
 
-func (w *world) traceLead(t *raft.Trace) {
-	w.tellMachines(t)
+func (w *world) countTransferTrace(t *raft.Trace) {
+	w.countHangTrace(t)
 	switch {
 	case t.Kind == raft.TraceTransfer && t.Reason == "the successor has a higher priority":
-		w.saw(sawPriority)
+		w.countSituation(sawPriority)
 	case t.Kind == raft.TraceTransfer && t.Reason == "the leader's disk does not respond":
-		w.saw(sawHungLeader)
+		w.countSituation(sawHungLeader)
 	}
 }
 
-// transferEnded looks at the end of a transfer that somebody asked for.
-func (o *groupOracle) transferEnded(r *replica, st *look, e *server.Event) {
+// checkTransferResult looks at the end of a transfer that somebody asked for.
+func (o *groupOracle) checkTransferResult(r *replica, st *replicaState, e *server.Event) {
 	leads := st.role == raft.RoleLeader && st.term == r.seen.term
 	switch {
 	case e.Err == nil && st.term == r.seen.term:
 		o.w.fail(checkTransfer, "server %v group %d reports that it has transferred leadership, but is %s of the same term %d", r.h, o.group, st.role, st.term)
 	case e.Err == nil:
-		o.w.saw(sawTransferred)
+		o.w.countSituation(sawTransferred)
 	case errors.Is(e.Err, server.ErrUnknown) && leads:
 		o.w.fail(checkTransfer, "server %v group %d reports that it is not leader any more, but is leader in term %d", r.h, o.group, st.term)
 	case errors.Is(e.Err, server.ErrUnknown):
 	case !leads:
 		o.w.fail(checkTransfer, "server %v group %d reports that it is still leader, but is %s of term %d", r.h, o.group, st.role, st.term)
 	default:
-		o.w.saw(sawTransferTimeout)
+		o.w.countSituation(sawTransferTimeout)
 	}
 }
 
-// leadsOutside: a leader that is no voter any more leads no longer than it takes to hand over, once everybody may know.
-func leadsOutside(r *replica, st *look) error {
-	out := st.role == raft.RoleLeader && !st.membership.Changing() && st.membershipIndex <= st.commit && !r.h.in(st.membership.Voters)
+// nonVoterStepsDown: a leader that is no voter any more leads no longer than it takes to hand over, once everybody may know.
+func nonVoterStepsDown(r *replica, st *replicaState) error {
+	out := st.role == raft.RoleLeader && !st.membership.Changing() && st.membershipIndex <= st.commit && !r.h.isAmong(st.membership.Voters)
 	if !out {
-		r.outside = 0
+		r.nonVoterLeaderSince = 0
 		return nil
 	}
-	now := r.h.local()
-	if r.outside == 0 {
-		r.outside = now
+	now := r.h.localTime()
+	if r.nonVoterLeaderSince == 0 {
+		r.nonVoterLeaderSince = now
 	}
-	if d := now - r.outside; d > 2*r.h.w.plan.ElectionTimeoutMax {
+	if d := now - r.nonVoterLeaderSince; d > 2*r.h.w.plan.ElectionTimeoutMax {
 		return fmt.Errorf("the server is still leader although %v has passed since the commit of a membership that excludes it", d)
 	}
 	return nil
 }
 
-// hungLeads: a leader whose saves do not complete gives leadership away, or up.
-func hungLeads(r *replica, st *look) error {
-	if st.role != raft.RoleLeader || r.saves == 0 {
+// hungLeaderStepsDown: a leader whose saves do not complete gives leadership away, or up.
+func hungLeaderStepsDown(r *replica, st *replicaState) error {
+	if st.role != raft.RoleLeader || r.savesInFlight == 0 {
 		return nil
 	}
 	if len(st.membership.Voters) == 1 { // the only voter leads on: nobody else can
-		r.savedAt = r.h.local()
+		r.saveWaitSince = r.h.localTime()
 	}
-	if d := r.h.local() - r.savedAt; d > 3*r.h.w.plan.ElectionTimeoutMax {
+	if d := r.h.localTime() - r.saveWaitSince; d > 3*r.h.w.plan.ElectionTimeoutMax {
 		return fmt.Errorf("the server is still leader, although none of its disk writes has completed for %v", d)
 	}
 	return nil
 }
 
-// leasesOf holds a leader that was elected in this moment against the leases of others, each by its own clock. Who is paused can
+// checkOtherLeases holds a leader that was elected in this moment against the leases of others, each by its own clock. Who is paused can
 // answer nobody.
-func (o *groupOracle) leasesOf(elected *replica, term raft.Term) {
+func (o *groupOracle) checkOtherLeases(elected *replica, term raft.Term) {
 	w := o.w
 	for _, h := range w.hosts {
 		if !h.up || h == elected.h || h.pausedUntil > w.now {
 			continue
 		}
 		switch s := &h.replicas[o.group-1].seen; {
-		case !s.lease || s.ended || s.term > term || h.local() >= s.leaseEnd: // who was paused may be elected late, in a term that is over
+		case !s.lease || s.stopped || s.term > term || h.localTime() >= s.leaseEnd: // who was paused may be elected late, in a term that is over
 		case w.plan.Drifts:
-			w.saw(sawLeaseOvertaken)
+			w.countSituation(sawLeaseOvertaken)
 		default:
 			w.fail(checkLease, "server %v group %d was elected in term %d, but server %v, leader of term %d, has a lease for another %v",
-				elected.h, o.group, term, h, s.term, s.leaseEnd-h.local())
+				elected.h, o.group, term, h, s.term, s.leaseEnd-h.localTime())
 		}
 	}
 }
 
 // leaseHolds: while a leader has a lease nobody leads a later term, as long as clocks differ by no more than was promised.
-func leaseHolds(r *replica, st *look) error {
+func leaseHolds(r *replica, st *replicaState) error {
 	o := r.oracle
-	if !st.lease || r.h.local() >= st.leaseEnd || o.w.plan.Drifts { // the first is as of its last input
+	if !st.lease || r.h.localTime() >= st.leaseEnd || o.w.plan.Drifts { // the first is as of its last input
 		return nil
 	}
 	if !r.seen.lease {
-		o.w.saw(sawLease)
+		o.w.countSituation(sawLease)
 	}
 	if o.termMax > st.term {
 		return fmt.Errorf("the server is leader of term %d with a lease, but server %v is leader of term %d", st.term, o.w.hosts[o.leaders[o.termMax]-1], o.termMax)
@@ -131,82 +131,82 @@ func leaseHolds(r *replica, st *look) error {
 	return nil
 }
 
-// noteReform counts what a crash interrupts.
-func (h *host) noteReform() {
+// countInterruptedChanges counts what a crash interrupts.
+func (h *host) countInterruptedChanges() {
 	w := h.w
 	for g, r := range h.replicas {
 		switch m := r.seen.membership; {
 		case r.seen.role != raft.RoleLeader:
 		case m.Joint():
-			w.saw(sawCrashInJoint)
+			w.countSituation(sawCrashInJoint)
 		case m.Changing():
-			w.saw(sawCrashInCatchUp)
+			w.countSituation(sawCrashInCatchUp)
 		}
-		if l := w.leading(g); l != nil && l != r && l.r.Err() == nil {
-			if s := l.r.Status(); s.Transferring && s.Successor == h.id {
-				w.saw(sawSuccessorCrashed)
+		if l := w.claimedLeader(g); l != nil && l != r && l.core.Err() == nil {
+			if s := l.core.Status(); s.Transferring && s.Successor == h.id {
+				w.countSituation(sawSuccessorCrashed)
 			}
 		}
 	}
 }
 
-// goesOn counts what the entries of a change show, as a leader appends them.
-func (o *groupOracle) goesOn(r *replica, st *look, was, now raft.MembershipAt) {
+// checkChangeProgress counts what the entries of a change show, as a leader appends them.
+func (o *groupOracle) checkChangeProgress(r *replica, st *replicaState, was, now raft.MembershipAt) {
 	w := o.w
-	if began, _, ok := r.mirror.now.at(was.Index); ok && was.Membership.Changing() && began != st.term {
-		w.saw(sawChangeInherited)
+	if began, _, ok := r.log.requested.entryAt(was.Index); ok && was.Membership.Changing() && began != st.term {
+		w.countSituation(sawChangeInherited)
 	}
 	m := now.Membership
-	if !m.Changing() && was.Membership.Joint() && !r.h.in(m.Voters) {
-		w.saw(sawLeaderLeft)
+	if !m.Changing() && was.Membership.Joint() && !r.h.isAmong(m.Voters) {
+		w.countSituation(sawLeaderLeft)
 	}
 	if !m.Joint() {
 		return
 	}
 	for _, v := range m.Voters {
 		h := w.hostOf(v)
-		if h.in(m.Outgoing) || h == r.h {
+		if h.isAmong(m.Outgoing) || h == r.h {
 			continue
 		}
-		if h.installed {
-			w.saw(sawPromotedAfterSnapshot)
+		if h.installedAsNonVoter {
+			w.countSituation(sawPromotedAfterSnapshot)
 		}
-		if disk := &o.mirrors[h.number-1].disk; h.harmless() && disk.next() <= was.Index {
+		if disk := &o.logs[h.number-1].durable; h.isUndamaged() && disk.next() <= was.Index {
 			w.fail(checkCaughtUp, "server %v group %d makes server %v a voter, although the new voter's log ends at %d, before entry %d, at which the change began", r.h, o.group, h, disk.next()-1, was.Index)
 		}
 	}
 	for _, v := range m.Outgoing {
-		if h := w.hostOf(v); !h.in(m.Voters) && slices.ContainsFunc(m.Voters, func(n raft.Member) bool { return n.ID == v.ID }) {
-			w.saw(sawReplaced)
+		if h := w.hostOf(v); !h.isAmong(m.Voters) && slices.ContainsFunc(m.Voters, func(n raft.Member) bool { return n.ID == v.ID }) {
+			w.countSituation(sawReplaced)
 		}
 	}
 }
 
-// sawOrderRefused counts why a change was refused.
-func (w *world) sawOrderRefused(err error) {
+// countRefusedChange counts why a change was refused.
+func (w *world) countRefusedChange(err error) {
 	switch {
 	case errors.Is(err, server.ErrChangeUnsafe):
-		w.saw(sawChangeUnsafe)
+		w.countSituation(sawChangeUnsafe)
 	case errors.Is(err, server.ErrChangeOpen):
-		w.saw(sawChangeOpen)
+		w.countSituation(sawChangeOpen)
 	case errors.Is(err, server.ErrChangeMoved):
-		w.saw(sawChangeMoved)
+		w.countSituation(sawChangeMoved)
 	case errors.Is(err, server.ErrUnknown):
-		w.saw(sawChangeUnknown)
+		w.countSituation(sawChangeUnknown)
 	}
 }
 
-// told says which server has left a group and does not know it.
-func (w *world) told() string {
+// wrongRemovalStatus says which server has left a group and does not know it.
+func (w *world) wrongRemovalStatus() string {
 	for g, o := range w.oracle.groups {
 		for _, h := range w.hosts {
-			if h.up && h.gone == nil && w.isMember(g, h) && h.replicas[g].r.Status().Removed {
+			if h.up && h.damage == nil && w.isMember(g, h) && h.replicas[g].core.Status().Removed {
 				return sprintf("group %d: server %v is a member, but reports that it was removed", o.group, h)
 			}
-			if !h.up || h.gone != nil || h.formats > 1 || w.isMember(g, h) || !o.wasMember(h) || o.mirrors[h.number-1].now.hard.Lost {
+			if !h.up || h.damage != nil || h.formatCount > 1 || w.isMember(g, h) || !o.wasMember(h) || o.logs[h.number-1].requested.hard.Lost {
 				continue
 			}
-			st := h.replicas[g].r.Status()
+			st := h.replicas[g].core.Status()
 			asks := slices.Concat(st.Status.Membership.Voters, st.Status.Membership.Outgoing)
 			if !slices.ContainsFunc(asks, func(v raft.Member) bool { return w.isMember(g, w.hostOf(v)) }) {
 				continue // all whom it asks have left as well, and may know of their own leaving only
@@ -224,14 +224,14 @@ func (w *world) told() string {
 // wasMember reports whether a server has known itself to be one. It does not count if it goes by an addition that was cut off: whatever is in
 // force is older than that, and so nobody can tell it.
 func (o *groupOracle) wasMember(h *host) bool {
-	return o.wasInForce(o.mirrors[h.number-1].now.latest()) && slices.ContainsFunc(o.mirrors[h.number-1].now.members, func(at raft.MembershipAt) bool { return h.in(at.Membership.Members()) })
+	return o.wasCommitted(o.logs[h.number-1].requested.latestMembership()) && slices.ContainsFunc(o.logs[h.number-1].requested.memberships, func(at raft.MembershipAt) bool { return h.isAmong(at.Membership.Members()) })
 }
 
-// quiet is the end of the second phase for groups that servers have left: they start again, and nobody minds.
-func (w *world) quiet() {
+// checkRemovedServersRestart is the end of the second phase for groups that servers have left: they start again, and nobody minds.
+func (w *world) checkRemovedServersRestart() {
 	var left []*host
 	for _, h := range w.hosts {
-		if h.gone == nil && h.up && !slices.ContainsFunc(w.oracle.groups, func(o *groupOracle) bool { return w.isMember(int(o.group-1), h) }) {
+		if h.damage == nil && h.up && !slices.ContainsFunc(w.oracle.groups, func(o *groupOracle) bool { return w.isMember(int(o.group-1), h) }) {
 			left = append(left, h)
 		}
 	}
@@ -247,14 +247,14 @@ func (w *world) quiet() {
 		terms[g] = r.seen.term
 	}
 	for _, h := range left {
-		w.note("server %v, which has left, starts again", h)
+		w.traceBoth("server %v, which has left, starts again", h)
 		h.crash(0)
 	}
-	w.run(w.now + (deafTimeouts+afterTimeouts)*w.plan.ElectionTimeoutMax)
-	w.saw(sawQuiet)
+	w.runUntil(w.now + (cutOffTimeouts+settleTimeouts)*w.plan.ElectionTimeoutMax)
+	w.countSituation(sawRemovedRestarted)
 	for g, o := range w.oracle.groups {
 		if r := w.leaderOf(g); w.failure == nil && (r == nil || r.seen.term != terms[g]) {
-			w.fail(checkQuiet, "group %d: term %d has ended, although nothing happened except that removed servers started again", o.group, terms[g])
+			w.fail(checkRemovedKeepTerm, "group %d: term %d has ended, although nothing happened except that removed servers started again", o.group, terms[g])
 		}
 	}
 }

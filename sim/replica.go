@@ -9,62 +9,62 @@ import (
 
 // replica is one server's copy of one group, with what the shell keeps beside it: what has arrived, its lanes, its alarm.
 type replica struct {
-	h       *host
-	group   raft.GroupID
-	r       *replicacore.Replica
-	machine *machine
-	oracle  *groupOracle
-	mirror  *mirror
-	seen    seen
-	voters  raft.Membership // before its last turn
+	h                  *host
+	group              raft.GroupID
+	core               *replicacore.Replica
+	machine            *machine
+	oracle             *groupOracle
+	log                *logModel
+	seen               observedState
+	previousMembership raft.Membership // before its last turn
 
-	owed       map[*doorCall]bool // requests that it has not answered
-	owedWrites int                // how many of them wait for an entry of the log
+	pendingCalls  map[*serverCall]bool // requests that it has not answered
+	pendingWrites int                  // how many of them wait for an entry of the log
 
-	in       replicacore.Inputs
-	kept     raft.Index // its machine's own storage came so far
-	waiting  int64      // bytes of requests that have arrived since the last turn
-	poked    bool
-	alarmAt  time.Duration // true time of the earliest alarm that is set; 0: none
-	lanes    [5][]replicacore.Job
-	fetch    *replicacore.FetchJob
-	next     *replicacore.FetchJob // waits until the one before has let go of its file
-	read     uint64                // changes that a read here has seen, the most
-	fetches  int                   // transfers that were begun since the last fault
-	taken    int                   // snapshots, since the last fault
-	asking   int                   // requests of fetch that are under way
-	outside  time.Duration         // since when, by its own clock, it leads without being a voter; 0: it does not
-	saves    int                   // that are under way
-	restores int                   // that are to be done
-	savedAt  time.Duration         // since when, by its own clock, it waits for the first of them
-	wants    []raft.Membership     // that were asked for since its last turn
+	in                   replicacore.Inputs
+	machineStoreIndex    raft.Index // its machine's own storage came so far
+	queuedBytes          int64      // bytes of requests that have arrived since the last turn
+	turnScheduled        bool
+	alarmAt              time.Duration // true time of the earliest alarm that is set; 0: none
+	jobQueues            [5][]replicacore.Job
+	fetch                *replicacore.FetchJob
+	nextFetch            *replicacore.FetchJob // waits until the one before has let go of its file
+	changesRead          uint64                // changes that a read here has seen, the most
+	fetches              int                   // transfers that were begun since the last fault
+	snapshotsTaken       int                   // snapshots, since the last fault
+	chunkWorkers         int                   // requests of fetch that are under way
+	nonVoterLeaderSince  time.Duration         // since when, by its own clock, it leads without being a voter; 0: it does not
+	savesInFlight        int                   // that are under way
+	pendingRestores      int                   // that are to be done
+	saveWaitSince        time.Duration         // since when, by its own clock, it waits for the first of them
+	requestedMemberships []raft.Membership     // that were asked for since its last turn
 }
 
-func (r *replica) begin() {
-	r.seen.begin(r)
-	r.poke()
+func (r *replica) startObserving() {
+	r.seen.reset(r)
+	r.scheduleTurn()
 }
 
-// poke sees to it that a turn follows soon; what arrives before it shares it.
-func (r *replica) poke() {
-	if !r.poked {
-		r.poked = true
-		r.h.after(upTo(r.h.w.jobs, r.h.w.plan.StepMax/4), r.turn)
+// scheduleTurn sees to it that a turn follows soon; what arrives before it shares it.
+func (r *replica) scheduleTurn() {
+	if !r.turnScheduled {
+		r.turnScheduled = true
+		r.h.after(randomDuration(r.h.w.jobRand, r.h.w.plan.StepMax/4), r.runTurn)
 	}
 }
 
-func (r *replica) turn() {
-	r.poked = false
+func (r *replica) runTurn() {
+	r.turnScheduled = false
 	h, w := r.h, r.h.w
-	r.oracle.arriving(r)
-	work := r.r.Turn(h.local(), &r.in)
+	r.oracle.recordIncomingMessages(r)
+	work := r.core.Turn(h.localTime(), &r.in)
 	r.in.Reset()
-	r.waiting, r.wants = 0, nil
+	r.queuedBytes, r.requestedMemberships = 0, nil
 	if work.Fenced != nil {
-		h.fenced(r, work.Fenced, work.StoreFailed)
+		h.handleReplicaStop(r, work.Fenced, work.StoreFailed)
 	}
-	r.oracle.turned(r, work)
-	if w.failure != nil || h.burn() {
+	r.oracle.checkTurn(r, work)
+	if w.failure != nil || h.countEffect() {
 		return
 	}
 	for _, j := range work.Jobs {
@@ -73,15 +73,15 @@ func (r *replica) turn() {
 		}
 	}
 	for i := range work.Sends {
-		r.oracle.sent(r, &work.Sends[i])
+		r.oracle.checkSentMessage(r, &work.Sends[i])
 		w.net.send(h, &work.Sends[i])
-		if h.burn() {
-			w.saw(sawCrashInTurn)
+		if h.countEffect() {
+			w.countSituation(sawCrashInTurn)
 			return
 		}
 	}
 	for _, j := range work.Jobs {
-		r.start(j)
+		r.startJob(j)
 	}
 	r.setAlarm(work.Deadline)
 }
@@ -91,7 +91,7 @@ func (r *replica) setAlarm(deadline time.Duration) {
 	if deadline == raft.Never {
 		return
 	}
-	at := r.h.w.now + max(0, r.h.until(deadline))
+	at := r.h.w.now + max(0, r.h.timeUntil(deadline))
 	if r.alarmAt != 0 && r.alarmAt <= at {
 		return
 	}
@@ -101,39 +101,39 @@ func (r *replica) setAlarm(deadline time.Duration) {
 			return // an earlier one was set meanwhile
 		}
 		r.alarmAt = 0
-		if due := r.r.Deadline(); due <= r.h.local() {
-			r.poke()
+		if due := r.core.Deadline(); due <= r.h.localTime() {
+			r.scheduleTurn()
 		} else {
 			r.setAlarm(due)
 		}
 	})
 }
 
-// start queues a job in its lane. A lane runs one job at a time, but for fills, which overlap each other too.
-func (r *replica) start(j replicacore.Job) {
+// startJob queues a job in its lane. A lane runs one job at a time, but for fills, which overlap each other too.
+func (r *replica) startJob(j replicacore.Job) {
 	switch lane := j.Lane(); lane {
 	case replicacore.LaneSave: // the writer has it
 	case replicacore.LaneFill:
-		r.h.after(r.stepTime(j), func() { r.step(j, nil) })
+		r.h.after(r.stepTime(j), func() { r.runJobStep(j, nil) })
 	case replicacore.LaneFetch:
 		r.startFetch(j.(*replicacore.FetchJob))
 	default:
 		if _, ok := j.(*replicacore.RestoreJob); ok {
-			r.restores++
+			r.pendingRestores++
 		}
-		r.lanes[lane] = append(r.lanes[lane], j)
-		if len(r.lanes[lane]) == 1 {
-			r.runLane(lane)
+		r.jobQueues[lane] = append(r.jobQueues[lane], j)
+		if len(r.jobQueues[lane]) == 1 {
+			r.runJobQueue(lane)
 		}
 	}
 }
 
-func (r *replica) runLane(lane replicacore.Lane) {
-	r.h.after(r.stepTime(r.lanes[lane][0]), func() {
-		r.step(r.lanes[lane][0], func() {
-			r.lanes[lane] = r.lanes[lane][1:]
-			if len(r.lanes[lane]) > 0 {
-				r.runLane(lane)
+func (r *replica) runJobQueue(lane replicacore.Lane) {
+	r.h.after(r.stepTime(r.jobQueues[lane][0]), func() {
+		r.runJobStep(r.jobQueues[lane][0], func() {
+			r.jobQueues[lane] = r.jobQueues[lane][1:]
+			if len(r.jobQueues[lane]) > 0 {
+				r.runJobQueue(lane)
 			}
 		})
 	})
@@ -150,25 +150,25 @@ func (r *replica) stepTime(j replicacore.Job) time.Duration {
 
 func (r *replica) stepDelay(j replicacore.Job) time.Duration {
 	h := r.h
-	d := upTo(h.w.jobs, h.w.plan.StepMax)
-	if r.r.Err() != nil {
+	d := randomDuration(h.w.jobRand, h.w.plan.StepMax)
+	if r.core.Err() != nil {
 		return d
 	}
 	switch j.(type) {
 	case *replicacore.ApplyJob, *replicacore.QueryJob:
-		if h.slowApply > 0 {
-			d = time.Duration(float64(d) * h.slowApply)
+		if h.applySlowdown > 0 {
+			d = time.Duration(float64(d) * h.applySlowdown)
 		}
 		if _, applies := j.(*replicacore.ApplyJob); applies {
-			d += max(0, h.applyHeldUntil-h.w.now)
+			d += max(0, h.applyHungUntil-h.w.now)
 		}
 		h.w.recordDelay(d, h.w.plan.StepMax)
 		return d
 	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.MeasureJob:
 		d *= 5
 	case *replicacore.RestoreJob:
-		if slow := h.w.plan.RestoreMax; slow > 0 && !h.w.calm {
-			return h.diskDelay(d) + upTo(h.w.jobs, slow)
+		if slow := h.w.plan.RestoreMax; slow > 0 && !h.w.faultsEnded {
+			return h.diskDelay(d) + randomDuration(h.w.jobRand, slow)
 		}
 	}
 	return h.diskDelay(d)
@@ -176,76 +176,76 @@ func (r *replica) stepDelay(j replicacore.Job) time.Duration {
 
 // diskDelay is how long something takes on this disk that should take d.
 func (h *host) diskDelay(d time.Duration) time.Duration {
-	if h.slowDisk > 0 {
-		d = time.Duration(float64(d) * h.slowDisk)
+	if h.diskSlowdown > 0 {
+		d = time.Duration(float64(d) * h.diskSlowdown)
 	}
-	if h.hungUntil > h.w.now {
-		d += h.hungUntil - h.w.now
+	if h.diskHungUntil > h.w.now {
+		d += h.diskHungUntil - h.w.now
 	}
 	return d
 }
 
-// step does one step of a job; next is called when the job is done.
-func (r *replica) step(j replicacore.Job, next func()) {
+// runJobStep does one step of a job; next is called when the job is done.
+func (r *replica) runJobStep(j replicacore.Job, next func()) {
 	h := r.h
-	if h.burn() {
+	if h.countEffect() {
 		return
 	}
-	if why := r.r.Err(); why != nil {
+	if why := r.core.Err(); why != nil {
 		j.Drop(why)
 	} else {
-		looks := h.store.disk.looks
+		looks := h.store.disk.readCalls
 		done := j.Step()
-		if h.store.dead() { // the power went in the middle of it
-			h.crash(h.downFor)
+		if h.store.lostPower() { // the power went in the middle of it
+			h.crash(h.downtime)
 			return
 		}
 		d := time.Duration(0)
-		if _, ok := j.(*replicacore.ApplyJob); ok && h.store.disk.looks > looks {
-			if d = h.diskDelay(0); h.slowDisk > 0 {
-				d = h.diskDelay(upTo(h.w.disks, h.w.plan.StepMax))
+		if _, ok := j.(*replicacore.ApplyJob); ok && h.store.disk.readCalls > looks {
+			if d = h.diskDelay(0); h.diskSlowdown > 0 {
+				d = h.diskDelay(randomDuration(h.w.diskRand, h.w.plan.StepMax))
 			}
 			h.w.recordDelay(d, h.w.plan.StepMax)
 		}
 		switch {
 		case !done:
-			h.after(d+r.stepTime(j), func() { r.step(j, next) })
+			h.after(d+r.stepTime(j), func() { r.runJobStep(j, next) })
 			return
 		case d > 0:
-			h.w.saw(sawSlowApplyRead)
-			h.after(d, func() { r.done(j, next) })
+			h.w.countSituation(sawSlowApplyRead)
+			h.after(d, func() { r.completeJob(j, next) })
 			return
 		}
 	}
-	r.done(j, next)
+	r.completeJob(j, next)
 }
 
-// done ends a job behind its last step.
-func (r *replica) done(j replicacore.Job, next func()) {
-	if r.h.burn() {
+// completeJob ends a job behind its last step.
+func (r *replica) completeJob(j replicacore.Job, next func()) {
+	if r.h.countEffect() {
 		return
 	}
-	r.finished(j)
+	r.returnJob(j)
 	if next != nil {
 		next()
 	}
 }
 
-// finished gives a job back.
-func (r *replica) finished(j replicacore.Job) {
+// returnJob gives a job back.
+func (r *replica) returnJob(j replicacore.Job) {
 	if _, ok := j.(*replicacore.RestoreJob); ok {
-		r.restores--
+		r.pendingRestores--
 	}
-	r.oracle.finished(r, j)
+	r.oracle.observeFinishedJob(r, j)
 	r.in.Finished = append(r.in.Finished, j)
-	r.poke()
+	r.scheduleTurn()
 }
 
-// writer makes the saves of all groups durable, several in one call, as the shell's does.
-type writer struct {
-	h      *host
-	queue  []queuedSave
-	flying []queuedSave
+// logWriter makes the saves of all groups durable, several in one call, as the shell's does.
+type logWriter struct {
+	h        *host
+	queue    []queuedSave
+	inFlight []queuedSave
 }
 
 type queuedSave struct {
@@ -253,26 +253,26 @@ type queuedSave struct {
 	j *replicacore.SaveJob
 }
 
-// cuts reports whether a save replaces what is on the disk.
-func (q *queuedSave) cuts() bool {
+// truncatesLog reports whether a save replaces what is on the disk.
+func (q *queuedSave) truncatesLog() bool {
 	blocks := q.j.Update().Blocks
-	return len(blocks) > 0 && blocks[0].First() < q.r.mirror.disk.next()
+	return len(blocks) > 0 && blocks[0].First() < q.r.log.durable.next()
 }
 
-func (x *writer) push(r *replica, j *replicacore.SaveJob) {
-	if r.saves++; r.saves == 1 {
-		r.savedAt = r.h.local()
+func (x *logWriter) push(r *replica, j *replicacore.SaveJob) {
+	if r.savesInFlight++; r.savesInFlight == 1 {
+		r.saveWaitSince = r.h.localTime()
 	}
 	x.queue = append(x.queue, queuedSave{r, j})
-	if x.flying == nil && len(x.queue) == 1 {
-		x.h.after(upTo(x.h.w.jobs, x.h.w.plan.StepMax/4), x.gather)
+	if x.inFlight == nil && len(x.queue) == 1 {
+		x.h.after(randomDuration(x.h.w.jobRand, x.h.w.plan.StepMax/4), x.gatherBatch)
 	}
 }
 
-// gather takes what goes into one call: of each group its saves in order, as many as chance wants. Several updates of one
+// gatherBatch takes what goes into one call: of each group its saves in order, as many as chance wants. Several updates of one
 // group go into a call only where all of them carry blocks (PersistentLog.Save).
-func (x *writer) gather() {
-	if x.flying != nil || len(x.queue) == 0 {
+func (x *logWriter) gatherBatch() {
+	if x.inFlight != nil || len(x.queue) == 0 {
 		return
 	}
 	w := x.h.w
@@ -282,7 +282,7 @@ func (x *writer) gather() {
 	for _, q := range x.queue {
 		g, blocks := q.r.group, len(q.j.Update().Blocks) > 0
 		switch {
-		case stopped[g], len(call) > 0 && chance(w.jobs, 0.2), taken[g] && (plain[g] || !blocks):
+		case stopped[g], len(call) > 0 && chance(w.jobRand, 0.2), taken[g] && (plain[g] || !blocks):
 			stopped[g] = true
 			rest = append(rest, q)
 			continue
@@ -294,66 +294,66 @@ func (x *writer) gather() {
 		taken[g], plain[g] = true, plain[g] || !blocks
 		call = append(call, q)
 	}
-	x.queue, x.flying = rest, call
+	x.queue, x.inFlight = rest, call
 	if batched {
-		w.saw(sawBatchedSave)
+		w.countSituation(sawBatchedSave)
 	}
 	if groups > 1 {
-		w.saw(sawSharedSave)
+		w.countSituation(sawSharedSave)
 	}
-	x.h.after(upTo(w.jobs, w.plan.StepMax/4), x.save)
+	x.h.after(randomDuration(w.jobRand, w.plan.StepMax/4), x.writeBatch)
 }
 
-// save writes; the sync takes longer.
-func (x *writer) save() {
+// writeBatch writes; the sync takes longer.
+func (x *logWriter) writeBatch() {
 	h := x.h
-	if h.burn() {
+	if h.countEffect() {
 		return
 	}
-	err := h.write(x.flying)
-	if h.store.dead() {
-		h.crash(h.downFor)
+	err := h.writeSaves(x.inFlight)
+	if h.store.lostPower() {
+		h.crash(h.downtime)
 		return
 	}
-	if h.burn() {
+	if h.countEffect() {
 		return
 	}
-	for _, q := range x.flying {
-		if h.hangsAtCut > 0 && q.cuts() {
-			h.saveHungUntil = max(h.saveHungUntil, min(h.w.now+h.hangsAtCut, startTime+h.w.plan.Trouble))
-			h.hangsAtCut = 0
+	for _, q := range x.inFlight {
+		if h.truncationHang > 0 && q.truncatesLog() {
+			h.saveHungUntil = max(h.saveHungUntil, min(h.w.now+h.truncationHang, startTime+h.w.plan.Trouble))
+			h.truncationHang = 0
 		}
 	}
-	d := max(h.diskDelay(upTo(h.w.jobs, 2*h.w.plan.StepMax)), h.saveHungUntil-h.w.now)
+	d := max(h.diskDelay(randomDuration(h.w.jobRand, 2*h.w.plan.StepMax)), h.saveHungUntil-h.w.now)
 	h.w.recordDelay(d, 2*h.w.plan.StepMax)
-	h.after(d, func() { x.saved(err) })
+	h.after(d, func() { x.completeBatch(err) })
 }
 
-func (x *writer) saved(err error) {
+func (x *logWriter) completeBatch(err error) {
 	h := x.h
-	if h.burn() {
+	if h.countEffect() {
 		return
 	}
 	if err == nil {
 		err = h.store.sync()
 	}
 	if err == nil {
-		for _, q := range x.flying {
-			q.r.oracle.saved(q.r, q.j)
+		for _, q := range x.inFlight {
+			q.r.oracle.recordDurableSave(q.r, q.j)
 		}
 	}
-	if h.burn() {
+	if h.countEffect() {
 		return
 	}
-	done := x.flying
-	x.flying = nil
+	done := x.inFlight
+	x.inFlight = nil
 	for _, q := range done {
-		q.r.saves--
-		q.r.savedAt = h.local()
+		q.r.savesInFlight--
+		q.r.saveWaitSince = h.localTime()
 		q.j.Finish(err)
-		q.r.finished(q.j)
+		q.r.returnJob(q.j)
 	}
 	if len(x.queue) > 0 {
-		h.after(upTo(h.w.jobs, h.w.plan.StepMax/4), x.gather)
+		h.after(randomDuration(h.w.jobRand, h.w.plan.StepMax/4), x.gatherBatch)
 	}
 }

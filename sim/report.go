@@ -9,7 +9,7 @@ import (
 func (t *Totals) Line() string {
 	n := max(1, t.Runs)
 	return fmt.Sprintf("%d runs, %.1f a second, %.0f virtual seconds per real second per core; average run: %.1f s, %d calls (%d with a known outcome), %.1f faults, %d events; %d failures",
-		t.Runs, float64(t.Runs)/max(t.Elapsed.Seconds(), 1e-9), t.rate(), t.Virtual.Seconds()/float64(n),
+		t.Runs, float64(t.Runs)/max(t.Elapsed.Seconds(), 1e-9), t.speedup(), t.Virtual.Seconds()/float64(n),
 		t.Calls/n, t.Answered/n, float64(t.Faults)/float64(n), t.Steps/uint64(n), len(t.Failures))
 }
 
@@ -17,40 +17,40 @@ func (t *Totals) Line() string {
 // occurred least often. Its argument is the total number of runs planned.
 func (t *Totals) Progress(of int) string {
 	kinds, met, rarest := 0, 0, situation(0)
-	for _, n := range t.tally.faults {
+	for _, n := range t.counts.faults {
 		if n > 0 {
 			kinds++
 		}
 	}
-	for k, n := range t.tally.situations {
+	for k, n := range t.counts.situations {
 		if n > 0 {
 			met++
 		}
-		if s := situation(k); n < t.tally.situations[rarest] && s != sawCheckUnfinished {
+		if s := situation(k); n < t.counts.situations[rarest] && s != sawCheckUnfinished {
 			rarest = s
 		}
 	}
 	return fmt.Sprintf("%d of %d, %.0f a second, %.0f times real time; %d faults covering %d of %d kinds; %d of %d situations, rarest (%d): %s; %d failures",
-		t.Runs, of, float64(t.Runs)/max(t.Elapsed.Seconds(), 1e-9), t.rate(), t.Faults, kinds, int(faultKinds), met, int(situations),
-		t.tally.situations[rarest], situationNames[rarest], len(t.Failures))
+		t.Runs, of, float64(t.Runs)/max(t.Elapsed.Seconds(), 1e-9), t.speedup(), t.Faults, kinds, int(faultKinds), met, int(situationCount),
+		t.counts.situations[rarest], situationNames[rarest], len(t.Failures))
 }
 
-func (t *Totals) rate() float64 { return t.Virtual.Seconds() / max(t.Real.Seconds(), 1e-9) }
+func (t *Totals) speedup() float64 { return t.Virtual.Seconds() / max(t.Real.Seconds(), 1e-9) }
 
-// AimsFrom is the minimum number of runs for which a missed coverage target (see Totals.Aims) is an error. Fewer runs
+// CoverageRunsMin is the minimum number of runs for which a missed coverage target (see Totals.Aims) is an error. Fewer runs
 // are not expected to reach every situation.
-const AimsFrom = 10_000
+const CoverageRunsMin = 10_000
 
-// situationsAtLeast is how often each situation has to come up in AimsFrom runs.
-const situationsAtLeast = 50
+// situationCountMin is how often each situation has to come up in CoverageRunsMin runs.
+const situationCountMin = 50
 
-// unfinishedAtMost is which part of all histories may be too long to be searched through.
-const unfinishedAtMost = 1e-4
+// uncheckedHistoriesShareMax is which part of all histories may be too long to be searched through.
+const uncheckedHistoriesShareMax = 1e-4
 
-// Aims calls f with each coverage target, such as the average number of faults per run, and whether the runs reached
+// CoverageTargets calls f with each coverage target, such as the average number of faults per run, and whether the runs reached
 // it. Targets for individual situations and fault kinds are reported only if they were missed. There is no target for
 // speed.
-func (t *Totals) Aims(f func(reached bool, aim string)) {
+func (t *Totals) CoverageTargets(f func(reached bool, aim string)) {
 	n := float64(max(1, t.Runs))
 	for _, a := range [...]struct {
 		what string
@@ -63,18 +63,18 @@ func (t *Totals) Aims(f func(reached bool, aim string)) {
 	} {
 		f(a.is >= a.aim, fmt.Sprintf("%.1f %s, aim: %.0f", a.is, a.what, a.aim))
 	}
-	for k, count := range t.tally.situations {
-		if s := situation(k); s != sawCheckUnfinished && count < situationsAtLeast {
-			f(false, fmt.Sprintf("%d times %s, aim: %d", count, situationNames[s], situationsAtLeast))
+	for k, count := range t.counts.situations {
+		if s := situation(k); s != sawCheckUnfinished && count < situationCountMin {
+			f(false, fmt.Sprintf("%d times %s, aim: %d", count, situationNames[s], situationCountMin))
 		}
 	}
-	for k, count := range t.tally.faults {
-		if count < situationsAtLeast {
-			f(false, fmt.Sprintf("%d faults of the kind %s, aim: %d", count, FaultKind(k), situationsAtLeast))
+	for k, count := range t.counts.faults {
+		if count < situationCountMin {
+			f(false, fmt.Sprintf("%d faults of the kind %s, aim: %d", count, FaultKind(k), situationCountMin))
 		}
 	}
-	open, checked := float64(t.tally.situations[sawCheckUnfinished]), float64(t.tally.situations[sawRunChecked])
-	f(open <= unfinishedAtMost*checked, fmt.Sprintf("%.0f of %.0f histories were too long to check for linearizability, aim: at most %.0f", open, open+checked, unfinishedAtMost*checked))
+	open, checked := float64(t.counts.situations[sawCheckUnfinished]), float64(t.counts.situations[sawHistoryChecked])
+	f(open <= uncheckedHistoriesShareMax*checked, fmt.Sprintf("%.0f of %.0f histories were too long to check for linearizability, aim: at most %.0f", open, open+checked, uncheckedHistoriesShareMax*checked))
 }
 
 // Verdict describes in plain words the result of a run that broke no rule.
@@ -91,26 +91,26 @@ func (r *Result) Verdict(p *Plan) string {
 // Report writes the totals with their tables: faults by kind, situations, aims.
 func (t *Totals) Report(w io.Writer) {
 	fmt.Fprintln(w, "faults that occurred:")
-	for k, n := range t.tally.faults {
+	for k, n := range t.counts.faults {
 		fmt.Fprintf(w, "  %9d  %s\n", n, FaultKind(k))
 	}
 	fmt.Fprintln(w, "situations:")
-	for k, n := range t.tally.situations {
+	for k, n := range t.counts.situations {
 		fmt.Fprintf(w, "  %9d  %s\n", n, situationNames[k])
 	}
-	if t.Runs < AimsFrom {
+	if t.Runs < CoverageRunsMin {
 		missed := 0
-		t.Aims(func(reached bool, _ string) {
+		t.CoverageTargets(func(reached bool, _ string) {
 			if !reached {
 				missed++
 			}
 		})
-		fmt.Fprintf(w, "The simulator is required to reach all aims only with at least %d runs. These %d runs missed %d of them, which is not a failure with so few runs.\n", AimsFrom, t.Runs, missed)
+		fmt.Fprintf(w, "The simulator is required to reach all aims only with at least %d runs. These %d runs missed %d of them, which is not a failure with so few runs.\n", CoverageRunsMin, t.Runs, missed)
 		fmt.Fprintln(w, t.Line())
 		return
 	}
 	fmt.Fprintln(w, "aims:")
-	t.Aims(func(reached bool, aim string) {
+	t.CoverageTargets(func(reached bool, aim string) {
 		mark := "reached"
 		if !reached {
 			mark = "missed"

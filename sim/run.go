@@ -37,25 +37,25 @@ type Result struct {
 	ByKind   [43]int
 	Coverage Coverage
 
-	tally  tally
-	guests *guests
+	counts     eventCounts
+	userOracle *userOracle
 }
 
 // Run runs a plan to its end, or to the first broken rule.
 func Run(p *Plan, o RunOptions) *Result {
 	w := newWorld(p)
-	defer w.guests.close()
+	defer w.userOracle.close()
 	if o.Story {
-		w.story = new(strings.Builder)
-		w.story.WriteString(p.String())
-		if w.guests != nil {
-			w.beginPlain()
+		w.fullTrace = new(strings.Builder)
+		w.fullTrace.WriteString(p.String())
+		if w.userOracle != nil {
+			w.startUserTrace()
 		}
 	}
-	w.begin()
-	w.run(startTime + p.Trouble)
+	w.schedulePlan()
+	w.runUntil(startTime + p.Trouble)
 	if w.failure == nil {
-		w.heal()
+		w.runRecoveryPhase()
 	}
 	if w.failure == nil && !o.SkipHistories {
 		w.checkHistories()
@@ -63,45 +63,45 @@ func Run(p *Plan, o RunOptions) *Result {
 	return w.result()
 }
 
-// begin plants everything that is planned.
-func (w *world) begin() {
+// schedulePlan plants everything that is planned.
+func (w *world) schedulePlan() {
 	p := w.plan
 	for k := range p.Servers {
 		w.addHost(raft.ServerID(k + 1))
 	}
 	for k := range p.Spares {
-		w.addHost(raft.ServerID(p.Servers + k + 1)).joins = true
+		w.addHost(raft.ServerID(p.Servers + k + 1)).joinsLater = true
 	}
 	for k, c := range p.Clients {
 		w.clients = append(w.clients, w.newClient(k, c))
 	}
 	for _, h := range w.hosts[:p.Servers] {
-		h.began = true
-		w.after(upTo(w.jobs, 100*time.Millisecond), h.start)
+		h.startScheduled = true
+		w.after(randomDuration(w.jobRand, 100*time.Millisecond), h.start)
 	}
 	for i := range p.Calls {
 		c := &p.Calls[i]
 		w.at(startTime+c.At, func() {
 			client := w.clients[c.Client]
-			client.do(func() { client.call(c) })
+			client.whenAwake(func() { client.startCall(c) })
 		})
 	}
 	for i := range p.Faults {
 		f := &p.Faults[i]
-		w.at(startTime+f.At, func() { w.strike(f) })
+		w.at(startTime+f.At, func() { w.injectFault(f) })
 	}
 	for i := range p.Orders {
 		o := &p.Orders[i]
-		w.at(startTime+o.At, func() { w.operator.give(o) })
+		w.at(startTime+o.At, func() { w.operator.submit(o) })
 	}
 }
 
 func (w *world) result() *Result {
 	r := &Result{
 		Failure: w.failure, Digest: w.digest, Virtual: w.now - startTime, Steps: w.steps, Calls: len(w.oracle.ops), Faults: w.faults,
-		tally: w.tally, guests: w.guests,
+		counts: w.counts, userOracle: w.userOracle,
 	}
-	r.ByKind, r.Coverage = r.tally.released()
+	r.ByKind, r.Coverage = r.counts.exportedCounts()
 	for _, k := range w.oracle.ops {
 		if k.ended && k.err == nil {
 			r.Answered++
@@ -110,6 +110,6 @@ func (w *world) result() *Result {
 	for _, o := range w.oracle.groups {
 		r.Changes += len(o.changes)
 	}
-	r.Story = w.storyTold()
+	r.Story = w.selectedTrace()
 	return r
 }

@@ -20,16 +20,16 @@ const (
 	ShapeFill
 	// ShapeForget: stores lose acknowledged data while the leader stays the same.
 	ShapeForget
-	shapes
+	shapeCount
 )
 
-var shapeNames = [shapes]string{ShapeNone: "none", ShapeInstall: "installs over truncations", ShapeFill: "late reads", ShapeForget: "forgetting"}
+var shapeNames = [shapeCount]string{ShapeNone: "none", ShapeInstall: "installs over truncations", ShapeFill: "late reads", ShapeForget: "forgetting"}
 
 // String returns the shape's name.
 func (s Shape) String() string { return shapeNames[s] }
 
-// lean gives a plan its shape, before its calls and faults are planned.
-func (p *Plan) lean(r *rand.Rand) {
+// chooseShape gives a plan its shape, before its calls and faults are planned.
+func (p *Plan) chooseShape(r *rand.Rand) {
 	p.Shape = pick(r, ShapeNone, ShapeNone, ShapeNone, ShapeNone, ShapeNone, ShapeNone, ShapeNone, ShapeInstall, ShapeFill, ShapeForget)
 	if p.Lossy {
 		p.Shape = ShapeNone
@@ -49,37 +49,37 @@ func (p *Plan) lean(r *rand.Rand) {
 	}
 }
 
-// plantShape plants what a shape needs, over and over.
-func (p *Plan) plantShape(r *rand.Rand) {
+// addShapeFaults plants what a shape needs, over and over.
+func (p *Plan) addShapeFaults(r *rand.Rand) {
 	timeout := p.ElectionTimeoutMax
 	step := 10 * timeout
 	if p.Shape == ShapeForget {
 		step = 15 * timeout
 	}
-	for at := 2*time.Second + upTo(r, step); p.Shape != ShapeNone && at < p.Trouble; at += step + upTo(r, step) {
+	for at := 2*time.Second + randomDuration(r, step); p.Shape != ShapeNone && at < p.Trouble; at += step + randomDuration(r, step) {
 		switch p.Shape {
 		case ShapeInstall:
-			away := timeout + upTo(r, 2*timeout)
-			p.plant(Fault{At: at, Kind: FaultRejoin, Server: leaderServer, For: away})
+			away := timeout + randomDuration(r, 2*timeout)
+			p.addFault(Fault{At: at, Kind: FaultRejoin, Server: leaderServer, For: away})
 			for range 8 { // which only the one has that is cut off
-				p.Calls = append(p.Calls, p.call(r, at+upTo(r, timeout/4), r.IntN(len(p.Clients)), keysMax))
+				p.Calls = append(p.Calls, p.randomCall(r, at+randomDuration(r, timeout/4), r.IntN(len(p.Clients)), keysMax))
 			}
-			p.plant(Fault{At: at + away - upTo(r, timeout/4), Kind: FaultLoss, X: 0.1 + 0.3*r.Float64(), For: 2 * away})
+			p.addFault(Fault{At: at + away - randomDuration(r, timeout/4), Kind: FaultLoss, X: 0.1 + 0.3*r.Float64(), For: 2 * away})
 			if p.Servers > 3 {
-				p.plant(Fault{At: at + away + timeout/4 + upTo(r, timeout/2), Kind: FaultIsolate, Server: leaderServer, For: 2 * timeout})
+				p.addFault(Fault{At: at + away + timeout/4 + randomDuration(r, timeout/2), Kind: FaultIsolate, Server: leaderServer, For: 2 * timeout})
 			}
 		case ShapeFill:
 			other := r.IntN(p.Servers)
 			back := at + 3*timeout
-			p.plant(Fault{At: at, Kind: FaultIsolate, Server: other, For: back - at})
-			p.plant(Fault{At: back - upTo(r, timeout/8), Kind: FaultHungDisk, Server: leaderServer, For: 4 * timeout})
-			p.plant(Fault{At: back + 2*p.HeartbeatInterval + upTo(r, timeout/4), Kind: FaultIsolate, Server: leaderServer, For: 3 * timeout})
+			p.addFault(Fault{At: at, Kind: FaultIsolate, Server: other, For: back - at})
+			p.addFault(Fault{At: back - randomDuration(r, timeout/8), Kind: FaultHungDisk, Server: leaderServer, For: 4 * timeout})
+			p.addFault(Fault{At: back + 2*p.HeartbeatInterval + randomDuration(r, timeout/4), Kind: FaultIsolate, Server: leaderServer, For: 3 * timeout})
 		default:
-			kind := pick(r, FaultRollback, FaultRollback, FaultLie, FaultTail, FaultLostWrite)
-			p.plant(Fault{At: at, Kind: kind, Server: r.IntN(p.Servers), N: 1 + r.IntN(12), For: timeout + upTo(r, 3*timeout)})
+			kind := pick(r, FaultRollback, FaultRollback, FaultFakeSync, FaultTail, FaultLostWrite)
+			p.addFault(Fault{At: at, Kind: kind, Server: r.IntN(p.Servers), N: 1 + r.IntN(12), For: timeout + randomDuration(r, 3*timeout)})
 		}
 	}
 }
 
-// plant plans a fault that chance did not.
-func (p *Plan) plant(f Fault) { p.Faults = append(p.Faults, f) }
+// addFault plans a fault that chance did not.
+func (p *Plan) addFault(f Fault) { p.Faults = append(p.Faults, f) }

@@ -14,42 +14,42 @@ func Shrink(p *Plan, r *Result, runs int) (*Plan, *Result) {
 
 // shrink is Shrink that makes no further run once stop is set.
 func shrink(p *Plan, r *Result, runs int, stop *atomic.Bool) (*Plan, *Result) {
-	s := &shrinker{plan: p, result: r, runs: runs, stop: stop}
-	for before := -1; before != s.found && s.runs > 0; {
-		before = s.found
+	s := &shrinker{plan: p, result: r, runsLeft: runs, stop: stop}
+	for before := -1; before != s.improvements && s.runsLeft > 0; {
+		before = s.improvements
 		s.shorten()
-		s.cutFaults()
-		s.cutOrders()
-		s.cutCalls()
-		s.cutServers()
-		s.cutGroups()
+		s.removeFaults()
+		s.removeAdminRequests()
+		s.removeCalls()
+		s.removeServers()
+		s.removeGroups()
 	}
 	return s.plan, s.result
 }
 
 type shrinker struct {
-	plan   *Plan
-	result *Result
-	runs   int // that may still be made
-	stop   *atomic.Bool
-	found  int // how often a smaller plan was found
+	plan         *Plan
+	result       *Result
+	runsLeft     int // that may still be made
+	stop         *atomic.Bool
+	improvements int // how often a smaller plan was found
 }
 
 // try runs a plan and keeps it if it breaks the same rule.
 func (s *shrinker) try(p *Plan) bool {
 	if s.stop.Load() {
-		s.runs = 0
+		s.runsLeft = 0
 	}
-	if s.runs <= 0 {
+	if s.runsLeft <= 0 {
 		return false
 	}
-	s.runs--
-	r := Run(p, RunOptions{SkipHistories: s.result.Failure.Check != checkLinear.number})
+	s.runsLeft--
+	r := Run(p, RunOptions{SkipHistories: s.result.Failure.Check != checkLinearizable.number})
 	if r.Failure == nil || r.Failure.Check != s.result.Failure.Check {
 		return false
 	}
 	s.plan, s.result = p, r
-	s.found++
+	s.improvements++
 	return true
 }
 
@@ -69,34 +69,34 @@ func (s *shrinker) shorten() {
 	c.Trouble = at + 1
 	c.Calls = slices.DeleteFunc(c.Calls, func(k Call) bool { return k.At > at })
 	c.Faults = slices.DeleteFunc(c.Faults, func(f Fault) bool { return f.At > at })
-	c.Orders = slices.DeleteFunc(c.Orders, func(o Order) bool { return o.At > at })
+	c.Orders = slices.DeleteFunc(c.Orders, func(o AdminRequest) bool { return o.At > at })
 	s.try(c)
 }
 
-// cutFaults leaves out faults, many at a time first.
-func (s *shrinker) cutFaults() {
-	cutList(s, func(p *Plan) *[]Fault { return &p.Faults })
+// removeFaults leaves out faults, many at a time first.
+func (s *shrinker) removeFaults() {
+	removeElements(s, func(p *Plan) *[]Fault { return &p.Faults })
 }
 
-// cutOrders leaves out orders, and what waits for the stages of those that are left.
-func (s *shrinker) cutOrders() {
-	cutList(s, func(p *Plan) *[]Order { return &p.Orders })
+// removeAdminRequests leaves out orders, and what waits for the stages of those that are left.
+func (s *shrinker) removeAdminRequests() {
+	removeElements(s, func(p *Plan) *[]AdminRequest { return &p.Orders })
 	for i := range s.plan.Orders {
 		if s.plan.Orders[i].Ambush.Stage != stageNone {
 			c := s.plan.clone()
-			c.Orders[i].Ambush = Ambush{}
+			c.Orders[i].Ambush = StageFault{}
 			s.try(c)
 		}
 	}
 }
 
-func (s *shrinker) cutCalls() {
-	cutList(s, func(p *Plan) *[]Call { return &p.Calls })
+func (s *shrinker) removeCalls() {
+	removeElements(s, func(p *Plan) *[]Call { return &p.Calls })
 }
 
-func cutList[T any](s *shrinker, list func(*Plan) *[]T) {
+func removeElements[T any](s *shrinker, list func(*Plan) *[]T) {
 	for size := len(*list(s.plan)); size > 0; size /= 2 {
-		for at := 0; at < len(*list(s.plan)) && s.runs > 0; {
+		for at := 0; at < len(*list(s.plan)) && s.runsLeft > 0; {
 			c := s.plan.clone()
 			l := list(c)
 			*l = slices.Delete(*l, at, min(at+size, len(*l)))
@@ -107,7 +107,7 @@ func cutList[T any](s *shrinker, list func(*Plan) *[]T) {
 	}
 }
 
-func (s *shrinker) cutServers() {
+func (s *shrinker) removeServers() {
 	for n := 1; n < s.plan.Servers; n++ {
 		c := s.plan.clone()
 		c.Servers = n
@@ -117,8 +117,8 @@ func (s *shrinker) cutServers() {
 	}
 }
 
-// cutGroups leaves one group, and those who ask it.
-func (s *shrinker) cutGroups() {
+// removeGroups leaves one group, and those who ask it.
+func (s *shrinker) removeGroups() {
 	if s.plan.Groups == 1 {
 		return
 	}

@@ -14,11 +14,11 @@ import (
 )
 
 var (
-	simRuns  = flag.Int("sim.runs", 0, "how many seeds are run, if not the usual number")
-	simFrom  = flag.Uint64("sim.from", 1, "the first of them")
-	simSeed  = flag.Uint64("sim.seed", 0, "one seed to be run alone, with its story")
-	simMost  = flag.Int("sim.failures", 1, "after how many failures no further seed is begun")
-	simQuiet = flag.Bool("sim.quiet", false, "no story of a seed, only what came of it")
+	simRuns        = flag.Int("sim.runs", 0, "how many seeds are run, if not the usual number")
+	simFrom        = flag.Uint64("sim.from", 1, "the first of them")
+	simSeed        = flag.Uint64("sim.seed", 0, "one seed to be run alone, with its story")
+	simFailuresMax = flag.Int("sim.failures", 1, "after how many failures no further seed is begun")
+	simQuiet       = flag.Bool("sim.quiet", false, "no story of a seed, only what came of it")
 )
 
 // A run makes much garbage and holds little: four times as much of it as Go lets lie takes a quarter of the time away.
@@ -29,24 +29,26 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// width is how much of a line of progress is shown, so that the next one covers it.
-const width = 190
+// progressLineWidth is how much of a line of progress is shown, so that the next one covers it.
+const progressLineWidth = 190
 
-// usualRuns is how many seeds go test runs.
-const usualRuns = 300
+// defaultRuns is how many seeds go test runs.
+const defaultRuns = 300
 
 func TestNoSeedBreaksARule(t *testing.T) {
 	if *simSeed != 0 {
-		replay(t, *simSeed)
+		runSingleSeed(t, *simSeed)
 		return
 	}
-	m := Many{From: *simFrom, Runs: usualRuns, Workers: runtime.GOMAXPROCS(0), FailuresMax: *simMost, Now: time.Now}
+	m := Many{From: *simFrom, Runs: defaultRuns, Workers: runtime.GOMAXPROCS(0), FailuresMax: *simFailuresMax, Now: time.Now}
 	if testing.Short() {
-		m.Runs = usualRuns / 5
+		m.Runs = defaultRuns / 5
 	}
 	if *simRuns > 0 {
 		m.Runs = *simRuns
-		m.Progress = func(_ int, totals *Totals) { fmt.Fprintf(os.Stderr, "\r%-*.*s", width, width, totals.Progress(m.Runs)) }
+		m.Progress = func(_ int, totals *Totals) {
+			fmt.Fprintf(os.Stderr, "\r%-*.*s", progressLineWidth, progressLineWidth, totals.Progress(m.Runs))
+		}
 	}
 	totals := m.Run()
 	if *simRuns > 0 {
@@ -54,20 +56,20 @@ func TestNoSeedBreaksARule(t *testing.T) {
 		totals.Report(os.Stderr)
 	}
 	t.Log(totals.Line())
-	if len(totals.Failures) == 0 && totals.Runs >= AimsFrom {
-		totals.Aims(func(reached bool, aim string) {
+	if len(totals.Failures) == 0 && totals.Runs >= CoverageRunsMin {
+		totals.CoverageTargets(func(reached bool, aim string) {
 			if !reached {
 				t.Errorf("missed: %s", aim)
 			}
 		})
 	}
 	for _, seed := range totals.Failures {
-		tell(t, seed)
+		reportFailure(t, seed)
 	}
 }
 
-// tell shrinks a failure and tells its story.
-func tell(t *testing.T, seed uint64) {
+// reportFailure shrinks a failure and tells its story.
+func reportFailure(t *testing.T, seed uint64) {
 	plan := NewPlan(seed)
 	r := Run(plan, RunOptions{})
 	if r.Failure == nil {
@@ -84,13 +86,13 @@ func tell(t *testing.T, seed uint64) {
 	t.Logf("shrunk: %v\n%v\nits story is in %s, the whole one is told by: go test ./sim -run TestNoSeed -sim.seed=%d -v", r.Failure, small, file, seed)
 }
 
-func replay(t *testing.T, seed uint64) {
+func runSingleSeed(t *testing.T, seed uint64) {
 	plan := NewPlan(seed)
 	r := Run(plan, RunOptions{Story: !*simQuiet})
 	fmt.Fprint(os.Stdout, r.Story)
 	if r.Failure != nil {
 		t.Logf("%v of virtual time, %d events, %d calls, %d of %d faults, digest %016x", r.Virtual, r.Steps, r.Calls, r.Faults, len(plan.Faults), r.Digest)
-		tell(t, seed)
+		reportFailure(t, seed)
 		return
 	}
 	less := ""
@@ -100,7 +102,7 @@ func replay(t *testing.T, seed uint64) {
 	t.Log(r.Verdict(plan) + less)
 }
 
-func TestTheVerdictTellsPlannedFaultsFromThoseThatCameToPass(t *testing.T) {
+func TestVerdictCountsPlannedAndInjectedFaults(t *testing.T) {
 	plan := NewPlan(17)
 	r := Run(plan, RunOptions{SkipHistories: true})
 	require.Less(t, r.Faults, len(plan.Faults))
@@ -110,13 +112,13 @@ func TestTheVerdictTellsPlannedFaultsFromThoseThatCameToPass(t *testing.T) {
 	require.Contains(t, verdict, "docs/simulation.md")
 }
 
-func TestAReportOfFewRunsSaysThatMissedAimsAreNoFailure(t *testing.T) {
+func TestReportOfFewRunsDoesNotTreatMissedCoverageAsFailure(t *testing.T) {
 	var said strings.Builder
 	(&Totals{Runs: 200}).Report(&said)
 	require.Regexp(t, `200 runs missed \d+ of them, which is not a failure`, said.String())
 }
 
-func TestTheSameSeedTellsTheSameStoryByteForByte(t *testing.T) {
+func TestSameSeedProducesAnIdenticalTrace(t *testing.T) {
 	for seed := uint64(1); seed <= 12; seed++ {
 		one, two := Run(NewPlan(seed), RunOptions{Story: true}), Run(NewPlan(seed), RunOptions{Story: true})
 		require.Equal(t, one.Digest, two.Digest, "seed %d", seed)

@@ -18,15 +18,15 @@ import (
 // store is what of a server outlives its processes: a disk with the files of its snapshots, and a log, which is in memory
 // and knows what a crash leaves of it, or stands in segments on that same disk, byte by byte.
 type store struct {
-	w        *world
-	identity persistentlog.Identity
-	disk     *disk
-	mem      *memlog.Log // nil: the log is on the disk
-	salts    *rand.ChaCha8
-	vaults   []*vault // of the machines of each group; none: they have no storage
+	w             *world
+	identity      persistentlog.Identity
+	disk          *disk
+	memoryLog     *memlog.Log // nil: the log is on the disk
+	salts         *rand.ChaCha8
+	machineStores []*machineStore // of the machines of each group; none: they have no storage
 
-	seg   *seglog.Log // of the process that has it open
-	files *persistentlog.Files
+	segmentLog *seglog.Log // of the process that has it open
+	files      *persistentlog.Files
 }
 
 // The directories of a store.
@@ -36,16 +36,16 @@ const (
 	snapshotsDir = "snapshots"
 )
 
-// format makes a new, empty store.
-func (w *world) format(identity persistentlog.Identity) *store {
+// formatStore makes a new, empty store.
+func (w *world) formatStore(identity persistentlog.Identity) *store {
 	s := &store{w: w, identity: identity, disk: newDisk()}
 	for range w.plan.Groups {
 		if w.plan.Durable {
-			s.vaults = append(s.vaults, newVault(w.disks))
+			s.machineStores = append(s.machineStores, newMachineStore(w.diskRand))
 		}
 	}
 	if !w.plan.Segments {
-		s.mem = memlog.New(identity)
+		s.memoryLog = memlog.New(identity)
 		return s
 	}
 	var seed [32]byte
@@ -73,21 +73,21 @@ func (s *store) open() error {
 	s.files, err = persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir, PieceBytes: 512, SyncBytes: 2048})
 	switch {
 	case err != nil:
-	case s.mem != nil:
-		s.mem.HoldSyncs()
-		s.full(s.disk.full)
+	case s.memoryLog != nil:
+		s.memoryLog.HoldSyncs()
+		s.setFull(s.disk.full)
 	default:
-		s.seg, err = seglog.Open(logDir, s.options())
+		s.segmentLog, err = seglog.Open(logDir, s.options())
 	}
 	return err
 }
 
 // log is the open log.
 func (s *store) log() persistentlog.PersistentLog {
-	if s.mem != nil {
-		return memLog{s.mem, s.disk}
+	if s.memoryLog != nil {
+		return memLog{s.memoryLog, s.disk}
 	}
-	return s.seg
+	return s.segmentLog
 }
 
 // memLog is a log in memory of which a disk knows when it is read.
@@ -98,7 +98,7 @@ type memLog struct {
 
 // Blocks implements persistentlog.PersistentLog.
 func (l memLog) Blocks(group raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
-	l.d.looks++
+	l.d.readCalls++
 	return l.Log.Blocks(group, from, to, maxBytes)
 }
 
@@ -106,27 +106,27 @@ func (l memLog) Blocks(group raft.GroupID, from, to raft.Index, maxBytes int) ([
 // synced before its Save returned.
 func (s *store) sync() error {
 	switch {
-	case s.mem == nil:
+	case s.memoryLog == nil:
 		return nil
-	case s.disk.lies:
-		s.disk.lied++
+	case s.disk.fakesSyncs:
+		s.disk.fakedSyncs++
 	default:
-		s.mem.Sync()
+		s.memoryLog.Sync()
 	}
-	return s.mem.Save(nil) // which fails if something has fenced the log before it was synced
+	return s.memoryLog.Save(nil) // which fails if something has fenced the log before it was synced
 }
 
 // crash loses power: what was not synced is gone in part.
 func (s *store) crash() *store {
-	c := &store{w: s.w, identity: s.identity, disk: s.disk.crash(s.w.disks), salts: s.salts}
-	for _, v := range s.vaults {
-		c.vaults = append(c.vaults, v.crash())
+	c := &store{w: s.w, identity: s.identity, disk: s.disk.crash(s.w.diskRand), salts: s.salts}
+	for _, v := range s.machineStores {
+		c.machineStores = append(c.machineStores, v.crash())
 	}
-	if s.mem != nil {
-		if s.disk.lied > 0 && !c.disk.forgot {
-			s.mem.Sync() // it has told the truth after all
+	if s.memoryLog != nil {
+		if s.disk.fakedSyncs > 0 && !c.disk.lostFakedSyncs {
+			s.memoryLog.Sync() // it has told the truth after all
 		}
-		c.mem = s.mem.CrashCopy(s.w.disks.Uint64())
+		c.memoryLog = s.memoryLog.CrashCopy(s.w.diskRand.Uint64())
 	}
 	return c
 }
@@ -135,34 +135,36 @@ func (s *store) crash() *store {
 func (s *store) kill() *store {
 	c := &store{w: s.w, identity: s.identity, disk: s.disk, salts: s.salts}
 	full := c.disk.full
-	c.disk.mend()
+	c.disk.clearFaults()
 	c.disk.full = full
-	for _, v := range s.vaults {
-		c.vaults = append(c.vaults, v.crash())
+	for _, v := range s.machineStores {
+		c.machineStores = append(c.machineStores, v.crash())
 	}
 	return c
 }
 
-// failing reports whether a write has failed, which the log may still be about to tell.
-func (s *store) failing() bool { return s.disk.hurt || s.mem != nil && s.mem.Save(nil) != nil }
+// hasFailedWrite reports whether a write has failed, which the log may still be about to tell.
+func (s *store) hasFailedWrite() bool {
+	return s.disk.mutationFailed || s.memoryLog != nil && s.memoryLog.Save(nil) != nil
+}
 
-// dead reports whether the power has gone in the middle of something.
-func (s *store) dead() bool { return s.disk.image != nil }
+// lostPower reports whether the power has gone in the middle of something.
+func (s *store) lostPower() bool { return s.disk.afterPowerCut != nil }
 
-// fail has a call of the log fail: the n-th of its kind or, on a disk, the n-th change or read.
-func (s *store) fail(f *Fault) {
+// injectLogError has a call of the log fail: the n-th of its kind or, on a disk, the n-th change or read.
+func (s *store) injectLogError(f *Fault) {
 	switch {
-	case s.mem != nil:
-		s.mem.Fail(memCalls[f.Kind], f.N, errDisk)
+	case s.memoryLog != nil:
+		s.memoryLog.Fail(memCalls[f.Kind], f.N, errDisk)
 	case f.Kind == FaultReadError:
-		s.disk.reads = f.N
+		s.disk.readFailCountdown = f.N
 	default:
-		if s.disk.failAt(f.N, f.once()); f.once() && f.N%2 == 1 {
+		if s.disk.failAt(f.N, f.failsOnce()); f.failsOnce() && f.N%2 == 1 {
 			s.disk.failAt(0, false)
-			s.disk.spoil, s.disk.spoilsKind, s.disk.cut = f.N, ".segment", s.w.disks
+			s.disk.syncFailCountdown, s.disk.syncFailSuffix, s.disk.rand = f.N, ".segment", s.w.diskRand
 		}
 		if f.X < 0.25 { // and the power goes soon after, for those who went on
-			s.disk.doom, s.disk.cut = 1+s.w.disks.IntN(8), s.w.disks
+			s.disk.countdownAfterFailure, s.disk.rand = 1+s.w.diskRand.IntN(8), s.w.diskRand
 		}
 	}
 }
@@ -171,31 +173,31 @@ var memCalls = map[FaultKind]memlog.Call{
 	FaultSaveError: memlog.CallSave, FaultCompactError: memlog.CallCompact, FaultReadError: memlog.CallBlocks,
 }
 
-// mend ends what was to fail.
-func (s *store) mend() {
-	s.disk.mend()
-	if s.mem != nil {
+// clearFaults ends what was to fail.
+func (s *store) clearFaults() {
+	s.disk.clearFaults()
+	if s.memoryLog != nil {
 		for _, call := range [...]memlog.Call{memlog.CallSave, memlog.CallCompact, memlog.CallBlocks} {
-			s.mem.Fail(call, 0, nil)
+			s.memoryLog.Fail(call, 0, nil)
 		}
 	}
 }
 
 var errDecayed = fmt.Errorf("%w: simulated bit rot", persistentlog.ErrDamaged)
 
-// decay damages something that was promised to be kept, and reports whether there was anything. In segments that is a bit
+// corruptLog damages something that was promised to be kept, and reports whether there was anything. In segments that is a bit
 // somewhere, which may have been of no use any more.
-func (s *store) decay() bool {
-	if s.mem != nil {
-		s.mem.Fail(memlog.CallBlocks, 1, errDecayed)
+func (s *store) corruptLog() bool {
+	if s.memoryLog != nil {
+		s.memoryLog.Fail(memlog.CallBlocks, 1, errDecayed)
 		return true
 	}
 	names := s.filesIn(logDir + "/" + segmentsDir)
-	return len(names) > 0 && s.disk.flip(names[s.w.disks.IntN(len(names))], s.w.disks)
+	return len(names) > 0 && s.disk.flipBit(names[s.w.diskRand.IntN(len(names))], s.w.diskRand)
 }
 
-// segments is the directory of a log's segments.
-func (s *store) segments() *node {
+// segmentsNode is the directory of a log's segments.
+func (s *store) segmentsNode() *inode {
 	n, err := s.disk.find(logDir + "/" + segmentsDir)
 	if err != nil {
 		s.w.fail(checkStart, "a store has no segments: %v", err)
@@ -204,19 +206,19 @@ func (s *store) segments() *node {
 	return n
 }
 
-// full says whether nothing more fits on the disk. A log in memory has no size; its next save fails.
-func (s *store) full(is bool) {
+// setFull says whether nothing more fits on the disk. A log in memory has no size; its next save fails.
+func (s *store) setFull(is bool) {
 	s.disk.full = is
-	if s.mem != nil && is {
-		s.mem.Fail(memlog.CallSave, 1, errFull)
+	if s.memoryLog != nil && is {
+		s.memoryLog.Fail(memlog.CallSave, 1, errFull)
 	}
 }
 
-// armed makes a start fail that is to fail, and returns why it and the life after it may.
-func (s *store) armed(call int, once bool) error {
+// injectStartError makes a start fail that is to fail, and returns why it and the life after it may.
+func (s *store) injectStartError(call int, once bool) error {
 	switch {
 	case call > 0 && call%2 == 1:
-		s.disk.reads = call
+		s.disk.readFailCountdown = call
 	case call > 0:
 		s.disk.failAt(call, once)
 	case s.disk.full:

@@ -1,12 +1,12 @@
 package sim
 
 // A tally counts what happened in one run or in many, by kind.
-type tally struct {
+type eventCounts struct {
 	faults     [faultKinds]int
-	situations [situations]int
+	situations [situationCount]int
 }
 
-func (t *tally) add(o *tally) {
+func (t *eventCounts) add(o *eventCounts) {
 	for k, n := range o.faults {
 		t.faults[k] += n
 	}
@@ -15,9 +15,9 @@ func (t *tally) add(o *tally) {
 	}
 }
 
-// released returns the counts that the exported fields have room for. Their lengths are part of their types, so they do not
+// exportedCounts returns the counts that the exported fields have room for. Their lengths are part of their types, so they do not
 // grow when the simulator learns a new kind.
-func (t *tally) released() (byKind [43]int, coverage Coverage) {
+func (t *eventCounts) exportedCounts() (byKind [43]int, coverage Coverage) {
 	copy(byKind[:], t.faults[:])
 	copy(coverage[:], t.situations[:])
 	return byKind, coverage

@@ -2,9 +2,9 @@ package sim
 
 import "github.com/oarlock/oarlock/raft"
 
-// together returns what says in what the members of a group differ still. Clients keep their sessions, so that a group is never quiet:
+// convergenceCondition returns what says in what the members of a group differ still. Clients keep their sessions, so that a group is never quiet:
 // members are together when each has executed what its leader held as this was called, or led first after that.
-func (w *world) together() func() string {
+func (w *world) convergenceCondition() func() string {
 	targets := make([]raft.Index, len(w.oracle.groups))
 	return func() string {
 		for g := range targets {
@@ -12,11 +12,11 @@ func (w *world) together() func() string {
 			if leader == nil {
 				return sprintf("group %d has no leader", w.oracle.groups[g].group)
 			}
-			want := leader.look()
+			want := leader.currentState()
 			if targets[g] == 0 {
 				targets[g] = want.next - 1
 			}
-			if what := w.apart(g, leader, &want, targets[g]); what != "" {
+			if what := w.laggingMember(g, leader, &want, targets[g]); what != "" {
 				return sprintf("group %d: %s", w.oracle.groups[g].group, what)
 			}
 		}
@@ -24,32 +24,32 @@ func (w *world) together() func() string {
 	}
 }
 
-// apart says which member of a group has not executed everything to an index, or differs from its leader.
-func (w *world) apart(g int, leader *replica, want *look, target raft.Index) string {
+// laggingMember says which member of a group has not executed everything to an index, or differs from its leader.
+func (w *world) laggingMember(g int, leader *replica, want *replicaState, target raft.Index) string {
 	if want.membership.Changing() {
 		return "a membership change is in progress: " + describeMembership(want.membership)
 	}
 	for _, m := range want.membership.Members() {
 		h := w.hostOf(m)
-		if !h.sound() {
+		if !h.hasIntactStore() {
 			continue
 		}
 		if !h.up {
 			return sprintf("server %v is down", h)
 		}
 		r := h.replicas[g]
-		got := r.look()
+		got := r.currentState()
 		switch {
 		case !got.membership.Equal(want.membership):
 			return sprintf("server %v uses the membership %s, but the leader uses %s", h, describeMembership(got.membership), describeMembership(want.membership))
-		case got.applied < target, r.r.Status().Applied < target: // the second is later where a snapshot is yet to be restored
+		case got.applied < target, r.core.Status().Applied < target: // the second is later where a snapshot is yet to be restored
 			return sprintf("server %v has log entries up to %d, committed %d, applied %d, but the leader has entries up to %d, committed %d",
 				h, got.next-1, got.commit, got.applied, want.next-1, want.commit)
 		case got.applied == want.applied && r.machine.hash() != leader.machine.hash():
 			return sprintf("server %v has the state %016x, but the leader has %016x", h, r.machine.hash(), leader.machine.hash())
-		case leader.machine.due != 0 && want.time > leader.machine.due+dueLate:
+		case leader.machine.due != 0 && want.time > leader.machine.due+timerLatenessMaxNanos:
 			return sprintf("a timer was due at %d, but was not executed, and cluster time is %d", leader.machine.due, want.time)
-		case got.needsBackup:
+		case got.needsSnapshot:
 			return sprintf("server %v still needs the leader's snapshot", h)
 		}
 	}

@@ -10,15 +10,15 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// vault is the storage of a machine that has one of its own: transactions, of which the last ones may not be durable yet.
-type vault struct {
-	durable vaultState
+// machineStore is the storage of a machine that has one of its own: transactions, of which the last ones may not be durable yet.
+type machineStore struct {
+	durable storedState
 	pending []transaction
-	chance  *rand.Rand
+	rand    *rand.Rand
 }
 
-// vaultState is what a machine with storage of its own keeps.
-type vaultState struct {
+// storedState is what a machine with storage of its own keeps.
+type storedState struct {
 	machine machine
 	index   uint64
 	records map[string][]byte
@@ -26,16 +26,16 @@ type vaultState struct {
 
 // transaction is what one batch has changed.
 type transaction struct {
-	machine machine
-	index   uint64
-	anew    bool // the records are all there are
-	records []statemachine.Record
+	machine         machine
+	index           uint64
+	replacesRecords bool // the records are all there are
+	records         []statemachine.Record
 }
 
-func newVault(r *rand.Rand) *vault { return &vault{chance: r} }
+func newMachineStore(r *rand.Rand) *machineStore { return &machineStore{rand: r} }
 
-func (s *vaultState) take(t *transaction) {
-	if t.anew || s.records == nil {
+func (s *storedState) apply(t *transaction) {
+	if t.replacesRecords || s.records == nil {
 		s.records = make(map[string][]byte)
 	}
 	s.machine, s.index = t.machine, t.index
@@ -49,47 +49,47 @@ func (s *vaultState) take(t *transaction) {
 }
 
 // commit takes a transaction, and makes it durable with those before it some time or other.
-func (v *vault) commit(t transaction) {
+func (v *machineStore) commit(t transaction) {
 	for i := range t.records {
 		t.records[i].Key, t.records[i].Value = slices.Clone(t.records[i].Key), slices.Clone(t.records[i].Value)
 	}
-	t.machine = t.machine.copyOf()
+	t.machine = t.machine.clone()
 	v.pending = append(v.pending, t)
-	if chance(v.chance, 0.2) {
+	if chance(v.rand, 0.2) {
 		v.sync(len(v.pending))
 	}
 }
 
 // sync makes so many transactions durable.
-func (v *vault) sync(n int) {
+func (v *machineStore) sync(n int) {
 	for i := range v.pending[:n] {
-		v.durable.take(&v.pending[i])
+		v.durable.apply(&v.pending[i])
 	}
 	v.pending = slices.Delete(v.pending, 0, n)
 }
 
 // crash returns what a power cut leaves: the transactions that are durable, and some more in their order.
-func (v *vault) crash() *vault {
-	c := &vault{durable: v.durable, pending: slices.Clone(v.pending), chance: v.chance}
+func (v *machineStore) crash() *machineStore {
+	c := &machineStore{durable: v.durable, pending: slices.Clone(v.pending), rand: v.rand}
 	c.durable.records = maps.Clone(c.durable.records)
-	c.sync(v.chance.IntN(len(c.pending) + 1))
+	c.sync(v.rand.IntN(len(c.pending) + 1))
 	c.pending = nil
 	return c
 }
 
 // open makes a machine of what is there, and returns up to which index it has come.
-func (v *vault) open(m *machine) raft.Index {
+func (v *machineStore) open(m *machine) raft.Index {
 	if v.durable.index != 0 {
-		m.o.w.saw(sawMachineKept)
+		m.o.w.countSituation(sawMachineResumed)
 		o := m.o
-		*m = v.durable.machine.copyOf()
+		*m = v.durable.machine.clone()
 		m.o = o
 	}
 	return raft.Index(v.durable.index)
 }
 
-// copyOf copies a machine with its lists.
-func (m *machine) copyOf() machine {
+// clone copies a machine with its lists.
+func (m *machine) clone() machine {
 	c := *m
 	for k := range c.cells {
 		c.cells[k].list = slices.Clip(c.cells[k].list) // lists only grow
@@ -100,7 +100,7 @@ func (m *machine) copyOf() machine {
 // durableMachine is the simulated application with storage of its own.
 type durableMachine struct {
 	*machine
-	v *vault
+	v *machineStore
 }
 
 var _ statemachine.Durable = durableMachine{}
@@ -128,6 +128,6 @@ func (m durableMachine) RestoreDurable(snapshot io.Reader, index uint64, records
 	if err := m.Restore(snapshot); err != nil {
 		return err
 	}
-	m.v.commit(transaction{machine: *m.machine, index: index, anew: true, records: slices.Clone(records)})
+	m.v.commit(transaction{machine: *m.machine, index: index, replacesRecords: true, records: slices.Clone(records)})
 	return nil
 }

@@ -11,15 +11,15 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// sent holds what a message claims against the sender's disk, at the moment when it leaves.
-func (o *groupOracle) sent(r *replica, m *raft.Message) {
-	w, hard := o.w, r.mirror.disk.hard
+// checkSentMessage holds what a message claims against the sender's disk, at the moment when it leaves.
+func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
+	w, hard := o.w, r.log.durable.hard
 	o.messages++
-	if w.calm && m.Type == raft.MessageSnapshotOffer {
-		o.offers[offer{candidate{m.To, m.ToStore}, m.Snapshot.Index}] = true
+	if w.faultsEnded && m.Type == raft.MessageSnapshotOffer {
+		o.offers[snapshotOffer{storeRef{m.To, m.ToStore}, m.Snapshot.Index}] = true
 	}
 	if hard.Lost {
-		o.mute(r, m)
+		o.checkLostLogMessage(r, m)
 	}
 	claims := m.Term
 	switch m.Type {
@@ -34,43 +34,43 @@ func (o *groupOracle) sent(r *replica, m *raft.Message) {
 		w.fail(checkVoteDurable, "server %v group %d sends %s of term %d, but has saved only term %d", r.h, o.group, m.Type, m.Term, hard.Term)
 	}
 	// An answer that a turn makes before it takes the vote from a server is for one that has it.
-	if votes := r.seen.membership.IsVoter(m.To, m.ToStore) || r.voters.IsVoter(m.To, m.ToStore); !votes &&
+	if votes := r.seen.membership.IsVoter(m.To, m.ToStore) || r.previousMembership.IsVoter(m.To, m.ToStore); !votes &&
 		m.Type == raft.MessageAppendRequest && m.Next > max(m.First, m.Commit+1) {
 		w.fail(checkLearners, "server %v group %d sends entries up to %d to server %d, a learner, but has committed only %d", r.h, o.group, m.Next-1, m.To, m.Commit)
 	}
-	me := candidate{r.h.id, r.h.identity.Store}
+	me := storeRef{r.h.id, r.h.identity.Store}
 	switch {
 	case m.Type == raft.MessageTransferRequest:
-		o.handed[given{ballot{term: m.Term}, candidate{m.To, m.ToStore}}] = true
-	case m.Type == raft.MessageVoteRequest && m.Forced && !o.handed[given{ballot{term: m.Term - 1}, me}]:
+		o.transferTargets[castVote{voterTerm{term: m.Term}, storeRef{m.To, m.ToStore}}] = true
+	case m.Type == raft.MessageVoteRequest && m.Forced && !o.transferTargets[castVote{voterTerm{term: m.Term - 1}, me}]:
 		w.fail(checkTransfer, "server %v group %d asks for votes in term %d as the successor of a leader, but no leader has chosen it", r.h, o.group, m.Term)
 	}
-	var vote candidate
+	var vote storeRef
 	switch {
 	case m.Type == raft.MessageVoteRequest:
 		vote = me
 	case m.Type == raft.MessageVoteResponse && !m.Reject:
-		vote = candidate{m.To, m.ToStore}
+		vote = storeRef{m.To, m.ToStore}
 	}
 	if vote.id != 0 {
-		if has := (candidate{hard.Vote, hard.VoteStore}); m.Term == hard.Term && has != vote {
+		if has := (storeRef{hard.Vote, hard.VoteStore}); m.Term == hard.Term && has != vote {
 			w.fail(checkVoteDurable, "server %v group %d votes for %v in term %d, but has saved a vote for %v", r.h, o.group, vote, m.Term, has)
 		}
-		b := ballot{r.h.identity.Store, m.Term}
+		b := voterTerm{r.h.identity.Store, m.Term}
 		if was, ok := o.votes[b]; ok && was != vote {
 			w.fail(checkVoteOnce, "server %v group %d votes for both %v and %v in term %d", r.h, o.group, was, vote, m.Term)
 		}
 		o.votes[b] = vote
-		o.given[given{b, vote}] = true
+		o.votesCast[castVote{b, vote}] = true
 	}
 	switch {
 	case m.Type == raft.MessageAppendResponse && !m.Reject, m.Type == raft.MessageHeartbeatResponse && m.Match > 0:
-		o.acknowledged(r, m)
+		o.checkAcknowledgement(r, m)
 	}
 }
 
-// mute looks at what a server says whose log was lost.
-func (o *groupOracle) mute(r *replica, m *raft.Message) {
+// checkLostLogMessage looks at what a server says whose log was lost.
+func (o *groupOracle) checkLostLogMessage(r *replica, m *raft.Message) {
 	switch m.Type {
 	case raft.MessageVoteResponse, raft.MessagePreVoteResponse:
 		if m.Reject {
@@ -85,140 +85,140 @@ func (o *groupOracle) mute(r *replica, m *raft.Message) {
 	default:
 		return
 	}
-	o.w.fail(checkMute, "server %v group %d has lost log entries, but sends %s of term %d to server %d", r.h, o.group, m.Type, m.Term, m.To)
+	o.w.fail(checkLostLogAbstains, "server %v group %d has lost log entries, but sends %s of term %d to server %d", r.h, o.group, m.Type, m.Term, m.To)
 }
 
-// acknowledged looks whether a match stands on the sender's disk and is the leader's.
-func (o *groupOracle) acknowledged(r *replica, m *raft.Message) {
-	disk := &r.mirror.disk
+// checkAcknowledgement looks whether a match stands on the sender's disk and is the leader's.
+func (o *groupOracle) checkAcknowledgement(r *replica, m *raft.Message) {
+	disk := &r.log.durable
 	if m.Match >= disk.next() {
 		o.w.fail(checkAppend, "server %v group %d acknowledges entry %d, but its saved log ends at %d", r.h, o.group, m.Match, disk.next()-1)
 		return
 	}
-	leader := o.w.find(m.To, m.ToStore)
-	_, chain, ok := disk.at(m.Match)
+	leader := o.w.findHost(m.To, m.ToStore)
+	_, chain, ok := disk.entryAt(m.Match)
 	if !ok || leader == nil || int(o.group) > len(leader.replicas) {
 		return
 	}
 	l := leader.replicas[o.group-1]
-	if l.seen.role != raft.RoleLeader || l.seen.term != m.Term || l.seen.ended {
+	if l.seen.role != raft.RoleLeader || l.seen.term != m.Term || l.seen.stopped {
 		return
 	}
-	if _, want, held := l.mirror.now.at(m.Match); held && want != chain || m.Match >= l.mirror.now.next() {
+	if _, want, held := l.log.requested.entryAt(m.Match); held && want != chain || m.Match >= l.log.requested.next() {
 		o.w.fail(checkAppend, "server %v group %d acknowledges entry %d, which differs from that of server %d", r.h, o.group, m.Match, m.To)
 	}
 }
 
-// witness counts what a turn shows.
-func (o *groupOracle) witness(r *replica, st *look, work *replicacore.Work) {
+// observeTurn counts what a turn shows.
+func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacore.Work) {
 	w := o.w
 	if st.role == raft.RoleLeader && r.seen.role != raft.RoleLeader {
-		w.saw(sawElection)
-		if r.seen.cut {
-			w.saw(sawCutLogElection)
+		w.countSituation(sawElection)
+		if r.seen.truncated {
+			w.countSituation(sawElectionAfterTruncation)
 		}
 	}
-	if st.role != raft.RoleLeader && r.seen.role == raft.RoleLeader && r.mirror.now.next() > st.commit+1 {
-		w.saw(sawDeposed)
+	if st.role != raft.RoleLeader && r.seen.role == raft.RoleLeader && r.log.requested.next() > st.commit+1 {
+		w.countSituation(sawDeposed)
 	}
-	if st.needsBackup && !r.seen.needsBackup {
-		w.saw(sawSnapshotLost)
+	if st.needsSnapshot && !r.seen.needsSnapshot {
+		w.countSituation(sawSnapshotLost)
 	}
 	for i := range work.Events {
 		e := &work.Events[i]
-		if w.story != nil {
-			w.fullNote("server %v group %d: %s", r.h, o.group, describeEvent(e))
-			w.plainEvent(r.h, e)
+		if w.fullTrace != nil {
+			w.traceFull("server %v group %d: %s", r.h, o.group, describeEvent(e))
+			w.traceUserEvent(r.h, e)
 		}
 		switch e.Kind {
 		case server.EventTrace:
-			w.trace(&e.Trace)
+			w.countTrace(&e.Trace)
 			if e.Trace.Kind == raft.TraceDropped && !strings.HasPrefix(e.Trace.Reason, "a leadership transfer that has ended") {
-				o.malformed(r, e.Trace.Server, e.Trace.Reason)
+				o.checkDroppedMessage(r, e.Trace.Server, e.Trace.Reason)
 			}
 		case server.EventSnapshot:
-			w.saw(sawSnapshotTaken)
-			if w.calm {
-				r.taken++
+			w.countSituation(sawSnapshotTaken)
+			if w.faultsEnded {
+				r.snapshotsTaken++
 			}
 		case server.EventCompacted:
-			w.saw(sawCompaction)
-			if newest := r.mirror.disk.snapshot.Index; e.Index >= newest {
+			w.countSituation(sawCompaction)
+			if newest := r.log.durable.snapshot.Index; e.Index >= newest {
 				w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", r.h, o.group, e.Index, newest)
 			}
 		case server.EventDropped:
-			w.saw(sawRefusedMessage)
-			o.malformed(r, e.Server, firstLine(e.Err))
+			w.countSituation(sawRefusedMessage)
+			o.checkDroppedMessage(r, e.Server, firstLine(e.Err))
 		case server.EventTrouble:
 			if strings.Contains(firstLine(e.Err), "so the older one") {
-				w.saw(sawSnapshotFallback)
+				w.countSituation(sawSnapshotFallback)
 			}
-			o.trouble(r, e.Err)
+			o.checkReportedProblem(r, e.Err)
 			if strings.Contains(firstLine(e.Err), "fetch snapshot") {
-				w.saw(sawTransferFailed)
+				w.countSituation(sawTransferFailed)
 			}
 		}
 	}
 }
 
-// malformed looks at a message that was dropped for what is in it. Where no fault has spoiled or misrouted any, somebody has sent it so.
-func (o *groupOracle) malformed(r *replica, from raft.ServerID, why string) {
-	if w := o.w; w.tally.faults[FaultGarbage] == 0 && w.tally.faults[FaultMisroute] == 0 {
-		w.fail(checkFormed, "server %v group %d drops a message of server %d: %s", r.h, o.group, from, why)
+// checkDroppedMessage looks at a message that was dropped for what is in it. Where no fault has spoiled or misrouted any, somebody has sent it so.
+func (o *groupOracle) checkDroppedMessage(r *replica, from raft.ServerID, why string) {
+	if w := o.w; w.counts.faults[FaultGarbage] == 0 && w.counts.faults[FaultMisroute] == 0 {
+		w.fail(checkWellFormed, "server %v group %d drops a message of server %d: %s", r.h, o.group, from, why)
 	}
 }
 
-// trouble looks whether a replica had to do without a snapshot that no fault has touched.
-func (o *groupOracle) trouble(r *replica, err error) {
+// checkReportedProblem looks whether a replica had to do without a snapshot that no fault has touched.
+func (o *groupOracle) checkReportedProblem(r *replica, err error) {
 	text := firstLine(err)
 	missed := strings.Contains(text, "so the older one") || strings.Contains(text, "cannot be read")
-	if missed && !r.h.flipped && r.h.mayFail == nil && !errors.Is(err, errPower) {
+	if missed && !r.h.snapshotCorrupted && r.h.expectedDiskError == nil && !errors.Is(err, errPower) {
 		o.w.fail(checkDurable, "server %v group %d cannot read a snapshot, although no fault has damaged it: %s", r.h, o.group, text)
 	}
 }
 
-func (w *world) trace(t *raft.Trace) {
+func (w *world) countTrace(t *raft.Trace) {
 	switch t.Kind {
 	case raft.TraceTimeJump:
-		w.saw(sawTimeJump)
+		w.countSituation(sawTimeJump)
 	case raft.TraceDropped:
-		w.saw(sawRefusedMessage)
+		w.countSituation(sawRefusedMessage)
 	case raft.TraceRefusedByPeer:
 		switch t.Refusal {
 		case raft.RefusalStranger:
-			w.saw(sawStranger)
+			w.countSituation(sawUnrecognizedServer)
 		case raft.RefusalLostLog:
-			w.saw(sawLostLog)
+			w.countSituation(sawLostLog)
 		}
 	}
 }
 
-// wants looks at a request of a transfer.
-func (o *groupOracle) wants(r *replica, request transport.ChunkRequest) {
-	if r.seen.asked != r.fetch {
-		r.seen.asked = r.fetch
+// observeChunkRequest looks at a request of a transfer.
+func (o *groupOracle) observeChunkRequest(r *replica, request transport.ChunkRequest) {
+	if r.seen.observedFetch != r.fetch {
+		r.seen.observedFetch = r.fetch
 		if request.Offset > 0 {
-			o.w.saw(sawTransferResumed)
+			o.w.countSituation(sawTransferResumed)
 		}
 	}
 }
 
-// finished looks at a job that has ended.
-func (o *groupOracle) finished(r *replica, j replicacore.Job) {
+// observeFinishedJob looks at a job that has ended.
+func (o *groupOracle) observeFinishedJob(r *replica, j replicacore.Job) {
 	w := o.w
 	if _, ok := j.(*replicacore.FillJob); ok {
-		w.saw(sawFill)
+		w.countSituation(sawOldEntriesRead)
 		if r.seen.role != raft.RoleLeader {
-			w.saw(sawLateFillDropped)
+			w.countSituation(sawLateFillDropped)
 		}
 	}
-	if w.story != nil {
-		w.fullNote("server %v group %d: %T done", r.h, o.group, j)
+	if w.fullTrace != nil {
+		w.traceFull("server %v group %d: %T done", r.h, o.group, j)
 	}
 }
 
-// describe puts a message into words.
-func describe(m *raft.Message, lost bool) string {
+// describeMessage puts a message into words.
+func describeMessage(m *raft.Message, lost bool) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s term %d", m.Type, m.Term)
 	for _, f := range [...]struct {

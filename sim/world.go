@@ -11,33 +11,33 @@ import (
 
 // world is a cluster, its clients and the time that they share. Everything in it happens on one goroutine.
 type world struct {
-	plan     *Plan
-	now      time.Duration // true time; servers' clocks may differ
-	events   eventHeap
-	count    uint64
-	digest   uint64 // of all that happened, in order
-	steps    uint64
-	hosts    []*host // by number, from 1; the founders come first
-	clients  []*simClient
-	repairs  []*repair
-	net      *network
-	oracle   *oracle
-	operator operator
-	orders   [orderKinds]int // that were given
-	calm     bool            // phase two: nothing goes wrong any more
-	faults   int             // that came to pass
-	tally    tally
-	story    *strings.Builder // nil: nobody reads it
-	plain    *strings.Builder // the plain story of a run of a user's machine
-	failure  *Failure
-	guests   *guests // nil: no user's machine is tested
+	plan        *Plan
+	now         time.Duration // true time; servers' clocks may differ
+	events      eventHeap
+	eventCount  uint64
+	digest      uint64 // of all that happened, in order
+	steps       uint64
+	hosts       []*host // by number, from 1; the founders come first
+	clients     []*simClient
+	repairs     []*repair
+	net         *network
+	oracle      *oracle
+	operator    operator
+	adminCounts [adminKinds]int // that were given
+	faultsEnded bool            // phase two: nothing goes wrong any more
+	faults      int             // that came to pass
+	counts      eventCounts
+	fullTrace   *strings.Builder // nil: nobody reads it
+	userTrace   *strings.Builder // the plain story of a run of a user's machine
+	failure     *Failure
+	userOracle  *userOracle // nil: no user's machine is tested
 
 	// delayedUntil is the time at which the last save, apply or query that a fault has delayed completes.
 	delayedUntil time.Duration
 
 	// Streams of random numbers, each for a part of its own, so that a fault less in one part disturbs the others
 	// less.
-	jobs, disks, nets, people *rand.Rand
+	jobRand, diskRand, netRand, clientRand *rand.Rand
 }
 
 // startTime is the time at which a world begins: not zero, because a time of zero means none.
@@ -46,13 +46,13 @@ const startTime = time.Hour
 func newWorld(p *Plan) *world {
 	stream := func(n uint64) *rand.Rand { return rand.New(rand.NewPCG(p.Seed, n)) }
 	w := &world{
-		plan: p, now: startTime, digest: p.Seed, jobs: stream(11), disks: stream(12), nets: stream(13), people: stream(14),
+		plan: p, now: startTime, digest: p.Seed, jobRand: stream(11), diskRand: stream(12), netRand: stream(13), clientRand: stream(14),
 	}
 	w.net = &network{w: w}
 	w.oracle = newOracle(w)
 	w.operator.w = w
-	if p.guest != nil {
-		w.guests = newGuests(w)
+	if p.user != nil {
+		w.userOracle = newUserOracle(w)
 	}
 	return w
 }
@@ -112,18 +112,18 @@ func (w *world) after(d time.Duration, do func()) { w.at(w.now+max(0, d), do) }
 
 // at has something happen at a time, which is not past.
 func (w *world) at(t time.Duration, do func()) {
-	w.count++
-	w.events.push(event{at: max(t, w.now), number: w.count, do: do})
+	w.eventCount++
+	w.events.push(event{at: max(t, w.now), number: w.eventCount, do: do})
 }
 
-// run lets time pass until end, unless something fails before.
-func (w *world) run(end time.Duration) {
+// runUntil lets time pass until end, unless something fails before.
+func (w *world) runUntil(end time.Duration) {
 	for w.failure == nil && len(w.events) > 0 && w.events[0].at <= end {
 		e := w.events.pop()
 		w.now = e.at
 		w.steps++
-		w.mix(uint64(e.at))
-		w.mix(e.number)
+		w.addToDigest(uint64(e.at))
+		w.addToDigest(e.number)
 		e.do()
 	}
 	if w.failure == nil {
@@ -131,16 +131,16 @@ func (w *world) run(end time.Duration) {
 	}
 }
 
-// mix takes something that happened into the digest.
-func (w *world) mix(v uint64) {
+// addToDigest takes something that happened into the digest.
+func (w *world) addToDigest(v uint64) {
 	x := (w.digest ^ v) * 0x9e3779b97f4a7c15
 	w.digest = x ^ x>>29
 }
 
-// note writes a line of the story, and of the plain one if there is one.
-func (w *world) note(format string, args ...any) {
-	w.fullNote(format, args...)
-	w.plainNote(format, args...)
+// traceBoth writes a line of the story, and of the plain one if there is one.
+func (w *world) traceBoth(format string, args ...any) {
+	w.traceFull(format, args...)
+	w.traceUser(format, args...)
 }
 
 // fail ends the run. The first failure counts.
@@ -149,7 +149,7 @@ func (w *world) fail(check *check, format string, args ...any) {
 		return
 	}
 	w.failure = &Failure{Check: check.number, Name: check.name, At: w.now - startTime, Text: fmt.Sprintf(format, args...)}
-	w.note("FAILS: %s", w.failure.Error())
+	w.traceBoth("FAILS: %s", w.failure.Error())
 }
 
 // Failure is the rule that a run broke.
@@ -165,9 +165,9 @@ func (f *Failure) Error() string {
 	return fmt.Sprintf("after %v: breaks check %d, %s: %s", f.At, f.Check, f.Name, f.Text)
 }
 
-// find returns the server with an id and a store; where no server has that store (it was formatted anew, or the sender knows
+// findHost returns the server with an id and a store; where no server has that store (it was formatted anew, or the sender knows
 // none), the first one with the id; nil if there is none.
-func (w *world) find(id raft.ServerID, store raft.StoreID) (found *host) {
+func (w *world) findHost(id raft.ServerID, store raft.StoreID) (found *host) {
 	for _, h := range w.hosts {
 		if h.id != id {
 			continue
@@ -185,8 +185,8 @@ func (w *world) find(id raft.ServerID, store raft.StoreID) (found *host) {
 // chance draws from a stream.
 func chance(r *rand.Rand, p float64) bool { return p > 0 && r.Float64() < p }
 
-// upTo draws a duration below d.
-func upTo(r *rand.Rand, d time.Duration) time.Duration {
+// randomDuration draws a duration below d.
+func randomDuration(r *rand.Rand, d time.Duration) time.Duration {
 	if d <= 0 {
 		return 0
 	}

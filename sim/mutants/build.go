@@ -11,9 +11,9 @@ import (
 
 // builder compiles the tests of package sim, with a bug or without.
 type builder struct {
-	tool string // the go command
-	root string // of the module
-	dir  string // for what is built
+	goTool string // the go command
+	root   string // of the module
+	dir    string // for what is built
 }
 
 // build returns the path of a test binary of package sim with a bug in it; nil: with none. The bug comes in by an overlay,
@@ -23,7 +23,7 @@ func (b *builder) build(with *bug) (string, error) {
 	var overlay []string
 	if with != nil {
 		name = with.name
-		file, err := b.overlay(with)
+		file, err := b.writeOverlay(with)
 		if err != nil {
 			return "", err
 		}
@@ -31,7 +31,7 @@ func (b *builder) build(with *bug) (string, error) {
 	}
 	binary := filepath.Join(b.dir, name+".test")
 	args := append([]string{"test", "-c", "-vet=off", "-p", "1", "-ldflags", "-s -w", "-o", binary}, overlay...)
-	c := exec.Command(b.tool, append(args, "./sim")...)
+	c := exec.Command(b.goTool, append(args, "./sim")...)
 	c.Dir, c.Env = b.root, append(os.Environ(), "GOMAXPROCS=1", "GOGC=off", "GOMEMLIMIT=1GiB") // memory in exchange for time
 	if out, err := c.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%s does not compile: %w\n%s", name, err, out)
@@ -39,8 +39,8 @@ func (b *builder) build(with *bug) (string, error) {
 	return binary, nil
 }
 
-// overlay writes the changed files and the list of what stands for what.
-func (b *builder) overlay(with *bug) (string, error) {
+// writeOverlay writes the changed files and the list of what stands for what.
+func (b *builder) writeOverlay(with *bug) (string, error) {
 	changed, err := with.apply(b.root)
 	if err != nil {
 		return "", err

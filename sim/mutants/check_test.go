@@ -19,21 +19,21 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// listed is what the go command says of a package.
-type listed struct {
+// listedPackage is what the go command says of a package.
+type listedPackage struct {
 	ImportPath, Dir, Export string
 	GoFiles                 []string
 }
 
-// packages compiles what package sim is made of, from the cache as a rule, and returns it by folder and by import path.
-func packages(t *testing.T, root string) (byDir, byPath map[string]listed) {
+// listPackages compiles what package sim is made of, from the cache as a rule, and returns it by folder and by import path.
+func listPackages(t *testing.T, root string) (byDir, byPath map[string]listedPackage) {
 	c := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles", "./sim")
 	c.Dir, c.Stderr = root, os.Stderr
 	out, err := c.Output()
 	require.NoError(t, err)
-	byDir, byPath = map[string]listed{}, map[string]listed{}
+	byDir, byPath = map[string]listedPackage{}, map[string]listedPackage{}
 	for d := json.NewDecoder(bytes.NewReader(out)); ; {
-		var p listed
+		var p listedPackage
 		err := d.Decode(&p)
 		if errors.Is(err, io.EOF) {
 			return byDir, byPath
@@ -43,8 +43,8 @@ func packages(t *testing.T, root string) (byDir, byPath map[string]listed) {
 	}
 }
 
-// compiles reports whether a package passes the compiler's checks with some of its files changed.
-func compiles(root string, p listed, byPath map[string]listed, changed map[string]string) error {
+// typeCheck reports whether a package passes the compiler's checks with some of its files changed.
+func typeCheck(root string, p listedPackage, byPath map[string]listedPackage, changed map[string]string) error {
 	fset := token.NewFileSet()
 	var files []*ast.File
 	for _, name := range p.GoFiles {
@@ -80,7 +80,7 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 	bugs, err := readBugs(filepath.Join(root, bugsDir))
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, len(bugs), 45)
-	byDir, byPath := packages(t, root)
+	byDir, byPath := listPackages(t, root)
 	for i := range bugs {
 		b := &bugs[i]
 		t.Run(b.name, func(t *testing.T) {
@@ -89,7 +89,7 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 			for file := range changed {
 				p, ok := byDir[filepath.Join(root, filepath.Dir(filepath.FromSlash(file)))]
 				require.True(t, ok, "%s is in no package that package sim is made of", file)
-				require.NoError(t, compiles(root, p, byPath, changed))
+				require.NoError(t, typeCheck(root, p, byPath, changed))
 			}
 		})
 	}

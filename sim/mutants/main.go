@@ -63,7 +63,7 @@ func run(o options) error {
 	if err != nil {
 		return err
 	}
-	bugs = slices.DeleteFunc(bugs, func(b bug) bool { return !chosen(o.only, b.name) })
+	bugs = slices.DeleteFunc(bugs, func(b bug) bool { return !matchesAny(o.only, b.name) })
 	if len(bugs) == 0 {
 		return fmt.Errorf("no bug in %s matches %q", bugsDir, o.only)
 	}
@@ -74,11 +74,11 @@ func run(o options) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	h := newHunt(o, builder{tool: o.goTool, root: root, dir: dir}, bugs)
+	h := newSearch(o, builder{goTool: o.goTool, root: root, dir: dir}, bugs)
 	err = h.run()
-	h.report(os.Stdout)
+	h.printReport(os.Stdout)
 	if err == nil && o.markdown != "" && o.only == "" {
-		err = rewriteTable(o.markdown, h.markdown())
+		err = rewriteTable(o.markdown, h.markdownTable())
 	}
 	if o.keep {
 		return err
@@ -86,8 +86,8 @@ func run(o options) error {
 	return errors.Join(err, os.RemoveAll(dir))
 }
 
-// chosen reports whether a name matches one of the patterns.
-func chosen(patterns, name string) bool {
+// matchesAny reports whether a name matches one of the patterns.
+func matchesAny(patterns, name string) bool {
 	for _, p := range strings.Split(patterns, ",") {
 		if ok, err := path.Match(p, name); p == "" || err == nil && ok {
 			return true

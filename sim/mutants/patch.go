@@ -83,7 +83,7 @@ func parseBug(name, text string) (bug, error) {
 		case !inEdit:
 			return b, fmt.Errorf("%q is not part of an edit", line)
 		default:
-			if err := b.edits[len(b.edits)-1].add(line); err != nil {
+			if err := b.edits[len(b.edits)-1].addLine(line); err != nil {
 				return b, err
 			}
 		}
@@ -96,8 +96,8 @@ func parseBug(name, text string) (bug, error) {
 	return b, nil
 }
 
-// add takes one line of a diff. An empty one is an empty line of the context, because editors cut blanks off.
-func (e *edit) add(line string) error {
+// addLine takes one line of a diff. An empty one is an empty line of the context, because editors cut blanks off.
+func (e *edit) addLine(line string) error {
 	if line == "" {
 		line = " "
 	}
@@ -128,7 +128,7 @@ func (b *bug) apply(root string) (map[string]string, error) {
 			}
 			text = string(content)
 		}
-		at, n := place(text, e.before)
+		at, n := findLines(text, e.before)
 		if n != 1 {
 			return nil, fmt.Errorf("%s: the lines to replace occur %d times in %s, but must occur once:\n%s", b.name, n, e.file, e.before)
 		}
@@ -137,8 +137,8 @@ func (b *bug) apply(root string) (map[string]string, error) {
 	return changed, nil
 }
 
-// place returns where lines begin in a text, and how often they stand there.
-func place(text, lines string) (at, count int) {
+// findLines returns where lines begin in a text, and how often they stand there.
+func findLines(text, lines string) (at, count int) {
 	for from := 0; from <= len(text)-len(lines); from++ {
 		k := strings.Index(text[from:], lines)
 		if k < 0 {

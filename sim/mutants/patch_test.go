@@ -23,7 +23,7 @@ Because it is.
 -five
 `
 
-func TestABugIsASentenceAndEdits(t *testing.T) {
+func TestParseBugReadsTitleSourceAndEdits(t *testing.T) {
 	b, err := parseBug("name", oneBug)
 	require.NoError(t, err)
 	require.Equal(t, bug{name: "name", title: "The second line is wrong.", source: "a test", edits: []edit{
@@ -39,7 +39,7 @@ func TestABugIsASentenceAndEdits(t *testing.T) {
 	}
 }
 
-func TestAnEditNeedsItsPlaceExactlyOnce(t *testing.T) {
+func TestEditAppliesOnlyIfItsLinesOccurExactlyOnce(t *testing.T) {
 	root := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(root, "dir"), 0o700))
 	b, err := parseBug("name", oneBug)
@@ -63,7 +63,7 @@ func TestAnEditNeedsItsPlaceExactlyOnce(t *testing.T) {
 	}
 }
 
-func TestTheTableOfAPageIsRewrittenAndNothingElse(t *testing.T) {
+func TestRewriteTableChangesOnlyTheTable(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "page.md")
 	require.NoError(t, os.WriteFile(file, []byte("before\n"+tableBegin+"old\n"+tableEnd+"after\n"), 0o600))
 	require.NoError(t, rewriteTable(file, "new\n"))
@@ -74,17 +74,17 @@ func TestTheTableOfAPageIsRewrittenAndNothingElse(t *testing.T) {
 	require.Error(t, rewriteTable(file, "new\n"))
 }
 
-func TestWhatWasNotFoundCountsAsTheLargest(t *testing.T) {
-	h := newHunt(options{starts: 5}, builder{}, []bug{{name: "a"}})
-	s := h.suspects[0]
+func TestFailedSearchCountsAsTheWorstResult(t *testing.T) {
+	h := newSearch(options{starts: 5}, builder{}, []bug{{name: "a"}})
+	s := h.targets[0]
 	for k, n := range []uint64{7, 0, 3, 5, 0} {
 		if n > 0 {
-			s.finds[k] = &find{Seed: h.start(k) + n - 1, Check: k % 3, Name: "panic"}
+			s.detections[k] = &detection{Seed: h.firstSeed(k) + n - 1, Check: k % 3, Name: "panic"}
 		}
 	}
-	require.Equal(t, []uint64{7, 0, 3, 5, 0}, s.nth(h))
-	median, worst := middle(s.nth(h))
+	require.Equal(t, []uint64{7, 0, 3, 5, 0}, s.seedsNeeded(h))
+	median, worst := medianAndWorst(s.seedsNeeded(h))
 	require.Equal(t, []uint64{7, 0}, []uint64{median, worst})
-	require.False(t, s.done())
-	require.Equal(t, "panic, check 2", s.rules())
+	require.False(t, s.foundFromAllStarts())
+	require.Equal(t, "panic, check 2", s.formatRules())
 }

@@ -12,45 +12,45 @@ import (
 	"time"
 )
 
-// nth are the finds of a bug as the number of seeds that each took, in the order of the starts; zero: it was not found.
-func (s *suspect) nth(h *hunt) (list []uint64) {
-	for k, f := range s.finds {
+// seedsNeeded are the finds of a bug as the number of seeds that each took, in the order of the starts; zero: it was not found.
+func (s *target) seedsNeeded(h *search) (list []uint64) {
+	for k, f := range s.detections {
 		n := uint64(0)
 		if f != nil {
-			n = f.Seed - h.start(k) + 1
+			n = f.Seed - h.firstSeed(k) + 1
 		}
 		list = append(list, n)
 	}
 	return list
 }
 
-// middle is the median and the largest of what it took; whoever was not found counts as the largest of all.
-func middle(list []uint64) (median, worst uint64) {
+// medianAndWorst is the median and the largest of what it took; whoever was not found counts as the largest of all.
+func medianAndWorst(list []uint64) (median, worst uint64) {
 	sorted := slices.Clone(list)
 	slices.SortFunc(sorted, func(a, b uint64) int { return cmp.Compare(a-1, b-1) }) // zero comes last
 	return sorted[len(sorted)/2], sorted[len(sorted)-1]
 }
 
-func (s *suspect) seeds(h *hunt) string {
+func (s *target) formatSeedsNeeded(h *search) string {
 	var words []string
-	for _, n := range s.nth(h) {
-		words = append(words, number(n))
+	for _, n := range s.seedsNeeded(h) {
+		words = append(words, formatCount(n))
 	}
 	return strings.Join(words, " ")
 }
 
-func number(n uint64) string {
+func formatCount(n uint64) string {
 	if n == 0 {
 		return "-"
 	}
 	return strconv.FormatUint(n, 10)
 }
 
-// rules names the rules by which a bug was found, the most frequent first.
-func (s *suspect) rules() string {
+// formatRules names the rules by which a bug was found, the most frequent first.
+func (s *target) formatRules() string {
 	count := map[string]int{}
 	var names []string
-	for _, f := range s.finds {
+	for _, f := range s.detections {
 		if f == nil {
 			continue
 		}
@@ -66,39 +66,39 @@ func (s *suspect) rules() string {
 	return strings.Join(names, ", ")
 }
 
-// report writes the table for a terminal.
-func (h *hunt) report(w io.Writer) {
+// printReport writes the table for a terminal.
+func (h *search) printReport(w io.Writer) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "\nbug\tfound by\tmedian\tworst\tfrom each start")
-	for _, s := range h.sorted() {
-		median, worst := middle(s.nth(h))
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", s.name, s.rules(), number(median), number(worst), s.seeds(h))
+	for _, s := range h.sortedByDifficulty() {
+		median, worst := medianAndWorst(s.seedsNeeded(h))
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", s.name, s.formatRules(), formatCount(median), formatCount(worst), s.formatSeedsNeeded(h))
 	}
 	t.Flush() //nolint:errcheck // a terminal that is gone
 	fmt.Fprintf(w, "\n%d of %d bugs were found from all %d starts, in %d seeds and %v; %s\n",
-		h.found, len(h.suspects), h.o.starts, h.seeds.Load(), time.Since(h.began).Round(time.Second), h.sound)
+		h.found, len(h.targets), h.o.starts, h.seedsRun.Load(), time.Since(h.began).Round(time.Second), h.baselineResult)
 }
 
-// sorted returns the bugs by what finding them took, the hardest last.
-func (h *hunt) sorted() []*suspect {
-	list := slices.Clone(h.suspects)
-	slices.SortStableFunc(list, func(a, b *suspect) int {
-		am, aw := middle(a.nth(h))
-		bm, bw := middle(b.nth(h))
+// sortedByDifficulty returns the bugs by what finding them took, the hardest last.
+func (h *search) sortedByDifficulty() []*target {
+	list := slices.Clone(h.targets)
+	slices.SortStableFunc(list, func(a, b *target) int {
+		am, aw := medianAndWorst(a.seedsNeeded(h))
+		bm, bw := medianAndWorst(b.seedsNeeded(h))
 		return cmp.Or(cmp.Compare(am-1, bm-1), cmp.Compare(aw-1, bw-1))
 	})
 	return list
 }
 
-// markdown is the table for a page.
-func (h *hunt) markdown() string {
+// markdownTable is the table for a page.
+func (h *search) markdownTable() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d bugs, %d starts each, %d seeds in %v on %d cores; %s.\n\n", len(h.suspects), h.o.starts, h.seeds.Load(),
-		time.Since(h.began).Round(time.Second), h.o.workers, h.sound)
+	fmt.Fprintf(&b, "%d bugs, %d starts each, %d seeds in %v on %d cores; %s.\n\n", len(h.targets), h.o.starts, h.seedsRun.Load(),
+		time.Since(h.began).Round(time.Second), h.o.workers, h.baselineResult)
 	b.WriteString("| Bug | What is wrong | Stands for | Found by | Median | Worst |\n|---|---|---|---|---:|---:|\n")
-	for _, s := range h.sorted() {
-		median, worst := middle(s.nth(h))
-		fmt.Fprintf(&b, "| [%s](../%s/%s%s) | %s | %s | %s | %s | %s |\n", s.name, bugsDir, s.name, bugSuffix, s.title, s.source, s.rules(), number(median), number(worst))
+	for _, s := range h.sortedByDifficulty() {
+		median, worst := medianAndWorst(s.seedsNeeded(h))
+		fmt.Fprintf(&b, "| [%s](../%s/%s%s) | %s | %s | %s | %s | %s |\n", s.name, bugsDir, s.name, bugSuffix, s.title, s.source, s.formatRules(), formatCount(median), formatCount(worst))
 	}
 	return b.String()
 }

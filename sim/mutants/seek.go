@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// find is the first seed at which a bug showed.
-type find struct {
+// detection is the first seed at which a bug showed.
+type detection struct {
 	Seed  uint64
 	Check int    // the number of the rule that it broke; 0: the code panicked, or did not come to an end
 	Name  string // the rule
@@ -23,10 +23,10 @@ type find struct {
 // seedTimeout is how long one seed may take. A bug may make a run endless, which is a way to be found.
 const seedTimeout = 2 * time.Minute
 
-// seek runs seeds with a test binary, from one up to, not including, another, until one fails; nil: none did. seed is called
+// runSeeds runs seeds with a test binary, from one up to, not including, another, until one fails; nil: none did. seed is called
 // with each that is begun.
-func seek(binary, root string, from, to uint64, seed func()) (*find, error) {
-	c := exec.Command(binary, "-test.run", "^TestSeekOfTheFirstSeedThatBreaksARule$", "-test.timeout", "0",
+func runSeeds(binary, root string, from, to uint64, seed func()) (*detection, error) {
+	c := exec.Command(binary, "-test.run", "^TestSearchForTheFirstFailingSeed$", "-test.timeout", "0",
 		"-sim.seek", strconv.FormatUint(from, 10), "-sim.runs", strconv.FormatUint(to-from, 10))
 	c.Dir = filepath.Join(root, "sim")
 	c.Env = append(os.Environ(), "GOMAXPROCS=1")
@@ -43,7 +43,7 @@ func seek(binary, root string, from, to uint64, seed func()) (*find, error) {
 		hangs = true
 		_ = c.Process.Kill() // an error says that it has ended by itself
 	})
-	var found *find
+	var found *detection
 	ended := false
 	lines := bufio.NewScanner(out)
 	for lines.Scan() {
@@ -54,7 +54,7 @@ func seek(binary, root string, from, to uint64, seed func()) (*find, error) {
 			at, err = strconv.ParseUint(rest, 10, 64)
 			seed()
 		case "found":
-			found = new(find)
+			found = new(detection)
 			err = json.Unmarshal([]byte(rest), found)
 		case "none":
 			ended = true
@@ -69,7 +69,7 @@ func seek(binary, root string, from, to uint64, seed func()) (*find, error) {
 	case found != nil:
 		return found, nil
 	case hangs:
-		return &find{Seed: at, Name: "the run does not end", Text: fmt.Sprintf("within %v", seedTimeout)}, nil
+		return &detection{Seed: at, Name: "the run does not end", Text: fmt.Sprintf("within %v", seedTimeout)}, nil
 	case err != nil || !ended:
 		return nil, fmt.Errorf("%s exited unexpectedly at seed %d: %w", binary, at, err)
 	}
