@@ -8,12 +8,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// What happens to a store falls in two classes. Damage that the store itself finds (a wiped store is a stranger, rot breaks a
-// checksum, a log whose end is gone is behind its witness) silences its server, and a majority of the others goes on: of that a run may
-// have as much as leaves a majority. A store that has forgotten and does not know it (an older copy, a disk that lied) votes and
-// acknowledges as if it had never promised more, and no majority protects from that: see canLoseWritesSafely.
+// Store faults fall into two classes.
+//
+// The server detects the first class: the group does not recognize a wiped store, bit rot breaks a checksum, and a log
+// that has lost its end contradicts its sync marker. The server stops taking part and the others continue, so a run may
+// inject such faults as long as a majority stays intact.
+//
+// The server cannot detect the second class: an older copy of the store, or a disk that faked its syncs. The server
+// then votes and acknowledges as if the lost writes had never happened. An intact majority does not protect against
+// that, so canLoseWritesSafely limits when these faults take effect.
 
-// injectStoreFault destroys part of what a store has promised to keep.
+// injectStoreFault destroys part of the data that a store has reported as durable. It reports whether the fault
+// applied.
 func (h *host) injectStoreFault(f *Fault) bool {
 	w, disk := h.w, h.store.disk
 	running := h.up && !h.restartPending
@@ -54,11 +60,13 @@ func (h *host) injectStoreFault(f *Fault) bool {
 	if !running {
 		return false
 	}
-	h.losesWrites, h.snapshotCorrupted = true, true // and its snapshots may be older than its log
+	// The snapshots may end up older than the log, so they count as damaged too.
+	h.losesWrites, h.snapshotCorrupted = true, true
 	return true
 }
 
-// corruptLog flips a bit of what is needed at the next start at the latest.
+// corruptLog flips a bit in the log, its identity file or its sync marker. The server reads the damaged data at its
+// next start at the latest.
 func (h *host) corruptLog(f *Fault) bool {
 	name := ""
 	switch {
@@ -92,7 +100,8 @@ func (h *host) corruptSnapshots(f *Fault) bool {
 	if len(names) == 0 {
 		return false
 	}
-	if f.N%2 == 0 { // all of them otherwise, so that none is left to fall back to
+	// An even N damages one snapshot. An odd N damages all, so that the server has none to fall back to.
+	if f.N%2 == 0 {
 		w.diskRand.Shuffle(len(names), func(i, k int) { names[i], names[k] = names[k], names[i] })
 		names = names[:1]
 	}
@@ -106,18 +115,18 @@ func (h *host) corruptSnapshots(f *Fault) bool {
 	return true
 }
 
-// mayHaveLostEntries reports whether a fault has taken from this server's log, or may have, what it had promised.
+// mayHaveLostEntries reports whether a fault may have removed durable entries from this server's log.
 func (h *host) mayHaveLostEntries() bool {
 	return h.losesWrites || h.damageExpected || h.formatCount > 1
 }
 
-// logEnd is how far a log goes.
+// logEnd is the next index and the current term of a log.
 type logEnd struct {
 	next raft.Index
 	term raft.Term
 }
 
-// requestedLogEnds is how far each group's log may go at most in its store: some of it may not be written yet.
+// requestedLogEnds returns the end of each group's log, including saves that may not be written yet.
 func (h *host) requestedLogEnds() (list []logEnd) {
 	for _, o := range h.w.oracle.groups {
 		m := &o.logs[h.number-1].requested
@@ -126,7 +135,7 @@ func (h *host) requestedLogEnds() (list []logEnd) {
 	return list
 }
 
-// durableLogEnds is how far each group's log has been said to go.
+// durableLogEnds returns the end of each group's log, counting only completed saves.
 func (h *host) durableLogEnds() (list []logEnd) {
 	for _, o := range h.w.oracle.groups {
 		m := &o.logs[h.number-1].durable
@@ -135,7 +144,7 @@ func (h *host) durableLogEnds() (list []logEnd) {
 	return list
 }
 
-// durableImages are what each group's log promises to hold.
+// durableImages returns a copy of the durable contents of each group's log.
 func (h *host) durableImages() []logImage {
 	list := make([]logImage, len(h.w.oracle.groups))
 	for g, o := range h.w.oracle.groups {
@@ -144,11 +153,13 @@ func (h *host) durableImages() []logImage {
 	return list
 }
 
-// canLoseWritesSafely reports whether this server may lose everything that it has promised since its logs were as given, without
-// knowing it, so that nothing is lost by it that any majority decides: every entry that it would forget is on so many other
-// disks that each majority has one of them, and every term that it would forget is past for so many others that neither an
-// older leader nor a second candidate can win it over. No run may ask for more: with one of three servers that
-// silently forgets, an acknowledged command can be on no other disk that votes.
+// canLoseWritesSafely reports whether this server can silently lose all writes that it made after the images in since,
+// without making Raft unsafe. Two conditions must hold. Every lost entry is on so many other disks that each majority
+// includes one of them. Every lost term is over for so many other servers that neither an older leader nor a second
+// candidate can win a majority with this server's help.
+//
+// A run must not inject more than that. If one of three servers silently loses an entry, the next majority may have no
+// copy of an acknowledged command, and no correct implementation could prevent the loss.
 func (h *host) canLoseWritesSafely(since []logImage) bool {
 	for g, o := range h.w.oracle.groups {
 		if !o.canLoseWritesSafely(h, &since[g]) {
@@ -161,11 +172,12 @@ func (h *host) canLoseWritesSafely(since []logImage) bool {
 func (o *groupOracle) canLoseWritesSafely(h *host, since *logImage) bool {
 	live := o.liveMemberships()
 	if len(live) > 1 || len(o.requestedMemberships()) > 0 || live[0].Changing() || !h.isAmong(live[0].Voters) {
-		return false // who is to vote may be counted by what it has acknowledged before
+		return false // A future voter may be counted on the basis of its earlier acknowledgements.
 	}
 	list := append(live, since.latestMembership().Membership)
 	for _, m := range o.logs {
-		list = append(list, m.durable.latestMembership().Membership) // whoever lags behind counts by what it knows
+		// A lagging server counts votes by the membership in its own log.
+		list = append(list, m.durable.latestMembership().Membership)
 	}
 	for _, m := range list {
 		if h.isAmong(m.Voters) && (m.Changing() || !o.canLoseWritesAmong(m.Voters, h, since)) {
@@ -175,7 +187,7 @@ func (o *groupOracle) canLoseWritesSafely(h *host, since *logImage) bool {
 	return true
 }
 
-// canLoseWritesAmong is canLoseWritesSafely for a server that goes by these voters.
+// canLoseWritesAmong checks the conditions of canLoseWritesSafely for one set of voters.
 func (o *groupOracle) canLoseWritesAmong(voters []raft.Member, h *host, since *logImage) bool {
 	all := len(voters)
 	majority := all/2 + 1
@@ -189,7 +201,7 @@ func (o *groupOracle) canLoseWritesAmong(voters []raft.Member, h *host, since *l
 			continue
 		}
 		other := o.logs[voter.number-1]
-		if other.needsReload { // what it has forgotten is not known before it starts
+		if other.needsReload { // This voter has lost writes too, and the extent is unknown until it restarts.
 			open++
 			continue
 		}
@@ -206,10 +218,10 @@ func (o *groupOracle) canLoseWritesAmong(voters []raft.Member, h *host, since *l
 	return since.hard == m.hard || open+1 < majority
 }
 
-// dataLossRetryDelay is how often a server is looked at again that may not forget yet.
+// dataLossRetryDelay is the time between attempts to inject a data loss that is not yet safe.
 const dataLossRetryDelay = 15 * time.Millisecond
 
-// rollBackStore puts an older copy of a store back, at the first moment at which that may be.
+// rollBackStore replaces the store with an older copy, as soon as the loss of the newer writes is safe.
 func (h *host) rollBackStore(since []logImage, copied *store) {
 	switch {
 	case h.w.faultsEnded || h.damage != nil:
@@ -224,7 +236,7 @@ func (h *host) rollBackStore(since []logImage, copied *store) {
 	}
 }
 
-// cutPowerAfterFakeSyncs cuts the power of a disk that has lied, at the first moment at which that may be.
+// cutPowerAfterFakeSyncs cuts the power of a disk that has faked syncs, as soon as the loss of its writes is safe.
 func (h *host) cutPowerAfterFakeSyncs(disk *disk) {
 	switch {
 	case h.w.faultsEnded || h.damage != nil || h.store.disk != disk || !h.up:
@@ -236,13 +248,15 @@ func (h *host) cutPowerAfterFakeSyncs(disk *disk) {
 	}
 }
 
-// rollBackSegments puts an older copy of the log's segments beside the witness as it is, which knows better.
+// rollBackSegments replaces the log's segments with an older copy and keeps the current sync marker, so the server can
+// detect the loss.
 func (h *host) rollBackSegments(old *inode, since, acknowledged []logEnd) {
 	if h.w.faultsEnded || h.damage != nil || !h.up {
-		return // a power cut has come first, and may have taken the last second of the witness
+		return // A power cut came first, and may have removed the last second of updates from the sync marker.
 	}
 	before := h.store.disk
-	// A witness knows of saves that were acknowledged. The copy may have one more, which cuts the log, and a crash leave part of another.
+	// The sync marker records only completed saves. The copy may contain one more save, which may truncate the log, and
+	// a crash may leave part of another. The server must detect the rollback only if the log has certainly advanced.
 	h.segmentsRolledBack = false
 	for g, now := range h.durableLogEnds() {
 		was := since[g]
@@ -255,23 +269,24 @@ func (h *host) rollBackSegments(old *inode, since, acknowledged []logEnd) {
 	h.invalidateLogModels()
 }
 
-// keepSyncMarker has a witness survive a power cut as it was, with what it was not synced with. A power cut takes up to a second
-// from it, and what else befalls a log in that second it does not tell.
+// keepSyncMarker makes the sync marker survive a power cut with its unsynced updates. Otherwise the power cut could
+// remove up to a second of updates, and the marker would not reveal damage to the saves of that second.
 func (s *store) keepSyncMarker(before *disk) {
 	if n, err := before.find(logDir + "/witness"); err == nil && s.memoryLog == nil {
 		s.disk.replace(logDir, "witness", n.clone())
 	}
 }
 
-// handlePowerLoss looks at a store whose power has gone: what it had promised may not be there any more.
+// handlePowerLoss updates the oracle after a power cut, which may have removed writes that were reported as durable.
 func (h *host) handlePowerLoss(before *disk) {
 	since := h.logsBeforeFault
 	h.logsBeforeFault = nil
 	if h.logCorrupted {
 		h.store.keepSyncMarker(before)
-		h.invalidateLogModels() // rot in its last save looks like one that was never finished, but for the witness
+		h.invalidateLogModels() // Without the sync marker, bit rot in the last save looks like an unfinished save.
 	}
-	if since != nil && before.hitSegment { // what was older than the fault may have gone, too
+	// A misdirected write hit a segment, so data from before the fault may be lost too.
+	if since != nil && before.hitSegment {
 		for g := range since {
 			since[g] = newImage()
 		}
@@ -292,7 +307,7 @@ func (h *host) handlePowerLoss(before *disk) {
 	}
 }
 
-// invalidateLogModels has the observer expect nothing of a store.
+// invalidateLogModels makes the oracle drop its expectations of this store until the next start reloads them.
 func (h *host) invalidateLogModels() {
 	h.damageExpected = true
 	for _, o := range h.w.oracle.groups {
@@ -302,7 +317,8 @@ func (h *host) invalidateLogModels() {
 	}
 }
 
-// reloadLogModel takes what a store holds for what it promises from now on. It must be a part of what it was once given.
+// reloadLogModel makes the store's current contents the oracle's new expectation. Every entry in the store must be one
+// that a server really wrote earlier.
 func (o *groupOracle) reloadLogModel(h *host) error {
 	m := o.logs[h.number-1]
 	found, err := o.readLogImage(h.store.log())
@@ -331,7 +347,7 @@ func (o *groupOracle) reloadLogModel(h *host) error {
 	return nil
 }
 
-// readLogImage makes an image of what a log holds.
+// readLogImage reads a group's log into a logImage.
 func (o *groupOracle) readLogImage(log persistentlog.PersistentLog) (logImage, error) {
 	st, err := log.Load(o.group)
 	m := newImage()
@@ -364,7 +380,8 @@ func (o *groupOracle) readLogImage(log persistentlog.PersistentLog) (logImage, e
 	return m, err
 }
 
-// handleDamagedStore deals with a server that stops because its store is damaged.
+// handleDamagedStore records that a server has stopped because its store is damaged, and starts a repair if the plan
+// allows one.
 func (h *host) handleDamagedStore(why error) {
 	w := h.w
 	w.countSituation(sawStoreDamaged)

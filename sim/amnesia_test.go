@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// imageWithEntries is an image of so many entries of term 1, in a term.
+// imageWithEntries returns a log image with the given hard state and number of entries, all of term 1.
 func imageWithEntries(entries int, hard raft.HardState) logImage {
 	m := newImage()
 	for k := range entries {
@@ -18,7 +18,6 @@ func imageWithEntries(entries int, hard raft.HardState) logImage {
 	return m
 }
 
-// A server may forget without knowing it only what no majority of the others can miss.
 func TestSilentDataLossIsInjectedOnlyIfEveryMajorityKeepsTheData(t *testing.T) {
 	voted, follows := raft.HardState{Term: 2, Vote: 1}, raft.HardState{Term: 2}
 	for _, c := range []struct {
@@ -47,7 +46,7 @@ func TestSilentDataLossIsInjectedOnlyIfEveryMajorityKeepsTheData(t *testing.T) {
 			o.logs[k+1].durable = other
 		}
 		require.Equal(t, c.may, w.hosts[0].canLoseWritesSafely([]logImage{c.since}), c.name)
-		w.hosts[1].damage = errDecayed // what it has counts no more
+		w.hosts[1].damage = errDecayed // The entries of a damaged server no longer count.
 		require.Equal(t, c.may && c.since.next() == 4, w.hosts[0].canLoseWritesSafely([]logImage{c.since}), "%s, and one is gone", c.name)
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// idleCommands is how many commands a group is given while it rests.
+// idleCommands is the number of commands that each group receives during checkIdlePeriod.
 const idleCommands = 8
 
 // recordDelay records a step that starts now and takes d, if a fault has made it longer than the normal maximum.
@@ -46,8 +46,8 @@ func (w *world) pendingSaves() string {
 	return ""
 }
 
-// checkIdlePeriod lets time pass in which nothing fails and little happens: no term may change, and no more messages may be sent
-// than heartbeats and a few entries need.
+// checkIdlePeriod runs the cluster for d with no faults and few commands. No term may change, and the servers may send
+// only as many messages as the heartbeats and the few entries need.
 func (w *world) checkIdlePeriod(d time.Duration) {
 	if w.failure != nil {
 		return
@@ -75,8 +75,8 @@ func (w *world) checkIdlePeriod(d time.Duration) {
 	}
 }
 
-// waitForProbes waits for new commands to be answered. Where somebody fetches a snapshot, or begins to, there may be no majority without it,
-// and the answer that it waits for may be lost.
+// waitForProbes waits until the probes are answered. The deadline is extended if a server is fetching a snapshot,
+// because the majority may depend on that server, and its last chunk request may have been lost.
 func (w *world) waitForProbes(calls []*op) {
 	missing := func() string { return describeUnanswered(calls) }
 	began, within := w.now, w.probeTimeout()
@@ -89,8 +89,9 @@ func (w *world) waitForProbes(calls []*op) {
 	w.waitForSince(began, within, checkAvailability, missing)
 }
 
-// checkMessageCount bounds what a group's replicas send: a request and an answer for each heartbeat and peer, a few for each entry and
-// peer, and what a server that is refused, or was told that it has lost its log, goes on asking everybody.
+// checkMessageCount limits the messages that a group sends in d. It allows a request and a response per heartbeat and
+// peer, and a few messages per entry and peer. It also allows the repeated requests of servers that are refused or have
+// lost their log.
 func (w *world) checkMessageCount(o *groupOracle, sent, entries int, d time.Duration) {
 	peers := len(w.hosts) - 1
 	beats := int(d/w.plan.HeartbeatInterval) + 2
@@ -105,13 +106,14 @@ func (w *world) checkMessageCount(o *groupOracle, sent, entries int, d time.Dura
 	}
 }
 
-// checkSnapshotsAndMembership looks for what goes on without need once all is well.
+// checkSnapshotsAndMembership checks that no server keeps fetching or being offered snapshots after the faults have
+// ended, and that all members use the committed membership.
 func (w *world) checkSnapshotsAndMembership() {
 	for g, o := range w.oracle.groups {
 		if w.failure != nil {
 			return
 		}
-		taken := 0 // snapshots that the group may have needed since the last fault
+		taken := 0 // taken is the most snapshots that any server has taken since the last fault.
 		for _, h := range w.hosts {
 			if h.up && h.hasIntactStore() {
 				taken = max(taken, h.replicas[g].snapshotsTaken)
@@ -137,28 +139,28 @@ func (w *world) checkSnapshotsAndMembership() {
 	}
 }
 
-// checkStoppedCluster is what is left where more was destroyed than can be lost: nobody leads, nobody is told anything wrong, every call ends
-// when its caller gives up, and each server says what has become of it.
+// checkStoppedCluster ends a run whose faults have destroyed a majority. The group must have no leader and give no
+// wrong answer, every call must end when it is cancelled, and each affected server must report its problem.
 func (w *world) checkStoppedCluster() {
 	w.countSituation(sawNoMajority)
 	w.runUntil(w.now + leaderWaitTimeouts*w.plan.ElectionTimeoutMax)
-	sound := 0
+	intact := 0
 	for g, o := range w.oracle.groups {
-		sound = 0
+		intact = 0
 		left := func(h *host) bool {
 			return h.damage == nil && h.formatCount == 1 && !o.logs[h.number-1].requested.hard.Lost
 		}
 		for _, h := range w.hosts {
 			if left(h) {
-				sound++
+				intact++
 			}
 		}
 		if r := w.leaderOf(g); r != nil && !hasQuorum(r.seen.membership, func(v raft.Member) bool { return left(w.hostOf(v)) }) {
-			w.fail(checkMajorityLossStops, "group %d has the leader %v, although only %d of %d stores are left", o.group, r.h, sound, len(w.hosts))
+			w.fail(checkMajorityLossStops, "group %d has the leader %v, although only %d of %d stores are left", o.group, r.h, intact, len(w.hosts))
 		}
 	}
 	for _, h := range w.hosts {
-		h.checkReportsFailure(sound)
+		h.checkReportsFailure(intact)
 	}
 	for _, c := range w.clients {
 		for _, k := range w.oracle.ops {
@@ -173,9 +175,10 @@ func (w *world) checkStoppedCluster() {
 
 var errCallCancelled = client.ErrNotSent
 
-// checkReportsFailure looks whether a server that is lost to its group says why: a damaged store with the error that says so, and a wiped one
-// as soon as anybody is there who knows better.
-func (h *host) checkReportsFailure(sound int) {
+// checkReportsFailure checks that a server that cannot take part in its group reports the reason. A damaged store must
+// fail with ErrDamaged. A wiped store must report that it is refused, provided that an intact server is left to refuse
+// it.
+func (h *host) checkReportsFailure(intact int) {
 	w := h.w
 	if h.damage != nil && (!errors.Is(h.damage, persistentlog.ErrDamaged) || h.up) {
 		w.fail(checkMajorityLossStops, "server %v has stopped for a reason other than damage: %s", h, firstLine(h.damage))
@@ -185,7 +188,7 @@ func (h *host) checkReportsFailure(sound int) {
 			w.fail(checkMajorityLossStops, "group %d: server %v has lost log entries, but does not report it", o.group, h)
 		}
 	}
-	if h.formatCount == 1 || !h.up || sound == 0 {
+	if h.formatCount == 1 || !h.up || intact == 0 {
 		return
 	}
 	for g, r := range h.replicas {

@@ -55,14 +55,10 @@ func TestNeedlessElectionIsStillDetectedAfterASlowSync(t *testing.T) {
 	w.recordDelay(time.Second, p.StepMax)
 	w.after(2*time.Second, func() {
 		leader := w.leaderOf(0)
-		leader.in.TransferLeadership(0, ignoredCompletion{})
+		leader.in.TransferLeadership(0, ignoredResult{})
 		leader.scheduleTurn()
 	})
 	w.runRecoveryPhase()
 	require.NotNil(t, w.failure)
 	require.Equal(t, checkNoNeedlessElection.number, w.failure.Check, w.failure)
 }
-
-type ignoredCompletion struct{}
-
-func (ignoredCompletion) Complete([]byte, error) {}

@@ -176,7 +176,7 @@ func CheckClusters(factory func() statemachine.StateMachine, options smtest.Opti
 	return c.report, nil
 }
 
-// addUnchecked notes what could not be looked at, once: what stands before a colon says what.
+// addUnchecked adds an item to Unchecked, unless an item with the same text before the colon is already listed.
 func (r *MachineReport) addUnchecked(what string) {
 	name, _, _ := strings.Cut(what, ":")
 	for _, known := range r.Unchecked {
@@ -187,7 +187,7 @@ func (r *MachineReport) addUnchecked(what string) {
 	r.Unchecked = append(r.Unchecked, what)
 }
 
-// machineChecker is one call of CheckClusters.
+// machineChecker holds the state of one call of CheckClusters.
 type machineChecker struct {
 	factory        func() statemachine.StateMachine
 	options        smtest.Options
@@ -197,12 +197,13 @@ type machineChecker struct {
 	batches        bool
 	watchdog       callWatchdog
 	report         *MachineReport
-	failedQueries  int   // queries that were answered with an error
-	lastQueryError error // the last such error
-	generatorErr   error // of a generator
+	failedQueries  int   // number of queries that returned an error
+	lastQueryError error // the error of the last failed query
+	generatorErr   error // the error from a command or query generator that panicked
 }
 
-// probeMachine makes one machine to see of what kind it is, and reports whether clusters can run it.
+// probeMachine creates one state machine to find out which interfaces it implements, and reports whether clusters can
+// run it.
 func (c *machineChecker) probeMachine() bool {
 	probe := &Plan{Seed: 1, Groups: 0, user: c.newUserPlan()}
 	w := newWorld(probe)
@@ -229,7 +230,7 @@ func (c *machineChecker) newUserPlan() *userPlan {
 	return &userPlan{factory: c.factory, batches: c.batches, snapshotsVary: c.options.SnapshotsVary, watchdog: &c.watchdog}
 }
 
-// runSeed runs the cluster of one seed.
+// runSeed runs the cluster of one seed. It returns nil if no rule was broken.
 func (c *machineChecker) runSeed(seed uint64) *smtest.Finding {
 	var p *Plan
 	if c.generatorErr = parts.Generated(func() { p = c.buildPlan(seed) }); c.generatorErr != nil {
@@ -258,14 +259,14 @@ func (c *machineChecker) runSeed(seed uint64) *smtest.Finding {
 
 func repeatHint(seed uint64) string { return fmt.Sprintf("sim.Clusters{From: %d, Runs: 1}", seed) }
 
-// buildFinding makes a failure smaller and describes it.
+// buildFinding shrinks a failed run and describes the failure.
 func (c *machineChecker) buildFinding(p *Plan, r *Result) *smtest.Finding {
 	seed := p.Seed
-	story, ok := "", false
+	trace, ok := "", false
 	if p, r, ok = c.shrink(p, r); ok {
-		r, story = c.rerunWithTrace(p, r)
+		r, trace = c.rerunWithTrace(p, r)
 	}
-	f := &smtest.Finding{Check: r.Failure.Name, Text: r.Failure.Text, Repeat: repeatHint(seed), Story: story}
+	f := &smtest.Finding{Check: r.Failure.Name, Text: r.Failure.Text, Repeat: repeatHint(seed), Story: trace}
 	failed := r.userOracle.failure
 	if failed == nil {
 		f.Check = LibraryRule + f.Check
@@ -296,8 +297,8 @@ func (c *machineChecker) buildFinding(p *Plan, r *Result) *smtest.Finding {
 	return f
 }
 
-// buildPlan expands a seed, as for the simulator's own runs but for what would only cost time, and gives every call something for
-// the user's machine.
+// buildPlan generates the plan for a seed, and gives every call an input for the user's state machine. It leaves out
+// features such as membership changes, which take time and do not test the state machine.
 func (c *machineChecker) buildPlan(seed uint64) *Plan {
 	p := NewPlan(seed)
 	p.Lossy, p.Durable, p.Groups, p.Batches, p.user = false, false, 1, c.batches, c.newUserPlan()
@@ -305,7 +306,7 @@ func (c *machineChecker) buildPlan(seed uint64) *Plan {
 	for i := range p.Clients {
 		p.Clients[i].Group = raft.DefaultGroup
 	}
-	r, harm := rand.New(rand.NewPCG(seed, 21)), rand.New(rand.NewPCG(seed, 22))
+	r, damageRand := rand.New(rand.NewPCG(seed, 21)), rand.New(rand.NewPCG(seed, 22))
 	p.user.command, p.user.query = cloneBytes(c.command(r)), cloneBytes(c.query(r))
 	longest := len(p.user.command)
 	for i := range p.Calls {
@@ -315,7 +316,7 @@ func (c *machineChecker) buildPlan(seed uint64) *Plan {
 			call.Kind = CallSet
 			fallthrough
 		case call.Kind < CallRead:
-			call.Input = p.user.maybeDamage(harm, cloneBytes(c.command(r)))
+			call.Input = p.user.maybeDamage(damageRand, cloneBytes(c.command(r)))
 		case call.Kind == CallRead || call.Kind == CallLocal:
 			call.Input = cloneBytes(c.query(r))
 		}
@@ -323,9 +324,9 @@ func (c *machineChecker) buildPlan(seed uint64) *Plan {
 		longest = max(longest, len(call.Input))
 	}
 	p.Calls = limitInputBytes(p.Calls)
-	// Snapshots are what a machine is most often wrong about, so no cluster goes without.
+	// Most state machine bugs involve snapshots, so every cluster must take some.
 	p.SnapshotLogBytes, p.SnapshotKeepBytes, p.StateBytes = min(p.SnapshotLogBytes, 4000), min(p.SnapshotKeepBytes, 500), 0
-	// The sizes of the plan are small, so that their bounds are met; a user's commands may be larger.
+	// A plan has small size limits, so that runs reach them. The limits must be raised to fit the user's commands.
 	p.CommandBytesMax = max(p.CommandBytesMax, longest+2*commandBytes)
 	p.BlockBytesMax = max(p.BlockBytesMax, p.CommandBytesMax+200)
 	p.InflightBytesMax = max(p.InflightBytesMax, p.frameBytesMax())
@@ -334,11 +335,11 @@ func (c *machineChecker) buildPlan(seed uint64) *Plan {
 	return p
 }
 
-// inputBytesMax is about how many bytes all commands and queries of a cluster have together. More would take a simulated
-// server longer to catch up with than the end of a run waits, and real time.
+// inputBytesMax is the approximate limit on the total size of a cluster's commands and queries. With more, a simulated
+// server would not catch up before the recovery phase times out, and the run would be slow.
 const inputBytesMax = 2 << 20
 
-// limitInputBytes leaves out calls, evenly, where there are too many bytes in them.
+// limitInputBytes drops calls at even intervals until their inputs total about inputBytesMax or less.
 func limitInputBytes(calls []Call) (kept []Call) {
 	bytes := 0
 	for i := range calls {
@@ -353,5 +354,5 @@ func limitInputBytes(calls []Call) (kept []Call) {
 	return kept
 }
 
-// cloneBytes is a copy, which is not nil.
+// cloneBytes returns a copy of b that is never nil.
 func cloneBytes(b []byte) []byte { return append([]byte{}, b...) }

@@ -8,10 +8,11 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// damagedCommandInterval is how many commands of a cluster there are for one that no client should have sent.
+// damagedCommandInterval sets how often a command is deliberately damaged: one in this many, on average.
 const damagedCommandInterval = 25
 
-// maybeDamage returns the command, or now and then something damaged in its place, and remembers how.
+// maybeDamage usually returns the command unchanged. Occasionally it returns a damaged version and records the kind of
+// damage.
 func (p *userPlan) maybeDamage(r *rand.Rand, command []byte) []byte {
 	if r.IntN(damagedCommandInterval) > 0 {
 		return command
@@ -24,7 +25,7 @@ func (p *userPlan) maybeDamage(r *rand.Rand, command []byte) []byte {
 	return cloneBytes(damaged)
 }
 
-// describeCommand is a command of a finding, with what was done to it.
+// describeCommand converts an entry to a command of a finding, including the kind of damage, if any.
 func (p *userPlan) describeCommand(number int, e statemachine.Entry) smtest.Command {
 	c := smtest.NewCommand(number, e)
 	c.Damage = p.damageByCommand[string(c.Bytes)]

@@ -12,18 +12,18 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// errorFlatteningMachine is a machine behind another language: what it is given as an error comes back as a text. Its snapshots are
-// larger than what a server gathers before it writes.
+// errorFlatteningMachine behaves like a state machine in another language: it returns the errors that it receives as
+// plain text. Its snapshots are larger than the server's write buffer, so that write errors reach it.
 type errorFlatteningMachine struct {
 	hashedCounters
 	world *failingDiskWorld
 }
 
-// failingDiskWorld has disks that fail while a machine reads its snapshot.
+// failingDiskWorld is a world whose disks fail while a state machine reads a snapshot.
 type failingDiskWorld struct {
 	*world
 	restores, failedReads, failedWrites int
-	ignoresReadError                    bool // the machine ignores the reader's error
+	ignoresReadError                    bool // Restore returns nil after its reader has failed
 }
 
 func (m errorFlatteningMachine) Restore(r io.Reader) error {
@@ -68,10 +68,10 @@ func flattenError(err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("RuntimeError: %s", err) //nolint:errorlint // that the cause is lost is the point
+	return fmt.Errorf("RuntimeError: %s", err) //nolint:errorlint // The test needs the cause to be lost.
 }
 
-// runSeed runs the cluster of a seed with such disks.
+// runSeed runs the cluster of one seed with failing disks.
 func (t *failingDiskWorld) runSeed(seed uint64) *Failure {
 	c := &machineChecker{options: counterOptions()}
 	c.factory = func() statemachine.StateMachine { return errorFlatteningMachine{hashedCounters{newCounters("")}, t} }

@@ -41,7 +41,7 @@ func TestBrokenFactoriesAndGeneratorsAreReported(t *testing.T) {
 	}
 }
 
-// goexitMachine is counters that end the goroutine that they are called on.
+// goexitMachine calls runtime.Goexit in Apply.
 type goexitMachine struct{ *counters }
 
 func (l goexitMachine) Apply(statemachine.Entry) []byte {

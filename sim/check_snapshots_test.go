@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// refusingMachine refuses every other snapshot, and each one of an empty state.
+// refusingMachine refuses every second snapshot, and every snapshot of an empty state.
 type refusingMachine struct {
 	statemachine.StateMachine
 	calls, commands int

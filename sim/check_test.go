@@ -21,7 +21,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// counters is a user's machine: numbers by name, and when something falls due. It can be told to break a promise.
+// counters is a sample user state machine, with named counters and one timer. The field fault selects a deliberate bug.
 type counters struct {
 	fault            string
 	values           map[string]int
@@ -108,7 +108,7 @@ func (c *counters) Expire(_ uint64, nanos int64) {
 	}
 }
 
-// liveSnapshot is a snapshot that reads what it refers to when it is written.
+// liveSnapshot is a faulty snapshot that reads the live state when it is written.
 type liveSnapshot struct{ of *counters }
 
 func (i liveSnapshot) WriteTo(w io.Writer) (int64, error) {
@@ -170,7 +170,7 @@ func (c *counters) Restore(r io.Reader) error {
 	return nil
 }
 
-// hashedCounters is counters with a hash.
+// hashedCounters adds StateHash to counters.
 type hashedCounters struct{ *counters }
 
 func (s hashedCounters) StateHash() uint64 {
@@ -189,7 +189,7 @@ func (s hashedCounters) StateHash() uint64 {
 	return sum
 }
 
-// batchCounters is counters that take batches.
+// batchCounters adds ApplyBatch to hashedCounters.
 type batchCounters struct{ hashedCounters }
 
 func (b batchCounters) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
@@ -282,7 +282,8 @@ func TestClustersCatchBrokenMachines(t *testing.T) {
 	}
 }
 
-// memoOptions are commands of which those that are cut after four bytes are another command.
+// memoOptions generates commands that start with "memo ". Truncating one to four bytes gives the command on which the
+// fault "panics on what is cut" panics.
 func memoOptions(seen *int) smtest.Options {
 	return smtest.Options{Command: func(r *rand.Rand) []byte {
 		*seen++
@@ -311,7 +312,7 @@ func TestClustersOccasionallySendDamagedCommands(t *testing.T) {
 	require.Contains(t, report.Findings[0].String(), `"memo", cut`)
 }
 
-// spyMachine is counters that tell of their commands.
+// spyMachine reports each command to a callback.
 type spyMachine struct {
 	*counters
 	onCommand func(command string)
@@ -339,7 +340,7 @@ func TestMachinesWithVaryingSnapshotBytesPass(t *testing.T) {
 	require.NoError(t, runClusters(t, "summed", "map order", counterOptions(), Clusters{Runs: 4}).Err())
 }
 
-// durableCounters is counters that say that they have storage of their own, and that are closed.
+// durableCounters implements statemachine.Durable and counts the calls of Close.
 type durableCounters struct {
 	*counters
 	closed *int
@@ -373,7 +374,7 @@ func TestDurableMachinesAreSkippedAndListedAsUnchecked(t *testing.T) {
 	require.Equal(t, made, closed)
 }
 
-// closableCounters is counters that count how many of them are open.
+// closableCounters tracks the number of instances that are still open.
 type closableCounters struct {
 	*counters
 	open *int
@@ -410,7 +411,7 @@ func TestCommandsOfAnySizeFitIntoAPlan(t *testing.T) {
 	}
 }
 
-// recorder is a T that keeps what it is told.
+// recorder is a T that records errors and log lines.
 type recorder struct{ errors, logs []string }
 
 func (r *recorder) Helper() {}
@@ -465,7 +466,7 @@ func TestInvalidClusterSettingsAreRejected(t *testing.T) {
 	require.ErrorContains(t, report.Err(), "the state machine factory returned")
 }
 
-// failingQueryMachine is counters that answer nothing.
+// failingQueryMachine returns an error for every query.
 type failingQueryMachine struct{ *counters }
 
 func (failingQueryMachine) Query([]byte) ([]byte, error) { return nil, errors.New("never") }
@@ -477,12 +478,12 @@ func TestAlwaysFailingQueriesAreReportedOnce(t *testing.T) {
 		o.SnapshotsUnchecked = true
 		report, err := check(factory, o, Clusters{Runs: 2})
 		require.NoError(t, err)
-		told := 0
+		reported := 0
 		for _, what := range report.Unchecked {
 			if strings.HasPrefix(what, `results of queries: all queries failed, the last one with "never"`) {
-				told++
+				reported++
 			}
 		}
-		require.Equal(t, 1, told, "%v", report)
+		require.Equal(t, 1, reported, "%v", report)
 	}
 }

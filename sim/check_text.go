@@ -2,10 +2,10 @@ package sim
 
 import "strings"
 
-// loggedTraceLines is how much of a story Check logs.
+// loggedTraceLines is the number of lines from the end of a trace that Check logs.
 const loggedTraceLines = 60
 
-// lastLines returns the end of a text.
+// lastLines returns the last n lines of a text.
 func lastLines(text string, n int) string {
 	lines := strings.Split(strings.TrimRight(text, "\n"), "\n")
 	if len(lines) > n {

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// callWatchdog notes the calls of a machine, so that a cluster that does not end in time can be told why.
+// callWatchdog records the latest call into the user's state machine, so that a timeout can be explained.
 type callWatchdog struct {
 	mu          sync.Mutex
 	currentCall string
@@ -31,7 +31,8 @@ func (w *callWatchdog) lastCall() (what string, since time.Duration) {
 	return w.currentCall, time.Since(w.since)
 }
 
-// timeoutFinding says why a cluster is not through. A call counts as stuck when it has been under way for most of the time.
+// timeoutFinding explains why a cluster has timed out. A call counts as stuck if it has been running for more than half
+// of the timeout.
 func (w *callWatchdog) timeoutFinding(timeout time.Duration) *smtest.Finding {
 	what, since := w.lastCall()
 	calls := w.calls
@@ -42,7 +43,8 @@ func (w *callWatchdog) timeoutFinding(timeout time.Duration) *smtest.Finding {
 	return &smtest.Finding{Check: parts.PromiseInTime, Text: fmt.Sprintf("a cluster took longer than Options.Timeout (%s), although nothing is stuck: %d calls were made; raise Timeout", timeout, calls)}
 }
 
-// runWithTimeout runs a plan on a goroutine of its own, so that a machine that blocks is a finding and not a hanging test.
+// runWithTimeout runs a plan on a separate goroutine, so that a blocking state machine produces a finding instead of
+// hanging the test.
 func (c *machineChecker) runWithTimeout(p *Plan, o RunOptions) (r *Result, late *smtest.Finding) {
 	c.watchdog.recordCall(factoryCallName)
 	done := make(chan *Result, 1)
@@ -65,7 +67,8 @@ func (c *machineChecker) runWithTimeout(p *Plan, o RunOptions) (r *Result, late 
 	}
 }
 
-// shrink makes a failure smaller, in the time that one cluster has. ok is false where a run is stuck and left behind.
+// shrink shrinks a failed plan within the timeout of one cluster. ok is false if a run got stuck and its goroutine was
+// abandoned.
 func (c *machineChecker) shrink(p *Plan, r *Result) (_ *Plan, _ *Result, ok bool) {
 	type smaller struct {
 		plan   *Plan
@@ -76,7 +79,7 @@ func (c *machineChecker) shrink(p *Plan, r *Result) (_ *Plan, _ *Result, ok bool
 		p, r := shrink(p, r, c.clusters.ShrinkRuns, stop)
 		done <- smaller{p, r}
 	})
-	for range 2 { // the second time is for the run that is under way when time is up
+	for range 2 { // The second wait lets the run finish that is in progress when the first wait times out.
 		timer := time.NewTimer(c.timeout)
 		select {
 		case s := <-done:
@@ -89,15 +92,16 @@ func (c *machineChecker) shrink(p *Plan, r *Result) (_ *Plan, _ *Result, ok bool
 	return p, r, false
 }
 
-// rerunWithTrace runs a plan that has failed again, for its story. A machine that leaves things to chance may behave this time.
+// rerunWithTrace runs a failed plan again to record its trace. A nondeterministic state machine may pass this time, so
+// the function makes several attempts.
 func (c *machineChecker) rerunWithTrace(p *Plan, r *Result) (*Result, string) {
 	for range 3 {
-		told, late := c.runWithTimeout(p, RunOptions{Story: true, SkipHistories: true})
+		rerun, late := c.runWithTimeout(p, RunOptions{Story: true, SkipHistories: true})
 		if late != nil {
 			break
 		}
-		if told.Failure != nil && told.Failure.Check == r.Failure.Check {
-			return told, told.Story
+		if rerun.Failure != nil && rerun.Failure.Check == r.Failure.Check {
+			return rerun, rerun.Story
 		}
 	}
 	return r, "In three more runs the failure did not happen again: the machine depends on randomness or on timing.\n"

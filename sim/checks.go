@@ -6,17 +6,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// check is one rule that every run has to keep.
+// check is one rule that every run must satisfy.
 type check struct {
 	number int
 	name   string
-	// afterTurn, if it is not nil, looks at a replica after each of its turns. The other rules are held where what they are
-	// about happens: see where their variables are used.
+	// afterTurn, if not nil, checks a replica after each of its turns. The other rules are checked where the relevant
+	// event happens; search for the uses of their variables.
 	afterTurn func(r *replica, st *replicaState) error
 }
 
-// The rules. Numbers up to 40 are those of the list that package raft's own tests use as well. Of these 8, that another entry is never
-// committed in the place of one that was, is part of 7; 21, that the joint phase is left only when both halves have it, of 10 and 19.
+// The rules. Numbers up to 40 match the list that the tests of package raft use. Two rules of that list have no entry
+// here. Rule 8 (a committed entry is never replaced) is part of rule 7. Rule 21 (the joint phase ends only after both
+// voter sets have its entry) is part of rules 10 and 19.
 var (
 	checkElection              = &check{1, "a term has at most one leader", electionSafety}
 	checkVoteOnce              = &check{2, "a server votes at most once in a term, even across restarts", nil}
@@ -87,7 +88,7 @@ var (
 	checkMajorityLossStops     = &check{49, "a group that has lost the data of a majority stops, and reports why", nil}
 )
 
-// allChecks is the table of all rules.
+// allChecks lists all rules.
 var allChecks = []*check{
 	checkElection, checkElected, checkVoteOnce, checkVoteDurable, checkAppend, checkAppendOnly, checkMatching, checkCommitted, checkCompleteness,
 	checkQuorum, checkFollowerCommit, checkMonotonic, checkIndexOrder, checkTerms, checkSameState, checkApplyOrder, checkSnapshot,
@@ -99,7 +100,7 @@ var allChecks = []*check{
 	checkDiskFullRefusal, checkFullDisksServeReads, checkLeaderHasSpace, checkResumesWithSpace, checkRepaired,
 }
 
-// turnChecks are those that look at a replica after a turn.
+// turnChecks lists the rules that are checked after every turn of a replica.
 var turnChecks = func() (list []*check) {
 	for _, c := range allChecks {
 		if c.afterTurn != nil {
@@ -128,8 +129,8 @@ func electionSafety(r *replica, st *replicaState) error {
 	return nil
 }
 
-// electedByMajority holds a new leader against the votes that were given, each by a server with the store that the membership names.
-// Its own is the one on its disk.
+// electedByMajority checks that a new leader has received votes from a majority, each from the store that the
+// membership lists. The leader's own vote counts only if it is on the leader's disk.
 func electedByMajority(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader || r.seen.role == raft.RoleLeader && r.seen.term == st.term {
 		return nil
@@ -153,7 +154,7 @@ func committedForever(r *replica, st *replicaState) error {
 	for i := r.seen.commit + 1; i <= st.commit; i++ {
 		term, chain, ok := r.log.requested.entryAt(i)
 		switch {
-		case !ok: // a snapshot covers it, and the hash at its end covers the rest
+		case !ok: // A snapshot covers this index, and the snapshot's chain hash is checked instead.
 			continue
 		case i < raft.Index(len(o.committedChains)) && o.committedChains[i] != 0:
 			if o.committedChains[i] != chain {
@@ -196,8 +197,8 @@ func commitOnQuorum(r *replica, st *replicaState) error {
 	return nil
 }
 
-// isOnMajority reports whether an entry is on the disks of a majority of the membership that a replica counts by. It may go on to
-// another one in the turn in which it has counted by the one before.
+// isOnMajority reports whether an entry is on the disks of a majority. Either the replica's current or its previous
+// membership may be used, because a replica can commit an entry and switch memberships in the same turn.
 func (r *replica) isOnMajority(i raft.Index, chain uint64) bool {
 	holds := func(v raft.Member) bool {
 		h := r.h.w.hostOf(v)
@@ -210,7 +211,8 @@ func (r *replica) isOnMajority(i raft.Index, chain uint64) bool {
 	return hasQuorum(r.log.requested.membership(), holds) || hasQuorum(r.seen.membership, holds)
 }
 
-// followerCommitBounded is for all who have not led all through the turn. Who has led until now may have committed as a leader before.
+// followerCommitBounded checks that a follower commits only entries that a message from the leader has verified. A
+// replica that was leader at the start of the turn may also have committed entries as leader before it stepped down.
 func followerCommitBounded(r *replica, st *replicaState) error {
 	led := r.seen.role == raft.RoleLeader
 	if led && st.role == raft.RoleLeader || st.commit <= max(r.seen.commit, r.seen.verifiedIndex, r.machineStoreIndex) {
@@ -249,20 +251,20 @@ func indexOrder(_ *replica, st *replicaState) error {
 	return nil
 }
 
-// sizeEstimateSlack is by how much the consensus module may be wrong about the bytes of a range of entries.
+// sizeEstimateSlack is the permitted error, in bytes, of the raft package's estimate for a range of entries.
 const sizeEstimateSlack = 8 << 10
 
-// assumedReadBytes is what a replica counts a read of old entries as, whose size it does not know. Such a read waits until nothing else
-// is on its way, or until there is that much room.
+// assumedReadBytes is the size that a replica assumes for a read of old entries, whose real size it does not know. Such
+// a read starts only if nothing else is in flight or if this much capacity is free.
 const assumedReadBytes = 1 << 20
 
-// readOverrun is by how much the reads of so many groups may be over a bound, where as much is on its way as one of them counts: a group
-// that has nothing on its way may always read, also where there is no room.
+// readOverrun returns the number of bytes by which reads of old entries may exceed a limit. A group with nothing in
+// flight may always start one read, even without free capacity, so each group can add assumedReadBytes.
 func readOverrun(groups int, is int64, atMost int) int {
 	switch {
 	case is < assumedReadBytes:
 		return 0
-	case atMost >= assumedReadBytes: // the first of them had room
+	case atMost >= assumedReadBytes: // The first read fitted within the limit.
 		groups--
 	}
 	return groups * assumedReadBytes
@@ -270,7 +272,8 @@ func readOverrun(groups int, is int64, atMost int) int {
 
 func queuesBounded(r *replica, st *replicaState) error {
 	p := r.h.w.plan
-	// What is empty takes anything, and a block more is let in by whoever looked before it came.
+	// An empty queue accepts a block of any size, and one more block can be admitted by a size check that ran before
+	// the first block arrived.
 	slack := 2 * p.BlockBytesMax
 	var uncommitted, unapplied, tails int64
 	for _, other := range r.h.replicas {
@@ -281,8 +284,8 @@ func queuesBounded(r *replica, st *replicaState) error {
 		uncommitted, unapplied, tails = uncommitted+l.uncommitted, unapplied+l.unapplied, tails+l.tail
 	}
 	all := len(r.h.replicas) * slack
-	// The tail also holds what is not saved yet: what a leader takes before it is committed, and what one sends a follower ahead
-	// of its answers.
+	// The log tail also holds unsaved entries: a leader's uncommitted proposals, and the entries that a follower has
+	// received and not yet acknowledged.
 	unsaved := len(r.h.replicas) * (p.UncommittedBytesMax + p.InflightBytesMax)
 	for _, q := range [...]struct {
 		name    string
@@ -304,8 +307,9 @@ func queuesBounded(r *replica, st *replicaState) error {
 	return nil
 }
 
-// waitersReleased: who does not lead owes nobody an answer for an entry that is not committed, because nobody knows whether it
-// ever will be. Who waits for one that an installed snapshot covers is answered when the machine lets go of what it was at.
+// waitersReleased checks that a replica that is not leader has no callers waiting for uncommitted entries, because
+// those entries may never commit. Callers whose entries are covered by an installed snapshot may keep waiting until the
+// state machine has finished its current work.
 func waitersReleased(r *replica, st *replicaState) error {
 	committed := int(st.commit - st.applied)
 	if at := raft.Index(r.machine.index); st.snapshot > at {

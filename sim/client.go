@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// simClient is one client: the core that ships, and what carries its actions out.
+// simClient is one simulated client: the production client core, and the code that carries out the core's actions.
 type simClient struct {
 	w           *world
 	number      int
@@ -19,17 +19,18 @@ type simClient struct {
 	core        *clientcore.Core
 	conns       []*conn
 	alarmAt     time.Duration
-	registers   [keysMax]uint32 // what it believes each register holds
-	changesSeen uint64          // of so many changes it knows by its answers
+	registers   [keysMax]uint32 // the value that the client last wrote or read in each register
+	changesSeen uint64          // the highest change count in any answer to this client
 
 	asleepUntil, stalledUntil time.Duration
 
-	// siteHost is the host beside which it stands: what does not reach that one does not reach it either. Zero: it is nowhere, and
-	// nothing but faults of its own part it from any server. So it goes on asking a leader that the others have left.
+	// siteHost is the number of the host that the client is located with. A partition that cuts off that host also cuts
+	// off the client. If siteHost is zero, partitions do not affect the client, so it can keep calling a leader that is
+	// cut off from the other servers.
 	siteHost int
 }
 
-// isCutOffFrom reports whether the network parts it from a server.
+// isCutOffFrom reports whether a partition separates the client from a server.
 func (c *simClient) isCutOffFrom(from *host) bool {
 	return c.siteHost != 0 && c.siteHost != from.number && (c.w.net.isCut(c.siteHost, from.number) || c.w.net.isCut(from.number, c.siteHost))
 }
@@ -58,7 +59,7 @@ func (w *world) newClient(number int, p ClientPlan) *simClient {
 	return c
 }
 
-// whenAwake has the client do something, once it is awake.
+// whenAwake runs a function now or, if the client is paused, when the pause ends.
 func (c *simClient) whenAwake(what func()) {
 	if c.asleepUntil > c.w.now {
 		c.w.at(c.asleepUntil, func() { c.whenAwake(what) })
@@ -67,7 +68,7 @@ func (c *simClient) whenAwake(what func()) {
 	what()
 }
 
-// startCall begins a planned call.
+// startCall starts a call of the plan.
 func (c *simClient) startCall(p *Call) {
 	w := c.w
 	k := w.newOp(p.Kind, p.Key, c.group)
@@ -115,7 +116,7 @@ func (c *simClient) startCall(p *Call) {
 	}
 }
 
-// runActions carries out what the core asks for.
+// runActions carries out the actions that the client core has requested.
 func (c *simClient) runActions() {
 	w := c.w
 	a := c.core.Actions()
@@ -166,9 +167,9 @@ func (c *simClient) dial(d clientcore.Dial) {
 		return
 	}
 	h := w.hosts[server-1]
-	for g, heir := int(c.group.group-1), h.replacement; heir != nil; heir = heir.replacement {
-		if heir.up && (!h.up || !w.isMember(g, h) && w.isMember(g, heir)) {
-			h = heir // which the operator has given the address
+	for g, replacement := int(c.group.group-1), h.replacement; replacement != nil; replacement = replacement.replacement {
+		if replacement.up && (!h.up || !w.isMember(g, h) && w.isMember(g, replacement)) {
+			h = replacement // The operator has moved the address to the replacement server.
 		}
 	}
 	w.traceFull("client %d dials %s: server %v", c.number, d.Address, h)

@@ -6,32 +6,34 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// staleAckScenario is a plot around a leader that leads again. It and one follower are cut off from the rest, and what the follower
-// acknowledges is held up. The rest elect another leader and go on. Then the follower is cut off from everybody, the former
-// leader takes the others' log and is handed leadership. Now it reaches one voter less than it needs, and the acknowledgements
-// come: for entries that are gone, from a follower that has nothing of this term. Who takes them for what stands there now
-// commits what is not on a majority.
+// staleAckScenario tests a leader that receives acknowledgements from its earlier term.
+//
+// The leader and one follower are cut off from the rest, and the follower's acknowledgements are held back. The rest
+// elect a new leader and continue. Then the follower is isolated, and the old leader adopts the new log and receives
+// leadership again. It now reaches one voter too few for a majority. At this point the held acknowledgements arrive,
+// for entries that have been replaced. A leader that counts them commits entries that no majority has.
 type staleAckScenario struct {
 	w                 *world
 	leader            *host
 	follower          *host
-	reachable         []*host // whom the leader reaches at last
+	reachable         []*host // the voters that the leader can reach in the last stage
 	group             int
 	firstTerm         raft.Term
-	pairIsolated      bool // the two are still together, and away from the rest
-	leadsAgain        bool // it leads again
-	transferRequested bool // somebody was asked to hand leadership over
+	pairIsolated      bool // the leader and the follower are connected to each other and cut off from the rest
+	leadsAgain        bool // the old leader has been elected again
+	transferRequested bool // the new leader has been asked to transfer leadership back
 	heldAcks          []raft.Message
-	earlyCalls        int // that were made
-	lateCalls         int // of them at the last moment
-	pollsLeft         int // so often it is still looked
+	earlyCalls        int // number of commands proposed as fast as possible
+	lateCalls         int // number of commands proposed just before a deadline of the leader
+	pollsLeft         int // remaining polls before the scenario gives up
 	removeCut         func()
 }
 
-// staleAckVotersMin is how many voters it takes: two that hold what the others can still do without.
+// staleAckVotersMin is the number of voters that the scenario needs: the rest must form a majority without the leader
+// and its follower.
 const staleAckVotersMin = 5
 
-// startStaleAckScenario begins the plot, if there are enough servers.
+// startStaleAckScenario starts a staleAckScenario if the group has enough voters, and reports whether it did.
 func (w *world) startStaleAckScenario(f *Fault) bool {
 	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil {
@@ -86,7 +88,7 @@ func (c *staleAckScenario) intercept(from *host, m *raft.Message) bool {
 	return true
 }
 
-// poll does what is next, as soon as its time has come.
+// poll advances the scenario to its next stage when the conditions for that stage are met.
 func (c *staleAckScenario) poll() {
 	w, o := c.w, c.w.oracle.groups[c.group]
 	if w.faultsEnded || w.net.scenario != c {
@@ -112,12 +114,12 @@ func (c *staleAckScenario) poll() {
 	w.after(w.plan.StepMax, c.poll)
 }
 
-// staleAckCallsMax is how many commands are asked for as fast as they come, and as many again at the last moment. More of them, with
-// outcomes that nobody learns, would leave too many orders to be tried that might explain what clients saw.
+// staleAckCallsMax limits the early commands and, separately, the late commands of the scenario. Their outcomes stay
+// unknown, and more of them would give the linearizability check too many orderings to try.
 const staleAckCallsMax = 30
 
-// proposeCommands has clients that still reach the leader go on: at first as fast as they can, and then with what comes in the turn in
-// which something is due, which may be the end of its leadership.
+// proposeCommands proposes commands at the cut-off leader. The first ones are proposed as fast as possible. Later ones
+// are timed to arrive in the same turn as one of the leader's deadlines, which may be the turn in which it steps down.
 func (c *staleAckScenario) proposeCommands(r *replica) {
 	if c.earlyCalls < staleAckCallsMax {
 		c.earlyCalls++
@@ -133,7 +135,7 @@ func (c *staleAckScenario) proposeCommands(r *replica) {
 	}
 }
 
-// requestTransfer asks whoever leads to make way for the former leader, once that one has the others' log.
+// requestTransfer asks the current leader to transfer leadership to the old leader, once the old leader has caught up.
 func (c *staleAckScenario) requestTransfer(r *replica) {
 	now := c.w.claimedLeader(c.group)
 	if c.transferRequested || c.w.tooLateForTransfer() || now == nil || now.seen.term <= c.firstTerm || r.seen.next < now.seen.next || r.seen.term < now.seen.term {
@@ -144,13 +146,14 @@ func (c *staleAckScenario) requestTransfer(r *replica) {
 	now.scheduleTurn()
 }
 
-// transferCompletion is the Completion of a transfer: it is asked for again where it came to nothing.
+// transferCompletion receives the result of the scenario's leadership transfer. After a failure, the transfer is
+// requested again.
 type transferCompletion struct{ c *staleAckScenario }
 
 // Complete implements server.Completion.
 func (h transferCompletion) Complete(_ []byte, err error) { h.c.transferRequested = err == nil }
 
-// deliverAcks brings the acknowledgements, a long time after they were given.
+// deliverAcks delivers the acknowledgements that were held back.
 func (c *staleAckScenario) deliverAcks() {
 	w := c.w
 	c.earlyCalls, c.lateCalls = 0, 0
@@ -166,7 +169,7 @@ func (c *staleAckScenario) deliverAcks() {
 	}
 }
 
-// finish ends the plot.
+// finish ends the scenario and removes its partition.
 func (c *staleAckScenario) finish() {
 	if c.w.faultsEnded {
 		return

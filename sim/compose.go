@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// buildChanges works out a change for the membership that a leader has.
+// buildChanges returns concrete changes for the request, based on the leader's current membership.
 func (q *adminCall) buildChanges(r *replica) []raft.Change {
 	m := r.seen.membership
 	if m.Changing() {
@@ -31,7 +31,7 @@ func (q *adminCall) buildChanges(r *replica) []raft.Change {
 	return list
 }
 
-// buildChange makes one change of a kind, of the n-th server that it may be for.
+// buildChange returns one change of the given kind for the n-th eligible server. ok is false if no server is eligible.
 func (q *adminCall) buildChange(r *replica, m raft.Membership, kind AdminKind, n int) (c raft.Change, ok bool) {
 	w := q.w
 	var from []raft.Member
@@ -55,7 +55,7 @@ func (q *adminCall) buildChange(r *replica, m raft.Membership, kind AdminKind, n
 	default:
 		from = m.Members()
 	}
-	if n < 0 { // the leader, where it can be
+	if n < 0 { // A negative n selects the leader, if the leader is eligible.
 		if k := slices.IndexFunc(from, r.h.isMember); k >= 0 {
 			n = k
 		} else {
@@ -74,19 +74,19 @@ func (q *adminCall) buildChange(r *replica, m raft.Membership, kind AdminKind, n
 	case AdminChangeAddress:
 		c.Member.Address = sprintf("%s.%d", address(h.number), q.N%10)
 	case AdminAddVoter, AdminAddLearner:
-		if !h.startScheduled { // it joins late
+		if !h.startScheduled { // The new server starts only after the change was requested.
 			h.startScheduled = true
 			w.after(randomDuration(w.clientRand, 2*w.plan.ElectionTimeoutMax), h.start)
 		}
 	case AdminRemove:
 		if q.N%4 == 0 && len(m.Voters) > 2 {
-			h.crash(q.For) // it learns of it later
+			h.crash(q.For) // The server is down during its removal, and learns of it later.
 		}
 	}
 	return c, true
 }
 
-// triggerStageFault springs the ambush of a group when a change has come so far.
+// triggerStageFault injects the group's waiting StageFault when the membership change has reached its stage.
 func (o *groupOracle) triggerStageFault(r *replica, st *replicaState) {
 	a, w := o.stageFault, o.w
 	if a == nil || st.role != raft.RoleLeader || w.faultsEnded {
@@ -107,7 +107,7 @@ func (o *groupOracle) triggerStageFault(r *replica, st *replicaState) {
 	o.stageFault = nil
 	f := a.Fault
 	w.after(f.At, func() { w.injectFault(&f) })
-	if f.N%4 == 1 { // somebody else wants something else, just now
+	if f.N%4 == 1 { // A second, competing change is requested at the same moment.
 		q := &adminCall{w: w, group: o, AdminRequest: &AdminRequest{Kind: AdminChangeSeveral, Group: int(o.group - 1), Server: f.N, N: f.N * 977, For: f.For}}
 		q.send()
 	}

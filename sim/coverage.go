@@ -1,6 +1,6 @@
 package sim
 
-// situation is something that a run may come into and that is worth having been in.
+// situation is an event that the simulator should exercise. Runs count situations to measure their coverage.
 type situation int
 
 const (

@@ -15,27 +15,29 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// disk is a file system in memory, byte by byte, that knows what is durable and what is not. It is a vfs.FS, so that what
-// stands on Pebble's file systems can stand on it. It belongs to one goroutine.
+// disk is an in-memory file system that tracks which bytes are durable. It implements vfs.FS, so code that is written
+// for Pebble's file systems can run on it. Only one goroutine may use it.
 //
-// A power cut keeps what was synced, and of the rest any subset: of a file's data by sectors, of a directory's changes by
-// names. Nothing about it depends on the order of a map, which is why it is not vfs.MemFS.
+// A power cut keeps all synced data and a random subset of the rest: single sectors of a file, and single names in a
+// directory. vfs.MemFS cannot be used instead, because its behavior depends on map iteration order.
 type disk struct {
 	root      *inode
-	mutations int // that change something
-	readCalls int // that only read
+	mutations int // number of calls that modify the disk
+	readCalls int // number of calls that only read
 	diskFaults
 }
 
 // inode is a file or a directory.
 type inode struct {
-	dir                bool
-	data               []byte
-	synced             []byte            // what a power cut leaves; it differs from data between from and to, and in lost sectors
-	dirtyFrom, dirtyTo int               // what was written and not synced lies between these
-	lostSectors        map[int]bool      // sectors that a failed sync has given up: readers see what no later sync makes durable
-	children           map[string]*inode // of a directory, now
-	durableChildren    map[string]*inode // and after a power cut
+	dir  bool
+	data []byte
+	// the durable contents, which differ from data only in the dirty range and in lostSectors
+	synced             []byte
+	dirtyFrom, dirtyTo int // the byte range that contains all unsynced writes
+	// sectors dropped by a failed sync: they can be read, but no later sync makes them durable
+	lostSectors     map[int]bool
+	children        map[string]*inode // the current entries of a directory
+	durableChildren map[string]*inode // the entries of a directory as of its last sync
 }
 
 var errNotADir = errors.New("sim: not a directory")
@@ -44,7 +46,7 @@ func newDisk() *disk {
 	return &disk{root: &inode{dir: true, children: map[string]*inode{}, durableChildren: map[string]*inode{}}}
 }
 
-// files returns the names of all files below the root, in order.
+// files returns the sorted paths of all files on the disk.
 func (d *disk) files() []string {
 	var all []string
 	var walk func(at string, n *inode)
@@ -80,7 +82,7 @@ func (d *disk) find(name string) (*inode, error) {
 	return n, nil
 }
 
-// parent finds the directory that a name stands in.
+// parent returns the directory that contains a path, and the last element of the path.
 func (d *disk) parent(name string) (*inode, string, error) {
 	parts := splitPath(name)
 	if len(parts) == 0 {
@@ -291,7 +293,7 @@ func (d *disk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 // Unwrap implements vfs.FS.
 func (d *disk) Unwrap() vfs.FS { return nil }
 
-// fileInfo is what Stat says.
+// fileInfo is the result of Stat.
 type fileInfo struct {
 	n    *inode
 	name string
@@ -307,5 +309,5 @@ func (i fileInfo) DeviceID() vfs.DeviceID { return vfs.DeviceID{} }
 
 var _ fmt.Stringer = (*disk)(nil)
 
-// String names the disk.
+// String describes the disk.
 func (d *disk) String() string { return fmt.Sprintf("disk after %d changes", d.mutations) }

@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// newDiskWithUnsyncedData makes a disk with a file of which the first part was synced, and one that nobody has made durable.
+// newDiskWithUnsyncedData returns a disk with two files: dir/kept, whose first 1000 bytes are synced, and dir/lost,
+// which is not synced at all.
 func newDiskWithUnsyncedData(t *testing.T) *disk {
 	d := newDisk()
 	require.NoError(t, d.MkdirAll("dir", 0o700))
@@ -97,7 +98,7 @@ func TestFlipBitChangesExactlyOneBit(t *testing.T) {
 	require.Equal(t, 1, bits)
 }
 
-// openKeptFile opens the file that written has made.
+// openKeptFile opens the file dir/kept of newDiskWithUnsyncedData.
 func openKeptFile(t *testing.T, d *disk) vfs.File {
 	t.Helper()
 	f, err := d.OpenReadWrite("dir/kept", vfs.WriteCategoryUnspecified)
@@ -201,7 +202,7 @@ func TestDataOfAFailedSyncIsReadableButNotDurableUntilRewritten(t *testing.T) {
 		d := newDiskWithUnsyncedData(t)
 		f := openKeptFile(t, d)
 		require.NoError(t, f.Sync())
-		d.mutations += calls // by which it is decided what of it has reached the disk all the same
+		d.mutations += calls // The call count determines which sectors reach the disk despite the failure.
 		_, err := f.WriteAt([]byte("not durable"), 0)
 		require.NoError(t, err)
 		d.failAt(1, true)

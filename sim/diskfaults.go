@@ -10,40 +10,43 @@ import (
 	"syscall"
 )
 
-// diskFaults is what is wrong with a disk, or will be.
+// diskFaults holds the current and the scheduled faults of a disk. Each countdown is disabled while it is zero.
 type diskFaults struct {
-	powerCutCountdown     int   // after so many more calls that change something the power goes
-	countdownAtNewSegment int   // what fuse becomes when the log begins another segment; 0: nothing
-	afterPowerCut         *disk // what was left when it went; nil: it is on
+	powerCutCountdown     int   // the power fails after this many more modifying calls
+	countdownAtNewSegment int   // the value that powerCutCountdown gets when the log creates its next segment
+	afterPowerCut         *disk // the contents that survived the power cut; nil while the power is on
 	rand                  *rand.Rand
-	failCountdown         int  // the n-th call that changes something from now on fails, and every one after it unless once; 0: none
-	failOnce              bool // only that call fails
-	countdownAfterFailure int  // what fuse becomes when it has failed; 0: nothing
+	// the n-th modifying call from now fails, and so do all later ones unless failOnce is set
+	failCountdown         int
+	failOnce              bool // only one call fails
+	countdownAfterFailure int  // the value that powerCutCountdown gets after that single failure
 
-	syncFailCountdown int    // the n-th sync of a file of a kind fails, once; 0: none
-	syncFailSuffix    string // how its name ends
-	syncFailed        bool   // it has failed: should a file get its last name with what that gave up, the power goes soon
-	readFailCountdown int    // the n-th read from now on fails, once; 0: none
-	full              bool   // nothing grows and nothing is made
-	mutationFailed    bool   // a call that changes something has failed
+	syncFailCountdown int // the n-th sync of a file whose name ends in syncFailSuffix fails once
+	syncFailSuffix    string
+	syncFailed        bool // a sync has failed; renaming a file with lost sectors then schedules a power cut
+	readFailCountdown int  // the n-th read from now fails once
+	full              bool // files cannot grow or be created
+	mutationFailed    bool // a modifying call has failed
 
-	// A disk that lies reports syncs that it does not do; lied counts them. What it has not made durable goes with the power, if
-	// forgive does not say that nobody could do without it: then it is made durable at the last moment.
+	// If fakesSyncs is set, syncs report success without making anything durable; fakedSyncs counts them. A power cut
+	// loses those writes, unless mustKeepWrites reports that the loss would be unsafe. In that case the writes become
+	// durable just before the power cut.
 	fakesSyncs     bool
 	fakedSyncs     int
 	mustKeepWrites func() bool
-	lostFakedSyncs bool // the power went since, and took it along
+	lostFakedSyncs bool // a power cut has lost writes whose syncs were faked
 
-	// The n-th write from now on is reported and never comes to pass or, if far, comes to pass somewhere else, in its file or,
-	// if abroad, in another one. astray counts those that did; overlaid says that one of them has hit a segment of the log, and
-	// strange that it was another file's.
+	// The n-th write from now (strayCountdown) reports success but misses its target. The write is lost or, if
+	// misdirects is set, lands elsewhere in its file. With crossesFiles it lands in another file. strayWrites counts
+	// such writes. hitSegment records that one landed in a log segment, and hitOtherFile that one landed in another
+	// file.
 	strayCountdown           int
 	misdirects, crossesFiles bool
 	strayWrites              int
 	hitSegment, hitOtherFile bool
 }
 
-// sectorBytes is the piece that a disk writes whole or not at all.
+// sectorBytes is the unit that a disk writes atomically.
 const sectorBytes = 512
 
 var (
@@ -52,7 +55,7 @@ var (
 	errPower = errors.New("sim: power failure")
 )
 
-// beginMutation counts a call that changes something and says whether it still comes to pass.
+// beginMutation counts a modifying call, and returns an error if a fault makes the call fail.
 func (d *disk) beginMutation() error {
 	if d.afterPowerCut != nil {
 		return errPower
@@ -79,19 +82,19 @@ func (d *disk) beginMutation() error {
 	return nil
 }
 
-// failAt has the n-th call from now on that changes something fail, and every one after it unless once.
+// failAt makes the n-th modifying call from now fail. Unless once is set, all later ones fail too.
 func (d *disk) failAt(n int, once bool) {
 	d.failCountdown, d.failOnce, d.countdownAfterFailure = n, once, 0
 }
 
-// noteCreated tells that a file was made, or got a name.
+// noteCreated is called when a file is created or renamed. A new segment starts a scheduled power cut countdown.
 func (d *disk) noteCreated(name string) {
 	if d.countdownAtNewSegment > 0 && isSegment(name) {
 		d.powerCutCountdown, d.countdownAtNewSegment = d.countdownAtNewSegment, 0
 	}
 }
 
-// beginRead counts a call that only reads and says whether it succeeds.
+// beginRead counts a reading call, and returns an error if a fault makes the call fail.
 func (d *disk) beginRead() error {
 	if d.afterPowerCut != nil {
 		return errPower
@@ -105,7 +108,8 @@ func (d *disk) beginRead() error {
 	return nil
 }
 
-// divertWrite reports whether a write is one that is lost, and puts it elsewhere if it is one that is misdirected.
+// divertWrite reports whether a fault makes this write miss its target. If the write is misdirected rather than lost,
+// divertWrite performs it at the wrong place.
 func (f *file) divertWrite(p []byte, at int64) bool {
 	d := f.d
 	if d.strayCountdown == 0 {
@@ -127,8 +131,8 @@ func (f *file) divertWrite(p []byte, at int64) bool {
 	return true
 }
 
-// writeToOtherFile puts a write into another file than its own, from a sector's beginning on, and reports whether there is one. It is durable
-// there: nobody who syncs that file knows of it.
+// writeToOtherFile writes p at a random sector boundary of another file, and reports whether such a file exists. The
+// write is durable at once, because the code that syncs that file does not know about it.
 func (d *disk) writeToOtherFile(own *inode, p []byte) bool {
 	var others []string
 	for _, name := range d.files() {
@@ -156,13 +160,13 @@ func (d *disk) writeToOtherFile(own *inode, p []byte) bool {
 
 func isSegment(name string) bool { return strings.HasSuffix(name, ".segment") }
 
-// clearFaults ends what was to fail; what the disk has lost by then stays lost.
+// clearFaults cancels all current and scheduled faults. Data that is already lost stays lost.
 func (d *disk) clearFaults() {
 	d.failAt(0, false)
 	d.powerCutCountdown, d.countdownAtNewSegment, d.readFailCountdown, d.syncFailCountdown, d.strayCountdown, d.full, d.fakesSyncs, d.syncFailed = 0, 0, 0, 0, 0, false, false, false
 }
 
-// crash returns what a power cut leaves.
+// crash returns a new disk with the contents that survive a power cut.
 func (d *disk) crash(r *rand.Rand) *disk {
 	if d.afterPowerCut != nil {
 		return d.afterPowerCut
@@ -176,7 +180,7 @@ func (d *disk) crash(r *rand.Rand) *disk {
 	return &disk{root: d.root.crash(r, keep), diskFaults: diskFaults{full: d.full, lostFakedSyncs: lost}}
 }
 
-// syncTree makes everything durable after all.
+// syncTree makes a file, or a directory and everything below it, durable.
 func (n *inode) syncTree() {
 	n.sync()
 	for _, name := range slices.Sorted(maps.Keys(n.children)) {
@@ -219,7 +223,7 @@ func (n *inode) crash(r *rand.Rand, keep float64) *inode {
 	return c
 }
 
-// clone returns a file or a directory as it is now, with all that was written and not synced.
+// clone returns a fully durable copy of a file or a directory tree, including its unsynced writes.
 func (n *inode) clone() *inode {
 	c := &inode{dir: n.dir, data: slices.Clone(n.data), synced: slices.Clone(n.data)}
 	if n.dir {
@@ -232,14 +236,14 @@ func (n *inode) clone() *inode {
 	return c
 }
 
-// replace puts a file or a directory in the place of another, durably.
+// replace durably replaces a file or a directory with n.
 func (d *disk) replace(dir, name string, n *inode) {
 	if parent, err := d.find(dir); err == nil {
 		parent.children[name], parent.durableChildren[name] = n, n
 	}
 }
 
-// flipBit changes one bit of a file for good.
+// flipBit permanently flips one random bit of a file. It returns false if the file is missing or empty.
 func (d *disk) flipBit(name string, r *rand.Rand) bool {
 	n, err := d.find(name)
 	if err != nil || len(n.data) == 0 {

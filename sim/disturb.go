@@ -1,24 +1,25 @@
 package sim
 
-// How long the end of the second phase disturbs a group, in election timeouts.
+// The duration of the fault in checkSingleFault, and the time allowed for its effects afterwards, in election timeouts.
 const (
 	cutOffTimeouts = 5
 	settleTimeouts = 2
 )
 
-// checkSingleFault is the end of the second phase: one thing goes wrong, alone, so that it can be said exactly what must come of it.
+// checkSingleFault injects one fault into the recovered cluster. No other fault interferes, so the expected outcome can
+// be checked exactly.
 func (w *world) checkSingleFault() {
 	if w.failure != nil {
 		return
 	}
-	voters, sound := w.oracle.groups[0].committedMembership().Membership.Voters, 0
+	voters, intact := w.oracle.groups[0].committedMembership().Membership.Voters, 0
 	for _, v := range voters {
 		if w.hostOf(v).hasIntactStore() {
-			sound++
+			intact++
 		}
 	}
-	if sound <= len(voters)/2+1 {
-		return // without one of them there is no majority
+	if intact <= len(voters)/2+1 {
+		return // The group would lose its majority if one more voter failed.
 	}
 	switch w.plan.Seed % 3 {
 	case 0:
@@ -30,29 +31,30 @@ func (w *world) checkSingleFault() {
 	}
 }
 
-// checkCutOffFollower has one follower not hear its leader, and everybody else, and then again. It asks the others for their votes
-// all the time; they follow a leader, so that one has to stay.
+// checkCutOffFollower temporarily drops all messages from the leader to one follower. The follower keeps requesting
+// votes, but the other servers still follow the leader, so the leader must stay in office.
 func (w *world) checkCutOffFollower() {
 	o, leader := w.oracle.groups[0], w.leaderOf(0)
 	term := leader.seen.term
-	deaf := leader.h.number%len(w.hosts) + 1
-	for w.hosts[deaf-1].damage != nil || !w.hosts[deaf-1].hasIntactStore() || !w.isMember(0, w.hosts[deaf-1]) {
-		deaf = deaf%len(w.hosts) + 1
+	cutOff := leader.h.number%len(w.hosts) + 1
+	for w.hosts[cutOff-1].damage != nil || !w.hosts[cutOff-1].hasIntactStore() || !w.isMember(0, w.hosts[cutOff-1]) {
+		cutOff = cutOff%len(w.hosts) + 1
 	}
-	if deaf == leader.h.number {
+	if cutOff == leader.h.number {
 		return
 	}
-	w.traceBoth("server %d does not receive messages of server %d any more", deaf, leader.h.id)
-	end := w.net.addCut(func(from, to int) bool { return from == leader.h.number && to == deaf })
+	w.traceBoth("server %d does not receive messages of server %d any more", cutOff, leader.h.id)
+	end := w.net.addCut(func(from, to int) bool { return from == leader.h.number && to == cutOff })
 	w.runUntil(w.now + cutOffTimeouts*w.plan.ElectionTimeoutMax)
 	end()
 	w.runUntil(w.now + settleTimeouts*w.plan.ElectionTimeoutMax)
 	if r := w.leaderOf(0); w.failure == nil && (r != leader || r.seen.term != term) {
-		w.fail(checkLeaderStays, "group %d: server %d was leader of term %d and lost leadership, although only server %d did not receive its messages", o.group, leader.h.id, term, deaf)
+		w.fail(checkLeaderStays, "group %d: server %d was leader of term %d and lost leadership, although only server %d did not receive its messages", o.group, leader.h.id, term, cutOff)
 	}
 }
 
-// checkLeaderWithoutInput has a leader hear nobody, while everybody hears it. It has to give up, or else nobody else could begin.
+// checkLeaderWithoutInput drops all messages to the leader, while its own messages still arrive. The leader must step
+// down, because its heartbeats would otherwise prevent every election.
 func (w *world) checkLeaderWithoutInput() {
 	o, leader := w.oracle.groups[0], w.leaderOf(0)
 	w.traceBoth("server %d does not receive messages any more", leader.h.id)

@@ -25,7 +25,7 @@
 //
 // A run has two phases. In the first, faults are injected, and after every step the replicas are checked against the
 // rules in checks.go. About 40% of runs also change the membership, and time some faults to hit a particular stage of
-// the change (order.go, operator.go). In the second phase the faults end. The group must then elect a leader, complete
+// the change (admin_request.go, operator.go). In the second phase the faults end. The group must then elect a leader, complete
 // any membership change, answer every call, and have every acknowledged command on every member. At the end, the
 // clients' histories must be linearizable.
 //

@@ -10,18 +10,19 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// conn is one connection of a client to a server. What is written to it arrives in order, in pieces of any size.
+// conn is one connection from a client to a server. Bytes arrive in order, split into pieces of any size.
 type conn struct {
 	w           *world
 	client      *simClient
 	id          clientcore.ConnID
 	host        *host
-	incarnation int // of the process that it leads to
+	incarnation int // the incarnation of the server process that accepted the connection
 	open        bool
 
-	lastArrivalAtServer, lastArrivalAtClient time.Duration // when the last bytes arrive
-	unread                                   []byte        // arrived at the server and not read
-	reader                                   *wire.ClientReader
+	lastArrivalAtServer, lastArrivalAtClient time.Duration // the arrival time of the last bytes sent in each direction
+	// bytes that have arrived at the server and have not been read
+	unread []byte
+	reader *wire.ClientReader
 }
 
 // Read implements io.Reader for the server's end.
@@ -36,7 +37,7 @@ func (c *conn) Read(p []byte) (int, error) {
 
 var errNoData = fmt.Errorf("sim: no data to read yet")
 
-// disconnect ends a connection at both ends. The client may not hear of it.
+// disconnect closes both ends of a connection. Sometimes the client is not notified.
 func (c *conn) disconnect() {
 	if !c.open {
 		return
@@ -56,7 +57,7 @@ func (c *conn) disconnect() {
 
 var errReset = fmt.Errorf("sim: connection reset")
 
-// write takes bytes from the client to the server.
+// write sends bytes from the client to the server.
 func (c *conn) write(raw []byte) {
 	w := c.w
 	for len(raw) > 0 {
@@ -109,7 +110,7 @@ func (c *conn) receiveBytes(piece []byte) {
 	}
 }
 
-// handleRequest does what the server's own door does with it.
+// handleRequest handles a request in the same way as the client listener of a real server.
 func (c *conn) handleRequest(r *wire.ClientRequest) {
 	h, p := c.host, c.w.plan
 	call := &serverCall{c: c, id: r.ID, method: r.Method, arrivedAt: c.w.now, indexed: r.Indexed, consistency: r.Consistency, group: r.Group}
@@ -154,10 +155,11 @@ func (c *conn) handleRequest(r *wire.ClientRequest) {
 	c.submit(rep, r, call)
 }
 
-// requestOverhead is what a request counts as beside its bytes.
+// requestOverhead is the number of bytes that a request counts for in addition to its body.
 const requestOverhead = 64
 
-// rejectsAsBusy reports whether a request finds no room, as the inbox of a server does. What is empty takes anything.
+// rejectsAsBusy reports whether a request exceeds the replica's queue limits, like the inbox of a real server. An empty
+// queue accepts a request of any size. An accepted request is added to queuedBytes.
 func (r *replica) rejectsAsBusy(request *wire.ClientRequest) bool {
 	p, bytes := r.h.w.plan, int64(len(request.Body)+requestOverhead)
 	over := func(has int64, most int) bool { return has > 0 && has+bytes > int64(most) }
@@ -171,11 +173,11 @@ func (r *replica) rejectsAsBusy(request *wire.ClientRequest) bool {
 		return true
 	}
 	r.queuedBytes += bytes
-	r.scheduleTurn() // its turn gives the room back, also where the request itself needs none
+	r.scheduleTurn() // The next turn frees the queued bytes, so a turn must follow even if the request needs none.
 	return false
 }
 
-// answerFromStatus answers what needs no log: with what the replica says of itself.
+// answerFromStatus answers a status or members request from the replica's own state, without using the log.
 func (c *conn) answerFromStatus(r *wire.ClientRequest) {
 	rep := c.host.replicas[r.Group-1]
 	st := rep.core.Status()
@@ -225,19 +227,19 @@ func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *serverCall) {
 	rep.scheduleTurn()
 }
 
-// serverCall is one request under way: the Completion that turns an answer into bytes.
+// serverCall is a client request that a server is processing. It is the Completion that encodes and sends the response.
 type serverCall struct {
 	c         *conn
 	id        uint32
 	method    wire.Method
 	arrivedAt time.Duration
-	r         *replica // that owes the answer; nil: the door gives it
+	r         *replica // the replica that must answer; nil if the request is answered before it reaches one
 	ended     bool
 
 	group       raft.GroupID
 	consistency raft.Consistency
-	indexed     bool       // the client wants to know what the answer reflects
-	index       raft.Index // which is the log up to here; 0: nobody said it
+	indexed     bool       // the client has asked for the log index that the answer reflects
+	index       raft.Index // the log index that the answer reflects; 0 if the replica did not report one
 }
 
 // CompleteAt implements server.IndexCompletion.
@@ -246,7 +248,7 @@ func (d *serverCall) CompleteAt(index raft.Index, result []byte, err error) {
 	d.Complete(result, err)
 }
 
-// waitsForLog reports whether the answer waits for an entry of the log.
+// waitsForLog reports whether the answer waits for a log entry.
 func (d *serverCall) waitsForLog() bool {
 	switch d.method {
 	case wire.MethodPropose, wire.MethodSessionOpen, wire.MethodSessionClose, wire.MethodSessionKeep:
@@ -314,7 +316,7 @@ func (w *world) countError(err error) {
 	}
 }
 
-// respond takes a response to the client.
+// respond sends a response to the client.
 func (c *conn) respond(raw []byte) {
 	w := c.w
 	if !c.open {

@@ -40,21 +40,22 @@ const (
 	FaultStartError                     // at the next start of Server, the Nth write (N even) or read (N odd) fails; if X < 0.5, only one call fails
 	FaultFull                           // the disk of Server is full
 	FaultRotLog                         // a bit flips in the acknowledged log of Server; the next read finds it
-	FaultRotSyncMarker                  // a bit flips in the witness file of Server, which records the last acknowledged save
-	FaultRotIdentity                    // a bit flips in the identity file of Server
-	FaultRotSnapshot                    // a bit flips in one snapshot of Server, or in all if N is odd
-	FaultWipe                           // the store of Server is lost and formatted again
-	FaultRollback                       // the store of Server is replaced by a copy of age For
-	FaultTail                           // the log of Server, but not its witness, is replaced by a copy of age For
-	FaultFakeSync                       // the disk of Server only pretends to sync, and loses power after For
-	FaultLostWrite                      // the Nth write of Server reports success, but is lost
-	FaultStrayWrite                     // the Nth write of Server goes to the wrong place; if X < 0.5, it may hit another file
-	FaultSlowApply                      // the state machine of Server is X times slower
-	FaultBreak                          // the connections of client N, or of all clients, break
-	FaultStall                          // the connections of client N, or of all clients, stall
-	FaultSleep                          // client N is paused
-	FaultSnapshot                       // Server takes a snapshot
-	FaultHungApply                      // the state machine of Server hangs, or those of all servers if N is a multiple of 4
+	// a bit flips in the sync marker of Server, which records the last acknowledged save
+	FaultRotSyncMarker
+	FaultRotIdentity // a bit flips in the identity file of Server
+	FaultRotSnapshot // a bit flips in one snapshot of Server, or in all if N is odd
+	FaultWipe        // the store of Server is lost and formatted again
+	FaultRollback    // the store of Server is replaced by a copy of age For
+	FaultTail        // the log of Server, but not its sync marker, is replaced by a copy of age For
+	FaultFakeSync    // the disk of Server only pretends to sync, and loses power after For
+	FaultLostWrite   // the Nth write of Server reports success, but is lost
+	FaultStrayWrite  // the Nth write of Server goes to the wrong place; if X < 0.5, it may hit another file
+	FaultSlowApply   // the state machine of Server is X times slower
+	FaultBreak       // the connections of client N, or of all clients, break
+	FaultStall       // the connections of client N, or of all clients, stall
+	FaultSleep       // client N is paused
+	FaultSnapshot    // Server takes a snapshot
+	FaultHungApply   // the state machine of Server hangs, or those of all servers if N is a multiple of 4
 	faultKinds
 )
 
@@ -75,10 +76,11 @@ var faultNames = [faultKinds]string{
 // String returns the kind's name.
 func (k FaultKind) String() string { return faultNames[k] }
 
-// slowApplyMax is about how much slower a state machine gets at most.
+// slowApplyMax is the approximate maximum factor by which a fault slows a state machine down.
 const slowApplyMax = 300
 
-// leaderServer in Fault.Server means whoever leads group N modulo the number of groups when the fault comes.
+// leaderServer, as the value of Fault.Server, selects the server that leads group N (modulo the number of groups) at
+// the time of the fault.
 const leaderServer = -1
 
 // Fault is one fault of a plan. It is skipped if it is impossible at its time: for example, a server that is down
@@ -92,7 +94,7 @@ type Fault struct {
 	X      float64
 }
 
-// failsOnce reports whether one call of a disk fails, and those after it succeed again.
+// failsOnce reports whether only one disk call fails, rather than all calls from that one on.
 func (f *Fault) failsOnce() bool { return f.X < 0.5 }
 
 // String describes a fault in one line.
@@ -104,7 +106,7 @@ func (f *Fault) String() string {
 	return fmt.Sprintf("at %v: %s of %s, n %d, x %.3g, for %v", f.At, f.Kind, who, f.N, f.X, f.For)
 }
 
-// faultWeights is how often each kind is planned.
+// faultWeights holds the relative frequency of each kind of fault in plans.
 var faultWeights = [faultKinds]int{
 	FaultCrash: 22, FaultCrashAll: 2, FaultPowerCut: 8, FaultPause: 7, FaultClock: 3, FaultLoss: 4, FaultDelay: 4, FaultRepeat: 4,
 	FaultPartition: 6, FaultOneWay: 4, FaultBridge: 2, FaultChain: 2, FaultRing: 2, FaultIsolate: 7, FaultRejoin: 2, FaultDiverge: 8, FaultMute: 4, FaultMisroute: 3,
@@ -114,10 +116,10 @@ var faultWeights = [faultKinds]int{
 	FaultSlowApply: 3, FaultBreak: 4, FaultStall: 3, FaultSleep: 3, FaultSnapshot: 4,
 }
 
-// destructiveFaults are the kinds of which a store does not recover, and says so.
+// destructiveFaults are the kinds of faults that damage a store permanently, in a way that the server detects.
 var destructiveFaults = []FaultKind{FaultWipe, FaultRotLog, FaultRotIdentity, FaultRotSnapshot, FaultTail}
 
-// addFaults plans what goes wrong, and when.
+// addFaults adds random faults to the plan.
 func (p *Plan) addFaults(r *rand.Rand) {
 	weights := faultWeights
 	if p.Lossy {
@@ -125,9 +127,10 @@ func (p *Plan) addFaults(r *rand.Rand) {
 			weights[k] = 8
 		}
 	}
-	// Every plan has a taste of its own: some kinds more often, others never.
+	// Each plan scales the weights randomly, so that some kinds are frequent in it and others are absent.
 	sum := 0
-	for k := range FaultHungApply { // which has a stream of its own, so that seeds keep their plans
+	// FaultHungApply has its own random stream, so that it does not change the other faults of a seed.
+	for k := range FaultHungApply {
 		weights[k] *= pick(r, 0, 1, 1, 1, 2, 4)
 		sum += weights[k]
 	}
@@ -141,7 +144,8 @@ func (p *Plan) addFaults(r *rand.Rand) {
 			kind++
 		}
 		f := p.randomFault(r, kind)
-		// Trouble comes in company: two faults at a time find what one alone does not.
+		// Some faults are placed close to the previous one, because overlapping faults find bugs that single faults
+		// miss.
 		if n := len(p.Faults); n > 0 && r.IntN(3) == 0 {
 			near := &p.Faults[n-1]
 			f.At = near.At + randomDuration(r, p.ElectionTimeoutMax)

@@ -12,14 +12,14 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Transfers of snapshots: several requests are under way at once, each a message there and one back.
+// Settings of snapshot transfers. A transfer has several chunk requests in flight, each with one response.
 const (
 	chunkTimeout  = 5 * time.Second
 	chunkPause    = 100 * time.Millisecond
-	chunkBytesMax = 700 // less than a transport carries, so that a small snapshot takes several
+	chunkBytesMax = 700 // smaller than a real chunk, so that even a small snapshot needs several
 )
 
-// startFetch runs a transfer once the one before, which was cancelled, has let go of its file.
+// startFetch starts a snapshot transfer. If a cancelled transfer still has its file open, the new one waits for it.
 func (r *replica) startFetch(j *replicacore.FetchJob) {
 	if r.fetch != nil {
 		if r.nextFetch != nil {
@@ -33,7 +33,8 @@ func (r *replica) startFetch(j *replicacore.FetchJob) {
 	if r.h.w.faultsEnded {
 		r.fetches++
 	}
-	if w, h := r.h.w, r.h; !w.faultsEnded && h.logsBeforeFault == nil && chance(w.diskRand, 0.08) { // so that it has to be resumed
+	// A failed sync forces the transfer to be resumed.
+	if w, h := r.h.w, r.h; !w.faultsEnded && h.logsBeforeFault == nil && chance(w.diskRand, 0.08) {
 		h.expectedDiskError, h.store.disk.rand = errDisk, w.diskRand
 		h.store.disk.syncFailCountdown, h.store.disk.syncFailSuffix = 1, ".partial"
 	}
@@ -43,7 +44,7 @@ func (r *replica) startFetch(j *replicacore.FetchJob) {
 	}
 }
 
-// requestChunk sends one request, if one is wanted.
+// requestChunk sends the next chunk request of a transfer, if the transfer needs one.
 func (r *replica) requestChunk(j *replicacore.FetchJob) {
 	h, w := r.h, r.h.w
 	if r.core.Err() != nil {
@@ -88,15 +89,15 @@ func (r *replica) requestChunk(j *replicacore.FetchJob) {
 		h.after(w.net.delay(), func() { take(transport.Chunk{}, transport.ErrUnreachable) })
 		return
 	}
-	life := h.incarnation
+	incarnation := h.incarnation
 	w.after(w.net.delay(), func() {
 		w.serveChunk(h, from, request, func(chunk transport.Chunk, err error) {
-			w.after(w.net.delay(), func() { h.runInProcess(life, func() { take(chunk, err) }) })
+			w.after(w.net.delay(), func() { h.runInProcess(incarnation, func() { take(chunk, err) }) })
 		})
 	})
 }
 
-// serveChunk answers a request at the peer.
+// serveChunk answers a chunk request on the server that has the snapshot.
 func (w *world) serveChunk(to, peer *host, request transport.ChunkRequest, answer func(transport.Chunk, error)) {
 	if !peer.up {
 		answer(transport.Chunk{}, transport.ErrUnreachable)
@@ -129,7 +130,7 @@ func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error
 	}
 	most := int64(chunkBytesMax)
 	if h.w.userOracle != nil {
-		most = max(most, meta.Size/4) // however large the state of a user's machine is
+		most = max(most, meta.Size/4) // A user's snapshot can be very large, so limit the number of chunks.
 	}
 	size := min(int64(request.BytesMax), 1+h.w.netRand.Int64N(most), meta.Size-request.Offset)
 	bytes := make([]byte, size)
@@ -138,7 +139,7 @@ func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error
 	return transport.Chunk{Offset: request.Offset, Bytes: bytes, Last: request.Offset+size == meta.Size}, err
 }
 
-// endChunkWorker ends one of the askers; the last one ends the transfer.
+// endChunkWorker ends one of the transfer's concurrent request loops. The last one ends the transfer.
 func (r *replica) endChunkWorker(j *replicacore.FetchJob) {
 	if r.chunkWorkers--; r.chunkWorkers > 0 {
 		return
@@ -152,8 +153,8 @@ func (r *replica) endChunkWorker(j *replicacore.FetchJob) {
 	}
 }
 
-// noTransport is what replicas are told to send by. Their messages come out of their turns, and chunks are asked for
-// here, so nothing goes through it.
+// noTransport is the placeholder transport of simulated replicas. It is never used, because the simulator takes
+// messages from the result of each turn and requests snapshot chunks itself.
 type noTransport struct{}
 
 // Start implements transport.Transport.

@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// file is an open file, or directory, of a disk.
+// file is an open file or directory of a simulated disk.
 type file struct {
 	d    *disk
 	n    *inode
@@ -53,10 +53,10 @@ func (f *file) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// WriteAt implements vfs.File. A write that fails may have reached the file in part.
+// WriteAt implements vfs.File. A failed write may have written part of its data.
 func (f *file) WriteAt(p []byte, at int64) (int, error) {
 	if f.d.powerCutCountdown == 1 && f.d.afterPowerCut == nil {
-		f.write(p[:f.d.rand.IntN(len(p)+1)], at) // the power goes in the middle of it
+		f.write(p[:f.d.rand.IntN(len(p)+1)], at) // The power fails in the middle of this write.
 	}
 	if err := f.d.beginMutation(); err != nil {
 		f.write(p[:len(p)/2], at)
@@ -83,7 +83,7 @@ func (f *file) write(p []byte, at int64) {
 	copy(f.n.data[at:], p)
 	end := int(at) + len(p)
 	for s := int(at) / sectorBytes; s*sectorBytes < end; s++ {
-		delete(f.n.lostSectors, s) // it is dirty again, as a whole
+		delete(f.n.lostSectors, s) // The whole sector is dirty again, so the next sync writes it.
 	}
 	if f.n.dirtyTo == f.n.dirtyFrom {
 		f.n.dirtyFrom, f.n.dirtyTo = len(f.n.synced), len(f.n.synced)
@@ -111,7 +111,8 @@ func (f *file) Sync() error {
 		}
 	}
 	if err := f.d.beginMutation(); err != nil {
-		if errors.Is(err, errDisk) && f.d.fakedSyncs == 0 { // what was lied about is the disk's, and no sync gives it up
+		// After a faked sync the data is already in the disk's cache, so a failed sync cannot drop it.
+		if errors.Is(err, errDisk) && f.d.fakedSyncs == 0 {
 			f.n.dropDirtySectors(f.d.mutations)
 		}
 		return err
@@ -124,7 +125,7 @@ func (f *file) Sync() error {
 	return nil
 }
 
-// sync makes a file or a directory durable as it is.
+// sync makes the current contents of a file or a directory durable.
 func (n *inode) sync() {
 	if n.dir {
 		n.durableChildren = maps.Clone(n.children)
@@ -141,9 +142,10 @@ func (n *inode) sync() {
 	n.dirtyFrom, n.dirtyTo = 0, 0
 }
 
-// dropDirtySectors is what a failed sync does to a file, as Linux does it after EIO: some of what was written may have reached the disk, and the
-// rest counts as clean from then on. Readers still see it, a later sync has nothing to write, and a power cut takes it.
-// The names in a directory stay to be synced: they stand in a journal, and a file system whose journal fails takes nothing more.
+// dropDirtySectors models a failed sync, as Linux behaves after EIO. Some dirty sectors may have reached the disk, and
+// the rest are marked clean. They can still be read, but a later sync does not write them, and a power cut loses them.
+// Directory entries stay dirty, because they are journaled, and a file system whose journal fails accepts no more
+// writes.
 func (n *inode) dropDirtySectors(calls int) {
 	if n.dir {
 		return

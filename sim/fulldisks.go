@@ -9,11 +9,11 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// Full disks: servers that keep the same data fill up together. Here they do, alone, at the end of a run, so that it
-// can be said exactly what must come of it. The disks themselves take everything: what is tried is that nothing comes
-// that would not fit.
+// Servers that store the same data tend to fill their disks at the same time. The checks in this file test that at the
+// end of a run, without other faults, so that the expected outcome can be checked exactly. The simulated disks still
+// accept every write. The checks verify that servers refuse the commands that would not fit.
 
-// setDiskFull tells all replicas of a server whether there is room beyond the reserve.
+// setDiskFull reports to all replicas of a server whether the disk has free space beyond the reserve.
 func (h *host) setDiskFull(full bool) {
 	state := persistentlog.RoomState{Path: "disk", Free: 1 << 30, Reserve: 1 << 20, ReserveMax: 1 << 20}
 	if full {
@@ -25,7 +25,7 @@ func (h *host) setDiskFull(full bool) {
 	}
 }
 
-// checkFullDisks has the disks of the first group's servers become full.
+// checkFullDisks fills the disk of the first group's leader, or the disks of all its voters, and then frees them again.
 func (w *world) checkFullDisks() {
 	if w.failure != nil {
 		return
@@ -35,7 +35,7 @@ func (w *world) checkFullDisks() {
 	for _, v := range w.oracle.groups[0].committedMembership().Membership.Voters {
 		h := w.hostOf(v)
 		if !h.hasIntactStore() || !h.up {
-			return // each of them may be needed
+			return // The checks may need every voter.
 		}
 		voters = append(voters, h)
 	}
@@ -56,12 +56,13 @@ func (w *world) checkFullDisks() {
 	w.checkCommandsResume()
 }
 
-// checkFullLeaderDisk fills the leader's disk alone: who has room leads then, and no command is refused.
+// checkFullLeaderDisk fills only the leader's disk. A server with free space must take over, and no command may be
+// refused.
 func (w *world) checkFullLeaderDisk(leader *replica) {
 	timeout := w.plan.ElectionTimeoutMax
-	w.runUntil(w.now + timeout) // it has heard from the others how far they are
+	w.runUntil(w.now + timeout) // Let the leader learn the progress of its followers.
 	if leader != w.leaderOf(0) {
-		return // it had a reason of its own
+		return // Leadership has changed for another reason.
 	}
 	w.traceBoth("the disk of server %v is full, and that server is the leader", leader.h)
 	leader.h.setDiskFull(true)
@@ -75,13 +76,13 @@ func (w *world) checkFullLeaderDisk(leader *replica) {
 		return
 	}
 	w.countSituation(sawFullLeader)
-	w.runUntil(w.now + timeout) // the new leader knows of the full disk, too
+	w.runUntil(w.now + timeout) // Let the new leader learn about the full disk.
 	if k := w.tryCommand(timeout); k != nil && errors.Is(k.err, server.ErrDiskFull) {
 		w.fail(checkDiskFullRefusal, "group 1: a command is refused because the disk of one server is full: %s", firstLine(k.err))
 	}
 }
 
-// tryCommand has whoever leads execute a command, and returns it when its time is over.
+// tryCommand proposes a command at the current leader, runs for the given time, and returns the call.
 func (w *world) tryCommand(within time.Duration) *op {
 	if w.failure != nil || w.leaderOf(0) == nil {
 		return nil
@@ -91,14 +92,15 @@ func (w *world) tryCommand(within time.Duration) *op {
 	return k
 }
 
-// checkAllDisksFull fills all disks. New commands are refused, and everything else goes on: sessions, elections and reads.
+// checkAllDisksFull fills the disks of all voters. New commands must be refused, while sessions, elections and reads
+// must keep working.
 func (w *world) checkAllDisksFull(leader *replica, voters []*host) {
 	timeout := w.plan.ElectionTimeoutMax
 	w.traceBoth("all disks of group 1 are full")
 	for _, h := range voters {
 		h.setDiskFull(true)
 	}
-	w.runUntil(w.now + timeout) // the leader is told with the answers to its heartbeats
+	w.runUntil(w.now + timeout) // Heartbeat responses report the full disks to the leader.
 	if w.failure != nil || leader != w.leaderOf(0) {
 		return
 	}
@@ -136,7 +138,7 @@ func (w *world) checkAllDisksFull(leader *replica, voters []*host) {
 	w.waitFor(reactionTimeouts*timeout, checkFullDisksServeReads, func() string { return describeUnanswered(reads) })
 }
 
-// keepAliveCompletion is the Completion of a session that is kept.
+// keepAliveCompletion records the result of a session keep-alive.
 type keepAliveCompletion struct {
 	done bool
 	err  error
@@ -145,7 +147,7 @@ type keepAliveCompletion struct {
 // Complete implements server.Completion.
 func (k *keepAliveCompletion) Complete(_ []byte, err error) { k.done, k.err = true, err }
 
-// checkCommandsResume demands that commands are taken again when there is room, without anybody's doing.
+// checkCommandsResume checks that commands are accepted again, without intervention, once the disks have free space.
 func (w *world) checkCommandsResume() {
 	w.waitFor(leaderWaitTimeouts*w.plan.ElectionTimeoutMax, checkLeaderElected, w.missingLeader)
 	if k := w.tryCommand(w.plan.ElectionTimeoutMax); k != nil && errors.Is(k.err, server.ErrDiskFull) {

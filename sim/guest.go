@@ -12,35 +12,37 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// userMachine is one copy of a user's state machine, inside the simulated application of one server. The application numbers
-// its changes; after each of them the guest is held against whichever guest came there first.
+// userMachine is one server's instance of the user's state machine. It runs inside the simulator's own state machine,
+// which numbers the changes. After each change, the instance is compared with the first instance that made that change.
 type userMachine struct {
 	oracle           *userOracle
 	server           raft.ServerID
 	machine          statemachine.StateMachine
 	batcher          statemachine.BatchApplier
 	scheduled        statemachine.Scheduled
-	refusedSnapshots int   // snapshots, since the last one that it took
-	readErr          error // of the reader, in the last Restore
+	refusedSnapshots int   // number of snapshots refused in a row
+	readErr          error // the error that the reader returned during the last Restore
 }
 
-// refusedSnapshotsMax is how many snapshots in a row a machine may refuse, each of which was tried several times, with commands between.
+// refusedSnapshotsMax is the number of snapshots in a row whose refusal fails the run. Each snapshot is attempted
+// several times, and commands are executed between the snapshots.
 const refusedSnapshotsMax = 3
 
-// cloneEntry is what a guest is given: a copy, so that what it keeps of it or does to it is its own.
+// cloneEntry returns a copy of the entry for the user's state machine, which may wrongly keep or modify the command.
 func (e userEntry) cloneEntry() statemachine.Entry {
 	own := e.Entry
 	own.Command = bytes.Clone(own.Command)
 	return own
 }
 
-// toUserEntry takes the application's own part off a command.
+// toUserEntry removes the simulator's own header from a command.
 func toUserEntry(e statemachine.Entry) userEntry {
 	e.Command = e.Command[min(commandBytes, len(e.Command)):]
 	return userEntry{Entry: e}
 }
 
-// poisonByte is what a command's bytes become once they are not lent any more.
+// poisonByte overwrites a command after the call that borrowed it has returned. This exposes a state machine that keeps
+// the slice.
 const poisonByte = 0xdb
 
 func poisonBytes(b []byte) {
@@ -49,7 +51,7 @@ func poisonBytes(b []byte) {
 	}
 }
 
-// apply executes the command that was change count of the application.
+// apply executes a command. count is the number of this change in the simulator's state machine.
 func (g *userMachine) apply(count uint64, e statemachine.Entry) {
 	if g.batcher != nil {
 		g.applyBatch(count, []statemachine.Entry{e})
@@ -65,7 +67,8 @@ func (g *userMachine) apply(count uint64, e statemachine.Entry) {
 	poisonBytes(lent.Command)
 }
 
-// applyBatch executes the commands from change first on. The state is known at their end only.
+// applyBatch executes a batch of commands, starting with change number first. The state can only be checked after the
+// last one.
 func (g *userMachine) applyBatch(first uint64, entries []statemachine.Entry) {
 	if g.batcher == nil {
 		for i := range entries {
@@ -90,10 +93,11 @@ func (g *userMachine) applyBatch(first uint64, entries []statemachine.Entry) {
 	}
 }
 
-// isScheduled reports whether the guest acts on time alone.
+// isScheduled reports whether the user's state machine implements statemachine.Scheduled.
 func (g *userMachine) isScheduled() bool { return g != nil && g.scheduled != nil }
 
-// nextDue is the earlier of what the application and the guest have due; own is zero for nothing.
+// nextDue returns the earlier of own and the user's next timer. own is the timer of the simulator's state machine, or
+// zero for none.
 func (g *userMachine) nextDue(own int64) (nanos int64, ok bool) {
 	if g.scheduled == nil {
 		return own, own != 0
@@ -105,7 +109,7 @@ func (g *userMachine) nextDue(own int64) (nanos int64, ok bool) {
 	return nanos, ok
 }
 
-// expire executes what is due. That nothing is due afterwards is part of the machine's promise.
+// expire fires the timers that are due, and checks that none is still due afterwards.
 func (g *userMachine) expire(count, index uint64, nanos int64) {
 	entry := userEntry{Entry: statemachine.Entry{Index: index, Time: nanos}, expire: true}
 	if g.scheduled != nil {
@@ -122,7 +126,8 @@ func (g *userMachine) expire(count, index uint64, nanos int64) {
 	g.oracle.recordChange(g, count, &entry, nil, true)
 }
 
-// query asks the guest, which must not change by it, and must answer what any other one would have answered there.
+// query runs a query. The query must not change the state, and all instances must give the same answer in the same
+// state.
 func (g *userMachine) query(count uint64, q []byte) {
 	lent := bytes.Clone(q)
 	var before userState
@@ -152,7 +157,7 @@ func (g *userMachine) query(count uint64, q []byte) {
 	g.oracle.recordAnswer(g, count, q, answer)
 }
 
-// snapshot captures the guest's state behind the application's own.
+// snapshot captures the user's state. The snapshot stores it after own, the state of the simulator's state machine.
 func (g *userMachine) snapshot(count uint64, own []byte) (statemachine.Snapshot, error) {
 	s := &userSnapshot{machine: g, count: count, simPart: own}
 	s.state = g.oracle.fingerprint(g)
@@ -183,16 +188,18 @@ func (g *userMachine) snapshot(count uint64, own []byte) (statemachine.Snapshot,
 	return s, nil
 }
 
-// errUserMachine ends what was under way when a guest failed; the run has ended with a reason by then.
+// errUserMachine aborts the current operation after the user's state machine has failed. The run has already recorded
+// the cause.
 var errUserMachine = fmt.Errorf("sim: the state machine has failed")
 
-// userSnapshot is a snapshot of the application with its guest: the length of the application's part, that, the guest's.
+// userSnapshot is a snapshot of both state machines. It consists of the length of the simulator's part, that part, and
+// the user's part.
 type userSnapshot struct {
 	machine  *userMachine
 	count    uint64
 	simPart  []byte
 	userPart statemachine.Snapshot
-	state    userState // at the capture
+	state    userState // the user's state when the snapshot was captured
 }
 
 // WriteTo implements statemachine.Snapshot. The written snapshot is then restored into a new machine, and both states
@@ -216,14 +223,15 @@ func (s *userSnapshot) WriteTo(w io.Writer) (int64, error) {
 	case err != nil && to.err == nil:
 		g.oracle.fail(checkUserSnapshot, g, s.count, nil, nil, "Snapshot.WriteTo failed: %v", err)
 		return 0, errUserMachine
-	case err != nil: // what the machine returns may have lost what the simulation knows the error by
+	case err != nil: // Return the writer's own error, because the user's error may no longer match it with errors.Is.
 		return 4 + int64(len(s.simPart)) + n, to.err
 	}
 	s.checkRestore(to.written.Bytes())
 	return 4 + int64(len(s.simPart)) + n, nil
 }
 
-// checkRestore restores what was written into a new machine, long after the capture.
+// checkRestore restores the written snapshot into a new instance, and compares the result with the state at the
+// capture.
 func (s *userSnapshot) checkRestore(stream []byte) {
 	g := s.machine
 	fresh := g.oracle.newMachine(g.server)
@@ -250,7 +258,7 @@ func (s *userSnapshot) Close() error {
 	return err
 }
 
-// recordingWriter keeps what is written, and the first error.
+// recordingWriter records the bytes that are written and the first error.
 type recordingWriter struct {
 	w       io.Writer
 	written bytes.Buffer
@@ -267,7 +275,7 @@ func (t *recordingWriter) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// readSimPart reads the application's part of a snapshot, and leaves the guest's to be read.
+// readSimPart reads the simulator's part of a snapshot. The user's part remains in r.
 func readSimPart(r io.Reader) (io.Reader, error) {
 	var size uint32
 	if err := binary.Read(r, binary.BigEndian, &size); err != nil {
@@ -278,8 +286,9 @@ func readSimPart(r io.Reader) (io.Reader, error) {
 	return bytes.NewReader(own), err
 }
 
-// restore replaces the guest's state. Whether it is the right one standsAt says. An error that the simulated disk gave to the machine
-// goes on to the server as the disk's own: the machine may have wrapped it, or made a text of it.
+// restore restores the user's state from a snapshot; checkState verifies the result afterwards. If the simulated disk
+// failed, restore returns the disk's own error, because the user's state machine may have wrapped it or reduced it to
+// text.
 func (g *userMachine) restore(r io.Reader) error {
 	from := &recordingReader{r: r}
 	var err error
@@ -300,7 +309,7 @@ func (g *userMachine) restore(r io.Reader) error {
 	return nil
 }
 
-// recordingReader keeps the first error that is not the end.
+// recordingReader records the first error other than io.EOF.
 type recordingReader struct {
 	r   io.Reader
 	err error
@@ -315,7 +324,7 @@ func (f *recordingReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// checkState holds the guest's state against the one behind that change.
+// checkState compares the instance's state with the expected state after change number count.
 func (g *userMachine) checkState(count uint64, what string) {
 	want := g.oracle.stateAt(count)
 	if !want.known {

@@ -10,14 +10,14 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// userState is the state of a copy of a user's machine, in a few bytes and, in a run that is told, as a snapshot.
+// userState identifies the state of a userMachine by a hash. In a traced run it also holds a snapshot.
 type userState struct {
 	hash     uint64
 	known    bool
-	snapshot []byte // nil: not kept
+	snapshot []byte // nil if the snapshot was not kept
 }
 
-// differingHashes returns the hashes of two states that differ, nil if they are not known to.
+// differingHashes returns both hashes if the states differ. It returns nil if they are equal or one is unknown.
 func (s userState) differingHashes(o userState) *[2]uint64 {
 	if !s.known || !o.known || s.hash == o.hash {
 		return nil
@@ -25,7 +25,8 @@ func (s userState) differingHashes(o userState) *[2]uint64 {
 	return &[2]uint64{s.hash, o.hash}
 }
 
-// describeDifference says, for the end of a sentence, in which bytes two states differ, if they were kept.
+// describeDifference returns a suffix for an error message that shows where two snapshots differ, or "" if one was not
+// kept.
 func (s userState) describeDifference(o userState) string {
 	if s.snapshot == nil || o.snapshot == nil {
 		return ""
@@ -33,10 +34,11 @@ func (s userState) describeDifference(o userState) string {
 	return "; " + parts.Difference(s.snapshot, o.snapshot)
 }
 
-// keptSnapshotBytesMax is how large snapshots are kept that are compared byte for byte.
+// keptSnapshotBytesMax is the size of the largest snapshot that is kept for a byte-wise comparison.
 const keptSnapshotBytesMax = 64 << 10
 
-// fingerprint is a machine's state, if it can be had.
+// fingerprint returns the state of an instance, from StateHash or else from a snapshot. The state is unknown if neither
+// can be used.
 func (g *userOracle) fingerprint(who *userMachine) (s userState) {
 	if g.w.failure != nil {
 		return s

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// What a user's machine promises and a run can see it break. They are not among the rules of the library (checks).
+// The rules for a user's state machine. They are not listed in allChecks, which holds the rules for the library.
 var (
 	checkUserState    = &check{101, "the same state after the same entries", nil}
 	checkUserResults  = &check{102, "the same results of the same commands", nil}
@@ -23,18 +23,18 @@ var (
 	checkUserCapture  = &check{109, parts.PromiseSnapshot, nil}
 )
 
-// userPlan is what a plan says of the user's machine.
+// userPlan is the part of a plan that describes the user's state machine.
 type userPlan struct {
 	factory       func() statemachine.StateMachine
 	batches       bool
 	snapshotsVary bool // equal states may have different snapshots
 	watchdog      *callWatchdog
 
-	command, query  []byte            // what it is asked in the end, when nothing fails any more
-	damageByCommand map[string]string // how the commands were damaged that were
+	command, query  []byte            // the inputs of the probes in the recovery phase
+	damageByCommand map[string]string // the kind of damage of each deliberately damaged command
 }
 
-// probeInput is what a call of that kind has for the machine; nothing where no machine is tested.
+// probeInput returns the input of a probe for the user's state machine, or nil if the run has no such machine.
 func (p *userPlan) probeInput(kind CallKind) []byte {
 	switch {
 	case p == nil:
@@ -45,7 +45,7 @@ func (p *userPlan) probeInput(kind CallKind) []byte {
 	return p.command
 }
 
-// describeInput is what a call has for the machine, for the story.
+// describeInput formats the call's input for the trace.
 func (c *Call) describeInput() string {
 	if c.Input == nil {
 		return ""
@@ -53,25 +53,25 @@ func (c *Call) describeInput() string {
 	return ", with " + formatBytes(c.Input)
 }
 
-// userOracle is what an observer of all copies of a user's machine has seen, in one run.
+// userOracle records what all instances of the user's state machine have done in one run, and compares them.
 type userOracle struct {
 	w                 *world
 	plan              *userPlan
-	changes           []userChange // by number, from 1
+	changes           []userChange // changes[0] is change number 1
 	answers           map[string]userAnswer
 	closers           []io.Closer
-	emptyState        userState // of a new machine
-	hasHasher         bool      // the machine is a Hasher
-	checksEveryChange bool      // look at the state after every change also where that takes a snapshot
+	emptyState        userState // the state of a new instance
+	hasHasher         bool      // the state machine implements statemachine.Hasher
+	checksEveryChange bool      // check the state after every change, even if that requires a snapshot
 	snapshots         int
 	restores          int
 	queries           int
-	failedQueries     int   // queries that were answered with an error
-	lastQueryError    error // the last such error
+	failedQueries     int   // number of queries that returned an error
+	lastQueryError    error // the error of the last failed query
 	failure           *userFailure
 }
 
-// userEntry is one change of the machine: a command, or what fell due.
+// userEntry is the input of one change: a command, or a call of Expire.
 type userEntry struct {
 	statemachine.Entry
 	expire bool
@@ -85,12 +85,12 @@ func (e *userEntry) String() string {
 	return fmt.Sprintf("the command at index %d, time %d, %s", e.Index, e.Time, formatBytes(e.Command))
 }
 
-// userChange is a change as the first server made it.
+// userChange is a change as recorded on the first server that made it.
 type userChange struct {
 	entry  userEntry
 	server raft.ServerID
 	result []byte
-	state  userState // behind it
+	state  userState // the state after the change
 }
 
 // userAnswer is an answer to a query.
@@ -100,14 +100,15 @@ type userAnswer struct {
 	server raft.ServerID
 }
 
-// userFailure is the first promise that was broken, beside the world's Failure.
+// userFailure holds details of the first rule that the user's state machine broke, in addition to the run's Failure.
 type userFailure struct {
-	count  uint64     // of the changes; 0: none is to blame
-	entry  *userEntry // that was executed, if one was
+	count  uint64     // the number of the change at fault; 0 if unknown
+	entry  *userEntry // the entry that was being executed, if any
 	hashes *[2]uint64
 }
 
-// stateCheckInterval is how often the state of a machine without a hash is looked at in runs that are not thorough.
+// stateCheckInterval is the number of changes between state checks if the state machine has no hash and
+// checksEveryChange is false.
 const stateCheckInterval = 16
 
 func newUserOracle(w *world) *userOracle {
@@ -118,10 +119,10 @@ func newUserOracle(w *world) *userOracle {
 	return g
 }
 
-// factoryCallName is what is called when a machine is made.
+// factoryCallName names a call of the factory in messages.
 const factoryCallName = "the factory"
 
-// newMachine makes a machine without a state.
+// newMachine creates an empty instance of the user's state machine for a server.
 func (g *userOracle) newMachine(who raft.ServerID) *userMachine {
 	copied := &userMachine{oracle: g, server: who}
 	var failed error
@@ -140,7 +141,8 @@ func (g *userOracle) newMachine(who raft.ServerID) *userMachine {
 	return copied
 }
 
-// placeholderMachine stands where none was made, until the run has ended, which is at once.
+// placeholderMachine stands in for a state machine that the factory failed to create. The run ends right after that
+// failure.
 type placeholderMachine struct{}
 
 func (placeholderMachine) Apply(statemachine.Entry) []byte          { return nil }
@@ -148,7 +150,7 @@ func (placeholderMachine) Query([]byte) ([]byte, error)             { return nil
 func (placeholderMachine) Snapshot() (statemachine.Snapshot, error) { return nil, errUserMachine }
 func (placeholderMachine) Restore(io.Reader) error                  { return errUserMachine }
 
-// close closes the machines that can be closed. It only frees what they took.
+// close closes the instances that implement io.Closer. It only releases resources, so errors are ignored.
 func (g *userOracle) close() {
 	if g == nil {
 		return
@@ -159,9 +161,9 @@ func (g *userOracle) close() {
 	g.closers = nil
 }
 
-// callMachine calls a machine. A panic ends the run; ok says that there was none.
+// callMachine runs do, which calls the user's state machine. A panic fails the run and makes ok false.
 func (g *userOracle) callMachine(who *userMachine, count uint64, e *userEntry, what string, do func()) (ok bool) {
-	promise := checkBrokenByPanic(e, what)
+	rule := checkBrokenByPanic(e, what)
 	if e != nil {
 		what += ": " + e.String()
 	}
@@ -169,14 +171,14 @@ func (g *userOracle) callMachine(who *userMachine, count uint64, e *userEntry, w
 	defer func() {
 		if p := recover(); p != nil {
 			ok = false
-			g.fail(promise, who, count, e, nil, "%s panicked on server %d, which would stop it: %s", what, who.server, parts.PanicText(p))
+			g.fail(rule, who, count, e, nil, "%s panicked on server %d, which would stop it: %s", what, who.server, parts.PanicText(p))
 		}
 	}()
 	do()
 	return true
 }
 
-// checkBrokenByPanic is the one that a panic of a call breaks.
+// checkBrokenByPanic returns the rule that a panic in the given call breaks.
 func checkBrokenByPanic(e *userEntry, what string) *check {
 	if e != nil && what != "NextDue" {
 		return checkUserNoPanic
@@ -184,7 +186,7 @@ func checkBrokenByPanic(e *userEntry, what string) *check {
 	return checkUserReturns
 }
 
-// fail ends the run with a promise that the machine broke.
+// fail ends the run because the user's state machine has broken rule c.
 func (g *userOracle) fail(c *check, _ *userMachine, count uint64, e *userEntry, sums *[2]uint64, format string, args ...any) {
 	if g.w.failure != nil {
 		return
@@ -197,7 +199,8 @@ func (g *userOracle) fail(c *check, _ *userMachine, count uint64, e *userEntry, 
 	g.w.fail(c, format, args...)
 }
 
-// recordChange holds what a machine has done against what the first one did there. ended says that its state can be seen.
+// recordChange compares a change with the same change on the first server that made it. ended is false in the middle of
+// a batch, where the state cannot be observed.
 func (g *userOracle) recordChange(who *userMachine, count uint64, e *userEntry, result []byte, ended bool) {
 	if g.w.failure != nil || count == 0 || count > uint64(len(g.changes))+1 {
 		return
@@ -229,7 +232,7 @@ func (g *userOracle) recordChange(who *userMachine, count uint64, e *userEntry, 
 	}
 }
 
-// recordState notes the state behind a change, where it was not known.
+// recordState records the state after a change, unless that state is already known.
 func (g *userOracle) recordState(count uint64, state userState) {
 	if count == 0 || count > uint64(len(g.changes)) {
 		return
@@ -239,7 +242,7 @@ func (g *userOracle) recordState(count uint64, state userState) {
 	}
 }
 
-// stateAt is the state behind a change, as far as it is known.
+// stateAt returns the state after a change. The state may be unknown.
 func (g *userOracle) stateAt(count uint64) userState {
 	switch {
 	case g.plan.snapshotsVary && !g.hasHasher, count > uint64(len(g.changes)):
@@ -250,7 +253,7 @@ func (g *userOracle) stateAt(count uint64) userState {
 	return g.changes[count-1].state
 }
 
-// describePosition says in words where a machine stands.
+// describePosition describes the last change that an instance has executed, for use in messages.
 func (g *userOracle) describePosition(count uint64) string {
 	if count == 0 || count > uint64(len(g.changes)) {
 		return "has executed nothing"
@@ -258,7 +261,7 @@ func (g *userOracle) describePosition(count uint64) string {
 	return "last executed " + g.changes[count-1].entry.String()
 }
 
-// recordAnswer holds an answer against the first one to the same query in the same state.
+// recordAnswer compares an answer with the first answer to the same query in the same state.
 func (g *userOracle) recordAnswer(who *userMachine, count uint64, q []byte, a userAnswer) {
 	g.queries++
 	key := fmt.Sprintf("%d %x", count, q)

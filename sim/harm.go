@@ -8,7 +8,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// faultTarget is the server that a fault is for; nil: nobody leads the group that it is for.
+// faultTarget returns the server that a fault is aimed at. It returns nil if the fault is aimed at a leader and the
+// group has none.
 func (w *world) faultTarget(f *Fault) *host {
 	if f.Server != leaderServer {
 		return w.hosts[f.Server%len(w.hosts)]
@@ -27,7 +28,7 @@ func (w *world) faultTarget(f *Fault) *host {
 	return found
 }
 
-// injectFault has a fault come to pass.
+// injectFault injects a fault and counts it. The fault is shortened so that it ends with the fault phase at the latest.
 func (w *world) injectFault(f *Fault) {
 	h := w.faultTarget(f)
 	if h == nil || w.faultsEnded {
@@ -47,7 +48,7 @@ func (w *world) injectFault(f *Fault) {
 	w.traceBoth("FAULT %v (server %v)", f, h)
 }
 
-// startScenario begins a plot in the place of a fault, now and then.
+// startScenario replaces some faults with a scenario, depending on Fault.N, and reports whether it did.
 func (w *world) startScenario(f *Fault, h *host) bool {
 	switch f.Kind {
 	case FaultIsolate:
@@ -71,7 +72,7 @@ func (w *world) startScenario(f *Fault, h *host) bool {
 	return false
 }
 
-// applyFault does what a fault does, and reports whether it applied.
+// applyFault carries out a fault, and reports whether the fault was applicable.
 func (w *world) applyFault(f *Fault, h *host) bool {
 	if w.startScenario(f, h) {
 		return true
@@ -99,7 +100,8 @@ func (w *world) applyFault(f *Fault, h *host) bool {
 		h.countsAsDamaged = true
 		return true
 	}
-	down := !h.up && h.damage == nil && (f.Kind == FaultSlowDisk || f.Kind == FaultHungDisk) // its next start is slow
+	// These two faults also apply to a server that is down: they delay its next start.
+	down := !h.up && h.damage == nil && (f.Kind == FaultSlowDisk || f.Kind == FaultHungDisk)
 	if !h.up && !down || h.restartPending {
 		return false
 	}
@@ -132,7 +134,7 @@ func (w *world) applyFault(f *Fault, h *host) bool {
 	return true
 }
 
-// ignoredResult is a Completion that nobody waits for.
+// ignoredResult is a Completion that discards its result.
 type ignoredResult struct{}
 
 // Complete implements server.Completion.
@@ -140,7 +142,7 @@ func (ignoredResult) Complete([]byte, error) {}
 
 var _ server.Completion = ignoredResult{}
 
-// pause stops a process; its clock goes on.
+// pause suspends the server's process for d. The server's clock keeps running.
 func (h *host) pause(d time.Duration) {
 	h.pausedUntil = max(h.pausedUntil, h.w.now+d)
 	for _, r := range h.replicas {
@@ -156,7 +158,9 @@ func (h *host) pause(d time.Duration) {
 func (h *host) injectDiskFault(f *Fault) bool {
 	w := h.w
 	if h.store.memoryLog != nil && h.logsBeforeFault != nil {
-		return false // a log in memory that has failed cannot tell the truth any more
+		// An in-memory log that has failed could not sync its writes later, which a disk with faked syncs may have to
+		// do.
+		return false
 	}
 	switch f.Kind {
 	case FaultSlowDisk:
@@ -164,11 +168,11 @@ func (h *host) injectDiskFault(f *Fault) bool {
 		w.after(f.For, func() { h.diskSlowdown = 0 })
 	case FaultHungDisk:
 		h.diskHungUntil = max(h.diskHungUntil, w.now+f.For)
-	case FaultSaveError, FaultCompactError, FaultReadError: // an apply that cannot read stops its replica
+	case FaultSaveError, FaultCompactError, FaultReadError: // A read error during an apply also stops the replica.
 		h.expectedDiskError, h.downtime = errDisk, f.For
 		h.store.injectLogError(f)
 	case FaultSnapshotError:
-		h.expectedDiskError = errDisk // and so does a restore
+		h.expectedDiskError = errDisk // A failed restore stops the replica.
 		disk := h.store.disk
 		if f.X < 0.2 {
 			disk.syncFailCountdown, disk.syncFailSuffix, disk.rand = 1+f.N%3, ".partial", w.diskRand
@@ -179,7 +183,8 @@ func (h *host) injectDiskFault(f *Fault) bool {
 	case FaultPowerCut:
 		h.downtime = f.For
 		if h.store.disk.rand = w.diskRand; f.N > 6 && h.store.memoryLog == nil {
-			h.store.disk.countdownAtNewSegment = f.N - 6 // a new segment is where the order of calls matters most
+			// Cut the power just after a new segment is created, where the order of writes matters most.
+			h.store.disk.countdownAtNewSegment = f.N - 6
 			break
 		}
 		h.store.disk.powerCutCountdown = f.N
@@ -194,7 +199,7 @@ func (h *host) injectDiskFault(f *Fault) bool {
 	return true
 }
 
-// fillDisk lets nothing more onto a disk for a time.
+// fillDisk makes the disk full for d.
 func (h *host) fillDisk(d time.Duration) {
 	h.store.setFull(true)
 	h.expectedDiskError = errFull
@@ -206,8 +211,9 @@ func (h *host) fillDisk(d time.Duration) {
 	})
 }
 
-// canDamageStore reports whether one more store may be harmed: no run that must lose nothing destroys what others need, and none
-// harms a store before every group has had a leader, because a group's birth needs all of them.
+// canDamageStore reports whether a fault may damage this server's store. Unless the plan is lossy, a majority of every
+// voter set must stay intact. No store is damaged before every group has had a leader, because bootstrap needs all
+// initial members.
 func (h *host) canDamageStore() bool {
 	w := h.w
 	for _, o := range w.oracle.groups {
@@ -227,7 +233,7 @@ func (h *host) canDamageStore() bool {
 	return true
 }
 
-// countDamaged counts those of a list whose store was harmed, one that is about to be among them.
+// countDamaged counts the members of list whose stores are damaged. The host next, if not nil, counts as damaged too.
 func (w *world) countDamaged(list []raft.Member, next *host) (count int) {
 	for _, v := range list {
 		if h := w.hostOf(v); h.countsAsDamaged || h == next {
@@ -237,7 +243,8 @@ func (w *world) countDamaged(list []raft.Member, next *host) (count int) {
 	return count
 }
 
-// hasLastInitialStore reports whether no other founder's store is left that knows of the group: then a wiped one would found it anew.
+// hasLastInitialStore reports whether all other initial members have been wiped. Wiping this store too would bootstrap
+// the group a second time.
 func (h *host) hasLastInitialStore() bool {
 	for _, other := range h.w.hosts[:h.w.plan.Servers] {
 		if other != h && other.formatCount == 1 {

@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// How long the second phase waits for what. Clients may first have to notice that a connection is dead, and a leader takes
-// a snapshot for a follower that cannot restore its own once a minute.
+// Timeouts of the recovery phase. They are long because a client may first have to notice a dead connection, and
+// because a leader takes a snapshot at most once a minute for a follower that cannot restore its own.
 const (
 	baseAnswerTimeout       = 20 * time.Second
 	pendingCallTimeout      = 5 * time.Second
@@ -19,7 +19,7 @@ const (
 	probeWaitTimeouts       = 3
 )
 
-// runRecoveryPhase is the second phase: nothing fails any more, and what must come of it comes.
+// runRecoveryPhase runs the second phase. It ends all faults, and checks that the cluster recovers.
 func (w *world) runRecoveryPhase() {
 	w.traceBoth("CALM: nothing fails from here on")
 	w.traceUser("the simulator itself now sends commands and queries, to check that all servers converge")
@@ -40,7 +40,7 @@ func (w *world) runRecoveryPhase() {
 	timeout := w.plan.ElectionTimeoutMax
 	w.waitFor(leaderWaitTimeouts*timeout, checkLeaderElected, w.missingLeader)
 	if len(w.plan.Orders) > 0 {
-		w.runUntil(w.now + timeout) // what was asked for has been begun
+		w.runUntil(w.now + timeout) // Let the admin requests that are already queued start.
 	}
 	within := convergenceTimeout
 	for _, h := range w.hosts {
@@ -66,18 +66,19 @@ func (w *world) runRecoveryPhase() {
 	w.checkSingleFault()
 	w.checkHungMachines()
 	w.checkFullDisks()
-	w.waitFor(within, checkConverges, w.convergenceCondition()) // what overtook another message on its way is sent again after some heartbeats
+	// Messages that arrived out of order are resent only after a few heartbeats.
+	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.checkFinalState()
 }
 
-// endFaults ends all trouble of a server and starts it, if there is something to start it on.
+// endFaults ends all faults of a server, and starts the server unless its store is damaged.
 func (h *host) endFaults() {
 	h.diskSlowdown, h.applySlowdown, h.crashCountdown, h.diskHungUntil, h.saveHungUntil, h.truncationHang, h.startError = 0, 0, 0, 0, 0, 0, 0
 	h.applyHungUntil = 0
 	h.setClockRate(1)
 	h.store.clearFaults()
 	if h.logCorrupted && h.damage == nil {
-		h.damage = errDecayed // it would be found some time
+		h.damage = errDecayed // The server would detect the corruption sooner or later.
 	}
 	if h.up && (h.restartPending || h.damage != nil || h.store.disk.strayWrites > 0 || h.store.hasFailedWrite()) {
 		h.crash(time.Hour)
@@ -85,7 +86,8 @@ func (h *host) endFaults() {
 	h.start()
 }
 
-// probeTimeout is how long new commands may take: three election timeouts, unless steps were begun that take long.
+// probeTimeout returns the time allowed for new commands: three election timeouts, or more if slow steps may still be
+// running.
 func (w *world) probeTimeout() time.Duration {
 	if w.counts.faults[FaultSlowApply]+w.counts.faults[FaultSlowDisk]+w.counts.faults[FaultHungApply] > 0 {
 		return leaderWaitTimeouts * w.plan.ElectionTimeoutMax
@@ -93,7 +95,7 @@ func (w *world) probeTimeout() time.Duration {
 	return probeWaitTimeouts * w.plan.ElectionTimeoutMax
 }
 
-// hasIntactStore reports whether a server's store is the one that its group knows, and whole.
+// hasIntactStore reports whether a server still has its original store, with no damage and no lost entries.
 func (h *host) hasIntactStore() bool {
 	for _, o := range h.w.oracle.groups {
 		if !h.hasIntactLog(o) {
@@ -103,12 +105,12 @@ func (h *host) hasIntactStore() bool {
 	return true
 }
 
-// hasIntactLog is sound for the log of one group.
+// hasIntactLog is like hasIntactStore, but considers only one group.
 func (h *host) hasIntactLog(o *groupOracle) bool {
 	return h.damage == nil && h.formatCount == 1 && !o.logs[h.number-1].requested.hard.Lost
 }
 
-// hasIntactMajority reports whether a majority is left that has lost nothing.
+// hasIntactMajority reports whether every group has a majority of intact stores.
 func (w *world) hasIntactMajority() bool {
 	for _, o := range w.oracle.groups {
 		for _, m := range o.liveMemberships() {
@@ -123,8 +125,8 @@ func (w *world) hasIntactMajority() bool {
 	return true
 }
 
-// faultsDamagedMajority reports whether faults have taken the stores of so many that a group has no majority: in a lossy run, or because voters have
-// left since.
+// faultsDamagedMajority reports whether the injected faults explain the loss of a majority. That can happen in a lossy
+// run, or if intact voters were removed after the damage.
 func (w *world) faultsDamagedMajority() bool {
 	for _, o := range w.oracle.groups {
 		for _, m := range o.liveMemberships() {
@@ -138,7 +140,8 @@ func (w *world) faultsDamagedMajority() bool {
 	return false
 }
 
-// waitFor lets time pass until a condition holds; missing says what is missing, nothing if it holds.
+// waitFor runs the simulation until missing returns "". If that takes too long, the run fails check c with the text
+// that missing returns.
 func (w *world) waitFor(within time.Duration, c *check, missing func() string) {
 	w.waitForSince(w.now, within, c, missing)
 }
@@ -158,7 +161,7 @@ func (w *world) waitForSince(began, within time.Duration, c *check, missing func
 	}
 }
 
-// missingLeader says which group has no leader that a majority follows.
+// missingLeader names a group without a leader that a majority follows, or returns "".
 func (w *world) missingLeader() string {
 	for g, o := range w.oracle.groups {
 		if w.leaderOf(g) == nil {
@@ -168,7 +171,7 @@ func (w *world) missingLeader() string {
 	return ""
 }
 
-// pendingChange says which group has a change open, or a leader that will hand over.
+// pendingChange names a group whose membership or leadership is still changing, or returns "".
 func (w *world) pendingChange() string {
 	for g, o := range w.oracle.groups {
 		r := w.leaderOf(g)
@@ -186,7 +189,7 @@ func (w *world) pendingChange() string {
 	return ""
 }
 
-// wrongLeaderPriority says which group is not led by one of those with the highest priority.
+// wrongLeaderPriority names a group whose leader does not have the highest priority, or returns "".
 func (w *world) wrongLeaderPriority() string {
 	for g, o := range w.oracle.groups {
 		r := w.leaderOf(g)
@@ -202,7 +205,7 @@ func (w *world) wrongLeaderPriority() string {
 	return ""
 }
 
-// leaderOf returns the replica that leads a group for a majority.
+// leaderOf returns the leader that a majority of group g follows, or nil.
 func (w *world) leaderOf(g int) *replica {
 	for _, h := range w.hosts {
 		if !h.up {
@@ -222,8 +225,8 @@ func (w *world) leaderOf(g int) *replica {
 	return nil
 }
 
-// answerTimeout is how long calls may still take. Who reads from any server draws one after the other, and those that are no members
-// any more let it wait for two election timeouts each.
+// answerTimeout returns the time allowed for the remaining calls. Membership changes need more: a client that reads
+// from any server tries random servers in turn, and each removed server makes it wait two election timeouts.
 func (w *world) answerTimeout() time.Duration {
 	if len(w.plan.Orders) == 0 {
 		return baseAnswerTimeout
@@ -231,14 +234,13 @@ func (w *world) answerTimeout() time.Duration {
 	return baseAnswerTimeout + 60*w.plan.ElectionTimeoutMax
 }
 
-// probeCompletion is the Completion of a command that goes to a leader without a client between.
+// probeCompletion is the Completion of a probe, which is a call that goes directly to a replica, without a client.
 type probeCompletion struct{ k *op }
 
 // Complete implements server.Completion.
 func (p probeCompletion) Complete(result []byte, err error) { p.k.finish(result, err) }
 
-// probeAllGroups has every group execute a new command and answer a read; a leader that loses its place meanwhile is replaced by
-// the next one.
+// probeAllGroups sends one command and one read to the leader of every group.
 func (w *world) probeAllGroups() (probes []*op) {
 	for g := range w.oracle.groups {
 		for _, kind := range [...]CallKind{CallAppend, CallRead} {
@@ -263,7 +265,8 @@ func (w *world) probeGroup(g int, kind CallKind) *op {
 	return k
 }
 
-// proposeLocally has somebody in a leader's own process ask for a command, who learns of its outcome as long as that process lives.
+// proposeLocally proposes a command from within the leader's process. The caller gets the result unless the process
+// ends first.
 func (r *replica) proposeLocally() {
 	if r.seen.role != raft.RoleLeader || r.seen.stopped {
 		return
@@ -281,7 +284,7 @@ func (r *replica) proposeLocally() {
 	r.scheduleTurn()
 }
 
-// localCompletion is the Completion of a command that a replica owes an answer to somebody in its own process.
+// localCompletion is the Completion of a command from proposeLocally.
 type localCompletion struct {
 	r *replica
 	k *op
@@ -293,7 +296,7 @@ func (o localCompletion) Complete(result []byte, err error) {
 	o.k.finish(result, err)
 }
 
-// isFetchingSnapshot reports whether somebody is fetching a snapshot, without which there may be no majority.
+// isFetchingSnapshot reports whether any replica is fetching a snapshot.
 func (w *world) isFetchingSnapshot() bool {
 	for _, h := range w.hosts {
 		for _, r := range h.replicas {
@@ -320,7 +323,7 @@ func describeUnanswered(ops []*op) string {
 	return sprintf("%d calls were not answered; the first one is %s %d of group %d", n, first.kind, first.number, first.group.group)
 }
 
-// checkFinalState holds what clients know against what every member has, in the end.
+// checkFinalState checks that every member has answered its requests and has executed all acknowledged commands.
 func (w *world) checkFinalState() {
 	for g, o := range w.oracle.groups {
 		for _, h := range w.hosts {
@@ -344,7 +347,7 @@ func (w *world) checkFinalState() {
 	}
 }
 
-// countOverdue counts the requests that a replica has left unanswered for longer than anything takes when nothing fails.
+// countOverdue counts the requests that the replica has left unanswered for longer than pendingCallTimeout.
 func (r *replica) countOverdue() (count int) {
 	for k := range r.pendingCalls {
 		if r.h.w.now-k.arrivedAt > pendingCallTimeout {

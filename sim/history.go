@@ -14,41 +14,41 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// change is one change of the application, as the first server that made it did.
+// change is one change of the simulator's state machine, as recorded on the first server that made it.
 type change struct {
 	index  uint64
-	hash   uint64 // of the state behind it
-	number uint32 // of the command; 0: something fell due
+	hash   uint64 // the hash of the state after the change
+	number uint32 // the number of the command; 0 if a timer fired
 	result []byte
 }
 
-// keyHistory is what a key held after each change of it.
+// keyHistory records the value of one key after each of its changes.
 type keyHistory struct {
 	versions []keyVersion
 	list     []uint32
 }
 
 type keyVersion struct {
-	count    uint64 // of changes of the whole application
+	count    uint64 // the number of the change, counted over all keys
 	register uint32
-	length   int // of the list
+	length   int // the length of the key's list
 }
 
-// op is one call of a client on its way.
+// op records one call and its outcome.
 type op struct {
 	kind                CallKind
 	number              uint32
 	key                 uint8
-	expect              uint32 // what a swap expects
+	expect              uint32 // the value that a swap expects
 	client              *simClient
 	group               *groupOracle
 	handle              client.Handle
 	consistency         raft.Consistency
 	invoked             time.Duration
 	returned            time.Duration
-	acknowledgedAtStart uint64 // so many changes somebody had been told of before it was invoked
-	clientSeenAtStart   uint64 // so many its client had been told of
-	changeNumber        uint64 // which change it was; 0: none so far
+	acknowledgedAtStart uint64 // the highest change count that any caller had seen when the call started
+	clientSeenAtStart   uint64 // the highest change count that this call's client had seen when the call started
+	changeNumber        uint64 // the change that executed this command; 0 if it has not been executed
 	executedAt          time.Duration
 	ended               bool
 	refused             bool
@@ -56,17 +56,18 @@ type op struct {
 	result              []byte
 }
 
-// isReadOnly reports whether a call changes nothing.
+// isReadOnly reports whether the call leaves the state unchanged.
 func (k *op) isReadOnly() bool { return k.kind >= CallRead }
 
-// newOp begins a call.
+// newOp records the start of a call.
 func (w *world) newOp(kind CallKind, key uint8, g *groupOracle) *op {
 	k := &op{kind: kind, number: uint32(len(g.w.oracle.ops) + 1), key: key % keysMax, group: g, invoked: w.now, acknowledgedAtStart: g.acknowledged}
 	w.oracle.ops = append(w.oracle.ops, k)
 	return k
 }
 
-// recordExecution holds what a machine does against what the first one did there.
+// recordExecution checks an executed command against the first execution of that change, and against the call that sent
+// it.
 func (o *groupOracle) recordExecution(m *machine, c command, e statemachine.Entry, result []byte) {
 	w := o.w
 	ch := change{index: e.Index, hash: m.hash(), number: c.number, result: result}
@@ -95,12 +96,13 @@ func (o *groupOracle) recordExecution(m *machine, c command, e statemachine.Entr
 	h.versions = append(h.versions, keyVersion{m.count, cell.register, len(cell.list)})
 }
 
-// recordExpiry is executed for a change that falls due.
+// recordExpiry is like recordExecution, for a timer that has fired.
 func (o *groupOracle) recordExpiry(m *machine, index uint64) {
 	o.recordChange(m, change{index: index, hash: m.hash()})
 }
 
-// recordChange compares a change with the one of that number, and reports whether it is the first.
+// recordChange compares a change with the recorded change of the same number. If none is recorded yet, it records this
+// one and returns true.
 func (o *groupOracle) recordChange(m *machine, ch change) bool {
 	n := uint64(len(o.changes))
 	switch {
@@ -119,7 +121,7 @@ func (o *groupOracle) recordChange(m *machine, ch change) bool {
 	return false
 }
 
-// checkMachineState holds the whole state of a machine against the state behind that change.
+// checkMachineState compares a state machine's whole state with the expected state after its last change.
 func (o *groupOracle) checkMachineState(m *machine, what string) {
 	switch {
 	case m.count == 0:
@@ -131,7 +133,7 @@ func (o *groupOracle) checkMachineState(m *machine, what string) {
 	}
 }
 
-// finish takes a call's end and holds it against what was executed.
+// finish records the outcome of a call, and checks it against the commands that were executed.
 func (k *op) finish(result []byte, err error) {
 	o, w := k.group, k.group.w
 	if k.ended {
@@ -171,7 +173,7 @@ func (k *op) finish(result []byte, err error) {
 	}
 }
 
-// checkCommandResult looks at the result of a command.
+// checkCommandResult checks the result of a successful command.
 func (k *op) checkCommandResult(result []byte) {
 	o, w := k.group, k.group.w
 	switch {
@@ -186,7 +188,8 @@ func (k *op) checkCommandResult(result []byte) {
 	o.recordAcknowledged(k.changeNumber)
 }
 
-// checkStatusResult looks at the answer to what reads no state. What a status says is the server's own view, which may be old.
+// checkStatusResult checks the answer to a barrier, status or members request. A status is the server's own view, so it
+// may be stale.
 func (k *op) checkStatusResult(result []byte) {
 	w := k.group.w
 	switch k.kind {
@@ -208,7 +211,7 @@ func (k *op) checkStatusResult(result []byte) {
 	}
 }
 
-// checkReadResult looks at what a read has seen.
+// checkReadResult checks that a read is fresh enough and returns the right value.
 func (k *op) checkReadResult(result []byte) {
 	o, w := k.group, k.group.w
 	if k.kind >= CallBarrier {

@@ -12,54 +12,55 @@ import (
 	"github.com/oarlock/oarlock/server/replicacore"
 )
 
-// host is one server: a store that outlives its processes, a clock, and while it is up the replicas of every group. It
-// stands where server.Server stands, and does what that one's goroutines do.
+// host is one simulated server. It has a clock, a store that outlives its processes and, while it is up, one replica
+// per group. It takes the place of server.Server and does the work of that type's goroutines.
 type host struct {
 	w           *world
 	id          raft.ServerID
-	number      int // among the hosts, from 1; that of a founder is its id
+	number      int // position among the hosts, from 1; equal to id for initial members
 	identity    persistentlog.Identity
-	formatCount int // how often its store was formatted
+	formatCount int // number of times that the store was formatted
 
 	store *store
 
-	joinsLater          bool  // it has no founders, and is told by a leader what it belongs to
-	startScheduled      bool  // it was started once, or will be
-	retired             bool  // it was lost, as far as the operator knows
-	installedAsNonVoter bool  // it has installed a snapshot while it was no voter
-	replacement         *host // that has taken its place, or is about to
+	joinsLater          bool  // the server is not an initial member, and learns its membership from a leader
+	startScheduled      bool  // the server has been started, or its start is scheduled
+	retired             bool  // the operator considers the server lost
+	installedAsNonVoter bool  // the server has installed a snapshot while it was not a voter
+	replacement         *host // the host that has replaced this one, or is about to
 
 	up             bool
-	incarnation    int // counts starts
+	incarnation    int // number of process starts
 	run            raft.RunID
 	pausedUntil    time.Duration
-	crashCountdown int  // after so many effects it crashes; 0: it does not
-	killOnly       bool // it is killed then, and the power stays
+	crashCountdown int  // the server crashes after this many more effects; 0: no crash is scheduled
+	killOnly       bool // the scheduled crash kills the process without a power cut
 	downtime       time.Duration
-	restartPending bool // it has failed and waits for its restart
+	restartPending bool // a replica has stopped, and the process is waiting for its restart
 
-	damage             error      // its store was found damaged, which is for good
-	logCorrupted       bool       // a bit of its log was flipped, which is found some time
-	snapshotCorrupted  bool       // a bit of a snapshot was flipped: it may need the leader's
-	damageExpected     bool       // a fault explains it if its store is found damaged
-	losesWrites        bool       // its store has lost, or is about to lose, what it promised
-	segmentsRolledBack bool       // its log was put back to an older copy, and its witness was not
-	logsBeforeFault    []logImage // what its logs were before their disk began to lose writes; nil: it has not
-	countsAsDamaged    bool       // it counts among those whose store was harmed
-	expectedDiskError  error      // faults of its disk that were planned, and that may fence it
+	damage             error      // the error with which the store was found permanently damaged
+	logCorrupted       bool       // a bit of the log was flipped, which the server will detect eventually
+	snapshotCorrupted  bool       // a bit of a snapshot was flipped, so the server may need the leader's snapshot
+	damageExpected     bool       // an injected fault would explain a damaged store
+	losesWrites        bool       // the store has lost durable writes, or is about to
+	segmentsRolledBack bool       // the log was rolled back to an older copy, but its sync marker was not
+	logsBeforeFault    []logImage // the logs before the disk began to lose writes; nil if it has not
+	countsAsDamaged    bool       // the store counts against the limit on damaged stores
+	expectedDiskError  error      // the injected disk error that may stop this server's replicas
 
 	diskSlowdown, applySlowdown  float64
 	diskHungUntil, saveHungUntil time.Duration
-	applyHungUntil               time.Duration // its state machines execute nothing before
-	truncationHang               time.Duration // how long the next save hangs that cuts a log
-	startError                   int           // the call of the next start that fails; odd: a read
-	startErrorOnce               bool          // the one after it succeeds
+	applyHungUntil               time.Duration // the state machines execute nothing before this time
+	truncationHang               time.Duration // the time for which the next save that truncates a log hangs
+	// the n-th disk call of the next start fails: a read if n is odd, and otherwise a write
+	startError     int
+	startErrorOnce bool // only one call of that start fails
 
 	shared     *replicacore.Shared
-	replicas   []*replica // by group, from 1
+	replicas   []*replica // replicas[0] belongs to group 1
 	writer     logWriter
 	conns      []*conn
-	localCalls []*op // within its process
+	localCalls []*op // calls made from within the server's process
 
 	clockBase, clockSince time.Duration
 	clockRate             float64
@@ -76,7 +77,7 @@ func (w *world) addHost(id raft.ServerID) *host {
 	return h
 }
 
-// String names a server, and the store that it began with where that is not the first one of its id.
+// String returns the server's id, followed by the host number if the two differ.
 func (h *host) String() string {
 	if h.number == int(h.id) {
 		return fmt.Sprint(h.id)
@@ -84,7 +85,7 @@ func (h *host) String() string {
 	return fmt.Sprintf("%d (host %d)", h.id, h.number)
 }
 
-// format makes a new, empty store.
+// format gives the server a new, empty store.
 func (h *host) format() {
 	h.formatCount++
 	h.identity = persistentlog.Identity{
@@ -94,7 +95,7 @@ func (h *host) format() {
 	h.w.oracle.recordFormat(h)
 }
 
-// localTime is what this server's clock shows.
+// localTime returns the time on this server's clock.
 func (h *host) localTime() time.Duration {
 	return h.clockBase + time.Duration(float64(h.w.now-h.clockSince)*h.clockRate)
 }
@@ -103,28 +104,29 @@ func (h *host) setClockRate(rate float64) {
 	h.clockBase, h.clockSince, h.clockRate = h.localTime(), h.w.now, rate
 }
 
-// timeUntil is how long it takes in truth until the clock shows local.
+// timeUntil returns the true time that passes until this server's clock shows local.
 func (h *host) timeUntil(local time.Duration) time.Duration {
 	return time.Duration(float64(local-h.localTime())/h.clockRate) + 1
 }
 
-// after has this process do something in d, if it still lives and when it runs.
+// after schedules do to run in this process after d. A pause delays the call, and the end of the process cancels it.
 func (h *host) after(d time.Duration, do func()) {
-	life := h.incarnation
-	h.w.after(d, func() { h.runInProcess(life, do) })
+	incarnation := h.incarnation
+	h.w.after(d, func() { h.runInProcess(incarnation, do) })
 }
 
-func (h *host) runInProcess(life int, do func()) {
+func (h *host) runInProcess(incarnation int, do func()) {
 	switch {
-	case !h.up || h.incarnation != life:
+	case !h.up || h.incarnation != incarnation:
 	case h.pausedUntil > h.w.now:
-		h.w.at(h.pausedUntil, func() { h.runInProcess(life, do) })
+		h.w.at(h.pausedUntil, func() { h.runInProcess(incarnation, do) })
 	default:
 		do()
 	}
 }
 
-// countEffect counts an effect, something that others may see or that lasts, and reports whether the server has crashed by it.
+// countEffect counts one externally visible action, such as a send or a write, towards a scheduled crash. It reports
+// whether the server has crashed.
 func (h *host) countEffect() bool {
 	if h.crashCountdown > 0 {
 		if h.crashCountdown--; h.crashCountdown == 0 {
@@ -139,7 +141,7 @@ func (h *host) countEffect() bool {
 	return false
 }
 
-// start starts a process, which is up when its disk has given it what it opens.
+// start starts a server process. During the fault phase, the start takes as long as the disk needs to open the store.
 func (h *host) start() {
 	w := h.w
 	if h.up || h.damage != nil {
@@ -152,15 +154,15 @@ func (h *host) start() {
 	if h.diskHungUntil > w.now {
 		w.countSituation(sawHungStart)
 	}
-	life := h.incarnation
+	incarnation := h.incarnation
 	w.after(h.diskDelay(4*randomDuration(w.diskRand, w.plan.StepMax)), func() {
-		if h.incarnation == life {
+		if h.incarnation == incarnation {
 			h.startProcess()
 		}
 	})
 }
 
-// startProcess opens the store and starts every replica on it.
+// startProcess opens the store and starts all replicas.
 func (h *host) startProcess() {
 	if h.up || h.damage != nil {
 		return
@@ -178,7 +180,9 @@ func (h *host) startProcess() {
 		w.countSituation(sawReplacedServerReturned)
 	}
 	soon := 0.06
-	if h.store.disk.mutationFailed { // it was killed after its disk had failed, and what it reads may not be durable
+	// The process was killed after a disk error, so it may now read data that is not durable. Make a power cut more
+	// likely.
+	if h.store.disk.mutationFailed {
 		soon = 0.3
 	}
 	if !w.faultsEnded && chance(w.diskRand, soon) {
@@ -187,7 +191,8 @@ func (h *host) startProcess() {
 	err := h.openReplicas()
 	if h.startError > 0 {
 		h.startError = 0
-		if !h.startErrorOnce { // what is to fail once may be a call of what follows
+		// A single failure that has not happened yet stays scheduled, and hits a call after the start.
+		if !h.startErrorOnce {
 			h.store.disk.failCountdown, h.store.disk.readFailCountdown = 0, 0
 		}
 	}
@@ -273,11 +278,11 @@ func (w *world) initialMembers() (list []raft.Member) {
 	return list
 }
 
-// address is where clients find a host.
+// address returns the client address of a host.
 func address(number int) string { return fmt.Sprintf("s%d", number) }
 
-// crash loses power: what was not synced is gone in part, and the process with everything it knew. It is started again
-// later.
+// crash cuts the server's power. The process ends, and some unsynced writes are lost. The server restarts after
+// downFor.
 func (h *host) crash(downFor time.Duration) {
 	if !h.up {
 		return
@@ -291,8 +296,8 @@ func (h *host) crash(downFor time.Duration) {
 	h.endProcess(downFor)
 }
 
-// kill ends the process and nothing else: what it has written stands in the system's memory, synced or not, and the next one
-// reads it there. Where the disk is about to lose something by itself, or the log is in memory, it is a crash.
+// kill ends the process without a power cut. All writes stay in the page cache, synced or not, and the next process
+// reads them. kill falls back to crash if the log is in memory, or if the disk is about to lose data anyway.
 func (h *host) kill(downFor time.Duration) {
 	if !h.up || h.store.memoryLog != nil || h.store.lostPower() || h.logsBeforeFault != nil || h.logCorrupted {
 		h.crash(downFor)
@@ -305,7 +310,7 @@ func (h *host) kill(downFor time.Duration) {
 	h.endProcess(downFor)
 }
 
-// endProcess takes a process away that has ended, and has the next one start later.
+// endProcess cleans up after the process has ended, and schedules the next start.
 func (h *host) endProcess(downFor time.Duration) {
 	w := h.w
 	h.countInterruptedChanges()
@@ -320,15 +325,15 @@ func (h *host) endProcess(downFor time.Duration) {
 	}
 	h.conns, h.localCalls = nil, nil
 	h.replicas = nil
-	life := h.incarnation
+	incarnation := h.incarnation
 	w.after(downFor, func() {
-		if h.incarnation == life {
+		if h.incarnation == incarnation {
 			h.start()
 		}
 	})
 }
 
-// countInterruptedWork counts in which work it was interrupted.
+// countInterruptedWork counts the saves and snapshots that a crash interrupts, for coverage.
 func (h *host) countInterruptedWork() {
 	if h.writer.inFlight != nil {
 		h.w.countSituation(sawCrashInSave)
@@ -340,7 +345,8 @@ func (h *host) countInterruptedWork() {
 	}
 }
 
-// handleReplicaStop deals with a replica that has stopped for good.
+// handleReplicaStop handles a replica that has stopped after a failure. It checks that an injected fault explains the
+// failure, and schedules a restart.
 func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 	w := h.w
 	w.traceBoth("server %v group %d has stopped: %s", h, r.group, firstLine(why))
@@ -355,7 +361,8 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 		w.countSituation(sawDiskFailed)
 	case errors.Is(why, errStopped):
 	case h.snapshotCorrupted && w.plan.Servers == 1 && damaged:
-	case h.snapshotCorrupted && damaged && strings.Contains(firstLine(why), "snapshot cannot be used"): // it decayed between its fetch and its restore
+	// The snapshot was corrupted between its fetch and its restore.
+	case h.snapshotCorrupted && damaged && strings.Contains(firstLine(why), "snapshot cannot be used"):
 	default:
 		w.fail(checkStopHasCause, "server %v group %d stopped, although no fault explains it: %s", h, r.group, firstLine(why))
 		return
@@ -375,7 +382,8 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 	h.after(randomDuration(w.diskRand, 500*time.Millisecond), func() { h.restartAfterDiskError(randomDuration(w.diskRand, 3*time.Second)) })
 }
 
-// restartAfterDiskError starts another process in the place of one whose disk has failed, on the same system or after it was started again, too.
+// restartAfterDiskError restarts a server whose disk has failed. Half of the time the whole machine restarts, and
+// otherwise only the process.
 func (h *host) restartAfterDiskError(downFor time.Duration) {
 	if chance(h.w.diskRand, 0.5) {
 		h.kill(downFor)

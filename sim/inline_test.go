@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// goroutineBoundMachine panics away from the goroutine that it was made for.
+// goroutineBoundMachine panics if Apply is called on any goroutine but the given one.
 type goroutineBoundMachine struct {
 	statemachine.StateMachine
 	goroutine string
@@ -26,7 +26,7 @@ func (h goroutineBoundMachine) Apply(e statemachine.Entry) []byte {
 	return h.StateMachine.Apply(e)
 }
 
-// goroutineID is the number of the one that calls, as a stack's first line has it.
+// goroutineID returns the id of the calling goroutine, from the first line of its stack trace.
 func goroutineID() string {
 	var stack [64]byte
 	return string(bytes.Fields(stack[:runtime.Stack(stack[:], false)])[1])

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A lease is worth what its bound on clocks is: where they differ by more, and nobody makes allowances for it, runs break a rule of reads.
-// It shows that these rules look at leases, and that the runs that keep them come that far.
+// Leases are safe only while the clocks stay within the drift bound. This test exceeds the bound without telling the
+// checks, and expects a broken rule. That proves that the checks cover leases, and that runs reach the critical timing.
 func TestClockDriftAboveTheConfiguredBoundBreaksLeases(t *testing.T) {
 	tried := 0
 	for seed := uint64(1); tried < 200; seed++ {
@@ -17,7 +17,7 @@ func TestClockDriftAboveTheConfiguredBoundBreaksLeases(t *testing.T) {
 			continue
 		}
 		tried++
-		p.Drifts = false // which is not true
+		p.Drifts = false // The checks now wrongly assume that the clocks stay within the bound.
 		if r := Run(p, RunOptions{}); r.Failure != nil {
 			require.True(t, slices.Contains([]int{checkLinearizable.number, checkFreshRead.number, checkLease.number}, r.Failure.Check), "seed %d: %v", seed, r.Failure)
 			t.Logf("plan %d of this kind, of seed %d: %v", tried, seed, r.Failure)

@@ -11,10 +11,11 @@ import (
 	"github.com/oarlock/oarlock/client"
 )
 
-// The checker of histories knows nothing of the order in which commands were executed: it gets what a client could have
-// written down, for each key alone, and looks for an order that explains it.
+// The linearizability check does not rely on the order in which commands were executed. For each key it takes only what
+// clients could observe, and searches for an order that explains it.
 
-// linearizabilityTimeout bounds each search for one key. It is real time; a history that takes longer counts as not checked.
+// linearizabilityTimeout limits the real time of one search for one key. A history that needs longer counts as
+// unchecked.
 const linearizabilityTimeout = 10 * time.Second
 
 type linearInput struct {
@@ -26,9 +27,9 @@ type linearInput struct {
 type linearOutput struct {
 	known    bool
 	swapped  bool
-	register uint32 // before a command, or as it was read
+	register uint32 // the value before a command, or the value that a read returned
 	length   int
-	list     uint64 // hash of it
+	list     uint64 // the hash of the list
 }
 
 type linearState struct {
@@ -63,10 +64,12 @@ var linearModel = porcupine.Model{
 	},
 }
 
-// linearHistory returns the history of one key. What has no known outcome may take effect at any time, to the very end.
-// It also returns the same calls with a hint: each command takes effect in the moment in which the first server executed it.
-// The hint only narrows the time in which a call may take effect, so an order that explains it explains the history as well; it
-// is found at once, where dozens of calls that all waited through one long outage can keep a search busy for minutes.
+// linearHistory returns the history of one key. A call with an unknown outcome may take effect at any time until the
+// end of the run.
+//
+// hinted holds the same calls, with each command pinned to the moment of its first execution. The hint only narrows
+// each call's interval, so an order that explains hinted also explains history. Such an order is found at once, whereas
+// dozens of calls that overlap during a long outage can keep an unhinted search busy for minutes.
 func linearHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcupine.Operation) {
 	for _, k := range ops {
 		if k.group != o || int(k.key) != key || k.kind > CallRead || k.refused || !k.mustBeLinearizable() {
@@ -82,7 +85,7 @@ func linearHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcup
 			continue
 		case errors.Is(k.err, client.ErrResultTooLarge):
 		case k.changeNumber == 0:
-			continue // it may take effect at the very end, after all that anybody has seen
+			continue // The command can be ordered last, after everything that clients observed.
 		default:
 			p.Return = math.MaxInt64
 		}
@@ -114,7 +117,7 @@ func (k *op) linearOutput() linearOutput {
 	return out
 }
 
-// checkHistories looks for an order that explains what the clients of each group were told.
+// checkHistories checks that the answers that each group's clients received are linearizable.
 func (w *world) checkHistories() {
 	for _, o := range w.oracle.groups {
 		for key := range keysMax {

@@ -9,22 +9,23 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// The commands of the simulated application. Each carries a number that no other one has; the number is the value that is
-// written, so that whoever reads it knows who wrote it.
+// commandKind is the kind of a command for the simulator's state machine. Each command has a unique number and writes
+// that number as its value, so a read reveals which command wrote it.
 type commandKind uint8
 
 const (
-	commandSet    commandKind = 1 // a register gets the number
-	commandSwap   commandKind = 2 // a register gets the number if it holds the expected one
-	commandAppend commandKind = 3 // a list gets the number at its end
-	commandLarge  commandKind = 4 // as set, with a result over the limit
-	commandDue    commandKind = 5 // as set, and something falls due a little later by cluster time
+	commandSet    commandKind = 1 // stores the number in a register
+	commandSwap   commandKind = 2 // stores the number if the register holds the expected value
+	commandAppend commandKind = 3 // appends the number to a list
+	commandLarge  commandKind = 4 // like commandSet, but returns a result above the size limit
+	commandDue    commandKind = 5 // like commandSet, but also sets a timer in cluster time
 )
 
-// keysMax is how many keys a group has; the plan may use fewer.
+// keysMax is the number of keys in a group. A plan may use fewer.
 const keysMax = 32
 
-// command is a command as it travels: kind, number, key, expected number, and as many further bytes as wanted.
+// command is a decoded command. Its encoding is the kind, number, key and expected value, followed by padding of any
+// length.
 type command struct {
 	kind   commandKind
 	number uint32
@@ -51,7 +52,7 @@ func decodeCommand(b []byte) command {
 	}
 }
 
-// keyValue is what a key holds.
+// keyValue is the value of one key: a register and a list.
 type keyValue struct {
 	register uint32
 	list     []uint32
@@ -73,27 +74,28 @@ func mixHash(a, b uint64) uint64 {
 	return x ^ x>>31
 }
 
-// machine is the simulated application: registers and lists, and a count of its changes, which goes into every answer.
+// machine is the simulator's own state machine. It holds registers and lists, and includes its change count in every
+// answer.
 type machine struct {
 	o           *groupOracle
 	server      raft.ServerID
-	index       uint64 // of the last entry that changed it
-	count       uint64 // of changes
-	historyHash uint64 // a hash of all changes in their order
+	index       uint64 // the index of the last entry that changed the state
+	count       uint64 // the number of changes so far
+	historyHash uint64 // the hash of all changes, in order
 	cells       [keysMax]keyValue
-	cellHashes  [keysMax]uint64 // hash of each cell
-	cellHashSum uint64          // of them all
+	cellHashes  [keysMax]uint64 // the hash of each cell
+	cellHashSum uint64          // the sum of cellHashes
 	due         int64
-	user        *userMachine // the user's machine that is tested; nil: none
+	user        *userMachine // the user's state machine under test; nil if there is none
 }
 
-// How much later something falls due, and by how much its execution may be late when nothing fails, both by cluster time.
+// The delay of a timer, and how late the timer may fire when nothing fails. Both are in cluster time.
 const (
 	timerDelayNanos       = int64(300e6)
 	timerLatenessMaxNanos = int64(1e9)
 )
 
-// restoredDescription is where a machine stands after Restore.
+// restoredDescription describes a state machine after Restore, in failure messages.
 const restoredDescription = "is restored from a snapshot"
 
 func newMachine(o *groupOracle, who raft.ServerID) *machine {
@@ -104,7 +106,7 @@ func newMachine(o *groupOracle, who raft.ServerID) *machine {
 	return m
 }
 
-// hash is the state in a few bytes.
+// hash returns a hash of the whole state.
 func (m *machine) hash() uint64 { return mixHash(m.historyHash, m.cellHashSum+uint64(m.due)) }
 
 // StateHash implements statemachine.Hasher.
@@ -189,7 +191,7 @@ func (m *machine) Expire(index uint64, nanos int64) {
 	}
 }
 
-// Query implements statemachine.StateMachine: the count of changes, a register and a list.
+// Query implements statemachine.StateMachine. It returns the change count, and the register and list of one key.
 func (m *machine) Query(q []byte) ([]byte, error) {
 	if m.user != nil && len(q) > 0 {
 		m.user.query(m.count, q[1:])
@@ -233,7 +235,7 @@ func (m *machine) Snapshot() (statemachine.Snapshot, error) {
 
 // Restore implements statemachine.StateMachine.
 func (m *machine) Restore(r io.Reader) error {
-	theirs := r
+	userPart := r
 	if m.user != nil {
 		own, err := readSimPart(r)
 		if err != nil {
@@ -271,7 +273,7 @@ func (m *machine) Restore(r io.Reader) error {
 		}
 	}
 	if m.user != nil {
-		if err := m.user.restore(theirs); err != nil {
+		if err := m.user.restore(userPart); err != nil {
 			return err
 		}
 	}
@@ -279,7 +281,7 @@ func (m *machine) Restore(r io.Reader) error {
 	return nil
 }
 
-// batchMachine is the same application, which takes its commands in batches.
+// batchMachine is the simulator's state machine with support for batches.
 type batchMachine struct{ *machine }
 
 // ApplyBatch implements statemachine.BatchApplier.

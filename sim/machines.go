@@ -7,19 +7,20 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// State machines that do not get on: the other half of the end of a run (disturb.go). Servers keep their logs, answer
-// their leader and vote all the time; only what is committed is not executed.
+// The checks in this file make state machines hang at the end of a run. The affected servers keep saving entries,
+// responding to the leader and voting. They only stop executing committed entries.
 
-// How long state machines are held, and how soon something has to come of it, in election timeouts.
+// How long state machines hang, and how soon the cluster must react, in election timeouts.
 const (
 	hangTimeouts     = 12
 	reactionTimeouts = 5
 )
 
-// hangApplyUntil keeps the state machines of a server from executing anything until a time.
+// hangApplyUntil stops the server's state machines from executing entries until the given time.
 func (h *host) hangApplyUntil(until time.Duration) { h.applyHungUntil = max(h.applyHungUntil, until) }
 
-// checkHungMachines has state machines of the first group hang, alone, so that it can be said exactly what must come of it.
+// checkHungMachines makes some state machines of the first group hang. No other fault interferes, so the expected
+// outcome can be checked exactly.
 func (w *world) checkHungMachines() {
 	if w.failure != nil {
 		return
@@ -29,7 +30,7 @@ func (w *world) checkHungMachines() {
 	for _, v := range w.oracle.groups[0].committedMembership().Membership.Voters {
 		h := w.hostOf(v)
 		if !h.hasIntactStore() || !h.up {
-			return // each of them may be needed
+			return // The checks may need every voter.
 		}
 		if leader != nil && h != leader.h {
 			others = append(others, h)
@@ -38,7 +39,7 @@ func (w *world) checkHungMachines() {
 	if leader == nil || len(others) < 2 {
 		return
 	}
-	first := 0 // whom a leader that knows nothing of state machines would choose
+	first := 0 // first is the successor that a leader would choose if it ignored the state machines.
 	for k, h := range others {
 		if w.plan.priority(h.number) > w.plan.priority(others[first].number) {
 			first = k
@@ -59,31 +60,34 @@ func (w *world) checkHungMachines() {
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 }
 
-// checkHungSuccessor has one follower execute nothing while commands are executed, and then the leader give leadership away.
-func (w *world) checkHungSuccessor(leader *replica, heir *host) {
+// checkHungSuccessor makes one follower's state machine hang, and then makes the leader step down. That follower must
+// not become leader.
+func (w *world) checkHungSuccessor(leader *replica, successor *host) {
 	timeout, term := w.plan.ElectionTimeoutMax, leader.seen.term
-	w.traceBoth("the state machine of server %v executes nothing, and then leadership is transferred", heir)
-	heir.hangApplyUntil(w.now + hangTimeouts*timeout)
+	w.traceBoth("the state machine of server %v executes nothing, and then leadership is transferred", successor)
+	successor.hangApplyUntil(w.now + hangTimeouts*timeout)
 	calls := []*op{w.probeGroup(0, CallAppend)}
 	w.runUntil(w.now + 2*timeout)
 	if w.failure != nil || leader != w.leaderOf(0) || leader.seen.term != term {
-		return // it had a reason of its own
+		return // Leadership has changed for another reason.
 	}
-	leader.in.StepDown(nobody{})
+	leader.in.StepDown(ignoredResult{})
 	leader.scheduleTurn()
 	w.runUntil(w.now + timeout)
-	if w.failure == nil && w.oracle.groups[0].leaders[term+1] == heir.number { // it may have given it away again since
-		w.fail(checkLeaderExecutes, "group 1: leadership was transferred to server %v, whose state machine hangs, although others work", heir)
+	// Check the next term's leader, which may have stepped down again since.
+	if w.failure == nil && w.oracle.groups[0].leaders[term+1] == successor.number {
+		w.fail(checkLeaderExecutes, "group 1: leadership was transferred to server %v, whose state machine hangs, although others work", successor)
 		return
 	}
-	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return w.missingWorkingLeader(heir) })
+	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return w.missingWorkingLeader(successor) })
 	if w.failure == nil {
 		calls = append(calls, w.probeGroup(0, CallAppend))
 	}
 	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return describeUnanswered(calls) })
 }
 
-// missingWorkingLeader says whether the first group has no leader, or one of those that execute nothing.
+// missingWorkingLeader returns "" if the first group has a leader that is not one of the hung servers, and otherwise
+// describes the problem.
 func (w *world) missingWorkingLeader(held ...*host) string {
 	r := w.leaderOf(0)
 	if r == nil {
@@ -97,13 +101,13 @@ func (w *world) missingWorkingLeader(held ...*host) string {
 	return ""
 }
 
-// checkHungLeader has the leader execute nothing any more, and one of the others neither.
+// checkHungLeader makes the state machines of the leader and one follower hang. A third server must take over.
 func (w *world) checkHungLeader(leader *replica, other *host) {
 	timeout := w.plan.ElectionTimeoutMax
 	w.traceBoth("the state machines of the leader, server %v, and of server %v execute nothing", leader.h, other)
 	leader.h.hangApplyUntil(w.now + hangTimeouts*timeout)
 	other.hangApplyUntil(w.now + hangTimeouts*timeout)
-	w.probeGroup(0, CallAppend) // its caller is answered when the leader executes again
+	w.probeGroup(0, CallAppend) // This call is answered only after the hang has ended.
 	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return w.missingWorkingLeader(leader.h, other) })
 	if w.failure != nil {
 		return
@@ -112,8 +116,8 @@ func (w *world) checkHungLeader(leader *replica, other *host) {
 	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return describeUnanswered(calls) })
 }
 
-// checkEntryHungEverywhere has an entry hang everywhere. Leadership must not go round: each server that takes over has executed more
-// than the one before.
+// checkEntryHungEverywhere makes all state machines hang on one entry. Leadership must not keep rotating, because a
+// successor must have executed more than the leader that it replaces.
 func (w *world) checkEntryHungEverywhere(leader *replica, others []*host) {
 	timeout, term := w.plan.ElectionTimeoutMax, leader.seen.term
 	w.traceBoth("no state machine executes anything")
@@ -127,8 +131,8 @@ func (w *world) checkEntryHungEverywhere(leader *replica, others []*host) {
 	}
 }
 
-// checkHungFollowers has the leader crash while none of the others executes anything. One of them has to lead all the same: it
-// has the log.
+// checkHungFollowers makes the state machines of all followers hang, and then crashes the leader. One follower must
+// still become leader, because it has the log.
 func (w *world) checkHungFollowers(leader *replica, others []*host) {
 	timeout := w.plan.ElectionTimeoutMax
 	w.traceBoth("all state machines except the leader's hang, and then the leader crashes")
@@ -149,7 +153,7 @@ func (w *world) checkHungFollowers(leader *replica, others []*host) {
 	})
 }
 
-// hangMachines is the fault: the state machine of one server hangs, or those of all where N says so.
+// hangMachines carries out FaultHungApply on one server, or on all servers if N is a multiple of 4.
 func (w *world) hangMachines(f *Fault, h *host) {
 	for _, other := range w.hosts {
 		if other == h || f.N%4 == 0 {
@@ -158,7 +162,7 @@ func (w *world) hangMachines(f *Fault, h *host) {
 	}
 }
 
-// addApplyHangs plans state machines that hang.
+// addApplyHangs adds FaultHungApply faults to a third of all plans.
 func (p *Plan) addApplyHangs(r *rand.Rand) {
 	if r.IntN(3) != 0 {
 		return
@@ -168,7 +172,7 @@ func (p *Plan) addApplyHangs(r *rand.Rand) {
 	}
 }
 
-// countHangTrace counts what came of state machines that do not get on.
+// countHangTrace counts the trace events that slow or hung state machines cause, for coverage.
 func (w *world) countHangTrace(t *raft.Trace) {
 	switch {
 	case t.Kind == raft.TraceTransfer && t.Reason == "its state machine hangs":

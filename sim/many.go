@@ -47,7 +47,7 @@ func (m Many) Run() *Totals {
 	var mu sync.Mutex
 	var next atomic.Uint64
 	var group sync.WaitGroup
-	told := began
+	lastReport := began
 	for range max(1, m.Workers) {
 		group.Go(func() {
 			for {
@@ -62,8 +62,8 @@ func (m Many) Run() *Totals {
 				if len(t.Failures) >= max(1, m.FailuresMax) {
 					next.Store(uint64(m.Runs))
 				}
-				if now := m.Now(); m.Progress != nil && now.Sub(told) >= time.Second {
-					told, t.Elapsed = now, now.Sub(began)
+				if now := m.Now(); m.Progress != nil && now.Sub(lastReport) >= time.Second {
+					lastReport, t.Elapsed = now, now.Sub(began)
 					m.Progress(t.Runs, t)
 				}
 				mu.Unlock()

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// membership is the one in force for whoever has this log: the last one in it.
+// membership returns the last membership in the log, which is the one that the replica must use.
 func (m *logImage) membership() raft.Membership { return m.latestMembership().Membership }
 
 func (m *logImage) latestMembership() raft.MembershipAt {
@@ -18,7 +18,7 @@ func (m *logImage) latestMembership() raft.MembershipAt {
 	return m.memberships[len(m.memberships)-1]
 }
 
-// membershipAt is what was in force at an index.
+// membershipAt returns the membership that was in effect at an index.
 func (m *logImage) membershipAt(i raft.Index) (at raft.MembershipAt, ok bool) {
 	for _, at := range slices.Backward(m.memberships) {
 		if at.Index <= i {
@@ -28,7 +28,7 @@ func (m *logImage) membershipAt(i raft.Index) (at raft.MembershipAt, ok bool) {
 	return raft.MembershipAt{}, false
 }
 
-// applyMembership takes the membership that a block holds, if it holds one.
+// applyMembership drops the memberships that a block overwrites, and adds the block's own membership, if it has one.
 func (m *logImage) applyMembership(o *groupOracle, b *raft.Block) {
 	for len(m.memberships) > 1 && m.latestMembership().Index >= b.First() {
 		m.memberships = m.memberships[:len(m.memberships)-1]
@@ -46,7 +46,7 @@ func (m *logImage) applyMembership(o *groupOracle, b *raft.Block) {
 	}
 }
 
-// voterSets are the lists of voters of which each has to decide.
+// voterSets returns the sets of voters that each need a majority: two in the joint phase, and otherwise one.
 func voterSets(m raft.Membership) [][]raft.Member {
 	if m.Joint() {
 		return [][]raft.Member{m.Voters, m.Outgoing}
@@ -54,7 +54,7 @@ func voterSets(m raft.Membership) [][]raft.Member {
 	return [][]raft.Member{m.Voters}
 }
 
-// hasQuorum reports whether a majority of each half satisfies ok.
+// hasQuorum reports whether a majority of each voter set satisfies ok.
 func hasQuorum(m raft.Membership, ok func(raft.Member) bool) bool {
 	if len(m.Voters) == 0 {
 		return false
@@ -73,17 +73,17 @@ func hasQuorum(m raft.Membership, ok func(raft.Member) bool) bool {
 	return true
 }
 
-// votes reports whether a server counts in a list.
+// isAmong reports whether the host is one of the listed members.
 func (h *host) isAmong(list []raft.Member) bool {
 	return slices.ContainsFunc(list, func(m raft.Member) bool { return h.isMember(m) })
 }
 
-// isMember reports whether a host is a member. A store that was formatted anew is still looked for where it was.
+// isMember reports whether m refers to this host. A wiped host still matches the member that names its original store.
 func (h *host) isMember(m raft.Member) bool {
 	return h.id == m.ID && (h.identity.Store == m.Store || h.formatCount > 1 && m.Store == storeOf(h.number, 1))
 }
 
-// hostOf is the host of a member.
+// hostOf returns the host of a member, or nil.
 func (w *world) hostOf(m raft.Member) *host {
 	for _, h := range w.hosts {
 		if h.isMember(m) {
@@ -95,8 +95,8 @@ func (w *world) hostOf(m raft.Member) *host {
 
 func storeOf(number, formats int) raft.StoreID { return raft.StoreID{byte(number), byte(formats)} }
 
-// liveMemberships are the memberships that may still decide something: the newest that is committed, and those behind it in anybody's log.
-// Before the birth it is the founders'.
+// liveMemberships returns the memberships that can still form a quorum: the latest committed one, and all later ones in
+// any server's log. Before bootstrap, it returns the initial membership.
 func (o *groupOracle) liveMemberships() (list []raft.Membership) {
 	list = append(list, o.committedMembership().Membership)
 	settled := o.committedMembership().Index
@@ -112,7 +112,8 @@ func (o *groupOracle) liveMemberships() (list []raft.Membership) {
 	return list
 }
 
-// committedMembership is the newest membership that is known to be committed; before the birth it is the founders'.
+// committedMembership returns the latest membership that is known to be committed. Before bootstrap, it returns the
+// initial membership.
 func (o *groupOracle) committedMembership() raft.MembershipAt {
 	if n := len(o.memberships); n > 0 {
 		return o.memberships[n-1]
@@ -124,7 +125,7 @@ func (o *groupOracle) committedMembership() raft.MembershipAt {
 	return at
 }
 
-// recordCommittedMemberships notes those up to an index.
+// recordCommittedMemberships records the memberships in the replica's log up to the commit index.
 func (o *groupOracle) recordCommittedMemberships(r *replica, commit raft.Index) {
 	last := raft.Index(0)
 	if n := len(o.memberships); n > 0 {
@@ -137,8 +138,9 @@ func (o *groupOracle) recordCommittedMemberships(r *replica, commit raft.Index) 
 	}
 }
 
-// validateSuccessor says what is wrong with a membership that follows another one in a log: their majorities have to overlap, so the voters
-// are the same, or one is the joint of the other's with new ones; and whoever leaves the joint phase leaves it for its new half.
+// validateSuccessor returns an error if membership now must not follow membership was in a log. Their majorities must
+// overlap. Therefore either the voters are unchanged, or now is a joint membership whose outgoing set is the previous
+// voters. The joint phase must end with its incoming set.
 func validateSuccessor(was, now raft.Membership) error {
 	same := func(a, b []raft.Member) bool {
 		return slices.EqualFunc(a, b, func(x, y raft.Member) bool { return x.ID == y.ID && x.Store == y.Store })
@@ -154,7 +156,7 @@ func validateSuccessor(was, now raft.Membership) error {
 	return nil
 }
 
-// checkAppendedMembership looks at a membership that comes to a log.
+// checkAppendedMembership checks a membership entry that is being appended to a log.
 func (o *groupOracle) checkAppendedMembership(r *replica, st *replicaState, b *raft.Block) {
 	if b.Kind() != raft.KindMembership {
 		return
@@ -163,7 +165,7 @@ func (o *groupOracle) checkAppendedMembership(r *replica, st *replicaState, b *r
 	at, _ := in.membershipAt(b.First())
 	was, ok := in.membershipAt(b.First() - 1)
 	if !ok || at.Index != b.First() {
-		return // a snapshot took the place of what was before
+		return // A snapshot has replaced the previous membership.
 	}
 	if at.Index <= raft.FromBirth {
 		w.fail(checkLatestMembership, "server %v group %d: a membership is at index %d, which is reserved for the initial one", r.h, o.group, at.Index)
@@ -182,7 +184,7 @@ func (o *groupOracle) checkAppendedMembership(r *replica, st *replicaState, b *r
 	}
 }
 
-// checkSnapshotMembership holds the membership of a snapshot against that of the log at its index.
+// checkSnapshotMembership compares a snapshot's membership with the committed membership at the snapshot's index.
 func (o *groupOracle) checkSnapshotMembership(r *replica, s *raft.SnapshotMeta) {
 	k := len(o.memberships) - 1
 	for k > 0 && o.memberships[k].Index > s.Index {
@@ -198,7 +200,7 @@ func (o *groupOracle) checkSnapshotMembership(r *replica, s *raft.SnapshotMeta) 
 	}
 }
 
-// usesLatestMembership holds what a replica goes by against what is in its log.
+// usesLatestMembership checks that a replica uses the last membership in its log.
 func usesLatestMembership(r *replica, st *replicaState) error {
 	if in := r.log.requested.membership(); !in.Equal(st.membership) {
 		return fmt.Errorf("the server uses the membership %s, but the last one in its log is %s", describeMembership(st.membership), describeMembership(in))
@@ -206,7 +208,8 @@ func usesLatestMembership(r *replica, st *replicaState) error {
 	return nil
 }
 
-// describeMembership puts a membership into a few characters: voters/outgoing/learners>wanted voters/wanted learners.
+// describeMembership formats a membership briefly: the voters, outgoing voters and learners, and the wanted voters and
+// learners.
 func describeMembership(m raft.Membership) string {
 	list := func(members []raft.Member) (s string) {
 		for i, k := range members {
@@ -236,7 +239,8 @@ func describeMembership(m raft.Membership) string {
 	return s + "]"
 }
 
-// requestedMemberships are the memberships that somebody has asked for, where nobody knows yet whether they will come about.
+// requestedMemberships returns the memberships that queued change requests could produce. The replicas have not yet
+// accepted or refused those requests.
 func (o *groupOracle) requestedMemberships() (list []raft.Membership) {
 	for _, h := range o.w.hosts {
 		if h.up && int(o.group) <= len(h.replicas) {
@@ -246,7 +250,7 @@ func (o *groupOracle) requestedMemberships() (list []raft.Membership) {
 	return list
 }
 
-// isMember reports whether the newest membership that is committed has a host in it.
+// isMember reports whether a host is in the latest committed membership of group g.
 func (w *world) isMember(g int, h *host) bool {
 	return h.isAmong(w.oracle.groups[g].committedMembership().Membership.Members())
 }

@@ -7,18 +7,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// logImage is what the log of one replica holds, in terms and chain hashes: two images with the same hash behind an entry
-// hold the same up to it. It is a value; copying it needs clone.
+// logImage describes the contents of one replica's log by terms and chain hashes. Two images with the same hash at an
+// index have the same entries up to that index. Use clone to copy an image.
 type logImage struct {
 	hard         raft.HardState
 	bootstrapped bool
-	base         raft.Index // entries from base+1 on are held; at base only its hash is known
-	first        raft.Index // of the log itself, which may have been compacted beyond base
+	base         raft.Index // the image holds the entries from base+1 on; of entry base it has only the hash
+	first        raft.Index // the first index of the real log, which may have been compacted beyond base
 	terms        []raft.Term
-	chains       []uint64 // terms[0], chains[0] are of base
+	chains       []uint64 // terms[0] and chains[0] belong to index base
 	snapshot     raft.SnapshotMeta
 	commit       raft.Index
-	memberships  []raft.MembershipAt // in the log, behind the one that it began with
+	memberships  []raft.MembershipAt // the membership at the start of the log, followed by those in the log
 }
 
 func newImage() logImage {
@@ -27,7 +27,7 @@ func newImage() logImage {
 
 func (m *logImage) next() raft.Index { return m.base + raft.Index(len(m.chains)) }
 
-// entryAt returns the term of an entry and the chain hash behind it.
+// entryAt returns the term of entry i and the chain hash up to that entry.
 func (m *logImage) entryAt(i raft.Index) (term raft.Term, chain uint64, ok bool) {
 	if i < m.base || i >= m.next() {
 		return 0, 0, false
@@ -35,7 +35,7 @@ func (m *logImage) entryAt(i raft.Index) (term raft.Term, chain uint64, ok bool)
 	return m.terms[i-m.base], m.chains[i-m.base], true
 }
 
-// holds reports whether an image has an entry with a history, or a snapshot that covers it.
+// holds reports whether the image has entry i with the given chain hash, or a snapshot that covers the entry.
 func (m *logImage) holds(i raft.Index, chain uint64) bool {
 	_, got, ok := m.entryAt(i)
 	return ok && got == chain || m.snapshot.Index >= i
@@ -49,7 +49,7 @@ func (m *logImage) clone() logImage {
 	return c
 }
 
-// apply makes a change as a log does.
+// apply applies an update to the image in the same way as a real log.
 func (m *logImage) apply(o *groupOracle, u *persistentlog.Update) {
 	if u.Hard != nil {
 		m.hard = *u.Hard
@@ -83,19 +83,19 @@ func (m *logImage) apply(o *groupOracle, u *persistentlog.Update) {
 	}
 }
 
-// logModel is what an observer knows of one replica's log, crashes or not: what the replica asked to be saved, and what
-// is durable.
+// logModel is the oracle's model of one replica's log. It persists across crashes.
 type logModel struct {
-	requested   logImage // with everything that was asked for
-	durable     logImage // with everything whose save has returned
-	beforeLoss  *logImage
-	pending     []persistentlog.Update // written, and not known to be durable
-	needsReload bool                   // the store has lost some of it, and nobody knows how much
+	requested  logImage // the log with all requested saves
+	durable    logImage // the log with all completed saves
+	beforeLoss *logImage
+	pending    []persistentlog.Update // updates that are written but not known to be durable
+	// the store has lost an unknown amount of data, so the model must be reloaded at the next start
+	needsReload bool
 	store       raft.StoreID
 }
 
-// chainsOf returns the chain hash behind each entry of a block. Blocks share their bytes between servers, so that each is
-// read once.
+// chainsOf returns the chain hash at each entry of a block. Servers share the bytes of a block, so the result is cached
+// by their address.
 func (o *groupOracle) chainsOf(b *raft.Block) []uint64 {
 	key := &b.Bytes()[0]
 	if chains, ok := o.chainCache[key]; ok {

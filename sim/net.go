@@ -6,8 +6,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// network is what lies between servers, and between them and clients. Every fault of it has a depth, so that two that
-// overlap end one after the other.
+// network carries messages between servers, and between servers and clients. Its faults add up, so overlapping faults
+// can end independently.
 type network struct {
 	w            *world
 	lossRate     float64
@@ -15,14 +15,14 @@ type network struct {
 	repeatRate   float64
 	misrouteRate float64
 	garbageRate  float64
-	cuts         []linkCut // of faults that have not ended
-	scenario     scenario  // that watches what is sent; nil: none
+	cuts         []linkCut // the active partitions; an element is nil after its fault has ended
+	scenario     scenario  // the scenario that may intercept messages; nil if none is running
 }
 
-// linkCut says whether nothing gets from one host to another, by their numbers.
+// linkCut reports whether messages from one host to another are blocked. The arguments are host numbers.
 type linkCut func(from, to int) bool
 
-// isLost says whether something that leaves now is lost on the way.
+// isLost decides whether a message that is sent now gets lost.
 func (n *network) isLost(from, to int) bool {
 	return n.isCut(from, to) || chance(n.w.netRand, n.lossRate)
 }
@@ -36,7 +36,7 @@ func (n *network) isCut(from, to int) bool {
 	return false
 }
 
-// delay is how long something is under way. Some of it takes long: up to several election timeouts.
+// delay draws the travel time of a message. During FaultDelay, some messages take several election timeouts.
 func (n *network) delay() time.Duration {
 	r, p := n.w.netRand, n.w.plan
 	d := p.DelayMax/20 + randomDuration(r, p.DelayMax)
@@ -46,10 +46,10 @@ func (n *network) delay() time.Duration {
 	return d
 }
 
-// lateRemovalDelayMax is how late a server may hear again that it was removed.
+// lateRemovalDelayMax is the maximum delay of a duplicate message that notifies a server of its removal.
 const lateRemovalDelayMax = 10 * time.Second
 
-// send takes a message to where it is for.
+// send sends a message to its recipient, subject to the current network faults.
 func (n *network) send(from *host, m *raft.Message) {
 	w := n.w
 	w.addToDigest(uint64(m.Type)<<56 ^ uint64(m.From)<<48 ^ uint64(m.To)<<40 ^ uint64(m.Term)<<20 ^ uint64(m.Next+m.Match))
@@ -70,7 +70,8 @@ func (n *network) send(from *host, m *raft.Message) {
 		return
 	}
 	n.deliver(*m, to, from)
-	if m.Type == raft.MessageRefusal && m.Refusal == raft.RefusalRemoved && chance(w.netRand, 0.5) { // and may be no news any more
+	// The late duplicate may arrive after the server was added again.
+	if m.Type == raft.MessageRefusal && m.Refusal == raft.RefusalRemoved && chance(w.netRand, 0.5) {
 		late := *m
 		w.after(randomDuration(w.netRand, lateRemovalDelayMax), func() { n.deliver(late, to, from) })
 	}
@@ -87,11 +88,11 @@ func (n *network) send(from *host, m *raft.Message) {
 	}
 }
 
-// deliver has a message arrive, if nothing comes between.
+// deliver delivers a message after a delay, unless the recipient is down or cut off by then.
 func (n *network) deliver(m raft.Message, to, from *host) {
 	w := n.w
 	w.after(n.delay(), func() {
-		// A transport drops what is for another store than the one that its connection leads to.
+		// A real transport also drops messages for a store other than the one at the end of its connection.
 		if !to.up || !m.ToStore.IsZero() && m.ToStore != to.identity.Store || n.isCut(from.number, to.number) {
 			n.reportUnreachable(from, &m)
 			return
@@ -100,7 +101,7 @@ func (n *network) deliver(m raft.Message, to, from *host) {
 	})
 }
 
-// reportUnreachable tells a sender now and then that messages are lost, as a connection does that breaks.
+// reportUnreachable sometimes notifies the sender of a lost message, as a broken connection would.
 func (n *network) reportUnreachable(from *host, m *raft.Message) {
 	if !chance(n.w.netRand, 0.2) {
 		return
@@ -116,8 +117,8 @@ func (n *network) reportUnreachable(from *host, m *raft.Message) {
 	})
 }
 
-// receive does what a transport and Server.Receive do: it drops what is for another store, which may have been here when the message
-// left, and finds the group.
+// receive queues a message for its group, like a transport and Server.Receive. It drops a message for another store,
+// which this host may have had when the message was sent.
 func (h *host) receive(m raft.Message) {
 	if m.Group < 1 || int(m.Group) > len(h.replicas) || !m.ToStore.IsZero() && m.ToStore != h.identity.Store {
 		return
@@ -127,13 +128,13 @@ func (h *host) receive(m raft.Message) {
 	r.scheduleTurn()
 }
 
-// misroute has a message reach a server, or a group, that it is not for. A transport that keeps its promises drops the
-// former (it compares the message's ends with the connection's), and the replica has to as well.
+// misroute delivers a message to the wrong server or group. A correct transport drops a message for another server,
+// because it compares the message with its connection, but the replica must drop the message too.
 func (n *network) misroute(m raft.Message, meant *host) {
 	w := n.w
 	to := w.hosts[w.netRand.IntN(len(w.hosts))]
 	if chance(w.netRand, 0.5) {
-		to = meant // another group of the right one
+		to = meant // Deliver to the right server, but to the wrong group.
 	}
 	group := raft.GroupID(1 + w.netRand.IntN(w.plan.Groups))
 	if to.id == m.To && group == m.Group {
@@ -150,9 +151,9 @@ func (n *network) misroute(m raft.Message, meant *host) {
 	})
 }
 
-// malform makes a message wrong in one of the ways that internal/wire and the transports let through, because they know
-// neither the group nor its history: an impossible term or index, a time that is negative, a sender that is its own receiver,
-// another store at either end, blocks of which the range does not tell, an unknown type.
+// malform corrupts a message in a way that internal/wire and the transports cannot detect, because they do not know the
+// group or its history. Examples are an impossible term or index, a negative time, a sender equal to the recipient, a
+// wrong store, a range that does not match the blocks, and an unknown type.
 func (n *network) malform(m raft.Message) raft.Message {
 	switch n.w.netRand.IntN(9) {
 	case 0:
@@ -179,7 +180,8 @@ func (n *network) malform(m raft.Message) raft.Message {
 	return m
 }
 
-// startNetworkFault begins a fault of the network and returns what ends it; nil means that it does not apply.
+// startNetworkFault starts a network fault, and returns the function that ends it. It returns nil if f is not a network
+// fault.
 func (w *world) startNetworkFault(f *Fault, who int) (end func()) {
 	n := w.net
 	add := func(field *float64) func() {
@@ -241,5 +243,5 @@ func (n *network) addCut(c linkCut) func() {
 	return func() { n.cuts[at] = nil }
 }
 
-// endFaults ends every fault of the network.
+// endFaults ends all network faults.
 func (n *network) endFaults() { *n = network{w: n.w} }

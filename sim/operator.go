@@ -8,16 +8,16 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// operator carries out the orders of a plan: it looks who leads and who the members are, works out a change, and asks for it, again if it
-// is not answered, as whoever minds a cluster does.
+// operator carries out the admin requests of a plan, as a human operator would. It finds the leader and the members,
+// builds a change, sends it, and retries if necessary.
 type operator struct {
 	w *world
 }
 
-// Of an order that is refused for now: how often it is given again.
+// adminTriesMax is the maximum number of attempts for one admin request.
 const adminTriesMax = 8
 
-// adminCall is an order on its way.
+// adminCall is an admin request in progress.
 type adminCall struct {
 	*AdminRequest
 	w       *world
@@ -26,11 +26,11 @@ type adminCall struct {
 	to      raft.ServerID
 	tries   int
 	ended   bool
-	replica *replica // that was asked last
+	replica *replica // the replica that received the latest attempt
 	term    raft.Term
 }
 
-// submit carries out an order.
+// submit starts an admin request.
 func (p *operator) submit(o *AdminRequest) {
 	w := p.w
 	if w.faultsEnded || o.Group >= len(w.oracle.groups) {
@@ -44,7 +44,7 @@ func (p *operator) submit(o *AdminRequest) {
 	q.send()
 }
 
-// claimedLeader is the replica that leads a group, as far as anybody can tell from outside.
+// claimedLeader returns the replica that reports itself as leader of group g in the highest term, or nil.
 func (w *world) claimedLeader(g int) *replica {
 	if h := w.faultTarget(&Fault{Server: leaderServer, N: g}); h != nil {
 		return h.replicas[g]
@@ -52,7 +52,7 @@ func (w *world) claimedLeader(g int) *replica {
 	return nil
 }
 
-// send asks whoever leads.
+// send sends the request to the current leader.
 func (q *adminCall) send() {
 	w := q.w
 	if q.ended || w.faultsEnded || w.failure != nil {
@@ -73,7 +73,7 @@ func (q *adminCall) send() {
 	case AdminStepDown:
 		w.traceBoth("ORDER to server %v: step down in group %d", r.h, r.group)
 		r.in.StepDown(&adminCompletion{adminCall: q})
-		if q.N%2 == 0 { // somebody asks for something in the very turn
+		if q.N%2 == 0 { // Propose a command in the same turn as the step-down.
 			r.proposeLocally()
 		}
 		r.scheduleTurn()
@@ -82,7 +82,7 @@ func (q *adminCall) send() {
 	}
 }
 
-// retryLater asks again after a while, or as soon as another leader is there.
+// retryLater sends the request again after an election timeout, or as soon as a new leader is elected.
 func (q *adminCall) retryLater() {
 	n := q.tries
 	again := func() {
@@ -94,7 +94,7 @@ func (q *adminCall) retryLater() {
 	q.w.after(q.w.plan.ElectionTimeoutMin, again)
 }
 
-// notifyLeaderWaiters has those ask at once who wait for a leader.
+// notifyLeaderWaiters retries the admin requests that are waiting for a new leader.
 func (o *groupOracle) notifyLeaderWaiters() {
 	hopes := o.leaderWaiters
 	o.leaderWaiters = nil
@@ -103,13 +103,13 @@ func (o *groupOracle) notifyLeaderWaiters() {
 	}
 }
 
-// adminCompletion is one answer that an order waits for.
+// adminCompletion is the Completion of one attempt of an admin request.
 type adminCompletion struct {
 	*adminCall
 	answered bool
 }
 
-// requestChange asks for a change.
+// requestChange requests a membership change from replica r.
 func (q *adminCall) requestChange(r *replica) {
 	if len(q.change.Changes) == 0 && q.Kind != AdminCancel {
 		if q.change.Changes = q.buildChanges(r); len(q.change.Changes) == 0 {
@@ -117,16 +117,18 @@ func (q *adminCall) requestChange(r *replica) {
 		}
 	}
 	c := q.change
-	// A change that is forced may wait for what only a snapshot can bring, and then the leader's has to be one that can be read.
-	rotten := slices.ContainsFunc(q.w.hosts, func(h *host) bool { return h.snapshotCorrupted })
-	c.Forced, c.Cancel = q.Forced && !rotten, q.Kind == AdminCancel
-	if q.N%3 == 0 && q.tries == 1 { // it is asked for as what follows the membership of now, however long that takes
-		q.change.From = max(r.seen.membershipIndex, raft.FromBirth) // it is 0 of the membership that the group was born with
+	// A forced change may make the group depend on a server that needs the leader's snapshot. Do not force a change if
+	// any snapshot may be corrupted.
+	anyCorrupted := slices.ContainsFunc(q.w.hosts, func(h *host) bool { return h.snapshotCorrupted })
+	c.Forced, c.Cancel = q.Forced && !anyCorrupted, q.Kind == AdminCancel
+	if q.N%3 == 0 && q.tries == 1 { // Make the change conditional on the current membership, also for all retries.
+		// The initial membership has index 0, which From cannot express.
+		q.change.From = max(r.seen.membershipIndex, raft.FromBirth)
 		c.From = q.change.From
 	}
 	after, ok := r.possibleMemberships(c.Changes)
 	if !ok || !q.w.keepIntactMajority(after) {
-		return // a change that takes from a group what it can do without already
+		return // The change would leave the group without a majority of intact stores.
 	}
 	r.requestedMemberships = append(r.requestedMemberships, after...)
 	q.w.traceBoth("ORDER to server %v: group %d, %s from %d: %s", r.h, r.group, q.Kind, c.From, describeChanges(c.Changes))
@@ -139,8 +141,8 @@ func (q *adminCall) requestChange(r *replica) {
 	r.scheduleTurn()
 }
 
-// possibleMemberships are the memberships to which changes may lead, from what is there or from what an open change makes of it. ok is
-// false where there are none.
+// possibleMemberships returns the memberships that the changes could produce, starting from the current membership or
+// from either outcome of a change in progress. ok is false if the changes apply to none of these.
 func (r *replica) possibleMemberships(changes []raft.Change) (list []raft.Membership, ok bool) {
 	m := r.seen.membership
 	for _, from := range []raft.Membership{
@@ -156,22 +158,22 @@ func (r *replica) possibleMemberships(changes []raft.Change) (list []raft.Member
 	return list, len(changes) == 0 || len(list) > 0
 }
 
-// keepIntactMajority reports whether a majority of the voters is sound in each of several memberships.
+// keepIntactMajority reports whether every listed membership has a majority of undamaged voters.
 func (w *world) keepIntactMajority(list []raft.Membership) bool {
 	return !slices.ContainsFunc(list, func(m raft.Membership) bool {
 		return w.countDamaged(m.Voters, nil) > (len(m.Voters)-1)/2
 	})
 }
 
-// isUndamaged reports whether a server may be added: nothing has happened to its store.
+// isUndamaged reports whether no fault has touched the server's store, so that the server may be added to a group.
 func (h *host) isUndamaged() bool {
 	return h.damage == nil && !h.countsAsDamaged && h.formatCount == 1 && !h.retired
 }
 
-// voters bounds how many a group is given.
+// votersMax is the maximum number of voters that the operator gives a group.
 const votersMax = 7
 
-// member is a server as a change names it.
+// member returns the host as a member for a membership change.
 func (h *host) member() raft.Member {
 	return raft.Member{ID: h.id, Store: h.identity.Store, Address: address(h.number)}
 }
@@ -193,27 +195,28 @@ func (q *adminCall) requestTransfer(r *replica) {
 	}
 }
 
-// checkTransferDeadline holds a leader that hands over to answering in time, by its own clock and while it runs.
+// checkTransferDeadline checks that a leader answers a transfer request within three election timeouts. The deadline is
+// extended if the leader's process was paused.
 func (q *adminCall) checkTransferDeadline(r *replica, answer *adminCompletion) {
-	w, h, patience := q.w, r.h, 3*q.w.plan.ElectionTimeoutMax
-	var look func()
-	look = func() {
+	w, h, timeout := q.w, r.h, 3*q.w.plan.ElectionTimeoutMax
+	var poll func()
+	poll = func() {
 		switch {
 		case answer.answered || w.faultsEnded || r.seen.stopped || r.seen.role != raft.RoleLeader || r.seen.term != q.term:
-		case h.pausedUntil > w.now-patience:
-			h.after(patience, look)
+		case h.pausedUntil > w.now-timeout:
+			h.after(timeout, poll)
 		default:
-			w.fail(checkTransfer, "server %v, leader of term %d of group %d, is still transferring leadership to %d after %v", h, q.term, r.group, q.to, patience)
+			w.fail(checkTransfer, "server %v, leader of term %d of group %d, is still transferring leadership to %d after %v", h, q.term, r.group, q.to, timeout)
 		}
 	}
-	h.after(patience, look)
+	h.after(timeout, poll)
 }
 
-// hostsMax is how many servers a run has at most.
+// hostsMax is the maximum number of hosts in a run.
 const hostsMax = 11
 
-// replaceServer has a server with a new store take the place of one in every group of which it is a member. The old one is lost, or
-// down and comes back, or nothing is wrong with it.
+// replaceServer replaces a server with one that has a new store, in every group. The old server may be lost,
+// temporarily down, or healthy.
 func (p *operator) replaceServer(o *AdminRequest) {
 	w := p.w
 	r := w.claimedLeader(o.Group)
@@ -225,7 +228,8 @@ func (p *operator) replaceServer(o *AdminRequest) {
 		if h := w.hostOf(m); h != r.h && h.replacement == nil {
 			from = append(from, h)
 			if !h.isUndamaged() {
-				from = append(from, h, h, h) // that is what it is for
+				// Prefer damaged servers, because they are the usual reason for a replacement.
+				from = append(from, h, h, h)
 			}
 		}
 	}
@@ -257,7 +261,7 @@ func (p *operator) replaceServer(o *AdminRequest) {
 	}
 }
 
-// allGroupsBootstrapped reports whether every group has had a leader, so that its birth is over.
+// allGroupsBootstrapped reports whether every group has had a leader, which means that its bootstrap is complete.
 func (w *world) allGroupsBootstrapped() bool {
 	return !slices.ContainsFunc(w.oracle.groups, func(o *groupOracle) bool { return o.termMax == 0 })
 }
@@ -281,13 +285,13 @@ func (q *adminCompletion) Complete(_ []byte, err error) {
 	}
 }
 
-// handleChangeResult looks at the answer to a change.
+// handleChangeResult checks the answer to a membership change, and retries a refused change.
 func (q *adminCall) handleChangeResult(err error) {
 	w := q.w
 	switch {
 	case err == nil:
 		q.ended = true
-		w.after(0, func() { // when the turn that says so has been looked at
+		w.after(0, func() { // Run the check after the oracle has processed the turn that gave this answer.
 			if q.Kind != AdminCancel && !q.group.hasCommittedChanges(q.change.Changes) {
 				w.fail(checkChangeCommitted, "group %d: the change%s was reported as complete, but no committed membership has it", q.group.group, describeChanges(q.change.Changes))
 			}
@@ -307,14 +311,14 @@ func (q *adminCall) handleChangeResult(err error) {
 	}
 }
 
-// hasCommittedChanges reports whether a membership that is committed holds what changes ask for.
+// hasCommittedChanges reports whether any committed, final membership reflects the changes.
 func (o *groupOracle) hasCommittedChanges(changes []raft.Change) bool {
 	return slices.ContainsFunc(o.memberships, func(at raft.MembershipAt) bool {
 		return !at.Membership.Changing() && at.Membership.Holds(changes)
 	})
 }
 
-// handleTransferResult looks at the answer to a transfer. That leadership was given away is seen in the turn that says so.
+// handleTransferResult retries a refused leadership transfer. checkTransferResult verifies the reported result.
 func (q *adminCall) handleTransferResult(err error) {
 	switch {
 	case err == nil:
@@ -328,7 +332,7 @@ func (q *adminCall) handleTransferResult(err error) {
 	}
 }
 
-// describeChanges puts changes into words.
+// describeChanges formats changes for the trace.
 func describeChanges(changes []raft.Change) (s string) {
 	for _, c := range changes {
 		s += sprintf(" %s %d (store %d.%d)", c.Kind, c.Member.ID, c.Member.Store[0], c.Member.Store[1])

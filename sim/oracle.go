@@ -10,46 +10,46 @@ import (
 	"github.com/oarlock/oarlock/server/replicacore"
 )
 
-// oracle is what an observer of the whole cluster has seen since the beginning, crashes or not.
+// oracle records what has happened in the whole cluster since the start of the run. Crashes do not affect it.
 type oracle struct {
 	w      *world
 	groups []*groupOracle
-	ops    []*op // by number, from 1
+	ops    []*op // ops[0] is call number 1
 }
 
-// groupOracle is the part of one group.
+// groupOracle is the oracle's record of one group.
 type groupOracle struct {
 	w          *world
 	group      raft.GroupID
 	resultMax  int
-	logs       []*logModel // by host, from 1
+	logs       []*logModel // logs[0] belongs to host 1
 	chainCache map[*byte][]uint64
 
-	leaders         map[raft.Term]int // by term, the host that led it
+	leaders         map[raft.Term]int // the number of the host that led each term
 	termMax         raft.Term
 	votes           map[voterTerm]storeRef
 	votesCast       map[castVote]bool
-	transferTargets map[castVote]bool // who was told to take over from the leader of a term
+	transferTargets map[castVote]bool // the servers that the leader of each term has asked to take over
 	entries         map[entryID]entryInfo
-	committedChains []uint64 // chain hash behind each index that anyone called committed; 0: not known
+	committedChains []uint64 // the chain hash at each index that any server has committed; 0 if unknown
 	commitMax       raft.Index
-	commitByTerm    map[raft.Term]raft.Index // by the leader of a term, the most
-	commandIndexes  map[uint32]raft.Index    // of committed commands
+	commitByTerm    map[raft.Term]raft.Index // the highest index that the leader of each term has committed
+	commandIndexes  map[uint32]raft.Index    // the log index of each committed command, by command number
 
-	snapshots map[raft.Index]raft.SnapshotMeta // that pointers have named
+	snapshots map[raft.Index]raft.SnapshotMeta // the snapshots that logs have pointed to, by index
 
-	messages int // sent by its replicas
+	messages int // number of messages that the group's replicas have sent
 	offers   map[snapshotOffer]bool
 
-	memberships            []raft.MembershipAt // that are committed, in order
-	stageFault             *StageFault         // nil: none waits
-	leaderWaiters          []func()            // of those who wait for a leader
-	duplicateIDScenarioRan bool                // two servers of one id have stood for election, or were meant to
+	memberships            []raft.MembershipAt // the committed memberships, in order
+	stageFault             *StageFault         // the fault that waits for a stage of a membership change, or nil
+	leaderWaiters          []func()            // retries of admin requests, to run when a leader is elected
+	duplicateIDScenarioRan bool                // a duplicateIDScenario has been started for this group
 
-	changes          []change // of the application, in order
+	changes          []change // the changes of the state machine, in order
 	keys             [keysMax]keyHistory
-	acknowledged     uint64            // the largest count of changes that any client has been told of
-	acknowledgements []acknowledgement // when it grew
+	acknowledged     uint64            // the highest change count in any answer to a caller
+	acknowledgements []acknowledgement // each increase of acknowledged, with its time
 }
 
 type voterTerm struct {
@@ -57,13 +57,13 @@ type voterTerm struct {
 	term  raft.Term
 }
 
-// castVote is a vote that was ever given, also by a store that has forgotten it since.
+// castVote is a vote that was cast at some time, even if the voter's store has lost it since.
 type castVote struct {
 	voterTerm
 	to storeRef
 }
 
-// storeRef is whom a vote is for.
+// storeRef identifies a server and its store, for example as the recipient of a vote.
 type storeRef struct {
 	id    raft.ServerID
 	store raft.StoreID
@@ -82,10 +82,10 @@ type entryID struct {
 
 type entryInfo struct {
 	chain  uint64
-	number uint32 // of the command
+	number uint32 // the number of the command; 0 for other entries
 }
 
-// replicaState is a replica as it shows itself.
+// replicaState is the part of a replica's status that the checks use.
 type replicaState struct {
 	role                raft.Role
 	term                raft.Term
@@ -118,11 +118,11 @@ func (r *replica) currentState() replicaState {
 	return l
 }
 
-// observedState is a replica as the last check left it, and what this turn may bring.
+// observedState is a replica's state at its last check, together with facts about the current turn.
 type observedState struct {
 	replicaState
-	verifiedIndex raft.Index // the messages of this turn verify the log up to here
-	truncated     bool       // its log was cut in this life
+	verifiedIndex raft.Index // the messages of this turn verify the log up to this index
+	truncated     bool       // the log has been truncated since the process started
 	observedFetch *replicacore.FetchJob
 	stopped       bool
 }
@@ -143,7 +143,8 @@ func newOracle(w *world) *oracle {
 	return o
 }
 
-// recordFormat forgets what a store held. Its promises of old stay: what it has acknowledged counts as having been there.
+// recordFormat resets the log models of a formatted store. The old contents are kept in beforeLoss, because the store's
+// earlier acknowledgements were valid and still count.
 func (o *oracle) recordFormat(h *host) {
 	for _, g := range o.groups {
 		m := g.logs[h.number-1]
@@ -155,8 +156,8 @@ func (o *oracle) recordFormat(h *host) {
 	}
 }
 
-// checkStoreAtStart holds what a store has after a crash against what its saves have promised: everything that was saved, and of
-// what was being saved the first updates, each of them whole.
+// checkStoreAtStart compares a store with its log model after a restart. The store must contain every completed save.
+// It may also contain a prefix of the saves that were in progress, each of them in full.
 func (o *oracle) checkStoreAtStart(h *host, group raft.GroupID) error {
 	g := o.groups[group-1]
 	m := g.logs[h.number-1]
@@ -184,13 +185,13 @@ func (o *oracle) checkStoreAtStart(h *host, group raft.GroupID) error {
 	return nil
 }
 
-// matches reports whether a store holds what the image says.
+// matches reports whether the state loaded from a store agrees with the image.
 func (m *logImage) matches(st *persistentlog.State) bool {
 	_, chain, _ := m.entryAt(m.next() - 1)
 	return m.hard == st.Hard && m.next() == st.Next && chain == st.Chain && m.snapshot.Index == st.Snapshot.Index && m.bootstrapped == !st.Birth.IsZero()
 }
 
-// writeSaves has the log write what goes into one call, and notes it.
+// writeSaves writes a batch of saves with one call of Save, and records them as pending in the log models.
 func (h *host) writeSaves(call []queuedSave) error {
 	updates := make([]persistentlog.Update, len(call))
 	for i, q := range call {
@@ -200,14 +201,14 @@ func (h *host) writeSaves(call []queuedSave) error {
 	return h.store.log().Save(updates)
 }
 
-// recordDurableSave notes that a save is durable.
+// recordDurableSave records that a save has become durable.
 func (o *groupOracle) recordDurableSave(r *replica, j *replicacore.SaveJob) {
 	u := j.Update()
 	r.log.durable.apply(o, &u)
 	r.log.pending = r.log.pending[1:]
 }
 
-// recordIncomingMessages notes how far the messages of a turn verify the log.
+// recordIncomingMessages records the index up to which the messages of the coming turn verify the replica's log.
 func (o *groupOracle) recordIncomingMessages(r *replica) {
 	r.seen.verifiedIndex = 0
 	for i := range r.in.Messages {
@@ -223,7 +224,7 @@ func (o *groupOracle) recordIncomingMessages(r *replica) {
 	}
 }
 
-// checkTurn looks at a replica after a turn.
+// checkTurn checks a replica after a turn.
 func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
 	w := o.w
 	if r.core.Err() != nil {
@@ -251,7 +252,7 @@ func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
 	r.seen = observedState{replicaState: st, truncated: cut, observedFetch: asked}
 }
 
-// checkRequestedSave takes in what a turn wants saved.
+// checkRequestedSave checks an update that a turn wants to save, and applies it to the log model.
 func (o *groupOracle) checkRequestedSave(r *replica, st *replicaState, u persistentlog.Update) {
 	w, m := o.w, &r.log.requested
 	if u.Snapshot != nil {
@@ -294,7 +295,7 @@ func (o *groupOracle) checkRequestedSave(r *replica, st *replicaState, u persist
 	}
 }
 
-// checkAppendedBlock looks at a block that comes to a log.
+// checkAppendedBlock checks a block that is being appended to a log.
 func (o *groupOracle) checkAppendedBlock(r *replica, st *replicaState, b *raft.Block) {
 	w := o.w
 	before, _, ok := r.log.requested.entryAt(b.First() - 1)
@@ -319,7 +320,7 @@ func (o *groupOracle) checkAppendedBlock(r *replica, st *replicaState, b *raft.B
 	}
 }
 
-// commandNumbers returns the number of each command in a block, zero for other entries.
+// commandNumbers returns the number of each command in a block, and zero for other entries.
 func commandNumbers(b *raft.Block) []uint32 {
 	numbers := make([]uint32, 0, b.Meta().Count)
 	for body := range b.Entries() {
@@ -334,7 +335,7 @@ func commandNumbers(b *raft.Block) []uint32 {
 	return numbers
 }
 
-// recordCommit notes that an index is committed, for the first time anywhere.
+// recordCommit records the first time that any server commits an index.
 func (o *groupOracle) recordCommit(i raft.Index, term raft.Term, chain uint64) {
 	for raft.Index(len(o.committedChains)) <= i {
 		o.committedChains = append(o.committedChains, 0)
@@ -349,7 +350,7 @@ func (o *groupOracle) recordCommit(i raft.Index, term raft.Term, chain uint64) {
 	}
 }
 
-// checkSnapshotMeta looks at a snapshot that a pointer is to name.
+// checkSnapshotMeta checks a snapshot that a log is about to point to.
 func (o *groupOracle) checkSnapshotMeta(r *replica, s *raft.SnapshotMeta) {
 	o.checkSnapshotMembership(r, s)
 	if s.Index < raft.Index(len(o.committedChains)) && o.committedChains[s.Index] != 0 && o.committedChains[s.Index] != s.Chain {

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// AdminKind is the kind of an Order.
+// AdminKind is the kind of an AdminRequest.
 type AdminKind uint8
 
-// The kinds of admin requests. Server, N and For in the comments are fields of Order.
+// The kinds of admin requests. Server, N and For in the comments are fields of AdminRequest.
 const (
 	AdminAddVoter      AdminKind = iota // adds Server as a voter
 	AdminAddLearner                     // adds Server as a learner
@@ -33,7 +33,7 @@ var adminNames = [adminKinds]string{
 // String returns the kind's name.
 func (k AdminKind) String() string { return adminNames[k] }
 
-// AdminRequest is an admin request to the leader of a group. It is skipped if it is impossible at its time, and repeated if
+// AdminRequest is a request to the leader of a group. It is skipped if it is impossible at its time, and repeated if
 // the leader refuses it for the moment.
 type AdminRequest struct {
 	At     time.Duration
@@ -52,15 +52,15 @@ type StageFault struct {
 	Fault Fault // Fault.At is the delay after the change reaches Stage
 }
 
-// stage is how far a change has come at the leader.
+// stage is the progress of a membership change on the leader.
 type stage uint8
 
 const (
 	stageNone    stage = iota
-	stageCatchUp       // the entry that begins it stands in the log
-	stageJoint         // the joint one stands there
-	stageLeaving       // the one that ends it stands there
-	stageSettled       // which is committed
+	stageCatchUp       // the entry that starts the change is in the log
+	stageJoint         // the joint membership is in the log
+	stageLeaving       // the final membership is in the log
+	stageSettled       // the final membership is committed
 	stageCount
 )
 
@@ -79,19 +79,20 @@ func (o *AdminRequest) String() string {
 	return s
 }
 
-// adminWeights is how often each kind is planned.
+// adminWeights holds the relative frequency of each kind of admin request in plans.
 var adminWeights = [adminKinds]int{
 	AdminAddVoter: 14, AdminAddLearner: 6, AdminPromote: 6, AdminDemote: 5, AdminRemove: 10, AdminReplace: 12, AdminChangeAddress: 3, AdminChangeSeveral: 12,
 	AdminCancel: 3, AdminTransfer: 12, AdminStepDown: 3,
 }
 
-// stageFaultKinds are the kinds of faults that wait for a stage.
+// stageFaultKinds are the kinds of faults that a StageFault can have.
 var stageFaultKinds = []FaultKind{
 	FaultCrash, FaultCrash, FaultCrash, FaultIsolate, FaultIsolate, FaultPartition, FaultPartition, FaultPause, FaultMute, FaultHungSave, FaultHungDisk, FaultCrashAll,
 	FaultSnapshot, FaultPowerCut, FaultDiverge, FaultWipe,
 }
 
-// chooseOperator decides whether a plan has an operator. Two plans of three that lean to nothing have one.
+// chooseOperator decides whether the plan has admin requests. Two thirds of the plans that are not lossy and have no
+// shape do.
 func (p *Plan) chooseOperator(r *rand.Rand) {
 	if p.Lossy || p.Shape != ShapeNone || r.IntN(3) == 0 {
 		return
@@ -106,13 +107,13 @@ func (p *Plan) chooseOperator(r *rand.Rand) {
 	p.JoinTimeout = p.ElectionTimeoutMax * time.Duration(3+r.IntN(5))
 }
 
-// addAdminRequests plans what an operator asks for.
+// addAdminRequests adds random admin requests to the plan.
 func (p *Plan) addAdminRequests(r *rand.Rand) {
 	if p.Spares == 0 {
 		return
 	}
 	weights, sum := adminWeights, 0
-	for k := range weights { // every plan has a taste of its own
+	for k := range weights { // Each plan scales the weights randomly.
 		weights[k] *= pick(r, 0, 1, 1, 2, 4)
 		sum += weights[k]
 	}
@@ -139,7 +140,7 @@ func (p *Plan) randomAdminRequest(r *rand.Rand, kind AdminKind) AdminRequest {
 	if r.IntN(4) == 0 {
 		o.Server = leaderServer
 	}
-	if len(p.Faults) > 0 && r.IntN(3) == 0 { // trouble comes in company
+	if len(p.Faults) > 0 && r.IntN(3) == 0 { // Place some requests close to a fault.
 		o.At = max(0, p.Faults[r.IntN(len(p.Faults))].At+randomDuration(r, timeout)-timeout/2)
 	}
 	if kind < AdminCancel && r.IntN(2) == 0 {

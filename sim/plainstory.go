@@ -9,10 +9,11 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// A run of a user's machine has two stories. The full one has every message; it is for a broken rule of oarlock's own. The plain
-// one, for a broken promise of the machine, has what its author needs: commands, queries, snapshots, and what went wrong around them.
+// A run of a user's state machine records two traces. The full trace has every message, and is shown if oarlock breaks
+// a rule. The user trace is shown if the state machine breaks a rule. It has only what the machine's author needs:
+// commands, queries, snapshots and the faults around them.
 
-// traceUser writes a line of the plain story.
+// traceUser writes a line to the user trace only.
 func (w *world) traceUser(format string, args ...any) {
 	if w.userTrace == nil {
 		return
@@ -22,7 +23,7 @@ func (w *world) traceUser(format string, args ...any) {
 	w.userTrace.WriteByte('\n')
 }
 
-// traceFull writes a line of the full story alone.
+// traceFull writes a line to the full trace only.
 func (w *world) traceFull(format string, args ...any) {
 	if w.fullTrace == nil {
 		return
@@ -32,7 +33,7 @@ func (w *world) traceFull(format string, args ...any) {
 	w.fullTrace.WriteByte('\n')
 }
 
-// startUserTrace begins the plain story.
+// startUserTrace starts the user trace with a summary of the plan.
 func (w *world) startUserTrace() {
 	p := w.plan
 	w.userTrace = new(strings.Builder)
@@ -42,7 +43,7 @@ func (w *world) startUserTrace() {
 	}
 }
 
-// selectedTrace is the story that suits what has failed.
+// selectedTrace returns the user trace if the user's state machine has failed, and otherwise the full trace.
 func (w *world) selectedTrace() string {
 	switch {
 	case w.userTrace != nil && w.userOracle.failure != nil:
@@ -53,7 +54,7 @@ func (w *world) selectedTrace() string {
 	return ""
 }
 
-// traceUserCall tells of a client's call, if it is for the user's machine.
+// traceUserCall adds a call to the user trace, if the call reaches the user's state machine.
 func (c *simClient) traceUserCall(k *op, p *Call) {
 	switch {
 	case k.kind < CallRead:
@@ -63,11 +64,13 @@ func (c *simClient) traceUserCall(k *op, p *Call) {
 	}
 }
 
-// traceUserEnd tells of a call's end, and of a command's result, which is the user's machine's.
+// traceUserEnd adds the end of a call to the user trace. For a command, it shows the result of the user's state
+// machine.
 func (k *op) traceUserEnd() {
 	w, how := k.group.w, "is answered"
 	switch {
-	case w.userTrace == nil || k.client == nil || k.kind >= CallBarrier: // or nobody has heard that it began
+	// The user trace does not show the start of these calls either.
+	case w.userTrace == nil || k.client == nil || k.kind >= CallBarrier:
 		return
 	case k.err != nil:
 		how = "ends with: " + firstLine(k.err)
@@ -77,7 +80,7 @@ func (k *op) traceUserEnd() {
 	w.traceUser("call %d %s", k.number, how)
 }
 
-// traceUserEvent tells of an event that has to do with who leads, or with snapshots.
+// traceUserEvent adds elections, snapshot transfers and reported problems to the user trace.
 func (w *world) traceUserEvent(h *host, e *server.Event) {
 	switch {
 	case e.Kind == server.EventRole && e.Role == raft.RoleLeader:
@@ -89,7 +92,7 @@ func (w *world) traceUserEvent(h *host, e *server.Event) {
 	}
 }
 
-// traceUserChange tells of a command that a server has executed, or of what fell due there.
+// traceUserChange adds an executed command or a fired timer to the user trace.
 func (g *userOracle) traceUserChange(who *userMachine, e *userEntry, result []byte, now userChange) {
 	what := fmt.Sprintf("fires the timers that are due by time %d, at index %d", e.Time, e.Index)
 	if !e.expire {
@@ -101,7 +104,7 @@ func (g *userOracle) traceUserChange(who *userMachine, e *userEntry, result []by
 	g.w.traceUser("server %d %s", who.server, what)
 }
 
-// describeIndex says where a machine stands.
+// describeIndex describes the last index that an instance has executed, for the user trace.
 func (g *userOracle) describeIndex(count uint64) string {
 	if count == 0 || count > uint64(len(g.changes)) {
 		return "has executed nothing"
@@ -109,10 +112,10 @@ func (g *userOracle) describeIndex(count uint64) string {
 	return fmt.Sprintf("has executed everything up to index %d", g.changes[count-1].entry.Index)
 }
 
-// textBytesMax is how much of a command is shown as text.
+// textBytesMax is the maximum number of bytes that formatText shows as text.
 const textBytesMax = 100
 
-// formatText is b as text in quotes if it can be printed, and otherwise as shown has it.
+// formatText returns b as quoted text if b is printable, and otherwise formats it with formatBytes.
 func formatText(b []byte) string {
 	part := b[:min(len(b), textBytesMax)]
 	if len(b) == 0 || strings.ContainsFunc(string(part), func(r rune) bool { return r == unicode.ReplacementChar || !unicode.IsGraphic(r) }) {

@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// divergingMachine gives every command but the one that it saw first a result that no other copy gives. What the simulator itself
-// asks for at the end of a run is one command again and again, so it takes a client to find this out.
+// divergingMachine returns results that differ between instances, for every command except the first one that it saw.
+// The simulator's own probes repeat a single command, so only a client's command can expose the bug.
 type divergingMachine struct {
 	*kv.Machine
 	first   *string
@@ -41,18 +41,18 @@ func TestUserTraceShowsCommandsAndOmitsRaftMessages(t *testing.T) {
 	}, Clusters{Runs: 5})
 	require.NoError(t, err)
 	require.Len(t, report.Findings, 1)
-	story := report.Findings[0].Story
-	require.Regexp(t, `client \d, call \d+: sends the command "join guest-\d+"\n`, story)
-	require.Regexp(t, `server \d executes the command at index \d+, "join guest-\d+", with the result "result \d+"`, story)
-	require.Regexp(t, `server \d starts, run 1\n`, story)
-	require.Regexp(t, `server \d becomes leader in term \d+\n`, story)
-	require.Regexp(t, `FAILS: after .*result `, story)
+	trace := report.Findings[0].Story
+	require.Regexp(t, `client \d, call \d+: sends the command "join guest-\d+"\n`, trace)
+	require.Regexp(t, `server \d executes the command at index \d+, "join guest-\d+", with the result "result \d+"`, trace)
+	require.Regexp(t, `server \d starts, run 1\n`, trace)
+	require.Regexp(t, `server \d becomes leader in term \d+\n`, trace)
+	require.Regexp(t, `FAILS: after .*result `, trace)
 	for _, own := range []string{"Job", "Heartbeat", "limits {", " of key ", "candidate"} {
-		require.NotContains(t, story, own)
+		require.NotContains(t, trace, own)
 	}
 }
 
-// minimalMachine hides what a machine has beside the four methods.
+// minimalMachine hides all optional interfaces of a state machine.
 type minimalMachine struct{ statemachine.StateMachine }
 
 func TestLibraryFailureGetsTheFullTrace(t *testing.T) {

@@ -66,7 +66,7 @@ type Plan struct {
 	Faults  []Fault        // sorted by time
 	Orders  []AdminRequest // admin requests, sorted by time
 
-	user *userPlan // the user's machine that is tested; nil: none
+	user *userPlan // the user's state machine under test; nil if there is none
 }
 
 // ClientPlan is one client.
@@ -141,7 +141,7 @@ func NewPlan(seed uint64) *Plan {
 	p.addCalls(r)
 	p.addFaults(rand.New(rand.NewPCG(seed, 2)))
 	p.addShapeFaults(more)
-	if more.IntN(4) == 0 { // while the groups are born, which does not take long
+	if more.IntN(4) == 0 { // Crash a server during the short bootstrap.
 		p.addFault(Fault{
 			At: randomDuration(more, 2*p.HeartbeatInterval), Kind: pick(more, FaultCrash, FaultCrash, FaultPowerCut), Server: more.IntN(p.Servers),
 			N: 1 + more.IntN(12), For: randomDuration(more, 2*p.ElectionTimeoutMax),
@@ -169,7 +169,7 @@ func (p *Plan) chooseSizes(r *rand.Rand) {
 	p.InflightMessagesMax = pick(r, 1, 4, 256)
 	p.UncommittedBytesMax = p.InflightBytesMax * pick(r, 1, 2, 8)
 	p.UnappliedBytesMax = p.BlockBytesMax * pick(r, 1, 3, 100)
-	p.TailBytesMax = pick(r, 1, 1, 600, 3000, 1<<20) // zero would be the default
+	p.TailBytesMax = pick(r, 1, 1, 600, 3000, 1<<20) // Zero would select the default, so 1 is the smallest value.
 	p.SnapshotReplayTime = [...]time.Duration{time.Hour, time.Second, 30 * p.StepMax}[p.Seed%3]
 	p.SnapshotLogBytes = pick[int64](r, 1200, 4000, 15000, 1<<20)
 	p.SnapshotKeepBytes = pick[int64](r, 1, 500, 4000, 1<<20)
@@ -183,7 +183,7 @@ func (p *Plan) chooseSizes(r *rand.Rand) {
 
 func (p *Plan) frameBytesMax() int { return p.BlockBytesMax + 5000 }
 
-// chooseReadConsistency decides who answers reads, and what each has to reflect.
+// chooseReadConsistency chooses which clients read from any server, and the consistency level of each read.
 func (p *Plan) chooseReadConsistency(r *rand.Rand) {
 	for i := range p.Clients {
 		p.Clients[i].ReadAny = r.IntN(3) == 0
@@ -206,10 +206,11 @@ func (p *Plan) chooseReadConsistency(r *rand.Rand) {
 	p.addReadsAfterErrors()
 }
 
-// readOwnWrites bounds a query by no age, only by what its client has seen.
+// readOwnWrites is a bounded read with no age limit. The read only has to include what its client has seen.
 var readOwnWrites = raft.Consistency{Level: raft.Bounded, MinIndex: 1}
 
-// addReadsAfterErrors has clients that read anywhere ask for what a command has done of which they were not told the result.
+// addReadsAfterErrors makes each client that reads from any server read right after a CallLarge. That command is
+// executed although the client receives an error, so the read must include it.
 func (p *Plan) addReadsAfterErrors() {
 	large := make([]bool, len(p.Clients))
 	for i := range p.Calls {
@@ -221,11 +222,12 @@ func (p *Plan) addReadsAfterErrors() {
 	}
 }
 
-// chooseClockDrift decides about leases, and keeps the clocks within their bound where there is to be one.
+// chooseClockDrift decides whether leases are enabled. Unless the plan is meant to exceed the drift bound, it scales
+// the clock faults to stay within that bound.
 func (p *Plan) chooseClockDrift(r *rand.Rand) {
 	p.ClockDriftPPM = pick[uint32](r, 0, 1000, 20_000, 100_000)
 	p.Drifts = p.ClockDriftPPM > 0 && r.IntN(6) == 0
-	if p.Drifts || r.IntN(3) == 0 { // clocks as far apart as can be, see unequal
+	if p.Drifts || r.IntN(3) == 0 { // These faults trigger startClockSkewScenario.
 		for range 1 + p.ClockDriftPPM/25_000 {
 			p.addFault(Fault{At: randomDuration(r, p.Trouble), Kind: FaultClock, Server: leaderServer, N: 1 + 3*r.IntN(20), X: 1.3, For: 4 * p.ElectionTimeoutMax})
 		}
@@ -234,13 +236,14 @@ func (p *Plan) chooseClockDrift(r *rand.Rand) {
 		return
 	}
 	for i := range p.Faults {
-		if f := &p.Faults[i]; f.Kind == FaultClock { // of two clocks one may be as fast as it can be, and the other as slow
+		// One clock may be fast while another is slow, so each gets just under half of the bound.
+		if f := &p.Faults[i]; f.Kind == FaultClock {
 			f.X = 1 + (f.X-1)/0.3*0.48*float64(p.ClockDriftPPM)/1e6
 		}
 	}
 }
 
-// addCalls plans what clients ask for: a steady rain, and bursts.
+// addCalls adds the clients and their calls to the plan. Most calls come singly, and some come in bursts.
 func (p *Plan) addCalls(r *rand.Rand) {
 	clients := p.Groups + 1 + r.IntN(3)
 	for k := range clients {
@@ -301,7 +304,7 @@ func (p *Plan) randomCall(r *rand.Rand, at time.Duration, client, keys int) Call
 	return c
 }
 
-// sortBy sorts by time and keeps the order of what happens at one time.
+// sortBy sorts a list by time, and keeps the order of elements with equal times.
 func sortBy[T any](list []T, at func(*T) time.Duration) {
 	slices.SortStableFunc(list, func(a, b T) int { return cmp.Compare(at(&a), at(&b)) })
 }

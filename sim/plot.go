@@ -6,21 +6,23 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Some harm needs several things one after the other, at the right moments, which chance rarely brings. A plot is a fault that
-// watches what happens and does the next thing then.
+// scenario is a fault with several stages. Some bugs need a sequence of events with exact timing, which random faults
+// rarely produce. A scenario watches the cluster and triggers each stage at the right moment.
 
 type scenario interface {
-	// intercept reports whether it has taken a message that leaves a server, to deliver it when it likes.
+	// intercept reports whether the scenario takes over an outgoing message. The scenario may deliver the message
+	// later, or never.
 	intercept(from *host, m *raft.Message) bool
 }
 
-// lateVoteScenario is a plot around an election. A leader is cut off until somebody asks for votes. Then all but the candidate
-// hear the leader again for a short while, and the requests for votes come late: to servers that have gone on meanwhile.
+// lateVoteScenario tests vote requests that arrive late. The leader is cut off until another server requests votes.
+// Then all servers except the candidate reach the leader again for a short time, and their logs advance. Only then do
+// the vote requests arrive.
 type lateVoteScenario struct {
 	n              *network
 	leader         *host
-	candidate      *host         // nil: nobody has asked yet
-	reachableUntil time.Duration // until then the leader is heard again
+	candidate      *host         // nil until a server requests votes
+	reachableUntil time.Duration // the leader is reachable again until this time
 }
 
 func (n *network) startLateVoteScenario(leader *host) (end func()) {
@@ -57,23 +59,25 @@ func (u *lateVoteScenario) intercept(from *host, m *raft.Message) bool {
 	if from != u.candidate {
 		return false
 	}
-	late := *m // the slice that it stands in is used again
+	late := *m // Copy the message, because the replica reuses its slice of messages.
 	w.after(timeout+randomDuration(w.netRand, timeout), func() { u.n.deliver(late, w.findHost(late.To, late.ToStore), from) })
 	return true
 }
 
-// staleHeartbeatScenario is a plot around reads. The answers to a leader's last heartbeats are held up, and then it is cut off and paused. The
-// others elect another one and go on. When it runs again it finds reads that were asked meanwhile, and then those answers
-// come, which were given long before.
+// staleHeartbeatScenario tests reads on a deposed leader. The responses to the leader's last heartbeats are held back,
+// and the leader is cut off and paused. The others elect a new leader and continue. When the old leader resumes, it
+// receives new reads and then the old responses, which must not confirm those reads.
 type staleHeartbeatScenario struct {
-	w             *world
-	leader        *host
-	group         int
-	skipsPause    bool // the leader is not paused: it may still hope for a lease when the answers come, as soon as another one is elected
+	w      *world
+	leader *host
+	group  int
+	// the leader is not paused, and gets the responses right after the election, while they could still extend its
+	// lease
+	skipsPause    bool
 	heldResponses []raft.Message
 }
 
-// startStaleHeartbeatScenario begins the plot, if there is a leader.
+// startStaleHeartbeatScenario starts a staleHeartbeatScenario if the group has a leader, and reports whether it did.
 func (w *world) startStaleHeartbeatScenario(f *Fault) bool {
 	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil {
@@ -93,7 +97,7 @@ func (p *staleHeartbeatScenario) intercept(_ *host, m *raft.Message) bool {
 	return true
 }
 
-// isolateLeader cuts the leader off and pauses it.
+// isolateLeader cuts the leader off and, unless skipsPause is set, pauses it.
 func (p *staleHeartbeatScenario) isolateLeader() {
 	w := p.w
 	if w.faultsEnded || w.net.scenario != p {
@@ -121,14 +125,14 @@ func (p *staleHeartbeatScenario) isolateLeader() {
 	})
 }
 
-// deliverAfterElection cuts the leader off and has it hear what it was answered when somebody else leads.
+// deliverAfterElection cuts the leader off, and delivers the held responses as soon as another server is elected.
 func (p *staleHeartbeatScenario) deliverAfterElection() {
 	w, o, timeout := p.w, p.w.oracle.groups[p.group], p.w.plan.ElectionTimeoutMax
 	w.traceBoth("server %v is cut off, and %d responses to it are delayed until another server is leader", p.leader, len(p.heldResponses))
 	end := w.net.addCut(func(from, to int) bool { return from == p.leader.number || to == p.leader.number })
 	was, until := o.termMax, w.now+2*timeout
-	var look func()
-	look = func() {
+	var poll func()
+	poll = func() {
 		switch {
 		case w.faultsEnded:
 			return
@@ -138,7 +142,7 @@ func (p *staleHeartbeatScenario) deliverAfterElection() {
 			}
 			p.leader.after(w.plan.StepMax, p.readAtOldLeader)
 		case w.now < until:
-			w.after(w.plan.StepMax, look)
+			w.after(w.plan.StepMax, poll)
 			return
 		}
 		w.after(w.plan.ElectionTimeoutMin/2, func() {
@@ -147,10 +151,10 @@ func (p *staleHeartbeatScenario) deliverAfterElection() {
 			}
 		})
 	}
-	look()
+	poll()
 }
 
-// readAtOldLeader has somebody who knows of nothing read at the former leader.
+// readAtOldLeader starts a linearizable read in each group that the old leader still reports itself as leading.
 func (p *staleHeartbeatScenario) readAtOldLeader() {
 	for _, r := range p.leader.replicas {
 		if o := r.oracle; r.seen.role == raft.RoleLeader && !r.seen.stopped {
@@ -161,15 +165,16 @@ func (p *staleHeartbeatScenario) readAtOldLeader() {
 	}
 }
 
-// startSlowFollowersScenario slows the state machines of all servers but the leader's, and then has the leader crash: whoever comes after it has
-// much to execute that was answered already.
+// startSlowFollowersScenario slows down the state machines of all followers, and then crashes the leader. The next
+// leader starts with a backlog of commands that have already been acknowledged.
 func (w *world) startSlowFollowersScenario(f *Fault) bool {
 	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil {
 		return false
 	}
 	p := w.plan
-	slow := float64(p.ElectionTimeoutMax) / float64(p.StepMax) * (1 + 4*f.X/slowApplyMax) // an election is not over before they are done
+	// The backlog must outlast an election.
+	slow := float64(p.ElectionTimeoutMax) / float64(p.StepMax) * (1 + 4*f.X/slowApplyMax)
 	for _, h := range w.hosts {
 		if h != leader {
 			h.applySlowdown = slow
@@ -184,7 +189,8 @@ func (w *world) startSlowFollowersScenario(f *Fault) bool {
 	return true
 }
 
-// stepDownWhileIsolated has a leader that is being cut off told to step down, and in the same turn asked for something, while it still leads.
+// stepDownWhileIsolated asks an isolated leader to step down before it notices its isolation, and proposes a command in
+// the same turn.
 func (w *world) stepDownWhileIsolated(h *host, f *Fault) {
 	w.after(min(f.For, w.plan.ElectionTimeoutMin/2+randomDuration(w.netRand, w.plan.ElectionTimeoutMin/2)), func() {
 		for _, r := range h.replicas {
@@ -193,19 +199,13 @@ func (w *world) stepDownWhileIsolated(h *host, f *Fault) {
 			}
 			w.traceBoth("server %v is told to step down in group %d", h, r.group)
 			r.proposeLocally()
-			r.in.StepDown(nobody{})
+			r.in.StepDown(ignoredResult{})
 			r.scheduleTurn()
 		}
 	})
 }
 
-// tooLateForTransfer reports whether it is too late to have leadership given away: that would still be under way when nothing fails any more.
+// tooLateForTransfer reports whether a leadership transfer that starts now could outlast the fault phase.
 func (w *world) tooLateForTransfer() bool {
 	return w.now+2*w.plan.ElectionTimeoutMax >= startTime+w.plan.Trouble
 }
-
-// nobody is a Completion for whom an answer makes no difference.
-type nobody struct{}
-
-// Complete implements server.Completion.
-func (nobody) Complete([]byte, error) {}

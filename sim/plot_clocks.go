@@ -8,8 +8,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// startClockSkewScenario has the leader's clock go as slowly as it may and all others as fast, and then cuts the leader off. Now its lease is as long, and
-// the promises that it stands on are as short, as they ever get.
+// startClockSkewScenario makes the leader's clock as slow as the fault allows and all other clocks as fast, and then
+// cuts the leader off. This gives the longest possible lease and the shortest possible promises of the followers not to
+// vote.
 func (w *world) startClockSkewScenario(f *Fault) bool {
 	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil || w.plan.ClockDriftPPM == 0 {
@@ -25,13 +26,14 @@ func (w *world) startClockSkewScenario(f *Fault) bool {
 			h.setClockRate(1)
 		}
 	})
-	// The last rounds before it follow one another at once, because a lease begins where the round before was confirmed.
+	// A lease starts when the previous heartbeat round was confirmed. Reads trigger several rounds just before the cut,
+	// so that the lease ends as late as possible.
 	cut := w.plan.HeartbeatInterval + randomDuration(w.netRand, 2*w.plan.HeartbeatInterval)
-	apace := 2*w.plan.DelayMax + 6*w.plan.StepMax
+	roundInterval := 2*w.plan.DelayMax + 6*w.plan.StepMax
 	for k := range time.Duration(4) {
-		leader.after(cut+k*apace, func() { leader.readIfLeader(f.N%w.plan.Groups, raft.Linearizable) })
+		leader.after(cut+k*roundInterval, func() { leader.readIfLeader(f.N%w.plan.Groups, raft.Linearizable) })
 	}
-	w.after(cut+4*apace, func() {
+	w.after(cut+4*roundInterval, func() {
 		if w.faultsEnded {
 			return
 		}
@@ -49,7 +51,7 @@ func (w *world) startClockSkewScenario(f *Fault) bool {
 	return true
 }
 
-// readIfLeader has somebody in a server's process read, if that server leads the group.
+// readIfLeader starts a read from within the server's process, if the server leads the group.
 func (h *host) readIfLeader(group int, level raft.Level) {
 	if h.w.faultsEnded {
 		return
@@ -59,13 +61,14 @@ func (h *host) readIfLeader(group int, level raft.Level) {
 	}
 }
 
-// readLocally has somebody in this replica's process read, for whom its answer is looked at, and who is gone if it crashes.
+// readLocally starts a read from within the replica's process. The oracle checks the answer, but does not require one,
+// because a crash ends the caller too.
 func (r *replica) readLocally(c raft.Consistency) {
 	w := r.h.w
 	k := &op{kind: CallRead, group: r.oracle, invoked: w.now, acknowledgedAtStart: r.oracle.acknowledged, consistency: c}
 	q := append([]byte{k.key}, w.plan.user.probeInput(CallRead)...)
 	if r.rejectsAsBusy(&wire.ClientRequest{Method: wire.MethodQuery, Body: q}) {
-		return // it is told that the server is busy
+		return // A real caller would get ErrBusy.
 	}
 	r.in.Query(q, c, false, probeCompletion{k})
 	r.scheduleTurn()

@@ -6,25 +6,28 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// lateReadIndexScenario is a plot around the reads of a server that does not lead. It gets no entries for a while, its first question for
-// an index is answered late, and the others go on meanwhile. The late answer comes when the question has been answered again and
-// a newer one is under way; or it comes for its own question, and somebody wants what is hardly older than a moment.
+// lateReadIndexScenario tests reads on a follower. The follower receives no entries for a while, the response to its
+// first read index request is held back, and the rest of the group continues.
+//
+// The held response arrives in one of two situations. Either the first request has been answered again and a second
+// request is in flight. Or the first request is still open, and a bounded read with a very small maximum age follows.
 type lateReadIndexScenario struct {
 	w                   *world
 	follower            *host
 	group               int
-	answersOwnRequest   bool // the answer comes for its own question
+	answersOwnRequest   bool // the held response arrives while its own request is still open
 	heldResponse        raft.Message
 	heldCount           int
-	round               raft.Round // of the first question
-	acknowledgedAtStart uint64     // what was known when it was asked
-	answeredAgain       bool       // it was answered again
-	secondReadStarted   bool       // a newer question was asked for
-	secondRequestSent   bool       // and is on its way
-	pollsLeft           int        // so often it is still looked
+	round               raft.Round // the round of the first request
+	acknowledgedAtStart uint64     // the highest acknowledged change count when the first read started
+	answeredAgain       bool       // a repeat of the first request has been answered
+	secondReadStarted   bool       // a second read has been started
+	secondRequestSent   bool       // the follower has sent the request for the second read
+	pollsLeft           int        // remaining polls before the scenario gives up
 }
 
-// startLateReadIndexScenario begins the plot, if somebody leads and somebody follows.
+// startLateReadIndexScenario starts a lateReadIndexScenario if the group has a leader and an up-to-date follower, and
+// reports whether it did.
 func (w *world) startLateReadIndexScenario(f *Fault) bool {
 	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil {
@@ -77,12 +80,12 @@ func (p *lateReadIndexScenario) intercept(from *host, m *raft.Message) bool {
 	return p.secondReadStarted
 }
 
-// readAtFollower has somebody read at the follower.
+// readAtFollower starts a read on the follower.
 func (p *lateReadIndexScenario) readAtFollower(c raft.Consistency) {
 	p.follower.replicas[p.group].readLocally(c)
 }
 
-// poll does what is next, as soon as its time has come.
+// poll advances the scenario to its next stage when the conditions for that stage are met.
 func (p *lateReadIndexScenario) poll() {
 	w := p.w
 	if w.faultsEnded || w.net.scenario != p {
@@ -96,7 +99,8 @@ func (p *lateReadIndexScenario) poll() {
 	switch {
 	case !passed:
 	case p.answersOwnRequest:
-		w.after(8*w.plan.StepMax, p.deliverResponse) // what was told then was not told a moment ago
+		// Wait until the newer change is older than the read's maximum age.
+		w.after(8*w.plan.StepMax, p.deliverResponse)
 		w.after(9*w.plan.StepMax, func() {
 			if !w.faultsEnded && p.follower.up {
 				p.readAtFollower(raft.Consistency{Level: raft.Bounded, MaxAge: w.plan.StepMax * 2})
@@ -113,7 +117,7 @@ func (p *lateReadIndexScenario) poll() {
 	w.after(w.plan.StepMax/2, p.poll)
 }
 
-// deliverResponse has the late answer arrive.
+// deliverResponse delivers the response that was held back.
 func (p *lateReadIndexScenario) deliverResponse() {
 	w := p.w
 	if w.faultsEnded || w.net.scenario != p {
@@ -129,18 +133,20 @@ func (p *lateReadIndexScenario) deliverResponse() {
 	})
 }
 
-// lostPromiseScenario is a plot around a lease that rests on one follower alone, which has promised to vote for nobody else for a
-// while. The third server has long lost the leader, and as soon as it asks, the follower starts anew and hears nothing but that.
+// lostPromiseScenario tests a lease that depends on a single follower, which has promised not to vote for a while. The
+// third server is cut off from the leader. As soon as it requests a vote, the follower restarts, which erases the
+// promise from memory, and then receives only that request.
 type lostPromiseScenario struct {
 	w                       *world
 	leader, follower, rival *host
 	group                   int
 	triggered               bool
-	pollsLeft               int // so often it is still looked
+	pollsLeft               int // remaining polls before the scenario gives up
 	removeCuts              []func()
 }
 
-// startLostPromiseScenario begins the plot, if a leader of three has a lease.
+// startLostPromiseScenario starts a lostPromiseScenario if the group has three voters and its leader has a lease, and
+// reports whether it did.
 func (w *world) startLostPromiseScenario(f *Fault) bool {
 	leader := w.faultTarget(&Fault{Server: leaderServer, N: f.N})
 	if leader == nil || w.plan.Drifts {
@@ -181,7 +187,7 @@ func (p *lostPromiseScenario) intercept(from *host, m *raft.Message) bool {
 		return false
 	}
 	p.triggered = true
-	late := *m // the slice that it stands in is used again
+	late := *m // Copy the message, because the replica reuses its slice of messages.
 	w.after(0, func() {
 		w.countSituation(sawLeasePromiseLost)
 		p.cutLink(p.leader, p.follower)
@@ -192,7 +198,7 @@ func (p *lostPromiseScenario) intercept(from *host, m *raft.Message) bool {
 	return true
 }
 
-// poll ends the plot if nothing comes of it.
+// poll ends the scenario if it has not been triggered in time.
 func (p *lostPromiseScenario) poll() {
 	if p.pollsLeft--; p.pollsLeft > 0 && p.leader.up && !p.triggered {
 		p.w.after(p.w.plan.StepMax, p.poll)

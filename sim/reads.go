@@ -12,13 +12,13 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// acknowledgement is when somebody was told of so many changes for the first time.
+// acknowledgement records the time at which any caller first saw a change count.
 type acknowledgement struct {
 	at    time.Duration
 	count uint64
 }
 
-// recordAcknowledged notes that somebody knows of so many changes.
+// recordAcknowledged records that a caller has seen count changes.
 func (o *groupOracle) recordAcknowledged(count uint64) {
 	if count > o.acknowledged {
 		o.acknowledged = count
@@ -26,7 +26,7 @@ func (o *groupOracle) recordAcknowledged(count uint64) {
 	}
 }
 
-// acknowledgedBefore is of how many changes anybody had been told by a time.
+// acknowledgedBefore returns the highest change count that any caller had seen before the given time.
 func (o *groupOracle) acknowledgedBefore(at time.Duration) uint64 {
 	k := sort.Search(len(o.acknowledgements), func(i int) bool { return o.acknowledgements[i].at >= at })
 	if k == 0 {
@@ -35,8 +35,8 @@ func (o *groupOracle) acknowledgedBefore(at time.Duration) uint64 {
 	return o.acknowledgements[k-1].count
 }
 
-// mustBeLinearizable reports whether a call is one of those that some order has to explain. A lease promises it as long as clocks keep to
-// their bound.
+// mustBeLinearizable reports whether a call belongs in the linearizability check. A lease read does only if the clocks
+// stay within the drift bound.
 func (k *op) mustBeLinearizable() bool {
 	switch k.consistency.Level {
 	case raft.Linearizable:
@@ -47,7 +47,7 @@ func (k *op) mustBeLinearizable() bool {
 	return false
 }
 
-// changesRevealed is of how many changes the answer to a call tells; 0: it does not say.
+// changesRevealed returns the change count that the call's answer reveals, or 0 if it reveals none.
 func (k *op) changesRevealed() uint64 {
 	switch {
 	case k.kind == CallRead && k.err == nil && len(k.result) >= 8:
@@ -58,14 +58,16 @@ func (k *op) changesRevealed() uint64 {
 	return 0
 }
 
-// changesRequired is how many changes a read has to see: all that anybody knew of when it was asked, or that long before; and of a bounded one all
-// that its client knew of.
+// changesRequired returns the number of changes that a read must include. A linearizable read must include all changes
+// acknowledged before it started. A bounded read must include those acknowledged more than MaxAge earlier, and all that
+// its own client has seen.
 func (k *op) changesRequired() uint64 {
 	p := k.group.w.plan
 	switch {
 	case k.mustBeLinearizable():
 		return k.acknowledgedAtStart
-	case k.consistency.Level == raft.Bounded && k.consistency.MaxAge > 0 && !p.Drifts: // its age may rest on a lease
+	// The age bound may rely on a lease, so it needs correct clocks.
+	case k.consistency.Level == raft.Bounded && k.consistency.MaxAge > 0 && !p.Drifts:
 		age := time.Duration(float64(k.consistency.MaxAge) / p.slowestClockRate())
 		return max(k.clientSeenAtStart, k.group.acknowledgedBefore(k.invoked-age))
 	case k.consistency.Level == raft.Bounded:
@@ -74,7 +76,7 @@ func (k *op) changesRequired() uint64 {
 	return 0
 }
 
-// slowestClockRate is the slowest rate at which a clock of a run goes.
+// slowestClockRate returns the lowest rate of any clock in the run.
 func (p *Plan) slowestClockRate() float64 {
 	rate := 1.0
 	for i := range p.Faults {
@@ -85,7 +87,8 @@ func (p *Plan) slowestClockRate() float64 {
 	return rate
 }
 
-// observeRead looks at a read as it is answered: one process never shows less than it has shown.
+// observeRead checks a read when the server answers it. One process must never return an older state than it has
+// returned before.
 func (d *serverCall) observeRead(result []byte, err error) {
 	w := d.c.w
 	group := d.group

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/server/replicacore"
 )
 
-// checkLeadershipEvents looks at what a turn shows of membership and leadership.
+// checkLeadershipEvents checks the changes of membership and leadership in a turn.
 func (o *groupOracle) checkLeadershipEvents(r *replica, st *replicaState, work *replicacore.Work) {
 	for i := range work.Events {
 		switch e := &work.Events[i]; e.Kind {
@@ -48,7 +48,7 @@ func (w *world) countTransferTrace(t *raft.Trace) {
 	}
 }
 
-// checkTransferResult looks at the end of a transfer that somebody asked for.
+// checkTransferResult checks that the reported result of a requested leadership transfer is true.
 func (o *groupOracle) checkTransferResult(r *replica, st *replicaState, e *server.Event) {
 	leads := st.role == raft.RoleLeader && st.term == r.seen.term
 	switch {
@@ -66,7 +66,8 @@ func (o *groupOracle) checkTransferResult(r *replica, st *replicaState, e *serve
 	}
 }
 
-// nonVoterStepsDown: a leader that is no voter any more leads no longer than it takes to hand over, once everybody may know.
+// nonVoterStepsDown checks that a leader steps down within two election timeouts after the commit of a membership in
+// which it is not a voter.
 func nonVoterStepsDown(r *replica, st *replicaState) error {
 	out := st.role == raft.RoleLeader && !st.membership.Changing() && st.membershipIndex <= st.commit && !r.h.isAmong(st.membership.Voters)
 	if !out {
@@ -83,12 +84,12 @@ func nonVoterStepsDown(r *replica, st *replicaState) error {
 	return nil
 }
 
-// hungLeaderStepsDown: a leader whose saves do not complete gives leadership away, or up.
+// hungLeaderStepsDown checks that a leader whose saves do not complete transfers leadership or steps down.
 func hungLeaderStepsDown(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader || r.savesInFlight == 0 {
 		return nil
 	}
-	if len(st.membership.Voters) == 1 { // the only voter leads on: nobody else can
+	if len(st.membership.Voters) == 1 { // A single voter stays leader, because no other server can take over.
 		r.saveWaitSince = r.h.localTime()
 	}
 	if d := r.h.localTime() - r.saveWaitSince; d > 3*r.h.w.plan.ElectionTimeoutMax {
@@ -97,8 +98,8 @@ func hungLeaderStepsDown(r *replica, st *replicaState) error {
 	return nil
 }
 
-// checkOtherLeases holds a leader that was elected in this moment against the leases of others, each by its own clock. Who is paused can
-// answer nobody.
+// checkOtherLeases checks that no other server has a valid lease, by its own clock, when a new leader is elected.
+// Paused servers are exempt, because they cannot answer reads.
 func (o *groupOracle) checkOtherLeases(elected *replica, term raft.Term) {
 	w := o.w
 	for _, h := range w.hosts {
@@ -106,7 +107,8 @@ func (o *groupOracle) checkOtherLeases(elected *replica, term raft.Term) {
 			continue
 		}
 		switch s := &h.replicas[o.group-1].seen; {
-		case !s.lease || s.stopped || s.term > term || h.localTime() >= s.leaseEnd: // who was paused may be elected late, in a term that is over
+		// A paused candidate may be elected late, in a term that is already over.
+		case !s.lease || s.stopped || s.term > term || h.localTime() >= s.leaseEnd:
 		case w.plan.Drifts:
 			w.countSituation(sawLeaseOvertaken)
 		default:
@@ -116,10 +118,12 @@ func (o *groupOracle) checkOtherLeases(elected *replica, term raft.Term) {
 	}
 }
 
-// leaseHolds: while a leader has a lease nobody leads a later term, as long as clocks differ by no more than was promised.
+// leaseHolds checks that no later term has a leader while this leader has a lease, provided that the clocks stay within
+// the drift bound.
 func leaseHolds(r *replica, st *replicaState) error {
 	o := r.oracle
-	if !st.lease || r.h.localTime() >= st.leaseEnd || o.w.plan.Drifts { // the first is as of its last input
+	// st.lease dates from the replica's last input, so the lease may have expired since.
+	if !st.lease || r.h.localTime() >= st.leaseEnd || o.w.plan.Drifts {
 		return nil
 	}
 	if !r.seen.lease {
@@ -131,7 +135,7 @@ func leaseHolds(r *replica, st *replicaState) error {
 	return nil
 }
 
-// countInterruptedChanges counts what a crash interrupts.
+// countInterruptedChanges counts the membership changes and transfers that a crash interrupts, for coverage.
 func (h *host) countInterruptedChanges() {
 	w := h.w
 	for g, r := range h.replicas {
@@ -150,7 +154,8 @@ func (h *host) countInterruptedChanges() {
 	}
 }
 
-// checkChangeProgress counts what the entries of a change show, as a leader appends them.
+// checkChangeProgress is called when a leader appends a membership. It counts situations for coverage, and checks that
+// new voters have caught up.
 func (o *groupOracle) checkChangeProgress(r *replica, st *replicaState, was, now raft.MembershipAt) {
 	w := o.w
 	if began, _, ok := r.log.requested.entryAt(was.Index); ok && was.Membership.Changing() && began != st.term {
@@ -182,7 +187,7 @@ func (o *groupOracle) checkChangeProgress(r *replica, st *replicaState, was, now
 	}
 }
 
-// countRefusedChange counts why a change was refused.
+// countRefusedChange counts the reason why a membership change was refused, for coverage.
 func (w *world) countRefusedChange(err error) {
 	switch {
 	case errors.Is(err, server.ErrChangeUnsafe):
@@ -196,7 +201,8 @@ func (w *world) countRefusedChange(err error) {
 	}
 }
 
-// wrongRemovalStatus says which server has left a group and does not know it.
+// wrongRemovalStatus names a removed server that does not report its removal, or a member that reports one. It returns
+// "" if there is none.
 func (w *world) wrongRemovalStatus() string {
 	for g, o := range w.oracle.groups {
 		for _, h := range w.hosts {
@@ -209,10 +215,12 @@ func (w *world) wrongRemovalStatus() string {
 			st := h.replicas[g].core.Status()
 			asks := slices.Concat(st.Status.Membership.Voters, st.Status.Membership.Outgoing)
 			if !slices.ContainsFunc(asks, func(v raft.Member) bool { return w.isMember(g, w.hostOf(v)) }) {
-				continue // all whom it asks have left as well, and may know of their own leaving only
+				// All voters known to this server were removed too, and they may know only about their own removal.
+				continue
 			}
 			switch st.Refused.Reason {
-			case raft.RefusalRemoved, raft.RefusalStranger: // the latter if its id has another store now
+			// A removed server is unrecognized if its id now has another store.
+			case raft.RefusalRemoved, raft.RefusalStranger:
 			default:
 				return sprintf("group %d: server %v was removed, but uses the membership %s and reports %q", o.group, h, describeMembership(st.Status.Membership), st.Refusal)
 			}
@@ -221,13 +229,15 @@ func (w *world) wrongRemovalStatus() string {
 	return ""
 }
 
-// wasMember reports whether a server has known itself to be one. It does not count if it goes by an addition that was cut off: whatever is in
-// force is older than that, and so nobody can tell it.
+// wasMember reports whether the server's own log lists it as a member and ends with a committed membership. A server
+// whose addition was never committed does not count: the committed membership is older than the one in its log, so no
+// server can notify it of a removal.
 func (o *groupOracle) wasMember(h *host) bool {
 	return o.wasCommitted(o.logs[h.number-1].requested.latestMembership()) && slices.ContainsFunc(o.logs[h.number-1].requested.memberships, func(at raft.MembershipAt) bool { return h.isAmong(at.Membership.Members()) })
 }
 
-// checkRemovedServersRestart is the end of the second phase for groups that servers have left: they start again, and nobody minds.
+// checkRemovedServersRestart restarts the servers that were removed from all groups, and checks that they cause no
+// election.
 func (w *world) checkRemovedServersRestart() {
 	var left []*host
 	for _, h := range w.hosts {

@@ -8,22 +8,23 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// repair is a server that replaces its own damaged store. Package config does the same with files and a client;
-// raft.Repair decides for both. A server with several groups needs the consent of each.
+// repair is a server that replaces its own damaged store. A real server does the same with files and a client, and
+// raft.Repair makes the decisions for both. A server with several groups needs the consent of each group.
 type repair struct {
 	raft.Repair
-	w                  *world
-	old                *host
-	replacement        *host  // runs on the new store; nil: the old one was not moved
-	done               []bool // by group: nothing is left to do
-	abandoned          []bool // by group: the old store is no member any more, and the new one is none
-	requestCount       []int  // by group: how often something was asked; only the latest answer counts
-	firstAnswerDropped bool   // the answer to its first change was lost, so that it asked again while the change was open
+	w            *world
+	old          *host
+	replacement  *host  // the host with the new store; nil until the old store has been moved away
+	done         []bool // by group: the repair has nothing left to do
+	abandoned    []bool // by group: the repair has stopped, and neither the old nor the new store is a member
+	requestCount []int  // by group: numbers the requests, so that only the answer to the latest one is used
+	// the answer to the first change was dropped, to make the repair retry while that change is in progress
+	firstAnswerDropped bool
 
-	addedByOperator []raft.GroupID // to which an operator has asked to add the new store before it was a member
+	addedByOperator []raft.GroupID // the groups in which the operator asked to add the new store before it was a member
 }
 
-// addRepairs decides whether servers repair themselves, and damages some stores for them.
+// addRepairs decides whether servers repair themselves. If they do, it adds faults that damage stores.
 func (p *Plan) addRepairs(r *rand.Rand) {
 	if p.Spares == 0 || r.IntN(2) == 0 {
 		return
@@ -34,7 +35,7 @@ func (p *Plan) addRepairs(r *rand.Rand) {
 	}
 }
 
-// startRepair begins a repair, if the plan has servers do that.
+// startRepair starts a repair, if the plan enables repairs.
 func (h *host) startRepair() {
 	w := h.w
 	if !w.plan.Repairs || h.replacement != nil {
@@ -43,10 +44,10 @@ func (h *host) startRepair() {
 	p := &repair{w: w, old: h, done: make([]bool, w.plan.Groups), abandoned: make([]bool, w.plan.Groups), requestCount: make([]int, w.plan.Groups)}
 	p.Server, p.Address, p.Old = h.id, address(h.number), h.identity.Store
 	w.repairs = append(w.repairs, p)
-	p.retryLater(0) // it is in the middle of its start
+	p.retryLater(0) // The server may be in the middle of its start, so do not begin at once.
 }
 
-// requestMembers asks the leader of a group who the members are.
+// requestMembers asks the leader of group g for the membership, and continues the repair with the answer.
 func (p *repair) requestMembers(g int) {
 	w := p.w
 	if w.failure != nil || p.done[g] {
@@ -81,7 +82,8 @@ func (p *repair) stop() {
 	}
 }
 
-// requestPlan asks whether the leader would allow the change. When all groups do, the old store is moved away.
+// requestPlan asks whether the leader would allow the replacement. Once all groups allow it, the old store is moved
+// away.
 func (p *repair) requestPlan(g int, r *replica, at raft.MembershipAt) {
 	p.New = storeOf(len(p.w.hosts)+1, 1)
 	r.in.PlanMembership(p.Change(at), p.newCompletion(g, func(result []byte, err error) {
@@ -106,7 +108,7 @@ func (p *repair) requestPlan(g int, r *replica, at raft.MembershipAt) {
 	r.scheduleTurn()
 }
 
-// switchToNewStore begins with the new store.
+// switchToNewStore starts a host with a new store in place of the damaged one.
 func (p *repair) switchToNewStore() {
 	w := p.w
 	if len(w.hosts) >= hostsMax {
@@ -117,7 +119,7 @@ func (p *repair) switchToNewStore() {
 	p.New = p.replacement.identity.Store
 	p.Address = address(p.replacement.number)
 	p.replacement.joinsLater, p.replacement.startScheduled = true, true
-	if p.old.replacement == nil { // an operator may be about to replace it, too
+	if p.old.replacement == nil { // The operator may already be replacing this server.
 		p.old.replacement = p.replacement
 	}
 	w.traceBoth("server %v moves its damaged store away, and continues as server %v", p.old, p.replacement)
@@ -127,13 +129,13 @@ func (p *repair) switchToNewStore() {
 	}
 }
 
-// requestReplacement has the new store become a member.
+// requestReplacement asks the leader to make the new store a member in place of the old one.
 func (p *repair) requestReplacement(g int, r *replica, at raft.MembershipAt) {
 	switch p.Next(at, true, nil) {
 	case raft.RepairDone:
 		p.done[g] = true
 		p.w.countSituation(sawRepaired)
-		if !p.hasJoined(g) { // a change that is open may be given up, and nobody would ask again
+		if !p.hasJoined(g) { // A change in progress can still be abandoned, and a finished repair would not retry it.
 			p.w.fail(checkRepaired, "group %d: server %v has ended its repair before it was a member", p.w.oracle.groups[g].group, p.replacement)
 		}
 	case raft.RepairStop:
@@ -156,14 +158,15 @@ func (p *repair) requestReplacement(g int, r *replica, at raft.MembershipAt) {
 	}
 }
 
-// hasJoined reports whether a finished change has made the new store a member of a group.
+// hasJoined reports whether a completed change has made the new store a member of group g.
 func (p *repair) hasJoined(g int) bool {
 	return slices.ContainsFunc(p.w.oracle.groups[g].memberships, func(at raft.MembershipAt) bool {
 		return !at.Membership.Changing() && p.replacement.isAmong(at.Membership.Members())
 	})
 }
 
-// newCompletion returns the Completion of a request to a group's leader. If that one crashes, the next one is asked.
+// newCompletion returns the Completion for a request to the leader of group g. If no answer arrives in time, for
+// example after a crash, the repair asks the next leader.
 func (p *repair) newCompletion(g int, then func(result []byte, err error)) repairCompletion {
 	p.requestCount[g]++
 	n := p.requestCount[g]
@@ -181,13 +184,13 @@ func (p *repair) newCompletion(g int, then func(result []byte, err error)) repai
 	}}
 }
 
-// repairCompletion is the Completion of such a request.
+// repairCompletion is the Completion of a request that a repair has sent.
 type repairCompletion struct {
 	p    *repair
 	then func(result []byte, err error)
 }
 
-// Complete implements server.Completion. What follows is asked for outside of the turn that answers.
+// Complete implements server.Completion. The repair continues in a separate event, outside the replica's turn.
 func (a repairCompletion) Complete(result []byte, err error) {
 	result = slices.Clone(result)
 	a.p.w.after(0, func() { a.then(result, err) })
@@ -195,7 +198,7 @@ func (a repairCompletion) Complete(result []byte, err error) {
 
 var _ server.Completion = repairCompletion{}
 
-// pendingRepair says which server has not come back after its store was found damaged.
+// pendingRepair names a server that has not rejoined after its store was found damaged, or returns "".
 func (w *world) pendingRepair() string {
 	for _, p := range w.repairs {
 		if p.replacement == nil && slices.Contains(p.done, false) && len(w.hosts) < hostsMax {
@@ -210,7 +213,8 @@ func (w *world) pendingRepair() string {
 	return ""
 }
 
-// recordOperatorChanges notes the new stores that an operator adds. Where those end up is not the decision of their repair.
+// recordOperatorChanges records that the operator is adding a repair's new store. The repair is then not responsible
+// for how that store joins.
 func (w *world) recordOperatorChanges(group raft.GroupID, changes []raft.Change) {
 	for _, p := range w.repairs {
 		named := func(c raft.Change) bool { return c.Member.Store == p.New }
@@ -220,7 +224,8 @@ func (w *world) recordOperatorChanges(group raft.GroupID, changes []raft.Change)
 	}
 }
 
-// checkRepairsReplacedOwnStore holds repairs to the store that they were for. An operator may later remove the new store and add it again.
+// checkRepairsReplacedOwnStore checks that each repair has replaced its own damaged store and no other. Only the new
+// store's first membership is checked, because the operator may later remove it and add it again.
 func (w *world) checkRepairsReplacedOwnStore() {
 	for _, p := range w.repairs {
 		for g, o := range w.oracle.groups {

@@ -7,7 +7,8 @@ import (
 	"github.com/oarlock/oarlock/server/replicacore"
 )
 
-// replica is one server's copy of one group, with what the shell keeps beside it: what has arrived, its lanes, its alarm.
+// replica is one server's copy of one group: the production replica, plus the inputs, job queues and timer that
+// server.Server keeps for it.
 type replica struct {
 	h                  *host
 	group              raft.GroupID
@@ -16,28 +17,30 @@ type replica struct {
 	oracle             *groupOracle
 	log                *logModel
 	seen               observedState
-	previousMembership raft.Membership // before its last turn
+	previousMembership raft.Membership // the membership before the last turn
 
-	pendingCalls  map[*serverCall]bool // requests that it has not answered
-	pendingWrites int                  // how many of them wait for an entry of the log
+	pendingCalls  map[*serverCall]bool // client requests that are not answered yet
+	pendingWrites int                  // number of unanswered requests that wait for a log entry
 
-	in                   replicacore.Inputs
-	machineStoreIndex    raft.Index // its machine's own storage came so far
-	queuedBytes          int64      // bytes of requests that have arrived since the last turn
-	turnScheduled        bool
-	alarmAt              time.Duration // true time of the earliest alarm that is set; 0: none
-	jobQueues            [5][]replicacore.Job
-	fetch                *replicacore.FetchJob
-	nextFetch            *replicacore.FetchJob // waits until the one before has let go of its file
-	changesRead          uint64                // changes that a read here has seen, the most
-	fetches              int                   // transfers that were begun since the last fault
-	snapshotsTaken       int                   // snapshots, since the last fault
-	chunkWorkers         int                   // requests of fetch that are under way
-	nonVoterLeaderSince  time.Duration         // since when, by its own clock, it leads without being a voter; 0: it does not
-	savesInFlight        int                   // that are under way
-	pendingRestores      int                   // that are to be done
-	saveWaitSince        time.Duration         // since when, by its own clock, it waits for the first of them
-	requestedMemberships []raft.Membership     // that were asked for since its last turn
+	in                replicacore.Inputs
+	machineStoreIndex raft.Index // the index that the state machine's own storage had reached at the start
+	queuedBytes       int64      // total size of the requests that have arrived since the last turn
+	turnScheduled     bool
+	alarmAt           time.Duration // the true time of the earliest timer; 0 if none is set
+	jobQueues         [5][]replicacore.Job
+	fetch             *replicacore.FetchJob
+	nextFetch         *replicacore.FetchJob // a transfer that waits for the previous one to close its file
+	changesRead       uint64                // the highest change count that a read on this replica has returned
+	fetches           int                   // number of snapshot transfers started since the last fault
+	snapshotsTaken    int                   // number of snapshots taken since the last fault
+	chunkWorkers      int                   // number of active request loops of the current transfer
+	// the local time since which the replica has led without being a voter, or 0
+	nonVoterLeaderSince time.Duration
+	savesInFlight       int
+	pendingRestores     int
+	// the local time since which the replica has waited for a save to complete
+	saveWaitSince        time.Duration
+	requestedMemberships []raft.Membership // the possible results of the changes requested since the last turn
 }
 
 func (r *replica) startObserving() {
@@ -45,7 +48,7 @@ func (r *replica) startObserving() {
 	r.scheduleTurn()
 }
 
-// scheduleTurn sees to it that a turn follows soon; what arrives before it shares it.
+// scheduleTurn schedules a turn after a short delay. All inputs that arrive until then are handled in that turn.
 func (r *replica) scheduleTurn() {
 	if !r.turnScheduled {
 		r.turnScheduled = true
@@ -86,7 +89,7 @@ func (r *replica) runTurn() {
 	r.setAlarm(work.Deadline)
 }
 
-// setAlarm sees to it that a turn comes when one is due. An alarm that rings too early is set again.
+// setAlarm schedules a turn for the replica's deadline. A timer that fires too early is set again.
 func (r *replica) setAlarm(deadline time.Duration) {
 	if deadline == raft.Never {
 		return
@@ -98,7 +101,7 @@ func (r *replica) setAlarm(deadline time.Duration) {
 	r.alarmAt = at
 	r.h.after(at-r.h.w.now, func() {
 		if r.alarmAt != at {
-			return // an earlier one was set meanwhile
+			return // An earlier timer has replaced this one.
 		}
 		r.alarmAt = 0
 		if due := r.core.Deadline(); due <= r.h.localTime() {
@@ -109,10 +112,10 @@ func (r *replica) setAlarm(deadline time.Duration) {
 	})
 }
 
-// startJob queues a job in its lane. A lane runs one job at a time, but for fills, which overlap each other too.
+// startJob adds a job to its queue. Each queue runs one job at a time, except that fills run concurrently.
 func (r *replica) startJob(j replicacore.Job) {
 	switch lane := j.Lane(); lane {
-	case replicacore.LaneSave: // the writer has it
+	case replicacore.LaneSave: // runTurn has already passed the job to the logWriter.
 	case replicacore.LaneFill:
 		r.h.after(r.stepTime(j), func() { r.runJobStep(j, nil) })
 	case replicacore.LaneFetch:
@@ -139,7 +142,7 @@ func (r *replica) runJobQueue(lane replicacore.Lane) {
 	})
 }
 
-// stepTime is how long the next step of a job takes, which the job is told as by the shell.
+// stepTime draws the duration of a job's next step, and reports it to the job, as a real server does.
 func (r *replica) stepTime(j replicacore.Job) time.Duration {
 	d := r.stepDelay(j)
 	if timed, ok := j.(interface{ Took(time.Duration) }); ok {
@@ -174,7 +177,7 @@ func (r *replica) stepDelay(j replicacore.Job) time.Duration {
 	return h.diskDelay(d)
 }
 
-// diskDelay is how long something takes on this disk that should take d.
+// diskDelay returns the duration of an operation that normally takes d, under the current disk faults.
 func (h *host) diskDelay(d time.Duration) time.Duration {
 	if h.diskSlowdown > 0 {
 		d = time.Duration(float64(d) * h.diskSlowdown)
@@ -185,7 +188,7 @@ func (h *host) diskDelay(d time.Duration) time.Duration {
 	return d
 }
 
-// runJobStep does one step of a job; next is called when the job is done.
+// runJobStep runs one step of a job, and schedules the next step. next is called after the last step.
 func (r *replica) runJobStep(j replicacore.Job, next func()) {
 	h := r.h
 	if h.countEffect() {
@@ -194,14 +197,14 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 	if why := r.core.Err(); why != nil {
 		j.Drop(why)
 	} else {
-		looks := h.store.disk.readCalls
+		readCalls := h.store.disk.readCalls
 		done := j.Step()
-		if h.store.lostPower() { // the power went in the middle of it
+		if h.store.lostPower() { // The power failed during the step.
 			h.crash(h.downtime)
 			return
 		}
 		d := time.Duration(0)
-		if _, ok := j.(*replicacore.ApplyJob); ok && h.store.disk.readCalls > looks {
+		if _, ok := j.(*replicacore.ApplyJob); ok && h.store.disk.readCalls > readCalls {
 			if d = h.diskDelay(0); h.diskSlowdown > 0 {
 				d = h.diskDelay(randomDuration(h.w.diskRand, h.w.plan.StepMax))
 			}
@@ -220,7 +223,7 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 	r.completeJob(j, next)
 }
 
-// completeJob ends a job behind its last step.
+// completeJob ends a job after its last step.
 func (r *replica) completeJob(j replicacore.Job, next func()) {
 	if r.h.countEffect() {
 		return
@@ -231,7 +234,7 @@ func (r *replica) completeJob(j replicacore.Job, next func()) {
 	}
 }
 
-// returnJob gives a job back.
+// returnJob passes a finished job back to the replica.
 func (r *replica) returnJob(j replicacore.Job) {
 	if _, ok := j.(*replicacore.RestoreJob); ok {
 		r.pendingRestores--
@@ -241,7 +244,7 @@ func (r *replica) returnJob(j replicacore.Job) {
 	r.scheduleTurn()
 }
 
-// logWriter makes the saves of all groups durable, several in one call, as the shell's does.
+// logWriter writes the saves of all groups in batches, like the writer of a real server.
 type logWriter struct {
 	h        *host
 	queue    []queuedSave
@@ -253,7 +256,7 @@ type queuedSave struct {
 	j *replicacore.SaveJob
 }
 
-// truncatesLog reports whether a save replaces what is on the disk.
+// truncatesLog reports whether the save overwrites entries that are already on disk.
 func (q *queuedSave) truncatesLog() bool {
 	blocks := q.j.Update().Blocks
 	return len(blocks) > 0 && blocks[0].First() < q.r.log.durable.next()
@@ -269,15 +272,15 @@ func (x *logWriter) push(r *replica, j *replicacore.SaveJob) {
 	}
 }
 
-// gatherBatch takes what goes into one call: of each group its saves in order, as many as chance wants. Several updates of one
-// group go into a call only where all of them carry blocks (PersistentLog.Save).
+// gatherBatch selects the saves for one call of Save: a random prefix of each group's queue. A batch may contain
+// several updates of one group only if all of them have blocks (see PersistentLog.Save).
 func (x *logWriter) gatherBatch() {
 	if x.inFlight != nil || len(x.queue) == 0 {
 		return
 	}
 	w := x.h.w
 	var call, rest []queuedSave
-	var stopped, taken, plain [8]bool // by group
+	var stopped, taken, plain [8]bool // These arrays are indexed by group.
 	groups, batched := 0, false
 	for _, q := range x.queue {
 		g, blocks := q.r.group, len(q.j.Update().Blocks) > 0
@@ -304,7 +307,7 @@ func (x *logWriter) gatherBatch() {
 	x.h.after(randomDuration(w.jobRand, w.plan.StepMax/4), x.writeBatch)
 }
 
-// writeBatch writes; the sync takes longer.
+// writeBatch writes the batch, and schedules its completion for the time when the sync ends.
 func (x *logWriter) writeBatch() {
 	h := x.h
 	if h.countEffect() {

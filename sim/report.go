@@ -37,14 +37,14 @@ func (t *Totals) Progress(of int) string {
 
 func (t *Totals) speedup() float64 { return t.Virtual.Seconds() / max(t.Real.Seconds(), 1e-9) }
 
-// CoverageRunsMin is the minimum number of runs for which a missed coverage target (see Totals.Aims) is an error. Fewer runs
-// are not expected to reach every situation.
+// CoverageRunsMin is the minimum number of runs for which a missed coverage target (see Totals.CoverageTargets) is an
+// error. Fewer runs are not expected to reach every situation.
 const CoverageRunsMin = 10_000
 
-// situationCountMin is how often each situation has to come up in CoverageRunsMin runs.
+// situationCountMin is the minimum number of times that each situation must occur in CoverageRunsMin runs.
 const situationCountMin = 50
 
-// uncheckedHistoriesShareMax is which part of all histories may be too long to be searched through.
+// uncheckedHistoriesShareMax is the maximum share of histories for which the linearizability check may time out.
 const uncheckedHistoriesShareMax = 1e-4
 
 // CoverageTargets calls f with each coverage target, such as the average number of faults per run, and whether the runs reached

@@ -63,7 +63,7 @@ func Run(p *Plan, o RunOptions) *Result {
 	return w.result()
 }
 
-// schedulePlan plants everything that is planned.
+// schedulePlan creates the hosts and clients, and schedules all calls, faults and admin requests of the plan.
 func (w *world) schedulePlan() {
 	p := w.plan
 	for k := range p.Servers {

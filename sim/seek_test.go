@@ -10,9 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var simSeek = flag.Uint64("sim.seek", 0, "the first of -sim.runs seeds to be run one after the other until one fails, for make mutants")
+var simSeek = flag.Uint64("sim.seek", 0, "run -sim.runs seeds from this one until one fails (used by make mutants)")
 
-// What `make mutants` runs, once with each known bug: it says which seed it begins, and at last which one has failed.
+// `make mutants` runs this test once for each known bug. The test prints each seed before it runs, and finally the
+// first failure.
 func TestSearchForTheFirstFailingSeed(t *testing.T) {
 	if *simSeek == 0 {
 		t.Skip("this is for make mutants")
@@ -29,7 +30,7 @@ func TestSearchForTheFirstFailingSeed(t *testing.T) {
 	fmt.Fprintln(os.Stdout, "none")
 }
 
-// runSeedCatchingPanic runs a seed. Code that panics has failed.
+// runSeedCatchingPanic runs one seed, and reports a panic as a failure.
 func runSeedCatchingPanic(seed uint64) (f *Failure) {
 	defer func() {
 		if what := recover(); what != nil {

@@ -28,7 +28,7 @@ var shapeNames = [shapeCount]string{ShapeNone: "none", ShapeInstall: "installs o
 // String returns the shape's name.
 func (s Shape) String() string { return shapeNames[s] }
 
-// chooseShape gives a plan its shape, before its calls and faults are planned.
+// chooseShape chooses the plan's shape and adjusts the settings to it. It must run before calls and faults are added.
 func (p *Plan) chooseShape(r *rand.Rand) {
 	p.Shape = pick(r, ShapeNone, ShapeNone, ShapeNone, ShapeNone, ShapeNone, ShapeNone, ShapeNone, ShapeInstall, ShapeFill, ShapeForget)
 	if p.Lossy {
@@ -37,7 +37,7 @@ func (p *Plan) chooseShape(r *rand.Rand) {
 	switch p.Shape {
 	case ShapeInstall:
 		p.Servers, p.Groups = pick(r, 3, 5, 5), 1
-		// So much comes together while a server is away, and twice that while its saves hang.
+		// The log grows by about this much while a server is cut off, and by twice as much while its saves hang.
 		p.SnapshotLogBytes = int64(float64(pick(r, 4000, 8000, 12000)) * p.ElectionTimeoutMax.Seconds())
 		p.SnapshotKeepBytes, p.StateBytes = 1, 0
 		p.InflightMessagesMax = pick(r, 4, 256)
@@ -49,7 +49,7 @@ func (p *Plan) chooseShape(r *rand.Rand) {
 	}
 }
 
-// addShapeFaults plants what a shape needs, over and over.
+// addShapeFaults adds the shape's sequence of faults, repeated throughout the fault phase.
 func (p *Plan) addShapeFaults(r *rand.Rand) {
 	timeout := p.ElectionTimeoutMax
 	step := 10 * timeout
@@ -61,7 +61,7 @@ func (p *Plan) addShapeFaults(r *rand.Rand) {
 		case ShapeInstall:
 			away := timeout + randomDuration(r, 2*timeout)
 			p.addFault(Fault{At: at, Kind: FaultRejoin, Server: leaderServer, For: away})
-			for range 8 { // which only the one has that is cut off
+			for range 8 { // These commands reach only the log of the cut-off leader.
 				p.Calls = append(p.Calls, p.randomCall(r, at+randomDuration(r, timeout/4), r.IntN(len(p.Clients)), keysMax))
 			}
 			p.addFault(Fault{At: at + away - randomDuration(r, timeout/4), Kind: FaultLoss, X: 0.1 + 0.3*r.Float64(), For: 2 * away})
@@ -81,5 +81,5 @@ func (p *Plan) addShapeFaults(r *rand.Rand) {
 	}
 }
 
-// addFault plans a fault that chance did not.
+// addFault adds a fault to the plan.
 func (p *Plan) addFault(f Fault) { p.Faults = append(p.Faults, f) }

@@ -12,7 +12,7 @@ func Shrink(p *Plan, r *Result, runs int) (*Plan, *Result) {
 	return shrink(p, r, runs, new(atomic.Bool))
 }
 
-// shrink is Shrink that makes no further run once stop is set.
+// shrink is like Shrink, but starts no further run once stop is set.
 func shrink(p *Plan, r *Result, runs int, stop *atomic.Bool) (*Plan, *Result) {
 	s := &shrinker{plan: p, result: r, runsLeft: runs, stop: stop}
 	for before := -1; before != s.improvements && s.runsLeft > 0; {
@@ -30,12 +30,12 @@ func shrink(p *Plan, r *Result, runs int, stop *atomic.Bool) (*Plan, *Result) {
 type shrinker struct {
 	plan         *Plan
 	result       *Result
-	runsLeft     int // that may still be made
+	runsLeft     int
 	stop         *atomic.Bool
-	improvements int // how often a smaller plan was found
+	improvements int // number of times that a smaller plan was found
 }
 
-// try runs a plan and keeps it if it breaks the same rule.
+// try runs a plan, and keeps it if it breaks the same rule.
 func (s *shrinker) try(p *Plan) bool {
 	if s.stop.Load() {
 		s.runsLeft = 0
@@ -59,7 +59,7 @@ func (p *Plan) clone() *Plan {
 	return &c
 }
 
-// shorten ends the first phase where it failed, and drops what comes later.
+// shorten ends the fault phase at the time of the failure, and drops all later events.
 func (s *shrinker) shorten() {
 	at := s.result.Failure.At
 	if at >= s.plan.Trouble {
@@ -73,12 +73,12 @@ func (s *shrinker) shorten() {
 	s.try(c)
 }
 
-// removeFaults leaves out faults, many at a time first.
+// removeFaults tries to remove faults, in large chunks first.
 func (s *shrinker) removeFaults() {
 	removeElements(s, func(p *Plan) *[]Fault { return &p.Faults })
 }
 
-// removeAdminRequests leaves out orders, and what waits for the stages of those that are left.
+// removeAdminRequests tries to remove admin requests, and then the stage faults of the remaining ones.
 func (s *shrinker) removeAdminRequests() {
 	removeElements(s, func(p *Plan) *[]AdminRequest { return &p.Orders })
 	for i := range s.plan.Orders {
@@ -117,7 +117,7 @@ func (s *shrinker) removeServers() {
 	}
 }
 
-// removeGroups leaves one group, and those who ask it.
+// removeGroups tries to keep only the first group and its calls.
 func (s *shrinker) removeGroups() {
 	if s.plan.Groups == 1 {
 		return

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A network in which every message takes longer than servers wait for a leader breaks a rule whatever else happens, so
-// that everything else can be left out.
+// Every message takes longer than the election timeout, so the run fails whatever else happens. Shrinking can therefore
+// remove everything else.
 func TestShrinkingRemovesIrrelevantFaultsCallsAndServers(t *testing.T) {
 	p := NewPlan(3)
 	p.Lossy, p.Servers, p.DelayMax = false, 5, 40*p.ElectionTimeoutMax
@@ -40,19 +40,20 @@ func TestEveryRuleHasAUniqueNumber(t *testing.T) {
 	}
 }
 
-// What the oracle of the application says must not be taken on trust: a history in which a read sees a value that was
-// replaced before it began has no explanation, and one in which the write was still under way has.
+// The linearizability check must work without the oracle's execution order. A read that returns a value that was
+// overwritten before the read began is illegal. The same read is legal if the write was still in progress.
 func TestLinearizabilityCheckFindsAStaleRead(t *testing.T) {
 	for _, c := range []struct {
 		name                 string
-		returned, executedAt time.Duration // executedAt 0: nobody saw when
+		returned, executedAt time.Duration // executedAt is 0 if the time of execution is unknown
 		broken               bool
 	}{
 		{"a read after the write", 20, 0, true},
 		{"a read after the write, with its moment", 20, 15, true},
 		{"a read beside the write", 50, 0, false},
 		{"a read beside the write, and before its moment", 50, 35, false},
-		{"a read beside the write, which was executed before", 50, 20, false}, // no client could know
+		// Clients cannot observe the time of execution.
+		{"a read beside the write, which was executed before", 50, 20, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := newWorld(NewPlan(1))

@@ -14,14 +14,14 @@ import (
 )
 
 var (
-	simRuns        = flag.Int("sim.runs", 0, "how many seeds are run, if not the usual number")
-	simFrom        = flag.Uint64("sim.from", 1, "the first of them")
-	simSeed        = flag.Uint64("sim.seed", 0, "one seed to be run alone, with its story")
-	simFailuresMax = flag.Int("sim.failures", 1, "after how many failures no further seed is begun")
-	simQuiet       = flag.Bool("sim.quiet", false, "no story of a seed, only what came of it")
+	simRuns        = flag.Int("sim.runs", 0, "number of seeds to run (0 selects the default)")
+	simFrom        = flag.Uint64("sim.from", 1, "first seed to run")
+	simSeed        = flag.Uint64("sim.seed", 0, "run only this seed and print its trace")
+	simFailuresMax = flag.Int("sim.failures", 1, "stop after this many failures")
+	simQuiet       = flag.Bool("sim.quiet", false, "with -sim.seed, print only the result")
 )
 
-// A run makes much garbage and holds little: four times as much of it as Go lets lie takes a quarter of the time away.
+// Runs create much garbage but keep little memory alive. GOGC=400 makes them about a quarter faster.
 func TestMain(m *testing.M) {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(400)
@@ -29,10 +29,10 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// progressLineWidth is how much of a line of progress is shown, so that the next one covers it.
+// progressLineWidth is the fixed width of a progress line, so that each line overwrites the previous one.
 const progressLineWidth = 190
 
-// defaultRuns is how many seeds go test runs.
+// defaultRuns is the number of seeds that go test runs.
 const defaultRuns = 300
 
 func TestNoSeedBreaksARule(t *testing.T) {
@@ -68,12 +68,12 @@ func TestNoSeedBreaksARule(t *testing.T) {
 	}
 }
 
-// reportFailure shrinks a failure and tells its story.
+// reportFailure shrinks a failed seed and writes its trace to a file.
 func reportFailure(t *testing.T, seed uint64) {
 	plan := NewPlan(seed)
 	r := Run(plan, RunOptions{})
 	if r.Failure == nil {
-		t.Errorf("seed %d fails in one run and not in the next: something in it is left to chance", seed)
+		t.Errorf("seed %d failed once and passed when repeated: the simulation is not deterministic", seed)
 		return
 	}
 	t.Errorf("seed %d: %v", seed, r.Failure)
@@ -83,7 +83,7 @@ func reportFailure(t *testing.T, seed uint64) {
 	if err := os.WriteFile(file, []byte(r.Story), 0o600); err != nil {
 		t.Error(err)
 	}
-	t.Logf("shrunk: %v\n%v\nits story is in %s, the whole one is told by: go test ./sim -run TestNoSeed -sim.seed=%d -v", r.Failure, small, file, seed)
+	t.Logf("shrunk: %v\n%v\nits trace is in %s; to print the trace of the original plan, run: go test ./sim -run TestNoSeed -sim.seed=%d -v", r.Failure, small, file, seed)
 }
 
 func runSingleSeed(t *testing.T, seed uint64) {
@@ -97,7 +97,7 @@ func runSingleSeed(t *testing.T, seed uint64) {
 	}
 	less := ""
 	if !*simQuiet {
-		less = fmt.Sprintf("\nWithout the story above: make sim SEED=%d QUIET=1", seed)
+		less = fmt.Sprintf("\nWithout the trace: make sim SEED=%d QUIET=1", seed)
 	}
 	t.Log(r.Verdict(plan) + less)
 }
@@ -122,8 +122,8 @@ func TestSameSeedProducesAnIdenticalTrace(t *testing.T) {
 	for seed := uint64(1); seed <= 12; seed++ {
 		one, two := Run(NewPlan(seed), RunOptions{Story: true}), Run(NewPlan(seed), RunOptions{Story: true})
 		require.Equal(t, one.Digest, two.Digest, "seed %d", seed)
-		require.True(t, one.Story == two.Story, "seed %d tells two stories", seed)
+		require.True(t, one.Story == two.Story, "seed %d produces two different traces", seed)
 		quiet := Run(NewPlan(seed), RunOptions{})
-		require.Equal(t, one.Digest, quiet.Digest, "seed %d does something else while nobody looks", seed)
+		require.Equal(t, one.Digest, quiet.Digest, "seed %d behaves differently without a trace", seed)
 	}
 }

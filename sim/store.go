@@ -15,28 +15,28 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// store is what of a server outlives its processes: a disk with the files of its snapshots, and a log, which is in memory
-// and knows what a crash leaves of it, or stands in segments on that same disk, byte by byte.
+// store is the part of a server that outlives its processes: a disk with the snapshot files, and a log. The log is
+// either in memory, where it simulates crashes itself, or in segment files on the same disk.
 type store struct {
 	w             *world
 	identity      persistentlog.Identity
 	disk          *disk
-	memoryLog     *memlog.Log // nil: the log is on the disk
+	memoryLog     *memlog.Log // nil if the log is on the disk
 	salts         *rand.ChaCha8
-	machineStores []*machineStore // of the machines of each group; none: they have no storage
+	machineStores []*machineStore // the own storage of each group's state machine; empty unless the plan is durable
 
-	segmentLog *seglog.Log // of the process that has it open
+	segmentLog *seglog.Log // the log on the disk, as opened by the current process
 	files      *persistentlog.Files
 }
 
 // The directories of a store.
 const (
 	logDir       = "log"
-	segmentsDir  = "segments" // in logDir
+	segmentsDir  = "segments" // a subdirectory of logDir
 	snapshotsDir = "snapshots"
 )
 
-// formatStore makes a new, empty store.
+// formatStore creates a new, empty store.
 func (w *world) formatStore(identity persistentlog.Identity) *store {
 	s := &store{w: w, identity: identity, disk: newDisk()}
 	for range w.plan.Groups {
@@ -64,7 +64,7 @@ func (s *store) options() seglog.Options {
 	}
 }
 
-// open is what a process does with it first.
+// open opens the snapshot files and the log, as a starting process does.
 func (s *store) open() error {
 	dir, err := vfsdir.New(s.disk, snapshotsDir)
 	if err != nil {
@@ -82,7 +82,7 @@ func (s *store) open() error {
 	return err
 }
 
-// log is the open log.
+// log returns the open log.
 func (s *store) log() persistentlog.PersistentLog {
 	if s.memoryLog != nil {
 		return memLog{s.memoryLog, s.disk}
@@ -90,7 +90,7 @@ func (s *store) log() persistentlog.PersistentLog {
 	return s.segmentLog
 }
 
-// memLog is a log in memory of which a disk knows when it is read.
+// memLog is an in-memory log whose reads are counted by a disk, so that disk faults can delay them.
 type memLog struct {
 	*memlog.Log
 	d *disk
@@ -102,8 +102,8 @@ func (l memLog) Blocks(group raft.GroupID, from, to raft.Index, maxBytes int) ([
 	return l.Log.Blocks(group, from, to, maxBytes)
 }
 
-// sync ends a call of Save: only now is what was written durable, if nothing has gone wrong since. A log in segments has
-// synced before its Save returned.
+// sync completes a call of Save on an in-memory log, and makes the writes durable unless the log has failed since. A
+// segment log has already synced inside Save.
 func (s *store) sync() error {
 	switch {
 	case s.memoryLog == nil:
@@ -113,10 +113,10 @@ func (s *store) sync() error {
 	default:
 		s.memoryLog.Sync()
 	}
-	return s.memoryLog.Save(nil) // which fails if something has fenced the log before it was synced
+	return s.memoryLog.Save(nil) // The empty save fails if the log has failed before the sync.
 }
 
-// crash loses power: what was not synced is gone in part.
+// crash returns the store as it is after a power cut, which loses some unsynced writes.
 func (s *store) crash() *store {
 	c := &store{w: s.w, identity: s.identity, disk: s.disk.crash(s.w.diskRand), salts: s.salts}
 	for _, v := range s.machineStores {
@@ -124,14 +124,15 @@ func (s *store) crash() *store {
 	}
 	if s.memoryLog != nil {
 		if s.disk.fakedSyncs > 0 && !c.disk.lostFakedSyncs {
-			s.memoryLog.Sync() // it has told the truth after all
+			s.memoryLog.Sync() // The disk kept its writes despite the faked syncs, so the log must keep them too.
 		}
 		c.memoryLog = s.memoryLog.CrashCopy(s.w.diskRand.Uint64())
 	}
 	return c
 }
 
-// kill ends the process that has the store open. The system that its disk belongs to goes on.
+// kill returns the store as it is after the process was killed. The operating system keeps running, so the disk loses
+// nothing.
 func (s *store) kill() *store {
 	c := &store{w: s.w, identity: s.identity, disk: s.disk, salts: s.salts}
 	full := c.disk.full
@@ -143,15 +144,16 @@ func (s *store) kill() *store {
 	return c
 }
 
-// hasFailedWrite reports whether a write has failed, which the log may still be about to tell.
+// hasFailedWrite reports whether a write has failed. The log may not have reported the failure yet.
 func (s *store) hasFailedWrite() bool {
 	return s.disk.mutationFailed || s.memoryLog != nil && s.memoryLog.Save(nil) != nil
 }
 
-// lostPower reports whether the power has gone in the middle of something.
+// lostPower reports whether the power has failed during a disk call.
 func (s *store) lostPower() bool { return s.disk.afterPowerCut != nil }
 
-// injectLogError has a call of the log fail: the n-th of its kind or, on a disk, the n-th change or read.
+// injectLogError makes a log call fail. For an in-memory log, that is the Nth call of the fault's kind. For a segment
+// log, it is the Nth write, sync or read on the disk.
 func (s *store) injectLogError(f *Fault) {
 	switch {
 	case s.memoryLog != nil:
@@ -163,7 +165,7 @@ func (s *store) injectLogError(f *Fault) {
 			s.disk.failAt(0, false)
 			s.disk.syncFailCountdown, s.disk.syncFailSuffix, s.disk.rand = f.N, ".segment", s.w.diskRand
 		}
-		if f.X < 0.25 { // and the power goes soon after, for those who went on
+		if f.X < 0.25 { // A power cut follows soon, to expose code that continues after the error.
 			s.disk.countdownAfterFailure, s.disk.rand = 1+s.w.diskRand.IntN(8), s.w.diskRand
 		}
 	}
@@ -173,7 +175,7 @@ var memCalls = map[FaultKind]memlog.Call{
 	FaultSaveError: memlog.CallSave, FaultCompactError: memlog.CallCompact, FaultReadError: memlog.CallBlocks,
 }
 
-// clearFaults ends what was to fail.
+// clearFaults cancels all scheduled faults of the disk and the log.
 func (s *store) clearFaults() {
 	s.disk.clearFaults()
 	if s.memoryLog != nil {
@@ -185,8 +187,8 @@ func (s *store) clearFaults() {
 
 var errDecayed = fmt.Errorf("%w: simulated bit rot", persistentlog.ErrDamaged)
 
-// corruptLog damages something that was promised to be kept, and reports whether there was anything. In segments that is a bit
-// somewhere, which may have been of no use any more.
+// corruptLog damages durable log data, and reports whether there was any. In a segment log it flips a random bit, which
+// may belong to data that is no longer needed.
 func (s *store) corruptLog() bool {
 	if s.memoryLog != nil {
 		s.memoryLog.Fail(memlog.CallBlocks, 1, errDecayed)
@@ -196,7 +198,7 @@ func (s *store) corruptLog() bool {
 	return len(names) > 0 && s.disk.flipBit(names[s.w.diskRand.IntN(len(names))], s.w.diskRand)
 }
 
-// segmentsNode is the directory of a log's segments.
+// segmentsNode returns the directory that holds the log's segments.
 func (s *store) segmentsNode() *inode {
 	n, err := s.disk.find(logDir + "/" + segmentsDir)
 	if err != nil {
@@ -206,7 +208,7 @@ func (s *store) segmentsNode() *inode {
 	return n
 }
 
-// setFull says whether nothing more fits on the disk. A log in memory has no size; its next save fails.
+// setFull sets whether the disk is full. An in-memory log has no size, so its next save fails instead.
 func (s *store) setFull(is bool) {
 	s.disk.full = is
 	if s.memoryLog != nil && is {
@@ -214,7 +216,8 @@ func (s *store) setFull(is bool) {
 	}
 }
 
-// injectStartError makes a start fail that is to fail, and returns why it and the life after it may.
+// injectStartError schedules a disk error for the coming start, if call is not zero. It returns the error with which
+// the start or the process may fail, or nil.
 func (s *store) injectStartError(call int, once bool) error {
 	switch {
 	case call > 0 && call%2 == 1:
@@ -229,7 +232,7 @@ func (s *store) injectStartError(call int, once bool) error {
 	return errDisk
 }
 
-// filesIn returns the names of the files in one of the directories.
+// filesIn returns the paths of the files in a directory of the store.
 func (s *store) filesIn(dir string) (names []string) {
 	for _, name := range s.disk.files() {
 		if strings.HasPrefix(name, dir+"/") {

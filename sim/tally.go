@@ -1,6 +1,6 @@
 package sim
 
-// A tally counts what happened in one run or in many, by kind.
+// eventCounts counts the faults and situations of one or more runs, by kind.
 type eventCounts struct {
 	faults     [faultKinds]int
 	situations [situationCount]int
@@ -15,8 +15,8 @@ func (t *eventCounts) add(o *eventCounts) {
 	}
 }
 
-// exportedCounts returns the counts that the exported fields have room for. Their lengths are part of their types, so they do not
-// grow when the simulator learns a new kind.
+// exportedCounts returns the counts that fit into the exported arrays. The array lengths are part of the public API, so
+// they cannot grow when a kind is added.
 func (t *eventCounts) exportedCounts() (byKind [43]int, coverage Coverage) {
 	copy(byKind[:], t.faults[:])
 	copy(coverage[:], t.situations[:])

@@ -2,8 +2,9 @@ package sim
 
 import "github.com/oarlock/oarlock/raft"
 
-// convergenceCondition returns what says in what the members of a group differ still. Clients keep their sessions, so that a group is never quiet:
-// members are together when each has executed what its leader held as this was called, or led first after that.
+// convergenceCondition returns a condition for waitFor that describes how the members of a group still differ. A group
+// is never completely idle, because clients keep their sessions alive. The members therefore count as converged once
+// each has executed the log that the leader had when the condition first saw it.
 func (w *world) convergenceCondition() func() string {
 	targets := make([]raft.Index, len(w.oracle.groups))
 	return func() string {
@@ -24,7 +25,8 @@ func (w *world) convergenceCondition() func() string {
 	}
 }
 
-// laggingMember says which member of a group has not executed everything to an index, or differs from its leader.
+// laggingMember names a member of group g that has not executed the log up to target, or that differs from the leader.
+// It returns "" if there is none.
 func (w *world) laggingMember(g int, leader *replica, want *replicaState, target raft.Index) string {
 	if want.membership.Changing() {
 		return "a membership change is in progress: " + describeMembership(want.membership)
@@ -42,7 +44,8 @@ func (w *world) laggingMember(g int, leader *replica, want *replicaState, target
 		switch {
 		case !got.membership.Equal(want.membership):
 			return sprintf("server %v uses the membership %s, but the leader uses %s", h, describeMembership(got.membership), describeMembership(want.membership))
-		case got.applied < target, r.core.Status().Applied < target: // the second is later where a snapshot is yet to be restored
+		// The second index lags behind the first while a snapshot is waiting to be restored.
+		case got.applied < target, r.core.Status().Applied < target:
 			return sprintf("server %v has log entries up to %d, committed %d, applied %d, but the leader has entries up to %d, committed %d",
 				h, got.next-1, got.commit, got.applied, want.next-1, want.commit)
 		case got.applied == want.applied && r.machine.hash() != leader.machine.hash():

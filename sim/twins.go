@@ -6,20 +6,22 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// duplicateIDScenario is a plot around the joint phase of a replacement, in which two servers of one id have a vote: the one with the old store and
-// the one with the new. What the leader is answered and what it sends is lost, and of all others only the twins get to ask for
-// votes, neither of them the other. When both stand in one term, everybody is asked by the one and then by the other.
+// duplicateIDScenario tests the joint phase of a replacement, in which two voters have the same id: one with the old
+// store and one with the new store. The leader's messages and the responses to it are dropped. Only the pair may
+// request votes, and not from each other. When both are candidates in the same term, every other voter receives the
+// request of one and then that of the other.
 type duplicateIDScenario struct {
 	w            *world
 	group        int
 	leader       *host
 	pair         [2]*host
-	pairIsJoint  bool // everybody goes by the joint membership
+	pairIsJoint  bool // both servers of the pair use the joint membership
 	heldRequests [2][]raft.Message
-	pollsLeft    int // so often it is still looked
+	pollsLeft    int // remaining polls before the scenario gives up
 }
 
-// startDuplicateIDScenario begins the plot where a leader has just begun a joint phase with two stores of one id.
+// startDuplicateIDScenario starts a duplicateIDScenario if the leader has just entered a joint phase with two stores
+// for one id.
 func (o *groupOracle) startDuplicateIDScenario(r *replica, st *replicaState) {
 	w := o.w
 	if o.duplicateIDScenarioRan || w.net.scenario != nil || w.faultsEnded || st.role != raft.RoleLeader || !st.membership.Joint() || st.membershipIndex <= st.commit {
@@ -71,7 +73,7 @@ func (p *duplicateIDScenario) intercept(from *host, m *raft.Message) bool {
 	return false
 }
 
-// poll does what is next, as soon as its time has come.
+// poll advances the scenario to its next stage when the conditions for that stage are met.
 func (p *duplicateIDScenario) poll() {
 	w := p.w
 	if w.faultsEnded || w.net.scenario != p {
@@ -91,7 +93,7 @@ func (p *duplicateIDScenario) poll() {
 	w.after(w.plan.StepMax/2, p.poll)
 }
 
-// pairUsesJointMembership reports whether the twins know of the joint phase.
+// pairUsesJointMembership reports whether both servers of the pair have the joint membership.
 func (p *duplicateIDScenario) pairUsesJointMembership() bool {
 	for _, h := range p.pair {
 		if !h.replicas[p.group].seen.membership.Joint() {
@@ -101,7 +103,7 @@ func (p *duplicateIDScenario) pairUsesJointMembership() bool {
 	return true
 }
 
-// deliverRequests brings the requests of both.
+// deliverRequests delivers the held vote requests of both candidates.
 func (p *duplicateIDScenario) deliverRequests() {
 	w := p.w
 	w.net.scenario = nil

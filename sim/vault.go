@@ -10,25 +10,26 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// machineStore is the storage of a machine that has one of its own: transactions, of which the last ones may not be durable yet.
+// machineStore is the own storage of a durable state machine. It holds transactions, the latest of which may not be
+// durable yet.
 type machineStore struct {
 	durable storedState
 	pending []transaction
 	rand    *rand.Rand
 }
 
-// storedState is what a machine with storage of its own keeps.
+// storedState is the data that a durable state machine keeps in its own storage.
 type storedState struct {
 	machine machine
 	index   uint64
 	records map[string][]byte
 }
 
-// transaction is what one batch has changed.
+// transaction holds the changes of one batch.
 type transaction struct {
 	machine         machine
 	index           uint64
-	replacesRecords bool // the records are all there are
+	replacesRecords bool // the records replace all existing records
 	records         []statemachine.Record
 }
 
@@ -48,7 +49,7 @@ func (s *storedState) apply(t *transaction) {
 	}
 }
 
-// commit takes a transaction, and makes it durable with those before it some time or other.
+// commit adds a transaction. At random, it also makes all pending transactions durable.
 func (v *machineStore) commit(t transaction) {
 	for i := range t.records {
 		t.records[i].Key, t.records[i].Value = slices.Clone(t.records[i].Key), slices.Clone(t.records[i].Value)
@@ -60,7 +61,7 @@ func (v *machineStore) commit(t transaction) {
 	}
 }
 
-// sync makes so many transactions durable.
+// sync makes the first n pending transactions durable.
 func (v *machineStore) sync(n int) {
 	for i := range v.pending[:n] {
 		v.durable.apply(&v.pending[i])
@@ -68,7 +69,7 @@ func (v *machineStore) sync(n int) {
 	v.pending = slices.Delete(v.pending, 0, n)
 }
 
-// crash returns what a power cut leaves: the transactions that are durable, and some more in their order.
+// crash returns the storage after a power cut: the durable transactions, and a random prefix of the pending ones.
 func (v *machineStore) crash() *machineStore {
 	c := &machineStore{durable: v.durable, pending: slices.Clone(v.pending), rand: v.rand}
 	c.durable.records = maps.Clone(c.durable.records)
@@ -77,7 +78,7 @@ func (v *machineStore) crash() *machineStore {
 	return c
 }
 
-// open makes a machine of what is there, and returns up to which index it has come.
+// open loads the stored state into m, and returns the index of that state.
 func (v *machineStore) open(m *machine) raft.Index {
 	if v.durable.index != 0 {
 		m.o.w.countSituation(sawMachineResumed)
@@ -88,16 +89,16 @@ func (v *machineStore) open(m *machine) raft.Index {
 	return raft.Index(v.durable.index)
 }
 
-// clone copies a machine with its lists.
+// clone returns a copy of the state machine that later changes do not affect.
 func (m *machine) clone() machine {
 	c := *m
 	for k := range c.cells {
-		c.cells[k].list = slices.Clip(c.cells[k].list) // lists only grow
+		c.cells[k].list = slices.Clip(c.cells[k].list) // Lists only grow, so clipping the capacity is enough.
 	}
 	return c
 }
 
-// durableMachine is the simulated application with storage of its own.
+// durableMachine is the simulator's state machine with its own storage.
 type durableMachine struct {
 	*machine
 	v *machineStore

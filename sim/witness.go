@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// checkSentMessage holds what a message claims against the sender's disk, at the moment when it leaves.
+// checkSentMessage checks, at the moment of sending, that the sender's disk supports everything that a message claims.
 func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	w, hard := o.w, r.log.durable.hard
 	o.messages++
@@ -27,13 +27,13 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 		claims = 0
 	case raft.MessagePreVoteResponse:
 		if !m.Reject {
-			claims = 0 // it repeats the candidate's proposal
+			claims = 0 // A granted pre-vote repeats the term that the candidate proposed.
 		}
 	}
 	if claims > hard.Term {
 		w.fail(checkVoteDurable, "server %v group %d sends %s of term %d, but has saved only term %d", r.h, o.group, m.Type, m.Term, hard.Term)
 	}
-	// An answer that a turn makes before it takes the vote from a server is for one that has it.
+	// The previous membership counts too, because a turn can create a message for a voter and then demote that voter.
 	if votes := r.seen.membership.IsVoter(m.To, m.ToStore) || r.previousMembership.IsVoter(m.To, m.ToStore); !votes &&
 		m.Type == raft.MessageAppendRequest && m.Next > max(m.First, m.Commit+1) {
 		w.fail(checkLearners, "server %v group %d sends entries up to %d to server %d, a learner, but has committed only %d", r.h, o.group, m.Next-1, m.To, m.Commit)
@@ -69,7 +69,7 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	}
 }
 
-// checkLostLogMessage looks at what a server says whose log was lost.
+// checkLostLogMessage checks that a server with lost log entries does not vote, acknowledge entries or lead.
 func (o *groupOracle) checkLostLogMessage(r *replica, m *raft.Message) {
 	switch m.Type {
 	case raft.MessageVoteResponse, raft.MessagePreVoteResponse:
@@ -77,7 +77,7 @@ func (o *groupOracle) checkLostLogMessage(r *replica, m *raft.Message) {
 			return
 		}
 	case raft.MessageAppendResponse:
-		if m.Reject && m.Round == 0 { // to a leader whose term is over; it confirms nothing
+		if m.Reject && m.Round == 0 { // This rejects a leader of an earlier term, and confirms nothing.
 			return
 		}
 	case raft.MessageVoteRequest, raft.MessagePreVoteRequest, raft.MessageAppendRequest, raft.MessageHeartbeatRequest,
@@ -88,7 +88,7 @@ func (o *groupOracle) checkLostLogMessage(r *replica, m *raft.Message) {
 	o.w.fail(checkLostLogAbstains, "server %v group %d has lost log entries, but sends %s of term %d to server %d", r.h, o.group, m.Type, m.Term, m.To)
 }
 
-// checkAcknowledgement looks whether a match stands on the sender's disk and is the leader's.
+// checkAcknowledgement checks that an acknowledged entry is on the sender's disk and equals the leader's entry.
 func (o *groupOracle) checkAcknowledgement(r *replica, m *raft.Message) {
 	disk := &r.log.durable
 	if m.Match >= disk.next() {
@@ -109,7 +109,7 @@ func (o *groupOracle) checkAcknowledgement(r *replica, m *raft.Message) {
 	}
 }
 
-// observeTurn counts what a turn shows.
+// observeTurn counts the situations in a turn, and checks and traces the turn's events.
 func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacore.Work) {
 	w := o.w
 	if st.role == raft.RoleLeader && r.seen.role != raft.RoleLeader {
@@ -161,14 +161,15 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 	}
 }
 
-// checkDroppedMessage looks at a message that was dropped for what is in it. Where no fault has spoiled or misrouted any, somebody has sent it so.
+// checkDroppedMessage handles a message that was dropped as malformed. Unless a fault has corrupted or misrouted
+// messages, the sender is at fault and the run fails.
 func (o *groupOracle) checkDroppedMessage(r *replica, from raft.ServerID, why string) {
 	if w := o.w; w.counts.faults[FaultGarbage] == 0 && w.counts.faults[FaultMisroute] == 0 {
 		w.fail(checkWellFormed, "server %v group %d drops a message of server %d: %s", r.h, o.group, from, why)
 	}
 }
 
-// checkReportedProblem looks whether a replica had to do without a snapshot that no fault has touched.
+// checkReportedProblem fails the run if a replica cannot read a snapshot that no fault has damaged.
 func (o *groupOracle) checkReportedProblem(r *replica, err error) {
 	text := firstLine(err)
 	missed := strings.Contains(text, "so the older one") || strings.Contains(text, "cannot be read")
@@ -193,7 +194,7 @@ func (w *world) countTrace(t *raft.Trace) {
 	}
 }
 
-// observeChunkRequest looks at a request of a transfer.
+// observeChunkRequest counts a resumed transfer, which is one whose first request has an offset.
 func (o *groupOracle) observeChunkRequest(r *replica, request transport.ChunkRequest) {
 	if r.seen.observedFetch != r.fetch {
 		r.seen.observedFetch = r.fetch
@@ -203,7 +204,7 @@ func (o *groupOracle) observeChunkRequest(r *replica, request transport.ChunkReq
 	}
 }
 
-// observeFinishedJob looks at a job that has ended.
+// observeFinishedJob counts and traces a finished job.
 func (o *groupOracle) observeFinishedJob(r *replica, j replicacore.Job) {
 	w := o.w
 	if _, ok := j.(*replicacore.FillJob); ok {
@@ -217,7 +218,7 @@ func (o *groupOracle) observeFinishedJob(r *replica, j replicacore.Job) {
 	}
 }
 
-// describeMessage puts a message into words.
+// describeMessage formats a message for the trace.
 func describeMessage(m *raft.Message, lost bool) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s term %d", m.Type, m.Term)

@@ -9,38 +9,38 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// world is a cluster, its clients and the time that they share. Everything in it happens on one goroutine.
+// world is one simulated cluster, with its clients and their shared virtual time. It runs on a single goroutine.
 type world struct {
 	plan        *Plan
-	now         time.Duration // true time; servers' clocks may differ
+	now         time.Duration // the true time; the servers' clocks may differ from it
 	events      eventHeap
 	eventCount  uint64
-	digest      uint64 // of all that happened, in order
+	digest      uint64 // a hash of all events so far, in order
 	steps       uint64
-	hosts       []*host // by number, from 1; the founders come first
+	hosts       []*host // hosts[0] is host 1; the initial members come first
 	clients     []*simClient
 	repairs     []*repair
 	net         *network
 	oracle      *oracle
 	operator    operator
-	adminCounts [adminKinds]int // that were given
-	faultsEnded bool            // phase two: nothing goes wrong any more
-	faults      int             // that came to pass
+	adminCounts [adminKinds]int // number of admin requests sent, by kind
+	faultsEnded bool            // the recovery phase has begun
+	faults      int             // number of faults that were injected
 	counts      eventCounts
-	fullTrace   *strings.Builder // nil: nobody reads it
-	userTrace   *strings.Builder // the plain story of a run of a user's machine
+	fullTrace   *strings.Builder // nil if the run is not traced
+	userTrace   *strings.Builder // nil unless a run of a user's state machine is traced
 	failure     *Failure
-	userOracle  *userOracle // nil: no user's machine is tested
+	userOracle  *userOracle // nil unless the run tests a user's state machine
 
 	// delayedUntil is the time at which the last save, apply or query that a fault has delayed completes.
 	delayedUntil time.Duration
 
-	// Streams of random numbers, each for a part of its own, so that a fault less in one part disturbs the others
-	// less.
+	// Each part of the simulation has its own random stream, so that removing a fault from one part changes the other
+	// parts as little as possible.
 	jobRand, diskRand, netRand, clientRand *rand.Rand
 }
 
-// startTime is the time at which a world begins: not zero, because a time of zero means none.
+// startTime is the virtual time at which a run starts. It is not zero, because a zero time means "not set".
 const startTime = time.Hour
 
 func newWorld(p *Plan) *world {
@@ -57,14 +57,14 @@ func newWorld(p *Plan) *world {
 	return w
 }
 
-// event is something that will happen. Events of one moment happen in the order in which they were foreseen.
+// event is a scheduled action. Events with equal times run in the order in which they were scheduled.
 type event struct {
 	at     time.Duration
 	number uint64
 	do     func()
 }
 
-// eventHeap is a binary heap: container/heap would box every event.
+// eventHeap is a binary heap of events. It does not use container/heap, which would allocate for every event.
 type eventHeap []event
 
 func (e *event) before(o *event) bool {
@@ -107,16 +107,16 @@ func (h *eventHeap) pop() event {
 	return top
 }
 
-// after has something happen d from now.
+// after schedules do to run after d.
 func (w *world) after(d time.Duration, do func()) { w.at(w.now+max(0, d), do) }
 
-// at has something happen at a time, which is not past.
+// at schedules do to run at time t, or now if t is in the past.
 func (w *world) at(t time.Duration, do func()) {
 	w.eventCount++
 	w.events.push(event{at: max(t, w.now), number: w.eventCount, do: do})
 }
 
-// runUntil lets time pass until end, unless something fails before.
+// runUntil processes events until the time end, or until the run fails.
 func (w *world) runUntil(end time.Duration) {
 	for w.failure == nil && len(w.events) > 0 && w.events[0].at <= end {
 		e := w.events.pop()
@@ -131,19 +131,19 @@ func (w *world) runUntil(end time.Duration) {
 	}
 }
 
-// addToDigest takes something that happened into the digest.
+// addToDigest mixes a value into the digest of the run.
 func (w *world) addToDigest(v uint64) {
 	x := (w.digest ^ v) * 0x9e3779b97f4a7c15
 	w.digest = x ^ x>>29
 }
 
-// traceBoth writes a line of the story, and of the plain one if there is one.
+// traceBoth writes a line to the full trace and to the user trace.
 func (w *world) traceBoth(format string, args ...any) {
 	w.traceFull(format, args...)
 	w.traceUser(format, args...)
 }
 
-// fail ends the run. The first failure counts.
+// fail ends the run with a broken rule. Only the first failure is recorded.
 func (w *world) fail(check *check, format string, args ...any) {
 	if w.failure != nil {
 		return
@@ -154,7 +154,7 @@ func (w *world) fail(check *check, format string, args ...any) {
 
 // Failure is the rule that a run broke.
 type Failure struct {
-	Check int           // its number in the table of checks
+	Check int           // the number of the rule
 	Name  string        // the rule in words
 	At    time.Duration // virtual time since the run's beginning
 	Text  string        // what happened
@@ -165,8 +165,8 @@ func (f *Failure) Error() string {
 	return fmt.Sprintf("after %v: breaks check %d, %s: %s", f.At, f.Check, f.Name, f.Text)
 }
 
-// findHost returns the server with an id and a store; where no server has that store (it was formatted anew, or the sender knows
-// none), the first one with the id; nil if there is none.
+// findHost returns the host with the given id and store. If no host has that store, because it was wiped or the sender
+// does not know it, findHost returns the first host with the id. It returns nil if no host has the id.
 func (w *world) findHost(id raft.ServerID, store raft.StoreID) (found *host) {
 	for _, h := range w.hosts {
 		if h.id != id {
@@ -182,10 +182,10 @@ func (w *world) findHost(id raft.ServerID, store raft.StoreID) (found *host) {
 	return found
 }
 
-// chance draws from a stream.
+// chance returns true with probability p.
 func chance(r *rand.Rand, p float64) bool { return p > 0 && r.Float64() < p }
 
-// randomDuration draws a duration below d.
+// randomDuration returns a random duration in [0, d).
 func randomDuration(r *rand.Rand, d time.Duration) time.Duration {
 	if d <= 0 {
 		return 0
@@ -193,7 +193,7 @@ func randomDuration(r *rand.Rand, d time.Duration) time.Duration {
 	return time.Duration(r.Int64N(int64(d)))
 }
 
-// firstLine cuts a text that may hold a stack, which is not the same in every run.
+// firstLine returns the first line of an error. Later lines may hold a stack trace, which differs between runs.
 func firstLine(err error) string {
 	if err == nil {
 		return ""

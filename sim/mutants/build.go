@@ -9,15 +9,15 @@ import (
 	"strconv"
 )
 
-// builder compiles the tests of package sim, with a bug or without.
+// builder compiles the tests of package sim, with or without a known bug.
 type builder struct {
-	goTool string // the go command
-	root   string // of the module
-	dir    string // for what is built
+	goTool string // the path of the go command
+	root   string // the root directory of the module
+	dir    string // the directory for build output
 }
 
-// build returns the path of a test binary of package sim with a bug in it; nil: with none. The bug comes in by an overlay,
-// so that no file of the module is touched.
+// build compiles a test binary of package sim with the given bug, or with no bug if with is nil, and returns its path.
+// The bug is applied through a build overlay, so the module's files stay unchanged.
 func (b *builder) build(with *bug) (string, error) {
 	name := "sound"
 	var overlay []string
@@ -32,20 +32,22 @@ func (b *builder) build(with *bug) (string, error) {
 	binary := filepath.Join(b.dir, name+".test")
 	args := append([]string{"test", "-c", "-vet=off", "-p", "1", "-ldflags", "-s -w", "-o", binary}, overlay...)
 	c := exec.Command(b.goTool, append(args, "./sim")...)
-	c.Dir, c.Env = b.root, append(os.Environ(), "GOMAXPROCS=1", "GOGC=off", "GOMEMLIMIT=1GiB") // memory in exchange for time
+	// Trade memory for compile time.
+	c.Dir, c.Env = b.root, append(os.Environ(), "GOMAXPROCS=1", "GOGC=off", "GOMEMLIMIT=1GiB")
 	if out, err := c.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("%s does not compile: %w\n%s", name, err, out)
 	}
 	return binary, nil
 }
 
-// writeOverlay writes the changed files and the list of what stands for what.
+// writeOverlay writes the patched files and the overlay file that maps to them, and returns the path of the overlay
+// file.
 func (b *builder) writeOverlay(with *bug) (string, error) {
 	changed, err := with.apply(b.root)
 	if err != nil {
 		return "", err
 	}
-	dir := filepath.Join(b.dir, "_"+with.name) // which `./...` passes by, should it be left behind
+	dir := filepath.Join(b.dir, "_"+with.name) // The underscore makes `./...` skip the directory if it is left behind.
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}

@@ -19,13 +19,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// listedPackage is what the go command says of a package.
+// listedPackage is the output of go list for one package.
 type listedPackage struct {
 	ImportPath, Dir, Export string
 	GoFiles                 []string
 }
 
-// listPackages compiles what package sim is made of, from the cache as a rule, and returns it by folder and by import path.
+// listPackages compiles the dependencies of package sim, usually from the cache, and returns them by directory and by
+// import path.
 func listPackages(t *testing.T, root string) (byDir, byPath map[string]listedPackage) {
 	c := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles", "./sim")
 	c.Dir, c.Stderr = root, os.Stderr
@@ -43,7 +44,7 @@ func listPackages(t *testing.T, root string) (byDir, byPath map[string]listedPac
 	}
 }
 
-// typeCheck reports whether a package passes the compiler's checks with some of its files changed.
+// typeCheck type-checks a package with some of its files replaced.
 func typeCheck(root string, p listedPackage, byPath map[string]listedPackage, changed map[string]string) error {
 	fset := token.NewFileSet()
 	var files []*ast.File
@@ -73,7 +74,7 @@ func typeCheck(root string, p listedPackage, byPath map[string]listedPackage, ch
 	return err
 }
 
-// That a bug still applies and compiles is all that can be said without running it, and it is said within seconds.
+// Running all bugs is slow. This test takes seconds, and catches patches that no longer match the code.
 func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 	root, err := moduleRoot("go")
 	require.NoError(t, err)

@@ -10,32 +10,32 @@ import (
 	"time"
 )
 
-// search is one run of all bugs. It goes in rounds, each deeper than the one before, so that what is found soon is told soon,
-// and nothing that is easily found waits behind what is not.
+// search is one search for all known bugs. It runs in rounds with growing numbers of seeds, so that easy bugs are
+// reported early and do not wait for hard ones.
 type search struct {
 	o        options
 	b        builder
 	began    time.Time
-	seedsRun atomic.Uint64 // that were begun
+	seedsRun atomic.Uint64 // number of seeds started
 
 	mu             sync.Mutex
 	targets        []*target
 	errs           []error
-	found          int    // bugs found from every start
-	baselineResult string // what is known of the code without any bug
+	found          int    // number of bugs that were found from every starting seed
+	baselineResult string // a summary of the runs on the unchanged code
 	isTerminal     bool
 }
 
-// target is a bug and what is known of it.
+// target is a known bug and the progress of the search for it.
 type target struct {
 	bug
 	binary     string
-	detections []*detection // by start
+	detections []*detection // the result for each starting seed; nil until the bug is found
 	seedsTried []uint64
 	failed     bool
 }
 
-// roundSeedLimits are how far the rounds look, before the last one, which goes to the end.
+// roundSeedLimits holds the number of seeds for each round except the last, which runs up to the full limit.
 var roundSeedLimits = []uint64{10, 60, 300}
 
 func newSearch(o options, b builder, bugs []bug) *search {
@@ -51,8 +51,8 @@ func newSearch(o options, b builder, bugs []bug) *search {
 
 func (h *search) firstSeed(k int) uint64 { return uint64(k)*startGap + 1 }
 
-// run hunts every bug, and then runs the seeds that were needed on the code without any. The error says what went wrong, and
-// which bugs are still at large.
+// run searches for every bug, and then runs the same seeds on the unchanged code. The error lists all failures and all
+// bugs that were not found.
 func (h *search) run() error {
 	h.printProgress("searching for %d known bugs from %d starting seeds, with up to %d seeds per search and %d workers", len(h.targets), h.o.starts, h.o.runs, h.o.workers)
 	for _, depth := range append(slices.Clone(roundSeedLimits), h.o.runs) {
@@ -86,7 +86,7 @@ func (h *search) runRound(depth uint64) {
 	h.runParallel(work)
 }
 
-// runParallel does pieces of work, several at a time.
+// runParallel runs the functions on the configured number of workers, and collects their errors.
 func (h *search) runParallel(work []func() error) {
 	var next atomic.Int64
 	var group sync.WaitGroup
@@ -109,7 +109,7 @@ func (h *search) runParallel(work []func() error) {
 	group.Wait()
 }
 
-// buildAndSearch compiles a bug and begins with all of its starts.
+// buildAndSearch compiles a bug and runs the first round from each starting seed.
 func (h *search) buildAndSearch(s *target, depth uint64) (err error) {
 	if s.binary, err = h.b.build(&s.bug); err != nil {
 		s.failed = true
@@ -123,7 +123,7 @@ func (h *search) buildAndSearch(s *target, depth uint64) (err error) {
 	return nil
 }
 
-// searchFromStart goes on with one start of a bug, up to a depth.
+// searchFromStart continues the search from the k-th starting seed, until depth seeds have been tried.
 func (h *search) searchFromStart(s *target, k int, depth uint64) error {
 	h.mu.Lock()
 	skip := s.failed || s.detections[k] != nil || s.seedsTried[k] >= depth
@@ -152,10 +152,10 @@ func (h *search) searchFromStart(s *target, k int, depth uint64) error {
 
 func (s *target) foundFromAllStarts() bool { return !slices.Contains(s.detections, nil) }
 
-// baselineBatchSeeds is how many seeds of the sound code are run at once.
+// baselineBatchSeeds is the number of seeds that one process runs on the unchanged code.
 const baselineBatchSeeds = 25
 
-// checkBaseline runs the seeds that finding the bugs has taken, of each start, without any bug.
+// checkBaseline runs all seeds that the searches have used on the unchanged code, which must pass.
 func (h *search) checkBaseline() {
 	binary, err := h.b.build(nil)
 	if err != nil {
@@ -193,7 +193,7 @@ func (h *search) checkBaseline() {
 	}
 }
 
-// countSeed counts a seed, and shows on a terminal that something happens.
+// countSeed counts a seed, and updates the progress line if the output is a terminal.
 func (h *search) countSeed() {
 	n := h.seedsRun.Add(1)
 	if h.isTerminal && n%8 == 0 {
@@ -203,14 +203,14 @@ func (h *search) countSeed() {
 	}
 }
 
-// printProgress writes a line of progress.
+// printProgress prints a line of progress.
 func (h *search) printProgress(format string, args ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.printProgressLocked(format, args...)
 }
 
-// printProgressLocked is say for who holds mu.
+// printProgressLocked is like printProgress, but the caller holds mu.
 func (h *search) printProgressLocked(format string, args ...any) {
 	if h.isTerminal {
 		fmt.Fprint(os.Stderr, "\r\x1b[K")

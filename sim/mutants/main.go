@@ -19,10 +19,10 @@ import (
 
 const (
 	bugsDir  = "sim/mutants/bugs"
-	buildDir = "build/mutants" // emptied at the beginning, and at the end if it is not to be kept
+	buildDir = "build/mutants" // emptied at the start, and removed at the end unless -keep is given
 )
 
-// startGap is how far apart the starts are: no range of one overlaps another's.
+// startGap is the distance between starting seeds. It ensures that the seed ranges of the searches do not overlap.
 const startGap = 2000
 
 type options struct {
@@ -86,7 +86,7 @@ func run(o options) error {
 	return errors.Join(err, os.RemoveAll(dir))
 }
 
-// matchesAny reports whether a name matches one of the patterns.
+// matchesAny reports whether a name matches one of the comma-separated patterns.
 func matchesAny(patterns, name string) bool {
 	for _, p := range strings.Split(patterns, ",") {
 		if ok, err := path.Match(p, name); p == "" || err == nil && ok {
@@ -96,7 +96,7 @@ func matchesAny(patterns, name string) bool {
 	return false
 }
 
-// moduleRoot finds the folder of the module that the current folder is in.
+// moduleRoot returns the root of the module that contains the current directory.
 func moduleRoot(tool string) (string, error) {
 	out, err := exec.Command(tool, "env", "GOMOD").Output()
 	if err != nil {

@@ -8,23 +8,23 @@ import (
 	"strings"
 )
 
-// bug is a known bug: what is wrong with it, and the edits that bring it back.
+// bug is a known bug: its description, and the edits that insert it into the code.
 type bug struct {
-	name   string // of its file, without the suffix
-	title  string // what is wrong, in a sentence
-	source string // the scenario or the rule that it stands for
+	name   string // the name of the patch file, without the suffix
+	title  string // one sentence that describes the bug
+	source string // the scenario or rule that the bug represents
 	edits  []edit
 }
 
-// edit replaces whole lines of a file. What is replaced must stand there exactly once, wherever that is.
+// edit replaces whole lines of a file. The original lines must occur exactly once in the file.
 type edit struct {
-	file          string // from the module's root, with forward slashes
+	file          string // relative to the module's root, with forward slashes
 	before, after string
 }
 
 const bugSuffix = ".patch"
 
-// readBugs reads all bugs of a folder, by name.
+// readBugs reads all bugs in a directory, sorted by name.
 func readBugs(dir string) ([]bug, error) {
 	files, err := filepath.Glob(filepath.Join(dir, "*"+bugSuffix))
 	if err != nil {
@@ -55,9 +55,9 @@ const (
 	editMark   = "@@"
 )
 
-// parseBug reads the text of a bug: the sentence that says what is wrong, a line that says what it stands for, and as much
-// further explanation as wanted; then for each file a line with its name, and for each edit of it a line with @@ and a diff
-// without line numbers.
+// parseBug parses a patch file. The file starts with a title sentence, a "Stands for:" line and any further
+// explanation. Each changed file follows, as a "---" line with its name. Each edit of that file is a "@@" line and a
+// diff without line numbers.
 func parseBug(name, text string) (bug, error) {
 	b := bug{name: name}
 	head, rest, _ := strings.Cut(text, "\n"+fileMark)
@@ -96,7 +96,7 @@ func parseBug(name, text string) (bug, error) {
 	return b, nil
 }
 
-// addLine takes one line of a diff. An empty one is an empty line of the context, because editors cut blanks off.
+// addLine adds one line of a diff. An empty line counts as empty context, because editors strip trailing spaces.
 func (e *edit) addLine(line string) error {
 	if line == "" {
 		line = " "
@@ -116,7 +116,7 @@ func (e *edit) addLine(line string) error {
 	return nil
 }
 
-// apply returns the files that a bug changes as they are with it, by name.
+// apply returns the patched contents of the files that the bug changes, by file name.
 func (b *bug) apply(root string) (map[string]string, error) {
 	changed := make(map[string]string)
 	for _, e := range b.edits {
@@ -137,7 +137,7 @@ func (b *bug) apply(root string) (map[string]string, error) {
 	return changed, nil
 }
 
-// findLines returns where lines begin in a text, and how often they stand there.
+// findLines returns the offset at which lines occur in text, and the number of occurrences.
 func findLines(text, lines string) (at, count int) {
 	for from := 0; from <= len(text)-len(lines); from++ {
 		k := strings.Index(text[from:], lines)

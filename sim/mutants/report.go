@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// seedsNeeded are the finds of a bug as the number of seeds that each took, in the order of the starts; zero: it was not found.
+// seedsNeeded returns the number of seeds that each search needed to find the bug, or zero if that search failed.
 func (s *target) seedsNeeded(h *search) (list []uint64) {
 	for k, f := range s.detections {
 		n := uint64(0)
@@ -24,10 +24,12 @@ func (s *target) seedsNeeded(h *search) (list []uint64) {
 	return list
 }
 
-// medianAndWorst is the median and the largest of what it took; whoever was not found counts as the largest of all.
+// medianAndWorst returns the median and the maximum of the counts. Zero, which marks a failed search, counts as the
+// largest value.
 func medianAndWorst(list []uint64) (median, worst uint64) {
 	sorted := slices.Clone(list)
-	slices.SortFunc(sorted, func(a, b uint64) int { return cmp.Compare(a-1, b-1) }) // zero comes last
+	// The subtraction wraps around, so zero sorts last.
+	slices.SortFunc(sorted, func(a, b uint64) int { return cmp.Compare(a-1, b-1) })
 	return sorted[len(sorted)/2], sorted[len(sorted)-1]
 }
 
@@ -46,7 +48,7 @@ func formatCount(n uint64) string {
 	return strconv.FormatUint(n, 10)
 }
 
-// formatRules names the rules by which a bug was found, the most frequent first.
+// formatRules lists the rules that detected the bug, the most frequent first.
 func (s *target) formatRules() string {
 	count := map[string]int{}
 	var names []string
@@ -66,7 +68,7 @@ func (s *target) formatRules() string {
 	return strings.Join(names, ", ")
 }
 
-// printReport writes the table for a terminal.
+// printReport writes the results as a table for a terminal.
 func (h *search) printReport(w io.Writer) {
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "\nbug\tfound by\tmedian\tworst\tfrom each start")
@@ -74,12 +76,12 @@ func (h *search) printReport(w io.Writer) {
 		median, worst := medianAndWorst(s.seedsNeeded(h))
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", s.name, s.formatRules(), formatCount(median), formatCount(worst), s.formatSeedsNeeded(h))
 	}
-	t.Flush() //nolint:errcheck // a terminal that is gone
+	t.Flush() //nolint:errcheck // A failed write to the terminal cannot be reported.
 	fmt.Fprintf(w, "\n%d of %d bugs were found from all %d starts, in %d seeds and %v; %s\n",
 		h.found, len(h.targets), h.o.starts, h.seedsRun.Load(), time.Since(h.began).Round(time.Second), h.baselineResult)
 }
 
-// sortedByDifficulty returns the bugs by what finding them took, the hardest last.
+// sortedByDifficulty returns the bugs sorted by the number of seeds needed, the hardest last.
 func (h *search) sortedByDifficulty() []*target {
 	list := slices.Clone(h.targets)
 	slices.SortStableFunc(list, func(a, b *target) int {
@@ -90,7 +92,7 @@ func (h *search) sortedByDifficulty() []*target {
 	return list
 }
 
-// markdownTable is the table for a page.
+// markdownTable returns the results as a Markdown table.
 func (h *search) markdownTable() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d bugs, %d starts each, %d seeds in %v on %d cores; %s.\n\n", len(h.targets), h.o.starts, h.seedsRun.Load(),
@@ -108,7 +110,7 @@ const (
 	tableEnd   = "<!-- mutants end -->\n"
 )
 
-// rewriteTable puts a table in the place of the one that a page has.
+// rewriteTable replaces the table between the markers in a Markdown file.
 func rewriteTable(file, table string) error {
 	page, err := os.ReadFile(file)
 	if err != nil {

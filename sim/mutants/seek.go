@@ -12,19 +12,19 @@ import (
 	"time"
 )
 
-// detection is the first seed at which a bug showed.
+// detection describes the first seed that exposed a bug.
 type detection struct {
 	Seed  uint64
-	Check int    // the number of the rule that it broke; 0: the code panicked, or did not come to an end
-	Name  string // the rule
+	Check int    // the number of the broken rule; 0 if the code panicked or the run did not end
+	Name  string // the text of the rule
 	Text  string
 }
 
-// seedTimeout is how long one seed may take. A bug may make a run endless, which is a way to be found.
+// seedTimeout is the time limit for one seed. A bug can make a run endless, which counts as a detection.
 const seedTimeout = 2 * time.Minute
 
-// runSeeds runs seeds with a test binary, from one up to, not including, another, until one fails; nil: none did. seed is called
-// with each that is begun.
+// runSeeds runs the seeds in [from, to) with a test binary until one fails, and returns nil if none does. It calls seed
+// at the start of each seed.
 func runSeeds(binary, root string, from, to uint64, seed func()) (*detection, error) {
 	c := exec.Command(binary, "-test.run", "^TestSearchForTheFirstFailingSeed$", "-test.timeout", "0",
 		"-sim.seek", strconv.FormatUint(from, 10), "-sim.runs", strconv.FormatUint(to-from, 10))
@@ -41,7 +41,7 @@ func runSeeds(binary, root string, from, to uint64, seed func()) (*detection, er
 	at, hangs := uint64(0), false
 	late := time.AfterFunc(seedTimeout, func() {
 		hangs = true
-		_ = c.Process.Kill() // an error says that it has ended by itself
+		_ = c.Process.Kill() // An error only means that the process has already exited.
 	})
 	var found *detection
 	ended := false
