@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// found returns the command that a command line names, with its arguments.
+// findCommand returns the command that a command line names, and the command's arguments.
 func found(t *testing.T, line string) (*cobra.Command, []string) {
 	t.Helper()
 	c, rest, err := newRoot().Find(strings.Fields(line))
@@ -23,7 +23,7 @@ func TestConfigMayBeLeftOutBeforeServersAndChanges(t *testing.T) {
 	for line, want := range map[string]string{
 		"status":                               "cluster.toml:",
 		"status other":                         "other:",
-		"init 5":                               "5:", // as ever: the command takes nothing else
+		"init 5":                               "5:", // init has no other argument, so 5 is the file
 		"node 1":                               "cluster.toml: 1",
 		"node other 1":                         "other: 1",
 		"node 5 1":                             "5: 1",
@@ -34,7 +34,7 @@ func TestConfigMayBeLeftOutBeforeServersAndChanges(t *testing.T) {
 		"leader transfer other":                "other:",
 		"member wait 2 3":                      "cluster.toml: 2 3",
 		"member add 4@10.0.0.4:4501 5":         "cluster.toml: 4@10.0.0.4:4501 5",
-		"member add 7 5":                       "7: 5", // there is a file of that name
+		"member add 7 5":                       "7: 5", // a file named 7 exists
 		"member remove other 4 demote 3":       "other: 4 demote 3",
 		"member address 2 10.0.0.2:4501":       "cluster.toml: 2 10.0.0.2:4501",
 		"member address other 2 10.0.0.2:4501": "other: 2 10.0.0.2:4501",

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// restoredCluster has one server from a backup, started.
+// restoredCluster restores a single-server cluster from a backup file and starts it.
 func restoredCluster(t *testing.T, file string, flags ...string) *testCluster {
 	t.Helper()
 	c := newTestCluster(t, 1)
@@ -53,7 +53,7 @@ func TestClusterComesBackFromABackupAfterAllDisksAreLost(t *testing.T) {
 	elsewhere.Members = append(elsewhere.Members, config.Member{
 		ID: 2, Address: fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1)), Data: "data/2", Founder: true,
 	})
-	copied := filepath.Join(t.TempDir(), "cluster.toml") // as on another machine
+	copied := filepath.Join(t.TempDir(), "cluster.toml") // a copy of the configuration on a second machine
 	require.NoError(t, elsewhere.Write(copied))
 	oarlock(t, "init", copied, "--member", "2", "--from-backup", file).fails(t, exitFailed, "the cluster already exists: server 1 answers",
 		"nothing was changed", "oarlock join")
@@ -184,7 +184,7 @@ func TestFullDiskLeavesNeitherHalfABackupNorHalfAServer(t *testing.T) {
 	c.write(c.connect(), p, "k", 30, 100<<10)
 	dir := t.TempDir()
 	small := filepath.Join(dir, "small")
-	// The listing comes out with the command's own words, and its status as the script's.
+	// The script lists the files that are left on the small disk, and exits with the status of the command.
 	script := inNamespace(t, `mkdir "$0" && mount -t tmpfs -o size=1m tmpfs "$0" || exit 9
 		"$@"; status=$?; echo "left: $(find "$0" -type f)"; exit $status`)
 	run := func(args ...string) ended {
@@ -227,7 +227,7 @@ func TestFailedRestoreRemovesTheConfigAndTheFolderThatItMade(t *testing.T) {
 	require.Empty(t, left)
 }
 
-// contents returns the files below a directory with what is in them.
+// contents returns the content of every regular file below a directory, by path.
 func contents(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	all := make(map[string]string)

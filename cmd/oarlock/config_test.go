@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// spoilt writes a cluster's config with one text replaced by another.
+// writeEditedConfig creates a cluster's configuration file and replaces one string in it.
 func spoilt(t *testing.T, old, with string) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "cluster.toml")

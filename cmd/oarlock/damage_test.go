@@ -17,7 +17,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// oftenSnapshots makes servers take a snapshot after little log and keep little behind it.
+// oftenSnapshots configures servers to take a snapshot every 128 KiB of log, and to keep little of the older log.
 func oftenSnapshots(c *config.Config) {
 	c.Snapshots.LogBytes, c.Snapshots.KeepBytes = 128<<10, 128<<10
 }
@@ -27,11 +27,12 @@ func (c *testCluster) snapshots(id raft.ServerID) []string {
 	c.t.Helper()
 	files, err := filepath.Glob(filepath.Join(c.dataDir(id), "snapshots", "*", "*.snapshot"))
 	require.NoError(c.t, err)
-	slices.Sort(files) // their names begin with the index
+	slices.Sort(files) // the file names begin with the snapshot's index
 	return files
 }
 
-// writeSnapshots writes until a member keeps two snapshots and has compacted its log, and then some log behind them.
+// writeSnapshots writes keys until a member has two snapshots and has compacted its log. It then writes a few more
+// entries after the newest snapshot.
 func (c *testCluster) writeSnapshots(p promise, id raft.ServerID) {
 	c.t.Helper()
 	cl := c.connect()
@@ -46,7 +47,7 @@ func (c *testCluster) writeSnapshots(p promise, id raft.ServerID) {
 		}
 		return err
 	})
-	// What is compacted is gone from the disk with the next save.
+	// The log removes compacted entries from the disk only with its next save, so write some more.
 	c.write(cl, p, "tail", 2, 100)
 	c.caughtUp(id, c.leader())
 	c.write(cl, p, "end", 2, 100)
@@ -96,7 +97,7 @@ func TestLoneServerWithoutASoundSnapshotStopsWithItsReason(t *testing.T) {
 	} {
 		require.Contains(t, e.errors, words)
 	}
-	// The way out is one.
+	// The advice in the error works: the server starts again once the snapshot file is restored.
 	require.NoError(t, os.WriteFile(kept[len(kept)-1], sound, 0o600))
 	c.start(1)
 	c.kept(c.connect(), p)
@@ -135,7 +136,7 @@ func TestServerWithoutASoundSnapshotFetchesTheLeaders(t *testing.T) {
 	c.kept(cl, p)
 }
 
-// sameStates waits until all servers hold the same, and checks that they do.
+// requireEqualStates waits until all servers have applied the same entries, and checks that their states are equal.
 func (c *testCluster) sameStates() {
 	c.t.Helper()
 	d := demoCluster{}
@@ -152,7 +153,7 @@ func (c *testCluster) sameStates() {
 // onPebble makes servers keep their logs in Pebble.
 func onPebble(c *config.Config) { c.Log.Kind = config.LogPebble }
 
-// logFile returns a member's longest write-ahead log.
+// logFile returns the path of a member's largest Pebble write-ahead log file.
 func (c *testCluster) logFile(id raft.ServerID) (path string) {
 	c.t.Helper()
 	files, err := filepath.Glob(filepath.Join(c.dataDir(id), "log", "pebble", "*.log"))
@@ -199,7 +200,7 @@ func TestTornEndOfTheLogIsNoDamage(t *testing.T) {
 	path := c.logFile(victim)
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
 	require.NoError(t, err)
-	_, err = f.Write(noise(5, 300)) // what a write that was under way may leave
+	_, err = f.Write(noise(5, 300)) // garbage such as an interrupted write may leave
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
 	c.write(cl, p, "without", 20, 100)
@@ -209,8 +210,8 @@ func TestTornEndOfTheLogIsNoDamage(t *testing.T) {
 	c.kept(cl, p)
 }
 
-// A limit on the size of a file makes every write beyond it fail, as a full or broken disk does, on any system and without
-// any privilege.
+// A file size limit makes every write beyond the limit fail, like a full or broken disk. Setting the limit needs no
+// privileges.
 func TestFailingDiskStopsOneServerAndLosesNothing(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3, onPebble)
@@ -220,7 +221,8 @@ func TestFailingDiskStopsOneServerAndLosesNothing(t *testing.T) {
 	c.failing(exec.Command("sh", "-c", `ulimit -f 800 && exec "$0" node "$1" 1`, binary, c.path), "file too large")
 }
 
-// failing runs server 1 by a command that gives it a disk which will fail, and writes until it has.
+// checkDiskFailure starts server 1 with a command that makes its disk fail later. It writes until the server stops, and
+// checks the server's error message and that no write is lost.
 func (c *testCluster) failing(cmd *exec.Cmd, says string) {
 	t := c.t
 	n := c.startBy(1, cmd)
@@ -249,7 +251,7 @@ func (c *testCluster) failing(cmd *exec.Cmd, says string) {
 	notes, code := c.notes()
 	require.Zero(t, code)
 	require.Contains(t, notes["1"], "connection refused")
-	// The disk is mended: what stands on it is sound, and it catches up.
+	// The server restarts without the limit. Its store is intact, and it catches up.
 	c.start(1)
 	c.caughtUp(1, c.leader())
 	c.sameStates()

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// tree returns the content of every file below a folder, by its path, without what locks leave behind.
+// readTree returns the content of every file below a directory, by path. Lock files are left out.
 func tree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := make(map[string]string)
@@ -42,7 +42,7 @@ func TestInitIsDoneOnceAndASecondOneChangesNothing(t *testing.T) {
 	oarlock(t, "node", "--init", c.path, "2").fails(t, exitFailed, "already formatted", c.dataDir(2), "leave out --init")
 	require.Equal(t, before, tree(t, filepath.Dir(c.path)))
 
-	// One of them is gone: formatting all is still refused before anything is made.
+	// If only one data directory is missing, init must still refuse, and must not create that directory.
 	require.NoError(t, os.RemoveAll(c.dataDir(1)))
 	oarlock(t, "init", c.path).fails(t, exitFailed, "already formatted", c.dataDir(2), "--member ID")
 	require.NoDirExists(t, c.dataDir(1))
@@ -67,7 +67,7 @@ func TestDirectoryThatIsNotThisServersIsRefusedByName(t *testing.T) {
 	node().fails(t, exitServerConfig, c.dataDir(1)+" belongs to server 2 of cluster "+c.conf.Cluster.String(), "set data to the directory of this server")
 
 	require.NoError(t, os.RemoveAll(c.dataDir(1)))
-	for range 2 { // not there, and then empty
+	for range 2 { // first the directory is missing, then it is empty
 		e := node()
 		e.fails(t, exitServerConfig, "not formatted: "+c.dataDir(1), "check that its disk is mounted",
 			"run `oarlock join "+c.path+" 1`", "then run `oarlock member replace "+c.path+" 1`; ",
@@ -114,8 +114,8 @@ func TestDirectoryThatCannotBeWrittenIsRefused(t *testing.T) {
 	e.fails(t, exitFailed, c.dataDir(1), "cannot be written", "read-only file system")
 }
 
-// inNamespace returns a command that runs a shell script where it may mount what it likes and nobody else sees it. A
-// test that finds no way to do so is skipped and says why.
+// inNamespace returns a command that runs a shell script in a private mount namespace. The test is skipped if the
+// system does not allow that.
 func inNamespace(t *testing.T, script string) []string {
 	t.Helper()
 	tool, err := exec.LookPath("unshare")
@@ -128,7 +128,7 @@ func inNamespace(t *testing.T, script string) []string {
 	return []string{tool, "-Urm", "sh", "-c", script}
 }
 
-// How long that takes is looked at in virtual time, in package server.
+// This test does not measure how long the shutdown takes. Package server tests that in virtual time.
 func TestTerminatedNodeEndsInGoodOrderAndComesBack(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// toldToEnd skips a test where a process cannot be asked to end.
+// skipWithoutSIGTERM skips the test on systems that have no SIGTERM.
 func toldToEnd(t *testing.T) {
 	t.Helper()
 	if runtime.GOOS == "windows" {
@@ -54,7 +54,7 @@ func TestPausesAreOfTheStepInWhichTheyEnd(t *testing.T) {
 	p.begin("second")
 	p.acknowledged()
 	p.last = p.last.Add(-time.Hour)
-	p.rest() // nobody writes
+	p.rest() // the writers are suspended, so this hour is not a pause
 	p.acknowledged()
 	p.begin("third")
 	steps, worst := p.all()
@@ -97,8 +97,8 @@ func TestPausesAreShownBesideWhatTheMachineHadToDoWithThem(t *testing.T) {
 	}
 }
 
-// Who answers for a pause: the servers, where the machine was quiet; and another step that the machine had spoilt hides
-// none of theirs.
+// A long pause counts against the servers only if the machine did not stall during that step. A stall in one step must
+// not hide a long pause in another.
 func TestPauseIsTooLongOnlyWhereTheMachineWasQuiet(t *testing.T) {
 	t.Parallel()
 	const aim = 1200 * time.Millisecond
@@ -147,7 +147,7 @@ func TestDemoListensToTheMachineUntilItIsToldToStop(t *testing.T) {
 	require.NoError(t, stop())
 }
 
-// A write whose fate nobody knows is a call that failed, and one that has ended well is none.
+// Suspending or finishing the load waits for the writes in flight, so that none of them ends with an unknown outcome.
 func TestLoadThatIsFinishedLeavesNoCallUnanswered(t *testing.T) {
 	t.Parallel()
 	s := inProcess(t)
@@ -168,8 +168,8 @@ func TestNodeThatIsToldToEndHandsLeadershipOverFirst(t *testing.T) {
 	toldToEnd(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
-	// A machine that stands still for an election timeout lets a transfer fail, and a leader is then elected as after a
-	// crash.
+	// If the machine stalls for an election timeout, the transfer fails and an ordinary election follows. The test
+	// therefore tries up to five times.
 	for range 5 {
 		old := c.leader()
 		before, err := c.group(old)
@@ -180,7 +180,8 @@ func TestNodeThatIsToldToEndHandsLeadershipOverFirst(t *testing.T) {
 			if m.ID == old {
 				continue
 			}
-			// The old leader has ended only now: whoever leads already was not elected because it was missed.
+			// The old leader has only just exited. If another server already leads the next term, it took over by a
+			// transfer, because no election timeout has passed.
 			if g, err := c.group(m.ID); err == nil && g.Role == raft.RoleLeader.String() && g.Term == before.Term+1 {
 				return
 			}

@@ -44,7 +44,7 @@ func TestDemoKillsLeadersAndLosesNothing(t *testing.T) {
 	require.Empty(t, e.errors)
 }
 
-// inProcess is a cluster of one whose server is part of the test, seen as the demo sees its processes.
+// startInProcessServer starts a single-server cluster inside the test's process, and wraps it as a demoProcess.
 func inProcess(t *testing.T) *demoProcess {
 	t.Helper()
 	conf, err := config.Generate(1, t.TempDir(), testPorts(t, 1))
@@ -59,7 +59,7 @@ func inProcess(t *testing.T) *demoProcess {
 	return &demoProcess{member: conf.Members[0], look: look}
 }
 
-// written is a demo after its last act: keys were acknowledged by every one of the given servers.
+// finishedDemo returns a demo that is ready for its final check: every given server has acknowledged the keys.
 func written(t *testing.T, out io.Writer, keys int, servers ...*demoProcess) *demo {
 	t.Helper()
 	d := &demo{view: &demoView{w: out, began: time.Now()}, options: demoOptions{keys: keys}}
@@ -143,7 +143,7 @@ func TestDemoThatWroteTooLittleFails(t *testing.T) {
 	require.ErrorContains(t, d.verify(t.Context()), "only 5 of 6 keys were written")
 }
 
-// A retry that is applied again would find its key.
+// The demo detects a retry that was applied twice, because the second put reports that the key already existed.
 func TestDemoNoticesAKeyThatIsWrittenTwice(t *testing.T) {
 	t.Parallel()
 	s := inProcess(t)

@@ -20,7 +20,7 @@ type pod struct {
 	process                  *exec.Cmd
 }
 
-// startPod runs the script as the pod oarlock-N does. first is where it looks for a cluster.
+// startPod runs the start script as the pod oarlock-N. The script looks for a running cluster at the address first.
 func startPod(t *testing.T, n int, p *pod, first string) {
 	p.process = exec.Command("sh", "../../deploy/container/start.sh")
 	p.process.Env = append(os.Environ(), fmt.Sprintf("OARLOCK_NAME=oarlock-%d", n), "OARLOCK_VOLUME="+p.volume, "OARLOCK_ADDRESS="+p.address,
@@ -28,10 +28,11 @@ func startPod(t *testing.T, n int, p *pod, first string) {
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	require.NoError(t, err)
 	p.process.Stdout, p.process.Stderr = log, log
-	p.process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // to end its children with it
+	// a process group lets the cleanup kill the children too
+	p.process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	require.NoError(t, p.process.Start())
 	t.Cleanup(func() {
-		_ = syscall.Kill(-p.process.Process.Pid, syscall.SIGKILL) // it may have ended
+		_ = syscall.Kill(-p.process.Process.Pid, syscall.SIGKILL) // fails if the process has already exited
 		_ = p.process.Wait()
 		if text, err := os.ReadFile(log.Name()); t.Failed() && err == nil {
 			t.Logf("pod %d:\n%s", n, text)
@@ -39,7 +40,7 @@ func startPod(t *testing.T, n int, p *pod, first string) {
 	})
 }
 
-// ready asks a pod as Kubernetes does.
+// checkReady calls the pod's /readyz route, like a Kubernetes readiness probe.
 func (p *pod) ready() error {
 	response, err := http.Get("http://" + p.metrics + "/readyz")
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// startWithFiles runs a member that may have so many file descriptors.
+// startWithFileLimit starts a member with the given limit on open file descriptors.
 func (c *testCluster) startWithFiles(id raft.ServerID, files int) {
 	c.t.Helper()
 	if runtime.GOOS == "windows" {
@@ -27,8 +27,8 @@ func (c *testCluster) startWithFiles(id raft.ServerID, files int) {
 	c.startBy(id, exec.Command("sh", "-c", script, fmt.Sprint(files), binary, c.path, fmt.Sprint(id)))
 }
 
-// stay connects to a server as a client that asks once and then stays. It returns what the server said, an error if
-// nothing, and how the client leaves.
+// openIdleClient connects to a server, sends one hello request and keeps the connection open. It returns the server's
+// response and a function that closes the connection.
 func stay(t *testing.T, address string) (said wire.ClientResponse, leave func(), err error) {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
@@ -82,16 +82,17 @@ func TestClientsLeaveTheLogAndOtherServersTheirFiles(t *testing.T) {
 			case err == nil:
 				require.ErrorIs(t, said.Err, wire.ErrBusy)
 				refused++
-			case !errors.Is(err, syscall.ECONNRESET): // of very many at a time, not each is told why
+			// under a flood, the server closes some connections without a reason
+			case !errors.Is(err, syscall.ECONNRESET):
 				require.ErrorIs(t, err, io.EOF)
 			}
 		}
 		require.Positive(t, refused, "server %d", m.ID)
 		require.Greater(t, served, files/4, "server %d", m.ID)
 	}
-	c.write(writer, kept, "large", 60, 100<<10) // the log has to open other files for them
+	c.write(writer, kept, "large", 60, 100<<10) // these writes force the log to open new files
 
-	// Another server finds room at those that clients have filled.
+	// A restarted server can still connect to peers whose client connections are all in use.
 	c.startWithFiles(again, files)
 	eventually(t, "the server that has started again hears a leader", func() error {
 		g, err := c.group(again)

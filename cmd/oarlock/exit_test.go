@@ -38,7 +38,8 @@ func TestOnlyServersHaveStatusesThatNoCrashHas(t *testing.T) {
 	}
 }
 
-// Another start cannot succeed before somebody has corrected the permissions, so a supervisor must not try it.
+// The server cannot start until an operator corrects the permissions, so its exit status must tell the supervisor not
+// to restart it.
 func TestDataDirectoryThatEveryUserCanWriteToIsNoReasonForARestart(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS == "windows" {
@@ -50,8 +51,7 @@ func TestDataDirectoryThatEveryUserCanWriteToIsNoReasonForARestart(t *testing.T)
 	oarlock(t, "node", c.path, "1").fails(t, exitServerConfig, "every user can write to it", "chmod -R go-rwx")
 }
 
-// A supervisor is told by docs/operations.md which statuses mean that a restart is no use. A crash must have none of
-// them.
+// Some exit statuses tell a supervisor not to restart the server. A crash must not exit with one of them.
 func TestServerThatCrashedDoesNotEndLikeOneWhoseConfigIsWrong(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("SIGQUIT is how the Go runtime is made to crash here")

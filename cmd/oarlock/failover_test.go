@@ -12,12 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// failoverVariable is how often TestFirstWriteFollowsADeadLeaderSoon kills a leader.
+// failoverVariable names the environment variable that sets how many leaders the failover test kills.
 const failoverVariable = "OARLOCK_FAILOVER"
 
-// With OARLOCK_FAILOVER=20 it kills twenty leaders under load and prints how long it took until the first write that
-// was begun after each was acknowledged. It is a measurement: without the variable it is skipped, because what else runs
-// on a machine decides it.
+// With OARLOCK_FAILOVER=20, this test kills twenty leaders under load and prints the time from each kill to the next
+// acknowledged write. The result depends on the machine's load, so the test is skipped without the variable.
 func TestFirstWriteFollowsADeadLeaderSoon(t *testing.T) {
 	kills, err := strconv.Atoi(os.Getenv(failoverVariable))
 	if err != nil || kills < 1 {
@@ -31,7 +30,7 @@ func TestFirstWriteFollowsADeadLeaderSoon(t *testing.T) {
 	var all []time.Duration
 	for range kills {
 		victim := c.leader()
-		// The load runs on between two deaths, and all three take part.
+		// Let some writes succeed between two kills, so that all three servers are replicating again.
 		require.NoError(t, l.waitFor(t.Context(), l.written()+50))
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		killed := time.Now()

@@ -18,8 +18,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// startOnSmallDisk starts a server whose data stands on a disk of its own, of which something else takes 5 MiB until
-// the file that is returned exists.
+// startOnSmallDisk starts a server on a private 20 MiB file system, of which a ballast file takes 5 MiB. Creating the
+// returned file deletes the ballast.
 func (c *testCluster) startOnSmallDisk(id raft.ServerID) (free string) {
 	t, dir := c.t, c.dataDir(id)
 	script := inNamespace(t, `mkdir -p "$0" "$0.disk" && mount -t tmpfs -o size=20m tmpfs "$0.disk" && mkdir "$0.disk/store" &&
@@ -31,12 +31,12 @@ func (c *testCluster) startOnSmallDisk(id raft.ServerID) (free string) {
 	return dir + ".free"
 }
 
-// Equal servers fill up together. All of them live, answer reads and say how much to free where; and when there is
-// room commands are taken again.
+// Servers with equal disks become full together. They must keep running, answer reads, report how much space to free,
+// and accept commands again once there is space.
 func TestClusterWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 1<<20, 1<<20 })
-	oarlock(t, "init", c.path).succeeds(t) // their own are made on the small disks
+	oarlock(t, "init", c.path).succeeds(t) // the servers format new stores on their small disks
 	var free []string
 	for _, m := range c.conf.Members {
 		free = append(free, c.startOnSmallDisk(m.ID))
@@ -46,7 +46,8 @@ func TestClusterWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	var refused error
-	// What a snapshot that was given up had taken is free again, so that there may be room once more after the first refusal.
+	// An aborted snapshot frees its space, so writes may succeed again after the first refusal. Keep writing until a
+	// server reports a full disk.
 	for i, full := 0, false; !full; i++ {
 		key, value := fmt.Sprintf("filling/%d", i), strings.Repeat("x", 50<<10)
 		if _, refused = cl.Propose(ctx, kv.Put([]byte(key), []byte(value))); refused == nil {
@@ -76,8 +77,7 @@ func TestClusterWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
 	c.kept(cl, p)
 }
 
-// One server's disk is full, and stays so for a while: the server lives, the others go on, and it catches up when
-// there is room.
+// A server with a full disk keeps running while the others accept writes, and it catches up once space is freed.
 func TestFullDiskStopsNobodyAndLosesNothing(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 1<<20, 1<<20 })

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// asMember is a server that runs, as a change names it.
+// asMember returns the id, address and store of a running server, for use in a membership change.
 func (c *testCluster) asMember(id raft.ServerID) raft.Member {
 	c.t.Helper()
 	m := raft.Member{ID: id, Address: c.member(id).Address}
@@ -28,7 +28,7 @@ func (c *testCluster) asMember(id raft.ServerID) raft.Member {
 	return m
 }
 
-// change asks for a membership and waits until it is committed.
+// changeMembership requests a membership change and waits until it is committed.
 func (c *testCluster) change(cl *client.Client, changes ...raft.Change) error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
 	defer cancel()
@@ -39,7 +39,8 @@ func (c *testCluster) change(cl *client.Client, changes ...raft.Change) error {
 	return err
 }
 
-// load has writers put keys until kept is called, which checks that no call has failed and that every acknowledged key is there.
+// startWriters starts writers that put keys. The returned function stops them, and checks that no call has failed and
+// that every acknowledged key can be read.
 func (c *testCluster) load(cl *client.Client) (l *demoLoad, kept func()) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), 3*patience)
@@ -57,7 +58,7 @@ func (c *testCluster) load(cl *client.Client) (l *demoLoad, kept func()) {
 	}
 }
 
-// goOn waits until some more keys have been written.
+// awaitMoreWrites waits until 20 more keys have been written.
 func (c *testCluster) goOn(l *demoLoad) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
@@ -104,7 +105,7 @@ func TestServerWithoutItsDiskIsReplacedWhileClientsWrite(t *testing.T) {
 	oarlock(t, "member", "replace", c.path, word(victim)).succeeds(t)
 	c.caughtUp(victim, c.leader())
 	c.goOn(l)
-	// It counts: with it there is a majority although another one dies.
+	// The replaced server counts towards the majority: writes continue when another server is killed.
 	other := c.followers()[0]
 	if other == victim {
 		other = c.followers()[1]
@@ -139,7 +140,7 @@ func TestLeaderThatIsKilledInAChangeLeavesItToTheNextWhileClientsWrite(t *testin
 	l, kept := c.load(cl)
 	c.join(4)
 	add := raft.Change{Kind: raft.ChangeAddVoter, Member: c.asMember(4)}
-	c.nodes[4].kill() // so that the change cannot end
+	c.nodes[4].kill() // the change cannot complete without the new server
 	changed := make(chan error, 1)
 	go func() { changed <- c.change(cl, add) }()
 	var victim raft.ServerID

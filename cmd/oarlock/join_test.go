@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// anAddress is one at which nobody listens.
+// unusedAddress returns a local address on which no process listens.
 func anAddress(t *testing.T) string {
 	t.Helper()
 	return fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
@@ -23,7 +23,7 @@ func TestJoinUnderTheIDOfAServerThatRunsIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	path, door := filepath.Join(dir, "two.toml"), c.member(1).Address
 	wrong := []string{"join", path, "1", "--from", door, "--address", anAddress(t)}
-	for range 2 { // nothing stays that a second one would meet
+	for range 2 { // the first attempt must leave nothing behind that changes the second
 		oarlock(t, wrong...).fails(t, exitFailed, "server 1 is running at "+door, "an id that has never been used", "to replace the store of server 1, stop that server first")
 	}
 	left, err := os.ReadDir(dir)
@@ -32,7 +32,7 @@ func TestJoinUnderTheIDOfAServerThatRunsIsRefused(t *testing.T) {
 	wrong[2] = "2"
 	oarlock(t, wrong...).succeeds(t)
 
-	// The file was copied here, and its data stays where the server runs.
+	// The refusal also works with a copy of the configuration file on a machine that has none of the server's data.
 	copied := filepath.Join(t.TempDir(), "cluster.toml")
 	content, err := os.ReadFile(c.path)
 	require.NoError(t, err)
@@ -74,7 +74,7 @@ func TestJoinThatFailsLeavesTheFileAsItWas(t *testing.T) {
 	before, err := os.ReadFile(c.path)
 	require.NoError(t, err)
 
-	// The data directory is another server's, and then one that cannot be.
+	// The first join names another server's data directory, and the second names a path that cannot be created.
 	address := anAddress(t)
 	e := oarlock(t, "join", c.path, "5", "--address", address, "--data", filepath.Join("data", "4"))
 	e.fails(t, exitFailed, "server 5", "already formatted", "nothing was changed", "choose a different data directory")
@@ -95,7 +95,7 @@ func TestJoinThatFailsLeavesTheFileAsItWas(t *testing.T) {
 	oarlock(t, append(from, "data")...).succeeds(t)
 }
 
-// What an interrupted join has left is a file with the new member, and no store.
+// An interrupted join leaves a configuration file that lists the new member, but no store.
 func TestJoinThatWasInterruptedIsRepeatedWordForWord(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)

@@ -42,7 +42,7 @@ func TestExportedKeysComeBackWhateverTheirBytes(t *testing.T) {
 		}))
 		require.ElementsMatch(t, from, to)
 
-		// A wrong line anywhere: nothing is written, not even what stands before it.
+		// If any line is invalid, nothing is written, not even the valid lines before it.
 		wrong := `{"key":"new","value":"1"}` + "\n" + exported + "{\"key\":\"x\"}\n"
 		require.NoError(t, os.WriteFile(file, []byte(wrong), 0o600))
 		_, err = run("import", file)
@@ -51,7 +51,7 @@ func TestExportedKeysComeBackWhateverTheirBytes(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "\n\"\\x00\\xff\"\n\"a\\n\\\"<b>\"\ntext\n", text)
 
-		// The last of two lines with the same key counts, however often the file is imported.
+		// If two lines have the same key, the later one wins, also when the file is imported again.
 		lines := `{"key":"new","value":"1"}` + "\n\n" + exported + `{"key":"new","value":"2"}` + "\n"
 		require.NoError(t, os.WriteFile(file, []byte(lines), 0o600))
 		for range 2 {

@@ -48,7 +48,7 @@ func TestKeyValueCommandsDoWhatTheySay(t *testing.T) {
 	seen := strings.Fields(kv("get", "long", "--show-index").succeeds(t))
 	require.Len(t, seen, 2)
 	require.Equal(t, "v\n", kv("get", "long", "--any", "--consistency", "bounded", "--min-index", seen[1]).succeeds(t))
-	kv("get", "long", "--consistency", "stale", "--any") // whatever it says
+	kv("get", "long", "--consistency", "stale", "--any") // a stale read may return any result, so it is not checked
 	kv("get", "k", "--consistency", "fresh").fails(t, exitUsage, "linearizable, lease, bounded or stale")
 	kv("get", "k", "--consistency", "bounded").fails(t, exitUsage, "--consistency bounded needs --max-age, --min-index or both")
 	kv("get", "k", "--max-age", "1s").fails(t, exitUsage, "--max-age and --min-index need --consistency bounded")

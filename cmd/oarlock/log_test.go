@@ -109,7 +109,7 @@ func TestDamageInAStoppedServerIsNamedByItsOwnPath(t *testing.T) {
 	segments, err := filepath.Glob(filepath.Join(data, "log", "segments", "*"))
 	require.NoError(t, err)
 	require.Len(t, segments, 1)
-	flip(t, segments[0], 50_000) // in the long value
+	flip(t, segments[0], 50_000) // this offset is inside the long value
 	_, err = printed(t, newLog(), "verify", data)
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
 	require.ErrorContains(t, err, segments[0])

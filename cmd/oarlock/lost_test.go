@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// strangerNote is how a server that came back with another disk is spoken of, in its status and in its own log.
+// unrecognizedStoreNote returns the message that a server with a reformatted disk shows in its status and its log.
 func strangerNote(id raft.ServerID) string {
 	return fmt.Sprintf("reports: unrecognized store: server %d is registered with a different store id; if its disk was lost, stop the server", id)
 }
@@ -42,7 +42,8 @@ func TestServerThatLostItsDiskIsAStrangerAndTheOthersGoOn(t *testing.T) {
 	})
 	c.write(cl, p, "beside", 50, 100)
 	c.kept(cl, p)
-	// It stays out: it knows nothing, holds nothing, and its wish to be born disturbs nobody.
+	// The reformatted server stays outside the group: it gets no term and no entries, and its bootstrap requests cause
+	// no election.
 	before, err := c.group(c.leader())
 	require.NoError(t, err)
 	neverFor(t, 3*c.conf.Timing.ElectionTimeoutMax, func() string {
@@ -72,7 +73,8 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 	c := startedCluster(t, 3)
 	p := promise{}
 	c.write(c.connect(), p, "k", 50, 100)
-	// That the newest entries are committed a server notes with the next ones; alone it could not find it out again.
+	// A server saves its commit index only with later entries. Write some more, because the survivor alone could not
+	// learn which entries are committed.
 	c.write(c.connect(), promise{}, "more", 5, 100)
 	survivor := c.followers()[0]
 	c.caughtUp(survivor, c.leader())
@@ -91,7 +93,7 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 		c.start(id)
 	}
 
-	// While the third is down the two know each other, and wait for it.
+	// While the survivor is down, the two reformatted servers wait for it to complete their bootstrap.
 	waiting := fmt.Sprintf("not bootstrapped yet: start servers [%d], and check that all servers reach each other", survivor)
 	eventually(t, "both wait for the third", func() error {
 		notes, code := c.notes()
@@ -105,7 +107,7 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 		fmt.Sprintf("not bootstrapped yet: group 1 is waiting for its initial members [%d]", survivor))
 	require.Equal(t, files, tree(t, c.dataDir(survivor)), "the third's data")
 
-	// With the third there is a history and no majority that has it.
+	// When the survivor returns, it rejects the two new stores, so no majority can form.
 	c.start(survivor)
 	for _, id := range lost {
 		c.nodes[id].says(strangerNote(id))
@@ -121,11 +123,11 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 	e.fails(t, exitFailed, "no server of "+c.path+" knows a leader: writes and linearizable reads are unavailable")
 	oarlock(t, "kv", "-c", c.path, "--timeout", "5s", "put", "second", "history").fails(t, exitNoResult, "not sent")
 
-	// Everything that was ever acknowledged is still on the third.
+	// The survivor still has every acknowledged write.
 	after, err := c.group(survivor)
 	require.NoError(t, err)
 	require.Equal(t, before.First, after.First)
-	require.GreaterOrEqual(t, after.Next, before.Next) // a leader that was elected before all were killed began its term with an entry
+	require.GreaterOrEqual(t, after.Next, before.Next) // a leader elected during the kills may have added an entry
 	alone := c.connect(onlyAt(c.member(survivor)))
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -138,7 +140,7 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 	}
 }
 
-// neverLed watches for a while that nobody leads and nobody believes in a leader.
+// requireNoLeader checks, for the given time, that no server is leader or reports one.
 func (c *testCluster) neverLed(d time.Duration) {
 	c.t.Helper()
 	neverFor(c.t, d, func() string {
@@ -152,7 +154,7 @@ func (c *testCluster) neverLed(d time.Duration) {
 	})
 }
 
-// neverFor watches for a while that something does not happen.
+// requireNever calls happened repeatedly for the given time, and fails the test if it returns a description.
 func neverFor(t *testing.T, d time.Duration, happened func() string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -162,7 +164,8 @@ func neverFor(t *testing.T, d time.Duration, happened func() string) {
 	}
 }
 
-// An old copy of a directory has the store's identity, so that nothing but what the others heard from it can betray it.
+// An old copy of a data directory has the right store id. Only the leader can detect it, because the leader remembers
+// which entries the server has acknowledged.
 func TestOldCopyPutBackIsRefusedWhenItLacksWhatItAcknowledged(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
@@ -178,7 +181,8 @@ func TestOldCopyPutBackIsRefusedWhenItLacksWhatItAcknowledged(t *testing.T) {
 	c.start(victim)
 	c.write(cl, p, "new", 20, 100)
 	c.caughtUp(victim, c.leader())
-	// What it has applied its leader may not have heard of yet; when it has more, the leader has heard of that.
+	// The leader may not have received the acknowledgement of the last entries yet. After one more round of writes, it
+	// has.
 	c.write(cl, p, "newer", 20, 100)
 	c.caughtUp(victim, c.leader())
 	c.nodes[victim].kill()
@@ -186,7 +190,7 @@ func TestOldCopyPutBackIsRefusedWhenItLacksWhatItAcknowledged(t *testing.T) {
 	require.NoError(t, os.CopyFS(c.dataDir(victim), os.DirFS(copied)))
 	require.NoError(t, os.Chmod(c.dataDir(victim), 0o700))
 	n := c.start(victim)
-	// An append is what shows where its log ends.
+	// The leader learns where the server's log ends only when it appends entries.
 	c.write(cl, p, "after", 20, 100)
 	n.says(fmt.Sprintf("the log of server %d is missing entries that the server had acknowledged: this store has lost data; stop the server, move its data directory away", victim))
 	c.write(cl, p, "beside", 20, 100)
@@ -195,7 +199,7 @@ func TestOldCopyPutBackIsRefusedWhenItLacksWhatItAcknowledged(t *testing.T) {
 	require.NoError(t, err)
 	require.Less(t, g.Next, raft.Index(len(p)), "it was given what it had lost, as if nothing had been")
 
-	// The leader that found it out is gone, and so is the process that was told. The store knows.
+	// The store remembers the loss, even after both this server and the leader that detected the loss have been killed.
 	c.nodes[victim].kill()
 	n = c.start(victim)
 	n.says("is missing entries that the server had acknowledged: this store has lost data")

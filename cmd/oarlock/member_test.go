@@ -20,7 +20,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// join formats a new member, at a port of its own, and starts it.
+// join formats a new member with an unused port, and starts it.
 func (c *testCluster) join(id raft.ServerID) {
 	c.t.Helper()
 	oarlock(c.t, "join", c.path, word(id), "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(c.t, 1))).succeeds(c.t)
@@ -29,7 +29,7 @@ func (c *testCluster) join(id raft.ServerID) {
 	c.answers(id)
 }
 
-// reload reads the config that a command has changed.
+// reloadConfig reads the configuration file again, after a command has changed it.
 func (c *testCluster) reload() {
 	c.t.Helper()
 	conf, err := config.Load(c.path)
@@ -37,13 +37,13 @@ func (c *testCluster) reload() {
 	c.conf = conf
 }
 
-// answers waits until a server tells what it knows.
+// awaitAnswer waits until a server answers a status request.
 func (c *testCluster) answers(id raft.ServerID) {
 	c.t.Helper()
 	eventually(c.t, fmt.Sprintf("server %d answers", id), func() error { _, err := c.group(id); return err })
 }
 
-// table is what `member list --json` prints.
+// listMembers returns the output of `member list --json`.
 func (c *testCluster) table() (table memberTable) {
 	c.t.Helper()
 	out := oarlock(c.t, "member", "list", c.path, "--json").succeeds(c.t)
@@ -51,7 +51,7 @@ func (c *testCluster) table() (table memberTable) {
 	return table
 }
 
-// roles are the members' roles by id, of a membership in which nothing is open.
+// roles returns the role of each member. It fails the test if a membership change is in progress.
 func (c *testCluster) roles() map[raft.ServerID]string {
 	c.t.Helper()
 	table := c.table()
@@ -87,7 +87,7 @@ func TestClusterGrowsFromOneServerToThree(t *testing.T) {
 	oarlock(t, "member", "promote", c.path, "2").succeeds(t)
 	c.join(3)
 	oarlock(t, "member", "add", c.path, "3").succeeds(t)
-	oarlock(t, "member", "add", c.path, "3").succeeds(t) // it is so already
+	oarlock(t, "member", "add", c.path, "3").succeeds(t) // repeating the command succeeds and changes nothing
 	oarlock(t, "member", "remove", c.path, "2", "promote", "3").fails(t, exitFailed, "promote server 3: it is already a voter; leave out this change")
 	require.Contains(t, oarlock(t, "member", "remove", "--help").succeeds(t), "oarlock member remove cluster.toml 4 demote 3")
 	require.Equal(t, voters(1, 2, 3), c.roles())
@@ -276,8 +276,8 @@ func TestChangesThatCannotBeAreRefusedInWords(t *testing.T) {
 	require.Equal(t, voters(1, 2, 3), c.roles())
 }
 
-// Two operators have listed the membership of entry 0, which is what the cluster was born with: the second one is
-// refused.
+// Two operators have listed the initial membership, whose index is 0, and both change it with --from 0. The second
+// change is refused.
 func TestChangeThatStartsFromTheFirstMembershipIsRefusedWhenThatHasChanged(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
@@ -300,7 +300,7 @@ func TestLeadershipIsHandedOverByCommand(t *testing.T) {
 	c := startedCluster(t, 3, calm)
 	to := c.followers()[1]
 	require.Contains(t, oarlock(t, "leader", "transfer", c.path, word(to)).succeeds(t), fmt.Sprintf("now server %d is leader in term ", to))
-	oarlock(t, "leader", "transfer", c.path, word(to)).succeeds(t) // it leads already
+	oarlock(t, "leader", "transfer", c.path, word(to)).succeeds(t) // a transfer to the current leader succeeds
 	var l leaderView
 	require.NoError(t, json.Unmarshal([]byte(oarlock(t, "leader", "show", c.path, "--json").succeeds(t)), &l))
 	require.Equal(t, leaderView{Leader: to, Term: l.Term, Address: c.member(to).Address}, l)
@@ -326,7 +326,8 @@ func TestNewMachineWritesItsConfigFromARunningServer(t *testing.T) {
 	require.Equal(t, voters(1, 2), c.roles())
 }
 
-// Each machine has a file of its own, which knows the first server and itself: all are added from one of them.
+// Each new machine has its own configuration file, which lists only the first server and itself. One command on the
+// first machine adds both new servers.
 func TestServersThatOtherFilesKnowAreAddedByTheirAddresses(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
@@ -350,7 +351,8 @@ func TestServersThatOtherFilesKnowAreAddedByTheirAddresses(t *testing.T) {
 	require.Equal(t, voters(1, 2, 3), c.roles())
 }
 
-// With the port of a server of another cluster, starting ours or naming its store would not help.
+// If the address belongs to a server of another cluster, the error must not advise starting the server or passing
+// --store, because neither would help.
 func TestNewcomerWhoseAddressIsAnotherClustersIsRefused(t *testing.T) {
 	t.Parallel()
 	c, other := startedCluster(t, 1), startedCluster(t, 1)
@@ -371,7 +373,7 @@ func TestNewcomerWhoseAddressIsAnotherClustersIsRefused(t *testing.T) {
 	require.Equal(t, voters(1), c.roles())
 }
 
-// Every change that can be made can be planned, with the same words and flags.
+// `member plan` accepts the same arguments and flags as each command that makes a change.
 func TestEveryChangeCanBePlanned(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
@@ -379,7 +381,7 @@ func TestEveryChangeCanBePlanned(t *testing.T) {
 	before := c.table()
 	for _, p := range []struct {
 		words string
-		then  string // what it prints of the server that is named first
+		then  string // the expected plan row for the first server in words
 	}{
 		{"add 9 --address b:1 --store 00000000-0000-0000-0000-000000000009", "9 - voter"},
 		{"add 9@b:1 --store 00000000-0000-0000-0000-000000000009 --learner", "9 - learner"},
@@ -396,8 +398,8 @@ func TestEveryChangeCanBePlanned(t *testing.T) {
 	require.Equal(t, before, c.table(), "a plan does nothing")
 }
 
-// A leader that was elected just now does not know yet who is there. A plan waits for what it will say then, as the
-// change does.
+// A new leader does not know yet which members are reachable, and answers "busy". Like a real change, a plan retries
+// until the leader knows.
 func TestPlanWaitsForALeaderThatWasElectedJustNow(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
@@ -410,7 +412,8 @@ func TestPlanWaitsForALeaderThatWasElectedJustNow(t *testing.T) {
 	require.NotContains(t, e.errors, "busy")
 }
 
-// A client that was given one server, before the other one was there, finds that one at its own port for clients.
+// A client that was configured before server 2 joined must be redirected to that server's client address, not to its
+// peer address.
 func TestClientsAreSentToThePortForClientsOfAServerThatJoined(t *testing.T) {
 	t.Parallel()
 	port := testPorts(t, 1)
@@ -445,6 +448,6 @@ func TestClientsAreSentToThePortForClientsOfAServerThatJoined(t *testing.T) {
 	c.write(cl, p, "there", 3, 10)
 	mu.Lock()
 	defer mu.Unlock()
-	slices.Sort(dialled) // a connection that broke on a slow machine was made again
+	slices.Sort(dialled) // on a slow machine, the client may dial an address twice
 	require.ElementsMatch(t, []string{old.Members[0].ClientAddress, door}, slices.Compact(dialled))
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// move gives servers other ports in the file, as if they had moved to another network.
+// changeAddresses gives servers new ports in the configuration file, as if they had moved to another network.
 func (c *testCluster) move(ids ...raft.ServerID) {
 	c.t.Helper()
 	content, err := os.ReadFile(c.path)
@@ -29,7 +29,8 @@ func (c *testCluster) move(ids ...raft.ServerID) {
 	c.reload()
 }
 
-// The membership in the log still has the addresses of before. Servers and clients have the new file.
+// The membership in the log still has the old addresses. Only the configuration file of servers and clients has the new
+// ones.
 func TestServersThatHaveAllMovedFindEachOther(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
@@ -47,7 +48,7 @@ func TestServersThatHaveAllMovedFindEachOther(t *testing.T) {
 		c.write(c.connect(), p, fmt.Sprint("after ", round), 3, 10)
 		c.kept(c.connect(), p)
 
-		// Each server alone is enough for a client to find the others.
+		// A client that knows any one server finds the others.
 		for _, m := range c.conf.Members {
 			cl := c.connect(func(o *client.Options) { o.Addresses, o.Servers = nil, []string{m.Address} })
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -56,13 +57,14 @@ func TestServersThatHaveAllMovedFindEachOther(t *testing.T) {
 			require.NoError(t, err)
 		}
 	}
-	for _, m := range c.conf.Members { // which writes the new addresses down
+	for _, m := range c.conf.Members { // record the new addresses in the membership
 		oarlock(t, "member", "address", c.path, word(m.ID), m.Address).succeeds(t)
 	}
 	require.Equal(t, addressesOf(c.conf), c.addressesInTheLog())
 }
 
-// Each new address is written down before the next server moves. One client goes on meanwhile, which has the first file.
+// Each new address is recorded in the membership before the next server moves. A client with the original configuration
+// keeps writing throughout.
 func TestClientFollowsServersThatMoveOneAfterTheOther(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
@@ -81,7 +83,7 @@ func TestClientFollowsServersThatMoveOneAfterTheOther(t *testing.T) {
 	c.kept(cl, p)
 }
 
-// The other servers know the new address from the server itself. Clients have it from them.
+// The moved server tells its peers its new address when it connects, and the peers pass that address on to clients.
 func TestClientsReachALeaderWhoseNewAddressNobodyHasWrittenDown(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)

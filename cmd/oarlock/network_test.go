@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// network builds two machines that have nothing to do with any other: servers 1 and 3 run on one of them, and server
-// 2 on the other. Packets that the other machine's device is too small for vanish, as at a router that tells nobody.
+// networkSetup is a shell script that creates two private network namespaces. Servers 1 and 3 run in one, and server 2
+// in the other. A packet that exceeds the receiver's MTU is dropped silently, as by a router that sends no ICMP errors.
 const network = `set -e
 unshare -n sleep 1000 & other=$! all=$!
 on_two() { nsenter -t $other -n "$@"; }
@@ -22,8 +22,8 @@ ip link set lo up;        ip link set va gso_max_segs 1 up;        ip addr add 1
 on_two ip link set lo up; on_two ip link set vb gso_max_segs 1 up; on_two ip addr add 10.77.0.2/24 dev vb
 `
 
-// networkServers runs the servers there. waits TEXT ... waits until the status has all texts, writing meanwhile; well
-// waits until no NOTE is left.
+// networkServers is a shell script that starts the servers in those namespaces. Its function `waits TEXT...` keeps
+// writing until the status contains every TEXT. Its function `well` waits until the NOTE column is empty.
 const networkServers = `
 "$OARLOCK" node "$CONFIG" 1 & all="$! $all"
 "$OARLOCK" node "$CONFIG" 3 & all="$! $all"
@@ -37,7 +37,8 @@ well
 until "$OARLOCK" leader transfer "$CONFIG" 1; do sleep 0.5; done
 `
 
-// networkFaults are what can be wrong there, each with the words that the status has for it, and the way back.
+// networkFaults holds one script for each fault. The script causes the fault, waits for the status to report it, and
+// repairs it.
 var networkFaults = map[string]string{
 	"large packets vanish": `
 on_two ip link set vb mtu 1000
@@ -56,8 +57,8 @@ echo "seen and gone"
 `,
 }
 
-// inOwnNetwork returns a command that runs a shell script on machines of its own. A test that finds no way to do so
-// is skipped and says why.
+// inOwnNetwork returns a command that runs a shell script in private network namespaces. The test is skipped if the
+// system does not allow that.
 func inOwnNetwork(t *testing.T, script string) []string {
 	t.Helper()
 	for _, tool := range []string{"unshare", "nsenter", "ip"} {
@@ -78,7 +79,7 @@ func TestStatusNamesWhatIsWrongWithTheNetwork(t *testing.T) {
 			t.Parallel()
 			script := inOwnNetwork(t, networkServers+fault)
 			c := newTestCluster(t, 3, func(c *config.Config) {
-				c.Insecure = true // there is nobody else
+				c.Insecure = true // the network is private to this test
 				for k := range c.Members {
 					c.Members[k].Address = []string{"10.77.0.1:7001", "10.77.0.2:7002", "10.77.0.1:7003"}[k]
 				}

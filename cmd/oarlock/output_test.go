@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// startWithOutput runs a member whose whole output goes into a pipe.
+// startWithOutput starts a member that writes its standard output and standard error to the given pipe.
 func (c *testCluster) startWithOutput(id raft.ServerID, levels string, write *os.File) {
 	c.t.Helper()
 	if runtime.GOOS == "windows" {
@@ -39,7 +39,7 @@ func TestServersOutliveWhoReadsTheirLogs(t *testing.T) {
 		require.NoError(t, errors.Join(write.Close(), read.Close()))
 	}
 	leader := c.leader()
-	c.nodes[leader].kill() // the others have a lot to say about it
+	c.nodes[leader].kill() // the election makes the other servers write many log lines
 	require.NotEqual(t, leader, c.leader())
 	for id, n := range c.nodes {
 		if id != leader {
@@ -68,7 +68,7 @@ func TestServerWhoseLogNobodyReadsWorksOnAndEnds(t *testing.T) {
 	require.Zero(t, c.nodes[1].terminate())
 	require.Less(t, time.Since(before), c.conf.Timing.CloseTimeout)
 
-	// Another one is read again before it ends, and has lost nothing.
+	// If the pipe is read again before the server exits, the server's last log line still arrives.
 	c.startWithOutput(1, "info", write)
 	c.leader()
 	require.NoError(t, write.Close())
@@ -81,7 +81,7 @@ func TestServerWhoseLogNobodyReadsWorksOnAndEnds(t *testing.T) {
 	require.Contains(t, <-text, "msg=closed")
 }
 
-// fullPipe returns a pipe that takes nothing more until it is read.
+// fullPipe returns a pipe whose buffer is full, so that writes block until it is read.
 func fullPipe(t *testing.T) (read, write *os.File) {
 	read, write, err := os.Pipe()
 	require.NoError(t, err)
@@ -111,7 +111,7 @@ func TestCommandEndsAlthoughNobodyReadsWhy(t *testing.T) {
 	}
 }
 
-// zeros never end.
+// endlessReader is a reader that never reaches the end of its input.
 type zeros struct{}
 
 func (zeros) Read(p []byte) (int, error) { return len(p), nil }

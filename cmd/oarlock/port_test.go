@@ -23,7 +23,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// residentBytes is how much memory a process has, where the system tells.
+// residentBytes returns the resident memory of the process. It skips the test on systems without /proc.
 func (n *testNode) residentBytes() int {
 	n.t.Helper()
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", n.cmd.Process.Pid))
@@ -36,7 +36,7 @@ func (n *testNode) residentBytes() int {
 	return kib << 10
 }
 
-// noise is bytes that mean nothing, the same for a seed each time.
+// randomBytes returns n pseudo-random bytes that depend only on the seed.
 func noise(seed uint8, n int) []byte {
 	b := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{seed})
@@ -44,8 +44,8 @@ func noise(seed uint8, n int) []byte {
 	return b
 }
 
-// strangersWords are what strangers send to a port, and whether the server sees at once that it is nothing for it. Where it
-// cannot, it waits for more, for as long as it waits for anybody.
+// garbageInputs are invalid inputs for a server's port. If atOnce is true, the server can reject the input immediately.
+// Otherwise the input is a valid prefix, and the server waits for more until its timeout.
 var strangersWords = []struct {
 	name   string
 	words  []byte
@@ -64,10 +64,11 @@ var strangersWords = []struct {
 	{"half a peer's greeting", []byte("\xc1oarl"), false, ""},
 }
 
-// strangerMax is how long a server may wait for the rest of what a stranger has begun to say: ten seconds, and a slow machine.
+// garbageWaitMax is how long the test waits for the server to close a connection. The server's own timeout is ten
+// seconds.
 const strangerMax = patience
 
-// speak sends words to an address and reads until the other side closes.
+// sendAndDrain sends bytes to an address and reads until the server closes the connection.
 func speak(address string, words []byte) (answer []byte, took time.Duration, err error) {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
@@ -79,7 +80,7 @@ func speak(address string, words []byte) (answer []byte, took time.Duration, err
 		return nil, 0, err
 	}
 	if _, err := conn.Write(words); err != nil {
-		return nil, time.Since(began), nil // it was closed before all was sent: that is an answer too
+		return nil, time.Since(began), nil // the server closed the connection early, which is also a rejection
 	}
 	answer, err = io.ReadAll(conn)
 	if t, ok := err.(net.Error); ok && t.Timeout() { //nolint:errorlint // it is the connection's own
@@ -98,13 +99,13 @@ func TestGarbageOnThePortEndsItsConnectionAndNothingElse(t *testing.T) {
 	resident := n.residentBytes()
 	var strangers sync.WaitGroup
 	for _, s := range strangersWords {
-		for range 20 { // together, so that what each takes would add up
+		for range 20 { // many at once, so that memory for each connection would add up
 			strangers.Go(func() {
 				answer, took, err := speak(address, s.words)
 				switch {
 				case err != nil:
 					t.Errorf("%s: the connection still stands after %v: %v", s.name, took, err)
-				case s.atOnce && took > 9*time.Second: // it did not wait for more until its patience of ten was over
+				case s.atOnce && took > 9*time.Second: // the server waited for its 10 s timeout
 					t.Errorf("%s: closed after %v", s.name, took)
 				case len(answer) > 0 && !bytes.Contains(answer, []byte(s.says)):
 					t.Errorf("%s: %q", s.name, answer)
@@ -112,13 +113,13 @@ func TestGarbageOnThePortEndsItsConnectionAndNothingElse(t *testing.T) {
 			})
 		}
 	}
-	c.write(cl, p, "beside", 20, 100) // they are in nobody's way
+	c.write(cl, p, "beside", 20, 100) // the garbage does not disturb other clients
 	strangers.Wait()
 	require.Less(t, n.residentBytes(), resident+256<<20, "200 strangers claimed some 400 GiB")
 	c.write(cl, p, "after", 20, 100)
 	c.kept(cl, p)
 	require.NotContains(t, n.log.String(), "goroutine ")
-	// The log says what came, and does not grow with the number of those who come.
+	// The log reports the rejected connections, but does not write one line for each.
 	n.says("client dropped")
 	n.says("connection refused")
 	require.Less(t, strings.Count(n.log.String(), "\n"), 100)
@@ -158,7 +159,7 @@ func TestGroupThatDoesNotExistIsSaidToBeMissing(t *testing.T) {
 func TestClientOfAnotherClusterIsRefused(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
-	// Its config names the ports of a cluster that was made anew.
+	// The client's configuration has the right ports but the id of an earlier cluster.
 	stale := *c.conf
 	stale.Cluster = raft.ClusterID{1}
 	path := filepath.Join(t.TempDir(), "stale.toml")

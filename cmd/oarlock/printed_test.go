@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// printed runs a command without a process of its own, and returns what it prints.
+// captureOutput runs a command inside the test's process and returns its standard output.
 func printed(t *testing.T, c *cobra.Command, words ...string) (string, error) {
 	t.Helper()
 	out, err := os.CreateTemp(t.TempDir(), "")
@@ -32,7 +32,7 @@ func printed(t *testing.T, c *cobra.Command, words ...string) (string, error) {
 	return string(text), ended
 }
 
-// oneServer formats the server of a cluster of one, and writes its file.
+// formatSingleServer writes the configuration file of a single-server cluster and formats the server.
 func oneServer(t *testing.T, kind string) *config.Config {
 	t.Helper()
 	dir := t.TempDir()
@@ -44,7 +44,7 @@ func oneServer(t *testing.T, kind string) *config.Config {
 	return c
 }
 
-// during runs a server in this process, from a data directory.
+// withServer runs a server on the given data directory inside the test's process, until run returns.
 func during(t *testing.T, c *config.Config, data string, run func(put func(key, value string))) {
 	t.Helper()
 	c = c.Clone()
@@ -52,7 +52,7 @@ func during(t *testing.T, c *config.Config, data string, run func(put func(key, 
 	s, err := c.OpenServer(1, kv.New(), nil)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, s.Close()) }()
-	cl, err := newClient(c, client.ReadLeader) // which waits until the server leads
+	cl, err := newClient(c, client.ReadLeader) // the client retries until the server is leader
 	require.NoError(t, err)
 	defer func() { require.NoError(t, cl.Close()) }()
 	run(func(key, value string) {

@@ -11,7 +11,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// losesItsEnd has one follower's log lose its end, and its store know it; it runs.
+// loseLogTail restarts a follower on an old copy of its data directory, and waits until the follower reports that it
+// has lost data.
 func (c *testCluster) losesItsEnd(id raft.ServerID) {
 	c.t.Helper()
 	cl := c.connect()
@@ -21,7 +22,7 @@ func (c *testCluster) losesItsEnd(id raft.ServerID) {
 	copied := filepath.Join(c.t.TempDir(), "copy")
 	require.NoError(c.t, os.CopyFS(copied, os.DirFS(c.dataDir(id))))
 	c.start(id)
-	for range 2 { // what it has applied its leader may not have heard of yet; when it has more, the leader has heard of that
+	for range 2 { // the second round ensures that the leader has received the acknowledgements of the first
 		c.write(cl, promise{}, "later", 20, 100)
 		c.caughtUp(id, c.leader())
 	}
@@ -53,7 +54,7 @@ func TestStoreThatHasLostDataIsNeitherAddedNorPutInItsOwnPlace(t *testing.T) {
 	oarlock(t, "member", "remove", c.path, word(lost)).succeeds(t)
 	oarlock(t, "member", "add", c.path, word(lost)).fails(t, exitFailed, "a store that has lost data", "oarlock join")
 
-	// What they say helps.
+	// Following the advice in the errors repairs the cluster.
 	c.nodes[lost].kill()
 	require.NoError(t, os.Rename(c.dataDir(lost), filepath.Join(t.TempDir(), "away")))
 	oarlock(t, "join", c.path, word(lost)).succeeds(t)

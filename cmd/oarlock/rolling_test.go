@@ -17,16 +17,15 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// rollingVariable is how many small entries stand behind the last snapshot in TestRollingRestartPausesNoWrite.
+// rollingVariable names the environment variable that sets how many entries the rolling restart test writes first.
 const rollingVariable = "OARLOCK_ROLLING"
 
-// rollingBound is the longest that a write may take meanwhile.
+// rollingBound is the longest time that a write may take during the restarts.
 const rollingBound = time.Second
 
-// With OARLOCK_ROLLING=2000000 it restarts three servers one after the other, each of which has two million small
-// entries to execute when it is back, and prints how long writes took meanwhile. It is a measurement: without the
-// variable it is skipped. server.TestCloseHandsOverToAServerThatHasExecutedItsLog and its neighbours hold the same in
-// virtual time.
+// With OARLOCK_ROLLING=2000000, this test restarts three servers in turn, each of which must replay two million small
+// entries. It prints how long writes took during the restarts. The result depends on the machine, so the test is
+// skipped without the variable. Package server tests the same behaviour in virtual time.
 func TestRollingRestartPausesNoWrite(t *testing.T) {
 	entries, err := strconv.Atoi(os.Getenv(rollingVariable))
 	if err != nil || entries < 1 {
@@ -88,7 +87,7 @@ func TestRollingRestartPausesNoWrite(t *testing.T) {
 	require.Less(t, worst, rollingBound)
 }
 
-// writeMany writes small entries, many at a time.
+// writeMany writes the given number of small entries from many goroutines.
 func writeMany(t *testing.T, cl *client.Client, entries int) {
 	t.Helper()
 	var next atomic.Int64

@@ -16,12 +16,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// onSegments makes servers keep their logs in segments.
+// onSegments configures servers to use the segment log, with small segments.
 func onSegments(c *config.Config) {
 	c.Log.Kind, c.Log.SegmentBytes = config.LogSegments, 1<<20
 }
 
-// segment returns a member's newest segment and where it is written up to: behind that it is zeros.
+// newestSegment returns the path of a member's newest segment and the length of its data. The rest of the file is
+// zeros.
 func (c *testCluster) segment(id raft.ServerID) (path string, used int64) {
 	c.t.Helper()
 	files, err := filepath.Glob(filepath.Join(c.dataDir(id), "log", "segments", "*.segment"))
@@ -58,7 +59,8 @@ func TestDamagedSegmentsAreRefusedAndTornOnesAreNot(t *testing.T) {
 	c.write(cl, p, "before", 100, 500)
 	victim := c.followers()[0]
 	c.caughtUp(victim, c.leader())
-	for _, key := range []string{"one", "two", "three", "four"} { // a busy follower may have saved all before in one batch
+	// separate batches: a busy follower may have saved all earlier keys in one
+	for _, key := range []string{"one", "two", "three", "four"} {
 		c.write(cl, p, key, 1, 500)
 		c.caughtUp(victim, c.leader())
 	}
@@ -73,14 +75,15 @@ func TestDamagedSegmentsAreRefusedAndTornOnesAreNot(t *testing.T) {
 	e.fails(t, exitStorage, "persistentlog: damaged: "+path, "the data is damaged: a batch that was saved later begins at", "replace the member's store")
 	require.Equal(t, before, tree(t, c.dataDir(victim)), "a refusal changes nothing")
 
-	// The end is gone, and no record of the log can say that it was there. The witness can: the server runs, and counts for nothing.
+	// The end of the log is erased, which the log's own records cannot reveal. The sync marker reveals it: the server
+	// starts, but no longer votes.
 	witness := filepath.Join(c.dataDir(victim), "log", "witness")
 	knows, err := os.ReadFile(witness)
 	require.NoError(t, err)
 	lost := bytes.Clone(sound)
 	clear(lost[used-200:])
 	require.NoError(t, os.WriteFile(path, lost, 0o600))
-	for range 2 { // and says so at each start
+	for range 2 { // the server reports the loss at every start
 		n := c.start(victim)
 		n.says("acknowledged saves are missing at the log's end")
 		n.says("does not vote or acknowledge entries any more")
@@ -96,7 +99,7 @@ func TestDamagedSegmentsAreRefusedAndTornOnesAreNot(t *testing.T) {
 	require.NoError(t, os.WriteFile(witness, knows, 0o600))
 
 	torn := bytes.Clone(sound)
-	copy(torn[(used+64)/8*8:], noise(5, 300)) // what a write that was under way may leave
+	copy(torn[(used+64)/8*8:], noise(5, 300)) // garbage such as an interrupted write may leave
 	require.NoError(t, os.WriteFile(path, torn, 0o600))
 	c.start(victim)
 	c.caughtUp(victim, c.leader())

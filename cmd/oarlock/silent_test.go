@@ -12,10 +12,11 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// patient tells a client to give nobody up for its silence, so that only what others say can bring it on.
+// withoutTimeouts disables the client's own timeouts, so that it leaves a silent server only if another server names a
+// new leader.
 func patient(o *client.Options) { o.SilenceMax, o.DialTimeout = time.Hour, time.Hour }
 
-// The process of the leader is stopped: its connections stay open and nothing answers.
+// The leader's process is suspended with SIGSTOP. Its connections stay open, but it answers nothing.
 func TestClientsLeaveALeaderThatFallsSilent(t *testing.T) {
 	t.Parallel()
 	if !canPause {
@@ -28,7 +29,7 @@ func TestClientsLeaveALeaderThatFallsSilent(t *testing.T) {
 	require.NoError(t, c.nodes[silent].cmd.Process.Signal(stopSignal))
 	c.write(cl, p, "after", 3, 10)
 
-	// New clients find the others, whomever they begin with.
+	// New clients find the new leader, whichever server they try first.
 	for n := range 10 {
 		one := c.connect(patient, func(o *client.Options) { o.Seed = uint64(n + 1) })
 		ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -23,7 +23,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The life of certificates, which servers and clients read anew while they run.
+// soakCertificateKinds renew certificates or let them expire. Servers and clients must reload the files while they run.
 var soakCertificateKinds = []soakKind{
 	{name: "renew certificates", missing: noCertificates, strike: func(s *soak, _ soakFault) func() {
 		serial := s.certificates.issue(s.t, time.Hour)
@@ -38,7 +38,7 @@ var soakCertificateKinds = []soakKind{
 			s.net.reset()
 			s.shown(serial)
 			pause(s.t.Context(), 2*time.Second)
-			s.net.reset() // nobody is let in any more
+			s.net.reset() // every new connection now fails, because the certificates have expired
 			return func() { s.certificates.issue(s.t, time.Hour) }
 		},
 	},
@@ -51,13 +51,13 @@ func noCertificates(s *soak) string {
 	return ""
 }
 
-// soakCertificates are the files of a cluster with TLS, and who signs them.
+// soakCertificates holds the TLS files of the soak's servers and clients, and the authority that signs them.
 type soakCertificates struct {
 	servers, clients config.TLS
 	uri              *url.URL
 	authority        *x509.Certificate
 	key              *ecdsa.PrivateKey
-	last             int64 // serial number
+	last             int64 // the serial number of the newest certificate
 }
 
 func newSoakCertificates(t *testing.T, cluster raft.ClusterID) *soakCertificates {
@@ -87,7 +87,7 @@ func newSoakCertificates(t *testing.T, cluster raft.ClusterID) *soakCertificates
 	return c
 }
 
-// issue replaces the certificates of all servers and clients, and returns the serial number of the servers'.
+// issue replaces the certificates of all servers and clients. It returns the serial number of the servers' certificate.
 func (c *soakCertificates) issue(t *testing.T, life time.Duration) (serial int64) {
 	t.Helper()
 	for _, files := range []config.TLS{c.clients, c.servers} {
@@ -113,7 +113,7 @@ func (c *soakCertificates) issue(t *testing.T, life time.Duration) (serial int64
 	return c.last
 }
 
-// replaceFile puts a new file in the place of an old one at once, as tools do that renew certificates.
+// replaceFile replaces a PEM file atomically, like the tools that renew certificates.
 func replaceFile(t *testing.T, path, kind string, der []byte) {
 	t.Helper()
 	b := pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
@@ -121,7 +121,7 @@ func replaceFile(t *testing.T, path, kind string, der []byte) {
 	require.NoError(t, os.Rename(path+".new", path))
 }
 
-// shown waits until every member shows the certificate with that serial number to clients.
+// awaitCertificate waits until every member presents the certificate with the given serial number to clients.
 func (s *soak) shown(serial int64) {
 	s.t.Helper()
 	settings, err := config.ClientTLS(s.certificates.clients)

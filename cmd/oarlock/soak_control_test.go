@@ -14,9 +14,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// What follows reaches servers past the network of the soak, as somebody at their consoles would.
+// The functions in this file connect to servers directly, so the injected network faults do not affect them.
 
-// direct calls a server at its own listener for clients.
+// dialDirect connects to a server's own client listener, bypassing its proxy.
 func (s *soak) direct(ctx context.Context, address string) (net.Conn, error) {
 	if s.certificates == nil {
 		return new(net.Dialer).DialContext(ctx, "tcp", address)
@@ -28,12 +28,12 @@ func (s *soak) direct(ctx context.Context, address string) (net.Conn, error) {
 	return dial(ctx, address)
 }
 
-// admin gives an order to the cluster.
+// withAdminClient calls the function with a client of all members.
 func (s *soak) admin(order func(cl *client.Client) error) error {
 	return s.at(s.conf.ClientAddresses(), order)
 }
 
-// at gives an order to some servers.
+// withClientOf calls the function with a client of the given servers.
 func (s *soak) at(servers map[raft.ServerID]string, order func(cl *client.Client) error) error {
 	cl, err := client.New(client.Options{Addresses: servers, Cluster: s.cluster, Sessionless: true, Dial: s.direct})
 	if err != nil {
@@ -42,7 +42,7 @@ func (s *soak) at(servers map[raft.ServerID]string, order func(cl *client.Client
 	return errors.Join(order(cl), cl.Close())
 }
 
-// status asks one server what it knows.
+// status returns the status of one server.
 func (s *soak) status(id raft.ServerID) (status client.Status, err error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), probeTimeout)
 	defer cancel()
@@ -53,7 +53,7 @@ func (s *soak) status(id raft.ServerID) (status client.Status, err error) {
 	return status, err
 }
 
-// group asks one server what it knows of the group.
+// group returns one server's status of the default group.
 func (s *soak) group(id raft.ServerID) (client.GroupStatus, error) {
 	status, err := s.status(id)
 	if err != nil || len(status.Groups) != 1 {
@@ -62,7 +62,7 @@ func (s *soak) group(id raft.ServerID) (client.GroupStatus, error) {
 	return status.Groups[0], nil
 }
 
-// asMember is a server that runs, as a change names it.
+// asMember returns the id, address and store of a running server, for use in a membership change.
 func (s *soak) asMember(id raft.ServerID) raft.Member {
 	s.t.Helper()
 	m := raft.Member{ID: id, Address: s.member(id).Address}
@@ -74,7 +74,7 @@ func (s *soak) asMember(id raft.ServerID) raft.Member {
 	return m
 }
 
-// sameStates waits until all members hold the same, and checks that they do.
+// requireEqualStates waits until all members have applied the same entries, and checks that their states are equal.
 func (s *soak) sameStates() {
 	s.t.Helper()
 	d := demoCluster{}
@@ -100,14 +100,14 @@ func (s *soak) start(id raft.ServerID) {
 	s.startBy(id, exec.Command(binary, "node", s.path, word(id)))
 }
 
-// startBy runs a member by a command that becomes its `oarlock node`.
+// startWith starts a member with the given command, which must exec `oarlock node`.
 func (s *soak) startBy(id raft.ServerID, cmd *exec.Cmd) {
 	s.t.Helper()
 	s.testCluster.startBy(id, cmd)
 	s.net.owners.runs(id, cmd.Process.Pid)
 }
 
-// join formats a server that is in the config already.
+// join formats a server that the configuration already lists.
 func (s *soak) join(id raft.ServerID) {
 	s.t.Helper()
 	args := []string{"join", s.path, word(id)}

@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Faults of the network.
+// soakCuts are the network faults: partitions and delays.
 var soakCuts = []soakKind{
 	{name: "cut a server off", most: 3 * time.Second, strike: func(s *soak, f soakFault) func() {
 		id, _ := s.who(f)
@@ -49,7 +49,8 @@ var soakCuts = []soakKind{
 	}},
 }
 
-// reach is from whom a cut separates a server: the other servers, and in half of all cases clients as well.
+// cutTargets returns the servers from which a partition separates server id. Half of the time, it also includes the
+// clients.
 func (s *soak) reach(f soakFault, id raft.ServerID) []raft.ServerID {
 	others := s.without(id)
 	if f.x < 0.5 {
@@ -58,7 +59,7 @@ func (s *soak) reach(f soakFault, id raft.ServerID) []raft.ServerID {
 	return others
 }
 
-// soakLinks are the links from a server to others, and back.
+// soakLinks returns the links from a server to the other servers, and the links in the opposite direction.
 func soakLinks(id raft.ServerID, others []raft.ServerID) (from, to []soakLink) {
 	for _, o := range others {
 		from, to = append(from, soakLink{id, o}), append(to, soakLink{o, id})
@@ -66,7 +67,7 @@ func soakLinks(id raft.ServerID, others []raft.ServerID) (from, to []soakLink) {
 	return from, to
 }
 
-// everywhere are all links between servers.
+// allLinks returns all links between servers.
 func (s *soak) everywhere() (all []soakLink) {
 	for _, id := range s.members {
 		from, _ := soakLinks(id, s.without(id))

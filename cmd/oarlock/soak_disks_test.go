@@ -19,7 +19,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// Faults of disks: small ones, which servers move to for this, are full for a while.
+// soakDisks are the disk faults. Each moves servers to small disks and keeps those disks full for a while.
 var soakDisks = []soakKind{
 	{name: "a full disk", most: 3 * time.Second, missing: noSmallDisks, strike: func(s *soak, f soakFault) func() {
 		id, _ := s.who(f)
@@ -34,7 +34,7 @@ var soakDisks = []soakKind{
 	},
 }
 
-// noSmallDisks says why a process cannot have a disk of its own here.
+// whyNoSmallDisks returns why this system cannot give a process a private file system, or "" if it can.
 func noSmallDisks(s *soak) string {
 	for _, tool := range []string{"unshare", "nsenter"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -51,13 +51,13 @@ func noSmallDisks(s *soak) string {
 	return ""
 }
 
-// smallDiskMiB is room for the log and the snapshots of a soak, and for what a server keeps in reserve.
+// smallDiskMiB is large enough for a soak server's log, snapshots and disk reserve.
 const smallDiskMiB = 192
 
-// smallDisk is a file system in memory, in place of a directory, for those processes alone that are started in it.
+// smallDisk is a tmpfs that is mounted over a directory. Only processes that are started in its namespace see it.
 type smallDisk struct {
 	dir    string
-	holder *exec.Cmd // whose namespaces it exists in, until its input ends
+	holder *exec.Cmd // keeps the namespace alive until its standard input is closed
 	input  io.Closer
 }
 
@@ -74,7 +74,7 @@ func newSmallDisk(dir string) (*smallDisk, error) {
 	if err != nil {
 		return nil, err
 	}
-	d.holder.Stderr = d.holder.Stdout // says why not
+	d.holder.Stderr = d.holder.Stdout // if the script fails, its first line is then the reason
 	if err := d.holder.Start(); err != nil {
 		return nil, err
 	}
@@ -84,19 +84,19 @@ func newSmallDisk(dir string) (*smallDisk, error) {
 	return d, nil
 }
 
-// path is where those outside find a file of the disk.
+// path returns the path by which processes outside the namespace reach a file on the disk.
 func (d *smallDisk) path(name string) string {
 	return filepath.Join(fmt.Sprintf("/proc/%d/root", d.holder.Process.Pid), d.dir, name)
 }
 
-// command runs a command that sees the disk.
+// command returns a command that runs inside the disk's namespace.
 func (d *smallDisk) command(name string, args ...string) *exec.Cmd {
 	holder := fmt.Sprint(d.holder.Process.Pid)
 	in := []string{"--target", holder, "--user", "--mount", "--preserve-credentials", "--", name}
 	return exec.Command("nsenter", append(in, args...)...)
 }
 
-// fill leaves no room, also what has become free since the last time.
+// fill uses up all free space on the disk, including space that was freed since the last call.
 func (d *smallDisk) fill() error {
 	f, err := os.OpenFile(d.path("filler"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
@@ -104,7 +104,7 @@ func (d *smallDisk) fill() error {
 	}
 	b := make([]byte, 1<<20)
 	for n := 0; err == nil; n++ {
-		if n > smallDiskMiB { // it must not be the machine's own
+		if n > smallDiskMiB { // never fill the machine's real disk by mistake
 			err = fmt.Errorf("%s has room for more than %d MiB", d.dir, smallDiskMiB)
 			break
 		}
@@ -116,10 +116,11 @@ func (d *smallDisk) fill() error {
 	return errors.Join(err, f.Close())
 }
 
-// end takes the disk away with all that is on it.
+// remove discards the disk and all its files.
 func (d *smallDisk) end() error { return errors.Join(d.input.Close(), d.holder.Wait()) }
 
-// fill has servers move to small disks and fills these all at once, until they are healed. Then the servers move back.
+// fillDisks moves the servers to small disks and keeps the disks full until heal is called. The servers move back after
+// writes have resumed.
 func (s *soak) fill(ids ...raft.ServerID) (heal func()) {
 	s.t.Helper()
 	disks := make(map[raft.ServerID]*smallDisk)
@@ -160,7 +161,7 @@ func (s *soak) fill(ids ...raft.ServerID) (heal func()) {
 			code := s.nodes[id].terminate()
 			require.Zero(s.t, code, "%s", s.nodes[id].log)
 			d := disks[id]
-			// The disk goes with the directory that it stands for, so that one goes last.
+			// Removing the data directory also unmounts the small disk, so copy the data out first.
 			back := `mkdir -m 700 "$1.back" && cp -a "$0/." "$1.back" && rm -rf "$1" && mv "$1.back" "$1"`
 			out, err := exec.Command("sh", "-c", back, d.path(""), s.dataDir(id)).CombinedOutput()
 			require.NoError(s.t, err, "%s", out)
@@ -179,8 +180,8 @@ func (s *soak) fill(ids ...raft.ServerID) (heal func()) {
 	}
 }
 
-// glut writes much, so that what a log has made room for before its disk was full is soon used up, and has the disks
-// filled again when something became free. Whether it is taken does not matter.
+// keepDisksFull writes large values, to use up the space that the logs have preallocated, and refills the disks
+// whenever space is freed. The writes are allowed to fail.
 func (s *soak) glut(fill func() error) (enough func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	cl := s.newClient()

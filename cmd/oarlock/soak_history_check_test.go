@@ -13,7 +13,7 @@ import (
 
 func TestSoakFindsWhatNoClientShouldBeTold(t *testing.T) {
 	t.Parallel()
-	// A write of a word between two moments, and the value then; a write that failed; a read of a value.
+	// These helpers build a successful write with the resulting value, a failed write, and a read.
 	write := func(from, to time.Duration, word, value string) soakCall {
 		return soakCall{began: from, ended: to, word: word, length: len(value)}
 	}

@@ -18,8 +18,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// soakHistory is what clients were told, key by key. Each write adds a word of its own to the end of its key's value,
-// so that a value shows what was lost, what was executed twice, and in which order.
+// soakHistory records the clients' calls and results for each key. Every write appends a unique word to its key's
+// value, so the final value shows which writes were lost or executed twice, and their order.
 type soakHistory struct {
 	began time.Time
 	mu    sync.Mutex
@@ -33,24 +33,23 @@ type soakKey struct {
 	calls []soakCall
 }
 
-// soakCall is one call. A read has no word.
+// soakCall is one recorded call. A call with an empty word is a read.
 type soakCall struct {
 	client       int
 	word         string
 	began, ended time.Duration
 	err          error
-	length       int    // of the value, afterwards
-	hash         uint64 // of the value that was read
+	length       int    // the length of the value after the call
+	hash         uint64 // the hash of the value, for a read
 }
 
-// soakKeyCalls is how many calls a key gets before the next one takes its place; soakKeysOpen how many are in use at a
-// time.
+// A new key replaces the oldest open key every soakKeyCalls calls. soakKeysOpen keys accept writes at a time.
 const (
 	soakKeyCalls = 100
 	soakKeysOpen = 4
 )
 
-// pick chooses a key: one of those in use, or now and then an old one, which is only read.
+// pickKey chooses one of the open keys, or occasionally an old key, which the caller may only read.
 func (h *soakHistory) pick(r *rand.Rand) (k *soakKey, old bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -64,7 +63,7 @@ func (h *soakHistory) pick(r *rand.Rand) (k *soakKey, old bool) {
 	return h.keys[len(h.keys)-1-r.IntN(soakKeysOpen)], false
 }
 
-// add notes a call that has ended.
+// add records a completed call.
 func (h *soakHistory) add(k *soakKey, c soakCall) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -73,7 +72,7 @@ func (h *soakHistory) add(k *soakKey, c soakCall) {
 
 func (h *soakHistory) now() time.Duration { return time.Since(h.began) }
 
-// write adds a word to a key.
+// write appends a word to a key and records the call.
 func (h *soakHistory) write(ctx context.Context, cl *client.Client, number int, k *soakKey, word string) error {
 	c := soakCall{client: number, word: word, began: h.now()}
 	result, err := cl.Propose(ctx, kv.Append([]byte(k.name), []byte(word)))
@@ -85,7 +84,7 @@ func (h *soakHistory) write(ctx context.Context, cl *client.Client, number int, 
 	return err
 }
 
-// read reads a key. What was not answered says nothing.
+// read reads a key and records the call. A failed read is not recorded, because it says nothing about the state.
 func (h *soakHistory) read(ctx context.Context, cl *client.Client, number int, k *soakKey) (value string, err error) {
 	c := soakCall{client: number, began: h.now()}
 	result, err := cl.Query(ctx, kv.Get([]byte(k.name)))
@@ -103,7 +102,7 @@ func (h *soakHistory) read(ctx context.Context, cl *client.Client, number int, k
 
 var soakEmpty = fnv.New64a().Sum64()
 
-// hashOf continues a hash (FNV-1a).
+// extendHash adds text to an FNV-1a hash.
 func hashOf(sum uint64, text string) uint64 {
 	for i := range len(text) {
 		sum = (sum ^ uint64(text[i])) * 1099511628211
@@ -111,13 +110,13 @@ func hashOf(sum uint64, text string) uint64 {
 	return sum
 }
 
-// soakValue is a key's value, for the checker.
+// soakValue represents a key's value in the linearizability checker.
 type soakValue struct {
 	length int
 	hash   uint64
 }
 
-// soakModel is a key to which words are added.
+// soakModel is the sequential specification of a key to which words are appended.
 var soakModel = porcupine.Model{
 	Init: func() any { return soakValue{hash: soakEmpty} },
 	Step: func(state, input, output any) (bool, any) {
@@ -130,11 +129,11 @@ var soakModel = porcupine.Model{
 	},
 }
 
-// soakSearch bounds the search for an order, for one key.
+// soakCheckTimeout limits the linearizability check of one key.
 const soakSearch = 20 * time.Second
 
-// check holds a key's calls against its value in the end. What has no known outcome and is not in the value has not
-// come to pass until then.
+// check verifies a key's calls against its final value. A write with an unknown outcome counts as not executed if its
+// word is not in that value.
 func (k *soakKey) check(last string) error {
 	words := make(map[string]int)
 	for _, w := range strings.SplitAfter(last, ";") {
@@ -180,7 +179,7 @@ func (k *soakKey) check(last string) error {
 
 var errSoakUnchecked = errors.New("the search for an order took too long")
 
-// String lists the calls by their beginnings.
+// String lists the calls in the order in which they began.
 func (k *soakKey) String() string {
 	calls := slices.Clone(k.calls)
 	slices.SortFunc(calls, func(a, b soakCall) int { return int(a.began - b.began) })

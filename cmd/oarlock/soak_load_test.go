@@ -14,26 +14,26 @@ import (
 	"github.com/oarlock/oarlock/client"
 )
 
-// soakLoad is clients that read and write all the time, and write down what they were told.
+// soakLoad runs clients that read and write continuously, and records their calls.
 type soakLoad struct {
 	s       *soak
 	history *soakHistory
-	ctx     context.Context // ends when no further call is to begin
+	ctx     context.Context // the workers start no more calls once it is done
 	all     sync.WaitGroup
 	acked   atomic.Int64
-	// refusals says that servers may refuse writes just now, which is then no failure.
+	// refusalsExpected is true while disks are full. A failed call then does not fail the test.
 	refusals atomic.Bool
 	refused  atomic.Int64
 
 	mu     sync.Mutex
-	failed map[string]int // calls that ended with an error, by its text
+	failed map[string]int // the number of failed calls for each error message
 }
 
-// soakWorkers call at a time; soakCallMax is how long each waits for an answer in a run that judges times.
+// soakWorkers is the number of concurrent callers. soakCallMax is the timeout of a call in a run that checks durations.
 const (
 	soakWorkers = 12
 	soakCallMax = 30 * time.Second
-	// soakClientCalls is after how many calls a worker goes on with a new client.
+	// soakClientCalls is the number of calls after which some workers replace their client.
 	soakClientCalls = 300
 )
 
@@ -46,8 +46,8 @@ func (s *soak) startLoad() (l *soakLoad, stop func()) {
 	return l, func() { cancel(); l.all.Wait() }
 }
 
-// work calls again and again. Every third worker reads from any server; some of the clients live as long as the run,
-// others are new.
+// runWorker makes calls until the load is stopped. Every third worker reads from any server, and every fourth regularly
+// replaces its client.
 func (l *soakLoad) work(number int) {
 	r := rand.New(rand.NewPCG(l.s.seed, uint64(100+number)))
 	var cl *client.Client
@@ -89,7 +89,7 @@ func (l *soakLoad) call(cl *client.Client, number, n int, r *rand.Rand) {
 	}
 }
 
-// goesOn waits until some more writes are acknowledged.
+// awaitMoreWrites waits until 20 more writes have been acknowledged.
 func (l *soakLoad) goesOn() {
 	l.s.t.Helper()
 	want := l.acked.Load() + 20
@@ -101,7 +101,8 @@ func (l *soakLoad) goesOn() {
 	})
 }
 
-// verify reads every key and looks for an order that explains what the clients were told. Nobody writes any more.
+// verify reads every key and checks that its history is linearizable. The writers must have stopped. The result is the
+// number of keys whose check timed out.
 func (l *soakLoad) verify() (unchecked int) {
 	t := l.s.t
 	t.Helper()
@@ -142,7 +143,7 @@ func (l *soakLoad) verify() (unchecked int) {
 	return unchecked
 }
 
-// newClient makes a client that comes through the network and knows the servers of now.
+// newClient returns a client that knows the current servers and connects through the soak's network.
 func (s *soak) newClient(edits ...func(*client.Options)) *client.Client {
 	o := client.Options{Cluster: s.cluster, Servers: s.net.addresses(), Dial: s.net.dial}
 	for _, edit := range edits {
@@ -150,12 +151,13 @@ func (s *soak) newClient(edits ...func(*client.Options)) *client.Client {
 	}
 	cl, err := client.New(o)
 	if err != nil {
-		panic(err) // the options are this file's
+		panic(err) // the options are fixed in this file, so they are valid
 	}
 	return cl
 }
 
-// closeClient closes a client, if there is one. That its session cannot be ended while a fault lasts is no failure.
+// closeClient closes the client unless it is nil. The error is ignored, because a fault can prevent the client from
+// closing its session.
 func (s *soak) closeClient(cl *client.Client) {
 	if cl != nil {
 		_ = cl.Close()

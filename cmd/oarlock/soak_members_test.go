@@ -16,13 +16,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// soakMembersMax and soakMembersMin bound the group.
+// soakMembersMax and soakMembersMin limit the number of members.
 const (
 	soakMembersMax = 5
 	soakMembersMin = 3
 )
 
-// Changes of who is a member, and where.
+// soakMembers are the admin operations: changes of members, addresses and leadership.
 var soakMembers = []soakKind{
 	{name: "add or remove a server", strike: func(s *soak, f soakFault) func() {
 		if len(s.members) == soakMembersMin || len(s.members) < soakMembersMax && f.x < 0.5 {
@@ -60,7 +60,7 @@ var soakMembers = []soakKind{
 			require.Zero(s.t, code)
 		}
 		for _, id := range s.members {
-			s.net.follow(id) // clients know the servers by names that do not change
+			s.net.follow(id) // simulate a DNS name that follows the server
 			s.move(id)
 		}
 		s.rewrite()
@@ -80,7 +80,7 @@ var soakMembers = []soakKind{
 		s.note("to server %d", to)
 		ctx, cancel := context.WithTimeout(s.t.Context(), patience)
 		defer cancel()
-		// One that does not take over in time leaves all as it was.
+		// A transfer may time out. The old leader then stays leader, which is fine.
 		err := s.admin(func(cl *client.Client) error { return cl.TransferLeadership(ctx, to) })
 		if !errors.Is(err, client.ErrTransferFailed) {
 			require.NoError(s.t, err)
@@ -90,7 +90,7 @@ var soakMembers = []soakKind{
 	{name: "kill the leader in a change", strike: (*soak).killInAChange},
 }
 
-// placed gives a server ports of its own, and a gate before them.
+// placeServer returns a member with new ports, and opens a proxy in front of them.
 func (s *soak) placed(id raft.ServerID) config.Member {
 	s.t.Helper()
 	port := testPorts(s.t, 3)
@@ -100,7 +100,7 @@ func (s *soak) placed(id raft.ServerID) config.Member {
 	return config.Member{ID: id, Address: at(0), Listen: at(1), ClientAddress: at(2), Data: data}
 }
 
-// move gives a server that is there another place in the config.
+// changeAddress gives an existing server new ports in the configuration.
 func (s *soak) move(id raft.ServerID) {
 	s.t.Helper()
 	i := slices.IndexFunc(s.conf.Members, func(m config.Member) bool { return m.ID == id })
@@ -109,7 +109,7 @@ func (s *soak) move(id raft.ServerID) {
 	s.conf.Members[i] = m
 }
 
-// rewrite puts the config into a new file, which the servers that start from now on read.
+// writeConfig writes the configuration to a new file. Servers that start from now on read that file.
 func (s *soak) rewrite() {
 	s.t.Helper()
 	s.files++
@@ -117,7 +117,7 @@ func (s *soak) rewrite() {
 	require.NoError(s.t, s.conf.Write(s.path))
 }
 
-// newcomer starts a server that is no member yet.
+// startNewServer starts a server that is not a member yet, and returns the change that adds it.
 func (s *soak) newcomer() raft.Change {
 	s.t.Helper()
 	id := s.next
@@ -152,7 +152,7 @@ func (s *soak) shrink(id raft.ServerID) {
 	s.forget(id)
 }
 
-// forget takes a server that was removed out of the config and off the disk.
+// discardServer deletes a removed server's data, and takes the server out of the configuration.
 func (s *soak) forget(id raft.ServerID) {
 	s.t.Helper()
 	require.NoError(s.t, os.RemoveAll(s.dataDir(id)))
@@ -163,18 +163,19 @@ func (s *soak) forget(id raft.ServerID) {
 	s.rewrite()
 }
 
-// ask asks for a change.
+// requestChange makes one attempt at a membership change.
 func (s *soak) ask(changes ...raft.Change) error {
 	return s.admin(func(cl *client.Client) error { return s.change(cl, changes...) })
 }
 
-// made has a change made, however often it has to be asked for: a server that has just died still counts as reachable.
+// retryChange repeats a membership change until it succeeds. The leader may refuse at first, because a server that has
+// just died still counts as reachable.
 func (s *soak) made(changes ...raft.Change) {
 	s.t.Helper()
 	eventually(s.t, fmt.Sprintf("the change is made: %v", changes), func() error { return s.ask(changes...) })
 }
 
-// killInAChange kills the leader at some moment of a change that goes on.
+// killLeaderDuringChange kills the leader at a random moment of a membership change.
 func (s *soak) killInAChange(f soakFault) func() {
 	victim := s.leads()
 	var c raft.Change
@@ -191,7 +192,7 @@ func (s *soak) killInAChange(f soakFault) func() {
 	pause(s.t.Context(), time.Duration(f.x*float64(300*time.Millisecond)))
 	s.nodes[victim].kill()
 	s.start(victim)
-	// Whatever was answered, asking again ends with what was asked for.
+	// Whatever the first attempt returned, repeating the request must complete the change.
 	if err := <-done; err != nil {
 		s.note("not made at once: %v", err)
 	}

@@ -18,45 +18,45 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// soakNet is the network of a soak: the address of each server is that of a gate, which hands connections on to the
-// server and knows from the first bytes who has dialled. It needs no privilege. Bytes that a cut holds up arrive when
-// it has healed, as TCP sends them again.
+// soakNet is a fault-injecting network that needs no privileges. Each server's address belongs to a proxy, which
+// identifies the dialling server by its first bytes and forwards the connection. Bytes that are sent during a partition
+// arrive after it has healed, as they would with TCP retransmission.
 type soakNet struct {
 	ctx    context.Context
 	all    sync.WaitGroup
-	call   func(ctx context.Context, address string) (net.Conn, error) // TCP or TLS
+	call   func(ctx context.Context, address string) (net.Conn, error) // dials with TCP or TLS
 	owners soakOwners
 
 	mu      sync.Mutex
 	random  *rand.Rand
 	links   map[soakLink]soakTrouble
-	changed chan struct{} // closed when links have changed, and replaced
+	changed chan struct{} // closed and replaced whenever links changes
 	gates   map[raft.ServerID]*soakGate
-	names   map[string]raft.ServerID // addresses that servers had
-	// connections ends with all that there are now.
+	names   map[string]raft.ServerID // the earlier addresses of servers that have moved
+	// connections is the parent context of all current connections. Cancelling it closes them.
 	connections context.Context
 	end         context.CancelFunc
 }
 
-// soakLink is a direction between two servers. The clients are server 0.
+// soakLink is one direction between two servers. Server 0 stands for the clients.
 type soakLink struct{ from, to raft.ServerID }
 
-// soakTrouble is what happens on a link.
+// linkFault describes the fault on a link.
 type soakTrouble struct {
 	cut   bool
-	loss  float64       // the chance that a segment is lost
-	delay time.Duration // of each piece
+	loss  float64       // the probability that a TCP segment is lost
+	delay time.Duration // added to every read
 }
 
-// soakGate is where a server is reached: by servers and by clients.
+// soakProxy holds the listeners at which peers and clients reach one server.
 type soakGate struct {
 	id             raft.ServerID
 	door, side     net.Listener
-	peers, clients string // where the server listens
+	peers, clients string // the server's real listen addresses
 }
 
 func (g *soakGate) close() {
-	_ = errors.Join(g.door.Close(), g.side.Close()) // nobody comes any more
+	_ = errors.Join(g.door.Close(), g.side.Close()) // the proxy is discarded, so the errors do not matter
 }
 
 func newSoakNet(t *testing.T, seed uint64) *soakNet {
@@ -80,7 +80,7 @@ func newSoakNet(t *testing.T, seed uint64) *soakNet {
 	return n
 }
 
-// open makes a server reachable at an address, and no longer at the one before.
+// openProxy makes a server reachable at a new address, and closes its previous proxy.
 func (n *soakNet) open(t *testing.T, id raft.ServerID, at, peers, clients string) {
 	t.Helper()
 	door, err := net.Listen("tcp", at)
@@ -91,7 +91,7 @@ func (n *soakNet) open(t *testing.T, id raft.ServerID, at, peers, clients string
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if old := n.gates[id]; old != nil {
-		old.close() // its connections go on
+		old.close() // established connections stay open
 	}
 	n.gates[id] = g
 	n.all.Go(func() { n.accept(g, door, peers) })
@@ -108,7 +108,7 @@ func (n *soakNet) accept(g *soakGate, l net.Listener, target string) {
 	}
 }
 
-// dial is how clients reach a server: whatever address of it they know, they come through its gate.
+// dial connects a client to a server through the server's proxy, whichever of the server's addresses the client uses.
 func (n *soakNet) dial(ctx context.Context, address string) (net.Conn, error) {
 	n.mu.Lock()
 	if g := n.gates[n.names[address]]; g != nil {
@@ -124,7 +124,7 @@ func (n *soakNet) dial(ctx context.Context, address string) (net.Conn, error) {
 	return n.call(ctx, address)
 }
 
-// carry connects who has come to the server, and carries bytes until one side ends.
+// forward connects an accepted connection to the server, and copies bytes until one side closes.
 func (n *soakNet) carry(g *soakGate, c net.Conn, target string) {
 	n.mu.Lock()
 	ctx, cancel := context.WithCancel(n.connections)
@@ -132,7 +132,7 @@ func (n *soakNet) carry(g *soakGate, c net.Conn, target string) {
 	defer cancel()
 	defer c.Close() //nolint:errcheck // it has ended
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
-	var from raft.ServerID // a client
+	var from raft.ServerID // stays 0 for a client
 	r := io.Reader(c)
 	if target == g.peers {
 		var err error
@@ -141,7 +141,7 @@ func (n *soakNet) carry(g *soakGate, c net.Conn, target string) {
 		}
 	}
 	server, err := new(net.Dialer).DialContext(ctx, "tcp", target)
-	if err != nil { // as if nobody listened
+	if err != nil { // reset the connection, as a closed port would
 		_ = c.(*net.TCPConn).SetLinger(0)
 		return
 	}
@@ -154,7 +154,7 @@ func (n *soakNet) carry(g *soakGate, c net.Conn, target string) {
 	back.Wait()
 }
 
-// follow has clients that call a server where it is now find it wherever it goes.
+// keepAddresses makes the server's current addresses lead clients to it, even after it has moved.
 func (n *soakNet) follow(id raft.ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -164,7 +164,7 @@ func (n *soakNet) follow(id raft.ServerID) {
 	}
 }
 
-// reset ends all connections.
+// resetConnections closes all connections.
 func (n *soakNet) reset() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -172,7 +172,8 @@ func (n *soakNet) reset() {
 	n.connections, n.end = context.WithCancel(n.ctx)
 }
 
-// dialler tells which server has dialled, and returns all that it sends, from the beginning.
+// identifyDialer returns the server that has dialled c, and a reader of everything that this server sends, including
+// the bytes that were inspected.
 func (n *soakNet) dialler(c net.Conn) (from raft.ServerID, all io.Reader, err error) {
 	seen := new(bytes.Buffer)
 	all = io.MultiReader(seen, c)
@@ -181,7 +182,7 @@ func (n *soakNet) dialler(c net.Conn) (from raft.ServerID, all io.Reader, err er
 	if _, err := io.ReadFull(first, magic[:1]); err != nil {
 		return 0, all, err
 	}
-	if magic[0] != wire.PeerMagic[0] { // TLS
+	if magic[0] != wire.PeerMagic[0] { // the connection uses TLS
 		from, err := n.owners.of(c)
 		return from, all, err
 	}
@@ -196,7 +197,8 @@ func (n *soakNet) dialler(c net.Conn) (from raft.ServerID, all io.Reader, err er
 	return hello.From.Server, all, err
 }
 
-// pass copies what comes until it ends, which is noticed on the other side no sooner than bytes would be.
+// copyOverLink copies bytes until the source ends. The link's fault delays the end of the stream just as it delays
+// data.
 func (n *soakNet) pass(ctx context.Context, l soakLink, to io.Writer, from io.Reader) {
 	b := make([]byte, 64<<10)
 	for {
@@ -210,13 +212,13 @@ func (n *soakNet) pass(ctx context.Context, l soakLink, to io.Writer, from io.Re
 	}
 }
 
-// segmentBytes is what one packet carries, and resendAfter how long TCP waits at least before it sends one again.
+// segmentBytes is the payload of one packet. resendAfter is TCP's minimum retransmission timeout.
 const (
 	segmentBytes = 1448
 	resendAfter  = 200 * time.Millisecond
 )
 
-// arrives waits until so many bytes get through.
+// awaitDelivery waits for as long as the link delays size bytes. It returns false if ctx ends first.
 func (n *soakNet) arrives(ctx context.Context, l soakLink, size int) bool {
 	wait := time.Duration(0)
 	for first := true; ; first = false {
@@ -243,7 +245,7 @@ func (n *soakNet) arrives(ctx context.Context, l soakLink, size int) bool {
 	return wait == 0 && ctx.Err() == nil || pause(ctx, wait)
 }
 
-// set puts trouble on links until the function that it returns is called.
+// injectFault applies a fault to the links until the returned function is called.
 func (n *soakNet) set(what soakTrouble, links ...soakLink) (heal func()) {
 	put := func(what soakTrouble) {
 		n.mu.Lock()
@@ -258,7 +260,7 @@ func (n *soakNet) set(what soakTrouble, links ...soakLink) (heal func()) {
 	return func() { put(soakTrouble{}) }
 }
 
-// addresses are those of all gates.
+// addresses returns the client addresses of all proxies.
 func (n *soakNet) addresses() (all []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -269,7 +271,7 @@ func (n *soakNet) addresses() (all []string) {
 	return all
 }
 
-// close takes a server away for good.
+// close removes a server's proxy permanently.
 func (n *soakNet) close(id raft.ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

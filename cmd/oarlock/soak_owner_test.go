@@ -14,30 +14,31 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// canTellOwners says whether the process at the other end of a connection can be found.
+// canIdentifyDialer is true on systems that reveal which process owns a connection.
 const canTellOwners = runtime.GOOS == "linux"
 
-// soakOwners tells which server has dialled a connection by TLS, of which the first bytes say nothing.
+// socketOwners finds the server that has dialled a TLS connection. The proxy cannot read the server's id from encrypted
+// bytes, so it looks up the owner of the socket.
 type soakOwners struct {
 	mu        sync.Mutex
 	processes map[raft.ServerID]int
-	ports     map[int]raft.ServerID // from which servers have dialled
-	seen      time.Time             // since then
+	ports     map[int]raft.ServerID // the dialling server for each local port
+	seen      time.Time             // when ports was last refreshed
 }
 
-// runs notes which process is a server.
+// register records the process id of a server.
 func (o *soakOwners) runs(id raft.ServerID, pid int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.processes[id] = pid
 }
 
-// of returns the server whose process has dialled a connection. The process may have ended.
+// ownerOf returns the server whose process has dialled a connection. It fails if that process has exited.
 func (o *soakOwners) of(c net.Conn) (raft.ServerID, error) {
 	port, came := c.RemoteAddr().(*net.TCPAddr).Port, time.Now()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.seen.Before(came) { // whoever waited meanwhile is served by the same look
+	if o.seen.Before(came) { // callers that waited for the lock share one refresh
 		o.seen = time.Now()
 		o.look()
 	}
@@ -47,7 +48,7 @@ func (o *soakOwners) of(c net.Conn) (raft.ServerID, error) {
 	return 0, fmt.Errorf("no server has dialled from port %d", port)
 }
 
-// look finds the ports of all servers' connections. The caller holds mu.
+// refreshPorts reads the local ports of all servers' connections from /proc. The caller holds mu.
 func (o *soakOwners) look() {
 	sockets := make(map[string]raft.ServerID)
 	for id, pid := range o.processes {
@@ -61,7 +62,8 @@ func (o *soakOwners) look() {
 		return
 	}
 	for line := range strings.Lines(string(table)) {
-		// sl local remote state queues timer retransmissions uid timeout inode
+		// The columns are: sl, local address, remote address, state, queues, timer, retransmissions, uid, timeout,
+		// inode.
 		f := strings.Fields(line)
 		if len(f) < 10 {
 			continue
@@ -74,7 +76,7 @@ func (o *soakOwners) look() {
 	}
 }
 
-// openFiles returns what a process has open; nothing of one that has ended.
+// openFiles returns the targets of a process's file descriptors, or nil if the process has exited.
 func openFiles(pid int) (files []string) {
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	entries, err := os.ReadDir(dir)

@@ -10,10 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// soakAloneVariable is set where all processes of the soak share a loopback interface with nobody else.
+// soakAloneVariable names an environment variable that is set if the soak has a private loopback interface.
 const soakAloneVariable = "OARLOCK_SOAK_ALONE"
 
-// Loss of packets, by the kernel: of those between servers, of clients, and of acknowledgements.
+// soakPackets makes the kernel drop packets at random, including those of clients and TCP acknowledgements.
 var soakPackets = []soakKind{{
 	name: "lose packets", most: 5 * time.Second,
 	missing: func(*soak) string {
@@ -33,7 +33,8 @@ var soakPackets = []soakKind{{
 			out, err := exec.Command("tc", args...).CombinedOutput()
 			require.NoError(s.t, err, "tc %q: %s", args, out)
 		}
-		// Classic BPF: load a random number; where it is below the limit drop the packet (2), else say nothing (-1).
+		// This classic BPF program loads a random number. If the number is below the limit, it drops the packet (2).
+		// Otherwise it takes the default action (-1).
 		filter := fmt.Sprintf("4,32 0 0 4294963256,53 1 0 %d,6 0 0 2,6 0 0 4294967295", uint32(chance*math.MaxUint32))
 		traffic("qdisc", "add", "dev", "lo", "clsact")
 		traffic("filter", "add", "dev", "lo", "egress", "bpf", "direct-action", "bytecode", filter)

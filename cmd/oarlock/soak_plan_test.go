@@ -8,26 +8,26 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// soakKind is a kind of fault, or of work that operators do.
+// soakKind is a kind of fault or admin operation.
 type soakKind struct {
 	name string
-	// strike does it to the cluster, and returns what heals it; nil where it is over.
+	// inject causes the fault and returns a function that heals it, or nil if nothing is left to heal.
 	strike func(s *soak, f soakFault) (heal func())
-	// most is the longest that it lasts; 0 where it ends by itself.
+	// durationMax is the longest time that the fault lasts, or 0 if the fault ends by itself.
 	most time.Duration
-	// heavy keeps it out of a short run.
+	// heavy excludes the kind from the short run.
 	heavy bool
-	// missing says why it cannot be had here; empty where it can.
+	// whyUnavailable returns why this system cannot inject the fault, or "" if it can.
 	missing func(s *soak) (why string)
 }
 
-// soakFault is one step of a plan. Nothing in it depends on how the run went.
+// soakFault is one step of a plan. Its fields depend only on the seed, not on the course of the run.
 type soakFault struct {
 	kind   *soakKind
-	leader bool    // it is about the server that leads then
-	server int     // or about this one of the members, counted round
-	other  int     // and this one
-	x      float64 // between 0 and 1, for what else there is to choose
+	leader bool    // if true, the fault hits the current leader
+	server int     // otherwise it hits the member at this position, modulo the number of members
+	other  int     // selects a second member in the same way
+	x      float64 // a random number from 0 to 1, for the kind's other choices
 	lasts  time.Duration
 }
 
@@ -39,7 +39,7 @@ func (f soakFault) String() string {
 	return fmt.Sprintf("%s for %s", f.kind.name, milliseconds(f.lasts))
 }
 
-// soakPlan draws faults from a seed. Kinds come in rounds, so that a run of some length has all of them.
+// soakPlan draws faults from a seed. Each round has every kind once, so that a long enough run covers all kinds.
 type soakPlan struct {
 	random *rand.Rand
 	kinds  []soakKind
@@ -65,7 +65,7 @@ func (p *soakPlan) next() soakFault {
 	return f
 }
 
-// who returns the server that a fault is about, and another one.
+// chooseServers returns the server that a fault hits, and a second server.
 func (s *soak) who(f soakFault) (id, other raft.ServerID) {
 	id = s.members[f.server%len(s.members)]
 	if f.leader {
@@ -75,7 +75,7 @@ func (s *soak) who(f soakFault) (id, other raft.ServerID) {
 	return id, others[f.other%len(others)]
 }
 
-// without returns the members but for some.
+// membersExcept returns all members except the given ones.
 func (s *soak) without(ids ...raft.ServerID) (others []raft.ServerID) {
 next:
 	for _, id := range s.members {

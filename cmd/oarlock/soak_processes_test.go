@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Faults of processes, and their restarts.
+// soakProcesses are the process faults: kills, suspensions and restarts.
 var soakProcesses = []soakKind{
 	{name: "kill a server", most: 2 * time.Second, strike: func(s *soak, f soakFault) func() {
 		id, _ := s.who(f)
@@ -53,7 +53,7 @@ var soakProcesses = []soakKind{
 	}},
 }
 
-// restart ends a server in good order and starts it again.
+// restart stops a server with SIGTERM and starts it again.
 func (s *soak) restart(id raft.ServerID) {
 	s.t.Helper()
 	code := s.nodes[id].terminate()

@@ -7,19 +7,19 @@ import (
 	"time"
 )
 
-// soakAim is the longest time without an acknowledged write once a fault has healed.
+// soakPauseMax is the longest acceptable time without an acknowledged write after a fault has healed.
 const soakAim = 2 * time.Second
 
-// soakReport counts what was done, and how long no write was acknowledged.
+// soakReport counts the injected faults, and records the longest write pauses for each kind.
 type soakReport struct {
 	rows    map[string]*soakRow
-	missing map[string]string // kinds that were left out, and why
+	missing map[string]string // the reason for each kind that was skipped
 }
 
-// soakRow is a kind of fault.
+// soakRow holds the results for one kind of fault.
 type soakRow struct {
 	times         int
-	during, after stepPause // the longest ones
+	during, after stepPause // the longest pauses during the fault and after its healing
 }
 
 func (r *soakReport) add(f soakFault, during, after stepPause) {
@@ -37,8 +37,8 @@ func (r *soakReport) add(f soakFault, during, after stepPause) {
 	}
 }
 
-// tooLong returns the kind after which no write was acknowledged for longer than the aim, while the machine itself was
-// quiet.
+// worstPause returns the kind with the longest pause above soakPauseMax after healing. Steps in which the machine
+// stalled are ignored.
 func (r *soakReport) tooLong() (kind string, worst stepPause) {
 	for name, row := range r.rows {
 		if row.after.pause > soakAim && row.after.quiet() && row.after.pause > worst.pause {
@@ -48,7 +48,7 @@ func (r *soakReport) tooLong() (kind string, worst stepPause) {
 	return kind, worst
 }
 
-// String is a table with a line for each kind.
+// String returns a table with one line for each kind.
 func (r *soakReport) String() string {
 	var b strings.Builder
 	b.WriteString("longest time without an acknowledged write\n")

@@ -16,18 +16,17 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// soakVariable is how long TestSoak runs, soakSeedVariable which of its plans, and soakOnlyVariable a part of the names
-// of the kinds of faults that it has, instead of all.
+// These environment variables control TestSoak. They set its duration, the seed of its plan, and a substring that
+// selects kinds of faults by name.
 const (
 	soakVariable     = "OARLOCK_SOAK"
 	soakSeedVariable = "OARLOCK_SOAK_SEED"
 	soakOnlyVariable = "OARLOCK_SOAK_ONLY"
 )
 
-// With OARLOCK_SOAK=30m it does to real processes, for so long, all that networks, machines and operators do to them,
-// in an order that a seed decides, while clients read and write. In the end there must be an order of all calls that
-// explains every answer, and writes must have gone on soon after each fault had healed. It is skipped without the
-// variable.
+// With OARLOCK_SOAK=30m, this test injects network faults, process faults and admin operations into real server
+// processes for that long, while clients read and write. A seed decides the order. The clients' history must be
+// linearizable, and writes must resume soon after each fault has healed. The test is skipped without the variable.
 func TestSoak(t *testing.T) {
 	long, err := time.ParseDuration(os.Getenv(soakVariable))
 	if err != nil || long <= 0 {
@@ -43,8 +42,9 @@ func TestSoak(t *testing.T) {
 	require.Empty(t, kind, "no write was acknowledged for %s once it had healed (the aim: %s)", worst.pause, soakAim)
 }
 
-// The short form has each kind of fault once, if it is no heavy one, and does not judge how long anything took. It runs
-// alone: its servers have the usual election timeouts, which other tests beside it would use up on a small machine.
+// This short form of TestSoak injects each kind of fault once, except the heavy kinds, and checks no durations. It does
+// not run in parallel, because its servers use the default election timeouts, which other tests on a small machine
+// would exceed.
 func TestEveryKindOfFaultLeavesAHistoryThatCanBeExplained(t *testing.T) {
 	s := newSoak(t, patience)
 	plan := newSoakPlan(s.seed, slices.DeleteFunc(soakKinds(), func(k soakKind) bool { return k.heavy }))
@@ -56,35 +56,35 @@ func TestEveryKindOfFaultLeavesAHistoryThatCanBeExplained(t *testing.T) {
 	s.finish()
 }
 
-// soakKinds are all there are, or those that soakOnlyVariable names.
+// soakKinds returns all kinds of faults, or those that soakOnlyVariable selects.
 func soakKinds() []soakKind {
 	all := slices.Concat(soakCuts, soakPackets, soakProcesses, soakMembers, soakDisks, soakCertificateKinds)
 	only := os.Getenv(soakOnlyVariable)
 	return slices.DeleteFunc(all, func(k soakKind) bool { return !strings.Contains(k.name, only) })
 }
 
-// soak is one run: who is a member, what stands between them, and what clients were told.
+// soak is the state of one soak run: the members, the network between them, and the clients' history.
 type soak struct {
 	*testCluster
 	seed    uint64
 	callMax time.Duration // how long a client waits for an answer
 	cluster raft.ClusterID
-	// certificates are nil in a cluster without TLS.
+	// certificates is nil in a cluster without TLS.
 	certificates *soakCertificates
 	began        time.Time
 	net          *soakNet
 	load         *soakLoad
-	stop         func() // the load
+	stop         func() // stops the load
 	pauses       *pauses
 	report       soakReport
-	notes        []string // on the present step
-	// afterwards is what a fault leaves to be done once it has healed and writes have gone on.
+	notes        []string // details of the current step, for the log
+	// afterHealing, if set, is the cleanup that a fault needs after it has healed and writes have resumed.
 	afterwards func()
-	// supervisor starts servers again that have ended by themselves.
+	// supervisor, if set, restarts servers that have exited unexpectedly.
 	supervisor func()
 	members    []raft.ServerID
-	next       raft.ServerID // an id is used once
-	files      int           // configs written so far
+	next       raft.ServerID // the id for the next new server; ids are never reused
+	files      int           // the number of configuration files written so far
 }
 
 func newSoak(t *testing.T, callMax time.Duration) *soak {
@@ -102,7 +102,7 @@ func newSoak(t *testing.T, callMax time.Duration) *soak {
 		defaults := config.Default()
 		c.Timing = defaults.Timing
 		c.Snapshots.LogBytes, c.Snapshots.KeepBytes = 256<<10, 64<<10
-		c.Log.SegmentBytes = 4 << 20 // a store fits on a small disk, and many files come and go
+		c.Log.SegmentBytes = 4 << 20 // small segments let a store fit on a small disk, and are replaced often
 	})
 	for i := range s.conf.Members {
 		id := s.conf.Members[i].ID
@@ -134,7 +134,7 @@ func newSoak(t *testing.T, callMax time.Duration) *soak {
 
 func (s *soak) note(format string, a ...any) { s.notes = append(s.notes, fmt.Sprintf(format, a...)) }
 
-// step has one fault come, last and heal, and waits until all members are there again.
+// runFault injects one fault, heals it after its duration, and waits until all members have caught up.
 func (s *soak) step(f soakFault) {
 	s.t.Helper()
 	if missing := f.kind.missing; missing != nil {
@@ -165,7 +165,8 @@ func (s *soak) step(f soakFault) {
 		noisy(after), strings.Join(s.notes, "; "))
 }
 
-// healed ends a step, with the pause that lasts still, and begins another one from now on.
+// endFaultStep ends the step of a fault and begins the step after its healing. It returns the fault's step, including a
+// pause that is still in progress.
 func (p *pauses) healed() (during stepPause) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -177,7 +178,7 @@ func (p *pauses) healed() (during stepPause) {
 	return during
 }
 
-// finish ends the load, holds what clients were told against what there is, and prints the report.
+// finish stops the load, checks the clients' history against the final state, and prints the report.
 func (s *soak) finish() {
 	s.t.Helper()
 	s.stop()
@@ -193,7 +194,7 @@ func (s *soak) finish() {
 	require.Empty(s.t, s.load.failed, "every fault was shorter than a client waits, so no call may fail")
 }
 
-// isThere waits until a member runs, is a voter and has caught up.
+// awaitMember waits until a member runs, is accepted by its peers and has caught up.
 func (s *soak) isThere(id raft.ServerID) {
 	s.t.Helper()
 	leader := s.leads()
@@ -216,7 +217,7 @@ func (s *soak) isThere(id raft.ServerID) {
 	})
 }
 
-// leads waits for a leader among the members.
+// awaitLeader waits until one of the members is leader, and returns its id.
 func (s *soak) leads() (leader raft.ServerID) {
 	s.t.Helper()
 	eventually(s.t, "a member leads", func() error {

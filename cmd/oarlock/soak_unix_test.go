@@ -4,7 +4,7 @@ package main
 
 import "syscall"
 
-// canPause says that a process can be stopped for a while.
+// canSuspend is true on systems that can suspend and resume a process with signals.
 const canPause = true
 
 var stopSignal, goOnSignal = syscall.SIGSTOP, syscall.SIGCONT

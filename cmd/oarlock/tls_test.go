@@ -24,14 +24,14 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// signer is an authority that writes certificates for 127.0.0.1 into files.
+// signer is a certificate authority that writes certificates for 127.0.0.1 to files.
 type signer struct {
 	t    *testing.T
 	dir  string
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 
-	usage []x509.ExtKeyUsage // of what it signs; none: any
+	usage []x509.ExtKeyUsage // of the certificates that it signs; empty allows every usage
 }
 
 func newSigner(t *testing.T) *signer {
@@ -40,8 +40,8 @@ func newSigner(t *testing.T) *signer {
 	return s
 }
 
-// sign writes a certificate and its key, as NAME.crt and NAME.key; the first one is the authority. uri is that of a
-// server.
+// sign writes a certificate and its key to NAME.crt and NAME.key. The first certificate becomes the authority. uri is
+// set only for a server's certificate.
 func (s *signer) sign(name, uri string) config.TLS {
 	s.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -70,7 +70,7 @@ func (s *signer) sign(name, uri string) config.TLS {
 	return files
 }
 
-// clientFlags name files for a command that is a client.
+// clientFlags returns the flags that pass the TLS files to a command.
 func clientFlags(files config.TLS) []string {
 	return []string{"--tls-certificate", files.Certificate, "--tls-key", files.Key, "--tls-authorities", files.Authorities}
 }
@@ -102,7 +102,7 @@ func TestServerJoinsAClusterWithTLSFromANewMachine(t *testing.T) {
 	require.Equal(t, own, conf.TLSFor(config.Member{ID: 2}))
 	require.False(t, conf.Insecure)
 
-	// One set of files serves for asking and for the server, if it is a server's.
+	// A server's certificate that is given with the --tls flags is used both to connect and as the new server's own.
 	other := filepath.Join(t.TempDir(), "two.toml")
 	join[1] = other
 	oarlock(t, append(join, clientFlags(own)...)...).succeeds(t)
