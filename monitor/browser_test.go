@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// browser returns the command of a Chromium, or skips the test.
+// findChromium returns the path of a Chromium executable, or skips the test.
 func browser(t *testing.T) string {
 	for _, name := range []string{os.Getenv("CHROMIUM"), "chromium", "chromium-browser", "google-chrome"} {
 		if path, err := exec.LookPath(name); name != "" && err == nil {
@@ -27,7 +27,7 @@ func browser(t *testing.T) string {
 	return ""
 }
 
-// seenIn loads a page, lets its scripts run for some seconds of their own time, and returns the document.
+// renderPage loads a page, runs its scripts for ten seconds of virtual time, and returns the resulting document.
 func seenIn(t *testing.T, chromium, address string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -46,7 +46,7 @@ func seenIn(t *testing.T, chromium, address string) string {
 	return string(document)
 }
 
-// hostile is how an address of a member may look that somebody has added who wishes the operator ill.
+// maliciousAddress is a member address that attempts cross-site scripting.
 const hostile = "<script>document.title='owned'</script><img src=x onerror=document.title='owned'>:1"
 
 func TestPageShowsTheClusterAndItsTextAsText(t *testing.T) {
@@ -61,7 +61,7 @@ func TestPageShowsTheClusterAndItsTextAsText(t *testing.T) {
 			h.ServeHTTP(w, r)
 			return
 		}
-		// The network in memory takes no such address.
+		// The in-memory network rejects such an address, so the test inserts it into the status.
 		_, err := c.Propose(r.Context(), kv.Put([]byte("key"), []byte("value")))
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)

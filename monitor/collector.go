@@ -39,7 +39,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// sink sends the metrics of one server.
+// metricSink sends the metrics of one server to a Prometheus registry.
 type sink struct {
 	out chan<- prometheus.Metric
 	id  string
@@ -88,7 +88,7 @@ func (s sink) collectServer(st *server.Status) {
 	s.send(sendQueue, float64(t.QueuedBytes))
 	s.send(refusedConnections, float64(t.RefusedConns))
 	connected := make(map[string]bool)
-	for _, p := range t.Peers { // one server may have had several stores
+	for _, p := range t.Peers { // A server appears once for each of its stores, so the entries are merged.
 		if id := strconv.FormatUint(uint64(p.ID), 10); !p.Visitor {
 			connected[id] = connected[id] || p.Connected
 		}
@@ -110,7 +110,7 @@ func (s sink) collectQueues(q queueMetrics, inbox, uncommitted, unapplied server
 	}
 }
 
-// collectLatency sends the histogram of each stage. Its buckets include all lower ones.
+// collectLatency sends the latency histogram of each stage. Prometheus expects each bucket to include all lower ones.
 func (s sink) collectLatency(st *server.Status) {
 	for name, took := range st.Latency.Stages() {
 		buckets, below := make(map[float64]uint64), uint64(0)

@@ -57,8 +57,8 @@ func (s sink) collectFollowers(g *server.GroupStatus, id string) {
 	}
 }
 
-// followers returns the members that a leader replicates to. While a member's disk is being replaced, both of its stores
-// are there; the one that answered last counts.
+// followerProgress returns the progress of each member that a leader replicates to. While a member's store is being
+// replaced, the leader tracks both stores. The result has the store that answered last.
 func followers(g *server.GroupStatus) map[raft.ServerID]raft.ProgressStatus {
 	all := make(map[raft.ServerID]raft.ProgressStatus, len(g.Progress))
 	for _, p := range g.Progress {
@@ -69,7 +69,7 @@ func followers(g *server.GroupStatus) map[raft.ServerID]raft.ProgressStatus {
 	return all
 }
 
-// distance is how many entries there are from one index to a later one.
+// entriesBetween returns to minus from, or 0 if that would be negative.
 func distance(to, from raft.Index) float64 {
 	if from >= to {
 		return 0

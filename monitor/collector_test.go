@@ -26,7 +26,7 @@ func startCluster(t *testing.T) *servertest.Cluster {
 	return servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 }
 
-// inCluster runs a story with three servers that have executed ten commands, in virtual time.
+// withCluster runs a test in virtual time, with three servers that have executed ten commands.
 func inCluster(t *testing.T, story func(t *testing.T, leader *server.Server, followers []*server.Server)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t)
@@ -47,7 +47,7 @@ func inCluster(t *testing.T, story func(t *testing.T, leader *server.Server, fol
 	})
 }
 
-// lines returns the samples of a metrics text.
+// metricLines returns the lines of a server's metrics in the Prometheus text format.
 func lines(t *testing.T, s *server.Server) []string {
 	text, err := monitor.Text(s)
 	require.NoError(t, err)

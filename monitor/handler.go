@@ -51,10 +51,10 @@ func Handler(s *server.Server, o Options) http.Handler {
 	return readOnlyRoutes(routes)
 }
 
-// scrapesMax is how many scrapes may run at a time. More are refused, so that they take nothing from the server.
+// scrapesMax limits concurrent scrapes. Further requests are refused, so that monitoring cannot overload the server.
 const scrapesMax = 8
 
-// readOnlyRoutes refuses methods that would change something, and tells browsers to load nothing from elsewhere.
+// readOnlyRoutes allows only GET and HEAD, and sets headers that stop browsers from loading content from other hosts.
 func readOnlyRoutes(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		header := w.Header()
@@ -78,7 +78,7 @@ type handler struct {
 	ready   readiness
 }
 
-// live says whether the process should be started again.
+// serveLiveness fails only if the server has stopped, because only then does a restart of the process help.
 func (h *handler) live(w http.ResponseWriter, _ *http.Request) {
 	if err := h.server.Err(); err != nil {
 		http.Error(w, "stopped: "+err.Error(), http.StatusServiceUnavailable)
@@ -87,7 +87,8 @@ func (h *handler) live(w http.ResponseWriter, _ *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-// readyPatience is how long /readyz waits for the server to become level. Probes give up after a second by default.
+// readyTimeout is how long /readyz waits for the server to catch up. A Kubernetes probe times out after one second by
+// default.
 const readyPatience = 800 * time.Millisecond
 
 func (h *handler) readyNow(w http.ResponseWriter, r *http.Request) {
@@ -115,5 +116,5 @@ func writeJSON(w http.ResponseWriter, value any) {
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
-	_, _ = w.Write(append(text, '\n')) // the reader has gone
+	_, _ = w.Write(append(text, '\n')) // The write fails only if the client has disconnected.
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// ask sends one request to a handler, without a network.
+// sendRequest passes one request directly to a handler, and returns the response.
 func ask(h http.Handler, method, path string) (code int, body string) {
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, httptest.NewRequest(method, path, nil))
@@ -66,14 +66,15 @@ func TestPageLoadsNothingFromElsewhere(t *testing.T) {
 		require.Contains(t, w.Header().Get("Content-Security-Policy"), "default-src 'none'; script-src 'self'")
 		for _, path := range []string{"/", "/page.js", "/plot.js", "/page.css"} {
 			_, body := ask(h, "GET", path)
-			body = strings.ReplaceAll(body, "http://www.w3.org/2000/svg", "") // a name, not an address
+			// This is an XML namespace, which browsers do not load.
+			body = strings.ReplaceAll(body, "http://www.w3.org/2000/svg", "")
 			require.NotContains(t, body, "://", path)
 			require.NotContains(t, body, "innerHTML", path)
 		}
 	})
 }
 
-// A server that was away has executed everything that it knows of. Only the others know that it is behind.
+// An isolated server has applied every entry that it knows of, so it cannot tell by itself that it is behind.
 func TestServerIsReadyWhenItHasWhatTheClusterHas(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t)
@@ -119,7 +120,7 @@ func TestAddressOfAPortAloneIsLocal(t *testing.T) {
 	}
 }
 
-// served is closed when a log says that metrics are served.
+// servedSignal is a log writer whose channel is closed when the port logs that it serves metrics.
 type served chan struct{}
 
 func (s served) Write(line []byte) (int, error) {

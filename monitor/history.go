@@ -9,19 +9,19 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// historyMax is how many events the page shows, and waitingMax how many may wait to be noted.
+// historyMax is the number of events that the page shows. eventBufferSize is the buffer of the event subscription.
 const (
 	historyMax = 100
 	waitingMax = 256
 )
 
-// history has the last events of a server.
+// eventHistory holds the most recent events of a server.
 type history struct {
 	mu   sync.Mutex
 	last []note
 }
 
-// note is an event as the page shows it.
+// eventRecord is an event in the form that /events returns.
 type note struct {
 	Time   time.Time
 	Kind   string
@@ -29,11 +29,11 @@ type note struct {
 	Term   raft.Term
 	Index  raft.Index
 	Role   string
-	Server raft.ServerID // which other server it is about
-	Text   string        // what went wrong
+	Server raft.ServerID // the other server that the event concerns
+	Text   string        // the event's error message
 }
 
-// watch notes events until the server stops.
+// recordEvents returns a history that receives the server's events until the server stops.
 func watch(s *server.Server) *history {
 	h := new(history)
 	events := s.Events(waitingMax)

@@ -28,7 +28,7 @@ func snake(v reflect.Value) any {
 		}
 		return snake(v.Elem())
 	}
-	// Roles and states are small numbers with a name; terms, indexes and server ids are numbers.
+	// Roles, states and UUIDs are encoded by their String method. Terms, indexes and server ids stay numbers.
 	if text, ok := v.Interface().(fmt.Stringer); ok && (v.Kind() == reflect.Uint8 || v.Kind() == reflect.Array) {
 		return text.String()
 	}

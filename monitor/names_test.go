@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestEveryMetricIsDocumented compares the page with the metrics. It prints the rows that the page should have.
+// If the documented table differs from the metrics, this test prints the rows that the table should have.
 func TestEveryMetricIsDocumented(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../docs/monitoring.md")

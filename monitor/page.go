@@ -5,12 +5,12 @@ import (
 	"net/http"
 )
 
-// page has the files of the page for browsers. They are served as they are, and load nothing from elsewhere.
+// pageAssets holds the files of the monitoring page. They are served unchanged, and load nothing from other hosts.
 //
 //go:embed page
 var page embed.FS
 
-// pageFiles are the routes of the page.
+// pageRoutes maps each route of the monitoring page to its file.
 var pageFiles = map[string]http.Handler{
 	"/{$}":      pageFile("index.html", "text/html; charset=utf-8"),
 	"/page.css": pageFile("page.css", "text/css; charset=utf-8"),
@@ -27,6 +27,6 @@ func pageFile(name, kind string) http.Handler {
 			return
 		}
 		w.Header().Set("Content-Type", kind)
-		_, _ = w.Write(content) // the reader has gone
+		_, _ = w.Write(content) // The write fails only if the client has disconnected.
 	})
 }

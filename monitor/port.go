@@ -36,12 +36,12 @@ func Address(setting string) (string, error) {
 }
 
 const (
-	// retryInterval is how often a taken port is tried again.
+	// retryInterval is the time between two attempts to listen on a port that is in use.
 	retryInterval = 5 * time.Second
-	// connectionsMax is how many connections a Port serves at a time. The descriptors of the process are for the log and
-	// for the cluster.
+	// connectionsMax limits a Port's concurrent connections, so that enough file descriptors remain for the log and the
+	// cluster.
 	connectionsMax = 32
-	// troubleName is what the status calls a port that cannot be opened.
+	// problemName is the name under which a Port reports its problems to the server.
 	troubleName = "metrics.listen"
 )
 

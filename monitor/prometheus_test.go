@@ -21,7 +21,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// startPrometheus starts a Prometheus with the alerts of deploy/ that scrapes targets, and returns its address.
+// startPrometheus starts a Prometheus server that scrapes the targets and evaluates the alerts in deploy/. It returns
+// the server's address.
 func startPrometheus(t *testing.T, targets []string) string {
 	command, err := exec.LookPath("prometheus")
 	if err != nil {
@@ -44,7 +45,7 @@ func startPrometheus(t *testing.T, targets []string) string {
 	require.NoError(t, c.Start())
 	t.Cleanup(func() {
 		_ = c.Process.Kill()
-		_ = c.Wait() // it was killed
+		_ = c.Wait() // Wait reports the kill as an error.
 		if t.Failed() {
 			t.Log(log.String())
 		}
@@ -52,13 +53,13 @@ func startPrometheus(t *testing.T, targets []string) string {
 	return address
 }
 
-// answer asks a Prometheus, and returns the first value of the result.
+// queryPrometheus runs a query and returns the first value of its result.
 func answer(address, query string) (string, error) {
 	response, err := http.Get("http://" + address + "/api/v1/query?query=" + url.QueryEscape(query))
 	if err != nil {
 		return "", err
 	}
-	defer response.Body.Close() //nolint:errcheck // it was read
+	defer response.Body.Close() //nolint:errcheck // The body has been read.
 	var body struct {
 		Data struct {
 			Result []struct{ Value [2]any }

@@ -8,13 +8,12 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// readiness finds out whether a server is level: whether it has executed everything that the cluster had acknowledged
-// when it was asked. A leader's commit index tells, not the server's own: after an hour's absence it has executed all
-// that it knows of. One question is under way at a time, however many ask.
+// readinessChecker runs health.Confirm for /readyz. Concurrent requests share one check, so that many probes cause only
+// one query to the leader.
 type readiness struct {
 	server *server.Server
 	mu     sync.Mutex
-	now    *question // nil: none is under way
+	now    *question // nil while no check is running
 }
 
 type question struct {

@@ -10,12 +10,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// defaultConfig is the configuration file of a command that is not given one.
+// defaultConfig is the configuration file that a command uses if CONFIG is omitted.
 const defaultConfig = "cluster.toml"
 
 const aboutConfig = "CONFIG is the cluster's configuration file. If it is omitted, the command uses " + defaultConfig + "."
 
-// describeConfig adds to the help of each command that accepts CONFIG what it is.
+// describeConfig appends an explanation of CONFIG to the help of every command that accepts it.
 func describeConfig(c *cobra.Command) {
 	for _, sub := range c.Commands() {
 		describeConfig(sub)
@@ -28,7 +28,7 @@ func describeConfig(c *cobra.Command) {
 	}
 }
 
-// onConfig gives a command its arguments: CONFIG, which may be left out, and those that its Use names after it.
+// withConfigArg makes a command accept an optional CONFIG, followed by the arguments that its Use line names.
 func onConfig(c *cobra.Command, run func(c *cobra.Command, path string, rest []string) error) *cobra.Command {
 	c.Args = cobra.ArbitraryArgs
 	c.RunE = func(c *cobra.Command, given []string) error {
@@ -57,11 +57,11 @@ func configAndFile(given []string) (path, file string) {
 	return given[0], given[1]
 }
 
-// serverWord is what stands for a server in arguments: 4 or 4@10.0.0.4:4501.
+// serverWord matches an argument that names a server, such as 4 or 4@10.0.0.4:4501.
 var serverWord = regexp.MustCompile(`^[0-9]+(@|$)`)
 
-// splitConfig returns the configuration file and the arguments after it. An argument that reads as a server or a
-// change is not CONFIG, unless there is a file of that name, or the command needs all its arguments.
+// splitConfig returns the configuration file and the arguments after it. A first argument that looks like a server or a
+// change is not CONFIG, unless a file has that name or there are more arguments than the command takes without CONFIG.
 func splitConfig(c *cobra.Command, given []string) (path string, rest []string, err error) {
 	names := strings.Fields(c.Use)[2:]
 	many := slices.ContainsFunc(names, func(name string) bool { return strings.Contains(name, "...") })
@@ -84,7 +84,8 @@ func splitConfig(c *cobra.Command, given []string) (path string, rest []string, 
 	return path, rest, nil
 }
 
-// swapped returns the command line that was meant if CONFIG does not come first, as in `oarlock node 1 cluster.toml`.
+// suggestArgumentOrder returns the corrected command line if CONFIG is not the first argument, as in `oarlock node 1
+// cluster.toml`. Otherwise it returns "".
 func swapped(c *cobra.Command, given []string) string {
 	isConfig := func(word string) bool {
 		return strings.HasSuffix(word, ".toml") || !isServerOrChange(word) && isFile(word)

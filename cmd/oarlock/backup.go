@@ -18,12 +18,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// pipe is the FILE that stands for standard output, or input.
+// stdioName is the FILE argument that stands for standard output or standard input.
 const pipe = "-"
 
 type backupFlags struct {
 	server  uint64
-	rate    uint32 // MiB a second
+	rate    uint32 // in MiB per second
 	history bool
 	check   bool
 	info    bool
@@ -109,7 +109,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	return nil
 }
 
-// progressPause lies between two lines about the progress.
+// progressInterval is the minimum time between two progress lines.
 const progressPause = 2 * time.Second
 
 type backupProgress struct{ next time.Time }
@@ -121,7 +121,7 @@ func (p *backupProgress) show(done, total int64) {
 	}
 }
 
-// inBytes writes a size for people.
+// formatBytes formats a size with a binary unit, such as "1.5 MiB".
 func inBytes(n int64) string {
 	const unit = 1024
 	if n < unit {
@@ -134,7 +134,7 @@ func inBytes(n int64) string {
 	return fmt.Sprintf("%.1f %ciB", size, "KMGTP"[at])
 }
 
-// describeBackup prints what is in a backup. With whole it is read to its end first.
+// describeBackup prints the metadata of a backup. If whole is true, it first verifies the whole file.
 func describeBackup(path string, whole bool) error {
 	var info backup.Info
 	read := func(from io.Reader) (err error) {

@@ -23,16 +23,16 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// patience is how long a test waits for what should happen soon; it is spent only by a test that fails.
+// testTimeout is how long a test waits for something that should happen soon. Only a failing test waits that long.
 const patience = 4 * time.Minute
 
-// calm makes servers so patient that a machine which stands still for a moment brings about no election: for a test that says who leads,
-// or in which term.
+// slowElections sets long election timeouts, so that a short stall of the machine causes no election. Tests that depend
+// on the leader or the term use it.
 func calm(c *config.Config) {
 	c.Timing.ElectionTimeoutMin, c.Timing.ElectionTimeoutMax = 3*time.Second, 4*time.Second
 }
 
-// testCluster is a config, its data directories, and the `oarlock node` processes that run on them.
+// testCluster holds a configuration, its data directories, and the `oarlock node` processes that run on them.
 type testCluster struct {
 	t     *testing.T
 	conf  *config.Config
@@ -48,7 +48,7 @@ type testNode struct {
 	exited chan struct{}
 }
 
-// logBuffer is what a process has written so far.
+// logBuffer collects the output of a process. It is safe for concurrent use.
 type logBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -66,7 +66,8 @@ func (l *logBuffer) String() string {
 	return l.b.String()
 }
 
-// portsGiven are the ports of this process's clusters: one that is down must not lose its port to another.
+// reservedPorts records the ports that tests have been given, so that a stopped server does not lose its port to
+// another test.
 var portsGiven = struct {
 	sync.Mutex
 	taken map[int]bool
@@ -92,14 +93,15 @@ func testPorts(t *testing.T, n int) int {
 	}
 }
 
-// newTestCluster writes a config of n members with small logs and some patience, changed by the edits, and formats nothing.
+// newTestCluster writes a configuration for n members and applies the edits to it. It neither formats nor starts a
+// server.
 func newTestCluster(t *testing.T, n int, edits ...func(*config.Config)) *testCluster {
 	t.Helper()
 	notShort(t)
 	conf, err := config.Generate(n, "data", testPorts(t, n))
 	require.NoError(t, err)
-	conf.Log.MemtableBytes = 1 << 20 // and so no test prepares more than that of a write-ahead log
-	// Many servers share a small machine here, each of which would take the others' turns for silence.
+	conf.Log.MemtableBytes = 1 << 20 // This also limits how much write-ahead log Pebble preallocates.
+	// Many servers share a small machine. With the default timeouts, scheduling delays would cause elections.
 	conf.Timing.ElectionTimeoutMin, conf.Timing.ElectionTimeoutMax = time.Second, 1500*time.Millisecond
 	for _, edit := range edits {
 		edit(conf)
@@ -110,7 +112,7 @@ func newTestCluster(t *testing.T, n int, edits ...func(*config.Config)) *testClu
 	return c
 }
 
-// notShort skips a test that runs servers as processes, which takes seconds.
+// skipIfShort skips a test that starts server processes when the tests run with -short.
 func notShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
@@ -118,7 +120,7 @@ func notShort(t *testing.T) {
 	}
 }
 
-// startedCluster is newTestCluster, formatted, started and with a leader.
+// startedCluster formats and starts a test cluster, and waits for its leader.
 func startedCluster(t *testing.T, n int, edits ...func(*config.Config)) *testCluster {
 	t.Helper()
 	c := newTestCluster(t, n, edits...)
@@ -147,7 +149,7 @@ func (c *testCluster) start(id raft.ServerID) *testNode {
 	return c.startBy(id, exec.Command(binary, "node", c.path, strconv.FormatUint(uint64(id), 10)))
 }
 
-// startBy runs a member by a command that becomes its `oarlock node`.
+// startWith starts a member with the given command, which must exec `oarlock node`.
 func (c *testCluster) startBy(id raft.ServerID, cmd *exec.Cmd) *testNode {
 	c.t.Helper()
 	if old := c.nodes[id]; old != nil {
@@ -157,14 +159,14 @@ func (c *testCluster) startBy(id raft.ServerID, cmd *exec.Cmd) *testNode {
 	cmd.Env, cmd.Stdout, cmd.Stderr = environment(), n.log, n.log
 	require.NoError(c.t, cmd.Start())
 	go func() {
-		_ = cmd.Wait() // how it ended stands in its state
+		_ = cmd.Wait() // ProcessState holds the result.
 		close(n.exited)
 	}()
 	c.nodes[id] = n
 	return n
 }
 
-// kill sends SIGKILL and waits for the end. It may have ended already.
+// kill sends SIGKILL and waits for the process to exit. The process may have exited already.
 func (n *testNode) kill() {
 	_ = n.cmd.Process.Kill()
 	<-n.exited
@@ -177,7 +179,7 @@ func (n *testNode) terminate() int {
 	return n.exitCode()
 }
 
-// exitCode waits for the process to end by itself.
+// awaitExit waits for the process to exit, and returns its exit status.
 func (n *testNode) exitCode() int {
 	n.t.Helper()
 	select {
@@ -188,7 +190,7 @@ func (n *testNode) exitCode() int {
 	return n.cmd.ProcessState.ExitCode()
 }
 
-// says waits until the process has written these words.
+// awaitLog waits until the process has written the given text.
 func (n *testNode) says(words string) {
 	n.t.Helper()
 	eventually(n.t, "the server's log says: "+words, func() error {
@@ -217,15 +219,15 @@ func (c *testCluster) member(id raft.ServerID) config.Member {
 	return m
 }
 
-// dataDir is where a member's data is.
+// dataDir returns a member's data directory.
 func (c *testCluster) dataDir(id raft.ServerID) string { return c.conf.DataDir(c.member(id)) }
 
-// status asks one server what it knows.
+// status returns the status of one server.
 func (c *testCluster) status(id raft.ServerID) (client.Status, error) {
 	return askStatus(c.conf, c.member(id), patience/4)
 }
 
-// group asks one server what it knows of the group.
+// group returns one server's status of the default group.
 func (c *testCluster) group(id raft.ServerID) (client.GroupStatus, error) {
 	status, err := c.status(id)
 	if err != nil {
@@ -239,7 +241,7 @@ func (c *testCluster) group(id raft.ServerID) (client.GroupStatus, error) {
 	return client.GroupStatus{}, errors.New("it has no such group")
 }
 
-// leader waits for one and returns who it is.
+// leader waits until a server is leader, and returns its id.
 func (c *testCluster) leader() (leader raft.ServerID) {
 	c.t.Helper()
 	eventually(c.t, "a server leads", func() error {
@@ -257,7 +259,7 @@ func (c *testCluster) leader() (leader raft.ServerID) {
 	return leader
 }
 
-// followers are the members that do not lead.
+// followers returns all members except the leader.
 func (c *testCluster) followers() (all []raft.ServerID) {
 	leader := c.leader()
 	for _, m := range c.conf.Members {
@@ -268,7 +270,7 @@ func (c *testCluster) followers() (all []raft.ServerID) {
 	return all
 }
 
-// caughtUp waits until a server has applied what another has committed.
+// awaitCaughtUp waits until server id has applied the entries that the server like has committed.
 func (c *testCluster) caughtUp(id, like raft.ServerID) {
 	c.t.Helper()
 	want, err := c.group(like)
@@ -282,7 +284,7 @@ func (c *testCluster) caughtUp(id, like raft.ServerID) {
 	})
 }
 
-// connect makes a client of all members.
+// connect returns a client that knows all members.
 func (c *testCluster) connect(edits ...func(*client.Options)) *client.Client {
 	c.t.Helper()
 	o := client.Options{Addresses: c.conf.ClientAddresses(), Cluster: c.conf.Cluster}
@@ -295,17 +297,17 @@ func (c *testCluster) connect(edits ...func(*client.Options)) *client.Client {
 	return cl
 }
 
-// onlyAt makes a client that talks to one member alone.
+// onlyServer returns a client option that restricts the client to one member.
 func onlyAt(m config.Member) func(*client.Options) {
 	return func(o *client.Options) {
 		o.Addresses, o.Servers, o.Sessionless = nil, []string{m.Address}, true
 	}
 }
 
-// promise is what was acknowledged: keys and their values.
+// ackedWrites holds the keys and values of acknowledged writes.
 type promise map[string]string
 
-// write has keys acknowledged, of a value that is filled up to size bytes, and adds them to what was promised.
+// write puts keys with values of at least size bytes, and records them in p.
 func (c *testCluster) write(cl *client.Client, p promise, prefix string, keys, size int) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
@@ -320,7 +322,7 @@ func (c *testCluster) write(cl *client.Client, p promise, prefix string, keys, s
 	}
 }
 
-// kept checks that all that was acknowledged is there.
+// requireKept checks that every acknowledged write can be read.
 func (c *testCluster) kept(cl *client.Client, p promise) {
 	c.t.Helper()
 	require.NotEmpty(c.t, p)
@@ -336,7 +338,7 @@ func (c *testCluster) kept(cl *client.Client, p promise) {
 	}
 }
 
-// notes returns what `oarlock status` says in its last column, by server, with its exit code.
+// statusNotes runs `oarlock status`, and returns each server's NOTE column and the exit status.
 func (c *testCluster) notes() (notes map[string]string, code int) {
 	c.t.Helper()
 	e := oarlock(c.t, "status", c.path, "--timeout", "30s")
@@ -353,14 +355,15 @@ func (c *testCluster) notes() (notes map[string]string, code int) {
 	return notes, e.code
 }
 
-// wipe replaces a member's disk by an empty one and formats it, as a program might that knows no better. `oarlock init` refuses to.
+// reformat deletes a member's data and formats it as an initial member again. `oarlock init` refuses this mistake, but
+// a program can make it.
 func (c *testCluster) wipe(id raft.ServerID) {
 	c.t.Helper()
 	require.NoError(c.t, os.RemoveAll(c.dataDir(id)))
 	require.NoError(c.t, c.conf.Format(id))
 }
 
-// flip changes one bit of a file.
+// flipBit changes one bit of a file.
 func flip(t *testing.T, path string, offset int64) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)

@@ -18,7 +18,7 @@ type demoOptions struct {
 	writers int
 	dir     string
 	keep    bool
-	strict  bool // of the demos that measure pauses: one that is too long is an error
+	strict  bool // fail if writes pause for too long; only for the demos that measure pauses
 }
 
 func newDemo() *cobra.Command {
@@ -41,7 +41,7 @@ func newDemo() *cobra.Command {
 	return c
 }
 
-// run makes a command of a demo's acts.
+// commandFunc returns a command function that runs the given demo.
 func (o *demoOptions) run(acts func(*demo, context.Context) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, _ []string) error {
 		ctx, stop := signalContext(c.Context())
@@ -50,10 +50,10 @@ func (o *demoOptions) run(acts func(*demo, context.Context) error) func(*cobra.C
 	}
 }
 
-// demoPorts is how many servers a demo has in all.
+// demoPorts is the largest number of servers in any demo.
 const demoPorts = 5
 
-// demoTimeout ends a demo that hangs; a whole one takes about half a minute.
+// demoTimeout ends a demo that hangs. A normal run takes about half a minute.
 const demoTimeout = 110 * time.Second
 
 func runDemo(ctx context.Context, o demoOptions, acts func(*demo, context.Context) error) (err error) {
@@ -93,7 +93,7 @@ func demoDir(dir string) (path string, made bool, err error) {
 	return path, false, err
 }
 
-// demo is one run: the acts in order, and what they found.
+// demo holds the cluster, the load and the measurements of one demo run.
 type demo struct {
 	options demoOptions
 	view    *demoView
@@ -107,7 +107,7 @@ type demo struct {
 	catchUps  []time.Duration
 }
 
-// loseServers kills leaders and a follower, under load.
+// killServers is the default demo: it kills three leaders and one follower while clients write.
 func (d *demo) loseServers(ctx context.Context) error {
 	d.view.title("oarlock demo: a replicated key-value store survives the loss of its leader")
 	if err := d.open(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
@@ -117,7 +117,7 @@ func (d *demo) loseServers(ctx context.Context) error {
 	d.load = startLoad(ctx, d.cluster.client, d.options.writers, d.view)
 	defer d.load.stop()
 	for act := range 4 {
-		// The load runs on; each act waits for its share of it first.
+		// Spread the kills over the run: each waits for its share of the keys to be written.
 		if err := d.load.waitFor(ctx, d.options.keys*(act+1)/6); err != nil {
 			return err
 		}
@@ -136,7 +136,7 @@ func (d *demo) loseServers(ctx context.Context) error {
 	return d.verify(ctx)
 }
 
-// open makes a cluster and waits for its first leader.
+// startCluster formats and starts a cluster, and waits for its first leader.
 func (d *demo) open(ctx context.Context, servers int, what string) error {
 	v := d.view
 	c, port, err := demoConfig(d.dir, servers)
@@ -175,7 +175,7 @@ func demoConfig(dir string, servers int) (c *config.Config, port int, err error)
 	return c, port, c.Write(filepath.Join(dir, "cluster.toml"))
 }
 
-// loseLeader kills the leader, waits for the first write that succeeds after it, and brings the dead one back.
+// killLeader kills the leader, measures the time until the next write succeeds, and restarts the killed server.
 func (d *demo) loseLeader(ctx context.Context) error {
 	old, err := d.cluster.leader(ctx, 0, nil)
 	if err != nil {
@@ -200,7 +200,7 @@ func (d *demo) loseLeader(ctx context.Context) error {
 	return d.revive(ctx, victim)
 }
 
-// loseFollower kills a follower. The majority goes on without a pause.
+// killFollower kills and restarts a follower. The remaining majority keeps accepting writes.
 func (d *demo) loseFollower(ctx context.Context) error {
 	leader, err := d.cluster.leader(ctx, 0, nil)
 	if err != nil {
@@ -220,7 +220,7 @@ func (d *demo) loseFollower(ctx context.Context) error {
 	return d.revive(ctx, victim)
 }
 
-// revive starts a dead server again and waits until it has what the others have.
+// restartAndCatchUp starts a stopped server and waits until it has caught up.
 func (d *demo) revive(ctx context.Context, p *demoProcess) error {
 	missed := d.load.written()
 	began := time.Now()
@@ -237,7 +237,7 @@ func (d *demo) revive(ctx context.Context, p *demoProcess) error {
 	return nil
 }
 
-// verify reads everything back and compares the states of all servers.
+// verify reads back every acknowledged key and compares the states of all servers.
 func (d *demo) verify(ctx context.Context) error {
 	v := d.view
 	v.section("checking that nothing was lost")

@@ -20,15 +20,15 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// demoCluster is some server processes, a client of all of them, and one of each alone to look at it.
+// demoCluster holds the demo's server processes, and a client that knows all of them.
 type demoCluster struct {
 	conf      *config.Config
-	port      int // the first server's; the others have those behind it
+	port      int // the port of server 1; the other servers use the following ports
 	processes []*demoProcess
 	client    *client.Client
 }
 
-// demoProcess is one `oarlock node`.
+// demoProcess is one `oarlock node` process, with a client that talks only to that server.
 type demoProcess struct {
 	member config.Member
 	config string
@@ -52,7 +52,7 @@ func (c *demoCluster) start(conf *config.Config, dir string) error {
 	return err
 }
 
-// add starts one more member of the configuration.
+// startMember starts the process of one more member.
 func (c *demoCluster) add(m config.Member, dir string) (*demoProcess, error) {
 	look, err := client.New(client.Options{Servers: []string{m.Address}, Cluster: c.conf.Cluster, Sessionless: true})
 	if err != nil {
@@ -63,26 +63,26 @@ func (c *demoCluster) add(m config.Member, dir string) (*demoProcess, error) {
 	return p, p.start()
 }
 
-// drop forgets a process that has ended for good.
+// forgetProcess removes a process that has exited and will not be restarted.
 func (c *demoCluster) drop(p *demoProcess) {
-	_ = p.look.Close() // it has no session to end
+	_ = p.look.Close() // The client has no session, so an error does not matter.
 	c.processes = slices.DeleteFunc(c.processes, func(o *demoProcess) bool { return o == p })
 }
 
-// address is where a server is, or will be.
+// address returns the address of a server, which need not be running yet.
 func (c *demoCluster) address(id raft.ServerID) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(c.port+int(id)-1))
 }
 
-// stop ends every process that still runs.
+// stop kills every process that is still running.
 func (c *demoCluster) stop() {
 	if c.client != nil {
-		_ = c.client.Close() // nothing of the demo depends on it any more
+		_ = c.client.Close() // The demo is over, so an error does not matter.
 	}
 	for _, p := range c.processes {
 		_ = p.look.Close()
 		if p.cmd != nil {
-			_ = p.kill() // it may be dead already
+			_ = p.kill() // The process may have exited already.
 		}
 	}
 }
@@ -96,7 +96,7 @@ func (p *demoProcess) start() error {
 	if err != nil {
 		return err
 	}
-	defer out.Close() //nolint:errcheck // the process has its own descriptor
+	defer out.Close() //nolint:errcheck // The child process has its own copy of the descriptor.
 	cmd := exec.Command(self, "node", p.config, strconv.FormatUint(uint64(p.member.ID), 10))
 	cmd.Stdout, cmd.Stderr = out, out
 	if err := cmd.Start(); err != nil {
@@ -104,7 +104,7 @@ func (p *demoProcess) start() error {
 	}
 	exited := make(chan struct{})
 	go func() {
-		_ = cmd.Wait() // it is killed: how it ended says nothing
+		_ = cmd.Wait() // The callers read ProcessState if the exit status matters.
 		close(exited)
 	}()
 	p.cmd, p.exited = cmd, exited
@@ -113,7 +113,7 @@ func (p *demoProcess) start() error {
 
 func (p *demoProcess) pid() int { return p.cmd.Process.Pid }
 
-// kill sends SIGKILL and waits for the end: no handler runs, nothing is flushed.
+// kill sends SIGKILL and waits for the process to exit. The server gets no chance to flush anything.
 func (p *demoProcess) kill() error {
 	err := p.cmd.Process.Kill()
 	if errors.Is(err, os.ErrProcessDone) {
@@ -126,7 +126,7 @@ func (p *demoProcess) kill() error {
 	return nil
 }
 
-// terminate asks the process to end, as a supervisor does, and waits until it has.
+// terminate sends SIGTERM, like a supervisor, and waits for the process to exit.
 func (p *demoProcess) terminate(ctx context.Context) error {
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		return fmt.Errorf("SIGTERM to server %d: %w", p.member.ID, err)
@@ -142,7 +142,7 @@ func (p *demoProcess) terminate(ctx context.Context) error {
 	return nil
 }
 
-// group asks one server what it knows of the group.
+// groupStatus returns the server's status of the default group.
 func (p *demoProcess) group(ctx context.Context) (client.GroupStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -176,13 +176,13 @@ func (c *demoCluster) notServer(id raft.ServerID) *demoProcess {
 	return nil
 }
 
-// leadership is who leads in which term.
+// leadership identifies a leader and its term.
 type leadership struct {
 	server raft.ServerID
 	term   raft.Term
 }
 
-// leader waits for a server, other than not, that says it leads in a term of at least termMin.
+// awaitLeader waits until a server other than not reports itself as leader in a term of at least termMin.
 func (c *demoCluster) leader(ctx context.Context, termMin raft.Term, not *demoProcess) (leadership, error) {
 	var found leadership
 	err := poll(ctx, func() bool {
@@ -200,7 +200,7 @@ func (c *demoCluster) leader(ctx context.Context, termMin raft.Term, not *demoPr
 	return found, err
 }
 
-// caughtUp waits until a server has applied what the others had committed when it was asked.
+// awaitCaughtUp waits until a server has applied the entries that the leader had committed a moment earlier.
 func (c *demoCluster) caughtUp(ctx context.Context, p *demoProcess) error {
 	return poll(ctx, func() bool {
 		leader, err := c.leader(ctx, 0, p)
@@ -211,7 +211,7 @@ func (c *demoCluster) caughtUp(ctx context.Context, p *demoProcess) error {
 		if err != nil {
 			return false
 		}
-		// Writes go on meanwhile, so what counts is that it comes to where the leader stood a moment ago.
+		// Writes continue, so the server only has to reach the commit index that was just read.
 		for range 10 {
 			g, err := p.group(ctx)
 			if err == nil && g.Applied >= at.Commit {
@@ -225,7 +225,7 @@ func (c *demoCluster) caughtUp(ctx context.Context, p *demoProcess) error {
 	})
 }
 
-// serverState is what one server holds.
+// serverState summarizes one server's key-value store.
 type serverState struct {
 	server  raft.ServerID
 	applied raft.Index
@@ -233,7 +233,7 @@ type serverState struct {
 	hash    uint64
 }
 
-// states waits until all servers have applied equally much, and asks each for the hash of what it has.
+// collectStates waits until all servers have applied the same entries, and returns the hash of each server's state.
 func (c *demoCluster) states(ctx context.Context) ([]serverState, error) {
 	var states []serverState
 	err := poll(ctx, func() bool {
@@ -264,7 +264,7 @@ func (c *demoCluster) states(ctx context.Context) ([]serverState, error) {
 	return states, err
 }
 
-// poll asks again and again until ok, or until ctx ends.
+// poll calls ok repeatedly until it returns true or ctx is done.
 func poll(ctx context.Context, ok func() bool) error {
 	for !ok() {
 		if !pause(ctx, 10*time.Millisecond) {
@@ -274,6 +274,7 @@ func poll(ctx context.Context, ok func() bool) error {
 	return nil
 }
 
+// sleep waits for the given time. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -285,9 +286,9 @@ func pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// freePorts finds n ports in a row that nobody listens on, below those from which systems draw the ports of outgoing
-// connections: one of these could take a server's port while the server is down. Another process may still take one
-// before they are used; then a server says so and the demo ends.
+// findFreePorts finds n consecutive unused ports. They are below the ephemeral range, because an outgoing connection
+// could otherwise take the port of a stopped server. Another process may still take a port first; the server then
+// reports that, and the demo fails.
 func freePorts(n int) (first int, err error) {
 	const low, high = 10_000, 30_000
 	for range 50 {

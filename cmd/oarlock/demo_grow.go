@@ -30,7 +30,7 @@ func newDemoGrow(o *demoOptions) *cobra.Command {
 	})
 }
 
-// growAndShrink takes a cluster from one server over five to another one, under load.
+// growAndShrink grows a cluster from one server to five, and shrinks it to one of the new servers, while clients write.
 func (d *demo) growAndShrink(ctx context.Context) error {
 	d.view.title("oarlock demo grow: from one server to five, then down to one of the new servers")
 	if err := d.open(ctx, 1, "one server: a log on disk, TCP for clients and other servers"); err != nil {
@@ -39,7 +39,7 @@ func (d *demo) growAndShrink(ctx context.Context) error {
 	if err := d.startMeasured(ctx, 4); err != nil {
 		return err
 	}
-	defer d.stopMeasured() //nolint:errcheck // what matters of it was asked for before
+	defer d.stopMeasured() //nolint:errcheck // verifyMeasurement reports the errors that matter.
 	d.view.section(fmt.Sprintf("%d writers put unique keys while four servers join", d.options.writers))
 	acts := []func(context.Context) error{
 		d.grow(2), d.grow(3), d.grow(4, 5), d.compare,
@@ -59,7 +59,7 @@ func (d *demo) growAndShrink(ctx context.Context) error {
 	return d.verifyMeasured(ctx)
 }
 
-// grow formats new servers, starts them, and has them added by one change.
+// addServersStep returns a step that formats and starts new servers, and adds them in one membership change.
 func (d *demo) grow(ids ...raft.ServerID) func(context.Context) error {
 	return func(ctx context.Context) error {
 		d.pauses.begin("add " + servers(ids))
@@ -79,7 +79,7 @@ func (d *demo) grow(ids ...raft.ServerID) func(context.Context) error {
 	}
 }
 
-// join makes a server that joins, and starts it.
+// joinServer formats a new server with `oarlock join`, and starts it.
 func (d *demo) join(ctx context.Context, id raft.ServerID) error {
 	c := &d.cluster
 	if err := d.command(ctx, "join", c.conf.Path(), word(id), "--address", c.address(id)); err != nil {
@@ -105,7 +105,7 @@ func (d *demo) join(ctx context.Context, id raft.ServerID) error {
 	return nil
 }
 
-// command runs another command of this program, as an operator does, and shows what it was.
+// runCommand prints an oarlock command line and runs it in a new process.
 func (d *demo) command(ctx context.Context, words ...string) error {
 	d.view.print("36", "  %8s   $ oarlock %s", d.view.clock(), strings.Join(shown(words, d.dir), " "))
 	self, err := os.Executable()
@@ -120,7 +120,7 @@ func (d *demo) command(ctx context.Context, words ...string) error {
 
 func word(id raft.ServerID) string { return strconv.FormatUint(uint64(id), 10) }
 
-// shown are words without the folder that the demo has its files in.
+// shortenPaths removes the demo's directory from the arguments, for display.
 func shown(words []string, dir string) []string {
 	short := slices.Clone(words)
 	for k := range short {
@@ -129,7 +129,7 @@ func shown(words []string, dir string) []string {
 	return short
 }
 
-// leads says who leads, for the story; nothing depends on it.
+// describeLeader returns a description of the current leader, for display only.
 func (d *demo) leads(ctx context.Context) string {
 	leader, err := d.cluster.leader(ctx, 0, nil)
 	if err != nil {
@@ -138,7 +138,7 @@ func (d *demo) leads(ctx context.Context) string {
 	return fmt.Sprintf("server %d is leader in term %d", leader.server, leader.term)
 }
 
-// shrink removes servers by one change, waits until they know it, and ends them.
+// removeServersStep returns a step that removes servers in one membership change, and then stops them.
 func (d *demo) shrink(ids ...raft.ServerID) func(context.Context) error {
 	return func(ctx context.Context) error {
 		leader, err := d.cluster.leader(ctx, 0, nil)
@@ -168,7 +168,7 @@ func (d *demo) shrink(ids ...raft.ServerID) func(context.Context) error {
 	}
 }
 
-// retire ends a server that was removed, once it says so itself.
+// stopRemovedServer waits until a server reports that it was removed, and then stops it.
 func (d *demo) retire(ctx context.Context, p *demoProcess) error {
 	err := poll(ctx, func() bool {
 		g, err := p.group(ctx)
@@ -184,7 +184,7 @@ func (d *demo) retire(ctx context.Context, p *demoProcess) error {
 	return nil
 }
 
-// compare has the writers rest for a moment, and compares what all servers have.
+// compareStates suspends the writers and checks that all servers have the same state.
 func (d *demo) compare(ctx context.Context) error {
 	goOn := d.load.rest()
 	defer goOn()
@@ -204,7 +204,7 @@ func (d *demo) compare(ctx context.Context) error {
 	return nil
 }
 
-// servers are ids as people write them.
+// formatServers returns a phrase such as "servers 4 and 5".
 func servers(ids []raft.ServerID) string {
 	words := make([]string, len(ids))
 	for k, id := range ids {

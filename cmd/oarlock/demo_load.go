@@ -13,21 +13,21 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// demoLoad writes unique keys through clients that find the leader by themselves, and remembers what it was promised.
+// demoLoad runs writers that put unique keys, and records which writes were acknowledged.
 type demoLoad struct {
-	client *client.Client // reads what was written, and probes
+	client *client.Client // used by probe and readBack
 	view   *demoView
-	pauses *pauses      // or nil
-	gate   sync.RWMutex // a write holds it to read; who has the writers rest holds it to write
+	pauses *pauses      // nil if pauses are not measured
+	gate   sync.RWMutex // each write holds the read lock; suspend takes the write lock
 	next   atomic.Int64
 	acked  atomic.Int64
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
 	mu      sync.Mutex
-	keys    []int64 // acknowledged
-	unknown int     // proposals whose fate the client could not learn
-	failed  error   // the first answer that is neither
+	keys    []int64 // the numbers of the acknowledged keys
+	unknown int     // the number of writes with an unknown outcome
+	failed  error   // the first definite failure
 	moved   chan struct{}
 }
 
@@ -40,7 +40,7 @@ func startLoad(ctx context.Context, c *client.Client, writers int, v *demoView) 
 	return startLoadBy(ctx, []*client.Client{c}, writers, v, nil)
 }
 
-// startLoadBy shares the writers out among the clients.
+// startLoadWith starts the writers, and distributes them evenly over the clients.
 func startLoadBy(ctx context.Context, clients []*client.Client, writers int, v *demoView, p *pauses) *demoLoad {
 	ctx, cancel := context.WithCancel(ctx)
 	l := &demoLoad{client: clients[0], view: v, pauses: p, cancel: cancel, moved: make(chan struct{}, 1)}
@@ -56,14 +56,14 @@ func startLoadBy(ctx context.Context, clients []*client.Client, writers int, v *
 	return l
 }
 
-// rest has the writers wait, once what they have sent is answered, until go is called.
+// suspend waits for the writes in flight, and blocks new ones until the returned function is called.
 func (l *demoLoad) rest() (goOn func()) {
 	l.gate.Lock()
 	l.pauses.rest()
 	return l.gate.Unlock
 }
 
-// write puts one key. Only an answer that says so makes it an acknowledged one.
+// write puts one new key, and records whether the write was acknowledged.
 func (l *demoLoad) write(ctx context.Context, c *client.Client) {
 	n := l.next.Add(1)
 	result, err := c.Propose(ctx, kv.Put(demoKey(n), demoValue(n)))
@@ -98,7 +98,7 @@ func (l *demoLoad) fail(err error) {
 	l.cancel()
 }
 
-// waitFor returns when that many keys are acknowledged.
+// waitFor waits until the given number of keys has been acknowledged.
 func (l *demoLoad) waitFor(ctx context.Context, keys int) error {
 	for {
 		l.mu.Lock()
@@ -120,7 +120,7 @@ func (l *demoLoad) waitFor(ctx context.Context, keys int) error {
 
 func (l *demoLoad) written() int { return int(l.acked.Load()) }
 
-// probe writes one key that begins now and returns how long after since it was acknowledged.
+// probe writes one key, and returns the time from since to its acknowledgement.
 func (l *demoLoad) probe(ctx context.Context, since time.Time) (time.Duration, error) {
 	n := l.next.Add(1)
 	if _, err := l.client.Propose(ctx, kv.Put(demoKey(n), demoValue(n))); err != nil {
@@ -134,7 +134,7 @@ func (l *demoLoad) probe(ctx context.Context, since time.Time) (time.Duration, e
 	return took, nil
 }
 
-// finish ends the load once every call has its answer, and returns the first that failed.
+// finish stops the load after every write in flight has completed, and returns the first failure.
 func (l *demoLoad) finish() error {
 	goOn := l.rest()
 	l.cancel()
@@ -156,10 +156,10 @@ func (l *demoLoad) results() (acked, unknown int) {
 	return len(l.keys), l.unknown
 }
 
-// readers is how many reads of readBack are outstanding.
+// readBackWorkers is the number of concurrent reads in readBack.
 const readers = 64
 
-// readBack reads every acknowledged key, linearizably, and returns how many are missing or hold something else.
+// readBack reads every acknowledged key with a linearizable query, and returns how many are missing or wrong.
 func (l *demoLoad) readBack(ctx context.Context) (lost int, err error) {
 	var next, bad atomic.Int64
 	errs := make([]error, readers)

@@ -12,17 +12,15 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// measured is what a demo has whose clients are to notice nothing: every call of theirs has to succeed, and how long
-// they waited is measured, step by step.
+// measurement holds the state of a demo in which every call must succeed, and in which write pauses are measured.
 type measured struct {
 	pauses  *pauses
-	aim     time.Duration // two of the longest election timeouts
+	aim     time.Duration // the longest acceptable pause: twice the maximum election timeout
 	clients []*client.Client
-	deaf    func() error // ends the listening to the machine
+	deaf    func() error // stops measuring the machine's own stalls
 }
 
-// startMeasured starts the load through a few clients, each of which has a session of its own for as long as the demo
-// lasts.
+// startMeasurement starts the load with the given number of clients. Each client keeps one session for the whole demo.
 func (d *demo) startMeasured(ctx context.Context, clients int) (err error) {
 	c := d.cluster.conf
 	d.pauses, d.aim = new(pauses), 2*c.Timing.ElectionTimeoutMax
@@ -45,7 +43,7 @@ func (d *demo) startMeasured(ctx context.Context, clients int) (err error) {
 	return nil
 }
 
-// stopMeasured ends the load, its clients and the listening. It may be called twice.
+// stopMeasurement stops the load, its clients and the stall measurement. It may be called twice.
 func (d *demo) stopMeasured() (err error) {
 	if d.load != nil {
 		d.load.stop()
@@ -61,10 +59,11 @@ func (d *demo) stopMeasured() (err error) {
 	return err
 }
 
-// settleKeys is how many more keys have to be written before a step is over: what it caused comes to an end within it.
+// settleKeys is the number of keys that must be written after a step, so that a pause caused by the step is counted for
+// it.
 const settleKeys = 100
 
-// settle lets the load run on for a moment and prints the pause of the step that ends with it.
+// finishStep lets some more writes succeed, and prints the longest pause of the current step.
 func (d *demo) settle(ctx context.Context) error {
 	if err := d.load.waitFor(ctx, d.load.written()+min(settleKeys, d.options.keys/10)); err != nil {
 		return err
@@ -74,15 +73,14 @@ func (d *demo) settle(ctx context.Context) error {
 	return nil
 }
 
-// strictFlag gives the command of such a demo the flag that makes a pause an error. Without it the exit status says
-// nothing about time, so that a test does not depend on how fast its machine is.
+// addStrictFlag adds --strict, which turns a long pause into an error. By default, the exit status does not depend on
+// timing, so that tests also pass on slow machines.
 func (o *demoOptions) strictFlag(c *cobra.Command) *cobra.Command {
 	c.Flags().BoolVar(&o.strict, "strict", false, "fail if writes pause for over two election timeouts (ignores stalls of this machine)")
 	return c
 }
 
-// verifyMeasured ends the load in good order, reads everything back, compares states, prints what was found, and judges
-// the pauses.
+// verifyMeasurement stops the load, verifies the data, prints the results and checks the pauses.
 func (d *demo) verifyMeasured(ctx context.Context) error {
 	if err := d.load.finish(); err != nil {
 		return fmt.Errorf("a write failed: %w", err)
@@ -96,7 +94,7 @@ func (d *demo) verifyMeasured(ctx context.Context) error {
 	return d.judge()
 }
 
-// judge makes a pause an error that was too long, if it was asked for.
+// checkPauses fails if --strict is set and a pause was too long.
 func (d *demo) judge() error {
 	if s, found := d.pauses.tooLong(d.aim); found && d.options.strict {
 		return fmt.Errorf("nothing was lost, but in step %q no write was acknowledged for %s, although this machine "+

@@ -9,30 +9,31 @@ import (
 	"time"
 )
 
-// pauses knows how long no write was acknowledged, at most, in each step of a demo. A nil one measures nothing.
+// pauseTracker records the longest time without an acknowledged write in each step of a demo. A nil tracker ignores
+// writes.
 type pauses struct {
 	mu    sync.Mutex
-	last  time.Time // of the latest acknowledgement; zero: the writers rest
+	last  time.Time // when the latest write was acknowledged; zero while the writers are suspended
 	steps []stepPause
 }
 
-// stepPause is what one step had.
+// stepPause holds the measurements of one step.
 type stepPause struct {
 	name  string
-	pause time.Duration // the longest time without an acknowledgement that ended in it
-	// noise is the longest that this machine kept a timer, or a sync of a few bytes, waiting meanwhile: no server that it
-	// runs can be faster.
+	pause time.Duration // the longest pause that ended during the step
+	// stall is the longest delay of a timer or a small sync on this machine during the step. The servers run on the
+	// same machine, so they cannot be blamed for a pause of that length.
 	noise time.Duration
 }
 
-// begin ends the present step. A pause belongs to the step in which it ends.
+// beginStep ends the current step and begins a new one. A pause belongs to the step in which it ends.
 func (p *pauses) begin(name string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.steps = append(p.steps, stepPause{name: name})
 }
 
-// acknowledged notes that a write was.
+// recordAck records that a write was acknowledged.
 func (p *pauses) acknowledged() {
 	if p == nil {
 		return
@@ -46,8 +47,7 @@ func (p *pauses) acknowledged() {
 	p.last = now
 }
 
-// rest says that the writers were told to wait: what follows is no pause of the servers', until the next
-// acknowledgement.
+// suspend records that the writers are suspended. The time until the next acknowledgement does not count as a pause.
 func (p *pauses) rest() {
 	if p == nil {
 		return
@@ -65,7 +65,7 @@ func (p *pauses) noise(d time.Duration) {
 	}
 }
 
-// step is the present one. The caller holds mu.
+// currentStep returns the current step, or nil before the first one. The caller holds mu.
 func (p *pauses) step() *stepPause {
 	if len(p.steps) == 0 {
 		return nil
@@ -73,17 +73,17 @@ func (p *pauses) step() *stepPause {
 	return &p.steps[len(p.steps)-1]
 }
 
-// latest is what the present step has had so far.
+// latestStep returns a copy of the current step's measurements.
 func (p *pauses) latest() stepPause {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return *p.step()
 }
 
-// quiet reports whether the machine had so small a share in a step's pause that the servers have to answer for it.
+// blamesServers reports whether the machine's stalls were too short to explain the step's pause.
 func (s stepPause) quiet() bool { return s.noise < s.pause/4 }
 
-// tooLong returns the step with the longest pause, of those that were longer than the aim while the machine was quiet.
+// worstOverTarget returns the step with the longest pause that exceeds the target and is not explained by a stall.
 func (p *pauses) tooLong(aim time.Duration) (worst stepPause, found bool) {
 	steps, _ := p.all()
 	for _, s := range steps {
@@ -94,7 +94,7 @@ func (p *pauses) tooLong(aim time.Duration) (worst stepPause, found bool) {
 	return worst, found
 }
 
-// all returns every step, and of them the one with the longest pause.
+// allSteps returns all steps, and the step with the longest pause.
 func (p *pauses) all() (steps []stepPause, worst stepPause) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -106,8 +106,8 @@ func (p *pauses) all() (steps []stepPause, worst stepPause) {
 	return append(steps, p.steps...), worst
 }
 
-// listen measures the machine's own noise in dir until stop is called, which returns what went wrong with the file
-// there.
+// measureStalls measures the machine's own stalls, using a file in dir, until stop is called. stop returns any I/O
+// error on that file.
 func (p *pauses) listen(dir string) (stop func() error, err error) {
 	f, err := os.Create(filepath.Join(dir, "noise"))
 	if err != nil {
@@ -125,7 +125,8 @@ func (p *pauses) listen(dir string) (stop func() error, err error) {
 	}, nil
 }
 
-// tick is how often the machine is listened to; syncs come less often, because each is work for the servers' disk.
+// timerTick and syncTick are the intervals of the two stall measurements. Syncs are less frequent, because they compete
+// with the servers for the disk.
 const (
 	timerTick = 5 * time.Millisecond
 	syncTick  = 50 * time.Millisecond
@@ -166,7 +167,7 @@ func (p *pauses) listenToSyncs(f *os.File, end <-chan struct{}) error {
 	}
 }
 
-// printPauses prints each step's longest pause beside the aim, and says where the machine itself was as slow.
+// printPauses prints each step's longest pause, compares it with the target, and mentions the machine's stalls.
 func (v *demoView) printPauses(p *pauses, aim time.Duration) {
 	steps, worst := p.all()
 	v.section(fmt.Sprintf("longest time without an acknowledged write in each step (target: at most %s)", milliseconds(aim)))
@@ -184,7 +185,7 @@ func (v *demoView) printPauses(p *pauses, aim time.Duration) {
 	}
 }
 
-// noisy says of a step that the machine had a share in its pause.
+// stallNote returns a remark for a step whose pause the machine's stalls may explain, or "".
 func noisy(s stepPause) string {
 	if s.noise < 20*time.Millisecond || s.quiet() {
 		return ""

@@ -33,7 +33,7 @@ func newDemoRecover(o *demoOptions) *cobra.Command {
 	}
 }
 
-// recoverCluster loses two of three disks, and restores the cluster from the third one, and from a backup.
+// recoverCluster deletes two of three disks. It then restores one cluster from the third disk, and one from a backup.
 func (d *demo) recoverCluster(ctx context.Context) error {
 	d.view.title("oarlock demo recover: two of three disks are lost, but the data survives")
 	if err := d.open(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
@@ -81,14 +81,14 @@ func (d *demo) recoverCluster(ctx context.Context) error {
 // demoRestore describes a new cluster that is made from a backup.
 type demoRestore struct {
 	file  string
-	until raft.Index               // the last entry to restore; 0: all
-	port  int                      // which of the demo's ports it uses, from 1
-	what  string                   // describes keys
-	keys  []int64                  // must be in the restored state
-	then  func(*demoCluster) error // continues with the running cluster, or nil
+	until raft.Index               // the last entry to restore; 0 means all
+	port  int                      // the position of its port among the demo's ports, starting at 1
+	what  string                   // a description of keys, for display
+	keys  []int64                  // the keys that the restored state must contain
+	then  func(*demoCluster) error // if not nil, is called while the new cluster runs
 }
 
-// undoMistake deletes some keys, and restores the state before that from a backup with history.
+// undoMistake deletes some keys, and then uses a backup with history to restore the state before the deletion.
 func (d *demo) undoMistake(ctx context.Context, c *demoCluster, keys []int64) error {
 	d.view.section("keys are deleted by mistake")
 	began, before := time.Now(), c.client.Seen()
@@ -152,7 +152,7 @@ func (d *demo) loseMajority(ctx context.Context) (file string, err error) {
 	return file, nil
 }
 
-// restored makes a new cluster from a backup, and reads the keys back.
+// restoreAndCheck creates a new cluster from a backup, and checks that it has the expected keys.
 func (d *demo) restored(ctx context.Context, r demoRestore) error {
 	d.view.section("a new cluster from " + filepath.Base(r.file))
 	began := time.Now()

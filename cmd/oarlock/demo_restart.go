@@ -23,7 +23,8 @@ func newDemoRestart(o *demoOptions) *cobra.Command {
 	})
 }
 
-// restartServers restarts every server in turn, a leader wherever there is one to choose, under load.
+// restartServers restarts each server once while clients write. It prefers the current leader, which is the harder
+// case.
 func (d *demo) restartServers(ctx context.Context) error {
 	d.view.title("oarlock demo restart: restart every server without client errors")
 	if err := d.open(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
@@ -32,7 +33,7 @@ func (d *demo) restartServers(ctx context.Context) error {
 	if err := d.startMeasured(ctx, 4); err != nil {
 		return err
 	}
-	defer d.stopMeasured() //nolint:errcheck // what matters of it was asked for before
+	defer d.stopMeasured() //nolint:errcheck // verifyMeasurement reports the errors that matter.
 	d.view.section(fmt.Sprintf("%d writers put unique keys while every server is restarted, as for an upgrade", d.options.writers))
 	var done []raft.ServerID
 	for n := range d.cluster.processes {
@@ -54,7 +55,7 @@ func (d *demo) restartServers(ctx context.Context) error {
 	return d.verifyMeasured(ctx)
 }
 
-// nextToRestart returns the leader, or another server if the leader had its turn already.
+// nextToRestart returns the leader, or another server if the leader has already been restarted.
 func (d *demo) nextToRestart(ctx context.Context, done []raft.ServerID) (p *demoProcess, leads bool, err error) {
 	leader, err := d.cluster.leader(ctx, 0, nil)
 	if err != nil {
@@ -71,7 +72,7 @@ func (d *demo) nextToRestart(ctx context.Context, done []raft.ServerID) (p *demo
 	return nil, false, errors.New("every server was restarted")
 }
 
-// restart ends one server as a supervisor does, starts it again, and waits until it has what the others have.
+// restart stops one server with SIGTERM, starts it again, and waits until it has caught up.
 func (d *demo) restart(ctx context.Context, p *demoProcess, leads bool) error {
 	what := fmt.Sprintf("server %d, a follower", p.member.ID)
 	if leads {

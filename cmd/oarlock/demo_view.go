@@ -11,14 +11,14 @@ import (
 	"time"
 )
 
-// demoView prints the demo's story. On a terminal the last line counts the keys as they are written.
+// demoView prints the demo's output. On a terminal, the last line shows a running count of the written keys.
 type demoView struct {
 	mu    sync.Mutex
 	w     io.Writer
 	tty   bool
 	began time.Time
 	drawn time.Time
-	live  bool // the cursor stands behind a progress line
+	live  bool // the cursor is at the end of a progress line, which the next print erases
 }
 
 func newDemoView(f *os.File) *demoView {
@@ -47,7 +47,7 @@ func (v *demoView) section(text string) { v.print("1;36", "\n  %s\n", text) }
 
 func (v *demoView) line(format string, a ...any) { v.print("", "             "+format, a...) }
 
-// event prints what has happened, with the time since the demo began.
+// printEvent prints a line, prefixed with the time since the demo began.
 func (v *demoView) event(_ time.Time, format string, a ...any) {
 	v.print("", "  %8s   %s", v.clock(), fmt.Sprintf(format, a...))
 }
@@ -58,7 +58,7 @@ func (v *demoView) kill(format string, a ...any) {
 
 func (v *demoView) clock() string { return fmt.Sprintf("%.2f s", time.Since(v.began).Seconds()) }
 
-// progress shows the count, a few times a second, where somebody watches.
+// showProgress updates the count of written keys a few times a second. It does nothing unless the output is a terminal.
 func (v *demoView) progress(keys int) {
 	if !v.tty {
 		return
@@ -111,7 +111,7 @@ func (v *demoView) summary(d *demo, unknown, lost int, same bool) {
 	v.print(style, "\n  %s\n", verdict)
 }
 
-// inWords is a small number as people write it.
+// spellNumber returns the English word for a number up to five, and digits otherwise.
 func inWords(n int) string {
 	if words := [...]string{"no", "one", "two", "three", "four", "five"}; n < len(words) {
 		return words[n]
@@ -132,7 +132,7 @@ func milliseconds(d time.Duration) string {
 	return strconv.FormatInt(d.Milliseconds(), 10) + " ms"
 }
 
-// thousands writes a number the way people read it.
+// formatCount formats a number with commas between groups of three digits.
 func thousands(n int) string {
 	s := strconv.Itoa(n)
 	for i := len(s) - 3; i > 0 && s[i-1] != '-'; i -= 3 {

@@ -46,7 +46,7 @@ func (p *pod) ready() error {
 	if err != nil {
 		return err
 	}
-	defer response.Body.Close() //nolint:errcheck // it was read
+	defer response.Body.Close() //nolint:errcheck // The body has been read.
 	if text, err := io.ReadAll(response.Body); response.StatusCode != http.StatusOK {
 		return fmt.Errorf("%s %w", text, err)
 	}

@@ -11,18 +11,18 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// The exit statuses. docs/operations.md lists them; scripts and supervisors may rely on them.
+// These are the command's exit statuses. They are documented, and scripts and supervisors rely on them.
 const (
 	exitFailed   = 1 // the command failed, or its answer is no; the error says why
-	exitUsage    = 2 // wrong words or a config that cannot be used, of every command but node and cluster
+	exitUsage    = 2 // invalid arguments or configuration, in every command except node and cluster
 	exitStorage  = 3 // the server stopped itself: its store or its state machine failed
-	exitLost     = 4 // the demo found something lost
+	exitLost     = 4 // the demo found a lost write
 	exitNoResult = 5 // kv, rollback: the cluster gave no result, so the outcome is unknown
 
-	// The Go runtime ends a process that crashes with status 2. A supervisor has to start such a server again, and must
-	// not start one whose config cannot be used, so node and cluster have the statuses of sysexits(3) in the place of
+	// The Go runtime exits with status 2 when a process crashes. A supervisor must restart a crashed server, but not a
+	// misconfigured one. The node and cluster commands therefore use these statuses from sysexits(3) instead of
 	// exitUsage.
-	exitServerUsage  = 64 // wrong words
+	exitServerUsage  = 64 // invalid arguments
 	exitServerConfig = 78 // the config, a file that it names, or the data directory cannot be used
 )
 
@@ -36,8 +36,8 @@ func (e *exitError) Error() string { return e.err.Error() }
 
 func (e *exitError) Unwrap() error { return e.err }
 
-// withCode gives an error its exit status. Commands say exitUsage for everything that the user has to correct before
-// the command is repeated; exitStatus makes of it what fits the command.
+// withCode attaches an exit status to an error. Commands use exitUsage for every mistake that the user must correct,
+// and exitStatus translates it for the commands that run servers.
 func withCode(code int, err error) error {
 	if err == nil {
 		return nil
@@ -45,7 +45,7 @@ func withCode(code int, err error) error {
 	return &exitError{code: code, err: err}
 }
 
-// exitStatus is the status with which a command, named as `oarlock node`, ends after an error.
+// exitStatus returns the exit status for an error. command is the full name of the command, such as "oarlock node".
 func exitStatus(command string, err error) int {
 	code := exitFailed
 	var coded *exitError
@@ -63,13 +63,15 @@ func exitStatus(command string, err error) int {
 	return exitServerUsage
 }
 
-// unusable reports whether a data directory or an address cannot be used until somebody corrects it.
+// needsOperator reports whether err means that a data directory or an address is unusable until an operator corrects
+// it.
 func unusable(err error) bool {
 	return errors.Is(err, persistentlog.ErrNotFormatted) || errors.Is(err, persistentlog.ErrFormatVersion) ||
 		errors.Is(err, fs.ErrPermission)
 }
 
-// checkTimes refuses a time that cannot be: with it the command would fail as if nobody had answered.
+// checkDurationFlags rejects a negative duration and a zero timeout. With such a value, the command would fail with a
+// misleading error that no server has answered.
 func checkTimes(c *cobra.Command) error {
 	for _, name := range []string{"timeout", "ttl"} {
 		d, err := c.Flags().GetDuration(name)

@@ -11,11 +11,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// helloBytesMax bounds the answer of a server that is asked for the members that it knows.
+// helloBytesMax limits the size of a server's response to a hello request.
 const helloBytesMax = 1 << 20
 
-// clientAddressesAt asks the server at an address where clients reach the members of its cluster. A server from
-// before it was so names none.
+// fetchClientAddresses asks the server at address for the client addresses of all members. An old server reports none.
 func clientAddressesAt(conf *config.Config, address string, timeout time.Duration) (map[raft.ServerID]string, error) {
 	dial, err := dialer(conf)
 	if err != nil {
@@ -27,7 +26,7 @@ func clientAddressesAt(conf *config.Config, address string, timeout time.Duratio
 	if err != nil {
 		return nil, err
 	}
-	defer conn.Close() //nolint:errcheck // it was only read from
+	defer conn.Close() //nolint:errcheck // The response has been read.
 	if err := conn.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, err
 	}

@@ -85,7 +85,7 @@ func join(path, word string, f joinFlags) error {
 	return nil
 }
 
-// formatJoining makes the store.
+// formatJoining formats the store of a joining server, and adds advice if the directory already has a store.
 func formatJoining(conf *config.Config, m config.Member) error {
 	err := conf.FormatJoining(m.ID)
 	if errors.Is(err, persistentlog.ErrFormatted) {
@@ -98,29 +98,28 @@ func formatJoining(conf *config.Config, m config.Member) error {
 	return nil
 }
 
-// refuseRunning refuses the id of a server that answers at its address: two servers with one id would be in each
-// other's way.
+// refuseRunning fails if a server with this id answers at the address. Two running servers must never share an id.
 func refuseRunning(conf *config.Config, id raft.ServerID, address string, timeout time.Duration) error {
 	status, err := askAddress(conf, address, min(timeout, probeTimeout))
 	if err == nil && status.Server == id {
 		return fmt.Errorf("server %d is running at %s; a new server needs an id that has never been used; to replace "+
 			"the store of server %d, stop that server first", id, address, id)
 	}
-	return nil // nobody of that id is there, which is what is to be found out
+	return nil // Any failure to connect is fine: it means that no such server runs there.
 }
 
-// joinFile is what a join has done to the config. One that fails takes it back, so that it can be repeated in other
-// words.
+// configEdit records how a join has changed the configuration file. A join that fails undoes the edit, so that the user
+// can repeat it with other flags.
 type joinFile struct {
 	path  string
-	known bool   // the server was a member before, of the file or of the cluster
-	did   string // what was done, in words; empty: nothing
-	fresh bool   // the file was not there
-	// How long the file was, and is.
+	known bool   // the file or the cluster already listed this server
+	did   string // describes the edit to the user; empty if the file was not changed
+	fresh bool   // the join created the file
+	// sizeBefore and sizeAfter are the file's sizes before and after the edit.
 	before, after int64
 }
 
-// takeBack undoes what was done, if nobody has changed the file since.
+// undo reverts the edit, unless another program has changed the file since.
 func (j joinFile) takeBack() error {
 	if j.did == "" {
 		return nil
@@ -144,7 +143,7 @@ func (j joinFile) takeBack() error {
 	return err
 }
 
-// joinConfig reads the config, or writes one, and sees to it that the member stands in it.
+// prepareJoinConfig loads or creates the configuration file, and ensures that it lists the joining member.
 func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config, file joinFile, err error) {
 	conf, err = config.Load(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -164,11 +163,11 @@ func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config
 		return nil, file, err
 	}
 	if clientTLS == (config.TLS{}) {
-		clientTLS = conf.TLSFor(config.Member{ID: id}) // a server's certificate serves for asking, too
+		clientTLS = conf.TLSFor(config.Member{ID: id}) // A server's certificate also works as a client certificate.
 	}
 	m, absent := conf.Member(id)
 	switch {
-	case absent == nil && f.describes(m): // as it is, too, where a join is repeated that was interrupted
+	case absent == nil && f.describes(m): // This is also the case when an interrupted join is repeated.
 		return conf, joinFile{known: true}, joinAgain(conf, m, f)
 	case f.from != "":
 		return nil, file, withCode(exitUsage, fmt.Errorf("%s exists, but --from is only for creating a new file; %s", path, useOrRemove))
@@ -193,10 +192,10 @@ func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config
 	return conf, file, err
 }
 
-// useOrRemove is the way out of --from where there is a file.
+// useOrRemove is the advice for a user who passes --from although the configuration file exists.
 const useOrRemove = "leave out --from to use the file, or remove the file if no server was started with it"
 
-// joinAgain checks what the flags say of a member that the file has.
+// checkListedMember checks the join of a member that the configuration file already lists.
 func joinAgain(conf *config.Config, m config.Member, f joinFlags) error {
 	if f.from != "" {
 		if _, err := askAddress(conf, f.from, f.timeout); err != nil {
@@ -205,7 +204,7 @@ func joinAgain(conf *config.Config, m config.Member, f joinFlags) error {
 		}
 	}
 	if hasStore(conf, m) {
-		return nil // formatting says so
+		return nil // FormatJoining reports the existing store.
 	}
 	return refuseRunning(conf, m.ID, conf.ClientAddresses()[m.ID], f.timeout)
 }
@@ -218,7 +217,7 @@ func fileSize(path string) (int64, error) {
 	return info.Size(), nil
 }
 
-// newJoinConfig writes a config with what a running server says.
+// createJoinConfig writes a new configuration file with the cluster id and the members that a running server reports.
 func newJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Config, joinFile, error) {
 	file := joinFile{path: path, fresh: true}
 	conf, err := configFrom(f)
@@ -258,13 +257,14 @@ func newJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Config, 
 	return conf, file, err
 }
 
-// describes says that a member is what the flags make of it, or that they say nothing of it.
+// matchMember reports whether every flag that was given agrees with the member's settings.
 func (f joinFlags) describes(m config.Member) bool {
 	same := func(flag, value string) bool { return flag == "" || flag == value }
 	return same(f.address, m.Address) && same(f.listen, m.Listen) && same(f.clientAddress, m.ClientAddress) && same(f.data, m.Data)
 }
 
-// member is the server that the flags describe. Without --data its data is beside the others', where the file has them.
+// newMember returns the member that the flags describe. Without --data, its data directory is next to that of the first
+// member.
 func (f joinFlags) member(conf *config.Config, id raft.ServerID) config.Member {
 	data := f.data
 	if data == "" {
@@ -283,7 +283,7 @@ func withoutMember(members []config.Member, id raft.ServerID) []config.Member {
 	return kept
 }
 
-// configFrom asks a running server what a file about its cluster says.
+// fetchConfig builds a configuration from the cluster id and the members that the server at --from reports.
 func configFrom(f joinFlags) (*config.Config, error) {
 	conf := config.Default()
 	clientAddresses, err := clientAddressesAt(conf, f.from, f.timeout)

@@ -17,10 +17,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// security is what a new machine must be told beside the server of --from: its own TLS files, or that there are none.
+// tlsFlags holds the join flags for the new server's own TLS files, and the flag that allows it to run without TLS.
 type security struct {
 	files    config.TLS
-	named    config.TLS // files as the flags for them say, without those of a client
+	named    config.TLS // only the files from the --server-* flags, before shareWithClient has added any
 	insecure bool
 }
 
@@ -34,8 +34,8 @@ func (s *security) addFlags(c *cobra.Command) {
 	f.BoolVar(&s.insecure, "insecure", false, "let the new server accept connections from other machines without TLS")
 }
 
-// orClients completes the files of a server with those of --tls-certificate, --tls-key and --tls-authorities, and the
-// other way round: one set serves for both, if it was signed for a server.
+// shareWithClient fills in missing server files from the --tls-* flags, and missing client files from the --server-*
+// flags. One set of files is enough for both, if its certificate was issued for a server.
 func (s *security) orClients() {
 	s.named = s.files
 	complete := func(to *config.TLS, from config.TLS) {
@@ -48,9 +48,9 @@ func (s *security) orClients() {
 	complete(&clientTLS, s.files)
 }
 
-// apply puts into a new file what the flags say, and without TLS what the cluster shows: it has answered without, and
-// servers listen off the loopback only if their own file allows it. Names of files begin at the folder of the new
-// file.
+// applyTo writes the TLS settings into a new configuration, with paths relative to the file's directory. Without TLS,
+// it sets cluster.insecure if another member has a non-loopback address, because that member must already have this
+// setting.
 func (s *security) apply(conf *config.Config, m config.Member, path string) error {
 	conf.TLS = s.files
 	if !conf.TLS.Enabled() {
@@ -73,7 +73,8 @@ func (s *security) apply(conf *config.Config, m config.Member, path string) erro
 	return nil
 }
 
-// fits says whether a file that is there already has what the flags say. A client's files are only for calling.
+// checkAgainst fails if the flags contradict an existing configuration. The --tls-* flags are not compared, because
+// they are used only to connect.
 func (s *security) fits(conf *config.Config) error {
 	for _, name := range []struct{ flag, value, has string }{
 		{"--server-certificate", s.named.Certificate, conf.TLS.Certificate},
@@ -99,7 +100,8 @@ func (s *security) fits(conf *config.Config) error {
 	return nil
 }
 
-// fromFolderOf returns a file's name as a config in another folder has it.
+// relativeToConfig returns the path of a file as the configuration file at path should list it: relative if the file is
+// below the configuration's directory, otherwise absolute.
 func fromFolderOf(path, name string) (string, error) {
 	folder, err := filepath.Abs(filepath.Dir(path))
 	if err != nil || filepath.IsAbs(name) {
@@ -121,7 +123,7 @@ func onLoopback(address string) bool {
 	return err == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
 }
 
-// explainTLS adds to the error of asking a server what often is the reason: one side has TLS and the other has not.
+// explainTLS adds advice to a connection error that suggests that only one side uses TLS.
 func explainTLS(err error) error {
 	var plain tls.RecordHeaderError
 	ended := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
@@ -136,8 +138,8 @@ func explainTLS(err error) error {
 	return err
 }
 
-// addClientAddresses writes down where clients reach the members: with TLS they cannot connect to the servers'
-// addresses. known is what the asked server says of the others.
+// addClientAddresses records the members' client addresses, because with TLS a client cannot connect to a peer address.
+// known holds the addresses that the asked server has reported.
 func addClientAddresses(conf *config.Config, asked raft.ServerID, from string, known map[raft.ServerID]string) {
 	for i := range conf.Members {
 		m := &conf.Members[i]

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// docs/operations.md promises these names to scripts: names may be added, and none is changed or left out.
+// Scripts rely on these JSON names. New names may be added, but none may be changed or removed.
 func TestJSONForScriptsKeepsItsNames(t *testing.T) {
 	t.Parallel()
 	for want, value := range map[string]any{

@@ -92,7 +92,7 @@ func newCompareAndSet(f *kvFlags) *cobra.Command {
 	}
 	c.Flags().BoolVar(&absent, "absent", false, "set the key only if it does not exist: cas --absent KEY VALUE")
 	c.RunE = f.run(func(ctx context.Context, c *client.Client, a []string) error {
-		var expected []byte // nil: none
+		var expected []byte // nil means that the key must not exist
 		if !absent {
 			expected = []byte(a[1])
 		}
@@ -113,10 +113,11 @@ func newCompareAndSet(f *kvFlags) *cobra.Command {
 	return c
 }
 
-// errNoKey is an answer of the cluster: the key does not exist.
+// errNoKey returns the error for a key that does not exist. Unlike other errors, it is a definite answer of the
+// cluster.
 func errNoKey(key string) error { return withCode(exitFailed, fmt.Errorf("there is no key %q", key)) }
 
-// run makes a command of a call through a client that ends after --timeout.
+// runWithTimeout returns a command function that runs call with a client, and limits the whole call to --timeout.
 func (f *kvFlags) run(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
 	return f.runLong(func(ctx context.Context, c *client.Client, a []string) error {
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
@@ -125,8 +126,8 @@ func (f *kvFlags) run(call func(context.Context, *client.Client, []string) error
 	})
 }
 
-// runLong is run for a command of many requests, each of which has to respect --timeout. An error of call ends the command
-// with exitNoResult unless it has a status of its own.
+// runWithClient returns a command function that runs call with a client. call must apply --timeout to each of its
+// requests. An error that has no exit status of its own gets exitNoResult.
 func (f *kvFlags) runLong(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, a []string) (err error) {
 		if err := checkTimes(cmd); err != nil {

@@ -52,7 +52,7 @@ func newGet(f *kvFlags) *cobra.Command {
 	return get
 }
 
-// parse reads the flags of consistency.
+// parseConsistency returns the consistency that the flags request.
 func (g *getFlags) parse() (client.Consistency, error) {
 	c := client.Consistency{MaxAge: g.maxAge, MinIndex: raft.Index(g.minIndex)}
 	switch bounded, bounds := g.consistency == client.Bounded.String(), g.maxAge != 0 || g.minIndex != 0; {

@@ -19,7 +19,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// kvLine is a key with its value, as a line of JSON. What is not UTF-8 is in base64.
+// kvLine is one JSON line of an export. A key or value that is not valid UTF-8 is stored in the base64 field.
 type kvLine struct {
 	Key         *string `json:"key,omitempty"`
 	KeyBase64   []byte  `json:"key_base64,omitempty"`
@@ -73,7 +73,7 @@ func lineOf(pair kv.Pair) (l kvLine) {
 	return l
 }
 
-// parseLine reads a line, and says what is wrong with it.
+// parseLine decodes one line of an import, or returns an error that explains why the line is invalid.
 func parseLine(line []byte) (pair kv.Pair, err error) {
 	if !utf8.Valid(line) {
 		return pair, errors.New(`the line is not UTF-8; use "key_base64" and "value_base64" for binary data`)
@@ -145,7 +145,8 @@ func newImport(f *kvFlags) *cobra.Command {
 	return c
 }
 
-// openLines opens a file that can be read twice. Standard input and pipes are copied into a temporary one.
+// openSeekable opens the input so that it can be read twice. Standard input and pipes are first copied to a temporary
+// file.
 func openLines(name string) (file *os.File, done func() error, err error) {
 	from := os.Stdin
 	if name != "-" {
@@ -173,10 +174,10 @@ func openLines(name string) (file *os.File, done func() error, err error) {
 	return file, done, nil
 }
 
-// lineBytesMax has room for the longest key and value, with each byte written as \u0000.
+// lineBytesMax is large enough for the longest key and value, even if every byte is escaped as \u0000.
 const lineBytesMax = 6*(kv.KeyBytesMax+kv.ValueBytesMax) + 1<<10
 
-// eachLine calls each with the lines of a file, from 1. Empty lines are skipped.
+// forEachLine parses each non-empty line of a file and passes it to each. Line numbers start at 1.
 func eachLine(file io.Reader, each func(line int, pair kv.Pair) error) error {
 	lines := bufio.NewScanner(file)
 	lines.Buffer(nil, lineBytesMax)
@@ -201,20 +202,20 @@ func eachLine(file io.Reader, each func(line int, pair kv.Pair) error) error {
 }
 
 const (
-	importLinesMax = 256     // under way at a time: a session allows as many
-	importBytesMax = 4 << 20 // of them
+	importLinesMax = 256     // lines in one batch; a session allows this many concurrent commands
+	importBytesMax = 4 << 20 // bytes in one batch
 )
 
-// importer writes lines in groups. The lines of a group are written at the same time, in any order, so no key is in it
-// twice.
+// importer writes lines in batches. The lines of a batch are written concurrently and in any order, so a batch never
+// contains the same key twice.
 type importer struct {
 	f     *kvFlags
 	c     *client.Client
-	keys  map[string]bool // of the group
+	keys  map[string]bool // the keys in the current batch
 	pairs []kv.Pair
 	lines []int
 	bytes int
-	count int // lines that were written
+	count int // the number of lines written so far
 }
 
 func (im *importer) add(ctx context.Context, line int, pair kv.Pair) error {

@@ -50,7 +50,7 @@ func newScan(f *kvFlags) *cobra.Command {
 	return c
 }
 
-// upTo is args for arguments that may be left out.
+// optionalArgs is like exactArgs, but the arguments may be omitted.
 func upTo(names ...string) cobra.PositionalArgs {
 	return func(c *cobra.Command, given []string) error {
 		if len(given) <= len(names) {
@@ -84,17 +84,17 @@ func (s *scanFlags) print(ctx context.Context, f *kvFlags, c *client.Client, a [
 	return err
 }
 
-// pages reads pairs in the order of their keys, page by page.
+// keyScanner reads key-value pairs in key order, one page at a time.
 type pages struct {
 	f     *kvFlags
 	c     *client.Client
 	from  string
-	to    []byte // nil: no end
-	limit int    // 0: none
-	more  bool   // there are more than limit
+	to    []byte // nil means no upper bound
+	limit int    // 0 means no limit
+	more  bool   // true if keys remain beyond the limit
 }
 
-// within takes the argument PREFIX, if it was given.
+// restrictToPrefix limits the scan to the PREFIX argument, if it was given.
 func (p *pages) within(a []string) {
 	if len(a) > 0 {
 		from, to := kv.PrefixRange([]byte(a[0]))
@@ -139,7 +139,7 @@ func (p *pages) page(ctx context.Context, size int) ([]kv.Pair, bool, error) {
 	return pairs, more, err
 }
 
-// quotedKey returns text as it is, and anything else as a Go string.
+// quoteKey returns printable text unchanged, and anything else as a quoted Go string.
 func quotedKey(b []byte) string {
 	text := string(b)
 	odd := func(r rune) bool { return !unicode.IsPrint(r) }
@@ -149,7 +149,7 @@ func quotedKey(b []byte) string {
 	return text
 }
 
-// unquoted reads what quotedKey wrote.
+// unquoteKey reverses quoteKey.
 func unquoted(text string) (string, error) {
 	if !strings.HasPrefix(text, `"`) {
 		return text, nil

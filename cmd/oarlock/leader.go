@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// leaderView is what leader show prints.
+// leaderView is the output of `leader show`.
 type leaderView struct {
 	Leader  raft.ServerID `json:"leader"`
 	Term    raft.Term     `json:"term"`
@@ -54,7 +54,7 @@ func newLeader() *cobra.Command {
 	return c
 }
 
-// move has leadership moved, and says who leads then.
+// changeLeader sends a request that moves leadership, and then prints the new leader.
 func (g *groupCall) move(order func() error) error {
 	if err := g.await(); err != nil {
 		return err

@@ -14,10 +14,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// askTime is how long a member is waited for that may not answer.
+// statusTimeout is how long a command waits for one member's status.
 const askTime = 2 * time.Second
 
-// askedMember is what a member says of itself.
+// memberAnswer is one member's response to a status request, or the error of that request.
 type askedMember struct {
 	id      raft.ServerID
 	address string
@@ -37,7 +37,7 @@ func (a *askedMember) leads(group raft.GroupID) bool {
 	return ok && g.Role == raft.RoleLeader.String()
 }
 
-// groupOf is what a server says of the one group that the command runs.
+// findGroup returns one group's part of a server's status. ok is false if the server has not opened the group.
 func groupOf(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
 	for _, g := range s.Groups {
 		if g.Group == id {
@@ -47,9 +47,10 @@ func groupOf(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
 	return client.GroupStatus{}, false
 }
 
-// askMembers asks servers by their addresses for clients, all at once, and tells as each answers.
+// askMembers requests the status of the servers concurrently, and sends each answer as soon as it arrives.
 func askMembers(conf *config.Config, addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) <-chan askedMember {
-	told := make(chan askedMember, len(addresses)) // has room for all, so that who stops listening holds up none
+	// The buffer holds all answers, so the goroutines end even if the caller stops reading.
+	told := make(chan askedMember, len(addresses))
 	for id, address := range addresses {
 		go func() {
 			a := askedMember{id: id, address: address}
@@ -60,7 +61,7 @@ func askMembers(conf *config.Config, addresses map[raft.ServerID]string, group r
 	return told
 }
 
-// outlook is what the members said; if one of them leads, there is no need to wait for the others.
+// leaderSearch collects the members' answers until one of them reports itself as the group's leader.
 type outlook struct {
 	group   raft.GroupID
 	answers []askedMember
@@ -79,7 +80,8 @@ func (o *outlook) take(conf *config.Config, addresses map[raft.ServerID]string) 
 	}
 }
 
-// look asks the members of the file who leads, and those that are members only by what these say.
+// searchLeader asks the members in the configuration file. If none of them is leader, it also asks the members that
+// they know but the file does not list.
 func look(conf *config.Config, group raft.GroupID) *outlook {
 	o := &outlook{group: group}
 	o.take(conf, conf.ClientAddresses())
@@ -100,8 +102,8 @@ func look(conf *config.Config, group raft.GroupID) *outlook {
 	return o
 }
 
-// knows returns the answer of the member that knows most of the group, nil if it was born at none, and the leader that
-// one of them names.
+// mostCurrent returns the answer of the member with the highest commit index, or nil if no member has bootstrapped the
+// group. It also returns the leader that any member reports, or 0.
 func (o *outlook) knows() (most *askedMember, named raft.ServerID) {
 	var best client.GroupStatus
 	for i := range o.answers {
@@ -117,12 +119,12 @@ func (o *outlook) knows() (most *askedMember, named raft.ServerID) {
 	return most, named
 }
 
-// errNobodyLeads says why a command is not carried out.
+// noLeaderError explains why a command found no leader.
 type errNobodyLeads struct{ text string }
 
 func (e *errNobodyLeads) Error() string { return e.text }
 
-// nobody says that nobody leads, and why, as far as that can be seen from here.
+// explainNoLeader returns an error that says, as far as the answers show, why there is no leader.
 func (o *outlook) nobody(path string) error {
 	var silent []raft.ServerID
 	for _, a := range o.answers {
@@ -164,7 +166,8 @@ func (o *outlook) nobody(path string) error {
 	return say("a majority is available, so an election may be under way")
 }
 
-// available returns the voters that can take part in an election, of those that most knows, and how many voters there are.
+// availableVoters returns the voters that can take part in an election, and the total number of voters. It uses the
+// membership in the answer most.
 func (o *outlook) available(most *askedMember) (alive []raft.ServerID, voters int) {
 	g, _ := most.group(o.group)
 	for _, v := range g.Membership.Membership.Voters {
@@ -179,10 +182,10 @@ func (o *outlook) available(most *askedMember) (alive []raft.ServerID, voters in
 	return alive, len(g.Membership.Membership.Voters)
 }
 
-// waits is how long nobody may lead before that is worth a word: an election takes as long.
+// electionTime returns how long an ordinary election may take. A shorter time without a leader is not reported.
 func (g *groupCall) waits() time.Duration { return 2*g.conf.Timing.ElectionTimeoutMax + time.Second }
 
-// find waits until somebody leads, for as long as is given, and for no longer than the caller does.
+// findLeader repeats the search until it finds a leader, the given time has passed, or the command's context is done.
 func (g *groupCall) find(patience time.Duration) (*outlook, error) {
 	for began := time.Now(); ; {
 		o := look(g.conf, g.group)
@@ -196,8 +199,7 @@ func (g *groupCall) find(patience time.Duration) (*outlook, error) {
 	}
 }
 
-// await is for a command that the leader has to carry out: if nobody leads, it says so, and waits as long as it may.
-// Who is named by others as the leader, and is not to be asked from here, a client may reach all the same.
+// prepareChange waits for a leader, and then checks that a change would not leave out other groups.
 func (g *groupCall) await() error {
 	if err := g.awaitLeader(); err != nil {
 		return err
@@ -206,6 +208,8 @@ func (g *groupCall) await() error {
 	return requireSingleGroup(g.ctx, g.client)
 }
 
+// awaitLeader waits up to --timeout for a leader, and tells the user if that takes longer than an election. It also
+// succeeds if the members name a leader that this command cannot ask, because the client may still be redirected to it.
 func (g *groupCall) awaitLeader() error {
 	o, err := g.find(g.waits())
 	if err == nil || g.ctx.Err() != nil {
@@ -219,7 +223,7 @@ func (g *groupCall) awaitLeader() error {
 	return err
 }
 
-// explained adds to the error of a command that ran out of time that nobody leads, if that is so.
+// explainTimeout adds to a timeout error that there is no leader, if that is the case.
 func (g *groupCall) explained(err error) error {
 	var nobody *errNobodyLeads
 	if err == nil || !errors.Is(err, context.DeadlineExceeded) || errors.As(err, &nobody) {
@@ -231,18 +235,19 @@ func (g *groupCall) explained(err error) error {
 	return err
 }
 
-// atLeader is what the leader says, all of it at the same server.
+// leaderReport holds the membership and the status as reported by the leader.
 type atLeader struct {
 	members raft.MembershipAt
 	status  client.Status
 	group   client.GroupStatus
-	// recent is the longest silence of a member that has answered the leader since the moment that askLeader was given.
+	// recentSilence is the time from the since argument of askLeader to the report. A member that has been silent for
+	// longer has not answered the leader after that moment.
 	recent time.Duration
 }
 
-// askLeader finds the leader and asks it for the members, which it answers only while it leads. If nobody leads, or who
-// does is not reached, what the others said comes with the error. With since, the leader is given the time to hear from
-// each member after that moment, so that a server which has just ended is not taken for one that runs.
+// askLeader finds the leader and asks it for the members, which confirms its leadership. If that fails, it returns the
+// other members' answers with the error. If since is not zero, askLeader waits until every member has answered the
+// leader after that moment, so that a server which has just died is not reported as running.
 func (g *groupCall) askLeader(patience time.Duration, since time.Time) (at atLeader, o *outlook, err error) {
 	for began := time.Now(); ; {
 		if o, err = g.find(patience - time.Since(began)); err != nil {
@@ -263,12 +268,12 @@ func (g *groupCall) asked(address string, since time.Time) (at atLeader, err err
 	if err != nil {
 		return at, err
 	}
-	defer cl.Close() //nolint:errcheck // it has no session to end
+	defer cl.Close() //nolint:errcheck // The client has no session to close.
 	ctx, cancel := context.WithTimeout(g.ctx, g.conf.Timing.ElectionTimeoutMax+askTime)
 	defer cancel()
 	for began := time.Now(); ; pause(ctx, g.conf.Timing.HeartbeatInterval/2) {
-		// The status is as old as the leader's last turn. To answer about the members it needs one, so that the status is
-		// newer than asked.
+		// The status reflects the leader's last turn. The Members request forces a new turn, so the status that follows
+		// is newer than asked.
 		asked := time.Now()
 		if at.members, err = cl.Members(ctx); err != nil {
 			return at, err
@@ -280,15 +285,14 @@ func (g *groupCall) asked(address string, since time.Time) (at atLeader, err err
 			return at, errors.New("the server is no longer the leader")
 		}
 		at.recent = asked.Sub(since)
-		// A follower answers each heartbeat. A leader that no quorum answers for an election timeout steps down, so that is
-		// patience enough.
+		// A live follower answers every heartbeat, so waiting for one election timeout is enough.
 		if since.IsZero() || at.heardFromAll() || asked.Sub(began) >= g.conf.Timing.ElectionTimeoutMax {
 			return at, nil
 		}
 	}
 }
 
-// progress is what the leader knows of another member.
+// progress returns the leader's replication progress for another member.
 func (at *atLeader) progress(m raft.Member) (client.Progress, bool) {
 	i := slices.IndexFunc(at.group.Progress, func(p client.Progress) bool { return p.ID == m.ID && p.Store == m.Store })
 	if i < 0 {
@@ -297,7 +301,7 @@ func (at *atLeader) progress(m raft.Member) (client.Progress, bool) {
 	return at.group.Progress[i], true
 }
 
-// heardFromAll reports whether every other member has answered the leader recently.
+// allReachable reports whether every other member has answered the leader within recentSilence.
 func (at *atLeader) heardFromAll() bool {
 	return !slices.ContainsFunc(at.members.Membership.Members(), func(m raft.Member) bool {
 		p, known := at.progress(m)

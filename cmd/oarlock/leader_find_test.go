@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Any server answers a question, by asking the leader. How the others are doing only the leader knows, so the list asks
-// that one, each time.
+// Any server can return the membership, but only the leader knows the members' states. `member list` must therefore ask
+// the leader every time.
 func TestMemberListIsTheLeadersView(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
@@ -26,7 +26,7 @@ func TestMemberListIsTheLeadersView(t *testing.T) {
 	}
 }
 
-// lists looks for the leader's view in what `member list` prints.
+// checkLeaderView returns an error unless `member list` shows the given leader and all other members as following.
 func (c *testCluster) lists(leader raft.ServerID) error {
 	c.t.Helper()
 	table := c.table()
@@ -45,7 +45,8 @@ func (c *testCluster) lists(leader raft.ServerID) error {
 	return nil
 }
 
-// A server that waits to be added says that it is not born, which is so and is not what is wrong.
+// Server 4 waits to be added, and reports that it is not bootstrapped. The errors must name the missing majority
+// instead, because that is the real problem.
 func TestCommandsSayThatThereIsNoMajorityAndWhoIsMissing(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
@@ -71,13 +72,13 @@ func TestCommandsSayThatThereIsNoMajorityAndWhoIsMissing(t *testing.T) {
 		"oarlock status " + c.path,
 	}
 	commands := [][]string{
-		{"leader", "show", c.path}, // by itself, long before its timeout
+		{"leader", "show", c.path}, // gives up long before its default timeout
 		{"leader", "transfer", c.path, "--timeout", "3s"},
 		{"leader", "step-down", c.path, "--timeout", "3s"},
 		{"member", "remove", c.path, word(down[0]), "--timeout", "3s"},
 		{"member", "plan", c.path, "remove", word(down[0]), "--timeout", "3s"},
 	}
-	t.Run("commands", func(t *testing.T) { // which all wait for a leader for a while
+	t.Run("commands", func(t *testing.T) { // in parallel, because each command waits for a leader
 		for _, args := range commands {
 			t.Run(strings.Join(args[:2], " "), func(t *testing.T) {
 				t.Parallel()

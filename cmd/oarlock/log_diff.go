@@ -65,8 +65,9 @@ func diffLogs(a, b *config.Stopped) error {
 		"the next leader replaces them", at))
 }
 
-// firstDifference returns the first entry from index from to last that differs, or 0. before is true if the logs differ
-// before from: the chain hash of an entry covers all entries up to it.
+// firstDifference returns the first index in the range from to last, inclusive, at which the logs differ, or 0. before
+// is true if they already differ below from. A binary search works because an entry's chain hash covers all earlier
+// entries.
 func firstDifference(a, b *config.Stopped, from, last raft.Index) (at raft.Index, before bool, err error) {
 	chain := func(s *config.Stopped, through raft.Index) (chain uint64, err error) {
 		err = s.Blocks(max(through, from), max(through, from)+1, func(b raft.Block) error {

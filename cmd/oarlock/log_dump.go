@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// entryView is an entry as `log dump --json` prints it. Names stay and keep their meaning.
+// entryView is an entry as `log dump --json` prints it. Scripts rely on the field names.
 type entryView struct {
 	Index raft.Index `json:"index"`
 	Term  raft.Term  `json:"term"`
@@ -33,7 +33,7 @@ type entryView struct {
 	Outgoing []entryMember `json:"outgoing,omitempty"`
 	Learners []entryMember `json:"learners,omitempty"`
 
-	Error string `json:"error,omitempty"` // why the content cannot be read, which is in Body
+	Error string `json:"error,omitempty"` // why the entry cannot be decoded; Body then holds its raw bytes
 	Body  []byte `json:"body,omitempty"`
 
 	bytes int
@@ -52,7 +52,7 @@ func entryMembers(members []raft.Member) (list []entryMember) {
 	return list
 }
 
-// viewEntries calls each with the entries of a block.
+// viewEntries decodes the entries of a block and passes them to each.
 func viewEntries(b raft.Block, each func(entryView) error) error {
 	index, chain := b.First(), b.Chain()
 	for body := range b.Entries() {
@@ -61,7 +61,8 @@ func viewEntries(b raft.Block, each func(entryView) error) error {
 			Index: index, Term: b.Term(), Kind: b.Kind().String(), Time: b.Time(), Chain: fmt.Sprintf("%016x", chain), bytes: len(body),
 		}
 		if err := e.read(b.Kind(), index, body); err != nil {
-			// Whoever looks for a fault wants to see the rest, too.
+			// Continue after an entry that cannot be decoded, because the user may be investigating exactly this
+			// damage.
 			e.Error, e.Body = err.Error(), body
 		}
 		if err := each(e); err != nil {
@@ -99,13 +100,13 @@ func (e *entryView) read(kind raft.Kind, index raft.Index, body []byte) error {
 		e.Voters, e.Outgoing, e.Learners = entryMembers(m.Voters), entryMembers(m.Outgoing), entryMembers(m.Learners)
 		return err
 	}
-	return nil // it has no content, or one that this version does not know
+	return nil // The entry has no content, or its kind is unknown to this version.
 }
 
-// contentMax is how much of a command a line shows.
+// contentMax is the number of a command's bytes that a line of the dump shows.
 const contentMax = 60
 
-// content is the entry in a few words.
+// summary returns a short description of the entry's content.
 func (e *entryView) content() string {
 	switch {
 	case e.Error != "":

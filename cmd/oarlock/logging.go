@@ -16,15 +16,15 @@ import (
 // logComponents are the parts of a server that OARLOCK_LOG and logging.levels may name.
 var logComponents = []string{"raft", "server", "tcp", "pebble", "seglog"}
 
-// serverLog is the log of servers that this process runs. Its levels may change at any time.
+// serverLog is the logger of the servers in this process. Its levels can be changed while they run.
 type serverLog struct {
 	*slog.Logger
-	path   string                        // of the configuration file
-	levels atomic.Pointer[config.Levels] // in force
+	path   string                        // the configuration file, from which reload reads the levels
+	levels atomic.Pointer[config.Levels] // the current levels
 }
 
-// openLog begins the log as conf wants it. OARLOCK_LOG comes before logging.levels: who starts a server by hand to see
-// more of it need not edit the file.
+// openLog creates the logger that conf describes. OARLOCK_LOG overrides logging.levels, so that an operator can get
+// more detail without editing the file.
 func openLog(conf *config.Config, to io.Writer) (*serverLog, error) {
 	levels, err := fileLevels(conf)
 	if os.Getenv(config.LevelsVariable) != "" {
@@ -51,7 +51,8 @@ func openLog(conf *config.Config, to io.Writer) (*serverLog, error) {
 func fileLevels(conf *config.Config) (config.Levels, error) {
 	levels, err := config.ParseLevels(conf.Logging.Levels)
 	if err == nil {
-		err = errors.Unwrap(levels.Check(logComponents...)) // the wrapper names the environment variable
+		// Check's outer error names the environment variable, which is not the source here.
+		err = errors.Unwrap(levels.Check(logComponents...))
 	}
 	if err != nil {
 		return levels, fmt.Errorf("%s: logging.levels: %w", conf.Path(), err)
@@ -59,7 +60,7 @@ func fileLevels(conf *config.Config) (config.Levels, error) {
 	return levels, nil
 }
 
-// reload reads the levels from the configuration file again. A file that cannot be used changes nothing.
+// reload reads the levels from the configuration file again. If the file is invalid, the levels stay unchanged.
 func (l *serverLog) reload() {
 	conf, err := config.Load(l.path)
 	var levels config.Levels
@@ -74,15 +75,15 @@ func (l *serverLog) reload() {
 	l.Info("log levels were reloaded from the file", config.ComponentKey, "server", "levels", conf.Logging.Levels)
 }
 
-// levelSwitch is a handler that passes lines on by the levels that are in force when they are written.
+// levelSwitch is a slog.Handler that filters each line by the levels that are current when the line is written.
 type levelSwitch struct {
 	levels *atomic.Pointer[config.Levels]
 	next   slog.Handler
-	with   []func(slog.Handler) slog.Handler // attributes and groups since the first handler, which may name a component
+	with   []func(slog.Handler) slog.Handler // the WithAttrs and WithGroup calls to replay after the levels change
 	made   atomic.Pointer[levelHandler]
 }
 
-// levelHandler is what the levels at one time have made of a levelSwitch.
+// levelHandler caches the handler that a levelSwitch has built for one set of levels.
 type levelHandler struct {
 	slog.Handler
 	of *config.Levels

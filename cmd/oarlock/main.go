@@ -18,7 +18,7 @@ import (
 func main() {
 	root := newRoot()
 	if c, err := root.ExecuteC(); err != nil {
-		// An error of the library begins with the same word.
+		// Errors of the root package already have this prefix, which must not appear twice.
 		say(os.Stderr, lastWordsMax, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
 		os.Exit(exitStatus(c.CommandPath(), err))
 	}
@@ -42,7 +42,7 @@ func newRoot() *cobra.Command {
 	return root
 }
 
-// args checks the number of arguments and calls what is missing by its name.
+// exactArgs checks the number of arguments. The error names the missing or unexpected argument.
 func args(names ...string) cobra.PositionalArgs {
 	return func(c *cobra.Command, given []string) error {
 		switch {
@@ -55,7 +55,7 @@ func args(names ...string) cobra.PositionalArgs {
 	}
 }
 
-// subcommand is the Args of a command that only has others below it.
+// rejectUnknownSubcommand checks the arguments of a command that only groups subcommands, and suggests a similar name.
 func subcommand(c *cobra.Command, given []string) error {
 	if len(given) == 0 {
 		return nil

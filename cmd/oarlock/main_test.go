@@ -22,10 +22,10 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// binary is the command as users have it, built once for all tests.
+// binary is the path of the oarlock executable, which is built once for all tests.
 var binary string
 
-// testsAtOnce is how many tests run at once for each processor: they mostly wait for elections and timeouts.
+// testsAtOnce is the number of parallel tests for each processor. The tests mostly wait for elections and timeouts.
 const testsAtOnce = 3
 
 func TestMain(m *testing.M) {
@@ -60,22 +60,22 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// commandMax is how long a command that should end by itself may take.
+// commandTimeout is how long a test waits for a command to exit.
 const commandMax = 4 * time.Minute
 
-// ended is what a command left behind.
+// commandResult holds the exit status and the output of a command.
 type ended struct {
 	code        int
 	out, errors string
 }
 
-// oarlock runs the command to its end.
+// oarlock runs the command and waits for it to exit.
 func oarlock(t *testing.T, args ...string) ended {
 	t.Helper()
 	return oarlockWith(t, nil, args...)
 }
 
-// oarlockWith runs the command with more in its environment.
+// oarlockWith runs the command with additional environment variables.
 func oarlockWith(t *testing.T, env []string, args ...string) ended {
 	t.Helper()
 	return runToEnd(t, env, binary, args...)
@@ -88,7 +88,8 @@ func runToEnd(t *testing.T, env []string, name string, args ...string) ended {
 	var out, problems bytes.Buffer
 	c := exec.CommandContext(ctx, name, args...)
 	c.Stdout, c.Stderr, c.WaitDelay = &out, &problems, 5*time.Second
-	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) } // so that a script can end what it has started
+	// SIGTERM lets a script stop the servers that it has started.
+	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
 	c.Env = append(environment(), env...)
 	err := c.Run()
 	var exit *exec.ExitError
@@ -100,7 +101,7 @@ func runToEnd(t *testing.T, env []string, name string, args ...string) ended {
 	return e
 }
 
-// environment is the test's own without what would change what is logged.
+// cleanEnvironment returns the test's environment without the OARLOCK_ variables, which would change the log output.
 func environment() []string {
 	var env []string
 	for _, v := range os.Environ() {
@@ -111,14 +112,14 @@ func environment() []string {
 	return env
 }
 
-// succeeds checks that a command did what it was asked for, and returns what it printed.
+// succeeds checks that the command exited with status 0, and returns its standard output.
 func (e ended) succeeds(t *testing.T) string {
 	t.Helper()
 	require.Zero(t, e.code, "%s%s", e.out, e.errors)
 	return e.out
 }
 
-// fails checks the exit code of a command, and that its one error has all these words.
+// fails checks the command's exit status, and that it printed exactly one error, which contains all the given texts.
 func (e ended) fails(t *testing.T, code int, words ...string) {
 	t.Helper()
 	require.Equal(t, code, e.code, "%s%s", e.out, e.errors)

@@ -17,20 +17,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// memberFlags are the flags of the commands about members and leadership.
+// memberFlags holds the flags of the member and leader commands.
 type memberFlags struct {
 	timeout time.Duration
 	json    bool
 	force   bool
 	learner bool
 	from    uint64
-	given   func(flag string) bool // whether a flag was
+	given   func(flag string) bool // reports whether the user has set a flag
 	store   string
 	address string
 	group   groupFlag
 }
 
-// groupCommand makes a command below `member` or `leader` that talks to the cluster.
+// newAdminCommand returns a subcommand of `member` or `leader`. The subcommand connects to the cluster and then calls
+// run.
 func (f *memberFlags) groupCommand(use, short, groupHelp string, run func(g *groupCall, words []string) error) *cobra.Command {
 	c := onConfig(&cobra.Command{Use: use, Short: short}, func(c *cobra.Command, path string, words []string) error {
 		if err := checkTimes(c); err != nil {
@@ -44,7 +45,7 @@ func (f *memberFlags) groupCommand(use, short, groupHelp string, run func(g *gro
 		if err != nil {
 			return err
 		}
-		defer cl.Close() //nolint:errcheck // it has no session to end
+		defer cl.Close() //nolint:errcheck // The client has no session to close.
 		ctx, stop := signalContext(c.Context())
 		defer stop()
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
@@ -59,8 +60,8 @@ func (f *memberFlags) groupCommand(use, short, groupHelp string, run func(g *gro
 	return c
 }
 
-// expected is the membership that a change starts from: the one that --from names, where 0 is the initial one; without
-// the flag it is whichever there is.
+// expectedIndex returns the index of the membership that a change must start from. `--from 0` means the initial
+// membership. Without the flag, the result is 0, which accepts any membership.
 func (f *memberFlags) expected() raft.Index {
 	if f.given("from") && f.from == 0 {
 		return raft.FromBirth
@@ -68,7 +69,7 @@ func (f *memberFlags) expected() raft.Index {
 	return raft.Index(f.from)
 }
 
-// groupCall is one run of such a command.
+// adminCall holds the state of one run of a member or leader command.
 type groupCall struct {
 	f      *memberFlags
 	conf   *config.Config
@@ -77,7 +78,7 @@ type groupCall struct {
 	group  raft.GroupID // never 0
 }
 
-// target returns the arguments with which another command works on the same cluster and group.
+// targetArgs returns the arguments with which another command works on the same cluster and group.
 func (g *groupCall) target() string {
 	if g.f.group.id == 0 && g.group == raft.DefaultGroup {
 		return g.conf.Path()
@@ -104,12 +105,12 @@ func newMember() *cobra.Command {
 	return c
 }
 
-// memberVerb is a word for one kind of change.
+// memberVerb describes the subcommand for one kind of membership change.
 type memberVerb struct {
 	word, use, short, long string
-	force                  string // what --force does
+	force                  string // the help text of --force
 	kind                   raft.ChangeKind
-	newcomer               bool // the server runs on a store that the group does not know yet
+	newcomer               bool // the change brings in a store that the group does not know yet
 }
 
 var memberVerbs = []memberVerb{
@@ -157,7 +158,7 @@ var memberVerbs = []memberVerb{
 	},
 }
 
-// severalChanges says how the commands for changes are combined.
+// severalChanges is the help text about combining changes in one command.
 const severalChanges = "To make several changes atomically, list them in one command. This example removes server 4 and demotes\n" +
 	"server 3:\n\n" +
 	"  oarlock member remove cluster.toml 4 demote 3"
@@ -196,7 +197,7 @@ func memberPlan() *cobra.Command {
 	return c
 }
 
-// changeFlags gives a command the flags of some kinds of change.
+// addChangeFlags adds the flags that the given kinds of change accept.
 func (f *memberFlags) changeFlags(c *cobra.Command, verbs ...memberVerb) {
 	is := func(ok func(memberVerb) bool) bool { return slices.ContainsFunc(verbs, ok) }
 	force := "show the plan as if the change were made with --force"
@@ -221,10 +222,10 @@ func memberCancel() *cobra.Command {
 	})
 }
 
-// askPause is how long a leader that refused for a reason that passes is left alone before it is asked again.
+// retryPause is the delay before a command repeats a request that has failed temporarily.
 const askPause = 100 * time.Millisecond
 
-// patiently asks again, for two election timeouts, while the answer is an error that passes by itself.
+// retryWhile repeats ask for up to two election timeouts while it fails with the given temporary error.
 func (g *groupCall) patiently(passes error, ask func() error) error {
 	err := ask()
 	waits := func() bool { return errors.Is(err, passes) && !errors.Is(err, client.ErrUnknown) }
@@ -239,7 +240,7 @@ func (g *groupCall) patiently(passes error, ask func() error) error {
 	return err
 }
 
-// change has the membership changed, and shows it.
+// changeMembership makes the change and prints the new membership.
 func (g *groupCall) change(c raft.MembershipChange) error {
 	if err := g.await(); err != nil {
 		return err
@@ -251,7 +252,8 @@ func (g *groupCall) change(c raft.MembershipChange) error {
 		}
 	}
 	var at raft.MembershipAt
-	// A server that has just come is not heard of yet, and one that has just gone still is: for an election timeout.
+	// For up to an election timeout, the leader may consider a restarted server unreachable, or a stopped one
+	// reachable. The change can look unsafe during that time.
 	err := g.patiently(client.ErrChangeUnsafe, func() (err error) {
 		at, err = g.client.ChangeMembership(g.ctx, c)
 		return err

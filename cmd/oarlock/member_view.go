@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The words for a member's part, of which it may have two: a voter that is wanted as a learner.
+// describeRole returns a member's role. During a change, it also names the future role, as in "voter, then learner".
 func roleOf(m raft.Membership, one raft.Member) string {
 	is := func(list []raft.Member) bool {
 		return slices.ContainsFunc(list, func(o raft.Member) bool { return o.ID == one.ID && o.Store == one.Store })
@@ -58,7 +58,7 @@ func stageOf(m raft.Membership) string {
 	return "settled"
 }
 
-// memberRow is one member as list prints it.
+// memberRow is one member in the output of `member list`.
 type memberRow struct {
 	ID      raft.ServerID `json:"id"`
 	Role    string        `json:"role"`
@@ -67,7 +67,7 @@ type memberRow struct {
 	State   string        `json:"state"`
 }
 
-// memberTable is what list prints.
+// memberTable is the output of `member list`.
 type memberTable struct {
 	Index   raft.Index    `json:"index"`
 	Stage   string        `json:"stage"`
@@ -101,7 +101,7 @@ func memberList() *cobra.Command {
 	return c
 }
 
-// show prints a membership; leader and state are who leads, and how each member is doing, if that was asked.
+// printMembership prints a membership. leader is 0 if unknown. If state is not nil, it supplies the STATE column.
 func (g *groupCall) show(at raft.MembershipAt, leader raft.ServerID, state func(raft.Member) string) error {
 	table := memberTable{Index: at.Index, Stage: stageOf(at.Membership), Leader: leader, Members: []memberRow{}}
 	for _, m := range at.Membership.Members() {
@@ -131,7 +131,7 @@ func (g *groupCall) show(at raft.MembershipAt, leader raft.ServerID, state func(
 	return w.Flush()
 }
 
-// stateOf says how a member is doing, in the eyes of the leader.
+// describeMember returns a member's state as the leader sees it.
 func (at *atLeader) stateOf(m raft.Member) string {
 	if m.ID == at.status.Server && m.Store == at.status.Store {
 		return at.group.Role
@@ -155,7 +155,7 @@ func (at *atLeader) stateOf(m raft.Member) string {
 	return "follows"
 }
 
-// roughly is a time as a person wants to read it.
+// roundDuration rounds a duration for display.
 func roughly(d time.Duration) time.Duration {
 	if d < 10*time.Second {
 		return d.Round(100 * time.Millisecond)
@@ -163,7 +163,7 @@ func roughly(d time.Duration) time.Duration {
 	return d.Round(time.Second)
 }
 
-// stateOf says how a member is doing where no leader can say it.
+// describeMember returns a member's state from its own answer. It is used when there is no leader.
 func (o *outlook) stateOf(m raft.Member) string {
 	for i := range o.answers {
 		g, ok := o.answers[i].group(o.group)
@@ -182,9 +182,9 @@ func (o *outlook) stateOf(m raft.Member) string {
 	return "not asked"
 }
 
-// planView is a plan as JSON.
+// planView is the JSON output of `member plan`.
 type planView struct {
-	Refused string       `json:"refused"` // why the change would be refused; empty: it would begin
+	Refused string       `json:"refused"` // why the change would be refused; empty if it would be accepted
 	Stages  []string     `json:"stages"`
 	Before  int          `json:"may_fail_before"`
 	During  int          `json:"may_fail_during"`
@@ -196,21 +196,22 @@ type planMember struct {
 	ID      raft.ServerID `json:"id"`
 	Store   string        `json:"store"`
 	Address string        `json:"address"`
-	MovesTo string        `json:"moves_to,omitempty"` // the address that the change gives it, if it is another one
+	MovesTo string        `json:"moves_to,omitempty"` // the member's new address, if the change gives it one
 	Now     string        `json:"now"`
 	Then    string        `json:"then"`
 	Heard   string        `json:"heard"`
 	Behind  raft.Index    `json:"behind"`
 }
 
-// plan says what a change would do.
+// planChange prints what a change would do, without making it.
 func (g *groupCall) plan(c raft.MembershipChange) error {
 	if err := g.await(); err != nil {
 		return err
 	}
 	var p raft.MembershipPlan
 	var failed error
-	_ = g.patiently(client.ErrBusy, func() error { // it stands in the plan: a leader that was elected just now has not heard of all yet
+	// A new leader reports "busy" until it has contacted all members. A refusal that remains is printed with the plan.
+	_ = g.patiently(client.ErrBusy, func() error {
 		p, failed = g.client.PlanMembership(g.ctx, c)
 		return p.Refused
 	})
@@ -251,7 +252,8 @@ func viewOf(p raft.MembershipPlan) planView {
 		}
 		heard := "yes"
 		switch {
-		case !m.Votes && !m.Learns && m.Silent == raft.Never: // `plan` has asked it itself
+		// The leader has not contacted the new server, but this command has.
+		case !m.Votes && !m.Learns && m.Silent == raft.Never:
 			heard = "new"
 		case m.Heard:
 		case m.Silent == raft.Never:
@@ -267,7 +269,7 @@ func viewOf(p raft.MembershipPlan) planView {
 	return v
 }
 
-// movesTo is the address that a plan gives a member, if it is another one than it has.
+// plannedAddress returns the new address that a plan gives a member, or "" if the address stays the same.
 func movesTo(p raft.MembershipPlan, m raft.Member) string {
 	if len(p.Stages) == 0 {
 		return ""
@@ -279,7 +281,7 @@ func movesTo(p raft.MembershipPlan, m raft.Member) string {
 	return then.Address
 }
 
-// stageWords says who decides in a stage.
+// describeQuorum returns the servers that must agree during one stage of a change.
 func stageWords(m raft.Membership) string {
 	of := func(list []raft.Member) string {
 		var all []raft.ServerID

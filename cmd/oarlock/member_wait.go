@@ -42,10 +42,10 @@ func memberWait() *cobra.Command {
 
 // notReady says why a server is not ready yet.
 type notReady struct {
-	server raft.ServerID // 0: the cluster
+	server raft.ServerID // 0 if the reason concerns the whole cluster
 	group  raft.GroupID  // 0 if the message need not name the group
 	what   string
-	detail string // which may change from one look to the next
+	detail string // may change between checks; a change alone is not printed again
 	final  bool   // waiting does not help
 }
 
@@ -60,11 +60,11 @@ func (n *notReady) Error() string {
 	return text
 }
 
-// waitQuiet is how long a wait goes on before it says what it waits for.
+// waitQuietTime is how long `member wait` stays silent before it prints what it is waiting for.
 const waitQuiet = 2 * time.Second
 
-// waitReady waits until all servers are ready, and still are an election timeout later: one that was told to stop just
-// now answers for some time, and it is not the one that was restarted.
+// waitReady waits until all servers are ready in two checks that are an election timeout apart. One check is not
+// enough, because a process that has just received SIGTERM keeps answering for a moment.
 func (g *groupCall) waitReady(ids []raft.ServerID) error {
 	began := time.Now()
 	var said notReady
@@ -83,7 +83,8 @@ func (g *groupCall) waitReady(ids []raft.ServerID) error {
 		case why.final:
 			return why
 		case g.ctx.Err() != nil:
-			why = cmp.Or(last, why) // this look had no time left
+			// The last check was cut short by the timeout, so the one before it has the better reason.
+			why = cmp.Or(last, why)
 			return fmt.Errorf("not ready after %v: %w; do not restart another server until all are ready", time.Since(began).Round(time.Second), why)
 		case time.Since(began) > waitQuiet && (why.server != said.server || why.group != said.group || why.what != said.what):
 			fmt.Fprintf(os.Stderr, "waiting: %v\n", why)
@@ -188,7 +189,8 @@ func (g *groupCall) groupsToCheck() ([]raft.GroupID, *notReady) {
 	return nil, &notReady{what: cmp.Or(err, errors.New("no server has opened a group")).Error()}
 }
 
-// lookReady asks the leader, then each server, then the leader whether it has heard from them since.
+// checkGroup checks one group. It gets the members from the leader, checks each selected member, and finally confirms
+// that the leader can reach them.
 func (g *groupCall) lookReady(ids []raft.ServerID) (ready []readyMember, why *notReady) {
 	at, _, err := g.askLeader(0, time.Time{})
 	if err != nil {
@@ -223,8 +225,8 @@ func (g *groupCall) lookReady(ids []raft.ServerID) (ready []readyMember, why *no
 	return ready, nil
 }
 
-// level waits, for an election timeout at most, until a member's state machine has executed what the leader had
-// committed when it was asked. The commit index moves on, so that after a longer time the leader has to be asked again.
+// checkMember waits until a member has applied the entries that the leader had committed. It gives up after an election
+// timeout, because the caller should then get a newer commit index from the leader.
 func (g *groupCall) level(at *atLeader, m raft.Member) (one readyMember, why *notReady) {
 	address := cmp.Or(g.conf.ClientAddresses()[m.ID], m.Address)
 	no := func(what, format string, args ...any) (readyMember, *notReady) {

@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// listed returns the state that `oarlock member list` shows of each member.
+// memberStates returns the STATE column of `oarlock member list` for each member.
 func (c *testCluster) listed() map[raft.ServerID]string {
 	c.t.Helper()
 	var table memberTable
@@ -46,7 +46,7 @@ func TestWaitEndsWhenTheServerIsBackAndFailsIfItDoesNotCome(t *testing.T) {
 	c := startedCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes = 64 << 10 })
 	wait := func(args ...string) ended { return oarlock(t, append([]string{"member", "wait", c.path}, args...)...) }
 	require.Contains(t, wait().succeeds(t), "server 3 is ready: ")
-	c.write(c.connect(), promise{}, "k", 100, 4<<10) // so that snapshots are taken
+	c.write(c.connect(), promise{}, "k", 100, 4<<10) // enough data to trigger snapshots
 
 	back := c.followers()[0]
 	c.nodes[back].terminate()
@@ -85,7 +85,7 @@ func TestWaitServesALoneServerAndLearners(t *testing.T) {
 	require.Contains(t, oarlock(t, "member", "wait", c.path).succeeds(t), "server 2 is ready: ")
 }
 
-// gated executes nothing before it is opened.
+// gatedMachine is a state machine that applies no command until its channel is closed.
 type gated struct {
 	statemachine.StateMachine
 	open chan struct{}
@@ -112,18 +112,18 @@ func TestWaitEndsOnlyWhenTheStateMachineIsLevel(t *testing.T) {
 	oarlock(t, "member", "wait", c.path, word(slow)).succeeds(t)
 }
 
-// The old process answers for a moment after it was told to stop.
+// After SIGTERM, the old process keeps answering for a moment. `member wait` must not report it as ready.
 func TestWaitIsNotEndedByTheProcessThatStops(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	old := c.leader() // which stays until another server has taken over
+	old := c.leader() // a leader keeps running until another server has taken over
 	oarlock(t, "member", "wait", c.path).succeeds(t)
 	require.NoError(t, c.nodes[old].cmd.Process.Signal(syscall.SIGTERM))
 	oarlock(t, "member", "wait", c.path, word(old), "--timeout", "6s").fails(t, exitFailed, fmt.Sprintf("server %d does not answer", old))
 	require.Zero(t, c.nodes[old].exitCode())
 }
 
-// A leader that was told to stop serves for seconds if nobody else can lead yet.
+// After SIGTERM, a leader keeps serving for seconds if no other server is ready to take over.
 func TestWaitIsNotEndedByALeaderThatServesOnUntilItsEnd(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Timing.CloseTimeout = 20 * time.Second })
@@ -138,7 +138,7 @@ func TestWaitIsNotEndedByALeaderThatServesOnUntilItsEnd(t *testing.T) {
 	t.Cleanup(func() { close(open) })
 	c.leader()
 	oarlock(t, "leader", "transfer", c.path, "1").succeeds(t)
-	c.write(c.connect(), promise{}, "k", 3, 10) // which the other two never execute
+	c.write(c.connect(), promise{}, "k", 3, 10) // the other two servers never apply these writes
 	oarlock(t, "member", "wait", c.path, "2", "--timeout", "5s").fails(t, exitFailed, "server 2 is still executing its log")
 	require.Contains(t, c.listed()[2], "follows, is executing its log: entry ")
 	require.NoError(t, c.nodes[1].cmd.Process.Signal(syscall.SIGTERM))

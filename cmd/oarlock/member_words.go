@@ -14,14 +14,15 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// namedChange is one server with what is to become of it, as it was written.
+// changeArg is one change as the user has written it on the command line.
 type namedChange struct {
 	verb    memberVerb
 	id      raft.ServerID
-	address string // of `ID@HOST:PORT`, and of `address ID HOST:PORT`
+	address string // from `ID@HOST:PORT` or from `address ID HOST:PORT`
 }
 
-// changes reads words like: add 4 5@10.0.0.5:4501 remove 1 address 2 10.0.0.2:4501.
+// resolveChanges turns arguments such as `add 4 5@10.0.0.5:4501 remove 1` into changes, and checks the servers that
+// they name.
 func (g *groupCall) changes(words []string) ([]raft.Change, error) {
 	named, err := namedChanges(words)
 	if err == nil {
@@ -92,7 +93,8 @@ func namedChanges(words []string) (list []namedChange, err error) {
 	return list, nil
 }
 
-// fit refuses flags that say nothing of what was written, or not of which of the servers.
+// checkFlagsApply rejects a flag that applies to none of the changes, or that is ambiguous because it applies to
+// several.
 func (f *memberFlags) fit(named []namedChange) error {
 	added, newcomers := 0, []namedChange(nil)
 	for _, n := range named {
@@ -127,7 +129,7 @@ func (f *memberFlags) fit(named []namedChange) error {
 	return nil
 }
 
-// parseServer reads the id of a server.
+// parseServerID parses a server id from the command line.
 func parseServer(word string) (raft.ServerID, error) {
 	id, err := strconv.ParseUint(word, 10, 64)
 	if err != nil || id == 0 {
@@ -136,8 +138,8 @@ func parseServer(word string) (raft.ServerID, error) {
 	return raft.ServerID(id), nil
 }
 
-// newcomer says what the group has to know of a server that it does not know yet: it is asked, so that it is certain to
-// run.
+// resolveNewMember returns the address and store of a server that is added or replaced. Unless --store is given, it
+// asks the server for its store id, which also proves that the server runs.
 func (g *groupCall) newcomer(n namedChange) (raft.Member, error) {
 	m := raft.Member{ID: n.id, Address: cmp.Or(n.address, g.f.address)}
 	in, err := g.conf.Member(n.id)
@@ -150,7 +152,8 @@ func (g *groupCall) newcomer(n namedChange) (raft.Member, error) {
 		if m.Store, err = raft.ParseStoreID(g.f.store); err != nil {
 			return m, withCode(exitUsage, fmt.Errorf("--store: %w", err))
 		}
-		// It need not run. But if somebody else answers there, the address is wrong.
+		// With --store, the server need not run. If a different server answers at the address, however, the address is
+		// wrong.
 		status, err := askAddress(g.conf, door, min(g.f.timeout, probeTimeout))
 		if err == nil || errors.Is(err, client.ErrCluster) {
 			return m, wrongServer(n.id, door, status, err)
@@ -168,7 +171,8 @@ func (g *groupCall) newcomer(n namedChange) (raft.Member, error) {
 	return m, nil
 }
 
-// wrongServer is an error if what was answered at an address, or refused, shows that another server is there.
+// checkServerIdentity fails if the result of a status request shows that a different server or cluster is at the
+// address.
 func wrongServer(id raft.ServerID, door string, status client.Status, err error) error {
 	switch {
 	case errors.Is(err, client.ErrCluster):
@@ -179,7 +183,8 @@ func wrongServer(id raft.ServerID, door string, status client.Status, err error)
 	return nil
 }
 
-// lostData refuses a store that counts for nothing under any leader: none would ever hear of it.
+// lostDataError returns the error for a new member whose store has lost data. Such a store never acknowledges entries,
+// so the change could not complete.
 func (g *groupCall) lostData(n namedChange, store raft.StoreID) error {
 	what := "a store that has lost data"
 	if n.verb.kind == raft.ChangeReplace {
@@ -189,8 +194,8 @@ func (g *groupCall) lostData(n namedChange, store raft.StoreID) error {
 		"run `oarlock join %s %d`, start it, and repeat the command", n.id, what, store, g.conf.Path(), n.id)
 }
 
-// there asks whether a server runs where others are to reach it, or at its port for clients, and returns what it says
-// of itself. otherwise is what helps where it cannot be asked.
+// probeServer returns the status of a server that must be running. It connects to the client address, if there is one.
+// otherwise is the advice for a server that does not answer.
 func (g *groupCall) there(id raft.ServerID, address, forClients, otherwise string) (client.Status, error) {
 	door := cmp.Or(forClients, address)
 	status, err := askServer(g.conf, door, g.group, min(g.f.timeout, 5*time.Second))
@@ -209,8 +214,8 @@ func (g *groupCall) there(id raft.ServerID, address, forClients, otherwise strin
 	return status, nil
 }
 
-// moves sees that no other member has the address that a server is to have now, and that the server answers there,
-// unless that is forced.
+// checkNewAddress checks that no other member has a server's new address. Without --force, it also checks that the
+// server answers there.
 func (g *groupCall) moves(n namedChange) error {
 	if err := g.await(); err != nil {
 		return err
@@ -225,10 +230,11 @@ func (g *groupCall) moves(n namedChange) error {
 			return fmt.Errorf("%s is already the address of server %d; give server %d a different address", n.address, m.ID, n.id)
 		}
 	}
-	if g.f.force || !known || own.Address == n.address { // what is so already, or no member, the leader says
+	// The leader reports an unknown member, and accepts an unchanged address.
+	if g.f.force || !known || own.Address == n.address {
 		return nil
 	}
-	in, _ := g.conf.Member(n.id) // who is not in the file has no port for clients in it
+	in, _ := g.conf.Member(n.id) // A server that the file does not list has no client address, so the error is ignored.
 	status, err := g.there(n.id, n.address, in.ClientAddress, "use --force if the server cannot be reached from here")
 	if err == nil && status.Store != own.Store {
 		err = fmt.Errorf("server %d at %s runs on store %s, but the membership lists store %s; correct the address, "+

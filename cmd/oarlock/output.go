@@ -9,23 +9,23 @@ import (
 	"time"
 )
 
-// lastWordsMax is how long a process that ends waits for its last line to be read.
+// exitMessageWait is how long an exiting process waits for its last line to be written.
 const lastWordsMax = 2 * time.Second
 
-// startedWordsMax is how long a server that has started waits for somebody to read that.
+// startMessageWait is how long a server waits for its start message to be written.
 const startedWordsMax = 100 * time.Millisecond
 
-// outliveReaders lets this process live on when a reader of its output goes away: a write then fails, and is not its
-// end. It is for servers; a command whose output is cut short by `| head` has nothing left to do.
+// survivePipeErrors keeps the process running when the reader of its output exits. Only servers call it: any other
+// command should end when its output is cut short, as by `| head`.
 func outliveReaders() {
-	// The Go runtime ends a process for a broken pipe at descriptor 1 or 2, unless somebody asks for the signal. Nobody
-	// reads the channel: the failed write says the same. (signal.Ignore would do, too, but child processes would inherit
-	// it.)
+	// The Go runtime ends the process on a broken pipe at descriptor 1 or 2, unless SIGPIPE is subscribed. The channel
+	// is never read, because the failed write reports the same thing. signal.Ignore would also work, but child
+	// processes would inherit it.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 }
 
-// say prints a line, and waits for it to be taken for at most the given time: a pipe whose reader sleeps must hold up
-// neither a server nor the end of a process.
+// printWithin prints a line, and waits at most the given time for the write. A full pipe must block neither a server
+// nor the exit of the process.
 func say(to io.Writer, wait time.Duration, line string) {
 	done := make(chan struct{})
 	go func() {

@@ -83,7 +83,7 @@ func speak(address string, words []byte) (answer []byte, took time.Duration, err
 		return nil, time.Since(began), nil // the server closed the connection early, which is also a rejection
 	}
 	answer, err = io.ReadAll(conn)
-	if t, ok := err.(net.Error); ok && t.Timeout() { //nolint:errorlint // it is the connection's own
+	if t, ok := err.(net.Error); ok && t.Timeout() { //nolint:errorlint // The error comes directly from the connection.
 		return answer, time.Since(began), err
 	}
 	return answer, time.Since(began), nil

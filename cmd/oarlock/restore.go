@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// restoreFlags are the flags of init that concern a backup.
+// restoreFlags holds the flags of `init --from-backup`.
 type restoreFlags struct {
 	from  string
 	until string
@@ -27,7 +27,7 @@ func (f *restoreFlags) add(c *cobra.Command) {
 		"with --from-backup: restore the state as of this log index or time (2026-01-31T14:05:00Z)")
 }
 
-// options reads --until: an entry, or a time.
+// parseUntil parses --until, which is a log index or a time.
 func (f *restoreFlags) options() (o config.RestoreOptions, err error) {
 	if f.until == "" {
 		return o, nil
@@ -45,7 +45,8 @@ func (f *restoreFlags) options() (o config.RestoreOptions, err error) {
 		f.until))
 }
 
-// restore makes the first server of a new cluster. A config that it had to write goes again if that fails.
+// restore creates the first server of a new cluster from the backup. If it fails and fresh is true, it deletes the
+// configuration file that the command has just written.
 func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, only uint64) error {
 	m := conf.Members[0]
 	if only != 0 {
@@ -55,8 +56,8 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 		}
 	}
 	if !fresh {
-		// A second server from a backup would be a second cluster with the same id. What the file says of its members may
-		// come from the old cluster.
+		// Restoring a second server would create a second cluster with the same id. The file's founder settings are not
+		// checked, because they may come from the old cluster.
 		if err := refuseLost(conf, []config.Member{m}, true); err != nil {
 			return err
 		}

@@ -92,7 +92,7 @@ func setBack(ctx context.Context, configPath, path string, f setBackFlags) (err 
 		if err := f.ask(conf.Cluster, info); err != nil {
 			return err
 		}
-		// Until now a signal just ended the command. From now on there is an upload to cancel.
+		// Until now, a signal simply ended the process. From here on, a signal must cancel the upload first.
 		signalled, stop := signalContext(ctx)
 		context.AfterFunc(signalled, func() { stop(); cancel() })
 		return nil
@@ -113,7 +113,8 @@ func setBack(ctx context.Context, configPath, path string, f setBackFlags) (err 
 	return nil
 }
 
-// machineFor returns a state machine for the entries of a backup, or nil if this program has none for them.
+// machineForBackup returns a state machine that can apply the backup's entries, or nil if the backup belongs to another
+// application.
 func machineFor(path string) (machine statemachine.StateMachine, err error) {
 	err = backup.WithFile(path, func(from io.Reader) error {
 		r, err := backup.NewReader(from)
@@ -126,7 +127,7 @@ func machineFor(path string) (machine statemachine.StateMachine, err error) {
 	return machine, err
 }
 
-// ask describes the set-back, and waits for the cluster's id.
+// askConfirmation describes the rollback, and requires the user to confirm it with the cluster's id.
 func (f *setBackFlags) ask(cluster raft.ClusterID, info backup.Info) error {
 	fmt.Printf("backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
 	fmt.Printf("each server needs %s of disk space for its log, and the same amount for a snapshot\n", inBytes(info.Snapshot.Size))

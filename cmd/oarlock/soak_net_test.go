@@ -130,7 +130,7 @@ func (n *soakNet) carry(g *soakGate, c net.Conn, target string) {
 	ctx, cancel := context.WithCancel(n.connections)
 	n.mu.Unlock()
 	defer cancel()
-	defer c.Close() //nolint:errcheck // it has ended
+	defer c.Close() //nolint:errcheck // The connection is finished.
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
 	var from raft.ServerID // stays 0 for a client
 	r := io.Reader(c)
@@ -145,7 +145,7 @@ func (n *soakNet) carry(g *soakGate, c net.Conn, target string) {
 		_ = c.(*net.TCPConn).SetLinger(0)
 		return
 	}
-	defer server.Close() //nolint:errcheck // it has ended
+	defer server.Close() //nolint:errcheck // The connection is finished.
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	var back sync.WaitGroup
 	back.Go(func() { defer cancel(); n.pass(ctx, soakLink{g.id, from}, c, server) })

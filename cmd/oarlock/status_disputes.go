@@ -8,21 +8,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// replicaKey names one server's copy of one group.
+// replicaKey identifies one server's replica of one group.
 type replicaKey struct {
 	server raft.ServerID
 	group  raft.GroupID
 }
 
-// replicaAnswer is what it says, and the store that its server runs on.
+// replicaAnswer is the status of one replica, and the store on which its server runs.
 type replicaAnswer struct {
 	replicaKey
 	store raft.StoreID
 	said  client.GroupStatus
 }
 
-// disputes are the signs of two histories under one name: the notes on the replicas that they are seen in. A server
-// that waits for its birth, or to be added, has no history, and one that was removed knows so; they contradict nobody.
+// findConflicts looks for signs that a group has diverged into two histories, and returns notes for the affected
+// replicas. It ignores replicas that are not bootstrapped or were removed, because they take no part in the group.
 func disputes(answers []askedMember) map[replicaKey][]string {
 	groups := make(map[raft.GroupID][]replicaAnswer)
 	for _, a := range answers {
@@ -58,7 +58,7 @@ func twoLeaders(replicas []replicaAnswer, notes map[replicaKey][]string) {
 	}
 }
 
-// unrecognized finds servers with another store than the newest membership has for them.
+// noteUnrecognizedStores adds a note for each server whose store differs from the one in the newest membership.
 func unrecognized(replicas []replicaAnswer, notes map[replicaKey][]string) {
 	var newest replicaAnswer
 	for i, r := range replicas {

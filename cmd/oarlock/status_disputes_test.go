@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The only founder of a cluster that has grown is formatted again by the file that it had, in which it is alone: nobody
-// can be asked.
+// The cluster started with one server and has grown. That server is formatted again with its original configuration
+// file, which lists no other server that init could ask.
 func TestStatusShowsASecondHistoryUnderOneName(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
@@ -53,7 +53,7 @@ func TestStatusShowsASecondHistoryUnderOneName(t *testing.T) {
 	require.NotContains(t, notes["2"]+notes["3"], "lead")
 }
 
-// told is what a server on a store says, which knows the voters of an entry.
+// newAnswer returns the status of a server on the given store, whose membership at index at has the given voters.
 func told(id raft.ServerID, store byte, role raft.Role, term raft.Term, at raft.Index, voters ...raft.Member) askedMember {
 	g := client.GroupStatus{Group: raft.DefaultGroup, Role: role.String(), Term: term, Born: true}
 	g.Membership = raft.MembershipAt{Index: at, Membership: raft.Membership{Voters: voters}}

@@ -12,10 +12,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// printElections says of each server of a cluster without a leader how far its log goes, and why it does not lead.
+// printElections prints, for a group without a leader, where each server's log ends and why the server is not elected.
 func printElections(answers []askedMember, group raft.GroupID) error {
 	if !slices.ContainsFunc(answers, func(a askedMember) bool { return a.err == nil }) {
-		return nil // there is nothing to add
+		return nil // The status table already shows that no server answers.
 	}
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "\nSERVER\tLAST TERM\tLAST ENTRY\tELECTION")
@@ -43,7 +43,8 @@ func printElections(answers []askedMember, group raft.GroupID) error {
 	return err
 }
 
-// electionNote adds to what a server says the reason that only a comparison shows: others refuse a shorter log.
+// electionNote returns a server's election state. It adds the voters that will refuse their vote because their log is
+// newer, which only a comparison of the answers shows.
 func electionNote(a *askedMember, g client.GroupStatus, answers []askedMember) string {
 	text := cmp.Or(g.Election, "not reported by this version")
 	var ahead []string
@@ -63,7 +64,7 @@ func votes(g client.GroupStatus, a *askedMember) bool {
 	return !g.LostData && g.Membership.Membership.IsVoter(a.status.Server, a.status.Store)
 }
 
-// newerLog reports whether one with the log of a refuses its vote to one with the log of b.
+// hasNewerLog reports whether a's log is newer than b's. A server never votes for a candidate with an older log.
 func newerLog(a, b client.GroupStatus) bool {
 	last := func(g client.GroupStatus) (raft.Term, raft.Index) { return g.LastTerm, g.Next }
 	aTerm, aNext := last(a)

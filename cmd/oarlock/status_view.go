@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// aboutStatusJSON describes statusView.
+// aboutStatusJSON is the help text for the fields of statusView.
 const aboutStatusJSON = "--json prints an object with the list \"servers\". Each server has:\n\n" +
 	"  id, address   the server's id and client address, from CONFIG\n" +
 	"  error         why the server does not answer; empty if it does\n" +
@@ -34,21 +34,20 @@ const aboutStatusJSON = "--json prints an object with the list \"servers\". Each
 	"  last_term     the term of the last log entry (index next - 1); absent if the log is empty\n" +
 	"  election      if there is no leader: which servers voted for this one, or why it does not start an election"
 
-// statusView is what `oarlock status` prints. Its JSON is a promise to scripts (docs/operations.md): names stay and
-// keep their meaning.
+// statusView is the output of `oarlock status`. Scripts rely on the JSON names, so they must keep their meaning.
 type statusView struct {
 	Servers []serverView `json:"servers"`
 }
 
-// serverView is one member of the file.
+// serverView is the status of one member in the configuration file.
 type serverView struct {
 	ID      raft.ServerID `json:"id"`
-	Address string        `json:"address"` // for clients
-	Error   string        `json:"error"`   // why it does not answer; empty: it does
+	Address string        `json:"address"` // the client address
+	Error   string        `json:"error"`   // why the server does not answer; empty if it does
 	Store   string        `json:"store"`
-	// Stopping says that it was told to stop.
+	// Stopping is true while the server shuts down.
 	Stopping bool        `json:"stopping"`
-	Version  string      `json:"version"` // empty: it is too old to say
+	Version  string      `json:"version"` // empty if the server is too old to report it
 	Groups   []groupView `json:"groups"`
 	// Unopened lists the groups that the server should run, but has not opened.
 	Unopened []raft.GroupID `json:"unopened,omitempty"`
@@ -56,21 +55,21 @@ type serverView struct {
 	Notes []string `json:"notes,omitempty"`
 }
 
-// groupView is a server's replica of one group.
+// groupView is the status of a server's replica of one group.
 type groupView struct {
 	Group   raft.GroupID  `json:"group"`
 	Role    string        `json:"role"`
 	Term    raft.Term     `json:"term"`
-	Leader  raft.ServerID `json:"leader"` // 0: it knows none
+	Leader  raft.ServerID `json:"leader"` // 0 if the server knows no leader
 	First   raft.Index    `json:"first"`
 	Next    raft.Index    `json:"next"`
 	Commit  raft.Index    `json:"commit"`
 	Applied raft.Index    `json:"applied"`
 	Born    bool          `json:"bootstrapped"`
 	Removed bool          `json:"removed"`
-	Stopped string        `json:"stopped"` // why; empty: it runs
+	Stopped string        `json:"stopped"` // why the replica has stopped; empty if it runs
 	Notes   []string      `json:"notes"`   // what is wrong, and what to do
-	// LastTerm is the term of the entry before Next. Both this and Election are absent if the server does not tell them.
+	// LastTerm is the term of the last log entry. Old servers report neither LastTerm nor Election.
 	LastTerm raft.Term `json:"last_term,omitempty"`
 	Election string    `json:"election,omitempty"`
 }
@@ -86,7 +85,7 @@ func viewStatus(answers []askedMember, disputed map[replicaKey][]string) statusV
 			continue
 		}
 		s.Stopping, s.Version = a.status.Stopping, a.status.Version
-		if !a.status.Store.IsZero() { // servers of old versions do not say
+		if !a.status.Store.IsZero() { // Old servers do not report their store.
 			s.Store = a.status.Store.String()
 		}
 		s.Unopened = unopenedGroups(a.status, memberOf[a.id])
@@ -95,7 +94,7 @@ func viewStatus(answers []askedMember, disputed map[replicaKey][]string) statusV
 		}
 		for i, g := range a.status.Groups {
 			notes := append(replicaNotes(g), disputed[replicaKey{a.id, g.Group}]...)
-			if i == 0 { // they are the server's
+			if i == 0 { // The server's own problems are shown once, with its first group.
 				notes = append(notes, a.status.Troubles...)
 			}
 			s.Groups = append(s.Groups, groupView{

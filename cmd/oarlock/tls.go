@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// clientTLS are the files that a command which is a client shows and trusts.
+// clientTLS holds the TLS files with which a command connects to servers.
 var clientTLS config.TLS
 
 func addTLSFlags(c *cobra.Command) {
@@ -23,7 +23,7 @@ func addTLSFlags(c *cobra.Command) {
 	f.StringVar(&clientTLS.Authorities, "tls-authorities", "", "certificate authorities that signed the servers' certificates (PEM file)")
 }
 
-// dialer returns how a client reaches the servers of conf: plain TCP, or TLS with the files of the flags.
+// newDialer returns the function with which clients connect to the servers of conf: plain TCP, or TLS with clientTLS.
 func dialer(conf *config.Config) (func(context.Context, string) (net.Conn, error), error) {
 	dial, err := config.ClientDial(clientTLS)
 	switch {
@@ -40,11 +40,11 @@ func dialer(conf *config.Config) (func(context.Context, string) (net.Conn, error
 	return dial, nil
 }
 
-// openCode says whether a server that could not be opened has a damaged store, or something that has to be corrected
-// before another start can succeed.
+// exitCodeForOpen returns the exit status for a server that could not be opened. The status tells a supervisor whether
+// the store is damaged, the configuration is wrong, or another start may succeed.
 func openCode(err error) int {
 	if errors.Is(err, config.ErrNotRepaired) {
-		return exitFailed // when more servers run, another start succeeds
+		return exitFailed // Another start succeeds once more servers are running.
 	}
 	if errors.Is(err, persistentlog.ErrDamaged) || errors.Is(err, persistentlog.ErrFenced) {
 		return exitStorage
@@ -65,8 +65,8 @@ func loadServerConfig(path string) (*config.Config, error) {
 	return conf, err
 }
 
-// clientsCanConnect refuses to run servers to which no client could ever connect. The file alone is no mistake: a
-// program that has its server in its own process needs no address for clients.
+// requireClientAddress refuses a TLS configuration without any client address, because no client could connect.
+// Config.Validate accepts such a file, since a program with an embedded server needs no client address.
 func clientsCanConnect(conf *config.Config) error {
 	reachable := func(m config.Member) bool { return m.ClientAddress != "" }
 	if !conf.TLS.Enabled() || slices.ContainsFunc(conf.Members, reachable) {
@@ -77,7 +77,8 @@ func clientsCanConnect(conf *config.Config) error {
 	return withCode(exitUsage, &config.Error{File: conf.Path(), Key: "member.client_address", Text: text})
 }
 
-// lookAtCertificates is what SIGHUP asks for. It does not wait for file systems.
+// reloadCertificates makes the servers reload their TLS files, as SIGHUP requests. It does not wait, because reading a
+// file may block.
 func lookAtCertificates(servers []*runningServer) {
 	for _, r := range servers {
 		if s := r.current(); s != nil {

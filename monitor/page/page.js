@@ -1,5 +1,5 @@
-// Shows the status of one server, and asks for it again every two seconds. What comes from the cluster is only ever set
-// as text, never as HTML.
+// This script shows the status of one server, and fetches it again every two seconds. Strings from the cluster are
+// always inserted as text, never as HTML, because a member's address could contain a script.
 import { Plot } from "./plot.js";
 
 const interval = 2000, span = 300000;
@@ -37,7 +37,7 @@ const plots = {
 const points = { latency: [], throughput: [], lag: [] };
 let before = null;
 
-// roleOf names the part of a server in words that people use.
+// roleOf returns the server's role in a group, for display.
 function roleOf(status, group) {
   if (group.fenced) return "stopped";
   if (group.removed) return "removed";
@@ -45,7 +45,7 @@ function roleOf(status, group) {
   return group.role;
 }
 
-// problems are what is wrong with one group, beside the troubles of the server.
+// problems returns the problems of one group. The server's own problems are listed separately.
 function problems(group) {
   const list = [];
   if (group.fenced) list.push(`The replica has stopped: ${group.fenced}`);
@@ -116,7 +116,7 @@ function showFacts(status, group) {
   }));
 }
 
-// mean is the average of the durations since the status before; null if there were none.
+// mean returns the average of the durations measured since the previous status, or null if there were none.
 function mean(now, then) {
   const n = now.count - then.count;
   return n > 0 ? (now.sum - then.sum) / n / 1e9 : null;

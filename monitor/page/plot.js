@@ -1,4 +1,4 @@
-// A plot of lines over time, as SVG. Colours come from page.css, so that it follows light and dark.
+// This script draws line charts over time as SVG. The colours come from page.css, so they follow the colour scheme.
 
 const space = "http://www.w3.org/2000/svg";
 const edge = { left: 46, right: 6, top: 8, bottom: 18 };
