@@ -26,13 +26,13 @@ func benchCommands(n int) []statemachine.Entry {
 	return entries
 }
 
-// TestBytesIsCloseToTheMemoryThatTheStateTakes keeps Bytes honest to a third.
-func TestBytesIsCloseToTheMemoryThatTheStateTakes(t *testing.T) {
+// TestBytesEstimatesTheHeapUsageOfTheState keeps Bytes honest to a third.
+func TestBytesEstimatesTheHeapUsageOfTheState(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
 	m := New()
-	fill(m, benchKeys, 1)
+	fillWithKeys(m, benchKeys, 1)
 	runtime.GC()
 	runtime.ReadMemStats(&after)
 	taken := float64(after.HeapAlloc) - float64(before.HeapAlloc)
@@ -43,7 +43,7 @@ func TestBytesIsCloseToTheMemoryThatTheStateTakes(t *testing.T) {
 // TestSnapshotOfManyKeysIsCapturedWithoutACopy would fail by orders of magnitude if what capturing takes depended on the number of keys.
 func TestSnapshotOfManyKeysIsCapturedWithoutACopy(t *testing.T) {
 	m := New()
-	fill(m, benchKeys, 1)
+	fillWithKeys(m, benchKeys, 1)
 	require.Less(t, testing.AllocsPerRun(100, func() {
 		s, err := m.Snapshot()
 		if err == nil {
@@ -59,7 +59,7 @@ func BenchmarkApply(b *testing.B) {
 	for _, size := range []int{1, 16, 256} {
 		b.Run(fmt.Sprintf("batch=%d", size), func(b *testing.B) {
 			m := New()
-			fill(m, benchKeys, 1)
+			fillWithKeys(m, benchKeys, 1)
 			entries, results := benchCommands(1<<16), make([][]byte, size)
 			b.ReportAllocs()
 			b.ResetTimer()
@@ -73,7 +73,7 @@ func BenchmarkApply(b *testing.B) {
 
 func BenchmarkGet(b *testing.B) {
 	m := New()
-	fill(m, benchKeys, 1)
+	fillWithKeys(m, benchKeys, 1)
 	query := Get([]byte("key/050000"))
 	b.ReportAllocs()
 	for b.Loop() {
@@ -83,7 +83,7 @@ func BenchmarkGet(b *testing.B) {
 
 func BenchmarkSnapshotCapture(b *testing.B) {
 	m := New()
-	fill(m, benchKeys, 1)
+	fillWithKeys(m, benchKeys, 1)
 	for b.Loop() {
 		s, _ := m.Snapshot()
 		_ = s.Close()
@@ -92,7 +92,7 @@ func BenchmarkSnapshotCapture(b *testing.B) {
 
 func BenchmarkSnapshotWrite(b *testing.B) {
 	m := New()
-	fill(m, benchKeys, 1)
+	fillWithKeys(m, benchKeys, 1)
 	for b.Loop() {
 		s, _ := m.Snapshot()
 		n, _ := s.WriteTo(io.Discard)
@@ -101,53 +101,53 @@ func BenchmarkSnapshotWrite(b *testing.B) {
 	}
 }
 
-// published is the other way to let queries run beside commands: after each batch an immutable clone is published, and
-// queries take no lock. BenchmarkQueriesBesideCommands is why the Machine has a lock instead: the clone makes each batch copy
+// cloningMachine is the other way to let queries run beside commands: after each batch an immutable clone is published, and
+// queries take no lock. BenchmarkQueriesDuringCommands is why the Machine has a lock instead: the clone makes each batch copy
 // the nodes that it touches.
-type published struct {
+type cloningMachine struct {
 	*Machine
 	items atomic.Pointer[btree.BTreeG[item]]
 }
 
-func (p *published) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
+func (p *cloningMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	p.Machine.ApplyBatch(entries, results)
 	p.items.Store(p.state.items.Copy())
 }
 
-func (p *published) Query(query []byte) ([]byte, error) {
-	r := reader{rest: query}
-	r.array()
-	r.int()
-	it, _ := p.items.Load().Get(item{key: string(r.bytes())})
+func (p *cloningMachine) Query(query []byte) ([]byte, error) {
+	r := msgpackReader{rest: query}
+	r.readArrayLen()
+	r.readInt()
+	it, _ := p.items.Load().Get(item{key: string(r.readBytes())})
 	return appendBin([]byte{0x92, 0}, it.value), nil
 }
 
-type besides interface {
+type concurrentMachine interface {
 	statemachine.BatchApplier
 	Query(query []byte) ([]byte, error)
 }
 
-// BenchmarkQueriesBesideCommands measures gets while a writer applies batches as fast as it can. ns/op is of a get; what the
+// BenchmarkQueriesDuringCommands measures gets while a writer applies batches as fast as it can. ns/op is of a get; what the
 // writer managed meanwhile is writes/s.
-func BenchmarkQueriesBesideCommands(b *testing.B) {
+func BenchmarkQueriesDuringCommands(b *testing.B) {
 	for _, size := range []int{1, 16, 256} {
 		for _, kind := range []string{"lock", "clone"} {
 			b.Run(fmt.Sprintf("%s/batch=%d", kind, size), func(b *testing.B) {
 				m := New()
-				fill(m, benchKeys, 1)
-				var machine besides = m
+				fillWithKeys(m, benchKeys, 1)
+				var machine concurrentMachine = m
 				if kind == "clone" {
-					p := &published{Machine: m}
+					p := &cloningMachine{Machine: m}
 					p.items.Store(m.state.items.Copy())
 					machine = p
 				}
-				benchBeside(b, machine, size)
+				benchConcurrentQueries(b, machine, size)
 			})
 		}
 	}
 }
 
-func benchBeside(b *testing.B, machine besides, size int) {
+func benchConcurrentQueries(b *testing.B, machine concurrentMachine, size int) {
 	entries, results := benchCommands(1<<16), make([][]byte, size)
 	var stop atomic.Bool
 	writes, done := 0, make(chan struct{})

@@ -100,34 +100,34 @@ func CompareAndDelete(key, expected []byte) []byte {
 
 // parseCommand takes a command apart and checks its limits. A code other than CodeOK is the refusal.
 func parseCommand(encoded []byte) (c command, code Code) {
-	r := reader{rest: encoded}
-	n := r.array()
-	c.op = r.int()
-	if r.bad {
+	r := msgpackReader{rest: encoded}
+	n := r.readArrayLen()
+	c.op = r.readInt()
+	if r.failed {
 		return c, CodeBadCommand
 	}
 	fields := 0
 	switch c.op {
 	case opPut:
 		fields = 4
-		c.key, c.value, c.ttl = r.bytes(), r.bytes(), r.int()
+		c.key, c.value, c.ttl = r.readBytes(), r.readBytes(), r.readInt()
 	case opAppend:
 		fields = 3
-		c.key, c.value = r.bytes(), r.bytes()
+		c.key, c.value = r.readBytes(), r.readBytes()
 	case opCompareAndSet:
 		fields = 5
-		c.key, c.expected, c.value, c.ttl = r.bytes(), r.bytesOrNil(), r.bytes(), r.int()
+		c.key, c.expected, c.value, c.ttl = r.readBytes(), r.readBytesOrNil(), r.readBytes(), r.readInt()
 	case opDelete:
 		fields = 2
-		c.key = r.bytes()
+		c.key = r.readBytes()
 	case opCompareAndDelete:
 		fields = 3
-		c.key, c.expected = r.bytes(), r.bytes()
+		c.key, c.expected = r.readBytes(), r.readBytes()
 	default:
 		return c, CodeUnknownCommand
 	}
 	switch {
-	case n != fields || !r.done() || c.ttl < 0:
+	case n != fields || !r.consumedAll() || c.ttl < 0:
 		return c, CodeBadCommand
 	case len(c.key) > KeyBytesMax || len(c.value) > ValueBytesMax:
 		return c, CodeTooLarge
@@ -135,8 +135,8 @@ func parseCommand(encoded []byte) (c command, code Code) {
 	return c, CodeOK
 }
 
-// due returns the time at which a ttl that starts at now ends, or 0 for never.
-func due(now, ttl int64) int64 {
+// expiryTime returns the time at which a ttl that starts at now ends, or 0 for never.
+func expiryTime(now, ttl int64) int64 {
 	switch {
 	case ttl == 0:
 		return 0

@@ -43,7 +43,7 @@ func randomQuery(r *rand.Rand) []byte {
 	return Get(randomKey(r))
 }
 
-func TestMachineKeepsThePromisesOfAStateMachine(t *testing.T) {
+func TestMachinePassesTheConformanceSuite(t *testing.T) {
 	for seed := range uint64(4) {
 		synctest.Test(t, func(t *testing.T) {
 			smtest.Run(t, func() statemachine.StateMachine { return New() }, smtest.Options{

@@ -42,10 +42,10 @@ func FuzzApply(f *testing.F) {
 			t.Fatalf("due %d at %d", due, now)
 		}
 		again := New()
-		if err := again.Restore(bytes.NewReader(written(t, one))); err != nil {
+		if err := again.Restore(bytes.NewReader(snapshotBytes(t, one))); err != nil {
 			t.Fatal(err)
 		}
-		if again.StateHash() != one.StateHash() || again.Bytes() != one.Bytes() || again.state.dues.Len() != one.state.dues.Len() {
+		if again.StateHash() != one.StateHash() || again.Bytes() != one.Bytes() || again.state.deadlines.Len() != one.state.deadlines.Len() {
 			t.Fatalf("restored: hash %x %x, bytes %d %d", again.StateHash(), one.StateHash(), again.Bytes(), one.Bytes())
 		}
 	})
@@ -57,7 +57,7 @@ func FuzzQuery(f *testing.F) {
 		f.Add(q)
 	}
 	m := New()
-	fill(m, 100, 1)
+	fillWithKeys(m, 100, 1)
 	hash := m.StateHash()
 	f.Fuzz(func(t *testing.T, query []byte) {
 		result, err := m.Query(query)
@@ -74,22 +74,22 @@ func FuzzQuery(f *testing.F) {
 // what WriteTo would write, or harms the old state when it is refused.
 func FuzzRestore(f *testing.F) {
 	m := New()
-	f.Add(written(f, m))
-	fill(m, 3, 1)
-	f.Add(written(f, m))
-	f.Add(written(f, m)[:40])
+	f.Add(snapshotBytes(f, m))
+	fillWithKeys(m, 3, 1)
+	f.Add(snapshotBytes(f, m))
+	f.Add(snapshotBytes(f, m)[:40])
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		m := New()
-		fill(m, 2, 9)
-		before := written(t, m)
+		fillWithKeys(m, 2, 9)
+		before := snapshotBytes(t, m)
 		if err := m.Restore(bytes.NewReader(stream)); err != nil {
-			if !errors.Is(err, ErrBadSnapshot) || !bytes.Equal(before, written(t, m)) {
-				t.Fatalf("%v; state kept: %v", err, bytes.Equal(before, written(t, m)))
+			if !errors.Is(err, ErrBadSnapshot) || !bytes.Equal(before, snapshotBytes(t, m)) {
+				t.Fatalf("%v; state kept: %v", err, bytes.Equal(before, snapshotBytes(t, m)))
 			}
 			return
 		}
 		again := New()
-		if err := again.Restore(bytes.NewReader(written(t, m))); err != nil || again.StateHash() != m.StateHash() {
+		if err := again.Restore(bytes.NewReader(snapshotBytes(t, m))); err != nil || again.StateHash() != m.StateHash() {
 			t.Fatalf("accepted, but not what it wrote: %v", err)
 		}
 	})

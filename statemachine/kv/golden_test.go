@@ -14,8 +14,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files; read the diff before committing it")
 
-// TestFormatsAreThoseOfTheGoldenFile fails when bytes that are in somebody's log, snapshot or client change.
-func TestFormatsAreThoseOfTheGoldenFile(t *testing.T) {
+// TestFormatsMatchTheGoldenFile fails when bytes that are in somebody's log, snapshot or client change.
+func TestFormatsMatchTheGoldenFile(t *testing.T) {
 	m := New()
 	var out bytes.Buffer
 	commands := []struct {
@@ -39,7 +39,7 @@ func TestFormatsAreThoseOfTheGoldenFile(t *testing.T) {
 	}
 	for i, c := range commands {
 		result := m.Apply(statemachine.Entry{Index: uint64(i + 1), Time: int64(i), Command: c.command})
-		fmt.Fprintf(&out, "command %-24s %x\nresult  %-24s %x\n", c.name, clip(c.command), c.name, result)
+		fmt.Fprintf(&out, "command %-24s %x\nresult  %-24s %x\n", c.name, truncateForError(c.command), c.name, result)
 	}
 	for _, q := range []struct {
 		name  string
@@ -57,7 +57,7 @@ func TestFormatsAreThoseOfTheGoldenFile(t *testing.T) {
 		require.NoError(t, err)
 		fmt.Fprintf(&out, "query   %-24s %x\nanswer  %-24s %x\n", q.name, q.query, q.name, result)
 	}
-	fmt.Fprintf(&out, "hash     %016x\nsnapshot %x\n", m.StateHash(), written(t, m))
+	fmt.Fprintf(&out, "hash     %016x\nsnapshot %x\n", m.StateHash(), snapshotBytes(t, m))
 
 	const path = "testdata/formats.golden"
 	if *update {

@@ -16,22 +16,22 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// store is a Machine with a log position, so that a story reads as a list of commands.
-type store struct {
+// testStore is a Machine with a log position, so that a story reads as a list of commands.
+type testStore struct {
 	t *testing.T
 	*Machine
 	index uint64
 	now   int64
 }
 
-func newStore(t *testing.T) *store { return &store{t: t, Machine: New()} }
+func newStore(t *testing.T) *testStore { return &testStore{t: t, Machine: New()} }
 
-func (s *store) apply(command []byte) []byte {
+func (s *testStore) apply(command []byte) []byte {
 	s.index++
 	return s.Apply(statemachine.Entry{Index: s.index, Term: 1, Time: s.now, Command: command})
 }
 
-func (s *store) get(key string) (string, bool) {
+func (s *testStore) get(key string) (string, bool) {
 	s.t.Helper()
 	result, err := s.Query(Get([]byte(key)))
 	require.NoError(s.t, err)
@@ -40,14 +40,14 @@ func (s *store) get(key string) (string, bool) {
 	return string(value), found
 }
 
-func (s *store) has(key, want string) {
+func (s *testStore) requireValue(key, want string) {
 	s.t.Helper()
 	value, found := s.get(key)
 	require.True(s.t, found, "key %q is not there", key)
 	require.Equal(s.t, want, value)
 }
 
-func (s *store) lacks(key string) {
+func (s *testStore) requireAbsent(key string) {
 	s.t.Helper()
 	value, found := s.get(key)
 	require.False(s.t, found, "key %q is there: %q", key, value)
@@ -55,28 +55,28 @@ func (s *store) lacks(key string) {
 
 func b(s string) []byte { return []byte(s) }
 
-func TestPutReportsWhetherTheKeyWasThere(t *testing.T) {
+func TestPutReportsWhetherTheKeyExisted(t *testing.T) {
 	s := newStore(t)
 	for _, want := range []bool{false, true} {
 		existed, err := DecodePut(s.apply(Put(b("k"), b("v"))))
 		require.NoError(t, err)
 		require.Equal(t, want, existed)
 	}
-	s.has("k", "v")
-	s.lacks("other")
+	s.requireValue("k", "v")
+	s.requireAbsent("other")
 }
 
-func TestAppendBuildsOnWhatIsThere(t *testing.T) {
+func TestAppendExtendsTheExistingValue(t *testing.T) {
 	s := newStore(t)
 	for i, want := range []int{2, 5} {
 		length, err := DecodeAppend(s.apply(Append(b("k"), b([]string{"ab", "cde"}[i]))))
 		require.NoError(t, err)
 		require.Equal(t, want, length)
 	}
-	s.has("k", "abcde")
+	s.requireValue("k", "abcde")
 }
 
-func TestCompareAndSetTellsAbsentFromEmpty(t *testing.T) {
+func TestCompareAndSetDistinguishesAbsentFromEmpty(t *testing.T) {
 	s := newStore(t)
 	set := func(expected []byte, value string) bool {
 		ok, err := DecodeCompareAndSet(s.apply(CompareAndSet(b("k"), expected, b(value))))
@@ -89,10 +89,10 @@ func TestCompareAndSetTellsAbsentFromEmpty(t *testing.T) {
 	require.True(t, set([]byte{}, "one"))
 	require.False(t, set(b("two"), "x"))
 	require.True(t, set(b("one"), "two"))
-	s.has("k", "two")
+	s.requireValue("k", "two")
 }
 
-func TestDeleteAndCompareAndDeleteRemoveOnlyWhatIsNamed(t *testing.T) {
+func TestDeleteAndCompareAndDeleteRemoveOnlyTheMatchingKey(t *testing.T) {
 	s := newStore(t)
 	s.apply(Put(b("k"), b("mine")))
 	s.apply(Put(b("kk"), b("other")))
@@ -126,12 +126,12 @@ func TestKeysExpireAtTheirTimeWithAndWithoutClockEntries(t *testing.T) {
 	require.EqualValues(t, 1010, nanos)
 
 	s.Expire(4, 1010) // a clock entry at the very time
-	s.lacks("b")
-	s.has("a", "1")
+	s.requireAbsent("b")
+	s.requireValue("a", "1")
 
 	s.now = 1049
 	s.apply(Append(b("a"), b("+"))) // an append leaves the expiry alone
-	s.has("a", "1+")
+	s.requireValue("a", "1+")
 	s.now = 1050
 	set, err := DecodeCompareAndSet(s.apply(CompareAndSet(b("a"), nil, b("again"))))
 	require.NoError(t, err)
@@ -139,8 +139,8 @@ func TestKeysExpireAtTheirTimeWithAndWithoutClockEntries(t *testing.T) {
 	_, ok = s.NextDue()
 	require.False(t, ok)
 	s.Expire(9, math.MaxInt64)
-	s.has("a", "again")
-	s.has("c", "3")
+	s.requireValue("a", "again")
+	s.requireValue("c", "3")
 }
 
 func TestPutReplacesTheExpiryOfTheKey(t *testing.T) {
@@ -148,14 +148,14 @@ func TestPutReplacesTheExpiryOfTheKey(t *testing.T) {
 	s.apply(PutExpiring(b("k"), b("1"), 10))
 	s.apply(PutExpiring(b("k"), b("2"), 20))
 	s.Expire(3, 10)
-	s.has("k", "2")
+	s.requireValue("k", "2")
 	s.apply(Put(b("k"), b("3")))
 	_, ok := s.NextDue()
 	require.False(t, ok)
-	require.Zero(t, s.state.dues.Len())
+	require.Zero(t, s.state.deadlines.Len())
 }
 
-func TestTTLBeyondTheEndOfTimeSaturates(t *testing.T) {
+func TestExpiryTimeSaturatesInsteadOfOverflowing(t *testing.T) {
 	s := newStore(t)
 	s.now = 100
 	s.apply(PutExpiring(b("k"), b("v"), math.MaxInt64))
@@ -164,7 +164,7 @@ func TestTTLBeyondTheEndOfTimeSaturates(t *testing.T) {
 	require.EqualValues(t, math.MaxInt64, nanos)
 }
 
-func TestRefusalsAreResultsAndChangeNothing(t *testing.T) {
+func TestInvalidCommandsReturnAnErrorCodeAndChangeNothing(t *testing.T) {
 	s := newStore(t)
 	s.apply(Put(b("k"), bytes.Repeat(b("x"), ValueBytesMax)))
 	before := s.StateHash()
@@ -194,7 +194,7 @@ func TestRefusalsAreResultsAndChangeNothing(t *testing.T) {
 	}
 }
 
-func TestScanIsOrderedHalfOpenAndContinues(t *testing.T) {
+func TestScanPagesThroughAHalfOpenRangeInKeyOrder(t *testing.T) {
 	s := newStore(t)
 	for i := range 50 {
 		s.apply(Put(fmt.Appendf(nil, "k%02d", i), fmt.Appendf(nil, "v%d", i)))
@@ -290,14 +290,14 @@ func TestMalformedResultsAreErrors(t *testing.T) {
 	}
 }
 
-func TestCommandsAreWhatAnyMessagePackLibraryWrites(t *testing.T) {
+func TestEncodingIsCompatibleWithAMessagePackLibrary(t *testing.T) {
 	s := newStore(t)
 	foreign, err := msgpack.Marshal([]any{1, "key as str", []byte("value"), 7})
 	require.NoError(t, err)
 	existed, err := DecodePut(s.apply(foreign))
 	require.NoError(t, err)
 	require.False(t, existed)
-	s.has("key as str", "value")
+	s.requireValue("key as str", "value")
 
 	for _, ours := range [][]byte{
 		Put(b("k"), b("v")), Append(b("k"), make([]byte, 300)), CompareAndSet(b("k"), nil, b("v")),
@@ -313,7 +313,7 @@ func TestCommandsAreWhatAnyMessagePackLibraryWrites(t *testing.T) {
 	require.Equal(t, []any{int8(0), false, []any{b("key as str"), b("value")}}, read)
 }
 
-func fill(m *Machine, keys int, seed uint64) {
+func fillWithKeys(m *Machine, keys int, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 1))
 	for i := range keys {
 		command := PutExpiring(fmt.Appendf(nil, "key/%06d", i), fmt.Appendf(nil, "value %d", r.Uint64()), int64(r.IntN(2)*r.IntN(1_000_000)))
@@ -321,7 +321,7 @@ func fill(m *Machine, keys int, seed uint64) {
 	}
 }
 
-func written(t testing.TB, m *Machine) []byte {
+func snapshotBytes(t testing.TB, m *Machine) []byte {
 	s, err := m.Snapshot()
 	require.NoError(t, err)
 	var buf bytes.Buffer
@@ -332,25 +332,25 @@ func written(t testing.TB, m *Machine) []byte {
 	return buf.Bytes()
 }
 
-func TestRestoreBringsBackEverythingThatSnapshotSaw(t *testing.T) {
+func TestRestoreReproducesTheSnapshottedState(t *testing.T) {
 	from, to := New(), New()
-	fill(from, 2000, 1)
-	fill(to, 300, 2)
-	require.NoError(t, to.Restore(bytes.NewReader(written(t, from))))
+	fillWithKeys(from, 2000, 1)
+	fillWithKeys(to, 300, 2)
+	require.NoError(t, to.Restore(bytes.NewReader(snapshotBytes(t, from))))
 	require.Equal(t, from.StateHash(), to.StateHash())
 	require.Equal(t, from.Bytes(), to.Bytes())
 	require.Equal(t, from.Len(), to.Len())
 	fromDue, _ := from.NextDue()
 	toDue, _ := to.NextDue()
 	require.Equal(t, fromDue, toDue)
-	require.Equal(t, written(t, from), written(t, to))
+	require.Equal(t, snapshotBytes(t, from), snapshotBytes(t, to))
 }
 
-func TestEveryDamagedByteOfASnapshotIsFoundAndTheOldStateStays(t *testing.T) {
+func TestRestoreDetectsAnyDamagedByteAndKeepsTheOldState(t *testing.T) {
 	from, to := New(), New()
-	fill(from, 20, 1)
-	fill(to, 5, 2)
-	stream, before := written(t, from), written(t, to)
+	fillWithKeys(from, 20, 1)
+	fillWithKeys(to, 5, 2)
+	stream, before := snapshotBytes(t, from), snapshotBytes(t, to)
 	for i := range stream {
 		damaged := bytes.Clone(stream)
 		damaged[i] ^= 0x10
@@ -359,36 +359,36 @@ func TestEveryDamagedByteOfASnapshotIsFoundAndTheOldStateStays(t *testing.T) {
 	}
 	require.ErrorIs(t, to.Restore(bytes.NewReader(append(bytes.Clone(stream), 0))), ErrBadSnapshot)
 	broken := errors.New("disk")
-	require.ErrorIs(t, to.Restore(io.MultiReader(bytes.NewReader(stream[:100]), failing{broken})), broken)
-	require.ErrorIs(t, to.Restore(io.MultiReader(bytes.NewReader(stream), failing{broken})), broken)
-	require.Equal(t, before, written(t, to))
+	require.ErrorIs(t, to.Restore(io.MultiReader(bytes.NewReader(stream[:100]), failingReadWriter{broken})), broken)
+	require.ErrorIs(t, to.Restore(io.MultiReader(bytes.NewReader(stream), failingReadWriter{broken})), broken)
+	require.Equal(t, before, snapshotBytes(t, to))
 }
 
-type failing struct{ err error }
+type failingReadWriter struct{ err error }
 
-func (f failing) Read([]byte) (int, error)  { return 0, f.err }
-func (f failing) Write([]byte) (int, error) { return 0, f.err }
+func (f failingReadWriter) Read([]byte) (int, error)  { return 0, f.err }
+func (f failingReadWriter) Write([]byte) (int, error) { return 0, f.err }
 
-func TestSnapshotOfANewerVersionSaysSo(t *testing.T) {
-	stream := written(t, New())
+func TestRestoreRejectsASnapshotOfANewerVersion(t *testing.T) {
+	stream := snapshotBytes(t, New())
 	stream[0] = snapshotVersion + 1
 	require.ErrorContains(t, New().Restore(bytes.NewReader(stream)), "use a newer program")
 }
 
 func TestWriteToReportsItsWritersError(t *testing.T) {
 	m := New()
-	fill(m, 5000, 1) // more than the buffer
+	fillWithKeys(m, 5000, 1) // more than the buffer
 	s, err := m.Snapshot()
 	require.NoError(t, err)
 	broken := errors.New("disk")
-	_, err = s.WriteTo(failing{broken})
+	_, err = s.WriteTo(failingReadWriter{broken})
 	require.ErrorIs(t, err, broken)
 	require.NoError(t, s.Close())
 	_, err = s.WriteTo(io.Discard)
 	require.Error(t, err, "written after Close")
 }
 
-func TestHashDependsOnWhatIsThereAndNotOnHowItCame(t *testing.T) {
+func TestHashDependsOnTheContentsAndNotOnTheirHistory(t *testing.T) {
 	one, two := newStore(t), newStore(t)
 	one.apply(Put(b("a"), b("1")))
 	one.apply(Put(b("b"), b("2")))
@@ -405,7 +405,7 @@ func TestHashDependsOnWhatIsThereAndNotOnHowItCame(t *testing.T) {
 	require.NotEqual(t, one.StateHash(), two.StateHash(), "values that changed places")
 }
 
-func TestHashQueryIsTheStatesHashAndCount(t *testing.T) {
+func TestHashQueryReturnsTheStateHashAndKeyCount(t *testing.T) {
 	m := New()
 	m.Apply(statemachine.Entry{Index: 1, Command: Put([]byte("a"), []byte("1"))})
 	result, err := m.Query(HashOf())

@@ -11,28 +11,28 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// degree is the btree's: up to 31 items a node, which a write copies once after each snapshot. 32 and 64 were not faster.
-const degree = 16
+// treeDegree is the btree's: up to 31 items a node, which a write copies once after each snapshot. 32 and 64 were not faster.
+const treeDegree = 16
 
 // item is one key. It is a value in the tree's nodes, never changed in place, so that a clone of the tree is a snapshot.
 type item struct {
-	key   string
-	value string
-	due   int64  // cluster time at which it goes; 0: never
-	hash  uint64 // of the three above
+	key    string
+	value  string
+	expiry int64  // cluster time at which it goes; 0: never
+	hash   uint64 // of the three above
 }
 
 func itemLess(a, b item) bool { return a.key < b.key }
 
 // deadline orders what expires: by time, then by key, so that the order is the same on every server.
 type deadline struct {
-	due int64
-	key string
+	expiry int64
+	key    string
 }
 
 func deadlineLess(a, b deadline) bool {
-	if a.due != b.due {
-		return a.due < b.due
+	if a.expiry != b.expiry {
+		return a.expiry < b.expiry
 	}
 	return a.key < b.key
 }
@@ -46,10 +46,10 @@ type Machine struct {
 
 // state is all that a snapshot brings back.
 type state struct {
-	items *btree.BTreeG[item]
-	dues  *btree.BTreeG[deadline]
-	hash  uint64 // sum of the items' hashes, so that it depends on what is there and not on how it came
-	bytes int64
+	items     *btree.BTreeG[item]
+	deadlines *btree.BTreeG[deadline]
+	hash      uint64 // sum of the items' hashes, so that it depends on what is there and not on how it came
+	bytes     int64
 }
 
 // The interfaces beyond StateMachine that a Machine serves.
@@ -68,8 +68,8 @@ func New() *Machine { return &Machine{state: newState()} }
 func newState() *state {
 	// The trees need no locks of their own. Machine.mu guards the live trees, and a write copies each node that it
 	// shares with a clone before it changes the node.
-	options := btree.Options{Degree: degree, NoLocks: true}
-	return &state{items: btree.NewBTreeGOptions(itemLess, options), dues: btree.NewBTreeGOptions(deadlineLess, options)}
+	options := btree.Options{Degree: treeDegree, NoLocks: true}
+	return &state{items: btree.NewBTreeGOptions(itemLess, options), deadlines: btree.NewBTreeGOptions(deadlineLess, options)}
 }
 
 // Application returns the name and version that are recorded in backups. The version changes whenever the behavior of a
@@ -133,8 +133,8 @@ func (m *Machine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 
 // NextDue returns the cluster time at which the next key expires.
 func (m *Machine) NextDue() (nanos int64, ok bool) {
-	first, ok := m.state.dues.Min()
-	return first.due, ok
+	first, ok := m.state.deadlines.Min()
+	return first.expiry, ok
 }
 
 // Expire deletes all keys that expire at or before the cluster time nanos.
@@ -148,8 +148,8 @@ func (m *Machine) Expire(_ uint64, nanos int64) {
 // knows that nothing older than it is left, whether or not a clock entry came between.
 func (s *state) expire(now int64) {
 	for {
-		first, ok := s.dues.Min()
-		if !ok || first.due > now {
+		first, ok := s.deadlines.Min()
+		if !ok || first.expiry > now {
 			return
 		}
 		s.remove(first.key)
@@ -164,7 +164,7 @@ func (s *state) execute(entry statemachine.Entry) (Code, uint64) {
 	}
 	switch c.op {
 	case opPut:
-		return CodeOK, oneIf(s.set(c.key, c.value, due(entry.Time, c.ttl)))
+		return CodeOK, boolToUint(s.set(c.key, c.value, expiryTime(entry.Time, c.ttl)))
 	case opAppend:
 		return s.append(c)
 	case opCompareAndSet:
@@ -172,21 +172,21 @@ func (s *state) execute(entry statemachine.Entry) (Code, uint64) {
 		if ok != (c.expected != nil) || ok && old.value != string(c.expected) {
 			return CodeOK, 0
 		}
-		s.set(c.key, c.value, due(entry.Time, c.ttl))
+		s.set(c.key, c.value, expiryTime(entry.Time, c.ttl))
 		return CodeOK, 1
 	case opDelete:
-		return CodeOK, oneIf(s.remove(string(c.key)))
+		return CodeOK, boolToUint(s.remove(string(c.key)))
 	case opCompareAndDelete:
 		old, ok := s.items.Get(item{key: string(c.key)})
 		if !ok || old.value != string(c.expected) {
 			return CodeOK, 0
 		}
-		return CodeOK, oneIf(s.remove(old.key))
+		return CodeOK, boolToUint(s.remove(old.key))
 	}
 	return CodeUnknownCommand, 0
 }
 
-func oneIf(b bool) uint64 {
+func boolToUint(b bool) uint64 {
 	if b {
 		return 1
 	}
@@ -203,16 +203,16 @@ func (s *state) append(c command) (Code, uint64) {
 	if length > ValueBytesMax {
 		return CodeTooLarge, 0
 	}
-	s.put(newItem(joined(c.key, old.value, c.value), len(c.key), old.due))
+	s.put(newItem(concat(c.key, old.value, c.value), len(c.key), old.expiry))
 	return CodeOK, uint64(length)
 }
 
 // set copies key and value, which belong to the command, into one string for both.
 func (s *state) set(key, value []byte, due int64) (existed bool) {
-	return s.put(newItem(joined(key, "", value), len(key), due))
+	return s.put(newItem(concat(key, "", value), len(key), due))
 }
 
-func joined(key []byte, old string, more []byte) string {
+func concat(key []byte, old string, more []byte) string {
 	var b strings.Builder
 	b.Grow(len(key) + len(old) + len(more))
 	b.Write(key)
@@ -223,14 +223,14 @@ func joined(key []byte, old string, more []byte) string {
 
 // newItem cuts both into key and value.
 func newItem(both string, keyLength int, due int64) item {
-	it := item{key: both[:keyLength], value: both[keyLength:], due: due}
-	it.hash = mix(xxhash.Sum64String(it.key) + mix(xxhash.Sum64String(it.value)^mix(uint64(due))))
+	it := item{key: both[:keyLength], value: both[keyLength:], expiry: due}
+	it.hash = mixBits(xxhash.Sum64String(it.key) + mixBits(xxhash.Sum64String(it.value)^mixBits(uint64(due))))
 	return it
 }
 
-// mix spreads every bit over all of them (the finalizer of MurmurHash3), so that the hashes of key, value and expiry do
+// mixBits spreads every bit over all of them (the finalizer of MurmurHash3), so that the hashes of key, value and expiry do
 // not cancel out and the sum over items does not either.
-func mix(h uint64) uint64 {
+func mixBits(h uint64) uint64 {
 	h = (h ^ h>>33) * 0xff51afd7ed558ccd
 	h = (h ^ h>>33) * 0xc4ceb9fe1a85ec53
 	return bits.RotateLeft64(h^h>>33, 29) + 0x9e3779b97f4a7c15
@@ -239,12 +239,12 @@ func mix(h uint64) uint64 {
 func (s *state) put(it item) (existed bool) {
 	old, existed := s.items.Set(it)
 	if existed {
-		s.forget(old)
+		s.removeDerivedState(old)
 	}
 	s.hash += it.hash
-	s.bytes += it.memory()
-	if it.due != 0 {
-		s.dues.Set(deadline{due: it.due, key: it.key})
+	s.bytes += it.memoryBytes()
+	if it.expiry != 0 {
+		s.deadlines.Set(deadline{expiry: it.expiry, key: it.key})
 	}
 	return existed
 }
@@ -252,17 +252,17 @@ func (s *state) put(it item) (existed bool) {
 func (s *state) remove(key string) (existed bool) {
 	old, existed := s.items.Delete(item{key: key})
 	if existed {
-		s.forget(old)
+		s.removeDerivedState(old)
 	}
 	return existed
 }
 
-// forget takes what is no longer among the items out of everything that was derived from it.
-func (s *state) forget(old item) {
+// removeDerivedState takes what is no longer among the items out of everything that was derived from it.
+func (s *state) removeDerivedState(old item) {
 	s.hash -= old.hash
-	s.bytes -= old.memory()
-	if old.due != 0 {
-		s.dues.Delete(deadline{due: old.due, key: old.key})
+	s.bytes -= old.memoryBytes()
+	if old.expiry != 0 {
+		s.deadlines.Delete(deadline{expiry: old.expiry, key: old.key})
 	}
 }
 
@@ -273,9 +273,9 @@ const (
 	deadlineBytes = 24 * 3 / 2
 )
 
-func (it item) memory() int64 {
+func (it item) memoryBytes() int64 {
 	n := int64(len(it.key)+len(it.value)) + itemBytes
-	if it.due != 0 {
+	if it.expiry != 0 {
 		n += deadlineBytes
 	}
 	return n

@@ -71,19 +71,19 @@ func appendBinOrNil(b, v []byte) []byte {
 	return appendBin(b, v)
 }
 
-// reader takes one MessagePack message apart. After anything unexpected it is bad and yields zero values; the caller
+// msgpackReader takes one MessagePack message apart. After anything unexpected it is bad and yields zero values; the caller
 // looks once, at the end.
-type reader struct {
-	rest []byte
-	bad  bool
+type msgpackReader struct {
+	rest   []byte
+	failed bool
 }
 
-// done reports whether everything read was as expected and nothing is left.
-func (r *reader) done() bool { return !r.bad && len(r.rest) == 0 }
+// consumedAll reports whether everything read was as expected and nothing is left.
+func (r *msgpackReader) consumedAll() bool { return !r.failed && len(r.rest) == 0 }
 
-func (r *reader) fail() { r.bad, r.rest = true, nil }
+func (r *msgpackReader) fail() { r.failed, r.rest = true, nil }
 
-func (r *reader) take(n uint64) []byte {
+func (r *msgpackReader) readRaw(n uint64) []byte {
 	if n > uint64(len(r.rest)) {
 		r.fail()
 		return nil
@@ -93,70 +93,70 @@ func (r *reader) take(n uint64) []byte {
 	return b
 }
 
-func (r *reader) tag() byte {
-	b := r.take(1)
+func (r *msgpackReader) readTag() byte {
+	b := r.readRaw(1)
 	if b == nil {
 		return 0
 	}
 	return b[0]
 }
 
-// number reads a big-endian unsigned integer of size bytes.
-func (r *reader) number(size uint64) uint64 {
+// readNumber reads a big-endian unsigned integer of size bytes.
+func (r *msgpackReader) readNumber(size uint64) uint64 {
 	var v uint64
-	for _, b := range r.take(size) {
+	for _, b := range r.readRaw(size) {
 		v = v<<8 | uint64(b)
 	}
 	return v
 }
 
-func (r *reader) array() int {
-	switch tag := r.tag(); {
+func (r *msgpackReader) readArrayLen() int {
+	switch tag := r.readTag(); {
 	case tag&0xf0 == 0x90:
 		return int(tag & 0x0f)
 	case tag == 0xdc:
-		return int(r.number(2))
+		return int(r.readNumber(2))
 	case tag == 0xdd:
-		return int(r.number(4))
+		return int(r.readNumber(4))
 	}
 	r.fail()
 	return 0
 }
 
-func (r *reader) int() int64 {
-	switch tag := r.tag(); {
+func (r *msgpackReader) readInt() int64 {
+	switch tag := r.readTag(); {
 	case tag < 0x80:
 		return int64(tag)
 	case tag >= 0xe0:
 		return int64(int8(tag))
 	case tag == 0xcc:
-		return int64(r.number(1))
+		return int64(r.readNumber(1))
 	case tag == 0xcd:
-		return int64(r.number(2))
+		return int64(r.readNumber(2))
 	case tag == 0xce:
-		return int64(r.number(4))
+		return int64(r.readNumber(4))
 	case tag == 0xcf:
-		v := r.number(8)
+		v := r.readNumber(8)
 		if v > math.MaxInt64 {
 			r.fail()
 			return 0
 		}
 		return int64(v)
 	case tag == 0xd0:
-		return int64(int8(r.number(1)))
+		return int64(int8(r.readNumber(1)))
 	case tag == 0xd1:
-		return int64(int16(r.number(2)))
+		return int64(int16(r.readNumber(2)))
 	case tag == 0xd2:
-		return int64(int32(r.number(4)))
+		return int64(int32(r.readNumber(4)))
 	case tag == 0xd3:
-		return int64(r.number(8))
+		return int64(r.readNumber(8))
 	}
 	r.fail()
 	return 0
 }
 
-func (r *reader) bool() bool {
-	switch r.tag() {
+func (r *msgpackReader) readBool() bool {
+	switch r.readTag() {
 	case tagTrue:
 		return true
 	case tagFalse:
@@ -166,32 +166,32 @@ func (r *reader) bool() bool {
 	return false
 }
 
-// bytesOrNil reads a bin, a str or nil. What it returns refers to the message and is nil only for a nil.
-func (r *reader) bytesOrNil() []byte {
+// readBytesOrNil reads a bin, a str or nil. What it returns refers to the message and is nil only for a nil.
+func (r *msgpackReader) readBytesOrNil() []byte {
 	var size uint64
-	switch tag := r.tag(); {
-	case r.bad || tag == tagNil:
+	switch tag := r.readTag(); {
+	case r.failed || tag == tagNil:
 		return nil
 	case tag&0xe0 == 0xa0:
 		size = uint64(tag & 0x1f)
 	case tag == 0xc4 || tag == 0xd9:
-		size = r.number(1)
+		size = r.readNumber(1)
 	case tag == 0xc5 || tag == 0xda:
-		size = r.number(2)
+		size = r.readNumber(2)
 	case tag == 0xc6 || tag == 0xdb:
-		size = r.number(4)
+		size = r.readNumber(4)
 	default:
 		r.fail()
 		return nil
 	}
-	if r.bad {
+	if r.failed {
 		return nil
 	}
-	return r.take(size)
+	return r.readRaw(size)
 }
 
-func (r *reader) bytes() []byte {
-	b := r.bytesOrNil()
+func (r *msgpackReader) readBytes() []byte {
+	b := r.readBytesOrNil()
 	if b == nil {
 		r.fail()
 	}

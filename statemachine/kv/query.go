@@ -9,32 +9,32 @@ import (
 
 // Query executes the queries that Get, Scan, Count and HashOf encode. Errors match ErrBadQuery.
 func (m *Machine) Query(query []byte) ([]byte, error) {
-	r := reader{rest: query}
-	n, kind := r.array(), r.int()
+	r := msgpackReader{rest: query}
+	n, kind := r.readArrayLen(), r.readInt()
 	switch {
-	case r.bad:
+	case r.failed:
 	case kind == queryGet && n == 2:
-		if key := r.bytes(); r.done() {
+		if key := r.readBytes(); r.consumedAll() {
 			return m.get(key), nil
 		}
 	case kind == queryScan && n == 4:
-		from, to, limit := r.bytes(), r.bytesOrNil(), r.int()
-		if r.done() && limit > 0 {
+		from, to, limit := r.readBytes(), r.readBytesOrNil(), r.readInt()
+		if r.consumedAll() && limit > 0 {
 			return m.scan(from, to, int(min(limit, ScanLimitMax))), nil
 		}
 	case kind == queryCount && n == 3:
-		if from, to := r.bytes(), r.bytesOrNil(); r.done() {
+		if from, to := r.readBytes(), r.readBytesOrNil(); r.consumedAll() {
 			return appendUint([]byte{0x92, byte(CodeOK)}, uint64(m.count(from, to))), nil
 		}
 	case kind == queryHash && n == 1:
-		if r.done() {
+		if r.consumedAll() {
 			m.mu.RLock()
 			defer m.mu.RUnlock()
 			hash := binary.BigEndian.AppendUint64(nil, m.state.hash)
 			return appendUint(appendBin([]byte{0x93, byte(CodeOK)}, hash), uint64(m.state.items.Len())), nil
 		}
 	}
-	return nil, fmt.Errorf("%w: % x", ErrBadQuery, clip(query))
+	return nil, fmt.Errorf("%w: % x", ErrBadQuery, truncateForError(query))
 }
 
 func (m *Machine) get(key []byte) []byte {

@@ -45,10 +45,10 @@ func appendResult(b []byte, code Code, number uint64) []byte {
 
 // decodeCommand reads the result of a command: [code, number].
 func decodeCommand(result []byte) (int64, error) {
-	r := reader{rest: result}
-	n, code, number := r.array(), r.int(), r.int()
-	if n != 2 || !r.done() || number < 0 {
-		return 0, fmt.Errorf("%w: % x", ErrBadResult, clip(result))
+	r := msgpackReader{rest: result}
+	n, code, number := r.readArrayLen(), r.readInt(), r.readInt()
+	if n != 2 || !r.consumedAll() || number < 0 {
+		return 0, fmt.Errorf("%w: % x", ErrBadResult, truncateForError(result))
 	}
 	switch Code(code) {
 	case CodeOK:
@@ -63,8 +63,8 @@ func decodeCommand(result []byte) (int64, error) {
 	return 0, fmt.Errorf("%w: result code %d is unknown to this client version", ErrBadResult, code)
 }
 
-// clip keeps an error readable whatever the bytes were.
-func clip(b []byte) []byte { return b[:min(len(b), 32)] }
+// truncateForError keeps an error readable whatever the bytes were.
+func truncateForError(b []byte) []byte { return b[:min(len(b), 32)] }
 
 func decodeFlag(result []byte) (bool, error) {
 	n, err := decodeCommand(result)
@@ -94,10 +94,10 @@ func DecodeCompareAndDelete(result []byte) (deleted bool, err error) { return de
 
 // DecodeGet decodes the result of Get. The value shares memory with result.
 func DecodeGet(result []byte) (value []byte, found bool, err error) {
-	r := reader{rest: result}
-	n, code, value := r.array(), Code(r.int()), r.bytesOrNil()
-	if n != 2 || !r.done() || code > CodeNotFound || (code == CodeOK) != (value != nil) {
-		return nil, false, fmt.Errorf("%w: % x", ErrBadResult, clip(result))
+	r := msgpackReader{rest: result}
+	n, code, value := r.readArrayLen(), Code(r.readInt()), r.readBytesOrNil()
+	if n != 2 || !r.consumedAll() || code > CodeNotFound || (code == CodeOK) != (value != nil) {
+		return nil, false, fmt.Errorf("%w: % x", ErrBadResult, truncateForError(result))
 	}
 	return value, code == CodeOK, nil
 }
@@ -110,39 +110,39 @@ type Pair struct {
 
 // DecodeScan decodes the result of Scan, in the order of the keys. The pairs share memory with result.
 func DecodeScan(result []byte) (pairs []Pair, more bool, err error) {
-	r := reader{rest: result}
-	n, code := r.array(), r.int()
-	more = r.bool()
-	size := r.array()
+	r := msgpackReader{rest: result}
+	n, code := r.readArrayLen(), r.readInt()
+	more = r.readBool()
+	size := r.readArrayLen()
 	// Each key and each value takes at least two bytes, so a count that cannot be true makes no memory.
-	if n == 3 && code == 0 && !r.bad && size%2 == 0 && size <= len(r.rest)/2 {
+	if n == 3 && code == 0 && !r.failed && size%2 == 0 && size <= len(r.rest)/2 {
 		pairs = make([]Pair, 0, size/2)
 		for range size / 2 {
-			pairs = append(pairs, Pair{Key: r.bytes(), Value: r.bytes()})
+			pairs = append(pairs, Pair{Key: r.readBytes(), Value: r.readBytes()})
 		}
-		if r.done() {
+		if r.consumedAll() {
 			return pairs, more, nil
 		}
 	}
-	return nil, false, fmt.Errorf("%w: % x", ErrBadResult, clip(result))
+	return nil, false, fmt.Errorf("%w: % x", ErrBadResult, truncateForError(result))
 }
 
 // DecodeCount decodes the result of Count.
 func DecodeCount(result []byte) (int, error) {
-	r := reader{rest: result}
-	n, code, count := r.array(), r.int(), r.int()
-	if n != 2 || code != 0 || !r.done() || count < 0 {
-		return 0, fmt.Errorf("%w: % x", ErrBadResult, clip(result))
+	r := msgpackReader{rest: result}
+	n, code, count := r.readArrayLen(), r.readInt(), r.readInt()
+	if n != 2 || code != 0 || !r.consumedAll() || count < 0 {
+		return 0, fmt.Errorf("%w: % x", ErrBadResult, truncateForError(result))
 	}
 	return int(count), nil
 }
 
 // DecodeHash decodes the result of HashOf. Servers that executed the same log entries return the same hash.
 func DecodeHash(result []byte) (hash uint64, count int, err error) {
-	r := reader{rest: result}
-	n, code, sum, keys := r.array(), r.int(), r.bytes(), r.int()
-	if n != 3 || code != 0 || len(sum) != 8 || !r.done() || keys < 0 {
-		return 0, 0, fmt.Errorf("%w: % x", ErrBadResult, clip(result))
+	r := msgpackReader{rest: result}
+	n, code, sum, keys := r.readArrayLen(), r.readInt(), r.readBytes(), r.readInt()
+	if n != 3 || code != 0 || len(sum) != 8 || !r.consumedAll() || keys < 0 {
+		return 0, 0, fmt.Errorf("%w: % x", ErrBadResult, truncateForError(result))
 	}
 	return binary.BigEndian.Uint64(sum), int(keys), nil
 }

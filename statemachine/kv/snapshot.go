@@ -52,7 +52,7 @@ func (s *snapshot) WriteTo(w io.Writer) (int64, error) {
 	if s.items == nil {
 		return 0, errors.New("kv: WriteTo was called on a closed snapshot")
 	}
-	sum := &summing{w: w}
+	sum := &checksumWriter{w: w}
 	out := bufio.NewWriterSize(sum, 64<<10)
 	head := []byte{snapshotVersion, 0xa0 | byte(len(snapshotName))}
 	head = append(head, snapshotName...)
@@ -62,9 +62,9 @@ func (s *snapshot) WriteTo(w io.Writer) (int64, error) {
 	s.items.Scan(func(it item) bool {
 		buf = appendBinHeader(append(buf[:0], 0x93), len(it.key))
 		buf = appendBinHeader(append(buf, it.key...), len(it.value))
-		out.Write(buf)                                  //nolint:errcheck // As above.
-		out.WriteString(it.value)                       //nolint:errcheck // As above.
-		_, err := out.Write(appendInt(buf[:0], it.due)) // Stops the walk when the writer has failed.
+		out.Write(buf)                                     //nolint:errcheck // As above.
+		out.WriteString(it.value)                          //nolint:errcheck // As above.
+		_, err := out.Write(appendInt(buf[:0], it.expiry)) // Stops the walk when the writer has failed.
 		return err == nil
 	})
 	if err := out.Flush(); err != nil {
@@ -77,14 +77,14 @@ func (s *snapshot) WriteTo(w io.Writer) (int64, error) {
 	return sum.written, err
 }
 
-// summing passes bytes on and keeps their checksum and number.
-type summing struct {
+// checksumWriter passes bytes on and keeps their checksum and number.
+type checksumWriter struct {
 	w       io.Writer
 	crc     uint32
 	written int64
 }
 
-func (s *summing) Write(b []byte) (int, error) {
+func (s *checksumWriter) Write(b []byte) (int, error) {
 	n, err := s.w.Write(b)
 	s.crc = crc32.Update(s.crc, castagnoli, b[:n])
 	s.written += int64(n)
@@ -97,7 +97,7 @@ func (s *summing) Write(b []byte) (int, error) {
 // Restore replaces the state with the contents of a snapshot. On failure, the state is unchanged, and the error either
 // wraps the reader's error or matches ErrBadSnapshot.
 func (m *Machine) Restore(stream io.Reader) error {
-	s := &source{in: bufio.NewReaderSize(stream, 64<<10)}
+	s := &snapshotReader{in: bufio.NewReaderSize(stream, 64<<10)}
 	next := newState()
 	if err := s.restore(next); err != nil {
 		return err
@@ -108,27 +108,27 @@ func (m *Machine) Restore(stream io.Reader) error {
 	return nil
 }
 
-// source reads a snapshot's stream and keeps the checksum of what it has read.
-type source struct {
-	in      *bufio.Reader
-	crc     uint32
-	err     error // the first one
-	scratch []byte
-	small   [8]byte // for number
+// snapshotReader reads a snapshot's stream and keeps the checksum of what it has read.
+type snapshotReader struct {
+	in        *bufio.Reader
+	crc       uint32
+	err       error // the first one
+	scratch   []byte
+	numberBuf [8]byte // for number
 }
 
-func (s *source) restore(into *state) error {
-	head := s.take(12)
+func (s *snapshotReader) restore(into *state) error {
+	head := s.readBytes(12)
 	if s.err == nil && (head[0] != snapshotVersion || head[1] != 0xa0|byte(len(snapshotName)) || string(head[2:]) != snapshotName) {
 		if head[0] != snapshotVersion && string(head[2:]) == snapshotName {
 			return fmt.Errorf("%w: version %d, but this program reads version %d; use a newer program", ErrBadSnapshot, head[0], snapshotVersion)
 		}
 		return fmt.Errorf("%w: it begins with % x, which is not the header of a kv snapshot", ErrBadSnapshot, head)
 	}
-	count := s.number(0xcf, 8)
+	count := s.readNumber(0xcf, 8)
 	last, first := "", true
 	for i := uint64(0); i < count && s.err == nil; i++ {
-		it := s.item()
+		it := s.readItem()
 		if s.err == nil && !first && it.key <= last {
 			return fmt.Errorf("%w: key %d of %d is out of order", ErrBadSnapshot, i, count)
 		}
@@ -138,7 +138,7 @@ func (s *source) restore(into *state) error {
 		}
 	}
 	crc := s.crc
-	if claimed := s.number(0xce, 4); s.err == nil && uint32(claimed) != crc {
+	if claimed := s.readNumber(0xce, 4); s.err == nil && uint32(claimed) != crc {
 		return fmt.Errorf("%w: checksum %08x, want %08x", ErrBadSnapshot, crc, claimed)
 	}
 	if s.err == nil {
@@ -151,89 +151,89 @@ func (s *source) restore(into *state) error {
 	return s.err
 }
 
-func (s *source) item() item {
-	if tag := s.number(0, 1); s.err == nil && tag != 0x93 {
-		s.bad("unexpected byte %#x at the start of a key", tag)
+func (s *snapshotReader) readItem() item {
+	if tag := s.readNumber(0, 1); s.err == nil && tag != 0x93 {
+		s.setDamaged("unexpected byte %#x at the start of a key", tag)
 	}
-	key := s.bin(nil, KeyBytesMax)
-	both := s.bin(key, ValueBytesMax)
+	key := s.readBin(nil, KeyBytesMax)
+	both := s.readBin(key, ValueBytesMax)
 	s.scratch = both
-	due := s.due()
+	due := s.readExpiry()
 	if s.err != nil {
 		return item{}
 	}
 	return newItem(string(both), len(key), due)
 }
 
-// bin reads a bin value behind what is in b. Its length is checked against sizeMax before memory is made for it.
-func (s *source) bin(b []byte, sizeMax uint64) []byte {
+// readBin reads a bin value behind what is in b. Its length is checked against sizeMax before memory is made for it.
+func (s *snapshotReader) readBin(b []byte, sizeMax uint64) []byte {
 	if b == nil {
 		b = s.scratch[:0]
 	}
-	tag := s.number(0, 1)
+	tag := s.readNumber(0, 1)
 	var size uint64
 	switch tag {
 	case 0xc4:
-		size = s.number(0, 1)
+		size = s.readNumber(0, 1)
 	case 0xc5:
-		size = s.number(0, 2)
+		size = s.readNumber(0, 2)
 	case 0xc6:
-		size = s.number(0, 4)
+		size = s.readNumber(0, 4)
 	default:
-		s.bad("unexpected byte %#x at the start of a bin value", tag)
+		s.setDamaged("unexpected byte %#x at the start of a bin value", tag)
 	}
 	if size > sizeMax {
-		s.bad("a bin value has %d bytes, but at most %d are allowed", size, sizeMax)
+		s.setDamaged("a bin value has %d bytes, but at most %d are allowed", size, sizeMax)
 	}
 	if s.err != nil {
 		return b
 	}
 	start := len(b)
 	b = append(b, make([]byte, size)...)
-	s.fill(b[start:])
+	s.readFull(b[start:])
 	return b
 }
 
-func (s *source) due() int64 {
-	tag := s.number(0, 1)
+func (s *snapshotReader) readExpiry() int64 {
+	tag := s.readNumber(0, 1)
 	var v uint64
 	switch {
 	case tag < 0x80:
 		return int64(tag)
 	case tag >= 0xcc && tag <= 0xcf:
-		v = s.number(0, 1<<(tag-0xcc))
+		v = s.readNumber(0, 1<<(tag-0xcc))
 	default:
-		s.bad("unexpected byte %#x at the start of a time", tag)
+		s.setDamaged("unexpected byte %#x at the start of a time", tag)
 	}
 	if v > 1<<63-1 {
-		s.bad("time %d is out of range", v)
+		s.setDamaged("time %d is out of range", v)
 	}
 	return int64(v)
 }
 
-// number reads a tag, unless it is 0, and a big-endian number of size bytes.
-func (s *source) number(tag byte, size int) uint64 {
-	b := s.small[:]
+// readNumber reads a tag, unless it is 0, and a big-endian number of size bytes.
+func (s *snapshotReader) readNumber(tag byte, size int) uint64 {
+	b := s.numberBuf[:]
 	if tag != 0 {
-		if s.fill(b[:1]); s.err == nil && b[0] != tag {
-			s.bad("unexpected byte %#x at the start of a number, want %#x", b[0], tag)
+		if s.readFull(b[:1]); s.err == nil && b[0] != tag {
+			s.setDamaged("unexpected byte %#x at the start of a number, want %#x", b[0], tag)
 		}
 	}
 	clear(b)
-	s.fill(b[8-size:])
+	s.readFull(b[8-size:])
 	if s.err != nil {
 		return 0
 	}
 	return binary.BigEndian.Uint64(b)
 }
 
-func (s *source) take(n int) []byte {
+func (s *snapshotReader) readBytes(n int) []byte {
 	b := make([]byte, n)
-	s.fill(b)
+	s.readFull(b)
 	return b
 }
 
-func (s *source) fill(b []byte) {
+func (s *snapshotReader) readFull(b []byte) {
 	if s.err != nil {
 		return
 	}
@@ -242,13 +242,13 @@ func (s *source) fill(b []byte) {
 	switch {
 	case err == nil:
 	case errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
-		s.bad("unexpected end of data")
+		s.setDamaged("unexpected end of data")
 	default:
 		s.err = fmt.Errorf("kv: reading a snapshot: %w", err)
 	}
 }
 
-func (s *source) bad(format string, args ...any) {
+func (s *snapshotReader) setDamaged(format string, args ...any) {
 	if s.err == nil {
 		s.err = fmt.Errorf("%w: %s", ErrBadSnapshot, fmt.Sprintf(format, args...))
 	}

@@ -6,30 +6,30 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// answers counts what came of the queries of a check. An error is an answer that a machine may give (statemachine.StateMachine);
+// queryStats counts what came of the queries of a check. An error is an answer that a machine may give (statemachine.StateMachine);
 // but if it gives no other, nothing was compared that depends on its state.
-type answers struct {
-	mu             sync.Mutex
-	asked, answers int
-	last           error
+type queryStats struct {
+	mu               sync.Mutex
+	total, succeeded int
+	lastErr          error
 }
 
-func (a *answers) note(err error) {
+func (a *queryStats) record(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.asked++
+	a.total++
 	if err == nil {
-		a.answers++
+		a.succeeded++
 	} else {
-		a.last = err
+		a.lastErr = err
 	}
 }
 
-func (a *answers) missing() string {
+func (a *queryStats) uncheckedNote() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.asked == 0 || a.answers > 0 {
+	if a.total == 0 || a.succeeded > 0 {
 		return ""
 	}
-	return parts.Unanswered(a.last)
+	return parts.Unanswered(a.lastErr)
 }

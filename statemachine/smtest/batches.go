@@ -10,21 +10,21 @@ import (
 
 // checkBatch cuts the script into batches of many sizes. A batch ends where the first run had a clock entry.
 func (s *suite) checkBatch() error {
-	if err := s.inBatches(false); err != nil {
+	if err := s.runInBatches(false); err != nil {
 		return err
 	}
-	if err := s.inBatches(true); err != nil || s.shrinking {
+	if err := s.runInBatches(true); err != nil || s.shrinking {
 		return err
 	}
-	return s.twiceInBatches()
+	return s.runDuplicatesInBatches()
 }
 
-// twiceEvery is how many commands there are for one that comes twice.
-const twiceEvery = 3
+// duplicateInterval is how many commands there are for one that comes twice.
+const duplicateInterval = 3
 
-// twiceInBatches does the same with a script in which some commands stand twice in a row, as from a client that tries again, and so
+// runDuplicatesInBatches does the same with a script in which some commands stand twice in a row, as from a client that tries again, and so
 // in one batch. If that fails, it is the script.
-func (s *suite) twiceInBatches() error {
+func (s *suite) runDuplicatesInBatches() error {
 	m, err := s.newSubject()
 	if err != nil {
 		return err
@@ -33,10 +33,10 @@ func (s *suite) twiceInBatches() error {
 	if _, ok := m.machine.(statemachine.BatchApplier); !ok || m.durable != nil {
 		return nil
 	}
-	twice := &suite{factory: s.factory, options: s.options, queries: s.queries, watch: s.watch}
+	twice := &suite{factory: s.factory, options: s.options, queries: s.queries, watchdog: s.watchdog}
 	for i, st := range s.script {
 		twice.script = append(twice.script, st)
-		if i%twiceEvery == 0 {
+		if i%duplicateInterval == 0 {
 			twice.script = append(twice.script, st)
 		}
 	}
@@ -44,8 +44,8 @@ func (s *suite) twiceInBatches() error {
 		twice.script[i].number, twice.script[i].entry.Index = i, uint64(4+2*i)
 	}
 	m.suite = twice
-	if twice.want, err = m.play(twice.script, nil); err == nil {
-		err = twice.inBatches(false)
+	if twice.reference, err = m.play(twice.script, nil); err == nil {
+		err = twice.runInBatches(false)
 	}
 	if err != nil {
 		s.script = twice.script
@@ -53,43 +53,43 @@ func (s *suite) twiceInBatches() error {
 	return err
 }
 
-func (s *suite) inBatches(keeping bool) error {
+func (s *suite) runInBatches(keeping bool) error {
 	m, err := s.newSubject()
 	if err != nil {
 		return err
 	}
 	defer m.close()
-	m.keeping = keeping
+	m.retainsResults = keeping
 	batcher, ok := m.machine.(statemachine.BatchApplier)
 	if !ok || m.durable != nil {
 		return nil
 	}
 	r := rand.New(rand.NewPCG(s.options.Seed, 2))
 	for from := 0; from < len(s.script); {
-		batch := s.batch(r, from)
-		if err := m.applyBatch(batcher, batch, &s.want); err != nil {
+		batch := s.nextBatch(r, from)
+		if err := m.applyBatch(batcher, batch, &s.reference); err != nil {
 			return err
 		}
 		last := batch[len(batch)-1]
-		if _, err := m.tick(last); err != nil {
-			return last.here(fmt.Errorf("after %s: %w", last, err))
+		if _, err := m.expireIfDue(last); err != nil {
+			return last.wrapError(fmt.Errorf("after %s: %w", last, err))
 		}
 		from += len(batch)
 	}
-	final, err := m.state()
+	final, err := m.captureState()
 	if err != nil {
 		return err
 	}
-	if err := s.want.final.apart(final, "applying the same commands one by one and in batches produces different states"); err != nil {
+	if err := s.reference.final.compare(final, "applying the same commands one by one and in batches produces different states"); err != nil {
 		return err
 	}
-	return m.untouched()
+	return m.checkRetainedResults()
 }
 
-func (s *suite) batch(r *rand.Rand, from int) []step {
+func (s *suite) nextBatch(r *rand.Rand, from int) []step {
 	to := min(len(s.script), from+1+r.IntN(1+r.IntN(40)))
 	for i := from; i < to; i++ {
-		if s.want.expired[i] {
+		if s.reference.expired[i] {
 			return s.script[from : i+1]
 		}
 	}
@@ -97,18 +97,18 @@ func (s *suite) batch(r *rand.Rand, from int) []step {
 }
 
 func (m *subject) applyBatch(batcher statemachine.BatchApplier, batch []step, want *recording) error {
-	entries, results := lend(batch)
+	entries, results := newBatchArgs(batch)
 	what := fmt.Sprintf("ApplyBatch of %d commands from %s", len(batch), batch[0])
-	m.suite.at(what)
-	if err := guard(what, func() { batcher.ApplyBatch(entries, results) }); err != nil {
+	m.suite.recordCall(what)
+	if err := catchPanic(what, func() { batcher.ApplyBatch(entries, results) }); err != nil {
 		return err
 	}
 	m.now = batch[len(batch)-1].entry.Time
-	return m.settle(what, batch, entries, results, want)
+	return m.checkBatchResults(what, batch, entries, results, want)
 }
 
-// lend makes the slices of a batch call, which are valid only until it returns.
-func lend(batch []step) ([]statemachine.Entry, [][]byte) {
+// newBatchArgs makes the slices of a batch call, which are valid only until it returns.
+func newBatchArgs(batch []step) ([]statemachine.Entry, [][]byte) {
 	entries, results := make([]statemachine.Entry, len(batch)), make([][]byte, len(batch))
 	for i, st := range batch {
 		entries[i] = st.entry
@@ -117,19 +117,19 @@ func lend(batch []step) ([]statemachine.Entry, [][]byte) {
 	return entries, results
 }
 
-// settle compares the results of a batch with those of the first run and takes everything lent away again.
-func (m *subject) settle(what string, batch []step, entries []statemachine.Entry, results [][]byte, want *recording) error {
+// checkBatchResults compares the results of a batch with those of the first run and takes everything lent away again.
+func (m *subject) checkBatchResults(what string, batch []step, entries []statemachine.Entry, results [][]byte, want *recording) error {
 	for i, st := range batch {
 		if w := want.results[st.number]; string(results[i]) != string(w) {
-			return st.here(fmt.Errorf("%s: the result of %s is %s, but outside a batch it was %s", what, st, parts.Shown(results[i]), parts.Shown(w)))
+			return st.wrapError(fmt.Errorf("%s: the result of %s is %s, but outside a batch it was %s", what, st, parts.Shown(results[i]), parts.Shown(w)))
 		}
 		if string(entries[i].Command) != string(st.entry.Command) {
-			return st.here(breaks(promiseBytes, fmt.Errorf("%s changed the bytes of %s; they are shared with the log and must not be modified", what, st)))
+			return st.wrapError(withRule(ruleByteOwnership, fmt.Errorf("%s changed the bytes of %s; they are shared with the log and must not be modified", what, st)))
 		}
 	}
 	for i := range entries {
-		m.spoil(entries[i].Command)
-		m.given(fmt.Sprintf("the result of %s, in a batch,", batch[i]), results[i])
+		m.poisonBytes(entries[i].Command)
+		m.handleResult(fmt.Sprintf("the result of %s, in a batch,", batch[i]), results[i])
 		entries[i], results[i] = statemachine.Entry{}, nil
 	}
 	return nil

@@ -9,25 +9,25 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// photographed is a ledger whose snapshots change it.
-type photographed struct{ *ledger }
+// mutatingSnapshotLedger is a ledger whose snapshots change it.
+type mutatingSnapshotLedger struct{ *ledger }
 
-func (p photographed) Snapshot() (statemachine.Snapshot, error) {
+func (p mutatingSnapshotLedger) Snapshot() (statemachine.Snapshot, error) {
 	p.values[0] = append(p.values[0], '.')
 	return p.ledger.Snapshot()
 }
 
-// photographedHashed has a hash, too.
-type photographedHashed struct{ photographed }
+// mutatingSnapshotHasher has a hash, too.
+type mutatingSnapshotHasher struct{ mutatingSnapshotLedger }
 
-func (p photographedHashed) StateHash() uint64 { return hashed{p.ledger}.StateHash() }
+func (p mutatingSnapshotHasher) StateHash() uint64 { return hashedLedger{p.ledger}.StateHash() }
 
-func TestASnapshotThatChangesTheStateIsNamedAsWhatItIs(t *testing.T) {
+func TestSnapshotThatChangesTheStateIsReported(t *testing.T) {
 	for _, withHash := range []bool{false, true} {
 		report, err := smtest.Check(func() statemachine.StateMachine {
-			p := photographed{newLedger("")}
+			p := mutatingSnapshotLedger{newLedger("")}
 			if withHash {
-				return photographedHashed{p}
+				return mutatingSnapshotHasher{p}
 			}
 			return p
 		}, smtest.Options{Command: ledgerCommand})
@@ -39,25 +39,25 @@ func TestASnapshotThatChangesTheStateIsNamedAsWhatItIs(t *testing.T) {
 	}
 }
 
-// moody is a ledger that gives another result in some runs: of the machines that are made, the ones with these numbers.
-type moody struct {
+// flakyLedger is a ledger that gives another result in some runs: of the machines that are made, the ones with these numbers.
+type flakyLedger struct {
 	*ledger
-	moody bool
+	misbehaves bool
 }
 
-func (m moody) Apply(e statemachine.Entry) []byte {
-	if m.moody {
+func (m flakyLedger) Apply(e statemachine.Entry) []byte {
+	if m.misbehaves {
 		return []byte("not today")
 	}
 	return m.ledger.Apply(e)
 }
 
-func TestAMachineThatDiffersNowAndThenIsNotSaidToKeepBytes(t *testing.T) {
+func TestIntermittentDifferenceIsReportedAsNondeterminism(t *testing.T) {
 	for first := range 3 {
 		made := 0
 		report, err := smtest.Check(func() statemachine.StateMachine {
 			made++
-			return moody{newLedger(""), made == 4+first}
+			return flakyLedger{newLedger(""), made == 4+first}
 		}, smtest.Options{Command: ledgerCommand})
 		require.NoError(t, err)
 		require.Len(t, report.Findings, 1)

@@ -9,17 +9,17 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// brief is a ledger that says how long its results can be.
-type brief struct {
+// boundedLedger is a ledger that says how long its results can be.
+type boundedLedger struct {
 	*ledger
-	most int
+	resultBytesMax int
 }
 
-func (b brief) ResultBytesMax() int { return b.most }
+func (b boundedLedger) ResultBytesMax() int { return b.resultBytesMax }
 
-func TestResultThatIsLongerThanTheMachineSaysIsFound(t *testing.T) {
+func TestResultLongerThanResultBytesMaxIsReported(t *testing.T) {
 	run := func(most int) *smtest.Report {
-		report, err := smtest.Check(func() statemachine.StateMachine { return brief{newLedger(""), most} }, smtest.Options{Command: ledgerCommand})
+		report, err := smtest.Check(func() statemachine.StateMachine { return boundedLedger{newLedger(""), most} }, smtest.Options{Command: ledgerCommand})
 		require.NoError(t, err)
 		return report
 	}

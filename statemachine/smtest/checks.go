@@ -11,22 +11,22 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// checkRecord runs the script once; what it gives is what every other run is held against. Then it runs it with more damaged
+// checkReferenceRun runs the script once; what it gives is what every other run is held against. Then it runs it with more damaged
 // commands behind it.
-func (s *suite) checkRecord() error {
+func (s *suite) checkReferenceRun() error {
 	m, err := s.newSubject()
 	if err != nil {
 		return err
 	}
 	defer m.close()
-	m.gentle, m.watched = true, true
-	if s.empty, err = m.state(); err != nil {
+	m.skipsPoisoning, m.capturesEveryState = true, true
+	if s.emptyState, err = m.captureState(); err != nil {
 		return err
 	}
-	if s.want, err = m.play(s.script, nil); err != nil || len(s.cuts) == 0 {
+	if s.reference, err = m.play(s.script, nil); err != nil || len(s.damagedSteps) == 0 {
 		return err
 	}
-	return s.executeCuts()
+	return s.executeDamagedCommands()
 }
 
 // checkDeterminism runs the script on a second machine. Map order, a clock, randomness and variables that machines share
@@ -37,48 +37,48 @@ func (s *suite) checkDeterminism() error {
 		return err
 	}
 	defer two.close()
-	two.gentle, two.watched = true, true
-	second, err := two.state()
+	two.skipsPoisoning, two.capturesEveryState = true, true
+	second, err := two.captureState()
 	if err != nil {
 		return err
 	}
-	if err := s.empty.apart(second, "two new machines differ (do they share a variable, or use the clock?)"); err != nil {
+	if err := s.emptyState.compare(second, "two new machines differ (do they share a variable, or use the clock?)"); err != nil {
 		return err
 	}
-	return two.finish(0)
+	return two.playRest(0)
 }
 
 // checkEffect: a script that changes nothing would find nothing.
 func (s *suite) checkEffect() error {
-	first, ok := s.empty.fingerprint()
+	first, ok := s.emptyState.fingerprint()
 	if !ok {
 		return nil
 	}
-	for _, st := range s.want.states {
+	for _, st := range s.reference.states {
 		if sum, _ := st.fingerprint(); sum != first {
 			return nil
 		}
 	}
-	m, err := s.played(0)
+	m, err := s.newSubjectAfter(0)
 	if err != nil {
 		return err
 	}
 	defer m.close()
 	before, err := m.snapshot()
-	if isRefused(err) {
+	if isSnapshotRefused(err) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if err := m.finish(0); err != nil {
+	if err := m.playRest(0); err != nil {
 		return err
 	}
 	after, err := m.snapshot()
 	if err == nil && bytes.Equal(before, after) {
 		err = fmt.Errorf("none of %s changed the state, so the machine probably rejected them all; provide Options.Command or Options.Examples that the machine "+
 			"accepts as valid",
-			count(len(s.script), "command"))
+			formatCount(len(s.script), "command"))
 	}
 	return err
 }
@@ -90,23 +90,23 @@ func (s *suite) checkHash() error {
 		return err
 	}
 	defer m.close()
-	first, err := m.state()
-	if err != nil || !first.hashed {
+	first, err := m.captureState()
+	if err != nil || !first.hasHash {
 		return err
 	}
 	before, err := m.snapshot()
-	if isRefused(err) {
-		return s.lookForBlindness()
+	if isSnapshotRefused(err) {
+		return s.findHashBlindSpot()
 	}
 	if err != nil {
 		return err
 	}
-	for _, st := range s.want.states {
+	for _, st := range s.reference.states {
 		if st.hash != first.hash {
-			return s.lookForBlindness()
+			return s.findHashBlindSpot()
 		}
 	}
-	if err := m.finish(0); err != nil {
+	if err := m.playRest(0); err != nil {
 		return err
 	}
 	after, err := m.snapshot()
@@ -116,9 +116,9 @@ func (s *suite) checkHash() error {
 	return err
 }
 
-// lookForBlindness looks for a command that changes the snapshot and not the hash. That breaks no promise, and a difference in
+// findHashBlindSpot looks for a command that changes the snapshot and not the hash. That breaks no promise, and a difference in
 // what the hash does not see is not found. It says nothing about machines that write equal states in more ways than one.
-func (s *suite) lookForBlindness() error {
+func (s *suite) findHashBlindSpot() error {
 	one, err := s.newSubject()
 	if err != nil {
 		return err
@@ -137,7 +137,7 @@ func (s *suite) lookForBlindness() error {
 			if _, err := m.play(s.script[i:i+1], nil); err != nil {
 				return err
 			}
-			if streams[k], err = m.snapshot(); isRefused(err) {
+			if streams[k], err = m.snapshot(); isSnapshotRefused(err) {
 				return nil
 			}
 			if err != nil {
@@ -147,38 +147,38 @@ func (s *suite) lookForBlindness() error {
 		if !bytes.Equal(streams[0], streams[1]) {
 			return nil
 		}
-		if blind == "" && i > 0 && s.want.states[i].hash == s.want.states[i-1].hash && !bytes.Equal(before, streams[0]) {
+		if blind == "" && i > 0 && s.reference.states[i].hash == s.reference.states[i-1].hash && !bytes.Equal(before, streams[0]) {
 			blind = fmt.Sprintf("the part of the state that StateHash leaves out: %s changed the snapshot, but not StateHash", st)
 		}
 		before = streams[0]
 	}
-	s.blind = blind
+	s.hashBlindSpot = blind
 	return nil
 }
 
 // checkQuery asks in the middle of a run. The rest of the run must be as if nobody had asked.
 func (s *suite) checkQuery() error {
-	half := s.place("query", len(s.script)/2)
-	return s.broke("query", half, half, s.queryAfter(half))
+	half := s.failurePointOr("query", len(s.script)/2)
+	return s.recordFailurePoint("query", half, half, s.queryAfter(half))
 }
 
 func (s *suite) queryAfter(half int) error {
-	one, err := s.played(half)
+	one, err := s.newSubjectAfter(half)
 	if err != nil {
 		return err
 	}
 	defer one.close()
-	two, err := s.played(half)
+	two, err := s.newSubjectAfter(half)
 	if err != nil {
 		return err
 	}
 	defer two.close()
-	before, err := one.state()
+	before, err := one.captureState()
 	if err != nil {
 		return err
 	}
 	for _, q := range s.queries {
-		s.at("Query of " + parts.Shown(q))
+		s.recordCall("Query of " + parts.Shown(q))
 		a, aFailed, err := one.query(q)
 		if err != nil {
 			return err
@@ -190,15 +190,15 @@ func (s *suite) queryAfter(half int) error {
 		if aFailed != bFailed || string(a) != string(b) {
 			return fmt.Errorf("two machines in the same state answer the query %s differently: %s (error: %t) and %s (error: %t)", parts.Shown(q), parts.Shown(a), aFailed, parts.Shown(b), bFailed)
 		}
-		after, err := one.state()
+		after, err := one.captureState()
 		if err != nil {
 			return err
 		}
-		if err := before.apart(after, "the query %s changed the state", parts.Shown(q)); err != nil {
+		if err := before.compare(after, "the query %s changed the state", parts.Shown(q)); err != nil {
 			return err
 		}
 	}
-	if err := one.finish(half); err != nil {
+	if err := one.playRest(half); err != nil {
 		return fmt.Errorf("commands behave differently after queries: %w", err)
 	}
 	return s.queryAndKeep(half)
@@ -206,30 +206,30 @@ func (s *suite) queryAfter(half int) error {
 
 // queryAndKeep lets answers alone and looks whether the machine does.
 func (s *suite) queryAndKeep(at int) error {
-	m, err := s.played(at)
+	m, err := s.newSubjectAfter(at)
 	if err != nil {
 		return err
 	}
 	defer m.close()
-	m.keeping = true
+	m.retainsResults = true
 	for _, q := range s.queries[:50] {
 		if _, _, err := m.query(q); err != nil {
 			return err
 		}
 	}
-	if err := m.finish(at); err != nil {
+	if err := m.playRest(at); err != nil {
 		return err
 	}
-	return m.untouched()
+	return m.checkRetainedResults()
 }
 
-// played returns a machine that has executed the first n steps.
-func (s *suite) played(n int) (*subject, error) {
+// newSubjectAfter returns a machine that has executed the first n steps.
+func (s *suite) newSubjectAfter(n int) (*subject, error) {
 	m, err := s.newSubject()
 	if err != nil {
 		return nil, err
 	}
-	if _, err := m.play(s.script[:n], &s.want); err != nil {
+	if _, err := m.play(s.script[:n], &s.reference); err != nil {
 		m.close()
 		return nil, err
 	}
@@ -240,31 +240,31 @@ func (s *suite) played(n int) (*subject, error) {
 // go on for ever, but not stand still.
 func (s *suite) checkSchedule() error {
 	var waiting []int
-	for i, st := range s.want.states {
+	for i, st := range s.reference.states {
 		if st.hasDue {
 			waiting = append(waiting, i+1)
 		}
 	}
 	for i := range min(5, len(waiting)) {
-		if err := s.drain(waiting[len(waiting)*i/5]); err != nil {
+		if err := s.drainTimers(waiting[len(waiting)*i/5]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *suite) drain(at int) error {
-	one, err := s.played(at)
+func (s *suite) drainTimers(at int) error {
+	one, err := s.newSubjectAfter(at)
 	if err != nil {
 		return err
 	}
 	defer one.close()
-	two, err := s.played(at)
+	two, err := s.newSubjectAfter(at)
 	if err != nil {
 		return err
 	}
 	defer two.close()
-	index := s.through(at)
+	index := s.indexAfter(at)
 	for range 1000 {
 		due, ok, err := one.nextDue()
 		if err != nil || !ok {
@@ -279,11 +279,11 @@ func (s *suite) drain(at int) error {
 			if err := m.expire(m.machine.(statemachine.Scheduled), index, due); err != nil {
 				return err
 			}
-			if states[i], err = m.state(); err != nil {
+			if states[i], err = m.captureState(); err != nil {
 				return err
 			}
 		}
-		if err := states[0].apart(states[1], "after Expire at index %d, time %d", index, due); err != nil {
+		if err := states[0].compare(states[1], "after Expire at index %d, time %d", index, due); err != nil {
 			return err
 		}
 	}
@@ -312,7 +312,7 @@ func (s *suite) checkConcurrentQuery() error {
 			start := func() { once.Do(func() { started <- struct{}{} }) }
 			defer start()
 			var err error
-			failed[i] = gone("Query concurrent with Apply")
+			failed[i] = goexitError("Query concurrent with Apply")
 			for n := i; !stop.Load() && err == nil; n++ {
 				_, _, err = m.query(queries[n%len(queries)])
 				start()
@@ -323,13 +323,13 @@ func (s *suite) checkConcurrentQuery() error {
 	for range failed {
 		<-started
 	}
-	played := m.finish(0)
+	played := m.playRest(0)
 	stop.Store(true)
 	group.Wait()
 	if err := errors.Join(append(failed, played)...); err != nil {
 		return err
 	}
-	plain, err := s.played(len(s.script))
+	plain, err := s.newSubjectAfter(len(s.script))
 	if err != nil {
 		return err
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-func TestAPanicOnACommandThatIsCutIsFoundWithEverySeed(t *testing.T) {
+func TestPanicOnATruncatedCommandIsFoundWithEverySeed(t *testing.T) {
 	for seed := range uint64(20) {
 		report := check(t, "plain", "panics on a command without its value", smtest.Options{Command: ledgerCommand, Seed: seed + 1})
 		require.Len(t, report.Findings, 1, "seed %d", seed+1)
@@ -23,20 +23,20 @@ func TestAPanicOnACommandThatIsCutIsFoundWithEverySeed(t *testing.T) {
 	}
 }
 
-// scribe notes the commands that it is given.
-type scribe struct {
+// commandRecorder notes the commands that it is given.
+type commandRecorder struct {
 	statemachine.StateMachine
 	seen  map[string]int
 	total *int
 }
 
-func (s scribe) Apply(e statemachine.Entry) []byte {
+func (s commandRecorder) Apply(e statemachine.Entry) []byte {
 	s.seen[string(e.Command)]++
 	*s.total++
 	return s.StateMachine.Apply(e)
 }
 
-func TestEveryBeginningOfAFewCommandsOfEveryKindIsTried(t *testing.T) {
+func TestPrefixesOfEveryKindOfCommandAreTried(t *testing.T) {
 	const rare = "rare command with a name"
 	long, total, seen := strings.Repeat("long", 1000), 0, map[string]int{}
 	made := 0
@@ -49,7 +49,7 @@ func TestEveryBeginningOfAFewCommandsOfEveryKindIsTried(t *testing.T) {
 		}
 		return ledgerCommand(r)
 	}}
-	report, err := smtest.Check(func() statemachine.StateMachine { return scribe{newLedger(""), seen, &total} }, o)
+	report, err := smtest.Check(func() statemachine.StateMachine { return commandRecorder{newLedger(""), seen, &total} }, o)
 	require.NoError(t, err)
 	require.NoError(t, report.Err())
 	for n := range rare {
@@ -59,11 +59,11 @@ func TestEveryBeginningOfAFewCommandsOfEveryKindIsTried(t *testing.T) {
 	require.NotZero(t, seen[long[:len(long)-1]])
 }
 
-func TestCutsAreFewHoweverManyKindsOfCommandsThereAre(t *testing.T) {
+func TestNumberOfDamagedCommandsIsLimited(t *testing.T) {
 	var totals []*int
 	_, err := smtest.Check(func() statemachine.StateMachine {
 		totals = append(totals, new(int))
-		return scribe{newLedger(""), map[string]int{}, totals[len(totals)-1]}
+		return commandRecorder{newLedger(""), map[string]int{}, totals[len(totals)-1]}
 	}, smtest.Options{Commands: 1000, Command: func(r *rand.Rand) []byte {
 		command := make([]byte, 2+r.IntN(3000))
 		command[0] = byte(r.Uint32())

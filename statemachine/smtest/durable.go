@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// boundary is where a Durable machine may be found after a crash: between two of its transactions.
-type boundary struct {
+// transactionBoundary is where a Durable machine may be found after a crash: between two of its transactions.
+type transactionBoundary struct {
 	steps   int // of the script executed before it
 	through uint64
 	records map[string]string
@@ -21,17 +21,17 @@ type boundary struct {
 
 // load calls Load and takes the records as a map.
 func (m *subject) load() (index uint64, records map[string]string, err error) {
-	m.suite.at("Load")
+	m.suite.recordCall("Load")
 	var list []statemachine.Record
 	var failed error
-	err = guard("Load", func() { index, list, failed = m.durable.Load() })
+	err = catchPanic("Load", func() { index, list, failed = m.durable.Load() })
 	if err = errors.Join(err, failed); err != nil {
-		return 0, nil, breaks(promiseStorage, fmt.Errorf("Load: %w", err))
+		return 0, nil, withRule(ruleAtomicStorage, fmt.Errorf("Load: %w", err))
 	}
 	records = map[string]string{}
 	for _, r := range list {
 		if _, twice := records[string(r.Key)]; twice {
-			return 0, nil, breaks(promiseStorage, fmt.Errorf("Load returned the record %q twice", r.Key))
+			return 0, nil, withRule(ruleAtomicStorage, fmt.Errorf("Load returned the record %q twice", r.Key))
 		}
 		records[string(r.Key)] = string(r.Value)
 	}
@@ -43,10 +43,10 @@ func (m *subject) reopen() error {
 	if m.suite.options.Reopen == nil {
 		return errors.New("the machine is Durable, so Options.Reopen must be set: the check uses it to simulate crashes")
 	}
-	m.suite.at("Options.Reopen")
+	m.suite.recordCall("Options.Reopen")
 	var machine statemachine.StateMachine
 	var failed error
-	err := guard("Options.Reopen", func() { machine, failed = m.suite.options.Reopen(m.machine) })
+	err := catchPanic("Options.Reopen", func() { machine, failed = m.suite.options.Reopen(m.machine) })
 	if err = errors.Join(err, failed); err != nil {
 		return fmt.Errorf("reopening after a crash: %w", err)
 	}
@@ -58,8 +58,8 @@ func (m *subject) reopen() error {
 	return nil
 }
 
-// transaction calls ApplyDurable and holds it to what is said of changes: asked for once, when the results are there.
-func (m *subject) transaction(entries []statemachine.Entry, results [][]byte, through uint64, changes []statemachine.Record) error {
+// applyDurable calls ApplyDurable and holds it to what is said of changes: asked for once, when the results are there.
+func (m *subject) applyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes []statemachine.Record) error {
 	asked, returned := 0, false
 	then := make([][]byte, len(results))
 	err := m.durable.ApplyDurable(entries, results, through, func() []statemachine.Record {
@@ -97,12 +97,12 @@ func (s *suite) checkDurable() error {
 	if m.durable == nil {
 		return nil
 	}
-	start, err := m.state()
+	start, err := m.captureState()
 	if err != nil {
 		return err
 	}
 	r := rand.New(rand.NewPCG(s.options.Seed, 4))
-	line := []boundary{{records: map[string]string{}, state: start}}
+	line := []transactionBoundary{{records: map[string]string{}, state: start}}
 	floor := uint64(0) // what an earlier start has found
 	for crashes := 0; ; {
 		here := line[len(line)-1]
@@ -118,58 +118,58 @@ func (s *suite) checkDurable() error {
 			crashes++
 			continue
 		}
-		next, err := m.transact(r, here)
+		next, err := m.runNextTransaction(r, here)
 		if err != nil {
 			return err
 		}
 		line = append(line, next)
 	}
-	return s.want.final.apart(line[len(line)-1].state, "the final state differs after five crashes")
+	return s.reference.final.compare(line[len(line)-1].state, "the final state differs after five crashes")
 }
 
 // clockPending reports whether the first run had a clock entry that comes next.
-func (s *suite) clockPending(here boundary) bool {
+func (s *suite) clockPending(here transactionBoundary) bool {
 	n := here.steps
-	return n > 0 && s.want.expired[n-1] && here.through < s.script[n-1].clockIndex()
+	return n > 0 && s.reference.expired[n-1] && here.through < s.script[n-1].clockIndex()
 }
 
-// tickDurable executes a clock entry, a transaction of its own.
-func (m *subject) tickDurable(here boundary) (boundary, error) {
+// expireDurable executes a clock entry, a transaction of its own.
+func (m *subject) expireDurable(here transactionBoundary) (transactionBoundary, error) {
 	scheduled, ok := m.machine.(statemachine.Scheduled)
 	last := m.suite.script[here.steps-1]
-	next := boundary{steps: here.steps, through: last.clockIndex(), records: here.records}
+	next := transactionBoundary{steps: here.steps, through: last.clockIndex(), records: here.records}
 	if !ok {
 		return next, errors.New("Options.Reopen returned a machine that is not Scheduled, although the first machine was")
 	}
 	err := m.expire(scheduled, next.through, last.entry.Time)
 	if err == nil {
-		next.state, err = m.state()
+		next.state, err = m.captureState()
 	}
 	return next, err
 }
 
-// transact executes the clock entry that comes next, or a batch, possibly without commands, with changes to records. It
+// runNextTransaction executes the clock entry that comes next, or a batch, possibly without commands, with changes to records. It
 // returns where that ends.
-func (m *subject) transact(r *rand.Rand, here boundary) (boundary, error) {
+func (m *subject) runNextTransaction(r *rand.Rand, here transactionBoundary) (transactionBoundary, error) {
 	s := m.suite
 	if s.clockPending(here) {
-		return m.tickDurable(here)
+		return m.expireDurable(here)
 	}
 	var batch []step
-	next := boundary{steps: here.steps, through: here.through, records: maps.Clone(here.records)}
+	next := transactionBoundary{steps: here.steps, through: here.through, records: maps.Clone(here.records)}
 	if room := here.steps > 0 && here.through < s.script[here.steps].entry.Index-1; room && r.IntN(4) == 0 {
 		next.through++
 	} else {
-		batch = s.batch(r, here.steps)
+		batch = s.nextBatch(r, here.steps)
 		next.steps += len(batch)
 		next.through = batch[len(batch)-1].entry.Index
 	}
 	changes := changeRecords(r, next.records)
-	entries, results := lend(batch)
+	entries, results := newBatchArgs(batch)
 	what := fmt.Sprintf("ApplyDurable of %d commands through index %d", len(batch), next.through)
-	s.at(what)
+	s.recordCall(what)
 	var failed error
-	err := guard(what, func() { failed = m.transaction(entries, results, next.through, changes) })
+	err := catchPanic(what, func() { failed = m.applyDurable(entries, results, next.through, changes) })
 	if failed != nil {
 		err = fmt.Errorf("%s: %w", what, failed)
 	}
@@ -177,16 +177,16 @@ func (m *subject) transact(r *rand.Rand, here boundary) (boundary, error) {
 		return next, err
 	}
 	for _, c := range changes {
-		m.spoil(c.Key)
-		m.spoil(c.Value)
+		m.poisonBytes(c.Key)
+		m.poisonBytes(c.Value)
 	}
-	if err := m.settle(what, batch, entries, results, &s.want); err != nil {
+	if err := m.checkBatchResults(what, batch, entries, results, &s.reference); err != nil {
 		return next, err
 	}
 	if len(batch) > 0 {
 		m.now = batch[len(batch)-1].entry.Time
 	}
-	next.state, err = m.state()
+	next.state, err = m.captureState()
 	return next, err
 }
 
@@ -211,7 +211,7 @@ func changeRecords(r *rand.Rand, model map[string]string) []statemachine.Record 
 }
 
 // crash reopens the machine and returns the line up to the boundary that it was found at.
-func (m *subject) crash(line []boundary, floor uint64) ([]boundary, error) {
+func (m *subject) crash(line []transactionBoundary, floor uint64) ([]transactionBoundary, error) {
 	if err := m.reopen(); err != nil {
 		return nil, err
 	}
@@ -222,7 +222,7 @@ func (m *subject) crash(line []boundary, floor uint64) ([]boundary, error) {
 	if index < floor {
 		return nil, fmt.Errorf("Load returned index %d, but it returned the higher index %d at an earlier start: a completed transaction was lost", index, floor)
 	}
-	at := slices.IndexFunc(line, func(b boundary) bool { return b.through == index })
+	at := slices.IndexFunc(line, func(b transactionBoundary) bool { return b.through == index })
 	if at < 0 {
 		return nil, fmt.Errorf("Load returned index %d, at which no transaction ended: a transaction was only partly saved", index)
 	}
@@ -233,11 +233,11 @@ func (m *subject) crash(line []boundary, floor uint64) ([]boundary, error) {
 	if found.steps > 0 {
 		m.now = m.suite.script[found.steps-1].entry.Time
 	}
-	got, err := m.state()
+	got, err := m.captureState()
 	if err != nil {
 		return nil, err
 	}
-	if err := found.state.apart(got, "Load returned index %d, but the state does not match that index", index); err != nil {
+	if err := found.state.compare(got, "Load returned index %d, but the state does not match that index", index); err != nil {
 		return nil, err
 	}
 	return line[:at+1], nil
@@ -246,7 +246,7 @@ func (m *subject) crash(line []boundary, floor uint64) ([]boundary, error) {
 // checkRestoreDurable restores over a state with records, once from a good stream and once from one that ends early,
 // and looks at what is there after a crash.
 func (s *suite) checkRestoreDurable() error {
-	from, err := s.played(len(s.script) / 3)
+	from, err := s.newSubjectAfter(len(s.script) / 3)
 	if err != nil {
 		return err
 	}
@@ -255,18 +255,18 @@ func (s *suite) checkRestoreDurable() error {
 		return nil
 	}
 	stream, err := from.snapshot()
-	if isRefused(err) {
+	if isSnapshotRefused(err) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	snapped, err := from.state()
+	snapped, err := from.captureState()
 	if err != nil {
 		return err
 	}
-	index := s.through(len(s.script) / 3)
-	snapshotAt := boundary{through: index, records: map[string]string{"of the snapshot": "1"}, state: snapped}
+	index := s.indexAfter(len(s.script) / 3)
+	snapshotAt := transactionBoundary{through: index, records: map[string]string{"of the snapshot": "1"}, state: snapped}
 	if err := s.restoreAndCrash(stream, snapshotAt, true); err != nil {
 		return err
 	}
@@ -279,24 +279,24 @@ func (s *suite) checkRestoreDurable() error {
 	return nil
 }
 
-func (s *suite) restoreAndCrash(stream []byte, to boundary, good bool) error {
+func (s *suite) restoreAndCrash(stream []byte, to transactionBoundary, good bool) error {
 	m, err := s.newSubject()
 	if err != nil {
 		return err
 	}
 	defer func() { m.close() }()
-	empty, err := m.state()
+	empty, err := m.captureState()
 	if err != nil {
 		return err
 	}
-	old := boundary{steps: 1, through: s.script[0].entry.Index, records: map[string]string{"of before": "0"}}
+	old := transactionBoundary{steps: 1, through: s.script[0].entry.Index, records: map[string]string{"of before": "0"}}
 	result := make([][]byte, 1)
-	entries, _ := lend(s.script[:1])
+	entries, _ := newBatchArgs(s.script[:1])
 	before := []statemachine.Record{{Key: []byte("of before"), Value: []byte("0")}}
-	if err := m.transaction(entries, result, old.through, before); err != nil {
+	if err := m.applyDurable(entries, result, old.through, before); err != nil {
 		return err
 	}
-	if old.state, err = m.state(); err != nil {
+	if old.state, err = m.captureState(); err != nil {
 		return err
 	}
 	records := []statemachine.Record{{Key: []byte("of the snapshot"), Value: []byte("1")}}
@@ -308,7 +308,7 @@ func (s *suite) restoreAndCrash(stream []byte, to boundary, good bool) error {
 		return fmt.Errorf("RestoreDurable returned %v, but must succeed for a complete snapshot and fail for a truncated one", failed) //nolint:errorlint // a report of what came, not a cause
 	}
 	// Not everything need be durable yet; but what is there is one of these, whole.
-	line := []boundary{{records: map[string]string{}, state: empty}, old}
+	line := []transactionBoundary{{records: map[string]string{}, state: empty}, old}
 	if good {
 		line = append(line, to)
 	}

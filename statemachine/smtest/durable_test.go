@@ -10,40 +10,40 @@ import (
 
 // disk is the storage of a vault: the last transactions are lost in a crash.
 type disk struct {
-	stable  image
+	stable  storedImage
 	crashes int
-	pending []image // after each transaction that is not durable yet
+	pending []storedImage // after each transaction that is not durable yet
 }
 
-// image is all that is stored of one index.
-type image struct {
+// storedImage is all that is stored of one index.
+type storedImage struct {
 	index   uint64
 	state   []byte
 	records map[string]string
 }
 
-// vault is a right Durable machine, kept in memory so that a crash can be played, or one with a fault of its own.
-type vault struct {
+// durableLedger is a right Durable machine, kept in memory so that a crash can be played, or one with a fault of its own.
+type durableLedger struct {
 	*ledger
-	disk  *disk
-	index uint64
-	kept  map[string]string
+	disk    *disk
+	index   uint64
+	records map[string]string
 }
 
-func newVault(fault string) *vault {
+func newDurableLedger(fault string) *durableLedger {
 	d := &disk{}
-	v := &vault{ledger: newLedger(fault), disk: d, kept: map[string]string{}}
+	v := &durableLedger{ledger: newLedger(fault), disk: d, records: map[string]string{}}
 	d.stable = v.image()
 	return v
 }
 
-func (v *vault) image() image {
-	return image{index: v.index, state: v.encode(), records: maps.Clone(v.kept)}
+func (v *durableLedger) image() storedImage {
+	return storedImage{index: v.index, state: v.encode(), records: maps.Clone(v.records)}
 }
 
 // reopen crashes v and opens its disk.
 func reopen(m statemachine.StateMachine) (statemachine.StateMachine, error) {
-	old := m.(*vault)
+	old := m.(*durableLedger)
 	d := old.disk
 	if n := len(d.pending); n > 0 {
 		switch old.fault {
@@ -56,22 +56,22 @@ func reopen(m statemachine.StateMachine) (statemachine.StateMachine, error) {
 		}
 	}
 	if d.crashes++; old.fault == "forgets what was complete" && d.crashes == 4 {
-		d.stable = newVault("").disk.stable
+		d.stable = newDurableLedger("").disk.stable
 	}
 	d.pending = nil
-	v := &vault{ledger: newLedger(old.fault), disk: d, index: d.stable.index, kept: maps.Clone(d.stable.records)}
+	v := &durableLedger{ledger: newLedger(old.fault), disk: d, index: d.stable.index, records: maps.Clone(d.stable.records)}
 	return v, v.Restore(bytes.NewReader(d.stable.state))
 }
 
-func (v *vault) Load() (uint64, []statemachine.Record, error) {
+func (v *durableLedger) Load() (uint64, []statemachine.Record, error) {
 	var records []statemachine.Record
-	for k, value := range v.kept {
+	for k, value := range v.records {
 		records = append(records, statemachine.Record{Key: []byte(k), Value: []byte(value)})
 	}
 	return v.index, records, nil
 }
 
-func (v *vault) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
+func (v *durableLedger) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
 	var records []statemachine.Record
 	if v.fault == "asks for the changes before the results" {
 		records = changes()
@@ -95,9 +95,9 @@ func (v *vault) ApplyDurable(entries []statemachine.Entry, results [][]byte, thr
 	for _, c := range records {
 		switch {
 		case c.Value != nil:
-			v.kept[string(c.Key)] = string(c.Value)
+			v.records[string(c.Key)] = string(c.Value)
 		case v.fault != "keeps deleted records":
-			delete(v.kept, string(c.Key))
+			delete(v.records, string(c.Key))
 		}
 	}
 	v.disk.pending = append(v.disk.pending, v.image())
@@ -107,17 +107,17 @@ func (v *vault) ApplyDurable(entries []statemachine.Entry, results [][]byte, thr
 	return nil
 }
 
-func (v *vault) RestoreDurable(stream io.Reader, index uint64, records []statemachine.Record) error {
+func (v *durableLedger) RestoreDurable(stream io.Reader, index uint64, records []statemachine.Record) error {
 	if v.fault == "RestoreDurable sets records first" {
-		v.kept = map[string]string{}
+		v.records = map[string]string{}
 		v.disk.stable = v.image()
 	}
 	if err := v.Restore(stream); err != nil {
 		return err
 	}
-	v.index, v.kept = index, map[string]string{}
+	v.index, v.records = index, map[string]string{}
 	for _, r := range records {
-		v.kept[string(r.Key)] = string(r.Value)
+		v.records[string(r.Key)] = string(r.Value)
 	}
 	v.disk.stable, v.disk.pending = v.image(), nil
 	return nil

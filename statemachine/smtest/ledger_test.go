@@ -21,24 +21,24 @@ import (
 // ledger is a small right machine that can be told to break one promise. A command is an operation, a key of one byte
 // and a value; 's' sets, 'e' sets until 100 ns later times the first byte of the value.
 type ledger struct {
-	fault   string
-	mu      sync.Mutex
-	values  map[byte][]byte
-	dues    map[byte]int64
-	queries int
-	buffer  []byte
-	inside  atomic.Int32 // queries, of a machine that takes one at a time and says otherwise
-	closed  bool         // a snapshot was closed without being written
-	torn    bool         // a Restore has failed
+	fault           string
+	mu              sync.Mutex
+	values          map[byte][]byte
+	dues            map[byte]int64
+	queries         int
+	buffer          []byte
+	activeQueries   atomic.Int32 // queries, of a machine that takes one at a time and says otherwise
+	closedUnwritten bool         // a snapshot was closed without being written
+	restoreFailed   bool         // a Restore has failed
 }
 
-// shared is what the machines of a broken program have in common.
-var shared = map[byte][]byte{}
+// sharedValues is what the machines of a broken program have in common.
+var sharedValues = map[byte][]byte{}
 
 func newLedger(fault string) *ledger {
 	l := &ledger{fault: fault, values: map[byte][]byte{}, dues: map[byte]int64{}}
 	if fault == "shares a variable" {
-		l.values = shared
+		l.values = sharedValues
 	}
 	return l
 }
@@ -51,7 +51,7 @@ func ledgerCommand(r *rand.Rand) []byte {
 func (l *ledger) Apply(e statemachine.Entry) []byte {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closed && l.fault == "Close without WriteTo breaks it" {
+	if l.closedUnwritten && l.fault == "Close without WriteTo breaks it" {
 		return []byte("dead")
 	}
 	c := e.Command
@@ -70,11 +70,11 @@ func (l *ledger) Apply(e statemachine.Entry) []byte {
 	if c[0] == 'e' {
 		l.dues[c[1]] = e.Time + 100*int64(c[2])
 	}
-	return l.broken(e, fmt.Appendf(nil, "%d %s", len(l.values), old))
+	return l.injectApplyFault(e, fmt.Appendf(nil, "%d %s", len(l.values), old))
 }
 
-// broken breaks the promise, if it is one of Apply's.
-func (l *ledger) broken(e statemachine.Entry, result []byte) []byte {
+// injectApplyFault breaks the promise, if it is one of Apply's.
+func (l *ledger) injectApplyFault(e statemachine.Entry, result []byte) []byte {
 	c := e.Command
 	switch l.fault {
 	case "keeps the command":
@@ -162,7 +162,7 @@ func (l *ledger) Snapshot() (statemachine.Snapshot, error) {
 		return &ledgerSnapshot{l: l, stream: l.encode(), unlock: true}, nil
 	}
 	defer l.mu.Unlock()
-	if l.torn && l.fault == "refuses after a bad Restore" {
+	if l.restoreFailed && l.fault == "refuses after a bad Restore" {
 		return nil, errors.New("ledger: restore failed; start again")
 	}
 	return &ledgerSnapshot{l: l, stream: l.encode(), live: l.fault == "snapshot is the live state"}, nil
@@ -191,7 +191,7 @@ func (s *ledgerSnapshot) Close() error {
 	}
 	if !s.written {
 		s.l.mu.Lock()
-		s.l.closed = true
+		s.l.closedUnwritten = true
 		s.l.mu.Unlock()
 	}
 	return nil
@@ -203,10 +203,10 @@ func (l *ledger) encode() []byte {
 	if l.fault == "snapshot in map order" {
 		keys = slices.Collect(maps.Keys(l.values))
 	}
-	return l.encodeOf(keys)
+	return l.encodeKeys(keys)
 }
 
-func (l *ledger) encodeOf(keys []byte) []byte {
+func (l *ledger) encodeKeys(keys []byte) []byte {
 	b := []byte{byte(len(keys))}
 	for _, k := range keys {
 		due := l.dues[k]
@@ -237,7 +237,7 @@ func (l *ledger) Restore(stream io.Reader) error {
 	}
 	values, dues, err := l.decode(b)
 	if err != nil {
-		l.torn = true
+		l.restoreFailed = true
 		if l.fault == "refuses after a bad Restore" || l.fault == "Restore leaves half behind" {
 			l.values = values
 		}
@@ -284,22 +284,22 @@ func (l *ledger) decode(b []byte) (map[byte][]byte, map[byte]int64, error) {
 	return values, dues, nil
 }
 
-// hashed is a ledger with a hash.
-type hashed struct{ *ledger }
+// hashedLedger is a ledger with a hash.
+type hashedLedger struct{ *ledger }
 
-func (h hashed) StateHash() uint64 {
+func (h hashedLedger) StateHash() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.fault == "Hash is constant" {
 		return 7
 	}
-	return uint64(crc32.ChecksumIEEE(h.encodeOf(slices.Sorted(maps.Keys(h.values)))))
+	return uint64(crc32.ChecksumIEEE(h.encodeKeys(slices.Sorted(maps.Keys(h.values)))))
 }
 
-// batched is a ledger with ApplyBatch and queries from anywhere.
-type batched struct{ *ledger }
+// batchLedger is a ledger with ApplyBatch and queries from anywhere.
+type batchLedger struct{ *ledger }
 
-func (b batched) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
+func (b batchLedger) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	for i, e := range entries {
 		switch {
 		case b.fault == "ApplyBatch skips" && i == 7:
@@ -319,16 +319,16 @@ func (b batched) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	}
 }
 
-func (b batched) ConcurrentQuery() {}
+func (b batchLedger) ConcurrentQuery() {}
 
-func (b batched) Query(q []byte) ([]byte, error) {
+func (b batchLedger) Query(q []byte) ([]byte, error) {
 	if b.fault != "concurrent queries disturb each other" {
 		return b.ledger.Query(q)
 	}
-	b.inside.Add(1)
-	defer b.inside.Add(-1)
+	b.activeQueries.Add(1)
+	defer b.activeQueries.Add(-1)
 	for range 2000 {
-		if b.inside.Load() > 1 {
+		if b.activeQueries.Load() > 1 {
 			panic("somebody else is here")
 		}
 		runtime.Gosched()

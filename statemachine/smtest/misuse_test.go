@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-func TestAFactoryOrAGeneratorThatFailsIsNamedAsWhatItIs(t *testing.T) {
+func TestBrokenFactoriesAndGeneratorsAreReported(t *testing.T) {
 	_, err := smtest.Check(nil, smtest.Options{})
 	require.ErrorContains(t, err, "factory is nil")
 	right := machines["plain"]
@@ -37,35 +37,35 @@ func TestAFactoryOrAGeneratorThatFailsIsNamedAsWhatItIs(t *testing.T) {
 	}
 }
 
-func TestAPanicIsToldWithItsPlace(t *testing.T) {
+func TestPanicIsReportedWithItsSourceLocation(t *testing.T) {
 	f := check(t, "plain", "panics on a malformed command", smtest.Options{Command: ledgerCommand}).Findings[0]
 	require.Contains(t, f.Text, "panicked, which would stop every replica: runtime error: index out of range")
 	require.Regexp(t, `, at .*ledger_test\.go:\d+$`, f.Text)
 }
 
-// leaver is a ledger that ends the goroutine that it is called on, in one of its methods.
-type leaver struct {
+// goexitLedger is a ledger that ends the goroutine that it is called on, in one of its methods.
+type goexitLedger struct {
 	*ledger
 	method string
 }
 
-func (l leaver) Apply(e statemachine.Entry) []byte {
+func (l goexitLedger) Apply(e statemachine.Entry) []byte {
 	if l.method == "Apply" {
 		runtime.Goexit()
 	}
 	return l.ledger.Apply(e)
 }
 
-func (l leaver) Snapshot() (statemachine.Snapshot, error) {
+func (l goexitLedger) Snapshot() (statemachine.Snapshot, error) {
 	if l.method == "Snapshot" {
 		runtime.Goexit()
 	}
 	return l.ledger.Snapshot()
 }
 
-func TestAMachineThatEndsItsGoroutineIsNoticedAtOnce(t *testing.T) {
+func TestGoexitInAMachineIsReportedWithoutWaitingForTheTimeout(t *testing.T) {
 	for _, method := range []string{"Apply", "Snapshot"} {
-		report, err := smtest.Check(func() statemachine.StateMachine { return leaver{newLedger(""), method} },
+		report, err := smtest.Check(func() statemachine.StateMachine { return goexitLedger{newLedger(""), method} },
 			smtest.Options{Command: ledgerCommand, Timeout: 24 * time.Hour})
 		require.NoError(t, err)
 		require.Len(t, report.Findings, 1)
@@ -74,18 +74,18 @@ func TestAMachineThatEndsItsGoroutineIsNoticedAtOnce(t *testing.T) {
 	}
 }
 
-// slow is a ledger that takes its time.
-type slow struct{ *ledger }
+// slowLedger is a ledger that takes its time.
+type slowLedger struct{ *ledger }
 
-func (s slow) Apply(e statemachine.Entry) []byte {
+func (s slowLedger) Apply(e statemachine.Entry) []byte {
 	time.Sleep(7 * time.Second)
 	return s.ledger.Apply(e)
 }
 
-func TestAMachineThatIsSlowIsNotStuck(t *testing.T) {
+func TestSlowMachineIsNotReportedAsStuck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		defer time.Sleep(time.Minute) // until what was left behind has noticed
-		report, err := smtest.Check(func() statemachine.StateMachine { return slow{newLedger("")} }, smtest.Options{Command: ledgerCommand})
+		report, err := smtest.Check(func() statemachine.StateMachine { return slowLedger{newLedger("")} }, smtest.Options{Command: ledgerCommand})
 		require.NoError(t, err)
 		require.Len(t, report.Findings, 1)
 		require.Equal(t, parts.PromiseInTime, report.Findings[0].Check)

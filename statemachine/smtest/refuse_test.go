@@ -11,31 +11,31 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// reluctant is a ledger that refuses snapshots.
-type reluctant struct {
+// refusingLedger is a ledger that refuses snapshots.
+type refusingLedger struct {
 	*ledger
 	calls  int
-	refuse func(r *reluctant) bool
+	refuse func(r *refusingLedger) bool
 }
 
-func (r *reluctant) Snapshot() (statemachine.Snapshot, error) {
+func (r *refusingLedger) Snapshot() (statemachine.Snapshot, error) {
 	if r.calls++; r.refuse(r) {
 		return nil, errors.New("later")
 	}
 	return r.ledger.Snapshot()
 }
 
-// reluctantHashed has a hash, too.
-type reluctantHashed struct{ *reluctant }
+// refusingHasher has a hash, too.
+type refusingHasher struct{ *refusingLedger }
 
-func (r reluctantHashed) StateHash() uint64 { return hashed{r.ledger}.StateHash() }
+func (r refusingHasher) StateHash() uint64 { return hashedLedger{r.ledger}.StateHash() }
 
-func reluctance(t *testing.T, withHash bool, refuse func(*reluctant) bool) *smtest.Report {
+func checkRefusingLedger(t *testing.T, withHash bool, refuse func(*refusingLedger) bool) *smtest.Report {
 	t.Helper()
 	report, err := smtest.Check(func() statemachine.StateMachine {
-		r := &reluctant{ledger: newLedger(""), refuse: refuse}
+		r := &refusingLedger{ledger: newLedger(""), refuse: refuse}
 		if withHash {
-			return reluctantHashed{r}
+			return refusingHasher{r}
 		}
 		return r
 	}, smtest.Options{Command: ledgerCommand})
@@ -45,19 +45,19 @@ func reluctance(t *testing.T, withHash bool, refuse func(*reluctant) bool) *smte
 
 func TestASnapshotMayBeRefusedIfItIsTakenLater(t *testing.T) {
 	for _, withHash := range []bool{false, true} {
-		require.NoError(t, reluctance(t, withHash, func(r *reluctant) bool { return r.calls%5 == 0 }).Err())
-		require.NoError(t, reluctance(t, withHash, func(r *reluctant) bool { return r.calls%3 > 0 }).Err())
-		require.NoError(t, reluctance(t, withHash, func(r *reluctant) bool { return len(r.values) == 0 }).Err(), "of an empty state")
+		require.NoError(t, checkRefusingLedger(t, withHash, func(r *refusingLedger) bool { return r.calls%5 == 0 }).Err())
+		require.NoError(t, checkRefusingLedger(t, withHash, func(r *refusingLedger) bool { return r.calls%3 > 0 }).Err())
+		require.NoError(t, checkRefusingLedger(t, withHash, func(r *refusingLedger) bool { return len(r.values) == 0 }).Err(), "of an empty state")
 	}
 }
 
-func TestASnapshotThatIsNeverTakenIsAFindingOfThatName(t *testing.T) {
+func TestMachineThatKeepsRefusingSnapshotsIsReported(t *testing.T) {
 	for _, withHash := range []bool{false, true} {
-		for what, refuse := range map[string]func(*reluctant) bool{
-			"ever":             func(*reluctant) bool { return true },
-			"of a large state": func(r *reluctant) bool { return len(r.values) > 2 },
+		for what, refuse := range map[string]func(*refusingLedger) bool{
+			"ever":             func(*refusingLedger) bool { return true },
+			"of a large state": func(r *refusingLedger) bool { return len(r.values) > 2 },
 		} {
-			report := reluctance(t, withHash, refuse)
+			report := checkRefusingLedger(t, withHash, refuse)
 			require.NotEmpty(t, report.Findings, what)
 			require.Equal(t, parts.PromiseSnapshot, report.Findings[0].Check, what)
 			require.Contains(t, report.Findings[0].Text, "Snapshot returned an error on every attempt: later")
@@ -66,7 +66,7 @@ func TestASnapshotThatIsNeverTakenIsAFindingOfThatName(t *testing.T) {
 	}
 }
 
-func TestFindingsHaveTheNameOfTheirPromise(t *testing.T) {
+func TestFindingsNameTheBrokenRule(t *testing.T) {
 	for fault, check := range map[string]string{
 		"changes the command":           "bytes are borrowed and given away as documented",
 		"is still due":                  "Expire clears every timer that is due",

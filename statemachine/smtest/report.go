@@ -84,8 +84,8 @@ func (c Command) String() string {
 
 // How many commands of a script String shows: those at its end, where runs part, and a few at its beginning.
 const (
-	scriptFirst = 4
-	scriptLast  = 16
+	shownFirstCommands = 4
+	shownLastCommands  = 16
 )
 
 // String returns a short description of the finding, without the event trace in Story.
@@ -96,14 +96,14 @@ func (f *Finding) String() string {
 		fmt.Fprintf(&b, "\n  hashes %s and %s", f.Hashes[0], f.Hashes[1])
 	}
 	if len(f.Script) > 0 {
-		fmt.Fprintf(&b, "\n  seen with %s:", count(len(f.Script), "command"))
-		left := len(f.Script) - scriptFirst - scriptLast
+		fmt.Fprintf(&b, "\n  seen with %s:", formatCount(len(f.Script), "command"))
+		left := len(f.Script) - shownFirstCommands - shownLastCommands
 		for i, c := range f.Script {
 			switch {
-			case left <= 0 || i < scriptFirst || i >= scriptFirst+left:
+			case left <= 0 || i < shownFirstCommands || i >= shownFirstCommands+left:
 				fmt.Fprintf(&b, "\n    %s", c)
-			case i == scriptFirst:
-				fmt.Fprintf(&b, "\n    … %s omitted: the finding's Script has all of them", count(left, "more command"))
+			case i == shownFirstCommands:
+				fmt.Fprintf(&b, "\n    … %s omitted: the finding's Script has all of them", formatCount(left, "more command"))
 			}
 		}
 	}
@@ -113,52 +113,52 @@ func (f *Finding) String() string {
 	return b.String()
 }
 
-func count(n int, what string) string {
+func formatCount(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
 	}
 	return fmt.Sprintf("%d %ss", n, what)
 }
 
-// located is an error that happened at a command, with the two states that differ if it is about that. Its text is the
+// stepError is an error that happened at a command, with the two states that differ if it is about that. Its text is the
 // error's.
-type located struct {
+type stepError struct {
 	step   step
 	hashes []string
 	err    error
 }
 
-func (l *located) Error() string { return l.err.Error() }
-func (l *located) Unwrap() error { return l.err }
+func (l *stepError) Error() string { return l.err.Error() }
+func (l *stepError) Unwrap() error { return l.err }
 
-// here says that an error happened at this command. What is inside and says more precisely where stays.
-func (s step) here(err error) error {
-	var inner *located
+// wrapError says that an error happened at this command. What is inside and says more precisely where stays.
+func (s step) wrapError(err error) error {
+	var inner *stepError
 	if err == nil || errors.As(err, &inner) {
 		return err
 	}
-	return &located{step: s, err: err}
+	return &stepError{step: s, err: err}
 }
 
-// parted is an error about two states after this command, or about the results of it.
-func (s step) parted(err error, a, b state) error {
-	return &located{step: s, err: err, hashes: hashesOf(a, b)}
+// divergenceError is an error about two states after this command, or about the results of it.
+func (s step) divergenceError(err error, a, b state) error {
+	return &stepError{step: s, err: err, hashes: differingHashes(a, b)}
 }
 
-// apart is an error about two states that no single command is to blame for.
-type apart struct {
+// divergedStatesError is an error about two states that no single command is to blame for.
+type divergedStatesError struct {
 	hashes []string
 	err    error
 }
 
-func (a *apart) Error() string { return a.err.Error() }
-func (a *apart) Unwrap() error { return a.err }
+func (a *divergedStatesError) Error() string { return a.err.Error() }
+func (a *divergedStatesError) Unwrap() error { return a.err }
 
-// finding describes an error of a check.
-func (s *suite) finding(c check, err error) Finding {
-	f := Finding{Check: c.promise(err), Text: err.Error(), Repeat: fmt.Sprintf("smtest.Options{Seed: %d}", s.options.Seed)}
-	var at *located
-	var between *apart
+// buildFinding describes an error of a check.
+func (s *suite) buildFinding(c check, err error) Finding {
+	f := Finding{Check: c.brokenRule(err), Text: err.Error(), Repeat: fmt.Sprintf("smtest.Options{Seed: %d}", s.options.Seed)}
+	var at *stepError
+	var between *divergedStatesError
 	switch {
 	case errors.As(err, &at):
 		command := at.step.command()
@@ -166,7 +166,7 @@ func (s *suite) finding(c check, err error) Finding {
 	case errors.As(err, &between):
 		f.Hashes = between.hashes
 	}
-	if !c.whole && !isStuck(err) && f.Check != parts.PromiseFactory {
+	if !c.needsWholeScript && !isUnfinished(err) && f.Check != parts.PromiseFactory {
 		for _, st := range s.script {
 			f.Script = append(f.Script, st.command())
 		}

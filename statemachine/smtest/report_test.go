@@ -22,7 +22,7 @@ func check(t *testing.T, kind, fault string, o smtest.Options) *smtest.Report {
 	return report
 }
 
-func TestAFindingNamesTheCommandAndBothHashesAndIsSeenWithFewCommands(t *testing.T) {
+func TestFindingHasTheCommandBothHashesAndAShortScript(t *testing.T) {
 	o := smtest.Options{Command: ledgerCommand}
 	for _, kind := range []string{"plain", "hashed"} {
 		report := check(t, kind, "random state", o)
@@ -41,7 +41,7 @@ func TestAFindingNamesTheCommandAndBothHashesAndIsSeenWithFewCommands(t *testing
 	}
 }
 
-func TestScriptsThatNeedTwoCommandsKeepTwo(t *testing.T) {
+func TestShrinkingKeepsBothCommandsThatAFailureNeeds(t *testing.T) {
 	f := check(t, "plain", "uses a result's bytes again", smtest.Options{Command: ledgerCommand}).Findings[0]
 	require.Len(t, f.Script, 2)
 	for i, c := range f.Script {
@@ -61,7 +61,7 @@ func TestACommandThatCanBePrintedIsShownAsText(t *testing.T) {
 	require.Equal(t, "7075742061", smtest.NewCommand(0, statemachine.Entry{Command: []byte("put a")}).Hex)
 }
 
-func TestExamplesAreEnoughToFindWhatGeneratedCommandsFind(t *testing.T) {
+func TestExampleCommandsFindBugsWithoutAGenerator(t *testing.T) {
 	o := smtest.Options{Examples: [][]byte{[]byte("sa1"), []byte("sb2"), []byte("ec\x013"), []byte("sd44")}}
 	report := check(t, "plain", "", o)
 	require.Empty(t, report.Findings)
@@ -70,12 +70,12 @@ func TestExamplesAreEnoughToFindWhatGeneratedCommandsFind(t *testing.T) {
 	require.NotEmpty(t, check(t, "plain", "snapshot is the live state", o).Findings)
 }
 
-func TestRandomBytesSayThatTheyAreNotEnough(t *testing.T) {
+func TestReportWarnsIfCommandsAreOnlyRandomBytes(t *testing.T) {
 	report := check(t, "plain", "", smtest.Options{})
 	require.Contains(t, report.Unchecked[0], "used only random bytes")
 }
 
-func TestSnapshotsThatVaryAreAcceptedWhereTheOptionsSaySo(t *testing.T) {
+func TestSnapshotsVaryOptionAcceptsDifferingSnapshotBytes(t *testing.T) {
 	o := smtest.Options{Command: ledgerCommand}
 	require.Contains(t, check(t, "plain", "snapshot in map order", o).Findings[0].Text, "set SnapshotsVary")
 	o.SnapshotsVary = true
@@ -85,7 +85,7 @@ func TestSnapshotsThatVaryAreAcceptedWhereTheOptionsSaySo(t *testing.T) {
 	require.Contains(t, report.Unchecked[0], "differences in state that no result reveals")
 }
 
-func TestAnswersToQueriesStandForAStateThatCannotBeComparedOtherwise(t *testing.T) {
+func TestStatesAreComparedByQueriesIfSnapshotsVary(t *testing.T) {
 	o := smtest.Options{
 		Command: ledgerCommand, SnapshotsVary: true,
 		QueryExamples: [][]byte{[]byte("qa"), []byte("qb"), []byte("q\x00"), []byte("qe"), []byte("qf")},
@@ -105,13 +105,13 @@ func TestAReportCanBeWrittenAsJSON(t *testing.T) {
 	require.NotEmpty(t, back.Findings[0].Script[0].Hex)
 }
 
-// blindfold is a ledger whose hash sees how many values there are and nothing else.
-type blindfold struct{ *ledger }
+// partialHashLedger is a ledger whose hash sees how many values there are and nothing else.
+type partialHashLedger struct{ *ledger }
 
-func (b blindfold) StateHash() uint64 { return uint64(len(b.values)) }
+func (b partialHashLedger) StateHash() uint64 { return uint64(len(b.values)) }
 
-func TestAHashThatDoesNotSeeAllIsTold(t *testing.T) {
-	report, err := smtest.Check(func() statemachine.StateMachine { return blindfold{newLedger("")} }, smtest.Options{Command: ledgerCommand})
+func TestHashThatOmitsPartOfTheStateIsReported(t *testing.T) {
+	report, err := smtest.Check(func() statemachine.StateMachine { return partialHashLedger{newLedger("")} }, smtest.Options{Command: ledgerCommand})
 	require.NoError(t, err)
 	require.Empty(t, report.Findings)
 	require.Len(t, report.Unchecked, 1)
@@ -124,43 +124,45 @@ func TestTheFinalHashIsTheSameInEveryProcess(t *testing.T) {
 	require.Empty(t, check(t, "plain", "", smtest.Options{Command: ledgerCommand, SnapshotsVary: true}).Final)
 }
 
-// secondhand is a ledger that leaves everything out of the snapshots of a machine that was restored itself and has gone on.
-type secondhand struct {
-	hashed
-	restored, gone bool
+// badAfterRestoreLedger is a ledger that leaves everything out of the snapshots of a machine that was restored itself and has gone on.
+type badAfterRestoreLedger struct {
+	hashedLedger
+	restored, appliedSinceRestore bool
 }
 
-func (s *secondhand) Apply(e statemachine.Entry) []byte {
-	s.gone = s.restored
-	return s.hashed.Apply(e)
+func (s *badAfterRestoreLedger) Apply(e statemachine.Entry) []byte {
+	s.appliedSinceRestore = s.restored
+	return s.hashedLedger.Apply(e)
 }
 
-func (s *secondhand) Restore(r io.Reader) error {
+func (s *badAfterRestoreLedger) Restore(r io.Reader) error {
 	s.restored = true
-	return s.hashed.Restore(r)
+	return s.hashedLedger.Restore(r)
 }
 
-func (s *secondhand) Snapshot() (statemachine.Snapshot, error) {
-	if s.gone {
+func (s *badAfterRestoreLedger) Snapshot() (statemachine.Snapshot, error) {
+	if s.appliedSinceRestore {
 		return newLedger("").Snapshot()
 	}
-	return s.hashed.Snapshot()
+	return s.hashedLedger.Snapshot()
 }
 
 func TestSnapshotsOfRestoredMachinesAreRestoredToo(t *testing.T) {
-	report, err := smtest.Check(func() statemachine.StateMachine { return &secondhand{hashed: hashed{newLedger("")}} }, smtest.Options{Command: ledgerCommand})
+	report, err := smtest.Check(func() statemachine.StateMachine {
+		return &badAfterRestoreLedger{hashedLedger: hashedLedger{newLedger("")}}
+	}, smtest.Options{Command: ledgerCommand})
 	require.NoError(t, err)
 	require.NotEmpty(t, report.Findings)
 	require.Contains(t, report.Findings[0].Text, "after two restores, with commands between them")
 }
 
-// silent is a ledger that answers nothing.
-type silent struct{ *ledger }
+// failingQueryLedger is a ledger that answers nothing.
+type failingQueryLedger struct{ *ledger }
 
-func (silent) Query([]byte) ([]byte, error) { return nil, errors.New("a str is no bytes") }
+func (failingQueryLedger) Query([]byte) ([]byte, error) { return nil, errors.New("a str is no bytes") }
 
-func TestQueriesThatAreNeverAnsweredAreTold(t *testing.T) {
-	report, err := smtest.Check(func() statemachine.StateMachine { return silent{newLedger("")} }, smtest.Options{Command: ledgerCommand})
+func TestAlwaysFailingQueriesAreListedAsUnchecked(t *testing.T) {
+	report, err := smtest.Check(func() statemachine.StateMachine { return failingQueryLedger{newLedger("")} }, smtest.Options{Command: ledgerCommand})
 	require.NoError(t, err)
 	require.Empty(t, report.Findings)
 	require.Len(t, report.Unchecked, 1)

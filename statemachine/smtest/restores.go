@@ -22,19 +22,19 @@ func (s *suite) restoreDamaged() error {
 	if m.durable != nil {
 		return nil // A storage for each command would take long.
 	}
-	all, until := slices.Concat(s.script, s.cuts), time.Now().Add(s.options.Timeout/4)
+	all, until := slices.Concat(s.script, s.damagedSteps), time.Now().Add(s.options.Timeout/4)
 	for i := range all {
 		st := all[i]
 		st.number, st.entry.Index = i, uint64(4+4*i) // with room for a clock entry, and for the command once more
 		if _, err = m.apply(st); err == nil {
-			_, err = m.tick(st)
+			_, err = m.expireIfDue(st)
 		}
 		if err == nil && st.damage != "" && time.Now().Before(until) {
 			err = s.restoreAndRepeat(m, st)
 		}
 		if err != nil {
-			s.script, s.broken = all[:i+1], spot{part: "damaged"}
-			return all[i].here(fmt.Errorf("after executing %s, restoring a snapshot and executing the command again: %w", all[i], err))
+			s.script, s.failedAt = all[:i+1], failurePoint{part: "damaged"}
+			return all[i].wrapError(fmt.Errorf("after executing %s, restoring a snapshot and executing the command again: %w", all[i], err))
 		}
 	}
 	return nil
@@ -43,7 +43,7 @@ func (s *suite) restoreDamaged() error {
 // restoreAndRepeat restores a new machine from a snapshot of m, which has executed st last, and executes st again on both.
 func (s *suite) restoreAndRepeat(m *subject, st step) error {
 	stream, err := m.snapshot()
-	if isRefused(err) {
+	if isSnapshotRefused(err) {
 		return nil
 	}
 	if err != nil {
@@ -66,12 +66,12 @@ func (s *suite) restoreAndRepeat(m *subject, st step) error {
 		if results[i], err = of.apply(st); err != nil {
 			return err
 		}
-		if states[i], err = of.state(); err != nil {
+		if states[i], err = of.captureState(); err != nil {
 			return err
 		}
 	}
 	if !bytes.Equal(results[0], results[1]) {
-		return st.parted(fmt.Errorf("its result is %s, but in a run without the restore it is %s", parts.Shown(results[1]), parts.Shown(results[0])), states[0], states[1])
+		return st.divergenceError(fmt.Errorf("its result is %s, but in a run without the restore it is %s", parts.Shown(results[1]), parts.Shown(results[0])), states[0], states[1])
 	}
-	return states[0].apart(states[1], "restoring the snapshot leads to a different state")
+	return states[0].compare(states[1], "restoring the snapshot leads to a different state")
 }

@@ -13,23 +13,23 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// words counts them, and keeps them as JSON, in which what is no text is not what it was.
-type words map[string]int
+// wordCounter counts them, and keeps them as JSON, in which what is no text is not what it was.
+type wordCounter map[string]int
 
-func (w words) Apply(e statemachine.Entry) []byte {
+func (w wordCounter) Apply(e statemachine.Entry) []byte {
 	w[string(e.Command)]++
 	return fmt.Append(nil, w[string(e.Command)])
 }
 
-func (w words) Query(q []byte) ([]byte, error) { return fmt.Append(nil, w[string(q)]), nil }
+func (w wordCounter) Query(q []byte) ([]byte, error) { return fmt.Append(nil, w[string(q)]), nil }
 
-func (w words) Snapshot() (statemachine.Snapshot, error) {
+func (w wordCounter) Snapshot() (statemachine.Snapshot, error) {
 	b, err := json.Marshal(w)
 	return statemachine.Encoded(b), err
 }
 
-func (w words) Restore(r io.Reader) error {
-	restored := words{}
+func (w wordCounter) Restore(r io.Reader) error {
+	restored := wordCounter{}
 	if err := json.NewDecoder(r).Decode(&restored); err != nil {
 		return err
 	}
@@ -40,9 +40,9 @@ func (w words) Restore(r io.Reader) error {
 	return nil
 }
 
-func TestWhatASnapshotCannotHoldIsFoundByDamagedCommands(t *testing.T) {
+func TestDamagedCommandsExposeALossySnapshotFormat(t *testing.T) {
 	for seed := range uint64(20) {
-		report, err := smtest.Check(func() statemachine.StateMachine { return words{} }, smtest.Options{
+		report, err := smtest.Check(func() statemachine.StateMachine { return wordCounter{} }, smtest.Options{
 			Command:            func(r *rand.Rand) []byte { return fmt.Appendf(nil, "word %d", r.IntN(30)) },
 			SnapshotsUnchecked: true, Seed: seed + 1, Commands: 50,
 		})

@@ -11,10 +11,10 @@ import (
 
 // step is one command of the script.
 type step struct {
-	number int
-	entry  statemachine.Entry
-	damage string // how the command was damaged, if it was
-	sound  []byte // what it was before
+	number   int
+	entry    statemachine.Entry
+	damage   string // how the command was damaged, if it was
+	original []byte // what it was before
 }
 
 func (s step) String() string {
@@ -47,7 +47,7 @@ func newScript(o Options) []step {
 		entry.Command = bytes.Clone(o.command(r))
 		steps[i] = step{number: i, entry: entry}
 		if r.IntN(10) == 0 {
-			steps[i].sound = entry.Command
+			steps[i].original = entry.Command
 			steps[i].entry.Command, steps[i].damage = parts.Damage(r, entry.Command)
 		}
 	}
@@ -62,7 +62,7 @@ func (o Options) command(r *rand.Rand) []byte {
 	case o.Command != nil:
 		return parts.Generate("Command", o.Command, r)
 	case len(o.Examples) > 0:
-		return likeOne(r, o.Examples)
+		return mixExamples(r, o.Examples)
 	}
 	return parts.RandomBytes(r, 33)
 }
@@ -72,13 +72,13 @@ func (o Options) query(r *rand.Rand) []byte {
 	case o.Query != nil:
 		return parts.Generate("Query", o.Query, r)
 	case len(o.QueryExamples) > 0:
-		return likeOne(r, o.QueryExamples)
+		return mixExamples(r, o.QueryExamples)
 	}
 	return o.command(r)
 }
 
-// likeOne returns one of the examples, or, one time in three, the beginning of one with the end of another.
-func likeOne(r *rand.Rand, examples [][]byte) []byte {
+// mixExamples returns one of the examples, or, one time in three, the beginning of one with the end of another.
+func mixExamples(r *rand.Rand, examples [][]byte) []byte {
 	one := examples[r.IntN(len(examples))]
 	if r.IntN(3) > 0 {
 		return one

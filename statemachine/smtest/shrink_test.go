@@ -12,10 +12,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// umpire calls the fourth strike out. Its snapshots forget the third.
-type umpire struct{ strikes, others int }
+// strikeCounter calls the fourth strike out. Its snapshots forget the third.
+type strikeCounter struct{ strikes, others int }
 
-func (u *umpire) Apply(e statemachine.Entry) []byte {
+func (u *strikeCounter) Apply(e statemachine.Entry) []byte {
 	if string(e.Command) != "strike" {
 		u.others++
 		return []byte("ball")
@@ -26,14 +26,14 @@ func (u *umpire) Apply(e statemachine.Entry) []byte {
 	return []byte("strike")
 }
 
-func (u *umpire) Query([]byte) ([]byte, error) { return nil, nil }
+func (u *strikeCounter) Query([]byte) ([]byte, error) { return nil, nil }
 
-func (u *umpire) Snapshot() (statemachine.Snapshot, error) {
+func (u *strikeCounter) Snapshot() (statemachine.Snapshot, error) {
 	return statemachine.Encoded(fmt.Appendf(nil, "%d %d.", min(u.strikes, 2), u.others)), nil
 }
 
-func (u *umpire) Restore(r io.Reader) error {
-	var restored umpire
+func (u *strikeCounter) Restore(r io.Reader) error {
+	var restored strikeCounter
 	if _, err := fmt.Fscanf(r, "%d %d.", &restored.strikes, &restored.others); err != nil {
 		return err
 	}
@@ -41,10 +41,10 @@ func (u *umpire) Restore(r io.Reader) error {
 	return nil
 }
 
-func TestNoCommandStaysOnlyToKeepTheSnapshotInItsPlace(t *testing.T) {
+func TestShrinkingMovesTheSnapshotPointWhenItRemovesCommands(t *testing.T) {
 	found := 0
 	for seed := range uint64(10) {
-		report, err := smtest.Check(func() statemachine.StateMachine { return &umpire{} }, smtest.Options{
+		report, err := smtest.Check(func() statemachine.StateMachine { return &strikeCounter{} }, smtest.Options{
 			Command: func(r *rand.Rand) []byte {
 				if r.IntN(50) == 0 {
 					return []byte("strike")

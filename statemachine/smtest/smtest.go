@@ -106,24 +106,24 @@ func (o Options) withDefaults() Options {
 
 // check is one promise. first ones are those without which the others would only say the same again.
 type check struct {
-	name  string
-	first bool
-	run   func(*suite) error
-	whole bool // it is about all commands together, so that fewer of them say nothing
+	name             string
+	prerequisite     bool
+	run              func(*suite) error
+	needsWholeScript bool // it is about all commands together, so that fewer of them say nothing
 }
 
 var checks = []check{
-	{"every command is executed", true, (*suite).checkRecord, false},
+	{"every command is executed", true, (*suite).checkReferenceRun, false},
 	{"the same commands give the same results and state", true, (*suite).checkDeterminism, false},
 	{"Snapshot changes nothing", true, (*suite).checkSnapshotEffect, false},
 	{"bytes are borrowed and given away as documented", true, (*suite).checkBytes, false},
 	{"commands do something", true, (*suite).checkEffect, true},
 	{"Hash tells states apart", false, (*suite).checkHash, true},
 	{"a restored snapshot equals replay", false, (*suite).checkRestore, false},
-	{"a snapshot is the state when it was captured", false, (*suite).checkSnapshotBesideApply, false},
+	{"a snapshot is the state when it was captured", false, (*suite).checkSnapshotIsolation, false},
 	{"a snapshot can be closed without being written", false, (*suite).checkSnapshotClose, false},
 	{"a snapshot that cannot be written is an error", false, (*suite).checkSnapshotWriter, false},
-	{"a damaged snapshot is an error", false, (*suite).checkDamage, false},
+	{"a damaged snapshot is an error", false, (*suite).checkDamagedSnapshots, false},
 	{"Query changes nothing", false, (*suite).checkQuery, false},
 	{"Expire clears every timer that is due", false, (*suite).checkSchedule, false},
 	{"ApplyBatch equals Apply", false, (*suite).checkBatch, false},
@@ -161,10 +161,10 @@ func Check(factory func() statemachine.StateMachine, options Options) (*Report, 
 	}
 	options = options.withDefaults()
 	report := &Report{Commands: options.Commands}
-	s := &suite{factory: factory, options: options, watch: new(stopwatch)}
+	s := &suite{factory: factory, options: options, watchdog: new(callWatchdog)}
 	err := parts.Generated(func() {
 		s.script = newScript(options)
-		s.cuts = newCuts(s.script)
+		s.damagedSteps = newDamagedSteps(s.script)
 		s.queries = newQueries(options, queriesMax)
 	})
 	if err != nil {
@@ -176,48 +176,48 @@ func Check(factory func() statemachine.StateMachine, options Options) (*Report, 
 			options.Pass()
 		}
 		report.Checks++
-		err := s.inTime(c)
+		err := s.runWithTimeout(c)
 		if err == nil {
 			continue
 		}
 		report.Findings = append(report.Findings, s.shrink(c, err))
-		s.script, s.broken = script, spot{}
+		s.script, s.failedAt = script, failurePoint{}
 		if errors.Is(err, errSlow) {
 			report.Unchecked = append(report.Unchecked, "the remaining rules: Options.Timeout was exceeded")
 			break
 		}
-		if c.first {
+		if c.prerequisite {
 			report.Unchecked = append(report.Unchecked, "the other rules: they depend on the rule that failed")
 			break
 		}
 	}
-	if sum, ok := s.want.final.fingerprint(); ok {
+	if sum, ok := s.reference.final.fingerprint(); ok {
 		report.Final = fmt.Sprintf("%016x", sum)
 	}
-	report.Unchecked = append(report.Unchecked, s.unchecked()...)
+	report.Unchecked = append(report.Unchecked, s.listUnchecked()...)
 	return report, nil
 }
 
 // suite is one call of Run.
 type suite struct {
-	factory   func() statemachine.StateMachine
-	options   Options
-	script    []step
-	cuts      []step // damaged commands that follow it, once
-	queries   [][]byte
-	thorough  bool         // compare states after every command, whatever that takes
-	shrinking bool         // something was found: risk nothing for it
-	empty     state        // of a new machine
-	want      recording    // of the first run, which the others are held against
-	blind     string       // what StateHash was found not to see
-	broken    spot         // where the latest failure was, if there is a place
-	asked     answers      // what came of queries
-	watch     *stopwatch   // on the calls
-	refusals  atomic.Int64 // snapshots that were refused, since one was taken
+	factory           func() statemachine.StateMachine
+	options           Options
+	script            []step
+	damagedSteps      []step // damaged commands that follow it, once
+	queries           [][]byte
+	comparesEveryStep bool          // compare states after every command, whatever that takes
+	shrinking         bool          // something was found: risk nothing for it
+	emptyState        state         // of a new machine
+	reference         recording     // of the first run, which the others are held against
+	hashBlindSpot     string        // what StateHash was found not to see
+	failedAt          failurePoint  // where the latest failure was, if there is a place
+	queryStats        queryStats    // what came of queries
+	watchdog          *callWatchdog // on the calls
+	refusedSnapshots  atomic.Int64  // snapshots that were refused, since one was taken
 }
 
-// unchecked says what these options and this machine leave out.
-func (s *suite) unchecked() (list []string) {
+// listUnchecked says what these options and this machine leave out.
+func (s *suite) listUnchecked() (list []string) {
 	o := s.options
 	switch {
 	case o.Command != nil:
@@ -226,13 +226,13 @@ func (s *suite) unchecked() (list []string) {
 	default:
 		list = append(list, "valid commands: the check used only random bytes; provide Options.Command or Options.Examples")
 	}
-	if s.blind != "" {
-		list = append(list, s.blind)
+	if s.hashBlindSpot != "" {
+		list = append(list, s.hashBlindSpot)
 	}
-	if what := s.asked.missing(); what != "" {
+	if what := s.queryStats.uncheckedNote(); what != "" {
 		list = append(list, what)
 	}
-	if o.SnapshotsVary && !s.empty.hashed {
+	if o.SnapshotsVary && !s.emptyState.hasHash {
 		if o.Query == nil && o.QueryExamples == nil {
 			list = append(list, "differences in state that no result reveals: to detect them, implement statemachine.Hasher, or provide Options.Query")
 		} else {

@@ -17,16 +17,16 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// transcript is a T that keeps what it is told.
-type transcript struct{ errors, logs []string }
+// recordingT is a T that keeps what it is told.
+type recordingT struct{ errors, logs []string }
 
-func (t *transcript) Helper() {}
+func (t *recordingT) Helper() {}
 
-func (t *transcript) Errorf(format string, args ...any) {
+func (t *recordingT) Errorf(format string, args ...any) {
 	t.errors = append(t.errors, fmt.Sprintf(format, args...))
 }
 
-func (t *transcript) Logf(format string, args ...any) {
+func (t *recordingT) Logf(format string, args ...any) {
 	t.logs = append(t.logs, fmt.Sprintf(format, args...))
 }
 
@@ -42,12 +42,12 @@ func options() smtest.Options {
 // machines are the kinds of machine that the suite tells apart.
 var machines = map[string]func(fault string) statemachine.StateMachine{
 	"plain":   func(fault string) statemachine.StateMachine { return newLedger(fault) },
-	"hashed":  func(fault string) statemachine.StateMachine { return hashed{newLedger(fault)} },
-	"batched": func(fault string) statemachine.StateMachine { return batched{newLedger(fault)} },
-	"durable": func(fault string) statemachine.StateMachine { return newVault(fault) },
+	"hashed":  func(fault string) statemachine.StateMachine { return hashedLedger{newLedger(fault)} },
+	"batched": func(fault string) statemachine.StateMachine { return batchLedger{newLedger(fault)} },
+	"durable": func(fault string) statemachine.StateMachine { return newDurableLedger(fault) },
 }
 
-func run(t *testing.T, kind, fault string, o smtest.Options) (told transcript) {
+func run(t *testing.T, kind, fault string, o smtest.Options) (told recordingT) {
 	t.Helper()
 	if fault == "holds its lock until Close" {
 		// What waits for a mutex waits for ever, and a bubble waits with it.
@@ -61,7 +61,7 @@ func run(t *testing.T, kind, fault string, o smtest.Options) (told transcript) {
 	return told
 }
 
-func TestRightMachinesPass(t *testing.T) {
+func TestCorrectMachinesPass(t *testing.T) {
 	for kind := range machines {
 		for seed := range uint64(5) {
 			o := options()
@@ -72,7 +72,7 @@ func TestRightMachinesPass(t *testing.T) {
 	}
 }
 
-func TestMachinesThatMaySurprisePass(t *testing.T) {
+func TestUnusualButCorrectMachinesPass(t *testing.T) {
 	for _, kind := range []string{"plain", "hashed"} {
 		require.Empty(t, run(t, kind, "refuses after a bad Restore", options()).errors)
 	}
@@ -137,7 +137,7 @@ func TestBrokenMachinesAreCaughtByName(t *testing.T) {
 		{"durable", "RestoreDurable sets records first", "from a truncated stream|want map[]"},
 	} {
 		t.Run(c.kind+" "+c.fault, func(t *testing.T) {
-			clear(shared)
+			clear(sharedValues)
 			told := run(t, c.kind, c.fault, options())
 			require.NotEmpty(t, told.errors)
 			all := strings.Join(told.errors, "\n")
@@ -152,7 +152,7 @@ func TestBrokenMachinesAreCaughtByName(t *testing.T) {
 	}
 }
 
-func TestOptionThatIsSetIsNotAdvised(t *testing.T) {
+func TestFindingDoesNotRecommendAnOptionThatIsAlreadySet(t *testing.T) {
 	o := options()
 	o.SnapshotsUnchecked = true
 	told := strings.Join(run(t, "plain", "Restore does not notice the end", o).errors, "\n")
@@ -174,7 +174,7 @@ func TestCommandsThatChangeNothingAreAnError(t *testing.T) {
 	require.Contains(t, told.errors[0], "commands do something: none of 20 commands changed the state")
 }
 
-func TestOptionsThatCannotBeAreAnError(t *testing.T) {
+func TestInvalidOptionsAreRejected(t *testing.T) {
 	told := run(t, "plain", "", smtest.Options{Commands: -1})
 	require.Len(t, told.errors, 1)
 	require.Contains(t, told.errors[0], "must not be negative")
@@ -194,7 +194,7 @@ func TestSameSeedMakesTheSameRun(t *testing.T) {
 	require.Equal(t, logs[0], logs[1])
 }
 
-func TestSuiteServesOutsideGoTest(t *testing.T) {
+func TestPackageDoesNotImportTesting(t *testing.T) {
 	files, err := filepath.Glob("*.go")
 	require.NoError(t, err)
 	seen := 0

@@ -13,29 +13,29 @@ import (
 // state is what two machines must agree on: the hash if they are Hashers, otherwise the bytes of a snapshot or, where those
 // may vary, answers to queries; and when something falls due.
 type state struct {
-	hash   uint64
-	hashed bool
-	stream []byte
-	sum    uint64 // of a snapshot, where its bytes are too many to keep
-	summed bool
+	hash            uint64
+	hasHash         bool
+	snapshot        []byte
+	snapshotHash    uint64 // of a snapshot, where its bytes are too many to keep
+	hasSnapshotHash bool
 
 	answers []string // to queries
 
-	refused error // why there is none of these: it is not known then
+	snapshotErr error // why there is none of these: it is not known then
 
 	due    int64
 	hasDue bool
 }
 
-func (m *subject) state() (state, error) {
-	s, err := m.cheapState()
+func (m *subject) captureState() (state, error) {
+	s, err := m.stepState()
 	switch {
-	case err != nil || s.hashed:
+	case err != nil || s.hasHash:
 	case m.suite.options.SnapshotsVary:
-		s.answers, err = m.answers()
+		s.answers, err = m.queryAnswers()
 	default:
-		if s.stream, err = m.snapshot(); isRefused(err) {
-			s.refused, err = err, nil
+		if s.snapshot, err = m.snapshot(); isSnapshotRefused(err) {
+			s.snapshotErr, err = err, nil
 		}
 	}
 	return s, err
@@ -43,23 +43,23 @@ func (m *subject) state() (state, error) {
 
 // finalState is state where a snapshot has to be had, as no command follows after which it could be tried again.
 func (m *subject) finalState() (state, error) {
-	s, err := m.state()
+	s, err := m.captureState()
 	if err == nil {
-		err = s.refused
+		err = s.snapshotErr
 	}
 	return s, err
 }
 
-// answersMax is how many queries tell two states apart where nothing else can.
-const answersMax = 40
+// comparisonQueries is how many queries tell two states apart where nothing else can.
+const comparisonQueries = 40
 
-func (m *subject) answers() ([]string, error) {
+func (m *subject) queryAnswers() ([]string, error) {
 	o := m.suite.options
 	if o.Query == nil && o.QueryExamples == nil {
 		return nil, nil
 	}
 	var all []string
-	for _, q := range m.suite.queries[:answersMax] {
+	for _, q := range m.suite.queries[:comparisonQueries] {
 		result, failed, err := m.query(q)
 		if err != nil {
 			return nil, err
@@ -69,37 +69,37 @@ func (m *subject) answers() ([]string, error) {
 	return all, nil
 }
 
-// cheapState is what is asked after every command: without a Hasher only when something falls due, except in the two
+// stepState is what is asked after every command: without a Hasher only when something falls due, except in the two
 // runs that are to find the first difference, and where a difference is looked for.
-func (m *subject) cheapState() (s state, err error) {
+func (m *subject) stepState() (s state, err error) {
 	if hasher, ok := m.machine.(statemachine.Hasher); ok {
-		m.suite.at("StateHash")
-		s.hashed = true
-		if err := guard("StateHash", func() { s.hash = hasher.StateHash() }); err != nil {
+		m.suite.recordCall("StateHash")
+		s.hasHash = true
+		if err := catchPanic("StateHash", func() { s.hash = hasher.StateHash() }); err != nil {
 			return s, err
 		}
 	}
-	if m.snaps {
-		if _, err := m.snapshot(); err != nil && !isRefused(err) {
+	if m.takesExtraSnapshots {
+		if _, err := m.snapshot(); err != nil && !isSnapshotRefused(err) {
 			return s, err
 		}
 	}
-	if !s.hashed && (m.watched || m.suite.thorough) && !m.suite.options.SnapshotsVary {
+	if !s.hasHash && (m.capturesEveryState || m.suite.comparesEveryStep) && !m.suite.options.SnapshotsVary {
 		stream, err := m.snapshot()
 		switch {
-		case isRefused(err):
-			s.refused = err
+		case isSnapshotRefused(err):
+			s.snapshotErr = err
 		case err != nil:
 			return s, err
 		default:
-			s.sum, s.summed = sumOf(stream), true
+			s.snapshotHash, s.hasSnapshotHash = hashBytes(stream), true
 		}
 	}
 	s.due, s.hasDue, err = m.nextDue()
 	return s, err
 }
 
-func sumOf(stream []byte) uint64 {
+func hashBytes(stream []byte) uint64 {
 	h := fnv.New64a()
 	h.Write(stream) //nolint:errcheck // A hash.Hash never returns an error.
 	return h.Sum64()
@@ -108,18 +108,18 @@ func sumOf(stream []byte) uint64 {
 // fingerprint is the state in a few bytes, if it is known.
 func (s state) fingerprint() (sum uint64, ok bool) {
 	switch {
-	case s.hashed:
+	case s.hasHash:
 		return s.hash, true
-	case s.summed:
-		return s.sum, true
-	case s.stream != nil:
-		return sumOf(s.stream), true
+	case s.hasSnapshotHash:
+		return s.snapshotHash, true
+	case s.snapshot != nil:
+		return hashBytes(s.snapshot), true
 	}
 	return 0, false
 }
 
-// hashesOf returns the fingerprints of two states that differ.
-func hashesOf(a, b state) []string {
+// differingHashes returns the fingerprints of two states that differ.
+func differingHashes(a, b state) []string {
 	one, known := a.fingerprint()
 	other, knownToo := b.fingerprint()
 	if !known || !knownToo || one == other {
@@ -128,19 +128,19 @@ func hashesOf(a, b state) []string {
 	return []string{fmt.Sprintf("%016x", one), fmt.Sprintf("%016x", other)}
 }
 
-// vary is what can also be the case where two snapshots differ.
-const vary = " (if equal states may have different snapshots, implement Hasher or set SnapshotsVary)"
+// adviceSnapshotsVary is what can also be the case where two snapshots differ.
+const adviceSnapshotsVary = " (if equal states may have different snapshots, implement Hasher or set SnapshotsVary)"
 
-// differs says how two states differ, or nothing.
-func (s state) differs(o state) string {
+// describeDifference says how two states differ, or nothing.
+func (s state) describeDifference(o state) string {
 	switch {
-	case s.refused != nil || o.refused != nil:
+	case s.snapshotErr != nil || o.snapshotErr != nil:
 	case s.hash != o.hash:
 		return fmt.Sprintf("hash %016x and %016x", s.hash, o.hash)
-	case s.summed && o.summed && s.sum != o.sum:
-		return fmt.Sprintf("snapshots with hashes %016x and %016x"+vary, s.sum, o.sum)
-	case !bytes.Equal(s.stream, o.stream):
-		return parts.Difference(s.stream, o.stream) + vary
+	case s.hasSnapshotHash && o.hasSnapshotHash && s.snapshotHash != o.snapshotHash:
+		return fmt.Sprintf("snapshots with hashes %016x and %016x"+adviceSnapshotsVary, s.snapshotHash, o.snapshotHash)
+	case !bytes.Equal(s.snapshot, o.snapshot):
+		return parts.Difference(s.snapshot, o.snapshot) + adviceSnapshotsVary
 	case !slices.Equal(s.answers, o.answers):
 		for i := range min(len(s.answers), len(o.answers)) {
 			if s.answers[i] != o.answers[i] {
@@ -154,13 +154,13 @@ func (s state) differs(o state) string {
 	return ""
 }
 
-// apart is differs as an error, nil if they do not; what says what they are states of.
-func (s state) apart(o state, format string, args ...any) error {
-	d := s.differs(o)
+// compare is differs as an error, nil if they do not; what says what they are states of.
+func (s state) compare(o state, format string, args ...any) error {
+	d := s.describeDifference(o)
 	if d == "" {
 		return nil
 	}
-	return &apart{hashes: hashesOf(s, o), err: fmt.Errorf("%s: %s", fmt.Sprintf(format, args...), d)}
+	return &divergedStatesError{hashes: differingHashes(s, o), err: fmt.Errorf("%s: %s", fmt.Sprintf(format, args...), d)}
 }
 
 // recording is what a run of the script gave.
@@ -177,15 +177,15 @@ func (m *subject) play(steps []step, against *recording) (recording, error) {
 	for _, s := range steps {
 		result, err := m.apply(s)
 		if err != nil {
-			return got, s.here(err)
+			return got, s.wrapError(err)
 		}
-		expired, err := m.tick(s)
+		expired, err := m.expireIfDue(s)
 		if err != nil {
-			return got, s.here(fmt.Errorf("after %s: %w", s, err))
+			return got, s.wrapError(fmt.Errorf("after %s: %w", s, err))
 		}
-		cheap, err := m.cheapState()
+		cheap, err := m.stepState()
 		if err != nil {
-			return got, s.here(fmt.Errorf("after %s: %w", s, err))
+			return got, s.wrapError(fmt.Errorf("after %s: %w", s, err))
 		}
 		got.results, got.states, got.expired = append(got.results, result), append(got.states, cheap), append(got.expired, expired)
 		if against == nil {
@@ -199,7 +199,7 @@ func (m *subject) play(steps []step, against *recording) (recording, error) {
 	if n := len(steps); n > 0 && steps[n-1].number == len(m.suite.script)-1 {
 		got.final, err = m.finalState()
 	} else {
-		got.final, err = m.state()
+		got.final, err = m.captureState()
 	}
 	return got, err
 }
@@ -207,19 +207,19 @@ func (m *subject) play(steps []step, against *recording) (recording, error) {
 func (r *recording) compare(s step, result []byte, cheap state) error {
 	was := r.states[s.number]
 	if want := r.results[s.number]; !bytes.Equal(want, result) {
-		return s.parted(fmt.Errorf("first difference at %s: results %s and %s", s, parts.Shown(want), parts.Shown(result)), was, cheap)
+		return s.divergenceError(fmt.Errorf("first difference at %s: results %s and %s", s, parts.Shown(want), parts.Shown(result)), was, cheap)
 	}
-	if d := was.differs(cheap); d != "" {
-		return s.parted(fmt.Errorf("first difference after %s: %s", s, d), was, cheap)
+	if d := was.describeDifference(cheap); d != "" {
+		return s.divergenceError(fmt.Errorf("first difference after %s: %s", s, d), was, cheap)
 	}
 	return nil
 }
 
-// finish plays the rest of the script and compares all of it, and the end, with the first run.
-func (m *subject) finish(from int) error {
-	got, err := m.play(m.suite.script[from:], &m.suite.want)
+// playRest plays the rest of the script and compares all of it, and the end, with the first run.
+func (m *subject) playRest(from int) error {
+	got, err := m.play(m.suite.script[from:], &m.suite.reference)
 	if err != nil {
 		return err
 	}
-	return m.suite.want.final.apart(got.final, "after the last command")
+	return m.suite.reference.final.compare(got.final, "after the last command")
 }

@@ -12,54 +12,54 @@ import (
 
 // subject is a machine under test: it calls it as a server would, and turns what goes wrong into errors.
 type subject struct {
-	suite   *suite
-	machine statemachine.StateMachine
-	durable statemachine.Durable // nil if it is not
-	gentle  bool                 // leaves alone the bytes that it has borrowed or given away
-	watched bool                 // is asked for its state after every command, whatever that takes
-	snaps   bool                 // has a snapshot taken after every command, which nobody looks at
-	keeping bool                 // leaves alone those that were given away, and keeps them
-	kept    []gift
-	now     int64
+	suite               *suite
+	machine             statemachine.StateMachine
+	durable             statemachine.Durable // nil if it is not
+	skipsPoisoning      bool                 // leaves alone the bytes that it has borrowed or given away
+	capturesEveryState  bool                 // is asked for its state after every command, whatever that takes
+	takesExtraSnapshots bool                 // has a snapshot taken after every command, which nobody looks at
+	retainsResults      bool                 // leaves alone those that were given away, and keeps them
+	retained            []retainedResult
+	now                 int64
 }
 
-// gift is a result that was given away, and what it was then.
-type gift struct {
-	what       string
-	bytes, was []byte
+// retainedResult is a result that was given away, and what it was then.
+type retainedResult struct {
+	what            string
+	bytes, original []byte
 }
 
-// given spoils a result that was given away, or keeps it to see what becomes of it.
-func (m *subject) given(what string, b []byte) {
-	if m.keeping {
-		m.kept = append(m.kept, gift{what, b, bytes.Clone(b)})
+// handleResult spoils a result that was given away, or keeps it to see what becomes of it.
+func (m *subject) handleResult(what string, b []byte) {
+	if m.retainsResults {
+		m.retained = append(m.retained, retainedResult{what, b, bytes.Clone(b)})
 		return
 	}
-	m.spoil(b)
+	m.poisonBytes(b)
 }
 
-// untouched looks at everything that was kept. In truth a result waits in a session's table for a client that asks again.
-func (m *subject) untouched() error {
-	for _, g := range m.kept {
-		if !bytes.Equal(g.bytes, g.was) {
-			return breaks(promiseBytes, fmt.Errorf("%s was %s when it was returned, and is %s now: the machine reuses its bytes; return a copy",
-				g.what, parts.Shown(g.was), parts.Shown(g.bytes)))
+// checkRetainedResults looks at everything that was kept. In truth a result waits in a session's table for a client that asks again.
+func (m *subject) checkRetainedResults() error {
+	for _, g := range m.retained {
+		if !bytes.Equal(g.bytes, g.original) {
+			return withRule(ruleByteOwnership, fmt.Errorf("%s was %s when it was returned, and is %s now: the machine reuses its bytes; return a copy",
+				g.what, parts.Shown(g.original), parts.Shown(g.bytes)))
 		}
 	}
 	return nil
 }
 
 func (s *suite) newSubject() (*subject, error) {
-	s.at(theFactory)
+	s.recordCall(factoryCallName)
 	machine, err := parts.Made(s.factory)
 	if err != nil {
-		return nil, breaks(parts.PromiseFactory, err)
+		return nil, withRule(parts.PromiseFactory, err)
 	}
-	return s.adopt(machine)
+	return s.wrapMachine(machine)
 }
 
-// adopt wraps a machine that has executed nothing in this life.
-func (s *suite) adopt(machine statemachine.StateMachine) (*subject, error) {
+// wrapMachine wraps a machine that has executed nothing in this life.
+func (s *suite) wrapMachine(machine statemachine.StateMachine) (*subject, error) {
 	m := &subject{suite: s, machine: machine}
 	m.durable, _ = machine.(statemachine.Durable)
 	if m.durable == nil {
@@ -70,27 +70,27 @@ func (s *suite) adopt(machine statemachine.StateMachine) (*subject, error) {
 	case err != nil:
 		return nil, err
 	case index != 0 || len(records) != 0:
-		return nil, breaks(parts.PromiseFactory, fmt.Errorf("Load of a new machine returned index %d and %d records: the factory must give each machine its own empty storage", index, len(records)))
+		return nil, withRule(parts.PromiseFactory, fmt.Errorf("Load of a new machine returned index %d and %d records: the factory must give each machine its own empty storage", index, len(records)))
 	}
 	return m, nil
 }
 
 func (m *subject) close() {
 	if c, ok := m.machine.(io.Closer); ok {
-		m.suite.at("Close of the machine")
+		m.suite.recordCall("Close of the machine")
 		_ = c.Close() // Not part of the promise; it only frees what the test took.
 	}
 }
 
-// poison is what borrowed bytes are overwritten with once they are not borrowed any more.
-const poison = 0xdb
+// poisonByte is what borrowed bytes are overwritten with once they are not borrowed any more.
+const poisonByte = 0xdb
 
-func (m *subject) spoil(b []byte) {
-	if m.gentle {
+func (m *subject) poisonBytes(b []byte) {
+	if m.skipsPoisoning {
 		return
 	}
 	for i := range b {
-		b[i] = poison
+		b[i] = poisonByte
 	}
 }
 
@@ -98,39 +98,39 @@ func (m *subject) spoil(b []byte) {
 func (m *subject) apply(s step) ([]byte, error) {
 	command := s.String()
 	call := "Apply of " + command
-	m.suite.at(call)
+	m.suite.recordCall(call)
 	entry := s.entry
 	entry.Command = bytes.Clone(entry.Command)
 	m.now = entry.Time
 	var result []byte
 	var failed error
-	err := guard(call, func() {
+	err := catchPanic(call, func() {
 		if m.durable != nil {
 			results := make([][]byte, 1)
-			failed = m.transaction([]statemachine.Entry{entry}, results, entry.Index, nil)
+			failed = m.applyDurable([]statemachine.Entry{entry}, results, entry.Index, nil)
 			result = results[0]
 			return
 		}
 		result = m.machine.Apply(entry)
 	})
-	if err = errors.Join(err, breaks(promiseStorage, failed)); err != nil {
+	if err = errors.Join(err, withRule(ruleAtomicStorage, failed)); err != nil {
 		return nil, err
 	}
 	if !bytes.Equal(entry.Command, s.entry.Command) {
-		return nil, breaks(promiseBytes, fmt.Errorf("Apply changed the bytes of %s; they are shared with the log and must not be modified", s))
+		return nil, withRule(ruleByteOwnership, fmt.Errorf("Apply changed the bytes of %s; they are shared with the log and must not be modified", s))
 	}
 	if b, ok := m.machine.(statemachine.BoundedResults); ok && len(result) > b.ResultBytesMax() {
-		return nil, breaks(promiseBound, fmt.Errorf("Apply of %s: %w: the result has %d bytes, but the limit is %d",
+		return nil, withRule(ruleResultBound, fmt.Errorf("Apply of %s: %w: the result has %d bytes, but the limit is %d",
 			s, statemachine.ErrResultTooLong, len(result), b.ResultBytesMax()))
 	}
 	own := bytes.Clone(result)
-	m.spoil(entry.Command)
-	m.given("the result of "+command, result)
+	m.poisonBytes(entry.Command)
+	m.handleResult("the result of "+command, result)
 	return own, nil
 }
 
-// tick gives the machine a clock entry after s if it is due, as a leader would.
-func (m *subject) tick(s step) (expired bool, err error) {
+// expireIfDue gives the machine a clock entry after s if it is due, as a leader would.
+func (m *subject) expireIfDue(s step) (expired bool, err error) {
 	scheduled, ok := m.machine.(statemachine.Scheduled)
 	if !ok {
 		return false, nil
@@ -147,28 +147,28 @@ func (m *subject) nextDue() (nanos int64, ok bool, err error) {
 	if !is {
 		return 0, false, nil
 	}
-	m.suite.at("NextDue")
-	err = guard("NextDue", func() { nanos, ok = scheduled.NextDue() })
+	m.suite.recordCall("NextDue")
+	err = catchPanic("NextDue", func() { nanos, ok = scheduled.NextDue() })
 	return nanos, ok, err
 }
 
 func (m *subject) expire(scheduled statemachine.Scheduled, index uint64, nanos int64) error {
 	what := fmt.Sprintf("Expire at index %d, time %d", index, nanos)
-	m.suite.at(what)
+	m.suite.recordCall(what)
 	var failed error
-	err := guard(what, func() {
+	err := catchPanic(what, func() {
 		scheduled.Expire(index, nanos)
 		if m.durable != nil {
-			failed = m.transaction(nil, nil, index, nil)
+			failed = m.applyDurable(nil, nil, index, nil)
 		}
 	})
-	if err = errors.Join(err, breaks(promiseStorage, failed)); err != nil {
+	if err = errors.Join(err, withRule(ruleAtomicStorage, failed)); err != nil {
 		return err
 	}
 	m.now = nanos
 	due, ok, err := m.nextDue()
 	if err == nil && ok && due <= nanos {
-		return breaks(promiseDue, fmt.Errorf("%s: %w: NextDue returned %d", what, statemachine.ErrStillDue, due))
+		return withRule(ruleExpireClears, fmt.Errorf("%s: %w: NextDue returned %d", what, statemachine.ErrStillDue, due))
 	}
 	return err
 }
@@ -177,53 +177,53 @@ func (m *subject) query(q []byte) (result []byte, failed bool, err error) {
 	what := "Query of " + parts.Shown(q)
 	lent := bytes.Clone(q)
 	var queryErr error
-	err = guard(what, func() { result, queryErr = m.machine.Query(lent) })
+	err = catchPanic(what, func() { result, queryErr = m.machine.Query(lent) })
 	if err == nil && !bytes.Equal(lent, q) {
-		err = breaks(promiseBytes, fmt.Errorf("%s changed the bytes of the query", what))
+		err = withRule(ruleByteOwnership, fmt.Errorf("%s changed the bytes of the query", what))
 	}
-	m.suite.asked.note(queryErr)
+	m.suite.queryStats.record(queryErr)
 	own := bytes.Clone(result)
-	m.spoil(lent)
-	m.given("the answer to the query "+parts.Shown(q), result)
+	m.poisonBytes(lent)
+	m.handleResult("the answer to the query "+parts.Shown(q), result)
 	return own, queryErr != nil, err
 }
 
 // capture takes a snapshot without writing it, and tries it again where the machine refuses.
 func (m *subject) capture() (snapshot statemachine.Snapshot, err error) {
-	m.suite.at("Snapshot")
+	m.suite.recordCall("Snapshot")
 	var failed error
 	tries := int64(parts.SnapshotTries)
-	if m.suite.refusals.Load() >= refusalsMax {
+	if m.suite.refusedSnapshots.Load() >= refusedSnapshotsMax {
 		tries = 1
 	}
-	err = guard("Snapshot", func() { snapshot, failed = parts.TrySnapshot(m.machine, tries) })
+	err = catchPanic("Snapshot", func() { snapshot, failed = parts.TrySnapshot(m.machine, tries) })
 	switch {
 	case err != nil:
 		return nil, err
 	case failed != nil:
-		m.suite.refusals.Add(1)
-		return nil, refused(failed)
+		m.suite.refusedSnapshots.Add(1)
+		return nil, snapshotRefusedError(failed)
 	case snapshot == nil:
-		return nil, breaks(parts.PromiseSnapshot, errors.New("Snapshot returned neither a snapshot nor an error"))
+		return nil, withRule(parts.PromiseSnapshot, errors.New("Snapshot returned neither a snapshot nor an error"))
 	}
-	m.suite.refusals.Store(0)
+	m.suite.refusedSnapshots.Store(0)
 	return snapshot, nil
 }
 
 // write writes a captured snapshot and closes it.
 func (m *subject) write(snapshot statemachine.Snapshot, to io.Writer) error {
-	count := &counting{w: to}
+	count := &countingWriter{w: to}
 	var n int64
 	var failed, closed error
-	m.suite.at("Snapshot.WriteTo")
-	err := guard("Snapshot.WriteTo", func() { n, failed = snapshot.WriteTo(count) })
-	m.suite.at("Snapshot.Close")
-	err = errors.Join(err, failed, guard("Snapshot.Close", func() { closed = snapshot.Close() }))
+	m.suite.recordCall("Snapshot.WriteTo")
+	err := catchPanic("Snapshot.WriteTo", func() { n, failed = snapshot.WriteTo(count) })
+	m.suite.recordCall("Snapshot.Close")
+	err = errors.Join(err, failed, catchPanic("Snapshot.Close", func() { closed = snapshot.Close() }))
 	if err = errors.Join(err, closed); err != nil {
-		return breaks(parts.PromiseSnapshot, err)
+		return withRule(parts.PromiseSnapshot, err)
 	}
 	if n != count.n {
-		return breaks(parts.PromiseSnapshot, fmt.Errorf("Snapshot.WriteTo returned %d bytes, but wrote %d", n, count.n))
+		return withRule(parts.PromiseSnapshot, fmt.Errorf("Snapshot.WriteTo returned %d bytes, but wrote %d", n, count.n))
 	}
 	return nil
 }
@@ -240,8 +240,8 @@ func (m *subject) snapshot() ([]byte, error) {
 
 // restore gives the machine a snapshot that covers the log through index. broken is a bug; failed is Restore's error.
 func (m *subject) restore(stream io.Reader, index uint64, records []statemachine.Record) (failed, broken error) {
-	m.suite.at("Restore")
-	broken = guard("Restore", func() {
+	m.suite.recordCall("Restore")
+	broken = catchPanic("Restore", func() {
 		if m.durable != nil {
 			failed = m.durable.RestoreDurable(stream, index, records)
 			return
@@ -251,12 +251,12 @@ func (m *subject) restore(stream io.Reader, index uint64, records []statemachine
 	return failed, broken
 }
 
-type counting struct {
+type countingWriter struct {
 	w io.Writer
 	n int64
 }
 
-func (c *counting) Write(b []byte) (int, error) {
+func (c *countingWriter) Write(b []byte) (int, error) {
 	n, err := c.w.Write(b)
 	c.n += int64(n)
 	return n, err
