@@ -20,7 +20,7 @@ type conn struct {
 	open        bool
 
 	lastArrivalAtServer, lastArrivalAtClient time.Duration // the arrival time of the last bytes sent in each direction
-	// bytes that have arrived at the server and have not been read
+	// unread holds the bytes that have arrived at the server and have not been read.
 	unread []byte
 	reader *wire.ClientReader
 }

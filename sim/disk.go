@@ -31,10 +31,11 @@ type disk struct {
 type inode struct {
 	dir  bool
 	data []byte
-	// the durable contents, which differ from data only in the dirty range and in lostSectors
+	// synced holds the durable contents. It differs from data only in the dirty range and in lostSectors.
 	synced             []byte
 	dirtyFrom, dirtyTo int // the byte range that contains all unsynced writes
-	// sectors dropped by a failed sync: they can be read, but no later sync makes them durable
+	// lostSectors are the sectors that a failed sync has dropped. They can be read, but no later sync makes them
+	// durable.
 	lostSectors     map[int]bool
 	children        map[string]*inode // the current entries of a directory
 	durableChildren map[string]*inode // the entries of a directory as of its last sync

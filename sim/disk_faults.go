@@ -16,7 +16,7 @@ type diskFaults struct {
 	countdownAtNewSegment int   // the value that powerCutCountdown gets when the log creates its next segment
 	afterPowerCut         *disk // the contents that survived the power cut; nil while the power is on
 	rand                  *rand.Rand
-	// the n-th modifying call from now fails, and so do all later ones unless failOnce is set
+	// failCountdown makes the n-th modifying call from now fail. All later ones fail too, unless failOnce is set.
 	failCountdown         int
 	failOnce              bool // only one call fails
 	countdownAfterFailure int  // the value that powerCutCountdown gets after that single failure

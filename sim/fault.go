@@ -40,7 +40,7 @@ const (
 	FaultStartError                     // at the next start of Server, the Nth write (N even) or read (N odd) fails; if X < 0.5, only one call fails
 	FaultFull                           // the disk of Server is full
 	FaultRotLog                         // a bit flips in the acknowledged log of Server; the next read finds it
-	// a bit flips in the sync marker of Server, which records the last acknowledged save
+	// FaultRotSyncMarker flips a bit in the sync marker of Server, which records the last acknowledged save.
 	FaultRotSyncMarker
 	FaultRotIdentity // a bit flips in the identity file of Server
 	FaultRotSnapshot // a bit flips in one snapshot of Server, or in all if N is odd

@@ -52,7 +52,7 @@ type host struct {
 	diskHungUntil, saveHungUntil time.Duration
 	applyHungUntil               time.Duration // the state machines execute nothing before this time
 	truncationHang               time.Duration // the time for which the next save that truncates a log hangs
-	// the n-th disk call of the next start fails: a read if n is odd, and otherwise a write
+	// startError makes the n-th disk call of the next start fail: a read if n is odd, and otherwise a write.
 	startError     int
 	startErrorOnce bool // only one call of that start fails
 

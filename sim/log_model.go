@@ -89,7 +89,7 @@ type logModel struct {
 	durable    logImage // the log with all completed saves
 	beforeLoss *logImage
 	pending    []persistentlog.Update // updates that are written but not known to be durable
-	// the store has lost an unknown amount of data, so the model must be reloaded at the next start
+	// needsReload means that the store has lost an unknown amount of data. The next start reloads the model.
 	needsReload bool
 	store       raft.StoreID
 }

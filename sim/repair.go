@@ -18,7 +18,8 @@ type repair struct {
 	done         []bool // by group: the repair has nothing left to do
 	abandoned    []bool // by group: the repair has stopped, and neither the old nor the new store is a member
 	requestCount []int  // by group: numbers the requests, so that only the answer to the latest one is used
-	// the answer to the first change was dropped, to make the repair retry while that change is in progress
+	// firstAnswerDropped is set once the answer to the first change has been dropped. That makes the repair retry while
+	// its change is still in progress.
 	firstAnswerDropped bool
 
 	addedByOperator []raft.GroupID // the groups in which the operator asked to add the new store before it was a member

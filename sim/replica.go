@@ -34,11 +34,11 @@ type replica struct {
 	fetches           int                   // number of snapshot transfers started since the last fault
 	snapshotsTaken    int                   // number of snapshots taken since the last fault
 	chunkWorkers      int                   // number of active request loops of the current transfer
-	// the local time since which the replica has led without being a voter, or 0
+	// nonVoterLeaderSince is the local time since which the replica has led without being a voter, or 0.
 	nonVoterLeaderSince time.Duration
 	savesInFlight       int
 	pendingRestores     int
-	// the local time since which the replica has waited for a save to complete
+	// saveWaitSince is the local time since which the replica has waited for a save to complete.
 	saveWaitSince        time.Duration
 	requestedMemberships []raft.Membership // the possible results of the changes requested since the last turn
 }

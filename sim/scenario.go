@@ -71,8 +71,8 @@ type staleHeartbeatScenario struct {
 	w      *world
 	leader *host
 	group  int
-	// the leader is not paused, and gets the responses right after the election, while they could still extend its
-	// lease
+	// If skipsPause is set, the leader keeps running. It then receives the responses right after the election, while
+	// they could still extend its lease.
 	skipsPause    bool
 	heldResponses []raft.Message
 }

@@ -135,9 +135,9 @@ const situationCountMin = 50
 // uncheckedHistoriesShareMax is the maximum share of histories for which the linearizability check may time out.
 const uncheckedHistoriesShareMax = 1e-4
 
-// CoverageTargets calls f with each coverage target, such as the average number of faults per run, and whether the runs reached
-// it. Targets for individual situations and fault kinds are reported only if they were missed. There is no target for
-// speed.
+// CoverageTargets calls f with each coverage target, such as the average number of faults per run, and whether the runs
+// reached it. Targets for individual situations and fault kinds are reported only if they were missed. There is no
+// target for speed.
 func (t *Totals) CoverageTargets(f func(reached bool, aim string)) {
 	n := float64(max(1, t.Runs))
 	for _, a := range [...]struct {

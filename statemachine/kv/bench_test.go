@@ -26,7 +26,7 @@ func benchCommands(n int) []statemachine.Entry {
 	return entries
 }
 
-// TestBytesEstimatesTheHeapUsageOfTheState keeps Bytes honest to a third.
+// The estimate of Bytes must be within about a third of the real heap usage.
 func TestBytesEstimatesTheHeapUsageOfTheState(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.GC()
@@ -40,7 +40,7 @@ func TestBytesEstimatesTheHeapUsageOfTheState(t *testing.T) {
 	runtime.KeepAlive(m)
 }
 
-// TestSnapshotOfManyKeysIsCapturedWithoutACopy would fail by orders of magnitude if what capturing takes depended on the number of keys.
+// If capturing a snapshot copied the keys, the number of allocations would be orders of magnitude above the limit.
 func TestSnapshotOfManyKeysIsCapturedWithoutACopy(t *testing.T) {
 	m := New()
 	fillWithKeys(m, benchKeys, 1)
@@ -101,9 +101,9 @@ func BenchmarkSnapshotWrite(b *testing.B) {
 	}
 }
 
-// cloningMachine is the other way to let queries run beside commands: after each batch an immutable clone is published, and
-// queries take no lock. BenchmarkQueriesDuringCommands is why the Machine has a lock instead: the clone makes each batch copy
-// the nodes that it touches.
+// cloningMachine is an alternative design for concurrent queries: it publishes an immutable clone after each batch, and
+// queries take no lock. BenchmarkQueriesDuringCommands shows why Machine uses a lock instead. After each clone, the
+// next batch must copy every node that it touches.
 type cloningMachine struct {
 	*Machine
 	items atomic.Pointer[btree.BTreeG[item]]
@@ -127,8 +127,8 @@ type concurrentMachine interface {
 	Query(query []byte) ([]byte, error)
 }
 
-// BenchmarkQueriesDuringCommands measures gets while a writer applies batches as fast as it can. ns/op is of a get; what the
-// writer managed meanwhile is writes/s.
+// BenchmarkQueriesDuringCommands measures gets while a writer applies batches as fast as it can. ns/op is the time of
+// one get, and writes/s is the writer's throughput.
 func BenchmarkQueriesDuringCommands(b *testing.B) {
 	for _, size := range []int{1, 16, 256} {
 		for _, kind := range []string{"lock", "clone"} {

@@ -31,13 +31,13 @@ const (
 	queryHash  = 4
 )
 
-// command is a command taken apart. Its slices refer to the command's bytes.
+// command is a decoded command. Its slices share memory with the encoded command.
 type command struct {
 	op       int64
 	key      []byte
-	expected []byte // nil: absent
+	expected []byte // nil means that the key must not exist
 	value    []byte
-	ttl      int64 // nanoseconds, 0 for ever
+	ttl      int64 // the key's lifetime in nanoseconds; 0 means no expiry
 }
 
 // Put encodes a command that sets key to value, with no expiry.
@@ -98,7 +98,8 @@ func CompareAndDelete(key, expected []byte) []byte {
 	return appendBin(b, expected)
 }
 
-// parseCommand takes a command apart and checks its limits. A code other than CodeOK is the refusal.
+// parseCommand decodes a command and checks its size limits. A code other than CodeOK is the reason for rejecting the
+// command.
 func parseCommand(encoded []byte) (c command, code Code) {
 	r := msgpackReader{rest: encoded}
 	n := r.readArrayLen()
@@ -135,7 +136,7 @@ func parseCommand(encoded []byte) (c command, code Code) {
 	return c, CodeOK
 }
 
-// expiryTime returns the time at which a ttl that starts at now ends, or 0 for never.
+// expiryTime returns the time at which a ttl that starts at now ends. It returns 0 if the key never expires.
 func expiryTime(now, ttl int64) int64 {
 	switch {
 	case ttl == 0:

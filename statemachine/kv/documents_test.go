@@ -16,8 +16,7 @@ var (
 	documentedExample = regexp.MustCompile(`(?m)^> ([0-9a-f]+) (propose|query) .*\n< ([0-9a-f]+) `)
 )
 
-// TestDocumentedCommandsAndQueriesGiveTheirResults executes the examples of docs/client-protocol.md, from which clients
-// in other languages are written.
+// This test executes the examples in docs/client-protocol.md, which authors of clients in other languages rely on.
 func TestDocumentedCommandsAndQueriesGiveTheirResults(t *testing.T) {
 	text, err := os.ReadFile("../../docs/client-protocol.md")
 	require.NoError(t, err)

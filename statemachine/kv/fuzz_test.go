@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// FuzzApply looks for a command that panics, that two machines answer differently, or that leaves what is derived from
-// the items (hash, memory, expiry) out of step with them.
+// FuzzApply looks for a command that panics, that gives different results on two machines, or that makes the hash, the
+// memory estimate or the deadlines inconsistent with the items.
 func FuzzApply(f *testing.F) {
 	for _, c := range [][]byte{
 		Put(b("k"), b("v")), PutExpiring(b("k"), b("v"), 5), Append(b("k"), b("v")), Delete(b("k")),
@@ -70,8 +70,8 @@ func FuzzQuery(f *testing.F) {
 	})
 }
 
-// FuzzRestore looks for a stream that panics, takes memory that its length does not warrant, is accepted without being
-// what WriteTo would write, or harms the old state when it is refused.
+// FuzzRestore looks for a stream that makes Restore panic or allocate far more than the stream's length. It also checks
+// that an accepted stream survives a round trip, and that a rejected one leaves the state unchanged.
 func FuzzRestore(f *testing.F) {
 	m := New()
 	f.Add(snapshotBytes(f, m))

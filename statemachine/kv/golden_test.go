@@ -14,7 +14,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files; read the diff before committing it")
 
-// TestFormatsMatchTheGoldenFile fails when bytes that are in somebody's log, snapshot or client change.
+// The golden file pins the bytes that existing logs, snapshots and clients contain. Those bytes must never change.
 func TestFormatsMatchTheGoldenFile(t *testing.T) {
 	m := New()
 	var out bytes.Buffer

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// testStore is a Machine with a log position, so that a story reads as a list of commands.
+// testStore is a Machine that tracks the log index and the time, so that a test reads as a list of commands.
 type testStore struct {
 	t *testing.T
 	*Machine
@@ -125,12 +125,12 @@ func TestKeysExpireAtTheirTimeWithAndWithoutClockEntries(t *testing.T) {
 	require.True(t, ok)
 	require.EqualValues(t, 1010, nanos)
 
-	s.Expire(4, 1010) // a clock entry at the very time
+	s.Expire(4, 1010) // A clock entry arrives at exactly the expiry time.
 	s.requireAbsent("b")
 	s.requireValue("a", "1")
 
 	s.now = 1049
-	s.apply(Append(b("a"), b("+"))) // an append leaves the expiry alone
+	s.apply(Append(b("a"), b("+"))) // Append does not change the expiry time.
 	s.requireValue("a", "1+")
 	s.now = 1050
 	set, err := DecodeCompareAndSet(s.apply(CompareAndSet(b("a"), nil, b("again"))))
@@ -377,7 +377,7 @@ func TestRestoreRejectsASnapshotOfANewerVersion(t *testing.T) {
 
 func TestWriteToReportsItsWritersError(t *testing.T) {
 	m := New()
-	fillWithKeys(m, 5000, 1) // more than the buffer
+	fillWithKeys(m, 5000, 1) // The snapshot must be larger than the write buffer.
 	s, err := m.Snapshot()
 	require.NoError(t, err)
 	broken := errors.New("disk")

@@ -11,20 +11,23 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// treeDegree is the btree's: up to 31 items a node, which a write copies once after each snapshot. 32 and 64 were not faster.
+// treeDegree gives the B-trees up to 31 items per node. The first write to a node after a snapshot copies the whole
+// node, so larger nodes have a cost.
 const treeDegree = 16
 
-// item is one key. It is a value in the tree's nodes, never changed in place, so that a clone of the tree is a snapshot.
+// item is one key with its value. Items are stored by value and never modified in place, so a clone of the tree is a
+// consistent snapshot.
 type item struct {
 	key    string
 	value  string
-	expiry int64  // cluster time at which it goes; 0: never
-	hash   uint64 // of the three above
+	expiry int64  // the cluster time at which the key expires; 0 means never
+	hash   uint64 // the hash of key, value and expiry
 }
 
 func itemLess(a, b item) bool { return a.key < b.key }
 
-// deadline orders what expires: by time, then by key, so that the order is the same on every server.
+// deadline is the expiry time of one key. Deadlines are sorted by time and then by key, so their order is the same on
+// every server.
 type deadline struct {
 	expiry int64
 	key    string
@@ -40,19 +43,19 @@ func deadlineLess(a, b deadline) bool {
 // Machine is the key-value store. Query, Len and Bytes may be called from any goroutine at any time. The other methods
 // follow the concurrency rules of package statemachine.
 type Machine struct {
-	mu    sync.RWMutex // held for writing by whoever changes state; the apply goroutine reads without it
+	mu    sync.RWMutex // write-locked for every change of state; the apply goroutine may read without it
 	state *state
 }
 
-// state is all that a snapshot brings back.
+// state holds everything that Restore replaces.
 type state struct {
 	items     *btree.BTreeG[item]
 	deadlines *btree.BTreeG[deadline]
-	hash      uint64 // sum of the items' hashes, so that it depends on what is there and not on how it came
+	hash      uint64 // the sum of the items' hashes, which does not depend on the order of writes
 	bytes     int64
 }
 
-// The interfaces beyond StateMachine that a Machine serves.
+// Machine implements these interfaces.
 var (
 	_ statemachine.StateMachine      = (*Machine)(nil)
 	_ statemachine.BatchApplier      = (*Machine)(nil)
@@ -105,15 +108,15 @@ func (m *Machine) Apply(entry statemachine.Entry) []byte {
 	return appendResult(make([]byte, 0, 4), code, number)
 }
 
-// lockedEntriesMax is how many commands are executed before waiting queries get their turn: one that met a batch of 256
-// waited 60 µs instead of 5.
+// lockedEntriesMax is the number of commands after which ApplyBatch releases the lock for waiting queries. Without
+// that, a query that met a batch of 256 commands waited 60 µs instead of 5 µs.
 const lockedEntriesMax = 32
 
 // ApplyBatch executes a batch of commands. The results share one allocation.
 func (m *Machine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	// Most results take three bytes: a pair, a code, a small number.
+	// Most results take three bytes: the array header, the code and a small number.
 	buf := make([]byte, 0, 3*len(entries)+resultBytesMax)
 	for i, entry := range entries {
 		if i%lockedEntriesMax == lockedEntriesMax-1 {
@@ -122,7 +125,7 @@ func (m *Machine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 		}
 		code, number := m.state.execute(entry)
 		if cap(buf)-len(buf) < resultBytesMax {
-			// What was filled stays with the results that point into it.
+			// Start a new buffer. The earlier results keep pointing into the old one.
 			buf = make([]byte, 0, 4*(len(entries)-i)+resultBytesMax)
 		}
 		start := len(buf)
@@ -144,8 +147,8 @@ func (m *Machine) Expire(_ uint64, nanos int64) {
 	m.state.expire(nanos)
 }
 
-// expire removes what is due at now. It comes before every command too, so that whoever holds an entry with a later time
-// knows that nothing older than it is left, whether or not a clock entry came between.
+// expire removes all keys that expire at or before now. It also runs before every command, so a command never sees an
+// expired key, whether or not a clock entry preceded it.
 func (s *state) expire(now int64) {
 	for {
 		first, ok := s.deadlines.Min()
@@ -207,7 +210,7 @@ func (s *state) append(c command) (Code, uint64) {
 	return CodeOK, uint64(length)
 }
 
-// set copies key and value, which belong to the command, into one string for both.
+// set stores a value. The key and the value belong to the command, so set copies them, into a single string.
 func (s *state) set(key, value []byte, due int64) (existed bool) {
 	return s.put(newItem(concat(key, "", value), len(key), due))
 }
@@ -221,15 +224,15 @@ func concat(key []byte, old string, more []byte) string {
 	return b.String()
 }
 
-// newItem cuts both into key and value.
+// newItem creates an item from a string that holds the key followed by the value.
 func newItem(both string, keyLength int, due int64) item {
 	it := item{key: both[:keyLength], value: both[keyLength:], expiry: due}
 	it.hash = mixBits(xxhash.Sum64String(it.key) + mixBits(xxhash.Sum64String(it.value)^mixBits(uint64(due))))
 	return it
 }
 
-// mixBits spreads every bit over all of them (the finalizer of MurmurHash3), so that the hashes of key, value and expiry do
-// not cancel out and the sum over items does not either.
+// mixBits is based on the finalizer of MurmurHash3. It spreads each input bit over the whole result, so that the hashes
+// of key, value and expiry cannot cancel out, within an item or in the sum over all items.
 func mixBits(h uint64) uint64 {
 	h = (h ^ h>>33) * 0xff51afd7ed558ccd
 	h = (h ^ h>>33) * 0xc4ceb9fe1a85ec53
@@ -257,7 +260,7 @@ func (s *state) remove(key string) (existed bool) {
 	return existed
 }
 
-// removeDerivedState takes what is no longer among the items out of everything that was derived from it.
+// removeDerivedState removes a deleted or replaced item from the hash, the memory estimate and the deadlines.
 func (s *state) removeDerivedState(old item) {
 	s.hash -= old.hash
 	s.bytes -= old.memoryBytes()
@@ -266,8 +269,8 @@ func (s *state) removeDerivedState(old item) {
 	}
 }
 
-// What the trees add to a key: its item and its deadline in nodes that are about two thirds full, and the string's
-// rounding to a size class.
+// The memory overhead of one key: its item and its deadline in tree nodes that are about two thirds full, and the
+// rounding of its string to an allocation size class.
 const (
 	itemBytes     = 48*3/2 + 12
 	deadlineBytes = 24 * 3 / 2

@@ -5,8 +5,8 @@ import (
 	"math"
 )
 
-// MessagePack is laid out by hand here, as it is in a block: a command is read once for each server and each write, and
-// a reader that refers to the command's bytes is what keeps that free of allocations.
+// This package encodes and decodes MessagePack without a library. Every server decodes every command, and a reader that
+// points into the command's bytes does so without allocating.
 
 const (
 	tagNil   = 0xc0
@@ -63,7 +63,7 @@ func appendBin[S ~string | ~[]byte](b []byte, v S) []byte {
 	return append(appendBinHeader(b, len(v)), v...)
 }
 
-// appendBinOrNil keeps nil apart from empty: nil is "no value".
+// appendBinOrNil encodes a nil slice as nil, which means "no value", and an empty slice as an empty bin.
 func appendBinOrNil(b, v []byte) []byte {
 	if v == nil {
 		return append(b, tagNil)
@@ -71,14 +71,14 @@ func appendBinOrNil(b, v []byte) []byte {
 	return appendBin(b, v)
 }
 
-// msgpackReader takes one MessagePack message apart. After anything unexpected it is bad and yields zero values; the caller
-// looks once, at the end.
+// msgpackReader decodes one MessagePack message. After unexpected input it sets failed and returns only zero values, so
+// the caller needs a single check at the end.
 type msgpackReader struct {
 	rest   []byte
 	failed bool
 }
 
-// consumedAll reports whether everything read was as expected and nothing is left.
+// consumedAll reports whether the whole message was read without an error.
 func (r *msgpackReader) consumedAll() bool { return !r.failed && len(r.rest) == 0 }
 
 func (r *msgpackReader) fail() { r.failed, r.rest = true, nil }
@@ -166,7 +166,8 @@ func (r *msgpackReader) readBool() bool {
 	return false
 }
 
-// readBytesOrNil reads a bin, a str or nil. What it returns refers to the message and is nil only for a nil.
+// readBytesOrNil reads a bin, a str or nil. The result shares memory with the message, and is not nil for an empty
+// value.
 func (r *msgpackReader) readBytesOrNil() []byte {
 	var size uint64
 	switch tag := r.readTag(); {

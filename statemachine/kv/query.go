@@ -74,12 +74,12 @@ func (m *Machine) scan(from, to []byte, limit int) []byte {
 	return b
 }
 
-// count walks a clone, so that commands do not wait for a walk of any length.
+// count counts the keys in a range. It iterates over a clone, so that a long iteration does not block commands.
 func (m *Machine) count(from, to []byte) int {
 	if len(from) == 0 && to == nil {
 		return m.Len()
 	}
-	m.mu.Lock() // Copy changes its receiver.
+	m.mu.Lock() // Copy modifies the original tree, so it needs the write lock.
 	items := m.state.items.Copy()
 	m.mu.Unlock()
 	n := 0

@@ -33,7 +33,7 @@ var (
 	ErrBadResult = errors.New("kv: malformed result")
 )
 
-// resultBytesMax is the longest result of a command: an array of two, a code, a number.
+// resultBytesMax is the size of the longest command result: the array header, the code and a 64-bit number.
 const resultBytesMax = 1 + 1 + 9
 
 // ResultBytesMax implements statemachine.BoundedResults.
@@ -63,7 +63,7 @@ func decodeCommand(result []byte) (int64, error) {
 	return 0, fmt.Errorf("%w: result code %d is unknown to this client version", ErrBadResult, code)
 }
 
-// truncateForError keeps an error readable whatever the bytes were.
+// truncateForError shortens b, so that an error message that quotes b stays readable.
 func truncateForError(b []byte) []byte { return b[:min(len(b), 32)] }
 
 func decodeFlag(result []byte) (bool, error) {
@@ -114,7 +114,8 @@ func DecodeScan(result []byte) (pairs []Pair, more bool, err error) {
 	n, code := r.readArrayLen(), r.readInt()
 	more = r.readBool()
 	size := r.readArrayLen()
-	// Each key and each value takes at least two bytes, so a count that cannot be true makes no memory.
+	// Each key and each value takes at least two bytes. Checking that first prevents a large allocation for a false
+	// count.
 	if n == 3 && code == 0 && !r.failed && size%2 == 0 && size <= len(r.rest)/2 {
 		pairs = make([]Pair, 0, size/2)
 		for range size / 2 {

@@ -16,9 +16,9 @@ import (
 // A snapshot is a sequence of MessagePack values, and its first byte is its version:
 //
 //	1                           version
-//	"oarlock.kv"                what it is (fixstr)
-//	count                       of keys (uint 64)
-//	[key, value, due] ...       count times, in key order (bin, bin, int); due 0 is never
+//	"oarlock.kv"                format name (fixstr)
+//	count                       number of keys (uint 64)
+//	[key, value, due] ...       count times, in key order (bin, bin, int); due is the expiry time, or 0
 //	checksum                    CRC32C of all bytes before it (uint 32)
 const (
 	snapshotVersion = 1
@@ -32,7 +32,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Snapshot captures the state. This takes less than a microsecond, however large the state is.
 func (m *Machine) Snapshot() (statemachine.Snapshot, error) {
-	m.mu.Lock() // Copy changes its receiver, which queries may be reading.
+	m.mu.Lock() // Copy modifies the original tree, which queries may be reading.
 	defer m.mu.Unlock()
 	return &snapshot{items: m.state.items.Copy()}, nil
 }
@@ -41,13 +41,13 @@ type snapshot struct {
 	items *btree.BTreeG[item]
 }
 
-// Close lets go of the captured state.
+// Close releases the captured state.
 func (s *snapshot) Close() error {
 	s.items = nil
 	return nil
 }
 
-// WriteTo writes the captured state. It may run beside anything that the Machine does.
+// WriteTo writes the captured state. It may run concurrently with any method of the Machine.
 func (s *snapshot) WriteTo(w io.Writer) (int64, error) {
 	if s.items == nil {
 		return 0, errors.New("kv: WriteTo was called on a closed snapshot")
@@ -64,7 +64,7 @@ func (s *snapshot) WriteTo(w io.Writer) (int64, error) {
 		buf = appendBinHeader(append(buf, it.key...), len(it.value))
 		out.Write(buf)                                     //nolint:errcheck // As above.
 		out.WriteString(it.value)                          //nolint:errcheck // As above.
-		_, err := out.Write(appendInt(buf[:0], it.expiry)) // Stops the walk when the writer has failed.
+		_, err := out.Write(appendInt(buf[:0], it.expiry)) // An error from this write stops the iteration.
 		return err == nil
 	})
 	if err := out.Flush(); err != nil {
@@ -77,7 +77,7 @@ func (s *snapshot) WriteTo(w io.Writer) (int64, error) {
 	return sum.written, err
 }
 
-// checksumWriter passes bytes on and keeps their checksum and number.
+// checksumWriter passes bytes to w, and tracks their checksum and count.
 type checksumWriter struct {
 	w       io.Writer
 	crc     uint32
@@ -108,13 +108,13 @@ func (m *Machine) Restore(stream io.Reader) error {
 	return nil
 }
 
-// snapshotReader reads a snapshot's stream and keeps the checksum of what it has read.
+// snapshotReader reads a snapshot, and tracks the checksum of the bytes read so far.
 type snapshotReader struct {
 	in        *bufio.Reader
 	crc       uint32
-	err       error // the first one
+	err       error // the first error
 	scratch   []byte
-	numberBuf [8]byte // for number
+	numberBuf [8]byte // scratch space for readNumber
 }
 
 func (s *snapshotReader) restore(into *state) error {
@@ -165,7 +165,7 @@ func (s *snapshotReader) readItem() item {
 	return newItem(string(both), len(key), due)
 }
 
-// readBin reads a bin value behind what is in b. Its length is checked against sizeMax before memory is made for it.
+// readBin reads a bin value and appends it to b. It checks the length against sizeMax before it allocates memory.
 func (s *snapshotReader) readBin(b []byte, sizeMax uint64) []byte {
 	if b == nil {
 		b = s.scratch[:0]
@@ -211,7 +211,7 @@ func (s *snapshotReader) readExpiry() int64 {
 	return int64(v)
 }
 
-// readNumber reads a tag, unless it is 0, and a big-endian number of size bytes.
+// readNumber reads a big-endian number of size bytes. If tag is not 0, that tag must precede the number.
 func (s *snapshotReader) readNumber(tag byte, size int) uint64 {
 	b := s.numberBuf[:]
 	if tag != 0 {

@@ -6,8 +6,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// queryStats counts what came of the queries of a check. An error is an answer that a machine may give (statemachine.StateMachine);
-// but if it gives no other, nothing was compared that depends on its state.
+// queryStats counts the queries of a suite and their successes. A state machine may answer a query with an error. But
+// if every query fails, no answer depends on the state, and comparing the answers proves nothing.
 type queryStats struct {
 	mu               sync.Mutex
 	total, succeeded int

@@ -8,7 +8,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// checkBatch cuts the script into batches of many sizes. A batch ends where the first run had a clock entry.
+// checkBatch executes the script in batches of many sizes. A batch always ends where the reference run had a clock
+// entry.
 func (s *suite) checkBatch() error {
 	if err := s.runInBatches(false); err != nil {
 		return err
@@ -19,11 +20,11 @@ func (s *suite) checkBatch() error {
 	return s.runDuplicatesInBatches()
 }
 
-// duplicateInterval is how many commands there are for one that comes twice.
+// duplicateInterval sets how often a command is duplicated: one in this many.
 const duplicateInterval = 3
 
-// runDuplicatesInBatches does the same with a script in which some commands stand twice in a row, as from a client that tries again, and so
-// in one batch. If that fails, it is the script.
+// runDuplicatesInBatches executes a script in which some commands appear twice in a row, as they do when a client
+// retries, so that both copies land in one batch. If that fails, the longer script replaces the suite's script.
 func (s *suite) runDuplicatesInBatches() error {
 	m, err := s.newSubject()
 	if err != nil {
@@ -107,7 +108,7 @@ func (m *subject) applyBatch(batcher statemachine.BatchApplier, batch []step, wa
 	return m.checkBatchResults(what, batch, entries, results, want)
 }
 
-// newBatchArgs makes the slices of a batch call, which are valid only until it returns.
+// newBatchArgs creates the slices for one batch call. They are valid only until that call returns.
 func newBatchArgs(batch []step) ([]statemachine.Entry, [][]byte) {
 	entries, results := make([]statemachine.Entry, len(batch)), make([][]byte, len(batch))
 	for i, st := range batch {
@@ -117,7 +118,8 @@ func newBatchArgs(batch []step) ([]statemachine.Entry, [][]byte) {
 	return entries, results
 }
 
-// checkBatchResults compares the results of a batch with those of the first run and takes everything lent away again.
+// checkBatchResults compares the results of a batch with the reference run. It then overwrites everything that the
+// state machine was only allowed to borrow.
 func (m *subject) checkBatchResults(what string, batch []step, entries []statemachine.Entry, results [][]byte, want *recording) error {
 	for i, st := range batch {
 		if w := want.results[st.number]; string(results[i]) != string(w) {

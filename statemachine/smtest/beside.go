@@ -10,9 +10,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// checkSnapshotIsolation writes a captured snapshot when the machine has gone on: first between two commands, which shows a
-// snapshot that is not of one moment by its bytes, and only if that finds nothing while commands are executed. There a snapshot
-// that shares memory with Apply may have the runtime end the process, with all that was found.
+// checkSnapshotIsolation writes a captured snapshot after the state machine has executed more commands. It first writes
+// between two commands, which exposes a snapshot that includes later changes. Only if that passes does it write
+// concurrently with Apply. That order matters: if the snapshot shares memory with Apply, the Go runtime may abort the
+// process, and all findings would be lost.
 func (s *suite) checkSnapshotIsolation() error {
 	inline := func(write func()) { write() }
 	if b := s.failedAt; b.part == "beside" {
@@ -31,11 +32,11 @@ func (s *suite) checkSnapshotIsolation() error {
 	return err
 }
 
-// errOnlyConcurrent is about a failure that needs two goroutines. It is not looked for again, to shrink it.
+// errOnlyConcurrent marks a failure that needs two goroutines. Such a failure is not shrunk.
 var errOnlyConcurrent = errors.New("the following failure occurs only if Snapshot.WriteTo and Apply run on different goroutines")
 
-// writeSnapshotLater captures the state after at commands, and writes it after ahead of them. start calls the function that does, at
-// once or while the rest is executed.
+// writeSnapshotLater captures a snapshot after at commands, and writes it after ahead commands. start runs the write,
+// either synchronously or concurrently with the remaining commands.
 func (s *suite) writeSnapshotLater(at, ahead int, start func(write func())) error {
 	m, err := s.newSubjectAfter(at)
 	if err != nil {
@@ -69,7 +70,7 @@ func (s *suite) writeSnapshotLater(at, ahead int, start func(write func())) erro
 	return s.compareCaptured(buf.Bytes(), at)
 }
 
-// playWithoutSnapshots executes steps without asking for snapshots until the end.
+// playWithoutSnapshots executes steps, and captures the state only after the last one.
 func (m *subject) playWithoutSnapshots(steps []step) (state, error) {
 	for _, st := range steps {
 		result, err := m.apply(st)
@@ -86,7 +87,7 @@ func (m *subject) playWithoutSnapshots(steps []step) (state, error) {
 	return m.captureState()
 }
 
-// compareCaptured compares a stream with the state after the first at steps.
+// compareCaptured checks that a snapshot restores to the state after the first at steps.
 func (s *suite) compareCaptured(stream []byte, at int) error {
 	quiet, err := s.newSubjectAfter(at)
 	if err != nil {
@@ -117,7 +118,7 @@ func (s *suite) compareCaptured(stream []byte, at int) error {
 	return err
 }
 
-// describePosition says in words where a machine stands after n steps.
+// describePosition describes the position after n steps, for use in messages.
 func (s *suite) describePosition(n int) string {
 	if n == 0 {
 		return "before the first command"
@@ -125,7 +126,7 @@ func (s *suite) describePosition(n int) string {
 	return fmt.Sprintf("after command %d", n-1)
 }
 
-// yieldingWriter lets others run between writes.
+// yieldingWriter lets other goroutines run before each write.
 type yieldingWriter struct{ w io.Writer }
 
 func (y yieldingWriter) Write(b []byte) (int, error) {

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// mutatingSnapshotLedger is a ledger whose snapshots change it.
+// mutatingSnapshotLedger is a ledger whose Snapshot method changes the state.
 type mutatingSnapshotLedger struct{ *ledger }
 
 func (p mutatingSnapshotLedger) Snapshot() (statemachine.Snapshot, error) {
@@ -17,7 +17,7 @@ func (p mutatingSnapshotLedger) Snapshot() (statemachine.Snapshot, error) {
 	return p.ledger.Snapshot()
 }
 
-// mutatingSnapshotHasher has a hash, too.
+// mutatingSnapshotHasher adds StateHash to mutatingSnapshotLedger.
 type mutatingSnapshotHasher struct{ mutatingSnapshotLedger }
 
 func (p mutatingSnapshotHasher) StateHash() uint64 { return hashedLedger{p.ledger}.StateHash() }
@@ -39,7 +39,8 @@ func TestSnapshotThatChangesTheStateIsReported(t *testing.T) {
 	}
 }
 
-// flakyLedger is a ledger that gives another result in some runs: of the machines that are made, the ones with these numbers.
+// flakyLedger is a ledger that returns wrong results if misbehaves is set. The test sets it for only one of the
+// instances.
 type flakyLedger struct {
 	*ledger
 	misbehaves bool

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// boundedLedger is a ledger that says how long its results can be.
+// boundedLedger is a ledger that implements statemachine.BoundedResults.
 type boundedLedger struct {
 	*ledger
 	resultBytesMax int

@@ -2,13 +2,13 @@ package smtest
 
 import "fmt"
 
-// A run of the script that differs from the first one in one thing, and comes to another end, does not say that this thing is to
-// blame: a machine that leaves something to chance does so too, now and then. So before anything is blamed, runs with it and runs
-// without it are made again.
+// confirmationRuns is the number of extra runs that confirm the cause of a failure. Suppose a run differs from the
+// reference run in one condition, and fails. The condition need not be the cause, because a nondeterministic state
+// machine fails at random. The suite therefore repeats the run with and without the condition.
 const confirmationRuns = 3
 
-// attributeFailure returns an error of the runs with something as blamed, if they fail each time and those without it never do. Otherwise
-// the same commands do not always give the same.
+// attributeFailure runs the script with a condition. If the runs with it always fail and the runs without it always
+// pass, attributeFailure returns the error wrapped by blamed. Any other failure is reported as nondeterminism.
 func (s *suite) attributeFailure(with func() error, without func() error, blamed func(error) error) error {
 	err := with()
 	if err == nil || hasRule(err) {
@@ -29,7 +29,7 @@ func intermittentError(err error) error {
 	return withRule(ruleDeterministic, fmt.Errorf("%w (the failure is intermittent: the machine depends on randomness or on timing)", err))
 }
 
-// replay executes the script with a new machine that is set up by set, and compares all of it with the first run.
+// replay executes the script on a new state machine, configured by set, and compares every step with the reference run.
 func (s *suite) replay(set func(*subject)) error {
 	m, err := s.newSubject()
 	if err != nil {
@@ -38,7 +38,7 @@ func (s *suite) replay(set func(*subject)) error {
 	defer m.close()
 	set(m)
 	if m.capturesEveryState {
-		if _, err := m.captureState(); err != nil { // as the first runs do, which are to see new machines
+		if _, err := m.captureState(); err != nil { // The reference run also captures the state of the new machine.
 			return err
 		}
 	}
@@ -48,8 +48,8 @@ func (s *suite) replay(set func(*subject)) error {
 	return m.checkRetainedResults()
 }
 
-// checkSnapshotEffect runs the script once more: without snapshots if the first runs have taken one after each command, and with
-// one after each command if they have not.
+// checkSnapshotEffect checks that taking snapshots does not change behavior. If the reference run took a snapshot after
+// each command, this run takes none, and vice versa.
 func (s *suite) checkSnapshotEffect() error {
 	watched := !s.reference.final.hasHash && !s.options.SnapshotsVary
 	other := func() error {
@@ -63,8 +63,9 @@ func (s *suite) checkSnapshotEffect() error {
 	})
 }
 
-// checkBytes overwrites commands as soon as they are no longer lent, and results as soon as they are given. In a run
-// before that it lets results alone, and looks whether the machine does, too.
+// checkBytes checks the ownership of byte slices. The first run overwrites each command after Apply returns, and
+// verifies that the state machine does not modify the results that it has returned. The second run overwrites the
+// results too.
 func (s *suite) checkBytes() error {
 	plain := func() error { return s.replay(func(m *subject) { m.skipsPoisoning = true }) }
 	keeping := func() error { return s.replay(func(m *subject) { m.retainsResults = true }) }

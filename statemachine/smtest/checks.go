@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// checkReferenceRun runs the script once; what it gives is what every other run is held against. Then it runs it with more damaged
-// commands behind it.
+// checkReferenceRun runs the script once and records the outcome, with which all other runs are compared. It then runs
+// the script again, followed by additional damaged commands.
 func (s *suite) checkReferenceRun() error {
 	m, err := s.newSubject()
 	if err != nil {
@@ -29,8 +29,8 @@ func (s *suite) checkReferenceRun() error {
 	return s.executeDamagedCommands()
 }
 
-// checkDeterminism runs the script on a second machine. Map order, a clock, randomness and variables that machines share
-// end here, with the first command after which the machines differ.
+// checkDeterminism runs the script on a second state machine, and reports the first command after which the two differ.
+// This finds dependencies on map order, clocks, randomness and shared variables.
 func (s *suite) checkDeterminism() error {
 	two, err := s.newSubject()
 	if err != nil {
@@ -48,7 +48,7 @@ func (s *suite) checkDeterminism() error {
 	return two.playRest(0)
 }
 
-// checkEffect: a script that changes nothing would find nothing.
+// checkEffect checks that the script changes the state. Otherwise the other checks could not find anything.
 func (s *suite) checkEffect() error {
 	first, ok := s.emptyState.fingerprint()
 	if !ok {
@@ -83,7 +83,7 @@ func (s *suite) checkEffect() error {
 	return err
 }
 
-// checkHash: a hash that never changes finds nothing.
+// checkHash checks that StateHash changes with the state. A constant hash would hide every difference.
 func (s *suite) checkHash() error {
 	m, err := s.newSubject()
 	if err != nil {
@@ -116,8 +116,9 @@ func (s *suite) checkHash() error {
 	return err
 }
 
-// findHashBlindSpot looks for a command that changes the snapshot and not the hash. That breaks no promise, and a difference in
-// what the hash does not see is not found. It says nothing about machines that write equal states in more ways than one.
+// findHashBlindSpot looks for a command that changes the snapshot but not the hash. That breaks no rule, but the suite
+// cannot detect differences in the part of the state that the hash omits. The search is skipped for state machines
+// whose snapshots of equal states differ.
 func (s *suite) findHashBlindSpot() error {
 	one, err := s.newSubject()
 	if err != nil {
@@ -156,7 +157,7 @@ func (s *suite) findHashBlindSpot() error {
 	return nil
 }
 
-// checkQuery asks in the middle of a run. The rest of the run must be as if nobody had asked.
+// checkQuery runs queries in the middle of the script. The queries must not affect the rest of the run.
 func (s *suite) checkQuery() error {
 	half := s.failurePointOr("query", len(s.script)/2)
 	return s.recordFailurePoint("query", half, half, s.queryAfter(half))
@@ -204,7 +205,7 @@ func (s *suite) queryAfter(half int) error {
 	return s.queryAndKeep(half)
 }
 
-// queryAndKeep lets answers alone and looks whether the machine does.
+// queryAndKeep retains the answers to some queries, and checks that the state machine does not modify them later.
 func (s *suite) queryAndKeep(at int) error {
 	m, err := s.newSubjectAfter(at)
 	if err != nil {
@@ -223,7 +224,7 @@ func (s *suite) queryAndKeep(at int) error {
 	return m.checkRetainedResults()
 }
 
-// newSubjectAfter returns a machine that has executed the first n steps.
+// newSubjectAfter returns a new state machine that has executed the first n steps.
 func (s *suite) newSubjectAfter(n int) (*subject, error) {
 	m, err := s.newSubject()
 	if err != nil {
@@ -236,8 +237,8 @@ func (s *suite) newSubjectAfter(n int) (*subject, error) {
 	return m, nil
 }
 
-// checkSchedule stops at several places of the run and executes what is due until nothing is. A machine may be periodic and
-// go on for ever, but not stand still.
+// checkSchedule stops at several points of the script, and fires timers until none is left. A periodic timer may fire
+// forever, but its time must advance.
 func (s *suite) checkSchedule() error {
 	var waiting []int
 	for i, st := range s.reference.states {
@@ -290,8 +291,8 @@ func (s *suite) drainTimers(at int) error {
 	return nil
 }
 
-// checkConcurrentQuery queries on several goroutines while commands are executed and snapshots are taken. The race
-// detector sees what this cannot.
+// checkConcurrentQuery runs queries on several goroutines while commands are executed and snapshots are taken. Data
+// races that do not change a result are found only with the race detector.
 func (s *suite) checkConcurrentQuery() error {
 	m, err := s.newSubject()
 	if err != nil {

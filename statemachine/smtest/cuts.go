@@ -8,16 +8,17 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Chance damages one command in ten of a script, and may miss the one that a machine panics on. So the script is followed, once,
-// by prefixes of a few commands of each kind, and by these commands with single bytes changed.
+// One command in ten of a script is damaged at random, which may miss the input that makes a state machine panic. One
+// run therefore appends systematic damage to the script: prefixes of a few commands of each kind, and those commands
+// with single bytes changed.
 const (
-	damagedCommandsMax    = 400 // commands of all kinds
-	damagedPerKindMax     = 3   // commands of a kind that are damaged
-	prefixesPerCommandMax = 24  // of a command
-	flipsPerCommandMax    = 8   // of a command
+	damagedCommandsMax    = 400 // total number of appended commands
+	damagedPerKindMax     = 3   // number of commands of each kind that are damaged
+	prefixesPerCommandMax = 24
+	flipsPerCommandMax    = 8
 )
 
-// undamagedCommand is the command as it was made.
+// undamagedCommand returns the command as it was generated.
 func (s step) undamagedCommand() []byte {
 	if s.damage != "" {
 		return s.original
@@ -25,7 +26,8 @@ func (s step) undamagedCommand() []byte {
 	return s.entry.Command
 }
 
-// commandKind tells commands apart by what tells them apart in most formats: the first byte, and about how long they are.
+// commandKind classifies a command by its first byte and its approximate length, which distinguish the kinds in most
+// formats.
 func commandKind(command []byte) [2]int {
 	if len(command) == 0 {
 		return [2]int{}
@@ -33,7 +35,8 @@ func commandKind(command []byte) [2]int {
 	return [2]int{1 + int(command[0]), bits.Len(uint(len(command)))}
 }
 
-// newDamagedSteps makes the damaged commands that follow the script, of every kind one before there is a second one of any.
+// newDamagedSteps creates the damaged commands that follow the script. It covers one command of every kind before it
+// uses a second command of any kind.
 func newDamagedSteps(script []step) []step {
 	var rounds [damagedPerKindMax][]step
 	seen := map[[2]int]int{}
@@ -60,9 +63,11 @@ func newDamagedSteps(script []step) []step {
 	return cuts
 }
 
-// damagedVariants returns the prefixes of a command, all of a short one, and the command with single bytes changed.
+// damagedVariants returns prefixes of a command, and copies of the command with one byte changed. For a short command,
+// it returns all prefixes.
 func damagedVariants(command []byte) (damaged []step) {
-	dense := min(len(command), prefixesPerCommandMax*2/3) // what formats cannot do without comes first
+	// Most formats put their essential fields first, so try every short prefix.
+	dense := min(len(command), prefixesPerCommandMax*2/3)
 	for i := range dense {
 		damaged = append(damaged, damagedStep(command, command[:i], "cut"))
 	}
@@ -81,7 +86,7 @@ func damagedStep(sound, command []byte, how string) step {
 	return step{entry: statemachine.Entry{Command: command}, damage: how, original: sound}
 }
 
-// evenlySpaced returns at most limit numbers below n, evenly, the last one among them.
+// evenlySpaced returns at most limit evenly spaced numbers below n, including n-1.
 func evenlySpaced(n, limit int) (list []int) {
 	few := min(n, limit)
 	for i := range few {
@@ -90,7 +95,8 @@ func evenlySpaced(n, limit int) (list []int) {
 	return list
 }
 
-// executeDamagedCommands gives a machine the script and what follows it. If that fails, the script is lengthened to there.
+// executeDamagedCommands executes the script and then the damaged commands. After a failure, it extends the script up
+// to the failing command.
 func (s *suite) executeDamagedCommands() error {
 	m, err := s.newSubject()
 	if err != nil {

@@ -23,7 +23,7 @@ func TestPanicOnATruncatedCommandIsFoundWithEverySeed(t *testing.T) {
 	}
 }
 
-// commandRecorder notes the commands that it is given.
+// commandRecorder counts the commands that it receives.
 type commandRecorder struct {
 	statemachine.StateMachine
 	seen  map[string]int

@@ -11,15 +11,16 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// transactionBoundary is where a Durable machine may be found after a crash: between two of its transactions.
+// transactionBoundary is a point between two transactions. After a crash, a Durable state machine must be at such a
+// point.
 type transactionBoundary struct {
-	steps   int // of the script executed before it
+	steps   int // number of script steps before the boundary
 	through uint64
 	records map[string]string
 	state   state
 }
 
-// load calls Load and takes the records as a map.
+// load calls Load, and returns the records as a map.
 func (m *subject) load() (index uint64, records map[string]string, err error) {
 	m.suite.recordCall("Load")
 	var list []statemachine.Record
@@ -38,7 +39,7 @@ func (m *subject) load() (index uint64, records map[string]string, err error) {
 	return index, records, nil
 }
 
-// reopen crashes the machine and opens its storage again.
+// reopen simulates a crash of the state machine, and opens its storage again.
 func (m *subject) reopen() error {
 	if m.suite.options.Reopen == nil {
 		return errors.New("the machine is Durable, so Options.Reopen must be set: the check uses it to simulate crashes")
@@ -58,7 +59,8 @@ func (m *subject) reopen() error {
 	return nil
 }
 
-// applyDurable calls ApplyDurable and holds it to what is said of changes: asked for once, when the results are there.
+// applyDurable calls ApplyDurable. It checks that the changes callback is called exactly once, after all results are
+// set.
 func (m *subject) applyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes []statemachine.Record) error {
 	asked, returned := 0, false
 	then := make([][]byte, len(results))
@@ -86,8 +88,8 @@ func (m *subject) applyDurable(entries []statemachine.Entry, results [][]byte, t
 	return nil
 }
 
-// checkDurable runs the script in transactions with records, crashes a few times, and goes on from where the machine
-// says that it stands.
+// checkDurable runs the script in transactions with records. It simulates several crashes, and continues each time from
+// the index that Load returns.
 func (s *suite) checkDurable() error {
 	m, err := s.newSubject()
 	if err != nil {
@@ -103,7 +105,7 @@ func (s *suite) checkDurable() error {
 	}
 	r := rand.New(rand.NewPCG(s.options.Seed, 4))
 	line := []transactionBoundary{{records: map[string]string{}, state: start}}
-	floor := uint64(0) // what an earlier start has found
+	floor := uint64(0) // floor is the index that Load returned after the previous crash.
 	for crashes := 0; ; {
 		here := line[len(line)-1]
 		done := here.steps == len(s.script) && !s.clockPending(here)
@@ -127,13 +129,13 @@ func (s *suite) checkDurable() error {
 	return s.reference.final.compare(line[len(line)-1].state, "the final state differs after five crashes")
 }
 
-// clockPending reports whether the first run had a clock entry that comes next.
+// clockPending reports whether the next entry after a boundary is a clock entry in the reference run.
 func (s *suite) clockPending(here transactionBoundary) bool {
 	n := here.steps
 	return n > 0 && s.reference.expired[n-1] && here.through < s.script[n-1].clockIndex()
 }
 
-// expireDurable executes a clock entry, a transaction of its own.
+// expireDurable executes a clock entry in its own transaction.
 func (m *subject) expireDurable(here transactionBoundary) (transactionBoundary, error) {
 	scheduled, ok := m.machine.(statemachine.Scheduled)
 	last := m.suite.script[here.steps-1]
@@ -148,8 +150,8 @@ func (m *subject) expireDurable(here transactionBoundary) (transactionBoundary, 
 	return next, err
 }
 
-// runNextTransaction executes the clock entry that comes next, or a batch, possibly without commands, with changes to records. It
-// returns where that ends.
+// runNextTransaction executes the next clock entry, or else a batch with random changes to the records. The batch may
+// have no commands. It returns the boundary after the transaction.
 func (m *subject) runNextTransaction(r *rand.Rand, here transactionBoundary) (transactionBoundary, error) {
 	s := m.suite
 	if s.clockPending(here) {
@@ -190,7 +192,7 @@ func (m *subject) runNextTransaction(r *rand.Rand, here transactionBoundary) (tr
 	return next, err
 }
 
-// changeRecords makes changes and executes them on the model.
+// changeRecords generates random changes to the records, and applies them to the model.
 func changeRecords(r *rand.Rand, model map[string]string) []statemachine.Record {
 	var changes []statemachine.Record
 	for range r.IntN(4) {
@@ -210,7 +212,8 @@ func changeRecords(r *rand.Rand, model map[string]string) []statemachine.Record 
 	return changes
 }
 
-// crash reopens the machine and returns the line up to the boundary that it was found at.
+// crash reopens the state machine, and checks that it is at one of the boundaries in line. It returns the boundaries up
+// to that one.
 func (m *subject) crash(line []transactionBoundary, floor uint64) ([]transactionBoundary, error) {
 	if err := m.reopen(); err != nil {
 		return nil, err
@@ -243,8 +246,8 @@ func (m *subject) crash(line []transactionBoundary, floor uint64) ([]transaction
 	return line[:at+1], nil
 }
 
-// checkRestoreDurable restores over a state with records, once from a good stream and once from one that ends early,
-// and looks at what is there after a crash.
+// checkRestoreDurable restores over an existing state with records, once from a complete snapshot and once from a
+// truncated one. It then checks the storage after a crash.
 func (s *suite) checkRestoreDurable() error {
 	from, err := s.newSubjectAfter(len(s.script) / 3)
 	if err != nil {
@@ -305,9 +308,9 @@ func (s *suite) restoreAndCrash(stream []byte, to transactionBoundary, good bool
 		return broken
 	}
 	if good != (failed == nil) {
-		return fmt.Errorf("RestoreDurable returned %v, but must succeed for a complete snapshot and fail for a truncated one", failed) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("RestoreDurable returned %v, but must succeed for a complete snapshot and fail for a truncated one", failed) //nolint:errorlint // The error is quoted, not wrapped.
 	}
-	// Not everything need be durable yet; but what is there is one of these, whole.
+	// The latest transactions need not be durable yet, but the storage must be exactly at one of these boundaries.
 	line := []transactionBoundary{{records: map[string]string{}, state: empty}, old}
 	if good {
 		line = append(line, to)

@@ -8,21 +8,22 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// disk is the storage of a vault: the last transactions are lost in a crash.
+// disk is the storage of a durableLedger. A crash loses the latest transactions.
 type disk struct {
 	stable  storedImage
 	crashes int
-	pending []storedImage // after each transaction that is not durable yet
+	pending []storedImage // the contents after each transaction that is not durable yet
 }
 
-// storedImage is all that is stored of one index.
+// storedImage is the contents of the storage at one index.
 type storedImage struct {
 	index   uint64
 	state   []byte
 	records map[string]string
 }
 
-// durableLedger is a right Durable machine, kept in memory so that a crash can be played, or one with a fault of its own.
+// durableLedger is a Durable state machine whose storage is in memory, so that tests can simulate crashes. The ledger's
+// fault selects a deliberate bug.
 type durableLedger struct {
 	*ledger
 	disk    *disk
@@ -41,7 +42,7 @@ func (v *durableLedger) image() storedImage {
 	return storedImage{index: v.index, state: v.encode(), records: maps.Clone(v.records)}
 }
 
-// reopen crashes v and opens its disk.
+// reopen simulates a crash of a durableLedger, and returns a new one on the same disk.
 func reopen(m statemachine.StateMachine) (statemachine.StateMachine, error) {
 	old := m.(*durableLedger)
 	d := old.disk

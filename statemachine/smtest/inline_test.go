@@ -15,13 +15,13 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// goroutineID is the number of the one that calls, as a stack's first line has it.
+// goroutineID returns the id of the calling goroutine, from the first line of its stack trace.
 func goroutineID() string {
 	var stack [64]byte
 	return string(bytes.Fields(stack[:runtime.Stack(stack[:], false)])[1])
 }
 
-// goroutineRecorder notes the goroutines that call it.
+// goroutineRecorder records the goroutines that call it.
 type goroutineRecorder struct {
 	statemachine.StateMachine
 	seen map[string]bool
@@ -66,7 +66,8 @@ func TestInlineModeMakesAllCallsOnTheCallersGoroutine(t *testing.T) {
 	require.Equal(t, map[string]bool{goroutineID(): true}, seen)
 }
 
-// crossGoroutineMachine notes which snapshots were written on another goroutine than the one that took them, and fails there if it is to.
+// crossGoroutineMachine counts the snapshots that are written on a different goroutine from the one that captured them.
+// If fails is set, those writes fail.
 type crossGoroutineMachine struct {
 	statemachine.StateMachine
 	live, fails   bool

@@ -18,8 +18,9 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// ledger is a small right machine that can be told to break one promise. A command is an operation, a key of one byte
-// and a value; 's' sets, 'e' sets until 100 ns later times the first byte of the value.
+// ledger is a small state machine that is correct unless fault selects a deliberate bug. A command is an operation
+// byte, a one-byte key and a value. Operation 's' sets the key. Operation 'e' sets it with a lifetime of 100 ns times
+// the first byte of the value.
 type ledger struct {
 	fault           string
 	mu              sync.Mutex
@@ -27,12 +28,12 @@ type ledger struct {
 	dues            map[byte]int64
 	queries         int
 	buffer          []byte
-	activeQueries   atomic.Int32 // queries, of a machine that takes one at a time and says otherwise
+	activeQueries   atomic.Int32 // number of running queries, for the bug in which concurrent queries interfere
 	closedUnwritten bool         // a snapshot was closed without being written
 	restoreFailed   bool         // a Restore has failed
 }
 
-// sharedValues is what the machines of a broken program have in common.
+// sharedValues is the map that all ledgers with the fault "shares a variable" use.
 var sharedValues = map[byte][]byte{}
 
 func newLedger(fault string) *ledger {
@@ -73,7 +74,7 @@ func (l *ledger) Apply(e statemachine.Entry) []byte {
 	return l.injectApplyFault(e, fmt.Appendf(nil, "%d %s", len(l.values), old))
 }
 
-// injectApplyFault breaks the promise, if it is one of Apply's.
+// injectApplyFault carries out the ledger's fault, if that fault belongs to Apply.
 func (l *ledger) injectApplyFault(e statemachine.Entry, result []byte) []byte {
 	c := e.Command
 	switch l.fault {
@@ -147,7 +148,7 @@ func (l *ledger) Expire(_ uint64, nanos int64) {
 	}
 }
 
-// ledgerSnapshot is what was captured; a broken one is the live machine.
+// ledgerSnapshot is a captured state. If live is set, it wrongly reads the current state instead.
 type ledgerSnapshot struct {
 	l       *ledger
 	stream  []byte
@@ -197,7 +198,7 @@ func (s *ledgerSnapshot) Close() error {
 	return nil
 }
 
-// encode writes a count, keys in order with due and value, and a checksum.
+// encode returns the number of keys, the sorted keys with their expiry times and values, and a checksum.
 func (l *ledger) encode() []byte {
 	keys := slices.Sorted(maps.Keys(l.values))
 	if l.fault == "snapshot in map order" {
@@ -284,7 +285,7 @@ func (l *ledger) decode(b []byte) (map[byte][]byte, map[byte]int64, error) {
 	return values, dues, nil
 }
 
-// hashedLedger is a ledger with a hash.
+// hashedLedger adds StateHash to ledger.
 type hashedLedger struct{ *ledger }
 
 func (h hashedLedger) StateHash() uint64 {
@@ -296,7 +297,7 @@ func (h hashedLedger) StateHash() uint64 {
 	return uint64(crc32.ChecksumIEEE(h.encodeKeys(slices.Sorted(maps.Keys(h.values)))))
 }
 
-// batchLedger is a ledger with ApplyBatch and queries from anywhere.
+// batchLedger adds ApplyBatch and concurrent queries to ledger.
 type batchLedger struct{ *ledger }
 
 func (b batchLedger) ApplyBatch(entries []statemachine.Entry, results [][]byte) {

@@ -43,7 +43,7 @@ func TestPanicIsReportedWithItsSourceLocation(t *testing.T) {
 	require.Regexp(t, `, at .*ledger_test\.go:\d+$`, f.Text)
 }
 
-// goexitLedger is a ledger that ends the goroutine that it is called on, in one of its methods.
+// goexitLedger calls runtime.Goexit in the selected method.
 type goexitLedger struct {
 	*ledger
 	method string
@@ -74,7 +74,7 @@ func TestGoexitInAMachineIsReportedWithoutWaitingForTheTimeout(t *testing.T) {
 	}
 }
 
-// slowLedger is a ledger that takes its time.
+// slowLedger takes seven seconds for each command.
 type slowLedger struct{ *ledger }
 
 func (s slowLedger) Apply(e statemachine.Entry) []byte {
@@ -84,7 +84,7 @@ func (s slowLedger) Apply(e statemachine.Entry) []byte {
 
 func TestSlowMachineIsNotReportedAsStuck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		defer time.Sleep(time.Minute) // until what was left behind has noticed
+		defer time.Sleep(time.Minute) // Give the abandoned check's goroutine time to exit.
 		report, err := smtest.Check(func() statemachine.StateMachine { return slowLedger{newLedger("")} }, smtest.Options{Command: ledgerCommand})
 		require.NoError(t, err)
 		require.Len(t, report.Findings, 1)

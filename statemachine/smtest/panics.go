@@ -8,7 +8,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// catchPanic turns a panic of the machine into an error that names the call and the promise. Without a name it only says what it was.
+// catchPanic runs call, and converts a panic into an error that names the call and the broken rule. If what is empty,
+// the error contains only the text of the panic.
 func catchPanic(what string, call func()) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -24,7 +25,7 @@ func catchPanic(what string, call func()) (err error) {
 	return nil
 }
 
-// ruleBrokenByPanic is the one that a panic of a call breaks.
+// ruleBrokenByPanic returns the rule that a panic in the named call breaks.
 func ruleBrokenByPanic(what string) string {
 	for _, call := range []string{"Apply", "Expire"} {
 		if strings.HasPrefix(what, call) {
@@ -34,7 +35,7 @@ func ruleBrokenByPanic(what string) string {
 	return parts.PromiseReturns
 }
 
-// panicError is what a panic becomes.
+// panicError is the error for a recovered panic.
 type panicError struct{ text string }
 
 func (p *panicError) Error() string { return p.text }

@@ -7,7 +7,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// Promises that no check is about alone. An error that breaks one of them says so, whichever check came upon it.
+// Rules that several checks can find broken. An error carries its rule, so the finding has the right name whichever
+// check produced it.
 const (
 	ruleDeterministic = "the same commands give the same results and state"
 	ruleExecutesAll   = "every command is executed"
@@ -17,7 +18,7 @@ const (
 	ruleAtomicStorage = "storage keeps index, records and state together"
 )
 
-// ruleError is an error that breaks a promise of a name. Its text is the error's.
+// ruleError attaches the name of a broken rule to an error, without changing the error's text.
 type ruleError struct {
 	name string
 	err  error
@@ -26,7 +27,7 @@ type ruleError struct {
 func (p *ruleError) Error() string { return p.err.Error() }
 func (p *ruleError) Unwrap() error { return p.err }
 
-// withRule says which promise an error breaks. What is inside and says so itself stays.
+// withRule attaches a rule to err. If err already has a rule, that rule is kept.
 func withRule(name string, err error) error {
 	var inner *ruleError
 	if err == nil || errors.As(err, &inner) {
@@ -40,7 +41,7 @@ func hasRule(err error) bool {
 	return errors.As(err, &p)
 }
 
-// brokenRule is the one that an error of a check breaks.
+// brokenRule returns the rule attached to err, or else the check's own rule.
 func (c check) brokenRule(err error) string {
 	var p *ruleError
 	if errors.As(err, &p) {
@@ -49,17 +50,18 @@ func (c check) brokenRule(err error) string {
 	return c.name
 }
 
-// errSnapshotRefused is a machine that will not take a snapshot: what is expected of one that is not to be used any more.
+// errSnapshotRefused means that Snapshot returned an error. A state machine is expected to do that once it has become
+// unusable.
 var errSnapshotRefused = errors.New("Snapshot returned an error")
 
 func snapshotRefusedError(err error) error {
 	return withRule(parts.PromiseSnapshot, fmt.Errorf("%w on every attempt: %w", errSnapshotRefused, err))
 }
 
-// refusedSnapshotsMax is how many snapshots in a row may be refused, each as often as it was tried, until one is tried once only: a machine
-// that takes none at all is known by then, and its calls may be slow.
+// refusedSnapshotsMax is the number of snapshots in a row that may be refused before the suite stops retrying each one.
+// By then the state machine evidently takes no snapshots, and its calls may be slow.
 const refusedSnapshotsMax = 5
 
-// isSnapshotRefused reports whether there is no snapshot because the machine refused one. It may, as long as it takes one later, and is
-// held to that in the end of a run.
+// isSnapshotRefused reports whether the state machine refused a snapshot. That is allowed during a run, as long as the
+// snapshot at the end of the run succeeds.
 func isSnapshotRefused(err error) bool { return errors.Is(err, errSnapshotRefused) }

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// refusingLedger is a ledger that refuses snapshots.
+// refusingLedger refuses a snapshot whenever refuse returns true.
 type refusingLedger struct {
 	*ledger
 	calls  int
@@ -25,7 +25,7 @@ func (r *refusingLedger) Snapshot() (statemachine.Snapshot, error) {
 	return r.ledger.Snapshot()
 }
 
-// refusingHasher has a hash, too.
+// refusingHasher adds StateHash to refusingLedger.
 type refusingHasher struct{ *refusingLedger }
 
 func (r refusingHasher) StateHash() uint64 { return hashedLedger{r.ledger}.StateHash() }

@@ -82,7 +82,8 @@ func (c Command) String() string {
 	return text
 }
 
-// How many commands of a script String shows: those at its end, where runs part, and a few at its beginning.
+// The numbers of commands that Finding.String shows from the start and from the end of a script. The end matters most,
+// because the runs diverge there.
 const (
 	shownFirstCommands = 4
 	shownLastCommands  = 16
@@ -120,8 +121,8 @@ func formatCount(n int, what string) string {
 	return fmt.Sprintf("%d %ss", n, what)
 }
 
-// stepError is an error that happened at a command, with the two states that differ if it is about that. Its text is the
-// error's.
+// stepError attaches the failing step to an error, and the hashes of two states if they differ. It does not change the
+// error's text.
 type stepError struct {
 	step   step
 	hashes []string
@@ -131,7 +132,7 @@ type stepError struct {
 func (l *stepError) Error() string { return l.err.Error() }
 func (l *stepError) Unwrap() error { return l.err }
 
-// wrapError says that an error happened at this command. What is inside and says more precisely where stays.
+// wrapError attaches this step to err. If err already has a step, that more precise location is kept.
 func (s step) wrapError(err error) error {
 	var inner *stepError
 	if err == nil || errors.As(err, &inner) {
@@ -140,12 +141,12 @@ func (s step) wrapError(err error) error {
 	return &stepError{step: s, err: err}
 }
 
-// divergenceError is an error about two states after this command, or about the results of it.
+// divergenceError returns the error for two runs whose results or states differ after this step.
 func (s step) divergenceError(err error, a, b state) error {
 	return &stepError{step: s, err: err, hashes: differingHashes(a, b)}
 }
 
-// divergedStatesError is an error about two states that no single command is to blame for.
+// divergedStatesError reports two different states when no single command is known to be the cause.
 type divergedStatesError struct {
 	hashes []string
 	err    error
@@ -154,7 +155,7 @@ type divergedStatesError struct {
 func (a *divergedStatesError) Error() string { return a.err.Error() }
 func (a *divergedStatesError) Unwrap() error { return a.err }
 
-// buildFinding describes an error of a check.
+// buildFinding converts the error of a check into a Finding.
 func (s *suite) buildFinding(c check, err error) Finding {
 	f := Finding{Check: c.brokenRule(err), Text: err.Error(), Repeat: fmt.Sprintf("smtest.Options{Seed: %d}", s.options.Seed)}
 	var at *stepError

@@ -105,7 +105,7 @@ func TestAReportCanBeWrittenAsJSON(t *testing.T) {
 	require.NotEmpty(t, back.Findings[0].Script[0].Hex)
 }
 
-// partialHashLedger is a ledger whose hash sees how many values there are and nothing else.
+// partialHashLedger is a ledger whose hash covers only the number of values.
 type partialHashLedger struct{ *ledger }
 
 func (b partialHashLedger) StateHash() uint64 { return uint64(len(b.values)) }
@@ -124,7 +124,7 @@ func TestTheFinalHashIsTheSameInEveryProcess(t *testing.T) {
 	require.Empty(t, check(t, "plain", "", smtest.Options{Command: ledgerCommand, SnapshotsVary: true}).Final)
 }
 
-// badAfterRestoreLedger is a ledger that leaves everything out of the snapshots of a machine that was restored itself and has gone on.
+// badAfterRestoreLedger returns empty snapshots once it has been restored and has then executed a command.
 type badAfterRestoreLedger struct {
 	hashedLedger
 	restored, appliedSinceRestore bool
@@ -156,7 +156,7 @@ func TestSnapshotsOfRestoredMachinesAreRestoredToo(t *testing.T) {
 	require.Contains(t, report.Findings[0].Text, "after two restores, with commands between them")
 }
 
-// failingQueryLedger is a ledger that answers nothing.
+// failingQueryLedger returns an error for every query.
 type failingQueryLedger struct{ *ledger }
 
 func (failingQueryLedger) Query([]byte) ([]byte, error) { return nil, errors.New("a str is no bytes") }

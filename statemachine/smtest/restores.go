@@ -10,9 +10,9 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// restoreDamaged restores a new machine after each damaged command, those that follow the script included, and executes the command
-// once more on both. What a format of snapshots cannot hold, such as bytes that are no text, is often found in what no client should
-// have sent. If that fails, the script goes on to there.
+// restoreDamaged takes a snapshot after each damaged command, restores it into a new state machine, and executes the
+// command again on both. Damaged commands often contain data that a snapshot format cannot represent, such as invalid
+// UTF-8. After a failure, the script is extended up to the failing command.
 func (s *suite) restoreDamaged() error {
 	m, err := s.newSubject()
 	if err != nil {
@@ -20,12 +20,12 @@ func (s *suite) restoreDamaged() error {
 	}
 	defer m.close()
 	if m.durable != nil {
-		return nil // A storage for each command would take long.
+		return nil // Creating a new storage for each command would be too slow.
 	}
 	all, until := slices.Concat(s.script, s.damagedSteps), time.Now().Add(s.options.Timeout/4)
 	for i := range all {
 		st := all[i]
-		st.number, st.entry.Index = i, uint64(4+4*i) // with room for a clock entry, and for the command once more
+		st.number, st.entry.Index = i, uint64(4+4*i) // Leave index gaps for a clock entry and for the repeated command.
 		if _, err = m.apply(st); err == nil {
 			_, err = m.expireIfDue(st)
 		}
@@ -40,7 +40,8 @@ func (s *suite) restoreDamaged() error {
 	return nil
 }
 
-// restoreAndRepeat restores a new machine from a snapshot of m, which has executed st last, and executes st again on both.
+// restoreAndRepeat restores a new state machine from a snapshot of m, whose last step was st. It then executes st again
+// on both, and compares them.
 func (s *suite) restoreAndRepeat(m *subject, st step) error {
 	stream, err := m.snapshot()
 	if isSnapshotRefused(err) {

@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// wordCounter counts them, and keeps them as JSON, in which what is no text is not what it was.
+// wordCounter counts its commands. Its snapshots use JSON, which corrupts commands that are not valid UTF-8.
 type wordCounter map[string]int
 
 func (w wordCounter) Apply(e statemachine.Entry) []byte {

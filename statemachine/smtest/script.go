@@ -13,8 +13,8 @@ import (
 type step struct {
 	number   int
 	entry    statemachine.Entry
-	damage   string // how the command was damaged, if it was
-	original []byte // what it was before
+	damage   string // the kind of damage; empty for an undamaged command
+	original []byte // the command before it was damaged
 }
 
 func (s step) String() string {
@@ -25,11 +25,11 @@ func (s step) String() string {
 	return text + ")"
 }
 
-// clockIndex is where a clock entry that follows the step stands: between two commands there is always room for one.
+// clockIndex returns the index for a clock entry after this step. The script always leaves that index free.
 func (s step) clockIndex() uint64 { return s.entry.Index + 1 }
 
-// newScript makes the commands of a run. Indexes have gaps, terms grow, and cluster time stands still for some commands
-// and leaps for others, as in a real log.
+// newScript generates the commands of a run. As in a real log, indexes have gaps, terms increase, and cluster time
+// sometimes stands still and sometimes jumps.
 func newScript(o Options) []step {
 	r := rand.New(rand.NewPCG(o.Seed, 0))
 	steps := make([]step, o.Commands)
@@ -77,7 +77,8 @@ func (o Options) query(r *rand.Rand) []byte {
 	return o.command(r)
 }
 
-// mixExamples returns one of the examples, or, one time in three, the beginning of one with the end of another.
+// mixExamples returns one of the examples. One time in three, it joins the start of one example to the end of another
+// instead.
 func mixExamples(r *rand.Rand, examples [][]byte) []byte {
 	one := examples[r.IntN(len(examples))]
 	if r.IntN(3) > 0 {
@@ -88,10 +89,10 @@ func mixExamples(r *rand.Rand, examples [][]byte) []byte {
 	return append(bytes.Clone(one[:cut]), other[min(cut, len(other)):]...)
 }
 
-// queriesMax is how many queries a check makes at most.
+// queriesMax is the number of queries that a suite generates.
 const queriesMax = 200
 
-// newQueries makes n queries, some of them damaged.
+// newQueries generates n queries, and damages some of them.
 func newQueries(o Options, n int) [][]byte {
 	r := rand.New(rand.NewPCG(o.Seed, 1))
 	queries := make([][]byte, n)

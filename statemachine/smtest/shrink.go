@@ -8,32 +8,33 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// shrinkRunsMax is how often a check that failed is run again at most, to find a script of few commands that fails it too.
+// shrinkRunsMax is the maximum number of reruns of a failed check in the search for a shorter script.
 const shrinkRunsMax = 300
 
-// shrinker looks for a small script that breaks a promise. Every script that it keeps was seen to do so; a machine that
-// leaves things to chance may pass with it the next time.
+// shrinker searches for a short script that breaks the same rule. Every script that it keeps has failed once, but a
+// nondeterministic state machine may pass that script the next time.
 type shrinker struct {
 	suite    *suite
 	check    check
-	runsLeft int // that may still be made
+	runsLeft int
 
-	// A thorough run compares states after every command, which tells where they part. It takes more snapshots than a server
-	// would, which can also heal a machine; then no run is thorough.
+	// comparesEveryStep makes reruns compare the states after every command, which locates the first difference. The
+	// extra snapshots can hide some bugs. If they hide this one, the setting is turned off.
 	comparesEveryStep bool
 
 	deadline time.Time
 	err      error
 }
 
-// failurePoint is a place of the script at which a part of a check does something, and another one: how many commands are before them.
-// They go with the commands that are left out; those which a check chooses by the length of the script would be elsewhere.
+// failurePoint records where in the script a part of a check failed. at and other are positions, given as numbers of
+// preceding commands. Shrinking adjusts them when it removes commands. Without that, a check that derives its positions
+// from the script's length would test a different point.
 type failurePoint struct {
 	part      string
 	at, other int
 }
 
-// recordFailurePoint notes the place of a failure.
+// recordFailurePoint records the position of a failure if err is not nil, and returns err.
 func (s *suite) recordFailurePoint(part string, at, other int, err error) error {
 	if err != nil {
 		s.failedAt = failurePoint{part, at, other}
@@ -41,7 +42,7 @@ func (s *suite) recordFailurePoint(part string, at, other int, err error) error 
 	return err
 }
 
-// failurePointOr is where that part was broken before commands were left out, or else the usual place.
+// failurePointOr returns the position at which the named part failed before shrinking, or else usual.
 func (s *suite) failurePointOr(part string, usual int) int {
 	if s.failedAt.part == part {
 		return s.failedAt.at
@@ -49,7 +50,7 @@ func (s *suite) failurePointOr(part string, usual int) int {
 	return usual
 }
 
-// afterRemoving is the spot when the commands between from and to are left out.
+// afterRemoving returns the failure point adjusted for the removal of the commands in [from, to).
 func (p failurePoint) afterRemoving(from, to int) failurePoint {
 	for _, n := range []*int{&p.at, &p.other} {
 		*n -= min(to, max(*n, from)) - from
@@ -57,7 +58,7 @@ func (p failurePoint) afterRemoving(from, to int) failurePoint {
 	return p
 }
 
-// shrink returns the finding of the smallest script that was found to fail the check as well.
+// shrink searches for the shortest script that still fails the check, and returns its finding.
 func (s *suite) shrink(c check, err error) Finding {
 	if c.needsWholeScript || isUnfinished(err) || c.brokenRule(err) == parts.PromiseFactory || errors.Is(err, errOnlyConcurrent) {
 		return s.buildFinding(c, err)
@@ -65,7 +66,8 @@ func (s *suite) shrink(c check, err error) Finding {
 	k := &shrinker{suite: s, check: c, runsLeft: shrinkRunsMax, deadline: time.Now().Add(s.options.Timeout / 4), err: err}
 	k.comparesEveryStep = true
 	k.comparesEveryStep = k.try(s.script, s.failedAt)
-	// A second look at single commands is for machines that leave things to chance: the first one may have passed by it.
+	// The removal of single commands gets a second pass, because a nondeterministic state machine may have passed by
+	// chance.
 	for size, looks := len(s.script)/2, 0; size > 0; {
 		before := len(k.suite.script)
 		k.removeCommands(size)
@@ -80,7 +82,7 @@ func (s *suite) shrink(c check, err error) Finding {
 	return k.suite.buildFinding(c, k.err)
 }
 
-// undoDamage undoes the damage of the commands where it does not matter.
+// undoDamage restores each damaged command to its original, if the script still fails that way.
 func (k *shrinker) undoDamage() {
 	for i := range k.suite.script {
 		if k.suite.script[i].damage == "" {
@@ -92,7 +94,8 @@ func (k *shrinker) undoDamage() {
 	}
 }
 
-// removeCommands leaves out size commands at a time, from the end on, which is where what does not matter any more is.
+// removeCommands tries to remove size commands at a time. It starts at the end, because the commands after the failure
+// are irrelevant.
 func (k *shrinker) removeCommands(size int) {
 	for end := len(k.suite.script); end > 0 && k.runsLeft > 0; end -= size {
 		from, to := max(0, end-size), min(end, len(k.suite.script))
@@ -106,7 +109,8 @@ func (k *shrinker) removeCommands(size int) {
 	}
 }
 
-// try runs the check on a script, there first, and keeps the script if it fails.
+// try runs the check on a script, starting at the given failure point, and keeps the script if it fails in the same
+// way.
 func (k *shrinker) try(script []step, there failurePoint) bool {
 	if time.Now().After(k.deadline) {
 		k.runsLeft = 0
@@ -125,7 +129,8 @@ func (k *shrinker) try(script []step, there failurePoint) bool {
 	return true
 }
 
-// rerunCheck runs a check, and before it what it rests on. Only a failure of the check itself counts, or one of the same promise.
+// rerunCheck runs a check after its prerequisites. It returns an error only if the check itself fails, or if a
+// prerequisite breaks the given rule.
 func (s *suite) rerunCheck(c check, promise string) error {
 	for i, first := range checks {
 		if i == 1 {
@@ -146,8 +151,8 @@ func (s *suite) rerunCheck(c check, promise string) error {
 	return nil
 }
 
-// runIgnoringTimeout runs a check and returns what it found about the machine; one that is stuck does not count, because it takes
-// too long to be tried often.
+// runIgnoringTimeout runs a check, and treats a check that does not finish as passed. Such a failure takes too long to
+// be repeated many times.
 func (s *suite) runIgnoringTimeout(c check) error {
 	err := s.runWithTimeout(c)
 	if isUnfinished(err) {

@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// strikeCounter calls the fourth strike out. Its snapshots forget the third.
+// strikeCounter returns "out" from the fourth strike on. Its snapshots wrongly record at most two strikes.
 type strikeCounter struct{ strikes, others int }
 
 func (u *strikeCounter) Apply(e statemachine.Entry) []byte {

@@ -104,12 +104,13 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// check is one promise. first ones are those without which the others would only say the same again.
+// check tests one rule. If a prerequisite check fails, the remaining checks are skipped, because they would report the
+// same bug again.
 type check struct {
 	name             string
 	prerequisite     bool
 	run              func(*suite) error
-	needsWholeScript bool // it is about all commands together, so that fewer of them say nothing
+	needsWholeScript bool // the check is about the script as a whole, so the script cannot be shrunk
 }
 
 var checks = []check{
@@ -170,7 +171,7 @@ func Check(factory func() statemachine.StateMachine, options Options) (*Report, 
 	if err != nil {
 		return nil, err
 	}
-	script := s.script // A check may lengthen it, for what is shown of a failure.
+	script := s.script // A failing check may extend s.script for its finding, so keep the original.
 	for i, c := range checks {
 		if i == 1 {
 			options.Pass()
@@ -198,25 +199,25 @@ func Check(factory func() statemachine.StateMachine, options Options) (*Report, 
 	return report, nil
 }
 
-// suite is one call of Run.
+// suite holds the state of one call of Check.
 type suite struct {
 	factory           func() statemachine.StateMachine
 	options           Options
 	script            []step
-	damagedSteps      []step // damaged commands that follow it, once
+	damagedSteps      []step // damaged commands that some checks append to the script
 	queries           [][]byte
-	comparesEveryStep bool          // compare states after every command, whatever that takes
-	shrinking         bool          // something was found: risk nothing for it
-	emptyState        state         // of a new machine
-	reference         recording     // of the first run, which the others are held against
-	hashBlindSpot     string        // what StateHash was found not to see
-	failedAt          failurePoint  // where the latest failure was, if there is a place
-	queryStats        queryStats    // what came of queries
-	watchdog          *callWatchdog // on the calls
-	refusedSnapshots  atomic.Int64  // snapshots that were refused, since one was taken
+	comparesEveryStep bool         // compare states after every command, even if that requires a snapshot
+	shrinking         bool         // a failure is being shrunk, so risky and slow parts of the checks are skipped
+	emptyState        state        // the state of a new state machine
+	reference         recording    // the first run, with which all other runs are compared
+	hashBlindSpot     string       // describes a change that StateHash did not reflect, if one was found
+	failedAt          failurePoint // the position of the latest failure, if it has one
+	queryStats        queryStats
+	watchdog          *callWatchdog
+	refusedSnapshots  atomic.Int64 // number of snapshots refused since the last successful one
 }
 
-// listUnchecked says what these options and this machine leave out.
+// listUnchecked lists what could not be checked with these options and this state machine.
 func (s *suite) listUnchecked() (list []string) {
 	o := s.options
 	switch {

@@ -17,7 +17,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// recordingT is a T that keeps what it is told.
+// recordingT is a T that records errors and log lines.
 type recordingT struct{ errors, logs []string }
 
 func (t *recordingT) Helper() {}
@@ -39,7 +39,7 @@ func options() smtest.Options {
 	}
 }
 
-// machines are the kinds of machine that the suite tells apart.
+// machines has a constructor for each combination of interfaces that the suite treats differently.
 var machines = map[string]func(fault string) statemachine.StateMachine{
 	"plain":   func(fault string) statemachine.StateMachine { return newLedger(fault) },
 	"hashed":  func(fault string) statemachine.StateMachine { return hashedLedger{newLedger(fault)} },
@@ -50,7 +50,7 @@ var machines = map[string]func(fault string) statemachine.StateMachine{
 func run(t *testing.T, kind, fault string, o smtest.Options) (told recordingT) {
 	t.Helper()
 	if fault == "holds its lock until Close" {
-		// What waits for a mutex waits for ever, and a bubble waits with it.
+		// A goroutine that is blocked on a mutex stops the synctest clock forever, so this case runs in real time.
 		o.Timeout, o.Pass = 5*time.Second, nil
 		smtest.Run(&told, func() statemachine.StateMachine { return machines[kind](fault) }, o)
 		return told

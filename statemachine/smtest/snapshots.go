@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// indexAfter is the index that a machine has come to after n steps.
+// indexAfter returns the last index that a state machine has executed after n steps.
 func (s *suite) indexAfter(n int) uint64 {
 	if n == 0 {
 		return 0
@@ -21,7 +21,8 @@ func (s *suite) indexAfter(n int) uint64 {
 	return s.script[n-1].entry.Index
 }
 
-// checkRestore restores new machines and used ones, at several places of the run, and lets them go on.
+// checkRestore restores snapshots from several points of the script into new and used state machines, and then
+// continues the script.
 func (s *suite) checkRestore() error {
 	if s.failedAt.part == "damaged" {
 		return s.restoreDamaged()
@@ -47,7 +48,8 @@ func (s *suite) checkRestore() error {
 	return s.restoreDamaged()
 }
 
-// restoreOver restores the state after at commands over those after so many of them.
+// restoreOver restores the state after at commands into several state machines. over lists how many commands each of
+// them has executed before.
 func (s *suite) restoreOver(at int, over ...int) error {
 	from, err := s.newSubjectAfter(at)
 	if err != nil {
@@ -63,7 +65,7 @@ func (s *suite) restoreOver(at int, over ...int) error {
 	}
 	for _, used := range over {
 		if from.durable != nil && (at == 0 || used > at) {
-			continue // The index of a storage only rises.
+			continue // The index of a Durable state machine's storage never decreases.
 		}
 		if err := s.recordFailurePoint("restore", at, used, s.restoreAndContinue(stream, at, used)); err != nil {
 			return fmt.Errorf("a snapshot taken after %d commands was restored into a machine that had executed %d commands: %w", at, used, err)
@@ -104,8 +106,8 @@ func (s *suite) restoreAndContinue(stream []byte, at, used int) error {
 	return m.playRest(at)
 }
 
-// restoreTwice restores a machine from the snapshot after at commands, lets it go on to the end, and restores another one from the snapshot
-// that it takes there.
+// restoreTwice restores a state machine from the snapshot after at commands, and runs the rest of the script on it. It
+// then restores another state machine from that one's final snapshot.
 func (s *suite) restoreTwice(at int) error {
 	first, err := s.newSubjectAfter(at)
 	if err != nil {
@@ -135,7 +137,7 @@ func (s *suite) restoreTwice(at int) error {
 	return s.reference.final.compare(got, "the state after the last command differs")
 }
 
-// newRestoredSubject returns a machine that was restored from another one's snapshot, which it took after n steps.
+// newRestoredSubject returns a new state machine restored from a snapshot of another one, which has executed n steps.
 func (s *suite) newRestoredSubject(of *subject, n int) (*subject, error) {
 	stream, err := of.snapshot()
 	if err != nil {
@@ -154,7 +156,7 @@ func (s *suite) newRestoredSubject(of *subject, n int) (*subject, error) {
 	return m, nil
 }
 
-// shortReader gives a few bytes at a time, as a reader may.
+// shortReader returns only a few bytes per call, as io.Reader permits.
 type shortReader struct {
 	rest  []byte
 	calls int
@@ -170,7 +172,7 @@ func (d *shortReader) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// checkSnapshotClose closes a snapshot that was never written, as when a server stops.
+// checkSnapshotClose closes a snapshot without writing it, as a stopping server does.
 func (s *suite) checkSnapshotClose() error {
 	at := s.failurePointOr("close", len(s.script)/2)
 	return s.recordFailurePoint("close", at, at, s.closeUnwritten(at))
@@ -202,7 +204,7 @@ func (s *suite) closeUnwritten(at int) error {
 
 var errWriter = errors.New("injected write error")
 
-// failingWriter fails after it has taken so many bytes.
+// failingWriter fails after it has accepted capacity bytes.
 type failingWriter struct{ capacity int }
 
 func (f *failingWriter) Write(b []byte) (int, error) {
@@ -214,7 +216,8 @@ func (f *failingWriter) Write(b []byte) (int, error) {
 	return n, nil
 }
 
-// checkSnapshotWriter: a full disk must not look like a finished snapshot.
+// checkSnapshotWriter checks that WriteTo returns its writer's error. Otherwise a full disk would look like a finished
+// snapshot.
 func (s *suite) checkSnapshotWriter() error {
 	m, err := s.newSubjectAfter(len(s.script))
 	if err != nil {
@@ -246,7 +249,8 @@ func (s *suite) checkSnapshotWriter() error {
 	return nil
 }
 
-// checkDamagedSnapshots gives machines with a state of their own streams that end early, fail, or have a flipped bit.
+// checkDamagedSnapshots restores truncated, failing and corrupted streams into state machines that already have a
+// state.
 func (s *suite) checkDamagedSnapshots() error {
 	from, err := s.newSubjectAfter(len(s.script))
 	if err != nil {
@@ -268,7 +272,7 @@ func (s *suite) checkDamagedSnapshots() error {
 		broken := io.MultiReader(bytes.NewReader(stream[:cut]), failingReader{})
 		advice := adviceReturnReadError
 		if cut == len(stream) {
-			advice = "" // a machine that knows where its snapshot ends need not read on
+			advice = "" // A state machine that knows where its snapshot ends need not read further.
 		}
 		if err := s.checkBadRestore(what, broken, advice); err != nil {
 			return err
@@ -289,7 +293,8 @@ func (s *suite) checkDamagedSnapshots() error {
 	return nil
 }
 
-// What a machine that restores a bad stream without an error is advised to do. Only the last is a question of options.
+// Advice for a state machine that restores a bad stream without an error. Only the last case can be allowed by an
+// option.
 const (
 	adviceDetectTruncation = "Restore must return an error if the stream ends too early, even if it is empty: for example, write the length of the snapshot first"
 	adviceReturnReadError  = "Restore must return the error of its reader"
@@ -300,8 +305,8 @@ type failingReader struct{}
 
 func (failingReader) Read([]byte) (int, error) { return 0, errors.New("this reader fails") }
 
-// checkBadRestore restores from a bad stream: an error with the old state untouched, or an error and a machine that says of
-// itself, by an error of Snapshot, that it is not to be used. Without advice no error is fine, too.
+// checkBadRestore restores from a bad stream. Restore must return an error and then either keep the old state or refuse
+// all snapshots, which marks the state machine as unusable. If advice is empty, Restore may also succeed.
 func (s *suite) checkBadRestore(what string, stream io.Reader, advice string) error {
 	m, err := s.newSubjectAfter(len(s.script) / 2)
 	if err != nil {
@@ -327,16 +332,16 @@ func (s *suite) checkBadRestore(what string, stream io.Reader, advice string) er
 	}
 	after, stateErr := m.captureState()
 	if err = errors.Join(err, stateErr); err != nil {
-		return fmt.Errorf("%s: cannot check the state after the restore failed with %q: %w", what, failed, err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("%s: cannot check the state after the restore failed with %q: %w", what, failed, err) //nolint:errorlint // The error is quoted, not wrapped.
 	}
 	return before.compare(after, "%s: Restore failed with %q after it had already changed the state (%s)", what, failed, adviceAtomicRestore)
 }
 
-// adviceAtomicRestore is what a machine may do that fails to restore.
+// adviceAtomicRestore is the advice for a state machine whose failed Restore has changed the state.
 const adviceAtomicRestore = "build the new state separately, and replace the old state at the end; or have Snapshot return an " +
 	"error from then on, to mark the machine as unusable"
 
-// refusesSnapshots asks a machine whether it says of itself that it is not to be used any more.
+// refusesSnapshots reports whether the state machine marks itself as unusable by refusing a snapshot.
 func (m *subject) refusesSnapshots() (bool, error) {
 	captured, err := m.capture()
 	if err != nil {

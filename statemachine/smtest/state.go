@@ -10,18 +10,18 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// state is what two machines must agree on: the hash if they are Hashers, otherwise the bytes of a snapshot or, where those
-// may vary, answers to queries; and when something falls due.
+// state holds the values on which two state machines must agree. That is the next timer, and one of the following:
+// StateHash if it is implemented, else the snapshot's bytes, or the answers to queries if snapshots may vary.
 type state struct {
 	hash            uint64
 	hasHash         bool
 	snapshot        []byte
-	snapshotHash    uint64 // of a snapshot, where its bytes are too many to keep
+	snapshotHash    uint64 // the hash of a snapshot, used where keeping its bytes would take too much memory
 	hasSnapshotHash bool
 
-	answers []string // to queries
+	answers []string // the answers to a fixed list of queries
 
-	snapshotErr error // why there is none of these: it is not known then
+	snapshotErr error // the error of a refused snapshot, in which case the state is unknown
 
 	due    int64
 	hasDue bool
@@ -41,7 +41,7 @@ func (m *subject) captureState() (state, error) {
 	return s, err
 }
 
-// finalState is state where a snapshot has to be had, as no command follows after which it could be tried again.
+// finalState is like captureState, but a refused snapshot is an error, because no later command offers another chance.
 func (m *subject) finalState() (state, error) {
 	s, err := m.captureState()
 	if err == nil {
@@ -50,7 +50,8 @@ func (m *subject) finalState() (state, error) {
 	return s, err
 }
 
-// comparisonQueries is how many queries tell two states apart where nothing else can.
+// comparisonQueries is the number of queries that are used to compare states if neither hashes nor snapshots can be
+// compared.
 const comparisonQueries = 40
 
 func (m *subject) queryAnswers() ([]string, error) {
@@ -69,8 +70,8 @@ func (m *subject) queryAnswers() ([]string, error) {
 	return all, nil
 }
 
-// stepState is what is asked after every command: without a Hasher only when something falls due, except in the two
-// runs that are to find the first difference, and where a difference is looked for.
+// stepState returns the state that is compared after every command. Without StateHash, that is normally just the next
+// timer. A snapshot's hash is added in the runs that must locate the first difference.
 func (m *subject) stepState() (s state, err error) {
 	if hasher, ok := m.machine.(statemachine.Hasher); ok {
 		m.suite.recordCall("StateHash")
@@ -105,7 +106,7 @@ func hashBytes(stream []byte) uint64 {
 	return h.Sum64()
 }
 
-// fingerprint is the state in a few bytes, if it is known.
+// fingerprint returns a hash of the state. ok is false if no hash is available.
 func (s state) fingerprint() (sum uint64, ok bool) {
 	switch {
 	case s.hasHash:
@@ -118,7 +119,7 @@ func (s state) fingerprint() (sum uint64, ok bool) {
 	return 0, false
 }
 
-// differingHashes returns the fingerprints of two states that differ.
+// differingHashes returns the fingerprints of two states in hexadecimal, or nil unless both are known and differ.
 func differingHashes(a, b state) []string {
 	one, known := a.fingerprint()
 	other, knownToo := b.fingerprint()
@@ -128,10 +129,10 @@ func differingHashes(a, b state) []string {
 	return []string{fmt.Sprintf("%016x", one), fmt.Sprintf("%016x", other)}
 }
 
-// adviceSnapshotsVary is what can also be the case where two snapshots differ.
+// adviceSnapshotsVary points out a harmless reason why two snapshots may differ.
 const adviceSnapshotsVary = " (if equal states may have different snapshots, implement Hasher or set SnapshotsVary)"
 
-// describeDifference says how two states differ, or nothing.
+// describeDifference describes how two states differ, or returns "" if they do not.
 func (s state) describeDifference(o state) string {
 	switch {
 	case s.snapshotErr != nil || o.snapshotErr != nil:
@@ -154,7 +155,7 @@ func (s state) describeDifference(o state) string {
 	return ""
 }
 
-// compare is differs as an error, nil if they do not; what says what they are states of.
+// compare returns an error if two states differ. The format and its arguments give the start of the message.
 func (s state) compare(o state, format string, args ...any) error {
 	d := s.describeDifference(o)
 	if d == "" {
@@ -163,15 +164,16 @@ func (s state) compare(o state, format string, args ...any) error {
 	return &divergedStatesError{hashes: differingHashes(s, o), err: fmt.Errorf("%s: %s", fmt.Sprintf(format, args...), d)}
 }
 
-// recording is what a run of the script gave.
+// recording holds the outcome of one run of the script.
 type recording struct {
 	results [][]byte
-	states  []state // cheap ones, after each step
+	states  []state // the stepState after each step
 	expired []bool  // whether a clock entry followed the step
 	final   state
 }
 
-// play executes steps. With a recording to hold them against it stops at the first difference.
+// play executes steps. If against is not nil, play compares each step with that recording, and stops at the first
+// difference.
 func (m *subject) play(steps []step, against *recording) (recording, error) {
 	var got recording
 	for _, s := range steps {
@@ -215,7 +217,8 @@ func (r *recording) compare(s step, result []byte, cheap state) error {
 	return nil
 }
 
-// playRest plays the rest of the script and compares all of it, and the end, with the first run.
+// playRest executes the script from the given step on, and compares every step and the final state with the reference
+// run.
 func (m *subject) playRest(from int) error {
 	got, err := m.play(m.suite.script[from:], &m.suite.reference)
 	if err != nil {

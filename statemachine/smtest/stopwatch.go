@@ -11,22 +11,23 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// callWatchdog notes the calls of a check, so that one that does not end in time can be told why.
+// callWatchdog records the calls that a check makes, so that a timeout can be explained.
 type callWatchdog struct {
 	mu          sync.Mutex
 	currentCall string
 	since       time.Time
-	calls       map[string]*callStats // by method
-	abandoned   bool                  // the check is left behind: nothing is called any more
+	calls       map[string]*callStats // statistics by method name
+	abandoned   bool                  // the check has timed out and must make no more calls
 }
 
-// callStats is how often a method was called, and how long that took.
+// callStats holds the number and the total duration of the calls of one method.
 type callStats struct {
 	count int
 	total time.Duration
 }
 
-// recordCall notes what is about to be called. In a check that was left behind it does not return.
+// recordCall records the call that is about to be made. If the check has been abandoned, recordCall ends the goroutine
+// instead.
 func (s *suite) recordCall(what string) {
 	w := s.watchdog
 	w.mu.Lock()
@@ -38,7 +39,7 @@ func (s *suite) recordCall(what string) {
 	w.currentCall, w.since = what, time.Now()
 }
 
-// countCurrentCall counts the call that was noted last.
+// countCurrentCall adds the current call to the statistics.
 func (w *callWatchdog) countCurrentCall() {
 	if w.calls == nil {
 		w.calls = map[string]*callStats{}
@@ -52,36 +53,38 @@ func (w *callWatchdog) countCurrentCall() {
 	c.total += time.Since(w.since)
 }
 
-// reset is for a new check.
+// reset prepares the watchdog for a new check.
 func (w *callWatchdog) reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.currentCall, w.since, w.calls = factoryCallName, time.Now(), nil
 }
 
-// lastCall is what was called last.
+// lastCall returns the description of the latest call.
 func (w *callWatchdog) lastCall() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.currentCall
 }
 
-// factoryCallName is what is called when a machine is made.
+// factoryCallName names a call of the factory in messages.
 const factoryCallName = "the factory"
 
-// A check that is not through in time is stuck in a call, or has made many.
+// The reasons why a check does not finish: one call is stuck, the calls are too slow in total, or a call ended the
+// goroutine.
 var (
 	errStuck  = errors.New("stuck")
 	errSlow   = errors.New("the check took longer than Options.Timeout")
 	errGoexit = errors.New("its goroutine was ended")
 )
 
-// isUnfinished reports whether a check did not end by itself. It is not tried again.
+// isUnfinished reports whether err means that a check did not finish. Such a check is not run again.
 func isUnfinished(err error) bool {
 	return errors.Is(err, errStuck) || errors.Is(err, errSlow) || errors.Is(err, errGoexit)
 }
 
-// timeoutError says why a check is not through. A call counts as stuck when it has been under way for most of the time.
+// timeoutError explains why a check has timed out. A call counts as stuck if it has been running for more than half of
+// the timeout.
 func (w *callWatchdog) timeoutError(timeout time.Duration) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -103,13 +106,14 @@ func meanDuration(c callStats) time.Duration {
 	return (c.total / time.Duration(max(c.count, 1))).Round(time.Microsecond)
 }
 
-// goexitError is an error about a call that ended its goroutine.
+// goexitError returns the error for a call that ended its goroutine.
 func goexitError(what string) error {
 	return withRule(parts.PromiseReturns, fmt.Errorf("%s did not return, because %w by runtime.Goexit (t.Fatal, "+
 		"t.FailNow and t.Skip all call Goexit)", what, errGoexit))
 }
 
-// runWithTimeout runs a check on a goroutine of its own, so that a machine that blocks is a finding and not a hanging test.
+// runWithTimeout runs a check on a separate goroutine, so that a blocking state machine produces a finding instead of
+// hanging the test.
 func (s *suite) runWithTimeout(c check) error {
 	s.watchdog.reset()
 	done := make(chan error, 1)
@@ -122,7 +126,8 @@ func (s *suite) runWithTimeout(c check) error {
 			}
 			done <- err
 		}()
-		// The error of the check comes first. A panic outside the machine's methods is one of the factory, of Options or a bug here.
+		// The check's own error takes precedence. A panic outside the state machine's methods comes from the factory,
+		// from a function in Options, or from a bug in this package.
 		if caught := catchPanic("", func() { err = c.run(s) }); err == nil && caught != nil {
 			err = fmt.Errorf("a panic outside of the machine's methods, after %s: %w", s.watchdog.lastCall(), caught)
 		}

@@ -10,26 +10,27 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
-// subject is a machine under test: it calls it as a server would, and turns what goes wrong into errors.
+// subject is a state machine under test. It calls the state machine as a server would, and converts misbehavior into
+// errors.
 type subject struct {
 	suite               *suite
 	machine             statemachine.StateMachine
-	durable             statemachine.Durable // nil if it is not
-	skipsPoisoning      bool                 // leaves alone the bytes that it has borrowed or given away
-	capturesEveryState  bool                 // is asked for its state after every command, whatever that takes
-	takesExtraSnapshots bool                 // has a snapshot taken after every command, which nobody looks at
-	retainsResults      bool                 // leaves alone those that were given away, and keeps them
+	durable             statemachine.Durable // nil unless the state machine is Durable
+	skipsPoisoning      bool                 // do not overwrite commands and results after a call
+	capturesEveryState  bool                 // compare the state after every command, even if that requires a snapshot
+	takesExtraSnapshots bool                 // take and discard a snapshot after every command
+	retainsResults      bool                 // keep results in retained instead of overwriting them
 	retained            []retainedResult
 	now                 int64
 }
 
-// retainedResult is a result that was given away, and what it was then.
+// retainedResult is a result that the state machine has returned, with a copy of its original bytes.
 type retainedResult struct {
 	what            string
 	bytes, original []byte
 }
 
-// handleResult spoils a result that was given away, or keeps it to see what becomes of it.
+// handleResult takes ownership of a result. It either overwrites the result, or retains it to detect later changes.
 func (m *subject) handleResult(what string, b []byte) {
 	if m.retainsResults {
 		m.retained = append(m.retained, retainedResult{what, b, bytes.Clone(b)})
@@ -38,7 +39,8 @@ func (m *subject) handleResult(what string, b []byte) {
 	m.poisonBytes(b)
 }
 
-// checkRetainedResults looks at everything that was kept. In truth a result waits in a session's table for a client that asks again.
+// checkRetainedResults checks that the state machine has not modified any retained result. A real server also retains
+// results, in case a client retries its command.
 func (m *subject) checkRetainedResults() error {
 	for _, g := range m.retained {
 		if !bytes.Equal(g.bytes, g.original) {
@@ -58,7 +60,7 @@ func (s *suite) newSubject() (*subject, error) {
 	return s.wrapMachine(machine)
 }
 
-// wrapMachine wraps a machine that has executed nothing in this life.
+// wrapMachine wraps a new state machine, and checks that a Durable one starts with empty storage.
 func (s *suite) wrapMachine(machine statemachine.StateMachine) (*subject, error) {
 	m := &subject{suite: s, machine: machine}
 	m.durable, _ = machine.(statemachine.Durable)
@@ -78,11 +80,11 @@ func (s *suite) wrapMachine(machine statemachine.StateMachine) (*subject, error)
 func (m *subject) close() {
 	if c, ok := m.machine.(io.Closer); ok {
 		m.suite.recordCall("Close of the machine")
-		_ = c.Close() // Not part of the promise; it only frees what the test took.
+		_ = c.Close() // Close is not under test. It only releases resources.
 	}
 }
 
-// poisonByte is what borrowed bytes are overwritten with once they are not borrowed any more.
+// poisonByte overwrites bytes that the state machine may no longer use.
 const poisonByte = 0xdb
 
 func (m *subject) poisonBytes(b []byte) {
@@ -129,7 +131,7 @@ func (m *subject) apply(s step) ([]byte, error) {
 	return own, nil
 }
 
-// expireIfDue gives the machine a clock entry after s if it is due, as a leader would.
+// expireIfDue executes a clock entry after step s if a timer is due, as a leader would.
 func (m *subject) expireIfDue(s step) (expired bool, err error) {
 	scheduled, ok := m.machine.(statemachine.Scheduled)
 	if !ok {
@@ -188,7 +190,7 @@ func (m *subject) query(q []byte) (result []byte, failed bool, err error) {
 	return own, queryErr != nil, err
 }
 
-// capture takes a snapshot without writing it, and tries it again where the machine refuses.
+// capture takes a snapshot without writing it, and retries if the state machine refuses.
 func (m *subject) capture() (snapshot statemachine.Snapshot, err error) {
 	m.suite.recordCall("Snapshot")
 	var failed error
@@ -238,7 +240,8 @@ func (m *subject) snapshot() ([]byte, error) {
 	return buf.Bytes(), err
 }
 
-// restore gives the machine a snapshot that covers the log through index. broken is a bug; failed is Restore's error.
+// restore restores a snapshot that covers the log through index. failed is the error that Restore returned, and broken
+// reports a panic.
 func (m *subject) restore(stream io.Reader, index uint64, records []statemachine.Record) (failed, broken error) {
 	m.suite.recordCall("Restore")
 	broken = catchPanic("Restore", func() {
