@@ -121,10 +121,10 @@ func electionSafety(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader {
 		return nil
 	}
-	if other, ok := r.oracle.leaders[st.term]; ok && other != r.h.number {
-		return fmt.Errorf("two leaders in term %d: server %v was already leader", st.term, r.h.w.hosts[other-1])
+	if other, ok := r.oracle.leaders[st.term]; ok && other != r.host.number {
+		return fmt.Errorf("two leaders in term %d: server %v was already leader", st.term, r.host.world.hosts[other-1])
 	}
-	r.oracle.leaders[st.term] = r.h.number
+	r.oracle.leaders[st.term] = r.host.number
 	r.oracle.termMax = max(r.oracle.termMax, st.term)
 	return nil
 }
@@ -135,9 +135,9 @@ func electedByMajority(r *replica, st *replicaState) error {
 	if st.role != raft.RoleLeader || r.seen.role == raft.RoleLeader && r.seen.term == st.term {
 		return nil
 	}
-	who := storeRef{r.h.id, r.h.identity.Store}
+	who := storeRef{r.host.id, r.host.identity.Store}
 	voted := func(v raft.Member) bool {
-		if r.h.isMember(v) {
+		if r.host.isMember(v) {
 			hard := &r.log.durable.hard
 			return hard.Term == st.term && hard.Vote == who.id && hard.VoteStore == who.store
 		}
@@ -201,7 +201,7 @@ func commitOnQuorum(r *replica, st *replicaState) error {
 // membership may be used, because a replica can commit an entry and switch memberships in the same turn.
 func (r *replica) isOnMajority(i raft.Index, chain uint64) bool {
 	holds := func(v raft.Member) bool {
-		h := r.h.w.hostOf(v)
+		h := r.host.world.hostOf(v)
 		if h == nil {
 			return false
 		}
@@ -271,22 +271,22 @@ func readOverrun(groups int, is int64, atMost int) int {
 }
 
 func queuesBounded(r *replica, st *replicaState) error {
-	p := r.h.w.plan
+	p := r.host.world.plan
 	// An empty queue accepts a block of any size, and one more block can be admitted by a size check that ran before
 	// the first block arrived.
 	slack := 2 * p.BlockBytesMax
 	var uncommitted, unapplied, tails int64
-	for _, other := range r.h.replicas {
+	for _, other := range r.host.replicas {
 		l := &other.seen.replicaState
 		if other == r {
 			l = st
 		}
 		uncommitted, unapplied, tails = uncommitted+l.uncommitted, unapplied+l.unapplied, tails+l.tail
 	}
-	all := len(r.h.replicas) * slack
+	all := len(r.host.replicas) * slack
 	// The log tail also holds unsaved entries: a leader's uncommitted proposals, and the entries that a follower has
 	// received and not yet acknowledged.
-	unsaved := len(r.h.replicas) * (p.UncommittedBytesMax + p.InflightBytesMax)
+	unsaved := len(r.host.replicas) * (p.UncommittedBytesMax + p.InflightBytesMax)
 	for _, q := range [...]struct {
 		name    string
 		is      int64
@@ -296,7 +296,7 @@ func queuesBounded(r *replica, st *replicaState) error {
 		{"are uncommitted", st.uncommitted, p.UncommittedBytesMax, slack},
 		{"are uncommitted on the whole server", uncommitted, p.UncommittedBytesMax * p.ServerBytesFactor, all},
 		{"are unapplied", st.unapplied, p.UnappliedBytesMax, slack + readOverrun(1, st.unapplied, p.UnappliedBytesMax)},
-		{"are unapplied on the whole server", unapplied, p.UnappliedBytesMax * p.ServerBytesFactor, all + readOverrun(len(r.h.replicas), unapplied, p.UnappliedBytesMax*p.ServerBytesFactor)},
+		{"are unapplied on the whole server", unapplied, p.UnappliedBytesMax * p.ServerBytesFactor, all + readOverrun(len(r.host.replicas), unapplied, p.UnappliedBytesMax*p.ServerBytesFactor)},
 		{"are in flight to a follower", st.inflight, p.InflightBytesMax, slack + sizeEstimateSlack},
 		{"are cached in the log tails of all groups", tails, p.TailBytesMax, all + unsaved},
 	} {

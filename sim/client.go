@@ -13,7 +13,7 @@ import (
 
 // simClient is one simulated client: the production client core, and the code that carries out the core's actions.
 type simClient struct {
-	w           *world
+	world       *world
 	number      int
 	group       *groupOracle
 	core        *clientcore.Core
@@ -32,11 +32,11 @@ type simClient struct {
 
 // isCutOffFrom reports whether a partition separates the client from a server.
 func (c *simClient) isCutOffFrom(from *host) bool {
-	return c.siteHost != 0 && c.siteHost != from.number && (c.w.net.isCut(c.siteHost, from.number) || c.w.net.isCut(from.number, c.siteHost))
+	return c.siteHost != 0 && c.siteHost != from.number && (c.world.net.isCut(c.siteHost, from.number) || c.world.net.isCut(from.number, c.siteHost))
 }
 
 func (w *world) newClient(number int, p ClientPlan) *simClient {
-	c := &simClient{w: w, number: number, group: w.oracle.groups[p.Group-1]}
+	c := &simClient{world: w, number: number, group: w.oracle.groups[p.Group-1]}
 	o := clientcore.CoreOptions{
 		Group: p.Group, Sessionless: p.Sessionless, Seed: w.plan.Seed<<8 + uint64(number), SilenceMax: time.Second, DialTimeout: time.Second,
 		OutstandingMax: pick(w.clientRand, 3, 100), OutstandingBytesMax: pick(w.clientRand, 2000, 1<<20),
@@ -61,8 +61,8 @@ func (w *world) newClient(number int, p ClientPlan) *simClient {
 
 // whenAwake runs a function now or, if the client is paused, when the pause ends.
 func (c *simClient) whenAwake(what func()) {
-	if c.asleepUntil > c.w.now {
-		c.w.at(c.asleepUntil, func() { c.whenAwake(what) })
+	if c.asleepUntil > c.world.now {
+		c.world.at(c.asleepUntil, func() { c.whenAwake(what) })
 		return
 	}
 	what()
@@ -70,7 +70,7 @@ func (c *simClient) whenAwake(what func()) {
 
 // startCall starts a call of the plan.
 func (c *simClient) startCall(p *Call) {
-	w := c.w
+	w := c.world
 	k := w.newOp(p.Kind, p.Key, c.group)
 	k.client, k.clientSeenAtStart = c, c.changesSeen
 	body := []byte{k.key}
@@ -118,7 +118,7 @@ func (c *simClient) startCall(p *Call) {
 
 // runActions carries out the actions that the client core has requested.
 func (c *simClient) runActions() {
-	w := c.w
+	w := c.world
 	a := c.core.Actions()
 	for _, id := range a.Hangups {
 		if conn := c.findConn(id); conn != nil {
@@ -160,7 +160,7 @@ func (c *simClient) findConn(id clientcore.ConnID) *conn {
 }
 
 func (c *simClient) dial(d clientcore.Dial) {
-	w := c.w
+	w := c.world
 	var server int
 	if _, err := fmt.Sscanf(d.Address, "s%d", &server); err != nil || server < 1 || server > len(w.hosts) {
 		w.fail(checkAnswered, "client %d dials %q", c.number, d.Address)
@@ -173,7 +173,7 @@ func (c *simClient) dial(d clientcore.Dial) {
 		}
 	}
 	w.traceFull("client %d dials %s: server %v", c.number, d.Address, h)
-	k := &conn{w: w, client: c, id: d.Conn, host: h}
+	k := &conn{world: w, client: c, id: d.Conn, host: h}
 	k.reader = wire.NewClientReader(k, w.plan.CommandBytesMax+128, true)
 	kept := c.conns[:0]
 	for _, other := range c.conns {
@@ -204,9 +204,9 @@ func (c *simClient) dial(d clientcore.Dial) {
 func (c *simClient) receive(k *conn, raw []byte) {
 	r, err := wire.ParseClientResponse(bytes.Clone(raw))
 	if err != nil {
-		c.w.fail(checkAnswered, "client %d received something that is not a response: %v", c.number, err)
+		c.world.fail(checkAnswered, "client %d received something that is not a response: %v", c.number, err)
 		return
 	}
-	c.core.Received(c.w.now, k.id, &r)
+	c.core.Received(c.world.now, k.id, &r)
 	c.runActions()
 }

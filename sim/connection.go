@@ -12,7 +12,7 @@ import (
 
 // conn is one connection from a client to a server. Bytes arrive in order, split into pieces of any size.
 type conn struct {
-	w           *world
+	world       *world
 	client      *simClient
 	id          clientcore.ConnID
 	host        *host
@@ -43,7 +43,7 @@ func (c *conn) disconnect() {
 		return
 	}
 	c.open = false
-	w := c.w
+	w := c.world
 	if chance(w.netRand, 0.25) {
 		return
 	}
@@ -59,7 +59,7 @@ var errReset = fmt.Errorf("sim: connection reset")
 
 // write sends bytes from the client to the server.
 func (c *conn) write(raw []byte) {
-	w := c.w
+	w := c.world
 	for len(raw) > 0 {
 		n := len(raw)
 		if chance(w.netRand, 0.1) {
@@ -99,7 +99,7 @@ func (c *conn) receiveBytes(piece []byte) {
 		}
 		r, _, err := wire.ParseClientRequest(raw)
 		if err != nil {
-			c.w.fail(checkAnswered, "a client sent something that is not a request: %v", err)
+			c.world.fail(checkAnswered, "a client sent something that is not a request: %v", err)
 			return
 		}
 		r.Body = c.reader.Keep(r.Body)
@@ -112,8 +112,8 @@ func (c *conn) receiveBytes(piece []byte) {
 
 // handleRequest handles a request in the same way as the client listener of a real server.
 func (c *conn) handleRequest(r *wire.ClientRequest) {
-	h, p := c.host, c.w.plan
-	call := &serverCall{c: c, id: r.ID, method: r.Method, arrivedAt: c.w.now, indexed: r.Indexed, consistency: r.Consistency, group: r.Group}
+	h, p := c.host, c.world.plan
+	call := &serverCall{conn: c, id: r.ID, method: r.Method, arrivedAt: c.world.now, indexed: r.Indexed, consistency: r.Consistency, group: r.Group}
 	switch r.Method {
 	case wire.MethodHello:
 		id := h.identity
@@ -122,7 +122,7 @@ func (c *conn) handleRequest(r *wire.ClientRequest) {
 			RequestBytesMax: p.CommandBytesMax + 128, OutstandingMax: 64, Indexes: true,
 		})
 		if err != nil {
-			c.w.fail(checkAnswered, "hello: %v", err)
+			c.world.fail(checkAnswered, "hello: %v", err)
 		}
 		c.respond(raw)
 		return
@@ -143,14 +143,14 @@ func (c *conn) handleRequest(r *wire.ClientRequest) {
 		return
 	}
 	rep := h.replicas[r.Group-1]
-	if rep.rejectsAsBusy(r) || !c.w.faultsEnded && chance(c.w.clientRand, 0.003) {
+	if rep.rejectsAsBusy(r) || !c.world.faultsEnded && chance(c.world.clientRand, 0.003) {
 		call.Complete(nil, server.ErrBusy)
 		return
 	}
-	call.r = rep
-	call.r.pendingCalls[call] = true
+	call.replica = rep
+	call.replica.pendingCalls[call] = true
 	if call.waitsForLog() {
-		call.r.pendingWrites++
+		call.replica.pendingWrites++
 	}
 	c.submit(rep, r, call)
 }
@@ -161,10 +161,10 @@ const requestOverhead = 64
 // rejectsAsBusy reports whether a request exceeds the replica's queue limits, like the inbox of a real server. An empty
 // queue accepts a request of any size. An accepted request is added to queuedBytes.
 func (r *replica) rejectsAsBusy(request *wire.ClientRequest) bool {
-	p, bytes := r.h.w.plan, int64(len(request.Body)+requestOverhead)
+	p, bytes := r.host.world.plan, int64(len(request.Body)+requestOverhead)
 	over := func(has int64, most int) bool { return has > 0 && has+bytes > int64(most) }
 	var uncommitted, unapplied int64
-	for _, other := range r.h.replicas {
+	for _, other := range r.host.replicas {
 		uncommitted, unapplied = uncommitted+other.seen.uncommitted+other.queuedBytes, unapplied+other.seen.unapplied+other.queuedBytes
 	}
 	if over(r.seen.unapplied+r.queuedBytes, p.UnappliedBytesMax) || over(unapplied, p.UnappliedBytesMax*p.ServerBytesFactor) ||
@@ -190,7 +190,7 @@ func (c *conn) answerFromStatus(r *wire.ClientRequest) {
 	}
 	raw, err := wire.AppendClientValue(nil, r.ID, value)
 	if err != nil {
-		c.w.fail(checkAnswered, "%s: %v", r.Method, err)
+		c.world.fail(checkAnswered, "%s: %v", r.Method, err)
 	}
 	c.respond(raw)
 }
@@ -198,7 +198,7 @@ func (c *conn) answerFromStatus(r *wire.ClientRequest) {
 func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *serverCall) {
 	switch r.Method {
 	case wire.MethodPropose:
-		rep.in.Propose(server.Proposal{
+		rep.inputs.Propose(server.Proposal{
 			Group: r.Group, Kind: raft.KindCommand, Session: r.Session, Sequence: r.Sequence, Floor: r.Floor, Command: r.Body,
 		}, call)
 	case wire.MethodQuery:
@@ -211,13 +211,13 @@ func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *serverCall) {
 			rep.startJob(j)
 			return
 		}
-		rep.in.Query(r.Body, r.Consistency, !r.Any, call)
+		rep.inputs.Query(r.Body, r.Consistency, !r.Any, call)
 	case wire.MethodBarrier:
-		rep.in.Barrier(call)
+		rep.inputs.Barrier(call)
 	case wire.MethodSessionOpen:
-		rep.in.Propose(server.Proposal{Group: r.Group, Kind: raft.KindSession}, call)
+		rep.inputs.Propose(server.Proposal{Group: r.Group, Kind: raft.KindSession}, call)
 	case wire.MethodSessionClose, wire.MethodSessionKeep:
-		rep.in.Propose(server.Proposal{
+		rep.inputs.Propose(server.Proposal{
 			Group: r.Group, Kind: raft.KindSession, Session: r.Session, Keep: r.Method == wire.MethodSessionKeep,
 		}, call)
 	default:
@@ -229,11 +229,11 @@ func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *serverCall) {
 
 // serverCall is a client request that a server is processing. It is the Completion that encodes and sends the response.
 type serverCall struct {
-	c         *conn
+	conn      *conn
 	id        uint32
 	method    wire.Method
 	arrivedAt time.Duration
-	r         *replica // the replica that must answer; nil if the request is answered before it reaches one
+	replica   *replica // the replica that must answer; nil if the request is answered before it reaches one
 	ended     bool
 
 	group       raft.GroupID
@@ -259,23 +259,23 @@ func (d *serverCall) waitsForLog() bool {
 
 // Complete implements server.Completion.
 func (d *serverCall) Complete(result []byte, err error) {
-	c := d.c
+	c := d.conn
 	if d.ended {
-		c.w.fail(checkAnswered, "server %d answers a request twice: %s", c.host.id, firstLine(err))
+		c.world.fail(checkAnswered, "server %d answers a request twice: %s", c.host.id, firstLine(err))
 	}
-	if d.ended = true; d.r != nil {
-		delete(d.r.pendingCalls, d)
+	if d.ended = true; d.replica != nil {
+		delete(d.replica.pendingCalls, d)
 		if d.waitsForLog() {
-			d.r.pendingWrites--
+			d.replica.pendingWrites--
 		}
 	}
 	if !c.open {
 		if err == nil && d.method == wire.MethodPropose {
-			c.w.countSituation(sawResponseLost)
+			c.world.countSituation(sawResponseLost)
 		}
 		return
 	}
-	c.w.countError(err)
+	c.world.countError(err)
 	if d.method == wire.MethodQuery {
 		d.observeRead(result, err)
 	}
@@ -291,10 +291,10 @@ func (d *serverCall) Complete(result []byte, err error) {
 	case d.method == wire.MethodSessionOpen:
 		session, err := server.SessionID(result)
 		if err != nil {
-			c.w.fail(checkAtMostOnce, "a session is opened with %x: %v", result, err)
+			c.world.fail(checkAtMostOnce, "a session is opened with %x: %v", result, err)
 			return
 		}
-		limits := &c.w.plan.Limits
+		limits := &c.world.plan.Limits
 		c.respond(wire.AppendClientSession(nil, d.id, wire.ClientSession{
 			Session: session, ExpiryNanos: limits.SessionExpiryNanos, Window: uint64(limits.SessionResultsMax),
 		}))
@@ -318,7 +318,7 @@ func (w *world) countError(err error) {
 
 // respond sends a response to the client.
 func (c *conn) respond(raw []byte) {
-	w := c.w
+	w := c.world
 	if !c.open {
 		return
 	}

@@ -112,7 +112,7 @@ func (d *disk) Create(name string, _ vfs.DiskWriteCategory) (vfs.File, error) {
 	n := new(inode)
 	dir.children[base] = n
 	d.noteCreated(name)
-	return &file{d: d, n: n, name: base}, nil
+	return &file{disk: d, inode: n, name: base}, nil
 }
 
 // Link implements vfs.FS.
@@ -146,7 +146,7 @@ func (d *disk) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := &file{d: d, n: n, name: path.Base(name)}
+	f := &file{disk: d, inode: n, name: path.Base(name)}
 	for _, o := range opts {
 		o.Apply(f)
 	}
@@ -159,7 +159,7 @@ func (d *disk) OpenReadWrite(name string, c vfs.DiskWriteCategory, _ ...vfs.Open
 		if err := d.beginRead(); err != nil {
 			return nil, err
 		}
-		return &file{d: d, n: n, name: path.Base(name)}, nil
+		return &file{disk: d, inode: n, name: path.Base(name)}, nil
 	}
 	return d.Create(name, c)
 }
@@ -296,15 +296,15 @@ func (d *disk) Unwrap() vfs.FS { return nil }
 
 // fileInfo is the result of Stat.
 type fileInfo struct {
-	n    *inode
-	name string
+	inode *inode
+	name  string
 }
 
 func (i fileInfo) Name() string           { return i.name }
-func (i fileInfo) Size() int64            { return int64(len(i.n.data)) }
+func (i fileInfo) Size() int64            { return int64(len(i.inode.data)) }
 func (i fileInfo) Mode() fs.FileMode      { return 0o600 }
 func (i fileInfo) ModTime() time.Time     { return time.Time{} }
-func (i fileInfo) IsDir() bool            { return i.n.dir }
+func (i fileInfo) IsDir() bool            { return i.inode.dir }
 func (i fileInfo) Sys() any               { return nil }
 func (i fileInfo) DeviceID() vfs.DeviceID { return vfs.DeviceID{} }
 
@@ -315,16 +315,16 @@ func (d *disk) String() string { return fmt.Sprintf("disk after %d changes", d.m
 
 // file is an open file or directory of a simulated disk.
 type file struct {
-	d    *disk
-	n    *inode
-	name string
-	pos  int
+	disk  *disk
+	inode *inode
+	name  string
+	pos   int
 }
 
 var _ vfs.File = (*file)(nil)
 
 // Close implements vfs.File.
-func (f *file) Close() error { return f.d.beginRead() }
+func (f *file) Close() error { return f.disk.beginRead() }
 
 // Read implements vfs.File.
 func (f *file) Read(p []byte) (int, error) {
@@ -337,13 +337,13 @@ func (f *file) Read(p []byte) (int, error) {
 
 // ReadAt implements vfs.File.
 func (f *file) ReadAt(p []byte, at int64) (int, error) {
-	if err := f.d.beginRead(); err != nil {
+	if err := f.disk.beginRead(); err != nil {
 		return 0, err
 	}
-	if at >= int64(len(f.n.data)) {
+	if at >= int64(len(f.inode.data)) {
 		return 0, io.EOF
 	}
-	n := copy(p, f.n.data[at:])
+	n := copy(p, f.inode.data[at:])
 	if n < len(p) {
 		return n, io.EOF
 	}
@@ -359,15 +359,15 @@ func (f *file) Write(p []byte) (int, error) {
 
 // WriteAt implements vfs.File. A failed write may have written part of its data.
 func (f *file) WriteAt(p []byte, at int64) (int, error) {
-	if f.d.powerCutCountdown == 1 && f.d.afterPowerCut == nil {
-		f.write(p[:f.d.rand.IntN(len(p)+1)], at) // The power fails in the middle of this write.
+	if f.disk.powerCutCountdown == 1 && f.disk.afterPowerCut == nil {
+		f.write(p[:f.disk.rand.IntN(len(p)+1)], at) // The power fails in the middle of this write.
 	}
-	if err := f.d.beginMutation(); err != nil {
+	if err := f.disk.beginMutation(); err != nil {
 		f.write(p[:len(p)/2], at)
 		return 0, err
 	}
-	if room := max(0, len(f.n.data)-int(at)); f.d.full && len(p) > room {
-		f.d.mutationFailed = true
+	if room := max(0, len(f.inode.data)-int(at)); f.disk.full && len(p) > room {
+		f.disk.mutationFailed = true
 		f.write(p[:room], at)
 		return room, errFull
 	}
@@ -381,51 +381,51 @@ func (f *file) write(p []byte, at int64) {
 	if len(p) == 0 {
 		return
 	}
-	if grow := int(at) + len(p) - len(f.n.data); grow > 0 {
-		f.n.data = append(f.n.data, make([]byte, grow)...)
+	if grow := int(at) + len(p) - len(f.inode.data); grow > 0 {
+		f.inode.data = append(f.inode.data, make([]byte, grow)...)
 	}
-	copy(f.n.data[at:], p)
+	copy(f.inode.data[at:], p)
 	end := int(at) + len(p)
 	for s := int(at) / sectorBytes; s*sectorBytes < end; s++ {
-		delete(f.n.lostSectors, s) // The whole sector is dirty again, so the next sync writes it.
+		delete(f.inode.lostSectors, s) // The whole sector is dirty again, so the next sync writes it.
 	}
-	if f.n.dirtyTo == f.n.dirtyFrom {
-		f.n.dirtyFrom, f.n.dirtyTo = len(f.n.synced), len(f.n.synced)
-		f.n.dirtyFrom = min(f.n.dirtyFrom, int(at))
+	if f.inode.dirtyTo == f.inode.dirtyFrom {
+		f.inode.dirtyFrom, f.inode.dirtyTo = len(f.inode.synced), len(f.inode.synced)
+		f.inode.dirtyFrom = min(f.inode.dirtyFrom, int(at))
 	}
-	f.n.dirtyFrom, f.n.dirtyTo = min(f.n.dirtyFrom, int(at)), max(f.n.dirtyTo, end)
+	f.inode.dirtyFrom, f.inode.dirtyTo = min(f.inode.dirtyFrom, int(at)), max(f.inode.dirtyTo, end)
 }
 
 // Preallocate implements vfs.File.
-func (f *file) Preallocate(int64, int64) error { return f.d.beginMutation() }
+func (f *file) Preallocate(int64, int64) error { return f.disk.beginMutation() }
 
 // Stat implements vfs.File.
 func (f *file) Stat() (vfs.FileInfo, error) {
-	if err := f.d.beginRead(); err != nil {
+	if err := f.disk.beginRead(); err != nil {
 		return nil, err
 	}
-	return fileInfo{f.n, f.name}, nil
+	return fileInfo{f.inode, f.name}, nil
 }
 
 // Sync implements vfs.File.
 func (f *file) Sync() error {
-	if f.d.syncFailCountdown > 0 && strings.HasSuffix(f.name, f.d.syncFailSuffix) {
-		if f.d.syncFailCountdown--; f.d.syncFailCountdown == 0 {
-			f.d.failCountdown, f.d.failOnce, f.d.syncFailed = 1, true, true
+	if f.disk.syncFailCountdown > 0 && strings.HasSuffix(f.name, f.disk.syncFailSuffix) {
+		if f.disk.syncFailCountdown--; f.disk.syncFailCountdown == 0 {
+			f.disk.failCountdown, f.disk.failOnce, f.disk.syncFailed = 1, true, true
 		}
 	}
-	if err := f.d.beginMutation(); err != nil {
+	if err := f.disk.beginMutation(); err != nil {
 		// After a faked sync the data is already in the disk's cache, so a failed sync cannot drop it.
-		if errors.Is(err, errDisk) && f.d.fakedSyncs == 0 {
-			f.n.dropDirtySectors(f.d.mutations)
+		if errors.Is(err, errDisk) && f.disk.fakedSyncs == 0 {
+			f.inode.dropDirtySectors(f.disk.mutations)
 		}
 		return err
 	}
-	if f.d.fakesSyncs {
-		f.d.fakedSyncs++
+	if f.disk.fakesSyncs {
+		f.disk.fakedSyncs++
 		return nil
 	}
-	f.n.sync()
+	f.inode.sync()
 	return nil
 }
 

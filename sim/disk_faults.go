@@ -111,7 +111,7 @@ func (d *disk) beginRead() error {
 // divertWrite reports whether a fault makes this write miss its target. If the write is misdirected rather than lost,
 // divertWrite performs it at the wrong place.
 func (f *file) divertWrite(p []byte, at int64) bool {
-	d := f.d
+	d := f.disk
 	if d.strayCountdown == 0 {
 		return false
 	}
@@ -119,12 +119,12 @@ func (f *file) divertWrite(p []byte, at int64) bool {
 		return false
 	}
 	d.strayWrites++
-	sectors := len(f.n.data) / sectorBytes
+	sectors := len(f.inode.data) / sectorBytes
 	switch {
-	case !d.misdirects || d.crossesFiles && d.writeToOtherFile(f.n, p):
+	case !d.misdirects || d.crossesFiles && d.writeToOtherFile(f.inode, p):
 	case sectors > 1:
 		other := (int(at)/sectorBytes + 1 + d.mutations%(sectors-1)) % sectors
-		room := len(f.n.data) - other*sectorBytes
+		room := len(f.inode.data) - other*sectorBytes
 		f.write(p[:min(len(p), room)], int64(other*sectorBytes))
 		d.hitSegment = d.hitSegment || isSegment(f.name)
 	}

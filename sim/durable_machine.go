@@ -81,10 +81,10 @@ func (v *machineStore) crash() *machineStore {
 // open loads the stored state into m, and returns the index of that state.
 func (v *machineStore) open(m *machine) raft.Index {
 	if v.durable.index != 0 {
-		m.o.w.countSituation(sawMachineResumed)
-		o := m.o
+		m.oracle.world.countSituation(sawMachineResumed)
+		o := m.oracle
 		*m = v.durable.machine.clone()
-		m.o = o
+		m.oracle = o
 	}
 	return raft.Index(v.durable.index)
 }
@@ -101,14 +101,14 @@ func (m *machine) clone() machine {
 // durableMachine is the simulator's state machine with its own storage.
 type durableMachine struct {
 	*machine
-	v *machineStore
+	store *machineStore
 }
 
 var _ statemachine.Durable = durableMachine{}
 
 // Load implements statemachine.Durable.
 func (m durableMachine) Load() (index uint64, records []statemachine.Record, err error) {
-	s := &m.v.durable
+	s := &m.store.durable
 	for _, key := range slices.Sorted(maps.Keys(s.records)) {
 		records = append(records, statemachine.Record{Key: []byte(key), Value: s.records[key]})
 	}
@@ -120,7 +120,7 @@ func (m durableMachine) ApplyDurable(entries []statemachine.Entry, results [][]b
 	for i := range entries {
 		results[i] = m.Apply(entries[i])
 	}
-	m.v.commit(transaction{machine: *m.machine, index: through, records: slices.Clone(changes())})
+	m.store.commit(transaction{machine: *m.machine, index: through, records: slices.Clone(changes())})
 	return nil
 }
 
@@ -129,6 +129,6 @@ func (m durableMachine) RestoreDurable(snapshot io.Reader, index uint64, records
 	if err := m.Restore(snapshot); err != nil {
 		return err
 	}
-	m.v.commit(transaction{machine: *m.machine, index: index, replacesRecords: true, records: slices.Clone(records)})
+	m.store.commit(transaction{machine: *m.machine, index: index, replacesRecords: true, records: slices.Clone(records)})
 	return nil
 }

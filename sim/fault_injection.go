@@ -127,7 +127,7 @@ func (w *world) applyFault(f *Fault, h *host) bool {
 		w.hangMachines(f, h)
 	case FaultSnapshot:
 		for _, r := range h.replicas {
-			r.in.TakeSnapshot(ignoredResult{})
+			r.inputs.TakeSnapshot(ignoredResult{})
 			r.scheduleTurn()
 		}
 	}
@@ -144,19 +144,19 @@ var _ server.Completion = ignoredResult{}
 
 // pause suspends the server's process for d. The server's clock keeps running.
 func (h *host) pause(d time.Duration) {
-	h.pausedUntil = max(h.pausedUntil, h.w.now+d)
+	h.pausedUntil = max(h.pausedUntil, h.world.now+d)
 	for _, r := range h.replicas {
-		r.nonVoterLeaderSince, r.saveWaitSince = 0, h.localTime()+time.Duration(float64(h.pausedUntil-h.w.now)*h.clockRate)
-		if r.seen.role == raft.RoleLeader && d > h.w.plan.ElectionTimeoutMin {
-			if h.w.countSituation(sawPauseOfLeader); r.seen.lease {
-				h.w.countSituation(sawLeasePaused)
+		r.nonVoterLeaderSince, r.saveWaitSince = 0, h.localTime()+time.Duration(float64(h.pausedUntil-h.world.now)*h.clockRate)
+		if r.seen.role == raft.RoleLeader && d > h.world.plan.ElectionTimeoutMin {
+			if h.world.countSituation(sawPauseOfLeader); r.seen.lease {
+				h.world.countSituation(sawLeasePaused)
 			}
 		}
 	}
 }
 
 func (h *host) injectDiskFault(f *Fault) bool {
-	w := h.w
+	w := h.world
 	if h.store.memoryLog != nil && h.logsBeforeFault != nil {
 		// An in-memory log that has failed could not sync its writes later, which a disk with faked syncs may have to
 		// do.
@@ -203,9 +203,9 @@ func (h *host) injectDiskFault(f *Fault) bool {
 func (h *host) fillDisk(d time.Duration) {
 	h.store.setFull(true)
 	h.expectedDiskError = errFull
-	h.w.after(d, func() {
+	h.world.after(d, func() {
 		if h.store.disk.full {
-			h.w.countSituation(sawSpaceFreed)
+			h.world.countSituation(sawSpaceFreed)
 			h.store.setFull(false)
 		}
 	})
@@ -215,7 +215,7 @@ func (h *host) fillDisk(d time.Duration) {
 // voter set must stay intact. No store is damaged before every group has had a leader, because bootstrap needs all
 // initial members.
 func (h *host) canDamageStore() bool {
-	w := h.w
+	w := h.world
 	for _, o := range w.oracle.groups {
 		if o.termMax == 0 {
 			return false
@@ -246,7 +246,7 @@ func (w *world) countDamaged(list []raft.Member, next *host) (count int) {
 // hasLastInitialStore reports whether all other initial members have been wiped. Wiping this store too would bootstrap
 // the group a second time.
 func (h *host) hasLastInitialStore() bool {
-	for _, other := range h.w.hosts[:h.w.plan.Servers] {
+	for _, other := range h.world.hosts[:h.world.plan.Servers] {
 		if other != h && other.formatCount == 1 {
 			return false
 		}

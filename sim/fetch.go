@@ -30,23 +30,23 @@ func (r *replica) startFetch(j *replicacore.FetchJob) {
 		return
 	}
 	r.fetch = j
-	if r.h.w.faultsEnded {
+	if r.host.world.faultsEnded {
 		r.fetches++
 	}
 	// A failed sync forces the transfer to be resumed.
-	if w, h := r.h.w, r.h; !w.faultsEnded && h.logsBeforeFault == nil && chance(w.diskRand, 0.08) {
+	if w, h := r.host.world, r.host; !w.faultsEnded && h.logsBeforeFault == nil && chance(w.diskRand, 0.08) {
 		h.expectedDiskError, h.store.disk.rand = errDisk, w.diskRand
 		h.store.disk.syncFailCountdown, h.store.disk.syncFailSuffix = 1, ".partial"
 	}
-	for range 1 + r.h.w.jobRand.IntN(4) {
+	for range 1 + r.host.world.jobRand.IntN(4) {
 		r.chunkWorkers++
-		r.h.after(r.stepDelay(j), func() { r.requestChunk(j) })
+		r.host.after(r.stepDelay(j), func() { r.requestChunk(j) })
 	}
 }
 
 // requestChunk sends the next chunk request of a transfer, if the transfer needs one.
 func (r *replica) requestChunk(j *replicacore.FetchJob) {
-	h, w := r.h, r.h.w
+	h, w := r.host, r.host.world
 	if r.core.Err() != nil {
 		j.Drop(r.core.Err())
 		r.endChunkWorker(j)
@@ -108,7 +108,7 @@ func (w *world) serveChunk(to, peer *host, request transport.ChunkRequest, answe
 		if err != nil {
 			err = fmt.Errorf("%w: %w", transport.ErrChunkRefused, err)
 		} else if g := request.Snapshot.Group; g >= 1 && int(g) <= len(peer.replicas) {
-			in := &peer.replicas[g-1].in
+			in := &peer.replicas[g-1].inputs
 			in.Fetched = append(in.Fetched, replicacore.Fetched{
 				By: raft.Member{ID: to.id, Store: to.identity.Store}, Snapshot: request.Snapshot, Offset: chunk.Offset + int64(len(chunk.Bytes)),
 			})
@@ -129,10 +129,10 @@ func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error
 		return transport.Chunk{}, err
 	}
 	most := int64(chunkBytesMax)
-	if h.w.userOracle != nil {
+	if h.world.userOracle != nil {
 		most = max(most, meta.Size/4) // A user's snapshot can be very large, so limit the number of chunks.
 	}
-	size := min(int64(request.BytesMax), 1+h.w.netRand.Int64N(most), meta.Size-request.Offset)
+	size := min(int64(request.BytesMax), 1+h.world.netRand.Int64N(most), meta.Size-request.Offset)
 	bytes := make([]byte, size)
 	_, err = io.ReadFull(file, bytes)
 	err = errors.Join(err, file.Close())

@@ -15,7 +15,7 @@ import (
 // host is one simulated server. It has a clock, a store that outlives its processes and, while it is up, one replica
 // per group. It takes the place of server.Server and does the work of that type's goroutines.
 type host struct {
-	w           *world
+	world       *world
 	id          raft.ServerID
 	number      int // position among the hosts, from 1; equal to id for initial members
 	identity    persistentlog.Identity
@@ -68,7 +68,7 @@ type host struct {
 
 // addHost adds a server with an empty store.
 func (w *world) addHost(id raft.ServerID) *host {
-	h := &host{w: w, id: id, number: len(w.hosts) + 1, clockRate: 1}
+	h := &host{world: w, id: id, number: len(w.hosts) + 1, clockRate: 1}
 	w.hosts = append(w.hosts, h)
 	for _, o := range w.oracle.groups {
 		o.logs = append(o.logs, &logModel{requested: newImage(), durable: newImage()})
@@ -91,17 +91,17 @@ func (h *host) format() {
 	h.identity = persistentlog.Identity{
 		Cluster: raft.ClusterID{0xc1}, Server: h.id, Store: storeOf(h.number, h.formatCount),
 	}
-	h.store = h.w.formatStore(h.identity)
-	h.w.oracle.recordFormat(h)
+	h.store = h.world.formatStore(h.identity)
+	h.world.oracle.recordFormat(h)
 }
 
 // localTime returns the time on this server's clock.
 func (h *host) localTime() time.Duration {
-	return h.clockBase + time.Duration(float64(h.w.now-h.clockSince)*h.clockRate)
+	return h.clockBase + time.Duration(float64(h.world.now-h.clockSince)*h.clockRate)
 }
 
 func (h *host) setClockRate(rate float64) {
-	h.clockBase, h.clockSince, h.clockRate = h.localTime(), h.w.now, rate
+	h.clockBase, h.clockSince, h.clockRate = h.localTime(), h.world.now, rate
 }
 
 // timeUntil returns the true time that passes until this server's clock shows local.
@@ -112,14 +112,14 @@ func (h *host) timeUntil(local time.Duration) time.Duration {
 // after schedules do to run in this process after d. A pause delays the call, and the end of the process cancels it.
 func (h *host) after(d time.Duration, do func()) {
 	incarnation := h.incarnation
-	h.w.after(d, func() { h.runInProcess(incarnation, do) })
+	h.world.after(d, func() { h.runInProcess(incarnation, do) })
 }
 
 func (h *host) runInProcess(incarnation int, do func()) {
 	switch {
 	case !h.up || h.incarnation != incarnation:
-	case h.pausedUntil > h.w.now:
-		h.w.at(h.pausedUntil, func() { h.runInProcess(incarnation, do) })
+	case h.pausedUntil > h.world.now:
+		h.world.at(h.pausedUntil, func() { h.runInProcess(incarnation, do) })
 	default:
 		do()
 	}
@@ -143,7 +143,7 @@ func (h *host) countEffect() bool {
 
 // start starts a server process. During the fault phase, the start takes as long as the disk needs to open the store.
 func (h *host) start() {
-	w := h.w
+	w := h.world
 	if h.up || h.damage != nil {
 		return
 	}
@@ -167,13 +167,13 @@ func (h *host) startProcess() {
 	if h.up || h.damage != nil {
 		return
 	}
-	w := h.w
+	w := h.world
 	h.incarnation++
 	h.run = raft.RunID(uint64(h.number)<<32 + uint64(h.incarnation))
 	h.up, h.restartPending, h.pausedUntil, h.crashCountdown, h.killOnly = true, false, 0, 0, false
 	h.expectedDiskError = h.store.injectStartError(h.startError, h.startErrorOnce)
 	h.clockBase, h.clockSince = startTime+randomDuration(w.jobRand, 1000*time.Hour), w.now
-	h.writer = logWriter{h: h}
+	h.writer = logWriter{host: h}
 	h.replicas = nil
 	w.traceBoth("server %v starts, run %d", h, h.incarnation)
 	if h.replacement != nil && h.incarnation > 1 {
@@ -212,7 +212,7 @@ func (h *host) startProcess() {
 }
 
 func (h *host) openReplicas() error {
-	p := h.w.plan
+	p := h.world.plan
 	err := h.store.open()
 	if err != nil {
 		return err
@@ -229,10 +229,10 @@ func (h *host) openReplicas() error {
 	}
 	for g := range p.Groups {
 		group := raft.GroupID(g + 1)
-		if err := h.w.oracle.checkStoreAtStart(h, group); err != nil {
+		if err := h.world.oracle.checkStoreAtStart(h, group); err != nil {
 			return err
 		}
-		r := &replica{h: h, group: group, oracle: h.w.oracle.groups[g], pendingCalls: map[*serverCall]bool{}}
+		r := &replica{host: h, group: group, oracle: h.world.oracle.groups[g], pendingCalls: map[*serverCall]bool{}}
 		r.log = r.oracle.logs[h.number-1]
 		r.machine = newMachine(r.oracle, h.id)
 		o := server.GroupOptions{
@@ -261,7 +261,7 @@ func (h *host) initialMembers() []raft.Member {
 	if h.joinsLater {
 		return nil
 	}
-	return h.w.initialMembers()
+	return h.world.initialMembers()
 }
 
 func (p *Plan) priority(number int) uint8 {
@@ -287,8 +287,8 @@ func (h *host) crash(downFor time.Duration) {
 	if !h.up {
 		return
 	}
-	h.w.countSituation(sawCrash)
-	h.w.traceBoth("server %v crashes", h)
+	h.world.countSituation(sawCrash)
+	h.world.traceBoth("server %v crashes", h)
 	h.countInterruptedWork()
 	before := h.store.disk
 	h.store = h.store.crash()
@@ -303,8 +303,8 @@ func (h *host) kill(downFor time.Duration) {
 		h.crash(downFor)
 		return
 	}
-	h.w.countSituation(sawKilled)
-	h.w.traceBoth("server %v is killed", h)
+	h.world.countSituation(sawKilled)
+	h.world.traceBoth("server %v is killed", h)
 	h.countInterruptedWork()
 	h.store = h.store.kill()
 	h.endProcess(downFor)
@@ -312,7 +312,7 @@ func (h *host) kill(downFor time.Duration) {
 
 // endProcess cleans up after the process has ended, and schedules the next start.
 func (h *host) endProcess(downFor time.Duration) {
-	w := h.w
+	w := h.world
 	h.countInterruptedChanges()
 	h.up, h.crashCountdown = false, 0
 	for _, c := range h.conns {
@@ -336,11 +336,11 @@ func (h *host) endProcess(downFor time.Duration) {
 // countInterruptedWork counts the saves and snapshots that a crash interrupts, for coverage.
 func (h *host) countInterruptedWork() {
 	if h.writer.inFlight != nil {
-		h.w.countSituation(sawCrashInSave)
+		h.world.countSituation(sawCrashInSave)
 	}
 	for _, r := range h.replicas {
 		if len(r.jobQueues[replicacore.LaneSnapshot]) > 0 {
-			h.w.countSituation(sawCrashInSnapshot)
+			h.world.countSituation(sawCrashInSnapshot)
 		}
 	}
 }
@@ -348,7 +348,7 @@ func (h *host) countInterruptedWork() {
 // handleReplicaStop handles a replica that has stopped after a failure. It checks that an injected fault explains the
 // failure, and schedules a restart.
 func (h *host) handleReplicaStop(r *replica, why error, store bool) {
-	w := h.w
+	w := h.world
 	w.traceBoth("server %v group %d has stopped: %s", h, r.group, firstLine(why))
 	damaged := isDamage(why)
 	switch {
@@ -370,7 +370,7 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 	if store {
 		for _, other := range h.replicas {
 			if other != r && other.core.Err() == nil {
-				other.in.Stop(fmt.Errorf("%w: %w", errStopped, why))
+				other.inputs.Stop(fmt.Errorf("%w: %w", errStopped, why))
 				other.scheduleTurn()
 			}
 		}
@@ -385,7 +385,7 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 // restartAfterDiskError restarts a server whose disk has failed. Half of the time the whole machine restarts, and
 // otherwise only the process.
 func (h *host) restartAfterDiskError(downFor time.Duration) {
-	if chance(h.w.diskRand, 0.5) {
+	if chance(h.world.diskRand, 0.5) {
 		h.kill(downFor)
 	} else {
 		h.crash(downFor)

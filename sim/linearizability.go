@@ -18,13 +18,13 @@ import (
 // unchecked.
 const linearizabilityTimeout = 10 * time.Second
 
-type linearInput struct {
+type historyInput struct {
 	kind   CallKind
 	number uint32
 	expect uint32
 }
 
-type linearOutput struct {
+type historyOutput struct {
 	known    bool
 	swapped  bool
 	register uint32 // the value before a command, or the value that a read returned
@@ -32,16 +32,16 @@ type linearOutput struct {
 	list     uint64 // the hash of the list
 }
 
-type linearState struct {
+type historyState struct {
 	register uint32
 	length   int
 	list     uint64
 }
 
-var linearModel = porcupine.Model{
-	Init: func() any { return linearState{} },
+var historyModel = porcupine.Model{
+	Init: func() any { return historyState{} },
 	Step: func(state, input, output any) (bool, any) {
-		s, in, out := state.(linearState), input.(linearInput), output.(linearOutput)
+		s, in, out := state.(historyState), input.(historyInput), output.(historyOutput)
 		if in.kind == CallRead {
 			return out.register == s.register && out.length == s.length && out.list == s.list, s
 		}
@@ -64,23 +64,23 @@ var linearModel = porcupine.Model{
 	},
 }
 
-// linearHistory returns the history of one key. A call with an unknown outcome may take effect at any time until the
+// buildHistory returns the history of one key. A call with an unknown outcome may take effect at any time until the
 // end of the run.
 //
 // hinted holds the same calls, with each command pinned to the moment of its first execution. The hint only narrows
 // each call's interval, so an order that explains hinted also explains history. Such an order is found at once, whereas
 // dozens of calls that overlap during a long outage can keep an unhinted search busy for minutes.
-func linearHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcupine.Operation) {
+func buildHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcupine.Operation) {
 	for _, k := range ops {
 		if k.group != o || int(k.key) != key || k.kind > CallRead || k.refused || !k.mustBeLinearizable() {
 			continue
 		}
 		p := porcupine.Operation{
-			Input: linearInput{k.kind, k.number, k.expect}, Call: int64(k.invoked), Return: int64(k.returned), Output: linearOutput{},
+			Input: historyInput{k.kind, k.number, k.expect}, Call: int64(k.invoked), Return: int64(k.returned), Output: historyOutput{},
 		}
 		switch {
 		case k.err == nil && k.ended:
-			p.Output = k.linearOutput()
+			p.Output = k.historyOutput()
 		case k.isReadOnly():
 			continue
 		case errors.Is(k.err, client.ErrResultTooLarge):
@@ -98,9 +98,9 @@ func linearHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcup
 	return history, hinted
 }
 
-func (k *op) linearOutput() linearOutput {
+func (k *op) historyOutput() historyOutput {
 	b := k.result[8:]
-	out := linearOutput{known: true}
+	out := historyOutput{known: true}
 	switch k.kind {
 	case CallRead:
 		out.register, out.length = binary.BigEndian.Uint32(b), len(b)/4-1
@@ -121,15 +121,15 @@ func (k *op) linearOutput() linearOutput {
 func (w *world) checkHistories() {
 	for _, o := range w.oracle.groups {
 		for key := range keysMax {
-			history, hinted := linearHistory(w.oracle.ops, o, key)
+			history, hinted := buildHistory(w.oracle.ops, o, key)
 			if len(history) == 0 {
 				continue
 			}
-			if porcupine.CheckOperationsTimeout(linearModel, hinted, linearizabilityTimeout) == porcupine.Ok {
+			if porcupine.CheckOperationsTimeout(historyModel, hinted, linearizabilityTimeout) == porcupine.Ok {
 				w.countSituation(sawHistoryChecked)
 				continue
 			}
-			switch porcupine.CheckOperationsTimeout(linearModel, history, linearizabilityTimeout) {
+			switch porcupine.CheckOperationsTimeout(historyModel, history, linearizabilityTimeout) {
 			case porcupine.Ok:
 				w.countSituation(sawHistoryChecked)
 			case porcupine.Illegal:

@@ -77,7 +77,7 @@ func mixHash(a, b uint64) uint64 {
 // machine is the simulator's own state machine. It holds registers and lists, and includes its change count in every
 // answer.
 type machine struct {
-	o           *groupOracle
+	oracle      *groupOracle
 	server      raft.ServerID
 	index       uint64 // the index of the last entry that changed the state
 	count       uint64 // the number of changes so far
@@ -99,9 +99,9 @@ const (
 const restoredDescription = "is restored from a snapshot"
 
 func newMachine(o *groupOracle, who raft.ServerID) *machine {
-	m := &machine{o: o, server: who}
-	if o.w.userOracle != nil {
-		m.user = o.w.userOracle.newMachine(who)
+	m := &machine{oracle: o, server: who}
+	if o.world.userOracle != nil {
+		m.user = o.world.userOracle.newMachine(who)
 	}
 	return m
 }
@@ -146,20 +146,20 @@ func (m *machine) apply(e statemachine.Entry) []byte {
 	}
 	result = binary.BigEndian.AppendUint32(result, was)
 	if c.kind == commandLarge {
-		result = make([]byte, m.o.resultMax+1)
+		result = make([]byte, m.oracle.resultMax+1)
 	}
 	k := int(c.key % keysMax)
 	m.cellHashSum -= m.cellHashes[k]
 	m.cellHashes[k] = cell.hash(k)
 	m.cellHashSum += m.cellHashes[k]
 	m.recordChange(e.Index, uint64(c.number)<<8|uint64(c.kind))
-	m.o.recordExecution(m, c, e, result)
+	m.oracle.recordExecution(m, c, e, result)
 	return result
 }
 
 func (m *machine) recordChange(index, what uint64) {
 	if index <= m.index {
-		m.o.w.fail(checkApplyOrder, "server %d applies entry %d after entry %d", m.server, index, m.index)
+		m.oracle.world.fail(checkApplyOrder, "server %d applies entry %d after entry %d", m.server, index, m.index)
 	}
 	m.index = index
 	m.historyHash = mixHash(m.historyHash, what^index<<20)
@@ -175,7 +175,7 @@ func (m *machine) NextDue() (int64, bool) {
 
 // Expire implements statemachine.Scheduled.
 func (m *machine) Expire(index uint64, nanos int64) {
-	m.o.w.countSituation(sawClockEntry)
+	m.oracle.world.countSituation(sawClockEntry)
 	due := m.due != 0 && m.due <= nanos
 	if !due && !m.user.isScheduled() {
 		return
@@ -185,7 +185,7 @@ func (m *machine) Expire(index uint64, nanos int64) {
 	}
 	m.count++
 	m.recordChange(index, uint64(nanos))
-	m.o.recordExpiry(m, index)
+	m.oracle.recordExpiry(m, index)
 	if m.user != nil {
 		m.user.expire(m.count, index, nanos)
 	}
@@ -211,7 +211,7 @@ func (m *machine) Query(q []byte) ([]byte, error) {
 
 // Snapshot implements statemachine.StateMachine.
 func (m *machine) Snapshot() (statemachine.Snapshot, error) {
-	m.o.checkMachineState(m, "captures a snapshot")
+	m.oracle.checkMachineState(m, "captures a snapshot")
 	var b []byte
 	for _, v := range [...]uint64{m.index, m.count, m.historyHash, uint64(m.due)} {
 		b = binary.BigEndian.AppendUint64(b, v)
@@ -224,7 +224,7 @@ func (m *machine) Snapshot() (statemachine.Snapshot, error) {
 			b = binary.BigEndian.AppendUint32(b, v)
 		}
 	}
-	for i := range m.o.w.plan.StateBytes {
+	for i := range m.oracle.world.plan.StateBytes {
 		b = append(b, byte(i)^byte(m.count))
 	}
 	if m.user != nil {
@@ -249,7 +249,7 @@ func (m *machine) Restore(r io.Reader) error {
 			return err
 		}
 	}
-	*m = machine{o: m.o, server: m.server, user: m.user, index: four[0], count: four[1], historyHash: four[2], due: int64(four[3])}
+	*m = machine{oracle: m.oracle, server: m.server, user: m.user, index: four[0], count: four[1], historyHash: four[2], due: int64(four[3])}
 	for k := range m.cells {
 		var two [2]uint32
 		if err := binary.Read(r, binary.BigEndian, &two); err != nil {
@@ -269,7 +269,7 @@ func (m *machine) Restore(r io.Reader) error {
 	}
 	for i, got := range rest {
 		if got != byte(i)^byte(m.count) {
-			m.o.w.fail(checkSnapshot, "server %d group %d is restored from a snapshot in which byte %d of %d is wrong", m.server, m.o.group, i, len(rest))
+			m.oracle.world.fail(checkSnapshot, "server %d group %d is restored from a snapshot in which byte %d of %d is wrong", m.server, m.oracle.group, i, len(rest))
 		}
 	}
 	if m.user != nil {
@@ -277,7 +277,7 @@ func (m *machine) Restore(r io.Reader) error {
 			return err
 		}
 	}
-	m.o.checkMachineState(m, restoredDescription)
+	m.oracle.checkMachineState(m, restoredDescription)
 	return nil
 }
 

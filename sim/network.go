@@ -9,7 +9,7 @@ import (
 // network carries messages between servers, and between servers and clients. Its faults add up, so overlapping faults
 // can end independently.
 type network struct {
-	w            *world
+	world        *world
 	lossRate     float64
 	delayRate    float64
 	repeatRate   float64
@@ -24,7 +24,7 @@ type linkCut func(from, to int) bool
 
 // isLost decides whether a message that is sent now gets lost.
 func (n *network) isLost(from, to int) bool {
-	return n.isCut(from, to) || chance(n.w.netRand, n.lossRate)
+	return n.isCut(from, to) || chance(n.world.netRand, n.lossRate)
 }
 
 func (n *network) isCut(from, to int) bool {
@@ -38,7 +38,7 @@ func (n *network) isCut(from, to int) bool {
 
 // delay draws the travel time of a message. During FaultDelay, some messages take several election timeouts.
 func (n *network) delay() time.Duration {
-	r, p := n.w.netRand, n.w.plan
+	r, p := n.world.netRand, n.world.plan
 	d := p.DelayMax/20 + randomDuration(r, p.DelayMax)
 	if chance(r, n.delayRate) {
 		d += randomDuration(r, 4*p.ElectionTimeoutMax)
@@ -51,7 +51,7 @@ const lateRemovalDelayMax = 10 * time.Second
 
 // send sends a message to its recipient, subject to the current network faults.
 func (n *network) send(from *host, m *raft.Message) {
-	w := n.w
+	w := n.world
 	w.addToDigest(uint64(m.Type)<<56 ^ uint64(m.From)<<48 ^ uint64(m.To)<<40 ^ uint64(m.Term)<<20 ^ uint64(m.Next+m.Match))
 	to := w.findHost(m.To, m.ToStore)
 	lost := to != nil && n.isLost(from.number, to.number)
@@ -90,7 +90,7 @@ func (n *network) send(from *host, m *raft.Message) {
 
 // deliver delivers a message after a delay, unless the recipient is down or cut off by then.
 func (n *network) deliver(m raft.Message, to, from *host) {
-	w := n.w
+	w := n.world
 	w.after(n.delay(), func() {
 		// A real transport also drops messages for a store other than the one at the end of its connection.
 		if !to.up || !m.ToStore.IsZero() && m.ToStore != to.identity.Store || n.isCut(from.number, to.number) {
@@ -103,7 +103,7 @@ func (n *network) deliver(m raft.Message, to, from *host) {
 
 // reportUnreachable sometimes notifies the sender of a lost message, as a broken connection would.
 func (n *network) reportUnreachable(from *host, m *raft.Message) {
-	if !chance(n.w.netRand, 0.2) {
+	if !chance(n.world.netRand, 0.2) {
 		return
 	}
 	peer, group := raft.Member{ID: m.To, Store: m.ToStore}, m.Group
@@ -112,7 +112,7 @@ func (n *network) reportUnreachable(from *host, m *raft.Message) {
 			return
 		}
 		r := from.replicas[group-1]
-		r.in.Unreachable = append(r.in.Unreachable, peer)
+		r.inputs.Unreachable = append(r.inputs.Unreachable, peer)
 		r.scheduleTurn()
 	})
 }
@@ -124,14 +124,14 @@ func (h *host) receive(m raft.Message) {
 		return
 	}
 	r := h.replicas[m.Group-1]
-	r.in.Messages = append(r.in.Messages, m)
+	r.inputs.Messages = append(r.inputs.Messages, m)
 	r.scheduleTurn()
 }
 
 // misroute delivers a message to the wrong server or group. A correct transport drops a message for another server,
 // because it compares the message with its connection, but the replica must drop the message too.
 func (n *network) misroute(m raft.Message, meant *host) {
-	w := n.w
+	w := n.world
 	to := w.hosts[w.netRand.IntN(len(w.hosts))]
 	if chance(w.netRand, 0.5) {
 		to = meant // Deliver to the right server, but to the wrong group.
@@ -144,7 +144,7 @@ func (n *network) misroute(m raft.Message, meant *host) {
 		to.after(0, func() {
 			if int(group) <= len(to.replicas) && (to != meant || group != m.Group) {
 				r := to.replicas[group-1]
-				r.in.Messages = append(r.in.Messages, m)
+				r.inputs.Messages = append(r.inputs.Messages, m)
 				r.scheduleTurn()
 			}
 		})
@@ -155,7 +155,7 @@ func (n *network) misroute(m raft.Message, meant *host) {
 // group or its history. Examples are an impossible term or index, a negative time, a sender equal to the recipient, a
 // wrong store, a range that does not match the blocks, and an unknown type.
 func (n *network) malform(m raft.Message) raft.Message {
-	switch n.w.netRand.IntN(9) {
+	switch n.world.netRand.IntN(9) {
 	case 0:
 		m.Term = 1<<63 + 5
 	case 1:
@@ -244,4 +244,4 @@ func (n *network) addCut(c linkCut) func() {
 }
 
 // endFaults ends all network faults.
-func (n *network) endFaults() { *n = network{w: n.w} }
+func (n *network) endFaults() { *n = network{world: n.world} }

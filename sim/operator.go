@@ -11,7 +11,7 @@ import (
 // operator carries out the admin requests of a plan, as a human operator would. It finds the leader and the members,
 // builds a change, sends it, and retries if necessary.
 type operator struct {
-	w *world
+	world *world
 }
 
 // adminTriesMax is the maximum number of attempts for one admin request.
@@ -20,7 +20,7 @@ const adminTriesMax = 8
 // adminCall is an admin request in progress.
 type adminCall struct {
 	*AdminRequest
-	w       *world
+	world   *world
 	group   *groupOracle
 	change  raft.MembershipChange
 	to      raft.ServerID
@@ -32,7 +32,7 @@ type adminCall struct {
 
 // submit starts an admin request.
 func (p *operator) submit(o *AdminRequest) {
-	w := p.w
+	w := p.world
 	if w.faultsEnded || o.Group >= len(w.oracle.groups) {
 		return
 	}
@@ -40,7 +40,7 @@ func (p *operator) submit(o *AdminRequest) {
 		p.replaceServer(o)
 		return
 	}
-	q := &adminCall{AdminRequest: o, w: w, group: w.oracle.groups[o.Group]}
+	q := &adminCall{AdminRequest: o, world: w, group: w.oracle.groups[o.Group]}
 	q.send()
 }
 
@@ -54,7 +54,7 @@ func (w *world) claimedLeader(g int) *replica {
 
 // send sends the request to the current leader.
 func (q *adminCall) send() {
-	w := q.w
+	w := q.world
 	if q.ended || w.faultsEnded || w.failure != nil {
 		return
 	}
@@ -71,8 +71,8 @@ func (q *adminCall) send() {
 	case AdminTransfer:
 		q.requestTransfer(r)
 	case AdminStepDown:
-		w.traceBoth("ORDER to server %v: step down in group %d", r.h, r.group)
-		r.in.StepDown(&adminCompletion{adminCall: q})
+		w.traceBoth("ORDER to server %v: step down in group %d", r.host, r.group)
+		r.inputs.StepDown(&adminCompletion{adminCall: q})
 		if q.N%2 == 0 { // Propose a command in the same turn as the step-down.
 			r.proposeLocally()
 		}
@@ -91,7 +91,7 @@ func (q *adminCall) retryLater() {
 		}
 	}
 	q.group.leaderWaiters = append(q.group.leaderWaiters, again)
-	q.w.after(q.w.plan.ElectionTimeoutMin, again)
+	q.world.after(q.world.plan.ElectionTimeoutMin, again)
 }
 
 // notifyLeaderWaiters retries the admin requests that are waiting for a new leader.
@@ -99,7 +99,7 @@ func (o *groupOracle) notifyLeaderWaiters() {
 	hopes := o.leaderWaiters
 	o.leaderWaiters = nil
 	for _, ask := range hopes {
-		o.w.after(0, ask)
+		o.world.after(0, ask)
 	}
 }
 
@@ -119,7 +119,7 @@ func (q *adminCall) requestChange(r *replica) {
 	c := q.change
 	// A forced change may make the group depend on a server that needs the leader's snapshot. Do not force a change if
 	// any snapshot may be corrupted.
-	anyCorrupted := slices.ContainsFunc(q.w.hosts, func(h *host) bool { return h.snapshotCorrupted })
+	anyCorrupted := slices.ContainsFunc(q.world.hosts, func(h *host) bool { return h.snapshotCorrupted })
 	c.Forced, c.Cancel = q.Forced && !anyCorrupted, q.Kind == AdminCancel
 	if q.N%3 == 0 && q.tries == 1 { // Make the change conditional on the current membership, also for all retries.
 		// The initial membership has index 0, which From cannot express.
@@ -127,17 +127,17 @@ func (q *adminCall) requestChange(r *replica) {
 		c.From = q.change.From
 	}
 	after, ok := r.possibleMemberships(c.Changes)
-	if !ok || !q.w.keepIntactMajority(after) {
+	if !ok || !q.world.keepIntactMajority(after) {
 		return // The change would leave the group without a majority of intact stores.
 	}
 	r.requestedMemberships = append(r.requestedMemberships, after...)
-	q.w.traceBoth("ORDER to server %v: group %d, %s from %d: %s", r.h, r.group, q.Kind, c.From, describeChanges(c.Changes))
-	q.w.adminCounts[q.Kind]++
+	q.world.traceBoth("ORDER to server %v: group %d, %s from %d: %s", r.host, r.group, q.Kind, c.From, describeChanges(c.Changes))
+	q.world.adminCounts[q.Kind]++
 	if q.Ambush.Stage != stageNone {
 		q.group.stageFault = &q.Ambush
 	}
-	q.w.recordOperatorChanges(r.group, c.Changes)
-	r.in.ChangeMembership(c, &adminCompletion{adminCall: q})
+	q.world.recordOperatorChanges(r.group, c.Changes)
+	r.inputs.ChangeMembership(c, &adminCompletion{adminCall: q})
 	r.scheduleTurn()
 }
 
@@ -183,22 +183,22 @@ func (q *adminCall) requestTransfer(r *replica) {
 	if q.to == 0 && q.Server >= 0 && len(voters) > 0 {
 		q.to = voters[q.Server%len(voters)].ID
 	}
-	q.w.traceBoth("ORDER to server %v: transfer leadership of group %d to server %d", r.h, r.group, q.to)
-	q.w.adminCounts[q.Kind]++
+	q.world.traceBoth("ORDER to server %v: transfer leadership of group %d to server %d", r.host, r.group, q.to)
+	q.world.adminCounts[q.Kind]++
 	answer := &adminCompletion{adminCall: q}
-	r.in.TransferLeadership(q.to, answer)
+	r.inputs.TransferLeadership(q.to, answer)
 	r.scheduleTurn()
 	q.checkTransferDeadline(r, answer)
 	if k := slices.IndexFunc(voters, func(v raft.Member) bool { return v.ID == q.to }); k >= 0 && q.N%4 == 0 {
-		successor := q.w.hostOf(voters[k])
-		q.w.after(randomDuration(q.w.clientRand, q.w.plan.StepMax+q.w.plan.DelayMax), func() { successor.crash(q.For) })
+		successor := q.world.hostOf(voters[k])
+		q.world.after(randomDuration(q.world.clientRand, q.world.plan.StepMax+q.world.plan.DelayMax), func() { successor.crash(q.For) })
 	}
 }
 
 // checkTransferDeadline checks that a leader answers a transfer request within three election timeouts. The deadline is
 // extended if the leader's process was paused.
 func (q *adminCall) checkTransferDeadline(r *replica, answer *adminCompletion) {
-	w, h, timeout := q.w, r.h, 3*q.w.plan.ElectionTimeoutMax
+	w, h, timeout := q.world, r.host, 3*q.world.plan.ElectionTimeoutMax
 	var poll func()
 	poll = func() {
 		switch {
@@ -218,14 +218,14 @@ const hostsMax = 11
 // replaceServer replaces a server with one that has a new store, in every group. The old server may be lost,
 // temporarily down, or healthy.
 func (p *operator) replaceServer(o *AdminRequest) {
-	w := p.w
+	w := p.world
 	r := w.claimedLeader(o.Group)
 	if r == nil || !r.seen.born || len(w.hosts) >= hostsMax {
 		return
 	}
 	var from []*host
 	for _, m := range r.seen.membership.Members() {
-		if h := w.hostOf(m); h != r.h && h.replacement == nil {
+		if h := w.hostOf(m); h != r.host && h.replacement == nil {
 			from = append(from, h)
 			if !h.isUndamaged() {
 				// Prefer damaged servers, because they are the usual reason for a replacement.
@@ -251,7 +251,7 @@ func (p *operator) replaceServer(o *AdminRequest) {
 	w.traceBoth("ORDER: server %v takes the place of server %v", old.replacement, old)
 	w.after(randomDuration(w.clientRand, w.plan.ElectionTimeoutMax), old.replacement.start)
 	for g, group := range w.oracle.groups {
-		q := &adminCall{AdminRequest: o, w: w, group: group}
+		q := &adminCall{AdminRequest: o, world: w, group: group}
 		q.AdminRequest = &AdminRequest{At: o.At, Kind: AdminReplace, Group: g, N: o.N, Forced: forced}
 		if g == o.Group {
 			q.AdminRequest.Ambush = o.Ambush
@@ -268,7 +268,7 @@ func (w *world) allGroupsBootstrapped() bool {
 
 // Complete implements server.Completion.
 func (q *adminCompletion) Complete(_ []byte, err error) {
-	w := q.w
+	w := q.world
 	w.traceBoth("ORDER answered: group %d, %s %s: %s", q.group.group, q.Kind, describeChanges(q.change.Changes), firstLine(err))
 	if q.answered {
 		w.fail(checkAnswered, "the admin request %v was answered twice: %s", q.AdminRequest, firstLine(err))
@@ -287,7 +287,7 @@ func (q *adminCompletion) Complete(_ []byte, err error) {
 
 // handleChangeResult checks the answer to a membership change, and retries a refused change.
 func (q *adminCall) handleChangeResult(err error) {
-	w := q.w
+	w := q.world
 	switch {
 	case err == nil:
 		q.ended = true
@@ -369,7 +369,7 @@ func (q *adminCall) buildChanges(r *replica) []raft.Change {
 
 // buildChange returns one change of the given kind for the n-th eligible server. ok is false if no server is eligible.
 func (q *adminCall) buildChange(r *replica, m raft.Membership, kind AdminKind, n int) (c raft.Change, ok bool) {
-	w := q.w
+	w := q.world
 	var from []raft.Member
 	switch kind {
 	case AdminAddVoter, AdminAddLearner:
@@ -392,7 +392,7 @@ func (q *adminCall) buildChange(r *replica, m raft.Membership, kind AdminKind, n
 		from = m.Members()
 	}
 	if n < 0 { // A negative n selects the leader, if the leader is eligible.
-		if k := slices.IndexFunc(from, r.h.isMember); k >= 0 {
+		if k := slices.IndexFunc(from, r.host.isMember); k >= 0 {
 			n = k
 		} else {
 			n = q.N
@@ -424,7 +424,7 @@ func (q *adminCall) buildChange(r *replica, m raft.Membership, kind AdminKind, n
 
 // triggerStageFault injects the group's waiting StageFault when the membership change has reached its stage.
 func (o *groupOracle) triggerStageFault(r *replica, st *replicaState) {
-	a, w := o.stageFault, o.w
+	a, w := o.stageFault, o.world
 	if a == nil || st.role != raft.RoleLeader || w.faultsEnded {
 		return
 	}
@@ -444,7 +444,7 @@ func (o *groupOracle) triggerStageFault(r *replica, st *replicaState) {
 	f := a.Fault
 	w.after(f.At, func() { w.injectFault(&f) })
 	if f.N%4 == 1 { // A second, competing change is requested at the same moment.
-		q := &adminCall{w: w, group: o, AdminRequest: &AdminRequest{Kind: AdminChangeSeveral, Group: int(o.group - 1), Server: f.N, N: f.N * 977, For: f.For}}
+		q := &adminCall{world: w, group: o, AdminRequest: &AdminRequest{Kind: AdminChangeSeveral, Group: int(o.group - 1), Server: f.N, N: f.N * 977, For: f.For}}
 		q.send()
 	}
 }

@@ -12,14 +12,14 @@ import (
 
 // oracle records what has happened in the whole cluster since the start of the run. Crashes do not affect it.
 type oracle struct {
-	w      *world
+	world  *world
 	groups []*groupOracle
 	ops    []*op // ops[0] is call number 1
 }
 
 // groupOracle is the oracle's record of one group.
 type groupOracle struct {
-	w          *world
+	world      *world
 	group      raft.GroupID
 	resultMax  int
 	logs       []*logModel // logs[0] belongs to host 1
@@ -130,10 +130,10 @@ type observedState struct {
 func (s *observedState) reset(r *replica) { *s = observedState{replicaState: r.currentState()} }
 
 func newOracle(w *world) *oracle {
-	o := &oracle{w: w}
+	o := &oracle{world: w}
 	for g := range w.plan.Groups {
 		og := &groupOracle{
-			w: w, group: raft.GroupID(g + 1), resultMax: int(w.plan.Limits.ResultBytesMax), chainCache: map[*byte][]uint64{},
+			world: w, group: raft.GroupID(g + 1), resultMax: int(w.plan.Limits.ResultBytesMax), chainCache: map[*byte][]uint64{},
 			leaders: map[raft.Term]int{}, votes: map[voterTerm]storeRef{}, votesCast: map[castVote]bool{}, transferTargets: map[castVote]bool{}, entries: map[entryID]entryInfo{},
 			committedChains: make([]uint64, 1, 512), commitByTerm: map[raft.Term]raft.Index{}, commandIndexes: map[uint32]raft.Index{},
 			snapshots: map[raft.Index]raft.SnapshotMeta{}, offers: map[snapshotOffer]bool{},
@@ -171,13 +171,13 @@ func (o *oracle) checkStoreAtStart(h *host, group raft.GroupID) error {
 	found := m.durable.clone()
 	for k := 0; !found.matches(&st); k++ {
 		if k == len(m.pending) {
-			o.w.fail(checkDurable, "server %d group %d: the store has term %d, log %d to %d, snapshot %d, but the server had saved term %d, log to %d, snapshot %d (%d updates were in progress)",
+			o.world.fail(checkDurable, "server %d group %d: the store has term %d, log %d to %d, snapshot %d, but the server had saved term %d, log to %d, snapshot %d (%d updates were in progress)",
 				h.id, group, st.Hard.Term, st.First, st.Next, st.Snapshot.Index, m.durable.hard.Term, m.durable.next(), m.durable.snapshot.Index, len(m.pending))
 			return nil
 		}
 		found.apply(g, &m.pending[k])
 		if k == 0 {
-			o.w.countSituation(sawTornSave)
+			o.world.countSituation(sawTornSave)
 		}
 	}
 	found.first = st.First
@@ -195,8 +195,8 @@ func (m *logImage) matches(st *persistentlog.State) bool {
 func (h *host) writeSaves(call []queuedSave) error {
 	updates := make([]persistentlog.Update, len(call))
 	for i, q := range call {
-		updates[i] = q.j.Update()
-		q.r.log.pending = append(q.r.log.pending, updates[i])
+		updates[i] = q.job.Update()
+		q.replica.log.pending = append(q.replica.log.pending, updates[i])
 	}
 	return h.store.log().Save(updates)
 }
@@ -211,8 +211,8 @@ func (o *groupOracle) recordDurableSave(r *replica, j *replicacore.SaveJob) {
 // recordIncomingMessages records the index up to which the messages of the coming turn verify the replica's log.
 func (o *groupOracle) recordIncomingMessages(r *replica) {
 	r.seen.verifiedIndex = 0
-	for i := range r.in.Messages {
-		m := &r.in.Messages[i]
+	for i := range r.inputs.Messages {
+		m := &r.inputs.Messages[i]
 		switch m.Type {
 		case raft.MessageAppendRequest:
 			r.seen.verifiedIndex = max(r.seen.verifiedIndex, m.Next-1)
@@ -226,10 +226,10 @@ func (o *groupOracle) recordIncomingMessages(r *replica) {
 
 // checkTurn checks a replica after a turn.
 func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
-	w := o.w
+	w := o.world
 	if r.core.Err() != nil {
 		if len(work.Sends) > 0 || len(work.Jobs) > 0 {
-			w.fail(checkStoppedSendsNothing, "server %v group %d sends %d messages", r.h, o.group, len(work.Sends))
+			w.fail(checkStoppedSendsNothing, "server %v group %d sends %d messages", r.host, o.group, len(work.Sends))
 		}
 		r.seen.stopped = true
 		return
@@ -242,7 +242,7 @@ func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
 	}
 	for _, c := range turnChecks {
 		if err := c.afterTurn(r, &st); err != nil {
-			w.fail(c, "server %v group %d: %v", r.h, o.group, err)
+			w.fail(c, "server %v group %d: %v", r.host, o.group, err)
 		}
 	}
 	o.observeTurn(r, &st, work)
@@ -254,22 +254,22 @@ func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
 
 // checkRequestedSave checks an update that a turn wants to save, and applies it to the log model.
 func (o *groupOracle) checkRequestedSave(r *replica, st *replicaState, u persistentlog.Update) {
-	w, m := o.w, &r.log.requested
+	w, m := o.world, &r.log.requested
 	if u.Snapshot != nil {
 		r.seen.verifiedIndex = max(r.seen.verifiedIndex, u.Snapshot.Index)
 		o.checkSnapshotMeta(r, u.Snapshot)
 	}
 	if u.Installed {
 		w.countSituation(sawSnapshotInstalled)
-		if !r.h.isAmong(r.seen.membership.Voters) {
-			r.h.installedAsNonVoter = true
+		if !r.host.isAmong(r.seen.membership.Voters) {
+			r.host.installedAsNonVoter = true
 			w.countSituation(sawNewMemberInstalled)
 		}
-		if len(r.log.pending) > 0 || len(r.h.writer.queue) > 0 {
+		if len(r.log.pending) > 0 || len(r.host.writer.queue) > 0 {
 			w.countSituation(sawInstallDuringSaves)
 		}
-		for _, q := range slices.Concat(r.h.writer.inFlight, r.h.writer.queue) {
-			if q.r == r && q.truncatesLog() {
+		for _, q := range slices.Concat(r.host.writer.inFlight, r.host.writer.queue) {
+			if q.replica == r && q.truncatesLog() {
 				w.countSituation(sawInstalledOverTruncation)
 			}
 		}
@@ -278,11 +278,11 @@ func (o *groupOracle) checkRequestedSave(r *replica, st *replicaState, u persist
 		r.seen.truncated = true
 		w.countSituation(sawTruncation)
 		if st.role == raft.RoleLeader && r.seen.role == raft.RoleLeader && st.term == r.seen.term {
-			w.fail(checkAppendOnly, "server %v group %d is leader of term %d, but replaces its own entry %d", r.h, o.group, st.term, u.Blocks[0].First())
+			w.fail(checkAppendOnly, "server %v group %d is leader of term %d, but replaces its own entry %d", r.host, o.group, st.term, u.Blocks[0].First())
 		}
 	}
-	if u.Hard != nil && u.Hard.Lost && !m.hard.Lost && !r.h.mayHaveLostEntries() {
-		w.fail(checkLostLog, "server %v group %d reports lost log entries, although no fault has removed any", r.h, o.group)
+	if u.Hard != nil && u.Hard.Lost && !m.hard.Lost && !r.host.mayHaveLostEntries() {
+		w.fail(checkLostLog, "server %v group %d reports lost log entries, although no fault has removed any", r.host, o.group)
 	}
 	before := len(m.memberships)
 	m.apply(o, &u)
@@ -297,18 +297,18 @@ func (o *groupOracle) checkRequestedSave(r *replica, st *replicaState, u persist
 
 // checkAppendedBlock checks a block that is being appended to a log.
 func (o *groupOracle) checkAppendedBlock(r *replica, st *replicaState, b *raft.Block) {
-	w := o.w
+	w := o.world
 	before, _, ok := r.log.requested.entryAt(b.First() - 1)
 	if b.Term() > st.term || ok && before > b.Term() {
 		w.fail(checkTerms, "server %d group %d: entry %d has term %d after an entry of term %d, and the server is in term %d",
-			r.h.id, o.group, b.First(), b.Term(), before, st.term)
+			r.host.id, o.group, b.First(), b.Term(), before, st.term)
 	}
 	at := entryID{b.First(), b.Term()}
 	var bodies []uint32
 	for _, chain := range o.chainsOf(b) {
 		was, known := o.entries[at]
 		if known && was.chain != chain {
-			w.fail(checkMatching, "server %v group %d: there are two different logs up to index %d, term %d", r.h, o.group, at.index, at.term)
+			w.fail(checkMatching, "server %v group %d: there are two different logs up to index %d, term %d", r.host, o.group, at.index, at.term)
 		}
 		if !known {
 			if bodies == nil {
@@ -344,7 +344,7 @@ func (o *groupOracle) recordCommit(i raft.Index, term raft.Term, chain uint64) {
 	o.commitMax = max(o.commitMax, i)
 	if n := o.entries[entryID{i, term}].number; n != 0 {
 		if _, twice := o.commandIndexes[n]; twice {
-			o.w.countSituation(sawDuplicateCaught)
+			o.world.countSituation(sawDuplicateCaught)
 		}
 		o.commandIndexes[n] = i
 	}
@@ -354,14 +354,14 @@ func (o *groupOracle) recordCommit(i raft.Index, term raft.Term, chain uint64) {
 func (o *groupOracle) checkSnapshotMeta(r *replica, s *raft.SnapshotMeta) {
 	o.checkSnapshotMembership(r, s)
 	if s.Index < raft.Index(len(o.committedChains)) && o.committedChains[s.Index] != 0 && o.committedChains[s.Index] != s.Chain {
-		o.w.fail(checkSnapshot, "server %v group %d: the snapshot at %d is not the state of the committed entries", r.h, o.group, s.Index)
+		o.world.fail(checkSnapshot, "server %v group %d: the snapshot at %d is not the state of the committed entries", r.host, o.group, s.Index)
 	}
-	if was, ok := o.snapshots[s.Index]; ok && !was.Same(*s) && o.w.plan.user == nil {
-		o.w.fail(checkSnapshot, "server %v group %d: the snapshot at %d has %d bytes with checksum %08x, but on another server %d with %08x",
-			r.h, o.group, s.Index, s.Size, s.Checksum, was.Size, was.Checksum)
+	if was, ok := o.snapshots[s.Index]; ok && !was.Same(*s) && o.world.plan.user == nil {
+		o.world.fail(checkSnapshot, "server %v group %d: the snapshot at %d has %d bytes with checksum %08x, but on another server %d with %08x",
+			r.host, o.group, s.Index, s.Size, s.Checksum, was.Size, was.Checksum)
 	}
 	o.snapshots[s.Index] = *s
 	if s.Index > o.commitMax {
-		o.w.fail(checkSnapshot, "server %v group %d: there is a snapshot at %d, but only %d is committed", r.h, o.group, s.Index, o.commitMax)
+		o.world.fail(checkSnapshot, "server %v group %d: there is a snapshot at %d, but only %d is committed", r.host, o.group, s.Index, o.commitMax)
 	}
 }

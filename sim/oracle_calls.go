@@ -62,7 +62,7 @@ func (k *op) isReadOnly() bool { return k.kind >= CallRead }
 
 // newOp records the start of a call.
 func (w *world) newOp(kind CallKind, key uint8, g *groupOracle) *op {
-	k := &op{kind: kind, number: uint32(len(g.w.oracle.ops) + 1), key: key % keysMax, group: g, invoked: w.now, acknowledgedAtStart: g.acknowledged}
+	k := &op{kind: kind, number: uint32(len(g.world.oracle.ops) + 1), key: key % keysMax, group: g, invoked: w.now, acknowledgedAtStart: g.acknowledged}
 	w.oracle.ops = append(w.oracle.ops, k)
 	return k
 }
@@ -70,7 +70,7 @@ func (w *world) newOp(kind CallKind, key uint8, g *groupOracle) *op {
 // recordExecution checks an executed command against the first execution of that change, and against the call that sent
 // it.
 func (o *groupOracle) recordExecution(m *machine, c command, e statemachine.Entry, result []byte) {
-	w := o.w
+	w := o.world
 	ch := change{index: e.Index, hash: m.hash(), number: c.number, result: result}
 	if raft.Index(e.Index) > o.commitMax {
 		w.fail(checkApplyOrder, "server %d group %d applied entry %d, but only %d is committed", m.server, o.group, e.Index, o.commitMax)
@@ -111,11 +111,11 @@ func (o *groupOracle) recordChange(m *machine, ch change) bool {
 		o.changes = append(o.changes, ch)
 		return true
 	case m.count > n+1:
-		o.w.fail(checkApplyOrder, "server %d group %d made change %d at entry %d, but no server has made change %d", m.server, o.group, m.count, ch.index, n+1)
+		o.world.fail(checkApplyOrder, "server %d group %d made change %d at entry %d, but no server has made change %d", m.server, o.group, m.count, ch.index, n+1)
 	default:
 		was := &o.changes[m.count-1]
 		if was.index != ch.index || was.hash != ch.hash || was.number != ch.number || !bytes.Equal(was.result, ch.result) {
-			o.w.fail(checkSameState, "server %d group %d: change %d is command %d at entry %d with state %016x, but on another server command %d at entry %d with state %016x",
+			o.world.fail(checkSameState, "server %d group %d: change %d is command %d at entry %d with state %016x, but on another server command %d at entry %d with state %016x",
 				m.server, o.group, m.count, ch.number, ch.index, ch.hash, was.number, was.index, was.hash)
 		}
 	}
@@ -127,7 +127,7 @@ func (o *groupOracle) checkMachineState(m *machine, what string) {
 	switch {
 	case m.count == 0:
 	case m.count > uint64(len(o.changes)) || o.changes[m.count-1].hash != m.hash():
-		o.w.fail(checkSnapshot, "server %d group %d %s at change %d, but its state is not the one after that change", m.server, o.group, what, m.count)
+		o.world.fail(checkSnapshot, "server %d group %d %s at change %d, but its state is not the one after that change", m.server, o.group, what, m.count)
 	}
 	if m.user != nil {
 		m.user.checkState(m.count, what)
@@ -136,7 +136,7 @@ func (o *groupOracle) checkMachineState(m *machine, what string) {
 
 // finish records the outcome of a call, and checks it against the commands that were executed.
 func (k *op) finish(result []byte, err error) {
-	o, w := k.group, k.group.w
+	o, w := k.group, k.group.world
 	if k.ended {
 		w.fail(checkAnswered, "call %d was answered twice: %s", k.number, firstLine(err))
 		return
@@ -176,7 +176,7 @@ func (k *op) finish(result []byte, err error) {
 
 // checkCommandResult checks the result of a successful command.
 func (k *op) checkCommandResult(result []byte) {
-	o, w := k.group, k.group.w
+	o, w := k.group, k.group.world
 	switch {
 	case k.changeNumber == 0 || len(result) < 8:
 		w.fail(checkAtMostOnce, "call %d was answered with %x, but never executed", k.number, result)
@@ -192,7 +192,7 @@ func (k *op) checkCommandResult(result []byte) {
 // checkStatusResult checks the answer to a barrier, status or members request. A status is the server's own view, so it
 // may be stale.
 func (k *op) checkStatusResult(result []byte) {
-	w := k.group.w
+	w := k.group.world
 	switch k.kind {
 	case CallBarrier:
 		w.countSituation(sawBarrier)
@@ -214,7 +214,7 @@ func (k *op) checkStatusResult(result []byte) {
 
 // checkReadResult checks that a read is fresh enough and returns the right value.
 func (k *op) checkReadResult(result []byte) {
-	o, w := k.group, k.group.w
+	o, w := k.group, k.group.world
 	if k.kind >= CallBarrier {
 		k.checkStatusResult(result)
 		return
@@ -266,7 +266,7 @@ type acknowledgement struct {
 func (o *groupOracle) recordAcknowledged(count uint64) {
 	if count > o.acknowledged {
 		o.acknowledged = count
-		o.acknowledgements = append(o.acknowledgements, acknowledgement{o.w.now, count})
+		o.acknowledgements = append(o.acknowledgements, acknowledgement{o.world.now, count})
 	}
 }
 
@@ -286,7 +286,7 @@ func (k *op) mustBeLinearizable() bool {
 	case raft.Linearizable:
 		return true
 	case raft.Lease:
-		return !k.group.w.plan.Drifts
+		return !k.group.world.plan.Drifts
 	}
 	return false
 }
@@ -306,7 +306,7 @@ func (k *op) changesRevealed() uint64 {
 // acknowledged before it started. A bounded read must include those acknowledged more than MaxAge earlier, and all that
 // its own client has seen.
 func (k *op) changesRequired() uint64 {
-	p := k.group.w.plan
+	p := k.group.world.plan
 	switch {
 	case k.mustBeLinearizable():
 		return k.acknowledgedAtStart
@@ -334,18 +334,18 @@ func (p *Plan) slowestClockRate() float64 {
 // observeRead checks a read when the server answers it. One process must never return an older state than it has
 // returned before.
 func (d *serverCall) observeRead(result []byte, err error) {
-	w := d.c.w
+	w := d.conn.world
 	group := d.group
-	if int(group) > len(d.c.host.replicas) || group < 1 {
+	if int(group) > len(d.conn.host.replicas) || group < 1 {
 		return
 	}
-	r := d.c.host.replicas[group-1]
+	r := d.conn.host.replicas[group-1]
 	leads, level := r.seen.role == raft.RoleLeader, d.consistency.Level
 	switch {
 	case err == nil && len(result) >= 8:
 		count := binary.BigEndian.Uint64(result)
 		if count < r.changesRead {
-			w.fail(checkMonotonicReads, "server %v group %d answers a %s read with %d changes, but answered an earlier read with %d", r.h, group, d.consistency, count, r.changesRead)
+			w.fail(checkMonotonicReads, "server %v group %d answers a %s read with %d changes, but answered an earlier read with %d", r.host, group, d.consistency, count, r.changesRead)
 		}
 		r.changesRead = count
 		switch {

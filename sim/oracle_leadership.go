@@ -15,23 +15,23 @@ func (o *groupOracle) checkLeadershipEvents(r *replica, st *replicaState, work *
 	for i := range work.Events {
 		switch e := &work.Events[i]; e.Kind {
 		case server.EventTrace:
-			o.w.countTransferTrace(&e.Trace)
+			o.world.countTransferTrace(&e.Trace)
 		case server.EventTransferEnded:
 			o.checkTransferResult(r, st, e)
 		case server.EventRemoved:
-			o.w.countSituation(sawRemovalLearned)
+			o.world.countSituation(sawRemovalLearned)
 		}
 	}
 	if st.role == raft.RoleLeader && r.seen.role != raft.RoleLeader {
 		o.notifyLeaderWaiters()
 		o.checkOtherLeases(r, st.term)
-		for _, h := range o.w.hosts {
-			if h.up && h != r.h && h.replicas[o.group-1].pendingRestores > 0 {
-				o.w.countSituation(sawSlowRestore)
+		for _, h := range o.world.hosts {
+			if h.up && h != r.host && h.replicas[o.group-1].pendingRestores > 0 {
+				o.world.countSituation(sawSlowRestore)
 			}
 		}
 		if r.pendingRestores > 0 {
-			o.w.fail(checkRestoredBeforeElected, "server %v group %d was elected in term %d while its state machine was being restored", r.h, o.group, st.term)
+			o.world.fail(checkRestoredBeforeElected, "server %v group %d was elected in term %d while its state machine was being restored", r.host, o.group, st.term)
 		}
 	}
 	o.triggerStageFault(r, st)
@@ -53,32 +53,32 @@ func (o *groupOracle) checkTransferResult(r *replica, st *replicaState, e *serve
 	leads := st.role == raft.RoleLeader && st.term == r.seen.term
 	switch {
 	case e.Err == nil && st.term == r.seen.term:
-		o.w.fail(checkTransfer, "server %v group %d reports that it has transferred leadership, but is %s of the same term %d", r.h, o.group, st.role, st.term)
+		o.world.fail(checkTransfer, "server %v group %d reports that it has transferred leadership, but is %s of the same term %d", r.host, o.group, st.role, st.term)
 	case e.Err == nil:
-		o.w.countSituation(sawTransferred)
+		o.world.countSituation(sawTransferred)
 	case errors.Is(e.Err, server.ErrUnknown) && leads:
-		o.w.fail(checkTransfer, "server %v group %d reports that it is not leader any more, but is leader in term %d", r.h, o.group, st.term)
+		o.world.fail(checkTransfer, "server %v group %d reports that it is not leader any more, but is leader in term %d", r.host, o.group, st.term)
 	case errors.Is(e.Err, server.ErrUnknown):
 	case !leads:
-		o.w.fail(checkTransfer, "server %v group %d reports that it is still leader, but is %s of term %d", r.h, o.group, st.role, st.term)
+		o.world.fail(checkTransfer, "server %v group %d reports that it is still leader, but is %s of term %d", r.host, o.group, st.role, st.term)
 	default:
-		o.w.countSituation(sawTransferTimeout)
+		o.world.countSituation(sawTransferTimeout)
 	}
 }
 
 // nonVoterStepsDown checks that a leader steps down within two election timeouts after the commit of a membership in
 // which it is not a voter.
 func nonVoterStepsDown(r *replica, st *replicaState) error {
-	out := st.role == raft.RoleLeader && !st.membership.Changing() && st.membershipIndex <= st.commit && !r.h.isAmong(st.membership.Voters)
+	out := st.role == raft.RoleLeader && !st.membership.Changing() && st.membershipIndex <= st.commit && !r.host.isAmong(st.membership.Voters)
 	if !out {
 		r.nonVoterLeaderSince = 0
 		return nil
 	}
-	now := r.h.localTime()
+	now := r.host.localTime()
 	if r.nonVoterLeaderSince == 0 {
 		r.nonVoterLeaderSince = now
 	}
-	if d := now - r.nonVoterLeaderSince; d > 2*r.h.w.plan.ElectionTimeoutMax {
+	if d := now - r.nonVoterLeaderSince; d > 2*r.host.world.plan.ElectionTimeoutMax {
 		return fmt.Errorf("the server is still leader although %v has passed since the commit of a membership that excludes it", d)
 	}
 	return nil
@@ -90,9 +90,9 @@ func hungLeaderStepsDown(r *replica, st *replicaState) error {
 		return nil
 	}
 	if len(st.membership.Voters) == 1 { // A single voter stays leader, because no other server can take over.
-		r.saveWaitSince = r.h.localTime()
+		r.saveWaitSince = r.host.localTime()
 	}
-	if d := r.h.localTime() - r.saveWaitSince; d > 3*r.h.w.plan.ElectionTimeoutMax {
+	if d := r.host.localTime() - r.saveWaitSince; d > 3*r.host.world.plan.ElectionTimeoutMax {
 		return fmt.Errorf("the server is still leader, although none of its disk writes has completed for %v", d)
 	}
 	return nil
@@ -101,9 +101,9 @@ func hungLeaderStepsDown(r *replica, st *replicaState) error {
 // checkOtherLeases checks that no other server has a valid lease, by its own clock, when a new leader is elected.
 // Paused servers are exempt, because they cannot answer reads.
 func (o *groupOracle) checkOtherLeases(elected *replica, term raft.Term) {
-	w := o.w
+	w := o.world
 	for _, h := range w.hosts {
-		if !h.up || h == elected.h || h.pausedUntil > w.now {
+		if !h.up || h == elected.host || h.pausedUntil > w.now {
 			continue
 		}
 		switch s := &h.replicas[o.group-1].seen; {
@@ -113,7 +113,7 @@ func (o *groupOracle) checkOtherLeases(elected *replica, term raft.Term) {
 			w.countSituation(sawLeaseOvertaken)
 		default:
 			w.fail(checkLease, "server %v group %d was elected in term %d, but server %v, leader of term %d, has a lease for another %v",
-				elected.h, o.group, term, h, s.term, s.leaseEnd-h.localTime())
+				elected.host, o.group, term, h, s.term, s.leaseEnd-h.localTime())
 		}
 	}
 }
@@ -123,21 +123,21 @@ func (o *groupOracle) checkOtherLeases(elected *replica, term raft.Term) {
 func leaseHolds(r *replica, st *replicaState) error {
 	o := r.oracle
 	// st.lease dates from the replica's last input, so the lease may have expired since.
-	if !st.lease || r.h.localTime() >= st.leaseEnd || o.w.plan.Drifts {
+	if !st.lease || r.host.localTime() >= st.leaseEnd || o.world.plan.Drifts {
 		return nil
 	}
 	if !r.seen.lease {
-		o.w.countSituation(sawLease)
+		o.world.countSituation(sawLease)
 	}
 	if o.termMax > st.term {
-		return fmt.Errorf("the server is leader of term %d with a lease, but server %v is leader of term %d", st.term, o.w.hosts[o.leaders[o.termMax]-1], o.termMax)
+		return fmt.Errorf("the server is leader of term %d with a lease, but server %v is leader of term %d", st.term, o.world.hosts[o.leaders[o.termMax]-1], o.termMax)
 	}
 	return nil
 }
 
 // countInterruptedChanges counts the membership changes and transfers that a crash interrupts, for coverage.
 func (h *host) countInterruptedChanges() {
-	w := h.w
+	w := h.world
 	for g, r := range h.replicas {
 		switch m := r.seen.membership; {
 		case r.seen.role != raft.RoleLeader:
@@ -157,12 +157,12 @@ func (h *host) countInterruptedChanges() {
 // checkChangeProgress is called when a leader appends a membership. It counts situations for coverage, and checks that
 // new voters have caught up.
 func (o *groupOracle) checkChangeProgress(r *replica, st *replicaState, was, now raft.MembershipAt) {
-	w := o.w
+	w := o.world
 	if began, _, ok := r.log.requested.entryAt(was.Index); ok && was.Membership.Changing() && began != st.term {
 		w.countSituation(sawChangeInherited)
 	}
 	m := now.Membership
-	if !m.Changing() && was.Membership.Joint() && !r.h.isAmong(m.Voters) {
+	if !m.Changing() && was.Membership.Joint() && !r.host.isAmong(m.Voters) {
 		w.countSituation(sawLeaderLeft)
 	}
 	if !m.Joint() {
@@ -170,14 +170,14 @@ func (o *groupOracle) checkChangeProgress(r *replica, st *replicaState, was, now
 	}
 	for _, v := range m.Voters {
 		h := w.hostOf(v)
-		if h.isAmong(m.Outgoing) || h == r.h {
+		if h.isAmong(m.Outgoing) || h == r.host {
 			continue
 		}
 		if h.installedAsNonVoter {
 			w.countSituation(sawPromotedAfterSnapshot)
 		}
 		if disk := &o.logs[h.number-1].durable; h.isUndamaged() && disk.next() <= was.Index {
-			w.fail(checkCaughtUp, "server %v group %d makes server %v a voter, although the new voter's log ends at %d, before entry %d, at which the change began", r.h, o.group, h, disk.next()-1, was.Index)
+			w.fail(checkCaughtUp, "server %v group %d makes server %v a voter, although the new voter's log ends at %d, before entry %d, at which the change began", r.host, o.group, h, disk.next()-1, was.Index)
 		}
 	}
 	for _, v := range m.Outgoing {

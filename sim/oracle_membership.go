@@ -39,7 +39,7 @@ func (m *logImage) applyMembership(o *groupOracle, b *raft.Block) {
 	for body := range b.Entries() {
 		value, err := wire.DecodeMembership(body)
 		if err != nil {
-			o.w.fail(checkLatestMembership, "group %d: the membership at index %d cannot be read: %v", o.group, b.First(), err)
+			o.world.fail(checkLatestMembership, "group %d: the membership at index %d cannot be read: %v", o.group, b.First(), err)
 			return
 		}
 		m.memberships = append(slices.Clip(m.memberships), raft.MembershipAt{Index: b.First(), Membership: value})
@@ -119,7 +119,7 @@ func (o *groupOracle) committedMembership() raft.MembershipAt {
 		return o.memberships[n-1]
 	}
 	at := raft.MembershipAt{}
-	for _, h := range o.w.hosts[:o.w.plan.Servers] {
+	for _, h := range o.world.hosts[:o.world.plan.Servers] {
 		at.Membership.Voters = append(at.Membership.Voters, raft.Member{ID: h.id, Store: h.identity.Store})
 	}
 	return at
@@ -161,18 +161,18 @@ func (o *groupOracle) checkAppendedMembership(r *replica, st *replicaState, b *r
 	if b.Kind() != raft.KindMembership {
 		return
 	}
-	w, in := o.w, &r.log.requested
+	w, in := o.world, &r.log.requested
 	at, _ := in.membershipAt(b.First())
 	was, ok := in.membershipAt(b.First() - 1)
 	if !ok || at.Index != b.First() {
 		return // A snapshot has replaced the previous membership.
 	}
 	if at.Index <= raft.FromBirth {
-		w.fail(checkLatestMembership, "server %v group %d: a membership is at index %d, which is reserved for the initial one", r.h, o.group, at.Index)
+		w.fail(checkLatestMembership, "server %v group %d: a membership is at index %d, which is reserved for the initial one", r.host, o.group, at.Index)
 	}
 	if err := validateSuccessor(was.Membership, at.Membership); err != nil {
 		w.fail(checkOverlap, "server %v group %d: the membership at index %d, %s, cannot follow %s at index %d: %v",
-			r.h, o.group, at.Index, describeMembership(at.Membership), describeMembership(was.Membership), was.Index, err)
+			r.host, o.group, at.Index, describeMembership(at.Membership), describeMembership(was.Membership), was.Index, err)
 	}
 	if st.role != raft.RoleLeader || b.Term() != st.term {
 		return
@@ -180,7 +180,7 @@ func (o *groupOracle) checkAppendedMembership(r *replica, st *replicaState, b *r
 	o.checkChangeProgress(r, st, was, at)
 	if term, _, ok := in.entryAt(st.commit); was.Index > st.commit || ok && term != st.term {
 		w.fail(checkOneChange, "server %v group %d, leader of term %d, appends a membership at index %d too early: it has committed up to index %d, term %d, and the previous membership is at index %d",
-			r.h, o.group, st.term, at.Index, st.commit, term, was.Index)
+			r.host, o.group, st.term, at.Index, st.commit, term, was.Index)
 	}
 }
 
@@ -195,8 +195,8 @@ func (o *groupOracle) checkSnapshotMembership(r *replica, s *raft.SnapshotMeta) 
 	}
 	at := o.memberships[k]
 	if at.Index != s.MembershipIndex || !at.Membership.Equal(s.Membership) {
-		o.w.fail(checkSnapshot, "server %v group %d: the snapshot at %d has the membership of index %d, %s, but must have that of index %d, %s",
-			r.h, o.group, s.Index, s.MembershipIndex, describeMembership(s.Membership), at.Index, describeMembership(at.Membership))
+		o.world.fail(checkSnapshot, "server %v group %d: the snapshot at %d has the membership of index %d, %s, but must have that of index %d, %s",
+			r.host, o.group, s.Index, s.MembershipIndex, describeMembership(s.Membership), at.Index, describeMembership(at.Membership))
 	}
 }
 
@@ -242,7 +242,7 @@ func describeMembership(m raft.Membership) string {
 // requestedMemberships returns the memberships that queued change requests could produce. The replicas have not yet
 // accepted or refused those requests.
 func (o *groupOracle) requestedMemberships() (list []raft.Membership) {
-	for _, h := range o.w.hosts {
+	for _, h := range o.world.hosts {
 		if h.up && int(o.group) <= len(h.replicas) {
 			list = append(list, h.replicas[o.group-1].requestedMemberships...)
 		}

@@ -13,7 +13,7 @@ import (
 
 // checkSentMessage checks, at the moment of sending, that the sender's disk supports everything that a message claims.
 func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
-	w, hard := o.w, r.log.durable.hard
+	w, hard := o.world, r.log.durable.hard
 	o.messages++
 	if w.faultsEnded && m.Type == raft.MessageSnapshotOffer {
 		o.offers[snapshotOffer{storeRef{m.To, m.ToStore}, m.Snapshot.Index}] = true
@@ -31,19 +31,19 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 		}
 	}
 	if claims > hard.Term {
-		w.fail(checkVoteDurable, "server %v group %d sends %s of term %d, but has saved only term %d", r.h, o.group, m.Type, m.Term, hard.Term)
+		w.fail(checkVoteDurable, "server %v group %d sends %s of term %d, but has saved only term %d", r.host, o.group, m.Type, m.Term, hard.Term)
 	}
 	// The previous membership counts too, because a turn can create a message for a voter and then demote that voter.
 	if votes := r.seen.membership.IsVoter(m.To, m.ToStore) || r.previousMembership.IsVoter(m.To, m.ToStore); !votes &&
 		m.Type == raft.MessageAppendRequest && m.Next > max(m.First, m.Commit+1) {
-		w.fail(checkLearners, "server %v group %d sends entries up to %d to server %d, a learner, but has committed only %d", r.h, o.group, m.Next-1, m.To, m.Commit)
+		w.fail(checkLearners, "server %v group %d sends entries up to %d to server %d, a learner, but has committed only %d", r.host, o.group, m.Next-1, m.To, m.Commit)
 	}
-	me := storeRef{r.h.id, r.h.identity.Store}
+	me := storeRef{r.host.id, r.host.identity.Store}
 	switch {
 	case m.Type == raft.MessageTransferRequest:
 		o.transferTargets[castVote{voterTerm{term: m.Term}, storeRef{m.To, m.ToStore}}] = true
 	case m.Type == raft.MessageVoteRequest && m.Forced && !o.transferTargets[castVote{voterTerm{term: m.Term - 1}, me}]:
-		w.fail(checkTransfer, "server %v group %d asks for votes in term %d as the successor of a leader, but no leader has chosen it", r.h, o.group, m.Term)
+		w.fail(checkTransfer, "server %v group %d asks for votes in term %d as the successor of a leader, but no leader has chosen it", r.host, o.group, m.Term)
 	}
 	var vote storeRef
 	switch {
@@ -54,11 +54,11 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	}
 	if vote.id != 0 {
 		if has := (storeRef{hard.Vote, hard.VoteStore}); m.Term == hard.Term && has != vote {
-			w.fail(checkVoteDurable, "server %v group %d votes for %v in term %d, but has saved a vote for %v", r.h, o.group, vote, m.Term, has)
+			w.fail(checkVoteDurable, "server %v group %d votes for %v in term %d, but has saved a vote for %v", r.host, o.group, vote, m.Term, has)
 		}
-		b := voterTerm{r.h.identity.Store, m.Term}
+		b := voterTerm{r.host.identity.Store, m.Term}
 		if was, ok := o.votes[b]; ok && was != vote {
-			w.fail(checkVoteOnce, "server %v group %d votes for both %v and %v in term %d", r.h, o.group, was, vote, m.Term)
+			w.fail(checkVoteOnce, "server %v group %d votes for both %v and %v in term %d", r.host, o.group, was, vote, m.Term)
 		}
 		o.votes[b] = vote
 		o.votesCast[castVote{b, vote}] = true
@@ -85,17 +85,17 @@ func (o *groupOracle) checkLostLogMessage(r *replica, m *raft.Message) {
 	default:
 		return
 	}
-	o.w.fail(checkLostLogAbstains, "server %v group %d has lost log entries, but sends %s of term %d to server %d", r.h, o.group, m.Type, m.Term, m.To)
+	o.world.fail(checkLostLogAbstains, "server %v group %d has lost log entries, but sends %s of term %d to server %d", r.host, o.group, m.Type, m.Term, m.To)
 }
 
 // checkAcknowledgement checks that an acknowledged entry is on the sender's disk and equals the leader's entry.
 func (o *groupOracle) checkAcknowledgement(r *replica, m *raft.Message) {
 	disk := &r.log.durable
 	if m.Match >= disk.next() {
-		o.w.fail(checkAppend, "server %v group %d acknowledges entry %d, but its saved log ends at %d", r.h, o.group, m.Match, disk.next()-1)
+		o.world.fail(checkAppend, "server %v group %d acknowledges entry %d, but its saved log ends at %d", r.host, o.group, m.Match, disk.next()-1)
 		return
 	}
-	leader := o.w.findHost(m.To, m.ToStore)
+	leader := o.world.findHost(m.To, m.ToStore)
 	_, chain, ok := disk.entryAt(m.Match)
 	if !ok || leader == nil || int(o.group) > len(leader.replicas) {
 		return
@@ -105,13 +105,13 @@ func (o *groupOracle) checkAcknowledgement(r *replica, m *raft.Message) {
 		return
 	}
 	if _, want, held := l.log.requested.entryAt(m.Match); held && want != chain || m.Match >= l.log.requested.next() {
-		o.w.fail(checkAppend, "server %v group %d acknowledges entry %d, which differs from that of server %d", r.h, o.group, m.Match, m.To)
+		o.world.fail(checkAppend, "server %v group %d acknowledges entry %d, which differs from that of server %d", r.host, o.group, m.Match, m.To)
 	}
 }
 
 // observeTurn counts the situations in a turn, and checks and traces the turn's events.
 func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacore.Work) {
-	w := o.w
+	w := o.world
 	if st.role == raft.RoleLeader && r.seen.role != raft.RoleLeader {
 		w.countSituation(sawElection)
 		if r.seen.truncated {
@@ -127,8 +127,8 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 	for i := range work.Events {
 		e := &work.Events[i]
 		if w.fullTrace != nil {
-			w.traceFull("server %v group %d: %s", r.h, o.group, describeEvent(e))
-			w.traceUserEvent(r.h, e)
+			w.traceFull("server %v group %d: %s", r.host, o.group, describeEvent(e))
+			w.traceUserEvent(r.host, e)
 		}
 		switch e.Kind {
 		case server.EventTrace:
@@ -144,7 +144,7 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 		case server.EventCompacted:
 			w.countSituation(sawCompaction)
 			if newest := r.log.durable.snapshot.Index; e.Index >= newest {
-				w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", r.h, o.group, e.Index, newest)
+				w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", r.host, o.group, e.Index, newest)
 			}
 		case server.EventDropped:
 			w.countSituation(sawRefusedMessage)
@@ -164,8 +164,8 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 // checkDroppedMessage handles a message that was dropped as malformed. Unless a fault has corrupted or misrouted
 // messages, the sender is at fault and the run fails.
 func (o *groupOracle) checkDroppedMessage(r *replica, from raft.ServerID, why string) {
-	if w := o.w; w.counts.faults[FaultGarbage] == 0 && w.counts.faults[FaultMisroute] == 0 {
-		w.fail(checkWellFormed, "server %v group %d drops a message of server %d: %s", r.h, o.group, from, why)
+	if w := o.world; w.counts.faults[FaultGarbage] == 0 && w.counts.faults[FaultMisroute] == 0 {
+		w.fail(checkWellFormed, "server %v group %d drops a message of server %d: %s", r.host, o.group, from, why)
 	}
 }
 
@@ -173,8 +173,8 @@ func (o *groupOracle) checkDroppedMessage(r *replica, from raft.ServerID, why st
 func (o *groupOracle) checkReportedProblem(r *replica, err error) {
 	text := firstLine(err)
 	missed := strings.Contains(text, "so the older one") || strings.Contains(text, "cannot be read")
-	if missed && !r.h.snapshotCorrupted && r.h.expectedDiskError == nil && !errors.Is(err, errPower) {
-		o.w.fail(checkDurable, "server %v group %d cannot read a snapshot, although no fault has damaged it: %s", r.h, o.group, text)
+	if missed && !r.host.snapshotCorrupted && r.host.expectedDiskError == nil && !errors.Is(err, errPower) {
+		o.world.fail(checkDurable, "server %v group %d cannot read a snapshot, although no fault has damaged it: %s", r.host, o.group, text)
 	}
 }
 
@@ -199,14 +199,14 @@ func (o *groupOracle) observeChunkRequest(r *replica, request transport.ChunkReq
 	if r.seen.observedFetch != r.fetch {
 		r.seen.observedFetch = r.fetch
 		if request.Offset > 0 {
-			o.w.countSituation(sawTransferResumed)
+			o.world.countSituation(sawTransferResumed)
 		}
 	}
 }
 
 // observeFinishedJob counts and traces a finished job.
 func (o *groupOracle) observeFinishedJob(r *replica, j replicacore.Job) {
-	w := o.w
+	w := o.world
 	if _, ok := j.(*replicacore.FillJob); ok {
 		w.countSituation(sawOldEntriesRead)
 		if r.seen.role != raft.RoleLeader {
@@ -214,7 +214,7 @@ func (o *groupOracle) observeFinishedJob(r *replica, j replicacore.Job) {
 		}
 	}
 	if w.fullTrace != nil {
-		w.traceFull("server %v group %d: %T done", r.h, o.group, j)
+		w.traceFull("server %v group %d: %T done", r.host, o.group, j)
 	}
 }
 

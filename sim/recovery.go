@@ -78,7 +78,7 @@ func (h *host) endFaults() {
 	h.setClockRate(1)
 	h.store.clearFaults()
 	if h.logCorrupted && h.damage == nil {
-		h.damage = errDecayed // The server would detect the corruption sooner or later.
+		h.damage = errBitRot // The server would detect the corruption sooner or later.
 	}
 	if h.up && (h.restartPending || h.damage != nil || h.store.disk.strayWrites > 0 || h.store.hasFailedWrite()) {
 		h.crash(time.Hour)
@@ -97,7 +97,7 @@ func (w *world) probeTimeout() time.Duration {
 
 // hasIntactStore reports whether a server still has its original store, with no damage and no lost entries.
 func (h *host) hasIntactStore() bool {
-	for _, o := range h.w.oracle.groups {
+	for _, o := range h.world.oracle.groups {
 		if !h.hasIntactLog(o) {
 			return false
 		}
@@ -181,9 +181,9 @@ func (w *world) pendingChange() string {
 		case r.seen.membership.Changing() || r.seen.membershipIndex > r.seen.commit:
 			return sprintf("group %d has a membership change in progress, %s", o.group, describeMembership(r.seen.membership))
 		case r.core.Status().Transferring:
-			return sprintf("the leader of group %d, server %v, is transferring leadership", o.group, r.h)
-		case !r.h.isAmong(r.seen.membership.Voters):
-			return sprintf("the leader of group %d, server %v, is not a voter", o.group, r.h)
+			return sprintf("the leader of group %d, server %v, is transferring leadership", o.group, r.host)
+		case !r.host.isAmong(r.seen.membership.Voters):
+			return sprintf("the leader of group %d, server %v, is not a voter", o.group, r.host)
 		}
 	}
 	return ""
@@ -197,8 +197,8 @@ func (w *world) wrongLeaderPriority() string {
 			return sprintf("the leader of group %d changes again and again", o.group)
 		}
 		for _, v := range r.seen.membership.Voters {
-			if h := w.hostOf(v); h.hasIntactLog(o) && w.plan.priority(h.number) > w.plan.priority(r.h.number) {
-				return sprintf("the leader of group %d is server %v, but server %v has a higher priority", o.group, r.h, h)
+			if h := w.hostOf(v); h.hasIntactLog(o) && w.plan.priority(h.number) > w.plan.priority(r.host.number) {
+				return sprintf("the leader of group %d is server %v, but server %v has a higher priority", o.group, r.host, h)
 			}
 		}
 	}
@@ -235,10 +235,10 @@ func (w *world) answerTimeout() time.Duration {
 }
 
 // probeCompletion is the Completion of a probe, which is a call that goes directly to a replica, without a client.
-type probeCompletion struct{ k *op }
+type probeCompletion struct{ op *op }
 
 // Complete implements server.Completion.
-func (p probeCompletion) Complete(result []byte, err error) { p.k.finish(result, err) }
+func (p probeCompletion) Complete(result []byte, err error) { p.op.finish(result, err) }
 
 // probeAllGroups sends one command and one read to the leader of every group.
 func (w *world) probeAllGroups() (probes []*op) {
@@ -254,9 +254,9 @@ func (w *world) probeGroup(g int, kind CallKind) *op {
 	r := w.leaderOf(g)
 	k := w.newOp(kind, uint8(g), w.oracle.groups[g])
 	if kind == CallRead {
-		r.in.Query(append([]byte{k.key}, w.plan.user.probeInput(kind)...), raft.Consistency{}, true, probeCompletion{k})
+		r.inputs.Query(append([]byte{k.key}, w.plan.user.probeInput(kind)...), raft.Consistency{}, true, probeCompletion{k})
 	} else {
-		r.in.Propose(server.Proposal{
+		r.inputs.Propose(server.Proposal{
 			Group: r.group, Kind: raft.KindCommand,
 			Command: append(command{commandKind(kind), k.number, k.key, 0}.encode(0), w.plan.user.probeInput(kind)...),
 		}, probeCompletion{k})
@@ -271,29 +271,29 @@ func (r *replica) proposeLocally() {
 	if r.seen.role != raft.RoleLeader || r.seen.stopped {
 		return
 	}
-	w := r.h.w
+	w := r.host.world
 	k := w.newOp(CallAppend, uint8(len(w.oracle.ops)), r.oracle)
 	body := append(command{commandKind(CallAppend), k.number, k.key, 0}.encode(0), w.plan.user.probeInput(CallAppend)...)
 	if r.rejectsAsBusy(&wire.ClientRequest{Method: wire.MethodPropose, Body: body}) {
 		k.finish(nil, server.ErrBusy)
 		return
 	}
-	r.h.localCalls = append(r.h.localCalls, k)
+	r.host.localCalls = append(r.host.localCalls, k)
 	r.pendingWrites++
-	r.in.Propose(server.Proposal{Group: r.group, Kind: raft.KindCommand, Command: body}, localCompletion{r, k})
+	r.inputs.Propose(server.Proposal{Group: r.group, Kind: raft.KindCommand, Command: body}, localCompletion{r, k})
 	r.scheduleTurn()
 }
 
 // localCompletion is the Completion of a command from proposeLocally.
 type localCompletion struct {
-	r *replica
-	k *op
+	replica *replica
+	op      *op
 }
 
 // Complete implements server.Completion.
 func (o localCompletion) Complete(result []byte, err error) {
-	o.r.pendingWrites--
-	o.k.finish(result, err)
+	o.replica.pendingWrites--
+	o.op.finish(result, err)
 }
 
 // isFetchingSnapshot reports whether any replica is fetching a snapshot.
@@ -350,7 +350,7 @@ func (w *world) checkFinalState() {
 // countOverdue counts the requests that the replica has left unanswered for longer than pendingCallTimeout.
 func (r *replica) countOverdue() (count int) {
 	for k := range r.pendingCalls {
-		if r.h.w.now-k.arrivedAt > pendingCallTimeout {
+		if r.host.world.now-k.arrivedAt > pendingCallTimeout {
 			count++
 		}
 	}

@@ -20,7 +20,7 @@ func (h *host) setDiskFull(full bool) {
 		state = persistentlog.RoomState{Path: "disk", Reserve: 1 << 20, ReserveMax: 1 << 20, Full: true, Low: true, Missing: 1 << 20}
 	}
 	for _, r := range h.replicas {
-		r.in.Room(state)
+		r.inputs.Room(state)
 		r.scheduleTurn()
 	}
 }
@@ -64,11 +64,11 @@ func (w *world) checkFullLeaderDisk(leader *replica) {
 	if leader != w.leaderOf(0) {
 		return // Leadership has changed for another reason.
 	}
-	w.traceBoth("the disk of server %v is full, and that server is the leader", leader.h)
-	leader.h.setDiskFull(true)
+	w.traceBoth("the disk of server %v is full, and that server is the leader", leader.host)
+	leader.host.setDiskFull(true)
 	w.waitFor(reactionTimeouts*timeout, checkLeaderHasSpace, func() string {
 		if r := w.leaderOf(0); r == nil || r == leader {
-			return sprintf("group 1 has no leader other than server %v, whose disk is full, although others have free space", leader.h)
+			return sprintf("group 1 has no leader other than server %v, whose disk is full, although others have free space", leader.host)
 		}
 		return ""
 	})
@@ -105,7 +105,7 @@ func (w *world) checkAllDisksFull(leader *replica, voters []*host) {
 		return
 	}
 	kept := new(keepAliveCompletion)
-	leader.in.Propose(server.Proposal{Group: leader.group, Kind: raft.KindSession, Session: 1, Keep: true}, kept)
+	leader.inputs.Propose(server.Proposal{Group: leader.group, Kind: raft.KindSession, Session: 1, Keep: true}, kept)
 	if k := w.tryCommand(timeout); k != nil && !errors.Is(k.err, server.ErrDiskFull) {
 		w.fail(checkDiskFullRefusal, "group 1: all disks are full, but a command is not refused with a disk-full error: %s", firstLine(k.err))
 		return
@@ -124,7 +124,7 @@ func (w *world) checkAllDisksFull(leader *replica, voters []*host) {
 	if w.failure != nil || leader != w.leaderOf(0) {
 		return
 	}
-	leader.h.crash(reactionTimeouts * timeout)
+	leader.host.crash(reactionTimeouts * timeout)
 	w.waitFor(reactionTimeouts*timeout, checkFullDisksServeReads, func() string {
 		if r := w.leaderOf(0); r == nil || r == leader {
 			return "group 1 has no leader, because all disks are full"

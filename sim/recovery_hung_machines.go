@@ -32,7 +32,7 @@ func (w *world) checkHungMachines() {
 		if !h.hasIntactStore() || !h.up {
 			return // The checks may need every voter.
 		}
-		if leader != nil && h != leader.h {
+		if leader != nil && h != leader.host {
 			others = append(others, h)
 		}
 	}
@@ -71,7 +71,7 @@ func (w *world) checkHungSuccessor(leader *replica, successor *host) {
 	if w.failure != nil || leader != w.leaderOf(0) || leader.seen.term != term {
 		return // Leadership has changed for another reason.
 	}
-	leader.in.StepDown(ignoredResult{})
+	leader.inputs.StepDown(ignoredResult{})
 	leader.scheduleTurn()
 	w.runUntil(w.now + timeout)
 	// Check the next term's leader, which may have stepped down again since.
@@ -94,7 +94,7 @@ func (w *world) missingWorkingLeader(held ...*host) string {
 		return "group 1 has no leader"
 	}
 	for _, h := range held {
-		if r.h == h {
+		if r.host == h {
 			return sprintf("the leader of group 1 is server %v, whose state machine hangs, although others work", h)
 		}
 	}
@@ -104,11 +104,11 @@ func (w *world) missingWorkingLeader(held ...*host) string {
 // checkHungLeader makes the state machines of the leader and one follower hang. A third server must take over.
 func (w *world) checkHungLeader(leader *replica, other *host) {
 	timeout := w.plan.ElectionTimeoutMax
-	w.traceBoth("the state machines of the leader, server %v, and of server %v execute nothing", leader.h, other)
-	leader.h.hangApplyUntil(w.now + hangTimeouts*timeout)
+	w.traceBoth("the state machines of the leader, server %v, and of server %v execute nothing", leader.host, other)
+	leader.host.hangApplyUntil(w.now + hangTimeouts*timeout)
 	other.hangApplyUntil(w.now + hangTimeouts*timeout)
 	w.probeGroup(0, CallAppend) // This call is answered only after the hang has ended.
-	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return w.missingWorkingLeader(leader.h, other) })
+	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return w.missingWorkingLeader(leader.host, other) })
 	if w.failure != nil {
 		return
 	}
@@ -121,7 +121,7 @@ func (w *world) checkHungLeader(leader *replica, other *host) {
 func (w *world) checkEntryHungEverywhere(leader *replica, others []*host) {
 	timeout, term := w.plan.ElectionTimeoutMax, leader.seen.term
 	w.traceBoth("no state machine executes anything")
-	for _, h := range append(others, leader.h) {
+	for _, h := range append(others, leader.host) {
 		h.hangApplyUntil(w.now + hangTimeouts*timeout)
 	}
 	w.probeGroup(0, CallAppend)
@@ -144,7 +144,7 @@ func (w *world) checkHungFollowers(leader *replica, others []*host) {
 	if w.failure != nil || leader != w.leaderOf(0) {
 		return
 	}
-	leader.h.crash(hangTimeouts * timeout)
+	leader.host.crash(hangTimeouts * timeout)
 	w.waitFor(reactionTimeouts*timeout, checkLeaderDespiteLag, func() string {
 		if r := w.leaderOf(0); r == nil || r == leader {
 			return "group 1 has no leader, because no server has executed all committed entries"

@@ -156,7 +156,7 @@ func (w *world) checkStoppedCluster() {
 			}
 		}
 		if r := w.leaderOf(g); r != nil && !hasQuorum(r.seen.membership, func(v raft.Member) bool { return left(w.hostOf(v)) }) {
-			w.fail(checkMajorityLossStops, "group %d has the leader %v, although only %d of %d stores are left", o.group, r.h, intact, len(w.hosts))
+			w.fail(checkMajorityLossStops, "group %d has the leader %v, although only %d of %d stores are left", o.group, r.host, intact, len(w.hosts))
 		}
 	}
 	for _, h := range w.hosts {
@@ -179,7 +179,7 @@ var errCallCancelled = client.ErrNotSent
 // fail with ErrDamaged. A wiped store must report that it is refused, provided that an intact server is left to refuse
 // it.
 func (h *host) checkReportsFailure(intact int) {
-	w := h.w
+	w := h.world
 	if h.damage != nil && (!errors.Is(h.damage, persistentlog.ErrDamaged) || h.up) {
 		w.fail(checkMajorityLossStops, "server %v has stopped for a reason other than damage: %s", h, firstLine(h.damage))
 	}

@@ -36,20 +36,20 @@ func (w *world) checkSingleFault() {
 func (w *world) checkCutOffFollower() {
 	o, leader := w.oracle.groups[0], w.leaderOf(0)
 	term := leader.seen.term
-	cutOff := leader.h.number%len(w.hosts) + 1
+	cutOff := leader.host.number%len(w.hosts) + 1
 	for w.hosts[cutOff-1].damage != nil || !w.hosts[cutOff-1].hasIntactStore() || !w.isMember(0, w.hosts[cutOff-1]) {
 		cutOff = cutOff%len(w.hosts) + 1
 	}
-	if cutOff == leader.h.number {
+	if cutOff == leader.host.number {
 		return
 	}
-	w.traceBoth("server %d does not receive messages of server %d any more", cutOff, leader.h.id)
-	end := w.net.addCut(func(from, to int) bool { return from == leader.h.number && to == cutOff })
+	w.traceBoth("server %d does not receive messages of server %d any more", cutOff, leader.host.id)
+	end := w.net.addCut(func(from, to int) bool { return from == leader.host.number && to == cutOff })
 	w.runUntil(w.now + cutOffTimeouts*w.plan.ElectionTimeoutMax)
 	end()
 	w.runUntil(w.now + settleTimeouts*w.plan.ElectionTimeoutMax)
 	if r := w.leaderOf(0); w.failure == nil && (r != leader || r.seen.term != term) {
-		w.fail(checkLeaderStays, "group %d: server %d was leader of term %d and lost leadership, although only server %d did not receive its messages", o.group, leader.h.id, term, cutOff)
+		w.fail(checkLeaderStays, "group %d: server %d was leader of term %d and lost leadership, although only server %d did not receive its messages", o.group, leader.host.id, term, cutOff)
 	}
 }
 
@@ -57,11 +57,11 @@ func (w *world) checkCutOffFollower() {
 // down, because its heartbeats would otherwise prevent every election.
 func (w *world) checkLeaderWithoutInput() {
 	o, leader := w.oracle.groups[0], w.leaderOf(0)
-	w.traceBoth("server %d does not receive messages any more", leader.h.id)
-	end := w.net.addCut(func(_, to int) bool { return to == leader.h.number })
+	w.traceBoth("server %d does not receive messages any more", leader.host.id)
+	end := w.net.addCut(func(_, to int) bool { return to == leader.host.number })
 	w.waitFor(leaderWaitTimeouts*w.plan.ElectionTimeoutMax, checkLeaderReplaced, func() string {
 		if r := w.leaderOf(0); r == nil || r == leader {
-			return sprintf("the leader of group %d is still server %d, which receives no messages", o.group, leader.h.id)
+			return sprintf("the leader of group %d is still server %d, which receives no messages", o.group, leader.host.id)
 		}
 		return ""
 	})

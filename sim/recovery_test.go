@@ -55,7 +55,7 @@ func TestNeedlessElectionIsStillDetectedAfterASlowSync(t *testing.T) {
 	w.recordDelay(time.Second, p.StepMax)
 	w.after(2*time.Second, func() {
 		leader := w.leaderOf(0)
-		leader.in.TransferLeadership(0, ignoredResult{})
+		leader.inputs.TransferLeadership(0, ignoredResult{})
 		leader.scheduleTurn()
 	})
 	w.runRecoveryPhase()

@@ -12,7 +12,7 @@ import (
 // raft.Repair makes the decisions for both. A server with several groups needs the consent of each group.
 type repair struct {
 	raft.Repair
-	w            *world
+	world        *world
 	old          *host
 	replacement  *host  // the host with the new store; nil until the old store has been moved away
 	done         []bool // by group: the repair has nothing left to do
@@ -38,11 +38,11 @@ func (p *Plan) addRepairs(r *rand.Rand) {
 
 // startRepair starts a repair, if the plan enables repairs.
 func (h *host) startRepair() {
-	w := h.w
+	w := h.world
 	if !w.plan.Repairs || h.replacement != nil {
 		return
 	}
-	p := &repair{w: w, old: h, done: make([]bool, w.plan.Groups), abandoned: make([]bool, w.plan.Groups), requestCount: make([]int, w.plan.Groups)}
+	p := &repair{world: w, old: h, done: make([]bool, w.plan.Groups), abandoned: make([]bool, w.plan.Groups), requestCount: make([]int, w.plan.Groups)}
 	p.Server, p.Address, p.Old = h.id, address(h.number), h.identity.Store
 	w.repairs = append(w.repairs, p)
 	p.retryLater(0) // The server may be in the middle of its start, so do not begin at once.
@@ -50,7 +50,7 @@ func (h *host) startRepair() {
 
 // requestMembers asks the leader of group g for the membership, and continues the repair with the answer.
 func (p *repair) requestMembers(g int) {
-	w := p.w
+	w := p.world
 	if w.failure != nil || p.done[g] {
 		return
 	}
@@ -59,7 +59,7 @@ func (p *repair) requestMembers(g int) {
 		p.retryLater(g)
 		return
 	}
-	r.in.Barrier(r.core.MembersAfter(p.newCompletion(g, func(result []byte, err error) {
+	r.inputs.Barrier(r.core.MembersAfter(p.newCompletion(g, func(result []byte, err error) {
 		at, malformed := server.ParseMembership(result)
 		switch {
 		case err != nil || malformed != nil:
@@ -74,7 +74,7 @@ func (p *repair) requestMembers(g int) {
 }
 
 func (p *repair) retryLater(g int) {
-	p.w.after(p.w.plan.ElectionTimeoutMin, func() { p.requestMembers(g) })
+	p.world.after(p.world.plan.ElectionTimeoutMin, func() { p.requestMembers(g) })
 }
 
 func (p *repair) stop() {
@@ -86,8 +86,8 @@ func (p *repair) stop() {
 // requestPlan asks whether the leader would allow the replacement. Once all groups allow it, the old store is moved
 // away.
 func (p *repair) requestPlan(g int, r *replica, at raft.MembershipAt) {
-	p.New = storeOf(len(p.w.hosts)+1, 1)
-	r.in.PlanMembership(p.Change(at), p.newCompletion(g, func(result []byte, err error) {
+	p.New = storeOf(len(p.world.hosts)+1, 1)
+	r.inputs.PlanMembership(p.Change(at), p.newCompletion(g, func(result []byte, err error) {
 		plan, malformed := server.ParsePlan(result)
 		if err != nil || malformed != nil {
 			p.retryLater(g)
@@ -111,7 +111,7 @@ func (p *repair) requestPlan(g int, r *replica, at raft.MembershipAt) {
 
 // switchToNewStore starts a host with a new store in place of the damaged one.
 func (p *repair) switchToNewStore() {
-	w := p.w
+	w := p.world
 	if len(w.hosts) >= hostsMax {
 		p.retryLater(0)
 		return
@@ -135,9 +135,9 @@ func (p *repair) requestReplacement(g int, r *replica, at raft.MembershipAt) {
 	switch p.Next(at, true, nil) {
 	case raft.RepairDone:
 		p.done[g] = true
-		p.w.countSituation(sawRepaired)
+		p.world.countSituation(sawRepaired)
 		if !p.hasJoined(g) { // A change in progress can still be abandoned, and a finished repair would not retry it.
-			p.w.fail(checkRepaired, "group %d: server %v has ended its repair before it was a member", p.w.oracle.groups[g].group, p.replacement)
+			p.world.fail(checkRepaired, "group %d: server %v has ended its repair before it was a member", p.world.oracle.groups[g].group, p.replacement)
 		}
 	case raft.RepairStop:
 		p.done[g], p.abandoned[g] = true, true
@@ -152,16 +152,16 @@ func (p *repair) requestReplacement(g int, r *replica, at raft.MembershipAt) {
 		then := func([]byte, error) { p.retryLater(g) }
 		if !p.firstAnswerDropped {
 			p.firstAnswerDropped, then = true, func([]byte, error) {}
-			p.w.after(p.w.plan.ElectionTimeoutMin/16, func() { p.requestMembers(g) })
+			p.world.after(p.world.plan.ElectionTimeoutMin/16, func() { p.requestMembers(g) })
 		}
-		r.in.ChangeMembership(c, p.newCompletion(g, then))
+		r.inputs.ChangeMembership(c, p.newCompletion(g, then))
 		r.scheduleTurn()
 	}
 }
 
 // hasJoined reports whether a completed change has made the new store a member of group g.
 func (p *repair) hasJoined(g int) bool {
-	return slices.ContainsFunc(p.w.oracle.groups[g].memberships, func(at raft.MembershipAt) bool {
+	return slices.ContainsFunc(p.world.oracle.groups[g].memberships, func(at raft.MembershipAt) bool {
 		return !at.Membership.Changing() && p.replacement.isAmong(at.Membership.Members())
 	})
 }
@@ -171,7 +171,7 @@ func (p *repair) hasJoined(g int) bool {
 func (p *repair) newCompletion(g int, then func(result []byte, err error)) repairCompletion {
 	p.requestCount[g]++
 	n := p.requestCount[g]
-	p.w.after(p.w.plan.JoinTimeout+p.w.plan.ElectionTimeoutMax, func() {
+	p.world.after(p.world.plan.JoinTimeout+p.world.plan.ElectionTimeoutMax, func() {
 		if p.requestCount[g] == n {
 			p.requestCount[g]++
 			p.requestMembers(g)
@@ -187,14 +187,14 @@ func (p *repair) newCompletion(g int, then func(result []byte, err error)) repai
 
 // repairCompletion is the Completion of a request that a repair has sent.
 type repairCompletion struct {
-	p    *repair
-	then func(result []byte, err error)
+	repair *repair
+	then   func(result []byte, err error)
 }
 
 // Complete implements server.Completion. The repair continues in a separate event, outside the replica's turn.
 func (a repairCompletion) Complete(result []byte, err error) {
 	result = slices.Clone(result)
-	a.p.w.after(0, func() { a.then(result, err) })
+	a.repair.world.after(0, func() { a.then(result, err) })
 }
 
 var _ server.Completion = repairCompletion{}

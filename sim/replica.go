@@ -10,7 +10,7 @@ import (
 // replica is one server's copy of one group: the production replica, plus the inputs, job queues and timer that
 // server.Server keeps for it.
 type replica struct {
-	h                  *host
+	host               *host
 	group              raft.GroupID
 	core               *replicacore.Replica
 	machine            *machine
@@ -22,7 +22,7 @@ type replica struct {
 	pendingCalls  map[*serverCall]bool // client requests that are not answered yet
 	pendingWrites int                  // number of unanswered requests that wait for a log entry
 
-	in                replicacore.Inputs
+	inputs            replicacore.Inputs
 	machineStoreIndex raft.Index // the index that the state machine's own storage had reached at the start
 	queuedBytes       int64      // total size of the requests that have arrived since the last turn
 	turnScheduled     bool
@@ -52,16 +52,16 @@ func (r *replica) startObserving() {
 func (r *replica) scheduleTurn() {
 	if !r.turnScheduled {
 		r.turnScheduled = true
-		r.h.after(randomDuration(r.h.w.jobRand, r.h.w.plan.StepMax/4), r.runTurn)
+		r.host.after(randomDuration(r.host.world.jobRand, r.host.world.plan.StepMax/4), r.runTurn)
 	}
 }
 
 func (r *replica) runTurn() {
 	r.turnScheduled = false
-	h, w := r.h, r.h.w
+	h, w := r.host, r.host.world
 	r.oracle.recordIncomingMessages(r)
-	work := r.core.Turn(h.localTime(), &r.in)
-	r.in.Reset()
+	work := r.core.Turn(h.localTime(), &r.inputs)
+	r.inputs.Reset()
 	r.queuedBytes, r.requestedMemberships = 0, nil
 	if work.Fenced != nil {
 		h.handleReplicaStop(r, work.Fenced, work.StoreFailed)
@@ -94,17 +94,17 @@ func (r *replica) setAlarm(deadline time.Duration) {
 	if deadline == raft.Never {
 		return
 	}
-	at := r.h.w.now + max(0, r.h.timeUntil(deadline))
+	at := r.host.world.now + max(0, r.host.timeUntil(deadline))
 	if r.alarmAt != 0 && r.alarmAt <= at {
 		return
 	}
 	r.alarmAt = at
-	r.h.after(at-r.h.w.now, func() {
+	r.host.after(at-r.host.world.now, func() {
 		if r.alarmAt != at {
 			return // An earlier timer has replaced this one.
 		}
 		r.alarmAt = 0
-		if due := r.core.Deadline(); due <= r.h.localTime() {
+		if due := r.core.Deadline(); due <= r.host.localTime() {
 			r.scheduleTurn()
 		} else {
 			r.setAlarm(due)
@@ -117,7 +117,7 @@ func (r *replica) startJob(j replicacore.Job) {
 	switch lane := j.Lane(); lane {
 	case replicacore.LaneSave: // runTurn has already passed the job to the logWriter.
 	case replicacore.LaneFill:
-		r.h.after(r.stepTime(j), func() { r.runJobStep(j, nil) })
+		r.host.after(r.stepTime(j), func() { r.runJobStep(j, nil) })
 	case replicacore.LaneFetch:
 		r.startFetch(j.(*replicacore.FetchJob))
 	default:
@@ -132,7 +132,7 @@ func (r *replica) startJob(j replicacore.Job) {
 }
 
 func (r *replica) runJobQueue(lane replicacore.Lane) {
-	r.h.after(r.stepTime(r.jobQueues[lane][0]), func() {
+	r.host.after(r.stepTime(r.jobQueues[lane][0]), func() {
 		r.runJobStep(r.jobQueues[lane][0], func() {
 			r.jobQueues[lane] = r.jobQueues[lane][1:]
 			if len(r.jobQueues[lane]) > 0 {
@@ -152,8 +152,8 @@ func (r *replica) stepTime(j replicacore.Job) time.Duration {
 }
 
 func (r *replica) stepDelay(j replicacore.Job) time.Duration {
-	h := r.h
-	d := randomDuration(h.w.jobRand, h.w.plan.StepMax)
+	h := r.host
+	d := randomDuration(h.world.jobRand, h.world.plan.StepMax)
 	if r.core.Err() != nil {
 		return d
 	}
@@ -163,15 +163,15 @@ func (r *replica) stepDelay(j replicacore.Job) time.Duration {
 			d = time.Duration(float64(d) * h.applySlowdown)
 		}
 		if _, applies := j.(*replicacore.ApplyJob); applies {
-			d += max(0, h.applyHungUntil-h.w.now)
+			d += max(0, h.applyHungUntil-h.world.now)
 		}
-		h.w.recordDelay(d, h.w.plan.StepMax)
+		h.world.recordDelay(d, h.world.plan.StepMax)
 		return d
 	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.MeasureJob:
 		d *= 5
 	case *replicacore.RestoreJob:
-		if slow := h.w.plan.RestoreMax; slow > 0 && !h.w.faultsEnded {
-			return h.diskDelay(d) + randomDuration(h.w.jobRand, slow)
+		if slow := h.world.plan.RestoreMax; slow > 0 && !h.world.faultsEnded {
+			return h.diskDelay(d) + randomDuration(h.world.jobRand, slow)
 		}
 	}
 	return h.diskDelay(d)
@@ -182,15 +182,15 @@ func (h *host) diskDelay(d time.Duration) time.Duration {
 	if h.diskSlowdown > 0 {
 		d = time.Duration(float64(d) * h.diskSlowdown)
 	}
-	if h.diskHungUntil > h.w.now {
-		d += h.diskHungUntil - h.w.now
+	if h.diskHungUntil > h.world.now {
+		d += h.diskHungUntil - h.world.now
 	}
 	return d
 }
 
 // runJobStep runs one step of a job, and schedules the next step. next is called after the last step.
 func (r *replica) runJobStep(j replicacore.Job, next func()) {
-	h := r.h
+	h := r.host
 	if h.countEffect() {
 		return
 	}
@@ -206,16 +206,16 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 		d := time.Duration(0)
 		if _, ok := j.(*replicacore.ApplyJob); ok && h.store.disk.readCalls > readCalls {
 			if d = h.diskDelay(0); h.diskSlowdown > 0 {
-				d = h.diskDelay(randomDuration(h.w.diskRand, h.w.plan.StepMax))
+				d = h.diskDelay(randomDuration(h.world.diskRand, h.world.plan.StepMax))
 			}
-			h.w.recordDelay(d, h.w.plan.StepMax)
+			h.world.recordDelay(d, h.world.plan.StepMax)
 		}
 		switch {
 		case !done:
 			h.after(d+r.stepTime(j), func() { r.runJobStep(j, next) })
 			return
 		case d > 0:
-			h.w.countSituation(sawSlowApplyRead)
+			h.world.countSituation(sawSlowApplyRead)
 			h.after(d, func() { r.completeJob(j, next) })
 			return
 		}
@@ -225,7 +225,7 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 
 // completeJob ends a job after its last step.
 func (r *replica) completeJob(j replicacore.Job, next func()) {
-	if r.h.countEffect() {
+	if r.host.countEffect() {
 		return
 	}
 	r.returnJob(j)
@@ -240,35 +240,35 @@ func (r *replica) returnJob(j replicacore.Job) {
 		r.pendingRestores--
 	}
 	r.oracle.observeFinishedJob(r, j)
-	r.in.Finished = append(r.in.Finished, j)
+	r.inputs.Finished = append(r.inputs.Finished, j)
 	r.scheduleTurn()
 }
 
 // logWriter writes the saves of all groups in batches, like the writer of a real server.
 type logWriter struct {
-	h        *host
+	host     *host
 	queue    []queuedSave
 	inFlight []queuedSave
 }
 
 type queuedSave struct {
-	r *replica
-	j *replicacore.SaveJob
+	replica *replica
+	job     *replicacore.SaveJob
 }
 
 // truncatesLog reports whether the save overwrites entries that are already on disk.
 func (q *queuedSave) truncatesLog() bool {
-	blocks := q.j.Update().Blocks
-	return len(blocks) > 0 && blocks[0].First() < q.r.log.durable.next()
+	blocks := q.job.Update().Blocks
+	return len(blocks) > 0 && blocks[0].First() < q.replica.log.durable.next()
 }
 
 func (x *logWriter) push(r *replica, j *replicacore.SaveJob) {
 	if r.savesInFlight++; r.savesInFlight == 1 {
-		r.saveWaitSince = r.h.localTime()
+		r.saveWaitSince = r.host.localTime()
 	}
 	x.queue = append(x.queue, queuedSave{r, j})
 	if x.inFlight == nil && len(x.queue) == 1 {
-		x.h.after(randomDuration(x.h.w.jobRand, x.h.w.plan.StepMax/4), x.gatherBatch)
+		x.host.after(randomDuration(x.host.world.jobRand, x.host.world.plan.StepMax/4), x.gatherBatch)
 	}
 }
 
@@ -278,12 +278,12 @@ func (x *logWriter) gatherBatch() {
 	if x.inFlight != nil || len(x.queue) == 0 {
 		return
 	}
-	w := x.h.w
+	w := x.host.world
 	var call, rest []queuedSave
 	var stopped, taken, plain [8]bool // These arrays are indexed by group.
 	groups, batched := 0, false
 	for _, q := range x.queue {
-		g, blocks := q.r.group, len(q.j.Update().Blocks) > 0
+		g, blocks := q.replica.group, len(q.job.Update().Blocks) > 0
 		switch {
 		case stopped[g], len(call) > 0 && chance(w.jobRand, 0.2), taken[g] && (plain[g] || !blocks):
 			stopped[g] = true
@@ -304,12 +304,12 @@ func (x *logWriter) gatherBatch() {
 	if groups > 1 {
 		w.countSituation(sawSharedSave)
 	}
-	x.h.after(randomDuration(w.jobRand, w.plan.StepMax/4), x.writeBatch)
+	x.host.after(randomDuration(w.jobRand, w.plan.StepMax/4), x.writeBatch)
 }
 
 // writeBatch writes the batch, and schedules its completion for the time when the sync ends.
 func (x *logWriter) writeBatch() {
-	h := x.h
+	h := x.host
 	if h.countEffect() {
 		return
 	}
@@ -323,17 +323,17 @@ func (x *logWriter) writeBatch() {
 	}
 	for _, q := range x.inFlight {
 		if h.truncationHang > 0 && q.truncatesLog() {
-			h.saveHungUntil = max(h.saveHungUntil, min(h.w.now+h.truncationHang, startTime+h.w.plan.Trouble))
+			h.saveHungUntil = max(h.saveHungUntil, min(h.world.now+h.truncationHang, startTime+h.world.plan.Trouble))
 			h.truncationHang = 0
 		}
 	}
-	d := max(h.diskDelay(randomDuration(h.w.jobRand, 2*h.w.plan.StepMax)), h.saveHungUntil-h.w.now)
-	h.w.recordDelay(d, 2*h.w.plan.StepMax)
+	d := max(h.diskDelay(randomDuration(h.world.jobRand, 2*h.world.plan.StepMax)), h.saveHungUntil-h.world.now)
+	h.world.recordDelay(d, 2*h.world.plan.StepMax)
 	h.after(d, func() { x.completeBatch(err) })
 }
 
 func (x *logWriter) completeBatch(err error) {
-	h := x.h
+	h := x.host
 	if h.countEffect() {
 		return
 	}
@@ -342,7 +342,7 @@ func (x *logWriter) completeBatch(err error) {
 	}
 	if err == nil {
 		for _, q := range x.inFlight {
-			q.r.oracle.recordDurableSave(q.r, q.j)
+			q.replica.oracle.recordDurableSave(q.replica, q.job)
 		}
 	}
 	if h.countEffect() {
@@ -351,12 +351,12 @@ func (x *logWriter) completeBatch(err error) {
 	done := x.inFlight
 	x.inFlight = nil
 	for _, q := range done {
-		q.r.savesInFlight--
-		q.r.saveWaitSince = h.localTime()
-		q.j.Finish(err)
-		q.r.returnJob(q.j)
+		q.replica.savesInFlight--
+		q.replica.saveWaitSince = h.localTime()
+		q.job.Finish(err)
+		q.replica.returnJob(q.job)
 	}
 	if len(x.queue) > 0 {
-		h.after(randomDuration(h.w.jobRand, h.w.plan.StepMax/4), x.gatherBatch)
+		h.after(randomDuration(h.world.jobRand, h.world.plan.StepMax/4), x.gatherBatch)
 	}
 }

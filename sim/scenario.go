@@ -19,14 +19,14 @@ type scenario interface {
 // Then all servers except the candidate reach the leader again for a short time, and their logs advance. Only then do
 // the vote requests arrive.
 type lateVoteScenario struct {
-	n              *network
+	network        *network
 	leader         *host
 	candidate      *host         // nil until a server requests votes
 	reachableUntil time.Duration // the leader is reachable again until this time
 }
 
 func (n *network) startLateVoteScenario(leader *host) (end func()) {
-	u := &lateVoteScenario{n: n, leader: leader}
+	u := &lateVoteScenario{network: n, leader: leader}
 	n.scenario = u
 	restore := n.addCut(u.cut)
 	return func() {
@@ -44,14 +44,14 @@ func (u *lateVoteScenario) cut(from, to int) bool {
 	case u.candidate == nil || from == u.candidate.number || to == u.candidate.number:
 		return true
 	}
-	return u.n.w.now > u.reachableUntil
+	return u.network.world.now > u.reachableUntil
 }
 
 func (u *lateVoteScenario) intercept(from *host, m *raft.Message) bool {
 	if m.Type != raft.MessageVoteRequest || from == u.leader {
 		return false
 	}
-	w := u.n.w
+	w := u.network.world
 	timeout := w.plan.ElectionTimeoutMin
 	if u.candidate == nil {
 		u.candidate, u.reachableUntil = from, w.now+timeout/2
@@ -60,7 +60,7 @@ func (u *lateVoteScenario) intercept(from *host, m *raft.Message) bool {
 		return false
 	}
 	late := *m // Copy the message, because the replica reuses its slice of messages.
-	w.after(timeout+randomDuration(w.netRand, timeout), func() { u.n.deliver(late, w.findHost(late.To, late.ToStore), from) })
+	w.after(timeout+randomDuration(w.netRand, timeout), func() { u.network.deliver(late, w.findHost(late.To, late.ToStore), from) })
 	return true
 }
 
@@ -68,7 +68,7 @@ func (u *lateVoteScenario) intercept(from *host, m *raft.Message) bool {
 // and the leader is cut off and paused. The others elect a new leader and continue. When the old leader resumes, it
 // receives new reads and then the old responses, which must not confirm those reads.
 type staleHeartbeatScenario struct {
-	w      *world
+	world  *world
 	leader *host
 	group  int
 	// If skipsPause is set, the leader keeps running. It then receives the responses right after the election, while
@@ -83,7 +83,7 @@ func (w *world) startStaleHeartbeatScenario(f *Fault) bool {
 	if leader == nil {
 		return false
 	}
-	p := &staleHeartbeatScenario{w: w, leader: leader, group: f.N % w.plan.Groups, skipsPause: f.N%8 == 0}
+	p := &staleHeartbeatScenario{world: w, leader: leader, group: f.N % w.plan.Groups, skipsPause: f.N%8 == 0}
 	w.net.scenario = p
 	w.after(w.plan.HeartbeatInterval*3/2, p.isolateLeader)
 	return true
@@ -99,7 +99,7 @@ func (p *staleHeartbeatScenario) intercept(_ *host, m *raft.Message) bool {
 
 // isolateLeader cuts the leader off and, unless skipsPause is set, pauses it.
 func (p *staleHeartbeatScenario) isolateLeader() {
-	w := p.w
+	w := p.world
 	if w.faultsEnded || w.net.scenario != p {
 		return
 	}
@@ -127,7 +127,7 @@ func (p *staleHeartbeatScenario) isolateLeader() {
 
 // deliverAfterElection cuts the leader off, and delivers the held responses as soon as another server is elected.
 func (p *staleHeartbeatScenario) deliverAfterElection() {
-	w, o, timeout := p.w, p.w.oracle.groups[p.group], p.w.plan.ElectionTimeoutMax
+	w, o, timeout := p.world, p.world.oracle.groups[p.group], p.world.plan.ElectionTimeoutMax
 	w.traceBoth("server %v is cut off, and %d responses to it are delayed until another server is leader", p.leader, len(p.heldResponses))
 	end := w.net.addCut(func(from, to int) bool { return from == p.leader.number || to == p.leader.number })
 	was, until := o.termMax, w.now+2*timeout
@@ -158,8 +158,8 @@ func (p *staleHeartbeatScenario) deliverAfterElection() {
 func (p *staleHeartbeatScenario) readAtOldLeader() {
 	for _, r := range p.leader.replicas {
 		if o := r.oracle; r.seen.role == raft.RoleLeader && !r.seen.stopped {
-			k := &op{kind: CallRead, group: o, invoked: p.w.now, acknowledgedAtStart: o.acknowledged}
-			r.in.Query([]byte{k.key}, raft.Consistency{}, true, probeCompletion{k})
+			k := &op{kind: CallRead, group: o, invoked: p.world.now, acknowledgedAtStart: o.acknowledged}
+			r.inputs.Query([]byte{k.key}, raft.Consistency{}, true, probeCompletion{k})
 			r.scheduleTurn()
 		}
 	}
@@ -199,7 +199,7 @@ func (w *world) stepDownWhileIsolated(h *host, f *Fault) {
 			}
 			w.traceBoth("server %v is told to step down in group %d", h, r.group)
 			r.proposeLocally()
-			r.in.StepDown(ignoredResult{})
+			r.inputs.StepDown(ignoredResult{})
 			r.scheduleTurn()
 		}
 	})

@@ -53,7 +53,7 @@ func (w *world) startClockSkewScenario(f *Fault) bool {
 
 // readIfLeader starts a read from within the server's process, if the server leads the group.
 func (h *host) readIfLeader(group int, level raft.Level) {
-	if h.w.faultsEnded {
+	if h.world.faultsEnded {
 		return
 	}
 	if r := h.replicas[group]; r.seen.role == raft.RoleLeader && !r.seen.stopped {
@@ -64,12 +64,12 @@ func (h *host) readIfLeader(group int, level raft.Level) {
 // readLocally starts a read from within the replica's process. The oracle checks the answer, but does not require one,
 // because a crash ends the caller too.
 func (r *replica) readLocally(c raft.Consistency) {
-	w := r.h.w
+	w := r.host.world
 	k := &op{kind: CallRead, group: r.oracle, invoked: w.now, acknowledgedAtStart: r.oracle.acknowledged, consistency: c}
 	q := append([]byte{k.key}, w.plan.user.probeInput(CallRead)...)
 	if r.rejectsAsBusy(&wire.ClientRequest{Method: wire.MethodQuery, Body: q}) {
 		return // A real caller would get ErrBusy.
 	}
-	r.in.Query(q, c, false, probeCompletion{k})
+	r.inputs.Query(q, c, false, probeCompletion{k})
 	r.scheduleTurn()
 }

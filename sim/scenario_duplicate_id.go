@@ -11,7 +11,7 @@ import (
 // request votes, and not from each other. When both are candidates in the same term, every other voter receives the
 // request of one and then that of the other.
 type duplicateIDScenario struct {
-	w            *world
+	world        *world
 	group        int
 	leader       *host
 	pair         [2]*host
@@ -23,7 +23,7 @@ type duplicateIDScenario struct {
 // startDuplicateIDScenario starts a duplicateIDScenario if the leader has just entered a joint phase with two stores
 // for one id.
 func (o *groupOracle) startDuplicateIDScenario(r *replica, st *replicaState) {
-	w := o.w
+	w := o.world
 	if o.duplicateIDScenarioRan || w.net.scenario != nil || w.faultsEnded || st.role != raft.RoleLeader || !st.membership.Joint() || st.membershipIndex <= st.commit {
 		return
 	}
@@ -35,12 +35,12 @@ func (o *groupOracle) startDuplicateIDScenario(r *replica, st *replicaState) {
 			}
 		}
 	}
-	if len(pair) != 2 || pair[0] == nil || pair[1] == nil || !pair[0].up || !pair[1].up || slices.Contains(pair, r.h) {
+	if len(pair) != 2 || pair[0] == nil || pair[1] == nil || !pair[0].up || !pair[1].up || slices.Contains(pair, r.host) {
 		return
 	}
 	o.duplicateIDScenarioRan = true
 	p := &duplicateIDScenario{
-		w: w, group: int(o.group - 1), leader: r.h, pair: [2]*host{pair[0], pair[1]}, pollsLeft: int(8 * w.plan.ElectionTimeoutMax / w.plan.StepMax),
+		world: w, group: int(o.group - 1), leader: r.host, pair: [2]*host{pair[0], pair[1]}, pollsLeft: int(8 * w.plan.ElectionTimeoutMax / w.plan.StepMax),
 	}
 	w.net.scenario = p
 	w.traceBoth("servers %v and %v will start elections of group %d in the same term", pair[0], pair[1], o.group)
@@ -48,7 +48,7 @@ func (o *groupOracle) startDuplicateIDScenario(r *replica, st *replicaState) {
 }
 
 func (p *duplicateIDScenario) intercept(from *host, m *raft.Message) bool {
-	to := p.w.findHost(m.To, m.ToStore)
+	to := p.world.findHost(m.To, m.ToStore)
 	if int(m.Group) != p.group+1 {
 		return false
 	}
@@ -75,7 +75,7 @@ func (p *duplicateIDScenario) intercept(from *host, m *raft.Message) bool {
 
 // poll advances the scenario to its next stage when the conditions for that stage are met.
 func (p *duplicateIDScenario) poll() {
-	w := p.w
+	w := p.world
 	if w.faultsEnded || w.net.scenario != p {
 		return
 	}
@@ -105,7 +105,7 @@ func (p *duplicateIDScenario) pairUsesJointMembership() bool {
 
 // deliverRequests delivers the held vote requests of both candidates.
 func (p *duplicateIDScenario) deliverRequests() {
-	w := p.w
+	w := p.world
 	w.net.scenario = nil
 	w.countSituation(sawDuplicateIDCandidates)
 	w.traceBoth("servers %v and %v are both candidates in term %d", p.pair[0], p.pair[1], p.heldRequests[0][0].Term)

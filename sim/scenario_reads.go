@@ -12,7 +12,7 @@ import (
 // The held response arrives in one of two situations. Either the first request has been answered again and a second
 // request is in flight. Or the first request is still open, and a bounded read with a very small maximum age follows.
 type lateReadIndexScenario struct {
-	w                   *world
+	world               *world
 	follower            *host
 	group               int
 	answersOwnRequest   bool // the held response arrives while its own request is still open
@@ -33,7 +33,7 @@ func (w *world) startLateReadIndexScenario(f *Fault) bool {
 	if leader == nil {
 		return false
 	}
-	p := &lateReadIndexScenario{w: w, group: f.N % w.plan.Groups, answersOwnRequest: f.N%4 == 1, pollsLeft: int(6 * w.plan.ElectionTimeoutMax / w.plan.StepMax)}
+	p := &lateReadIndexScenario{world: w, group: f.N % w.plan.Groups, answersOwnRequest: f.N%4 == 1, pollsLeft: int(6 * w.plan.ElectionTimeoutMax / w.plan.StepMax)}
 	lead := &leader.replicas[p.group].seen
 	for k := range w.hosts {
 		h := w.hosts[(k+f.N)%len(w.hosts)]
@@ -60,7 +60,7 @@ func (p *lateReadIndexScenario) intercept(from *host, m *raft.Message) bool {
 	if int(m.Group) != p.group+1 {
 		return false
 	}
-	to := p.w.findHost(m.To, m.ToStore)
+	to := p.world.findHost(m.To, m.ToStore)
 	switch {
 	case m.Type == raft.MessageAppendRequest && to == p.follower:
 		return true
@@ -87,7 +87,7 @@ func (p *lateReadIndexScenario) readAtFollower(c raft.Consistency) {
 
 // poll advances the scenario to its next stage when the conditions for that stage are met.
 func (p *lateReadIndexScenario) poll() {
-	w := p.w
+	w := p.world
 	if w.faultsEnded || w.net.scenario != p {
 		return
 	}
@@ -119,7 +119,7 @@ func (p *lateReadIndexScenario) poll() {
 
 // deliverResponse delivers the response that was held back.
 func (p *lateReadIndexScenario) deliverResponse() {
-	w := p.w
+	w := p.world
 	if w.faultsEnded || w.net.scenario != p {
 		return
 	}
@@ -137,7 +137,7 @@ func (p *lateReadIndexScenario) deliverResponse() {
 // third server is cut off from the leader. As soon as it requests a vote, the follower restarts, which erases the
 // promise from memory, and then receives only that request.
 type lostPromiseScenario struct {
-	w                       *world
+	world                   *world
 	leader, follower, rival *host
 	group                   int
 	triggered               bool
@@ -152,7 +152,7 @@ func (w *world) startLostPromiseScenario(f *Fault) bool {
 	if leader == nil || w.plan.Drifts {
 		return false
 	}
-	p := &lostPromiseScenario{w: w, leader: leader, group: f.N % w.plan.Groups, pollsLeft: int(4 * w.plan.ElectionTimeoutMax / w.plan.StepMax)}
+	p := &lostPromiseScenario{world: w, leader: leader, group: f.N % w.plan.Groups, pollsLeft: int(4 * w.plan.ElectionTimeoutMax / w.plan.StepMax)}
 	seen := &leader.replicas[p.group].seen
 	var others []*host
 	for _, m := range seen.membership.Voters {
@@ -175,13 +175,13 @@ func (w *world) startLostPromiseScenario(f *Fault) bool {
 }
 
 func (p *lostPromiseScenario) cutLink(a, b *host) {
-	p.removeCuts = append(p.removeCuts, p.w.net.addCut(func(from, to int) bool {
+	p.removeCuts = append(p.removeCuts, p.world.net.addCut(func(from, to int) bool {
 		return from == a.number && to == b.number || from == b.number && to == a.number
 	}))
 }
 
 func (p *lostPromiseScenario) intercept(from *host, m *raft.Message) bool {
-	w := p.w
+	w := p.world
 	if p.triggered || from != p.rival || m.Type != raft.MessagePreVoteRequest || int(m.Group) != p.group+1 ||
 		w.findHost(m.To, m.ToStore) != p.follower || !p.leader.up || !p.leader.replicas[p.group].seen.lease {
 		return false
@@ -201,21 +201,21 @@ func (p *lostPromiseScenario) intercept(from *host, m *raft.Message) bool {
 // poll ends the scenario if it has not been triggered in time.
 func (p *lostPromiseScenario) poll() {
 	if p.pollsLeft--; p.pollsLeft > 0 && p.leader.up && !p.triggered {
-		p.w.after(p.w.plan.StepMax, p.poll)
+		p.world.after(p.world.plan.StepMax, p.poll)
 	} else if !p.triggered {
 		p.finish()
 	}
 }
 
 func (p *lostPromiseScenario) finish() {
-	if p.w.faultsEnded || len(p.removeCuts) == 0 {
+	if p.world.faultsEnded || len(p.removeCuts) == 0 {
 		return
 	}
 	for _, end := range p.removeCuts {
 		end()
 	}
 	p.removeCuts = nil
-	if p.w.net.scenario == p {
-		p.w.net.scenario = nil
+	if p.world.net.scenario == p {
+		p.world.net.scenario = nil
 	}
 }

@@ -13,7 +13,7 @@ import (
 // leadership again. It now reaches one voter too few for a majority. At this point the held acknowledgements arrive,
 // for entries that have been replaced. A leader that counts them commits entries that no majority has.
 type staleAckScenario struct {
-	w                 *world
+	world             *world
 	leader            *host
 	follower          *host
 	reachable         []*host // the voters that the leader can reach in the last stage
@@ -39,7 +39,7 @@ func (w *world) startStaleAckScenario(f *Fault) bool {
 	if leader == nil {
 		return false
 	}
-	c := &staleAckScenario{w: w, leader: leader, group: f.N % w.plan.Groups, pairIsolated: true}
+	c := &staleAckScenario{world: w, leader: leader, group: f.N % w.plan.Groups, pairIsolated: true}
 	r := leader.replicas[c.group]
 	voters := r.seen.membership.Voters
 	if len(voters) < staleAckVotersMin || r.seen.membership.Changing() || !r.seen.born {
@@ -90,7 +90,7 @@ func (c *staleAckScenario) intercept(from *host, m *raft.Message) bool {
 
 // poll advances the scenario to its next stage when the conditions for that stage are met.
 func (c *staleAckScenario) poll() {
-	w, o := c.w, c.w.oracle.groups[c.group]
+	w, o := c.world, c.world.oracle.groups[c.group]
 	if w.faultsEnded || w.net.scenario != c {
 		return
 	}
@@ -125,10 +125,10 @@ func (c *staleAckScenario) proposeCommands(r *replica) {
 		c.earlyCalls++
 		r.proposeLocally()
 	}
-	if due := r.h.timeUntil(r.core.Deadline()); due < c.w.plan.StepMax && c.lateCalls < staleAckCallsMax {
+	if due := r.host.timeUntil(r.core.Deadline()); due < c.world.plan.StepMax && c.lateCalls < staleAckCallsMax {
 		c.lateCalls++
-		r.h.after(max(due, 0), func() {
-			if c.w.net.scenario == c {
+		r.host.after(max(due, 0), func() {
+			if c.world.net.scenario == c {
 				r.proposeLocally()
 			}
 		})
@@ -137,25 +137,25 @@ func (c *staleAckScenario) proposeCommands(r *replica) {
 
 // requestTransfer asks the current leader to transfer leadership to the old leader, once the old leader has caught up.
 func (c *staleAckScenario) requestTransfer(r *replica) {
-	now := c.w.claimedLeader(c.group)
-	if c.transferRequested || c.w.tooLateForTransfer() || now == nil || now.seen.term <= c.firstTerm || r.seen.next < now.seen.next || r.seen.term < now.seen.term {
+	now := c.world.claimedLeader(c.group)
+	if c.transferRequested || c.world.tooLateForTransfer() || now == nil || now.seen.term <= c.firstTerm || r.seen.next < now.seen.next || r.seen.term < now.seen.term {
 		return
 	}
 	c.transferRequested = true
-	now.in.TransferLeadership(c.leader.id, transferCompletion{c})
+	now.inputs.TransferLeadership(c.leader.id, transferCompletion{c})
 	now.scheduleTurn()
 }
 
 // transferCompletion receives the result of the scenario's leadership transfer. After a failure, the transfer is
 // requested again.
-type transferCompletion struct{ c *staleAckScenario }
+type transferCompletion struct{ scenario *staleAckScenario }
 
 // Complete implements server.Completion.
-func (h transferCompletion) Complete(_ []byte, err error) { h.c.transferRequested = err == nil }
+func (h transferCompletion) Complete(_ []byte, err error) { h.scenario.transferRequested = err == nil }
 
 // deliverAcks delivers the acknowledgements that were held back.
 func (c *staleAckScenario) deliverAcks() {
-	w := c.w
+	w := c.world
 	c.earlyCalls, c.lateCalls = 0, 0
 	c.leadsAgain, c.pollsLeft = true, int(w.plan.ElectionTimeoutMin/w.plan.StepMax)
 	w.traceBoth("server %v leads again, and %d acknowledgements from its earlier term arrive", c.leader, len(c.heldAcks))
@@ -171,11 +171,11 @@ func (c *staleAckScenario) deliverAcks() {
 
 // finish ends the scenario and removes its partition.
 func (c *staleAckScenario) finish() {
-	if c.w.faultsEnded {
+	if c.world.faultsEnded {
 		return
 	}
 	c.removeCut()
-	if c.w.net.scenario == c {
-		c.w.net.scenario = nil
+	if c.world.net.scenario == c {
+		c.world.net.scenario = nil
 	}
 }

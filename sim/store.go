@@ -18,7 +18,7 @@ import (
 // store is the part of a server that outlives its processes: a disk with the snapshot files, and a log. The log is
 // either in memory, where it simulates crashes itself, or in segment files on the same disk.
 type store struct {
-	w             *world
+	world         *world
 	identity      persistentlog.Identity
 	disk          *disk
 	memoryLog     *memlog.Log // nil if the log is on the disk
@@ -38,7 +38,7 @@ const (
 
 // formatStore creates a new, empty store.
 func (w *world) formatStore(identity persistentlog.Identity) *store {
-	s := &store{w: w, identity: identity, disk: newDisk()}
+	s := &store{world: w, identity: identity, disk: newDisk()}
 	for range w.plan.Groups {
 		if w.plan.Durable {
 			s.machineStores = append(s.machineStores, newMachineStore(w.diskRand))
@@ -60,7 +60,7 @@ func (w *world) formatStore(identity persistentlog.Identity) *store {
 
 func (s *store) options() seglog.Options {
 	return seglog.Options{
-		SegmentBytes: 64 << 10, FS: s.disk, Random: s.salts, Now: func() time.Time { return time.Unix(0, int64(s.w.now)) },
+		SegmentBytes: 64 << 10, FS: s.disk, Random: s.salts, Now: func() time.Time { return time.Unix(0, int64(s.world.now)) },
 	}
 }
 
@@ -93,12 +93,12 @@ func (s *store) log() persistentlog.PersistentLog {
 // memLog is an in-memory log whose reads are counted by a disk, so that disk faults can delay them.
 type memLog struct {
 	*memlog.Log
-	d *disk
+	disk *disk
 }
 
 // Blocks implements persistentlog.PersistentLog.
 func (l memLog) Blocks(group raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
-	l.d.readCalls++
+	l.disk.readCalls++
 	return l.Log.Blocks(group, from, to, maxBytes)
 }
 
@@ -118,7 +118,7 @@ func (s *store) sync() error {
 
 // crash returns the store as it is after a power cut, which loses some unsynced writes.
 func (s *store) crash() *store {
-	c := &store{w: s.w, identity: s.identity, disk: s.disk.crash(s.w.diskRand), salts: s.salts}
+	c := &store{world: s.world, identity: s.identity, disk: s.disk.crash(s.world.diskRand), salts: s.salts}
 	for _, v := range s.machineStores {
 		c.machineStores = append(c.machineStores, v.crash())
 	}
@@ -126,7 +126,7 @@ func (s *store) crash() *store {
 		if s.disk.fakedSyncs > 0 && !c.disk.lostFakedSyncs {
 			s.memoryLog.Sync() // The disk kept its writes despite the faked syncs, so the log must keep them too.
 		}
-		c.memoryLog = s.memoryLog.CrashCopy(s.w.diskRand.Uint64())
+		c.memoryLog = s.memoryLog.CrashCopy(s.world.diskRand.Uint64())
 	}
 	return c
 }
@@ -134,7 +134,7 @@ func (s *store) crash() *store {
 // kill returns the store as it is after the process was killed. The operating system keeps running, so the disk loses
 // nothing.
 func (s *store) kill() *store {
-	c := &store{w: s.w, identity: s.identity, disk: s.disk, salts: s.salts}
+	c := &store{world: s.world, identity: s.identity, disk: s.disk, salts: s.salts}
 	full := c.disk.full
 	c.disk.clearFaults()
 	c.disk.full = full
@@ -163,10 +163,10 @@ func (s *store) injectLogError(f *Fault) {
 	default:
 		if s.disk.failAt(f.N, f.failsOnce()); f.failsOnce() && f.N%2 == 1 {
 			s.disk.failAt(0, false)
-			s.disk.syncFailCountdown, s.disk.syncFailSuffix, s.disk.rand = f.N, ".segment", s.w.diskRand
+			s.disk.syncFailCountdown, s.disk.syncFailSuffix, s.disk.rand = f.N, ".segment", s.world.diskRand
 		}
 		if f.X < 0.25 { // A power cut follows soon, to expose code that continues after the error.
-			s.disk.countdownAfterFailure, s.disk.rand = 1+s.w.diskRand.IntN(8), s.w.diskRand
+			s.disk.countdownAfterFailure, s.disk.rand = 1+s.world.diskRand.IntN(8), s.world.diskRand
 		}
 	}
 }
@@ -185,24 +185,24 @@ func (s *store) clearFaults() {
 	}
 }
 
-var errDecayed = fmt.Errorf("%w: simulated bit rot", persistentlog.ErrDamaged)
+var errBitRot = fmt.Errorf("%w: simulated bit rot", persistentlog.ErrDamaged)
 
 // corruptLog damages durable log data, and reports whether there was any. In a segment log it flips a random bit, which
 // may belong to data that is no longer needed.
 func (s *store) corruptLog() bool {
 	if s.memoryLog != nil {
-		s.memoryLog.Fail(memlog.CallBlocks, 1, errDecayed)
+		s.memoryLog.Fail(memlog.CallBlocks, 1, errBitRot)
 		return true
 	}
 	names := s.filesIn(logDir + "/" + segmentsDir)
-	return len(names) > 0 && s.disk.flipBit(names[s.w.diskRand.IntN(len(names))], s.w.diskRand)
+	return len(names) > 0 && s.disk.flipBit(names[s.world.diskRand.IntN(len(names))], s.world.diskRand)
 }
 
 // segmentsNode returns the directory that holds the log's segments.
 func (s *store) segmentsNode() *inode {
 	n, err := s.disk.find(logDir + "/" + segmentsDir)
 	if err != nil {
-		s.w.fail(checkStart, "a store has no segments: %v", err)
+		s.world.fail(checkStart, "a store has no segments: %v", err)
 		return newDisk().root
 	}
 	return n

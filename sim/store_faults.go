@@ -21,7 +21,7 @@ import (
 // injectStoreFault destroys part of the data that a store has reported as durable. It reports whether the fault
 // applied.
 func (h *host) injectStoreFault(f *Fault) bool {
-	w, disk := h.w, h.store.disk
+	w, disk := h.world, h.store.disk
 	running := h.up && !h.restartPending
 	switch f.Kind {
 	case FaultWipe:
@@ -82,17 +82,17 @@ func (h *host) corruptLog(f *Fault) bool {
 		if f.Kind == FaultRotSyncMarker {
 			name = logDir + "/witness"
 		}
-		h.store.disk.flipBit(name, h.w.diskRand)
+		h.store.disk.flipBit(name, h.world.diskRand)
 	}
 	h.damageExpected = true
-	if name != "" || chance(h.w.diskRand, 0.6) {
+	if name != "" || chance(h.world.diskRand, 0.6) {
 		h.crash(f.For)
 	}
 	return true
 }
 
 func (h *host) corruptSnapshots(f *Fault) bool {
-	w := h.w
+	w := h.world
 	if slices.ContainsFunc(w.oracle.groups, func(o *groupOracle) bool { return len(o.liveMemberships()) > 1 || o.liveMemberships()[0].Changing() }) {
 		return false
 	}
@@ -128,7 +128,7 @@ type logEnd struct {
 
 // requestedLogEnds returns the end of each group's log, including saves that may not be written yet.
 func (h *host) requestedLogEnds() (list []logEnd) {
-	for _, o := range h.w.oracle.groups {
+	for _, o := range h.world.oracle.groups {
 		m := &o.logs[h.number-1].requested
 		list = append(list, logEnd{m.next(), m.hard.Term})
 	}
@@ -137,7 +137,7 @@ func (h *host) requestedLogEnds() (list []logEnd) {
 
 // durableLogEnds returns the end of each group's log, counting only completed saves.
 func (h *host) durableLogEnds() (list []logEnd) {
-	for _, o := range h.w.oracle.groups {
+	for _, o := range h.world.oracle.groups {
 		m := &o.logs[h.number-1].durable
 		list = append(list, logEnd{m.next(), m.hard.Term})
 	}
@@ -146,8 +146,8 @@ func (h *host) durableLogEnds() (list []logEnd) {
 
 // durableImages returns a copy of the durable contents of each group's log.
 func (h *host) durableImages() []logImage {
-	list := make([]logImage, len(h.w.oracle.groups))
-	for g, o := range h.w.oracle.groups {
+	list := make([]logImage, len(h.world.oracle.groups))
+	for g, o := range h.world.oracle.groups {
 		list[g] = o.logs[h.number-1].durable.clone()
 	}
 	return list
@@ -161,7 +161,7 @@ func (h *host) durableImages() []logImage {
 // A run must not inject more than that. If one of three servers silently loses an entry, the next majority may have no
 // copy of an acknowledged command, and no correct implementation could prevent the loss.
 func (h *host) canLoseWritesSafely(since []logImage) bool {
-	for g, o := range h.w.oracle.groups {
+	for g, o := range h.world.oracle.groups {
 		if !o.canLoseWritesSafely(h, &since[g]) {
 			return false
 		}
@@ -196,7 +196,7 @@ func (o *groupOracle) canLoseWritesAmong(voters []raft.Member, h *host, since *l
 	_, chain, _ := m.entryAt(last)
 	holders, open := 0, 0
 	for _, v := range voters {
-		voter := o.w.hostOf(v)
+		voter := o.world.hostOf(v)
 		if voter == h || voter == nil {
 			continue
 		}
@@ -224,34 +224,34 @@ const dataLossRetryDelay = 15 * time.Millisecond
 // rollBackStore replaces the store with an older copy, as soon as the loss of the newer writes is safe.
 func (h *host) rollBackStore(since []logImage, copied *store) {
 	switch {
-	case h.w.faultsEnded || h.damage != nil:
+	case h.world.faultsEnded || h.damage != nil:
 	case h.canLoseWritesSafely(since):
-		h.w.traceBoth("the store of server %v is replaced by an older copy", h)
-		h.crash(randomDuration(h.w.jobRand, time.Second))
+		h.world.traceBoth("the store of server %v is replaced by an older copy", h)
+		h.crash(randomDuration(h.world.jobRand, time.Second))
 		h.store = copied
 		h.invalidateLogModels()
-		h.w.countSituation(sawRolledBack)
+		h.world.countSituation(sawRolledBack)
 	default:
-		h.w.after(dataLossRetryDelay, func() { h.rollBackStore(since, copied) })
+		h.world.after(dataLossRetryDelay, func() { h.rollBackStore(since, copied) })
 	}
 }
 
 // cutPowerAfterFakeSyncs cuts the power of a disk that has faked syncs, as soon as the loss of its writes is safe.
 func (h *host) cutPowerAfterFakeSyncs(disk *disk) {
 	switch {
-	case h.w.faultsEnded || h.damage != nil || h.store.disk != disk || !h.up:
+	case h.world.faultsEnded || h.damage != nil || h.store.disk != disk || !h.up:
 	case h.canLoseWritesSafely(h.logsBeforeFault):
 		disk.fakesSyncs = false
-		h.crash(randomDuration(h.w.jobRand, time.Second))
+		h.crash(randomDuration(h.world.jobRand, time.Second))
 	default:
-		h.w.after(dataLossRetryDelay, func() { h.cutPowerAfterFakeSyncs(disk) })
+		h.world.after(dataLossRetryDelay, func() { h.cutPowerAfterFakeSyncs(disk) })
 	}
 }
 
 // rollBackSegments replaces the log's segments with an older copy and keeps the current sync marker, so the server can
 // detect the loss.
 func (h *host) rollBackSegments(old *inode, since, acknowledged []logEnd) {
-	if h.w.faultsEnded || h.damage != nil || !h.up {
+	if h.world.faultsEnded || h.damage != nil || !h.up {
 		return // A power cut came first, and may have removed the last second of updates from the sync marker.
 	}
 	before := h.store.disk
@@ -262,8 +262,8 @@ func (h *host) rollBackSegments(old *inode, since, acknowledged []logEnd) {
 		was := since[g]
 		h.segmentsRolledBack = h.segmentsRolledBack || now != acknowledged[g] && (now.term > was.term || now.term == was.term && now.next > was.next)
 	}
-	h.crash(randomDuration(h.w.jobRand, time.Second))
-	h.w.traceBoth("the segments of server %v are replaced by older copies", h)
+	h.crash(randomDuration(h.world.jobRand, time.Second))
+	h.world.traceBoth("the segments of server %v are replaced by older copies", h)
 	h.store.disk.replace(logDir, segmentsDir, old)
 	h.store.keepSyncMarker(before)
 	h.invalidateLogModels()
@@ -294,23 +294,23 @@ func (h *host) handlePowerLoss(before *disk) {
 	switch {
 	case since == nil:
 	case h.store.disk.lostFakedSyncs:
-		h.w.countSituation(sawFakeSyncLoss)
+		h.world.countSituation(sawFakeSyncLoss)
 		h.invalidateLogModels()
 	case before.strayWrites > 0 && h.canLoseWritesSafely(since):
-		if h.w.countSituation(sawLostWrite); before.hitOtherFile {
-			h.w.countSituation(sawWriteToWrongFile)
+		if h.world.countSituation(sawLostWrite); before.hitOtherFile {
+			h.world.countSituation(sawWriteToWrongFile)
 		}
 		h.invalidateLogModels()
 	case before.strayWrites > 0:
-		h.w.traceBoth("server %v is not started again, because it may have lost entries that the majority needs", h)
-		h.damage = errDecayed
+		h.world.traceBoth("server %v is not started again, because it may have lost entries that the majority needs", h)
+		h.damage = errBitRot
 	}
 }
 
 // invalidateLogModels makes the oracle drop its expectations of this store until the next start reloads them.
 func (h *host) invalidateLogModels() {
 	h.damageExpected = true
-	for _, o := range h.w.oracle.groups {
+	for _, o := range h.world.oracle.groups {
 		m := o.logs[h.number-1]
 		former := m.durable
 		m.beforeLoss, m.needsReload = &former, true
@@ -328,7 +328,7 @@ func (o *groupOracle) reloadLogModel(h *host) error {
 	for i := found.base + 1; i < found.next(); i++ {
 		term, chain, _ := found.entryAt(i)
 		if was, ok := o.entries[entryID{i, term}]; !ok || was.chain != chain {
-			o.w.fail(checkDurable, "server %v group %d: index %d, term %d in the store differs from what was written", h, o.group, i, term)
+			o.world.fail(checkDurable, "server %v group %d: index %d, term %d in the store differs from what was written", h, o.group, i, term)
 		}
 	}
 	for b := range o.votes {
@@ -337,11 +337,11 @@ func (o *groupOracle) reloadLogModel(h *host) error {
 		}
 	}
 	if h.segmentsRolledBack && !found.hard.Lost {
-		o.w.fail(checkSyncMarker, "server %v group %d did not detect at startup that its log ends before the last save recorded in its witness file", h, o.group)
+		o.world.fail(checkSyncMarker, "server %v group %d did not detect at startup that its log ends before the last save recorded in its witness file", h, o.group)
 	}
 	if found.hard.Lost && !m.durable.hard.Lost {
-		o.w.countSituation(sawTailLost)
-		o.w.traceBoth("server %v group %d starts with a log whose last entries are missing", h, o.group)
+		o.world.countSituation(sawLogEndLost)
+		o.world.traceBoth("server %v group %d starts with a log whose last entries are missing", h, o.group)
 	}
 	m.durable, m.requested, m.pending, m.needsReload = found, found.clone(), nil, false
 	return nil
@@ -383,7 +383,7 @@ func (o *groupOracle) readLogImage(log persistentlog.PersistentLog) (logImage, e
 // handleDamagedStore records that a server has stopped because its store is damaged, and starts a repair if the plan
 // allows one.
 func (h *host) handleDamagedStore(why error) {
-	w := h.w
+	w := h.world
 	w.countSituation(sawStoreDamaged)
 	w.traceBoth("server %v has a damaged store: %s", h, firstLine(why))
 	h.damage = why

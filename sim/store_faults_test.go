@@ -46,7 +46,7 @@ func TestSilentDataLossIsInjectedOnlyIfEveryMajorityKeepsTheData(t *testing.T) {
 			o.logs[k+1].durable = other
 		}
 		require.Equal(t, c.may, w.hosts[0].canLoseWritesSafely([]logImage{c.since}), c.name)
-		w.hosts[1].damage = errDecayed // The entries of a damaged server no longer count.
+		w.hosts[1].damage = errBitRot // The entries of a damaged server no longer count.
 		require.Equal(t, c.may && c.since.next() == 4, w.hosts[0].canLoseWritesSafely([]logImage{c.since}), "%s, and one is gone", c.name)
 	}
 }

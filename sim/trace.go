@@ -58,16 +58,16 @@ func (w *world) selectedTrace() string {
 func (c *simClient) traceUserCall(k *op, p *Call) {
 	switch {
 	case k.kind < CallRead:
-		c.w.traceUser("client %d, call %d: sends the command %s", c.number, k.number, formatText(p.Input))
+		c.world.traceUser("client %d, call %d: sends the command %s", c.number, k.number, formatText(p.Input))
 	case k.kind < CallBarrier:
-		c.w.traceUser("client %d, call %d: sends the query %s", c.number, k.number, formatText(p.Input))
+		c.world.traceUser("client %d, call %d: sends the query %s", c.number, k.number, formatText(p.Input))
 	}
 }
 
 // traceUserEnd adds the end of a call to the user trace. For a command, it shows the result of the user's state
 // machine.
 func (k *op) traceUserEnd() {
-	w, how := k.group.w, "is answered"
+	w, how := k.group.world, "is answered"
 	switch {
 	// The user trace does not show the start of these calls either.
 	case w.userTrace == nil || k.client == nil || k.kind >= CallBarrier:
@@ -101,7 +101,7 @@ func (g *userOracle) traceUserChange(who *userMachine, e *userEntry, result []by
 	if now.state.known {
 		what += fmt.Sprintf("; its state has the hash %016x", now.state.hash)
 	}
-	g.w.traceUser("server %d %s", who.server, what)
+	g.world.traceUser("server %d %s", who.server, what)
 }
 
 // describeIndex describes the last index that an instance has executed, for the user trace.

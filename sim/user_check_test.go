@@ -27,7 +27,7 @@ type counters struct {
 	values           map[string]int
 	Due              int64
 	retainedCommands [][]byte
-	hidden           int
+	unsavedCount     int
 	batch            int
 }
 
@@ -45,7 +45,7 @@ func (c *counters) names() []string {
 func (c *counters) Apply(e statemachine.Entry) []byte {
 	name := string(e.Command)
 	c.values[name]++
-	c.hidden++
+	c.unsavedCount++
 	switch c.fault {
 	case "clock":
 		c.values["time"] = int(time.Now().UnixNano())
@@ -56,7 +56,7 @@ func (c *counters) Apply(e statemachine.Entry) []byte {
 	case "keeps the command":
 		c.retainedCommands = append(c.retainedCommands, e.Command)
 	case "hidden state":
-		return fmt.Append(nil, c.hidden)
+		return fmt.Append(nil, c.unsavedCount)
 	case "panics":
 		if c.values[name] == 5 {
 			panic("the fifth time")
@@ -109,10 +109,10 @@ func (c *counters) Expire(_ uint64, nanos int64) {
 }
 
 // liveSnapshot is a faulty snapshot that reads the live state when it is written.
-type liveSnapshot struct{ of *counters }
+type liveSnapshot struct{ counters *counters }
 
 func (i liveSnapshot) WriteTo(w io.Writer) (int64, error) {
-	n, err := w.Write(i.of.encode())
+	n, err := w.Write(i.counters.encode())
 	return int64(n), err
 }
 func (i liveSnapshot) Close() error { return nil }

@@ -176,13 +176,13 @@ func (g *userMachine) snapshot(count uint64, own []byte) (statemachine.Snapshot,
 			g.oracle.fail(checkUserCapture, g, count, nil, nil, "Snapshot of server %d, which %s, returned an error on all %d attempts, with commands between them; the last error: %v",
 				g.server, g.oracle.describePosition(count), g.refusedSnapshots*parts.SnapshotTries, err)
 		}
-		g.oracle.w.traceBoth("server %d refuses a snapshot: %v", g.server, err)
+		g.oracle.world.traceBoth("server %d refuses a snapshot: %v", g.server, err)
 		return nil, err
 	}
 	g.refusedSnapshots = 0
 	g.oracle.snapshots++
-	g.oracle.w.traceFull("server %d captures its state after change %d", g.server, count)
-	g.oracle.w.traceUser("server %d takes a snapshot; it %s", g.server, g.oracle.describeIndex(count))
+	g.oracle.world.traceFull("server %d captures its state after change %d", g.server, count)
+	g.oracle.world.traceUser("server %d takes a snapshot; it %s", g.server, g.oracle.describeIndex(count))
 	if s.state.known {
 		g.oracle.recordState(count, s.state)
 	}
@@ -299,14 +299,14 @@ func (g *userMachine) restore(r io.Reader) error {
 	g.readErr = from.err
 	switch {
 	case err != nil && from.err != nil:
-		g.oracle.w.traceBoth("server %d cannot read a snapshot: %v", g.server, from.err)
+		g.oracle.world.traceBoth("server %d cannot read a snapshot: %v", g.server, from.err)
 		return from.err
 	case err != nil:
 		g.oracle.fail(checkUserSnapshot, g, 0, nil, nil, "server %d cannot restore a snapshot: %v", g.server, err)
 		return errUserMachine
 	}
 	g.oracle.restores++
-	g.oracle.w.traceBoth("server %d restores a snapshot", g.server)
+	g.oracle.world.traceBoth("server %d restores a snapshot", g.server)
 	return nil
 }
 
@@ -375,7 +375,7 @@ const keptSnapshotBytesMax = 64 << 10
 // fingerprint returns the state of an instance, from StateHash or else from a snapshot. The state is unknown if neither
 // can be used.
 func (g *userOracle) fingerprint(who *userMachine) (s userState) {
-	if g.w.failure != nil {
+	if g.world.failure != nil {
 		return s
 	}
 	if h, ok := who.machine.(statemachine.Hasher); ok {
@@ -387,7 +387,7 @@ func (g *userOracle) fingerprint(who *userMachine) (s userState) {
 	}
 	h, kept := fnv.New64a(), new(bytes.Buffer)
 	to := io.Writer(h)
-	if g.w.fullTrace != nil {
+	if g.world.fullTrace != nil {
 		to = io.MultiWriter(h, kept)
 	}
 	var failed error

@@ -55,7 +55,7 @@ func (c *Call) describeInput() string {
 
 // userOracle records what all instances of the user's state machine have done in one run, and compares them.
 type userOracle struct {
-	w                 *world
+	world             *world
 	plan              *userPlan
 	changes           []userChange // changes[0] is change number 1
 	answers           map[string]userAnswer
@@ -112,7 +112,7 @@ type userFailure struct {
 const stateCheckInterval = 16
 
 func newUserOracle(w *world) *userOracle {
-	g := &userOracle{w: w, plan: w.plan.user, answers: map[string]userAnswer{}, checksEveryChange: w.plan.Seed%2 == 1}
+	g := &userOracle{world: w, plan: w.plan.user, answers: map[string]userAnswer{}, checksEveryChange: w.plan.Seed%2 == 1}
 	fresh := g.newMachine(0)
 	_, g.hasHasher = fresh.machine.(statemachine.Hasher)
 	g.emptyState = g.fingerprint(fresh)
@@ -188,7 +188,7 @@ func checkBrokenByPanic(e *userEntry, what string) *check {
 
 // fail ends the run because the user's state machine has broken rule c.
 func (g *userOracle) fail(c *check, _ *userMachine, count uint64, e *userEntry, sums *[2]uint64, format string, args ...any) {
-	if g.w.failure != nil {
+	if g.world.failure != nil {
 		return
 	}
 	g.failure = &userFailure{count: count, hashes: sums}
@@ -196,21 +196,21 @@ func (g *userOracle) fail(c *check, _ *userMachine, count uint64, e *userEntry, 
 		kept := userEntry{Entry: e.cloneEntry(), expire: e.expire}
 		g.failure.entry = &kept
 	}
-	g.w.fail(c, format, args...)
+	g.world.fail(c, format, args...)
 }
 
 // recordChange compares a change with the same change on the first server that made it. ended is false in the middle of
 // a batch, where the state cannot be observed.
 func (g *userOracle) recordChange(who *userMachine, count uint64, e *userEntry, result []byte, ended bool) {
-	if g.w.failure != nil || count == 0 || count > uint64(len(g.changes))+1 {
+	if g.world.failure != nil || count == 0 || count > uint64(len(g.changes))+1 {
 		return
 	}
 	now := userChange{server: who.server}
 	if ended && (g.hasHasher || g.checksEveryChange || count%stateCheckInterval == 0) {
 		now.state = g.fingerprint(who)
 	}
-	if g.w.fullTrace != nil {
-		g.w.traceFull("server %d makes change %d: %s: result %s, hash %016x", who.server, count, e, formatBytes(result), now.state.hash)
+	if g.world.fullTrace != nil {
+		g.world.traceFull("server %d makes change %d: %s: result %s, hash %016x", who.server, count, e, formatBytes(result), now.state.hash)
 		g.traceUserChange(who, e, result, now)
 	}
 	if count == uint64(len(g.changes))+1 {

@@ -48,9 +48,9 @@ func newWorld(p *Plan) *world {
 	w := &world{
 		plan: p, now: startTime, digest: p.Seed, jobRand: stream(11), diskRand: stream(12), netRand: stream(13), clientRand: stream(14),
 	}
-	w.net = &network{w: w}
+	w.net = &network{world: w}
 	w.oracle = newOracle(w)
-	w.operator.w = w
+	w.operator.world = w
 	if p.user != nil {
 		w.userOracle = newUserOracle(w)
 	}

@@ -78,7 +78,7 @@ func (h *search) printReport(w io.Writer) {
 	}
 	t.Flush() //nolint:errcheck // A failed write to the terminal cannot be reported.
 	fmt.Fprintf(w, "\n%d of %d bugs were found from all %d starts, in %d seeds and %v; %s\n",
-		h.found, len(h.targets), h.o.starts, h.seedsRun.Load(), time.Since(h.began).Round(time.Second), h.baselineResult)
+		h.found, len(h.targets), h.options.starts, h.seedsRun.Load(), time.Since(h.began).Round(time.Second), h.baselineResult)
 }
 
 // sortedByDifficulty returns the bugs sorted by the number of seeds needed, the hardest last.
@@ -95,8 +95,8 @@ func (h *search) sortedByDifficulty() []*target {
 // markdownTable returns the results as a Markdown table.
 func (h *search) markdownTable() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d bugs, %d starts each, %d seeds in %v on %d cores; %s.\n\n", len(h.targets), h.o.starts, h.seedsRun.Load(),
-		time.Since(h.began).Round(time.Second), h.o.workers, h.baselineResult)
+	fmt.Fprintf(&b, "%d bugs, %d starts each, %d seeds in %v on %d cores; %s.\n\n", len(h.targets), h.options.starts, h.seedsRun.Load(),
+		time.Since(h.began).Round(time.Second), h.options.workers, h.baselineResult)
 	b.WriteString("| Bug | What is wrong | Stands for | Found by | Median | Worst |\n|---|---|---|---|---:|---:|\n")
 	for _, s := range h.sortedByDifficulty() {
 		median, worst := medianAndWorst(s.seedsNeeded(h))

@@ -13,8 +13,8 @@ import (
 // search is one search for all known bugs. It runs in rounds with growing numbers of seeds, so that easy bugs are
 // reported early and do not wait for hard ones.
 type search struct {
-	o        options
-	b        builder
+	options  options
+	builder  builder
 	began    time.Time
 	seedsRun atomic.Uint64 // number of seeds started
 
@@ -39,7 +39,7 @@ type target struct {
 var roundSeedLimits = []uint64{10, 60, 300}
 
 func newSearch(o options, b builder, bugs []bug) *search {
-	h := &search{o: o, b: b, began: time.Now()}
+	h := &search{options: o, builder: b, began: time.Now()}
 	for i := range bugs {
 		h.targets = append(h.targets, &target{bug: bugs[i], detections: make([]*detection, o.starts), seedsTried: make([]uint64, o.starts)})
 	}
@@ -54,14 +54,14 @@ func (h *search) firstSeed(k int) uint64 { return uint64(k)*startGap + 1 }
 // run searches for every bug, and then runs the same seeds on the unchanged code. The error lists all failures and all
 // bugs that were not found.
 func (h *search) run() error {
-	h.printProgress("searching for %d known bugs from %d starting seeds, with up to %d seeds per search and %d workers", len(h.targets), h.o.starts, h.o.runs, h.o.workers)
-	for _, depth := range append(slices.Clone(roundSeedLimits), h.o.runs) {
-		h.runRound(min(depth, h.o.runs))
+	h.printProgress("searching for %d known bugs from %d starting seeds, with up to %d seeds per search and %d workers", len(h.targets), h.options.starts, h.options.runs, h.options.workers)
+	for _, depth := range append(slices.Clone(roundSeedLimits), h.options.runs) {
+		h.runRound(min(depth, h.options.runs))
 	}
 	h.checkBaseline()
 	for _, s := range h.targets {
 		if !s.failed && !s.foundFromAllStarts() {
-			h.errs = append(h.errs, fmt.Errorf("%s was not detected by any of %d seeds: either the simulator cannot detect it, or the patch is not a bug", s.name, h.o.runs))
+			h.errs = append(h.errs, fmt.Errorf("%s was not detected by any of %d seeds: either the simulator cannot detect it, or the patch is not a bug", s.name, h.options.runs))
 		}
 	}
 	return errors.Join(h.errs...)
@@ -75,7 +75,7 @@ func (h *search) runRound(depth uint64) {
 		case s.binary == "":
 			work = append(work, func() error { return h.buildAndSearch(s, depth) })
 		default:
-			for k := range h.o.starts {
+			for k := range h.options.starts {
 				work = append(work, func() error { return h.searchFromStart(s, k, depth) })
 			}
 		}
@@ -90,7 +90,7 @@ func (h *search) runRound(depth uint64) {
 func (h *search) runParallel(work []func() error) {
 	var next atomic.Int64
 	var group sync.WaitGroup
-	for range h.o.workers {
+	for range h.options.workers {
 		group.Go(func() {
 			for {
 				k := int(next.Add(1)) - 1
@@ -111,11 +111,11 @@ func (h *search) runParallel(work []func() error) {
 
 // buildAndSearch compiles a bug and runs the first round from each starting seed.
 func (h *search) buildAndSearch(s *target, depth uint64) (err error) {
-	if s.binary, err = h.b.build(&s.bug); err != nil {
+	if s.binary, err = h.builder.build(&s.bug); err != nil {
 		s.failed = true
 		return err
 	}
-	for k := range h.o.starts {
+	for k := range h.options.starts {
 		if err := h.searchFromStart(s, k, depth); err != nil {
 			return err
 		}
@@ -131,7 +131,7 @@ func (h *search) searchFromStart(s *target, k int, depth uint64) error {
 	if skip {
 		return nil
 	}
-	f, err := runSeeds(s.binary, h.b.root, h.firstSeed(k)+s.seedsTried[k], h.firstSeed(k)+depth, h.countSeed)
+	f, err := runSeeds(s.binary, h.builder.root, h.firstSeed(k)+s.seedsTried[k], h.firstSeed(k)+depth, h.countSeed)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if err != nil {
@@ -144,7 +144,7 @@ func (h *search) searchFromStart(s *target, k int, depth uint64) error {
 	}
 	h.found++
 	h.printProgressLocked("%3d of %d  %-40s %-22s seed %s", h.found, len(h.targets), s.name, s.formatRules(), s.formatSeedsNeeded(h))
-	if h.o.keep {
+	if h.options.keep {
 		return nil
 	}
 	return os.Remove(s.binary)
@@ -157,14 +157,14 @@ const baselineBatchSeeds = 25
 
 // checkBaseline runs all seeds that the searches have used on the unchanged code, which must pass.
 func (h *search) checkBaseline() {
-	binary, err := h.b.build(nil)
+	binary, err := h.builder.build(nil)
 	if err != nil {
 		h.errs = append(h.errs, err)
 		return
 	}
 	var work []func() error
 	var total uint64
-	for k := range h.o.starts {
+	for k := range h.options.starts {
 		most := uint64(0)
 		for _, s := range h.targets {
 			if s.detections[k] != nil {
@@ -176,7 +176,7 @@ func (h *search) checkBaseline() {
 		total += most
 		for from := uint64(0); from < most; from += baselineBatchSeeds {
 			work = append(work, func() error {
-				f, err := runSeeds(binary, h.b.root, h.firstSeed(k)+from, h.firstSeed(k)+min(from+baselineBatchSeeds, most), h.countSeed)
+				f, err := runSeeds(binary, h.builder.root, h.firstSeed(k)+from, h.firstSeed(k)+min(from+baselineBatchSeeds, most), h.countSeed)
 				if err == nil && f != nil {
 					err = fmt.Errorf("with no bug injected, seed %d fails check %d, %s: %s", f.Seed, f.Check, f.Name, f.Text)
 				}

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// errGenerator is about a generator that panicked.
+// errGenerator marks the panic of a generator, so that Generated can distinguish it from other panics.
 var errGenerator = errors.New("smtest: a generator failed")
 
 // Generated calls generate. If a function in Options panics, Generated returns the panic as an error.

@@ -15,22 +15,22 @@ func PanicText(p any) string {
 	if err, ok := p.(error); ok && errors.As(err, &broken) {
 		return broken.Error()
 	}
-	if at := panicPlace(); at != "" {
+	if at := panicLocation(); at != "" {
 		return fmt.Sprintf("%v, at %s", p, at)
 	}
 	return fmt.Sprint(p)
 }
 
-// What the functions of this module begin with, and those that call machines.
+// The prefixes of function names in this module, and in the two packages that call state machines.
 const (
-	library = "github.com/oarlock/oarlock/"
-	suites  = library + "statemachine/smtest."
-	cluster = library + "sim."
+	modulePrefix = "github.com/oarlock/oarlock/"
+	smtestPrefix = modulePrefix + "statemachine/smtest."
+	simPrefix    = modulePrefix + "sim."
 )
 
-// panicPlace is the file and line of the panic that is under way: of the first function that is none of the runtime, of
-// the standard library or of this module, or else of the first one that is not the runtime's.
-func panicPlace() string {
+// panicLocation returns the file and line of the current panic. It prefers the innermost frame outside the runtime, the
+// standard library and this module. If there is none, it uses the innermost frame outside the runtime.
+func panicLocation() string {
 	callers := make([]uintptr, 200)
 	frames := runtime.CallersFrames(callers[:runtime.Callers(1, callers)])
 	place, standard, begun := "", "", false
@@ -41,19 +41,19 @@ func panicPlace() string {
 			begun, place = true, ""
 			standard, _ = strings.CutSuffix(f.File, "runtime/panic.go")
 		case !begun || strings.HasPrefix(f.Function, "runtime."):
-		case strings.HasPrefix(f.Function, suites) || strings.HasPrefix(f.Function, cluster):
+		case strings.HasPrefix(f.Function, smtestPrefix) || strings.HasPrefix(f.Function, simPrefix):
 			if place != "" {
 				return place
 			}
-			place = at(f) // a machine of their own tests
+			place = formatFrame(f) // The state machine belongs to the suite's own tests.
 		case standard != "" && strings.HasPrefix(f.File, standard):
 			if place == "" {
-				place = at(f)
+				place = formatFrame(f)
 			}
-		case !strings.HasPrefix(f.Function, library):
-			return at(f)
+		case !strings.HasPrefix(f.Function, modulePrefix):
+			return formatFrame(f)
 		case place == "" || standard != "" && strings.HasPrefix(place, standard):
-			place = at(f)
+			place = formatFrame(f)
 		}
 		if !more {
 			return place
@@ -61,4 +61,4 @@ func panicPlace() string {
 	}
 }
 
-func at(f runtime.Frame) string { return fmt.Sprintf("%s:%d", f.File, f.Line) }
+func formatFrame(f runtime.Frame) string { return fmt.Sprintf("%s:%d", f.File, f.Line) }

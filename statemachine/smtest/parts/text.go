@@ -8,22 +8,22 @@ import (
 	"unicode/utf8"
 )
 
-// How many bytes of a command, a result or a state a report shows.
+// The maximum number of bytes of a command, result or state that a report shows, as text and in hexadecimal.
 const (
-	textMax = 120
-	hexMax  = 48
+	shownTextBytesMax = 120
+	shownHexBytesMax  = 48
 )
 
 // Printable returns b as a quoted string if all of its characters are printable, or an empty string otherwise.
 func Printable(b []byte) string {
-	if len(b) == 0 || unprintable(b) > 0 || strings.ContainsRune(string(b), utf8.RuneError) {
+	if len(b) == 0 || countUnprintable(b) > 0 || strings.ContainsRune(string(b), utf8.RuneError) {
 		return ""
 	}
 	return strconv.Quote(string(b))
 }
 
-// unprintable is how many of the bytes are of no character that can be printed.
-func unprintable(b []byte) (n int) {
+// countUnprintable returns the number of bytes in b that do not belong to a printable character.
+func countUnprintable(b []byte) (n int) {
 	for len(b) > 0 {
 		r, size := utf8.DecodeRune(b)
 		if r == utf8.RuneError && size == 1 || r != ' ' && !unicode.IsGraphic(r) {
@@ -39,11 +39,11 @@ func Shown(b []byte) string {
 	if len(b) == 0 {
 		return "no bytes"
 	}
-	part := whole(b[:min(len(b), textMax)], len(b) > textMax)
+	part := trimPartialRune(b[:min(len(b), shownTextBytesMax)], len(b) > shownTextBytesMax)
 	text := strconv.Quote(string(part))
 	switch {
-	case unprintable(part)*4 > len(part):
-		part = b[:min(len(b), hexMax)]
+	case countUnprintable(part)*4 > len(part):
+		part = b[:min(len(b), shownHexBytesMax)]
 		text = fmt.Sprintf("% x", part)
 	case strings.ContainsAny(string(part), "\"\\") && strconv.CanBackquote(string(part)):
 		text = "`" + string(part) + "`"
@@ -54,8 +54,8 @@ func Shown(b []byte) string {
 	return text
 }
 
-// whole leaves out a character at the end of b that was cut in two.
-func whole(b []byte, cut bool) []byte {
+// trimPartialRune removes an incomplete UTF-8 sequence from the end of b, if b was truncated.
+func trimPartialRune(b []byte, cut bool) []byte {
 	for i := 1; cut && i < utf8.UTFMax && i < len(b); i++ {
 		if at := len(b) - i; utf8.RuneStart(b[at]) {
 			if !utf8.FullRune(b[at:]) {
