@@ -86,8 +86,8 @@ type BatchApplier interface {
 // Commands and queries may arrive after a timer is due but before Expire is called. Apply and Query
 // should therefore treat anything that is due as already expired.
 type Scheduled interface {
-	// NextDue returns the cluster time of the next timer. ok is false if there is none. The result must depend only on the
-	// state. The server calls it after each batch of commands.
+	// NextDue returns the cluster time of the next timer. ok is false if there is none. The result must depend only on
+	// the state. The server calls it after each batch of commands.
 	NextDue() (nanos int64, ok bool)
 	// Expire fires all timers that are due at the given cluster time. If the next call to NextDue returns that time or
 	// an earlier one, the replica stops with ErrStillDue. For a Durable state machine, Expire is immediately followed

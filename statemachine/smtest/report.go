@@ -41,7 +41,8 @@ type Finding struct {
 	Text string `json:"text"`
 	// Command is the command that triggered the problem, or nil.
 	Command *Command `json:"command,omitempty"`
-	// Hashes are the hashes of two states that should be equal, in hexadecimal. It is empty if the states do not differ.
+	// Hashes are the hashes of two states that should be equal, in hexadecimal. It is empty if the states do not
+	// differ.
 	Hashes []string `json:"hashes,omitempty"`
 	// Script is a short sequence of commands that reproduces the problem.
 	Script []Command `json:"script,omitempty"`

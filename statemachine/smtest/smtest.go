@@ -54,8 +54,8 @@ type Options struct {
 	// must produce the same results. To detect a state machine that reads the clock, run under testing/synctest and
 	// have Pass sleep for a day.
 	Pass func()
-	// Reopen is required for a Durable state machine. It simulates a crash of machine, without calling Close, and returns
-	// a new state machine on the same storage.
+	// Reopen is required for a Durable state machine. It simulates a crash of machine, without calling Close, and
+	// returns a new state machine on the same storage.
 	Reopen func(machine statemachine.StateMachine) (statemachine.StateMachine, error)
 	// SnapshotsUnchecked allows Restore to accept a snapshot that contains a corrupted byte. This is safe because
 	// servers verify snapshot checksums themselves. Restore must still detect a truncated snapshot.
