@@ -71,7 +71,7 @@ func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (bac
 	}
 }
 
-// openBackup has the first server that can begin a backup.
+// openBackup starts a backup on the most suitable server, and tries the other servers if that fails.
 func (c *Client) openBackup(ctx context.Context, o BackupOptions) (*backupDownload, error) {
 	sources, err := c.backupSources(ctx, o.Server)
 	if err != nil {
@@ -209,30 +209,30 @@ func (d *backupDownload) fetchPart() ([]byte, error) {
 	}
 }
 
-// backupSource is a server that may be able to give a backup.
+// backupSource describes a server that was asked whether it can make a backup.
 type backupSource struct {
-	address string
-	server  raft.ServerID
-	cluster raft.ClusterID
-	leads   bool
-	unfit   string // why it cannot; empty: it can, as far as its status says
-	unborn  bool   // its cluster is not bootstrapped yet, which may take only a moment
-	applied uint64
-	members []wire.ClientAddress
-	err     error
+	address       string
+	server        raft.ServerID
+	cluster       raft.ClusterID
+	isLeader      bool
+	unfitReason   string // why the server cannot make a backup; empty if its status shows no problem
+	bootstrapping bool   // the cluster is not bootstrapped yet, which may take only a moment
+	applied       uint64
+	members       []wire.ClientAddress
+	err           error
 }
 
-// backupSources asks all servers that the client knows or learns of, and returns those that can give a backup, the
-// best one first.
+// backupSources asks every server that the client knows or learns of for its status. It returns the servers that can
+// make a backup, most suitable first.
 func (c *Client) backupSources(ctx context.Context, wanted raft.ServerID) ([]backupSource, error) {
-	addresses := slices.Clone(c.o.Servers)
-	for _, address := range c.o.Addresses {
+	addresses := slices.Clone(c.options.Servers)
+	for _, address := range c.options.Addresses {
 		addresses = append(addresses, address)
 	}
 	asked := make(map[string]bool)
 	var found, fit []backupSource
 	for len(addresses) > 0 {
-		round := c.askAll(ctx, addresses, asked)
+		round := c.surveyAddresses(ctx, addresses, asked)
 		found, addresses = append(found, round...), nil
 		for _, s := range round {
 			for _, m := range s.members {
@@ -243,7 +243,7 @@ func (c *Client) backupSources(ctx context.Context, wanted raft.ServerID) ([]bac
 	}
 	for _, s := range found {
 		known := slices.ContainsFunc(fit, func(o backupSource) bool { return o.server == s.server })
-		if s.err == nil && s.unfit == "" && !known && (wanted == 0 || s.server == wanted) {
+		if s.err == nil && s.unfitReason == "" && !known && (wanted == 0 || s.server == wanted) {
 			fit = append(fit, s)
 		}
 	}
@@ -251,21 +251,22 @@ func (c *Client) backupSources(ctx context.Context, wanted raft.ServerID) ([]bac
 		return cmp.Or(cmp.Compare(a.rank(), b.rank()), cmp.Compare(b.applied, a.applied))
 	})
 	if len(fit) == 0 {
-		return nil, noSource(found, wanted)
+		return nil, noSourceError(found, wanted)
 	}
-	return fit, oneCluster(fit)
+	return fit, checkSameCluster(fit)
 }
 
-// rank puts the leader behind its followers, which have less to do.
+// rank sorts the leader after the followers, because followers are less busy.
 func (s backupSource) rank() int {
-	if s.leads {
+	if s.isLeader {
 		return 1
 	}
 	return 0
 }
 
-// oneCluster refuses to choose between clusters.
-func oneCluster(fit []backupSource) error {
+// checkSameCluster fails if the servers belong to different clusters, because the client cannot tell which one is
+// meant.
+func checkSameCluster(fit []backupSource) error {
 	for _, s := range fit {
 		if s.cluster != fit[0].cluster {
 			return fmt.Errorf("client: %s belongs to cluster %s, but %s belongs to cluster %s: all addresses must belong to the same cluster",
@@ -275,17 +276,17 @@ func oneCluster(fit []backupSource) error {
 	return nil
 }
 
-// noSource says of every server why it gives no backup.
-func noSource(found []backupSource, wanted raft.ServerID) error {
+// noSourceError returns an error that explains, for each server, why it cannot make a backup.
+func noSourceError(found []backupSource, wanted raft.ServerID) error {
 	why := make([]error, 0, len(found))
 	for _, s := range found {
 		switch {
 		case s.err != nil:
 			why = append(why, fmt.Errorf("%s: %w", s.address, s.err))
-		case s.unborn:
-			why = append(why, fmt.Errorf("%w: server %d at %s %s", ErrNoLeader, s.server, s.address, s.unfit))
-		case s.unfit != "":
-			why = append(why, fmt.Errorf("server %d at %s %s", s.server, s.address, s.unfit))
+		case s.bootstrapping:
+			why = append(why, fmt.Errorf("%w: server %d at %s %s", ErrNoLeader, s.server, s.address, s.unfitReason))
+		case s.unfitReason != "":
+			why = append(why, fmt.Errorf("server %d at %s %s", s.server, s.address, s.unfitReason))
 		}
 	}
 	if wanted != 0 {
@@ -294,8 +295,8 @@ func noSource(found []backupSource, wanted raft.ServerID) error {
 	return fmt.Errorf("client: no server can make a backup: %w", errors.Join(why...))
 }
 
-// askAll asks the addresses that were not asked yet, all at once.
-func (c *Client) askAll(ctx context.Context, addresses []string, asked map[string]bool) []backupSource {
+// surveyAddresses concurrently requests the status from each address that is not in asked, and adds it to asked.
+func (c *Client) surveyAddresses(ctx context.Context, addresses []string, asked map[string]bool) []backupSource {
 	var all []backupSource
 	for _, address := range addresses {
 		if !asked[address] {
@@ -305,13 +306,13 @@ func (c *Client) askAll(ctx context.Context, addresses []string, asked map[strin
 	}
 	var running sync.WaitGroup
 	for i := range all {
-		running.Go(func() { all[i].err = c.askSource(ctx, &all[i]) })
+		running.Go(func() { all[i].err = c.surveyServer(ctx, &all[i]) })
 	}
 	running.Wait()
 	return all
 }
 
-func (c *Client) askSource(ctx context.Context, s *backupSource) error {
+func (c *Client) surveyServer(ctx context.Context, s *backupSource) error {
 	ctx, cancel := context.WithTimeout(ctx, c.dialTimeout())
 	defer cancel()
 	server := stream{client: c, address: s.address}
@@ -323,18 +324,18 @@ func (c *Client) askSource(ctx context.Context, s *backupSource) error {
 		return err
 	}
 	for _, g := range status.Groups {
-		s.leads, s.applied = raft.ServerID(g.Leader) == s.server, g.Applied
+		s.isLeader, s.applied = raft.ServerID(g.Leader) == s.server, g.Applied
 		switch {
 		case g.Fenced != "":
-			s.unfit = "has stopped: " + g.Fenced
+			s.unfitReason = "has stopped: " + g.Fenced
 		case !g.Born:
-			s.unfit, s.unborn = "is waiting for the other initial members", true
+			s.unfitReason, s.bootstrapping = "is waiting for the other initial members", true
 		case g.Removed:
-			s.unfit = "was removed from the cluster"
+			s.unfitReason = "was removed from the cluster"
 		case g.LostData:
-			s.unfit = "has lost data that it had acknowledged"
+			s.unfitReason = "has lost data that it had acknowledged"
 		case g.NoSnapshot != "":
-			s.unfit = "has no state yet: " + g.NoSnapshot
+			s.unfitReason = "has no state yet: " + g.NoSnapshot
 		}
 	}
 	return nil
@@ -356,7 +357,7 @@ func (c *Client) findLeader(ctx context.Context) (address string, err error) {
 		return "", err
 	}
 	for _, s := range servers {
-		if s.leads {
+		if s.isLeader {
 			return s.address, nil
 		}
 	}

@@ -20,23 +20,23 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// source is a server that gives backups, in parts of 100 bytes.
-type source struct {
-	id      uint64
-	leader  uint64
-	content []byte
-	old     bool  // it knows no backups
-	refuses error // and why
-	cuts    int   // so many times the connection is lost in the place of an answer
-	unborn  int   // so many times it reports that its cluster is not bootstrapped
-	forgets bool  // it was restarted after the first part
-	ends    bool  // it ends after the first part
+// fakeBackupServer serves a backup in parts of 100 bytes.
+type fakeBackupServer struct {
+	id                     uint64
+	leader                 uint64
+	content                []byte
+	lacksBackups           bool  // the server's version has no backup methods
+	openError              error // the error with which backup_open fails
+	connectionLosses       int   // how often the server closes the connection instead of responding
+	bootstrapReports       int   // how often the status reports that the cluster is not bootstrapped
+	restartsAfterFirstPart bool
+	stopsAfterFirstPart    bool
 
-	mu     sync.Mutex
-	served int // parts
+	mu          sync.Mutex
+	partsServed int
 }
 
-func (s *source) answer(r wire.ClientRequest) ([]byte, error) {
+func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	value := func(v any) []byte {
@@ -50,34 +50,34 @@ func (s *source) answer(r wire.ClientRequest) ([]byte, error) {
 	case wire.MethodHello:
 		return value(wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: s.id}), nil
 	case wire.MethodStatus:
-		group := wire.ClientGroup{Group: 1, Leader: s.leader, Born: s.unborn <= 0, Applied: s.id}
-		s.unborn--
+		group := wire.ClientGroup{Group: 1, Leader: s.leader, Born: s.bootstrapReports <= 0, Applied: s.id}
+		s.bootstrapReports--
 		return value(wire.ClientStatus{Server: s.id, Groups: []wire.ClientGroup{group}}), nil
 	case wire.MethodBackupOpen:
-		if s.old {
+		if s.lacksBackups {
 			return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", ErrMalformed, "backup_open")), nil
 		}
-		if s.refuses != nil {
-			return wire.AppendClientError(nil, r.ID, s.refuses), nil
+		if s.openError != nil {
+			return wire.AppendClientError(nil, r.ID, s.openError), nil
 		}
 		return value(wire.ClientBackup{Backup: 9}), nil
 	}
-	s.served++
-	if s.forgets && s.served > 1 {
+	s.partsServed++
+	if s.restartsAfterFirstPart && s.partsServed > 1 {
 		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: backup 9 is not open here", ErrBackup)), nil
 	}
-	if s.ends && s.served > 1 {
+	if s.stopsAfterFirstPart && s.partsServed > 1 {
 		return nil, io.EOF
 	}
-	if s.served%2 == 0 && s.cuts > 0 {
-		s.cuts--
+	if s.partsServed%2 == 0 && s.connectionLosses > 0 {
+		s.connectionLosses--
 		return nil, io.ErrUnexpectedEOF
 	}
 	rest := s.content[min(int(r.Offset), len(s.content)):]
 	return wire.AppendClientBytes(nil, r.ID, rest[:min(100, len(rest))]), nil
 }
 
-func (s *source) serve(conn net.Conn) {
+func (s *fakeBackupServer) serve(conn net.Conn) {
 	defer conn.Close() //nolint:errcheck // it is a pipe
 	r := wire.NewClientReader(conn, 1<<20, false)
 	for {
@@ -105,8 +105,8 @@ func (s *source) serve(conn net.Conn) {
 	}
 }
 
-// backupClient reaches the sources by the names a, b and so on.
-func backupClient(t *testing.T, sources ...*source) *Client {
+// backupClient returns a client that reaches the servers at the addresses "a", "b" and so on.
+func backupClient(t *testing.T, sources ...*fakeBackupServer) *Client {
 	o := Options{Cluster: raft.ClusterID(bytes.Repeat([]byte{7}, 16))}
 	for k := range sources {
 		o.Servers = append(o.Servers, string(rune('a'+k)))
@@ -140,7 +140,7 @@ func exampleBackup(t *testing.T) []byte {
 
 func TestBackupContinuesAfterLostConnections(t *testing.T) {
 	content := exampleBackup(t)
-	s := &source{id: 2, leader: 1, content: content, cuts: 3}
+	s := &fakeBackupServer{id: 2, leader: 1, content: content, connectionLosses: 3}
 	var got bytes.Buffer
 	var done int64
 	info, err := backupClient(t, s).Backup(t.Context(), &got, BackupOptions{
@@ -154,23 +154,23 @@ func TestBackupContinuesAfterLostConnections(t *testing.T) {
 	require.Equal(t, content, got.Bytes())
 	require.Equal(t, int64(len(content)), info.Bytes)
 	require.Equal(t, int64(len(content)), done)
-	require.Zero(t, s.cuts)
+	require.Zero(t, s.connectionLosses)
 }
 
-func TestBackupComesFromAFollowerThatKnowsHow(t *testing.T) {
+func TestBackupPrefersAFollowerThatCanMakeOne(t *testing.T) {
 	content := exampleBackup(t)
-	leader := &source{id: 1, leader: 1, content: content}
-	follower := &source{id: 2, leader: 1, content: content}
-	old := &source{id: 3, leader: 1, old: true}
-	full := &source{id: 4, leader: 1, refuses: fmt.Errorf("%w: no room for a snapshot", ErrBackup)}
+	leader := &fakeBackupServer{id: 1, leader: 1, content: content}
+	follower := &fakeBackupServer{id: 2, leader: 1, content: content}
+	old := &fakeBackupServer{id: 3, leader: 1, lacksBackups: true}
+	full := &fakeBackupServer{id: 4, leader: 1, openError: fmt.Errorf("%w: no room for a snapshot", ErrBackup)}
 	c := backupClient(t, leader, old, full, follower)
 	_, err := c.Backup(t.Context(), io.Discard, BackupOptions{})
 	require.NoError(t, err)
-	require.Positive(t, follower.served)
-	require.Zero(t, leader.served)
+	require.Positive(t, follower.partsServed)
+	require.Zero(t, leader.partsServed)
 	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 1})
 	require.NoError(t, err)
-	require.Positive(t, leader.served)
+	require.Positive(t, leader.partsServed)
 	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 3})
 	require.ErrorContains(t, err, "server 3 at b: the server's version does not support backups; update it")
 	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 4})
@@ -186,27 +186,27 @@ type fullWriter struct{}
 
 func (fullWriter) Write([]byte) (int, error) { return 0, errFull }
 
-func TestBackupEndsWithItsWriterItsServerAndItsContext(t *testing.T) {
+func TestBackupFailsOnWriteErrorServerErrorOrCancellation(t *testing.T) {
 	content := exampleBackup(t)
-	_, err := backupClient(t, &source{id: 2, content: content}).Backup(t.Context(), fullWriter{}, BackupOptions{})
+	_, err := backupClient(t, &fakeBackupServer{id: 2, content: content}).Backup(t.Context(), fullWriter{}, BackupOptions{})
 	require.ErrorIs(t, err, errFull)
-	_, err = backupClient(t, &source{id: 2, content: content, forgets: true}).Backup(t.Context(), io.Discard, BackupOptions{})
+	_, err = backupClient(t, &fakeBackupServer{id: 2, content: content, restartsAfterFirstPart: true}).Backup(t.Context(), io.Discard, BackupOptions{})
 	require.ErrorIs(t, err, ErrBackup)
 	damaged := bytes.Clone(content)
 	damaged[len(damaged)/2] ^= 1
-	_, err = backupClient(t, &source{id: 2, content: damaged}).Backup(t.Context(), io.Discard, BackupOptions{})
+	_, err = backupClient(t, &fakeBackupServer{id: 2, content: damaged}).Backup(t.Context(), io.Discard, BackupOptions{})
 	require.ErrorIs(t, err, backup.ErrDamaged)
 	ctx, cancel := context.WithCancelCause(t.Context())
-	from := &source{id: 2, content: content}
+	from := &fakeBackupServer{id: 2, content: content}
 	_, err = backupClient(t, from).Backup(ctx, io.Discard, BackupOptions{Progress: func(int64, int64) { cancel(errFull) }})
 	require.ErrorIs(t, err, errFull)
-	require.Equal(t, 1, from.served, "no part is requested after the cancellation")
+	require.Equal(t, 1, from.partsServed, "no part is requested after the cancellation")
 }
 
-func TestBackupSaysThatTheConnectionWasLost(t *testing.T) {
+func TestBackupReportsALostConnection(t *testing.T) {
 	content := exampleBackup(t)
 	synctest.Test(t, func(t *testing.T) {
-		c := backupClient(t, &source{id: 2, content: content, ends: true})
+		c := backupClient(t, &fakeBackupServer{id: 2, content: content, stopsAfterFirstPart: true})
 		_, err := c.Backup(t.Context(), io.Discard, BackupOptions{})
 		require.ErrorContains(t, err, "the connection was lost after 100 bytes")
 		require.NotErrorIs(t, err, backup.ErrCut)
@@ -216,7 +216,7 @@ func TestBackupSaysThatTheConnectionWasLost(t *testing.T) {
 func TestBackupIsNotReadFasterThanItsLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		content := exampleBackup(t)
-		c := backupClient(t, &source{id: 2, leader: 1, content: content})
+		c := backupClient(t, &fakeBackupServer{id: 2, leader: 1, content: content})
 		var got bytes.Buffer
 		began := time.Now()
 		_, err := c.Backup(t.Context(), &got, BackupOptions{BytesPerSecondMax: 100_000})
@@ -238,7 +238,7 @@ func TestBackupIsNotReadFasterThanItsLimit(t *testing.T) {
 
 func TestBackupWaitsForAClusterThatIsBeingBootstrapped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &source{id: 1, leader: 1, content: exampleBackup(t), unborn: 3}
+		s := &fakeBackupServer{id: 1, leader: 1, content: exampleBackup(t), bootstrapReports: 3}
 		_, err := backupClient(t, s).Backup(t.Context(), io.Discard, BackupOptions{})
 		require.NoError(t, err)
 	})

@@ -87,7 +87,7 @@ type Options struct {
 	Seed uint64
 }
 
-func (o Options) core() coreOptions {
+func (o Options) toCoreOptions() coreOptions {
 	return coreOptions{
 		Group: o.Group, Cluster: o.Cluster, Addresses: o.Servers, ByID: o.Addresses, ReadFrom: o.ReadFrom, Sessionless: o.Sessionless, OutstandingMax: o.OutstandingMax,
 		OutstandingBytesMax: o.OutstandingBytesMax, DialTimeout: o.DialTimeout, SilenceMax: o.SilenceMax,
@@ -106,10 +106,11 @@ func (o Options) Validate() error {
 			return err
 		}
 	}
-	return o.core().Validate()
+	return o.toCoreOptions().Validate()
 }
 
-// checkAddresses finds what TCP cannot dial. What a Dial of the caller's takes is for that to say.
+// checkAddresses rejects addresses that are not valid for TCP. It does not apply to a custom Dial function, which may
+// accept any form of address.
 func (o Options) checkAddresses() error {
 	for _, address := range o.Servers {
 		if _, err := transport.HostOf(address); err != nil {
@@ -127,22 +128,22 @@ func (o Options) checkAddresses() error {
 // Client sends commands and queries to one Raft group. It is safe for concurrent use. Concurrent proposals may be
 // executed in any order, but if proposal A returns before proposal B is made, B is executed after A.
 type Client struct {
-	o     Options
-	start time.Time
+	options Options
+	start   time.Time
 
-	mu     sync.Mutex
-	core   *core
-	conns  map[connID]*conn
-	timer  *time.Timer
-	armed  time.Duration // when timer fires; Never while it does not
-	closed bool
-	fenced error // why the client ended by itself
-	ended  []ended
+	mu          sync.Mutex
+	core        *core
+	conns       map[connID]*conn
+	timer       *time.Timer
+	timerAt     time.Duration // when the timer fires, or never if it is stopped
+	closed      bool
+	panicErr    error // the panic that stopped the client, if any
+	completions []pendingCompletion
 
-	submitted atomic.Int64 // bytes of calls begun by Submit that have not ended
+	submittedBytes atomic.Int64 // memory used by pending Submit calls
 
-	waiters sync.Pool
-	running sync.WaitGroup
+	waiters    sync.Pool
+	goroutines sync.WaitGroup
 }
 
 // New returns a client. It connects on the first call, and opens a session on the first Propose.
@@ -164,12 +165,12 @@ func New(o Options) (*Client, error) {
 		}
 		o.Seed = binary.BigEndian.Uint64(b[:])
 	}
-	core, err := newCore(o.core())
+	core, err := newCore(o.toCoreOptions())
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{o: o, start: time.Now(), core: core, conns: make(map[connID]*conn), armed: never}
-	c.waiters.New = func() any { return &waiter{ended: make(chan struct{}, 1)} }
+	c := &Client{options: o, start: time.Now(), core: core, conns: make(map[connID]*conn), timerAt: never}
+	c.waiters.New = func() any { return &waiter{done: make(chan struct{}, 1)} }
 	c.timer = time.AfterFunc(time.Hour, c.tick)
 	c.timer.Stop()
 	return c, nil
@@ -215,9 +216,10 @@ func (c *Client) Barrier(ctx context.Context) error {
 	return err
 }
 
-// waiter is where a caller waits for its one answer. It is reused: whoever started a call always waits for its end.
+// waiter passes the outcome of a call to the goroutine that is blocked on it. Waiters can be pooled because that
+// goroutine always waits for the outcome, even after it cancels the call.
 type waiter struct {
-	ended  chan struct{} // one slot
+	done   chan struct{} // has capacity 1
 	result []byte
 	err    error
 }
@@ -227,20 +229,20 @@ func (c *Client) call(ctx context.Context, op Op, body []byte, consistency ...Co
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
 	}
 	w := c.waiters.Get().(*waiter)
-	h, err := c.begin(op, body, w, consistency)
+	h, err := c.startCall(op, body, w, consistency)
 	if err != nil {
-		return nil, err // w may be known to the core, so it is not used again
+		return nil, err // the core may still refer to w, so w does not return to the pool
 	}
 	if done := ctx.Done(); done == nil {
-		<-w.ended
+		<-w.done
 	} else {
 		select {
-		case <-w.ended:
+		case <-w.done:
 		case <-done:
 			if err := c.cancel(h, context.Cause(ctx)); err != nil {
 				return nil, err
 			}
-			<-w.ended
+			<-w.done
 		}
 	}
 	result, err = w.result, w.err
@@ -249,66 +251,67 @@ func (c *Client) call(ctx context.Context, op Op, body []byte, consistency ...Co
 	return result, err
 }
 
-func (c *Client) begin(op Op, body []byte, w *waiter, consistency []Consistency) (h Handle, err error) {
-	err = c.guarded(func() {
+func (c *Client) startCall(op Op, body []byte, w *waiter, consistency []Consistency) (h Handle, err error) {
+	err = c.runEvent(func() {
 		h = c.core.Start(c.now(), op, body, w, consistency...)
 	})
 	return h, err
 }
 
 func (c *Client) cancel(h Handle, cause error) error {
-	return c.guarded(func() { c.core.Cancel(c.now(), h, cause) })
+	return c.runEvent(func() { c.core.Cancel(c.now(), h, cause) })
 }
 
-// guarded gives the core an event and carries out what it asks for. A panic is a fault of this package; it must not end
-// the caller's process, and a core that had one is not used again: everything ends as it does by Close.
-func (c *Client) guarded(event func()) (err error) {
+// runEvent reports an event to the core and performs the resulting actions. A panic here is a bug in this package and
+// must not end the application's process. The core cannot be trusted after a panic, so the client then shuts down as in
+// Close.
+func (c *Client) runEvent(event func()) (err error) {
 	c.mu.Lock()
 	defer func() {
-		all := c.ended
-		c.ended = nil
+		all := c.completions
+		c.completions = nil
 		c.mu.Unlock()
-		tell(all)
+		runCompletions(all)
 	}()
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("%w: client: panic: %v", ErrUnknown, r)
-			c.fence(err)
+			c.stopAfterPanic(err)
 		}
 	}()
 	event()
-	c.act()
+	c.performActions()
 	return nil
 }
 
-// fence ends the client after a panic. The caller holds mu.
-func (c *Client) fence(why error) {
+// stopAfterPanic closes all connections and fails all pending calls. The caller holds mu.
+func (c *Client) stopAfterPanic(why error) {
 	c.closed = true
 	for _, k := range c.conns {
 		k.cancel()
 	}
 	defer func() {
 		if r := recover(); r != nil {
-			c.fenced = fmt.Errorf("%w; a panic followed: %v", why, r)
+			c.panicErr = fmt.Errorf("%w; a panic followed: %v", why, r)
 		}
 	}()
-	c.fenced = why
+	c.panicErr = why
 	c.core.Close(c.now())
-	c.act()
+	c.performActions()
 }
 
 func (c *Client) now() time.Duration { return time.Since(c.start) }
 
 func (c *Client) tick() {
-	// A panic has fenced the client, and its reason is what Close returns.
-	_ = c.guarded(func() {
-		c.armed = never
+	// The error can be ignored here: it reports a panic, which Close also returns.
+	_ = c.runEvent(func() {
+		c.timerAt = never
 		c.core.Tick(c.now())
 	})
 }
 
-// act carries out what the core asks for. The caller holds mu.
-func (c *Client) act() {
+// performActions performs the actions that the core has requested. The caller holds mu.
+func (c *Client) performActions() {
 	a := c.core.Actions()
 	for _, id := range a.Hangups {
 		c.hangUp(id)
@@ -318,7 +321,7 @@ func (c *Client) act() {
 	}
 	for _, id := range a.Writable {
 		if conn := c.conns[id]; conn != nil {
-			conn.wake()
+			conn.wakeWriter()
 		}
 	}
 	for _, d := range a.Dones {
@@ -329,14 +332,15 @@ func (c *Client) act() {
 		switch tag := d.Tag.(type) {
 		case *waiter:
 			tag.result, tag.err = result, d.Err
-			tag.ended <- struct{}{} // has room: a call ends once
+			tag.done <- struct{}{} // this cannot block, because each call completes only once
 		case Completion:
-			c.ended = append(c.ended, ended{done: tag, result: result, err: d.Err})
+			c.completions = append(c.completions, pendingCompletion{done: tag, result: result, err: d.Err})
 		}
 	}
-	// A timer that is set too early costs one idle tick; setting it anew for every call would cost more.
-	if d := c.core.Deadline(); d < c.armed && !c.closed {
-		c.armed = d
+	// The timer is only ever moved to an earlier time. A timer that fires too early costs one idle tick, which is
+	// cheaper than resetting the timer for every call.
+	if d := c.core.Deadline(); d < c.timerAt && !c.closed {
+		c.timerAt = d
 		c.timer.Reset(d - c.now())
 	}
 }
@@ -345,23 +349,23 @@ func (c *Client) act() {
 // ErrClosed otherwise. If a connection does not shut down within CloseTimeout, Close returns an error that matches
 // ErrStuck. Calling Close again only waits for any remaining connections.
 func (c *Client) Close() error {
-	err := c.guarded(func() {
+	err := c.runEvent(func() {
 		if c.closed {
 			return
 		}
 		c.closed = true
 		c.core.Close(c.now())
 		for _, k := range c.conns {
-			k.finish()
+			k.flushAndClose()
 		}
 	})
 	c.timer.Stop()
 	ended := make(chan struct{})
 	go func() {
-		c.running.Wait()
+		c.goroutines.Wait()
 		close(ended)
 	}()
-	timer := time.NewTimer(c.o.CloseTimeout)
+	timer := time.NewTimer(c.options.CloseTimeout)
 	defer timer.Stop()
 	select {
 	case <-ended:
@@ -370,5 +374,5 @@ func (c *Client) Close() error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return errors.Join(err, c.fenced)
+	return errors.Join(err, c.panicErr)
 }

@@ -18,7 +18,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func open(t *testing.T, o client.Options) *client.Client {
+func openClient(t *testing.T, o client.Options) *client.Client {
 	t.Helper()
 	c, err := client.New(o)
 	require.NoError(t, err)
@@ -26,15 +26,15 @@ func open(t *testing.T, o client.Options) *client.Client {
 	return c
 }
 
-// inMemory runs a story with a fake cluster in virtual time; the bubble ends only when every goroutine has.
-func inMemory(t *testing.T, story func(t *testing.T, f *fakeCluster)) {
+// withFakeCluster runs a test against a fake cluster in virtual time. It returns once all goroutines have exited.
+func withFakeCluster(t *testing.T, story func(t *testing.T, f *fakeCluster)) {
 	synctest.Test(t, func(t *testing.T) { story(t, newFakeCluster()) })
 }
 
 func TestCallsReachTheLeaderThroughAnyServer(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
 		f.leader = "s3"
-		c := open(t, client.Options{Servers: []string{"down", "s2"}, Dial: f.Dial})
+		c := openClient(t, client.Options{Servers: []string{"down", "s2"}, Dial: f.Dial})
 		result, err := c.Propose(t.Context(), []byte("a"))
 		require.NoError(t, err)
 		require.Equal(t, "done a", string(result))
@@ -49,9 +49,9 @@ func TestCallsReachTheLeaderThroughAnyServer(t *testing.T) {
 }
 
 func TestManyGoroutinesShareOneConnectionWhileTheLeaderMoves(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"s1", "s2", "s3"}, Dial: f.Dial})
-		f.lose = 5
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"s1", "s2", "s3"}, Dial: f.Dial})
+		f.responsesToLose = 5
 		var callers sync.WaitGroup
 		for g := range 600 {
 			callers.Go(func() {
@@ -62,8 +62,8 @@ func TestManyGoroutinesShareOneConnectionWhileTheLeaderMoves(t *testing.T) {
 						t.Errorf("%s: %q, %v", command, result, err)
 					}
 					if g%200 == 0 {
-						f.move(fmt.Sprintf("s%d", 1+(g/200+i)%3))
-						f.cut("s1")
+						f.moveLeader(fmt.Sprintf("s%d", 1+(g/200+i)%3))
+						f.breakConnections("s1")
 					}
 				}
 			})
@@ -77,13 +77,13 @@ func TestManyGoroutinesShareOneConnectionWhileTheLeaderMoves(t *testing.T) {
 	})
 }
 
-func TestWritesOfManyCallersLeaveTogether(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
+func TestConcurrentRequestsAreBatchedIntoFewWrites(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
 		_, err := c.Propose(t.Context(), []byte("first"))
 		require.NoError(t, err)
 		gate := make(chan struct{})
-		f.gate = gate // while the server is busy, what the callers write has to pile up
+		f.gate = gate // the server stalls, so the callers' requests accumulate
 		var callers sync.WaitGroup
 		for i := range 200 {
 			callers.Go(func() {
@@ -93,18 +93,18 @@ func TestWritesOfManyCallersLeaveTogether(t *testing.T) {
 			})
 		}
 		synctest.Wait()
-		before, frames := f.requests, f.frames
+		before, frames := f.requests, f.reads
 		close(gate)
 		callers.Wait()
 		synctest.Wait()
 		require.Equal(t, 200, f.requests-before)
-		require.Less(t, f.frames-frames, 20)
+		require.Less(t, f.reads-frames, 20)
 	})
 }
 
-func TestContextThatEndsBeforeAnythingWasSentIsARefusal(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"down"}, Dial: f.Dial})
+func TestTimeoutBeforeSendingReturnsErrNotSent(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"down"}, Dial: f.Dial})
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		_, err := c.Propose(ctx, []byte("a"))
@@ -117,9 +117,9 @@ func TestContextThatEndsBeforeAnythingWasSentIsARefusal(t *testing.T) {
 	})
 }
 
-func TestContextThatEndsAfterSendingLeavesTheOutcomeUnknown(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
+func TestTimeoutAfterSendingReturnsErrUnknown(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
 		_, err := c.Propose(t.Context(), []byte("a"))
 		require.NoError(t, err)
 		f.mu.Lock()
@@ -133,9 +133,9 @@ func TestContextThatEndsAfterSendingLeavesTheOutcomeUnknown(t *testing.T) {
 	})
 }
 
-// A server that accepts everything and answers nothing is as good as dead.
-func TestHungServerIsLeftForAnother(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
+// The hung server accepts connections and requests but never responds.
+func TestClientSwitchesAwayFromAHungServer(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
 		hung := newFakeCluster()
 		hung.hung = true
 		dial := func(ctx context.Context, address string) (net.Conn, error) {
@@ -144,7 +144,7 @@ func TestHungServerIsLeftForAnother(t *testing.T) {
 			}
 			return f.Dial(ctx, address)
 		}
-		c := open(t, client.Options{Servers: []string{"s2", "s1"}, Dial: dial})
+		c := openClient(t, client.Options{Servers: []string{"s2", "s1"}, Dial: dial})
 		for i := range 5 {
 			begin := time.Now()
 			_, err := c.Propose(t.Context(), []byte(fmt.Sprint(i)))
@@ -154,9 +154,9 @@ func TestHungServerIsLeftForAnother(t *testing.T) {
 	})
 }
 
-func TestCloseAnswersEveryCall(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
+func TestCloseFailsEveryPendingCall(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
 		_, err := c.Propose(t.Context(), []byte("first"))
 		require.NoError(t, err)
 		f.mu.Lock()
@@ -187,8 +187,8 @@ func TestCloseAnswersEveryCall(t *testing.T) {
 }
 
 func TestCloseEndsTheSession(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
 		_, err := c.Propose(t.Context(), []byte("a"))
 		require.NoError(t, err)
 		require.Len(t, f.sessions, 1)
@@ -199,7 +199,7 @@ func TestCloseEndsTheSession(t *testing.T) {
 }
 
 func TestDialThatPanicsIsAFailedAttempt(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
 		tries := 0
 		dial := func(ctx context.Context, address string) (net.Conn, error) {
 			switch tries++; tries {
@@ -210,7 +210,7 @@ func TestDialThatPanicsIsAFailedAttempt(t *testing.T) {
 			}
 			return f.Dial(ctx, address)
 		}
-		c := open(t, client.Options{Servers: []string{"s1"}, Dial: dial})
+		c := openClient(t, client.Options{Servers: []string{"s1"}, Dial: dial})
 		_, err := c.Propose(t.Context(), []byte("a"))
 		require.NoError(t, err)
 		require.Equal(t, 3, tries)
@@ -218,9 +218,9 @@ func TestDialThatPanicsIsAFailedAttempt(t *testing.T) {
 }
 
 func TestSessionlessProposalIsNeverSentTwice(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial, Sessionless: true})
-		f.lose = 1
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial, Sessionless: true})
+		f.responsesToLose = 1
 		_, err := c.Propose(t.Context(), []byte("a"))
 		require.ErrorIs(t, err, client.ErrUnknown)
 		require.Equal(t, 1, f.count("a"))
@@ -235,14 +235,14 @@ func TestOverLoopbackEveryCommandIsAppliedOnce(t *testing.T) {
 	one, two := f.listen(t, "s1"), f.listen(t, "s2")
 	f.leader = "s2"
 	dial := func(ctx context.Context, address string) (net.Conn, error) {
-		if address == "s2" { // what the redirect names
+		if address == "s2" { // redirects use this name as the address
 			address = two
 		}
 		return new(net.Dialer).DialContext(ctx, "tcp", address)
 	}
 	c, err := client.New(client.Options{Servers: []string{one}, Dial: dial})
 	require.NoError(t, err)
-	f.lose = 3
+	f.responsesToLose = 3
 	var callers sync.WaitGroup
 	for g := range 50 {
 		callers.Go(func() {
@@ -263,7 +263,7 @@ func TestOverLoopbackEveryCommandIsAppliedOnce(t *testing.T) {
 	}
 }
 
-func TestOptionsNameWhatCannotWork(t *testing.T) {
+func TestInvalidOptionsAreRejected(t *testing.T) {
 	for _, o := range []client.Options{
 		{},
 		{Servers: []string{""}},

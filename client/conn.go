@@ -11,34 +11,36 @@ import (
 )
 
 const (
-	// writeBytesMax is the longest piece that is given to a connection at once, so that progress shows on a slow one.
+	// writeBytesMax limits the size of one write. Each completed write counts as activity, so a slow connection is not
+	// mistaken for a dead one.
 	writeBytesMax = 256 << 10
 	// spareBytesMax is the largest write buffer that is kept for the next batch.
 	spareBytesMax = 1 << 20
 )
 
-var errFinished = errors.New("the client closed the connection")
+var errClientClosed = errors.New("the client closed the connection")
 
-// conn is a connection, or the attempt at one: a goroutine that dials and then reads, and one that writes.
+// conn is the socket behind one of the core's links. One goroutine dials and then reads, and a second one writes.
 type conn struct {
-	c      *Client
-	id     connID
-	ctx    context.Context // ends when the connection, or the attempt, is given up
-	cancel context.CancelFunc
-	wakeup chan struct{} // one slot: there may be something to write
-	last   chan struct{} // closed when the client closes: write what is left, then end
-	made   bool          // guarded by Client.mu
+	client    *Client
+	id        connID
+	ctx       context.Context // cancelled to close the connection or abort the dial
+	cancel    context.CancelFunc
+	wakeup    chan struct{} // signals the writer that there may be output; has capacity 1
+	closing   chan struct{} // closed by Client.Close; the writer then flushes its output and exits
+	connected bool          // the dial has succeeded; guarded by Client.mu
 }
 
-// dial starts a connection's goroutine. The core bounds the attempt in time, by giving it up. The caller holds mu.
+// dial starts the goroutine of a new connection. The dial has no timeout of its own, because the core aborts it when
+// DialTimeout expires. The caller holds mu.
 func (c *Client) dial(d dial) {
 	ctx, cancel := context.WithCancel(context.Background())
-	k := &conn{c: c, id: d.Conn, ctx: ctx, cancel: cancel, wakeup: make(chan struct{}, 1), last: make(chan struct{})}
+	k := &conn{client: c, id: d.Conn, ctx: ctx, cancel: cancel, wakeup: make(chan struct{}, 1), closing: make(chan struct{})}
 	c.conns[d.Conn] = k
-	c.running.Go(func() { k.run(d.Address) })
+	c.goroutines.Go(func() { k.run(d.Address) })
 }
 
-// hangUp gives a connection up. The caller holds mu.
+// hangUp closes a connection or aborts its dial. The caller holds mu.
 func (c *Client) hangUp(id connID) {
 	if k := c.conns[id]; k != nil {
 		delete(c.conns, id)
@@ -46,81 +48,81 @@ func (c *Client) hangUp(id connID) {
 	}
 }
 
-func (k *conn) wake() {
+func (k *conn) wakeWriter() {
 	select {
 	case k.wakeup <- struct{}{}:
-	default: // it has been told and has not looked yet
+	default: // a wake-up is already pending
 	}
 }
 
-// finish lets the connection write what the core has left, for half of the time that Close has, and end. The caller
-// holds mu.
-func (k *conn) finish() {
-	close(k.last)
-	if !k.made {
+// flushAndClose gives the writer half of CloseTimeout to send its remaining output, and then closes the connection. The
+// caller holds mu.
+func (k *conn) flushAndClose() {
+	close(k.closing)
+	if !k.connected {
 		k.cancel()
 		return
 	}
-	time.AfterFunc(k.c.o.CloseTimeout/2, k.cancel)
+	time.AfterFunc(k.client.options.CloseTimeout/2, k.cancel)
 }
 
-// run makes the connection, reads it to its end, and says so.
+// run dials, reads until the connection ends, and reports the end to the core.
 func (k *conn) run(address string) {
 	defer k.cancel()
 	why := k.connectAndRead(address)
-	err := k.c.guarded(func() {
-		delete(k.c.conns, k.id)
-		k.c.core.Disconnected(k.c.now(), k.id, why)
+	err := k.client.runEvent(func() {
+		delete(k.client.conns, k.id)
+		k.client.core.Disconnected(k.client.now(), k.id, why)
 	})
-	_ = err // a panic has fenced the client, and its reason is what Close returns
+	_ = err // the error reports a panic, which Close also returns
 }
 
 func (k *conn) connectAndRead(address string) (err error) {
-	defer recovered(&err)
-	socket, err := k.c.o.Dial(k.ctx, address)
+	defer recoverAsError(&err)
+	socket, err := k.client.options.Dial(k.ctx, address)
 	if err != nil {
 		return err
 	}
 	if socket == nil {
 		return fmt.Errorf("client: Dial returned neither a connection nor an error for %s", address)
 	}
-	closeSocket := func() { _ = socket.Close() } // nothing follows from how a connection that is given up ends
+	closeSocket := func() { _ = socket.Close() } // an error from Close changes nothing here
 	defer closeSocket()
 	defer context.AfterFunc(k.ctx, closeSocket)()
-	if err := k.stands(); err != nil {
+	if err := k.reportConnected(); err != nil {
 		return err
 	}
-	k.c.running.Go(func() { k.write(socket) })
-	return k.read(socket)
+	k.client.goroutines.Go(func() { k.writeLoop(socket) })
+	return k.readLoop(socket)
 }
 
-// recovered turns a panic of Dial or of a connection into the connection's error.
-func recovered(err *error) {
+// recoverAsError turns a panic in the application's Dial function or net.Conn into an error. It must be deferred.
+func recoverAsError(err *error) {
 	if r := recover(); r != nil {
 		*err = fmt.Errorf("client: panic: %v", r)
 	}
 }
 
-// stands tells the core that the connection stands.
-func (k *conn) stands() error {
-	return k.c.guarded(func() {
-		if k.c.closed {
+// reportConnected tells the core that the dial has succeeded.
+func (k *conn) reportConnected() error {
+	return k.client.runEvent(func() {
+		if k.client.closed {
 			k.cancel()
 			return
 		}
-		k.made = true
-		k.c.core.Connected(k.c.now(), k.id)
+		k.connected = true
+		k.client.core.Connected(k.client.now(), k.id)
 	})
 }
 
-func (k *conn) read(socket net.Conn) error {
-	r := wire.NewResponseReader(socket, k.c.o.ResponseBytesMax)
+func (k *conn) readLoop(socket net.Conn) error {
+	r := wire.NewResponseReader(socket, k.client.options.ResponseBytesMax)
 	for {
 		if err := r.Fill(); err != nil {
 			return err
 		}
 		var bad error
-		if err := k.c.guarded(func() { bad = k.deliver(r) }); err != nil {
+		if err := k.client.runEvent(func() { bad = k.deliverResponses(r) }); err != nil {
 			return err
 		}
 		if bad != nil {
@@ -129,24 +131,25 @@ func (k *conn) read(socket net.Conn) error {
 	}
 }
 
-// deliver hands everything that has arrived to the core in one go. The caller holds mu.
-func (k *conn) deliver(r *wire.ResponseReader) error {
-	if k.c.closed {
-		return errFinished
+// deliverResponses passes all buffered responses to the core. The caller holds mu.
+func (k *conn) deliverResponses(r *wire.ResponseReader) error {
+	if k.client.closed {
+		return errClientClosed
 	}
-	now := k.c.now()
-	k.c.core.Heard(now, k.id)
+	now := k.client.now()
+	k.client.core.Heard(now, k.id)
 	for {
 		response, ok, err := r.Next()
 		if !ok {
 			return err
 		}
-		k.c.core.Received(now, k.id, &response)
+		k.client.core.Received(now, k.id, &response)
 	}
 }
 
-// write sends what the core has for this connection. What piles up while a write is under way goes out with the next.
-func (k *conn) write(socket net.Conn) {
+// writeLoop sends the core's output for this connection. Requests that accumulate during one write are sent together in
+// the next.
+func (k *conn) writeLoop(socket net.Conn) {
 	defer k.cancel()
 	var spare []byte
 	for closing := false; !closing; {
@@ -154,12 +157,12 @@ func (k *conn) write(socket net.Conn) {
 		case <-k.ctx.Done():
 			return
 		case <-k.wakeup:
-		case <-k.last:
+		case <-k.closing:
 			closing = true
 		}
-		out := k.take(spare)
+		out := k.takeOutput(spare)
 		if err := k.send(socket, out); err != nil {
-			return // the reader, whose connection is closed by this, reports its end
+			return // returning closes the connection, and the reader reports that to the core
 		}
 		if spare = out; cap(spare) > spareBytesMax {
 			spare = nil
@@ -167,22 +170,22 @@ func (k *conn) write(socket net.Conn) {
 	}
 }
 
-// take returns what is to be written. It leaves spare to the core.
-func (k *conn) take(spare []byte) []byte {
-	k.c.mu.Lock()
-	defer k.c.mu.Unlock()
-	return k.c.core.TakeOutput(k.id, spare)
+// takeOutput returns the pending output, and gives the spare buffer to the core for reuse.
+func (k *conn) takeOutput(spare []byte) []byte {
+	k.client.mu.Lock()
+	defer k.client.mu.Unlock()
+	return k.client.core.TakeOutput(k.id, spare)
 }
 
 func (k *conn) send(socket net.Conn, out []byte) (err error) {
-	defer recovered(&err)
+	defer recoverAsError(&err)
 	for len(out) > 0 {
 		n, err := socket.Write(out[:min(len(out), writeBytesMax)])
 		if err != nil {
 			return err
 		}
 		if out = out[n:]; len(out) > 0 {
-			if err := k.c.guarded(func() { k.c.core.Heard(k.c.now(), k.id) }); err != nil {
+			if err := k.client.runEvent(func() { k.client.core.Heard(k.client.now(), k.id) }); err != nil {
 				return err
 			}
 		}

@@ -18,45 +18,46 @@ import (
 // actions. The same events and seed always produce the same actions. No method blocks. A core is not safe for
 // concurrent use.
 type core struct {
-	o      coreOptions
-	random *rand.Rand
-	now    time.Duration
-	pumped time.Duration // when everything was last looked at that becomes possible with time
-	closed bool
+	options    coreOptions
+	random     *rand.Rand
+	now        time.Duration
+	lastPumpAt time.Duration // when sendPending last ran; Deadline ignores the retry times that had passed by then
+	closed     bool
 
-	numbers   uint64
-	free      callList
-	proposals callList // not yet in the window
-	window    window
-	bytes     int // of the bodies of proposals that have been sent and not completed
-	stray     int // proposals in flight that are not in the window: outside a session, or of one that has ended
+	lastCallNumber         uint64
+	freeCalls              callList
+	queuedProposals        callList // proposals that have no sequence number yet
+	window                 window
+	proposalBytes          int // total body size of the proposals that were sent and have not completed
+	proposalsOutsideWindow int // in-flight proposals that have no session, or whose session has ended
 
-	session        uint64
-	sessionExpiry  time.Duration
-	sessionUsed    time.Duration // when the last request was sent that the group has surely executed
-	sessionOpening bool
-	sessionKeeping bool
+	session          uint64
+	sessionExpiry    time.Duration
+	sessionUsedAt    time.Duration // when the client sent the latest request that is known to have renewed the session
+	sessionOpening   bool
+	keepAlivePending bool
 
-	addresses []string // where servers may be, in order of learning
-	given     int      // how many of them the options named
-	roams     bool     // a call asked for more than what one server has: any member may lead to the answer
-	named     []string // members that were named while none had
-	byID      map[raft.ServerID]string
-	moved     map[string]string        // where servers have said that one is whose address, the key, the options give
-	failed    map[string]time.Duration // addresses that could not be reached, and when
-	lookDue   time.Duration            // when to ask for the members again,
-	lookPause time.Duration            // and how long after that the next time
-	looking   bool                     // they were asked for
-	cluster   raft.ClusterID
-	seen      raft.Index // the highest that an answer has reflected
+	addresses         []string // all known server addresses, in the order in which they were added
+	configuredCount   int      // how many entries at the start of addresses come from the options
+	usesAllMembers    bool     // the client also uses addresses that servers report; see enableDiscoveryFor
+	deferredAddresses []string // reported addresses that are held back until usesAllMembers is set
+	addressByID       map[raft.ServerID]string
+	// maps a configured address to the different address that the cluster reports for that server
+	movedAddresses  map[string]string
+	failedAt        map[string]time.Duration // when each unreachable address last failed
+	refreshDue      time.Duration            // when to request the member list again
+	refreshInterval time.Duration            // the delay before the request after that
+	refreshPending  bool                     // a request for the member list is in flight
+	cluster         raft.ClusterID
+	seenIndex       raft.Index // the highest log index that any response has reflected
 
-	conns connID
-	links []*link // open ones; order of opening
-	lead  route   // to the leader
-	near  route   // to any server, for queries, with ReadAny
+	lastConnID  connID
+	links       []*link // open connections and pending dials, oldest first
+	leaderRoute route   // carries all calls, except for queries with ReadAny
+	readRoute   route   // carries queries to any server; used only with ReadAny
 
-	actions actions
-	done    bool // actions were taken: the next event clears them
+	actions      actions
+	actionsTaken bool // Actions has returned the current actions, so the next event clears them
 }
 
 // coreOptions are the settings of a core. A zero field takes its default.
@@ -94,7 +95,7 @@ type coreOptions struct {
 	// Seed determines all random choices.
 	Seed uint64
 
-	still bool // for tests: nothing happens by itself while there is no call
+	noMemberRefresh bool // for tests: the core never requests the member list by itself
 }
 
 // withDefaults returns o with defaults in place of its zero values.
@@ -153,24 +154,25 @@ func newCore(o coreOptions) (*core, error) {
 	}
 	o = o.withDefaults()
 	c := &core{
-		o: o, random: rand.New(rand.NewPCG(o.Seed, 0x6f61726c6f636b)), cluster: o.Cluster,
-		byID:  make(map[raft.ServerID]string),
-		moved: make(map[string]string), failed: make(map[string]time.Duration), lookDue: never, lookPause: lookMin,
+		options: o, random: rand.New(rand.NewPCG(o.Seed, 0x6f61726c6f636b)), cluster: o.Cluster,
+		addressByID:    make(map[raft.ServerID]string),
+		movedAddresses: make(map[string]string), failedAt: make(map[string]time.Duration), refreshDue: never, refreshInterval: refreshIntervalMin,
 	}
 	c.window.reset()
-	c.given = addressesMax // of those that are given, none takes another one's place
+	c.configuredCount = addressesMax // keeps addAddress from evicting one configured address for another
 	for _, a := range o.Addresses {
-		c.learn(a)
+		c.addAddress(a)
 	}
 	for _, id := range slices.Sorted(maps.Keys(o.ByID)) {
-		c.learn(o.ByID[id])
+		c.addAddress(o.ByID[id])
 	}
-	c.given = len(c.addresses)
-	// Many clients with one list should not all begin with the same server.
-	c.lead.rotation = c.random.IntN(len(c.addresses))
-	c.lead.target = c.addresses[c.lead.rotation]
+	c.configuredCount = len(c.addresses)
+	// The first server is chosen at random, so that clients with the same address list do not all connect to the same
+	// one.
+	c.leaderRoute.addressIndex = c.random.IntN(len(c.addresses))
+	c.leaderRoute.target = c.addresses[c.leaderRoute.addressIndex]
 	if o.ReadFrom == ReadAny {
-		c.startNear()
+		c.initReadRoute()
 	}
 	return c, nil
 }
@@ -178,27 +180,27 @@ func newCore(o coreOptions) (*core, error) {
 // Start begins a call. When the call completes, possibly immediately, its result and tag appear in actions.Dones. Do
 // not modify body until then. The consistency argument applies only to OpQuery; pass at most one value.
 func (c *core) Start(now time.Duration, op Op, body []byte, tag any, consistency ...Consistency) Handle {
-	c.turn(now)
+	c.beginEvent(now)
 	k := c.newCall(op)
 	k.body, k.tag = body, tag
-	h := Handle{call: k, life: k.life}
+	h := Handle{call: k, generation: k.generation}
 	var err error
-	k.consistency, err = oneConsistency(op, consistency)
-	c.wants(k)
-	c.lookSoon()
+	k.consistency, err = checkConsistency(op, consistency)
+	c.enableDiscoveryFor(k)
+	c.shortenRefreshInterval()
 	switch {
 	case c.closed:
-		c.finish(k, nil, ErrClosed)
+		c.completeCall(k, nil, ErrClosed)
 	case err != nil:
-		c.finish(k, nil, err)
+		c.completeCall(k, nil, err)
 	case op == OpPropose:
 		k.state = callQueued
-		c.proposals.push(k)
+		c.queuedProposals.push(k)
 	default:
 		k.state = callQueued
-		c.listOf(k).push(k)
+		c.queueOf(k).push(k)
 	}
-	c.pump()
+	c.sendPending()
 	return h
 }
 
@@ -206,49 +208,49 @@ func (c *core) Start(now time.Duration, op Op, body []byte, tag any, consistency
 // also matches ErrUnknown if the call is a proposal that may have been sent. Its message includes the reason why the
 // last attempt failed. Cancel does nothing if the call has already completed.
 func (c *core) Cancel(now time.Duration, h Handle, cause error) {
-	c.turn(now)
+	c.beginEvent(now)
 	k := h.call
-	if k == nil || k.life != h.life || k.state == callFree {
+	if k == nil || k.generation != h.generation || k.state == callFree {
 		return
 	}
-	c.finish(k, nil, c.cancelled(k, cause))
-	c.pump()
+	c.completeCall(k, nil, c.cancellationError(k, cause))
+	c.sendPending()
 }
 
 // Tick advances the core's clock and handles expired timeouts. Call it at the time that Deadline returns.
 func (c *core) Tick(now time.Duration) {
-	c.turn(now)
+	c.beginEvent(now)
 	c.checkLinks()
-	c.pump()
+	c.sendPending()
 }
 
 // Close fails all pending calls: with ErrUnknown if the command may have been executed, and with ErrClosed otherwise.
 // It asks the server to close the session but does not wait for the response. Later calls fail with ErrClosed.
 func (c *core) Close(now time.Duration) {
-	c.turn(now)
+	c.beginEvent(now)
 	if c.closed {
 		return
 	}
-	c.endAll(ErrClosed)
-	if c.session != 0 && c.lead.active != nil && c.lead.active.up {
-		c.sendOwn(c.lead.active, opSessionClose)
+	c.failAllCalls(ErrClosed)
+	if c.session != 0 && c.leaderRoute.active != nil && c.leaderRoute.active.ready {
+		c.sendInternal(c.leaderRoute.active, opSessionClose)
 	}
 	c.closed = true
 }
 
-// endAll completes every call with why.
-func (c *core) endAll(why error) {
+// failAllCalls fails every pending call with why. Calls that may have taken effect also match ErrUnknown.
+func (c *core) failAllCalls(why error) {
 	end := func(k *call) {
-		if k.op.acts() && (k.maybe || k.state == callFlying) {
-			c.finish(k, nil, unknown(why))
+		if k.op.hasEffect() && (k.maybeExecuted || k.state == callInFlight) {
+			c.completeCall(k, nil, withUnknownOutcome(why))
 			return
 		}
-		c.finish(k, nil, why)
+		c.completeCall(k, nil, why)
 	}
 	for _, l := range c.links {
-		for k := l.flight.first; k != nil; {
-			after := k.after
-			if !k.op.own() {
+		for k := l.inFlight.first; k != nil; {
+			after := k.next
+			if !k.op.isInternal() {
 				end(k)
 			}
 			k = after
@@ -259,30 +261,30 @@ func (c *core) endAll(why error) {
 			end(k)
 		}
 	}
-	for c.proposals.first != nil {
-		end(c.proposals.first)
+	for c.queuedProposals.first != nil {
+		end(c.queuedProposals.first)
 	}
 	for _, r := range c.routes() {
-		for r.reads.first != nil {
-			end(r.reads.first)
+		for r.queued.first != nil {
+			end(r.queued.first)
 		}
-		for r.resting.first != nil {
-			end(r.resting.first)
+		for r.delayed.first != nil {
+			end(r.delayed.first)
 		}
 	}
 }
 
 // Actions returns the work that has accumulated since the previous call to Actions. The caller must perform it.
 func (c *core) Actions() *actions {
-	c.dropTaken()
-	c.done = true
+	c.clearTakenActions()
+	c.actionsTaken = true
 	return &c.actions
 }
 
-// dropTaken drops what was handed out.
-func (c *core) dropTaken() {
-	if c.done {
-		c.done = false
+// clearTakenActions empties the actions if Actions has already returned them.
+func (c *core) clearTakenActions() {
+	if c.actionsTaken {
+		c.actionsTaken = false
 		a := &c.actions
 		clear(a.Dones)
 		a.Hangups, a.Dials, a.Writable, a.Dones = a.Hangups[:0], a.Dials[:0], a.Writable[:0], a.Dones[:0]
@@ -292,79 +294,79 @@ func (c *core) dropTaken() {
 // TakeOutput returns the bytes to write to a connection. The core takes ownership of the spare buffer and uses it for
 // the next output. If there is nothing to write or conn is unknown, TakeOutput returns nil and does not retain spare.
 func (c *core) TakeOutput(conn connID, spare []byte) []byte {
-	l := c.find(conn)
-	if l == nil || len(l.out) == 0 {
+	l := c.findLink(conn)
+	if l == nil || len(l.output) == 0 {
 		return nil
 	}
-	out := l.out
-	l.out = spare[:0]
+	out := l.output
+	l.output = spare[:0]
 	return out
 }
 
-// turn begins an event.
-func (c *core) turn(now time.Duration) {
+// beginEvent advances the clock and clears the previous event's actions. Every event method calls it first.
+func (c *core) beginEvent(now time.Duration) {
 	c.now = max(c.now, now)
-	c.dropTaken()
+	c.clearTakenActions()
 }
 
 func (c *core) newCall(op Op) *call {
-	k := c.free.first
+	k := c.freeCalls.first
 	if k == nil {
 		k = new(call)
 	} else {
-		c.free.remove(k)
+		c.freeCalls.remove(k)
 	}
-	c.numbers++
-	*k = call{op: op, number: c.numbers, life: k.life + 1}
+	c.lastCallNumber++
+	*k = call{op: op, arrivalNumber: c.lastCallNumber, generation: k.generation + 1}
 	return k
 }
 
-// finish takes a call out of wherever it is and reports its end.
-func (c *core) finish(k *call, result []byte, err error) {
-	c.lift(k)
+// completeCall removes a call from all queues and from the window, reports its outcome, and recycles it.
+func (c *core) completeCall(k *call, result []byte, err error) {
+	c.unlinkCall(k)
 	if k.session != 0 && k.session == c.session && c.window.at(k.sequence) == k {
-		c.window.drop(k)
+		c.window.remove(k)
 	}
-	if !k.op.own() {
+	if !k.op.isInternal() {
 		c.actions.Dones = append(c.actions.Dones, done{Tag: k.tag, Result: result, Err: err})
 	}
-	k.body, k.tag, k.link, k.last, k.state = nil, nil, nil, nil, callFree
-	c.free.push(k)
+	k.body, k.tag, k.link, k.lastError, k.state = nil, nil, nil, nil, callFree
+	c.freeCalls.push(k)
 }
 
-// lift takes a call out of its list, or out of the waiting part of the window; it stays in the window itself.
-func (c *core) lift(k *call) {
+// unlinkCall removes a call from its current list and updates the counters. A proposal keeps its slot in the window.
+func (c *core) unlinkCall(k *call) {
 	switch k.state {
 	case callQueued:
-		c.listOf(k).remove(k)
-	case callResting:
-		c.routeOf(k).resting.remove(k)
-	case callWaiting:
-		c.window.waiting--
-		c.bytes -= len(k.body)
-	case callFlying:
-		k.link.flight.remove(k)
-		delete(k.link.byID, k.id)
+		c.queueOf(k).remove(k)
+	case callDelayed:
+		c.routeOf(k).delayed.remove(k)
+	case callAwaitingResend:
+		c.window.resendCount--
+		c.proposalBytes -= len(k.body)
+	case callInFlight:
+		k.link.inFlight.remove(k)
+		delete(k.link.callsByID, k.requestID)
 		if k.op == OpPropose {
-			c.bytes -= len(k.body)
+			c.proposalBytes -= len(k.body)
 			if k.session == 0 || k.session != c.session {
-				c.stray--
+				c.proposalsOutsideWindow--
 			}
-		} else if !k.op.own() {
-			k.link.reads--
+		} else if !k.op.isInternal() {
+			k.link.otherCallCount--
 		}
 	}
 	k.state = callFree
 }
 
-func (c *core) listOf(k *call) *callList {
+func (c *core) queueOf(k *call) *callList {
 	if k.op == OpPropose {
-		return &c.proposals
+		return &c.queuedProposals
 	}
-	return &c.routeOf(k).reads
+	return &c.routeOf(k).queued
 }
 
-func unknown(why error) error {
+func withUnknownOutcome(why error) error {
 	if why == nil {
 		return ErrUnknown
 	}

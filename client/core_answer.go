@@ -12,53 +12,53 @@ import (
 // Received delivers a server's response to the core. The core does not retain r, but done.Result may share memory with
 // r.
 func (c *core) Received(now time.Duration, conn connID, r *wire.ClientResponse) {
-	c.turn(now)
-	l := c.find(conn)
+	c.beginEvent(now)
+	l := c.findLink(conn)
 	if l == nil || c.closed {
 		return
 	}
-	l.heard, l.pinged = c.now, false
+	l.lastActivityAt, l.pingPending = c.now, false
 	if r.Notification {
 		why := r.Err
 		if why == nil {
 			why = wire.ErrMalformed
 		}
-		c.broken(l, why)
-		c.pump()
+		c.abortLink(l, why)
+		c.sendPending()
 		return
 	}
-	// A call that was given up is not in the flight any more, and its answer interests nobody.
-	if k := l.byID[r.ID]; k != nil {
-		if k.op.own() {
-			c.answerOwn(l, k, r)
+	// A cancelled call is no longer in callsByID, so its response is ignored.
+	if k := l.callsByID[r.ID]; k != nil {
+		if k.op.isInternal() {
+			c.handleInternalResponse(l, k, r)
 		} else {
-			c.answer(l, k, r)
+			c.handleResponse(l, k, r)
 		}
 	}
-	c.pump()
+	c.sendPending()
 }
 
-// broken gives up a connection whose other side does not keep to the protocol, or says that we do not.
-func (c *core) broken(l *link, why error) {
+// abortLink closes a connection and treats it as lost, for example after either side has violated the protocol.
+func (c *core) abortLink(l *link, why error) {
 	c.actions.Hangups = append(c.actions.Hangups, l.id)
-	c.lost(l, why)
+	c.handleLinkLoss(l, why)
 }
 
-func (c *core) answer(l *link, k *call, r *wire.ClientResponse) {
+func (c *core) handleResponse(l *link, k *call, r *wire.ClientResponse) {
 	if r.Err != nil {
-		c.seen = max(c.seen, r.Index) // an answer may be an error
+		c.seenIndex = max(c.seenIndex, r.Index) // an error can be the result of an executed request
 		if k.op == OpPropose {
-			c.proposalFailed(l, k, r.Err)
+			c.handleProposalError(l, k, r.Err)
 		} else {
-			c.readFailed(l, k, r.Err)
+			c.handleRequestError(l, k, r.Err)
 		}
 		return
 	}
 	result := r.Result
 	if r.DroppedBytes > 0 && k.indexed {
-		c.seen = max(c.seen, r.Index)
+		c.seenIndex = max(c.seenIndex, r.Index)
 	}
-	if r.DroppedBytes == 0 && (k.op == OpPropose || k.op.queries()) {
+	if r.DroppedBytes == 0 && (k.op == OpPropose || k.op.isQuery()) {
 		var index raft.Index
 		var err error
 		if k.indexed {
@@ -67,17 +67,17 @@ func (c *core) answer(l *link, k *call, r *wire.ClientResponse) {
 			result, err = r.ClientBytes()
 		}
 		if err != nil {
-			c.broken(l, err)
+			c.abortLink(l, err)
 			return
 		}
-		c.seen = max(c.seen, index)
+		c.seenIndex = max(c.seenIndex, index)
 	}
-	c.succeeded(k)
-	if err := checkResultSize(r, c.o.ResponseBytesMax, k.op.acts()); err != nil {
-		c.finish(k, nil, err)
+	c.recordSuccess(k)
+	if err := checkResultSize(r, c.options.ResponseBytesMax, k.op.hasEffect()); err != nil {
+		c.completeCall(k, nil, err)
 		return
 	}
-	c.finish(k, result, nil)
+	c.completeCall(k, result, nil)
 }
 
 // checkResultSize returns an error if the result of a successful response exceeds limit (0 means none) or was dropped.
@@ -94,126 +94,129 @@ func checkResultSize(r *wire.ClientResponse, limit int, hasEffect bool) error {
 		"(response_bytes_max in C and Python)", outcome, r.ResultBytes(), limit)
 }
 
-// succeeded takes an answer to a call in flight.
-func (c *core) succeeded(k *call) {
-	k.link.route.succeeded()
-	k.link.pings = 0
+// recordSuccess resets the failure counters after a server has served an in-flight call.
+func (c *core) recordSuccess(k *call) {
+	k.link.route.resetFailures()
+	k.link.idlePings = 0
 	if k.op != OpStatus { // a server reports its status even if it can serve nothing else
-		k.link.busyDoubtAt = 0
+		k.link.busyFailoverAt = 0
 	}
-	k.link.route.proven = k.link == k.link.route.active
+	k.link.route.activeServedCall = k.link == k.link.route.active
 	if k.session != 0 && k.session == c.session {
-		c.sessionUsed = max(c.sessionUsed, k.sent)
+		c.sessionUsedAt = max(c.sessionUsedAt, k.sentAt)
 	}
 }
 
-// readFailed deals with an error of a request that can be repeated without harm. A verdict on an order, or that it is
-// wrong, is about the attempt that it answers: an earlier one of unknown fate may have been carried out, and undone by
-// somebody since.
-func (c *core) readFailed(l *link, k *call, err error) {
+// handleRequestError handles an error response to any call other than a proposal. A rejection of an admin request
+// applies only to this attempt. An earlier attempt with an unknown outcome may have been executed, and another client
+// may have undone it since, so the call then fails with ErrUnknown.
+func (c *core) handleRequestError(l *link, k *call, err error) {
 	class := wire.ClassOf(err)
 	switch {
 	case class == wire.ClassResult || wire.CodeOf(err).Outcome():
-		c.succeeded(k)
-		c.finish(k, nil, err)
+		c.recordSuccess(k)
+		c.completeCall(k, nil, err)
 	case wire.CodeOf(err).Verdict():
-		c.succeeded(k)
-		c.giveUp(k, err)
+		c.recordSuccess(k)
+		c.failCall(k, err)
 	case class == wire.ClassUsage:
-		c.giveUp(k, err)
-	case class == wire.ClassUnknown && k.once():
-		c.finish(k, nil, err)
+		c.failCall(k, err)
+	case class == wire.ClassUnknown && k.isUnsafeToRetry():
+		c.completeCall(k, nil, err)
 	default:
-		k.maybe = k.maybe || class == wire.ClassUnknown
-		k.last = l.route.telling(err)
-		c.lift(k)
+		k.maybeExecuted = k.maybeExecuted || class == wire.ClassUnknown
+		k.lastError = l.route.mostUsefulError(err)
+		c.unlinkCall(k)
 		if wire.CodeOf(err) == wire.CodeBehind {
-			c.behind(l, k)
+			c.handleBehindError(l, k)
 			return
 		}
 		c.requeue(k)
-		c.react(l, err)
+		c.rerouteAfterError(l, err)
 	}
 }
 
-// proposalFailed decides between the three answers and a further attempt. The rule above all: once an attempt is of
-// unknown fate (maybe), a later refusal of another attempt proves nothing about the command.
-func (c *core) proposalFailed(l *link, k *call, err error) {
+// handleProposalError either retries a proposal or completes it as executed, refused or unknown. Once an attempt has an
+// unknown outcome (maybeExecuted), the refusal of a later attempt does not prove that the command was not executed.
+func (c *core) handleProposalError(l *link, k *call, err error) {
 	class, code := wire.ClassOf(err), wire.CodeOf(err)
 	if class == wire.ClassResult {
-		c.succeeded(k)
-		c.finish(k, nil, err)
+		c.recordSuccess(k)
+		c.completeCall(k, nil, err)
 		return
 	}
 	if class == wire.ClassUnknown {
-		k.maybe = true
+		k.maybeExecuted = true
 	}
 	if class == wire.ClassUsage || code.Lasts() {
-		c.giveUp(k, err)
+		c.failCall(k, err)
 		return
 	}
 	if code == wire.CodeSessionExpired {
-		c.sessionLost(k.session)
+		c.dropSession(k.session)
 	}
-	k.last = l.route.telling(err)
-	// A number means something in its session alone: outside of one, or when it has ended, an attempt of unknown fate
-	// cannot be repeated, and one that was refused begins anew.
+	k.lastError = l.route.mostUsefulError(err)
+	// Servers detect duplicates only within a session. Without a session, or after it has ended, a command that may
+	// have been executed must not be sent again. A command that was only refused is queued again as a new command.
 	again := k.session != 0 && k.session == c.session
 	if code == wire.CodeSequence && again {
-		again = c.sequenceRefused(k)
+		again = c.handleSequenceError(k)
 	}
 	switch {
 	case again:
-		c.lift(k)
-		c.wait(k)
-	case k.maybe:
+		c.unlinkCall(k)
+		c.markForResend(k)
+	case k.maybeExecuted:
 		if class != wire.ClassUnknown {
-			err = unknown(err)
+			err = withUnknownOutcome(err)
 		}
-		c.finish(k, nil, err)
+		c.completeCall(k, nil, err)
 	default:
-		c.lift(k)
+		c.unlinkCall(k)
 		c.requeue(k)
 	}
 	if code != wire.CodeSessionExpired {
-		c.react(l, err)
+		c.rerouteAfterError(l, err)
 	}
 }
 
-// cancelled is how a call ends whose caller waits no longer.
-func (c *core) cancelled(k *call, cause error) error {
+// cancellationError returns the error for a cancelled call. It states whether the call may have taken effect, and why
+// the last attempt failed.
+func (c *core) cancellationError(k *call, cause error) error {
 	outcome, r := ErrNotSent, c.routeOf(k)
-	if k.op.acts() && (k.maybe || k.state == callFlying) {
+	if k.op.hasEffect() && (k.maybeExecuted || k.state == callInFlight) {
 		outcome = ErrUnknown
 	}
 	switch {
-	case k.last != nil && (errors.Is(outcome, ErrUnknown) || wire.ClassOf(k.last) == wire.ClassRefused):
-		return fmt.Errorf("%w: %w (%w)", outcome, cause, k.last)
-	case r.trouble != nil:
-		return fmt.Errorf("%w: %w (%s)", outcome, cause, r.trouble.Error())
-	case errors.Is(outcome, ErrNotSent) && (r.active == nil || !r.active.up):
+	case k.lastError != nil && (errors.Is(outcome, ErrUnknown) || wire.ClassOf(k.lastError) == wire.ClassRefused):
+		return fmt.Errorf("%w: %w (%w)", outcome, cause, k.lastError)
+	case r.lastError != nil:
+		return fmt.Errorf("%w: %w (%s)", outcome, cause, r.lastError.Error())
+	case errors.Is(outcome, ErrNotSent) && (r.active == nil || !r.active.ready):
 		return fmt.Errorf("%w: %w (no server answered)", ErrNotSent, cause)
 	}
 	return fmt.Errorf("%w: %w", outcome, cause)
 }
 
-// sequenceRefused deals with a number that was refused though it is in the window: the session's kept results fill
-// their bound, and they are kept for this very window. Waiting helps while the floor can still rise without this call,
-// and then the number may be tried again (true). Once the floor waits for this call alone, its number has to go: the
-// call begins anew with another one, or, when its fate is unknown, has to end.
-func (c *core) sequenceRefused(k *call) (again bool) {
-	if k.maybe && k.sequence > c.window.floor {
+// handleSequenceError handles ErrSequence for a number that is inside the window. This happens when the session's
+// stored results have reached their size limit, and the server frees results only when the floor rises.
+//
+// It returns true if the call should be retried with the same number: the call may have been executed, and earlier
+// calls can still raise the floor. Otherwise it releases the number, so that the floor can pass it. The caller then
+// queues the call for a new number, or fails it if it may have been executed.
+func (c *core) handleSequenceError(k *call) (again bool) {
+	if k.maybeExecuted && k.sequence > c.window.floor {
 		return true
 	}
-	c.window.drop(k)
-	c.stray++ // in flight still, and not of the window any more
+	c.window.remove(k)
+	c.proposalsOutsideWindow++ // the call is still in flight, but no longer in the window
 	k.session = 0
 	return false
 }
 
-// sessionLost ends the session. Proposals of it that are in flight get answers of their own; those that wait to be sent
-// again are decided here.
-func (c *core) sessionLost(session uint64) {
+// dropSession forgets a session that has expired. Its in-flight proposals still receive their own responses. Proposals
+// that await a resend fail if they may have been executed, and are otherwise queued for the next session.
+func (c *core) dropSession(session uint64) {
 	if session == 0 || session != c.session {
 		return
 	}
@@ -222,27 +225,27 @@ func (c *core) sessionLost(session uint64) {
 		k := c.window.at(s)
 		switch {
 		case k == nil:
-		case k.state == callFlying:
-			c.stray++
-		case k.maybe:
-			c.finish(k, nil, unknown(ErrSessionExpired))
+		case k.state == callInFlight:
+			c.proposalsOutsideWindow++
+		case k.maybeExecuted:
+			c.completeCall(k, nil, withUnknownOutcome(ErrSessionExpired))
 		default:
-			c.lift(k)
+			c.unlinkCall(k)
 			c.requeue(k)
 		}
 	}
 	c.window.reset()
 }
 
-// react draws from an error what it says about the server. The first of a burst decides: the others come from a server
-// that was left already, or during the pause.
-func (c *core) react(l *link, err error) {
+// rerouteAfterError pauses the route or moves it to another server, depending on the error. Only the first error of a
+// burst has an effect: the others arrive after the link has been left, or during the pause.
+func (c *core) rerouteAfterError(l *link, err error) {
 	r := l.route
 	if l != r.active {
 		return
 	}
 	if wire.CodeOf(err) != wire.CodeNotLeader {
-		r.trouble = r.telling(err)
+		r.lastError = r.mostUsefulError(err)
 	}
 	switch wire.CodeOf(err) {
 	case wire.CodeNotLeader:
@@ -250,154 +253,154 @@ func (c *core) react(l *link, err error) {
 		if !errors.As(err, &hint) {
 			hint = new(wire.NotLeaderError)
 		}
-		c.redirect(l, hint)
+		c.followRedirect(l, hint)
 	case wire.CodeBusy, wire.CodeUnknown, wire.CodeSequence:
-		if wire.CodeOf(err) == wire.CodeBusy && l.busyDoubtAt == 0 {
-			l.busyDoubtAt = c.now + busyDelay
+		if wire.CodeOf(err) == wire.CodeBusy && l.busyFailoverAt == 0 {
+			l.busyFailoverAt = c.now + busyTimeout
 		}
-		if c.now >= r.holdUntil {
-			r.holdUntil = c.now + c.pause(r)
+		if c.now >= r.pausedUntil {
+			r.pausedUntil = c.now + c.nextRetryDelay(r)
 		}
 	case wire.CodeNoGroup, wire.CodeCluster, wire.CodeVersion:
-		c.judge(l, err)
+		c.handlePermanentRefusal(l, err)
 	default:
-		c.leave(l)
+		c.leaveServer(l)
 	}
 }
 
-// answerOwn deals with the answers to what the core asked for itself.
-func (c *core) answerOwn(l *link, k *call, r *wire.ClientResponse) {
-	op, session, sent := k.op, k.session, k.sent
-	c.ownEnded(k)
-	c.finish(k, nil, nil)
+// handleInternalResponse handles the response to a request that the core made for itself.
+func (c *core) handleInternalResponse(l *link, k *call, r *wire.ClientResponse) {
+	op, session, sent := k.op, k.session, k.sentAt
+	c.clearPendingFlag(k)
+	c.completeCall(k, nil, nil)
 	switch op {
 	case opHello:
-		if l.up {
-			c.looked(r)
+		if l.ready {
+			c.handleMemberRefresh(r)
 			return
 		}
-		l.lag = c.now - sent
-		c.greeted(l, r)
+		l.roundTrip = c.now - sent
+		c.handleHello(l, r)
 	case opSessionOpen:
-		c.sessionOpened(l, r, sent)
+		c.handleSessionOpen(l, r, sent)
 	case opSessionKeep:
 		switch {
 		case r.Err == nil:
 			if session == c.session {
-				c.sessionUsed = max(c.sessionUsed, sent)
+				c.sessionUsedAt = max(c.sessionUsedAt, sent)
 			}
 		case wire.CodeOf(r.Err) == wire.CodeSessionExpired:
-			c.sessionLost(session)
+			c.dropSession(session)
 		case wire.ClassOf(r.Err) == wire.ClassUsage:
-			c.sessionExpiry = 0 // a server that cannot: the session lives as long as it is used
+			c.sessionExpiry = 0 // the server has no keep-alive, so only commands renew the session
 		default:
-			c.react(l, r.Err)
+			c.rerouteAfterError(l, r.Err)
 		}
 	case opPing:
-		l.pings++
-		if l.flight.n > 0 { // the server is working on a call instead of refusing it
-			l.busyDoubtAt = 0
+		l.idlePings++
+		if l.inFlight.length > 0 { // the server is working on a call instead of refusing it
+			l.busyFailoverAt = 0
 		}
-		l.lag = max(c.now-sent, l.lag-l.lag/8)
-	case opAsk:
-		c.toldLeader(l, r.Err)
-	case opSessionClose: // an answer of any kind is what was wanted
+		l.roundTrip = max(c.now-sent, l.roundTrip-l.roundTrip/8)
+	case opProbeLeader:
+		c.handleProbeResponse(l, r.Err)
+	case opSessionClose: // the response does not matter
 	}
 }
 
-// ownEnded notes that a request of the core's own is not under way any more.
-func (c *core) ownEnded(k *call) {
+// clearPendingFlag records that an internal request is no longer in flight, so that it can be sent again.
+func (c *core) clearPendingFlag(k *call) {
 	switch k.op {
 	case opSessionOpen:
 		c.sessionOpening = false
 	case opSessionKeep:
-		c.sessionKeeping = false
+		c.keepAlivePending = false
 	case opHello:
-		c.looking = false
+		c.refreshPending = false
 	}
 }
 
-// looked takes the answer to a hello that asked for the members.
-func (c *core) looked(r *wire.ClientResponse) {
-	c.lookLater()
+// handleMemberRefresh handles the response to a hello that was sent to refresh the member list.
+func (c *core) handleMemberRefresh(r *wire.ClientResponse) {
+	c.scheduleRefresh()
 	var hello wire.ClientHello
 	if r.Err == nil && r.ClientValue(&hello) == nil {
-		c.meet(hello.Members)
+		c.recordMembers(hello.Members)
 	}
 }
 
-// greeted takes the first answer of a server.
-func (c *core) greeted(l *link, r *wire.ClientResponse) {
+// handleHello handles the response to the first hello on a connection.
+func (c *core) handleHello(l *link, r *wire.ClientResponse) {
 	var hello wire.ClientHello
 	why := r.Err
 	if why == nil {
 		why = c.checkHello(r, &hello)
 	}
 	if why != nil {
-		c.notGreeted(l, why)
+		c.handleHelloError(l, why)
 		return
 	}
-	l.up, l.indexes, l.server = true, hello.Indexes, raft.ServerID(hello.Server)
-	delete(c.failed, l.address)
-	c.know(l.server, l.address)
-	c.meet(hello.Members)
-	c.lookLater()
+	l.ready, l.reportsIndexes, l.server = true, hello.Indexes, raft.ServerID(hello.Server)
+	delete(c.failedAt, l.address)
+	c.rememberAddress(l.server, l.address)
+	c.recordMembers(hello.Members)
+	c.scheduleRefresh()
 	l.commandBytesMax = hello.CommandBytesMax
-	c.arrived(l)
+	c.assignReadyLink(l)
 }
 
-var errNoHello = fmt.Errorf("%w: invalid response to the hello request", wire.ErrMalformed)
+var errInvalidHello = fmt.Errorf("%w: invalid response to the hello request", wire.ErrMalformed)
 
 func (c *core) checkHello(r *wire.ClientResponse, hello *wire.ClientHello) error {
 	err := r.ClientValue(hello)
 	if err != nil || len(hello.Cluster) != len(c.cluster) || hello.Version != wire.ClientVersion {
-		return errNoHello
+		return errInvalidHello
 	}
 	switch cluster := raft.ClusterID(hello.Cluster); {
 	case c.cluster.IsZero():
 		c.cluster = cluster
 	case c.cluster != cluster:
-		// Sessions and sequence numbers mean nothing there: a command must never reach it.
+		// Session ids and sequence numbers are meaningless in another cluster, so no command may be sent there.
 		return wire.ErrCluster
 	}
 	return nil
 }
 
-// notGreeted leaves a server that does not serve this client. If that was tried beside one that is silent, the silent
-// one stays.
-func (c *core) notGreeted(l *link, why error) {
+// handleHelloError leaves a server that does not accept this client. If the connection was only a spare, the route
+// keeps its active server.
+func (c *core) handleHelloError(l *link, why error) {
 	r := l.route
-	beside := r.active != nil && r.active != l && r.active.up
-	if beside || r.active != l && l.draining || errors.Is(why, errNoHello) {
-		c.broken(l, why)
+	beside := r.active != nil && r.active != l && r.active.ready
+	if beside || r.active != l && l.draining || errors.Is(why, errInvalidHello) {
+		c.abortLink(l, why)
 		return
 	}
 	r.active = l
 	if wire.ClassOf(why) == wire.ClassUsage {
-		c.judge(l, why)
+		c.handlePermanentRefusal(l, why)
 	} else {
-		c.leave(l)
+		c.leaveServer(l)
 	}
 }
 
-func (c *core) sessionOpened(l *link, r *wire.ClientResponse, sent time.Duration) {
+func (c *core) handleSessionOpen(l *link, r *wire.ClientResponse, sent time.Duration) {
 	if r.Err != nil {
 		if wire.ClassOf(r.Err) == wire.ClassUsage || wire.CodeOf(r.Err).Lasts() {
-			c.endProposals(r.Err)
+			c.failQueuedProposals(r.Err)
 			return
 		}
-		c.react(l, r.Err)
+		c.rerouteAfterError(l, r.Err)
 		return
 	}
 	session, err := r.ClientSession()
 	if err != nil {
-		c.broken(l, err)
+		c.abortLink(l, err)
 		return
 	}
-	l.route.succeeded()
-	l.busyDoubtAt = 0
+	l.route.resetFailures()
+	l.busyFailoverAt = 0
 	if c.session == 0 {
-		c.session, c.sessionExpiry, c.sessionUsed = session.Session, time.Duration(session.ExpiryNanos), sent
+		c.session, c.sessionExpiry, c.sessionUsedAt = session.Session, time.Duration(session.ExpiryNanos), sent
 		if session.Window > 0 {
 			c.window.size = min(session.Window, wire.SequenceWindow)
 		}

@@ -36,13 +36,13 @@ const (
 	// OpStepDown corresponds to Client.StepDown. It takes no body.
 	OpStepDown Op = 10
 
-	// The core's own requests.
+	// The core makes the following requests for itself.
 	opHello        Op = 11
 	opSessionOpen  Op = 12
 	opSessionKeep  Op = 13
 	opSessionClose Op = 14
 	opPing         Op = 15
-	opAsk          Op = 16 // answered without an error only by the leader
+	opProbeLeader  Op = 16 // a barrier, which succeeds only on the leader
 )
 
 var opMethods = [...]wire.Method{
@@ -51,31 +51,32 @@ var opMethods = [...]wire.Method{
 	OpPlanMembership: wire.MethodPlanMembership, OpTransferLeadership: wire.MethodTransferLeadership,
 	OpStepDown: wire.MethodStepDown, opHello: wire.MethodHello,
 	opSessionOpen: wire.MethodSessionOpen, opSessionKeep: wire.MethodSessionKeep, opSessionClose: wire.MethodSessionClose,
-	opPing: wire.MethodPing, opAsk: wire.MethodBarrier,
+	opPing: wire.MethodPing, opProbeLeader: wire.MethodBarrier,
 }
 
-// own reports whether the core made the request for itself, so that nobody waits for its end.
-func (o Op) own() bool { return o >= opHello }
+// isInternal reports whether the core made the request for itself. No caller waits for such a request.
+func (o Op) isInternal() bool { return o >= opHello }
 
-// acts reports whether an attempt whose answer is lost may have done something, or may yet do it.
-func (o Op) acts() bool {
+// hasEffect reports whether the operation changes the cluster, so that a lost response leaves the outcome unknown.
+func (o Op) hasEffect() bool {
 	return o == OpPropose || o == OpChangeMembership || o == OpTransferLeadership || o == OpStepDown
 }
 
-// once reports whether a call must not be repeated when the fate of an attempt is unknown: a second attempt would take
-// leadership from the next leader, too.
-func (k *call) once() bool {
-	return k.op == OpStepDown || k.op == OpTransferLeadership && string(k.body) == toTheBest
+// isUnsafeToRetry reports whether the call must not be retried after an unknown outcome. A second attempt could depose
+// the next leader too.
+func (k *call) isUnsafeToRetry() bool {
+	return k.op == OpStepDown || k.op == OpTransferLeadership && string(k.body) == transferToAnyVoter
 }
 
-// toTheBest is the body of a transfer that names nobody.
-var toTheBest = string(AppendTransfer(nil, 0))
+// transferToAnyVoter is the body of a leadership transfer that lets the leader choose the target.
+var transferToAnyVoter = string(AppendTransfer(nil, 0))
 
-// queries reports whether the call asks the state machine.
-func (o Op) queries() bool { return o == OpQuery || o == OpQueryLocal }
+// isQuery reports whether the operation reads from the state machine.
+func (o Op) isQuery() bool { return o == OpQuery || o == OpQueryLocal }
 
-// oneConsistency is what a caller has asked for: nothing, which is linearizable, or one thing.
-func oneConsistency(op Op, given []Consistency) (c Consistency, err error) {
+// checkConsistency validates the optional consistency argument and returns the level to use. The default is
+// linearizable.
+func checkConsistency(op Op, given []Consistency) (c Consistency, err error) {
 	switch {
 	case op == OpQueryLocal && len(given) == 0:
 		return Consistency{Level: Stale}, nil
@@ -90,114 +91,114 @@ func oneConsistency(op Op, given []Consistency) (c Consistency, err error) {
 	return given[0], nil
 }
 
-// callState says where a call is. A call is in exactly one of these places.
+// callState identifies the one list or place that holds a call.
 type callState uint8
 
 const (
-	callFree    callState = iota // in core.free
-	callQueued                   // in core.proposals or its route's reads
-	callWaiting                  // a proposal with its sequence number, in the window, to be sent or sent again
-	callFlying                   // in the flight of its link
-	callResting                  // in its route's resting, to be sent anew later
+	callFree           callState = iota // in core.freeCalls
+	callQueued                          // in core.queuedProposals or route.queued
+	callAwaitingResend                  // a proposal in the window, waiting to be resent with the same sequence number
+	callInFlight                        // in link.inFlight
+	callDelayed                         // in route.delayed, waiting for its backoff to expire
 )
 
-// call is one request from Start to Done.
+// call is one request, from Start until its outcome is reported.
 type call struct {
-	op     Op
-	state  callState
-	number uint64 // order of arrival
-	life   uint32 // tells a Handle of an earlier use of this memory
-	body   []byte
-	tag    any
+	op            Op
+	state         callState
+	arrivalNumber uint64 // orders calls by their start
+	generation    uint32 // increases each time this struct is reused, which invalidates older Handles
+	body          []byte
+	tag           any
 
 	consistency Consistency
-	indexed     bool // the answer will say what it reflects
+	indexed     bool // the response will include a log index
 
-	session  uint64 // the session in which sequence stands; 0 outside of any
+	session  uint64 // the session that sequence belongs to, or 0 if there is none
 	sequence uint64
-	// maybe is set once an attempt was sent whose fate nobody will report. From then on nothing may claim that a
-	// command was not applied, or an order not begun; of a question it says nothing.
-	maybe bool
-	last  error // the last refusal
+	// maybeExecuted is set once an attempt has an unknown outcome. From then on, no error may claim that the command or
+	// admin request had no effect. The flag is irrelevant for reads.
+	maybeExecuted bool
+	lastError     error // the error of the latest failed attempt
 
-	rests      int           // how often it was put aside,
-	restsUntil time.Duration // and until when the last time
+	delayCount   int           // how often delayCall has delayed this call
+	delayedUntil time.Duration // when the current delay ends
 
-	link *link
-	id   uint32
-	sent time.Duration
+	link      *link
+	requestID uint32
+	sentAt    time.Duration
 
-	before, after *call
+	prev, next *call
 }
 
 // Handle identifies a call so that it can be cancelled. The zero Handle does not refer to any call.
 type Handle struct {
-	call *call
-	life uint32
+	call       *call
+	generation uint32
 }
 
-// callList is a list of calls in order; each call is in at most one.
+// callList is a doubly linked list of calls. A call is in at most one list.
 type callList struct {
 	first, last *call
-	n           int
+	length      int
 }
 
 func (l *callList) push(k *call) { l.insert(l.last, k) }
 
-// insert puts k behind after, or at the front where that is nil.
+// insert links k directly after the given call, or at the front if that call is nil.
 func (l *callList) insert(after, k *call) {
-	l.n++
-	k.before = after
+	l.length++
+	k.prev = after
 	if after == nil {
-		k.after, l.first = l.first, k
+		k.next, l.first = l.first, k
 	} else {
-		k.after, after.after = after.after, k
+		k.next, after.next = after.next, k
 	}
-	if k.after == nil {
+	if k.next == nil {
 		l.last = k
 	} else {
-		k.after.before = k
+		k.next.prev = k
 	}
 }
 
-// putBack puts k where its arrival says: what was sent and refused stands before what was not.
-func (l *callList) putBack(k *call) {
+// insertByArrival inserts k in order of arrival, so that a refused call is retried before newer calls are sent.
+func (l *callList) insertByArrival(k *call) {
 	var after *call
-	for at := l.first; at != nil && at.number < k.number; at = at.after {
+	for at := l.first; at != nil && at.arrivalNumber < k.arrivalNumber; at = at.next {
 		after = at
 	}
 	l.insert(after, k)
 }
 
 func (l *callList) remove(k *call) {
-	l.n--
-	if k.before == nil {
-		l.first = k.after
+	l.length--
+	if k.prev == nil {
+		l.first = k.next
 	} else {
-		k.before.after = k.after
+		k.prev.next = k.next
 	}
-	if k.after == nil {
-		l.last = k.before
+	if k.next == nil {
+		l.last = k.prev
 	} else {
-		k.after.before = k.before
+		k.next.prev = k.prev
 	}
-	k.before, k.after = nil, nil
+	k.prev, k.next = nil, nil
 }
 
-// window holds the proposals of one session that are not completed, by sequence number: those from floor up to, not
-// including, next. next never passes floor + size.
+// window holds the pending proposals of one session, indexed by sequence number. It covers the numbers from floor up
+// to, but not including, next. The value of next never exceeds floor + size.
 type window struct {
 	slots       [wire.SequenceWindow]*call
 	size        uint64
 	floor, next uint64
-	waiting     int // how many of them are callWaiting
+	resendCount int // the number of proposals in state callAwaitingResend
 }
 
 func (w *window) reset() { *w = window{size: wire.SequenceWindow, floor: 1, next: 1} }
 
 func (w *window) at(sequence uint64) *call { return w.slots[sequence%wire.SequenceWindow] }
 
-func (w *window) full() bool { return w.next >= w.floor+w.size }
+func (w *window) isFull() bool { return w.next >= w.floor+w.size }
 
 func (w *window) add(k *call) {
 	k.sequence = w.next
@@ -205,8 +206,8 @@ func (w *window) add(k *call) {
 	w.next++
 }
 
-// drop ends the wait for a sequence number; the floor rises to the lowest that is still waited for.
-func (w *window) drop(k *call) {
+// remove frees the slot of k, and raises the floor to the lowest sequence number that is still pending.
+func (w *window) remove(k *call) {
 	w.slots[k.sequence%wire.SequenceWindow] = nil
 	for w.floor < w.next && w.at(w.floor) == nil {
 		w.floor++

@@ -9,125 +9,130 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// How a client knows where servers are: from its options, from hints, and from the members that each answer to hello
-// names. It asks for those again and again, because servers may all be replaced while a client has nothing to do.
+// The client learns server addresses from its options, from redirects, and from the member list in each response to
+// hello. It refreshes that list periodically, because all servers may be replaced while the client is idle.
 
 const (
-	// addressesMax bounds how many addresses are learned.
+	// addressesMax limits the number of addresses that the client remembers.
 	addressesMax = 64
-	// lookMin is how often a client with calls asks who the members are. Without any the pause doubles up to lookMax.
-	lookMin, lookMax = time.Second, 10 * time.Second
-	// failedFor is how long an address that could not be reached is tried after all others.
-	failedFor = 5 * time.Second
+	// refreshIntervalMin is how often a client that is in use requests the member list. While the client is idle, the
+	// interval doubles up to refreshIntervalMax.
+	refreshIntervalMin, refreshIntervalMax = time.Second, 10 * time.Second
+	// failureMemory is how long the client prefers other addresses to one that was unreachable.
+	failureMemory = 5 * time.Second
 )
 
-// learn adds an address to those that are tried. Where there is no room it takes the place of the one that was
-// learned first; the client's own list stays.
-func (c *core) learn(address string) {
+// addAddress adds an address to the list of servers to try. If the list is full, it evicts the oldest learned address.
+// Configured addresses are never evicted.
+func (c *core) addAddress(address string) {
 	if address == "" || slices.Contains(c.addresses, address) {
 		return
 	}
 	if len(c.addresses) >= addressesMax {
-		if c.given >= addressesMax {
+		if c.configuredCount >= addressesMax {
 			return
 		}
-		c.addresses = slices.Delete(c.addresses, c.given, c.given+1)
+		c.addresses = slices.Delete(c.addresses, c.configuredCount, c.configuredCount+1)
 	}
 	c.addresses = append(c.addresses, address)
 }
 
-// meet takes the members that a server has named. A client that looks at one server, and asks for nothing but what
-// that one has, stays with it. A server whose address the options give is reached there, unless that fails.
-func (c *core) meet(members []wire.ClientAddress) {
-	c.named = c.named[:0]
-	clear(c.moved)
+// recordMembers stores the member addresses that a server has reported. The client uses them only once discovery is
+// enabled. If the options give an address for a member, the client uses the reported one only after the configured one
+// has failed.
+func (c *core) recordMembers(members []wire.ClientAddress) {
+	c.deferredAddresses = c.deferredAddresses[:0]
+	clear(c.movedAddresses)
 	for _, m := range members[:min(len(members), addressesMax)] {
-		given := c.o.ByID[raft.ServerID(m.ID)]
-		switch _, failed := c.failed[given]; {
+		given := c.options.ByID[raft.ServerID(m.ID)]
+		switch _, failed := c.failedAt[given]; {
 		case given == "" || failed:
-			c.named = append(c.named, m.Address)
+			c.deferredAddresses = append(c.deferredAddresses, m.Address)
 		case given != m.Address:
-			c.moved[given] = m.Address
+			c.movedAddresses[given] = m.Address
 		}
 	}
-	if c.roams {
-		c.roam()
+	if c.usesAllMembers {
+		c.enableDiscovery()
 	}
 }
 
-// wants takes a call's wish: whatever is more than one server's own view may be anybody's to answer.
-func (c *core) wants(k *call) {
+// enableDiscoveryFor enables discovery unless the call asks only for one server's own view. A client that only requests
+// a status or stale reads must keep to its configured servers, or it would report on the wrong server.
+func (c *core) enableDiscoveryFor(k *call) {
 	if k.op != OpStatus && k.consistency.Level != Stale {
-		c.roam()
+		c.enableDiscovery()
 	}
 }
 
-// roam has every server tried that was named.
-func (c *core) roam() {
-	c.roams = true
-	for _, address := range c.named {
-		c.learn(address)
+// enableDiscovery makes the client use all member addresses that servers report.
+func (c *core) enableDiscovery() {
+	c.usesAllMembers = true
+	for _, address := range c.deferredAddresses {
+		c.addAddress(address)
 	}
-	c.named = c.named[:0]
+	c.deferredAddresses = c.deferredAddresses[:0]
 }
 
-// lookAt returns when the client asks for the members again.
-func (c *core) lookAt() time.Duration {
-	if !c.roams || c.looking || c.o.still {
+// nextRefreshAt returns when the client next requests the member list.
+func (c *core) nextRefreshAt() time.Duration {
+	if !c.usesAllMembers || c.refreshPending || c.options.noMemberRefresh {
 		return never
 	}
-	return c.lookDue
+	return c.refreshDue
 }
 
-// look asks a server to which there is a connection for the members. Without one, the leader's route makes it: see
-// wanted.
-func (c *core) look() {
-	if c.now < c.lookAt() {
+// refreshMembers requests the member list on an open connection, if a refresh is due. If no connection is open, hasWork
+// makes the leader route open one.
+func (c *core) refreshMembers() {
+	if c.now < c.nextRefreshAt() {
 		return
 	}
 	for _, r := range c.routes() {
-		if l := r.active; l != nil && l.up {
-			c.looking = true
-			c.sendOwn(l, opHello)
+		if l := r.active; l != nil && l.ready {
+			c.refreshPending = true
+			c.sendInternal(l, opHello)
 			return
 		}
 	}
 }
 
-// lookLater puts off when the client asks next. The pauses are random, so that many clients do not ask together.
-func (c *core) lookLater() {
-	c.lookDue = c.now + c.jitter(c.lookPause)
-	c.lookPause = min(2*c.lookPause, lookMax)
+// scheduleRefresh sets the time of the next refresh. The delay has jitter, so that many clients do not refresh at the
+// same moment.
+func (c *core) scheduleRefresh() {
+	c.refreshDue = c.now + c.jitter(c.refreshInterval)
+	c.refreshInterval = min(2*c.refreshInterval, refreshIntervalMax)
 }
 
-// lookSoon is called when the client is used.
-func (c *core) lookSoon() {
-	c.lookPause = lookMin
-	c.lookDue = min(c.lookDue, c.now+lookMin)
+// shortenRefreshInterval returns to the shortest refresh interval. It is called whenever a call starts.
+func (c *core) shortenRefreshInterval() {
+	c.refreshInterval = refreshIntervalMin
+	c.refreshDue = min(c.refreshDue, c.now+refreshIntervalMin)
 }
 
-// lookAfterLoss has an idle client find the other servers when it has lost one, while they are still there. One that
-// loses every connection soon is not wanted, and does not insist.
-func (c *core) lookAfterLoss(l *link) {
-	if l.up && c.now-l.opened > lookMax {
-		c.lookPause = lookMin
+// scheduleRefreshAfterLoss makes an idle client contact the other servers soon after it loses a long-lived connection,
+// before those are replaced too. After a short-lived connection it keeps backing off, because the servers may be
+// rejecting this client.
+func (c *core) scheduleRefreshAfterLoss(l *link) {
+	if l.ready && c.now-l.openedAt > refreshIntervalMax {
+		c.refreshInterval = refreshIntervalMin
 	}
-	c.lookLater()
+	c.scheduleRefresh()
 }
 
-// whereIs returns the address at which the server that a hint names is tried next; empty: it is not known. An address
-// from the options comes first, then where the server was reached before, and last what the hint says: servers may
-// know each other by addresses that clients cannot use. An address that has just failed gives way to the others,
-// because servers move.
-func (c *core) whereIs(hint *wire.NotLeaderError) (address string) {
-	known := [...]string{c.o.ByID[hint.Leader], c.byID[hint.Leader], hint.Address}
+// resolveHint returns the address to try for the leader that a redirect names, or "" if none is known. It prefers the
+// configured address, then the address at which that server was last reached, and then the address in the hint, because
+// servers may know each other by addresses that clients cannot use. It skips an address that has just failed, because
+// the server may have moved.
+func (c *core) resolveHint(hint *wire.NotLeaderError) (address string) {
+	known := [...]string{c.options.ByID[hint.Leader], c.addressByID[hint.Leader], hint.Address}
 	for _, one := range known {
-		if one != "" && !c.failing(one) {
+		if one != "" && !c.isUnreachable(one) {
 			return one
 		}
 	}
 	for _, one := range known {
-		delete(c.failed, one) // none is better than another: begin anew
+		delete(c.failedAt, one) // all candidates have failed, so give each another chance
 		if address == "" {
 			address = one
 		}
@@ -135,25 +140,26 @@ func (c *core) whereIs(hint *wire.NotLeaderError) (address string) {
 	return address
 }
 
-// failing reports whether an address could not be reached lately, or an attempt at it takes long.
-func (c *core) failing(address string) bool {
-	if at, failed := c.failed[address]; failed && c.now < at+failedFor {
+// isUnreachable reports whether an address has failed recently, or a connection attempt to it is taking long.
+func (c *core) isUnreachable(address string) bool {
+	if at, failed := c.failedAt[address]; failed && c.now < at+failureMemory {
 		return true
 	}
 	for _, l := range c.links {
-		if l.address == address && !l.up && c.now >= l.opened+attemptDelay {
+		if l.address == address && !l.ready && c.now >= l.openedAt+dialStagger {
 			return true
 		}
 	}
 	return false
 }
 
-// fails notes that an address could not be reached. Its server may have moved.
-func (c *core) fails(address string) {
-	c.unknow(address)
-	maps.DeleteFunc(c.failed, func(_ string, at time.Duration) bool { return c.now >= at+failedFor })
-	c.failed[address] = c.now
-	if moved := c.moved[address]; moved != "" && c.roams {
-		c.learn(moved)
+// markUnreachable records that an address could not be reached. The server may have moved, so the client adds the
+// address that the cluster reports for it.
+func (c *core) markUnreachable(address string) {
+	c.forgetAddress(address)
+	maps.DeleteFunc(c.failedAt, func(_ string, at time.Duration) bool { return c.now >= at+failureMemory })
+	c.failedAt[address] = c.now
+	if moved := c.movedAddresses[address]; moved != "" && c.usesAllMembers {
+		c.addAddress(moved)
 	}
 }

@@ -11,47 +11,47 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// link is one connection, from the wish for it to its end.
+// link is the core's state for one connection, from the request to dial until the connection ends.
 type link struct {
-	id       connID
-	route    *route
-	address  string
-	opened   time.Duration
-	made     bool // the connection stands
-	up       bool // and the server has answered hello,
-	indexes  bool // in which it says that it can tell the index that an answer reflects
-	draining bool // nothing more is sent; answers are awaited until drainBy
-	drainBy  time.Duration
+	id             connID
+	route          *route
+	address        string
+	openedAt       time.Duration
+	connected      bool // the dial has succeeded
+	ready          bool // the server has answered hello
+	reportsIndexes bool // the server can return a log index with each result
+	draining       bool // no new calls are sent; pending responses are awaited until drainDeadline
+	drainDeadline  time.Duration
 
-	nextID uint32
-	byID   map[uint32]*call
-	flight callList // what was sent and not answered, in order
-	reads  int      // how many of them are neither proposals nor the core's own
-	out    []byte
-	heard  time.Duration // when the server was last heard, or began to owe an answer
-	pinged bool          // since then
+	lastRequestID  uint32
+	callsByID      map[uint32]*call
+	inFlight       callList // requests that were sent and await a response, oldest first
+	otherCallCount int      // in-flight calls that are neither proposals nor internal requests
+	output         []byte
+	lastActivityAt time.Duration // when bytes last moved, or when the idle link sent a request
+	pingPending    bool          // a ping was sent after lastActivityAt
 
-	server   raft.ServerID // who answered hello
-	lag      time.Duration // how long the server has taken to answer hello and pings, lately
-	pings    int           // answered pings since anything else was answered
-	pingedAt time.Duration
-	asking   bool          // the server was asked who leads, and has not answered
-	askAt    time.Duration // when to ask it again
-	askings  int
+	server       raft.ServerID // the id that the server reported in hello
+	roundTrip    time.Duration // the recent response time for hello and pings
+	idlePings    int           // pings answered since the last successful call
+	pingedAt     time.Duration
+	probePending bool          // a leadership probe is in flight
+	nextProbeAt  time.Duration // when to send the next leadership probe
+	probeCount   int
 
 	commandBytesMax int // the server's limit for a command or query; 0 if it has not reported one
-	// busyDoubtAt is when the client starts to try other servers because this one keeps answering ErrBusy. It is 0 if
+	// busyFailoverAt is when the client starts to try other servers because this one keeps answering ErrBusy. It is 0 if
 	// the server has not answered ErrBusy since it last served a call.
-	busyDoubtAt time.Duration
+	busyFailoverAt time.Duration
 }
 
 var (
-	errSilent      = errors.New("the server did not answer in time")
-	errDialTimeout = errors.New("the connection attempt timed out")
-	errDrain       = errors.New("the former leader did not answer in time")
+	errServerSilent = errors.New("the server did not answer in time")
+	errDialTimeout  = errors.New("the connection attempt timed out")
+	errDrainTimeout = errors.New("the former leader did not answer in time")
 )
 
-func (c *core) find(conn connID) *link {
+func (c *core) findLink(conn connID) *link {
 	for _, l := range c.links {
 		if l.id == conn {
 			return l
@@ -62,34 +62,34 @@ func (c *core) find(conn connID) *link {
 
 // Connected reports that a Dial succeeded.
 func (c *core) Connected(now time.Duration, conn connID) {
-	c.turn(now)
-	if l := c.find(conn); l != nil && !l.made {
-		l.made = true
-		c.sendOwn(l, opHello)
+	c.beginEvent(now)
+	if l := c.findLink(conn); l != nil && !l.connected {
+		l.connected = true
+		c.sendInternal(l, opHello)
 	}
-	c.pump()
+	c.sendPending()
 }
 
 // Disconnected reports that a Dial failed or a connection was closed. Pass the cause as the last argument. The outcome
 // of any call that was in flight on the connection is now unknown.
 func (c *core) Disconnected(now time.Duration, conn connID, why error) {
-	c.turn(now)
-	if l := c.find(conn); l != nil {
-		c.lost(l, why)
+	c.beginEvent(now)
+	if l := c.findLink(conn); l != nil {
+		c.handleLinkLoss(l, why)
 	}
-	c.pump()
+	c.sendPending()
 }
 
 // Heard reports that some bytes were sent or received on a connection. This tells the core that the connection is alive
 // even though no complete message has arrived.
 func (c *core) Heard(now time.Duration, conn connID) {
-	c.turn(now)
-	if l := c.find(conn); l != nil {
-		l.heard, l.pinged = c.now, false
+	c.beginEvent(now)
+	if l := c.findLink(conn); l != nil {
+		l.lastActivityAt, l.pingPending = c.now, false
 	}
 }
 
-func (c *core) forget(l *link) {
+func (c *core) removeLink(l *link) {
 	c.links = slices.DeleteFunc(c.links, func(o *link) bool { return o == l })
 	if l.route.active == l {
 		l.route.active = nil
@@ -98,98 +98,98 @@ func (c *core) forget(l *link) {
 
 func (c *core) hangUp(l *link) {
 	c.actions.Hangups = append(c.actions.Hangups, l.id)
-	c.forget(l)
+	c.removeLink(l)
 }
 
-// lost deals with the end of a connection.
-func (c *core) lost(l *link, why error) {
+// handleLinkLoss retries or fails the in-flight calls of a connection that has ended, and selects the next server.
+func (c *core) handleLinkLoss(l *link, why error) {
 	r := l.route
-	wasActive, idle := r.active == l, l.up && l.flight.n == 0
-	c.forget(l)
+	wasActive, idle := r.active == l, l.ready && l.inFlight.length == 0
+	c.removeLink(l)
 	if c.closed {
 		return
 	}
-	c.lookAfterLoss(l)
+	c.scheduleRefreshAfterLoss(l)
 	why = fmt.Errorf("connection to %s: %w", l.address, why)
-	if wasActive && r.trouble == nil { // what a server has said says more
-		r.trouble = why
+	if wasActive && r.lastError == nil { // an earlier error from a server is more informative
+		r.lastError = why
 	}
-	for k := l.flight.first; k != nil; k = l.flight.first {
+	for k := l.inFlight.first; k != nil; k = l.inFlight.first {
 		switch {
-		case k.op.own():
-			c.ownEnded(k)
-			c.finish(k, nil, nil)
-		case k.once():
-			c.finish(k, nil, unknown(why))
+		case k.op.isInternal():
+			c.clearPendingFlag(k)
+			c.completeCall(k, nil, nil)
+		case k.isUnsafeToRetry():
+			c.completeCall(k, nil, withUnknownOutcome(why))
 		case k.op != OpPropose:
-			k.maybe = true
-			c.lift(k)
+			k.maybeExecuted = true
+			c.unlinkCall(k)
 			c.requeue(k)
 		case k.session == 0 || k.session != c.session:
-			c.finish(k, nil, unknown(why))
+			c.completeCall(k, nil, withUnknownOutcome(why))
 		default:
-			k.maybe = true
-			c.lift(k)
-			c.wait(k)
+			k.maybeExecuted = true
+			c.unlinkCall(k)
+			c.markForResend(k)
 		}
 	}
-	if !l.up {
-		c.fails(l.address)
+	if !l.ready {
+		c.markUnreachable(l.address)
 	}
 	switch {
 	case l.draining:
 	case !wasActive:
-		r.otherAt = min(r.otherAt, c.now+c.pause(r))
+		r.nextSpareDialAt = min(r.nextSpareDialAt, c.now+c.nextRetryDelay(r))
 	case !idle:
-		c.rotate(r, l.address)
-		r.retryAt = c.now + c.pause(r)
-		c.promote(r)
+		c.targetNextServer(r, l.address)
+		r.retryAt = c.now + c.nextRetryDelay(r)
+		c.promoteSpareLink(r)
 	}
 }
 
-// promote has a route use the oldest of the connections, or attempts, that were begun beside the one that it has lost.
-func (c *core) promote(r *route) {
+// promoteSpareLink makes the oldest spare link active, after the route has lost its active link.
+func (c *core) promoteSpareLink(r *route) {
 	for _, l := range c.links {
-		if l.route == r && l.spare() {
-			r.active, r.otherAt = l, min(r.otherAt, r.retryAt)
+		if l.route == r && l.isSpare() {
+			r.active, r.nextSpareDialAt = l, min(r.nextSpareDialAt, r.retryAt)
 			return
 		}
 	}
 }
 
-// wait puts a proposal whose number stands in the window back to be sent with that number.
-func (c *core) wait(k *call) {
-	k.state, k.link = callWaiting, nil
-	c.window.waiting++
-	c.bytes += len(k.body)
+// markForResend marks a proposal in the window to be sent again with the same sequence number.
+func (c *core) markForResend(k *call) {
+	k.state, k.link = callAwaitingResend, nil
+	c.window.resendCount++
+	c.proposalBytes += len(k.body)
 }
 
-// linkDeadline returns when checkLinks has something to do for l.
+// linkDeadline returns when checkLinks must next ping or close l.
 func (c *core) linkDeadline(l *link) time.Duration {
 	d := never
-	if !l.up {
-		d = l.opened + c.o.DialTimeout
+	if !l.ready {
+		d = l.openedAt + c.options.DialTimeout
 	}
 	if l.draining {
-		d = min(d, l.drainBy)
+		d = min(d, l.drainDeadline)
 	}
-	if l.flight.n > 0 {
+	if l.inFlight.length > 0 {
 		switch {
-		case !l.up:
-			d = min(d, l.heard+c.o.SilenceMax)
-		case !l.pinged:
-			d = min(d, l.heard+c.pingDelay(l))
+		case !l.ready:
+			d = min(d, l.lastActivityAt+c.options.SilenceMax)
+		case !l.pingPending:
+			d = min(d, l.lastActivityAt+c.pingDelay(l))
 		default:
-			d = min(d, c.silentAt(l))
+			d = min(d, c.silenceDeadline(l))
 		}
 	}
 	return d
 }
 
-// silentAt returns when a server that was pinged has been silent for too long. If this program was stopped itself,
-// the time before the ping says nothing.
-func (c *core) silentAt(l *link) time.Duration {
-	return max(l.heard+c.o.SilenceMax, l.pingedAt+c.o.SilenceMax/3)
+// silenceDeadline returns when to close a connection whose ping is unanswered. The server always gets some time after
+// the ping, because the earlier silence may have been a pause of this process.
+func (c *core) silenceDeadline(l *link) time.Duration {
+	return max(l.lastActivityAt+c.options.SilenceMax, l.pingedAt+c.options.SilenceMax/3)
 }
 
 func (c *core) checkLinks() {
@@ -200,117 +200,119 @@ func (c *core) checkLinks() {
 		}
 		var why error
 		switch {
-		case !l.up && c.now >= l.opened+c.o.DialTimeout:
+		case !l.ready && c.now >= l.openedAt+c.options.DialTimeout:
 			why = errDialTimeout
-		case l.draining && c.now >= l.drainBy:
-			why = errDrain
-		case !l.up, l.pinged:
-			why = errSilent
+		case l.draining && c.now >= l.drainDeadline:
+			why = errDrainTimeout
+		case !l.ready, l.pingPending:
+			why = errServerSilent
 		default:
-			l.pinged, l.pingedAt = true, c.now
-			c.sendOwn(l, opPing)
+			l.pingPending, l.pingedAt = true, c.now
+			c.sendInternal(l, opPing)
 			continue
 		}
 		c.actions.Hangups = append(c.actions.Hangups, l.id)
-		c.lost(l, why)
+		c.handleLinkLoss(l, why)
 		i--
 	}
 }
 
-// detach stops sending by l. What it still owes may come.
-func (c *core) detach(l *link) {
-	l.route.active, l.route.holdUntil = nil, 0
-	l.draining, l.drainBy = true, c.now+c.o.SilenceMax
+// startDraining stops sending calls on l. The link stays open for the responses that are still pending.
+func (c *core) startDraining(l *link) {
+	l.route.active, l.route.pausedUntil = nil, 0
+	l.draining, l.drainDeadline = true, c.now+c.options.SilenceMax
 }
 
-// leave gives up a server that cannot help now, for the next one. Who is reached there is open again: it may be an old
-// copy, whose id another server has taken over at another address, and the next hint is followed to that one.
-func (c *core) leave(l *link) {
-	if !l.route.any { // where nobody asks for the leader, a refusal says nothing of who it is
-		c.unknow(l.address)
+// leaveServer moves the route from a server that cannot serve it now to the next server. It also forgets which id was
+// reached at this address. The server may have been replaced by one with the same id at another address, and the next
+// redirect must lead to the replacement.
+func (c *core) leaveServer(l *link) {
+	if !l.route.anyServer { // a refused read does not suggest that the server was replaced
+		c.forgetAddress(l.address)
 	}
-	c.detach(l)
-	c.rotate(l.route, l.address)
-	l.route.retryAt = c.now + c.pause(l.route)
+	c.startDraining(l)
+	c.targetNextServer(l.route, l.address)
+	l.route.retryAt = c.now + c.nextRetryDelay(l.route)
 }
 
-// redirectsMax is how many hints in a row are followed. Those who give more of them go round in a circle: a server that
-// was left behind names the leader of then for ever, and may have the id of the leader of now.
+// redirectsMax is how many consecutive redirects the client follows before it assumes a loop. A server that was removed
+// can keep naming an old leader, and may itself have the id of the current leader.
 const redirectsMax = 8
 
-// redirect follows a hint, on the way to the leader; who would be content with any server goes to another one, so that
-// not all meet at the leader in bad times. Servers that point at each other, each believing in the other's leadership,
-// are asked no faster than others that fail.
-func (c *core) redirect(l *link, hint *wire.NotLeaderError) {
-	address := c.whereIs(hint)
+// followRedirect moves the route to the leader that a hint names. The read route picks any other server instead, so
+// that readers do not all gather at the leader. After two redirects, each further one waits for a backoff, so that
+// servers that name each other are not retried in a tight loop.
+func (c *core) followRedirect(l *link, hint *wire.NotLeaderError) {
+	address := c.resolveHint(hint)
 	if address != "" {
-		c.learn(address)
+		c.addAddress(address)
 	}
 	r := l.route
 	if address == "" && hint.Leader != 0 {
-		r.trouble = hint // whoever is asked next may know no more
+		r.lastError = hint // keep this error, because the next server may not know the address either
 	}
-	if r.any || address == "" || address == l.address {
-		c.leave(l)
+	if r.anyServer || address == "" || address == l.address {
+		c.leaveServer(l)
 		return
 	}
 	if r.redirects++; r.redirects > redirectsMax {
-		clear(c.byID)
+		clear(c.addressByID)
 		r.redirects = 0
-		c.leave(l)
+		c.leaveServer(l)
 		return
 	}
-	c.detach(l)
+	c.startDraining(l)
 	r.target = address
 	r.retryAt = c.now
 	if r.redirects > 2 {
-		r.retryAt += c.pause(r)
+		r.retryAt += c.nextRetryDelay(r)
 	}
 }
 
-func (c *core) know(id raft.ServerID, address string) {
-	if _, known := c.byID[id]; known || len(c.byID) < addressesMax {
-		c.byID[id] = address
+func (c *core) rememberAddress(id raft.ServerID, address string) {
+	if _, known := c.addressByID[id]; known || len(c.addressByID) < addressesMax {
+		c.addressByID[id] = address
 	}
 }
 
-func (c *core) unknow(address string) {
-	maps.DeleteFunc(c.byID, func(_ raft.ServerID, known string) bool { return known == address })
+func (c *core) forgetAddress(address string) {
+	maps.DeleteFunc(c.addressByID, func(_ raft.ServerID, known string) bool { return known == address })
 }
 
-// judge leaves a server that can never serve this client. When every server has said so, in a row, waiting is no use.
-func (c *core) judge(l *link, why error) {
-	c.leave(l)
+// handlePermanentRefusal leaves a server that can never serve this client. Once every known server has refused in a
+// row, retrying is pointless, so the queued calls fail.
+func (c *core) handlePermanentRefusal(l *link, why error) {
+	c.leaveServer(l)
 	r := l.route
-	r.trouble = why
-	r.verdicts++
-	if r.verdicts < len(c.addresses) {
+	r.lastError = why
+	r.permanentRefusals++
+	if r.permanentRefusals < len(c.addresses) {
 		return
 	}
-	r.verdicts = 0
-	c.endQueued(r, why)
+	r.permanentRefusals = 0
+	c.failQueuedCalls(r, why)
 }
 
-// endQueued ends every call that would go this way and is not in flight.
-func (c *core) endQueued(r *route, why error) {
-	if !r.any {
-		c.endProposals(why)
+// failQueuedCalls fails every call on the route that is not in flight.
+func (c *core) failQueuedCalls(r *route, why error) {
+	if !r.anyServer {
+		c.failQueuedProposals(why)
 	}
-	for r.reads.first != nil {
-		c.giveUp(r.reads.first, why)
+	for r.queued.first != nil {
+		c.failCall(r.queued.first, why)
 	}
-	for r.resting.first != nil {
-		c.giveUp(r.resting.first, why)
+	for r.delayed.first != nil {
+		c.failCall(r.delayed.first, why)
 	}
 }
 
-func (c *core) endProposals(why error) {
-	for s := c.window.floor; s < c.window.next && c.window.waiting > 0; s++ {
-		if k := c.window.at(s); k != nil && k.state == callWaiting {
-			c.giveUp(k, why)
+func (c *core) failQueuedProposals(why error) {
+	for s := c.window.floor; s < c.window.next && c.window.resendCount > 0; s++ {
+		if k := c.window.at(s); k != nil && k.state == callAwaitingResend {
+			c.failCall(k, why)
 		}
 	}
-	for c.proposals.first != nil {
-		c.finish(c.proposals.first, nil, why)
+	for c.queuedProposals.first != nil {
+		c.completeCall(c.queuedProposals.first, nil, why)
 	}
 }

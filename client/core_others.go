@@ -7,108 +7,110 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// A server that does not answer may be slow, cut off or dead, and a client cannot tell which. Therefore no server is
-// given up on suspicion. While one is silent the client connects to others as well, and one of them takes over only
-// when it has proved that it can do what is wanted: the first one that answers if no connection stood yet, or if any
-// server will do; otherwise the server that has confirmed its leadership.
+// A server that does not respond may be slow, partitioned or dead, and the client cannot tell which. So the client
+// never drops a server on suspicion alone. While the active server is silent or keeps answering ErrBusy, the client
+// opens spare links to other servers. A spare link replaces the active one only after its server has confirmed that it
+// is the leader. If the active link never became ready, or if any server can serve the route, a response to hello is
+// enough.
 
 const (
-	// attemptDelay is how long one attempt to connect has before the next one starts beside it (RFC 8305, section 5).
-	attemptDelay = 250 * time.Millisecond
-	// pingMin is how long a server that owes an answer may be silent before it is pinged. The pause doubles up to
-	// pingMax while it answers pings only: some calls take long.
-	pingMin, pingMax = 200 * time.Millisecond, 500 * time.Millisecond
-	// doubtDelay is how long a ping may be unanswered before other servers are asked, beside what the connection usually
-	// takes.
-	doubtDelay = 150 * time.Millisecond
-	// busyDelay is how long a server may answer only ErrBusy before other servers are asked. A follower of version 0.2.0
-	// or older whose state machine is far behind answers ErrBusy instead of naming the leader.
-	busyDelay = 250 * time.Millisecond
-	// burstBytesMax is what a connection may have to carry before a ping gets through, if its silence is to say anything.
+	// dialStagger is how long a connection attempt runs before the next one starts in parallel (RFC 8305, section 5).
+	dialStagger = 250 * time.Millisecond
+	// pingIntervalMin is how long a server with pending requests may be silent before the client pings it. Some calls
+	// take long, so the interval doubles up to pingIntervalMax while the server answers only pings.
+	pingIntervalMin, pingIntervalMax = 200 * time.Millisecond, 500 * time.Millisecond
+	// pingTimeout is how long a ping may stay unanswered, beyond the usual round-trip time, before the client tries
+	// other servers.
+	pingTimeout = 150 * time.Millisecond
+	// busyTimeout is how long a server may answer only ErrBusy before the client tries other servers. A follower of
+	// version 0.2.0 or older whose state machine is far behind answers ErrBusy instead of naming the leader.
+	busyTimeout = 250 * time.Millisecond
+	// burstBytesMax is the most in-flight data for which an unanswered ping suggests a dead connection. With more data,
+	// the ping may just be queued behind it.
 	burstBytesMax = 64 << 10
 )
 
-var errOvertaken = errors.New("the server did not answer in time, so the client switched to a different connection")
+var errLinkReplaced = errors.New("the server did not answer in time, so the client switched to a different connection")
 
 // pingDelay returns how long l may be silent before it is pinged.
 func (c *core) pingDelay(l *link) time.Duration {
-	return min(pingMin<<min(l.pings, 4), pingMax, c.o.SilenceMax/3)
+	return min(pingIntervalMin<<min(l.idlePings, 4), pingIntervalMax, c.options.SilenceMax/3)
 }
 
-// doubtAt returns when a route looks for other servers beside the one that it uses; never: that one does its part.
-func (c *core) doubtAt(r *route) time.Duration {
+// failoverStartAt returns when the route starts to try other servers. It returns never while the active server works.
+func (c *core) failoverStartAt(r *route) time.Duration {
 	l := r.active
 	switch {
 	case l == nil:
 		return never
-	case !l.up && c.wanted(r):
-		return r.otherAt
-	case l.busyDoubtAt != 0 && (l.flight.n > 0 || c.wanted(r)):
-		return min(l.busyDoubtAt, c.silenceDoubtAt(l))
+	case !l.ready && c.hasWork(r):
+		return r.nextSpareDialAt
+	case l.busyFailoverAt != 0 && (l.inFlight.length > 0 || c.hasWork(r)):
+		return min(l.busyFailoverAt, c.pingDeadline(l))
 	}
-	return c.silenceDoubtAt(l)
+	return c.pingDeadline(l)
 }
 
-// silenceDoubtAt returns when an unanswered ping on l is overdue, or never if no ping is pending.
-func (c *core) silenceDoubtAt(l *link) time.Duration {
-	if l.up && l.pinged && l.flight.n > 0 {
-		return l.pingedAt + min(doubtDelay+2*l.lag, c.o.SilenceMax/3)
+// pingDeadline returns when an unanswered ping on l is overdue, or never if no ping is pending.
+func (c *core) pingDeadline(l *link) time.Duration {
+	if l.ready && l.pingPending && l.inFlight.length > 0 {
+		return l.pingedAt + min(pingTimeout+2*l.roundTrip, c.options.SilenceMax/3)
 	}
 	return never
 }
 
-// othersAt returns when lookAround has something to do for a route; never: not before something happens.
-func (c *core) othersAt(r *route) time.Duration {
-	doubt := c.doubtAt(r)
+// nextFailoverStepAt returns when probeOtherServers next has work for the route, or never if it has none.
+func (c *core) nextFailoverStepAt(r *route) time.Duration {
+	doubt := c.failoverStartAt(r)
 	if doubt == never {
 		return never
 	}
-	at := r.otherAt
+	at := r.nextSpareDialAt
 	for _, l := range c.links {
-		if l.asks(r) {
-			at = min(at, l.askAt)
+		if l.canProbe(r) {
+			at = min(at, l.nextProbeAt)
 		}
 	}
 	return max(doubt, at)
 }
 
-// asks reports whether l is there to find out who leads, and is not waiting for the answer.
-func (l *link) asks(r *route) bool {
-	return l.route == r && l.spare() && l.up && !l.asking && !r.any && r.active != nil && r.active.up
+// canProbe reports whether l is a ready spare link of the leader route that has no probe in flight.
+func (l *link) canProbe(r *route) bool {
+	return l.route == r && l.isSpare() && l.ready && !l.probePending && !r.anyServer && r.active != nil && r.active.ready
 }
 
-// spare reports whether a link is one beside the one that its route uses.
-func (l *link) spare() bool { return !l.draining && l.route.active != l }
+// isSpare reports whether the link is open in addition to its route's active link.
+func (l *link) isSpare() bool { return !l.draining && l.route.active != l }
 
-// lookAround asks the servers that are connected who leads, and connects to one more.
-func (c *core) lookAround(r *route) {
+// probeOtherServers sends a leadership probe on each spare link that is due, and dials one more server.
+func (c *core) probeOtherServers(r *route) {
 	for _, l := range c.links {
-		if r.any && l.route == r && l.spare() && l.up && r.active.up {
-			c.overtake(l) // it was connected in an earlier silence
+		if r.anyServer && l.route == r && l.isSpare() && l.ready && r.active.ready {
+			c.replaceActiveLink(l) // this link is left over from an earlier failover attempt
 			return
 		}
-		if !l.asks(r) {
+		if !l.canProbe(r) {
 			continue
 		}
-		c.moveStale(l)
-		if c.now >= l.askAt {
-			l.asking = true
-			c.sendOwn(l, opAsk)
+		c.moveStaleQueries(l)
+		if c.now >= l.nextProbeAt {
+			l.probePending = true
+			c.sendInternal(l, opProbeLeader)
 		}
 	}
-	if c.now >= r.otherAt {
-		if address := c.other(r); address != "" {
-			c.open(r, address)
+	if c.now >= r.nextSpareDialAt {
+		if address := c.nextSpareAddress(r); address != "" {
+			c.openLink(r, address)
 		}
-		r.otherAt = c.now + attemptDelay
+		r.nextSpareDialAt = c.now + dialStagger
 	}
 }
 
-// other returns the next address that a route has no connection to. If there is none, it is that of the silent
-// server: a connection may be dead though its server is not.
-func (c *core) other(r *route) string {
-	if c.aim(r, func(address string) bool { return c.linkTo(r, address) == nil }) {
-		return c.addresses[r.rotation]
+// nextSpareAddress returns the next address to which the route has no link, or "" if there is none. As a last resort it
+// returns the silent server's own address, because a connection can die while its server is healthy.
+func (c *core) nextSpareAddress(r *route) string {
+	if c.selectAddress(r, func(address string) bool { return c.linkTo(r, address) == nil }) {
+		return c.addresses[r.addressIndex]
 	}
 	again := 0
 	for _, l := range c.links {
@@ -116,13 +118,13 @@ func (c *core) other(r *route) string {
 			again++
 		}
 	}
-	if c.now >= c.silenceDoubtAt(r.active) && again == 1 {
+	if c.now >= c.pingDeadline(r.active) && again == 1 {
 		return r.active.address
 	}
 	return ""
 }
 
-// linkTo returns the connection, or the attempt at one, that a route has to an address; nil: none.
+// linkTo returns the route's link to an address, ignoring links that are draining. It returns nil if there is none.
 func (c *core) linkTo(r *route, address string) *link {
 	for _, l := range c.links {
 		if l.route == r && !l.draining && l.address == address {
@@ -132,53 +134,56 @@ func (c *core) linkTo(r *route, address string) *link {
 	return nil
 }
 
-// moveStale has l answer what any server may answer, in place of the silent one.
-func (c *core) moveStale(l *link) {
-	for k := l.route.active.flight.first; k != nil; {
-		after := k.after
-		if k.op.queries() && k.consistency.Level == Stale && l.reads < c.o.OutstandingMax {
-			c.lift(k)
-			l.reads++
+// moveStaleQueries resends the active link's stale queries on l, because any server can answer them.
+func (c *core) moveStaleQueries(l *link) {
+	for k := l.route.active.inFlight.first; k != nil; {
+		after := k.next
+		if k.op.isQuery() && k.consistency.Level == Stale && l.otherCallCount < c.options.OutstandingMax {
+			c.unlinkCall(k)
+			l.otherCallCount++
 			c.send(l, k)
 		}
 		k = after
 	}
 }
 
-// arrived decides what a connection is for whose server has answered hello.
-func (c *core) arrived(l *link) {
+// assignReadyLink is called when the server on l has answered hello. It makes l the active link if no leadership probe
+// is needed for that.
+func (c *core) assignReadyLink(l *link) {
 	r := l.route
 	switch a := r.active; {
 	case a == l || l.draining:
-	case a == nil || !a.up:
+	case a == nil || !a.ready:
 		r.active = l
-	case r.any && c.now >= c.doubtAt(r):
-		c.overtake(l)
+	case r.anyServer && c.now >= c.failoverStartAt(r):
+		c.replaceActiveLink(l)
 	}
 }
 
-// overtake puts l in the place of the server that its route uses and that is silent. What was sent there is sent
-// again, as far as that does no harm.
-func (c *core) overtake(l *link) {
+// replaceActiveLink makes l the route's active link and closes the previous one. That link's calls are retried where a
+// retry is safe.
+func (c *core) replaceActiveLink(l *link) {
 	silent := l.route.active
 	l.route.active, silent.draining = l, true
-	c.broken(silent, errOvertaken)
+	c.abortLink(silent, errLinkReplaced)
 }
 
-// toldLeader takes the answer of a server that was asked who leads: nil if it does so itself, and has confirmed it.
-func (c *core) toldLeader(l *link, err error) {
+// handleProbeResponse handles the response to a leadership probe. A nil error means that the server is the leader and
+// that a majority has confirmed it.
+func (c *core) handleProbeResponse(l *link, err error) {
 	r := l.route
 	silent := r.active
-	l.asking = false
-	l.askAt = c.now + c.backoff(l.askings)
-	l.askings++
-	if !l.spare() || silent == nil || !silent.up || c.now < c.doubtAt(r) {
+	l.probePending = false
+	l.nextProbeAt = c.now + c.backoff(l.probeCount)
+	l.probeCount++
+	if !l.isSpare() || silent == nil || !silent.ready || c.now < c.failoverStartAt(r) {
 		return
 	}
 	if err == nil {
-		// A second connection to the same server proves that the first one is dead, unless that has much to carry.
-		if l.server != silent.server || c.now >= c.silenceDoubtAt(silent) && silent.carries() <= burstBytesMax {
-			c.overtake(l)
+		// If the same server responds on a second connection while the first is silent, the first connection is dead,
+		// unless it is busy with a large amount of data.
+		if l.server != silent.server || c.now >= c.pingDeadline(silent) && silent.inFlightBytes() <= burstBytesMax {
+			c.replaceActiveLink(l)
 		}
 		return
 	}
@@ -186,44 +191,44 @@ func (c *core) toldLeader(l *link, err error) {
 	if !errors.As(err, &hint) || hint.Leader == 0 || hint.Leader == silent.server {
 		return
 	}
-	address := c.whereIs(hint)
+	address := c.resolveHint(hint)
 	if address == "" || address == silent.address {
 		return
 	}
-	c.learn(address)
+	c.addAddress(address)
 	switch leader := c.linkTo(r, address); {
 	case leader == nil:
-		c.open(r, address)
+		c.openLink(r, address)
 	case leader != l:
-		leader.askAt = c.now
+		leader.nextProbeAt = c.now
 	}
 }
 
-// tidy ends the connections that are of no use any more.
-func (c *core) tidy() {
+// closeUnusedLinks closes the spare links that are no longer needed, and the draining links that have no pending calls.
+func (c *core) closeUnusedLinks() {
 	for i := 0; i < len(c.links); i++ {
 		l := c.links[i]
-		if l.spare() && c.settled(l.route) {
-			l.draining, l.drainBy = true, c.now+c.o.SilenceMax
+		if l.isSpare() && c.needsNoSpare(l.route) {
+			l.draining, l.drainDeadline = true, c.now+c.options.SilenceMax
 		}
-		if l.draining && (l.flight.n == 0 || !l.up) {
+		if l.draining && (l.inFlight.length == 0 || !l.ready) {
 			c.hangUp(l)
 			i--
 		}
 	}
 }
 
-// settled reports whether a route needs no server beside the one that it uses.
-func (c *core) settled(r *route) bool {
+// needsNoSpare reports whether the route can do without its spare links.
+func (c *core) needsNoSpare(r *route) bool {
 	if r.active == nil {
-		return !c.wanted(r)
+		return !c.hasWork(r)
 	}
-	return r.active.up && (r.proven && r.active.busyDoubtAt == 0 || r.active.flight.n == 0 && !c.wanted(r))
+	return r.active.ready && (r.activeServedCall && r.active.busyFailoverAt == 0 || r.active.inFlight.length == 0 && !c.hasWork(r))
 }
 
-// carries returns how many bytes of requests may be under way to the server, or waiting for its answer.
-func (l *link) carries() (bytes int) {
-	for k := l.flight.first; k != nil; k = k.after {
+// inFlightBytes returns the total body size of the requests that await a response.
+func (l *link) inFlightBytes() (bytes int) {
+	for k := l.inFlight.first; k != nil; k = k.next {
 		bytes += len(k.body)
 	}
 	return bytes

@@ -12,8 +12,9 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// trouble runs a client against a model with faults, then heals everything and lets the rest come to an end.
-func trouble(seed uint64, f modelFaults, calls int) *model {
+// runWithFaults runs random calls against the model while it injects faults. It then stops the faults and lets all
+// calls complete.
+func runWithFaults(seed uint64, f modelFaults, calls int) *model {
 	m := newModel(seed, f)
 	for range calls {
 		if m.chance(0.2) {
@@ -21,23 +22,24 @@ func trouble(seed uint64, f modelFaults, calls int) *model {
 		} else {
 			m.start(OpPropose, m.random.IntN(60))
 		}
-		m.disturb()
+		m.injectFaults()
 		if m.chance(0.3) {
 			m.run(m.now + time.Duration(m.random.Int64N(int64(20*time.Millisecond))))
 		}
 	}
-	m.faults = modelFaults{old: f.old, sickSaysBusy: f.sickSaysBusy, responseBytesMax: f.responseBytesMax} // a sick server stays sick
+	// A lagging follower does not recover.
+	m.faults = modelFaults{oldServers: f.oldServers, laggingAnswersBusy: f.laggingAnswersBusy, responseBytesMax: f.responseBytesMax}
 	m.leader = 1 + m.random.IntN(m.servers)
-	m.run(m.now + 5*time.Second) // until no server stands still any more, which could lose the entry
-	m.start(OpPropose, 1)        // that the last query may wait for
+	m.run(m.now + 5*time.Second) // wait until no server is frozen, because a frozen server could lose the next entry
+	m.start(OpPropose, 1)        // the last query may be waiting for this entry
 	m.run(m.now + time.Minute)
 	return m
 }
 
-// check holds every answer against what really happened.
+// check compares each call's reported outcome with what the model executed.
 func (m *model) check(t require.TestingT) {
 	for _, k := range m.calls {
-		require.Equal(t, 1, k.dones, "%s: every call ends exactly once", k.command)
+		require.Equal(t, 1, k.completions, "%s: every call ends exactly once", k.command)
 		n := m.executed[k.command]
 		require.LessOrEqual(t, n, 1, "%s was executed more than once", k.command)
 		switch {
@@ -50,7 +52,7 @@ func (m *model) check(t require.TestingT) {
 		case m.faults.responseBytesMax > 0 && len(k.result) > m.faults.responseBytesMax:
 			require.Fail(t, "the limit was not enforced", k.command)
 		case k.op != OpPropose && k.err == nil:
-			require.Equal(t, fmt.Sprintf("answer to %s at %d", k.command, k.saw), k.result)
+			require.Equal(t, fmt.Sprintf("answer to %s at %d", k.command, k.resultIndex), k.result)
 			m.checkRead(t, k)
 		case k.op != OpPropose:
 			require.ErrorIs(t, k.err, ErrNotSent)
@@ -62,8 +64,8 @@ func (m *model) check(t require.TestingT) {
 			require.True(t, errors.Is(k.err, ErrNotSent) || !errors.Is(k.err, ErrSequence), "%s: %v", k.command, k.err)
 		}
 	}
-	require.Less(t, m.spread, wire.SequenceWindow)
-	require.Zero(t, m.core.near.reads.n+m.core.proposals.n+m.core.lead.reads.n+m.core.window.waiting+m.core.bytes+m.core.stray)
+	require.Less(t, m.maxSequenceSpread, wire.SequenceWindow)
+	require.Zero(t, m.core.readRoute.queued.length+m.core.queuedProposals.length+m.core.leaderRoute.queued.length+m.core.window.resendCount+m.core.proposalBytes+m.core.proposalsOutsideWindow)
 	require.Equal(t, m.core.window.floor, m.core.window.next)
 }
 
@@ -75,26 +77,26 @@ func drawFaults(t *rapid.T) modelFaults {
 		return 0
 	}
 	return modelFaults{
-		cut: p("cut", 0.02), move: p("move", 0.05), busy: p("busy", 0.05), expire: p("expire", 0.01),
-		swallow: p("swallow", 0.02), ghost: p("ghost", 0.05), cancel: p("cancel", 0.2),
+		connectionLoss: p("cut", 0.02), leaderChange: p("move", 0.05), busy: p("busy", 0.05), sessionExpiry: p("expire", 0.01),
+		responseLoss: p("swallow", 0.02), lateExecution: p("ghost", 0.05), cancel: p("cancel", 0.2),
 		sessionless: rapid.Bool().Draw(t, "sessionless"), outstandingBytesMax: int(p("few bytes", 400)),
 		window: uint64(p("small window", 10)), resultBytesMax: int(p("few results", 500)),
 		freeze:  p("freeze", 0.02),
-		readAny: rapid.Bool().Draw(t, "read any"), old: p("old", 1) == 1, behind: p("behind", 0.3),
-		sicken: p("sicken", 0.02), sickSaysBusy: rapid.Bool().Draw(t, "sick says busy"), responseBytesMax: int(p("small responses", 60)),
+		readAny: rapid.Bool().Draw(t, "read any"), oldServers: p("old", 1) == 1, staysBehind: p("behind", 0.3),
+		followerLag: p("sicken", 0.02), laggingAnswersBusy: rapid.Bool().Draw(t, "sick says busy"), responseBytesMax: int(p("small responses", 60)),
 	}
 }
 
-func TestEveryAnswerIsTrueWhateverGoesWrong(t *testing.T) {
+func TestReportedOutcomesMatchTheModelUnderRandomFaults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := trouble(rapid.Uint64().Draw(t, "seed"), drawFaults(t), rapid.IntRange(1, 600).Draw(t, "calls"))
+		m := runWithFaults(rapid.Uint64().Draw(t, "seed"), drawFaults(t), rapid.IntRange(1, 600).Draw(t, "calls"))
 		m.check(t)
 	})
 }
 
 func TestWithoutFaultsEveryCallSucceeds(t *testing.T) {
 	for seed := range uint64(20) {
-		m := trouble(seed, modelFaults{}, 700)
+		m := runWithFaults(seed, modelFaults{}, 700)
 		m.check(t)
 		for _, k := range m.calls {
 			require.NoError(t, k.err)
@@ -102,10 +104,10 @@ func TestWithoutFaultsEveryCallSucceeds(t *testing.T) {
 	}
 }
 
-// In a session, a caller who waits long enough is told the outcome, unless the session itself was lost.
-func TestInASessionOnlyExpiryAndGivingUpLeaveAnOutcomeUnknown(t *testing.T) {
+// In a session, a caller that waits long enough always learns the outcome, unless the session expires.
+func TestSessionCallsSucceedDespiteLostResponsesAndLeaderChanges(t *testing.T) {
 	for seed := range uint64(40) {
-		m := trouble(seed, modelFaults{cut: 0.05, move: 0.1, busy: 0.05, swallow: 0.05, ghost: 0.1}, 400)
+		m := runWithFaults(seed, modelFaults{connectionLoss: 0.05, leaderChange: 0.1, busy: 0.05, responseLoss: 0.05, lateExecution: 0.1}, 400)
 		m.check(t)
 		for _, k := range m.calls {
 			require.NoError(t, k.err)
@@ -114,23 +116,23 @@ func TestInASessionOnlyExpiryAndGivingUpLeaveAnOutcomeUnknown(t *testing.T) {
 }
 
 func TestSameSeedMakesTheSameRun(t *testing.T) {
-	f := modelFaults{cut: 0.02, move: 0.05, busy: 0.02, expire: 0.01, swallow: 0.02, ghost: 0.05, cancel: 0.1, readAny: true, behind: 0.1}
+	f := modelFaults{connectionLoss: 0.02, leaderChange: 0.05, busy: 0.02, sessionExpiry: 0.01, responseLoss: 0.02, lateExecution: 0.05, cancel: 0.1, readAny: true, staysBehind: 0.1}
 	for seed := range uint64(5) {
-		first, second := trouble(seed, f, 300), trouble(seed, f, 300)
-		require.Equal(t, first.story.String(), second.story.String())
-		require.NotEqual(t, first.story.String(), trouble(seed+100, f, 300).story.String())
+		first, second := runWithFaults(seed, f, 300), runWithFaults(seed, f, 300)
+		require.Equal(t, first.trace.String(), second.trace.String())
+		require.NotEqual(t, first.trace.String(), runWithFaults(seed+100, f, 300).trace.String())
 	}
 }
 
-// The harness must be able to see what it looks for: each fault on its own leaves its mark somewhere.
-func TestModelShowsEachFault(t *testing.T) {
+// The other model tests would prove nothing if the injected faults never had an effect.
+func TestModelTriggersEachKindOfFault(t *testing.T) {
 	unknowns, expired, notSent, overtook, sickRefusals, tooLarge := 0, 0, 0, 0, 0, 0
 	for seed := range uint64(30) {
-		f := modelFaults{cut: 0.03, expire: 0.03, swallow: 0.05, ghost: 0.05, cancel: 0.3, move: 0.1, freeze: 0.02}
-		f.sicken, f.sickSaysBusy, f.responseBytesMax = 0.02, seed%2 == 0, 60
-		m := trouble(seed, f, 200)
-		overtook += m.overtook
-		sickRefusals += m.sickRefusals
+		f := modelFaults{connectionLoss: 0.03, sessionExpiry: 0.03, responseLoss: 0.05, lateExecution: 0.05, cancel: 0.3, leaderChange: 0.1, freeze: 0.02}
+		f.followerLag, f.laggingAnswersBusy, f.responseBytesMax = 0.02, seed%2 == 0, 60
+		m := runWithFaults(seed, f, 200)
+		overtook += m.frozenHangups
+		sickRefusals += m.laggingRefusals
 		for _, k := range m.calls {
 			if errors.Is(k.err, ErrResultTooLarge) {
 				tooLarge++
@@ -154,9 +156,9 @@ func TestModelShowsEachFault(t *testing.T) {
 	require.Positive(t, tooLarge)
 }
 
-// The others elect a leader within 0.6 s. A client is to follow soon, whatever it was about to do, and whoever it
-// asks first.
-func TestLeaderThatFallsSilentCostsAClientLessThanASecond(t *testing.T) {
+// The model elects a new leader within 0.6 s. The client must find it soon afterwards, whichever calls are pending and
+// whichever server it tries first.
+func TestFailoverFromASilentLeaderTakesLessThanASecond(t *testing.T) {
 	for seed := range uint64(30) {
 		m := newModel(seed, modelFaults{readAny: seed%3 == 0})
 		for range 6 {
@@ -171,29 +173,29 @@ func TestLeaderThatFallsSilentCostsAClientLessThanASecond(t *testing.T) {
 		m.check(t)
 		for _, k := range m.calls {
 			require.NoError(t, k.err)
-			require.Less(t, k.over-k.began, time.Second, "seed %d: %s began at %v", seed, k.command, k.began)
+			require.Less(t, k.ended-k.began, time.Second, "seed %d: %s began at %v", seed, k.command, k.began)
 		}
 	}
 }
 
 // The follower never recovers. In some runs it was the leader a moment before, so the client is connected to it.
-func TestFollowerThatIsFarBehindDelaysNoCallForLong(t *testing.T) {
+func TestCallsSucceedQuicklyDespiteALaggingFollower(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := newModel(rapid.Uint64().Draw(t, "seed"), modelFaults{
-			sickSaysBusy: rapid.Bool().Draw(t, "sick says busy"), readAny: rapid.Bool().Draw(t, "read any"),
+			laggingAnswersBusy: rapid.Bool().Draw(t, "sick says busy"), readAny: rapid.Bool().Draw(t, "read any"),
 			sessionless: rapid.Bool().Draw(t, "sessionless"),
 		})
 		ops := rapid.SampledFrom([][]Op{{OpPropose}, {OpQuery}, {OpPropose, OpQuery}}).Draw(t, "operations")
 		level := rapid.SampledFrom([]Consistency{{}, {Level: Stale}, {Level: Lease}}).Draw(t, "level")
 		for range 4 {
-			// The sick server is the one that the client uses or is about to use.
+			// The lagging server is the one that the client uses or is about to use.
 			r := m.core.routes()[m.random.IntN(len(m.core.routes()))]
 			address := r.target
 			if r.active != nil {
 				address = r.active.address
 			}
-			m.sick = int(address[1] - '0')
-			m.leader = 1 + (m.sick+m.random.IntN(2))%m.servers
+			m.laggingServer = int(address[1] - '0')
+			m.leader = 1 + (m.laggingServer+m.random.IntN(2))%m.servers
 			for range 10 {
 				if op := ops[m.random.IntN(len(ops))]; op == OpQuery {
 					m.start(op, 5, level)
@@ -207,22 +209,22 @@ func TestFollowerThatIsFarBehindDelaysNoCallForLong(t *testing.T) {
 		m.check(t)
 		for _, k := range m.calls {
 			require.NoError(t, k.err)
-			require.Less(t, k.over-k.began, 2*time.Second, k.command)
+			require.Less(t, k.ended-k.began, 2*time.Second, k.command)
 		}
 	})
 }
 
 // Another server takes over only if it confirms that it leads, so an overloaded leader keeps its connection.
-func TestLeaderThatStaysBusyIsNotLeft(t *testing.T) {
+func TestClientStaysConnectedToABusyLeader(t *testing.T) {
 	for seed := range uint64(20) {
 		m := newModel(seed, modelFaults{sessionless: true})
 		m.start(OpPropose, 1)
 		m.run(time.Second)
-		leader := m.core.lead.active
+		leader := m.core.leaderRoute.active
 		m.faults.busy = 1
 		k := m.start(OpPropose, 1)
 		m.run(10 * time.Second)
-		require.Same(t, leader, m.core.lead.active)
+		require.Same(t, leader, m.core.leaderRoute.active)
 		require.LessOrEqual(t, len(m.conns), 5)
 		m.faults.busy = 0
 		m.run(11 * time.Second)

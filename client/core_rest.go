@@ -1,45 +1,46 @@
 package client
 
-// behind deals with a query whose answer has to reflect more than its server has applied. Of the server that leads it says nothing but that
-// the query comes early. Where any server may answer another one may have more; what the one that is left still owes is not given up for it.
-func (c *core) behind(l *link, k *call) {
+// handleBehindError retries a query that was refused with ErrBehind. If any server can answer the query, the route
+// moves to another server, and the old link stays open until its other calls have completed. If the query needs the
+// leader, the error only means that the requested index does not exist yet, so only this query is delayed.
+func (c *core) handleBehindError(l *link, k *call) {
 	r := l.route
 	switch {
-	case l != r.active: // it was left already
+	case l != r.active: // the route has already moved to another server
 		c.requeue(k)
-	case r.any, k.consistency.Level == Stale:
+	case r.anyServer, k.consistency.Level == Stale:
 		c.requeue(k)
-		r.trouble = k.last
-		c.leave(l)
-		l.drainBy = never
+		r.lastError = k.lastError
+		c.leaveServer(l)
+		l.drainDeadline = never
 	default:
-		c.rest(k)
+		c.delayCall(k)
 	}
 }
 
-// requeue puts a call that is in no list back to be sent anew.
+// requeue returns an unlinked call to its queue, to be sent as a new request.
 func (c *core) requeue(k *call) {
 	k.state, k.link, k.session, k.sequence = callQueued, nil, 0, 0
-	c.listOf(k).putBack(k)
+	c.queueOf(k).insertByArrival(k)
 }
 
-// rest puts a call that is in no list aside until it is time to send it anew. The others that go its way are not held up.
-func (c *core) rest(k *call) {
-	k.state, k.link = callResting, nil
-	k.restsUntil = c.now + c.backoff(k.rests)
-	k.rests++
-	resting := &c.routeOf(k).resting
+// delayCall sets an unlinked call aside until its backoff expires. The other calls on the route are not delayed.
+func (c *core) delayCall(k *call) {
+	k.state, k.link = callDelayed, nil
+	k.delayedUntil = c.now + c.backoff(k.delayCount)
+	k.delayCount++
+	resting := &c.routeOf(k).delayed
 	after := resting.last
-	for after != nil && after.restsUntil > k.restsUntil {
-		after = after.before
+	for after != nil && after.delayedUntil > k.delayedUntil {
+		after = after.prev
 	}
 	resting.insert(after, k)
 }
 
-// wake queues the calls that have rested.
-func (c *core) wake(r *route) {
-	for k := r.resting.first; k != nil && k.restsUntil <= c.now; k = r.resting.first {
-		c.lift(k)
+// requeueDelayedCalls queues the delayed calls whose backoff has expired.
+func (c *core) requeueDelayedCalls(r *route) {
+	for k := r.delayed.first; k != nil && k.delayedUntil <= c.now; k = r.delayed.first {
+		c.unlinkCall(k)
 		c.requeue(k)
 	}
 }

@@ -37,92 +37,96 @@ const (
 	ReadAny ReadFrom = 1
 )
 
-// route is a way to servers: that of proposals, to the leader, and with ReadAny another one for queries.
+// route chooses the server for a class of calls and holds their retry state. Every core has a route to the leader. With
+// ReadAny, a second route carries the queries.
 type route struct {
-	any      bool     // no server is better than another
-	reads    callList // what goes this way and is neither a proposal nor in flight, and may be sent
-	resting  callList // the same, but not to be sent yet: the next one first
-	active   *link    // where requests go; nil while there is none
-	target   string
-	rotation int
-	moveAt   time.Duration // when another server is drawn though nothing is wrong with this one
-	otherAt  time.Duration // when another server may be tried beside active
-	proven   bool          // active has answered a call since another server was tried
+	anyServer        bool     // any server can serve this route's calls
+	queued           callList // calls other than proposals that are ready to be sent
+	delayed          callList // calls that wait for their backoff, earliest first
+	active           *link    // the link that carries new calls, or nil
+	target           string
+	addressIndex     int
+	rebalanceAt      time.Duration // when the read route moves to another server to spread the load
+	nextSpareDialAt  time.Duration // when the next spare link may be dialed
+	activeServedCall bool          // the active link has served a call since the latest dial
 
-	retryAt   time.Duration
-	holdUntil time.Duration
-	stumbles  int   // failures since the last success, which space out the attempts
-	redirects int   // redirects since the last success
-	verdicts  int   // servers in a row that can never serve this client
-	trouble   error // what kept the last attempt from success; nil after one. For its words alone: its class is another request's
-	unled     error // the last ErrNoLeader since a success, in the same way
+	retryAt           time.Duration
+	pausedUntil       time.Duration
+	failures          int // failures since the last success; they determine the backoff
+	redirects         int // redirects since the last success
+	permanentRefusals int // consecutive servers that can never serve this client
+	// lastError is why the latest attempt failed, or nil after a success. It may belong to a different call, so use
+	// only its text and never its class.
+	lastError     error
+	noLeaderError error // the latest ErrNoLeader since the last success
 }
 
-// succeeded forgets the failures before it.
-func (r *route) succeeded() {
-	r.stumbles, r.redirects, r.verdicts, r.trouble, r.unled = 0, 0, 0, nil, nil
+// resetFailures clears the retry state after a success.
+func (r *route) resetFailures() {
+	r.failures, r.redirects, r.permanentRefusals, r.lastError, r.noLeaderError = 0, 0, 0, nil, nil
 }
 
-// telling returns what to say of a refusal if nothing better comes. A server that waits to be added says that it is not
-// born, which is not what is wrong with a group of which another one says that it has no leader.
-func (r *route) telling(err error) error {
+// mostUsefulError returns the error to report if the call times out. It prefers an earlier ErrNoLeader to ErrNotReady,
+// because a server that is waiting to be added returns ErrNotReady no matter what is wrong with the group.
+func (r *route) mostUsefulError(err error) error {
 	switch wire.CodeOf(err) {
 	case wire.CodeNoLeader:
-		r.unled = err
+		r.noLeaderError = err
 	case wire.CodeNotReady:
-		if r.unled != nil {
-			return r.unled
+		if r.noLeaderError != nil {
+			return r.noLeaderError
 		}
 	}
 	return err
 }
 
-// routes returns those that there are.
+// routes returns the routes that are in use.
 func (c *core) routes() []*route {
-	if c.near.any {
-		return []*route{&c.lead, &c.near}
+	if c.readRoute.anyServer {
+		return []*route{&c.leaderRoute, &c.readRoute}
 	}
-	return []*route{&c.lead}
+	return []*route{&c.leaderRoute}
 }
 
-// routeOf returns which way a call goes.
+// routeOf returns the route that carries a call.
 func (c *core) routeOf(k *call) *route {
-	if c.near.any && k.op.queries() {
-		return &c.near
+	if c.readRoute.anyServer && k.op.isQuery() {
+		return &c.readRoute
 	}
-	return &c.lead
+	return &c.leaderRoute
 }
 
-// startNear draws the first server for queries.
-func (c *core) startNear() {
-	c.near.any = true
-	c.near.rotation = c.random.IntN(len(c.addresses))
-	c.near.target = c.addresses[c.near.rotation]
+// initReadRoute enables the read route and chooses its first server at random.
+func (c *core) initReadRoute() {
+	c.readRoute.anyServer = true
+	c.readRoute.addressIndex = c.random.IntN(len(c.addresses))
+	c.readRoute.target = c.addresses[c.readRoute.addressIndex]
 }
 
-// moveMin and as much again at most is how long a server that was drawn is kept: one that was down and has come back
-// gets its share.
-const moveMin = 5 * time.Minute
+// rebalanceIntervalMin is the shortest time for which the read route keeps a healthy server. The longest is twice that.
+// Switching gives a server that was restarted its share of the readers again.
+const rebalanceIntervalMin = 5 * time.Minute
 
-// rotate aims at another server than the given one, if there is one: at the next, or, where none is better than
-// another, at one that is drawn, so that those whose server has failed do not all meet at its neighbour.
-func (c *core) rotate(r *route, not string) {
-	c.aim(r, func(address string) bool { return address != not })
-	r.target = c.addresses[r.rotation]
+// targetNextServer points the route at a server other than the given one, if there is another. The leader route takes
+// the next address. The read route takes a random one, so that the clients of a failed server do not all move to the
+// same neighbour.
+func (c *core) targetNextServer(r *route, not string) {
+	c.selectAddress(r, func(address string) bool { return address != not })
+	r.target = c.addresses[r.addressIndex]
 }
 
-// aim moves a route's rotation to another address that will do; to one that fails only if no other will. It reports
-// whether there is one.
-func (c *core) aim(r *route, will func(address string) bool) bool {
+// selectAddress advances the route's addressIndex to an address that the filter accepts, and reports whether there is
+// one. It selects an unreachable address only if there is no other.
+func (c *core) selectAddress(r *route, will func(address string) bool) bool {
 	n, step := len(c.addresses), 1
-	if r.any && n > 2 {
+	if r.anyServer && n > 2 {
 		step += c.random.IntN(n - 1)
 	}
 	for _, failing := range [...]bool{false, true} {
 		for k := range n {
-			at := (r.rotation + step + k) % n
-			if address := c.addresses[at]; will(address) && failing == c.failing(address) {
-				r.rotation = at
+			at := (r.addressIndex + step + k) % n
+			if address := c.addresses[at]; will(address) && failing == c.isUnreachable(address) {
+				r.addressIndex = at
 				return true
 			}
 		}
@@ -130,20 +134,20 @@ func (c *core) aim(r *route, will func(address string) bool) bool {
 	return false
 }
 
-// pause counts a failure and returns how long to wait after it: doubling with every round through the servers, and
-// random, so that many clients that lost one leader do not come back together.
-func (c *core) pause(r *route) time.Duration {
-	rounds := r.stumbles / len(c.addresses)
-	r.stumbles++
+// nextRetryDelay counts a failure and returns the delay before the next attempt. The delay doubles after each pass
+// through all servers. It has jitter, so that the clients of a failed leader do not all retry at the same moment.
+func (c *core) nextRetryDelay(r *route) time.Duration {
+	rounds := r.failures / len(c.addresses)
+	r.failures++
 	return c.backoff(rounds)
 }
 
-// backoff returns how long to wait once more, after so many rounds in vain before.
+// backoff returns the delay after the given number of unsuccessful rounds.
 func (c *core) backoff(rounds int) time.Duration {
 	rounds = min(rounds, 30)
-	d := c.o.BackoffMax
-	if c.o.BackoffMin < c.o.BackoffMax>>rounds {
-		d = c.o.BackoffMin << rounds
+	d := c.options.BackoffMax
+	if c.options.BackoffMin < c.options.BackoffMax>>rounds {
+		d = c.options.BackoffMin << rounds
 	}
 	return c.jitter(d)
 }
@@ -153,35 +157,35 @@ func (c *core) jitter(d time.Duration) time.Duration {
 	return d/2 + time.Duration(c.random.Int64N(int64(d/2)+1))
 }
 
-// dial has a route use the connection to where it aims, and asks for one if there is none.
-func (c *core) dial(r *route) {
+// connectRoute makes the link to the route's target active. It dials if there is no such link yet.
+func (c *core) connectRoute(r *route) {
 	l := c.linkTo(r, r.target)
 	if l == nil {
-		l = c.open(r, r.target)
+		l = c.openLink(r, r.target)
 	}
 	r.active = l
-	if r.any {
-		r.moveAt = c.now + moveMin + time.Duration(c.random.Int64N(int64(moveMin)))
+	if r.anyServer {
+		r.rebalanceAt = c.now + rebalanceIntervalMin + time.Duration(c.random.Int64N(int64(rebalanceIntervalMin)))
 	}
 }
 
-// open asks for a connection.
-func (c *core) open(r *route, address string) *link {
-	c.conns++
-	l := &link{id: c.conns, route: r, address: address, opened: c.now, byID: make(map[uint32]*call)}
+// openLink creates a link and asks the caller of Actions to dial it.
+func (c *core) openLink(r *route, address string) *link {
+	c.lastConnID++
+	l := &link{id: c.lastConnID, route: r, address: address, openedAt: c.now, callsByID: make(map[uint32]*call)}
 	c.links = append(c.links, l)
-	r.otherAt, r.proven = c.now+attemptDelay, false
+	r.nextSpareDialAt, r.activeServedCall = c.now+dialStagger, false
 	c.actions.Dials = append(c.actions.Dials, dial{Conn: l.id, Address: address})
 	return l
 }
 
-// moveOn draws another server when it is time, in between two queries.
-func (c *core) moveOn(r *route) {
-	if l := r.active; r.any && l != nil && l.up && c.now >= r.moveAt && len(c.addresses) > 1 {
-		c.detach(l)
-		c.rotate(r, l.address)
+// rebalanceRoute moves the read route to a random other server once rebalanceAt has passed.
+func (c *core) rebalanceRoute(r *route) {
+	if l := r.active; r.anyServer && l != nil && l.ready && c.now >= r.rebalanceAt && len(c.addresses) > 1 {
+		c.startDraining(l)
+		c.targetNextServer(r, l.address)
 	}
 }
 
 // Seen returns the highest log index reflected in any answer to this client. See Client.Seen.
-func (c *core) Seen() raft.Index { return c.seen }
+func (c *core) Seen() raft.Index { return c.seenIndex }

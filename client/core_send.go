@@ -11,74 +11,75 @@ import (
 // never is returned by core.Deadline when no call to Tick is needed.
 const never time.Duration = math.MaxInt64
 
-// pump ends an event: it sends what can be sent now, and asks for a connection if one is wanted.
-func (c *core) pump() {
+// sendPending runs at the end of each event. It sends every call that can be sent now, and dials if a route needs a
+// connection.
+func (c *core) sendPending() {
 	if c.closed {
 		return
 	}
-	c.pumped = c.now
-	c.tidy()
-	c.look()
-	c.pumpRoute(&c.lead)
-	if c.near.any {
-		c.pumpRoute(&c.near)
+	c.lastPumpAt = c.now
+	c.closeUnusedLinks()
+	c.refreshMembers()
+	c.sendPendingOn(&c.leaderRoute)
+	if c.readRoute.anyServer {
+		c.sendPendingOn(&c.readRoute)
 	}
 }
 
-func (c *core) pumpRoute(r *route) {
-	c.wake(r)
-	if r.reads.n > 0 {
-		c.moveOn(r)
+func (c *core) sendPendingOn(r *route) {
+	c.requeueDelayedCalls(r)
+	if r.queued.length > 0 {
+		c.rebalanceRoute(r)
 	}
-	if c.now >= c.doubtAt(r) {
-		c.lookAround(r)
+	if c.now >= c.failoverStartAt(r) {
+		c.probeOtherServers(r)
 	}
-	if r.active == nil && c.now >= r.retryAt && c.wanted(r) {
-		c.dial(r) // or take a connection that stands already, by which to send at once
+	if r.active == nil && c.now >= r.retryAt && c.hasWork(r) {
+		c.connectRoute(r) // if this reuses an open link, the calls are sent right below
 	}
 	l := r.active
-	if l == nil || !l.up || c.now < r.holdUntil {
+	if l == nil || !l.ready || c.now < r.pausedUntil {
 		return
 	}
 	switch {
-	case r.any:
-	case c.o.Sessionless:
+	case r.anyServer:
+	case c.options.Sessionless:
 		c.sendSessionless(l)
 	default:
 		c.sendInSession(l)
 	}
-	for k := r.reads.first; k != nil && l.reads < c.o.OutstandingMax; k = r.reads.first {
-		if c.fits(l, k) {
-			c.lift(k)
-			l.reads++
+	for k := r.queued.first; k != nil && l.otherCallCount < c.options.OutstandingMax; k = r.queued.first {
+		if c.checkRequestSize(l, k) {
+			c.unlinkCall(k)
+			l.otherCallCount++
 			c.send(l, k)
 		}
 	}
 }
 
-// wanted reports whether there is something to send by a route.
-func (c *core) wanted(r *route) bool {
-	if r.any {
-		return r.reads.n > 0
+// hasWork reports whether the route has anything to send, including keep-alives and member refreshes.
+func (c *core) hasWork(r *route) bool {
+	if r.anyServer {
+		return r.queued.length > 0
 	}
-	return c.proposals.n+r.reads.n+c.window.waiting > 0 || c.now >= c.keepAt() ||
-		c.now >= c.lookAt() && c.near.active == nil
+	return c.queuedProposals.length+r.queued.length+c.window.resendCount > 0 || c.now >= c.keepAliveAt() ||
+		c.now >= c.nextRefreshAt() && c.readRoute.active == nil
 }
 
-// keepAt is when the session should be used again so that it does not expire. Cluster time never runs ahead of ours by
-// more than clocks drift, so that a third of the expiry leaves room for two more attempts.
-func (c *core) keepAt() time.Duration {
-	if c.session == 0 || c.sessionExpiry == 0 || c.sessionKeeping {
+// keepAliveAt returns when to renew the session. Cluster time runs no faster than the local clock, apart from drift, so
+// renewing after a third of the expiry leaves time for two more attempts.
+func (c *core) keepAliveAt() time.Duration {
+	if c.session == 0 || c.sessionExpiry == 0 || c.keepAlivePending {
 		return never
 	}
-	return c.sessionUsed + c.sessionExpiry/3
+	return c.sessionUsedAt + c.sessionExpiry/3
 }
 
 func (c *core) sendSessionless(l *link) {
-	for k := c.proposals.first; k != nil && c.stray < c.o.OutstandingMax && c.room(k); k = c.proposals.first {
-		if c.fits(l, k) {
-			c.lift(k)
-			c.stray++
+	for k := c.queuedProposals.first; k != nil && c.proposalsOutsideWindow < c.options.OutstandingMax && c.hasCapacityFor(k); k = c.queuedProposals.first {
+		if c.checkRequestSize(l, k) {
+			c.unlinkCall(k)
+			c.proposalsOutsideWindow++
 			c.sendProposal(l, k)
 		}
 	}
@@ -86,26 +87,26 @@ func (c *core) sendSessionless(l *link) {
 
 func (c *core) sendInSession(l *link) {
 	if c.session == 0 {
-		if c.proposals.n > 0 && !c.sessionOpening {
+		if c.queuedProposals.length > 0 && !c.sessionOpening {
 			c.sessionOpening = true
-			c.sendOwn(l, opSessionOpen)
+			c.sendInternal(l, opSessionOpen)
 		}
 		return
 	}
-	if c.now >= c.keepAt() {
-		c.sessionKeeping = true
-		c.sendOwn(l, opSessionKeep)
+	if c.now >= c.keepAliveAt() {
+		c.keepAlivePending = true
+		c.sendInternal(l, opSessionKeep)
 	}
-	// What was sent before goes first and with its old number: that is what makes a retry harmless.
-	for s := c.window.floor; s < c.window.next && c.window.waiting > 0; s++ {
-		if k := c.window.at(s); k != nil && k.state == callWaiting && c.fits(l, k) {
-			c.lift(k)
+	// Retries go first and keep their sequence numbers, which lets the servers detect duplicates.
+	for s := c.window.floor; s < c.window.next && c.window.resendCount > 0; s++ {
+		if k := c.window.at(s); k != nil && k.state == callAwaitingResend && c.checkRequestSize(l, k) {
+			c.unlinkCall(k)
 			c.sendProposal(l, k)
 		}
 	}
-	for k := c.proposals.first; k != nil && !c.window.full() && c.room(k); k = c.proposals.first {
-		if c.fits(l, k) {
-			c.lift(k)
+	for k := c.queuedProposals.first; k != nil && !c.window.isFull() && c.hasCapacityFor(k); k = c.queuedProposals.first {
+		if c.checkRequestSize(l, k) {
+			c.unlinkCall(k)
 			k.session = c.session
 			c.window.add(k)
 			c.sendProposal(l, k)
@@ -113,34 +114,36 @@ func (c *core) sendInSession(l *link) {
 	}
 }
 
-// room reports whether one more body may be outstanding. One always may.
-func (c *core) room(k *call) bool {
-	return c.bytes == 0 || c.bytes+len(k.body) <= c.o.OutstandingBytesMax
+// hasCapacityFor reports whether the proposal fits within OutstandingBytesMax. A single proposal always fits.
+func (c *core) hasCapacityFor(k *call) bool {
+	return c.proposalBytes == 0 || c.proposalBytes+len(k.body) <= c.options.OutstandingBytesMax
 }
 
-// fits ends a call whose body is longer than the server takes. Sent all the same, it would end the connection.
-func (c *core) fits(l *link, k *call) bool {
+// checkRequestSize reports whether the server on l accepts a body of this size, and fails the call if not. Sending the
+// request anyway would make the server close the connection.
+func (c *core) checkRequestSize(l *link, k *call) bool {
 	if l.commandBytesMax <= 0 || len(k.body) <= l.commandBytesMax {
 		return true
 	}
-	c.giveUp(k, fmt.Errorf("%w: the request is %d bytes, but the server accepts at most %d (sizes.command_bytes_max)", ErrTooLarge, len(k.body), l.commandBytesMax))
+	c.failCall(k, fmt.Errorf("%w: the request is %d bytes, but the server accepts at most %d (sizes.command_bytes_max)", ErrTooLarge, len(k.body), l.commandBytesMax))
 	return false
 }
 
-// giveUp ends a call for a reason that a further attempt would meet again, and that says nothing of earlier ones.
-func (c *core) giveUp(k *call, why error) {
-	if k.maybe && k.op.acts() {
-		why = unknown(why)
+// failCall fails a call with an error that a retry would not fix. The error also matches ErrUnknown if an earlier
+// attempt may have taken effect.
+func (c *core) failCall(k *call, why error) {
+	if k.maybeExecuted && k.op.hasEffect() {
+		why = withUnknownOutcome(why)
 	}
-	c.finish(k, nil, why)
+	c.completeCall(k, nil, why)
 }
 
 func (c *core) sendProposal(l *link, k *call) {
-	c.bytes += len(k.body)
+	c.proposalBytes += len(k.body)
 	c.send(l, k)
 }
 
-func (c *core) sendOwn(l *link, op Op) {
+func (c *core) sendInternal(l *link, op Op) {
 	k := c.newCall(op)
 	if op == opSessionKeep || op == opSessionClose {
 		k.session = c.session
@@ -148,52 +151,52 @@ func (c *core) sendOwn(l *link, op Op) {
 	c.send(l, k)
 }
 
-// send encodes a request behind what the connection has yet to write, and puts the call, which is in no list, into the
-// connection's flight.
+// send appends the request of an unlinked call to the link's output, and marks the call as in flight.
 func (c *core) send(l *link, k *call) {
-	for l.nextID++; l.byID[l.nextID] != nil; l.nextID++ {
+	for l.lastRequestID++; l.callsByID[l.lastRequestID] != nil; l.lastRequestID++ {
 	}
-	if l.flight.n == 0 {
-		l.heard, l.pinged = c.now, false // nothing was owed until now, so nothing was overdue
+	if l.inFlight.length == 0 {
+		l.lastActivityAt, l.pingPending = c.now, false // the link was idle, so its silence until now does not count
 	}
-	k.state, k.link, k.id, k.sent = callFlying, l, l.nextID, c.now
-	l.flight.push(k)
-	l.byID[k.id] = k
+	k.state, k.link, k.requestID, k.sentAt = callInFlight, l, l.lastRequestID, c.now
+	l.inFlight.push(k)
+	l.callsByID[k.requestID] = k
 	request := wire.ClientRequest{
-		ID: k.id, Method: opMethods[k.op], Group: c.o.Group, Session: k.session, Sequence: k.sequence, Body: k.body,
+		ID: k.requestID, Method: opMethods[k.op], Group: c.options.Group, Session: k.session, Sequence: k.sequence, Body: k.body,
 		Version: wire.ClientVersion, Cluster: c.cluster,
 	}
 	if k.op == OpPropose && k.session != 0 {
 		request.Floor = c.window.floor
 	}
 	if k.op == OpTransferLeadership {
-		request.To = transferTo(k.body)
+		request.To = decodeTransferTarget(k.body)
 	}
-	c.consistencyOf(k, l, &request)
-	if len(l.out) == 0 {
+	c.setConsistency(k, l, &request)
+	if len(l.output) == 0 {
 		c.actions.Writable = append(c.actions.Writable, l.id)
 	}
-	l.out = wire.AppendClientRequest(l.out, &request)
+	l.output = wire.AppendClientRequest(l.output, &request)
 }
 
-// consistencyOf says what the answer has to reflect. A server that does not know all that can be said is asked for more
-// than is wanted, which any answer of the leader's is. No bounded query goes behind what this client has seen.
-func (c *core) consistencyOf(k *call, l *link, request *wire.ClientRequest) {
-	if k.op != OpPropose && !k.op.queries() {
+// setConsistency fills in the request's consistency level. An old server knows only stale and linearizable reads, so it
+// gets a linearizable read, which satisfies every other level. A bounded query never accepts a state older than one
+// that this client has seen.
+func (c *core) setConsistency(k *call, l *link, request *wire.ClientRequest) {
+	if k.op != OpPropose && !k.op.isQuery() {
 		return
 	}
-	k.indexed = l.indexes
-	request.Indexed = l.indexes
-	if !k.op.queries() {
+	k.indexed = l.reportsIndexes
+	request.Indexed = l.reportsIndexes
+	if !k.op.isQuery() {
 		return
 	}
-	request.Any = l.route.any
+	request.Any = l.route.anyServer
 	request.Consistency = k.consistency
 	switch {
-	case !l.indexes && k.consistency.Level != Stale:
+	case !l.reportsIndexes && k.consistency.Level != Stale:
 		request.Consistency = Consistency{}
 	case k.consistency.Level == Bounded:
-		request.Consistency.MinIndex = max(request.Consistency.MinIndex, c.seen)
+		request.Consistency.MinIndex = max(request.Consistency.MinIndex, c.seenIndex)
 	}
 }
 
@@ -206,21 +209,22 @@ func (c *core) Deadline() time.Duration {
 	for _, l := range c.links {
 		d = min(d, c.linkDeadline(l))
 	}
-	// What was past then waits for an event: a connection that is being made, an answer.
-	for _, at := range [...]time.Duration{c.keepAt(), c.lookAt()} {
-		if at > c.pumped {
+	// A time that had already passed at the last sendPending needs no tick. Its work is waiting for an event, such as a
+	// completed dial or a response.
+	for _, at := range [...]time.Duration{c.keepAliveAt(), c.nextRefreshAt()} {
+		if at > c.lastPumpAt {
 			d = min(d, at)
 		}
 	}
 	for _, r := range c.routes() {
-		if at := c.othersAt(r); at > c.pumped {
+		if at := c.nextFailoverStepAt(r); at > c.lastPumpAt {
 			d = min(d, at)
 		}
-		if k := r.resting.first; k != nil {
-			d = min(d, k.restsUntil)
+		if k := r.delayed.first; k != nil {
+			d = min(d, k.delayedUntil)
 		}
-		for _, at := range [...]time.Duration{r.retryAt, r.holdUntil} {
-			if at > c.pumped && at < d && c.wanted(r) {
+		for _, at := range [...]time.Duration{r.retryAt, r.pausedUntil} {
+			if at > c.lastPumpAt && at < d && c.hasWork(r) {
 				d = at
 			}
 		}

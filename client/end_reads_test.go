@@ -16,16 +16,16 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// TestReadsKeepTheirPromisesAtEveryServerWhileServersDie: one client counts up, others read the count from whichever server they drew
-// and hold each answer against what had been answered when they asked.
-func TestReadsKeepTheirPromisesAtEveryServerWhileServersDie(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+// One client increments a counter while others read it from random servers. Each reader checks its result against the
+// increments that had been acknowledged when the query began.
+func TestReadsMeetTheirConsistencyLevelWhileServersCrash(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		require.NoError(t, h.net.SetFaults(memnet.Faults{DelayMax: 5 * time.Millisecond, Loss: 0.01}))
 		writer := h.client(client.Options{ReadFrom: client.ReadAny, Seed: 100})
 		var answered atomic.Int64
 		history := struct {
 			sync.Mutex
-			at []time.Time // at[i] is when count i+1 was answered
+			at []time.Time // at[i] is when increment i+1 was acknowledged
 		}{}
 		before := func(limit time.Time) int64 {
 			history.Lock()
@@ -82,7 +82,7 @@ func TestReadsKeepTheirPromisesAtEveryServerWhileServersDie(t *testing.T) {
 		}
 		for kill := range uint64(6) {
 			time.Sleep(2 * time.Second)
-			r := h.rooms[kill%3]
+			r := h.servers[kill%3]
 			if leader := h.leader(); leader != nil && kill%2 == 0 {
 				r = leader
 			}
@@ -97,9 +97,9 @@ func TestReadsKeepTheirPromisesAtEveryServerWhileServersDie(t *testing.T) {
 	})
 }
 
-// TestReadersUseAllServers: with many clients no server is idle, and none that follows is asked for the leader's sake only.
-func TestReadersUseAllServers(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+// With many clients, every server answers queries, and followers answer them without redirecting to the leader.
+func TestReadAnySpreadsQueriesOverAllServers(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		c := h.client(client.Options{})
 		_, err := c.Propose(t.Context(), []byte("x"))
 		require.NoError(t, err)
@@ -115,7 +115,7 @@ func TestReadersUseAllServers(t *testing.T) {
 			require.GreaterOrEqual(t, reader.Seen(), index)
 		}
 		var sum uint64
-		for _, r := range h.rooms {
+		for _, r := range h.servers {
 			st, _ := r.server.GroupStatus(raft.DefaultGroup)
 			require.Greater(t, st.Reads.Bounded, uint64(30), fmt.Sprint("server ", r.id))
 			sum += st.Reads.Bounded

@@ -14,12 +14,12 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// A server that has read as much as it takes reads no pings either. A client must not send so much that it then gives up a server that
-// is busy with a command, and sends all of it again.
-func TestServerIsNotLeftWhileACommandTakesLong(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+// A server stops reading a connection, pings included, when too many request bytes are pending. The client must stay
+// below that limit. Otherwise it would drop a server that is executing a slow command, and resend everything.
+func TestClientStaysConnectedDuringASlowCommand(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		var dials atomic.Int64
-		c := open(t, client.Options{
+		c := openClient(t, client.Options{
 			Servers: []string{memnet.Address(1), memnet.Address(2), memnet.Address(3)}, Seed: 1,
 			Dial: func(ctx context.Context, address string) (net.Conn, error) {
 				dials.Add(1)
@@ -30,7 +30,7 @@ func TestServerIsNotLeftWhileACommandTakesLong(t *testing.T) {
 		require.NoError(t, err)
 		before := dials.Load()
 		gate := make(chan struct{})
-		for _, r := range h.rooms {
+		for _, r := range h.servers {
 			r.machine.gate.Store(&gate)
 		}
 		var done sync.WaitGroup

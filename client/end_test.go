@@ -30,14 +30,14 @@ import (
 // largeResultBytes is the size of the result of a command that begins with "large", and of the query "large".
 const largeResultBytes = 5 << 20
 
-// tally is a state machine that counts how often it was given each command; that is also the result.
-type tally struct {
+// countingMachine counts how often each command was executed, and returns that count as the result.
+type countingMachine struct {
 	mu     sync.Mutex
 	counts map[string]int
-	gate   atomic.Pointer[chan struct{}] // no command is executed before it is closed; nil: at once
+	gate   atomic.Pointer[chan struct{}] // if set, Apply blocks until the channel is closed
 }
 
-func (m *tally) Apply(e statemachine.Entry) []byte {
+func (m *countingMachine) Apply(e statemachine.Entry) []byte {
 	if gate := m.gate.Load(); gate != nil {
 		<-*gate
 	}
@@ -50,7 +50,7 @@ func (m *tally) Apply(e statemachine.Entry) []byte {
 	return fmt.Append(nil, m.counts[string(e.Command)])
 }
 
-func (m *tally) Query(q []byte) ([]byte, error) {
+func (m *countingMachine) Query(q []byte) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if len(q) == 0 {
@@ -62,68 +62,68 @@ func (m *tally) Query(q []byte) ([]byte, error) {
 	return fmt.Append(nil, m.counts[string(q)]), nil
 }
 
-func (m *tally) copy() map[string]int {
+func (m *countingMachine) copyCounts() map[string]int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return maps.Clone(m.counts)
 }
 
-func (m *tally) Snapshot() (statemachine.Snapshot, error) {
-	b, err := json.Marshal(m.copy())
-	return tallySnapshot{bytes.NewReader(b)}, err
+func (m *countingMachine) Snapshot() (statemachine.Snapshot, error) {
+	b, err := json.Marshal(m.copyCounts())
+	return countingSnapshot{bytes.NewReader(b)}, err
 }
 
-func (m *tally) Restore(r io.Reader) error {
+func (m *countingMachine) Restore(r io.Reader) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.counts = map[string]int{}
 	return json.NewDecoder(r).Decode(&m.counts)
 }
 
-type tallySnapshot struct{ *bytes.Reader }
+type countingSnapshot struct{ *bytes.Reader }
 
-func (tallySnapshot) Close() error { return nil }
+func (countingSnapshot) Close() error { return nil }
 
-// house is three real servers on one network in memory.
-type house struct {
-	t     *testing.T
-	net   *memnet.Network
-	rooms []*room
-	over  sync.WaitGroup
+// testCluster is three real servers on an in-memory network.
+type testCluster struct {
+	t       *testing.T
+	net     *memnet.Network
+	servers []*testServer
+	serving sync.WaitGroup
 }
 
-type room struct {
+type testServer struct {
 	id      raft.ServerID
 	runs    uint64
 	log     *memlog.Log
 	files   *persistentlog.Files
 	dir     string
-	machine *tally
+	machine *countingMachine
 	server  *server.Server
 }
 
-func inHouse(t *testing.T, story func(t *testing.T, h *house)) {
+func withCluster(t *testing.T, story func(t *testing.T, h *testCluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		h := &house{t: t, net: memnet.New(1)}
+		h := &testCluster{t: t, net: memnet.New(1)}
 		for id := raft.ServerID(1); id <= 3; id++ {
 			identity := persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}
-			h.rooms = append(h.rooms, &room{id: id, log: memlog.New(identity), dir: t.TempDir()})
+			h.servers = append(h.servers, &testServer{id: id, log: memlog.New(identity), dir: t.TempDir()})
 		}
-		for _, r := range h.rooms {
+		for _, r := range h.servers {
 			h.start(r)
 		}
 		t.Cleanup(func() {
-			for _, r := range h.rooms {
+			for _, r := range h.servers {
 				h.stop(r)
 			}
-			h.over.Wait()
+			h.serving.Wait()
 			require.NoError(t, h.net.Err())
 		})
 		story(t, h)
 	})
 }
 
-func (h *house) start(r *room) {
+func (h *testCluster) start(r *testServer) {
 	files, err := persistentlog.OpenFiles(r.dir, persistentlog.FilesOptions{})
 	require.NoError(h.t, err)
 	identity, err := r.log.Identity()
@@ -133,7 +133,7 @@ func (h *house) start(r *room) {
 		founders = append(founders, raft.Member{ID: id, Address: memnet.Address(id)})
 	}
 	r.runs++
-	r.files, r.machine = files, &tally{counts: map[string]int{}}
+	r.files, r.machine = files, &countingMachine{counts: map[string]int{}}
 	r.server, err = server.Open(server.Options{
 		Log: r.log, Snapshots: files, Seed: uint64(r.id)*100 + r.runs, Workers: 2,
 		Transport: h.net.Transport(transport.Local{
@@ -147,7 +147,7 @@ func (h *house) start(r *room) {
 	require.NoError(h.t, err)
 	listener, err := h.net.Listen(r.id)
 	require.NoError(h.t, err)
-	h.over.Go(func() {
+	h.serving.Go(func() {
 		if err := r.server.Serve(listener); !errors.Is(err, server.ErrClosed) {
 			h.t.Errorf("server %d: %v", r.id, err)
 		}
@@ -155,9 +155,9 @@ func (h *house) start(r *room) {
 }
 
 // stop closes a server and keeps its disk.
-func (h *house) stop(r *room) { h.stopBy(r, (*server.Server).Close) }
+func (h *testCluster) stop(r *testServer) { h.stopWith(r, (*server.Server).Close) }
 
-func (h *house) stopBy(r *room, end func(*server.Server) error) {
+func (h *testCluster) stopWith(r *testServer, end func(*server.Server) error) {
 	if r.server == nil {
 		return
 	}
@@ -169,16 +169,16 @@ func (h *house) stopBy(r *room, end func(*server.Server) error) {
 	r.server = nil
 }
 
-// crash stops a server and takes from its disk what was not synced.
-func (h *house) crash(r *room, seed uint64) {
+// crash stops a server and discards the data that it had not synced.
+func (h *testCluster) crash(r *testServer, seed uint64) {
 	kept := r.log.CrashCopy(seed)
-	h.stopBy(r, (*server.Server).CloseNow)
+	h.stopWith(r, (*server.Server).CloseNow)
 	r.log = kept
 }
 
-// leader returns the server that leads now, nil if none does.
-func (h *house) leader() *room {
-	for _, r := range h.rooms {
+// leader returns the current leader, or nil if there is none.
+func (h *testCluster) leader() *testServer {
+	for _, r := range h.servers {
 		if r.server == nil {
 			continue
 		}
@@ -189,14 +189,14 @@ func (h *house) leader() *room {
 	return nil
 }
 
-func (h *house) client(o client.Options) *client.Client {
+func (h *testCluster) client(o client.Options) *client.Client {
 	o.Servers = []string{memnet.Address(1), memnet.Address(2), memnet.Address(3)}
 	o.Dial, o.Seed = h.net.DialAddress, max(o.Seed, 1)
-	return open(h.t, o)
+	return openClient(h.t, o)
 }
 
 func TestPipelinedCommandsAreAppliedOnceWhileLeadersDie(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		c := h.client(client.Options{})
 		const callers, each = 300, 10
 		var done sync.WaitGroup
@@ -228,27 +228,27 @@ func TestPipelinedCommandsAreAppliedOnceWhileLeadersDie(t *testing.T) {
 			}
 		}
 		time.Sleep(time.Second)
-		for _, r := range h.rooms {
-			require.Equal(t, h.rooms[0].machine.copy(), r.machine.copy(), "server %d", r.id)
-			require.Len(t, r.machine.copy(), callers*each)
+		for _, r := range h.servers {
+			require.Equal(t, h.servers[0].machine.copyCounts(), r.machine.copyCounts(), "server %d", r.id)
+			require.Len(t, r.machine.copyCounts(), callers*each)
 		}
 	})
 }
 
-// The client is told of one server alone, and that one goes for good.
-func TestClientOutlivesTheServerThatItWasToldOf(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
-		first := h.rooms[0]
+// The client must find the other servers through the member list in hello.
+func TestClientKeepsWorkingAfterItsOnlyConfiguredServerStops(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
+		first := h.servers[0]
 		for h.leader() == nil {
 			time.Sleep(10 * time.Millisecond)
 		}
 		if leader := h.leader(); leader != first {
 			require.NoError(t, leader.server.TransferLeadership(t.Context(), raft.DefaultGroup, first.id))
 		}
-		c := open(h.t, client.Options{Servers: []string{memnet.Address(first.id)}, Dial: h.net.DialAddress, Seed: 1})
+		c := openClient(h.t, client.Options{Servers: []string{memnet.Address(first.id)}, Dial: h.net.DialAddress, Seed: 1})
 		_, err := c.Propose(t.Context(), []byte("x"))
 		require.NoError(t, err)
-		h.stopBy(first, (*server.Server).CloseNow)
+		h.stopWith(first, (*server.Server).CloseNow)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		result, err := c.Propose(ctx, []byte("x"))
@@ -257,8 +257,8 @@ func TestClientOutlivesTheServerThatItWasToldOf(t *testing.T) {
 	})
 }
 
-func TestClientSeesWhatTheServersAre(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+func TestStatusAndMembershipCallsWorkAgainstRealServers(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		c := h.client(client.Options{Cluster: raft.ClusterID{1}})
 		_, err := c.Propose(t.Context(), []byte("x"))
 		require.NoError(t, err)
@@ -308,9 +308,9 @@ func TestClientSeesWhatTheServersAre(t *testing.T) {
 	})
 }
 
-// An idle session outlives its expiry, because the client uses it; once the client is gone, the server ends it.
+// Keep-alives carry an idle session past its expiry. Closing the client closes the session on the servers.
 func TestIdleSessionIsKeptAliveAndClosedAtTheEnd(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		c := h.client(client.Options{})
 		_, err := c.Propose(t.Context(), []byte("a"))
 		require.NoError(t, err)
@@ -322,20 +322,20 @@ func TestIdleSessionIsKeptAliveAndClosedAtTheEnd(t *testing.T) {
 			return st.Sessions
 		}
 		require.EqualValues(t, 1, sessions())
-		require.Equal(t, 2, h.leader().machine.copy()["a"])
+		require.Equal(t, 2, h.leader().machine.copyCounts()["a"])
 		require.NoError(t, c.Close())
 		time.Sleep(time.Second)
 		require.EqualValues(t, 0, sessions())
 	})
 }
 
-func TestWithoutAMajorityNothingIsClaimed(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+func TestProposalWithoutAMajorityReturnsErrUnknown(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		c := h.client(client.Options{})
 		_, err := c.Propose(t.Context(), []byte("a"))
 		require.NoError(t, err)
 		leader := h.leader()
-		for _, r := range h.rooms {
+		for _, r := range h.servers {
 			if r != leader {
 				h.stop(r)
 			}
@@ -347,7 +347,7 @@ func TestWithoutAMajorityNothingIsClaimed(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		_, err = c.Query(ctx, []byte("a"))
 		require.ErrorIs(t, err, client.ErrNotSent)
-		for _, r := range h.rooms {
+		for _, r := range h.servers {
 			if r != leader {
 				h.start(r)
 			}
@@ -358,11 +358,10 @@ func TestWithoutAMajorityNothingIsClaimed(t *testing.T) {
 	})
 }
 
-// A program that holds a server reaches it without a network.
-func TestClientFromInsideUsesAPipe(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+func TestClientReachesAServerInTheSameProcessThroughAPipe(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		dial := func(_ context.Context, address string) (net.Conn, error) {
-			for _, r := range h.rooms {
+			for _, r := range h.servers {
 				if memnet.Address(r.id) == address {
 					ours, theirs := net.Pipe()
 					go r.server.ServeConn(theirs)
@@ -371,7 +370,7 @@ func TestClientFromInsideUsesAPipe(t *testing.T) {
 			}
 			return nil, errors.New("no such server")
 		}
-		c := open(t, client.Options{Servers: []string{memnet.Address(2)}, Dial: dial})
+		c := openClient(t, client.Options{Servers: []string{memnet.Address(2)}, Dial: dial})
 		result, err := c.Propose(t.Context(), []byte("x"))
 		require.NoError(t, err)
 		require.Equal(t, "1", string(result))
@@ -380,7 +379,7 @@ func TestClientFromInsideUsesAPipe(t *testing.T) {
 }
 
 func TestClientAcceptsEveryResultThatTheClusterAllows(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		c := h.client(client.Options{})
 		result, err := c.Propose(t.Context(), []byte("large"))
 		require.NoError(t, err)
@@ -392,7 +391,7 @@ func TestClientAcceptsEveryResultThatTheClusterAllows(t *testing.T) {
 }
 
 func TestResultAboveTheClientsLimitFailsOnlyItsOwnCall(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		for _, sessionless := range []bool{false, true} {
 			c := h.client(client.Options{ResponseBytesMax: 100, Sessionless: sessionless})
 			require.NoError(t, c.Barrier(t.Context()))
@@ -428,7 +427,7 @@ func TestResultAboveTheClientsLimitFailsOnlyItsOwnCall(t *testing.T) {
 }
 
 func TestBackupAboveTheClientsLimitFailsWithoutRetrying(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		c := h.client(client.Options{ResponseBytesMax: 5000})
 		_, err := c.Propose(t.Context(), bytes.Repeat([]byte("k"), 200_000))
 		require.NoError(t, err)
@@ -439,11 +438,11 @@ func TestBackupAboveTheClientsLimitFailsWithoutRetrying(t *testing.T) {
 	})
 }
 
-func TestCallsThatBeginAtAFollowerWithAStuckStateMachineAreServed(t *testing.T) {
-	inHouse(t, func(t *testing.T, h *house) {
+func TestCallsSucceedWhenTheFirstServerHasAStuckStateMachine(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
 		healthy := h.client(client.Options{})
 		require.NoError(t, healthy.Barrier(t.Context()))
-		stuck, gate := h.rooms[int(h.leader().id)%len(h.rooms)], make(chan struct{})
+		stuck, gate := h.servers[int(h.leader().id)%len(h.servers)], make(chan struct{})
 		stuck.machine.gate.Store(&gate)
 		defer close(gate)
 		_, err := healthy.Propose(t.Context(), []byte("x"))

@@ -15,17 +15,17 @@ import (
 // fakeCluster is a few servers that share one replicated session table, reached by in-memory or loopback connections.
 // It executes a command by counting it.
 type fakeCluster struct {
-	mu       sync.Mutex
-	leader   string
-	conns    map[net.Conn]string
-	sessions map[uint64]map[uint64]string
-	executed map[string]int
-	hung     bool // requests are read and not answered
-	lose     int  // how many executed proposals to answer by breaking the connection
-	frames   int  // reads that brought something, to see that writes are coalesced
-	requests int
-	gate     chan struct{} // closed, unless servers are to wait before they look at what they have read
-	running  sync.WaitGroup
+	mu              sync.Mutex
+	leader          string
+	conns           map[net.Conn]string
+	sessions        map[uint64]map[uint64]string
+	executed        map[string]int
+	hung            bool // the servers read requests but never respond
+	responsesToLose int  // how many executed proposals get a closed connection instead of a response
+	reads           int  // the number of successful reads, which shows whether the client batches its writes
+	requests        int
+	gate            chan struct{} // the servers handle no requests until this channel is closed
+	running         sync.WaitGroup
 }
 
 func newFakeCluster() *fakeCluster {
@@ -34,8 +34,8 @@ func newFakeCluster() *fakeCluster {
 	return &fakeCluster{gate: open, leader: "s1", conns: map[net.Conn]string{}, sessions: map[uint64]map[uint64]string{}, executed: map[string]int{}}
 }
 
-// Dial is an Options.Dial: in memory, by name. Two names are nobody's: "down", and "nobody", which is the leader of a cluster
-// that has none, so that no call ends by itself.
+// Dial implements Options.Dial with in-memory connections. The addresses "down" and "nobody" are unreachable. A test
+// makes "nobody" the leader to keep all calls pending.
 func (f *fakeCluster) Dial(_ context.Context, address string) (net.Conn, error) {
 	if address == "down" || address == "nobody" {
 		return nil, errors.New("nobody there")
@@ -53,7 +53,7 @@ func (f *fakeCluster) serve(conn net.Conn, name string) {
 	for r.Fill() == nil {
 		<-f.gate
 		f.mu.Lock()
-		f.frames++
+		f.reads++
 		var out []byte
 		lost := false
 		for {
@@ -126,21 +126,21 @@ func (f *fakeCluster) answer(name string, r wire.ClientRequest) (answer []byte, 
 			s[r.Sequence] = result
 		}
 	}
-	if f.lose > 0 {
-		f.lose--
+	if f.responsesToLose > 0 {
+		f.responsesToLose--
 		return nil, true
 	}
 	return wire.AppendClientBytes(nil, r.ID, []byte(result)), false
 }
 
-// move makes another server the leader; cut breaks every connection to one.
-func (f *fakeCluster) move(to string) {
+// moveLeader makes another server the leader.
+func (f *fakeCluster) moveLeader(to string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.leader = to
 }
 
-func (f *fakeCluster) cut(name string) {
+func (f *fakeCluster) breakConnections(name string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for conn, at := range f.conns {
@@ -156,7 +156,7 @@ func (f *fakeCluster) count(command string) int {
 	return f.executed[command]
 }
 
-// listen serves the same cluster by TCP under the address that it returns.
+// listen serves the named server over TCP and returns its address.
 func (f *fakeCluster) listen(t *testing.T, name string) string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -30,7 +30,7 @@ const (
 // cluster. If Groups finds a group other than raft.DefaultGroup, the error matches ErrSeveralGroups. If Options.Group
 // is set, the caller has chosen one group, and RequireSingleGroup returns nil without asking any server.
 func (c *Client) RequireSingleGroup(ctx context.Context) error {
-	if c.o.Group != 0 {
+	if c.options.Group != 0 {
 		return nil
 	}
 	groups, err := c.Groups(ctx)
@@ -142,7 +142,7 @@ func (c *Client) collectGroups(ctx context.Context) (groups []raft.GroupID, unre
 			enough = time.After(slowServerWaitWithin(ctx))
 		}
 		for _, m := range a.members {
-			if id := raft.ServerID(m.ID); id != a.status.Server && c.o.Addresses[id] == "" {
+			if id := raft.ServerID(m.ID); id != a.status.Server && c.options.Addresses[id] == "" {
 				s.ask(ctx, m.Address)
 			}
 		}
@@ -196,7 +196,7 @@ func (c *Client) knownAddresses() ([]string, error) {
 // own, and needs no leader. Status.Groups lists all groups that the server has opened. If Options.Group is set, it lists
 // only that group, and is empty if the server has not opened it.
 func (c *Client) ServerStatus(ctx context.Context, address string) (Status, error) {
-	status, _, err := c.fetchStatus(ctx, address, c.o.Group)
+	status, _, err := c.fetchStatus(ctx, address, c.options.Group)
 	return status, err
 }
 

@@ -75,8 +75,9 @@ func AppendTransfer(dst []byte, to raft.ServerID) []byte {
 	return binary.BigEndian.AppendUint64(dst, uint64(to))
 }
 
-// transferTo reads what AppendTransfer wrote; anything else names nobody that there is.
-func transferTo(body []byte) raft.ServerID {
+// decodeTransferTarget decodes the output of AppendTransfer. For any other input it returns an id that no server has,
+// so the leader refuses the transfer.
+func decodeTransferTarget(body []byte) raft.ServerID {
 	if len(body) != 8 {
 		return ^raft.ServerID(0)
 	}

@@ -11,7 +11,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// modelLog is the model's log as far as reads see it: how long it was at each time, and how much of it each server has applied.
+// modelLog records when each entry was executed and how far each server has applied the log. That is enough to check
+// reads.
 type modelLog struct {
 	index   int
 	times   []time.Duration // times[i] is when entry i+1 was executed
@@ -24,8 +25,8 @@ func (l *modelLog) add(now time.Duration) raft.Index {
 	return raft.Index(l.index)
 }
 
-// at returns the last entry that had been executed before t.
-func (l *modelLog) at(t time.Duration) int {
+// indexAt returns the last entry that had been executed before t.
+func (l *modelLog) indexAt(t time.Duration) int {
 	n := l.index
 	for n > 0 && l.times[n-1] >= t {
 		n--
@@ -33,8 +34,8 @@ func (l *modelLog) at(t time.Duration) int {
 	return n
 }
 
-// follow lets the servers apply some of what they have not applied.
-func (l *modelLog) follow(random *rand.Rand) {
+// advanceServers lets each server apply a random part of its backlog.
+func (l *modelLog) advanceServers(random *rand.Rand) {
 	for k := range l.applied {
 		if behind := l.index - l.applied[k]; behind > 0 && random.IntN(4) == 0 {
 			l.applied[k] += random.IntN(behind + 1)
@@ -56,13 +57,14 @@ func (m *model) drawConsistency() Consistency {
 			c.MaxAge = time.Duration(1 + m.random.Int64N(int64(30*time.Millisecond)))
 		}
 		if c.MaxAge == 0 || m.chance(0.3) {
-			c.MinIndex = 1 + raft.Index(m.random.IntN(m.log.index+1)) // the last of them is yet to come
+			// the highest possible value is an entry that does not exist yet
+			c.MinIndex = 1 + raft.Index(m.random.IntN(m.log.index+1))
 		}
 	}
 	return c
 }
 
-// read answers a query as one server would: from what it has applied, once that is enough.
+// read answers a query from one server's applied state. A server that is too far behind catches up or refuses.
 func (m *model) read(server int, r wire.ClientRequest) []byte {
 	least, c := 0, r.Consistency
 	switch c.Level {
@@ -74,12 +76,12 @@ func (m *model) read(server int, r wire.ClientRequest) []byte {
 	case Bounded:
 		least = int(c.MinIndex)
 		if c.MaxAge > 0 {
-			least = max(least, m.log.at(m.now-c.MaxAge))
+			least = max(least, m.log.indexAt(m.now-c.MaxAge))
 		}
 	}
 	applied := &m.log.applied[server]
 	if *applied < least {
-		if least > m.log.index || m.chance(m.faults.behind) {
+		if least > m.log.index || m.chance(m.faults.staysBehind) {
 			return wire.AppendClientError(nil, r.ID, wire.ErrBehind)
 		}
 		*applied = least
@@ -87,7 +89,7 @@ func (m *model) read(server int, r wire.ClientRequest) []byte {
 	return m.reply(r, raft.Index(*applied), fmt.Sprintf("answer to %s at %d", r.Body, *applied))
 }
 
-// reply answers in the form that was asked for.
+// reply encodes a result, with its index if the request asked for one.
 func (m *model) reply(r wire.ClientRequest, index raft.Index, result string) []byte {
 	if r.Indexed {
 		return wire.AppendClientIndexed(nil, r.ID, index, []byte(result))
@@ -95,27 +97,27 @@ func (m *model) reply(r wire.ClientRequest, index raft.Index, result string) []b
 	return wire.AppendClientBytes(nil, r.ID, []byte(result))
 }
 
-// answered takes from a query's answer what it has seen.
-func (m *model) answered(k *modelCall) {
+// recordQueryIndex parses the log index that a query's result reflects.
+func (m *model) recordQueryIndex(k *modelCall) {
 	var body string
-	if _, err := fmt.Sscanf(k.result, "answer to %s at %d", &body, &k.saw); err != nil {
+	if _, err := fmt.Sscanf(k.result, "answer to %s at %d", &body, &k.resultIndex); err != nil {
 		panic(fmt.Sprintf("%q: %v", k.result, err))
 	}
 }
 
-// checkRead holds what a query saw against what it had to see.
+// checkRead checks that a query's result is as recent as its consistency level requires.
 func (m *model) checkRead(t require.TestingT, k *modelCall) {
 	least := 0
 	switch c := k.consistency; c.Level {
 	case Linearizable, Lease:
-		least = m.log.at(k.began)
+		least = m.log.indexAt(k.began)
 	case Bounded:
-		if !m.faults.old { // the leader's answer is then as good as any, but for entries that are yet to come
-			least = max(int(k.seen), int(c.MinIndex))
+		if !m.faults.oldServers { // old servers get a linearizable read instead, which ignores MinIndex
+			least = max(int(k.seenAtStart), int(c.MinIndex))
 		}
 		if c.MaxAge > 0 {
-			least = max(least, m.log.at(k.began-c.MaxAge))
+			least = max(least, m.log.indexAt(k.began-c.MaxAge))
 		}
 	}
-	require.GreaterOrEqual(t, k.saw, least, "%s: %v", k.command, k.consistency)
+	require.GreaterOrEqual(t, k.resultIndex, least, "%s: %v", k.command, k.consistency)
 }

@@ -17,54 +17,56 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// model is a cluster as a client sees one, in virtual time and with faults: a replicated session table with a leader
-// that moves, servers at the ends of connections that break, and attempts that live on after whoever sent them was told
-// that their outcome is unknown. A run is a function of its seed.
+// model simulates a cluster from the client's point of view, in virtual time. It has a replicated session table, a
+// leader that changes, connections that break, and commands that are executed after their outcome was reported as
+// unknown. The seed determines the whole run.
 type model struct {
-	random *rand.Rand
-	now    time.Duration
-	events eventHeap
-	number uint64
-	faults modelFaults
-	limit  int // faults.resultBytesMax, which healing does not lift
-	core   *core
-	story  strings.Builder // everything that the core was told and asked for
+	random          *rand.Rand
+	now             time.Duration
+	events          eventHeap
+	lastEventNumber uint64
+	faults          modelFaults
+	sessionBytesMax int // a copy of faults.resultBytesMax that stays in force when the faults stop
+	core            *core
+	trace           strings.Builder // every event and action of the core
 
-	leader   int // 1 to servers; 0 while there is none
-	servers  int
-	sessions map[uint64]*modelSession
-	opened   uint64
-	executed map[string]int    // by command
-	results  map[string]string // by command
-	spread   int               // the widest distance of a sequence number from its floor
+	leader            int // a server id from 1 to servers, or 0 if there is no leader
+	servers           int
+	sessions          map[uint64]*modelSession
+	sessionsOpened    uint64
+	executed          map[string]int    // by command
+	results           map[string]string // by command
+	maxSequenceSpread int               // the largest distance between a sequence number and its floor
 
 	conns map[connID]*modelConn
 	calls []*modelCall
 	log   modelLog
 
-	frozen   [4]time.Duration // until when each server stands still
-	overtook int              // how often one was left that did
+	frozenUntil   [4]time.Duration // when each server resumes
+	frozenHangups int              // how often the client closed a connection to a frozen server
 
-	sick         int // the server whose state machine is far behind; 0 if there is none
-	sickRefusals int // how many requests such a server has refused
+	laggingServer   int // the server whose state machine is far behind; 0 if there is none
+	laggingRefusals int // how many requests such a server has refused
 }
 
-// modelFaults says what may go wrong, each with a probability per chance.
+// modelFaults configures a run. Each float64 is the probability of a fault at each opportunity.
 type modelFaults struct {
-	cut, move, busy, expire, swallow, ghost, cancel float64
-	sessionless                                     bool
-	outstandingBytesMax                             int
-	window                                          uint64 // of a session; zero: not said
-	resultBytesMax                                  int    // kept in a session; zero: any
+	connectionLoss, leaderChange, busy, sessionExpiry, responseLoss, lateExecution, cancel float64
+	sessionless                                                                            bool
+	outstandingBytesMax                                                                    int
+	// the session window that servers report; 0 means that they report none
+	window uint64
+	// the limit on a session's stored results; 0 means none
+	resultBytesMax int
 
-	readAny bool    // queries go to any server
-	old     bool    // servers tell no index and know two levels
-	behind  float64 // a server that does not have what a query has to see stays behind
-	freeze  float64 // a server stands still for a while, and its connections stay open
+	readAny     bool    // queries go to any server
+	oldServers  bool    // servers report no log index and support only two consistency levels
+	staysBehind float64 // a server that lacks the entries for a query refuses instead of catching up
+	freeze      float64 // a server pauses for a while, and its connections stay open
 
-	sicken           float64 // another follower falls far behind, and the previous one recovers
-	sickSaysBusy     bool    // such a follower answers ErrBusy to everything, as version 0.2.0 does
-	responseBytesMax int     // the client's limit; 0 means none
+	followerLag        float64 // another follower falls far behind, and the previous one recovers
+	laggingAnswersBusy bool    // such a follower answers ErrBusy to everything, as version 0.2.0 does
+	responseBytesMax   int     // the client's limit; 0 means none
 }
 
 type modelSession struct {
@@ -80,25 +82,25 @@ func (s *modelSession) bytes() (n int) {
 }
 
 type modelConn struct {
-	id     connID
-	server int
-	open   bool
-	in     time.Duration // when the last request arrives: a connection keeps the order
-	out    time.Duration
+	id             connID
+	server         int
+	open           bool
+	lastRequestAt  time.Duration // when the latest request arrives; later requests must not overtake it
+	lastResponseAt time.Duration
 }
 
 type modelCall struct {
-	command string
-	op      Op
-	handle  Handle
-	dones   int
-	result  string
-	err     error
+	command     string
+	op          Op
+	handle      Handle
+	completions int
+	result      string
+	err         error
 
-	consistency Consistency
-	began, over time.Duration
-	seen        raft.Index // by the client, when it began
-	saw         int        // the entry that a query's answer reflects
+	consistency  Consistency
+	began, ended time.Duration
+	seenAtStart  raft.Index // the client's Seen index when the call began
+	resultIndex  int        // the log index that a query's result reflects
 }
 
 type event struct {
@@ -123,7 +125,7 @@ func (h *eventHeap) Pop() any {
 
 func newModel(seed uint64, f modelFaults) *model {
 	m := &model{
-		random: rand.New(rand.NewPCG(seed, 1)), faults: f, limit: f.resultBytesMax, leader: 1, servers: 3, sessions: map[uint64]*modelSession{},
+		random: rand.New(rand.NewPCG(seed, 1)), faults: f, sessionBytesMax: f.resultBytesMax, leader: 1, servers: 3, sessions: map[uint64]*modelSession{},
 		executed: map[string]int{}, results: map[string]string{}, conns: map[connID]*modelConn{},
 	}
 	core, err := newCore(coreOptions{Addresses: []string{"s1", "s2", "s3"}, Seed: seed, Sessionless: f.sessionless, OutstandingBytesMax: f.outstandingBytesMax, ReadFrom: f.readFrom(), ResponseBytesMax: f.responseBytesMax})
@@ -136,18 +138,18 @@ func newModel(seed uint64, f modelFaults) *model {
 
 func (m *model) chance(p float64) bool { return m.random.Float64() < p }
 
-func (m *model) delay() time.Duration {
+func (m *model) randomDelay() time.Duration {
 	return time.Duration(m.random.Int64N(int64(3 * time.Millisecond)))
 }
 
-func (m *model) at(t time.Duration, do func()) {
-	m.number++
-	heap.Push(&m.events, event{at: max(t, m.now), number: m.number, do: do})
+func (m *model) scheduleAt(t time.Duration, do func()) {
+	m.lastEventNumber++
+	heap.Push(&m.events, event{at: max(t, m.now), number: m.lastEventNumber, do: do})
 }
 
-func (m *model) after(d time.Duration, do func()) { m.at(m.now+d, do) }
+func (m *model) scheduleAfter(d time.Duration, do func()) { m.scheduleAt(m.now+d, do) }
 
-// run lets virtual time pass up to, not including, until.
+// run advances virtual time to until, and runs all events before that time.
 func (m *model) run(until time.Duration) {
 	for {
 		next := until
@@ -161,9 +163,9 @@ func (m *model) run(until time.Duration) {
 		}
 		if deadline < next {
 			m.now = max(m.now, deadline)
-			m.note("tick")
+			m.addTrace("tick")
 			m.core.Tick(m.now)
-			m.act()
+			m.performActions()
 			if again := m.core.Deadline(); again <= deadline {
 				panic(fmt.Sprintf("a tick at %v wants another one at %v", m.now, again))
 			}
@@ -175,40 +177,40 @@ func (m *model) run(until time.Duration) {
 	}
 }
 
-func (m *model) note(format string, args ...any) {
-	fmt.Fprintf(&m.story, "%v ", m.now)
-	fmt.Fprintf(&m.story, format, args...)
-	m.story.WriteByte('\n')
+func (m *model) addTrace(format string, args ...any) {
+	fmt.Fprintf(&m.trace, "%v ", m.now)
+	fmt.Fprintf(&m.trace, format, args...)
+	m.trace.WriteByte('\n')
 }
 
-// start begins a call of the client.
+// start starts a call, and may schedule its cancellation.
 func (m *model) start(op Op, size int, consistency ...Consistency) *modelCall {
-	k := &modelCall{op: op, command: fmt.Sprintf("%d:%s", len(m.calls), strings.Repeat("x", size)), began: m.now, seen: m.core.Seen()}
+	k := &modelCall{op: op, command: fmt.Sprintf("%d:%s", len(m.calls), strings.Repeat("x", size)), began: m.now, seenAtStart: m.core.Seen()}
 	for _, c := range consistency {
 		k.consistency = c
 	}
 	m.calls = append(m.calls, k)
-	m.note("start %d %s %v", op, k.command, k.consistency)
+	m.addTrace("start %d %s %v", op, k.command, k.consistency)
 	k.handle = m.core.Start(m.now, op, []byte(k.command), k, consistency...)
-	m.act()
+	m.performActions()
 	if m.chance(m.faults.cancel) {
-		m.after(time.Duration(m.random.Int64N(int64(400*time.Millisecond))), func() {
-			m.note("cancel %s", k.command)
+		m.scheduleAfter(time.Duration(m.random.Int64N(int64(400*time.Millisecond))), func() {
+			m.addTrace("cancel %s", k.command)
 			m.core.Cancel(m.now, k.handle, context.DeadlineExceeded)
-			m.act()
+			m.performActions()
 		})
 	}
 	return k
 }
 
-// act carries out what the core asks for.
-func (m *model) act() {
+// performActions performs the actions that the core has requested.
+func (m *model) performActions() {
 	a := m.core.Actions()
 	for _, id := range a.Hangups {
-		m.note("hang up %d", id)
+		m.addTrace("hang up %d", id)
 		if conn := m.conns[id]; conn != nil {
-			if conn.open && m.frozen[conn.server] > m.now {
-				m.overtook++
+			if conn.open && m.frozenUntil[conn.server] > m.now {
+				m.frozenHangups++
 			}
 			conn.open = false
 		}
@@ -217,52 +219,52 @@ func (m *model) act() {
 		m.dial(d)
 	}
 	for _, id := range a.Writable {
-		m.write(id)
+		m.deliverRequests(id)
 	}
 	for _, d := range a.Dones {
 		k := d.Tag.(*modelCall)
-		k.dones++
-		k.result, k.err, k.over = string(d.Result), d.Err, m.now
+		k.completions++
+		k.result, k.err, k.ended = string(d.Result), d.Err, m.now
 		if k.op == OpQuery && d.Err == nil {
-			m.answered(k)
+			m.recordQueryIndex(k)
 		}
-		m.note("done %s %q %v", k.command, d.Result, d.Err)
+		m.addTrace("done %s %q %v", k.command, d.Result, d.Err)
 	}
 }
 
 func (m *model) dial(d dial) {
 	server, _ := strconv.Atoi(d.Address[1:])
-	m.note("dial %d %s", d.Conn, d.Address)
+	m.addTrace("dial %d %s", d.Conn, d.Address)
 	conn := &modelConn{id: d.Conn, server: server}
 	m.conns[d.Conn] = conn
-	m.after(m.delay(), func() {
-		if m.chance(m.faults.cut) {
+	m.scheduleAfter(m.randomDelay(), func() {
+		if m.chance(m.faults.connectionLoss) {
 			m.core.Disconnected(m.now, conn.id, errors.New("connection refused"))
 		} else {
 			conn.open = true
 			m.core.Connected(m.now, conn.id)
 		}
-		m.act()
+		m.performActions()
 	})
 }
 
-func (m *model) cut(conn *modelConn) {
+func (m *model) breakConnection(conn *modelConn) {
 	if !conn.open {
 		return
 	}
 	conn.open = false
-	m.after(m.delay(), func() {
-		m.note("cut %d", conn.id)
+	m.scheduleAfter(m.randomDelay(), func() {
+		m.addTrace("cut %d", conn.id)
 		m.core.Disconnected(m.now, conn.id, errors.New("connection reset"))
-		m.act()
+		m.performActions()
 	})
 }
 
-// write takes what is to be written and lets it arrive, each request a little later than the one before.
-func (m *model) write(id connID) {
+// deliverRequests takes the core's output for a connection and delivers the requests in order, with random delays.
+func (m *model) deliverRequests(id connID) {
 	raw := m.core.TakeOutput(id, nil)
 	conn := m.conns[id]
-	m.note("write %d %x", id, raw)
+	m.addTrace("write %d %x", id, raw)
 	r := wire.NewClientReader(bytes.NewReader(raw), 1<<20, true)
 	for len(raw) > 0 {
 		message, err := r.Buffered()
@@ -279,12 +281,12 @@ func (m *model) write(id connID) {
 		if err != nil {
 			panic(err)
 		}
-		conn.in = max(conn.in, m.now+m.delay(), m.frozen[conn.server])
-		m.thawed(conn, conn.in, func() {
+		conn.lastRequestAt = max(conn.lastRequestAt, m.now+m.randomDelay(), m.frozenUntil[conn.server])
+		m.runWhenUnfrozen(conn, conn.lastRequestAt, func() {
 			switch {
-			case !conn.open: // lost on the way
-			case m.chance(m.faults.cut):
-				m.cut(conn)
+			case !conn.open: // the request is lost with its connection
+			case m.chance(m.faults.connectionLoss):
+				m.breakConnection(conn)
 			default:
 				m.serve(conn, request)
 			}
@@ -292,30 +294,30 @@ func (m *model) write(id connID) {
 	}
 }
 
-// respond sends a response by the connection, if it still stands.
+// respond delivers a response after a random delay, unless the connection has been closed by then.
 func (m *model) respond(conn *modelConn, raw []byte) {
-	if m.chance(m.faults.cut) {
-		m.cut(conn)
+	if m.chance(m.faults.connectionLoss) {
+		m.breakConnection(conn)
 	}
 	r, err := wire.ParseClientResponse(raw)
 	if err != nil {
 		panic(err)
 	}
-	conn.out = max(conn.out, m.now+m.delay(), m.frozen[conn.server])
-	m.thawed(conn, conn.out, func() {
+	conn.lastResponseAt = max(conn.lastResponseAt, m.now+m.randomDelay(), m.frozenUntil[conn.server])
+	m.runWhenUnfrozen(conn, conn.lastResponseAt, func() {
 		if conn.open {
-			m.note("receive %d %x", conn.id, raw)
+			m.addTrace("receive %d %x", conn.id, raw)
 			m.core.Received(m.now, conn.id, &r)
-			m.act()
+			m.performActions()
 		}
 	})
 }
 
-// thawed does something at a time, or later if the server stands still then. What comes later still keeps its place.
-func (m *model) thawed(conn *modelConn, t time.Duration, do func()) {
-	m.at(t, func() {
-		if until := m.frozen[conn.server]; until > m.now {
-			m.thawed(conn, until, do)
+// runWhenUnfrozen runs do at time t, or when the server resumes if it is frozen then. Events keep their order.
+func (m *model) runWhenUnfrozen(conn *modelConn, t time.Duration, do func()) {
+	m.scheduleAt(t, func() {
+		if until := m.frozenUntil[conn.server]; until > m.now {
+			m.runWhenUnfrozen(conn, until, do)
 			return
 		}
 		do()
@@ -329,15 +331,15 @@ func (m *model) refuse(conn *modelConn, id uint32, err error) {
 func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 	switch r.Method {
 	case wire.MethodHello:
-		raw, err := wire.AppendClientValue(nil, r.ID, wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: uint64(conn.server), CommandBytesMax: 1000, Indexes: !m.faults.old})
+		raw, err := wire.AppendClientValue(nil, r.ID, wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: uint64(conn.server), CommandBytesMax: 1000, Indexes: !m.faults.oldServers})
 		if err != nil {
 			panic(err)
 		}
 		m.respond(conn, raw)
 		return
 	case wire.MethodBarrier:
-		if !m.refuseAsSick(conn, r) {
-			m.leads(conn, r)
+		if !m.refuseIfLagging(conn, r) {
+			m.answerBarrier(conn, r)
 		}
 		return
 	case wire.MethodPing, wire.MethodSessionClose:
@@ -345,25 +347,26 @@ func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 		return
 	}
 	switch {
-	case m.refuseAsSick(conn, r):
+	case m.refuseIfLagging(conn, r):
 	case m.chance(m.faults.busy):
 		m.refuse(conn, r.ID, wire.ErrBusy)
 	case r.Method == wire.MethodQuery && (r.Any || r.Consistency.Level == raft.Stale):
-		m.after(m.delay(), func() { m.respond(conn, m.read(conn.server, r)) })
+		m.scheduleAfter(m.randomDelay(), func() { m.respond(conn, m.read(conn.server, r)) })
 	case m.leader == 0:
 		m.refuse(conn, r.ID, wire.ErrNoLeader)
 	case m.leader != conn.server && m.chance(0.5):
 		m.refuse(conn, r.ID, &wire.NotLeaderError{Leader: raft.ServerID(m.leader), Address: fmt.Sprintf("s%d", m.leader)})
 	case m.leader != conn.server:
 		m.refuse(conn, r.ID, &wire.NotLeaderError{Leader: raft.ServerID(m.leader)})
-	case r.Method != wire.MethodQuery && m.chance(m.faults.ghost):
-		// The leader loses its place with the entry in its log: told unknown, it may be applied much later, or never.
+	case r.Method != wire.MethodQuery && m.chance(m.faults.lateExecution):
+		// The leader steps down with the entry in its log. The client receives ErrUnknown, and the entry is executed
+		// much later or never.
 		m.refuse(conn, r.ID, fmt.Errorf("%w: leadership was lost", wire.ErrUnknown))
 		if m.chance(0.5) {
-			m.after(100*m.delay(), func() { m.apply(r) })
+			m.scheduleAfter(100*m.randomDelay(), func() { m.apply(r) })
 		}
 	default:
-		m.after(m.delay(), func() {
+		m.scheduleAfter(m.randomDelay(), func() {
 			var answer []byte
 			if r.Method == wire.MethodQuery {
 				m.log.applied[conn.server] = m.log.index
@@ -371,33 +374,33 @@ func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 			} else {
 				answer = m.apply(r)
 			}
-			if !m.chance(m.faults.swallow) {
+			if !m.chance(m.faults.responseLoss) {
 				m.respond(conn, answer)
 			} else {
-				m.cut(conn)
+				m.breakConnection(conn)
 			}
 		})
 	}
 }
 
-// refuseAsSick reports whether the server is a follower that is far behind and has refused the request for that reason.
-func (m *model) refuseAsSick(conn *modelConn, r wire.ClientRequest) bool {
+// refuseIfLagging reports whether the server is a lagging follower and has refused the request for that reason.
+func (m *model) refuseIfLagging(conn *modelConn, r wire.ClientRequest) bool {
 	switch {
-	case conn.server != m.sick || conn.server == m.leader:
+	case conn.server != m.laggingServer || conn.server == m.leader:
 		return false
-	case m.faults.sickSaysBusy:
+	case m.faults.laggingAnswersBusy:
 		m.refuse(conn, r.ID, wire.ErrBusy)
 	case r.Method == wire.MethodQuery && (r.Any || r.Consistency.Level == raft.Stale):
 		m.refuse(conn, r.ID, wire.ErrBehind)
 	default:
 		return false
 	}
-	m.sickRefusals++
+	m.laggingRefusals++
 	return true
 }
 
-// leads answers a server's question of the client's own: whether it leads.
-func (m *model) leads(conn *modelConn, r wire.ClientRequest) {
+// answerBarrier responds to the client's leadership probe.
+func (m *model) answerBarrier(conn *modelConn, r wire.ClientRequest) {
 	switch m.leader {
 	case conn.server:
 		m.respond(conn, wire.AppendClientTrue(nil, r.ID))
@@ -413,9 +416,9 @@ func (m *model) apply(r wire.ClientRequest) []byte {
 	refused := func(err error) []byte { return wire.AppendClientError(nil, r.ID, err) }
 	switch r.Method {
 	case wire.MethodSessionOpen:
-		m.opened++
-		m.sessions[m.opened] = &modelSession{results: map[uint64]string{}}
-		return wire.AppendClientSession(nil, r.ID, wire.ClientSession{Session: m.opened, ExpiryNanos: int64(20 * time.Second), Window: m.faults.window})
+		m.sessionsOpened++
+		m.sessions[m.sessionsOpened] = &modelSession{results: map[uint64]string{}}
+		return wire.AppendClientSession(nil, r.ID, wire.ClientSession{Session: m.sessionsOpened, ExpiryNanos: int64(20 * time.Second), Window: m.faults.window})
 	case wire.MethodSessionKeep:
 		if m.sessions[r.Session] == nil {
 			return refused(wire.ErrSessionExpired)
@@ -430,7 +433,7 @@ func (m *model) apply(r wire.ClientRequest) []byte {
 	if s == nil {
 		return refused(wire.ErrSessionExpired)
 	}
-	m.spread = max(m.spread, int(r.Sequence-r.Floor))
+	m.maxSequenceSpread = max(m.maxSequenceSpread, int(r.Sequence-r.Floor))
 	s.floor = max(s.floor, r.Floor)
 	for sequence := range s.results {
 		if sequence < s.floor {
@@ -441,7 +444,7 @@ func (m *model) apply(r wire.ClientRequest) []byte {
 		return refused(wire.ErrSequence)
 	}
 	result, known := s.results[r.Sequence]
-	if !known && m.limit > 0 && s.bytes() >= m.limit {
+	if !known && m.sessionBytesMax > 0 && s.bytes() >= m.sessionBytesMax {
 		return refused(wire.ErrSequence)
 	}
 	if !known {
@@ -455,45 +458,45 @@ func (m *model) execute(command string) string {
 	m.executed[command]++
 	result := fmt.Sprintf("result %d of %s", len(m.executed), command)
 	m.results[command] = result
-	m.note("execute %s", command)
+	m.addTrace("execute %s", command)
 	return result
 }
 
-// disturb lets the leader move and sessions end for as long as it is called.
-func (m *model) disturb() {
-	if m.chance(m.faults.move) {
+// injectFaults may change the leader, freeze a server, make a follower lag, or expire sessions.
+func (m *model) injectFaults() {
+	if m.chance(m.faults.leaderChange) {
 		m.leader = m.random.IntN(m.servers + 1)
-		m.note("leader %d", m.leader)
+		m.addTrace("leader %d", m.leader)
 	}
 	if m.chance(m.faults.freeze) {
 		m.freeze(1+m.random.IntN(m.servers), time.Duration(m.random.Int64N(int64(4*time.Second))))
 	}
-	if m.chance(m.faults.sicken) {
-		m.sick = 1 + m.random.IntN(m.servers)
-		m.note("server %d is far behind", m.sick)
+	if m.chance(m.faults.followerLag) {
+		m.laggingServer = 1 + m.random.IntN(m.servers)
+		m.addTrace("server %d is far behind", m.laggingServer)
 	}
-	if m.chance(m.faults.expire) {
+	if m.chance(m.faults.sessionExpiry) {
 		for _, id := range sortedKeys(m.sessions) {
 			if m.chance(0.7) {
-				m.note("expire %d", id)
+				m.addTrace("expire %d", id)
 				delete(m.sessions, id)
 			}
 		}
 	}
-	m.log.follow(m.random)
+	m.log.advanceServers(m.random)
 }
 
-// freeze has a server stand still. If it leads, the others have another leader after an election.
+// freeze pauses a server for d. If that server is the leader, the others elect a new one.
 func (m *model) freeze(server int, d time.Duration) {
-	m.frozen[server] = m.now + d
-	m.note("server %d stands still for %v", server, d)
+	m.frozenUntil[server] = m.now + d
+	m.addTrace("server %d stands still for %v", server, d)
 	if server != m.leader {
 		return
 	}
-	m.after(300*time.Millisecond+100*m.delay(), func() {
-		if m.leader == server && m.frozen[server] > m.now {
+	m.scheduleAfter(300*time.Millisecond+100*m.randomDelay(), func() {
+		if m.leader == server && m.frozenUntil[server] > m.now {
 			m.leader = 1 + server%m.servers
-			m.note("leader %d", m.leader)
+			m.addTrace("leader %d", m.leader)
 		}
 	})
 }

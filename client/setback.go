@@ -31,11 +31,11 @@ type RollbackOptions struct {
 type SetBackOptions = RollbackOptions
 
 const (
-	setBackPartBytes = 512 << 10
-	// setBackPatience is how long a step is repeated, for example during an election.
-	setBackPatience = 15 * time.Second
-	// restorePatience is the same for steps that wait while a server restores a large state.
-	restorePatience = 10 * time.Minute
+	rollbackPartBytes = 512 << 10
+	// stepRetryMax is how long a failing step is retried, for example during an election.
+	stepRetryMax = 15 * time.Second
+	// restoreRetryMax replaces stepRetryMax for the steps that wait while a server restores a large state.
+	restoreRetryMax = 10 * time.Minute
 	// stepPause is the pause between two attempts of a step.
 	stepPause = 100 * time.Millisecond
 )
@@ -72,10 +72,10 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	if err != nil {
 		return 0, err
 	}
-	s := &setBack{c: c, options: o, leader: stream{client: c, toLeader: true}, description: description, total: meta.Size}
+	s := &rollback{client: c, options: o, leader: stream{client: c, toLeader: true}, description: description, totalBytes: meta.Size}
 	defer s.leader.close()
-	if err := s.check(ctx); err != nil {
-		return 0, unchanged(err)
+	if err := s.checkWithLeader(ctx); err != nil {
+		return 0, withStateUnchanged(err)
 	}
 	if s.leader.cluster != info.Cluster && !o.OtherCluster {
 		return 0, fmt.Errorf("%w: the backup belongs to cluster %s, but this is cluster %s: if that is intended, "+
@@ -84,22 +84,23 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	if o.DryRun {
 		return 0, nil
 	}
-	hash, err := s.prepare(ctx, state)
+	hash, err := s.uploadAndTry(ctx, state)
 	if err != nil {
-		return 0, unchanged(errors.Join(err, s.cancel(ctx)))
+		return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
 	}
-	index, err := s.leader.runStep(ctx, restorePatience, wire.SetBack{Op: wire.SetBackFinish, Upload: s.upload, Hash: hash})
+	index, err := s.leader.runStep(ctx, restoreRetryMax, wire.SetBack{Op: wire.SetBackFinish, Upload: s.uploadID, Hash: hash})
 	switch {
 	case err == nil:
 		return raft.Index(index), nil
 	case s.leader.maybeExecuted:
 		return 0, fmt.Errorf("%w: the cluster may have been set back to the backup; check its data before you try again: %w", ErrUnknown, err)
 	}
-	return 0, unchanged(errors.Join(err, s.cancel(ctx)))
+	return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
 }
 
-// unchanged is the error of a set-back that has certainly not happened, even if the outcome of a step is unknown.
-func unchanged(err error) error {
+// withStateUnchanged wraps the error of a rollback that has certainly not happened. The result never matches
+// ErrUnknown, even if the outcome of a preparatory step is unknown.
+func withStateUnchanged(err error) error {
 	if errors.Is(err, ErrUnknown) {
 		err = errors.New(err.Error())
 	}
@@ -109,96 +110,99 @@ func unchanged(err error) error {
 	return fmt.Errorf("%w; the cluster's state was not changed", err)
 }
 
-// setBack is one call of SetBack.
-type setBack struct {
-	c           *Client
+// rollback holds the state of one call to Client.Rollback.
+type rollback struct {
+	client      *Client
 	options     RollbackOptions
 	leader      stream
 	description []byte
-	total       int64
-	upload      uint64
+	totalBytes  int64
+	uploadID    uint64
 }
 
-func (s *setBack) check(ctx context.Context) error {
-	_, err := s.leader.runStep(ctx, setBackPatience, wire.SetBack{Op: wire.SetBackCheck, Upload: s.upload, Data: s.description})
+func (s *rollback) checkWithLeader(ctx context.Context) error {
+	_, err := s.leader.runStep(ctx, stepRetryMax, wire.SetBack{Op: wire.SetBackCheck, Upload: s.uploadID, Data: s.description})
 	return err
 }
 
-// prepare uploads the state, has it tried, and returns the hash of the trial.
-func (s *setBack) prepare(ctx context.Context, state io.Reader) (hash uint64, err error) {
-	trier, err := s.chooseTrier(ctx)
+// uploadAndTry uploads the state, runs the trial restore, and returns the hash that the trial computed.
+func (s *rollback) uploadAndTry(ctx context.Context, state io.Reader) (hash uint64, err error) {
+	trier, err := s.prepareTrialServer(ctx)
 	if err != nil {
 		return 0, err
 	}
 	begin := wire.SetBack{Op: wire.SetBackBegin, Hash: rand.Uint64(), Data: s.description}
-	if s.upload, err = s.leader.runStep(ctx, setBackPatience, begin); err != nil {
+	if s.uploadID, err = s.leader.runStep(ctx, stepRetryMax, begin); err != nil {
 		return 0, err
 	}
-	defer s.keepOpen(ctx)()
-	if err := s.send(ctx, state); err != nil {
+	defer s.keepUploadOpen(ctx)()
+	if err := s.uploadState(ctx, state); err != nil {
 		return 0, err
 	}
-	if err := s.check(ctx); err != nil { // the trial may stop a server, so no other one must have failed meanwhile
+	// The trial may stop a server. Check again that no other server has failed during the upload.
+	if err := s.checkWithLeader(ctx); err != nil {
 		return 0, err
 	}
-	link := stream{client: s.c, cluster: s.leader.cluster, address: trier.address}
+	link := stream{client: s.client, cluster: s.leader.cluster, address: trier.address}
 	defer link.close()
-	if hash, err = link.runStep(ctx, restorePatience, wire.SetBack{Op: wire.SetBackTry, Upload: s.upload, Data: s.description}); err != nil {
+	if hash, err = link.runStep(ctx, restoreRetryMax, wire.SetBack{Op: wire.SetBackTry, Upload: s.uploadID, Data: s.description}); err != nil {
 		return 0, fmt.Errorf("the trial restore on server %d failed (if that server has stopped, start it again): %w", trier.server, err)
 	}
 	return hash, nil
 }
 
-// chooseTrier returns the server for the trial, after it has taken the snapshot with which it returns to the present.
-func (s *setBack) chooseTrier(ctx context.Context) (backupSource, error) {
-	servers, err := s.c.workingServers(ctx)
+// prepareTrialServer chooses the server for the trial restore and makes it take a snapshot. The server needs that
+// snapshot to return to the current state after the trial.
+func (s *rollback) prepareTrialServer(ctx context.Context) (backupSource, error) {
+	servers, err := s.client.workingServers(ctx)
 	if err != nil {
 		return backupSource{}, err
 	}
-	// A follower may not have executed the end of an earlier upload yet.
+	// The snapshot is retried for a second, because a follower refuses it until it has executed the end of an earlier
+	// upload.
 	for began := time.Now(); ; {
-		_, err := s.c.TakeSnapshot(ctx, servers[0].address)
+		_, err := s.client.TakeSnapshot(ctx, servers[0].address)
 		if !errors.Is(err, ErrSnapshot) || time.Since(began) >= time.Second || !sleep(ctx, stepPause) {
 			return servers[0], err
 		}
 	}
 }
 
-func (s *setBack) send(ctx context.Context, state io.Reader) error {
-	buf := make([]byte, max(1, min(setBackPartBytes, s.leader.hello.CommandBytesMax-wire.SetBackOverhead)))
-	for sent := int64(0); sent < s.total; {
-		part := buf[:min(int64(len(buf)), s.total-sent)]
+func (s *rollback) uploadState(ctx context.Context, state io.Reader) error {
+	buf := make([]byte, max(1, min(rollbackPartBytes, s.leader.hello.CommandBytesMax-wire.SetBackOverhead)))
+	for sent := int64(0); sent < s.totalBytes; {
+		part := buf[:min(int64(len(buf)), s.totalBytes-sent)]
 		if _, err := io.ReadFull(state, part); err != nil {
-			return fmt.Errorf("reading the state from the backup failed after %d of %d bytes: %w", sent, s.total, err)
+			return fmt.Errorf("reading the state from the backup failed after %d of %d bytes: %w", sent, s.totalBytes, err)
 		}
-		step := wire.SetBack{Op: wire.SetBackPart, Upload: s.upload, Offset: uint64(sent), Data: part}
-		have, err := s.leader.runStep(ctx, setBackPatience, step)
+		step := wire.SetBack{Op: wire.SetBackPart, Upload: s.uploadID, Offset: uint64(sent), Data: part}
+		have, err := s.leader.runStep(ctx, stepRetryMax, step)
 		if err != nil {
 			return err
 		}
 		if sent += int64(len(part)); have != uint64(sent) {
-			return fmt.Errorf("size mismatch in backup upload %d: the cluster received %d bytes, but this client sent %d", s.upload, have, sent)
+			return fmt.Errorf("size mismatch in backup upload %d: the cluster received %d bytes, but this client sent %d", s.uploadID, have, sent)
 		}
 		if s.options.Progress != nil {
-			s.options.Progress(sent, s.total)
+			s.options.Progress(sent, s.totalBytes)
 		}
 	}
 	return nil
 }
 
-// keepOpen sends empty parts until stop is called. It does not wait long for their answers: a leader that runs the trial
-// itself appends them at once, and answers afterwards.
-func (s *setBack) keepOpen(ctx context.Context) (stop func()) {
+// keepUploadOpen sends empty parts until stop is called, so that the upload does not expire. It waits only briefly for
+// each response, because a leader that runs the trial itself appends the part at once but responds after the trial.
+func (s *rollback) keepUploadOpen(ctx context.Context) (stop func()) {
 	const every = wire.UploadIdle / 6
 	ctx, cancel := context.WithCancel(ctx)
-	link := stream{client: s.c, cluster: s.leader.cluster, toLeader: true}
+	link := stream{client: s.client, cluster: s.leader.cluster, toLeader: true}
 	var running sync.WaitGroup
 	running.Go(func() {
 		defer link.close()
 		for sleep(ctx, every) {
 			brief, end := context.WithTimeout(ctx, every)
-			// If these fail until the upload is closed, the next step reports that.
-			_, _ = link.runStep(brief, every, wire.SetBack{Op: wire.SetBackPart, Upload: s.upload})
+			// Errors are ignored here. If the upload expires because of them, the next step reports that.
+			_, _ = link.runStep(brief, every, wire.SetBack{Op: wire.SetBackPart, Upload: s.uploadID})
 			end()
 		}
 	})
@@ -208,18 +212,18 @@ func (s *setBack) keepOpen(ctx context.Context) (stop func()) {
 	}
 }
 
-// cancel closes the upload, also after ctx has ended, so that the servers take snapshots again.
-func (s *setBack) cancel(ctx context.Context) error {
-	if s.upload == 0 {
+// cancelUpload closes the upload, so that the servers take snapshots again. It runs even if ctx is done.
+func (s *rollback) cancelUpload(ctx context.Context) error {
+	if s.uploadID == 0 {
 		return nil
 	}
 	ctx, end := context.WithTimeout(context.WithoutCancel(ctx), defaultDialTimeout)
 	defer end()
-	_, err := s.leader.runStep(ctx, setBackPatience, wire.SetBack{Op: wire.SetBackCancel, Upload: s.upload})
-	if err == nil || errors.Is(err, ErrSetBack) { // it is not open
+	_, err := s.leader.runStep(ctx, stepRetryMax, wire.SetBack{Op: wire.SetBackCancel, Upload: s.uploadID})
+	if err == nil || errors.Is(err, ErrSetBack) { // ErrSetBack means that the upload is already closed
 		return nil
 	}
-	return fmt.Errorf("backup upload %d could not be cancelled and will expire after %v: %s", s.upload, wire.UploadIdle, err.Error())
+	return fmt.Errorf("backup upload %d could not be cancelled and will expire after %v: %s", s.uploadID, wire.UploadIdle, err.Error())
 }
 
 // runStep sends one step of a rollback, and retries until the step has a result or has kept failing for retryFor.

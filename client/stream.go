@@ -43,9 +43,11 @@ type stream struct {
 	lastID    uint32
 }
 
-func (c *Client) group() raft.GroupID { return cmp.Or(c.o.Group, raft.DefaultGroup) }
+func (c *Client) group() raft.GroupID { return cmp.Or(c.options.Group, raft.DefaultGroup) }
 
-func (c *Client) dialTimeout() time.Duration { return cmp.Or(c.o.DialTimeout, defaultDialTimeout) }
+func (c *Client) dialTimeout() time.Duration {
+	return cmp.Or(c.options.DialTimeout, defaultDialTimeout)
+}
 
 // call sends a request and waits for the response, for as long as the server answers pings and ctx is not done. It
 // returns the server's error, if any, as err. The response is valid until the next call.
@@ -63,7 +65,7 @@ func (s *stream) call(ctx context.Context, request wire.ClientRequest) (response
 	s.maybeExecuted = s.maybeExecuted || !refused
 	// The result of a rollback step is one integer. Rejecting it would hide that the step was executed.
 	if err == nil && request.Method != wire.MethodSetBack {
-		err = checkResultSize(&response, s.client.o.ResponseBytesMax, false)
+		err = checkResultSize(&response, s.client.options.ResponseBytesMax, false)
 	}
 	return response, err
 }
@@ -98,18 +100,18 @@ func (s *stream) connectTo(ctx context.Context, address string) (err error) {
 			s.close()
 		}
 	}()
-	defer recovered(&err)
+	defer recoverAsError(&err)
 	ctx, cancel := context.WithTimeout(ctx, s.client.dialTimeout())
 	defer cancel()
-	conn, err := s.client.o.Dial(ctx, address)
+	conn, err := s.client.options.Dial(ctx, address)
 	if err != nil {
 		return err
 	}
 	if conn == nil {
 		return fmt.Errorf("client: Dial returned neither a connection nor an error for %s", address)
 	}
-	s.conn, s.responses = conn, wire.NewResponseReader(conn, s.client.o.ResponseBytesMax)
-	request := wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion, Cluster: s.client.o.Cluster}
+	s.conn, s.responses = conn, wire.NewResponseReader(conn, s.client.options.ResponseBytesMax)
+	request := wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion, Cluster: s.client.options.Cluster}
 	response, err := s.exchange(ctx, request)
 	if err != nil {
 		return err

@@ -37,7 +37,7 @@ func (c lossyConn) Write(p []byte) (int, error) {
 func TestBackupAndRollbackReportTheirTrueOutcomeWhenResponsesAreLost(t *testing.T) {
 	var done, refused, lost int
 	for seed := range uint64(25) {
-		inHouse(t, func(t *testing.T, h *house) {
+		withCluster(t, func(t *testing.T, h *testCluster) {
 			var mu sync.Mutex
 			random := rand.New(rand.NewPCG(seed, 0))
 			lose := func() bool {
@@ -50,7 +50,7 @@ func TestBackupAndRollbackReportTheirTrueOutcomeWhenResponsesAreLost(t *testing.
 				return true
 			}
 			c := h.client(client.Options{})
-			lossy := open(t, client.Options{
+			lossy := openClient(t, client.Options{
 				Servers: []string{memnet.Address(1), memnet.Address(2), memnet.Address(3)},
 				Dial: func(ctx context.Context, address string) (net.Conn, error) {
 					conn, err := h.net.DialAddress(ctx, address)

@@ -21,7 +21,7 @@ type Completion interface {
 // started and done is not called. Any other error indicates a bug in this package; the client has then stopped, and
 // done may have been called.
 func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Consistency) (Handle, error) {
-	_, err := oneConsistency(op, consistency)
+	_, err := checkConsistency(op, consistency)
 	switch {
 	case op < OpPropose || op > OpStepDown:
 		return Handle{}, fmt.Errorf("%w: unknown operation: %d", ErrMalformed, op)
@@ -30,30 +30,31 @@ func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Cons
 	case done == nil:
 		return Handle{}, fmt.Errorf("%w: the Completion passed to Submit must not be nil", ErrMalformed)
 	}
-	counted := &submission{done: done, all: &c.submitted, bytes: int64(len(body)) + submissionBytes}
-	if before := c.submitted.Add(counted.bytes) - counted.bytes; before > 0 && before+counted.bytes > c.o.SubmittedBytesMax {
-		c.submitted.Add(-counted.bytes)
+	counted := &submission{done: done, pendingBytes: &c.submittedBytes, bytes: int64(len(body)) + submissionOverheadBytes}
+	if before := c.submittedBytes.Add(counted.bytes) - counted.bytes; before > 0 && before+counted.bytes > c.options.SubmittedBytesMax {
+		c.submittedBytes.Add(-counted.bytes)
 		return Handle{}, fmt.Errorf("%w: pending calls already use %d bytes, and this call would exceed the limit of %d (SubmittedBytesMax): retry after some calls have completed",
-			ErrBusy, before, c.o.SubmittedBytesMax)
+			ErrBusy, before, c.options.SubmittedBytesMax)
 	}
 	var h Handle
-	err = c.guarded(func() { h = c.core.Start(c.now(), op, body, counted, consistency...) })
+	err = c.runEvent(func() { h = c.core.Start(c.now(), op, body, counted, consistency...) })
 	return h, err
 }
 
-// submissionBytes is about what a call takes beside its body.
-const submissionBytes = 256
+// submissionOverheadBytes is the approximate memory that a call uses in addition to its body.
+const submissionOverheadBytes = 256
 
-// submission is a call that Submit has begun. One that is larger than the limit can run alone.
+// submission wraps the Completion of a Submit call and releases the call's share of SubmittedBytesMax. A call that
+// exceeds the limit by itself is accepted if no other call is pending.
 type submission struct {
-	done  Completion
-	all   *atomic.Int64
-	bytes int64
+	done         Completion
+	pendingBytes *atomic.Int64
+	bytes        int64
 }
 
 // Complete implements Completion.
 func (s *submission) Complete(result []byte, err error) {
-	s.all.Add(-s.bytes)
+	s.pendingBytes.Add(-s.bytes)
 	s.done.Complete(result, err)
 }
 
@@ -61,18 +62,20 @@ func (s *submission) Complete(result []byte, err error) {
 // if the command may have been sent, and ErrNotSent otherwise. Cancel does nothing if the call has already completed.
 func (c *Client) Cancel(h Handle, cause error) error { return c.cancel(h, cause) }
 
-// ended is a call whose Completion is to be told once the client's lock is free.
-type ended struct {
+// pendingCompletion is the outcome of a Submit call. It is delivered after the client's lock has been released.
+type pendingCompletion struct {
 	done   Completion
 	result []byte
 	err    error
 }
 
-// tell tells Completions. One that panics loses its answer, not the process and not the answers of others.
-func tell(all []ended) {
+// runCompletions delivers outcomes to their Completions. A panic in one Completion affects neither the other
+// Completions nor the process.
+func runCompletions(all []pendingCompletion) {
 	for i := range all {
 		func() {
-			defer func() { _ = recover() }() // the host's own fault; a library does not end its process for it
+			// a library must not end the process for a bug in the application's callback
+			defer func() { _ = recover() }()
 			all[i].done.Complete(all[i].result, all[i].err)
 		}()
 	}

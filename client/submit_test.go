@@ -11,18 +11,18 @@ import (
 	"github.com/oarlock/oarlock/client"
 )
 
-// done is a Completion as a function.
-type done func(result []byte, err error)
+// completionFunc adapts a function to client.Completion.
+type completionFunc func(result []byte, err error)
 
-func (d done) Complete(result []byte, err error) { d(result, err) }
+func (d completionFunc) Complete(result []byte, err error) { d(result, err) }
 
-func TestSubmittedCallsCompleteOnceAndMayBeginOthers(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"s1", "s2", "s3"}, Dial: f.Dial})
+func TestCompletionRunsOnceAndMaySubmitAnotherCall(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"s1", "s2", "s3"}, Dial: f.Dial})
 		answers := make(chan string, 8)
-		_, err := c.Submit(client.OpPropose, []byte("first"), done(func(result []byte, err error) {
+		_, err := c.Submit(client.OpPropose, []byte("first"), completionFunc(func(result []byte, err error) {
 			answers <- fmt.Sprint(string(result), err)
-			_, err = c.Submit(client.OpPropose, []byte("second"), done(func(result []byte, err error) {
+			_, err = c.Submit(client.OpPropose, []byte("second"), completionFunc(func(result []byte, err error) {
 				answers <- fmt.Sprint(string(result), err)
 			}))
 			if err != nil {
@@ -38,12 +38,12 @@ func TestSubmittedCallsCompleteOnceAndMayBeginOthers(t *testing.T) {
 	})
 }
 
-func TestSubmittedCallThatIsCancelledEndsWithItsCause(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
+func TestCancelledSubmitFailsWithTheCause(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
 		f.leader = "nobody"
-		c := open(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
+		c := openClient(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
 		answers := make(chan error, 2)
-		h, err := c.Submit(client.OpPropose, []byte("a"), done(func(_ []byte, err error) { answers <- err }))
+		h, err := c.Submit(client.OpPropose, []byte("a"), completionFunc(func(_ []byte, err error) { answers <- err }))
 		require.NoError(t, err)
 		enough := errors.New("enough")
 		require.NoError(t, c.Cancel(h, enough))
@@ -53,13 +53,13 @@ func TestSubmittedCallThatIsCancelledEndsWithItsCause(t *testing.T) {
 	})
 }
 
-func TestCloseCompletesWhatWasSubmitted(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
+func TestCloseCompletesSubmittedCalls(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
 		f.leader = "nobody"
 		c, err := client.New(client.Options{Servers: []string{"s1"}, Dial: f.Dial})
 		require.NoError(t, err)
 		answers := make(chan error, 2)
-		answer := done(func(_ []byte, err error) { answers <- err })
+		answer := completionFunc(func(_ []byte, err error) { answers <- err })
 		_, err = c.Submit(client.OpQuery, []byte("a"), answer)
 		require.NoError(t, err)
 		require.NoError(t, c.Close())
@@ -70,13 +70,13 @@ func TestCloseCompletesWhatWasSubmitted(t *testing.T) {
 	})
 }
 
-func TestSecondCloseCompletesNothingAgain(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
+func TestSecondCloseDoesNotRunCompletionsAgain(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
 		f.leader = "nobody"
 		c, err := client.New(client.Options{Servers: []string{"s1"}, Dial: f.Dial})
 		require.NoError(t, err)
 		answers := make(chan error, 3)
-		_, err = c.Submit(client.OpQuery, []byte("a"), done(func(_ []byte, err error) { answers <- err }))
+		_, err = c.Submit(client.OpQuery, []byte("a"), completionFunc(func(_ []byte, err error) { answers <- err }))
 		require.NoError(t, err)
 		require.NoError(t, c.Close())
 		require.NoError(t, c.Close())
@@ -85,20 +85,20 @@ func TestSecondCloseCompletesNothingAgain(t *testing.T) {
 	})
 }
 
-func TestSubmitRefusesWhatCannotBe(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
+func TestSubmitRejectsInvalidArguments(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"s1"}, Dial: f.Dial})
 		_, err := c.Submit(client.OpPropose, []byte("a"), nil)
 		require.ErrorIs(t, err, client.ErrMalformed)
-		_, err = c.Submit(77, nil, done(func([]byte, error) {}))
+		_, err = c.Submit(77, nil, completionFunc(func([]byte, error) {}))
 		require.ErrorIs(t, err, client.ErrMalformed)
 	})
 }
 
-func TestCompletionThatPanicsLeavesTheClientAndTheOthersAlone(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
-		c := open(t, client.Options{Servers: []string{"s1", "s2", "s3"}, Dial: f.Dial})
-		_, err := c.Submit(client.OpPropose, []byte("a"), done(func([]byte, error) { panic("a completion that panics") }))
+func TestPanicInACompletionDoesNotAffectOtherCalls(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
+		c := openClient(t, client.Options{Servers: []string{"s1", "s2", "s3"}, Dial: f.Dial})
+		_, err := c.Submit(client.OpPropose, []byte("a"), completionFunc(func([]byte, error) { panic("a completion that panics") }))
 		require.NoError(t, err)
 		result, err := c.Propose(t.Context(), []byte("b"))
 		require.NoError(t, err)
@@ -106,13 +106,13 @@ func TestCompletionThatPanicsLeavesTheClientAndTheOthersAlone(t *testing.T) {
 	})
 }
 
-func TestSubmitIsBusyWhileTooMuchIsUnderWay(t *testing.T) {
-	inMemory(t, func(t *testing.T, f *fakeCluster) {
+func TestSubmitReturnsErrBusyAboveItsByteLimit(t *testing.T) {
+	withFakeCluster(t, func(t *testing.T, f *fakeCluster) {
 		f.leader = "nobody"
 		c, err := client.New(client.Options{Servers: []string{"s1"}, Dial: f.Dial, SubmittedBytesMax: 10_000})
 		require.NoError(t, err)
 		begun, ended := 0, make(chan error, 100)
-		answer := done(func(_ []byte, err error) { ended <- err })
+		answer := completionFunc(func(_ []byte, err error) { ended <- err })
 		first, err := c.Submit(client.OpPropose, make([]byte, 20_000), answer)
 		require.NoError(t, err, "one that is larger than the bound goes alone")
 		_, err = c.Submit(client.OpQuery, nil, answer)

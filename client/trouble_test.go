@@ -12,33 +12,33 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// cancel ends a call as its deadline does, and returns its error.
-func (s *story) cancel(h Handle, name string) error {
+// expireCall cancels a call as an expired deadline would, and returns the call's error.
+func (s *coreDriver) expireCall(h Handle, name string) error {
 	s.core.Cancel(s.now, h, context.DeadlineExceeded)
-	s.act()
-	require.ErrorIs(s.t, s.ended[name].Err, context.DeadlineExceeded)
-	return s.ended[name].Err
+	s.collectActions()
+	require.ErrorIs(s.t, s.completed[name].Err, context.DeadlineExceeded)
+	return s.completed[name].Err
 }
 
-// A caller whose time is over hears what a server has said meanwhile, though the outcome is unknown all the same.
-func TestUnknownOutcomeSaysWhatWasInTheWay(t *testing.T) {
+// The error of a call that timed out includes the latest error from a server, although the outcome stays unknown.
+func TestErrUnknownIncludesTheLastFailure(t *testing.T) {
 	stopped := fmt.Errorf("%w: apply entries 7 to 7: it cannot", wire.ErrFenced)
 	for _, op := range []Op{OpPropose, OpChangeMembership} {
 		t.Run(fmt.Sprint("said by a server ", op), func(t *testing.T) {
-			s := newStory(t, coreOptions{})
+			s := newCoreDriver(t, coreOptions{})
 			body := []byte("a")
 			if op == OpChangeMembership {
-				body = AppendChange(nil, addTwo)
+				body = AppendChange(nil, addServerTwo)
 			}
 			h := s.core.Start(s.now, op, body, "a")
-			s.act()
-			open := s.open
+			s.collectActions()
+			open := s.connectAndOpenSession
 			if op == OpChangeMembership {
 				open = s.connect
 			}
 			id := open("one")
-			s.fail(id, s.next(id, opMethods[op]), unknown(stopped))
-			err := s.cancel(h, "a")
+			s.fail(id, s.takeRequest(id, opMethods[op]), withUnknownOutcome(stopped))
+			err := s.expireCall(h, "a")
 			require.ErrorIs(t, err, ErrUnknown)
 			require.Equal(t, wire.CodeUnknown, wire.CodeOf(err))
 			require.ErrorContains(t, err, "replica stopped: apply entries 7 to 7: it cannot")
@@ -46,62 +46,62 @@ func TestUnknownOutcomeSaysWhatWasInTheWay(t *testing.T) {
 		})
 	}
 	t.Run("a refusal after it", func(t *testing.T) {
-		s := newStory(t, coreOptions{Addresses: []string{"one", "two"}})
-		h := s.core.Start(s.now, OpChangeMembership, AppendChange(nil, addTwo), "a")
-		s.act()
+		s := newCoreDriver(t, coreOptions{Addresses: []string{"one", "two"}})
+		h := s.core.Start(s.now, OpChangeMembership, AppendChange(nil, addServerTwo), "a")
+		s.collectActions()
 		id := s.connect(s.dials[0].Address)
-		s.fail(id, s.next(id, wire.MethodChangeMembership), wire.ErrUnknown)
-		s.wake()
-		s.fail(id, s.next(id, wire.MethodChangeMembership), stopped)
-		err := s.cancel(h, "a")
+		s.fail(id, s.takeRequest(id, wire.MethodChangeMembership), wire.ErrUnknown)
+		s.advanceToDeadline()
+		s.fail(id, s.takeRequest(id, wire.MethodChangeMembership), stopped)
+		err := s.expireCall(h, "a")
 		require.ErrorIs(t, err, ErrUnknown, "the first attempt may have done it")
 		require.ErrorIs(t, err, wire.ErrFenced)
 		require.Equal(t, wire.ClassUnknown, wire.ClassOf(err))
 	})
 	t.Run("a connection that was lost", func(t *testing.T) {
-		s := newStory(t, coreOptions{})
+		s := newCoreDriver(t, coreOptions{})
 		h := s.start(OpPropose, "a")
-		id := s.open("one")
-		s.next(id, wire.MethodPropose)
+		id := s.connectAndOpenSession("one")
+		s.takeRequest(id, wire.MethodPropose)
 		s.core.Disconnected(s.now, id, net.ErrClosed)
-		s.act()
-		require.EqualError(t, s.cancel(h, "a"), "oarlock: outcome unknown: context deadline exceeded (connection to one: use of closed network connection)")
+		s.collectActions()
+		require.EqualError(t, s.expireCall(h, "a"), "oarlock: outcome unknown: context deadline exceeded (connection to one: use of closed network connection)")
 	})
 	t.Run("nothing", func(t *testing.T) {
-		s := newStory(t, coreOptions{})
+		s := newCoreDriver(t, coreOptions{})
 		h := s.start(OpPropose, "a")
-		id := s.open("one")
-		s.next(id, wire.MethodPropose)
-		require.EqualError(t, s.cancel(h, "a"), "oarlock: outcome unknown: context deadline exceeded")
+		id := s.connectAndOpenSession("one")
+		s.takeRequest(id, wire.MethodPropose)
+		require.EqualError(t, s.expireCall(h, "a"), "oarlock: outcome unknown: context deadline exceeded")
 	})
 }
 
-// Servers may know who leads and not where: that is said, and not that no server has answered.
-func TestLeaderWithoutAnAddressIsNamed(t *testing.T) {
+// Servers may know the leader's id but not its address. The error must report that, rather than "no server answered".
+func TestErrorNamesALeaderWhoseAddressIsUnknown(t *testing.T) {
 	says := "server 4 is leader, but its address is not known: record it with `oarlock member address`, or give it to the client"
 	for _, sessionless := range []bool{false, true} {
-		s := newStory(t, coreOptions{Sessionless: sessionless})
+		s := newCoreDriver(t, coreOptions{Sessionless: sessionless})
 		h := s.start(OpPropose, "a")
 		id := s.connect("one")
 		method := wire.MethodSessionOpen
 		if sessionless {
 			method = wire.MethodPropose
 		}
-		s.fail(id, s.next(id, method), &wire.NotLeaderError{Leader: 4})
-		err := s.cancel(h, "a")
+		s.fail(id, s.takeRequest(id, method), &wire.NotLeaderError{Leader: 4})
+		err := s.expireCall(h, "a")
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, says)
 	}
 	require.ErrorContains(t, &wire.NotLeaderError{Leader: 4}, says, "whoever says it")
 
-	// A client that was told by its caller where the server is goes there.
-	s := newStory(t, coreOptions{ByID: map[raft.ServerID]string{4: "four"}})
-	for s.core.lead.target != "one" {
-		s.core.rotate(&s.core.lead, "")
+	// If the options give the leader's address, the client connects there.
+	s := newCoreDriver(t, coreOptions{ByID: map[raft.ServerID]string{4: "four"}})
+	for s.core.leaderRoute.target != "one" {
+		s.core.targetNextServer(&s.core.leaderRoute, "")
 	}
 	s.start(OpPropose, "a")
 	id := s.connect("one")
-	s.fail(id, s.next(id, wire.MethodSessionOpen), &wire.NotLeaderError{Leader: 4})
+	s.fail(id, s.takeRequest(id, wire.MethodSessionOpen), &wire.NotLeaderError{Leader: 4})
 	s.connect("four")
 }
 

@@ -46,7 +46,7 @@ race() {
 		./persistentlog/... | grep -v '/replicatest$') || return 1
 	one='TestTorturedLog|TestEverySingleFlipped|TestEveryFailedCallFences|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestASegmentLogAndALogInMemoryAreTheSame|TestTheSuiteTellsDamage|TestTortureFindsEveryKindOfBug"
-	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelShowsEachFault"
+	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelTriggersEachKindOfFault"
 	one="$one|TestLeaderThatFallsSilentCosts|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
 	# Pebble links these packages, but the tests hardly run them. They compile faster without inlining.
 	flags=$lean
