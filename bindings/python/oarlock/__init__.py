@@ -71,7 +71,7 @@ from ._machine import CommandError, Durable, Entry, StateMachine
 from ._members import Change, ChangeKind, Member, Membership, MembershipPlan, PlanMember
 from ._replicated import Replica, cluster_time, command, query, replicated
 from ._server import GroupInfo, Server
-from ._serving import connect, serve
+from ._proxy import connect, serve
 from ._session import Session
 from ._status import EventKind, Level, ReadFrom, Role, Status
 from ._version import VERSION as __version__

@@ -12,7 +12,7 @@ from ctypes import byref as byref
 from ctypes import string_at as string_at
 from typing import Any, Optional
 
-from . import _abi_backup, _abi_orders, _abi_testing
+from . import _abi_backup, _abi_admin, _abi_testing
 from ._abi_types import BYTES_OUT, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, H, Sized, members
 from ._abi_types import RECORD as RECORD
 from ._abi_types import ClientOptions as ClientOptions
@@ -223,7 +223,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_events_next": (c_int32, (H, c_int64, POINTER(EventStruct))),
     "oar_events_free": (c_int32, (H,)),
     **_abi_backup.FUNCTIONS,
-    **_abi_orders.FUNCTIONS,
+    **_abi_admin.FUNCTIONS,
     **_abi_testing.FUNCTIONS,
 }
 
@@ -231,7 +231,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
 QUICK = frozenset({
     "oar_last_error", "oar_last_error_detail", "oar_free", "oar_propose_queued", "oar_query_queued", "oar_client_propose_queued",
     "oar_client_query_queued", "oar_propose_start", "oar_query_start", "oar_work_done", "oar_fail",
-    "oar_client_propose_batch", "oar_client_query_batch", "oar_results_add", "oar_buf_append", "oar_client_seen", *_abi_orders.QUICK,
+    "oar_client_propose_batch", "oar_client_query_batch", "oar_results_add", "oar_buf_append", "oar_client_seen", *_abi_admin.QUICK,
 })  # fmt: skip
 
 # ---- Loading ----

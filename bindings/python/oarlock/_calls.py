@@ -14,7 +14,7 @@ from ._abi_queue import Completions
 from ._consistency import Consistency
 from ._errors import Closed, Error, UsageError, WouldDeadlock
 from ._status import Level
-from ._waiting import SLICE, BytesLike, as_bytes, nanoseconds, refuse_in_machine
+from ._blocking import SLICE, BytesLike, as_bytes, nanoseconds, refuse_in_machine
 
 log = logging.getLogger("oarlock")
 

@@ -14,8 +14,8 @@ from typing import Any, Optional
 from . import _abi
 from ._machine import Entry, StateMachine, _Written, machine_of, pull_flags
 from ._report import CheckFailed, Finding, Report
-from ._waiting import machine_threads
-from ._work import whole_traceback
+from ._blocking import machine_threads
+from ._worker import whole_traceback
 
 RULE = "a state machine works on the threads of a server"
 COMMANDS = 20

@@ -14,9 +14,9 @@ from ._backup import BackupInfo, info_from
 from ._calls import CallFuture, functions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import Error, UsageError
-from ._governing import Governor
+from ._admin import Governor
 from ._status import ReadFrom
-from ._waiting import BytesLike, beside, nanoseconds, refuse_in_machine
+from ._blocking import BytesLike, beside, nanoseconds, refuse_in_machine
 
 T = TypeVar("T")
 

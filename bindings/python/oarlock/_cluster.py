@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Callable
 from typing import Any, Generic, Optional, Union, cast
 
-from . import _abi, _abi_orders, _abi_testing, _lifecycle
+from . import _abi, _abi_admin, _abi_testing, _lifecycle
 from ._calls import CallFuture
 from ._client import Client, flags
 from ._config import Config
@@ -18,8 +18,8 @@ from ._machine import Machine, StateMachine, machine_of, pull_flags
 from ._members import Member
 from ._server import Server
 from ._status import ReadFrom, Status
-from ._waiting import BytesLike, beside, in_slices, refuse_in_machine
-from ._work import SNAPSHOTS, THE_REST, Worker
+from ._blocking import BytesLike, beside, in_slices, refuse_in_machine
+from ._worker import SNAPSHOTS, THE_REST, Worker
 
 log = logging.getLogger("oarlock")
 ServerOrId = Union[Server, int]
@@ -248,7 +248,7 @@ class Cluster(Generic[Machine]):
 
             cluster.client().add_voter(cluster.add(), timeout=10)
         """
-        change = _abi_orders.ChangeStruct()
+        change = _abi_admin.ChangeStruct()
         _abi.check(_abi.library().cluster_add(self._core.handle.number, _abi.byref(change)))
         self._servers = max(self._servers, change.id)
         return self._joining(change, start)
@@ -256,11 +256,11 @@ class Cluster(Generic[Machine]):
     def replace(self, server: ServerOrId, *, start: bool = True) -> Member:
         """Gives a stopped server an empty disk and starts it. To make the server a member again, pass the returned
         Member to ``client.replace``."""
-        change = _abi_orders.ChangeStruct()
+        change = _abi_admin.ChangeStruct()
         _abi.check(_abi.library().cluster_replace(self._core.handle.number, _id(server), _abi.byref(change)))
         return self._joining(change, start)
 
-    def _joining(self, change: _abi_orders.ChangeStruct, start: bool) -> Member:
+    def _joining(self, change: _abi_admin.ChangeStruct, start: bool) -> Member:
         if start:
             self._core.start(change.id)
         return Member(change.id, change.address.decode(), bytes(change.store))

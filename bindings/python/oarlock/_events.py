@@ -10,7 +10,7 @@ from . import _abi
 from ._errors import Closed, Error
 from ._lifecycle import Handle, not_to_be_pickled
 from ._status import EventKind, Role, Status
-from ._waiting import in_slices, refuse_in_machine
+from ._blocking import in_slices, refuse_in_machine
 
 
 class Event(NamedTuple):

@@ -6,7 +6,7 @@ import enum
 from collections.abc import Iterable
 from typing import NamedTuple, Optional, Union
 
-from . import _abi, _abi_orders
+from . import _abi, _abi_admin
 from ._errors import Error, Failure, UsageError, error_of
 from ._status import Status
 
@@ -143,7 +143,7 @@ def _change(change: Change) -> tuple[int, int, bytes, Optional[bytes]]:
 class Ordered(NamedTuple):
     """The C struct for an admin request, together with a reference that keeps the memory it points to alive."""
 
-    order: _abi_orders.Order
+    order: _abi_admin.Order
     kept: object
 
 
@@ -152,10 +152,10 @@ def ordered(
 ) -> Ordered:
     """Builds the C struct for an admin request."""
     listed = [_change(change) for change in changes]
-    array = _abi_orders.changes(listed)
-    flags = forced * _abi_orders.ORDER_FORCED | cancel * _abi_orders.ORDER_CANCEL
-    start = 0 if expected is None else _abi.whole(expected, "expected") or _abi_orders.FROM_BIRTH  # in C 0 is whichever is there
-    order = _abi_orders.Order(kind=kind, change_count=len(listed), flags=flags, to=to, **{"from": start})
+    array = _abi_admin.changes(listed)
+    flags = forced * _abi_admin.ORDER_FORCED | cancel * _abi_admin.ORDER_CANCEL
+    start = 0 if expected is None else _abi.whole(expected, "expected") or _abi_admin.FROM_BIRTH  # in C 0 is whichever is there
+    order = _abi_admin.Order(kind=kind, change_count=len(listed), flags=flags, to=to, **{"from": start})
     if listed:
         order.changes = array
     return Ordered(order, array)
@@ -163,44 +163,44 @@ def ordered(
 
 def membership_of(data: bytes) -> Membership:
     """Decodes a Membership from the library's response."""
-    lib, m = _abi.library(), _abi_orders.MembershipStruct()
+    lib, m = _abi.library(), _abi_admin.MembershipStruct()
     _abi.check(lib.membership_read(data, len(data), _abi.byref(m)))
     roles = (
-        _abi_orders.MEMBER_VOTER, _abi_orders.MEMBER_LEARNER, _abi_orders.MEMBER_OUTGOING, _abi_orders.MEMBER_WANTED_VOTER,
-        _abi_orders.MEMBER_WANTED_LEARNER,
+        _abi_admin.MEMBER_VOTER, _abi_admin.MEMBER_LEARNER, _abi_admin.MEMBER_OUTGOING, _abi_admin.MEMBER_WANTED_VOTER,
+        _abi_admin.MEMBER_WANTED_LEARNER,
     )  # fmt: skip
     lists: list[list[Member]] = [[] for _ in roles]
-    for one in _abi_orders.pieces(lib.member_read, data, m.members, _abi_orders.MemberStruct, _abi.check):
+    for one in _abi_admin.pieces(lib.member_read, data, m.members, _abi_admin.MemberStruct, _abi.check):
         for role, members in zip(roles, lists):
             if one.roles & role:
                 members.append(_member(one))
     voters, learners, outgoing, wanted_voters, wanted_learners = (tuple(members) for members in lists)
-    changing = bool(m.flags & _abi_orders.MEMBERSHIP_CHANGING)
+    changing = bool(m.flags & _abi_admin.MEMBERSHIP_CHANGING)
     return Membership(m.index, voters, learners, outgoing, wanted_voters, wanted_learners, changing)
 
 
-def _member(one: Union[_abi_orders.MemberStruct, _abi_orders.PlanMemberStruct]) -> Member:
+def _member(one: Union[_abi_admin.MemberStruct, _abi_admin.PlanMemberStruct]) -> Member:
     return Member(one.id, (one.address or b"").decode("utf-8", "replace"), bytes(one.store))
 
 
 def plan_of(data: bytes) -> MembershipPlan:
     """Decodes a MembershipPlan from the library's response."""
-    lib, p = _abi.library(), _abi_orders.PlanStruct()
+    lib, p = _abi.library(), _abi_admin.PlanStruct()
     _abi.check(lib.plan_read(data, len(data), _abi.byref(p)))
     members = tuple(
         PlanMember(
             _member(one),
-            bool(one.flags & _abi_orders.PLAN_VOTES),
-            bool(one.flags & _abi_orders.PLAN_LEARNS),
-            bool(one.flags & _abi_orders.PLAN_WILL_VOTE),
-            bool(one.flags & _abi_orders.PLAN_WILL_LEARN),
-            bool(one.flags & _abi_orders.PLAN_HEARD),
+            bool(one.flags & _abi_admin.PLAN_VOTES),
+            bool(one.flags & _abi_admin.PLAN_LEARNS),
+            bool(one.flags & _abi_admin.PLAN_WILL_VOTE),
+            bool(one.flags & _abi_admin.PLAN_WILL_LEARN),
+            bool(one.flags & _abi_admin.PLAN_HEARD),
             None if one.silent < 0 else one.silent / 1e9,
             one.behind,
         )
-        for one in _abi_orders.pieces(lib.plan_member_read, data, p.members, _abi_orders.PlanMemberStruct, _abi.check)
+        for one in _abi_admin.pieces(lib.plan_member_read, data, p.members, _abi_admin.PlanMemberStruct, _abi.check)
     )
-    current, *stages = [membership_of(stage) for stage in _abi_orders.stages(lib.plan_stage, data, p.stages + 1, _abi.check)]
+    current, *stages = [membership_of(stage) for stage in _abi_admin.stages(lib.plan_stage, data, p.stages + 1, _abi.check)]
     refused = None
     if p.refused != Status.OK:
         text = (p.refused_text or b"").decode("utf-8", "replace")

@@ -13,7 +13,7 @@ from typing import Any, BinaryIO, NamedTuple, Optional, TypeVar, Union, overload
 
 from ._machine import CommandError, Entry, StateMachine
 from ._msgpack import pack, unpack
-from ._values import Shape, go_name, shape_of
+from ._codecs import Shape, go_name, shape_of
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])

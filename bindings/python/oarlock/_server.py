@@ -9,20 +9,20 @@ import warnings
 from collections.abc import Callable
 from typing import Any, NamedTuple, Optional, Protocol, TypeVar, Union
 
-from . import _abi, _abi_orders, _lifecycle
+from . import _abi, _abi_admin, _lifecycle
 from ._calls import CallFuture, functions, query_options
 from ._config import Config, Path, as_config
 from ._consistency import Consistency
 from ._errors import Closed, Error, WouldDeadlock
 from ._events import Events, LogThread
-from ._governing import Governor
+from ._admin import Governor
 from ._machine import StateMachine, pull_flags
 from ._members import Member
-from ._program import program
+from ._fingerprint import program
 from ._session import Session
 from ._status import Role, Status
-from ._waiting import BytesLike, beside, in_machine, in_slices, nanoseconds, refuse_in_machine
-from ._work import SNAPSHOTS, THE_REST, Worker
+from ._blocking import BytesLike, beside, in_machine, in_slices, nanoseconds, refuse_in_machine
+from ._worker import SNAPSHOTS, THE_REST, Worker
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
@@ -296,7 +296,7 @@ class Server(Governor):
     def member(self, address: str = "") -> Member:
         """Returns this server as a Member, for ``add_voter`` and other changes. ``address`` is where other servers
         reach it. The server must have been started."""
-        i = _abi_orders.IdentityStruct()
+        i = _abi_admin.IdentityStruct()
         self._direct(lambda: _abi.check(_abi.library().server_identity(self._handle.number, _abi.byref(i))))
         return Member(i.server, address, bytes(i.store))
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Optional
 
 from ._errors import Error, ResultTooLarge, TimeoutError, UnknownOutcome
 from ._lifecycle import not_to_be_pickled
-from ._waiting import BytesLike, nanoseconds
+from ._blocking import BytesLike, nanoseconds
 
 if TYPE_CHECKING:
     from ._server import Server

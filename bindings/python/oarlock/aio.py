@@ -25,7 +25,7 @@ from ._consistency import Consistency
 from ._errors import Closed, Error, Failure, UsageError, error_of
 from ._members import Change, Member, Membership, MembershipPlan
 from ._status import Status
-from ._waiting import BytesLike, as_bytes, nanoseconds
+from ._blocking import BytesLike, as_bytes, nanoseconds
 
 T = TypeVar("T")
 

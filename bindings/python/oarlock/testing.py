@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Optional
 
 from . import _abi_testing
-from ._checking import Generator, run
+from ._checks import Generator, run
 from ._cluster import Cluster
 from ._machine import StateMachine
 from ._report import CheckFailed, Command, Finding, Report

@@ -12,7 +12,7 @@ import pytest
 
 import oarlock
 import oarlock.testing
-from oarlock import _abi, _abi_backup, _abi_orders, _abi_testing, _errors, _status
+from oarlock import _abi, _abi_backup, _abi_admin, _abi_testing, _errors, _status
 
 # What the header has and this package does not, and why.
 BUILT_IN_PARTS = "a server in Python has one group, a built-in log and TCP"
@@ -72,13 +72,13 @@ STRUCTS = {
     "oar_backup_options": _abi_backup.BackupOptions,
     "oar_restore_options": _abi_backup.RestoreOptions,
     "oar_backup_info": _abi_backup.InfoStruct,
-    "oar_identity": _abi_orders.IdentityStruct,
-    "oar_change": _abi_orders.ChangeStruct,
-    "oar_order": _abi_orders.Order,
-    "oar_membership": _abi_orders.MembershipStruct,
-    "oar_member": _abi_orders.MemberStruct,
-    "oar_plan": _abi_orders.PlanStruct,
-    "oar_plan_member": _abi_orders.PlanMemberStruct,
+    "oar_identity": _abi_admin.IdentityStruct,
+    "oar_change": _abi_admin.ChangeStruct,
+    "oar_order": _abi_admin.Order,
+    "oar_membership": _abi_admin.MembershipStruct,
+    "oar_member": _abi_admin.MemberStruct,
+    "oar_plan": _abi_admin.PlanStruct,
+    "oar_plan_member": _abi_admin.PlanMemberStruct,
 }
 HANDLES = ("config", "server", "client", "call", "queue", "events", "writer", "reader", "cluster", "results", "records", "buf")
 C_TYPES = {
@@ -178,7 +178,7 @@ def test_events_are_the_headers():
 
 
 def test_numbers_are_the_headers():
-    constants = [item for module in (_abi, _abi_backup, _abi_orders, _abi_testing) for item in vars(module).items()]
+    constants = [item for module in (_abi, _abi_backup, _abi_admin, _abi_testing) for item in vars(module).items()]
     here = {f"OAR_{name}": value for name, value in constants if name.isupper() and isinstance(value, int)}
     here.update({f"OAR_{name}": value for name, value in vars(_status).items() if name.startswith("CLASS_") and name != "CLASS_BITS"})
     here.update({f"OAR_ROLE_{role.name}": role.value for role in oarlock.Role})

@@ -120,7 +120,7 @@ def test_any_exception_in_apply_stops_the_replica_and_everybody_hears_the_traceb
     text = str(caught.value)
     assert caught.value.cause == oarlock.Status.ERR_STATE_MACHINE and caught.value.maybe_committed
     assert "Traceback (most recent call last)" in text and "test_machine.py" in text and exception.__name__ in text
-    assert "it broke here" in text and "_work.py" not in text
+    assert "it broke here" in text and "_worker.py" not in text
     for call in (lambda: server.wait_stopped(PATIENCE), lambda: server.propose(b"1", PATIENCE), lambda: server.query(b"", PATIENCE)):
         with pytest.raises(oarlock.StateMachineError, match="it broke here") as caught_later:
             call()

@@ -11,7 +11,7 @@ import pytest
 from conftest import PATIENCE, new_config
 
 import oarlock
-from oarlock import _msgpack, _serving
+from oarlock import _msgpack, _proxy
 from oarlock import collections as ready
 from oarlock.testing import Cluster, simulate
 
@@ -171,12 +171,12 @@ def test_a_new_version_becomes_active_when_every_member_has_it(tmp_path):
                 second.add_limited("bolt", limit=3)
             with pytest.raises(AttributeError, match="clear is not active"):
                 second.clear()
-            _serving.switch(second, 2)  # what the server does by itself, and now for certain
+            _proxy.switch(second, 2)  # what the server does by itself, and now for certain
             assert first.add("bolt") == 10
             # Server 1 gets the new program, too.
     with oarlock.serve(new, config, 1, timeout=PATIENCE) as first, oarlock.serve(new, config, 2, timeout=PATIENCE) as second:
         for server, calls in ((1, first), (2, second)):
-            _serving.switch(calls, server)
+            _proxy.switch(calls, server)
         assert first.add("bolt") == 5 and second.add_limited("bolt", limit=3) == 3
         second.clear()
         assert first.count("bolt") == 0

@@ -18,7 +18,7 @@ from . import _abi
 from ._errors import Error, QueryError
 from ._machine import Durable, Entry, StateMachine
 from ._status import Status
-from ._waiting import machine_threads
+from ._blocking import machine_threads
 
 log = logging.getLogger("oarlock.machine")
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Optional, TypeVar
 
-from . import _abi, _abi_orders
+from . import _abi, _abi_admin
 from ._calls import Caller, OrderFuture, completer
 from ._errors import Error, Failure, error_of
 from ._members import Change, Member, Membership, MembershipPlan, Ordered, membership_of, ordered, plan_of
 from ._status import CLASS_RETRYABLE, Status
-from ._waiting import SLICE, nanoseconds, refuse_in_machine
+from ._blocking import SLICE, nanoseconds, refuse_in_machine
 
 T = TypeVar("T")
 
@@ -51,28 +51,28 @@ class Governor(Caller):
     def cancel_membership_change(self, timeout: Optional[float] = None) -> Membership:
         """Cancels the membership change in progress. This is possible only while new servers are catching up. Does
         nothing if no change is in progress."""
-        return self._order(ordered(_abi_orders.ORDER_CHANGE, cancel=True), membership_of, timeout)
+        return self._order(ordered(_abi_admin.ORDER_CHANGE, cancel=True), membership_of, timeout)
 
     def plan_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> MembershipPlan:
         """Performs a dry run of ``change_membership`` and returns the plan. If the leader would refuse the change, the
         plan's ``refused`` attribute gives the reason."""
-        return self._order(self._change(changes, expected, forced, _abi_orders.ORDER_PLAN), plan_of, timeout)
+        return self._order(self._change(changes, expected, forced, _abi_admin.ORDER_PLAN), plan_of, timeout)
 
     def plan_membership_future(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> OrderFuture:
         """Like ``plan_membership``, but returns a future, whose result is a MembershipPlan."""
-        return self._order_future(self._change(changes, expected, forced, _abi_orders.ORDER_PLAN), plan_of, timeout)
+        return self._order_future(self._change(changes, expected, forced, _abi_admin.ORDER_PLAN), plan_of, timeout)
 
     def members(self, timeout: Optional[float] = None) -> Membership:
         """Returns the committed membership, using a linearizable read."""
-        return self._order(ordered(_abi_orders.ORDER_MEMBERS), membership_of, timeout)
+        return self._order(ordered(_abi_admin.ORDER_MEMBERS), membership_of, timeout)
 
     def members_future(self, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``members``, but returns a future, whose result is a Membership."""
-        return self._order_future(ordered(_abi_orders.ORDER_MEMBERS), membership_of, timeout)
+        return self._order_future(ordered(_abi_admin.ORDER_MEMBERS), membership_of, timeout)
 
     def add_voter(self, member: Member, timeout: Optional[float] = None) -> Membership:
         """Adds a server, which becomes a voter once it has caught up. Before you call this, prepare the server with
@@ -107,22 +107,22 @@ class Governor(Caller):
         """Transfers leadership to the voter ``to``, or to the most suitable other voter if ``to`` is 0. Returns once
         the old leader has stepped down. Proposals made during the transfer are delayed, not lost. If the call raises
         TransferFailed, TransferTarget or TransferOpen, the leader has not changed."""
-        self._order(ordered(_abi_orders.ORDER_TRANSFER, to=to), _nothing, timeout)
+        self._order(ordered(_abi_admin.ORDER_TRANSFER, to=to), _nothing, timeout)
 
     def transfer_leadership_future(self, to: int = 0, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``transfer_leadership``, but returns a future, whose result is None."""
-        return self._order_future(ordered(_abi_orders.ORDER_TRANSFER, to=to), _nothing, timeout)
+        return self._order_future(ordered(_abi_admin.ORDER_TRANSFER, to=to), _nothing, timeout)
 
     def step_down(self, timeout: Optional[float] = None) -> None:
         """Makes the leader step down, even if no other server can take over."""
-        self._order(ordered(_abi_orders.ORDER_STEP_DOWN), _nothing, timeout)
+        self._order(ordered(_abi_admin.ORDER_STEP_DOWN), _nothing, timeout)
 
     def step_down_future(self, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``step_down``, but returns a future, whose result is None."""
-        return self._order_future(ordered(_abi_orders.ORDER_STEP_DOWN), _nothing, timeout)
+        return self._order_future(ordered(_abi_admin.ORDER_STEP_DOWN), _nothing, timeout)
 
     @staticmethod
-    def _change(changes: Iterable[Change], expected: Optional[int], forced: bool, kind: int = _abi_orders.ORDER_CHANGE) -> Ordered:
+    def _change(changes: Iterable[Change], expected: Optional[int], forced: bool, kind: int = _abi_admin.ORDER_CHANGE) -> Ordered:
         return ordered(kind, changes, expected=expected, forced=forced)
 
     def _order(self, what: Ordered, read: Callable[[bytes], T], timeout: Optional[float]) -> T:

@@ -372,7 +372,7 @@ INTERRUPTED = """
 import sys, time
 import oarlock, oarlock.testing
 sys.path.insert(0, sys.argv[2])
-from test_checking import Sum, number
+from test_checks import Sum, number
 
 class Machine(Sum):
     said = False

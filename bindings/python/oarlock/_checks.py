@@ -18,8 +18,8 @@ from ._errors import Error, StateMachineError
 from ._machine import Entry, StateMachine, machine_of, pull_flags
 from ._report import CheckFailed, Report, in_python, report_of
 from ._status import Status
-from ._waiting import as_bytes, machine_threads, refuse_in_machine
-from ._work import SnapshotWriter, as_result, due_of, hash_of, last_line, restore_from, whole_traceback
+from ._blocking import as_bytes, machine_threads, refuse_in_machine
+from ._worker import SnapshotWriter, as_result, due_of, hash_of, last_line, restore_from, whole_traceback
 
 Generator = Union[Callable[[random.Random], bytes], Sequence[bytes]]
 
