@@ -76,7 +76,7 @@ from ._session import Session
 from ._status import EventKind, Level, ReadFrom, Role, Status
 from ._version import VERSION as __version__
 
-# A library prints nothing: without a handler of the program's own, what servers log goes nowhere.
+# A library must not print. This handler discards log messages unless the program installs a handler of its own.
 logging.getLogger("oarlock").addHandler(logging.NullHandler())
 
 __all__ = [

@@ -13,13 +13,13 @@ from ctypes import string_at as string_at
 from typing import Any, Optional
 
 from . import _abi_backup, _abi_admin, _abi_testing
-from ._abi_types import BYTES_OUT, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, H, Sized, members
+from ._abi_types import BYTES_OUT, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, HANDLE, SizedStruct, struct_fields
 from ._abi_types import RECORD as RECORD
 from ._abi_types import ClientOptions as ClientOptions
 from ._abi_types import RecordStruct as RecordStruct
-from ._abi_types import text as text
-from ._abi_types import whole as whole
-from ._errors import AbiError, Error, Failure, error_of
+from ._abi_types import checked_text as checked_text
+from ._abi_types import checked_int as checked_int
+from ._errors import AbiError, Error, Failure, error_from_failure
 from ._status import Status
 
 ABI_MAJOR = 1
@@ -61,91 +61,93 @@ COMMIT_ALL = 1
 # ---- Structs ----
 
 
-class ErrorDetail(Sized):
-    _fields_ = members(
+class ErrorDetail(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, status i32, cause i32, class_bits u32, leader u64, leader_address text, system_error i32, "
         "reserved u32"
     )
 
 
-class RuntimeOptions(Sized):
-    _fields_ = members("struct_size u32, gc_percent i32, memory_bytes_soft i64, processors i32, flags u32")
+class RuntimeOptions(SizedStruct):
+    _fields_ = struct_fields("struct_size u32, gc_percent i32, memory_bytes_soft i64, processors i32, flags u32")
 
 
-class Counts(Sized):
-    _fields_ = members(
+class Counts(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, goroutines u32, configs u32, servers u32, clients u32, calls u32, queues u32, events u32, "
         "bytes u64, clusters u32, reserved u32"
     )
 
 
 class EntryStruct(ctypes.Structure):
-    _fields_ = members("index u64, term u64, time i64, command pointer, command_len size, reserved u64")
+    _fields_ = struct_fields("index u64, term u64, time i64, command pointer, command_len size, reserved u64")
 
 
-ENTRY = struct.Struct("=QQqQQQ")  # the same, for iter_unpack: an array of entries is read far faster so
+# ENTRY has the layout of EntryStruct. Its iter_unpack reads an array of entries much faster than ctypes does.
+ENTRY = struct.Struct("=QQqQQQ")
 
 
-class ServerOptions(Sized):
-    _fields_ = members(
+class ServerOptions(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, flags u32, machine pointer, machine_user_data pointer, pull_flags u32, reserved u32, "
         "log pointer, log_user_data pointer, log_destroy pointer, log_levels text, program u64, "
         "result_bytes_max u64, application text, application_version text"
     )
 
 
-class GroupInfoStruct(Sized):
-    _fields_ = members(
+class GroupInfoStruct(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, role u32, group u64, term u64, leader u64, commit_index u64, applied_index u64, "
         "last_index u64, snapshot_index u64, sessions u64, commands u64, fenced u32, voters u32, learners u32, "
         "refused u32, membership_index u64, successor u64, flags u32, priority u32"
     )
 
 
-class ProposeOptions(Sized):
-    _fields_ = members("struct_size u32, flags u32, group u64, session u64, sequence u64, floor u64, timeout i64")
+class ProposeOptions(SizedStruct):
+    _fields_ = struct_fields("struct_size u32, flags u32, group u64, session u64, sequence u64, floor u64, timeout i64")
 
 
-class QueryOptions(Sized):
-    _fields_ = members("struct_size u32, flags u32, group u64, consistency u32, reserved u32, timeout i64, max_age i64, min_index u64")
+class QueryOptions(SizedStruct):
+    _fields_ = struct_fields("struct_size u32, flags u32, group u64, consistency u32, reserved u32, timeout i64, max_age i64, min_index u64")
 
 
-class CompletionStruct(Sized):
-    _fields_ = members(
+class CompletionStruct(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, status i32, cause i32, reserved u32, tag u64, result pointer, result_len size, text text, "
         "leader u64, leader_address text, system_error i32, class_bits u32, index u64"
     )
 
 
-COMPLETION = struct.Struct("=4xi8xQQQ32xQ")  # status, tag, result, result_len and index: all that a success needs
+# COMPLETION reads only the fields that a successful call needs: status, tag, result, result_len and index.
+COMPLETION = struct.Struct("=4xi8xQQQ32xQ")
 
 
-class Work(Sized):
-    _fields_ = members(
+class Work(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, kind u32, id u64, group u64, entries pointer, entry_count size, data pointer, "
         "data_len size, snapshot u64, writer pointer, reader pointer, index u64, time i64, records pointer, "
         "record_count size, flags u32, reserved u32"
     )
 
 
-class EventStruct(Sized):
-    _fields_ = members(
+class EventStruct(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, kind u32, group u64, term u64, index u64, server u64, role u32, reserved u32, dropped u64, "
         "elapsed i64, text text, component text, level i32, reserved2 u32"
     )
 
 
-class EventsOptions(Sized):
-    _fields_ = members("struct_size u32, flags u32, room u32, reserved u32, log_levels text")
+class EventsOptions(SizedStruct):
+    _fields_ = struct_fields("struct_size u32, flags u32, room u32, reserved u32, log_levels text")
 
 
-# ---- Functions: name, what it returns, what it takes ----
+# ---- Functions: the result type and the argument types of each ----
 
 ANSWER = (BYTES_OUT, LENGTH_OUT)
 DATA = (c_void_p, c_size_t)
-BATCH = (c_void_p, LENGTH_OUT, c_size_t, H, c_uint64)
-PROPOSAL = (H, POINTER(ProposeOptions), *DATA)
-QUESTION = (H, POINTER(QueryOptions), *DATA)
+BATCH = (c_void_p, LENGTH_OUT, c_size_t, HANDLE, c_uint64)
+PROPOSAL = (HANDLE, POINTER(ProposeOptions), *DATA)
+QUERY = (HANDLE, POINTER(QueryOptions), *DATA)
 
 FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_version": (c_char_p, ()),
@@ -163,75 +165,76 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_config_load_file": (c_int32, (c_char_p, HANDLE_OUT)),
     "oar_config_parse": (c_int32, (c_char_p, c_size_t, c_char_p, HANDLE_OUT)),
     "oar_config_generate": (c_int32, (c_uint32, c_char_p, c_uint16, HANDLE_OUT)),
-    "oar_config_set": (c_int32, (H, c_char_p, c_char_p)),
-    "oar_config_value": (c_int32, (H, c_char_p, TEXT_OUT)),
-    "oar_config_validate": (c_int32, (H,)),
-    "oar_config_members": (c_int32, (H, POINTER(c_uint64), c_size_t, LENGTH_OUT)),
-    "oar_config_dump": (c_int32, (H, TEXT_OUT)),
-    "oar_config_write_file": (c_int32, (H, c_char_p)),
-    "oar_config_free": (c_int32, (H,)),
+    "oar_config_set": (c_int32, (HANDLE, c_char_p, c_char_p)),
+    "oar_config_value": (c_int32, (HANDLE, c_char_p, TEXT_OUT)),
+    "oar_config_validate": (c_int32, (HANDLE,)),
+    "oar_config_members": (c_int32, (HANDLE, POINTER(c_uint64), c_size_t, LENGTH_OUT)),
+    "oar_config_dump": (c_int32, (HANDLE, TEXT_OUT)),
+    "oar_config_write_file": (c_int32, (HANDLE, c_char_p)),
+    "oar_config_free": (c_int32, (HANDLE,)),
     "oar_writer_write": (c_int32, (c_void_p, *DATA)),
     "oar_reader_read": (c_int32, (c_void_p, *DATA, LENGTH_OUT)),
-    "oar_server_format": (c_int32, (H, c_uint64)),
-    "oar_server_format_joining": (c_int32, (H, c_uint64)),
-    "oar_server_open": (c_int32, (H, c_uint64, POINTER(ServerOptions), HANDLE_OUT)),
-    "oar_server_start": (c_int32, (H,)),
-    "oar_server_wait_ready": (c_int32, (H, c_int64)),
-    "oar_server_wait_stopped": (c_int32, (H, c_int64)),
-    "oar_server_close": (c_int32, (H,)),
-    "oar_server_free": (c_int32, (H,)),
-    "oar_server_group_info": (c_int32, (H, c_uint64, POINTER(GroupInfoStruct))),
-    "oar_server_status_json": (c_int32, (H, TEXT_OUT)),
-    "oar_server_metrics": (c_int32, (H, TEXT_OUT)),
-    "oar_server_snapshot": (c_int32, (H, c_uint64, c_int64)),
+    "oar_server_format": (c_int32, (HANDLE, c_uint64)),
+    "oar_server_format_joining": (c_int32, (HANDLE, c_uint64)),
+    "oar_server_open": (c_int32, (HANDLE, c_uint64, POINTER(ServerOptions), HANDLE_OUT)),
+    "oar_server_start": (c_int32, (HANDLE,)),
+    "oar_server_wait_ready": (c_int32, (HANDLE, c_int64)),
+    "oar_server_wait_stopped": (c_int32, (HANDLE, c_int64)),
+    "oar_server_close": (c_int32, (HANDLE,)),
+    "oar_server_free": (c_int32, (HANDLE,)),
+    "oar_server_group_info": (c_int32, (HANDLE, c_uint64, POINTER(GroupInfoStruct))),
+    "oar_server_status_json": (c_int32, (HANDLE, TEXT_OUT)),
+    "oar_server_metrics": (c_int32, (HANDLE, TEXT_OUT)),
+    "oar_server_snapshot": (c_int32, (HANDLE, c_uint64, c_int64)),
     "oar_propose": (c_int32, (*PROPOSAL, c_int64, *ANSWER)),
-    "oar_query": (c_int32, (*QUESTION, c_int64, *ANSWER)),
-    "oar_barrier_at": (c_int32, (H, POINTER(QueryOptions), c_int64)),
-    "oar_session_open": (c_int32, (H, c_uint64, c_int64, POINTER(c_uint64))),
-    "oar_session_keep": (c_int32, (H, c_uint64, c_uint64, c_int64)),
-    "oar_session_close": (c_int32, (H, c_uint64, c_uint64, c_int64)),
-    "oar_propose_queued": (c_int32, (*PROPOSAL, H, c_uint64)),
-    "oar_query_queued": (c_int32, (*QUESTION, H, c_uint64)),
+    "oar_query": (c_int32, (*QUERY, c_int64, *ANSWER)),
+    "oar_barrier_at": (c_int32, (HANDLE, POINTER(QueryOptions), c_int64)),
+    "oar_session_open": (c_int32, (HANDLE, c_uint64, c_int64, POINTER(c_uint64))),
+    "oar_session_keep": (c_int32, (HANDLE, c_uint64, c_uint64, c_int64)),
+    "oar_session_close": (c_int32, (HANDLE, c_uint64, c_uint64, c_int64)),
+    "oar_propose_queued": (c_int32, (*PROPOSAL, HANDLE, c_uint64)),
+    "oar_query_queued": (c_int32, (*QUERY, HANDLE, c_uint64)),
     "oar_propose_start": (c_int32, (*PROPOSAL, HANDLE_OUT)),
-    "oar_query_start": (c_int32, (*QUESTION, HANDLE_OUT)),
-    "oar_call_wait": (c_int32, (H, c_int64, *ANSWER)),
-    "oar_call_cancel": (c_int32, (H,)),
-    "oar_call_free": (c_int32, (H,)),
+    "oar_query_start": (c_int32, (*QUERY, HANDLE_OUT)),
+    "oar_call_wait": (c_int32, (HANDLE, c_int64, *ANSWER)),
+    "oar_call_cancel": (c_int32, (HANDLE,)),
+    "oar_call_free": (c_int32, (HANDLE,)),
     "oar_queue_new": (c_int32, (HANDLE_OUT,)),
-    "oar_queue_next": (c_int32, (H, c_int64, POINTER(CompletionStruct), c_size_t, c_size_t, LENGTH_OUT)),
-    "oar_queue_fd": (c_int32, (H, POINTER(c_int))),
-    "oar_queue_close": (c_int32, (H,)),
-    "oar_queue_free": (c_int32, (H,)),
-    "oar_work_next": (c_int32, (H, c_uint32, c_int64, POINTER(Work))),
-    "oar_work_done": (c_int32, (H, c_uint64, c_int32, *DATA)),
-    "oar_work_abandon": (c_int32, (H,)),
-    "oar_client_open": (c_int32, (H, POINTER(ClientOptions), HANDLE_OUT)),
+    "oar_queue_next": (c_int32, (HANDLE, c_int64, POINTER(CompletionStruct), c_size_t, c_size_t, LENGTH_OUT)),
+    "oar_queue_fd": (c_int32, (HANDLE, POINTER(c_int))),
+    "oar_queue_close": (c_int32, (HANDLE,)),
+    "oar_queue_free": (c_int32, (HANDLE,)),
+    "oar_work_next": (c_int32, (HANDLE, c_uint32, c_int64, POINTER(Work))),
+    "oar_work_done": (c_int32, (HANDLE, c_uint64, c_int32, *DATA)),
+    "oar_work_abandon": (c_int32, (HANDLE,)),
+    "oar_client_open": (c_int32, (HANDLE, POINTER(ClientOptions), HANDLE_OUT)),
     "oar_client_propose": (c_int32, (*PROPOSAL, c_int64, *ANSWER)),
-    "oar_client_query": (c_int32, (*QUESTION, c_int64, *ANSWER)),
-    "oar_client_barrier": (c_int32, (H, c_int64)),
-    "oar_client_propose_queued": (c_int32, (*PROPOSAL, H, c_uint64)),
-    "oar_client_query_queued": (c_int32, (*QUESTION, H, c_uint64)),
-    "oar_client_propose_batch": (c_int32, (H, POINTER(ProposeOptions), *BATCH)),
-    "oar_client_query_batch": (c_int32, (H, POINTER(QueryOptions), *BATCH)),
+    "oar_client_query": (c_int32, (*QUERY, c_int64, *ANSWER)),
+    "oar_client_barrier": (c_int32, (HANDLE, c_int64)),
+    "oar_client_propose_queued": (c_int32, (*PROPOSAL, HANDLE, c_uint64)),
+    "oar_client_query_queued": (c_int32, (*QUERY, HANDLE, c_uint64)),
+    "oar_client_propose_batch": (c_int32, (HANDLE, POINTER(ProposeOptions), *BATCH)),
+    "oar_client_query_batch": (c_int32, (HANDLE, POINTER(QueryOptions), *BATCH)),
     "oar_client_propose_start": (c_int32, (*PROPOSAL, HANDLE_OUT)),
-    "oar_client_query_start": (c_int32, (*QUESTION, HANDLE_OUT)),
-    "oar_client_seen": (c_int32, (H, POINTER(c_uint64))),
-    "oar_client_status_json": (c_int32, (H, c_int64, TEXT_OUT)),
-    "oar_client_close": (c_int32, (H,)),
-    "oar_client_free": (c_int32, (H,)),
-    "oar_events_open": (c_int32, (H, POINTER(EventsOptions), HANDLE_OUT)),
-    "oar_events_next": (c_int32, (H, c_int64, POINTER(EventStruct))),
-    "oar_events_free": (c_int32, (H,)),
+    "oar_client_query_start": (c_int32, (*QUERY, HANDLE_OUT)),
+    "oar_client_seen": (c_int32, (HANDLE, POINTER(c_uint64))),
+    "oar_client_status_json": (c_int32, (HANDLE, c_int64, TEXT_OUT)),
+    "oar_client_close": (c_int32, (HANDLE,)),
+    "oar_client_free": (c_int32, (HANDLE,)),
+    "oar_events_open": (c_int32, (HANDLE, POINTER(EventsOptions), HANDLE_OUT)),
+    "oar_events_next": (c_int32, (HANDLE, c_int64, POINTER(EventStruct))),
+    "oar_events_free": (c_int32, (HANDLE,)),
     **_abi_backup.FUNCTIONS,
     **_abi_admin.FUNCTIONS,
     **_abi_testing.FUNCTIONS,
 }
 
-# These never wait, so they keep the interpreter's lock: giving it up in a busy process costs far more than the call.
-QUICK = frozenset({
+# These functions never block, so they are called with the GIL held. In a busy process, releasing the GIL costs far more
+# than the call.
+NON_BLOCKING = frozenset({
     "oar_last_error", "oar_last_error_detail", "oar_free", "oar_propose_queued", "oar_query_queued", "oar_client_propose_queued",
     "oar_client_query_queued", "oar_propose_start", "oar_query_start", "oar_work_done", "oar_fail",
-    "oar_client_propose_batch", "oar_client_query_batch", "oar_results_add", "oar_buf_append", "oar_client_seen", *_abi_admin.QUICK,
+    "oar_client_propose_batch", "oar_client_query_batch", "oar_results_add", "oar_buf_append", "oar_client_seen", *_abi_admin.NON_BLOCKING,
 })  # fmt: skip
 
 # ---- Loading ----
@@ -242,17 +245,17 @@ class Library:
 
     def __init__(self, path: str) -> None:
         try:
-            waiting, quick = ctypes.CDLL(path), ctypes.PyDLL(path)
+            blocking, non_blocking = ctypes.CDLL(path), ctypes.PyDLL(path)
         except OSError as error:
             raise AbiError(f"{path} cannot be loaded: {error}") from error
         for name, (result, arguments) in FUNCTIONS.items():
             try:
-                function = getattr(quick if name in QUICK else waiting, name)
+                function = getattr(non_blocking if name in NON_BLOCKING else blocking, name)
             except AttributeError:
                 raise AbiError(f"{path} has no {name}: the library is older than this package or is not liboarlock") from None
             function.restype, function.argtypes = result, arguments
             setattr(self, name[4:], function)
-        self.queue_next_now = quick.oar_queue_next  # without a timeout it does not wait
+        self.queue_next_now = non_blocking.oar_queue_next  # With a timeout of 0, oar_queue_next never blocks.
         self.queue_next_now.restype, self.queue_next_now.argtypes = FUNCTIONS["oar_queue_next"]
 
     def __getattr__(self, name: str) -> Any:
@@ -262,19 +265,19 @@ class Library:
 _library: Optional[Library] = None
 
 
-def places() -> Iterator[str]:
+def library_paths() -> Iterator[str]:
     """Yields the paths to try when loading the library, in order."""
-    named = os.environ.get("OARLOCK_LIBRARY")
-    if named:
-        yield named  # who names one wants that one
+    configured = os.environ.get("OARLOCK_LIBRARY")
+    if configured:
+        yield configured  # An explicit path disables the search, so a typo cannot load another library.
         return
-    beside = os.path.join(os.path.dirname(os.path.abspath(__file__)), "liboarlock.so.1")
-    if os.path.exists(beside):
-        yield beside
+    bundled = os.path.join(os.path.dirname(os.path.abspath(__file__)), "liboarlock.so.1")
+    if os.path.exists(bundled):
+        yield bundled
     yield "liboarlock.so.1"
 
 
-def loaded() -> bool:
+def is_loaded() -> bool:
     """Returns whether the library has been loaded."""
     return _library is not None
 
@@ -284,9 +287,9 @@ def library() -> Library:
     global _library
     if _library is None:
         failures = []
-        for place in places():
+        for path in library_paths():
             try:
-                loaded = Library(place)
+                loaded = Library(path)
             except AbiError as error:
                 failures.append(str(error))
                 continue
@@ -302,17 +305,17 @@ def library() -> Library:
 # ---- Calling ----
 
 
-def _text(raw: Optional[bytes]) -> str:
+def _decode_text(raw: Optional[bytes]) -> str:
     return (raw or b"").decode("utf-8", "replace")
 
 
 def last_failure(status: int, lib: Library) -> Error:
     """Returns the exception for the last failure on this thread."""
-    text, detail = _text(lib.last_error()), ErrorDetail()
+    text, detail = _decode_text(lib.last_error()), ErrorDetail()
     if lib.last_error_detail(byref(detail)) != Status.OK or detail.status != status:
-        return error_of(Failure(status, status, lib.status_class(status), text or _text(lib.status_text(status))))
-    address = _text(detail.leader_address)
-    return error_of(Failure(status, detail.cause, detail.class_bits, text, detail.leader, address, detail.system_error))
+        return error_from_failure(Failure(status, status, lib.status_class(status), text or _decode_text(lib.status_text(status))))
+    address = _decode_text(detail.leader_address)
+    return error_from_failure(Failure(status, detail.cause, detail.class_bits, text, detail.leader, address, detail.system_error))
 
 
 def check(status: int, lib: Optional[Library] = None) -> None:
@@ -321,59 +324,59 @@ def check(status: int, lib: Optional[Library] = None) -> None:
         raise last_failure(status, lib or library())
 
 
-def handle_from(function: Any, *arguments: Any) -> int:
+def call_for_handle(function: Any, *arguments: Any) -> int:
     """Calls a C function that outputs a handle, and returns the handle."""
     handle = c_void_p()
     check(function(*arguments, byref(handle)))
     return handle.value or 0
 
 
-def bytes_from(function: Any, *arguments: Any) -> bytes:
+def call_for_bytes(function: Any, *arguments: Any) -> bytes:
     """Calls a C function that outputs a buffer, and returns its bytes."""
-    at, length = c_void_p(), c_size_t()
-    check(function(*arguments, byref(at), byref(length)))
-    return taken(at, length.value)
+    pointer, length = c_void_p(), c_size_t()
+    check(function(*arguments, byref(pointer), byref(length)))
+    return take_bytes(pointer, length.value)
 
 
-def text_from(function: Any, *arguments: Any) -> str:
+def call_for_text(function: Any, *arguments: Any) -> str:
     """Calls a C function that outputs a string, and returns the string."""
-    at = c_void_p()
-    check(function(*arguments, byref(at)))
-    return text_at(at)
+    pointer = c_void_p()
+    check(function(*arguments, byref(pointer)))
+    return take_text(pointer)
 
 
-def text_at(at: Any) -> str:
+def take_text(pointer: Any) -> str:
     """Returns a copy of a string that the library allocated, and frees the original."""
     try:
-        return _text(string_at(at.value)) if at.value else ""
+        return _decode_text(string_at(pointer.value)) if pointer.value else ""
     finally:
-        library().free(at)
+        library().free(pointer)
 
 
-def number_from(function: Any, *arguments: Any) -> int:
+def call_for_number(function: Any, *arguments: Any) -> int:
     """Calls a C function that outputs a 64-bit integer, and returns the integer."""
     number = c_uint64()
     check(function(*arguments, byref(number)))
     return number.value
 
 
-def taken(at: Any, length: int) -> bytes:
+def take_bytes(pointer: Any, length: int) -> bytes:
     """Returns a copy of a buffer that the library allocated, and frees the original."""
-    if not at.value:
+    if not pointer.value:
         return b""
-    result = string_at(at.value, length)
-    library().free(at)
+    result = string_at(pointer.value, length)
+    library().free(pointer)
     return result
 
 
 def wait_call(call: int, timeout: int) -> Optional[bytes]:
     """Waits for the result of a call. Returns None if the call is still pending after the timeout."""
-    at, length, lib = c_void_p(), c_size_t(), library()
-    status = lib.call_wait(call, timeout, byref(at), byref(length))
+    pointer, length, lib = c_void_p(), c_size_t(), library()
+    status = lib.call_wait(call, timeout, byref(pointer), byref(length))
     if status == Status.ERR_PENDING:
         return None
     check(status, lib)
-    return taken(at, length.value)
+    return take_bytes(pointer, length.value)
 
 
 def member_ids(config: int) -> list[int]:
@@ -387,7 +390,7 @@ def member_ids(config: int) -> list[int]:
 
 def read_into(reader: int, buffer: memoryview) -> int:
     """Reads snapshot data into the buffer. Returns the number of bytes read, or 0 at the end of the snapshot."""
-    got = c_size_t()
+    count = c_size_t()
     into = (ctypes.c_char * len(buffer)).from_buffer(buffer)
-    check(library().reader_read(reader, byref(into), len(buffer), byref(got)))
-    return got.value
+    check(library().reader_read(reader, byref(into), len(buffer), byref(count)))
+    return count.value

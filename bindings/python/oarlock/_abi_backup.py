@@ -5,24 +5,24 @@ from __future__ import annotations
 from ctypes import POINTER, c_char_p, c_int32, c_int64, c_uint64
 from typing import Any
 
-from ._abi_types import H, Sized, members
+from ._abi_types import HANDLE, SizedStruct, struct_fields
 
 BACKUP_HISTORY = 1
 
 
-class BackupOptions(Sized):
-    _fields_ = members("struct_size u32, flags u32, server u64")
+class BackupOptions(SizedStruct):
+    _fields_ = struct_fields("struct_size u32, flags u32, server u64")
 
 
-class RestoreOptions(Sized):
-    _fields_ = members("struct_size u32, flags u32, until_index u64, until_time i64")
+class RestoreOptions(SizedStruct):
+    _fields_ = struct_fields("struct_size u32, flags u32, until_index u64, until_time i64")
 
 
-class InfoStruct(Sized):
-    _fields_ = members("struct_size u32, reserved u32, server u64, first_index u64, last_index u64, taken i64")
+class InfoStruct(SizedStruct):
+    _fields_ = struct_fields("struct_size u32, reserved u32, server u64, first_index u64, last_index u64, taken i64")
 
 
 FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
-    "oar_client_backup_with": (c_int32, (H, POINTER(BackupOptions), c_char_p, c_int64, POINTER(InfoStruct))),
-    "oar_server_restore_with": (c_int32, (H, c_uint64, POINTER(RestoreOptions), c_char_p, POINTER(InfoStruct))),
+    "oar_client_backup_with": (c_int32, (HANDLE, POINTER(BackupOptions), c_char_p, c_int64, POINTER(InfoStruct))),
+    "oar_server_restore_with": (c_int32, (HANDLE, c_uint64, POINTER(RestoreOptions), c_char_p, POINTER(InfoStruct))),
 }

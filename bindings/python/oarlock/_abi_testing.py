@@ -6,29 +6,30 @@ from collections.abc import Callable
 from ctypes import CFUNCTYPE, POINTER, byref, c_char_p, c_int, c_int32, c_int64, c_size_t, c_uint32, c_uint64, c_void_p, cast
 from typing import Any
 
-from ._abi_types import HANDLE_OUT, TEXT_OUT, ClientOptions, H, Sized, members
+from ._abi_types import HANDLE_OUT, TEXT_OUT, ClientOptions, HANDLE, SizedStruct, struct_fields
 
 CLUSTER_PULL = 1
 CHECK_SNAPSHOTS_VARY = 1
 CHECK_SNAPSHOTS_UNCHECKED = 2
-CHECK_SERVER_THREADS = 4  # not used: a Python server has threads of its own, which _check_threads imitates
+# The package does not pass this flag. A Python server has its own threads, which _check_threads.py imitates.
+CHECK_SERVER_THREADS = 4
 
 
-class ClusterOptions(Sized):
-    _fields_ = members(
+class ClusterOptions(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, flags u32, servers u32, pull_flags u32, machine pointer, machine_new pointer, "
         "machine_new_user_data pointer, config pointer"
     )
 
 
-class CheckOptions(Sized):
-    _fields_ = members(
+class CheckOptions(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, flags u32, machine pointer, machine_new pointer, command pointer, query pointer, user_data pointer, "
         "seed u64, commands u32, clusters u32, clusters_from u64"
     )
 
 
-# ---- Callbacks, on the thread that called ----
+# ---- Callbacks, which the library runs on the calling thread ----
 
 FACTORY = CFUNCTYPE(c_int32, c_void_p, c_uint64, POINTER(c_void_p))
 GENERATOR = CFUNCTYPE(c_int32, c_void_p, c_uint64, c_void_p)
@@ -48,19 +49,19 @@ CALLBACKS: dict[str, Any] = {
 }
 
 
-class Vtable(Sized):
+class Vtable(SizedStruct):
     _fields_ = [("struct_size", c_uint32), ("flags", c_uint32), *CALLBACKS.items()]
 
 
-def check(
-    function: Any, callbacks: dict[str, Callable[..., Any]], makers: dict[str, Callable[..., Any]], settings: dict[str, int]
+def run_check(
+    function: Any, callbacks: dict[str, Callable[..., Any]], factories: dict[str, Callable[..., Any]], settings: dict[str, int]
 ) -> tuple[int, Any]:
     """Calls a C function that checks a state machine, and returns its status and a pointer to the report. ``callbacks``
-    supplies the function pointers of oar_state_machine, and ``makers`` supplies those of oar_check_options."""
+    supplies the function pointers of oar_state_machine, and ``factories`` supplies those of oar_check_options."""
     vtable = Vtable(**{name: CALLBACKS[name](call) for name, call in callbacks.items()})
-    functions = {name: (FACTORY if name == "machine_new" else GENERATOR)(call) for name, call in makers.items()}
+    functions = {name: (FACTORY if name == "machine_new" else GENERATOR)(call) for name, call in factories.items()}
     options = CheckOptions(
-        machine=cast(byref(vtable), c_void_p), **{name: cast(made, c_void_p) for name, made in functions.items()}, **settings
+        machine=cast(byref(vtable), c_void_p), **{name: cast(pointer, c_void_p) for name, pointer in functions.items()}, **settings
     )
     report = c_void_p()
     status: int = function(byref(options), byref(report))
@@ -69,17 +70,17 @@ def check(
 
 FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_cluster_new": (c_int32, (POINTER(ClusterOptions), HANDLE_OUT)),
-    "oar_cluster_start": (c_int32, (H, c_uint64)),
-    "oar_cluster_server": (c_int32, (H, c_uint64, HANDLE_OUT)),
-    "oar_cluster_leader": (c_int32, (H, c_int64, POINTER(c_uint64))),
-    "oar_cluster_settle": (c_int32, (H, c_int64)),
-    "oar_cluster_client": (c_int32, (H, POINTER(ClientOptions), HANDLE_OUT)),
-    "oar_cluster_stop": (c_int32, (H, c_uint64)),
-    "oar_cluster_crash": (c_int32, (H, c_uint64)),
-    "oar_cluster_split": (c_int32, (H, POINTER(c_uint64), c_size_t)),
-    "oar_cluster_cut": (c_int32, (H, c_uint64, c_uint64)),
-    "oar_cluster_heal": (c_int32, (H,)),
-    "oar_cluster_free": (c_int32, (H,)),
+    "oar_cluster_start": (c_int32, (HANDLE, c_uint64)),
+    "oar_cluster_server": (c_int32, (HANDLE, c_uint64, HANDLE_OUT)),
+    "oar_cluster_leader": (c_int32, (HANDLE, c_int64, POINTER(c_uint64))),
+    "oar_cluster_settle": (c_int32, (HANDLE, c_int64)),
+    "oar_cluster_client": (c_int32, (HANDLE, POINTER(ClientOptions), HANDLE_OUT)),
+    "oar_cluster_stop": (c_int32, (HANDLE, c_uint64)),
+    "oar_cluster_crash": (c_int32, (HANDLE, c_uint64)),
+    "oar_cluster_split": (c_int32, (HANDLE, POINTER(c_uint64), c_size_t)),
+    "oar_cluster_cut": (c_int32, (HANDLE, c_uint64, c_uint64)),
+    "oar_cluster_heal": (c_int32, (HANDLE,)),
+    "oar_cluster_free": (c_int32, (HANDLE,)),
     "oar_fail": (c_int32, (c_char_p,)),
     "oar_results_add": (c_int32, (c_void_p, c_void_p, c_size_t)),
     "oar_buf_append": (c_int32, (c_void_p, c_void_p, c_size_t)),
@@ -88,11 +89,11 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
 }
 
 
-def number() -> Any:
+def new_uint64() -> Any:
     """Returns a uint64_t for use as an output argument."""
     return c_uint64()
 
 
-def numbers(of: list[int]) -> Any:
+def uint64_array(values: list[int]) -> Any:
     """Builds a C array of uint64_t."""
-    return (c_uint64 * len(of))(*of)
+    return (c_uint64 * len(values))(*values)

@@ -9,20 +9,20 @@ from typing import Any, ClassVar
 
 from ._errors import UsageError
 
-TYPES = {
+C_TYPES = {
     "u32": c_uint32, "i32": c_int32, "u64": c_uint64, "i64": c_int64, "size": c_size_t, "text": c_char_p, "pointer": c_void_p,
 }  # fmt: skip
 
 
-def members(text: str) -> list[tuple[str, Any]]:
+def struct_fields(text: str) -> list[tuple[str, Any]]:
     """Parses a comma-separated list of "name type" pairs into ctypes struct fields."""
-    return [(name, TYPES[kind]) for name, kind in (member.split() for member in text.split(","))]
+    return [(name, C_TYPES[kind]) for name, kind in (member.split() for member in text.split(","))]
 
 
 RANGES = {c_uint32: (0, 2**32 - 1), c_int32: (-(2**31), 2**31 - 1), c_uint64: (0, 2**64 - 1), c_int64: (-(2**63), 2**63 - 1)}
 
 
-def whole(value: Any, what: str, low: int = 0, high: int = 2**64 - 1) -> int:
+def checked_int(value: Any, what: str, low: int = 0, high: int = 2**64 - 1) -> int:
     """Checks that an integer argument is in range, because ctypes silently truncates values that do not fit."""
     if not isinstance(value, int):
         raise TypeError(f"{what} must be an int, not {type(value).__name__}")
@@ -31,7 +31,7 @@ def whole(value: Any, what: str, low: int = 0, high: int = 2**64 - 1) -> int:
     return value
 
 
-def text(value: str, what: str) -> bytes:
+def checked_text(value: str, what: str) -> bytes:
     """Checks and encodes a string argument. Rejects NUL bytes, because C would end the string at the first one."""
     if not isinstance(value, str):
         raise TypeError(f"{what} must be a str, not {type(value).__name__}")
@@ -40,24 +40,24 @@ def text(value: str, what: str) -> bytes:
     return value.encode()
 
 
-class Sized(ctypes.Structure):
+class SizedStruct(ctypes.Structure):
     """A struct whose first field is its size. Other fields are passed by keyword and checked against their C types."""
 
-    def __init__(self, **members: Any) -> None:
-        kinds = self._kinds.get(type(self)) or self._kinds.setdefault(type(self), {field[0]: field[1] for field in self._fields_})
-        for name, value in members.items():
-            kind = kinds[name]
+    def __init__(self, **values: Any) -> None:
+        field_types = self._field_types.get(type(self)) or self._field_types.setdefault(type(self), {field[0]: field[1] for field in self._fields_})
+        for name, value in values.items():
+            kind = field_types[name]
             if kind in RANGES:
-                whole(value, name, *RANGES[kind])
+                checked_int(value, name, *RANGES[kind])
             elif kind is c_char_p and value is not None and b"\0" in value:
                 raise UsageError(f"{name} must not contain a zero byte: {value!r}")
-        super().__init__(sizeof(type(self)), **members)
+        super().__init__(sizeof(type(self)), **values)
 
-    _kinds: ClassVar[dict[type, dict[str, Any]]] = {}
+    _field_types: ClassVar[dict[type, dict[str, Any]]] = {}
 
 
-class ClientOptions(Sized):
-    _fields_ = members(
+class ClientOptions(SizedStruct):
+    _fields_ = struct_fields(
         "struct_size u32, flags u32, servers text, group u64, outstanding_max u32, reserved u32, "
         "outstanding_bytes_max u64, response_bytes_max u64, dial_timeout i64, silence_max i64, backoff_min i64, "
         "backoff_max i64, close_timeout i64, waiting_bytes_max u64"
@@ -65,11 +65,12 @@ class ClientOptions(Sized):
 
 
 class RecordStruct(ctypes.Structure):
-    _fields_ = members("key pointer, key_len size, value pointer, value_len size, reserved u64")
+    _fields_ = struct_fields("key pointer, key_len size, value pointer, value_len size, reserved u64")
 
 
 RECORD = struct.Struct("=QQQQQ")
 
 
-# Handles are numbers that look like addresses. `void **` and `char **` are memory of the library, which a c_char_p would lose.
-H, HANDLE_OUT, BYTES_OUT, TEXT_OUT, LENGTH_OUT = c_void_p, POINTER(c_void_p), POINTER(c_void_p), POINTER(c_void_p), POINTER(c_size_t)
+# A handle is a number that C declares as a pointer. Output buffers and strings are declared as void pointers, because
+# c_char_p would copy the data and lose the address that oar_free needs.
+HANDLE, HANDLE_OUT, BYTES_OUT, TEXT_OUT, LENGTH_OUT = c_void_p, POINTER(c_void_p), POINTER(c_void_p), POINTER(c_void_p), POINTER(c_size_t)

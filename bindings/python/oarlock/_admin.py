@@ -7,19 +7,19 @@ from typing import Optional, TypeVar
 
 from . import _abi, _abi_admin
 from ._calls import Caller, OrderFuture, completer
-from ._errors import Error, Failure, error_of
-from ._members import Change, Member, Membership, MembershipPlan, Ordered, membership_of, ordered, plan_of
+from ._errors import Error, Failure, error_from_failure
+from ._members import Change, Member, Membership, MembershipPlan, AdminRequest, decode_membership, admin_request, decode_plan
 from ._status import CLASS_RETRYABLE, Status
-from ._blocking import SLICE, nanoseconds, refuse_in_machine
+from ._blocking import INTERVAL_NANOS, to_nanoseconds, forbid_on_machine_thread
 
 T = TypeVar("T")
 
 
-def _nothing(_: bytes) -> None:
+def _decode_nothing(_: bytes) -> None:
     return None
 
 
-class Governor(Caller):
+class AdminCaller(Caller):
     """The membership and leadership methods of Server and Client.
 
     A Server makes one attempt, and raises NotLeader if it is not the leader. A Client finds the leader and retries when
@@ -40,39 +40,39 @@ class Governor(Caller):
         server does not catch up; the group then keeps its previous members. If the leader cannot start the change yet,
         the call raises Busy if made on a Server, and waits if made on a Client.
         """
-        return self._order(self._change(changes, expected, forced), membership_of, timeout)
+        return self._request(self._change_request(changes, expected, forced), decode_membership, timeout)
 
     def change_membership_future(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> OrderFuture:
         """Like ``change_membership``, but returns a future, whose result is a Membership."""
-        return self._order_future(self._change(changes, expected, forced), membership_of, timeout)
+        return self._request_future(self._change_request(changes, expected, forced), decode_membership, timeout)
 
     def cancel_membership_change(self, timeout: Optional[float] = None) -> Membership:
         """Cancels the membership change in progress. This is possible only while new servers are catching up. Does
         nothing if no change is in progress."""
-        return self._order(ordered(_abi_admin.ORDER_CHANGE, cancel=True), membership_of, timeout)
+        return self._request(admin_request(_abi_admin.ORDER_CHANGE, cancel=True), decode_membership, timeout)
 
     def plan_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> MembershipPlan:
         """Performs a dry run of ``change_membership`` and returns the plan. If the leader would refuse the change, the
         plan's ``refused`` attribute gives the reason."""
-        return self._order(self._change(changes, expected, forced, _abi_admin.ORDER_PLAN), plan_of, timeout)
+        return self._request(self._change_request(changes, expected, forced, _abi_admin.ORDER_PLAN), decode_plan, timeout)
 
     def plan_membership_future(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> OrderFuture:
         """Like ``plan_membership``, but returns a future, whose result is a MembershipPlan."""
-        return self._order_future(self._change(changes, expected, forced, _abi_admin.ORDER_PLAN), plan_of, timeout)
+        return self._request_future(self._change_request(changes, expected, forced, _abi_admin.ORDER_PLAN), decode_plan, timeout)
 
     def members(self, timeout: Optional[float] = None) -> Membership:
         """Returns the committed membership, using a linearizable read."""
-        return self._order(ordered(_abi_admin.ORDER_MEMBERS), membership_of, timeout)
+        return self._request(admin_request(_abi_admin.ORDER_MEMBERS), decode_membership, timeout)
 
     def members_future(self, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``members``, but returns a future, whose result is a Membership."""
-        return self._order_future(ordered(_abi_admin.ORDER_MEMBERS), membership_of, timeout)
+        return self._request_future(admin_request(_abi_admin.ORDER_MEMBERS), decode_membership, timeout)
 
     def add_voter(self, member: Member, timeout: Optional[float] = None) -> Membership:
         """Adds a server, which becomes a voter once it has caught up. Before you call this, prepare the server with
@@ -107,48 +107,48 @@ class Governor(Caller):
         """Transfers leadership to the voter ``to``, or to the most suitable other voter if ``to`` is 0. Returns once
         the old leader has stepped down. Proposals made during the transfer are delayed, not lost. If the call raises
         TransferFailed, TransferTarget or TransferOpen, the leader has not changed."""
-        self._order(ordered(_abi_admin.ORDER_TRANSFER, to=to), _nothing, timeout)
+        self._request(admin_request(_abi_admin.ORDER_TRANSFER, to=to), _decode_nothing, timeout)
 
     def transfer_leadership_future(self, to: int = 0, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``transfer_leadership``, but returns a future, whose result is None."""
-        return self._order_future(ordered(_abi_admin.ORDER_TRANSFER, to=to), _nothing, timeout)
+        return self._request_future(admin_request(_abi_admin.ORDER_TRANSFER, to=to), _decode_nothing, timeout)
 
     def step_down(self, timeout: Optional[float] = None) -> None:
         """Makes the leader step down, even if no other server can take over."""
-        self._order(ordered(_abi_admin.ORDER_STEP_DOWN), _nothing, timeout)
+        self._request(admin_request(_abi_admin.ORDER_STEP_DOWN), _decode_nothing, timeout)
 
     def step_down_future(self, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``step_down``, but returns a future, whose result is None."""
-        return self._order_future(ordered(_abi_admin.ORDER_STEP_DOWN), _nothing, timeout)
+        return self._request_future(admin_request(_abi_admin.ORDER_STEP_DOWN), _decode_nothing, timeout)
 
     @staticmethod
-    def _change(changes: Iterable[Change], expected: Optional[int], forced: bool, kind: int = _abi_admin.ORDER_CHANGE) -> Ordered:
-        return ordered(kind, changes, expected=expected, forced=forced)
+    def _change_request(changes: Iterable[Change], expected: Optional[int], forced: bool, kind: int = _abi_admin.ORDER_CHANGE) -> AdminRequest:
+        return admin_request(kind, changes, expected=expected, forced=forced)
 
-    def _order(self, what: Ordered, read: Callable[[bytes], T], timeout: Optional[float]) -> T:
-        refuse_in_machine("waiting for a membership or leadership request")
-        what.order.timeout = max(0, nanoseconds(timeout))
+    def _request(self, request: AdminRequest, decode: Callable[[bytes], T], timeout: Optional[float]) -> T:
+        forbid_on_machine_thread("waiting for a membership or leadership request")
+        request.struct.timeout = max(0, to_nanoseconds(timeout))
         if timeout == 0:
             text = "a timeout of 0 leaves no time to send anything"
-            raise error_of(Failure(Status.ERR_NOT_SENT, Status.ERR_TIMEOUT, CLASS_RETRYABLE, text))
+            raise error_from_failure(Failure(Status.ERR_NOT_SENT, Status.ERR_TIMEOUT, CLASS_RETRYABLE, text))
         try:
-            call = _abi.handle_from(self._functions.order_start, self._handle.number, _abi.byref(what.order))
+            call = _abi.call_for_handle(self._functions.order_start, self._handle.number, _abi.byref(request.struct))
             try:
                 while True:
-                    result = _abi.wait_call(call, SLICE)
+                    result = _abi.wait_call(call, INTERVAL_NANOS)
                     if result is not None:
-                        return read(result)
+                        return decode(result)
             finally:
                 _abi.library().call_free(call)  # ends the waiting, if Ctrl-C came; the order goes on
         except Error as error:
-            raise self._handle.plain(error)
+            raise self._handle.translate_error(error)
 
-    def _order_future(self, what: Ordered, read: Callable[[bytes], object], timeout: Optional[float]) -> OrderFuture:
-        what.order.timeout = self._bound(timeout)
+    def _request_future(self, request: AdminRequest, decode: Callable[[bytes], object], timeout: Optional[float]) -> OrderFuture:
+        request.struct.timeout = self._async_timeout(timeout)
         future = OrderFuture()
-        future.read = read
+        future.decode = decode
         try:
-            completer().submit(self._functions.order_queued, self, (_abi.byref(what.order),), future)
+            completer().submit(self._functions.order_queued, self, (_abi.byref(request.struct),), future)
         except Error as error:
-            raise self._handle.plain(error)
+            raise self._handle.translate_error(error)
         return future

@@ -27,19 +27,19 @@ class BackupInfo(NamedTuple):
     """When the backup started, according to the clock of the server that made it."""
 
 
-def info_from(function: Any, *arguments: Any) -> BackupInfo:
+def call_for_backup_info(function: Any, *arguments: Any) -> BackupInfo:
     """Calls a C function that outputs backup metadata, and returns the metadata."""
     info = InfoStruct()
     _abi.check(function(*arguments, _abi.byref(info)))
     return BackupInfo(info.server, info.first_index, info.last_index, EPOCH + info.taken // 1000 * MICROSECOND)
 
 
-def _options(until: Union[int, datetime, None]) -> RestoreOptions:
+def _restore_options(until: Union[int, datetime, None]) -> RestoreOptions:
     """Converts ``until`` to restore options. Rejects values that convert to 0, which the library treats as no limit."""
     if until is None:
         return RestoreOptions()
     if isinstance(until, int) and not isinstance(until, bool):
-        return RestoreOptions(until_index=_abi.whole(until, "until", 1))
+        return RestoreOptions(until_index=_abi.checked_int(until, "until", 1))
     if not isinstance(until, datetime):
         raise TypeError(f"until must be a log index (int) or a datetime, not {type(until).__name__}")
     if until.utcoffset() is None:
@@ -61,5 +61,5 @@ def restore(
     entry to restore or a timezone-aware datetime; a restore by time is accurate to within 10 seconds. Raises UsageError
     if the backup does not contain the requested state.
     """
-    loaded, member = as_config(config), _abi.whole(server_id, "server_id")
-    return info_from(_abi.library().server_restore_with, loaded.handle, member, _options(until), path_bytes(backup))
+    loaded, member = as_config(config), _abi.checked_int(server_id, "server_id")
+    return call_for_backup_info(_abi.library().server_restore_with, loaded.handle, member, _restore_options(until), path_bytes(backup))

@@ -18,31 +18,33 @@ from ._status import Status
 BytesLike = Union[bytes, bytearray, memoryview]
 T = TypeVar("T")
 
-# A signal usually ends a wait by itself. Where another thread got it, this is how long Ctrl-C takes.
-SLICE_SECONDS = 0.25
-SLICE = int(SLICE_SECONDS * 1e9)
+# A signal usually interrupts a wait at once. If another thread receives the signal, Ctrl-C takes up to this long.
+INTERVAL_SECONDS = 0.25
+INTERVAL_NANOS = int(INTERVAL_SECONDS * 1e9)
 
-# The threads that state machines run on. They are not to wait for what only they can bring about.
+# The ids of the threads that run state machines. These threads must not wait for the library, because the library may
+# be waiting for them.
 machine_threads: set[int] = set()
-os.register_at_fork(after_in_child=machine_threads.clear)  # there nothing may be called at all, which is what is to be said
+# In a forked child every call must raise ForkedError, not WouldDeadlock.
+os.register_at_fork(after_in_child=machine_threads.clear)
 
 
-def in_machine() -> bool:
+def on_machine_thread() -> bool:
     """Returns whether a state machine runs on this thread."""
     return threading.get_ident() in machine_threads
 
 
-def refuse_in_machine(what: str) -> None:
+def forbid_on_machine_thread(what: str) -> None:
     """Raises WouldDeadlock if called from a state machine."""
-    if in_machine():
+    if on_machine_thread():
         raise WouldDeadlock(f"{what} from inside a state machine would deadlock")
 
 
-def nanoseconds(timeout: Optional[float]) -> int:
+def to_nanoseconds(timeout: Optional[float]) -> int:
     """Converts a timeout from seconds to nanoseconds. None means no timeout."""
     if timeout is None:
         return _abi.FOREVER
-    if not timeout >= 0:  # also what is no number
+    if not timeout >= 0:  # The negated comparison also rejects NaN.
         raise UsageError(f"a timeout of {timeout} seconds is invalid: it must be 0 or more, or None to wait forever")
     return math.ceil(timeout * 1e9) if timeout < 2**32 else 2**62
 
@@ -56,19 +58,19 @@ def as_bytes(data: BytesLike, what: str) -> bytes:
     raise TypeError(f"{what} must be bytes, not {type(data).__name__}")
 
 
-def in_slices(wait: Callable[[int], int], timeout: Optional[float]) -> int:
+def wait_in_intervals(wait: Callable[[int], int], timeout: Optional[float]) -> int:
     """Calls ``wait`` repeatedly with short timeouts until it completes or ``timeout`` expires. Returns its last
     status."""
-    nanoseconds(timeout)
-    end = math.inf if timeout is None else time.monotonic() + timeout
+    to_nanoseconds(timeout)
+    deadline = math.inf if timeout is None else time.monotonic() + timeout
     while True:
-        left = end - time.monotonic()
-        status = wait(nanoseconds(max(0.0, min(SLICE_SECONDS, left))))
-        if status != Status.ERR_TIMEOUT or left <= SLICE_SECONDS:
+        remaining = deadline - time.monotonic()
+        status = wait(to_nanoseconds(max(0.0, min(INTERVAL_SECONDS, remaining))))
+        if status != Status.ERR_TIMEOUT or remaining <= INTERVAL_SECONDS:
             return status
 
 
-def beside(function: Callable[[], T]) -> T:
+def run_interruptibly(function: Callable[[], T]) -> T:
     """Runs a blocking function whose wait cannot be split into short intervals. When called from the main thread, runs
     the function on a temporary thread so that Ctrl-C can interrupt the caller. The temporary thread exits when the
     function returns."""
@@ -84,9 +86,9 @@ def beside(function: Callable[[], T]) -> T:
 
     try:
         threading.Thread(target=run, name="oarlock wait", daemon=True).start()
-    except RuntimeError:  # no more threads, or the interpreter ends
+    except RuntimeError:  # The process cannot start more threads, or the interpreter is exiting.
         return function()
     try:
         return future.result()
     finally:
-        del future  # an exception in it refers to this frame
+        del future  # A stored exception refers to this frame, which would form a reference cycle.

@@ -10,16 +10,16 @@ from concurrent.futures import Future
 from typing import Any, NamedTuple, Optional
 
 from . import _abi, _lifecycle
-from ._abi_queue import Completions
+from ._abi_queue import CompletionReader
 from ._consistency import Consistency
 from ._errors import Closed, Error, UsageError, WouldDeadlock
 from ._status import Level
-from ._blocking import SLICE, BytesLike, as_bytes, nanoseconds, refuse_in_machine
+from ._blocking import INTERVAL_NANOS, BytesLike, as_bytes, to_nanoseconds, forbid_on_machine_thread
 
 log = logging.getLogger("oarlock")
 
 
-class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a base class in Python 3.9
+class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need an additional base class in Python 3.9.
     """A future for the result of a proposal or a query.
 
     The callbacks of all futures share one thread, so each callback must return quickly. A callback must not wait for
@@ -29,8 +29,10 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a bas
     index: int = 0
     """The log index that the server's response reflects. It is also set if the call fails with ResultTooLarge or
     QueryError."""
-    read: Optional[Callable[[bytes], Any]] = None  # makes the value of the library's bytes; None: they are it
-    caller: Optional[Caller] = None  # while under way: kept from the collector: closing it would end the call
+    # decode converts the library's response to the result. If it is None, the result is the response itself.
+    decode: Optional[Callable[[bytes], Any]] = None
+    # A pending future keeps its server or client alive, because garbage collection would close it and fail the call.
+    caller: Optional[Caller] = None
 
     def cancel(self) -> bool:
         """Returns False: a command that was proposed cannot be cancelled."""
@@ -38,20 +40,20 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] costs a bas
 
     def result(self, timeout: Optional[float] = None) -> bytes:
         """Waits for the call and returns its result, or raises its error. If the wait times out, the call continues."""
-        self._may_wait()
+        self._check_may_wait()
         result: bytes = super().result(timeout)
         return result
 
     def exception(self, timeout: Optional[float] = None) -> Optional[BaseException]:
         """Waits for the call, and returns its error or None."""
-        self._may_wait()
+        self._check_may_wait()
         return super().exception(timeout)
 
-    def _may_wait(self) -> None:
-        _lifecycle.refuse_forked()
+    def _check_may_wait(self) -> None:
+        _lifecycle.forbid_after_fork()
         if not self.done():
-            refuse_in_machine("waiting for a future")
-            if _completer is not None and _completer.here():
+            forbid_on_machine_thread("waiting for a future")
+            if _completer is not None and _completer.is_current_thread():
                 raise WouldDeadlock("cannot wait for a future in a future's callback: callbacks run on the thread that completes futures")
 
 
@@ -72,18 +74,19 @@ class Completer:
     """The thread that completes futures. All servers and clients in a process share it."""
 
     def __init__(self) -> None:
-        self._queue = _abi.handle_from(_abi.library().queue_new)
+        self._queue = _abi.call_for_handle(_abi.library().queue_new)
         self._futures: dict[int, CallFuture] = {}
         self._tags = itertools.count(1)
         self._thread = threading.Thread(target=self._run, name="oarlock futures", daemon=True)
         self._thread.start()
-        _lifecycle.opened(self, last=True)
+        _lifecycle.register(self, last=True)
 
     def submit(self, function: Any, caller: Caller, arguments: tuple[Any, ...], future: CallFuture) -> CallFuture:
         """Starts a call. Raises an exception if the library rejects the call immediately."""
         tag = next(self._tags)
         future.caller = caller
-        self._futures[tag] = future  # before, because it may complete before the function returns
+        # The future is registered first, because the call may complete before the C function returns.
+        self._futures[tag] = future
         try:
             _abi.check(function(caller._handle.number, *arguments, self._queue, tag))
         except BaseException:
@@ -91,27 +94,27 @@ class Completer:
             raise
         return future
 
-    def here(self) -> bool:
+    def is_current_thread(self) -> bool:
         """Returns whether the caller is running on the thread that completes futures."""
         return threading.current_thread() is self._thread
 
     def _run(self) -> None:
-        completions, take = Completions(self._queue), self._futures.pop
+        completions, pop_future = CompletionReader(self._queue), self._futures.pop
         while True:
             try:
-                batch = completions.next()
+                batch = completions.wait()
             except Closed:
                 return
             for tag, result, index in batch:
-                future = take(tag)
+                future = pop_future(tag)
                 future.caller = None
                 future.index = index
                 try:
                     if isinstance(result, bytes):
-                        future.set_result(result if future.read is None else future.read(result))
+                        future.set_result(result if future.decode is None else future.decode(result))
                     else:
                         future.set_exception(result)
-                except BaseException:  # a callback's; Future itself lets what is no Exception through
+                except BaseException:  # Future catches a callback's Exception, but not SystemExit or KeyboardInterrupt.
                     log.exception("a future's callback raised an exception")
 
     def close_at_exit(self) -> None:
@@ -128,14 +131,14 @@ def completer() -> Completer:
     """Returns the process-wide Completer, creating it on first use."""
     global _completer
     if _completer is None:
-        _lifecycle.refuse_forked()
+        _lifecycle.forbid_after_fork()
         with _completer_lock:
             if _completer is None:
                 _completer = Completer()
     return _completer
 
 
-class Functions(NamedTuple):
+class CallFunctions(NamedTuple):
     """The C functions that make calls through either a server or a client."""
 
     propose: Any
@@ -148,9 +151,9 @@ class Functions(NamedTuple):
     order_queued: Any
 
 
-def functions(prefix: str) -> Functions:
+def call_functions(prefix: str) -> CallFunctions:
     """Looks up the C functions with the given name prefix."""
-    return Functions(*(getattr(_abi.library(), prefix + name) for name in Functions._fields))
+    return CallFunctions(*(getattr(_abi.library(), prefix + name) for name in CallFunctions._fields))
 
 
 def query_options(consistency: Consistency, timeout: int) -> Optional[_abi.QueryOptions]:
@@ -158,8 +161,8 @@ def query_options(consistency: Consistency, timeout: int) -> Optional[_abi.Query
     if not isinstance(consistency, Consistency):
         raise UsageError(f"consistency is {consistency!r}: it must be a Consistency, such as Consistency.STALE or Consistency.bounded(...)")
     if timeout == 0 and consistency.level == Level.LINEARIZABLE:
-        return None  # the same, and the usual case
-    age = 0 if consistency.max_age is None else nanoseconds(consistency.max_age)
+        return None  # The common case needs no struct.
+    age = 0 if consistency.max_age is None else to_nanoseconds(consistency.max_age)
     return _abi.QueryOptions(consistency=consistency.level, timeout=timeout, max_age=age, min_index=consistency.min_index)
 
 
@@ -167,59 +170,59 @@ class Caller:
     """The base class for proposals and queries on servers and clients."""
 
     _handle: _lifecycle.Handle
-    _functions: Functions
+    _functions: CallFunctions
 
     def query(
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE
     ) -> bytes:
         """Runs a query on the state machine and returns the answer. ``consistency`` specifies how recent the state must
         be. By default, a server that is not the leader first asks the leader for the read index."""
-        start = query_options(consistency, max(0, nanoseconds(timeout)))
+        start = query_options(consistency, max(0, to_nanoseconds(timeout)))
         return self._call(self._functions.query, self._functions.query_start, start, as_bytes(request, "a request"), timeout)
 
     def query_future(
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE
     ) -> CallFuture:
         """Like ``query``, but returns a future."""
-        options = query_options(consistency, self._bound(timeout))
+        options = query_options(consistency, self._async_timeout(timeout))
         return self._submit(self._functions.query_queued, options, as_bytes(request, "a request"))
 
     def _propose(self, command: BytesLike, timeout: Optional[float], **session: int) -> bytes:
         data, options = as_bytes(command, "a command"), None
         if timeout is not None or session:
-            options = _abi.ProposeOptions(timeout=max(0, nanoseconds(timeout)), **session)
+            options = _abi.ProposeOptions(timeout=max(0, to_nanoseconds(timeout)), **session)
         return self._call(self._functions.propose, self._functions.propose_start, options, data, timeout)
 
     def _propose_future(self, command: BytesLike, timeout: Optional[float], **session: int) -> CallFuture:
         data, options = as_bytes(command, "a command"), None
         if timeout is not None or session:
-            options = _abi.ProposeOptions(timeout=self._bound(timeout), **session)
+            options = _abi.ProposeOptions(timeout=self._async_timeout(timeout), **session)
         return self._submit(self._functions.propose_queued, options, data)
 
     @staticmethod
-    def _bound(timeout: Optional[float]) -> int:
+    def _async_timeout(timeout: Optional[float]) -> int:
         """Converts the timeout of an asynchronous call to nanoseconds. The library treats 0 as no timeout, so None
         becomes 0 and a zero timeout becomes 1."""
-        return 0 if timeout is None else max(1, nanoseconds(timeout))
+        return 0 if timeout is None else max(1, to_nanoseconds(timeout))
 
-    def _call(self, at_once: Any, start: Any, options: Any, data: bytes, timeout: Optional[float]) -> bytes:
-        refuse_in_machine("waiting for a proposal or query")
+    def _call(self, blocking: Any, start: Any, options: Any, data: bytes, timeout: Optional[float]) -> bytes:
+        forbid_on_machine_thread("waiting for a proposal or query")
         try:
-            if timeout == 0:  # nothing is begun; the library says so in its words
-                return _abi.bytes_from(at_once, self._handle.number, options, data, len(data), 0)
-            call = _abi.handle_from(start, self._handle.number, options, data, len(data))
+            if timeout == 0:  # With a timeout of 0, the blocking function sends nothing and reports the right error.
+                return _abi.call_for_bytes(blocking, self._handle.number, options, data, len(data), 0)
+            call = _abi.call_for_handle(start, self._handle.number, options, data, len(data))
             try:
                 while True:
-                    result = _abi.wait_call(call, SLICE)
+                    result = _abi.wait_call(call, INTERVAL_NANOS)
                     if result is not None:
                         return result
             finally:
                 _abi.library().call_free(call)  # gives it up, if Ctrl-C came
         except Error as error:
-            raise self._handle.plain(error)
+            raise self._handle.translate_error(error)
 
     def _submit(self, function: Any, options: Any, data: bytes) -> CallFuture:
         try:
             return completer().submit(function, self, (options, data, len(data)), CallFuture())
         except Error as error:
-            raise self._handle.plain(error)
+            raise self._handle.translate_error(error)

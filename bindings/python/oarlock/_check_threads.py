@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from typing import Any, Optional
 
 from . import _abi
-from ._machine import Entry, StateMachine, _Written, machine_of, pull_flags
+from ._machine import Entry, StateMachine, _SnapshotBuffer, make_machine, pull_flags
 from ._report import CheckFailed, Finding, Report
 from ._blocking import machine_threads
-from ._worker import whole_traceback
+from ._worker import format_traceback
 
 RULE = "a state machine works on the threads of a server"
 COMMANDS = 20
@@ -61,8 +61,8 @@ def _answers(machine: StateMachine, request: bytes) -> bool:
 def check_threads(make: Callable[[], StateMachine], command: Generate, query: Generate, seed: int, report: Report) -> Report:
     """Checks that the state machine can be called from other threads. Runs after all other checks have passed. Returns
     the updated report, or raises CheckFailed."""
-    machine, twin = machine_of(make), machine_of(make)  # the twin stays on this thread
-    flags, chance = pull_flags(machine), random.Random(seed)
+    machine, twin = make_machine(make), make_machine(make)  # the twin stays on this thread
+    flags, rng = pull_flags(machine), random.Random(seed)
     report = report._replace(checks=report.checks + 1)
 
     def passes(future: Future[Any]) -> Any:
@@ -71,14 +71,14 @@ def check_threads(make: Callable[[], StateMachine], command: Generate, query: Ge
             return future.result()
         text = (
             "a server calls write_snapshot on one thread and all other methods on another, and neither thread created the state "
-            f"machine. Avoid objects that are bound to a thread (for sqlite3, pass check_same_thread=False).\n{whole_traceback(error)}"
+            f"machine. Avoid objects that are bound to a thread (for sqlite3, pass check_same_thread=False).\n{format_traceback(error)}"
         )
         finding = Finding(RULE, text, None, [], [], seed, False, "", f"{RULE}: {text}")
         raise CheckFailed(finding.whole, report._replace(findings=[finding])) from error
 
     with _thread() as on_main, _thread() as on_snapshots:
         for index in range(1, COMMANDS + 1):
-            entry, request = Entry(index, 1, index, command(chance)), query(chance)
+            entry, request = Entry(index, 1, index, command(rng)), query(rng)
             twin.apply_batch([entry])
             passes(on_main(lambda: machine.apply_batch([entry])))
             if _answers(twin, request):
@@ -87,7 +87,7 @@ def check_threads(make: Callable[[], StateMachine], command: Generate, query: Ge
             passes(on_main(lambda: machine.expire(COMMANDS + 1, max(due, COMMANDS))))
         if flags & _abi.PULL_STATE_HASH:
             passes(on_main(machine.state_hash))
-        prepared, written = passes(on_main(machine.prepare_snapshot)), _Written()
+        prepared, written = passes(on_main(machine.prepare_snapshot)), _SnapshotBuffer()
         passes(on_snapshots(lambda: machine.write_snapshot(prepared, written)))
         passes(on_main(lambda: machine.restore(io.BufferedReader(io.BytesIO(written.getvalue())))))
     return report

@@ -15,107 +15,111 @@ from typing import Any, BinaryIO, Optional, Union, cast
 from . import _abi, _abi_testing, _lifecycle
 from ._check_threads import Generate, check_threads
 from ._errors import Error, StateMachineError
-from ._machine import Entry, StateMachine, machine_of, pull_flags
-from ._report import CheckFailed, Report, in_python, report_of
+from ._machine import Entry, StateMachine, make_machine, pull_flags
+from ._report import CheckFailed, Report, translate_option_names, decode_report
 from ._status import Status
-from ._blocking import as_bytes, machine_threads, refuse_in_machine
-from ._worker import SnapshotWriter, as_result, due_of, hash_of, last_line, restore_from, whole_traceback
+from ._blocking import as_bytes, machine_threads, forbid_on_machine_thread
+from ._worker import SnapshotWriter, as_result, call_next_due, call_state_hash, format_error_line, restore_from, format_traceback
 
-Generator = Union[Callable[[random.Random], bytes], Sequence[bytes]]
+Examples = Union[Callable[[random.Random], bytes], Sequence[bytes]]
 
-# What a machine fails by. SystemExit is one, as on a server: taken for an end of the program it would be a test that passes.
-OF_MACHINES = (Exception, SystemExit, GeneratorExit)
+# These exceptions count as failures of the state machine. SystemExit is one of them, as on a server; otherwise
+# sys.exit(0) in a state machine would end the test successfully.
+MACHINE_FAILURES = (Exception, SystemExit, GeneratorExit)
 
-MOST = 1000000  # commands, or clusters
+COUNT_MAX = 1000000  # The limit applies to both commands and clusters.
 
-KEPT = 200  # exceptions of machines, to find the one that a finding is about
+EXCEPTIONS_KEPT = 200  # A run keeps this many state machine exceptions, to attach the right one to a finding.
 
 
-class _Check:
+class _CheckRun:
     """The state of one check run: its state machines, their captured snapshots, and any exception that aborts it."""
 
-    def __init__(self, make: Callable[[], StateMachine], command: Optional[Generator], query: Optional[Generator]) -> None:
-        self._make = make
+    def __init__(self, factory: Callable[[], StateMachine], command: Optional[Examples], query: Optional[Examples]) -> None:
+        self._factory = factory
         self._flags: Optional[int] = None
         self._machines: dict[int, StateMachine] = {}
         self._captures: dict[int, Any] = {}
         self._ids = itertools.count(1)
-        self.raised: deque[tuple[str, BaseException]] = deque(maxlen=KEPT)  # by machines, with what the library was told
-        self.end: Optional[BaseException] = None  # what ends the call, and is raised behind it
+        # Each state machine exception is stored with the text that was reported to the library.
+        self.raised: deque[tuple[str, BaseException]] = deque(maxlen=EXCEPTIONS_KEPT)
+        # abort_error cancels the check, and is raised after the library returns.
+        self.abort_error: Optional[BaseException] = None
         self.interrupted = False
-        self.inside = False  # of what may be interrupted
+        self.in_user_code = False  # Ctrl-C may raise KeyboardInterrupt only while this is true.
         self.lib = _abi.library()
-        self._first: Optional[StateMachine] = machine_of(make)
-        flags = pull_flags(self._first)
+        self._unused_machine: Optional[StateMachine] = make_machine(factory)
+        flags = pull_flags(self._unused_machine)
         self._flags = flags
-        self.makers: dict[str, Callable[..., Any]] = {"machine_new": self._new}
+        self.factories: dict[str, Callable[..., Any]] = {"machine_new": self._new_machine}
         self.callbacks: dict[str, Callable[..., Any]] = {
-            "apply": self._apply, "query": self._query, "snapshot_prepare": self._prepare,
-            "snapshot_write": self._write, "snapshot_release": self._release, "restore": self._restore, "destroy": self._destroy,
+            "apply": self._apply, "query": self._query, "snapshot_prepare": self._prepare_snapshot,
+            "snapshot_write": self._write_snapshot, "snapshot_release": self._release_snapshot, "restore": self._restore, "destroy": self._destroy,
         }  # fmt: skip
         if flags & _abi.PULL_NO_SNAPSHOTS:
-            raise TypeError(f"{type(self._first).__name__} takes no snapshots, but the check needs them to compare states: implement snapshot and restore")
+            raise TypeError(f"{type(self._unused_machine).__name__} takes no snapshots, but the check needs them to compare states: implement snapshot and restore")
         if flags & _abi.PULL_SCHEDULED:
             self.callbacks.update(next_due=self._next_due, expire=self._expire)
         if flags & _abi.PULL_STATE_HASH:
             self.callbacks["state_hash"] = self._state_hash
         if command is not None:
-            self.makers["command"] = self._generator(command, "a command")
+            self.factories["command"] = self._generator_callback(command, "a command")
         if query is not None:
-            self.makers["query"] = self._generator(query, "a query")
+            self.factories["query"] = self._generator_callback(query, "a query")
 
-    # ---- How what is raised becomes a status ----
+    # ---- Converting exceptions to statuses ----
 
-    def _do(self, call: Callable[[], object], ours: bool = False, asked: bool = False) -> int:
-        """Runs state machine code, or test code if ``ours`` is set, and returns a status. The check is aborted by any
+    def _run_guarded(self, call: Callable[[], object], test_code: bool = False, is_query: bool = False) -> int:
+        """Runs state machine code, or test code if ``test_code`` is set, and returns a status. The check is aborted by any
         exception from test code, and by exceptions that are not state machine failures, such as KeyboardInterrupt.
-        ``asked`` marks a query, for which an exception is a valid answer."""
-        if self.end is not None or self.interrupted:
+        ``is_query`` marks a query, for which an exception is a valid answer."""
+        if self.abort_error is not None or self.interrupted:
             return Status.ERR_CANCELLED
         try:
-            self.inside = True
+            self.in_user_code = True
             call()
-            self.inside = False
+            self.in_user_code = False
             return Status.OK
         except BaseException as error:
-            self.inside = False
-            if not ours and isinstance(error, OF_MACHINES):
-                return self._failed(error, asked)
-            self.end = error
+            self.in_user_code = False
+            if not test_code and isinstance(error, MACHINE_FAILURES):
+                return self._report_failure(error, is_query)
+            self.abort_error = error
             return Status.ERR_CANCELLED
 
-    def _failed(self, error: BaseException, asked: bool) -> int:
+    def _report_failure(self, error: BaseException, is_query: bool) -> int:
         if isinstance(error, Error) and error.code == Status.ERR_IO:
-            return int(error.code)  # the library's own: a snapshot that could not be written or read on
-        text = last_line(error) if asked else whole_traceback(error)
-        if not asked:
+            # The library itself failed to write or read a snapshot, so the state machine is not at fault.
+            return int(error.code)
+        text = format_error_line(error) if is_query else format_traceback(error)
+        if not is_query:
             self.raised.append((text, error))
         failed: int = self.lib.fail(text.encode(errors="replace").replace(b"\0", b"?"))
         return failed
 
-    def _generator(self, make: Generator, what: str) -> Callable[[Any, int, int], int]:
-        chosen = _generate(make, what)
+    def _generator_callback(self, source: Examples, what: str) -> Callable[[Any, int, int], int]:
+        generate_bytes = _as_generator(source, what)
 
         def generate(_: Any, number: int, buf: int) -> int:
             def run() -> None:
-                made = chosen(random.Random(number))
-                _abi.check(self.lib.buf_append(buf, made, len(made)))
+                data = generate_bytes(random.Random(number))
+                _abi.check(self.lib.buf_append(buf, data, len(data)))
 
-            return self._do(run, ours=True)
+            return self._run_guarded(run, test_code=True)
 
         return generate
 
     # ---- The callbacks ----
 
-    def _new(self, _: Any, __: int, machine: Any) -> int:
+    def _new_machine(self, _: Any, __: int, machine: Any) -> int:
         def run() -> None:
-            fresh, self._first = self._first or machine_of(self._make), None
+            fresh, self._unused_machine = self._unused_machine or make_machine(self._factory), None
             if pull_flags(fresh) != self._flags:
                 raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different optional methods")
             machine[0] = number = next(self._ids)
             self._machines[number] = fresh
 
-        return self._do(run, ours=True)
+        return self._run_guarded(run, test_code=True)
 
     def _destroy(self, machine: int) -> None:
         self._machines.pop(machine, None)
@@ -124,67 +128,68 @@ class _Check:
         def run() -> None:
             array = _abi.ENTRY.iter_unpack(_abi.string_at(entries, count * _abi.ENTRY.size))
             batch = [
-                Entry(index, term, time, _abi.string_at(at, length) if length else b"") for index, term, time, at, length, _ in array
+                Entry(index, term, time, _abi.string_at(pointer, length) if length else b"") for index, term, time, pointer, length, _ in array
             ]
-            given = self._machines[machine].apply_batch(batch)
-            if len(given) != count:
-                raise ValueError(f"apply_batch returned {len(given)} results for {count} entries")
-            for result in given:
+            returned = self._machines[machine].apply_batch(batch)
+            if len(returned) != count:
+                raise ValueError(f"apply_batch returned {len(returned)} results for {count} entries")
+            for result in returned:
                 data = as_result(result, "apply")
                 _abi.check(self.lib.results_add(results, data, len(data)))
 
-        return self._do(run)
+        return self._run_guarded(run)
 
     def _query(self, machine: int, request: Optional[int], length: int, answer: int) -> int:
-        given: list[Optional[bytes]] = []
+        returned: list[Optional[bytes]] = []
 
         def run() -> None:
-            asked = _abi.string_at(request, length) if request and length else b""
-            given.append(self._machines[machine].query(asked))
+            data = _abi.string_at(request, length) if request and length else b""
+            returned.append(self._machines[machine].query(data))
 
-        def take() -> None:
-            data = as_result(given[0], "query")
+        def append_answer() -> None:
+            data = as_result(returned[0], "query")
             _abi.check(self.lib.buf_append(answer, data, len(data)))
 
-        status = self._do(run, asked=True)
+        status = self._run_guarded(run, is_query=True)
         if status == Status.OK:
-            status = self._do(take)
+            status = self._run_guarded(append_answer)
             if status == Status.ERR_STATE_MACHINE:
-                return Status.ERR_ARGUMENT  # what was raised is no error of the query's, but a mistake in it
+                # The query returned a value of the wrong type, which is a bug and not a valid error answer.
+                return Status.ERR_ARGUMENT
         return status
 
-    def _prepare(self, machine: int, snapshot: Any) -> int:
+    def _prepare_snapshot(self, machine: int, snapshot: Any) -> int:
         def run() -> None:
             captured = self._machines[machine].prepare_snapshot()
             snapshot[0] = number = next(self._ids)
             self._captures[number] = captured
 
-        return self._do(run)
+        return self._run_guarded(run)
 
-    def _write(self, machine: int, snapshot: int, writer: int) -> int:
+    def _write_snapshot(self, machine: int, snapshot: int, writer: int) -> int:
         def run() -> None:
             stream = SnapshotWriter(writer)
             try:
                 self._machines[machine].write_snapshot(self._captures[snapshot], cast(BinaryIO, stream))
                 stream.flush()
             finally:
-                stream.end()
+                stream.detach()
 
-        return self._do(run)
+        return self._run_guarded(run)
 
-    def _release(self, machine: int, snapshot: int) -> None:
+    def _release_snapshot(self, machine: int, snapshot: int) -> None:
         self._captures.pop(snapshot, None)
 
     def _restore(self, machine: int, reader: int) -> int:
-        return self._do(lambda: restore_from(self._machines[machine], reader))
+        return self._run_guarded(lambda: restore_from(self._machines[machine], reader))
 
     def _expire(self, machine: int, index: int, time: int) -> int:
-        return self._do(lambda: self._machines[machine].expire(index, time))
+        return self._run_guarded(lambda: self._machines[machine].expire(index, time))
 
-    # These two cannot fail; what they raise ends the check.
+    # The C callbacks next_due and state_hash cannot return an error, so an exception in them aborts the check.
 
     @contextlib.contextmanager
-    def _of(self, machine: int, method: str) -> Iterator[StateMachine]:
+    def _machine_without_exit(self, machine: int, method: str) -> Iterator[StateMachine]:
         """Yields a state machine, and converts any SystemExit that it raises into StateMachineError."""
         try:
             yield self._machines[machine]
@@ -195,20 +200,20 @@ class _Check:
         due: list[Optional[int]] = [None]
 
         def run() -> None:
-            with self._of(machine, "next_due") as asked:
-                due[0] = due_of(asked)
+            with self._machine_without_exit(machine, "next_due") as instance:
+                due[0] = call_next_due(instance)
             time[0] = due[0] or 0
 
-        return int(self._do(run, ours=True) == Status.OK and due[0] is not None)
+        return int(self._run_guarded(run, test_code=True) == Status.OK and due[0] is not None)
 
     def _state_hash(self, machine: int) -> int:
         found = [0]
 
         def run() -> None:
-            with self._of(machine, "state_hash") as asked:
-                found[0] = hash_of(asked)
+            with self._machine_without_exit(machine, "state_hash") as instance:
+                found[0] = call_state_hash(instance)
 
-        self._do(run, ours=True)
+        self._run_guarded(run, test_code=True)
         return found[0]
 
     # ---- Ctrl-C ----
@@ -217,75 +222,77 @@ class _Check:
     def interruptible(self) -> Iterator[None]:
         """Handles Ctrl-C on the main thread. While the user's code is running, KeyboardInterrupt is raised immediately.
         Between two callbacks the exception would be lost, so it is deferred until the C library returns."""
-        usual = signal.getsignal(signal.SIGINT)
-        if threading.current_thread() is not threading.main_thread() or usual is not signal.default_int_handler:
+        previous = signal.getsignal(signal.SIGINT)
+        if threading.current_thread() is not threading.main_thread() or previous is not signal.default_int_handler:
             yield
             return
 
-        def note(number: int, frame: Any) -> None:
+        def on_interrupt(number: int, frame: Any) -> None:
             self.interrupted = True
-            if self.inside:
+            if self.in_user_code:
                 raise KeyboardInterrupt
 
-        signal.signal(signal.SIGINT, note)
+        signal.signal(signal.SIGINT, on_interrupt)
         try:
             yield
         finally:
-            signal.signal(signal.SIGINT, usual)
+            signal.signal(signal.SIGINT, previous)
 
 
-def _generate(make: Generator, what: str) -> Generate:
-    chosen: Generate = make if callable(make) else _chooser(make, what)
-    return lambda chance: as_bytes(chosen(chance), what)
+def _as_generator(source: Examples, what: str) -> Generate:
+    generate_bytes: Generate = source if callable(source) else _pick_from_examples(source, what)
+    return lambda rng: as_bytes(generate_bytes(rng), what)
 
 
-def _chooser(examples: Sequence[bytes], what: str) -> Callable[[random.Random], bytes]:
+def _pick_from_examples(examples: Sequence[bytes], what: str) -> Callable[[random.Random], bytes]:
     if isinstance(examples, (bytes, bytearray, memoryview, str)) or len(examples) == 0:
         raise TypeError(f"examples of {what} must be a non-empty list of bytes, or a function that takes a random.Random")
-    return lambda chance: chance.choice(examples)
+    return lambda rng: rng.choice(examples)
 
 
-def run(
+def run_checks(
     function: str,
-    make: Callable[[], StateMachine],
-    command: Optional[Generator],
-    query: Optional[Generator],
+    factory: Callable[[], StateMachine],
+    command: Optional[Examples],
+    query: Optional[Examples],
     settings: dict[str, int],
     server_threads: bool,
 ) -> Report:
     """Calls the library's check function. Raises an exception unless the state machine has passed."""
-    refuse_in_machine("checking a state machine")
-    _lifecycle.refuse_forked()
+    forbid_on_machine_thread("checking a state machine")
+    _lifecycle.forbid_after_fork()
     for name, value in settings.items():
-        if name != "flags":  # in C a 0 is the default; here that would be a seed that is tried twice, or clusters that nobody asked for
-            _abi.whole(value, name, 1, 2**64 - 1 if name in ("seed", "clusters_from") else MOST)
-    check = _Check(make, command, query)
+        # The library replaces 0 with a default. Accepting 0 would repeat seed 1, or run clusters that the caller did
+        # not request.
+        if name != "flags":
+            _abi.checked_int(value, name, 1, 2**64 - 1 if name in ("seed", "clusters_from") else COUNT_MAX)
+    check = _CheckRun(factory, command, query)
     lib, thread = _abi.library(), threading.get_ident()
     machine_threads.add(thread)
     try:
         with check.interruptible():
-            status, at = _abi_testing.check(getattr(lib, function), check.callbacks, check.makers, settings)
+            status, pointer = _abi_testing.run_check(getattr(lib, function), check.callbacks, check.factories, settings)
     finally:
         machine_threads.discard(thread)
-    if check.end is not None:
-        _abi.text_at(at)
-        raise check.end
+    if check.abort_error is not None:
+        _abi.take_text(pointer)
+        raise check.abort_error
     if check.interrupted:
-        _abi.text_at(at)
+        _abi.take_text(pointer)
         raise KeyboardInterrupt
     failed = None if status == Status.OK else _abi.last_failure(status, lib)
     if failed is not None and status != Status.ERR_CHECK_FAILED:
         raise failed
-    report = report_of(json.loads(_abi.text_at(at)))
+    report = decode_report(json.loads(_abi.take_text(pointer)))
     if failed is None and server_threads:
-        commands = _generate(command or (lambda chance: chance.randbytes(8)), "a command")
-        return check_threads(make, commands, _generate(query or commands, "a query"), settings["seed"], report)
+        commands = _as_generator(command or (lambda rng: rng.randbytes(8)), "a command")
+        return check_threads(factory, commands, _as_generator(query or commands, "a query"), settings["seed"], report)
     if failed is None:
         return report
-    raise CheckFailed(in_python(str(failed)), report) from _cause(check, report)
+    raise CheckFailed(translate_option_names(str(failed)), report) from _find_cause(check, report)
 
 
-def _cause(check: _Check, report: Report) -> Optional[BaseException]:
+def _find_cause(check: _CheckRun, report: Report) -> Optional[BaseException]:
     """Returns the exception that caused a finding in the report, or None."""
     for finding in report.findings:
         for text, error in reversed(check.raised):

@@ -10,28 +10,28 @@ from typing import Any, Optional, TypeVar, Union
 
 from . import _abi, _lifecycle
 from ._abi_backup import BACKUP_HISTORY, BackupOptions
-from ._backup import BackupInfo, info_from
-from ._calls import CallFuture, functions
+from ._backup import BackupInfo, call_for_backup_info
+from ._calls import CallFuture, call_functions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import Error, UsageError
-from ._admin import Governor
+from ._admin import AdminCaller
 from ._status import ReadFrom
-from ._blocking import BytesLike, beside, nanoseconds, refuse_in_machine
+from ._blocking import BytesLike, run_interruptibly, to_nanoseconds, forbid_on_machine_thread
 
 T = TypeVar("T")
 
 
-class _Core:
+class _ClientCore:
     """Owns the client's C handle and closes it."""
 
     def __init__(self, number: int) -> None:
         self.handle = _lifecycle.Handle(number, "client")
         self._lock = threading.Lock()
-        _lifecycle.opened(self)
+        _lifecycle.register(self)
 
     def close(self) -> None:
-        _lifecycle.refuse_forked()
-        refuse_in_machine("closing a client")
+        _lifecycle.forbid_after_fork()
+        forbid_on_machine_thread("closing a client")
         with self._lock:
             if self.handle.closed:
                 return
@@ -40,19 +40,19 @@ class _Core:
             if status != 0:
                 self.handle.closed = False
                 _abi.check(status)
-            _lifecycle.closed(self)
+            _lifecycle.unregister(self)
 
     def close_at_exit(self) -> None:
         self.close()
 
-    def close_unreferenced(self) -> None:
+    def close_in_background(self) -> None:
         try:
             threading.Thread(target=self.close, name="oarlock client close", daemon=True).start()
         except RuntimeError:
-            pass  # the interpreter ends; what runs at its exit closes this
+            pass  # The interpreter is exiting, and the exit handler will close this object.
 
 
-def flags(sessionless: bool, read_from: ReadFrom) -> int:
+def client_flags(sessionless: bool, read_from: ReadFrom) -> int:
     """Returns the flags for the client's C options struct."""
     try:
         chosen = ReadFrom(read_from)
@@ -61,7 +61,7 @@ def flags(sessionless: bool, read_from: ReadFrom) -> int:
     return bool(sessionless) * _abi.CLIENT_SESSIONLESS | (chosen is ReadFrom.ANY) * _abi.CLIENT_READ_ANY
 
 
-class Client(Governor):
+class Client(AdminCaller):
     """A cluster client, created from a configuration or from a list of server addresses::
 
         with oarlock.Client("cluster.toml") as client:
@@ -95,13 +95,13 @@ class Client(Governor):
         waiting_bytes_max: int = 0,
     ) -> None:
         def duration(seconds: Optional[float]) -> int:
-            return 0 if seconds is None else nanoseconds(seconds)
+            return 0 if seconds is None else to_nanoseconds(seconds)
 
         if servers is not None and not isinstance(servers, str):
             servers = ",".join(servers)
         options = _abi.ClientOptions(
-            flags=flags(sessionless, read_from),
-            servers=None if servers is None else _abi.text(servers, "servers"),
+            flags=client_flags(sessionless, read_from),
+            servers=None if servers is None else _abi.checked_text(servers, "servers"),
             outstanding_max=outstanding_max,
             outstanding_bytes_max=outstanding_bytes_max,
             response_bytes_max=response_bytes_max,
@@ -112,20 +112,20 @@ class Client(Governor):
             close_timeout=duration(close_timeout),
             waiting_bytes_max=waiting_bytes_max,
         )
-        whose = None if config is None else as_config(config)
-        number = _abi.handle_from(_abi.library().client_open, None if whose is None else whose.handle, _abi.byref(options))
-        self._adopt(number)
+        loaded = None if config is None else as_config(config)
+        number = _abi.call_for_handle(_abi.library().client_open, None if loaded is None else loaded.handle, _abi.byref(options))
+        self._attach(number)
 
-    def _adopt(self, number: int) -> None:
-        self._functions = functions("client_")
-        self._core = _Core(number)
+    def _attach(self, number: int) -> None:
+        self._functions = call_functions("client_")
+        self._core = _ClientCore(number)
         self._handle = self._core.handle
 
     @classmethod
-    def _of(cls, number: int) -> Client:
+    def _from_handle(cls, number: int) -> Client:
         """Wraps an existing C client handle."""
         client = cls.__new__(cls)
-        client._adopt(number)
+        client._attach(number)
         return client
 
     def propose(self, command: BytesLike, timeout: Optional[float] = None) -> bytes:
@@ -138,7 +138,7 @@ class Client(Governor):
 
     def barrier(self, timeout: Optional[float] = None) -> None:
         """Waits until the leader has executed everything that was acknowledged before the call."""
-        self._run(lambda: _abi.check(_abi.library().client_barrier(self._handle.number, nanoseconds(timeout))))
+        self._run_blocking(lambda: _abi.check(_abi.library().client_barrier(self._handle.number, to_nanoseconds(timeout))))
 
     def backup(
         self, path: Path, timeout: Optional[float] = None, *, history: bool = False, server: int = 0
@@ -153,11 +153,11 @@ class Client(Governor):
         """
         options = BackupOptions(flags=BACKUP_HISTORY if history else 0, server=server)
         function, name = _abi.library().client_backup_with, path_bytes(path)
-        return self._run(lambda: info_from(function, self._handle.number, options, name, nanoseconds(timeout)))
+        return self._run_blocking(lambda: call_for_backup_info(function, self._handle.number, options, name, to_nanoseconds(timeout)))
 
     def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Returns the status of the server that the client is connected to."""
-        status: dict[str, Any] = self._json(_abi.library().client_status_json, timeout)
+        status: dict[str, Any] = self._call_for_json(_abi.library().client_status_json, timeout)
         return status
 
     @property
@@ -165,24 +165,24 @@ class Client(Governor):
         """The highest log index reflected in any response to this client, or 0. A different client can pass this value
         to ``Consistency.bounded(min_index=...)`` to read a state that is at least as recent."""
         try:
-            return _abi.number_from(_abi.library().client_seen, self._handle.number)
+            return _abi.call_for_number(_abi.library().client_seen, self._handle.number)
         except Error as error:
-            raise self._handle.plain(error)
+            raise self._handle.translate_error(error)
 
     def close(self) -> None:
         """Closes the client. Pending calls fail with Closed, except that a proposal or a change of members or leader
         fails with UnknownOutcome if it was already sent."""
         self._core.close()
 
-    def _json(self, function: Any, timeout: Optional[float]) -> Any:
-        return json.loads(self._run(lambda: _abi.text_from(function, self._handle.number, nanoseconds(timeout))))
+    def _call_for_json(self, function: Any, timeout: Optional[float]) -> Any:
+        return json.loads(self._run_blocking(lambda: _abi.call_for_text(function, self._handle.number, to_nanoseconds(timeout))))
 
-    def _run(self, wait: Callable[[], T]) -> T:
-        refuse_in_machine("waiting for a client")
+    def _run_blocking(self, wait: Callable[[], T]) -> T:
+        forbid_on_machine_thread("waiting for a client")
         try:
-            return beside(wait)
+            return run_interruptibly(wait)
         except Error as error:
-            raise self._handle.plain(error)
+            raise self._handle.translate_error(error)
 
     def __enter__(self) -> Client:
         return self
@@ -192,9 +192,9 @@ class Client(Governor):
 
     def __del__(self) -> None:
         core = getattr(self, "_core", None)
-        if core is not None and not core.handle.closed and not _lifecycle.forked():
+        if core is not None and not core.handle.closed and not _lifecycle.is_forked_child():
             warnings.warn("unclosed oarlock.Client", ResourceWarning, source=self, stacklevel=2)
-            core.close_unreferenced()
+            core.close_in_background()
 
     def __reduce__(self) -> Any:
-        raise _lifecycle.not_to_be_pickled(self)
+        raise _lifecycle.pickling_error(self)

@@ -7,7 +7,7 @@ from typing import Any, Optional, Union
 
 from . import _abi
 from ._errors import Error, UsageError
-from ._lifecycle import Handle, not_to_be_pickled
+from ._lifecycle import Handle, pickling_error
 
 Path = Union[str, "os.PathLike[str]"]
 
@@ -28,29 +28,29 @@ class Config:
     """
 
     def __init__(self) -> None:
-        self._adopt(_abi.handle_from(_abi.library().config_new))
+        self._attach(_abi.call_for_handle(_abi.library().config_new))
 
-    def _adopt(self, handle: int) -> None:
+    def _attach(self, handle: int) -> None:
         self._handle = Handle(handle, "configuration")
 
     @classmethod
-    def _of(cls, handle: int) -> Config:
+    def _from_handle(cls, handle: int) -> Config:
         config = cls.__new__(cls)
-        config._adopt(handle)
+        config._attach(handle)
         return config
 
     @classmethod
     def load(cls, path: Path) -> Config:
         """Reads a configuration file. If the file is invalid, the error lists every problem with its line number.
         Raises NotFound if the file does not exist."""
-        return cls._of(_abi.handle_from(_abi.library().config_load_file, path_bytes(path)))
+        return cls._from_handle(_abi.call_for_handle(_abi.library().config_load_file, path_bytes(path)))
 
     @classmethod
     def parse(cls, text: str, path: Optional[Path] = None) -> Config:
         """Parses a configuration from a string. ``path`` is the file name shown in errors; relative paths in the
         configuration are resolved against its directory."""
         raw, where = text.encode(), None if path is None else path_bytes(path)
-        return cls._of(_abi.handle_from(_abi.library().config_parse, raw, len(raw), where))
+        return cls._from_handle(_abi.call_for_handle(_abi.library().config_parse, raw, len(raw), where))
 
     @classmethod
     def generate(cls, members: int, data_dir: Path, port_first: int) -> Config:
@@ -62,14 +62,14 @@ class Config:
         """
         if not 0 < port_first < 2**16 or not 0 < members < 2**16:
             raise UsageError(f"members is {members} and port_first is {port_first}: both must be from 1 to {2**16 - 1}")
-        return cls._of(_abi.handle_from(_abi.library().config_generate, members, path_bytes(data_dir), port_first))
+        return cls._from_handle(_abi.call_for_handle(_abi.library().config_generate, members, path_bytes(data_dir), port_first))
 
     def __getitem__(self, key: str) -> str:
-        return _abi.text_from(_abi.library().config_value, self._handle.number, _abi.text(key, "a key"))
+        return _abi.call_for_text(_abi.library().config_value, self._handle.number, _abi.checked_text(key, "a key"))
 
     def __setitem__(self, key: str, value: Union[str, int, bool]) -> None:
         text = str(value).lower() if isinstance(value, bool) else str(value)
-        raw = _abi.text(key, "a key"), _abi.text(text, f"the value of {key}")
+        raw = _abi.checked_text(key, "a key"), _abi.checked_text(text, f"the value of {key}")
         _abi.check(_abi.library().config_set(self._handle.number, *raw))
 
     @property
@@ -83,7 +83,7 @@ class Config:
 
     def dump(self) -> str:
         """Returns the configuration as TOML."""
-        return _abi.text_from(_abi.library().config_dump, self._handle.number)
+        return _abi.call_for_text(_abi.library().config_dump, self._handle.number)
 
     def write(self, path: Path) -> None:
         """Writes the configuration to a new file. Raises Exists if the file already exists."""
@@ -110,11 +110,11 @@ class Config:
         if hasattr(self, "_handle"):
             try:
                 self.close()
-            except (Error, TypeError):  # TypeError: the interpreter ends and its modules are gone
+            except (Error, TypeError):  # TypeError occurs at exit, once the interpreter has cleared its modules.
                 pass
 
     def __reduce__(self) -> Any:
-        raise not_to_be_pickled(self, "serialize it with dump() and rebuild it with Config.parse()")
+        raise pickling_error(self, "serialize it with dump() and rebuild it with Config.parse()")
 
 
 def as_config(config: Union[Config, Path]) -> Config:
@@ -126,12 +126,13 @@ def format_joining(config: Union[Config, Path], server_id: int) -> None:
     """Creates the store of a server that joins an existing cluster: a new member, or a member that has lost its disk.
     Start the server, then call ``Client.add_voter`` for a new member or ``Client.replace`` for an existing one."""
     loaded = as_config(config)
-    _abi.check(_abi.library().server_format_joining(loaded.handle, _abi.whole(server_id, "server_id")))
+    _abi.check(_abi.library().server_format_joining(loaded.handle, _abi.checked_int(server_id, "server_id")))
 
 
-def format(config: Union[Config, Path], server_id: int) -> None:  # as the library calls it
+def format(config: Union[Config, Path], server_id: int) -> None:
     """Creates a member's store in its data directory. Call this once for each initial member of a new cluster. It never
     modifies an existing store. Do not use it after the cluster has first started: for a server that has lost its disk,
     use ``format_joining``."""
-    loaded = as_config(config)  # a name keeps it: its handle goes with it
-    _abi.check(_abi.library().server_format(loaded.handle, _abi.whole(server_id, "server_id")))
+    # The variable keeps the Config alive. Otherwise garbage collection would free its handle during the call.
+    loaded = as_config(config)
+    _abi.check(_abi.library().server_format(loaded.handle, _abi.checked_int(server_id, "server_id")))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar, Optional
 
-from ._abi_types import whole
+from ._abi_types import checked_int
 from ._errors import UsageError
 from ._status import Level
 
@@ -35,14 +35,14 @@ class Consistency:
     def __post_init__(self) -> None:
         if not isinstance(self.level, Level):
             raise UsageError(f"the level is {self.level!r}: it must be a Level, such as Level.STALE")
-        bounds = self.max_age is not None or self.min_index != 0
-        if self.level != Level.BOUNDED and bounds:
+        has_bounds = self.max_age is not None or self.min_index != 0
+        if self.level != Level.BOUNDED and has_bounds:
             raise UsageError(f"max_age and min_index are valid only with BOUNDED, not with {self.level.name}")
-        if self.level == Level.BOUNDED and not bounds:
+        if self.level == Level.BOUNDED and not has_bounds:
             raise UsageError("BOUNDED needs max_age or min_index, but neither is set; use STALE for a read without a limit")
         if self.max_age is not None and not self.max_age > 0:
             raise UsageError(f"max_age is {self.max_age} seconds: it must be greater than 0")
-        whole(self.min_index, "min_index")
+        checked_int(self.min_index, "min_index")
 
     @classmethod
     def bounded(cls, max_age: Optional[float] = None, min_index: int = 0) -> Consistency:

@@ -27,7 +27,7 @@ class Failure(NamedTuple):
     system_error: int = 0
 
 
-def _named(number: int) -> int:
+def _status_or_number(number: int) -> int:
     """Returns the Status for a number, or the number itself if it is unknown. A newer library may add statuses."""
     try:
         return Status(number)
@@ -61,8 +61,8 @@ class Error(Exception):
         if failure is None:
             failure = Failure(self.status, self.status, CLASS_BITS.get(Status(self.status), 0), text)
         super().__init__(text)
-        self.code = _named(failure.status)
-        self.cause = _named(failure.cause)
+        self.code = _status_or_number(failure.status)
+        self.cause = _status_or_number(failure.cause)
         self.class_bits = failure.class_bits
         self.leader = failure.leader
         self.leader_address = failure.leader_address
@@ -455,7 +455,7 @@ BY_STATUS: dict[int, type[Error]] = {
     },
 }  # fmt: skip
 
-# Where the cause is worth a class of its own.
+# These combinations of status and cause have a more specific exception class.
 BY_CAUSE: dict[tuple[int, int], type[Error]] = {
     (Status.ERR_UNKNOWN, Status.ERR_TIMEOUT): ProposalTimeout,
     (Status.ERR_NOT_SENT, Status.ERR_TIMEOUT): NotSentTimeout,
@@ -463,7 +463,7 @@ BY_CAUSE: dict[tuple[int, int], type[Error]] = {
 }
 
 
-def error_of(failure: Failure) -> Error:
+def error_from_failure(failure: Failure) -> Error:
     """Returns the exception for a failure reported by the library."""
     kind = BY_CAUSE.get((failure.status, failure.cause)) or BY_STATUS.get(failure.status, Error)
     return kind(failure.text, failure)

@@ -8,9 +8,9 @@ from typing import Any, NamedTuple, Optional, Union
 
 from . import _abi
 from ._errors import Closed, Error
-from ._lifecycle import Handle, not_to_be_pickled
+from ._lifecycle import Handle, pickling_error
 from ._status import EventKind, Role, Status
-from ._blocking import in_slices, refuse_in_machine
+from ._blocking import wait_in_intervals, forbid_on_machine_thread
 
 
 class Event(NamedTuple):
@@ -20,7 +20,7 @@ class Event(NamedTuple):
     """The kind of event. A newer library may add kinds, which appear as plain integers; ignore those events."""
     group: int
     term: int
-    index: int  # type: ignore[assignment]  # it hides a method of tuples, which nobody wants here
+    index: int  # type: ignore[assignment]  # The field deliberately hides tuple.index.
     """The log index of a membership, a membership change, a snapshot, a compaction or a slow command."""
     server: int
     """The id of the server that the event concerns. It depends on ``kind``:
@@ -46,26 +46,26 @@ class Event(NamedTuple):
     """For LOG: the severity, as a level of the ``logging`` module."""
 
 
-def _kind(number: int) -> Union[EventKind, int]:
+def _event_kind(number: int) -> Union[EventKind, int]:
     try:
         return EventKind(number)
     except ValueError:
         return number
 
 
-def event_of(e: Any) -> Event:
+def decode_event(e: Any) -> Event:
     """Copies an event out of the C struct, which is reused for the next event."""
     role = Role(e.role) if e.kind == EventKind.ROLE and e.role <= Role.LEADER else None
     text, component = ((raw or b"").decode("utf-8", "replace") for raw in (e.text, e.component))
     level = 20 + e.level * 10 // 4 if e.kind == EventKind.LOG else 0
-    return Event(_kind(e.kind), e.group, e.term, e.index, e.server, role, e.dropped, e.elapsed / 1e9, text, component, level)
+    return Event(_event_kind(e.kind), e.group, e.term, e.index, e.server, role, e.dropped, e.elapsed / 1e9, text, component, level)
 
 
 def subscribe(server: int, log_levels: Optional[str], room: int = 0) -> int:
     """Opens a subscription."""
-    levels = None if log_levels is None else _abi.text(log_levels, "log_levels")
+    levels = None if log_levels is None else _abi.checked_text(log_levels, "log_levels")
     options = _abi.EventsOptions(room=room, log_levels=levels)
-    return _abi.handle_from(_abi.library().events_open, server, _abi.byref(options))
+    return _abi.call_for_handle(_abi.library().events_open, server, _abi.byref(options))
 
 
 class Events:
@@ -82,13 +82,13 @@ class Events:
     def next(self, timeout: Optional[float] = None) -> Event:
         """Waits for the next event. Raises TimeoutError if the timeout expires, or Closed if the subscription has
         ended."""
-        refuse_in_machine("waiting for an event")
-        lib, place = _abi.library(), _abi.byref(self._struct)
+        forbid_on_machine_thread("waiting for an event")
+        lib, pointer = _abi.library(), _abi.byref(self._struct)
         try:
-            _abi.check(in_slices(lambda slice: int(lib.events_next(self._handle.number, slice, place)), timeout))
+            _abi.check(wait_in_intervals(lambda interval: int(lib.events_next(self._handle.number, interval, pointer)), timeout))
         except Error as error:
-            raise self._handle.plain(error)
-        return event_of(self._struct)
+            raise self._handle.translate_error(error)
+        return decode_event(self._struct)
 
     def __iter__(self) -> Events:
         return self
@@ -115,11 +115,11 @@ class Events:
         if hasattr(self, "_handle"):
             try:
                 self.close()
-            except (Error, TypeError):  # TypeError: the interpreter ends and its modules are gone
+            except (Error, TypeError):  # TypeError occurs at exit, once the interpreter has cleared its modules.
                 pass
 
     def __reduce__(self) -> Any:
-        raise not_to_be_pickled(self)
+        raise pickling_error(self)
 
 
 class LogThread(threading.Thread):
@@ -131,22 +131,22 @@ class LogThread(threading.Thread):
 
     def run(self) -> None:
         lib, event = _abi.library(), _abi.EventStruct()
-        place = _abi.byref(event)
-        while (status := lib.events_next(self._events, _abi.FOREVER, place)) in (Status.OK, Status.ERR_TIMEOUT):
+        pointer = _abi.byref(event)
+        while (status := lib.events_next(self._events, _abi.FOREVER, pointer)) in (Status.OK, Status.ERR_TIMEOUT):
             if status == Status.ERR_TIMEOUT:
                 continue
             try:
-                self._tell(event_of(event))
-            except BaseException:  # a handler's: the server's other lines are told all the same
+                self._forward(decode_event(event))
+            except BaseException:  # A failing log handler must not stop the forwarding of later messages.
                 logging.getLogger("oarlock").exception("a log handler failed")
-        self.end()
+        self.free_subscription()
 
-    def _tell(self, event: Event) -> None:
+    def _forward(self, event: Event) -> None:
         if event.kind == EventKind.LOG:
             logging.getLogger(f"oarlock.{event.component}" if event.component else "oarlock").log(event.level, "%s", event.text)
         elif event.kind == EventKind.DROPPED_EVENTS:
             logging.getLogger("oarlock").warning("%d log lines and events were dropped: the log handler is slow", event.dropped)
 
-    def end(self) -> None:
+    def free_subscription(self) -> None:
         """Frees the subscription. This also works if the thread was never started."""
         _abi.library().events_free(self._events)

@@ -20,30 +20,30 @@ class Closable(Protocol):
     def close_at_exit(self) -> None: ...
 
 
-_open: dict[int, Closable] = {}
-_last: list[Closable] = []  # closed after everything else
+_open_resources: dict[int, Closable] = {}
+_closed_last: list[Closable] = []  # These resources are closed after all others.
 _forked = False
 
 
-def opened(thing: Closable, last: bool = False) -> None:
+def register(resource: Closable, last: bool = False) -> None:
     """Registers an object to be closed at exit."""
     if last:
-        _last.append(thing)
+        _closed_last.append(resource)
     else:
-        _open[id(thing)] = thing
+        _open_resources[id(resource)] = resource
 
 
-def closed(thing: Closable) -> None:
+def unregister(resource: Closable) -> None:
     """Unregisters an object that has been closed."""
-    _open.pop(id(thing), None)
+    _open_resources.pop(id(resource), None)
 
 
-def forked() -> bool:
+def is_forked_child() -> bool:
     """Returns whether this process was forked from the process that loaded the library."""
     return _forked
 
 
-def refuse_forked() -> None:
+def forbid_after_fork() -> None:
     """Raises ForkedError in a forked child. Call this before taking any lock, because another thread may have held the
     lock at the time of the fork."""
     if _forked:
@@ -53,18 +53,18 @@ def refuse_forked() -> None:
 @atexit.register
 def close_all() -> None:
     """Closes all objects that are still open. Python joins all non-daemon threads before it calls this."""
-    for thing in [*_open.values(), *_last]:
+    for resource in [*_open_resources.values(), *_closed_last]:
         try:
-            thing.close_at_exit()
-        except Exception:  # the others are to be closed all the same
-            log.exception("%r could not be closed at exit", thing)
+            resource.close_at_exit()
+        except Exception:  # One failure must not keep the other resources open.
+            log.exception("%r could not be closed at exit", resource)
 
 
 def _after_fork() -> None:
     global _forked
-    _forked = _abi.loaded()
-    _open.clear()
-    _last.clear()
+    _forked = _abi.is_loaded()
+    _open_resources.clear()
+    _closed_last.clear()
 
 
 os.register_at_fork(after_in_child=_after_fork)
@@ -73,25 +73,25 @@ os.register_at_fork(after_in_child=_after_fork)
 class Handle:
     """A C handle that may be closed while other threads are using it."""
 
-    def __init__(self, number: int, what: str) -> None:
-        self._number, self._what = number, what
+    def __init__(self, number: int, kind: str) -> None:
+        self._number, self._kind = number, kind
         self.closed = False
 
     @property
     def number(self) -> int:
         """The value to pass to C functions. Raises Closed if the handle is closed."""
         if self.closed:
-            raise Closed(f"this {self._what} was closed")
+            raise Closed(f"this {self._kind} was closed")
         return self._number
 
-    def plain(self, error: Error) -> Error:
+    def translate_error(self, error: Error) -> Error:
         """Returns a Closed error if ``error`` was caused by another thread closing the handle; otherwise returns
         ``error``."""
         if isinstance(error, UsageError) and error.code == Status.ERR_HANDLE and self.closed:
-            return Closed(f"this {self._what} was closed")
+            return Closed(f"this {self._kind} was closed")
         return error
 
 
-def not_to_be_pickled(thing: object, why: Optional[str] = None) -> TypeError:
+def pickling_error(resource: object, reason: Optional[str] = None) -> TypeError:
     """Returns the TypeError for __reduce__ to raise on an object that cannot be pickled."""
-    return TypeError(f"an oarlock.{type(thing).__name__} cannot be pickled: {why or 'it is valid only in this process'}")
+    return TypeError(f"an oarlock.{type(resource).__name__} cannot be pickled: {reason or 'it is valid only in this process'}")

@@ -12,7 +12,7 @@ from . import _abi
 class Entry(NamedTuple):
     """A committed command."""
 
-    index: int  # type: ignore[assignment]  # it hides a method of tuples, which nobody wants here
+    index: int  # type: ignore[assignment]  # The field deliberately hides tuple.index.
     """The position in the log. It increases, but not always by 1."""
     term: int
     """The term of the leader that received the command."""
@@ -33,15 +33,15 @@ class CommandError(Exception):
         self.payload = payload.encode() if isinstance(payload, str) else bytes(payload)
 
 
-class _Written(io.BytesIO):
+class _SnapshotBuffer(io.BytesIO):
     """An in-memory snapshot buffer. Closing it prevents further writes but keeps the data, because a wrapper stream
     closes the buffer when the wrapper is garbage-collected."""
 
     def close(self) -> None:
-        self.write = _refuse  # type: ignore[method-assign]
+        self.write = _reject_write  # type: ignore[method-assign]
 
 
-def _refuse(_: Any) -> int:
+def _reject_write(_: Any) -> int:
     raise ValueError("cannot write to a snapshot that was closed")
 
 
@@ -108,7 +108,7 @@ class StateMachine:
     def prepare_snapshot(self) -> Any:
         """Captures and returns the current state, for example as a copy. Keep this method fast: commands are blocked
         until it returns."""
-        written = _Written()
+        written = _SnapshotBuffer()
         self.snapshot(written)
         return written.getbuffer()
 
@@ -165,13 +165,13 @@ class Durable(StateMachine):
         raise NotImplementedError
 
 
-def machine_of(make: Callable[[], StateMachine]) -> StateMachine:
+def make_machine(factory: Callable[[], StateMachine]) -> StateMachine:
     """Returns a new state machine from a test's factory. Raises TypeError if the factory returns something else."""
-    if not callable(make):
-        kind = type(make).__name__
-        way_out = f"pass the class {kind} itself, or a function" if isinstance(make, StateMachine) else "pass a class or a function"
-        raise TypeError(f"machine must be a callable that returns a new state machine, not {kind}: {way_out}")
-    machine = make()
+    if not callable(factory):
+        kind = type(factory).__name__
+        advice = f"pass the class {kind} itself, or a function" if isinstance(factory, StateMachine) else "pass a class or a function"
+        raise TypeError(f"machine must be a callable that returns a new state machine, not {kind}: {advice}")
+    machine = factory()
     if not isinstance(machine, StateMachine):
         raise TypeError(f"the factory returned {type(machine).__name__}: the machine must be an oarlock.StateMachine")
     return machine
@@ -184,20 +184,20 @@ def pull_flags(machine: StateMachine) -> int:
         raise TypeError(f"the machine must be an oarlock.StateMachine, not {type(machine).__name__}")
     kind = type(machine)
 
-    def has(*names: str) -> bool:
+    def overrides(*names: str) -> bool:
         return any(getattr(kind, name) is not getattr(StateMachine, name) for name in names)
 
     missing = [
         what
         for what, is_missing in (
-            ("apply or apply_batch", not has("apply", "apply_batch")),
-            ("query", not has("query")),
-            ("restore (required to read its snapshots)", has("snapshot", "prepare_snapshot") and not has("restore")),
-            ("snapshot (required with restore)", has("restore") and not has("snapshot", "prepare_snapshot")),
-            ("write_snapshot (required with prepare_snapshot)", has("prepare_snapshot") and not has("write_snapshot")),
-            ("prepare_snapshot (required with write_snapshot)", has("write_snapshot") and not has("prepare_snapshot")),
-            ("expire (required with next_due)", has("next_due") and not has("expire")),
-            ("next_due (required with expire)", has("expire") and not has("next_due")),
+            ("apply or apply_batch", not overrides("apply", "apply_batch")),
+            ("query", not overrides("query")),
+            ("restore (required to read its snapshots)", overrides("snapshot", "prepare_snapshot") and not overrides("restore")),
+            ("snapshot (required with restore)", overrides("restore") and not overrides("snapshot", "prepare_snapshot")),
+            ("write_snapshot (required with prepare_snapshot)", overrides("prepare_snapshot") and not overrides("write_snapshot")),
+            ("prepare_snapshot (required with write_snapshot)", overrides("write_snapshot") and not overrides("prepare_snapshot")),
+            ("expire (required with next_due)", overrides("next_due") and not overrides("expire")),
+            ("next_due (required with expire)", overrides("expire") and not overrides("next_due")),
         )
         if is_missing
     ]
@@ -205,22 +205,23 @@ def pull_flags(machine: StateMachine) -> int:
         raise TypeError(f"{kind.__name__} lacks {', and '.join(missing)}")
     if isinstance(machine, Durable) and any(getattr(kind, name) is getattr(Durable, name) for name in ("load", "commit")):
         raise TypeError(f"{kind.__name__} lacks load or commit: a Durable needs both")
-    flags = 0 if has("restore") else _abi.PULL_NO_SNAPSHOTS
+    flags = 0 if overrides("restore") else _abi.PULL_NO_SNAPSHOTS
     if isinstance(machine, Durable):
         flags |= _abi.PULL_DURABLE
     elif not machine.results_vary:
         flags |= _abi.PULL_RESULTS_REPEAT
-    if has("state_hash"):
+    if overrides("state_hash"):
         flags |= _abi.PULL_STATE_HASH
-    if has("next_due"):
+    if overrides("next_due"):
         flags |= _abi.PULL_SCHEDULED
     return flags
 
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar  # type checkers have it built in
+    from typing_extensions import TypeVar  # Type checkers provide this module, so it need not be installed.
 
-    # Covariant, and with a default: an annotation that is just Cluster takes a cluster of any machine.
+    # The variable is covariant and has a default, so the bare annotation Cluster accepts a cluster of any state
+    # machine.
     Machine = TypeVar("Machine", bound=StateMachine, covariant=True, default=StateMachine)
 else:
     from typing import TypeVar

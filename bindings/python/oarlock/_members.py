@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import NamedTuple, Optional, Union
 
 from . import _abi, _abi_admin
-from ._errors import Error, Failure, UsageError, error_of
+from ._errors import Error, Failure, UsageError, error_from_failure
 from ._status import Status
 
 
@@ -26,7 +26,7 @@ class Membership(NamedTuple):
     """The members of a group. During a change, ``wanted_voters`` and ``wanted_learners`` describe the target
     membership."""
 
-    index: int  # type: ignore[assignment]  # it hides a method of tuples, which nobody wants here
+    index: int  # type: ignore[assignment]  # The field deliberately hides tuple.index.
     """The log index of this membership, or 0 for the initial membership. Pass it as ``expected`` when making a
     change."""
     voters: tuple[Member, ...]
@@ -133,35 +133,36 @@ class Change(NamedTuple):
 NEEDS_STORE = (ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REPLACE)
 
 
-def _change(change: Change) -> tuple[int, int, bytes, Optional[bytes]]:
+def _encode_change(change: Change) -> tuple[int, int, bytes, Optional[bytes]]:
     member = change.member
     if len(member.store) not in ((16,) if change.kind in NEEDS_STORE else (0, 16)):
         raise UsageError(f"the store id of server {member.id} is {len(member.store)} bytes long: it must be 16 bytes")
-    return int(change.kind), _abi.whole(member.id, "a server's id"), member.store or bytes(16), member.address.encode() if member.address else None
+    return int(change.kind), _abi.checked_int(member.id, "a server's id"), member.store or bytes(16), member.address.encode() if member.address else None
 
 
-class Ordered(NamedTuple):
+class AdminRequest(NamedTuple):
     """The C struct for an admin request, together with a reference that keeps the memory it points to alive."""
 
-    order: _abi_admin.Order
-    kept: object
+    struct: _abi_admin.RequestStruct
+    keep_alive: object
 
 
-def ordered(
+def admin_request(
     kind: int, changes: Iterable[Change] = (), *, expected: Optional[int] = None, forced: bool = False, cancel: bool = False, to: int = 0
-) -> Ordered:
+) -> AdminRequest:
     """Builds the C struct for an admin request."""
-    listed = [_change(change) for change in changes]
-    array = _abi_admin.changes(listed)
+    encoded = [_encode_change(change) for change in changes]
+    array = _abi_admin.change_array(encoded)
     flags = forced * _abi_admin.ORDER_FORCED | cancel * _abi_admin.ORDER_CANCEL
-    start = 0 if expected is None else _abi.whole(expected, "expected") or _abi_admin.FROM_BIRTH  # in C 0 is whichever is there
-    order = _abi_admin.Order(kind=kind, change_count=len(listed), flags=flags, to=to, **{"from": start})
-    if listed:
-        order.changes = array
-    return Ordered(order, array)
+    # In C, 0 means that any membership is accepted, so the initial membership has a special value.
+    start = 0 if expected is None else _abi.checked_int(expected, "expected") or _abi_admin.FROM_BIRTH
+    struct = _abi_admin.RequestStruct(kind=kind, change_count=len(encoded), flags=flags, to=to, **{"from": start})
+    if encoded:
+        struct.changes = array
+    return AdminRequest(struct, array)
 
 
-def membership_of(data: bytes) -> Membership:
+def decode_membership(data: bytes) -> Membership:
     """Decodes a Membership from the library's response."""
     lib, m = _abi.library(), _abi_admin.MembershipStruct()
     _abi.check(lib.membership_read(data, len(data), _abi.byref(m)))
@@ -170,39 +171,39 @@ def membership_of(data: bytes) -> Membership:
         _abi_admin.MEMBER_WANTED_LEARNER,
     )  # fmt: skip
     lists: list[list[Member]] = [[] for _ in roles]
-    for one in _abi_admin.pieces(lib.member_read, data, m.members, _abi_admin.MemberStruct, _abi.check):
+    for item in _abi_admin.decode_items(lib.member_read, data, m.members, _abi_admin.MemberStruct, _abi.check):
         for role, members in zip(roles, lists):
-            if one.roles & role:
-                members.append(_member(one))
+            if item.roles & role:
+                members.append(_decode_member(item))
     voters, learners, outgoing, wanted_voters, wanted_learners = (tuple(members) for members in lists)
     changing = bool(m.flags & _abi_admin.MEMBERSHIP_CHANGING)
     return Membership(m.index, voters, learners, outgoing, wanted_voters, wanted_learners, changing)
 
 
-def _member(one: Union[_abi_admin.MemberStruct, _abi_admin.PlanMemberStruct]) -> Member:
-    return Member(one.id, (one.address or b"").decode("utf-8", "replace"), bytes(one.store))
+def _decode_member(item: Union[_abi_admin.MemberStruct, _abi_admin.PlanMemberStruct]) -> Member:
+    return Member(item.id, (item.address or b"").decode("utf-8", "replace"), bytes(item.store))
 
 
-def plan_of(data: bytes) -> MembershipPlan:
+def decode_plan(data: bytes) -> MembershipPlan:
     """Decodes a MembershipPlan from the library's response."""
     lib, p = _abi.library(), _abi_admin.PlanStruct()
     _abi.check(lib.plan_read(data, len(data), _abi.byref(p)))
     members = tuple(
         PlanMember(
-            _member(one),
-            bool(one.flags & _abi_admin.PLAN_VOTES),
-            bool(one.flags & _abi_admin.PLAN_LEARNS),
-            bool(one.flags & _abi_admin.PLAN_WILL_VOTE),
-            bool(one.flags & _abi_admin.PLAN_WILL_LEARN),
-            bool(one.flags & _abi_admin.PLAN_HEARD),
-            None if one.silent < 0 else one.silent / 1e9,
-            one.behind,
+            _decode_member(item),
+            bool(item.flags & _abi_admin.PLAN_VOTES),
+            bool(item.flags & _abi_admin.PLAN_LEARNS),
+            bool(item.flags & _abi_admin.PLAN_WILL_VOTE),
+            bool(item.flags & _abi_admin.PLAN_WILL_LEARN),
+            bool(item.flags & _abi_admin.PLAN_HEARD),
+            None if item.silent < 0 else item.silent / 1e9,
+            item.behind,
         )
-        for one in _abi_admin.pieces(lib.plan_member_read, data, p.members, _abi_admin.PlanMemberStruct, _abi.check)
+        for item in _abi_admin.decode_items(lib.plan_member_read, data, p.members, _abi_admin.PlanMemberStruct, _abi.check)
     )
-    current, *stages = [membership_of(stage) for stage in _abi_admin.stages(lib.plan_stage, data, p.stages + 1, _abi.check)]
+    current, *stages = [decode_membership(stage) for stage in _abi_admin.decode_stages(lib.plan_stage, data, p.stages + 1, _abi.check)]
     refused = None
     if p.refused != Status.OK:
         text = (p.refused_text or b"").decode("utf-8", "replace")
-        refused = error_of(Failure(p.refused, p.refused, lib.status_class(p.refused), text))
+        refused = error_from_failure(Failure(p.refused, p.refused, lib.status_class(p.refused), text))
     return MembershipPlan(current, bool(p.committed), tuple(stages), members, p.before, p.during, p.after, refused)

@@ -5,24 +5,24 @@ from __future__ import annotations
 import struct
 from typing import Any
 
-_HEADS = {"bytes": (0xC4, 0xC5, 0xC6), "str": (0xD9, 0xDA, 0xDB), "list": (None, 0xDC, 0xDD), "dict": (None, 0xDE, 0xDF)}
-_LONG = 0xC9
+_TYPE_CODES = {"bytes": (0xC4, 0xC5, 0xC6), "str": (0xD9, 0xDA, 0xDB), "list": (None, 0xDC, 0xDD), "dict": (None, 0xDE, 0xDF)}
+_BIG_INT = 0xC9
 DEPTH_MAX = 100
 
 
-def pack(value: Any, deeper: int = 0) -> bytes:
+def pack(value: Any, extra_depth: int = 0) -> bytes:
     """Encodes None, bool, int, float, str, bytes, list, tuple or dict, and raises TypeError for any other type.
-    MessagePack has no integers wider than 64 bits, so these are encoded big-endian as extension type 0. ``deeper``
+    MessagePack has no integers wider than 64 bits, so these are encoded big-endian as extension type 0. ``extra_depth``
     is the number of nesting levels allowed beyond DEPTH_MAX."""
     out = bytearray()
-    _pack(value, out, -deeper)
+    _pack(value, out, -extra_depth)
     return bytes(out)
 
 
-def _head(kind: str, length: int, out: bytearray, short: int = 0, most: int = -1) -> None:
-    one, two, four = _HEADS[kind]
-    if length <= most:
-        out.append(short | length)
+def _pack_header(kind: str, length: int, out: bytearray, fix_code: int = 0, fix_length_max: int = -1) -> None:
+    one, two, four = _TYPE_CODES[kind]
+    if length <= fix_length_max:
+        out.append(fix_code | length)
     elif one is not None and length < 1 << 8:
         out += bytes((one, length))
     elif length < 1 << 16:
@@ -48,7 +48,7 @@ def _pack_int(value: int, out: bytearray) -> None:
                 out += struct.pack(f">B{letter}", code, value)
                 return
     data = value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True)
-    out += struct.pack(">BIb", _LONG, len(data), 0) + data
+    out += struct.pack(">BIb", _BIG_INT, len(data), 0) + data
 
 
 def _pack(value: Any, out: bytearray, depth: int) -> None:
@@ -66,17 +66,17 @@ def _pack(value: Any, out: bytearray, depth: int) -> None:
         out += struct.pack(">Bd", 0xCB, value)
     elif kind is str:
         data = value.encode()
-        _head("str", len(data), out, 0xA0, 31)
+        _pack_header("str", len(data), out, 0xA0, 31)
         out += data
     elif kind is bytes:
-        _head("bytes", len(value), out)
+        _pack_header("bytes", len(value), out)
         out += value
     elif kind is list or kind is tuple:
-        _head("list", len(value), out, 0x90, 15)
+        _pack_header("list", len(value), out, 0x90, 15)
         for item in value:
             _pack(item, out, depth + 1)
     elif kind is dict:
-        _head("dict", len(value), out, 0x80, 15)
+        _pack_header("dict", len(value), out, 0x80, 15)
         for key, item in value.items():
             _pack(key, out, depth + 1)
             _pack(item, out, depth + 1)
@@ -84,77 +84,77 @@ def _pack(value: Any, out: bytearray, depth: int) -> None:
         raise TypeError(f"cannot encode a value of type {kind.__name__}: {value!r}")
 
 
-_NUMBERS = {
+_NUMBER_FORMATS = {
     0xCA: ">f", 0xCB: ">d", 0xCC: ">B", 0xCD: ">H", 0xCE: ">I", 0xCF: ">Q", 0xD0: ">b", 0xD1: ">h", 0xD2: ">i", 0xD3: ">q",
 }  # fmt: skip
-_PLAIN = {0xC0: None, 0xC2: False, 0xC3: True}
-_LENGTHS = {
-    code: (kind, (">B", ">H", ">I")[i]) for kind, codes in _HEADS.items() for i, code in enumerate(codes) if code is not None
+_CONSTANTS = {0xC0: None, 0xC2: False, 0xC3: True}
+_LENGTH_FORMATS = {
+    code: (kind, (">B", ">H", ">I")[i]) for kind, codes in _TYPE_CODES.items() for i, code in enumerate(codes) if code is not None
 }  # fmt: skip
 
 
 class _Reader:
     def __init__(self, data: bytes) -> None:
-        self.data, self.at = data, 0
+        self.data, self.offset = data, 0
 
-    def take(self, count: int) -> bytes:
-        piece = self.data[self.at : self.at + count]
-        if len(piece) < count:
+    def read_bytes(self, count: int) -> bytes:
+        chunk = self.data[self.offset : self.offset + count]
+        if len(chunk) < count:
             raise ValueError("MessagePack data is truncated")
-        self.at += count
-        return piece
+        self.offset += count
+        return chunk
 
-    def number(self, form: str) -> Any:
-        return struct.unpack(form, self.take(struct.calcsize(form)))[0]
+    def read_number(self, form: str) -> Any:
+        return struct.unpack(form, self.read_bytes(struct.calcsize(form)))[0]
 
-    def value(self, depth: int = 0) -> Any:
-        code = self.take(1)[0]
+    def read_value(self, depth: int = 0) -> Any:
+        code = self.read_bytes(1)[0]
         if depth > DEPTH_MAX:
             raise ValueError(f"MessagePack data has more than {DEPTH_MAX} levels of nesting")
         if code < 0x80 or code >= 0xE0:
             return code - 256 if code >= 0xE0 else code
         if code < 0x90:
-            return self.many("dict", code & 15, depth)
+            return self.read_sized("dict", code & 15, depth)
         if code < 0xA0:
-            return self.many("list", code & 15, depth)
+            return self.read_sized("list", code & 15, depth)
         if code < 0xC0:
-            return self.take(code & 31).decode()
-        if code in _PLAIN:
-            return _PLAIN[code]
-        if code in _NUMBERS:
-            return self.number(_NUMBERS[code])
-        if code == _LONG:
-            length, kind = self.number(">I"), self.number(">b")
+            return self.read_bytes(code & 31).decode()
+        if code in _CONSTANTS:
+            return _CONSTANTS[code]
+        if code in _NUMBER_FORMATS:
+            return self.read_number(_NUMBER_FORMATS[code])
+        if code == _BIG_INT:
+            length, kind = self.read_number(">I"), self.read_number(">b")
             if kind != 0:
                 raise ValueError(f"unsupported MessagePack extension type {kind}")
-            return int.from_bytes(self.take(length), "big", signed=True)
-        if code not in _LENGTHS:
+            return int.from_bytes(self.read_bytes(length), "big", signed=True)
+        if code not in _LENGTH_FORMATS:
             raise ValueError(f"unsupported MessagePack type code: {code:#x}")
-        kind, form = _LENGTHS[code]
-        return self.many(kind, self.number(form), depth)
+        kind, form = _LENGTH_FORMATS[code]
+        return self.read_sized(kind, self.read_number(form), depth)
 
-    def many(self, kind: str, length: int, depth: int) -> Any:
+    def read_sized(self, kind: str, length: int, depth: int) -> Any:
         if kind == "bytes":
-            return self.take(length)
+            return self.read_bytes(length)
         if kind == "str":
-            return self.take(length).decode()
-        if length > len(self.data) - self.at:
+            return self.read_bytes(length).decode()
+        if length > len(self.data) - self.offset:
             raise ValueError("MessagePack data is truncated")
         if kind == "list":
-            return [self.value(depth + 1) for _ in range(length)]
-        made = {}
+            return [self.read_value(depth + 1) for _ in range(length)]
+        mapping = {}
         for _ in range(length):
-            key = self.value(depth + 1)
+            key = self.read_value(depth + 1)
             if isinstance(key, (list, dict)):
                 raise ValueError(f"a {type(key).__name__} cannot be used as a dict key")
-            made[key] = self.value(depth + 1)
-        return made
+            mapping[key] = self.read_value(depth + 1)
+        return mapping
 
 
-def unpack(data: bytes, deeper: int = 0) -> Any:
+def unpack(data: bytes, extra_depth: int = 0) -> Any:
     """Decodes a value. Raises ValueError if the bytes are not a valid encoding."""
     reader = _Reader(data)
-    value = reader.value(-deeper)
-    if reader.at != len(data):
-        raise ValueError(f"{len(data) - reader.at} unexpected bytes after the MessagePack value")
+    value = reader.read_value(-extra_depth)
+    if reader.offset != len(data):
+        raise ValueError(f"{len(data) - reader.offset} unexpected bytes after the MessagePack value")
     return value

@@ -13,53 +13,54 @@ from ._config import Config, Path, as_config
 from ._errors import Error
 from ._machine import CommandError
 from ._msgpack import pack
-from ._replicated import NOTHING_ACTIVE, Method, Model, Replica, answer_of, model_of
+from ._replicated import NOTHING_ACTIVE, Method, Model, Replica, decode_answer, get_model
 from ._server import Server
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
 
-PAUSE_SECONDS = 0.5  # between attempts to tell the group what this server has
+RETRY_SECONDS = 0.5  # The pause between attempts to report this server's method versions.
 
 
-class Calls:
+class Proxy:
     """Sends method calls to a group. Its subclasses have the methods of a replicated class."""
 
     def __init__(self, model: Model, client: Client, timeout: Optional[float]) -> None:
         self._model, self._client, self._timeout = model, client, timeout
 
     def _call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        sent = method.call(arguments, named)
+        sent = method.encode_call(arguments, named)
         if method.kind == "query":
-            return method.result.read(answer_of(self._client.query(sent, self._timeout)))
+            return method.result.decode(decode_answer(self._client.query(sent, self._timeout)))
         try:
-            result = answer_of(self._client.propose(sent, self._timeout))
+            result = decode_answer(self._client.propose(sent, self._timeout))
         except CommandError as refusal:
             if refusal.payload != NOTHING_ACTIVE.encode():
                 raise
-            self._tell({"Versions": self._model.newest})  # the first call of a new group
-            result = answer_of(self._client.propose(sent, self._timeout))
-        return method.result.read(result)
+            # A new group has no active versions yet, so its first caller activates them.
+            self._propose_versions({"Versions": self._model.newest})
+            result = decode_answer(self._client.propose(sent, self._timeout))
+        return method.result.decode(result)
 
-    def _tell(self, what: dict[str, Any]) -> None:
-        answer_of(self._client.propose(pack({"Method": "", "Args": what}), self._timeout))
+    def _propose_versions(self, arguments: dict[str, Any]) -> None:
+        decode_answer(self._client.propose(pack({"Method": "", "Args": arguments}), self._timeout))
 
-    def _versions(self) -> tuple[dict[str, int], dict[int, dict[str, int]]]:
-        known = answer_of(self._client.query(pack({"Method": ""}), self._timeout))
+    def _query_versions(self) -> tuple[dict[str, int], dict[int, dict[str, int]]]:
+        known = decode_answer(self._client.query(pack({"Method": ""}), self._timeout))
         return known["Active"], known["Has"]
 
 
-def _calls_of(model: Model, client: Client, timeout: Optional[float]) -> Calls:
-    def method_of(method: Method) -> Any:
-        def call(self: Calls, *arguments: Any, **named: Any) -> Any:
+def _new_proxy(model: Model, client: Client, timeout: Optional[float]) -> Proxy:
+    def proxy_method(method: Method) -> Any:
+        def call(self: Proxy, *arguments: Any, **named: Any) -> Any:
             return self._call(method, arguments, named)
 
         call.__name__, call.__doc__ = method.function.__name__, method.function.__doc__
         return call
 
-    methods = {attribute: method_of(method) for attribute, method in model.methods.items()}
-    kind = type(f"Replicated{model.kind.__name__}", (Calls,), methods)
-    return cast(Calls, kind(model, client, timeout))
+    methods = {attribute: proxy_method(method) for attribute, method in model.methods.items()}
+    kind = type(f"Replicated{model.kind.__name__}", (Proxy,), methods)
+    return cast(Proxy, kind(model, client, timeout))
 
 
 def connect(
@@ -72,14 +73,14 @@ def connect(
 
     ``timeout`` limits each call, in seconds. If you pass a ``Client`` as ``to``, the ``with`` block does not close it.
     """
-    return _connected(model_of(kind), to, timeout)
+    return _connection(get_model(kind), to, timeout)
 
 
 @contextmanager
-def _connected(model: Model, to: Union[Client, Config, Path], timeout: Optional[float]) -> Iterator[Any]:
+def _connection(model: Model, to: Union[Client, Config, Path], timeout: Optional[float]) -> Iterator[Any]:
     with ExitStack() as stack:
         client = to if isinstance(to, Client) else stack.enter_context(Client(to))
-        yield _calls_of(model, client, timeout)
+        yield _new_proxy(model, client, timeout)
 
 
 def serve(
@@ -102,49 +103,49 @@ def serve(
     ``Server``.
     """
     options = {"log": log, "application": application, "application_version": application_version}
-    return _served(model_of(kind), as_config(config), server_id, timeout, options)
+    return _serving(get_model(kind), as_config(config), server_id, timeout, options)
 
 
 @contextmanager
-def _served(model: Model, config: Config, server_id: int, timeout: Optional[float], options: dict[str, Any]) -> Iterator[Any]:
+def _serving(model: Model, config: Config, server_id: int, timeout: Optional[float], options: dict[str, Any]) -> Iterator[Any]:
     ended = threading.Event()
     with Server(config, server_id, Replica(model.kind), **options), Client(config) as client:
-        calls = _calls_of(model, client, timeout)
-        upgrade = threading.Thread(target=_upgrade, args=(calls, server_id, ended), name=f"oarlock versions {server_id}", daemon=True)
+        proxy = _new_proxy(model, client, timeout)
+        upgrade = threading.Thread(target=_sync_versions_until_done, args=(proxy, server_id, ended), name=f"oarlock versions {server_id}", daemon=True)
         upgrade.start()
         try:
-            yield calls
+            yield proxy
         finally:
             ended.set()
             client.close()  # ends what the thread waits for
             upgrade.join()
 
 
-def _upgrade(calls: Calls, server_id: int, ended: threading.Event) -> None:
+def _sync_versions_until_done(proxy: Proxy, server_id: int, ended: threading.Event) -> None:
     """Reports this server's method versions to the group, and activates new versions that all members now support."""
     while not ended.is_set():
         try:
-            switch(calls, server_id)
+            sync_versions(proxy, server_id)
             return
         except (Error, CommandError) as error:
             if not ended.is_set():
                 log.debug("server %d could not report its method versions: %s", server_id, error)
-        ended.wait(PAUSE_SECONDS)
+        ended.wait(RETRY_SECONDS)
 
 
-def switch(calls: Calls, server_id: int) -> None:
+def sync_versions(proxy: Proxy, server_id: int) -> None:
     """Makes one attempt to report this server's method versions and to activate those that all members support. Appends
     nothing to the log if nothing has changed."""
-    mine = calls._model.newest
-    active, has = calls._versions()
-    if has.get(server_id) != mine:
-        calls._tell({"Server": server_id, "Versions": mine})
-        active, has = calls._versions()
-    membership = calls._client.members(calls._timeout)
+    own = proxy._model.newest
+    active, supported = proxy._query_versions()
+    if supported.get(server_id) != own:
+        proxy._propose_versions({"Server": server_id, "Versions": own})
+        active, supported = proxy._query_versions()
+    membership = proxy._client.members(proxy._timeout)
     members = [member.id for member in (*membership.voters, *membership.learners)]
-    if not all(member in has for member in members):
-        return  # the last one does it
-    common = {name: min(has[member].get(name, 0) for member in members) for name in mine}
+    if not all(member in supported for member in members):
+        return  # The last member to report its versions activates the new ones.
+    common = {name: min(supported[member].get(name, 0) for member in members) for name in own}
     newer = {name: version for name, version in common.items() if version > active.get(name, 0)}
     if newer:
-        calls._tell({"Versions": newer, "Switch": True})
+        proxy._propose_versions({"Versions": newer, "Switch": True})

@@ -13,7 +13,7 @@ class Command(NamedTuple):
 
     number: int
     """The command's position in the generated sequence, starting at 0."""
-    index: int  # type: ignore[assignment]  # as in Entry
+    index: int  # type: ignore[assignment]  # The field deliberately hides tuple.index.
     term: int
     time: int
     command: bytes
@@ -92,33 +92,33 @@ class CheckFailed(Error, AssertionError):
 BY_STATUS[Status.ERR_CHECK_FAILED] = CheckFailed
 
 
-def _command(raw: dict[str, Any]) -> Command:
+def _decode_command(raw: dict[str, Any]) -> Command:
     return Command(
         raw["number"], raw["index"], raw["term"], raw["time"], bytes.fromhex(raw["hex"]), raw.get("damage", "")
     )
 
 
-IN_C = {"OAR_CHECK_SNAPSHOTS_VARY": "snapshots_vary=True", "OAR_CHECK_SNAPSHOTS_UNCHECKED": "snapshots_unchecked=True"}
+PYTHON_OPTION_NAMES = {"OAR_CHECK_SNAPSHOTS_VARY": "snapshots_vary=True", "OAR_CHECK_SNAPSHOTS_UNCHECKED": "snapshots_unchecked=True"}
 
 
-def in_python(text: str) -> str:
+def translate_option_names(text: str) -> str:
     """Replaces C option names in a library message with their Python equivalents."""
-    for name, here in IN_C.items():
-        text = text.replace(name, here)
+    for name, python_name in PYTHON_OPTION_NAMES.items():
+        text = text.replace(name, python_name)
     return text
 
 
-def report_of(raw: dict[str, Any]) -> Report:
+def decode_report(raw: dict[str, Any]) -> Report:
     """Builds a Report from the library's JSON output."""
     findings = [
         Finding(
-            in_python(f["check"]), in_python(f["text"]), _command(f["command"]) if "command" in f else None, f.get("hashes", []),
-            [_command(c) for c in f.get("script", [])], f["seed"], f["clustered"], f.get("story", ""), in_python(f["whole"]),
+            translate_option_names(f["check"]), translate_option_names(f["text"]), _decode_command(f["command"]) if "command" in f else None, f.get("hashes", []),
+            [_decode_command(c) for c in f.get("script", [])], f["seed"], f["clustered"], f.get("story", ""), translate_option_names(f["whole"]),
         )
         for f in raw["findings"]
     ]  # fmt: skip
     counts = {name: raw[name] for name in Report._fields if isinstance(raw.get(name), int)}
     seconds = raw["virtual_nanos"] / 1e9
     return Report(
-        findings=findings, unchecked=list(map(in_python, raw["unchecked"])), final=raw["final"], virtual_seconds=seconds, **counts
+        findings=findings, unchecked=list(map(translate_option_names, raw["unchecked"])), final=raw["final"], virtual_seconds=seconds, **counts
     )

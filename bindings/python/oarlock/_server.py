@@ -10,19 +10,19 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, Optional, Protocol, TypeVar, Union
 
 from . import _abi, _abi_admin, _lifecycle
-from ._calls import CallFuture, functions, query_options
+from ._calls import CallFuture, call_functions, query_options
 from ._config import Config, Path, as_config
 from ._consistency import Consistency
 from ._errors import Closed, Error, WouldDeadlock
 from ._events import Events, LogThread
-from ._admin import Governor
+from ._admin import AdminCaller
 from ._machine import StateMachine, pull_flags
 from ._members import Member
-from ._fingerprint import program
+from ._fingerprint import program_fingerprint
 from ._session import Session
 from ._status import Role, Status
-from ._blocking import BytesLike, beside, in_machine, in_slices, nanoseconds, refuse_in_machine
-from ._worker import SNAPSHOTS, THE_REST, Worker
+from ._blocking import BytesLike, run_interruptibly, on_machine_thread, wait_in_intervals, to_nanoseconds, forbid_on_machine_thread
+from ._worker import SNAPSHOT_WORK, MAIN_WORK, Worker
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
@@ -70,46 +70,47 @@ class GroupInfo(NamedTuple):
     """Whether the state machine is hung: it has finished no pending entry within an election timeout."""
 
 
-LOG_PATIENCE = 2.0  # seconds that a server which closes waits for handlers of package logging
+LOG_JOIN_SECONDS = 2.0  # A closing server waits this long for the log handlers to finish.
 
 
-class _Core:
+class _ServerCore:
     """State shared with server threads, kept separate so that the Server can be garbage-collected while they run."""
 
     def __init__(
         self, config: Config, server_id: int, machine: StateMachine, log_levels: Optional[str], application: tuple[bytes, bytes]
     ) -> None:
-        flags, version = pull_flags(machine), program()
+        flags, version = pull_flags(machine), program_fingerprint()
         if version is None:
             flags &= ~_abi.PULL_RESULTS_REPEAT
         options = _abi.ServerOptions(flags=_abi.SERVER_PULL, pull_flags=flags, program=version or 0)
         options.application, options.application_version = application
         if machine.result_bytes_max is not None:
             options.result_bytes_max = max(1, machine.result_bytes_max)
-        number = _abi.handle_from(_abi.library().server_open, config.handle, server_id, _abi.byref(options))
+        number = _abi.call_for_handle(_abi.library().server_open, config.handle, server_id, _abi.byref(options))
         self.handle = _lifecycle.Handle(number, "server")
         self.name = f"oarlock server {server_id}"
-        self.stopped: Optional[Error] = None  # why it stopped by itself, kept for after the close
+        # The failure that stopped the server is kept, so that wait_stopped can raise it after close.
+        self.stop_error: Optional[Error] = None
         self._lock = threading.Lock()
         self._started = False
         captures: dict[int, Any] = {}
         self._threads: list[threading.Thread] = [
-            Worker(number, machine, captures, kinds, f"{self.name}{what}")
-            for kinds, what in ((THE_REST, ""), (SNAPSHOTS, " snapshots"))
+            Worker(number, machine, captures, kinds, f"{self.name}{suffix}")
+            for kinds, suffix in ((MAIN_WORK, ""), (SNAPSHOT_WORK, " snapshots"))
         ]
-        self._log: Optional[LogThread] = None
+        self._log_thread: Optional[LogThread] = None
         if log_levels is not None:
             try:
-                self._log = LogThread(number, log_levels, f"{self.name} log")
+                self._log_thread = LogThread(number, log_levels, f"{self.name} log")
             except BaseException:
                 _abi.library().server_free(number)
                 raise
-            self._threads.append(self._log)
-        _lifecycle.opened(self)
+            self._threads.append(self._log_thread)
+        _lifecycle.register(self)
 
     def start(self) -> None:
-        refuse_in_machine("starting a server")
-        _lifecycle.refuse_forked()
+        forbid_on_machine_thread("starting a server")
+        _lifecycle.forbid_after_fork()
         with self._lock:
             number = self.handle.number
             if not self._started:
@@ -118,46 +119,48 @@ class _Core:
                     thread.start()
         _abi.check(_abi.library().server_start(number))
 
-    def close(self, patience: Optional[float] = None) -> None:
+    def close(self, join_timeout: Optional[float] = None) -> None:
         """Transfers leadership, closes the server and frees it. May be called again if it fails.
 
-        A thread may be stuck in work that the server abandoned. ``patience`` is how many seconds to wait for it.
+        A thread may be stuck in work that the server abandoned. ``join_timeout`` is how many seconds to wait for it.
         """
-        _lifecycle.refuse_forked()
-        if in_machine():
+        _lifecycle.forbid_after_fork()
+        if on_machine_thread():
             raise WouldDeadlock("closing a server from inside a state machine would deadlock")
-        # Who closes joins the thread of the log: a log handler that closes as well leaves it to him.
-        if not self._lock.acquire(blocking=threading.current_thread() is not self._log):
+        # The closing thread holds the lock while it joins the log thread. A log handler that also calls close must not
+        # wait for that lock.
+        if not self._lock.acquire(blocking=threading.current_thread() is not self._log_thread):
             return
         try:
             if not self.handle.closed:
-                self._close(patience)
+                self._close(join_timeout)
         finally:
             self._lock.release()
 
-    def _close(self, patience: Optional[float]) -> None:
+    def _close(self, join_timeout: Optional[float]) -> None:
         lib, number = _abi.library(), self.handle.number
-        self._note_why_it_stopped(number)
-        beside(lambda: _abi.check(lib.server_close(number)))
+        self._record_stop_error(number)
+        run_interruptibly(lambda: _abi.check(lib.server_close(number)))
         if self._started:
             for thread in self._threads:
                 if thread is threading.current_thread():
                     continue
-                # A log handler that hangs holds up nobody: its thread ends when it returns, or with the process.
-                thread.join(LOG_PATIENCE if thread is self._log and patience is None else patience)
-        elif self._log is not None:
-            self._log.end()
+                # A hung log handler must not block close. Its thread ends when the handler returns, or with the
+                # process.
+                thread.join(LOG_JOIN_SECONDS if thread is self._log_thread and join_timeout is None else join_timeout)
+        elif self._log_thread is not None:
+            self._log_thread.free_subscription()
         self.handle.closed = True
         status = lib.server_free(number)
         if status != Status.OK:
             self.handle.closed = False
             _abi.check(status)
-        _lifecycle.closed(self)
+        _lifecycle.unregister(self)
 
-    def _note_why_it_stopped(self, number: int) -> None:
+    def _record_stop_error(self, number: int) -> None:
         status = _abi.library().server_wait_stopped(number, 0)
         if status not in (Status.OK, Status.ERR_TIMEOUT, Status.ERR_CLOSED, Status.ERR_ORDER):
-            self.stopped = _abi.last_failure(status, _abi.library())
+            self.stop_error = _abi.last_failure(status, _abi.library())
 
     def close_at_exit(self) -> None:
         try:
@@ -165,15 +168,15 @@ class _Core:
         except Error as error:
             log.error("cannot close %s, abandoning its pending work: %s", self.name, error)
             _abi.library().work_abandon(self.handle.number)
-            self.close(patience=0.1)
+            self.close(join_timeout=0.1)
 
-    def close_unreferenced(self) -> None:
+    def close_in_background(self) -> None:
         """Closes the server on a new thread, because the garbage collector may call this from anywhere, including
         inside a state machine or while a logging lock is held."""
         try:
             threading.Thread(target=self._close_and_log, name=f"{self.name} close", daemon=True).start()
         except RuntimeError:
-            pass  # the interpreter ends; what runs at its exit closes this
+            pass  # The interpreter is exiting, and the exit handler will close this object.
 
     def _close_and_log(self) -> None:
         try:
@@ -182,18 +185,18 @@ class _Core:
             log.error("cannot close %s after it was garbage-collected: %s", self.name, error)
 
 
-class Core(Protocol):
+class ServerLifecycle(Protocol):
     """The interface for starting and closing a server."""
 
     handle: _lifecycle.Handle
-    stopped: Optional[Error]
+    stop_error: Optional[Error]
 
     def start(self) -> None: ...
     def close(self) -> None: ...
-    def close_unreferenced(self) -> None: ...
+    def close_in_background(self) -> None: ...
 
 
-class Server(Governor):
+class Server(AdminCaller):
     """One server in a cluster. Start it by calling ``start`` or entering a ``with`` block::
 
         with oarlock.Server("cluster.toml", 1, Counter()) as server:
@@ -218,21 +221,22 @@ class Server(Governor):
         application: str = "",
         application_version: str = "",
     ) -> None:
-        names = _abi.text(application, "application"), _abi.text(application_version, "application_version")
-        self._adopt(_Core(as_config(config), _abi.whole(server_id, "server_id"), machine, log, names), server_id)
+        names = _abi.checked_text(application, "application"), _abi.checked_text(application_version, "application_version")
+        self._attach(_ServerCore(as_config(config), _abi.checked_int(server_id, "server_id"), machine, log, names), server_id)
 
-    def _adopt(self, core: Core, server_id: int) -> None:
-        self._functions = functions("")
+    def _attach(self, core: ServerLifecycle, server_id: int) -> None:
+        self._functions = call_functions("")
         self._core = core
         self._handle = core.handle
         self.server_id = server_id
-        self._owner: Any = None  # of a server that is not closed by whoever forgets it
+        # The test cluster that owns this server, if any. Garbage collection does not close an owned server.
+        self._owner: Any = None
 
     @classmethod
-    def _of(cls, core: Core, server_id: int, owner: Any) -> Server:
+    def _from_core(cls, core: ServerLifecycle, server_id: int, owner: Any) -> Server:
         """Wraps a server that is started and closed by a test cluster."""
         server = cls.__new__(cls)
-        server._adopt(core, server_id)
+        server._attach(core, server_id)
         server._owner = owner
         return server
 
@@ -245,24 +249,24 @@ class Server(Governor):
     def wait_ready(self, timeout: Optional[float] = None) -> None:
         """Waits until the server has learned which server is leader and has executed all entries committed up to that
         point."""
-        refuse_in_machine("waiting for a server")
+        forbid_on_machine_thread("waiting for a server")
         self._wait(_abi.library().server_wait_ready, timeout)
 
     def wait_stopped(self, timeout: Optional[float] = None) -> None:
         """Waits until the server has stopped. Returns normally if it was closed, or raises the error that stopped
         it."""
-        refuse_in_machine("waiting for a server")
+        forbid_on_machine_thread("waiting for a server")
         try:
             self._wait(_abi.library().server_wait_stopped, timeout)
         except Closed:
-            if self._core.stopped is not None:
-                raise self._core.stopped from None
+            if self._core.stop_error is not None:
+                raise self._core.stop_error from None
 
     def _wait(self, function: Any, timeout: Optional[float]) -> None:
         try:
-            _abi.check(in_slices(lambda slice: int(function(self._handle.number, slice)), timeout))
+            _abi.check(wait_in_intervals(lambda interval: int(function(self._handle.number, interval)), timeout))
         except Error as error:
-            raise self._handle.plain(error)
+            raise self._handle.translate_error(error)
 
     def propose(
         self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0
@@ -291,13 +295,13 @@ class Server(Governor):
     def barrier(self, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE) -> None:
         """Waits until this server's state is recent enough for a query with the given consistency. By default, that
         means it has executed every command acknowledged before the call."""
-        self._beside(_abi.library().barrier_at, query_options(consistency, 0), nanoseconds(timeout))
+        self._call_blocking(_abi.library().barrier_at, query_options(consistency, 0), to_nanoseconds(timeout))
 
     def member(self, address: str = "") -> Member:
         """Returns this server as a Member, for ``add_voter`` and other changes. ``address`` is where other servers
         reach it. The server must have been started."""
         i = _abi_admin.IdentityStruct()
-        self._direct(lambda: _abi.check(_abi.library().server_identity(self._handle.number, _abi.byref(i))))
+        self._translate_errors(lambda: _abi.check(_abi.library().server_identity(self._handle.number, _abi.byref(i))))
         return Member(i.server, address, bytes(i.store))
 
     def session(self, timeout: Optional[float] = None) -> Session:
@@ -306,36 +310,36 @@ class Server(Governor):
 
     def open_session(self, timeout: Optional[float] = None) -> int:
         """Opens a session, and returns its id for ``propose(session=...)``."""
-        return self._run(lambda: _abi.number_from(_abi.library().session_open, self._handle.number, 0, nanoseconds(timeout)))
+        return self._run_blocking(lambda: _abi.call_for_number(_abi.library().session_open, self._handle.number, 0, to_nanoseconds(timeout)))
 
     def keep_session(self, session: int, timeout: Optional[float] = None) -> None:
         """Prevents a session from expiring."""
-        self._beside(_abi.library().session_keep, 0, _abi.whole(session, "session"), nanoseconds(timeout))
+        self._call_blocking(_abi.library().session_keep, 0, _abi.checked_int(session, "session"), to_nanoseconds(timeout))
 
     def close_session(self, session: int, timeout: Optional[float] = None) -> None:
         """Closes a session. Does nothing if the session has already ended."""
-        self._beside(_abi.library().session_close, 0, _abi.whole(session, "session"), nanoseconds(timeout))
+        self._call_blocking(_abi.library().session_close, 0, _abi.checked_int(session, "session"), to_nanoseconds(timeout))
 
     def snapshot(self, timeout: Optional[float] = None) -> None:
         """Takes a snapshot of this server's state, and returns once the snapshot is durable. Raises Pending if the
         timeout expires; the snapshot then continues in the background."""
-        self._beside(_abi.library().server_snapshot, 0, nanoseconds(timeout))
+        self._call_blocking(_abi.library().server_snapshot, 0, to_nanoseconds(timeout))
 
     def status(self) -> dict[str, Any]:
         """Returns the server's full status: its groups, queues and their limits, counters and network state."""
         status: dict[str, Any] = json.loads(
-            self._direct(lambda: _abi.text_from(_abi.library().server_status_json, self._handle.number))
+            self._translate_errors(lambda: _abi.call_for_text(_abi.library().server_status_json, self._handle.number))
         )
         return status
 
     def metrics(self) -> str:
         """Returns the server's metrics in Prometheus text format. See docs/monitoring.md."""
-        return self._direct(lambda: _abi.text_from(_abi.library().server_metrics, self._handle.number))
+        return self._translate_errors(lambda: _abi.call_for_text(_abi.library().server_metrics, self._handle.number))
 
     def group_info(self) -> GroupInfo:
         """Returns the state of the group, without waiting for disk or network."""
         i = _abi.GroupInfoStruct()
-        self._direct(lambda: _abi.check(_abi.library().server_group_info(self._handle.number, 0, _abi.byref(i))))
+        self._translate_errors(lambda: _abi.check(_abi.library().server_group_info(self._handle.number, 0, _abi.byref(i))))
         return GroupInfo(
             Role(i.role), i.term, i.leader, i.commit_index, i.applied_index, i.last_index, i.snapshot_index,
             i.sessions, i.commands, i.voters, i.learners, bool(i.fenced), bool(i.refused), i.membership_index,
@@ -347,25 +351,25 @@ class Server(Governor):
     def events(self, log_levels: Optional[str] = None, room: int = 0) -> Events:
         """Subscribes to events, and also to log messages if ``log_levels`` is set. ``room`` is the maximum number of
         queued events (default: 1,024)."""
-        return self._direct(lambda: Events(self._handle.number, log_levels, room))
+        return self._translate_errors(lambda: Events(self._handle.number, log_levels, room))
 
     def close(self) -> None:
         """Stops the server and fails any pending calls. A leader first transfers leadership. If a component does not
         stop in time, ``close`` raises an error that names the component. You may then call ``close`` again."""
         self._core.close()
 
-    def _beside(self, function: Any, *arguments: Any) -> None:
-        self._run(lambda: _abi.check(function(self._handle.number, *arguments)))
+    def _call_blocking(self, function: Any, *arguments: Any) -> None:
+        self._run_blocking(lambda: _abi.check(function(self._handle.number, *arguments)))
 
-    def _run(self, wait: Callable[[], T]) -> T:
-        refuse_in_machine("waiting for a server")
-        return beside(lambda: self._direct(wait))
+    def _run_blocking(self, wait: Callable[[], T]) -> T:
+        forbid_on_machine_thread("waiting for a server")
+        return run_interruptibly(lambda: self._translate_errors(wait))
 
-    def _direct(self, call: Callable[[], T]) -> T:
+    def _translate_errors(self, call: Callable[[], T]) -> T:
         try:
             return call()
         except Error as error:
-            raise self._handle.plain(error)
+            raise self._handle.translate_error(error)
 
     def __enter__(self) -> Server:
         try:
@@ -382,9 +386,9 @@ class Server(Governor):
 
     def __del__(self) -> None:
         core = getattr(self, "_core", None)
-        if core is not None and self._owner is None and not core.handle.closed and not _lifecycle.forked():
+        if core is not None and self._owner is None and not core.handle.closed and not _lifecycle.is_forked_child():
             warnings.warn(f"unclosed {self!r}", ResourceWarning, source=self, stacklevel=2)
-            core.close_unreferenced()
+            core.close_in_background()
 
     def __reduce__(self) -> Any:
-        raise _lifecycle.not_to_be_pickled(self)
+        raise _lifecycle.pickling_error(self)

@@ -7,13 +7,13 @@ import time
 from typing import TYPE_CHECKING, Any, Optional
 
 from ._errors import Error, ResultTooLarge, TimeoutError, UnknownOutcome
-from ._lifecycle import not_to_be_pickled
-from ._blocking import BytesLike, nanoseconds
+from ._lifecycle import pickling_error
+from ._blocking import BytesLike, to_nanoseconds
 
 if TYPE_CHECKING:
     from ._server import Server
 
-PAUSE_SECONDS = 0.01
+RETRY_SECONDS = 0.01
 
 
 class Session:
@@ -23,32 +23,33 @@ class Session:
     def __init__(self, server: Server, timeout: Optional[float]) -> None:
         self._server = server
         self._sequence = 0
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         self.id = server.open_session(timeout)
 
     def propose(self, command: BytesLike, timeout: Optional[float] = None) -> bytes:
         """Executes a command at most once, and returns its result."""
-        nanoseconds(timeout)  # UsageError for what is no time
-        with self._turn:
+        to_nanoseconds(timeout)  # This raises UsageError for an invalid timeout.
+        with self._lock:
             self._sequence += 1
-            end = None if timeout is None else time.monotonic() + timeout
+            deadline = None if timeout is None else time.monotonic() + timeout
             unknown: Optional[Error] = None
             while True:
-                left = None if end is None else max(0.0, end - time.monotonic())
+                remaining = None if deadline is None else max(0.0, deadline - time.monotonic())
                 try:
                     return self._server.propose(
-                        command, left, session=self.id, sequence=self._sequence, floor=self._sequence
+                        command, remaining, session=self.id, sequence=self._sequence, floor=self._sequence
                     )
                 except ResultTooLarge:
                     raise
                 except Error as error:
                     if error.maybe_committed:
                         unknown = error
-                    over = isinstance(error, TimeoutError) or (end is not None and time.monotonic() >= end)
-                    if over or not (error.retryable or error.maybe_committed) or error.leader:
-                        # No later attempt's refusal takes back that an earlier one may have been committed.
-                        raise error if unknown is None or error.maybe_committed else _still_unknown(unknown) from error
-                time.sleep(PAUSE_SECONDS)
+                    expired = isinstance(error, TimeoutError) or (deadline is not None and time.monotonic() >= deadline)
+                    if expired or not (error.retryable or error.maybe_committed) or error.leader:
+                        # An earlier attempt may have been committed, so the outcome stays unknown even if this attempt
+                        # was refused.
+                        raise error if unknown is None or error.maybe_committed else _unknown_after_retries(unknown) from error
+                time.sleep(RETRY_SECONDS)
 
     def keep(self, timeout: Optional[float] = None) -> None:
         """Renews the session, which postpones its expiry."""
@@ -65,11 +66,11 @@ class Session:
         try:
             self.close(timeout=1)
         except Error:
-            pass  # it expires by itself
+            pass  # The session will expire by itself.
 
     def __reduce__(self) -> Any:
-        raise not_to_be_pickled(self, "pickle its id instead and pass that to Server.propose(session=...)")
+        raise pickling_error(self, "pickle its id instead and pass that to Server.propose(session=...)")
 
 
-def _still_unknown(unknown: Error) -> Error:
+def _unknown_after_retries(unknown: Error) -> Error:
     return UnknownOutcome(f"{unknown}; retries could not determine the outcome")

@@ -76,7 +76,7 @@ CLASS_REDIRECT = 4
 CLASS_FATAL = 8
 CLASS_APPLIED = 16
 
-# Statuses with bits of their own; all others have none.
+# The class bits of each status. A status that is not listed has none.
 CLASS_BITS = {
     Status.ERR_FORKED: CLASS_FATAL,
     Status.ERR_NO_MEMORY: CLASS_RETRYABLE,

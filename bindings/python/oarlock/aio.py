@@ -17,36 +17,36 @@ from functools import partial
 from typing import Any, Optional, TypeVar
 
 from . import _abi, _client, _lifecycle
-from ._abi_queue import Completed, Completions, lengths
+from ._abi_queue import Completion, CompletionReader, length_array
 from ._backup import BackupInfo
 from ._calls import query_options
 from ._config import Path
 from ._consistency import Consistency
-from ._errors import Closed, Error, Failure, UsageError, error_of
+from ._errors import Closed, Error, Failure, UsageError, error_from_failure
 from ._members import Change, Member, Membership, MembershipPlan
 from ._status import Status
-from ._blocking import BytesLike, as_bytes, nanoseconds
+from ._blocking import BytesLike, as_bytes, to_nanoseconds
 
 T = TypeVar("T")
 
 
-class _Answers:
+class _LoopQueue:
     """Delivers completed calls to the event loop, waking the loop once per batch."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
-        self.queue = _abi.handle_from(_abi.library().queue_new)
-        self._free = weakref.finalize(self, _abi.library().queue_free, self.queue)
-        self._completions = Completions(self.queue)
-        self._waiting: dict[int, asyncio.Future[bytes]] = {}  # by tag
-        self._next = 0
+        self.handle = _abi.call_for_handle(_abi.library().queue_new)
+        self._free = weakref.finalize(self, _abi.library().queue_free, self.handle)
+        self._completions = CompletionReader(self.handle)
+        self._waiting: dict[int, asyncio.Future[bytes]] = {}  # The keys are tags.
+        self._next_tag = 0
         self._fd = self._completions.fd()
-        loop.add_reader(self._fd, lambda: self._resolve(self._completions.ready()))
+        loop.add_reader(self._fd, lambda: self._resolve(self._completions.poll()))
 
-    def expect(self, futures: list[asyncio.Future[bytes]]) -> int:
+    def register(self, futures: list[asyncio.Future[bytes]]) -> int:
         """Registers the futures under consecutive tags, and returns the first tag."""
-        first, self._next = self._next, self._next + len(futures)
-        self._waiting.update(zip(range(first, self._next), futures))
+        first, self._next_tag = self._next_tag, self._next_tag + len(futures)
+        self._waiting.update(zip(range(first, self._next_tag), futures))
         return first
 
     def refused(self, first: int, count: int, error: Callable[[], Error]) -> None:
@@ -56,29 +56,29 @@ class _Answers:
             if not future.done():
                 future.set_exception(error())
 
-    def end(self) -> None:
+    def drain_and_free(self) -> None:
         """Drains and frees the queue after the client has completed every call."""
         try:
             if asyncio.get_running_loop() is not self.loop:
-                self.loop.call_soon_threadsafe(self.end)
+                self.loop.call_soon_threadsafe(self.drain_and_free)
                 return
-        except RuntimeError:  # it was closed, and nobody awaits anything any more
+        except RuntimeError:  # The event loop is closed, so no task is waiting for the results.
             self._free()
             return
-        _abi.check(_abi.library().queue_close(self.queue))
+        _abi.check(_abi.library().queue_close(self.handle))
         try:
             while True:
-                self._resolve(self._completions.next())
+                self._resolve(self._completions.wait())
         except Closed:
             self.loop.remove_reader(self._fd)
             self._free()
 
-    def _resolve(self, completions: list[Completed]) -> None:
-        take = self._waiting.pop
+    def _resolve(self, completions: list[Completion]) -> None:
+        pop_future = self._waiting.pop
         for tag, result, _ in completions:
-            future = take(tag)
+            future = pop_future(tag)
             if future.done():
-                continue  # whoever awaited it has given up
+                continue  # The waiting task was cancelled.
             if isinstance(result, bytes):
                 future.set_result(result)
             else:
@@ -88,9 +88,9 @@ class _Answers:
 class _Batch:
     """Collects calls that have the same options, and submits them together once per event loop iteration."""
 
-    def __init__(self, answers: _Answers, handle: _lifecycle.Handle, function: Any, options: Any) -> None:
-        self._answers, self._handle, self._function, self._options = answers, handle, function, options
-        self._create_future, self._call_soon = answers.loop.create_future, answers.loop.call_soon
+    def __init__(self, queue: _LoopQueue, handle: _lifecycle.Handle, function: Any, options: Any) -> None:
+        self._queue, self._handle, self._function, self._options = queue, handle, function, options
+        self._create_future, self._call_soon = queue.loop.create_future, queue.loop.call_soon
         self._futures: list[asyncio.Future[bytes]] = []
         self._bodies: list[bytes] = []
 
@@ -105,19 +105,19 @@ class _Batch:
     def _send(self) -> None:
         futures, bodies = self._futures, self._bodies
         self._futures, self._bodies = [], []
-        first = self._answers.expect(futures)
-        data, sizes = b"".join(bodies), lengths(bodies)
-        status = self._function(self._handle.number, self._options, data, sizes, len(bodies), self._answers.queue, first)
+        first = self._queue.register(futures)
+        data, sizes = b"".join(bodies), length_array(bodies)
+        status = self._function(self._handle.number, self._options, data, sizes, len(bodies), self._queue.handle, first)
         if status != 0:
             lib = _abi.library()
-            self._answers.refused(first, len(futures), lambda: self._handle.plain(_abi.last_failure(status, lib)))
+            self._queue.refused(first, len(futures), lambda: self._handle.translate_error(_abi.last_failure(status, lib)))
 
 
-def _keep(batches: dict[Any, _Batch], shared: Any, batch: _Batch) -> None:
+def _cache_batch(batches: dict[Any, _Batch], key: Any, batch: _Batch) -> None:
     """Caches a batch for later calls with the same options. The cache is bounded, because a program may use different
     options for every call."""
     if len(batches) < 64:
-        batches[shared] = batch
+        batches[key] = batch
 
 
 class Client:
@@ -129,46 +129,47 @@ class Client:
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._client = _client.Client(*arguments, **options)
         self._handle = self._client._handle
-        self._answers: Optional[_Answers] = None
-        self._proposals: dict[Any, _Batch] = {}  # by timeout
-        self._queries: dict[Any, _Batch] = {}  # by timeout and consistency
+        self._queue: Optional[_LoopQueue] = None
+        self._proposals: dict[Any, _Batch] = {}  # The keys are timeouts.
+        self._queries: dict[Any, _Batch] = {}  # The keys are pairs of timeout and consistency.
 
     async def propose(self, command: BytesLike, timeout: Optional[float] = None) -> bytes:
         """Executes a command at most once, and returns its result."""
-        answers, batch = self._answers, self._proposals.get(timeout)
-        if answers is None or answers.loop is not asyncio.get_running_loop():  # the usual case saves the call
-            answers = self._here()
+        queue, batch = self._queue, self._proposals.get(timeout)
+        # This inline check saves a method call in the common case.
+        if queue is None or queue.loop is not asyncio.get_running_loop():
+            queue = self._queue_for_running_loop()
         if batch is None:
-            options = None if timeout is None else _abi.ProposeOptions(timeout=max(1, nanoseconds(timeout)))
-            batch = _Batch(answers, self._handle, _abi.library().client_propose_batch, options)
-            _keep(self._proposals, timeout, batch)
+            options = None if timeout is None else _abi.ProposeOptions(timeout=max(1, to_nanoseconds(timeout)))
+            batch = _Batch(queue, self._handle, _abi.library().client_propose_batch, options)
+            _cache_batch(self._proposals, timeout, batch)
         return await batch.add(command if type(command) is bytes else as_bytes(command, "a command"))
 
     async def query(
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE
     ) -> bytes:
         """Reads from the state machine. ``consistency`` sets how recent the state must be."""
-        answers = self._here()
+        queue = self._queue_for_running_loop()
         batch = self._queries.get((timeout, consistency))
         if batch is None:
-            options = query_options(consistency, 0 if timeout is None else max(1, nanoseconds(timeout)))
-            batch = _Batch(answers, self._handle, _abi.library().client_query_batch, options)
-            _keep(self._queries, (timeout, consistency), batch)
+            options = query_options(consistency, 0 if timeout is None else max(1, to_nanoseconds(timeout)))
+            batch = _Batch(queue, self._handle, _abi.library().client_query_batch, options)
+            _cache_batch(self._queries, (timeout, consistency), batch)
         return await batch.add(as_bytes(request, "a request"))
 
     async def barrier(self, timeout: Optional[float] = None) -> None:
         """Waits until the leader has executed everything that was acknowledged before the call."""
-        await self._beside(self._client.barrier, timeout)
+        await self._run_in_thread(self._client.barrier, timeout)
 
     async def backup(
         self, path: Path, timeout: Optional[float] = None, *, history: bool = False, server: int = 0
     ) -> BackupInfo:
         """Writes a backup of the cluster to a file: see ``oarlock.Client``."""
-        return await self._beside(partial(self._client.backup, path, timeout, history=history, server=server))
+        return await self._run_in_thread(partial(self._client.backup, path, timeout, history=history, server=server))
 
     async def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Returns the status of the server that the client is connected to."""
-        return await self._beside(self._client.status, timeout)
+        return await self._run_in_thread(self._client.status, timeout)
 
     @property
     def seen(self) -> int:
@@ -177,23 +178,23 @@ class Client:
 
     async def members(self, timeout: Optional[float] = None) -> Membership:
         """Returns the committed membership."""
-        return await self._beside(self._client.members, timeout)
+        return await self._run_in_thread(self._client.members, timeout)
 
     async def change_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> Membership:
         """Applies all the changes or none of them. See ``oarlock.Client.change_membership``."""
-        return await self._beside(partial(self._client.change_membership, changes, timeout, expected=expected, forced=forced))
+        return await self._run_in_thread(partial(self._client.change_membership, changes, timeout, expected=expected, forced=forced))
 
     async def plan_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> MembershipPlan:
         """Returns what ``change_membership`` would do now, without changing anything."""
-        return await self._beside(partial(self._client.plan_membership, changes, timeout, expected=expected, forced=forced))
+        return await self._run_in_thread(partial(self._client.plan_membership, changes, timeout, expected=expected, forced=forced))
 
     async def cancel_membership_change(self, timeout: Optional[float] = None) -> Membership:
         """Cancels the membership change in progress. This is possible only while new servers are catching up."""
-        return await self._beside(self._client.cancel_membership_change, timeout)
+        return await self._run_in_thread(self._client.cancel_membership_change, timeout)
 
     async def add_voter(self, member: Member, timeout: Optional[float] = None) -> Membership:
         """Adds a server as a voter. It votes after it has caught up."""
@@ -225,19 +226,19 @@ class Client:
 
     async def transfer_leadership(self, to: int = 0, timeout: Optional[float] = None) -> None:
         """Transfers leadership to a voter. If ``to`` is 0, the leader chooses the best one."""
-        await self._beside(self._client.transfer_leadership, to, timeout)
+        await self._run_in_thread(self._client.transfer_leadership, to, timeout)
 
     async def step_down(self, timeout: Optional[float] = None) -> None:
         """Makes the leader step down, even if no other server can take over."""
-        await self._beside(self._client.step_down, timeout)
+        await self._run_in_thread(self._client.step_down, timeout)
 
     async def close(self) -> None:
         """Closes the client. Pending calls fail with Closed, except that a proposal or a change of members or leader
         fails with UnknownOutcome if it was already sent. Calling ``close`` again has no effect."""
-        await self._beside(self._client.close)
-        answers, self._answers = self._answers, None
-        if answers is not None:
-            answers.end()
+        await self._run_in_thread(self._client.close)
+        queue, self._queue = self._queue, None
+        if queue is not None:
+            queue.drain_and_free()
 
     async def __aenter__(self) -> Client:
         return self
@@ -246,22 +247,22 @@ class Client:
         await self.close()
 
     def __reduce__(self) -> Any:
-        raise _lifecycle.not_to_be_pickled(self)
+        raise _lifecycle.pickling_error(self)
 
-    def _here(self) -> _Answers:
-        """Returns the _Answers for the running event loop. Raises UsageError if the client is bound to a different
+    def _queue_for_running_loop(self) -> _LoopQueue:
+        """Returns the _LoopQueue for the running event loop. Raises UsageError if the client is bound to a different
         loop."""
-        loop, answers = asyncio.get_running_loop(), self._answers
-        if answers is not None and answers.loop is loop:
-            return answers
-        _lifecycle.refuse_forked()
+        loop, queue = asyncio.get_running_loop(), self._queue
+        if queue is not None and queue.loop is loop:
+            return queue
+        _lifecycle.forbid_after_fork()
         if self._handle.closed:
-            raise error_of(Failure(Status.ERR_CLOSED, Status.ERR_CLOSED, 0, "the client is closed"))
-        if answers is not None:
+            raise error_from_failure(Failure(Status.ERR_CLOSED, Status.ERR_CLOSED, 0, "the client is closed"))
+        if queue is not None:
             raise UsageError("this client belongs to another event loop: create a separate client for each loop")
-        self._answers = _Answers(loop)
-        return self._answers
+        self._queue = _LoopQueue(loop)
+        return self._queue
 
-    async def _beside(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def _run_in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
         """Runs a blocking function in the event loop's default executor."""
         return await asyncio.get_running_loop().run_in_executor(None, partial(function, *arguments))

@@ -127,7 +127,8 @@ class Set:
 class Queue:
     """A first-in, first-out queue. ``get`` removes the item immediately, so it is lost if the consumer then crashes."""
 
-    items: dict[int, Any] = field(default_factory=dict)  # by number: the first one is removed at once, in a long queue too
+    # The items are keyed by sequence number, so removing the first one does not shift the others.
+    items: dict[int, Any] = field(default_factory=dict)
     last: int = 0
 
     @command
@@ -185,7 +186,8 @@ class Lock:
     ``acquire`` to the protected resource. The resource must reject any token lower than one it has already seen.
     """
 
-    held: dict[str, tuple[str, float, int]] = field(default_factory=dict)  # owner, end, number
+    # Each value holds the owner, the expiry time and the fencing token.
+    held: dict[str, tuple[str, float, int]] = field(default_factory=dict)
     last: int = 0
 
     @command

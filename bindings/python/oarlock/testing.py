@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Optional
 
 from . import _abi_testing
-from ._checks import Generator, run
+from ._checks import Examples, run_checks
 from ._cluster import Cluster
 from ._machine import StateMachine
 from ._report import CheckFailed, Command, Finding, Report
@@ -14,14 +14,14 @@ from ._report import CheckFailed, Command, Finding, Report
 __all__ = ["CheckFailed", "Cluster", "Command", "Finding", "Report", "check_state_machine", "simulate"]
 
 
-def _flags(snapshots_vary: bool, snapshots_unchecked: bool) -> int:
+def _check_flags(snapshots_vary: bool, snapshots_unchecked: bool) -> int:
     return snapshots_vary * _abi_testing.CHECK_SNAPSHOTS_VARY | snapshots_unchecked * _abi_testing.CHECK_SNAPSHOTS_UNCHECKED
 
 
 def check_state_machine(
     machine: Callable[[], StateMachine],
-    command: Optional[Generator] = None,
-    query: Optional[Generator] = None,
+    command: Optional[Examples] = None,
+    query: Optional[Examples] = None,
     *,
     seed: int = 1,
     commands: int = 300,
@@ -55,14 +55,14 @@ def check_state_machine(
     With ``server_threads``, a final check calls a new state machine from other threads, as a server would. This detects
     objects that work only on the thread that created them, such as a sqlite3 connection.
     """
-    flags = _flags(snapshots_vary, snapshots_unchecked)
-    return run("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands}, server_threads)
+    flags = _check_flags(snapshots_vary, snapshots_unchecked)
+    return run_checks("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands}, server_threads)
 
 
 def simulate(
     machine: Callable[[], StateMachine],
-    command: Optional[Generator] = None,
-    query: Optional[Generator] = None,
+    command: Optional[Examples] = None,
+    query: Optional[Examples] = None,
     *,
     clusters: int = 20,
     clusters_from: int = 1,
@@ -80,4 +80,4 @@ def simulate(
     seed always reproduces the same run.
     """
     settings = {"seed": seed, "commands": commands, "clusters": clusters, "clusters_from": clusters_from}
-    return run("sim_run", machine, command, query, {"flags": _flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads)
+    return run_checks("sim_run", machine, command, query, {"flags": _check_flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads)

@@ -74,7 +74,7 @@ STRUCTS = {
     "oar_backup_info": _abi_backup.InfoStruct,
     "oar_identity": _abi_admin.IdentityStruct,
     "oar_change": _abi_admin.ChangeStruct,
-    "oar_order": _abi_admin.Order,
+    "oar_order": _abi_admin.RequestStruct,
     "oar_membership": _abi_admin.MembershipStruct,
     "oar_member": _abi_admin.MemberStruct,
     "oar_plan": _abi_admin.PlanStruct,
@@ -106,7 +106,7 @@ C_TYPES = {
 def test_every_function_is_bound_or_left_out_for_a_reason():
     assert set(header.prototypes()) == set(_abi.FUNCTIONS) | set(FUNCTIONS_LEFT_OUT)
     assert not set(_abi.FUNCTIONS) & set(FUNCTIONS_LEFT_OUT)
-    assert set(_abi.FUNCTIONS) >= _abi.QUICK
+    assert set(_abi.FUNCTIONS) >= _abi.NON_BLOCKING
 
 
 @pytest.mark.parametrize("name", sorted(_abi.FUNCTIONS))

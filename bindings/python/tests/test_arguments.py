@@ -79,7 +79,7 @@ def test_texts_do_not_end_at_a_zero_byte(make_config):
 
 def test_read_from_is_one_of_its_values():
     oarlock.Client(servers=NOWHERE, read_from="any").close()
-    assert oarlock._client.flags(False, "any") == oarlock._client.flags(False, ReadFrom.ANY) != oarlock._client.flags(False, ReadFrom.LEADER)
+    assert oarlock._client.client_flags(False, "any") == oarlock._client.client_flags(False, ReadFrom.ANY) != oarlock._client.client_flags(False, ReadFrom.LEADER)
     for wrong in ("ANY", "anywhere", True, None):
         with pytest.raises(oarlock.UsageError, match="read_from is .*: it must be ReadFrom.LEADER or ReadFrom.ANY"):
             oarlock.Client(servers=NOWHERE, read_from=wrong)

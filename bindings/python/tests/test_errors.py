@@ -9,12 +9,12 @@ import pytest
 
 import oarlock
 from oarlock import Status
-from oarlock._errors import Failure, error_of
+from oarlock._errors import Failure, error_from_failure
 from oarlock._status import CLASS_BITS
 
 
 def made(status, cause=None, **more):
-    return error_of(Failure(status, status if cause is None else cause, CLASS_BITS.get(status, 0), "the text", **more))
+    return error_from_failure(Failure(status, status if cause is None else cause, CLASS_BITS.get(status, 0), "the text", **more))
 
 
 @pytest.mark.parametrize("status", [s for s in Status if s is not Status.OK])
@@ -29,7 +29,7 @@ def test_an_exception_says_what_its_status_says(status):
 
 
 def test_a_status_of_a_newer_library_is_an_error_that_trusts_the_librarys_bits():
-    error = error_of(Failure(999, 999, 2, "new"))
+    error = error_from_failure(Failure(999, 999, 2, "new"))
     assert (type(error), error.code, error.name, error.maybe_committed) == (oarlock.Error, 999, "status 999", True)
 
 

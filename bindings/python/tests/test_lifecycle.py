@@ -85,7 +85,7 @@ sys.exit(4)
 
 
 def test_the_exit_of_a_process_that_never_used_the_library_does_not_load_it(script):
-    process = script("import oarlock\nfrom oarlock import _abi\nimport atexit\nassert not _abi.loaded()\n")
+    process = script("import oarlock\nfrom oarlock import _abi\nimport atexit\nassert not _abi.is_loaded()\n")
     ended(process, 0)
 
 

@@ -142,7 +142,7 @@ def restored(replica: oarlock.Replica) -> oarlock.Replica:
 def test_an_exception_with_half_a_character_is_an_answer():
     replica = oarlock.Replica(Notes)
     executed(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))
-    assert executed(replica, replica.model.methods["parse"].call(('"\\ud800"',), {})) == ["ValueError: ?", None]
+    assert executed(replica, replica.model.methods["parse"].encode_call(('"\\ud800"',), {})) == ["ValueError: ?", None]
 
 
 def test_the_deepest_value_that_can_be_sent_fits_into_a_snapshot():
@@ -150,7 +150,7 @@ def test_the_deepest_value_that_can_be_sent_fits_into_a_snapshot():
     executed(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))
     with pytest.raises(TypeError, match="levels of nesting"):
         while True:
-            call, deepest, value = replica.model.methods["put"].call((value,), {}), value, [value]
+            call, deepest, value = replica.model.methods["put"].encode_call((value,), {}), value, [value]
             assert executed(replica, call) == ["", None]
     assert restored(replica).state.entries == {"a": deepest}
 
@@ -171,12 +171,12 @@ def test_a_new_version_becomes_active_when_every_member_has_it(tmp_path):
                 second.add_limited("bolt", limit=3)
             with pytest.raises(AttributeError, match="clear is not active"):
                 second.clear()
-            _proxy.switch(second, 2)  # what the server does by itself, and now for certain
+            _proxy.sync_versions(second, 2)  # what the server does by itself, and now for certain
             assert first.add("bolt") == 10
             # Server 1 gets the new program, too.
     with oarlock.serve(new, config, 1, timeout=PATIENCE) as first, oarlock.serve(new, config, 2, timeout=PATIENCE) as second:
         for server, calls in ((1, first), (2, second)):
-            _proxy.switch(calls, server)
+            _proxy.sync_versions(calls, server)
         assert first.add("bolt") == 5 and second.add_limited("bolt", limit=3) == 3
         second.clear()
         assert first.count("bolt") == 0
@@ -189,7 +189,7 @@ def test_every_member_says_so_by_itself(tmp_path):
     with oarlock.serve(Stock, config, 1, timeout=PATIENCE) as stock:
         assert stock.add("bolt", 9) == 9
     with oarlock.serve(new, config, 1, timeout=PATIENCE) as stock:
-        while stock._versions()[0].get("add") != 2:
+        while stock._query_versions()[0].get("add") != 2:
             pass
         assert stock.add("bolt") == 5
 
@@ -234,7 +234,7 @@ def test_ready_made_classes_keep_the_promises_of_a_state_machine(kind):
         values = {"str": chance.choice("abc"), "int": chance.randrange(9), "float": 1.5, "Any": chance.randrange(3), "dict": {"a": 1}}
         method = model.commands[name, version]
         types = {p.name: str(p.annotation).partition("[")[0] for p in method.signature.parameters.values()}
-        return method.call((), {name: values[types[name]] for name in method.arguments})
+        return method.encode_call((), {name: values[types[name]] for name in method.arguments})
 
     model = oarlock.Replica(kind).model
     simulate(lambda: oarlock.Replica(kind), calls, snapshots_unchecked=True, clusters=3)

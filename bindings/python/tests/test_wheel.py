@@ -46,7 +46,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A wheel with the library that all tests use."""
     folder = tmp_path_factory.mktemp("wheel")
     shutil.copytree(PACKAGE, folder / "python", ignore=NOT_COPIED)
-    return built(pip_wheel(folder / "python", folder / "wheels", **{LIBRARY: next(_abi.places())}), folder)
+    return built(pip_wheel(folder / "python", folder / "wheels", **{LIBRARY: next(_abi.library_paths())}), folder)
 
 
 def built(done: "subprocess.CompletedProcess[str]", tmp_path: Path) -> Path:
@@ -73,7 +73,7 @@ def test_a_wheel_has_the_library_inside_and_runs_outside_of_the_repository(wheel
 
 
 def test_a_prebuilt_library_without_licences_makes_a_wheel_all_the_same(copy, tmp_path):
-    library = Path(shutil.copy(next(_abi.places()), tmp_path / "liboarlock.so.1"))
+    library = Path(shutil.copy(next(_abi.library_paths()), tmp_path / "liboarlock.so.1"))
     made = built(pip_wheel(copy, tmp_path / "wheels", **{LIBRARY: str(library)}), tmp_path)
     with zipfile.ZipFile(made) as archive:
         assert not [name for name in archive.namelist() if name.endswith("LICENSES")]
@@ -82,7 +82,7 @@ def test_a_prebuilt_library_without_licences_makes_a_wheel_all_the_same(copy, tm
 
 
 def test_a_wheels_tag_names_the_oldest_glibc_that_has_every_symbol(wheel):
-    needed = said_by("objdump", "-p", next(_abi.places()))
+    needed = said_by("objdump", "-p", next(_abi.library_paths()))
     newest = max(int(minor) for minor in re.findall(r"GLIBC_2\.(\d+)", needed))
     tag = f"py3-none-manylinux_2_{newest}_{os.uname().machine}"
     assert wheel.name.endswith(f"-{tag}.whl")
@@ -103,7 +103,7 @@ def test_a_wheels_tag_follows_from_the_library(copy, tmp_path, flags, tag):
 
 
 def test_a_wheel_carries_the_licence_of_all_that_is_in_its_library(wheel):
-    modules = re.findall(r"^\tdep\t(\S+)\t(\S+)", said_by("go", "version", "-m", next(_abi.places())), flags=re.M)
+    modules = re.findall(r"^\tdep\t(\S+)\t(\S+)", said_by("go", "version", "-m", next(_abi.library_paths())), flags=re.M)
     assert len(modules) > 20
     with zipfile.ZipFile(wheel) as archive:
         files = {name.partition(".dist-info/")[2]: name for name in archive.namelist()}
