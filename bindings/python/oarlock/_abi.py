@@ -369,14 +369,22 @@ def take_bytes(pointer: Any, length: int) -> bytes:
     return result
 
 
-def wait_call(call: int, timeout: int) -> Optional[bytes]:
-    """Waits for the result of a call. Returns None if the call is still pending after the timeout."""
-    pointer, length, lib = c_void_p(), c_size_t(), library()
-    status = lib.call_wait(call, timeout, byref(pointer), byref(length))
-    if status == Status.ERR_PENDING:
-        return None
-    check(status, lib)
-    return take_bytes(pointer, length.value)
+def start_and_wait(start: Any, arguments: tuple[Any, ...], interval: int) -> bytes:
+    """Starts a call with one of the _start functions, and returns its result. Python handles signals between waits of
+    ``interval`` nanoseconds. A KeyboardInterrupt abandons the call and frees it."""
+    lib, call, result, length = library(), c_void_p(), c_void_p(), c_size_t()
+    try:
+        # The library writes the handle into `call`, so an interrupt right after the C function cannot lose it.
+        check(start(*arguments, byref(call)), lib)
+        while (status := lib.call_wait(call, interval, byref(result), byref(length))) == Status.ERR_PENDING:
+            pass
+        check(status, lib)
+        return string_at(result, length.value) if result else b""
+    finally:
+        if call:
+            lib.call_free(call)
+        if result:
+            lib.free(result)
 
 
 def member_ids(config: int) -> list[int]:

@@ -132,14 +132,8 @@ class AdminCaller(Caller):
             text = "a timeout of 0 leaves no time to send anything"
             raise error_from_failure(Failure(Status.ERR_NOT_SENT, Status.ERR_TIMEOUT, CLASS_RETRYABLE, text))
         try:
-            call = _abi.call_for_handle(self._functions.order_start, self._handle.number, _abi.byref(request.struct))
-            try:
-                while True:
-                    result = _abi.wait_call(call, INTERVAL_NANOS)
-                    if result is not None:
-                        return decode(result)
-            finally:
-                _abi.library().call_free(call)  # ends the waiting, if Ctrl-C came; the order goes on
+            arguments = self._handle.number, _abi.byref(request.struct)
+            return decode(_abi.start_and_wait(self._functions.order_start, arguments, INTERVAL_NANOS))
         except Error as error:
             raise self._handle.translate_error(error)
 

@@ -70,22 +70,30 @@ def wait_in_intervals(wait: Callable[[int], int], timeout: Optional[float]) -> i
             return status
 
 
+def start_thread(function: Callable[[], T]) -> Future[T]:
+    """Runs a function on a new daemon thread, and returns a future for its result. The future cannot be cancelled."""
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()
+
+    def run(outcome: Future[T]) -> None:
+        try:
+            outcome.set_result(function())
+        except BaseException as error:
+            outcome.set_exception(error)
+            del outcome  # The stored exception refers to this frame, which would form a reference cycle.
+
+    threading.Thread(target=run, args=(future,), name="oarlock wait", daemon=True).start()
+    return future
+
+
 def run_interruptibly(function: Callable[[], T]) -> T:
     """Runs a blocking function whose wait cannot be split into short intervals. When called from the main thread, runs
     the function on a temporary thread so that Ctrl-C can interrupt the caller. The temporary thread exits when the
     function returns."""
     if threading.current_thread() is not threading.main_thread():
         return function()
-    future: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(function())
-        except BaseException as error:
-            future.set_exception(error)
-
     try:
-        threading.Thread(target=run, name="oarlock wait", daemon=True).start()
+        future = start_thread(function)
     except RuntimeError:  # The process cannot start more threads, or the interpreter is exiting.
         return function()
     try:

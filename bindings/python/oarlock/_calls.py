@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+import operator
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -17,6 +18,17 @@ from ._status import Level
 from ._blocking import INTERVAL_NANOS, BytesLike, as_bytes, to_nanoseconds, forbid_on_machine_thread
 
 log = logging.getLogger("oarlock")
+
+
+class _InterruptSafeCondition(threading.Condition):
+    """A Condition whose ``with`` statement calls the lock directly.
+
+    Condition.__enter__ and __exit__ are Python functions, so a KeyboardInterrupt can leave them with the lock held. The
+    thread that completes futures would then wait for that lock forever.
+    """
+
+    __enter__: Any = property(operator.attrgetter("_lock.__enter__"))
+    __exit__: Any = property(operator.attrgetter("_lock.__exit__"))
 
 
 class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need an additional base class in Python 3.9.
@@ -33,6 +45,10 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need 
     decode: Optional[Callable[[bytes], Any]] = None
     # A pending future keeps its server or client alive, because garbage collection would close it and fail the call.
     caller: Optional[Caller] = None
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._condition.__class__ = _InterruptSafeCondition
 
     def cancel(self) -> bool:
         """Returns False: a command that was proposed cannot be cancelled."""
@@ -85,12 +101,13 @@ class Completer:
         """Starts a call. Raises an exception if the library rejects the call immediately."""
         tag = next(self._tags)
         future.caller = caller
-        # The future is registered first, because the call may complete before the C function returns.
-        self._futures[tag] = future
         try:
+            # The future is registered first, because the call may complete before the C function returns.
+            self._futures[tag] = future
             _abi.check(function(caller._handle.number, *arguments, self._queue, tag))
         except BaseException:
-            del self._futures[tag]
+            # A KeyboardInterrupt can arrive after the library has accepted the call, and even after it has completed.
+            self._futures.pop(tag, None)
             raise
         return future
 
@@ -106,7 +123,9 @@ class Completer:
             except Closed:
                 return
             for tag, result, index in batch:
-                future = pop_future(tag)
+                future = pop_future(tag, None)
+                if future is None:
+                    continue  # An interrupt ended submit, so the program never received this future.
                 future.caller = None
                 future.index = index
                 try:
@@ -210,14 +229,7 @@ class Caller:
         try:
             if timeout == 0:  # With a timeout of 0, the blocking function sends nothing and reports the right error.
                 return _abi.call_for_bytes(blocking, self._handle.number, options, data, len(data), 0)
-            call = _abi.call_for_handle(start, self._handle.number, options, data, len(data))
-            try:
-                while True:
-                    result = _abi.wait_call(call, INTERVAL_NANOS)
-                    if result is not None:
-                        return result
-            finally:
-                _abi.library().call_free(call)  # gives it up, if Ctrl-C came
+            return _abi.start_and_wait(start, (self._handle.number, options, data, len(data)), INTERVAL_NANOS)
         except Error as error:
             raise self._handle.translate_error(error)
 

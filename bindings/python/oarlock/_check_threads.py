@@ -8,25 +8,54 @@ import random
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
-from typing import Any, Optional
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple, Optional
 
 from . import _abi
 from ._machine import Entry, StateMachine, _SnapshotBuffer, make_machine, pull_flags
 from ._report import CheckFailed, Finding, Report
 from ._blocking import machine_threads
-from ._worker import format_traceback
+from ._worker import as_result, format_traceback
 
 RULE = "a state machine works on the threads of a server"
 COMMANDS = 20
 
+# These exceptions count as failures of the state machine. SystemExit is one of them, as on a server; otherwise
+# sys.exit(0) in a state machine would end the test successfully.
+MACHINE_FAILURES = (Exception, SystemExit, GeneratorExit)
+
 Generate = Callable[[random.Random], bytes]
 Call = Callable[[], Any]
+Runner = Callable[[Call], Any]
+Script = list[tuple[bytes, bytes]]  # Each item is a command and the query that follows it.
+
+
+class _Step(NamedTuple):
+    """The outcome of one call of a state machine's method."""
+
+    method: str
+    result: Any
+    error: Optional[BaseException]
+
+    def matches(self, other: _Step) -> bool:
+        return (self.method, self.result, type(self.error)) == (other.method, other.result, type(other.error))
+
+    def __str__(self) -> str:
+        return f"returned {self.result!r:.300}" if self.error is None else f"raised {format_traceback(self.error)}"
+
+
+class _MachineFailed(Exception):
+    """Ends a run after an exception that would stop a replica."""
+
+
+def _call_directly(call: Call) -> Any:
+    return call()
 
 
 @contextmanager
-def _thread() -> Iterator[Callable[[Call], Future[Any]]]:
-    """Runs calls on a separate thread. The thread is a daemon, so Ctrl-C exits even if the state machine hangs."""
+def _other_thread() -> Iterator[Runner]:
+    """Yields a function that runs a call on a separate thread and waits for it. The thread is a daemon, so Ctrl-C exits
+    even if the state machine hangs."""
     calls: queue.SimpleQueue[Optional[tuple[Call, Future[Any]]]] = queue.SimpleQueue()
 
     def work() -> None:
@@ -38,56 +67,77 @@ def _thread() -> Iterator[Callable[[Call], Future[Any]]]:
                 future.set_exception(error)
         machine_threads.discard(threading.get_ident())
 
-    def submit(call: Call) -> Future[Any]:
+    def run(call: Call) -> Any:
         future: Future[Any] = Future()
         calls.put((call, future))
-        return future
+        return future.result()
 
-    threading.Thread(target=work, name="oarlock check", daemon=True).start()
+    thread = threading.Thread(target=work, name="oarlock check", daemon=True)
+    thread.start()
     try:
-        yield submit
+        yield run
     finally:
         calls.put(None)
+    thread.join()
 
 
-def _answers(machine: StateMachine, request: bytes) -> bool:
-    try:
-        machine.query(request)
-    except (Exception, SystemExit):  # a valid answer to a query
-        return False
-    return True
+def _run_script(machine: StateMachine, script: Script, on_main: Runner, on_snapshots: Runner) -> list[_Step]:
+    """Calls every method of a state machine, and returns the outcomes."""
+    steps: list[_Step] = []
+    flags = pull_flags(machine)
 
+    def step(method: str, call: Call, run: Runner = on_main, compared: bool = True) -> Any:
+        try:
+            result = run(call)
+        except MACHINE_FAILURES as error:
+            steps.append(_Step(method, None, error))
+            if method == "query":  # An exception is a valid answer to a query.
+                return None
+            raise _MachineFailed from error
+        steps.append(_Step(method, result if compared else None, None))
+        return result
 
-def check_threads(make: Callable[[], StateMachine], command: Generate, query: Generate, seed: int, report: Report) -> Report:
-    """Checks that the state machine can be called from other threads. Runs after all other checks have passed. Returns
-    the updated report, or raises CheckFailed."""
-    machine, twin = make_machine(make), make_machine(make)  # the twin stays on this thread
-    flags, rng = pull_flags(machine), random.Random(seed)
-    report = report._replace(checks=report.checks + 1)
+    def apply(index: int, command: bytes) -> bytes:
+        return as_result(machine.apply_batch([Entry(index, 1, index, command)])[0], "apply")
 
-    def passes(future: Future[Any]) -> Any:
-        error = future.exception()
-        if error is None:
-            return future.result()
-        text = (
-            "a server calls write_snapshot on one thread and all other methods on another, and neither thread created the state "
-            f"machine. Avoid objects that are bound to a thread (for sqlite3, pass check_same_thread=False).\n{format_traceback(error)}"
-        )
-        finding = Finding(RULE, text, None, [], [], seed, False, "", f"{RULE}: {text}")
-        raise CheckFailed(finding.whole, report._replace(findings=[finding])) from error
-
-    with _thread() as on_main, _thread() as on_snapshots:
-        for index in range(1, COMMANDS + 1):
-            entry, request = Entry(index, 1, index, command(rng)), query(rng)
-            twin.apply_batch([entry])
-            passes(on_main(lambda: machine.apply_batch([entry])))
-            if _answers(twin, request):
-                passes(on_main(lambda: machine.query(request)))
-        if flags & _abi.PULL_SCHEDULED and (due := passes(on_main(machine.next_due))) is not None:
-            passes(on_main(lambda: machine.expire(COMMANDS + 1, max(due, COMMANDS))))
+    with suppress(_MachineFailed):
+        for index, (command, request) in enumerate(script, 1):
+            step("apply", lambda: apply(index, command))
+            step("query", lambda: as_result(machine.query(request), "query"))
+        if flags & _abi.PULL_SCHEDULED and (due := step("next_due", machine.next_due)) is not None:
+            step("expire", lambda: machine.expire(COMMANDS + 1, max(due, COMMANDS)), compared=False)
         if flags & _abi.PULL_STATE_HASH:
-            passes(on_main(machine.state_hash))
-        prepared, written = passes(on_main(machine.prepare_snapshot)), _SnapshotBuffer()
-        passes(on_snapshots(lambda: machine.write_snapshot(prepared, written)))
-        passes(on_main(lambda: machine.restore(io.BufferedReader(io.BytesIO(written.getvalue())))))
+            step("state_hash", machine.state_hash)
+        prepared, written = step("prepare_snapshot", machine.prepare_snapshot, compared=False), _SnapshotBuffer()
+        step("write_snapshot", lambda: machine.write_snapshot(prepared, written), on_snapshots, compared=False)
+        step("restore", lambda: machine.restore(io.BufferedReader(io.BytesIO(written.getvalue()))), compared=False)
+    return steps
+
+
+def check_threads(
+    factory: Callable[[], StateMachine], command: Generate, query: Generate, seed: int, report: Report
+) -> Report:
+    """Checks that the state machine behaves the same on other threads as on the thread that created it. Runs after all
+    other checks have passed. Returns the updated report, or raises CheckFailed.
+
+    The check compares results too, because a state machine may catch the error and return it as a refusal.
+    """
+    rng = random.Random(seed)
+    script = [(command(rng), query(rng)) for _ in range(COMMANDS)]
+    report = report._replace(checks=report.checks + 1)
+    before = _run_script(make_machine(factory), script, _call_directly, _call_directly)
+    with _other_thread() as on_main, _other_thread() as on_snapshots:
+        threaded = _run_script(make_machine(factory), script, on_main, on_snapshots)
+    # A query may report the time or a statistic. The thread is to blame only if both runs on this thread agree.
+    after = _run_script(make_machine(factory), script, _call_directly, _call_directly)
+    for expected, actual, repeated in zip(before, threaded, after):
+        if expected.matches(repeated) and not expected.matches(actual):
+            text = (
+                "a server calls write_snapshot on one thread and all other methods on another, and neither thread "
+                "created the state machine. Avoid objects that are bound to a thread (for sqlite3, pass "
+                f"check_same_thread=False).\nOn the creating thread, {expected.method} {expected}\n"
+                f"On another thread, {actual.method} {actual}"
+            )
+            finding = Finding(RULE, text, None, [], [], seed, False, "", f"{RULE}: {text}")
+            raise CheckFailed(finding.whole, report._replace(findings=[finding])) from actual.error
     return report

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, BinaryIO, Optional, Union, cast
 
 from . import _abi, _abi_testing, _lifecycle
-from ._check_threads import Generate, check_threads
+from ._check_threads import MACHINE_FAILURES, Generate, check_threads
 from ._errors import Error, StateMachineError
 from ._machine import Entry, StateMachine, make_machine, pull_flags
 from ._report import CheckFailed, Report, translate_option_names, decode_report
@@ -22,10 +22,6 @@ from ._blocking import as_bytes, machine_threads, forbid_on_machine_thread
 from ._worker import SnapshotWriter, as_result, call_next_due, call_state_hash, format_error_line, restore_from, format_traceback
 
 Examples = Union[Callable[[random.Random], bytes], Sequence[bytes]]
-
-# These exceptions count as failures of the state machine. SystemExit is one of them, as on a server; otherwise
-# sys.exit(0) in a state machine would end the test successfully.
-MACHINE_FAILURES = (Exception, SystemExit, GeneratorExit)
 
 COUNT_MAX = 1000000  # The limit applies to both commands and clusters.
 
@@ -286,7 +282,12 @@ def run_checks(
     report = decode_report(json.loads(_abi.take_text(pointer)))
     if failed is None and server_threads:
         commands = _as_generator(command or (lambda rng: rng.randbytes(8)), "a command")
-        return check_threads(factory, commands, _as_generator(query or commands, "a query"), settings["seed"], report)
+        queries = _as_generator(query or commands, "a query")
+        machine_threads.add(thread)
+        try:
+            return check_threads(factory, commands, queries, settings["seed"], report)
+        finally:
+            machine_threads.discard(thread)
     if failed is None:
         return report
     raise CheckFailed(translate_option_names(str(failed)), report) from _find_cause(check, report)

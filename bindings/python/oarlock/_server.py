@@ -92,7 +92,6 @@ class _ServerCore:
         # The failure that stopped the server is kept, so that wait_stopped can raise it after close.
         self.stop_error: Optional[Error] = None
         self._lock = threading.Lock()
-        self._started = False
         captures: dict[int, Any] = {}
         self._threads: list[threading.Thread] = [
             Worker(number, machine, captures, kinds, f"{self.name}{suffix}")
@@ -113,9 +112,8 @@ class _ServerCore:
         _lifecycle.forbid_after_fork()
         with self._lock:
             number = self.handle.number
-            if not self._started:
-                self._started = True
-                for thread in self._threads:
+            for thread in self._threads:
+                if thread.ident is None:  # An earlier call may have started some threads before it was interrupted.
                     thread.start()
         _abi.check(_abi.library().server_start(number))
 
@@ -141,14 +139,12 @@ class _ServerCore:
         lib, number = _abi.library(), self.handle.number
         self._record_stop_error(number)
         run_interruptibly(lambda: _abi.check(lib.server_close(number)))
-        if self._started:
-            for thread in self._threads:
-                if thread is threading.current_thread():
-                    continue
-                # A hung log handler must not block close. Its thread ends when the handler returns, or with the
-                # process.
-                thread.join(LOG_JOIN_SECONDS if thread is self._log_thread and join_timeout is None else join_timeout)
-        elif self._log_thread is not None:
+        for thread in self._threads:
+            if thread.ident is None or thread is threading.current_thread():
+                continue
+            # A hung log handler must not block close. Its thread ends when the handler returns, or with the process.
+            thread.join(LOG_JOIN_SECONDS if thread is self._log_thread and join_timeout is None else join_timeout)
+        if self._log_thread is not None and self._log_thread.ident is None:
             self._log_thread.free_subscription()
         self.handle.closed = True
         status = lib.server_free(number)

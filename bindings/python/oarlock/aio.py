@@ -11,6 +11,7 @@ It provides the methods of ``oarlock.Client`` as coroutines.
 from __future__ import annotations
 
 import asyncio
+import copy
 import weakref
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -22,12 +23,18 @@ from ._backup import BackupInfo
 from ._calls import query_options
 from ._config import Path
 from ._consistency import Consistency
-from ._errors import Closed, Error, Failure, UsageError, error_from_failure
+from ._errors import Closed, Error, Failure, UnknownOutcome, UsageError, error_from_failure
 from ._members import Change, Member, Membership, MembershipPlan
 from ._status import Status
-from ._blocking import BytesLike, as_bytes, to_nanoseconds
+from ._blocking import BytesLike, as_bytes, start_thread, to_nanoseconds
 
 T = TypeVar("T")
+
+
+async def _run_in_thread(function: Callable[..., T], *arguments: Any) -> T:
+    """Runs a blocking function on a thread of its own. In the loop's executor, calls without a timeout could occupy all
+    threads, and then neither ``close`` nor a call with a timeout would ever start."""
+    return await asyncio.wrap_future(start_thread(partial(function, *arguments)))
 
 
 class _LoopQueue:
@@ -49,12 +56,12 @@ class _LoopQueue:
         self._waiting.update(zip(range(first, self._next_tag), futures))
         return first
 
-    def refused(self, first: int, count: int, error: Callable[[], Error]) -> None:
-        """Reports an error for each call that could not be started."""
+    def fail(self, first: int, count: int, error: Error) -> None:
+        """Fails the calls of a batch that could not be submitted. Each call gets its own copy of the error."""
         for tag in range(first, first + count):
             future = self._waiting.pop(tag)
             if not future.done():
-                future.set_exception(error())
+                future.set_exception(copy.copy(error))
 
     def drain_and_free(self) -> None:
         """Drains and frees the queue after the client has completed every call."""
@@ -76,9 +83,9 @@ class _LoopQueue:
     def _resolve(self, completions: list[Completion]) -> None:
         pop_future = self._waiting.pop
         for tag, result, _ in completions:
-            future = pop_future(tag)
-            if future.done():
-                continue  # The waiting task was cancelled.
+            future = pop_future(tag, None)
+            if future is None or future.done():
+                continue  # The call has already failed, or its task was cancelled.
             if isinstance(result, bytes):
                 future.set_result(result)
             else:
@@ -106,11 +113,16 @@ class _Batch:
         futures, bodies = self._futures, self._bodies
         self._futures, self._bodies = [], []
         first = self._queue.register(futures)
-        data, sizes = b"".join(bodies), length_array(bodies)
-        status = self._function(self._handle.number, self._options, data, sizes, len(bodies), self._queue.handle, first)
-        if status != 0:
-            lib = _abi.library()
-            self._queue.refused(first, len(futures), lambda: self._handle.translate_error(_abi.last_failure(status, lib)))
+        try:
+            data, sizes = b"".join(bodies), length_array(bodies)
+            client, queue = self._handle.number, self._queue.handle  # The client may have been closed since `add`.
+            _abi.check(self._function(client, self._options, data, sizes, len(bodies), queue, first))
+        except Error as error:
+            self._queue.fail(first, len(futures), self._handle.translate_error(error))
+        except BaseException as error:
+            # A KeyboardInterrupt can arrive before or after the library has accepted the batch.
+            self._queue.fail(first, len(futures), UnknownOutcome(f"{error!r} interrupted the submission of this call"))
+            raise
 
 
 def _cache_batch(batches: dict[Any, _Batch], key: Any, batch: _Batch) -> None:
@@ -159,17 +171,17 @@ class Client:
 
     async def barrier(self, timeout: Optional[float] = None) -> None:
         """Waits until the leader has executed everything that was acknowledged before the call."""
-        await self._run_in_thread(self._client.barrier, timeout)
+        await _run_in_thread(self._client.barrier, timeout)
 
     async def backup(
         self, path: Path, timeout: Optional[float] = None, *, history: bool = False, server: int = 0
     ) -> BackupInfo:
         """Writes a backup of the cluster to a file: see ``oarlock.Client``."""
-        return await self._run_in_thread(partial(self._client.backup, path, timeout, history=history, server=server))
+        return await _run_in_thread(partial(self._client.backup, path, timeout, history=history, server=server))
 
     async def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Returns the status of the server that the client is connected to."""
-        return await self._run_in_thread(self._client.status, timeout)
+        return await _run_in_thread(self._client.status, timeout)
 
     @property
     def seen(self) -> int:
@@ -178,23 +190,23 @@ class Client:
 
     async def members(self, timeout: Optional[float] = None) -> Membership:
         """Returns the committed membership."""
-        return await self._run_in_thread(self._client.members, timeout)
+        return await _run_in_thread(self._client.members, timeout)
 
     async def change_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> Membership:
         """Applies all the changes or none of them. See ``oarlock.Client.change_membership``."""
-        return await self._run_in_thread(partial(self._client.change_membership, changes, timeout, expected=expected, forced=forced))
+        return await _run_in_thread(partial(self._client.change_membership, changes, timeout, expected=expected, forced=forced))
 
     async def plan_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> MembershipPlan:
         """Returns what ``change_membership`` would do now, without changing anything."""
-        return await self._run_in_thread(partial(self._client.plan_membership, changes, timeout, expected=expected, forced=forced))
+        return await _run_in_thread(partial(self._client.plan_membership, changes, timeout, expected=expected, forced=forced))
 
     async def cancel_membership_change(self, timeout: Optional[float] = None) -> Membership:
         """Cancels the membership change in progress. This is possible only while new servers are catching up."""
-        return await self._run_in_thread(self._client.cancel_membership_change, timeout)
+        return await _run_in_thread(self._client.cancel_membership_change, timeout)
 
     async def add_voter(self, member: Member, timeout: Optional[float] = None) -> Membership:
         """Adds a server as a voter. It votes after it has caught up."""
@@ -226,16 +238,16 @@ class Client:
 
     async def transfer_leadership(self, to: int = 0, timeout: Optional[float] = None) -> None:
         """Transfers leadership to a voter. If ``to`` is 0, the leader chooses the best one."""
-        await self._run_in_thread(self._client.transfer_leadership, to, timeout)
+        await _run_in_thread(self._client.transfer_leadership, to, timeout)
 
     async def step_down(self, timeout: Optional[float] = None) -> None:
         """Makes the leader step down, even if no other server can take over."""
-        await self._run_in_thread(self._client.step_down, timeout)
+        await _run_in_thread(self._client.step_down, timeout)
 
     async def close(self) -> None:
         """Closes the client. Pending calls fail with Closed, except that a proposal or a change of members or leader
         fails with UnknownOutcome if it was already sent. Calling ``close`` again has no effect."""
-        await self._run_in_thread(self._client.close)
+        await _run_in_thread(self._client.close)
         queue, self._queue = self._queue, None
         if queue is not None:
             queue.drain_and_free()
@@ -262,7 +274,3 @@ class Client:
             raise UsageError("this client belongs to another event loop: create a separate client for each loop")
         self._queue = _LoopQueue(loop)
         return self._queue
-
-    async def _run_in_thread(self, function: Callable[..., T], *arguments: Any) -> T:
-        """Runs a blocking function in the event loop's default executor."""
-        return await asyncio.get_running_loop().run_in_executor(None, partial(function, *arguments))

@@ -27,7 +27,7 @@ def check_state_machine(
     commands: int = 300,
     snapshots_vary: bool = False,
     snapshots_unchecked: bool = False,
-    server_threads: bool = False,
+    server_threads: bool = True,
 ) -> Report:
     """Checks that a state machine follows the rules of StateMachine, and raises CheckFailed (an AssertionError) if it
     does not. The check takes about a second, so run it after every change::
@@ -47,13 +47,13 @@ def check_state_machine(
     different snapshots. Set ``snapshots_unchecked`` if ``restore`` does not detect corrupted bytes; ``restore`` must
     still reject a truncated snapshot.
 
-    All methods run on the calling thread. An exception raised by the state machine is reported as a rule violation,
-    with the exception as ``__cause__``. However, the following exceptions propagate unchanged: KeyboardInterrupt,
-    exceptions from the functions passed as ``machine``, ``command`` and ``query``, and exceptions from the ``next_due``
-    and ``state_hash`` methods.
+    An exception raised by the state machine is reported as a rule violation, with the exception as ``__cause__``.
+    However, the following exceptions propagate unchanged: KeyboardInterrupt, exceptions from the functions passed as
+    ``machine``, ``command`` and ``query``, and exceptions from the ``next_due`` and ``state_hash`` methods.
 
-    With ``server_threads``, a final check calls a new state machine from other threads, as a server would. This detects
-    objects that work only on the thread that created them, such as a sqlite3 connection.
+    All checks but the last run on the calling thread. The last one calls a new state machine from other threads, as a
+    server would. This detects objects that work only on the thread that created them, such as a sqlite3 connection.
+    Pass ``server_threads=False`` to skip it.
     """
     flags = _check_flags(snapshots_vary, snapshots_unchecked)
     return run_checks("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands}, server_threads)
@@ -70,7 +70,7 @@ def simulate(
     commands: int = 300,
     snapshots_vary: bool = False,
     snapshots_unchecked: bool = False,
-    server_threads: bool = False,
+    server_threads: bool = True,
 ) -> Report:
     """Runs ``check_state_machine`` and, if it passes, runs the state machine in simulated clusters, where servers
     crash, restart and restore snapshots while clients retry commands. This takes several seconds; run it before a

@@ -106,6 +106,39 @@ def test_what_is_under_way_ends_with_the_client():
         asyncio.run(run())
 
 
+@pytest.mark.parametrize("iterations", range(4))
+def test_calls_that_start_while_the_client_closes_all_end(iterations):
+    async def run(address: str) -> None:
+        client = Client(servers=address)
+        calls = [asyncio.ensure_future(call(b"")) for call in (client.propose, client.query) * 3]
+        for _ in range(iterations):  # After one iteration, the calls are in a batch that has not been submitted.
+            await asyncio.sleep(0)
+        client._client.close()  # Client.close does this on another thread, so it can happen between any two iterations.
+        await client.close()
+        errors = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), PATIENCE)
+        assert all(isinstance(error, (oarlock.Closed, oarlock.NotSent)) for error in errors), errors
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        asyncio.run(run(f"127.0.0.1:{silent.getsockname()[1]}"))
+
+
+def test_blocked_calls_delay_neither_a_timeout_nor_close():
+    async def run(address: str) -> None:
+        client = Client(servers=address)
+        blocked = [asyncio.ensure_future(client.barrier()) for _ in range(40)]  # An executor has at most 32 threads.
+        await asyncio.sleep(0)
+        try:
+            with pytest.raises(oarlock.TimeoutError):
+                await asyncio.wait_for(client.members(0.01), PATIENCE)
+        finally:
+            await asyncio.wait_for(client.close(), PATIENCE)
+        errors = await asyncio.gather(*blocked, return_exceptions=True)
+        assert all(isinstance(error, oarlock.Closed) for error in errors), errors
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        asyncio.run(run(f"127.0.0.1:{silent.getsockname()[1]}"))
+
+
 def test_a_client_belongs_to_one_loop(make_config):
     config = make_config()
 

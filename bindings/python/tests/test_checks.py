@@ -3,7 +3,9 @@ shown by examples/python-broken."""
 
 from __future__ import annotations
 
+import functools
 import gc
+import itertools
 import os
 import pickle
 import re
@@ -18,6 +20,7 @@ from conftest import PATIENCE
 
 import oarlock
 import oarlock.testing
+from oarlock._check_threads import check_threads
 from oarlock.testing import CheckFailed, check_state_machine, simulate
 
 
@@ -82,8 +85,9 @@ def test_a_right_machine_passes_and_the_report_says_what_was_looked_at():
     assert check(Sum, [b"1", b"22", b"x"]).findings == []
 
 
-@pytest.mark.parametrize("checks", [check, lambda machine: simulate(machine, number, clusters=2, snapshots_unchecked=True)])
-def test_every_method_is_called_on_the_thread_that_called(checks):
+@pytest.mark.parametrize("function", [check_state_machine, functools.partial(simulate, clusters=2)])
+def test_without_server_threads_every_method_runs_on_the_calling_thread(function):
+    checks = functools.partial(function, command=number, snapshots_unchecked=True, server_threads=False)
     local = threading.local()
     local.mine = "yes"
     names = set()
@@ -107,7 +111,7 @@ def test_every_method_is_called_on_the_thread_that_called(checks):
 
 
 @pytest.mark.parametrize("method", ["apply", "query", "write_snapshot", "restore", None])
-def test_a_connection_that_is_bound_to_its_thread_is_found_with_server_threads(method):
+def test_a_connection_that_is_bound_to_its_thread_is_found(method):
     db = sqlite3.connect(":memory:")
 
     def uses(self, *arguments):
@@ -116,14 +120,35 @@ def test_a_connection_that_is_bound_to_its_thread_is_found_with_server_threads(m
 
     try:
         if method is None:
-            assert check(Sum, query=[b"", b"secret"], commands=30, server_threads=True).findings == []
+            assert check(Sum, query=[b"", b"secret"], commands=30).findings == []
             return
         methods = {name: lambda self, *given, name=name: getattr(Sum, name)(self, *given) for name in ("prepare_snapshot", "write_snapshot")}
         with pytest.raises(CheckFailed, match="on the threads of a server") as caught:
-            check(type("Machine", (Sum,), {**methods, method: uses}), commands=30, server_threads=True)
+            check(type("Machine", (Sum,), {**methods, method: uses}), commands=30)
         assert isinstance(caught.value.__cause__, sqlite3.ProgrammingError) and len(caught.value.report.findings) == 1
     finally:
         db.close()
+
+
+@pytest.mark.parametrize("method", ["apply", "query"])
+def test_a_thread_error_that_the_machine_returns_as_a_result_is_found(method):
+    class Catching(Sum):
+        def __init__(self):
+            super().__init__()
+            self.creator = threading.get_ident()
+
+    def guarded(self, argument):
+        return getattr(Sum, method)(self, argument) if self.creator == threading.get_ident() else b"wrong thread"
+
+    with pytest.raises(CheckFailed, match=f"On another thread, {method} returned b'wrong thread'"):
+        check(type("Machine", (Catching,), {method: guarded}), commands=30)
+
+
+def test_answers_that_vary_on_one_thread_are_not_blamed_on_threads():
+    calls = itertools.count()
+    machine = type("Machine", (Sum,), {"query": lambda *_: b"%d" % next(calls)})
+    report = check(Sum, commands=30, server_threads=False)
+    assert check_threads(machine, number, number, 1, report).checks == report.checks + 1
 
 
 class Unhashed(Sum):
