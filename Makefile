@@ -119,12 +119,12 @@ lib: tools ## build liboarlock (for C and Python) in build/lib/, and the oarlock
 	@GO="$(GO)" sh scripts/lib.sh
 
 wheel: tools ## build the Python wheel for the host platform in dist/
-	@GO="$(GO)" sh scripts/lib.sh shared
-	@sh scripts/wheel.sh build/lib dist
+	@GO="$(GO)" sh scripts/lib.sh wheel
+	@sh scripts/wheel.sh build/lib build/bin dist
 
 wheel-arm64: tools ## cross-compile the Python wheel for arm64 in dist/
 	@GO="$(GO)" sh scripts/lib.sh arm64
-	@sh scripts/wheel.sh build/lib-arm64 dist
+	@sh scripts/wheel.sh build/lib-arm64 build/bin-arm64 dist
 
 # Root often has no Go: what `make lib` has built is installed as it is.
 built   := build/lib/liboarlock.so.1 build/lib/liboarlock.a build/lib/LICENSES build/lib/complete build/bin/oarlock

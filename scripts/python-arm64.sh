@@ -15,11 +15,11 @@ unpack() {
 	for package in "$root"/apt/archives/*.deb; do
 		dpkg-deb -x "$package" "$root" || return 1
 	done
-	[ -e "$root/lib" ] || ln -s usr/lib "$root/lib" || return 1 # programs name their loader in /lib
+	[ -e "$root/lib" ] || ln -s usr/lib "$root/lib" || return 1 # Programs expect their loader in /lib.
 	rm -rf "$root/apt" && : >"$root/complete"
 }
 
 command -v qemu-aarch64 >/dev/null || fail "missing: qemu-aarch64. Debian: apt install qemu-user"
 [ -f "$root/complete" ] || unpack >&2 || fail "cannot get Python for arm64: this needs apt-get with Debian's package sources"
-unset PYTHONDONTWRITEBYTECODE # the packages have none, and compiling under emulation is slow
+unset PYTHONDONTWRITEBYTECODE # The packages contain no bytecode, and compiling it at each start is slow under emulation.
 exec qemu-aarch64 -L "$root" "$root/usr/bin/python3" "$@"

@@ -1,13 +1,13 @@
 #!/bin/sh
-# Types and tests of bindings/python, with the library of build/lib, in a venv of its own that is kept while what it was made
-# from stays the same. PYTHON is the interpreter, from 3.9 on; what follows the script's name goes to pytest, but for
-# `sh scripts/python.sh venv`, which makes the venv and no more. Most tests wait for processes or elections, so TEST_JOBS (4, at
-# most 8) workers run them; with 0, pytest runs them itself.
+# Type-checks and tests bindings/python with the library in build/lib. The script keeps a virtual environment in build/venv,
+# and rebuilds it when the interpreter or the tool versions change. PYTHON selects the interpreter (3.9 or later).
+# Arguments are passed to pytest, except that `sh scripts/python.sh venv` only creates the environment. Most tests wait for
+# processes or elections, so TEST_JOBS workers (default 4, at most 8) run them in parallel; 0 runs them in one process.
 cd "$(dirname "$0")/.." || exit 1
 python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
 venv=$PWD/build/venv
-wanted="pytest==8.4.2 pytest-xdist==3.8.0 mypy==1.18.2 setuptools==80.9.0" # the last that run on Python 3.9
+wanted="pytest==8.4.2 pytest-xdist==3.8.0 mypy==1.18.2 setuptools==80.9.0" # the last versions for Python 3.9
 missing=0
 
 need() { # need WHAT HOW
@@ -31,10 +31,10 @@ if [ "$(cat "$venv/made-from" 2>/dev/null)" != "$stamp" ]; then
 	printf '%s\n' "$stamp" >"$venv/made-from"
 fi
 
-[ "$1" = venv ] && exit 0 # that was all that was asked for
+[ "$1" = venv ] && exit 0
 
-# Tests start a hundred interpreters, and without bytecode each would compile all that it imports. The caches of bytecode
-# and types stay out of the tree.
+# The tests start a hundred interpreters, and without cached bytecode each would compile all its imports. The caches of
+# bytecode and types are kept outside the source tree.
 unset PYTHONDONTWRITEBYTECODE
 export PYTHONPYCACHEPREFIX="$venv/bytecode"
 export OARLOCK_LIBRARY="$library" PYTHONPATH="$PWD/bindings/python" MYPYPATH="$PWD/bindings/python"

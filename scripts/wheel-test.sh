@@ -1,23 +1,24 @@
 #!/bin/sh
-# Installs the wheel in a fresh environment of each Python, outside of the repository, and does there what
-# bindings/python/README.md says: three servers, the leader is killed, and the counter goes on. `sh scripts/wheel-test.sh
-# 3.9 3.13` tries these versions only. A Python is taken from PATH or, if there is micromamba, from conda-forge.
+# Installs the wheel in a fresh environment for each Python version, outside the repository, and runs the example of
+# bindings/python/README.md there: it starts three servers, kills the leader, and checks the counter.
+# `sh scripts/wheel-test.sh 3.9 3.13` tests only these versions.
+# A Python is taken from PATH or, if there is micromamba, from conda-forge.
 # `sh scripts/wheel-test.sh arm64` tries the wheel for arm64 under emulation.
 cd "$(dirname "$0")/.." || exit 1
 versions=${*:-3.9 3.10 3.11 3.12 3.13}
-library=build/lib
-[ "$versions" = arm64 ] && library=build/lib-arm64
-pythons=$PWD/build/pythons # those of conda-forge are kept
+suffix=
+[ "$versions" = arm64 ] && suffix=-arm64
+pythons=$PWD/build/pythons # Interpreters from conda-forge are kept here for the next run.
 work=$(mktemp -d) || exit 1
 trap 'kill -9 $(cat "$work"/*/pid.* 2>/dev/null) 2>/dev/null; wait 2>/dev/null; rm -rf "$work"' EXIT
 fail() { printf 'FAILED: %s\n' "$*" >&2; exit 1; }
 
-wheel=$(sh scripts/wheel.sh "$library" "$work") || fail "no wheel"
+wheel=$(sh scripts/wheel.sh "build/lib$suffix" "build/bin$suffix" "$work") || fail "no wheel"
 printf '%s\n' "${wheel##*/}"
-# People wait for ten seconds, and a test longer.
+# The README's timeout of ten seconds is too short for a busy test machine.
 awk '/^```python$/ { on = 1; next } /^```$/ && on { exit } on' bindings/python/README.md | sed 's/timeout=10/timeout=60/' >"$work/counter.py"
 
-python_of() { # python_of VERSION: prints an interpreter that can make environments
+python_of() { # python_of VERSION: prints the path of an interpreter that can create virtual environments
 	if "python$1" -c 'import ensurepip, venv' 2>/dev/null; then
 		"python$1" -c 'import sys; print(sys.executable)'
 		return
@@ -33,7 +34,7 @@ python_of() { # python_of VERSION: prints an interpreter that can make environme
 	printf '%s\n' "$found"
 }
 
-add() { # add EXPECTED: one more, which may wait for a leader
+add() { # add EXPECTED: increments the counter and checks its new value
 	got=$("$python" counter.py add 1) || fail "Python $version: add"
 	[ "$got" = "$1" ] || fail "Python $version: the counter is $got, not $1"
 }
@@ -42,12 +43,15 @@ install_native() {
 	interpreter=$(python_of "$version") || exit 1
 	"$interpreter" -m venv "$folder" || fail "Python $version: venv"
 	python=$folder/bin/python
+	oarlock() { "$folder/bin/oarlock" "$@"; }
 	"$python" -m pip install -q --disable-pip-version-check "$wheel"
 }
 
-# An emulated Python cannot start itself, as venv does. It runs our pip, which then accepts only wheels for arm64.
+# venv does not work under emulation, because the emulated Python cannot start itself. It runs the native environment's
+# pip instead, which then accepts only wheels for arm64.
 install_emulated() {
 	python=$PWD/scripts/python-arm64.sh
+	oarlock() { qemu-aarch64 -L "$pythons/arm64" "$folder/oarlock/bin/oarlock" "$@"; }
 	"$python" build/venv/lib/python*/site-packages/pip install -q --disable-pip-version-check --no-index --target "$folder" "$wheel"
 }
 
@@ -62,6 +66,7 @@ try() { # try VERSION PORT
 		echo $! >"pid.$id"
 	done
 	add 1
+	oarlock member wait cluster.toml --timeout 60s >/dev/null || fail "Python $version: the oarlock command"
 	leader=$("$python" -c 'import oarlock
 with oarlock.Client("cluster.toml") as client: print(client.status(60)["groups"][0]["leader"])') || fail "Python $version: status"
 	kill -9 "$(cat "pid.$leader")" || fail "Python $version: server $leader has ended before: $(cat "out.$leader")"

@@ -1,3 +1,3 @@
-"""The package version, which matches the version of the library it is built with."""
+"""The package version. It is the version of the library, in the form that pip requires."""
 
-VERSION = "0.1.0"
+VERSION = "0.3.0.dev0"
