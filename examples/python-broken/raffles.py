@@ -25,16 +25,16 @@ class Raffle(oarlock.StateMachine):
         if word == "join":
             return self.join(name)
         if word == "draw" and self.tickets:
-            # What looks like chance has to come out of the entry, which is all that the servers have in common.
-            return self.wins(sorted(self.tickets)[entry.index * 2654435761 % len(self.tickets)])
-        raise oarlock.CommandError("no")  # a refusal is a result, too
+            # The winner must be derived from the entry, because only the entry is the same on all servers.
+            return self.award(sorted(self.tickets)[entry.index * 2654435761 % len(self.tickets)])
+        raise oarlock.CommandError("no")  # The caller receives this refusal as an ordinary result.
 
     def join(self, name: str) -> bytes:
         self.next += 1
         self.tickets[name] = self.next
         return str(self.next).encode()
 
-    def wins(self, name: str) -> bytes:
+    def award(self, name: str) -> bytes:
         del self.tickets[name]
         self.winners.append(name)
         return name.encode()
@@ -62,7 +62,7 @@ class Dice(Raffle):
 
     def apply(self, entry: oarlock.Entry) -> bytes:
         if entry.command == b"draw" and self.tickets:
-            return self.wins(random.choice(sorted(self.tickets)))
+            return self.award(random.choice(sorted(self.tickets)))
         return super().apply(entry)
 
 
@@ -71,14 +71,14 @@ class Shared(Raffle):
 
     drawn: list[str] = []
 
-    def wins(self, name: str) -> bytes:
+    def award(self, name: str) -> bytes:
         self.drawn.append(name)
-        return super().wins(name) + b" of %d" % len(self.drawn)
+        return super().award(name) + b" of %d" % len(self.drawn)
 
 
 class Trusting(Raffle):
-    """Believes that every command is one of its own. What a client sends is not always well-formed, and an exception stops every
-    server, because it comes on every server."""
+    """Assumes that every command is well-formed. A client can send any bytes, and the resulting exception stops every
+    server."""
 
     def apply(self, entry: oarlock.Entry) -> bytes:
         if not entry.command.decode().startswith(("join ", "draw")):
@@ -87,7 +87,7 @@ class Trusting(Raffle):
 
 
 class LiveSnapshot(Raffle):
-    """Captures the state without a copy: later commands change what is written."""
+    """Captures the state without copying it, so later commands change the snapshot while it is written."""
 
     def prepare_snapshot(self) -> Any:
         return self.tickets, self.next, self.winners
@@ -120,18 +120,18 @@ class WritingQuery(Raffle):
 
 
 class SetOrder(Raffle):
-    """Gives out prizes in the order of a set of strings. It comes from hash(), which has another seed in each process: all machines
-    of one process have the same order, and each server has one of its own."""
+    """Awards prizes in the iteration order of a set of strings. That order depends on hash(), whose seed differs
+    between processes. All machines in one process agree, but real servers do not."""
 
     prizes = {"a ham", "a kite", "a lamp", "a book", "a radio", "a bicycle", "a weekend", "an umbrella"}
 
-    def wins(self, name: str) -> bytes:
+    def award(self, name: str) -> bytes:
         prize = list(self.prizes)[len(self.winners) % len(self.prizes)]
-        won = super().wins(name) + b" wins " + prize.encode()
+        won = super().award(name) + b" wins " + prize.encode()
         self.winners[-1] = won.decode()
         return won
 
 
-def command(chance: random.Random) -> bytes:
-    """Generates a command, using ``chance`` as the only source of randomness."""
-    return b"draw" if chance.random() < 0.2 else b"join %c" % chance.choice(b"abcdefgh")
+def command(rng: random.Random) -> bytes:
+    """Generates a command, using ``rng`` as the only source of randomness."""
+    return b"draw" if rng.random() < 0.2 else b"join %c" % rng.choice(b"abcdefgh")

@@ -1,7 +1,7 @@
-"""A key-value store over HTTP, on as many servers as its config names.
+"""A key-value store over HTTP, replicated on the servers in its config.
 
     python kv.py init CONFIG        writes a config for three servers on this machine
-    python kv.py CONFIG ID PORT     runs one, with its HTTP door at a port: GET, PUT and DELETE of /KEY
+    python kv.py CONFIG ID PORT     runs one server, which serves HTTP on PORT: GET, PUT and DELETE of /KEY
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Store(oarlock.StateMachine):
         return b"404 no such key" if value is None else b"200 " + value.encode()
 
     def prepare_snapshot(self) -> dict[str, str]:
-        return dict(self.values)  # quick; what is slow, encoding and writing, runs beside later commands
+        return dict(self.values)  # Copying is fast. The slow encoding and writing run on another thread.
 
     def write_snapshot(self, prepared: dict[str, str], writer: BinaryIO) -> None:
         writer.write(json.dumps(prepared).encode())
@@ -44,7 +44,7 @@ class Store(oarlock.StateMachine):
         self.values = json.load(reader)
 
 
-class Door(BaseHTTPRequestHandler):
+class Handler(BaseHTTPRequestHandler):
     """Sends writes to the current leader, and reads to any server."""
 
     client: oarlock.Client
@@ -61,7 +61,7 @@ class Door(BaseHTTPRequestHandler):
     def answer(self, call: Any) -> None:
         try:
             status, _, body = call().partition(b" ")
-        except oarlock.Error as error:  # 504: it may have been done
+        except oarlock.Error as error:  # Status 504 tells the HTTP client that the write may have been executed.
             status, body = (504 if error.maybe_committed else 503), str(error).encode()
         self.send_response(int(status))
         self.send_header("Content-Length", str(len(body)))
@@ -80,8 +80,8 @@ def main() -> None:
             oarlock.format(sys.argv[2], member)
         return
     config, server_id, port = oarlock.Config.load(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
-    with oarlock.Server(config, server_id, Store()), oarlock.Client(config, read_from=oarlock.ReadFrom.ANY) as Door.client:
-        ThreadingHTTPServer(("127.0.0.1", port), Door).serve_forever()
+    with oarlock.Server(config, server_id, Store()), oarlock.Client(config, read_from=oarlock.ReadFrom.ANY) as Handler.client:
+        ThreadingHTTPServer(("127.0.0.1", port), Handler).serve_forever()
 
 
 if __name__ == "__main__":

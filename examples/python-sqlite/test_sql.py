@@ -1,4 +1,4 @@
-"""Three servers, whose leader is killed twice: each row that was acknowledged is there once, on every server, and after a restart."""
+"""Tests of the SQLite example, with three servers in separate processes."""
 
 from __future__ import annotations
 
@@ -19,14 +19,15 @@ sys.path.insert(0, str(HERE))
 sql = pytest.importorskip("sql", exc_type=AttributeError, reason="sqlite3 names its errors from Python 3.11 on")
 import oarlock  # noqa: E402
 
-PATIENCE = 120  # seconds, which only a test that fails spends
+TIMEOUT = 120  # The timeout is in seconds. Only a failing test waits that long.
 ROWS = 10_000
 ALL = "select count(*), count(distinct v), sum(v) from t"
 
 
 def free_ports(count: int) -> int:
-    own = 9200 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 8 * 100  # other workers run at the same time
-    for first in range(own, own + 100 - count, count):
+    # Each pytest worker has its own port range.
+    base = 9200 + int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:]) % 8 * 100
+    for first in range(base, base + 100 - count, count):
         sockets = [socket.socket() for _ in range(count)]
         try:
             for port, one in enumerate(sockets, first):
@@ -37,7 +38,7 @@ def free_ports(count: int) -> int:
         finally:
             for one in sockets:
                 one.close()
-    raise OSError(f"no free ports from {own} to {own + 100}")
+    raise OSError(f"no free ports from {base} to {base + 100}")
 
 
 class Cluster:
@@ -70,43 +71,43 @@ def cluster(tmp_path: Path):
 
 def run(client: oarlock.Client, statement: str, *values: object) -> dict[str, object]:
     call = client.query if statement.startswith("select") else client.propose
-    answer: dict[str, object] = json.loads(call(json.dumps([statement, values]).encode(), PATIENCE))
+    answer: dict[str, object] = json.loads(call(json.dumps([statement, values]).encode(), TIMEOUT))
     return answer
 
 
-def test_each_acknowledged_row_is_there_once_although_leaders_die(cluster: Cluster):
-    whole = [[ROWS, ROWS, ROWS * (ROWS - 1) // 2]]
+def test_each_acknowledged_row_is_stored_once_despite_leader_kills(cluster: Cluster):
+    expected = [[ROWS, ROWS, ROWS * (ROWS - 1) // 2]]
     with oarlock.Client(cluster.file) as client:
         assert "error" not in run(client, "create table t(v integer)")
-        begun = []
+        futures = []
         for row in range(ROWS):
-            begun.append(client.propose_future(json.dumps(["insert into t values(?)", [row]]).encode(), PATIENCE))
+            futures.append(client.propose_future(json.dumps(["insert into t values(?)", [row]]).encode(), TIMEOUT))
             if row % 4000 == 2000:
-                begun[-100].result(PATIENCE)
-                leader = client.status(PATIENCE)["groups"][0]["leader"]
+                futures[-100].result(TIMEOUT)
+                leader = client.status(TIMEOUT)["groups"][0]["leader"]
                 cluster.kill(leader)
-                if row == 2000:  # this one starts empty, like a database in memory
+                if row == 2000:  # This server restarts with an empty database.
                     for end in "db", "db-wal", "db-shm":
                         Path(cluster.file).with_name(f"{leader}.{end}").unlink()
-                run(client, "select 1")  # another one leads
+                run(client, "select 1")  # This query waits for a new leader.
                 cluster.start()
-        assert all(json.loads(future.result(PATIENCE))["changed"] == 1 for future in begun)
-        assert run(client, ALL)["rows"] == whole
+        assert all(json.loads(future.result(TIMEOUT))["changed"] == 1 for future in futures)
+        assert run(client, ALL)["rows"] == expected
         for member in list(cluster.servers):
             cluster.kill(member)
         cluster.start()
-        assert run(client, ALL)["rows"] == whole
+        assert run(client, ALL)["rows"] == expected
     for member in cluster.servers:
-        wait_for(cluster, member, whole)
+        wait_for_rows(cluster, member, expected)
 
 
-def wait_for(cluster: Cluster, member: int, whole: list[list[int]]) -> None:
-    """Looks into a server's own file."""
-    end = time.monotonic() + PATIENCE
+def wait_for_rows(cluster: Cluster, member: int, expected: list[list[int]]) -> None:
+    """Waits until a server's database file contains the expected rows."""
+    end = time.monotonic() + TIMEOUT
     while True:
         with sql.sqlite3.connect(Path(cluster.file).with_name(f"{member}.db")) as db:
             found = [list(row) for row in db.execute(ALL)]
-        if found == whole:
+        if found == expected:
             return
         assert time.monotonic() < end, (member, found)
         time.sleep(0.05)
@@ -116,7 +117,7 @@ def entry(statement: str, *values: object) -> oarlock.Entry:
     return oarlock.Entry(1, 1, 0, json.dumps([statement, values]).encode())
 
 
-def test_a_restore_that_was_interrupted_is_made_again(tmp_path: Path):
+def test_an_interrupted_restore_can_be_repeated(tmp_path: Path):
     leader, path = sql.Database(tmp_path / "leader.db"), tmp_path / "follower.db"
     leader.apply(entry("create table t(v)"))
     for index in 1, 2:
@@ -126,13 +127,13 @@ def test_a_restore_that_was_interrupted_is_made_again(tmp_path: Path):
         follower = sql.Database(path)
         assert follower.load() == (0, []), "an interrupted restore changes nothing"
         follower.restore(io.BytesIO(leader.prepare_snapshot()))
-        if index == 1:  # killed before the end of the commit: the new files stay as they are
+        if index == 1:  # Simulate a kill during the commit, which leaves the new files behind.
             follower.db.execute("create table half(v)")
-            left = {end: Path(f"{path}{end}").read_bytes() for end in (".new", ".new-wal", ".new-shm")}
+            leftovers = {end: Path(f"{path}{end}").read_bytes() for end in (".new", ".new-wal", ".new-shm")}
             follower.db.close()
-            for end, content in left.items():
+            for end, content in leftovers.items():
                 Path(f"{path}{end}").write_bytes(content)
-    with sql.sqlite3.connect(path) as reader:  # another program has the file open
+    with sql.sqlite3.connect(path) as reader:  # Another program has the file open during the commit.
         assert reader.execute("select count(*) from oarlock_records").fetchone() == (0,)
         follower.commit(2, [(b"other", b"3")], True)
         assert reader.execute("select count(*) from t").fetchone() == (1000,)
@@ -142,7 +143,7 @@ def test_a_restore_that_was_interrupted_is_made_again(tmp_path: Path):
     assert sorted(p.name for p in tmp_path.glob("*.new*")) == []
 
 
-def test_what_differs_between_servers_is_refused(cluster: Cluster):
+def test_nondeterministic_and_invalid_statements_are_refused(cluster: Cluster):
     with oarlock.Client(cluster.file) as client:
         run(client, "create table t(v unique, at default current_timestamp)")
         for statement in (
@@ -151,7 +152,7 @@ def test_what_differs_between_servers_is_refused(cluster: Cluster):
         ):  # fmt: skip
             assert "error" in run(client, statement), statement
         for command in b"", b"7", b'[7, []]', b'["select ?", ["\\ud800"]]', b"[" * 100_000:
-            assert "error" in json.loads(client.propose(command, PATIENCE)), command[:20]
+            assert "error" in json.loads(client.propose(command, TIMEOUT)), command[:20]
         assert run(client, "insert into t values(?, ?), (2, 2)", 1, None)["changed"] == 2
         assert "error" in run(client, "insert or rollback into t values(3, 3), (1, 1)")
         assert "UNIQUE" in str(run(client, "insert into t values(3, 3), (1, 1)")["error"])

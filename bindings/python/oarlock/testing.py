@@ -33,7 +33,7 @@ def check_state_machine(
     does not. The check takes about a second, so run it after every change::
 
         def test_counter():
-            oarlock.testing.check_state_machine(Counter, lambda chance: b"%d" % chance.randrange(100))
+            oarlock.testing.check_state_machine(Counter, lambda rng: b"%d" % rng.randrange(100))
 
     ``machine`` creates a state machine. ``command`` is either a list of example commands or a function that generates a
     valid command from a random.Random. The function must use no other source of randomness, so that a seed reproduces

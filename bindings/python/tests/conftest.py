@@ -1,4 +1,4 @@
-"""What tests share: machines, and clusters that are gone when the test is over."""
+"""Shared test helpers: a state machine, and fixtures for servers and processes that end with the test."""
 
 from __future__ import annotations
 
@@ -19,13 +19,14 @@ import oarlock
 
 HERE = Path(__file__).resolve().parent
 
-# How many seconds are waited for what should happen soon; they are spent only by a test that fails.
-PATIENCE = 120
+# Tests wait this many seconds for events that should happen soon. Only a failing test waits that long.
+TIMEOUT = 120
 
-# Timings with which who leads goes on leading although the machine stands still for a moment.
-CALM = {"timing.election_timeout_min": "1500ms", "timing.election_timeout_max": "2s"}
+# With these timeouts, a leader stays leader even if a busy test machine pauses briefly.
+STABLE_LEADER = {"timing.election_timeout_min": "1500ms", "timing.election_timeout_max": "2s"}
 
-# A port stays free until its server starts, so each worker has its own. The tests of C and Go use ports from 10000 on.
+# A port looks free until its server starts, so each pytest worker has its own range. The C and Go tests use ports from
+# 10000 up.
 WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0")[2:])
 PORTS = range(5000, 9000)[WORKER % 8 * 500 :][:500]
 NEXT_PORTS = itertools.islice(itertools.cycle(PORTS), random.randrange(len(PORTS)), None)
@@ -33,17 +34,17 @@ NEXT_PORTS = itertools.islice(itertools.cycle(PORTS), random.randrange(len(PORTS
 # Servers compare results after a restart only if the program is a file, and a worker is started with `python -c`.
 vars(sys.modules["__main__"]).setdefault("__file__", __file__)
 
-# Whoever runs the tests in the background of a shell has them ignore Ctrl-C, and their child processes inherit that.
+# A shell starts background jobs with SIGINT ignored, and child processes would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """The longest tests begin first, so that the workers end together."""
+    """Starts the longest tests first, so that all workers finish at about the same time."""
     items.sort(key=lambda item: item.get_closest_marker("long") is None)
 
 
 class Counter(oarlock.StateMachine):
-    """Adds numbers up."""
+    """A counter. Each command is a number to add."""
 
     def __init__(self):
         self.value = 0
@@ -62,15 +63,16 @@ class Counter(oarlock.StateMachine):
         self.value = int(reader.read())
 
 
-def until(condition):
-    end = time.monotonic() + PATIENCE
+def wait_until(condition):
+    end = time.monotonic() + TIMEOUT
     while not condition():
         assert time.monotonic() < end
         time.sleep(0.01)
 
 
 def free_ports(count: int) -> int:
-    """The first of `count` consecutive free ports. Ports are used in turn: those of the last call may not be bound yet."""
+    """Returns the first of `count` consecutive free ports. The search continues where the previous call ended, because
+    those ports may not be bound yet."""
     while True:
         first, *_ = itertools.islice(NEXT_PORTS, count)
         if first + count > PORTS.stop:
@@ -87,7 +89,7 @@ def free_ports(count: int) -> int:
 
 
 def new_config(directory: Path, members: int = 1, kind: str = "memory", **settings: object) -> oarlock.Config:
-    """The configuration of a cluster that is formatted. Settings may have _ for the first dot."""
+    """Formats a new cluster and returns its configuration. In the name of a setting, the first _ stands for a dot."""
     config = oarlock.Config.generate(members, directory / "data", free_ports(members))
     config["log.kind"] = kind
     for key, value in settings.items():
@@ -104,13 +106,13 @@ def make_config(tmp_path: Path):
 
 @pytest.fixture
 def serve(make_config):
-    """Starts a server that is a cluster of its own, and waits until it is ready."""
+    """Starts a single-server cluster and waits until it is ready."""
     with contextlib.ExitStack() as stack:
 
         def start(machine: oarlock.StateMachine, **settings: object) -> oarlock.Server:
             server = oarlock.Server(make_config(**settings), 1, machine)
             stack.callback(server.close)
-            server.start().wait_ready(timeout=PATIENCE)
+            server.start().wait_ready(timeout=TIMEOUT)
             return server
 
         yield start
@@ -118,16 +120,16 @@ def serve(make_config):
 
 @pytest.fixture
 def script(tmp_path: Path):
-    """Starts a Python program in a process of its own, which finds the package and this folder."""
+    """Starts a Python program in a new process, which can import the package and the test modules."""
     running: list[subprocess.Popen[str]] = []
 
     def start(text: str, *arguments: str) -> subprocess.Popen[str]:
         path = tmp_path / f"script{len(running)}.py"
         path.write_text(text)
-        where = os.pathsep.join([str(HERE), str(HERE.parent)])
+        python_path = os.pathsep.join([str(HERE), str(HERE.parent)])
         process = subprocess.Popen(
             [sys.executable, "-X", "faulthandler", str(path), str(tmp_path), *arguments],
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env={**os.environ, "PYTHONPATH": where},
+            stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env={**os.environ, "PYTHONPATH": python_path},
             bufsize=0,
         )  # fmt: skip
         # communicate() reads the pipe directly, and would miss whatever an earlier readline() has read ahead.

@@ -1,4 +1,4 @@
-"""Reads oarlock.h: as much of C as that file uses."""
+"""Parses oarlock.h. The parser understands only the C constructs that the header uses."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ class Prototype(NamedTuple):
     arguments: list[str]
 
 
-def _read() -> str:
+def _header_without_comments() -> str:
     return re.sub(r"/\*.*?\*/", " ", (INCLUDE / "oarlock.h").read_text(), flags=re.S)
 
 
 def _type_of(declaration: str) -> str:
-    """A parameter's type without const and its name: "const char *path" is "char *"."""
+    """Returns a parameter's type without const and without the name: "const char *path" becomes "char *"."""
     declaration = re.sub(r"\bconst\b", " ", declaration)
     match = re.fullmatch(r"\s*(\w+)\s*(\**)\s*\w*\s*", declaration)
     assert match, f"this parser does not read {declaration!r}"
@@ -28,18 +28,18 @@ def _type_of(declaration: str) -> str:
 
 
 def prototypes() -> dict[str, Prototype]:
-    """Every exported function."""
+    """Returns the prototype of every exported function."""
     found = {}
-    for result, name, arguments in re.findall(r"OAR_API\s+([\w\s]*?[\s*]+)(oar_\w+)\(([^)]*)\);", _read()):
+    for result, name, arguments in re.findall(r"OAR_API\s+([\w\s]*?[\s*]+)(oar_\w+)\(([^)]*)\);", _header_without_comments()):
         listed = [] if arguments.strip() == "void" else [_type_of(a) for a in arguments.split(",")]
         found[name] = Prototype(_type_of(result + " x"), listed)
     return found
 
 
 def structs() -> dict[str, list[str]]:
-    """The members of every struct, in order."""
+    """Returns the member names of every struct, in order."""
     found = {}
-    for name, body in re.findall(r"typedef struct (\w+) \{(.*?)\} \1;", _read(), flags=re.S):
+    for name, body in re.findall(r"typedef struct (\w+) \{(.*?)\} \1;", _header_without_comments(), flags=re.S):
         members = []
         for member in filter(str.strip, body.split(";")):
             pointer = re.search(r"\(\*(\w+)\)", member)
@@ -48,16 +48,16 @@ def structs() -> dict[str, list[str]]:
     return found
 
 
-def listed(name: str) -> list[list[str]]:
-    """The lines of an X-macro list, as what stands between the commas."""
-    body = re.search(rf"#define {name}\(X\)((?:.*\\\n)*.*\n)", _read())
+def macro_list(name: str) -> list[list[str]]:
+    """Returns the arguments of each entry of an X-macro list."""
+    body = re.search(rf"#define {name}\(X\)((?:.*\\\n)*.*\n)", _header_without_comments())
     assert body, name
     return [re.split(r",\s*", line, maxsplit=3) for line in re.findall(r"\bX\((.*?)\)\s*\\?\n", body[1])]
 
 
 def numbers() -> dict[str, int]:
-    """Every #define of a plain number."""
+    """Returns every #define whose value is a plain number."""
     found = {}
-    for name, value in re.findall(r"#define (OAR_\w+) \(?(?:\(u?int64_t\))?(-?\w+?)u?\)?\s*\n", _read()):
+    for name, value in re.findall(r"#define (OAR_\w+) \(?(?:\(u?int64_t\))?(-?\w+?)u?\)?\s*\n", _header_without_comments()):
         found[name] = int(value, 0)
     return found

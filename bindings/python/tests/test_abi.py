@@ -1,4 +1,4 @@
-"""_abi.py against the header: what the two say of functions, structs and numbers is the same."""
+"""The ctypes declarations match the functions, structs and constants of the header."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import oarlock
 import oarlock.testing
 from oarlock import _abi, _abi_backup, _abi_admin, _abi_testing, _errors, _status
 
-# What the header has and this package does not, and why.
+# These parts of the header are not bound in Python. The values give the reasons.
 BUILT_IN_PARTS = "a server in Python has one group, a built-in log and TCP"
 FUNCTIONS_LEFT_OUT = {
     **dict.fromkeys(
@@ -24,14 +24,14 @@ FUNCTIONS_LEFT_OUT = {
     ),
     **dict.fromkeys(
         ("oar_results_append", "oar_results_end"),
-        "a result in pieces; Python's are whole",
+        "these functions build a result in pieces, and Python returns each result whole",
     ),
     **dict.fromkeys(
         ("oar_server_open_group", "oar_server_wait_group_ready", "oar_config_use_database", "oar_database_check",
          "oar_config_use_network", "oar_network_check"),
         BUILT_IN_PARTS,
     ),
-    "oar_records_add": "for pushed machines",
+    "oar_records_add": "only for state machines that the library calls back",
     "oar_client_backup": "oar_client_backup_with without options is the same",
     "oar_server_restore": "oar_server_restore_with without options is the same",
     "oar_barrier": "oar_barrier_at without options is the same",
@@ -46,8 +46,8 @@ NUMBERS_LEFT_OUT = {
     "OAR_GROUP_DEFAULT": "this package passes 0, which is the same",
     "OAR_SECOND": "Python counts in seconds",
     "OAR_MILLISECOND": "Python counts in seconds",
-    "OAR_MACHINE_CONCURRENT_QUERIES": "for pushed machines",
-    "OAR_MACHINE_RESULTS_VARY": "for pushed machines",
+    "OAR_MACHINE_CONCURRENT_QUERIES": "only for state machines that the library calls back",
+    "OAR_MACHINE_RESULTS_VARY": "only for state machines that the library calls back",
     "OAR_PULL_CONCURRENT_QUERIES": "Python threads would not run beside each other, and a machine's author would need locks",
 }
 
@@ -92,7 +92,8 @@ C_TYPES = {
     "size_t": ctypes.c_size_t,
     "char *": ctypes.c_char_p,
     "void *": ctypes.c_void_p,
-    "char **": ctypes.POINTER(ctypes.c_void_p),  # memory to be released, which a c_char_p would lose
+    # The caller must free this memory, and a c_char_p would lose its address.
+    "char **": ctypes.POINTER(ctypes.c_void_p),
     "void **": ctypes.POINTER(ctypes.c_void_p),
     "int *": ctypes.POINTER(ctypes.c_int),
     "uint64_t *": ctypes.POINTER(ctypes.c_uint64),
@@ -110,7 +111,7 @@ def test_every_function_is_bound_or_left_out_for_a_reason():
 
 
 @pytest.mark.parametrize("name", sorted(_abi.FUNCTIONS))
-def test_prototypes_are_the_headers(name):
+def test_prototypes_match_the_header(name):
     prototype = header.prototypes()[name]
     result, arguments = _abi.FUNCTIONS[name]
     assert result is C_TYPES[prototype.result]
@@ -121,7 +122,7 @@ def test_every_struct_is_bound_or_left_out_for_a_reason():
     assert set(header.structs()) == set(STRUCTS) | set(STRUCTS_LEFT_OUT)
 
 
-def test_offsets_and_sizes_are_what_the_c_compiler_says(tmp_path: Path):
+def test_struct_offsets_and_sizes_match_the_c_compiler(tmp_path: Path):
     compiler = shutil.which("gcc") or shutil.which("cc")
     if compiler is None:
         pytest.fail("no C compiler: install gcc, this test compiles a program that prints the header's offsets")
@@ -134,17 +135,17 @@ def test_offsets_and_sizes_are_what_the_c_compiler_says(tmp_path: Path):
     source.write_text("#include <stdio.h>\n#include <oarlock.h>\nint main(void) {\n" + "\n".join(lines) + "\nreturn 0;\n}\n")
     program = tmp_path / "offsets"
     subprocess.run([compiler, "-I", str(header.INCLUDE), str(source), "-o", str(program)], check=True)
-    said = subprocess.run([str(program)], check=True, capture_output=True, text=True).stdout.split("\n")[:-1]
-    here = []
+    in_c = subprocess.run([str(program)], check=True, capture_output=True, text=True).stdout.split("\n")[:-1]
+    in_python = []
     for name, struct in STRUCTS.items():
-        here.append(f"{name} {ctypes.sizeof(struct)}")
+        in_python.append(f"{name} {ctypes.sizeof(struct)}")
         for member, _ in struct._fields_:
             field = getattr(struct, member)
-            here.append(f"{name}.{member} {field.offset} {field.size}")
-    assert sorted(said) == sorted(here)
+            in_python.append(f"{name}.{member} {field.offset} {field.size}")
+    assert sorted(in_c) == sorted(in_python)
 
 
-def test_structs_that_are_read_by_hand_have_the_same_layout():
+def test_struct_formats_match_the_ctypes_layouts():
     completion = _abi.CompletionStruct(status=1, tag=2, result=3, result_len=4, index=5)
     assert _abi.COMPLETION.unpack(bytes(completion)) == (1, 2, 3, 4, 5)
     for packed, struct in ((_abi.ENTRY, _abi.EntryStruct), (_abi.RECORD, _abi.RecordStruct)):
@@ -158,38 +159,38 @@ def test_structs_that_are_read_by_hand_have_the_same_layout():
             assert kind is ctypes.c_char_p or values[i] == i + 1, name
 
 
-def test_statuses_and_their_classes_are_the_headers():
-    listed = header.listed("OAR_STATUS_LIST")
+def test_statuses_and_class_bits_match_the_header():
+    listed = header.macro_list("OAR_STATUS_LIST")
     assert {name[4:]: int(number) for name, number, _, _ in listed} == {s.name: s.value for s in oarlock.Status}
     for name, number, bits, _ in listed:
         assert _status.CLASS_BITS.get(oarlock.Status(int(number)), 0) == int(bits.rstrip("u")), name
 
 
-def test_statuses_are_the_librarys():
+def test_status_names_and_class_bits_match_the_library():
     lib = _abi.library()
     for status in oarlock.Status:
         assert lib.status_name(status).decode() == f"OAR_{status.name}"
         assert lib.status_class(status) == _status.CLASS_BITS.get(status, 0)
 
 
-def test_events_are_the_headers():
-    listed = header.listed("OAR_EVENT_LIST")
+def test_event_kinds_match_the_header():
+    listed = header.macro_list("OAR_EVENT_LIST")
     assert {name: int(number) for name, number, _ in listed} == {f"OAR_EVENT_{e.name}": e.value for e in oarlock.EventKind}
 
 
-def test_numbers_are_the_headers():
+def test_constants_match_the_header():
     constants = [item for module in (_abi, _abi_backup, _abi_admin, _abi_testing) for item in vars(module).items()]
-    here = {f"OAR_{name}": value for name, value in constants if name.isupper() and isinstance(value, int)}
-    here.update({f"OAR_{name}": value for name, value in vars(_status).items() if name.startswith("CLASS_") and name != "CLASS_BITS"})
-    here.update({f"OAR_ROLE_{role.name}": role.value for role in oarlock.Role})
-    here.update({f"OAR_{level.name}": level.value for level in oarlock.Level})
-    here.update({f"OAR_CHANGE_{kind.name}": kind.value for kind in oarlock.ChangeKind})
-    del here["OAR_FOREVER"]
-    said = header.numbers()
-    assert said.pop("OAR_FOREVER") == _abi.FOREVER
+    in_python = {f"OAR_{name}": value for name, value in constants if name.isupper() and isinstance(value, int)}
+    in_python.update({f"OAR_{name}": value for name, value in vars(_status).items() if name.startswith("CLASS_") and name != "CLASS_BITS"})
+    in_python.update({f"OAR_ROLE_{role.name}": role.value for role in oarlock.Role})
+    in_python.update({f"OAR_{level.name}": level.value for level in oarlock.Level})
+    in_python.update({f"OAR_CHANGE_{kind.name}": kind.value for kind in oarlock.ChangeKind})
+    del in_python["OAR_FOREVER"]
+    in_c = header.numbers()
+    assert in_c.pop("OAR_FOREVER") == _abi.FOREVER
     for name in NUMBERS_LEFT_OUT:
-        del said[name]
-    assert here == said
+        del in_c[name]
+    assert in_python == in_c
 
 
 def test_another_major_version_is_refused():
@@ -197,7 +198,7 @@ def test_another_major_version_is_refused():
         _abi.check(_abi.library().check_abi(_abi.ABI_MAJOR + 1, 0))
 
 
-def test_a_library_that_is_not_there_is_named_with_the_way_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+def test_a_missing_library_error_names_the_path_and_the_fix(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(_abi, "_library", None)
     monkeypatch.setenv("OARLOCK_LIBRARY", str(tmp_path / "none.so"))
     with pytest.raises(oarlock.AbiError, match=r"none\.so cannot be loaded.*pip install"):
@@ -207,9 +208,9 @@ def test_a_library_that_is_not_there_is_named_with_the_way_out(tmp_path: Path, m
         _abi.library()
 
 
-def test_every_status_has_a_class():
+def test_every_status_has_an_exception_class():
     assert set(_errors.BY_STATUS) == {s.value for s in oarlock.Status} - {oarlock.Status.OK}
 
 
-def test_the_package_has_the_librarys_version():
-    assert oarlock.__version__ == oarlock.version()
+def test_the_package_version_matches_the_library():
+    assert oarlock.__version__.replace(".dev0", "-dev") == oarlock.version()

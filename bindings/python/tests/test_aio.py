@@ -8,13 +8,13 @@ import pickle
 import socket
 
 import pytest
-from conftest import PATIENCE, Counter
+from conftest import TIMEOUT, Counter
 
 import oarlock
 from oarlock.aio import Client
 
 
-def test_it_has_every_method_of_the_client_as_a_coroutine():
+def test_aio_client_has_every_client_method_as_a_coroutine():
     for name, method in inspect.getmembers(oarlock.Client, inspect.isfunction):
         if name.startswith("_") or name.endswith("_future"):
             continue
@@ -24,27 +24,27 @@ def test_it_has_every_method_of_the_client_as_a_coroutine():
     assert isinstance(Client.seen, property)
 
 
-def test_a_thousand_proposals_at_once_are_executed_once_each(make_config):
+def test_concurrent_proposals_are_each_executed_once(make_config):
     config = make_config()
 
     async def run() -> None:
         async with Client(config) as client:
-            results = await asyncio.gather(*(client.propose(b"1", PATIENCE) for _ in range(1000)))
+            results = await asyncio.gather(*(client.propose(b"1", TIMEOUT) for _ in range(1000)))
             assert sorted(map(int, results)) == list(range(1, 1001))
             assert await client.query(b"") == b"1000"
             assert await client.query(b"", consistency=oarlock.Consistency.bounded(min_index=client.seen)) == b"1000"
-            await client.barrier(PATIENCE)
+            await client.barrier(TIMEOUT)
             assert [m.id for m in (await client.members()).voters] == [1]
             assert (await client.status())["groups"][0]["role"] == "leader"
             with pytest.raises(oarlock.ChangeError):
-                await client.promote(7, timeout=PATIENCE)
+                await client.promote(7, timeout=TIMEOUT)
 
     with oarlock.Server(config, 1, Counter()) as server:
-        server.wait_ready(PATIENCE)
+        server.wait_ready(TIMEOUT)
         asyncio.run(run())
 
 
-def test_each_of_many_calls_at_once_gets_its_own_answer(make_config):
+def test_each_concurrent_call_gets_its_own_answer(make_config):
     class Echo(Counter):
         def apply(self, entry):
             return entry.command
@@ -60,9 +60,9 @@ def test_each_of_many_calls_at_once_gets_its_own_answer(make_config):
             for i in range(600):
                 command = b"%d" % i * (i % 5)
                 if i % 3:
-                    calls.append(client.propose(bytearray(command), None if i % 2 else PATIENCE + i))
+                    calls.append(client.propose(bytearray(command), None if i % 2 else TIMEOUT + i))
                 else:
-                    calls.append(client.query(command or b"bad", PATIENCE))
+                    calls.append(client.query(command or b"bad", TIMEOUT))
                 expected.append(command if i % 3 or command else oarlock.QueryError)
             answers = await asyncio.gather(*calls, return_exceptions=True)
             assert [a if isinstance(a, bytes) else type(a) for a in answers] == expected
@@ -77,24 +77,24 @@ def test_each_of_many_calls_at_once_gets_its_own_answer(make_config):
     assert (after.queues, after.clients, after.calls) == (before.queues, before.clients, before.calls)
 
 
-def test_what_is_under_way_ends_with_the_client():
-    silent = socket.socket()  # takes connections and never answers
+def test_pending_calls_fail_when_the_client_closes():
+    silent = socket.socket()  # This socket accepts connections and never responds.
     silent.bind(("127.0.0.1", 0))
     silent.listen()
 
     async def run() -> None:
         client = Client(servers=f"127.0.0.1:{silent.getsockname()[1]}", waiting_bytes_max=10_000)
-        begun = [asyncio.ensure_future(client.propose(bytes(1000))) for _ in range(4)]
-        given_up = asyncio.ensure_future(client.query(b""))
+        pending = [asyncio.ensure_future(client.propose(bytes(1000))) for _ in range(4)]
+        cancelled = asyncio.ensure_future(client.query(b""))
         await asyncio.sleep(0)
         with pytest.raises(oarlock.Busy):
             await asyncio.gather(*(client.propose(bytes(1000)) for _ in range(9)))
-        given_up.cancel()
+        cancelled.cancel()
         with pytest.raises(oarlock.TimeoutError):
             await asyncio.gather(client.query(b"", timeout=0.01))
         await client.close()
         await client.close()
-        for future in begun:
+        for future in pending:
             with pytest.raises((oarlock.Closed, oarlock.UnknownOutcome)):
                 await future
         with pytest.raises(oarlock.Closed):
@@ -115,7 +115,7 @@ def test_calls_that_start_while_the_client_closes_all_end(iterations):
             await asyncio.sleep(0)
         client._client.close()  # Client.close does this on another thread, so it can happen between any two iterations.
         await client.close()
-        errors = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), PATIENCE)
+        errors = await asyncio.wait_for(asyncio.gather(*calls, return_exceptions=True), TIMEOUT)
         assert all(isinstance(error, (oarlock.Closed, oarlock.NotSent)) for error in errors), errors
 
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -129,9 +129,9 @@ def test_blocked_calls_delay_neither_a_timeout_nor_close():
         await asyncio.sleep(0)
         try:
             with pytest.raises(oarlock.TimeoutError):
-                await asyncio.wait_for(client.members(0.01), PATIENCE)
+                await asyncio.wait_for(client.members(0.01), TIMEOUT)
         finally:
-            await asyncio.wait_for(client.close(), PATIENCE)
+            await asyncio.wait_for(client.close(), TIMEOUT)
         errors = await asyncio.gather(*blocked, return_exceptions=True)
         assert all(isinstance(error, oarlock.Closed) for error in errors), errors
 
@@ -139,11 +139,11 @@ def test_blocked_calls_delay_neither_a_timeout_nor_close():
         asyncio.run(run(f"127.0.0.1:{silent.getsockname()[1]}"))
 
 
-def test_a_client_belongs_to_one_loop(make_config):
+def test_a_client_refuses_a_second_event_loop(make_config):
     config = make_config()
 
     async def use(client: Client) -> bytes:
-        return await client.query(b"", PATIENCE)
+        return await client.query(b"", TIMEOUT)
 
     with oarlock.Server(config, 1, Counter()):
         client = Client(config)

@@ -1,21 +1,21 @@
-"""Arguments that C would cut to size, or end early, or not look at, are refused by name."""
+"""Arguments that C would truncate or ignore are refused, and the error names them."""
 
 from __future__ import annotations
 
 import pytest
-from conftest import PATIENCE, Counter
+from conftest import TIMEOUT, Counter
 
 import oarlock
 import oarlock.testing
 from oarlock import Change, Consistency, Member, ReadFrom
 
-NOWHERE = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 
 
 @pytest.mark.parametrize("number", [2**64, 2**64 + 1, -1])
-def test_numbers_that_do_not_fit_are_refused_with_their_range(make_config, number):
+def test_out_of_range_integers_are_refused_with_the_valid_range(make_config, number):
     config = make_config()
-    client = oarlock.Client(servers=NOWHERE)
+    client = oarlock.Client(servers=UNREACHABLE)
     cluster = oarlock.testing.Cluster(Counter)
     server = oarlock.Server(config, 1, Counter())
     calls = {
@@ -24,7 +24,7 @@ def test_numbers_that_do_not_fit_are_refused_with_their_range(make_config, numbe
             lambda: oarlock.format_joining(config, number),
         ],
         "a server's id": [
-            lambda: client.remove(number, 1), lambda: client.add_voter(Member(number, NOWHERE, bytes(16)), 1), lambda: cluster.start(number),
+            lambda: client.remove(number, 1), lambda: client.add_voter(Member(number, UNREACHABLE, bytes(16)), 1), lambda: cluster.start(number),
             lambda: cluster.stop(number), lambda: cluster.split(1, number), lambda: cluster.cut(number, 1), lambda: cluster.replace(number),
         ],
         "to": [lambda: client.transfer_leadership(number, 1)],
@@ -36,8 +36,8 @@ def test_numbers_that_do_not_fit_are_refused_with_their_range(make_config, numbe
         "floor": [lambda: server.propose(b"", 1, session=1, sequence=1, floor=number)],
         "min_index": [lambda: Consistency.bounded(min_index=number)],
         "room": [lambda: server.events(room=number)],
-        "outstanding_max": [lambda: oarlock.Client(servers=NOWHERE, outstanding_max=number)],
-        "response_bytes_max": [lambda: oarlock.Client(servers=NOWHERE, response_bytes_max=number)],
+        "outstanding_max": [lambda: oarlock.Client(servers=UNREACHABLE, outstanding_max=number)],
+        "response_bytes_max": [lambda: oarlock.Client(servers=UNREACHABLE, response_bytes_max=number)],
         "commands": [lambda: oarlock.testing.check_state_machine(Counter, commands=number)],
         "clusters_from": [lambda: oarlock.testing.simulate(Counter, clusters_from=number)],
     }  # fmt: skip
@@ -50,17 +50,17 @@ def test_numbers_that_do_not_fit_are_refused_with_their_range(make_config, numbe
         oarlock.runtime_configure(gc_percent=2**31)
 
 
-def test_numbers_that_are_none_are_refused_by_name(make_config):
+def test_non_integer_arguments_raise_a_type_error_with_their_name(make_config):
     with pytest.raises(TypeError, match="server_id must be an int, not str"):
         oarlock.Server(make_config(), "1", Counter())
     with pytest.raises(TypeError, match="outstanding_max must be an int, not float"):
-        oarlock.Client(servers=NOWHERE, outstanding_max=1.5)
+        oarlock.Client(servers=UNREACHABLE, outstanding_max=1.5)
 
 
-def test_texts_do_not_end_at_a_zero_byte(make_config):
+def test_strings_with_a_zero_byte_are_refused(make_config):
     config = make_config()
     server = oarlock.Server(config, 1, Counter())
-    client = oarlock.Client(servers=NOWHERE)
+    client = oarlock.Client(servers=UNREACHABLE)
 
     def put(key, value):
         config[key] = value
@@ -77,22 +77,22 @@ def test_texts_do_not_end_at_a_zero_byte(make_config):
     assert "61" not in config["timing.heartbeat_interval"]
 
 
-def test_read_from_is_one_of_its_values():
-    oarlock.Client(servers=NOWHERE, read_from="any").close()
+def test_an_invalid_read_from_is_refused():
+    oarlock.Client(servers=UNREACHABLE, read_from="any").close()
     assert oarlock._client.client_flags(False, "any") == oarlock._client.client_flags(False, ReadFrom.ANY) != oarlock._client.client_flags(False, ReadFrom.LEADER)
     for wrong in ("ANY", "anywhere", True, None):
         with pytest.raises(oarlock.UsageError, match="read_from is .*: it must be ReadFrom.LEADER or ReadFrom.ANY"):
-            oarlock.Client(servers=NOWHERE, read_from=wrong)
+            oarlock.Client(servers=UNREACHABLE, read_from=wrong)
 
 
-def test_consistency_is_a_consistency(serve):
+def test_a_consistency_of_the_wrong_type_is_refused(serve):
     server = serve(Counter())
-    with oarlock.Client(servers=NOWHERE) as client:
+    with oarlock.Client(servers=UNREACHABLE) as client:
         for wrong in ("stale", oarlock.Level.STALE, None):
             for query in (server.query, server.query_future, client.query, client.query_future):
                 with pytest.raises(oarlock.UsageError, match="it must be a Consistency, such as Consistency.STALE"):
-                    query(b"", PATIENCE, wrong)
+                    query(b"", TIMEOUT, wrong)
             with pytest.raises(oarlock.UsageError, match="it must be a Consistency"):
-                server.barrier(PATIENCE, wrong)
+                server.barrier(TIMEOUT, wrong)
         with pytest.raises(oarlock.UsageError, match="the level is 'stale': it must be a Level"):
             Consistency("stale")

@@ -1,26 +1,26 @@
-"""Backups of a running cluster, and clusters that are made from them."""
+"""Backing up a running cluster, and restoring a new cluster from the backup."""
 
 from __future__ import annotations
 
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from conftest import PATIENCE, Counter, free_ports, until
+from conftest import TIMEOUT, Counter, free_ports, wait_until
 
 import oarlock
 
 
-def test_a_cluster_comes_back_from_its_backup(make_config, tmp_path):
+def test_a_new_cluster_is_restored_from_a_backup(make_config, tmp_path):
     config = make_config(kind="pebble")
     path = tmp_path / "one.backup"
     with oarlock.Server(config, 1, Counter()) as server:
-        server.wait_ready(PATIENCE)
+        server.wait_ready(TIMEOUT)
         with oarlock.Client(config) as client:
-            client.propose(b"41", PATIENCE)
-            client.backup(path, PATIENCE)
-            client.propose(b"1", PATIENCE)
+            client.propose(b"41", TIMEOUT)
+            client.backup(path, TIMEOUT)
+            client.propose(b"1", TIMEOUT)
             with pytest.raises(oarlock.Error):
-                client.backup(tmp_path / "none" / "one.backup", PATIENCE)
+                client.backup(tmp_path / "none" / "one.backup", TIMEOUT)
     with pytest.raises(oarlock.ConfigError, match="was backed up"):
         oarlock.restore(config, 1, path)
     config["cluster.id"] = "c1000000-0000-0000-0000-000000000001"
@@ -34,23 +34,25 @@ def test_a_cluster_comes_back_from_its_backup(make_config, tmp_path):
         oarlock.restore(config, 1, damaged)
     oarlock.restore(config, 1, path)
     with oarlock.Server(config, 1, Counter()) as server:
-        server.wait_ready(PATIENCE)
-        assert server.query(b"", PATIENCE) == b"41"
+        server.wait_ready(TIMEOUT)
+        assert server.query(b"", TIMEOUT) == b"41"
 
 
 @pytest.fixture
 def history(make_config, tmp_path):
-    """The configuration of a new cluster, a backup of the values 41 and 42, its description, index and time of 41."""
+    """Makes a backup in which the counter is first 41 and then 42. Returns the configuration of a new cluster, the
+    backup's path and BackupInfo, and the log index and time at which the counter was 41."""
     config, path = make_config(kind="segments"), tmp_path / "history.backup"
     with oarlock.Server(config, 1, Counter(), application="sums", application_version="1"), oarlock.Client(config) as client:
-        client.propose(b"41", PATIENCE)
+        client.propose(b"41", TIMEOUT)
         times = tmp_path / "data" / "1" / "times"
-        until(lambda: times.exists() and times.stat().st_size)  # the server has noted its first time
+        # Wait until the server has recorded its first timestamp.
+        wait_until(lambda: times.exists() and times.stat().st_size)
         index, time = client.seen, datetime.now(timezone.utc)
-        client.propose(b"1", PATIENCE)
+        client.propose(b"1", TIMEOUT)
         with pytest.raises(oarlock.Error, match="server 7"):
-            client.backup(path, PATIENCE, server=7)
-        info = client.backup(path, PATIENCE, history=True, server=1)
+            client.backup(path, TIMEOUT, server=7)
+        info = client.backup(path, TIMEOUT, history=True, server=1)
     config["cluster.id"] = "c1000000-0000-0000-0000-000000000001"
     config["member.1.data"] = str(tmp_path / "restored" / "1")
     config["member.1.address"] = f"127.0.0.1:{free_ports(1)}"
@@ -59,8 +61,8 @@ def history(make_config, tmp_path):
 
 def value_at_start(config, **names):
     with oarlock.Server(config, 1, Counter(), **names) as server:
-        server.wait_ready(PATIENCE)
-        return server.query(b"", PATIENCE)
+        server.wait_ready(TIMEOUT)
+        return server.query(b"", TIMEOUT)
 
 
 def test_a_restore_leaves_out_the_entries_after_an_index(history):
@@ -73,7 +75,7 @@ def test_a_restore_leaves_out_the_entries_after_an_index(history):
     assert value_at_start(config) == b"41"
 
 
-def test_a_restore_takes_only_a_time_that_the_backup_contains(history):
+def test_a_restore_refuses_a_time_outside_the_backup(history):
     config, path, info, _, time = history
     for limit, text in (
         (datetime(2001, 2, 3, 6, tzinfo=timezone(timedelta(hours=2))), "does not include 2001-02-03T04:00:00Z"),

@@ -1,4 +1,4 @@
-"""Proposals and queries: waited for, as futures, in sessions, of servers and clients."""
+"""Proposals and queries on servers and clients: blocking, as futures, and in sessions."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
-from conftest import CALM, PATIENCE, Counter
+from conftest import STABLE_LEADER, TIMEOUT, Counter
 
 import oarlock
 
 
-class Gate(Counter):
-    """A counter whose commands wait until they may run."""
+class GatedCounter(Counter):
+    """A counter whose commands block until the test sets `open`."""
 
     def __init__(self):
         super().__init__()
@@ -26,28 +26,28 @@ class Gate(Counter):
 
     def apply(self, entry):
         self.entered.set()
-        self.open.wait(PATIENCE)
+        self.open.wait(TIMEOUT)
         return super().apply(entry)
 
 
 @pytest.fixture
 def gated(serve):
-    machine = Gate()
+    machine = GatedCounter()
     server = serve(machine)
     yield server, machine
     machine.open.set()
 
 
-def test_what_is_proposed_is_read(serve):
+def test_queries_see_earlier_proposals(serve):
     server = serve(Counter())
     assert server.propose(b"1") == b"1"
-    assert server.propose(bytearray(b"2"), timeout=PATIENCE) == b"3"
+    assert server.propose(bytearray(b"2"), timeout=TIMEOUT) == b"3"
     assert server.propose(memoryview(b"3"), timeout=1e12) == b"6"
-    assert server.query(b"") == server.query(b"", PATIENCE, oarlock.Consistency.STALE) == b"6"
-    server.barrier(timeout=PATIENCE)
+    assert server.query(b"") == server.query(b"", TIMEOUT, oarlock.Consistency.STALE) == b"6"
+    server.barrier(timeout=TIMEOUT)
 
 
-def test_arguments_that_cannot_be_are_refused_before_anything_is_proposed(serve):
+def test_invalid_arguments_are_refused_before_anything_is_proposed(serve):
     server = serve(Counter())
     for timeout in (-1, float("nan"), -0.001):
         for call in (server.propose, server.query, server.propose_future, server.query_future):
@@ -57,13 +57,13 @@ def test_arguments_that_cannot_be_are_refused_before_anything_is_proposed(serve)
         with pytest.raises(TypeError, match="must be bytes, not str"):
             call("1")
     with pytest.raises(oarlock.TooLarge):
-        server.propose(bytes(3 << 20), timeout=PATIENCE)
+        server.propose(bytes(3 << 20), timeout=TIMEOUT)
     with pytest.raises(oarlock.Error):
-        server.propose(b"1", PATIENCE, session=12345, sequence=1, floor=1)
+        server.propose(b"1", TIMEOUT, session=12345, sequence=1, floor=1)
     assert server.query(b"") == b"0"
 
 
-def test_a_proposal_that_times_out_is_unknown_and_a_timeout(gated):
+def test_a_proposal_timeout_reports_an_unknown_outcome(gated):
     server, machine = gated
     began = time.monotonic()
     with pytest.raises(oarlock.UnknownOutcome) as caught:
@@ -71,7 +71,7 @@ def test_a_proposal_that_times_out_is_unknown_and_a_timeout(gated):
     assert time.monotonic() - began >= 0.5
     assert isinstance(caught.value, builtins.TimeoutError) and caught.value.cause == oarlock.Status.ERR_TIMEOUT
     future = server.propose_future(b"1", timeout=0.5)
-    assert isinstance(future.exception(PATIENCE), oarlock.ProposalTimeout)
+    assert isinstance(future.exception(TIMEOUT), oarlock.ProposalTimeout)
     with pytest.raises(oarlock.NotSent) as caught_at_once:
         server.propose(b"1", timeout=0)
     assert isinstance(caught_at_once.value, builtins.TimeoutError) and not caught_at_once.value.maybe_committed
@@ -79,22 +79,23 @@ def test_a_proposal_that_times_out_is_unknown_and_a_timeout(gated):
         server.query(b"", timeout=0.1)
     assert not caught_query.value.maybe_committed
     machine.open.set()
-    assert server.propose(b"0", PATIENCE) == b"2"  # both were applied
+    assert server.propose(b"0", TIMEOUT) == b"2"  # Both timed-out proposals were executed.
 
 
 def test_futures_complete_with_results_and_failures(serve):
     server = serve(Counter())
     futures = [server.propose_future(b"1") for _ in range(1000)] + [server.query_future(b"")]
     assert not futures[0].cancel()
-    done, not_done = wait(futures, timeout=PATIENCE)
+    done, not_done = wait(futures, timeout=TIMEOUT)
     assert not not_done and [f.result() for f in futures[:1000]] == [b"%d" % (i + 1) for i in range(1000)]
     server.close()
     with pytest.raises(oarlock.Closed):
         server.propose_future(b"1")
 
 
-def test_a_callback_that_fails_does_not_end_the_futures_of_others(serve, caplog):
-    added = threading.Event()  # a future that is done would call its callback on this thread
+def test_a_failing_callback_does_not_stop_other_futures(serve, caplog):
+    # The command blocks until the callback is added, because a completed future would run the callback on this thread.
+    added = threading.Event()
 
     class Waiting(Counter):
         def apply(self, entry):
@@ -109,33 +110,33 @@ def test_a_callback_that_fails_does_not_end_the_futures_of_others(serve, caplog)
     with caplog.at_level(logging.ERROR):
         server.propose_future(b"1").add_done_callback(exits)
         added.set()
-        assert server.propose_future(b"1").result(PATIENCE) == b"2"
-        server.barrier(PATIENCE)
+        assert server.propose_future(b"1").result(TIMEOUT) == b"2"
+        server.barrier(TIMEOUT)
 
 
 def test_waiting_for_a_future_in_a_futures_callback_is_refused(gated):
     server, machine = gated
-    first, heard, done = server.propose_future(b"1"), [], threading.Event()
+    first, outcomes, done = server.propose_future(b"1"), [], threading.Event()
 
-    def called(future):
+    def callback(future):
         second = server.propose_future(b"1")
-        for wait in (second.result, lambda: second.exception(PATIENCE)):
+        for wait in (second.result, lambda: second.exception(TIMEOUT)):
             try:
-                heard.append(wait())
+                outcomes.append(wait())
             except oarlock.Error as error:
-                heard.append(error)
-        heard.append(future.result())  # it is done
+                outcomes.append(error)
+        outcomes.append(future.result())  # This future is complete, so reading it is allowed.
         done.set()
 
-    first.add_done_callback(called)
+    first.add_done_callback(callback)
     machine.open.set()
-    assert done.wait(PATIENCE)
-    assert [type(error) for error in heard[:2]] == [oarlock.WouldDeadlock] * 2 and heard[2] == b"1"
-    assert "future's callback" in str(heard[0])
-    assert server.propose_future(b"1").result(PATIENCE) == b"3"
+    assert done.wait(TIMEOUT)
+    assert [type(error) for error in outcomes[:2]] == [oarlock.WouldDeadlock] * 2 and outcomes[2] == b"1"
+    assert "future's callback" in str(outcomes[0])
+    assert server.propose_future(b"1").result(TIMEOUT) == b"3"
 
 
-def test_futures_serve_asyncio(serve):
+def test_futures_can_be_awaited_in_asyncio(serve):
     server = serve(Counter())
 
     async def ten():
@@ -147,7 +148,7 @@ def test_futures_serve_asyncio(serve):
 def test_many_threads_propose_at_once(serve):
     server = serve(Counter())
     with ThreadPoolExecutor(32) as pool:
-        results = list(pool.map(lambda _: int(server.propose(b"1", PATIENCE)), range(500)))
+        results = list(pool.map(lambda _: int(server.propose(b"1", TIMEOUT)), range(500)))
     assert sorted(results) == list(range(1, 501))
 
 
@@ -155,37 +156,37 @@ def test_in_a_session_a_retry_is_executed_once(serve):
     server = serve(Counter())
     session = server.open_session(5)
     server.keep_session(session, 5)
-    assert server.propose(b"5", PATIENCE, session=session, sequence=1, floor=1) == b"5"
-    assert server.propose(b"5", PATIENCE, session=session, sequence=1, floor=1) == b"5"
-    assert server.propose_future(b"5", PATIENCE, session=session, sequence=1, floor=1).result(PATIENCE) == b"5"
-    assert server.propose(b"1", PATIENCE, session=session, sequence=2, floor=2) == b"6"
-    server.close_session(session, PATIENCE)
+    assert server.propose(b"5", TIMEOUT, session=session, sequence=1, floor=1) == b"5"
+    assert server.propose(b"5", TIMEOUT, session=session, sequence=1, floor=1) == b"5"
+    assert server.propose_future(b"5", TIMEOUT, session=session, sequence=1, floor=1).result(TIMEOUT) == b"5"
+    assert server.propose(b"1", TIMEOUT, session=session, sequence=2, floor=2) == b"6"
+    server.close_session(session, TIMEOUT)
     with pytest.raises(oarlock.SessionError):
-        server.propose(b"1", PATIENCE, session=session, sequence=3, floor=3)
+        server.propose(b"1", TIMEOUT, session=session, sequence=3, floor=3)
 
 
 @pytest.mark.parametrize("timeout", [-1, float("nan")])
-def test_a_session_refuses_what_is_no_time(serve, timeout):
-    with serve(Counter()).session(PATIENCE) as session:
+def test_a_session_refuses_an_invalid_timeout(serve, timeout):
+    with serve(Counter()).session(TIMEOUT) as session:
         with pytest.raises(oarlock.UsageError, match="it must be 0 or more"):
             session.propose(b"1", timeout)
-        assert session.propose(b"1", PATIENCE) == b"1"
+        assert session.propose(b"1", TIMEOUT) == b"1"
 
 
-def test_a_session_that_timed_out_goes_on(gated):
+def test_a_session_stays_usable_after_a_timeout(gated):
     server, machine = gated
     machine.open.set()
-    with server.session(timeout=PATIENCE) as session:
-        assert session.propose(b"1", PATIENCE) == b"1"
-        session.keep(PATIENCE)
+    with server.session(timeout=TIMEOUT) as session:
+        assert session.propose(b"1", TIMEOUT) == b"1"
+        session.keep(TIMEOUT)
         machine.open.clear()
         with pytest.raises(oarlock.ProposalTimeout):
             session.propose(b"1", 0.5)
         machine.open.set()
-        assert session.propose(b"1", PATIENCE) == b"3"
+        assert session.propose(b"1", TIMEOUT) == b"3"
 
 
-def test_what_the_server_knows_of_itself(serve):
+def test_a_server_reports_its_group_info_status_and_metrics(serve):
     server = serve(Counter())
     server.propose(b"1")
     info = server.group_info()
@@ -195,55 +196,55 @@ def test_what_the_server_knows_of_itself(serve):
     assert "Server 1" in repr(server)
 
 
-def test_events_tell_what_happens_and_end_with_the_server(make_config):
+def test_events_report_snapshots_and_logs_until_the_server_closes(make_config):
     server = oarlock.Server(make_config(), 1, Counter())
     events = server.events(log_levels="debug")
     with pytest.raises(oarlock.TimeoutError):
         events.next(timeout=0)
-    server.start().wait_ready(PATIENCE)
-    server.propose(b"1", PATIENCE)
-    server.snapshot(PATIENCE)
+    server.start().wait_ready(TIMEOUT)
+    server.propose(b"1", TIMEOUT)
+    server.snapshot(TIMEOUT)
     server.close()
-    told = list(events)
-    kinds = [e.kind for e in told]
+    received = list(events)
+    kinds = [e.kind for e in received]
     assert oarlock.EventKind.SNAPSHOT in kinds and oarlock.EventKind.LOG in kinds
-    assert all(e.level in (10, 20, 30, 40) and e.text for e in told if e.kind == oarlock.EventKind.LOG)
+    assert all(e.level in (10, 20, 30, 40) and e.text for e in received if e.kind == oarlock.EventKind.LOG)
     events.close()
     with pytest.raises(oarlock.Closed):
         events.next()
 
 
-def test_a_slow_reader_of_events_is_told_how_many_were_dropped(make_config):
+def test_a_slow_subscriber_receives_the_count_of_dropped_events(make_config):
     server = oarlock.Server(make_config(), 1, Counter())
     with server.events(log_levels="debug", room=2) as events:
-        server.start().wait_ready(PATIENCE)
-        server.propose(b"1", PATIENCE)
-        assert events.next(timeout=PATIENCE).kind != oarlock.EventKind.DROPPED_EVENTS
-        assert events.next(timeout=PATIENCE).kind != oarlock.EventKind.DROPPED_EVENTS
+        server.start().wait_ready(TIMEOUT)
+        server.propose(b"1", TIMEOUT)
+        assert events.next(timeout=TIMEOUT).kind != oarlock.EventKind.DROPPED_EVENTS
+        assert events.next(timeout=TIMEOUT).kind != oarlock.EventKind.DROPPED_EVENTS
         while True:
             for _ in range(3):
-                server.snapshot(PATIENCE)  # more than there is room for
-            told = events.next(timeout=PATIENCE)
-            if told.kind == oarlock.EventKind.DROPPED_EVENTS:
+                server.snapshot(TIMEOUT)  # Three snapshots overflow the queue of two events.
+            received = events.next(timeout=TIMEOUT)
+            if received.kind == oarlock.EventKind.DROPPED_EVENTS:
                 break
-        assert told.dropped > 0
+        assert received.dropped > 0
         server.close()
 
 
 def test_log_lines_go_to_logging_with_their_level(make_config, caplog):
     with caplog.at_level(logging.DEBUG, logger="oarlock"):
         with oarlock.Server(make_config(), 1, Counter(), log="debug") as server:
-            server.wait_ready(PATIENCE)
-        told = len(caplog.records)
-        assert told and all(r.name.startswith("oarlock") for r in caplog.records)
+            server.wait_ready(TIMEOUT)
+        received = len(caplog.records)
+        assert received and all(r.name.startswith("oarlock") for r in caplog.records)
         with oarlock.Server(make_config(), 1, Counter(), log=None) as server:
-            server.wait_ready(PATIENCE)
-        assert len(caplog.records) == told
+            server.wait_ready(TIMEOUT)
+        assert len(caplog.records) == received
     with pytest.raises(oarlock.Error, match="loud"):
         oarlock.Server(make_config(), 1, Counter(), log="raft=loud")
 
 
-def test_a_server_that_cannot_start_says_why_and_may_be_started_again(make_config):
+def test_a_failed_start_reports_the_cause_and_can_be_retried(make_config):
     config = make_config()
     with oarlock.Server(config, 1, Counter()) as server:
         second = oarlock.Server(config, 1, Counter())
@@ -252,62 +253,62 @@ def test_a_server_that_cannot_start_says_why_and_may_be_started_again(make_confi
         with pytest.raises(oarlock.Error):
             second.propose(b"1", 1)
         server.close()
-        second.start().wait_ready(PATIENCE)
-        assert second.propose(b"1", PATIENCE) == b"1"
+        second.start().wait_ready(TIMEOUT)
+        assert second.propose(b"1", TIMEOUT) == b"1"
         second.close()
     with pytest.raises(oarlock.Error, match="9"):
         oarlock.Server(config, 9, Counter())
 
 
 @pytest.fixture
-def three(make_config):
-    """Three servers in this process."""
-    config = make_config(3, **CALM)
+def three_servers(make_config):
+    """Runs three servers in this process."""
+    config = make_config(3, **STABLE_LEADER)
     with contextlib.ExitStack() as stack:
         servers = [stack.enter_context(oarlock.Server(config, member, Counter())) for member in config.members]
         for server in servers:
-            server.wait_ready(PATIENCE)
+            server.wait_ready(TIMEOUT)
         yield config, servers
 
 
-def test_a_client_follows_the_leader_and_a_server_names_it(three):
-    config, servers = three
+def test_a_client_finds_the_leader_while_a_follower_raises_not_leader(three_servers):
+    config, servers = three_servers
     with oarlock.Client(config) as client:
-        assert client.propose(b"1", timeout=PATIENCE) == b"1"
-        assert client.query(b"", timeout=PATIENCE) == b"1"
-        assert client.propose_future(b"1", timeout=PATIENCE).result(PATIENCE) == b"2"
-        assert client.query_future(b"").result(PATIENCE) == b"2"
-        client.barrier(timeout=PATIENCE)
-        assert [m.id for m in client.members(PATIENCE).voters] == [1, 2, 3] and client.status(PATIENCE)
+        assert client.propose(b"1", timeout=TIMEOUT) == b"1"
+        assert client.query(b"", timeout=TIMEOUT) == b"1"
+        assert client.propose_future(b"1", timeout=TIMEOUT).result(TIMEOUT) == b"2"
+        assert client.query_future(b"").result(TIMEOUT) == b"2"
+        client.barrier(timeout=TIMEOUT)
+        assert [m.id for m in client.members(TIMEOUT).voters] == [1, 2, 3] and client.status(TIMEOUT)
         leader = next(s for s in servers if s.group_info().role == oarlock.Role.LEADER)
         follower = next(s for s in servers if s is not leader)
         with pytest.raises(oarlock.NotLeader) as caught:
-            follower.propose(b"1", PATIENCE)
+            follower.propose(b"1", TIMEOUT)
         assert caught.value.leader == leader.server_id and caught.value.retryable and not caught.value.maybe_committed
         assert caught.value.leader_address == config[f"member.{leader.server_id}.address"]
         with pytest.raises(oarlock.NotLeader) as caught_future:
-            follower.propose_future(b"1").result(PATIENCE)
+            follower.propose_future(b"1").result(TIMEOUT)
         assert caught_future.value.leader_address == caught.value.leader_address
         others = [server.events() for server in servers if server is not leader]
         leader.close()
-        assert client.propose(b"1", timeout=PATIENCE) == b"3"
+        assert client.propose(b"1", timeout=TIMEOUT) == b"3"
         new = next(s.server_id for s in servers if s is not leader and s.group_info().role == oarlock.Role.LEADER)
         for events in others:
-            while (event := events.next(PATIENCE)).kind not in (oarlock.EventKind.ROLE, oarlock.EventKind.LEADER) or event.server != new:
+            while (event := events.next(TIMEOUT)).kind not in (oarlock.EventKind.ROLE, oarlock.EventKind.LEADER) or event.server != new:
                 assert event.role is None or event.kind == oarlock.EventKind.ROLE
             events.close()
         futures = [client.propose_future(b"1") for _ in range(100)]
-        assert [f.result(PATIENCE) for f in futures] == [b"%d" % (i + 4) for i in range(100)]
+        assert [f.result(TIMEOUT) for f in futures] == [b"%d" % (i + 4) for i in range(100)]
 
 
-def test_a_client_of_nobody_says_so():
+def test_a_client_without_reachable_servers_reports_not_sent():
     with pytest.raises(oarlock.UsageError):
         oarlock.Client()
     with oarlock.Client(servers=["127.0.0.1:1", "127.0.0.1:2"], dial_timeout=0.1) as client:
         with pytest.raises(oarlock.NotSentTimeout):
             client.propose(b"1", timeout=0.2)
         future = client.propose_future(b"1")
-    assert isinstance(future.exception(PATIENCE), (oarlock.Closed, oarlock.NotSent))
+    assert isinstance(future.exception(TIMEOUT), (oarlock.Closed, oarlock.NotSent))
     with pytest.raises(oarlock.Closed):
         client.propose(b"1")
     client.close()

@@ -1,5 +1,5 @@
-"""Checks of state machines: on which thread they call, what comes out of them and how. What they find in machines of every kind is
-shown by examples/python-broken."""
+"""State machine checks: their threads, their reports and their exceptions. examples/python-broken shows the bugs that
+they find."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import threading
 import weakref
 
 import pytest
-from conftest import PATIENCE
+from conftest import TIMEOUT
 
 import oarlock
 import oarlock.testing
@@ -25,7 +25,7 @@ from oarlock.testing import CheckFailed, check_state_machine, simulate
 
 
 class Sum(oarlock.StateMachine):
-    """A right one, of numbers of at most four digits."""
+    """A correct state machine that adds numbers of at most four digits."""
 
     def __init__(self):
         self.value = 0
@@ -65,18 +65,18 @@ class Sum(oarlock.StateMachine):
             self.value, self.due = self.value + 1, None
 
 
-def number(chance):
-    return b"%d" % chance.randrange(1000)
+def random_command(rng):
+    return b"%d" % rng.randrange(1000)
 
 
-def check(machine, command=number, **settings):
+def check(machine, command=random_command, **settings):
     return check_state_machine(machine, command, snapshots_unchecked=True, **settings)
 
 
-def test_a_right_machine_passes_and_the_report_says_what_was_looked_at():
+def test_a_correct_machine_passes_and_the_report_has_counts():
     report = check(Sum, query=[b"", b"secret"], seed=7, commands=100)
     assert report.findings == [] and report.unchecked == [] and report.checks > 10 and report.commands == 100 and report.clusters == 0
-    report = simulate(Sum, number, clusters=3, clusters_from=5, snapshots_unchecked=True)
+    report = simulate(Sum, random_command, clusters=3, clusters_from=5, snapshots_unchecked=True)
     assert report.clusters == 3 and report.virtual_seconds > 10
     assert min(report.changes, report.snapshots, report.restores, report.queries, report.faults) > 0
     with pytest.raises(CheckFailed, match="none of 300 commands changed the state") as caught:
@@ -87,24 +87,24 @@ def test_a_right_machine_passes_and_the_report_says_what_was_looked_at():
 
 @pytest.mark.parametrize("function", [check_state_machine, functools.partial(simulate, clusters=2)])
 def test_without_server_threads_every_method_runs_on_the_calling_thread(function):
-    checks = functools.partial(function, command=number, snapshots_unchecked=True, server_threads=False)
+    checks = functools.partial(function, command=random_command, snapshots_unchecked=True, server_threads=False)
     local = threading.local()
     local.mine = "yes"
     names = set()
 
-    def here(name):
+    def record_call(name):
         names.add(name)
         assert local.mine == "yes"
 
-    class Here(Sum):
+    class Recording(Sum):
         def __getattribute__(self, name):
             if not name.startswith("_") and callable(getattr(Sum, name, None)):
-                here(name)
+                record_call(name)
             return super().__getattribute__(name)
 
-    checks(Here)
+    checks(Recording)
     assert names >= {"apply_batch", "query", "prepare_snapshot", "write_snapshot", "restore", "state_hash", "next_due", "expire"}
-    thread = threading.Thread(target=lambda: (setattr(local, "mine", "yes"), checks(Here), names.add("another thread")))
+    thread = threading.Thread(target=lambda: (setattr(local, "mine", "yes"), checks(Recording), names.add("another thread")))
     thread.start()
     thread.join()
     assert "another thread" in names
@@ -148,7 +148,7 @@ def test_answers_that_vary_on_one_thread_are_not_blamed_on_threads():
     calls = itertools.count()
     machine = type("Machine", (Sum,), {"query": lambda *_: b"%d" % next(calls)})
     report = check(Sum, commands=30, server_threads=False)
-    assert check_threads(machine, number, number, 1, report).checks == report.checks + 1
+    assert check_threads(machine, random_command, random_command, 1, report).checks == report.checks + 1
 
 
 class Unhashed(Sum):
@@ -164,25 +164,26 @@ def test_a_report_has_the_hash_of_the_state_after_the_last_command():
             made.append(self)
 
     report = check(Kept)
-    assert report.final == f"{made[0].state_hash() % 2**64:016x}"  # the first one executes the commands once
-    assert simulate(Sum, number, clusters=1, snapshots_unchecked=True).final == report.final
+    # The first machine executes each command exactly once.
+    assert report.final == f"{made[0].state_hash() % 2**64:016x}"
+    assert simulate(Sum, random_command, clusters=1, snapshots_unchecked=True).final == report.final
     assert check(Sum, seed=2).final not in ("", report.final)
-    assert check(Unhashed).final == "456730991b399e85"  # as in every process
+    assert check(Unhashed).final == "456730991b399e85"  # The hash is the same in every process.
     assert check(Unhashed, snapshots_vary=True).final == ""
     with pytest.raises(CheckFailed) as caught:
-        check(Breaks)
+        check(RaisesInApply)
     assert caught.value.report.final == ""
 
 
-class Forgets(Sum):
+class LossyRestore(Sum):
     def restore(self, reader):
         super().restore(reader)
         self.value -= self.value % 2
 
 
-def test_a_finding_has_all_that_is_needed_to_see_it_again():
+def test_a_finding_can_be_reproduced_from_its_seed():
     with pytest.raises(CheckFailed, match="a restored snapshot equals replay") as caught:
-        check(Forgets, seed=3)
+        check(LossyRestore, seed=3)
     error = caught.value
     assert isinstance(error, AssertionError) and isinstance(error, oarlock.Error) and error.code == oarlock.Status.ERR_CHECK_FAILED
     finding = error.report.findings[0]
@@ -190,40 +191,41 @@ def test_a_finding_has_all_that_is_needed_to_see_it_again():
     assert len(finding.hashes) == 2 and finding.hashes[0] != finding.hashes[1]
     assert finding.script and all(isinstance(command.command, bytes) for command in finding.script)
     with pytest.raises(CheckFailed) as again:
-        check(Forgets, seed=3)
+        check(LossyRestore, seed=3)
     assert again.value.report == error.report
-    thawed = pickle.loads(pickle.dumps(error))
-    assert (type(thawed), str(thawed), thawed.report, thawed.code) == (CheckFailed, str(error), error.report, error.code)
+    unpickled = pickle.loads(pickle.dumps(error))
+    assert (type(unpickled), str(unpickled), unpickled.report, unpickled.code) == (CheckFailed, str(error), error.report, error.code)
 
 
-def test_what_only_a_cluster_shows_has_its_seed_and_its_story():
-    class Aging(Sum):
-        restores, sound_until = 0, sys.maxsize
+def test_a_finding_from_a_simulated_cluster_has_a_seed_and_a_trace():
+    class LateRestoreBug(Sum):
+        restores, correct_until = 0, sys.maxsize
 
         def restore(self, reader):
             super().restore(reader)
-            Aging.restores += 1
-            if Aging.restores > Aging.sound_until:
+            LateRestoreBug.restores += 1
+            if LateRestoreBug.restores > LateRestoreBug.correct_until:
                 self.value += 1
 
-    check_state_machine(Aging, number, snapshots_unchecked=True)
-    Aging.sound_until = 2 * Aging.restores  # so often is restored in the checks of one machine alone, which come first below
+    check_state_machine(LateRestoreBug, random_command, snapshots_unchecked=True)
+    # The bug appears only after the single-machine checks, which simulate runs first.
+    LateRestoreBug.correct_until = 2 * LateRestoreBug.restores
     with pytest.raises(CheckFailed, match=r"again with clusters_from=\d+, clusters=1$") as caught:
-        simulate(Aging, number, clusters=50, clusters_from=3, snapshots_unchecked=True)
+        simulate(LateRestoreBug, random_command, clusters=50, clusters_from=3, snapshots_unchecked=True)
     finding = caught.value.report.findings[0]
     assert finding.clustered and finding.seed >= 3 and "server" in finding.story
 
 
-class Breaks(Sum):
+class RaisesInApply(Sum):
     def apply(self, entry):
         if self.value > 100:
             raise LookupError("no such thing")
         return super().apply(entry)
 
 
-def test_an_exception_of_the_machine_is_the_cause_with_its_traceback():
+def test_check_failed_has_the_machine_exception_as_its_cause():
     with pytest.raises(CheckFailed, match=r"(?s)every command is executed.*Traceback.*LookupError: no such thing") as caught:
-        check(Breaks)
+        check(RaisesInApply)
     cause = caught.value.__cause__
     assert isinstance(cause, LookupError)
     names = []
@@ -234,51 +236,51 @@ def test_an_exception_of_the_machine_is_the_cause_with_its_traceback():
     assert names[-1] == "apply"
 
 
-class OutOfIdeas(Exception):
+class CustomError(Exception):
     pass
 
 
 def raising(error):
     def method(*_):
-        raise error.with_traceback(None)  # one error many times: its traceback would grow
+        raise error.with_traceback(None)  # The same exception is raised many times, so its traceback must be reset.
 
     return method
 
 
-GO = re.compile("ApplyBatch|Apply|StateHash|Hasher|NextDue|Restore|Expire|Snapshot|WriteTo|Query|Entry|Options|panick|OAR_")
+GO_NAMES = re.compile("ApplyBatch|Apply|StateHash|Hasher|NextDue|Restore|Expire|Snapshot|WriteTo|Query|Entry|Options|panick|OAR_")
 
 
-def refusing(*_):
+def raise_with_go_names(*_):
     raise RuntimeError("Apply of Snapshot with OAR and Query: the Restore of my own Options")
 
 
-def mistakes():
-    """Machines whose reports have spoken of Go, and what is said now."""
+def broken_machines():
+    """Yields broken machines, each with the expected message. Their reports must not contain Go names."""
 
-    class Borders(Sum):
+    class BatchDependent(Sum):
         def apply_batch(self, entries):
             results = super().apply_batch(entries)
             self.value += len(entries) > 3
             return results
 
-    class Short(Sum):
+    class MissingResult(Sum):
         def apply_batch(self, entries):
             return super().apply_batch(entries)[1:] if len(entries) > 3 else super().apply_batch(entries)
 
-    class Blind(Sum):
+    class ConstantHash(Sum):
         def state_hash(self):
             return 7
 
-    class Late(Sum):
+    class UnclearedTimer(Sum):
         def expire(self, index, time):
             pass
 
-    class Undamaged(Unhashed):
+    class AcceptsTruncation(Unhashed):
         def restore(self, reader):
             value, due = map(int, reader.read().rstrip(b".").split())
             self.value, self.due = value, due or None
 
-    class Half(Sum):
+    class PartialRestore(Sum):
         def restore(self, reader):
             self.value = 1
             super().restore(reader)
@@ -291,68 +293,69 @@ def mistakes():
             writer.write(b" " * (Varies.written % 3))
             super().snapshot(writer)
 
-    yield Borders, "applying a batch equals applying its commands one by one"
-    yield Short, r"apply of \d+ commands .* failed, which would stop every replica: Traceback"
-    yield Blind, "state_hash tells states apart"
-    yield Late, "next_due reports a timer that expire should have cleared"
-    yield Undamaged, "was restored without an error"
-    yield Half, "after it had already changed the state .*return an error when capturing a snapshot from then on"
+    yield BatchDependent, "applying a batch equals applying its commands one by one"
+    yield MissingResult, r"apply of \d+ commands .* failed, which would stop every replica: Traceback"
+    yield ConstantHash, "state_hash tells states apart"
+    yield UnclearedTimer, "next_due reports a timer that expire should have cleared"
+    yield AcceptsTruncation, "was restored without an error"
+    yield PartialRestore, "after it had already changed the state .*return an error when capturing a snapshot from then on"
     yield Varies, "set snapshots_vary=True"
     for method in ("apply", "snapshot", "restore", "expire"):
-        yield type("Machine", (Sum,), {method: refusing}), OWN  # its words stay what they are, and so it stays the cause
-    yield type("Machine", (Sum,), {"prepare_snapshot": lambda self: b"", "write_snapshot": refusing}), OWN
+        # The exception's text must stay unchanged, because the check finds __cause__ by that text.
+        yield type("Machine", (Sum,), {method: raise_with_go_names}), MACHINE_MESSAGE
+    yield type("Machine", (Sum,), {"prepare_snapshot": lambda self: b"", "write_snapshot": raise_with_go_names}), MACHINE_MESSAGE
 
 
-OWN = "RuntimeError: Apply of Snapshot with OAR and Query: the Restore of my own Options"
+MACHINE_MESSAGE = "RuntimeError: Apply of Snapshot with OAR and Query: the Restore of my own Options"
 
 
-@pytest.mark.parametrize(("machine", "said"), mistakes())
-def test_a_report_speaks_of_what_there_is_in_python_and_leaves_the_words_of_the_machine(machine, said):
-    with pytest.raises(CheckFailed, match=f"(?s){said}") as caught:
-        simulate(machine, number, clusters=2, snapshots_unchecked=machine.__name__ != "Undamaged")
+@pytest.mark.parametrize(("machine", "expected"), broken_machines())
+def test_a_report_uses_python_names_and_keeps_exception_text_unchanged(machine, expected):
+    with pytest.raises(CheckFailed, match=f"(?s){expected}") as caught:
+        simulate(machine, random_command, clusters=2, snapshots_unchecked=machine.__name__ != "AcceptsTruncation")
     finding = caught.value.report.findings[0]
     for text in (str(caught.value), finding.check, finding.text, str(finding), *caught.value.report.unchecked):
-        theirs = re.sub(r'(?s)Traceback.*?\n\w+Error: .*?(\n|$)|"[^"]*"', "", text)
-        assert not GO.search(theirs.replace("the state machine failed the check", "")), theirs
+        library_text = re.sub(r'(?s)Traceback.*?\n\w+Error: .*?(\n|$)|"[^"]*"', "", text)
+        assert not GO_NAMES.search(library_text.replace("the state machine failed the check", "")), library_text
         assert not re.search(r"\bhost\b", text)
-    if said == OWN:
+    if expected == MACHINE_MESSAGE:
         assert isinstance(caught.value.__cause__, RuntimeError)
 
 
 @pytest.mark.parametrize("checks", [check_state_machine, simulate])
-def test_what_the_tests_own_code_raises_comes_out_as_it_is(checks):
-    error = OutOfIdeas()
+def test_exceptions_from_test_code_propagate_unchanged(checks):
+    error = CustomError()
     calls = [
-        lambda: checks(raising(error), number),
+        lambda: checks(raising(error), random_command),
         lambda: checks(Sum, raising(error)),
-        lambda: checks(Sum, number, raising(error)),
-        lambda: checks(type("Machine", (Sum,), {"state_hash": raising(error)}), number),
-        lambda: checks(type("Machine", (Sum,), {"next_due": raising(error)}), number),
+        lambda: checks(Sum, random_command, raising(error)),
+        lambda: checks(type("Machine", (Sum,), {"state_hash": raising(error)}), random_command),
+        lambda: checks(type("Machine", (Sum,), {"next_due": raising(error)}), random_command),
     ]
     for call in calls:
-        with pytest.raises(OutOfIdeas) as caught:
+        with pytest.raises(CustomError) as caught:
             call()
         assert caught.value is error
 
 
-@pytest.mark.parametrize("checks", [check, lambda machine: simulate(machine, number, clusters=2, snapshots_unchecked=True)])
+@pytest.mark.parametrize("checks", [check, lambda machine: simulate(machine, random_command, clusters=2, snapshots_unchecked=True)])
 @pytest.mark.parametrize("error", [SystemExit(0), SystemExit(3), GeneratorExit()])
 @pytest.mark.parametrize("method", ["apply", "snapshot", "restore", "expire"])
-def test_an_exit_in_a_machine_is_its_failure_and_does_not_end_the_test_as_a_success(method, error, checks):
+def test_system_exit_in_a_machine_fails_the_check(method, error, checks):
     with pytest.raises(CheckFailed, match=f"(?s)Traceback.*{type(error).__name__}") as caught:
         checks(type("Machine", (Sum,), {method: raising(error)}))
     assert caught.value.__cause__ is error
 
 
 @pytest.mark.parametrize("method", ["next_due", "state_hash"])
-def test_an_exit_where_a_machine_cannot_fail_is_an_error(method):
+def test_system_exit_in_next_due_or_state_hash_raises_state_machine_error(method):
     with pytest.raises(oarlock.StateMachineError, match=rf"{method} raised SystemExit\(0\)") as caught:
         check(type("Machine", (Sum,), {method: raising(SystemExit(0))}))
     assert isinstance(caught.value.__cause__, SystemExit)
 
 
-@pytest.mark.parametrize("checks", [check, lambda machine: simulate(machine, number, clusters=2, snapshots_unchecked=True)])
-def test_a_query_that_returns_no_bytes_is_a_finding_and_one_that_raises_is_none(checks):
+@pytest.mark.parametrize("checks", [check, lambda machine: simulate(machine, random_command, clusters=2, snapshots_unchecked=True)])
+def test_a_query_may_raise_but_must_not_return_a_str(checks):
     with pytest.raises(CheckFailed, match=r'(?s)the query .* got no answer: .*query returned str, but must return bytes or None') as caught:
         checks(type("Machine", (Sum,), {"query": lambda *_: "seven"}))
     assert isinstance(caught.value.__cause__, TypeError)
@@ -362,13 +365,13 @@ def test_a_query_that_returns_no_bytes_is_a_finding_and_one_that_raises_is_none(
     assert checks(type("Machine", (Sum,), {"query": lambda *_: None})).findings == []
 
 
-def test_an_exit_in_a_query_goes_to_whoever_asked_as_on_a_server():
+def test_system_exit_in_a_query_is_a_valid_error_answer():
     assert check(type("Machine", (Sum,), {"query": raising(SystemExit(0))})).findings == []
 
 
 @pytest.mark.parametrize("error", [KeyboardInterrupt(), pytest.fail.Exception("a failing test")])
 @pytest.mark.parametrize("method", ["apply", "query", "snapshot", "restore", "expire"])
-def test_what_ends_a_program_ends_the_check(method, error):
+def test_keyboard_interrupt_and_pytest_failures_abort_the_check(method, error):
     called = []
 
     def ending(*_):
@@ -380,30 +383,30 @@ def test_what_ends_a_program_ends_the_check(method, error):
     assert caught.value is error and called == [method]
 
 
-def test_ctrl_c_has_its_usual_handler_afterwards():
-    usual = signal.getsignal(signal.SIGINT)
+def test_the_sigint_handler_is_restored_after_a_check():
+    original = signal.getsignal(signal.SIGINT)
     check(Sum, commands=20)
-    assert signal.getsignal(signal.SIGINT) is usual
-    mine = raising(OutOfIdeas())
-    signal.signal(signal.SIGINT, mine)
+    assert signal.getsignal(signal.SIGINT) is original
+    custom = raising(CustomError())
+    signal.signal(signal.SIGINT, custom)
     try:
         check(Sum, commands=20)
-        assert signal.getsignal(signal.SIGINT) is mine
+        assert signal.getsignal(signal.SIGINT) is custom
     finally:
-        signal.signal(signal.SIGINT, usual)
+        signal.signal(signal.SIGINT, original)
 
 
 INTERRUPTED = """
 import sys, time
 import oarlock, oarlock.testing
 sys.path.insert(0, sys.argv[2])
-from test_checks import Sum, number
+from test_checks import Sum, random_command
 
 class Machine(Sum):
-    said = False
+    announced = False
     def apply(self, entry):
-        if not Machine.said:
-            Machine.said = True
+        if not Machine.announced:
+            Machine.announced = True
             print("running", flush=True)
         if sys.argv[3] == "in a loop":
             while True:
@@ -411,7 +414,7 @@ class Machine(Sum):
         return super().apply(entry)
 
 try:
-    oarlock.testing.simulate(Machine, number, clusters=100000, snapshots_unchecked=True)
+    oarlock.testing.simulate(Machine, random_command, clusters=100000, snapshots_unchecked=True)
 finally:
     print(oarlock.debug_counts().bytes, flush=True)
 """
@@ -422,18 +425,18 @@ def test_ctrl_c_ends_the_check_at_once(script, where):
     process = script(INTERRUPTED, os.path.dirname(os.path.abspath(__file__)), where)
     assert process.stdout.readline() == "running\n"
     process.send_signal(signal.SIGINT)
-    out, err = process.communicate(timeout=PATIENCE)
+    out, err = process.communicate(timeout=TIMEOUT)
     assert process.returncode == -signal.SIGINT and "KeyboardInterrupt" in err and "Exception ignored" not in err
     assert out == "0\n"
 
 
-def test_a_machine_must_not_wait_for_the_library():
+def test_blocking_calls_from_a_checked_machine_raise_would_deadlock():
     tried = []
 
     class Waits(Sum):
         def apply(self, entry):
             if not tried:
-                for call in (lambda: check(Sum), lambda: simulate(Sum, number), lambda: cluster.propose(b"1"), cluster.settle):
+                for call in (lambda: check(Sum), lambda: simulate(Sum, random_command), lambda: cluster.propose(b"1"), cluster.settle):
                     with pytest.raises(oarlock.WouldDeadlock):
                         call()
                 tried.append(entry)
@@ -442,10 +445,10 @@ def test_a_machine_must_not_wait_for_the_library():
     with oarlock.testing.Cluster(Sum, 1) as cluster:
         check(Waits, commands=20)
         assert tried
-        cluster.settle()  # this thread may wait again
+        cluster.settle()  # After the check, this thread may block again.
 
 
-def test_machines_are_gone_when_the_check_is_over():
+def test_machines_are_released_after_the_check():
     made = []
 
     class Watched(Sum):
@@ -454,13 +457,13 @@ def test_machines_are_gone_when_the_check_is_over():
             made.append(weakref.ref(self))
 
     before = oarlock.debug_counts()
-    simulate(Watched, number, clusters=2, snapshots_unchecked=True)
+    simulate(Watched, random_command, clusters=2, snapshots_unchecked=True)
     gc.collect()
     assert len(made) > 10 and not [machine for machine in made if machine() is not None]
     assert oarlock.debug_counts().bytes == before.bytes
 
 
-def test_what_cannot_be_checked_is_refused_by_name():
+def test_invalid_machines_and_generators_are_refused():
     class NoSnapshots(oarlock.StateMachine):
         def apply(self, entry):
             return None
@@ -479,24 +482,25 @@ def test_what_cannot_be_checked_is_refused_by_name():
         with pytest.raises(TypeError, match="list of bytes"):
             check(Sum, command)
     with pytest.raises(TypeError, match="a command must be bytes"):
-        check(Sum, lambda chance: "text")
+        check(Sum, lambda rng: "text")
     with pytest.raises(oarlock.UsageError, match="commands"):
         check(Sum, commands=-1)
 
 
-def test_no_seed_and_no_commands_are_not_the_defaults():
+def test_a_seed_or_count_of_zero_is_refused():
     for name, most in (("seed", 2**64 - 1), ("commands", 1000000)):
         for checks in (check_state_machine, simulate):
             with pytest.raises(oarlock.UsageError, match=f"{name} is 0: it must be from 1 to {most}"):
-                checks(Sum, number, **{name: 0})
+                checks(Sum, random_command, **{name: 0})
     for name, most in (("clusters", 1000000), ("clusters_from", 2**64 - 1)):
         with pytest.raises(oarlock.UsageError, match=f"{name} is 0: it must be from 1 to {most}"):
-            simulate(Sum, number, **{name: 0})
-    with pytest.raises(oarlock.UsageError, match="clusters_from"):  # and not a success without a cluster
-        simulate(Sum, number, clusters=2, clusters_from=2**64 - 1)
+            simulate(Sum, random_command, **{name: 0})
+    # The seeds overflow, which must not pass as a run of zero clusters.
+    with pytest.raises(oarlock.UsageError, match="clusters_from"):
+        simulate(Sum, random_command, clusters=2, clusters_from=2**64 - 1)
 
 
-def test_a_child_is_refused():
+def test_a_check_in_a_forked_child_raises_forked_error():
     pid = os.fork()
     if pid == 0:
         try:
@@ -507,7 +511,7 @@ def test_a_child_is_refused():
     assert os.waitpid(pid, 0)[1] == 0
 
 
-def test_snapshots_may_vary_where_it_is_said():
+def test_varying_snapshots_need_a_state_hash_or_snapshots_vary():
     class Varies(Sum):
         written = 0
 

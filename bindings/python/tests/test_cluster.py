@@ -1,4 +1,4 @@
-"""Clusters in memory."""
+"""The in-memory cluster of oarlock.testing."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import threading
 import time
 
 import pytest
-from conftest import PATIENCE, Counter
+from conftest import TIMEOUT, Counter
 
 import oarlock
 import oarlock.testing
@@ -28,25 +28,25 @@ def values(cluster):
 def test_commands_reach_every_machine(cluster):
     assert [cluster.propose(b"1"), cluster.propose(b"2")] == [b"1", b"3"]
     assert cluster.query(b"") == b"3"
-    assert [f.result(PATIENCE) for f in [cluster.propose_future(b"1") for _ in range(100)]][-1] == b"103"
-    assert cluster.query_future(b"").result(PATIENCE) == b"103"
+    assert [f.result(TIMEOUT) for f in [cluster.propose_future(b"1") for _ in range(100)]][-1] == b"103"
+    assert cluster.query_future(b"").result(TIMEOUT) == b"103"
     cluster.settle()
     assert values(cluster) == [103, 103, 103]
     leader = cluster.leader()
     assert isinstance(leader, oarlock.Server) and leader.group_info().role == oarlock.Role.LEADER
-    assert leader.propose(b"-3", PATIENCE) == b"100"
+    assert leader.propose(b"-3", TIMEOUT) == b"100"
     assert cluster.servers == [1, 2, 3] and repr(cluster.server(2)) == "<oarlock.Server 2>"
 
 
-def test_nothing_that_was_answered_is_lost_in_power_cuts(cluster):
+def test_acknowledged_writes_survive_crashes(cluster):
     value = 0
     for round in range(6):
         leader = cluster.leader()
         if round % 2:
-            leader.snapshot(PATIENCE)
+            leader.snapshot(TIMEOUT)
         before = cluster.machine(leader)
         cluster.crash(leader) if round < 5 else cluster.crash()
-        assert leader.group_info  # the handle is there, and closed
+        assert leader.group_info  # The Server object outlives the crash, but is closed.
         with pytest.raises(oarlock.Closed):
             leader.propose(b"1", 1)
         if round < 5:
@@ -55,10 +55,10 @@ def test_nothing_that_was_answered_is_lost_in_power_cuts(cluster):
         cluster.start()
         cluster.settle()
         assert values(cluster) == [value] * 3
-        assert cluster.machine(leader.server_id) is not before  # nothing but the disk is as it was
+        assert cluster.machine(leader.server_id) is not before  # A restart keeps only the disk, not the state machine.
 
 
-def test_a_server_that_is_cut_off_hears_nothing(cluster):
+def test_a_partitioned_server_receives_no_commands(cluster):
     assert cluster.propose(b"1") == b"1"
     cluster.settle()
     cut_off = cluster.leader()
@@ -66,12 +66,12 @@ def test_a_server_that_is_cut_off_hears_nothing(cluster):
     while cluster.leader().server_id == cut_off.server_id:
         pass
     assert cluster.propose(b"1") == b"2"
-    assert cut_off.query(b"", PATIENCE, STALE) == b"1"
+    assert cut_off.query(b"", TIMEOUT, STALE) == b"1"
     with pytest.raises(oarlock.TimeoutError, match="has applied"):
         cluster.settle(0.3)
     cluster.heal()
     cluster.settle()
-    assert cut_off.query(b"", PATIENCE, STALE) == b"2"
+    assert cut_off.query(b"", TIMEOUT, STALE) == b"2"
     for sender, receiver in ((2, 1), (3, 1), (3, 2)):
         cluster.cut(sender, receiver)
     with pytest.raises(oarlock.TimeoutError):
@@ -83,14 +83,14 @@ def test_servers_are_started_and_stopped_by_the_cluster(cluster):
     server = cluster.server(1)
     with pytest.raises(oarlock.UsageError, match=r"Cluster\.start"):
         server.start()
-    server.close()  # is stop
+    server.close()  # Closing a server is the same as Cluster.stop.
     cluster.stop(1)
     with pytest.raises(oarlock.Closed):
         server.wait_ready(1)
     cluster.start(1)
-    cluster.server(1).wait_ready(PATIENCE)
-    server.close()  # of a run that is over: the new one goes on
-    cluster.server(1).wait_ready(PATIENCE)
+    cluster.server(1).wait_ready(TIMEOUT)
+    server.close()  # This Server belongs to the previous run, so closing it does not affect the new one.
+    cluster.server(1).wait_ready(TIMEOUT)
     with pytest.raises(oarlock.UsageError, match="is already running"):
         cluster.start(1)
     for call in (cluster.start, cluster.stop, cluster.crash):
@@ -103,7 +103,7 @@ def test_servers_are_started_and_stopped_by_the_cluster(cluster):
         cluster.split(7)
 
 
-def test_a_configuration_sets_what_a_file_would():
+def test_a_cluster_uses_the_settings_of_its_config():
     config = oarlock.Config()
     config["limits.result_bytes_max"] = "1KiB"
     config["timing.election_timeout_min"], config["timing.election_timeout_max"] = "60ms", "120ms"
@@ -128,7 +128,7 @@ class Faulty(Counter):
         return super().apply(entry)
 
 
-def test_an_exception_of_a_machine_is_the_cause_of_what_the_caller_gets():
+def test_a_failed_call_has_the_machine_exception_as_its_cause():
     with oarlock.testing.Cluster(Faulty) as cluster:
         with pytest.raises(oarlock.Error) as caught:
             cluster.propose(b"break", 4)
@@ -140,11 +140,12 @@ def test_an_exception_of_a_machine_is_the_cause_of_what_the_caller_gets():
         assert all(isinstance(failure, LookupError) for failure in cluster.failures())
 
 
-def test_an_exception_that_nobody_heard_of_is_raised_at_the_end():
+def test_an_unreported_machine_exception_is_raised_on_leaving_the_block():
     with pytest.raises(LookupError, match="no such thing") as caught, oarlock.testing.Cluster(Faulty) as cluster:
         cluster.propose_future(b"break", 3).exception()
     assert any("test_cluster.py" in str(entry.path) and entry.name == "apply" for entry in caught.traceback)
-    with pytest.raises(ZeroDivisionError), oarlock.testing.Cluster(Faulty) as cluster:  # what the test raises comes first
+    # The test's own exception takes precedence.
+    with pytest.raises(ZeroDivisionError), oarlock.testing.Cluster(Faulty) as cluster:
         cluster.propose_future(b"break", 3).exception()
         raise ZeroDivisionError
     with oarlock.testing.Cluster(Faulty) as cluster:
@@ -152,7 +153,7 @@ def test_an_exception_that_nobody_heard_of_is_raised_at_the_end():
         assert cluster.failures()
 
 
-def test_a_factory_that_raises_is_heard_and_may_be_called_again():
+def test_start_raises_the_factory_exception_and_can_be_retried():
     fails = True
 
     def make():
@@ -176,7 +177,7 @@ def test_a_factory_that_raises_is_heard_and_may_be_called_again():
 
 
 @pytest.mark.parametrize("call", [oarlock.testing.Cluster, oarlock.testing.check_state_machine, oarlock.testing.simulate])
-def test_what_makes_no_machines_is_refused_with_the_way_out(call):
+def test_an_invalid_factory_is_refused_with_advice(call):
     with pytest.raises(TypeError, match="not Counter: pass the class Counter itself, or a function"):
         call(Counter())
     for wrong in (None, 7):
@@ -187,12 +188,12 @@ def test_what_makes_no_machines_is_refused_with_the_way_out(call):
             call(lambda wrong=wrong: wrong)
 
 
-@pytest.mark.parametrize(("servers", "error", "said"), [
+@pytest.mark.parametrize(("servers", "error", "expected"), [
     ("3", TypeError, "must be an int, not str"), (None, TypeError, "not NoneType"), (1.5, TypeError, "not float"),
     (0, oarlock.UsageError, "it must be from 1 to 9"), (10, oarlock.UsageError, "it must be from 1 to 9"),
 ])  # fmt: skip
-def test_a_number_of_servers_that_is_none_is_refused_by_name(servers, error, said):
-    with pytest.raises(error, match=f"servers .*{said}"):
+def test_an_invalid_server_count_is_refused(servers, error, expected):
+    with pytest.raises(error, match=f"servers .*{expected}"):
         oarlock.testing.Cluster(Counter, servers)
 
 
@@ -201,7 +202,7 @@ def test_one_machine_for_two_servers_is_refused():
     cluster = oarlock.testing.Cluster(lambda: shared)
     with pytest.raises(oarlock.UsageError, match="gave the state machine of server 1 to server 2: make a new one each time"):
         cluster.start()
-    cluster.stop()  # of what was before, a server has only its disk
+    cluster.stop()  # A restarted server must not reuse its old state machine either.
     with pytest.raises(oarlock.UsageError, match="gave its previous state machine to server 1"):
         cluster.start(1)
     cluster.close()
@@ -209,8 +210,8 @@ def test_one_machine_for_two_servers_is_refused():
         pass
 
 
-def test_machines_must_not_steer_their_cluster():
-    class Steering(Counter):
+def test_blocking_cluster_calls_from_a_machine_raise_would_deadlock():
+    class CallsCluster(Counter):
         tried = []
 
         def apply(self, entry):
@@ -221,24 +222,24 @@ def test_machines_must_not_steer_their_cluster():
             self.tried.append(entry)
             return super().apply(entry)
 
-    with oarlock.testing.Cluster(Steering) as cluster:
+    with oarlock.testing.Cluster(CallsCluster) as cluster:
         cluster.propose(b"1")
-    assert Steering.tried
+    assert CallsCluster.tried
 
 
-def test_what_is_not_closed_says_so_and_is_closed(recwarn):
+def test_garbage_collection_closes_a_cluster_with_a_warning(recwarn):
     before = oarlock.debug_counts()
     cluster = oarlock.testing.Cluster(Counter)
     cluster.start()
     with pytest.warns(ResourceWarning, match="unclosed"):
         del cluster
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while oarlock.debug_counts().clusters > before.clusters:
         assert time.monotonic() < deadline
         time.sleep(0.01)
 
 
-def test_threads_wait_until_it_is_closed():
+def test_closing_a_cluster_wakes_its_waiting_threads():
     cluster = oarlock.testing.Cluster(Counter)
     cluster.start(1)
     ended = []
@@ -249,7 +250,7 @@ def test_threads_wait_until_it_is_closed():
         ended.append(call)
 
     def wait_stopped():
-        cluster_server.wait_stopped()  # what was closed has stopped, and that is all
+        cluster_server.wait_stopped()  # wait_stopped returns normally when the server is closed.
         ended.append(cluster_server)
 
     cluster_server = cluster.server(1)
@@ -259,7 +260,7 @@ def test_threads_wait_until_it_is_closed():
         thread.start()
     cluster.close()
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert len(ended) == 3
 
 
@@ -281,7 +282,7 @@ def test_a_cluster_that_is_open_at_exit_is_closed(script):
     from conftest import HERE
 
     process = script(LEFT_OPEN, str(HERE), "ends")
-    out, err = process.communicate(timeout=PATIENCE)
+    out, err = process.communicate(timeout=TIMEOUT)
     assert (process.returncode, out) == (0, "1\n"), err
 
 
@@ -291,19 +292,19 @@ def test_ctrl_c_ends_waiting_for_a_leader(script):
     process = script(LEFT_OPEN, str(HERE), "waits")
     assert process.stdout.readline() == "1\n" and process.stdout.readline() == "waits\n"
     process.send_signal(signal.SIGINT)
-    _, err = process.communicate(timeout=PATIENCE)
+    _, err = process.communicate(timeout=TIMEOUT)
     assert process.returncode == -signal.SIGINT and "KeyboardInterrupt" in err
 
 
 STUCK = """
 import sys, threading, time
 import oarlock, oarlock.testing
-from conftest import PATIENCE, Counter
-entered, may = threading.Event(), threading.Event()
+from conftest import TIMEOUT, Counter
+entered, release = threading.Event(), threading.Event()
 class Stuck(Counter):
     def apply(self, entry):
         entered.set()
-        may.wait()
+        release.wait()
         return super().apply(entry)
 config = oarlock.Config()
 for key, value in {"election_timeout_min": "50ms", "election_timeout_max": "100ms", "heartbeat_interval": "10ms"}.items():
@@ -312,20 +313,20 @@ def stuck(close_timeout):
     config["timing.close_timeout"] = close_timeout
     cluster = oarlock.testing.Cluster(Stuck, 1, config=config)
     cluster.start()
-    cluster.leader(PATIENCE)
+    cluster.leader(TIMEOUT)
     cluster.propose_future(b"1", None)
-    assert entered.wait(PATIENCE)
+    assert entered.wait(TIMEOUT)
     return cluster
 """
 
 
-def test_a_machine_that_is_stuck_delays_the_exit_of_an_open_cluster_by_the_close_timeout_only(script):
+def test_a_stuck_machine_in_an_open_cluster_does_not_prevent_exit(script):
     process = script(STUCK + "cluster = stuck('300ms')\nsys.exit(4)\n")
-    process.communicate(timeout=PATIENCE)
+    process.communicate(timeout=TIMEOUT)
     assert process.returncode == 4
 
 
-def test_ctrl_c_ends_the_closing_of_what_is_stuck_and_closing_may_be_tried_again(script):
+def test_ctrl_c_interrupts_closing_a_stuck_cluster_and_close_can_be_retried(script):
     process = script(
         STUCK
         + """
@@ -336,7 +337,7 @@ for close in (cluster.close, cluster.stop):
         close()
     except KeyboardInterrupt:
         print("interrupted", flush=True)
-may.set()
+release.set()
 cluster.close()
 print("closed")
 """
@@ -346,11 +347,11 @@ print("closed")
         time.sleep(0.3)
         process.send_signal(signal.SIGINT)
         assert process.stdout.readline() == "interrupted\n"
-    out, err = process.communicate(timeout=PATIENCE)
+    out, err = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 0 and out == "closed\n", (out, err)
 
 
-def test_stopping_what_was_closed_is_fine():
+def test_stop_and_close_can_be_repeated_concurrently():
     cluster = oarlock.testing.Cluster(Counter)
     cluster.start()
     servers = [cluster.server(server) for server in cluster.servers]
@@ -367,7 +368,7 @@ def test_stopping_what_was_closed_is_fine():
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
     assert not failures
     for end in [*ends, cluster.crash, lambda: cluster.stop(1)]:
         end()

@@ -1,4 +1,4 @@
-"""The program in the README does what the README says."""
+"""The program in the README behaves as the README describes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from conftest import PATIENCE, free_ports
+from conftest import TIMEOUT, free_ports
 
 import oarlock.testing
 
@@ -21,8 +21,8 @@ PACKAGE = Path(__file__).resolve().parents[1]
 def counter(tmp_path: Path):
     """Runs the README's program."""
     blocks = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), flags=re.S)
-    assert "timeout=10" in blocks[0]  # people wait for ten seconds, and a test longer
-    (tmp_path / "counter.py").write_text(blocks[0].replace("timeout=10", f"timeout={PATIENCE}"))
+    assert "timeout=10" in blocks[0]  # The test replaces this timeout, which is too short for a busy test machine.
+    (tmp_path / "counter.py").write_text(blocks[0].replace("timeout=10", f"timeout={TIMEOUT}"))
     assert len(blocks) == 1 and blocks[0].count("\n") <= 30
     environment = {**os.environ, "PYTHONPATH": str(PACKAGE)}
     servers = []
@@ -32,7 +32,7 @@ def counter(tmp_path: Path):
         if arguments[0].isdigit():
             servers.append(subprocess.Popen(command, cwd=tmp_path, env=environment))
             return ""
-        return subprocess.run(command, cwd=tmp_path, env=environment, check=True, capture_output=True, text=True, timeout=PATIENCE).stdout
+        return subprocess.run(command, cwd=tmp_path, env=environment, check=True, capture_output=True, text=True, timeout=TIMEOUT).stdout
 
     run.servers = servers
     yield run
@@ -41,7 +41,7 @@ def counter(tmp_path: Path):
         server.wait()
 
 
-def test_the_readmes_counter_goes_on_when_servers_are_killed(counter):
+def test_the_readme_counter_survives_killed_servers(counter):
     counter("init", str(free_ports(3)))
     for server in ("1", "2", "3"):
         counter(server)
@@ -49,17 +49,18 @@ def test_the_readmes_counter_goes_on_when_servers_are_killed(counter):
     counter.servers[0].kill()
     assert counter.servers[0].wait() == -signal.SIGKILL
     assert counter("add", "1") == "2\n"
-    counter("1")  # it comes back, and another one goes
+    counter("1")  # Server 1 restarts, so that server 2 can be killed next.
     assert counter("add", "40") == "42\n"
     counter.servers[1].kill()
     assert counter("add", "1") == "43\n"
     counter.servers[2].send_signal(signal.SIGINT)
-    assert counter.servers[2].wait(PATIENCE) == -signal.SIGINT
+    assert counter.servers[2].wait(TIMEOUT) == -signal.SIGINT
 
 
-def test_the_readmes_counter_keeps_the_promises_of_a_state_machine():
+def test_the_readme_counter_passes_the_state_machine_checks():
     blocks = re.findall(r"```python\n(.*?)```", (PACKAGE / "README.md").read_text(), flags=re.S)
     names: dict[str, object] = {}
     exec(blocks[0].split("if sys.argv")[0], names)
-    examples = [b"%d" % number for number in range(100)] + [b"9" * 18, b"9" * 5000]  # int() refuses the last one
+    # The last example is too long for int().
+    examples = [b"%d" % number for number in range(100)] + [b"9" * 18, b"9" * 5000]
     oarlock.testing.simulate(names["Counter"], examples, clusters=3, snapshots_unchecked=True)

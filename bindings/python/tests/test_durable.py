@@ -1,4 +1,4 @@
-"""State machines with storage of their own, and those that hide theirs."""
+"""Durable state machines, and the detection of ordinary ones that keep their state across restarts."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ import subprocess
 import sys
 
 import pytest
-from conftest import PATIENCE, Counter
+from conftest import TIMEOUT, Counter
 
 import oarlock
 
 
 class Ledger(oarlock.Durable):
-    """A sum in a file, which each commit replaces."""
+    """A counter that is stored in a file. Each commit replaces the file."""
 
     def __init__(self, path, fails=False):
         self.path, self.fails, self.value, self.applied, self.records = path, fails, 0, 0, {}
@@ -52,23 +52,23 @@ class Ledger(oarlock.Durable):
         self.value = int(reader.read())
 
 
-def test_it_goes_on_where_its_storage_ends(make_config, tmp_path):
+def test_a_durable_machine_resumes_from_its_own_storage(make_config, tmp_path):
     config, path = make_config(kind="pebble"), tmp_path / "ledger"
     for run in range(3):
         ledger = Ledger(path)
         with oarlock.Server(config, 1, ledger) as server:
-            server.wait_ready(PATIENCE)
-            with server.session(PATIENCE) as session:
-                assert session.propose(b"1", PATIENCE) == b"%d" % (2 * run + 1)
-            assert server.propose(b"1", PATIENCE) == b"%d" % (2 * run + 2)
-            server.snapshot(PATIENCE)
+            server.wait_ready(TIMEOUT)
+            with server.session(TIMEOUT) as session:
+                assert session.propose(b"1", TIMEOUT) == b"%d" % (2 * run + 1)
+            assert server.propose(b"1", TIMEOUT) == b"%d" % (2 * run + 2)
+            server.snapshot(TIMEOUT)
         assert ledger.applied == 2
 
 
 def test_a_commit_that_fails_stops_the_replica(make_config, tmp_path):
     with oarlock.Server(make_config(), 1, Ledger(tmp_path / "ledger", fails=True)) as server:
         with pytest.raises(oarlock.StateMachineError, match="the ledger is full"):
-            server.wait_stopped(PATIENCE)
+            server.wait_stopped(TIMEOUT)
 
 
 def test_a_class_without_load_or_commit_is_refused(make_config):
@@ -79,7 +79,7 @@ def test_a_class_without_load_or_commit_is_refused(make_config):
         oarlock.Server(make_config(), 1, Half(None))
 
 
-def test_a_machine_that_did_not_start_empty_is_stopped_with_that_reason(make_config):
+def test_a_machine_that_did_not_start_empty_stops_the_replica(make_config):
     config = make_config(kind="pebble")
     for value, result in ((0, b"1"), (0, b"2"), (2, None), (2, None), (0, b"3")):
         counter = Counter()
@@ -87,15 +87,15 @@ def test_a_machine_that_did_not_start_empty_is_stopped_with_that_reason(make_con
         with oarlock.Server(config, 1, counter) as server:
             if result is None:
                 with pytest.raises(oarlock.StateMachineError, match="did not start empty"):
-                    server.wait_stopped(PATIENCE)
+                    server.wait_stopped(TIMEOUT)
             else:
-                server.wait_ready(PATIENCE)
-                assert server.propose(b"1", PATIENCE) == result
+                server.wait_ready(TIMEOUT)
+                assert server.propose(b"1", TIMEOUT) == result
 
 
 PROGRAM = """
 import sys, oarlock
-from conftest import PATIENCE, Counter
+from conftest import TIMEOUT, Counter
 
 class Worded(Counter):
     def apply(self, entry):
@@ -105,21 +105,21 @@ machine = Worded()
 machine.value = int(sys.argv[2])
 with oarlock.Server(sys.argv[1], 1, machine, log=None) as server:
     try:
-        server.wait_ready(PATIENCE)
-        print(server.propose(b"1", PATIENCE).decode())
+        server.wait_ready(TIMEOUT)
+        print(server.propose(b"1", TIMEOUT).decode())
     except oarlock.StateMachineError as error:
         print("did not start empty" if "did not start empty" in str(error) else error)
 """
 
 
-def test_a_new_version_of_a_program_may_word_its_results_differently(make_config, tmp_path):
+def test_a_changed_program_may_return_different_results_on_replay(make_config, tmp_path):
     make_config(kind="pebble").write(tmp_path / "cluster.toml")
     program = tmp_path / "program.py"
 
     def run(value):
-        where = os.pathsep.join([os.path.dirname(__file__), os.path.dirname(os.path.dirname(__file__))])
+        python_path = os.pathsep.join([os.path.dirname(__file__), os.path.dirname(os.path.dirname(__file__))])
         command = [sys.executable, str(program), str(tmp_path / "cluster.toml"), str(value)]
-        return subprocess.run(command, check=True, capture_output=True, text=True, env={**os.environ, "PYTHONPATH": where}).stdout.strip()
+        return subprocess.run(command, check=True, capture_output=True, text=True, env={**os.environ, "PYTHONPATH": python_path}).stdout.strip()
 
     program.write_text(PROGRAM)
     assert [run(0), run(0), run(2)] == ["counted 1", "counted 2", "did not start empty"]
@@ -127,14 +127,14 @@ def test_a_new_version_of_a_program_may_word_its_results_differently(make_config
     assert [run(0), run(0), run(2)] == ["there are 3", "there are 4", "did not start empty"]
 
 
-def test_results_may_vary_if_the_machine_says_so(make_config):
-    class Loose(Counter):
+def test_results_vary_disables_the_replay_comparison(make_config):
+    class VaryingResults(Counter):
         results_vary = True
 
     config = make_config(kind="pebble")
     for value in (0, 10):
-        counter = Loose()
+        counter = VaryingResults()
         counter.value = value
         with oarlock.Server(config, 1, counter) as server:
-            server.wait_ready(PATIENCE)
-            assert int(server.propose(b"1", PATIENCE)) > value
+            server.wait_ready(TIMEOUT)
+            assert int(server.propose(b"1", TIMEOUT)) > value

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import itertools
 import sys
 import threading
 
 import pytest
-from conftest import PATIENCE, Counter, until
+from conftest import TIMEOUT, Counter, wait_until
 
 import oarlock
 
@@ -22,6 +23,7 @@ def interrupt_at(point: int, call) -> bool:
         if event in ("call", "c_return") and next(points) == point:
             raise KeyboardInterrupt
 
+    gc.disable()  # Python would discard an interrupt in a finalizer that the collector runs.
     try:
         sys.setprofile(profile)
         call()
@@ -29,16 +31,17 @@ def interrupt_at(point: int, call) -> bool:
         return True
     finally:
         sys.setprofile(None)
+        gc.enable()
     return next(points) > point
 
 
 CALLS = {
-    "propose": lambda caller: caller.propose(b"1", PATIENCE),
-    "query": lambda caller: caller.query(b"", PATIENCE),
-    "members": lambda caller: caller.members(PATIENCE),
-    "propose_future": lambda caller: caller.propose_future(b"1", PATIENCE),
-    "query_future": lambda caller: caller.query_future(b"", PATIENCE),
-    "members_future": lambda caller: caller.members_future(PATIENCE),
+    "propose": lambda caller: caller.propose(b"1", TIMEOUT),
+    "query": lambda caller: caller.query(b"", TIMEOUT),
+    "members": lambda caller: caller.members(TIMEOUT),
+    "propose_future": lambda caller: caller.propose_future(b"1", TIMEOUT),
+    "query_future": lambda caller: caller.query_future(b"", TIMEOUT),
+    "members_future": lambda caller: caller.members_future(TIMEOUT),
 }
 
 
@@ -46,15 +49,15 @@ CALLS = {
 @pytest.mark.parametrize("through_client", [False, True])
 def test_an_interrupted_call_leaks_nothing_and_later_futures_complete(make_config, name, through_client):
     with oarlock.Server(config := make_config(), 1, Counter()) as server, oarlock.Client(config) as client:
-        server.wait_ready(PATIENCE)
+        server.wait_ready(TIMEOUT)
         caller = client if through_client else server
-        caller.propose_future(b"1").result(PATIENCE)
+        caller.propose_future(b"1").result(TIMEOUT)
         before, point = oarlock.debug_counts().calls, 0
         while interrupt_at(point, lambda: CALLS[name](caller)):
-            assert caller.propose_future(b"1").result(PATIENCE)
+            assert caller.propose_future(b"1").result(TIMEOUT)
             point += 1
         assert point > 10
-        until(lambda: oarlock.debug_counts().calls <= before)
+        wait_until(lambda: oarlock.debug_counts().calls <= before)
 
 
 def test_an_interrupt_does_not_leave_a_future_locked(serve):
@@ -62,7 +65,7 @@ def test_an_interrupt_does_not_leave_a_future_locked(serve):
 
     class Blocked(Counter):
         def apply(self, entry):
-            release.wait(PATIENCE)
+            release.wait(TIMEOUT)
             return super().apply(entry)
 
     server, futures = serve(Blocked()), []
@@ -73,4 +76,4 @@ def test_an_interrupt_does_not_leave_a_future_locked(serve):
                 futures.append(server.propose_future(b"1"))
                 if not interrupt_at(point, lambda: method(futures[-1])):
                     break
-    assert server.propose_future(b"1").result(PATIENCE) == b"%d" % (len(futures) + 1)
+    assert server.propose_future(b"1").result(TIMEOUT) == b"%d" % (len(futures) + 1)

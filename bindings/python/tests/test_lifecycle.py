@@ -1,4 +1,4 @@
-"""What happens at the edges of a process' life: exit, fork, signals, the collector, pickling, closing while others wait."""
+"""Process events: exit, fork, signals, garbage collection, pickling, and closing while other threads wait."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ import warnings
 from pathlib import Path
 
 import pytest
-from conftest import PATIENCE, Counter, until
+from conftest import TIMEOUT, Counter, wait_until
 
 import oarlock
 
 SETUP = """
 import os, pathlib, sys, threading, time
 import oarlock
-from conftest import PATIENCE, Counter, new_config
+from conftest import TIMEOUT, Counter, new_config
 config = new_config(pathlib.Path(sys.argv[1]), timing_close_timeout="1s")
 
 def proposing(server):
@@ -31,9 +31,9 @@ def proposing(server):
 """
 
 
-def ended(process, code):
-    """Waits for a process, and returns what it printed on both streams."""
-    out, err = process.communicate(timeout=PATIENCE)
+def expect_exit(process, code):
+    """Waits for a process, checks its exit status, and returns its stdout and stderr."""
+    out, err = process.communicate(timeout=TIMEOUT)
     assert process.returncode == code, (process.returncode, out, err)
     assert "Fatal Python error" not in err and "panic" not in err, err
     return out, err
@@ -50,7 +50,7 @@ def test_open_servers_with_busy_threads_are_closed_at_exit(script, end, code):
         SETUP
         + f"""
 server = oarlock.Server(config, 1, Counter()).start()
-server.wait_ready(PATIENCE)
+server.wait_ready(TIMEOUT)
 client = oarlock.Client(config)
 client.propose(b"1")
 events = server.events()
@@ -62,11 +62,11 @@ print("exits")
 {end}
 """
     )
-    out, err = ended(process, code)
+    out, err = expect_exit(process, code)
     assert "exits" in out and "ResourceWarning" not in err
 
 
-def test_a_machine_that_is_stuck_delays_the_exit_by_the_close_timeout_only(script):
+def test_a_stuck_machine_does_not_prevent_exit(script):
     process = script(
         SETUP
         + """
@@ -75,18 +75,18 @@ class Stuck(Counter):
         print("stuck", flush=True)
         time.sleep(1000)
 server = oarlock.Server(config, 1, Stuck()).start()
-server.wait_ready(PATIENCE)
+server.wait_ready(TIMEOUT)
 server.propose_future(b"1")
 time.sleep(0.3)
 sys.exit(4)
 """
     )
-    ended(process, 4)
+    expect_exit(process, 4)
 
 
-def test_the_exit_of_a_process_that_never_used_the_library_does_not_load_it(script):
+def test_importing_the_package_does_not_load_the_library(script):
     process = script("import oarlock\nfrom oarlock import _abi\nimport atexit\nassert not _abi.is_loaded()\n")
-    ended(process, 0)
+    expect_exit(process, 0)
 
 
 # ---- Signals ----
@@ -99,17 +99,17 @@ def test_the_exit_of_a_process_that_never_used_the_library_does_not_load_it(scri
         "oarlock.Client(servers='127.0.0.1:1').query(b'1', timeout=3600)",
         "oarlock.Client(servers='127.0.0.1:1').propose_future(b'1').result()",
         "oarlock.Client(servers='127.0.0.1:1').barrier()",
-        "lonely.start().wait_ready()",
-        "lonely.start().wait_stopped(3600)",
-        "list(lonely.start().events())",
-        "list(lonely.start().events() for _ in [0]) and lonely.events().next(3600)",
+        "minority.start().wait_ready()",
+        "minority.start().wait_stopped(3600)",
+        "list(minority.start().events())",
+        "list(minority.start().events() for _ in [0]) and minority.events().next(3600)",
     ],
 )
-def test_control_c_ends_every_wait(script, wait):
+def test_ctrl_c_interrupts_every_wait(script, wait):
     process = script(
         SETUP
         + f"""
-lonely = oarlock.Server(new_config(pathlib.Path(sys.argv[1]), 3), 1, Counter())
+minority = oarlock.Server(new_config(pathlib.Path(sys.argv[1]), 3), 1, Counter())
 print("waits", flush=True)
 {wait}
 print("did not wait")
@@ -118,35 +118,35 @@ print("did not wait")
     assert process.stdout.readline() == "waits\n"
     time.sleep(0.3)
     process.send_signal(signal.SIGINT)
-    out, err = ended(process, -2)
+    out, err = expect_exit(process, -2)
     assert "KeyboardInterrupt" in err and not out, (out, err)
 
 
-def test_control_c_in_a_wait_leaves_the_server_in_order(script):
+def test_a_server_stays_usable_after_ctrl_c(script):
     process = script(
         SETUP
         + """
 class Slow(Counter):
-    may = threading.Event()
+    release = threading.Event()
     def apply(self, entry):
-        self.may.wait()
+        self.release.wait()
         return super().apply(entry)
 with oarlock.Server(config, 1, Slow()) as server:
-    server.wait_ready(PATIENCE)
+    server.wait_ready(TIMEOUT)
     try:
         print("waits", flush=True)
         server.propose(b"1")
     except KeyboardInterrupt:
         print("interrupted")
-    Slow.may.set()
-    print(server.propose(b"1", PATIENCE))
+    Slow.release.set()
+    print(server.propose(b"1", TIMEOUT))
 print(oarlock.debug_counts().calls)
 """
     )
     assert process.stdout.readline() == "waits\n"
     time.sleep(0.3)
     process.send_signal(signal.SIGINT)
-    assert ended(process, 0)[0].split("\n") == ["interrupted", "b'2'", "0", ""]
+    assert expect_exit(process, 0)[0].split("\n") == ["interrupted", "b'2'", "0", ""]
 
 
 # ---- Fork ----
@@ -162,11 +162,11 @@ def in_child():
              server.close, server.start, server.events, server.wait_ready, server.wait_stopped, oarlock.Config, future.result,
              lambda: client.propose(b"1"), client.close, lambda: oarlock.Server(config, 1, Counter()), server.session,
              lambda: oarlock.Client(servers="a:1"), oarlock.debug_counts, lambda: next(events)]
-    said = [error_of(call) for call in calls]
-    assert said == ["ForkedError"] * len(calls), said
+    errors = [error_of(call) for call in calls]
+    assert errors == ["ForkedError"] * len(calls), errors
 
 server = oarlock.Server(config, 1, Counter()).start()
-server.wait_ready(PATIENCE)
+server.wait_ready(TIMEOUT)
 client, events, future = oarlock.Client(config), server.events(), server.propose_future(b"1")
 client.propose(b"1")
 for _ in range(4):
@@ -174,7 +174,7 @@ for _ in range(4):
 """
 
 
-def test_a_forked_child_is_told_at_once_and_exits_as_it_wants(script):
+def test_a_forked_child_gets_forked_error_and_exits_normally(script):
     process = script(
         SETUP
         + "import warnings; warnings.simplefilter('ignore', DeprecationWarning)\n"
@@ -186,15 +186,15 @@ for _ in range(5):
         in_child()
         sys.exit(7)
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 7
-assert int(server.propose(b"1", PATIENCE)) > 2
+assert int(server.propose(b"1", TIMEOUT)) > 2
 print("parent goes on")
 """
     )
-    out, err = ended(process, 0)
+    out, err = expect_exit(process, 0)
     assert out == "parent goes on\n" and not err
 
 
-def test_a_child_that_was_forked_in_a_state_machine_is_told_that_it_was_forked(script):
+def test_a_child_forked_in_a_state_machine_gets_forked_error(script):
     process = script(
         SETUP
         + """
@@ -214,16 +214,16 @@ class Forks(Counter):
             os._exit(7)
         return b"%d" % os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 server = oarlock.Server(config, 1, Forks()).start()
-server.wait_ready(PATIENCE)
+server.wait_ready(TIMEOUT)
 from oarlock._calls import CallFuture
 future = CallFuture()
-print(server.propose(b"1", PATIENCE).decode())
+print(server.propose(b"1", TIMEOUT).decode())
 """
     )
-    assert ended(process, 0)[0] == "7\n"
+    assert expect_exit(process, 0)[0] == "7\n"
 
 
-def test_multiprocessing_works_with_spawn_and_says_so_with_fork(script):
+def test_multiprocessing_works_with_spawn_and_raises_with_fork(script):
     process = script(
         "import warnings; warnings.simplefilter('ignore', DeprecationWarning)\n"
         "import multiprocessing\n"
@@ -235,7 +235,7 @@ def test_multiprocessing_works_with_spawn_and_says_so_with_fork(script):
 for method, target in (("fork", in_child), ("spawn", versions)):
     child = multiprocessing.get_context(method).Process(target=target)
     child.start()
-    child.join(PATIENCE)
+    child.join(TIMEOUT)
     assert child.exitcode == 0, (method, child.exitcode)
 print("fine")
 """
@@ -244,16 +244,16 @@ print("fine")
         file.write(text)
     with open(process.args[3]) as file:
         again = script(file.read())
-    assert ended(again, 0)[0] == "fine\n"
+    assert expect_exit(again, 0)[0] == "fine\n"
 
 
-# ---- The collector, pickling ----
+# ---- Garbage collection and pickling ----
 
 
-def test_an_unclosed_server_warns_and_is_closed_when_nobody_refers_to_it(make_config):
+def test_garbage_collection_closes_servers_and_clients_with_a_warning(make_config):
     before = oarlock.debug_counts()
     server = oarlock.Server(make_config(), 1, Counter()).start()
-    server.wait_ready(PATIENCE)
+    server.wait_ready(TIMEOUT)
     client = oarlock.Client(servers="127.0.0.1:1")
     with pytest.warns(ResourceWarning, match="unclosed"):
         del server
@@ -261,8 +261,8 @@ def test_an_unclosed_server_warns_and_is_closed_when_nobody_refers_to_it(make_co
     with pytest.warns(ResourceWarning, match="unclosed"):
         del client
         gc.collect()
-    until(lambda: oarlock.debug_counts()[2:4] == before[2:4])
-    until(lambda: not [t for t in threading.enumerate() if t.name.startswith("oarlock server")])
+    wait_until(lambda: oarlock.debug_counts()[2:4] == before[2:4])
+    wait_until(lambda: not [t for t in threading.enumerate() if t.name.startswith("oarlock server")])
 
 
 def test_a_closed_server_does_not_warn(make_config):
@@ -275,9 +275,9 @@ def test_a_closed_server_does_not_warn(make_config):
         gc.collect()
 
 
-def test_handles_are_not_pickled(serve):
+def test_open_objects_cannot_be_pickled(serve):
     server = serve(Counter())
-    with oarlock.Client(servers="127.0.0.1:1") as client, server.events() as events, server.session(PATIENCE) as session:
+    with oarlock.Client(servers="127.0.0.1:1") as client, server.events() as events, server.session(TIMEOUT) as session:
         for thing in (server, client, events, session):
             with pytest.raises(TypeError, match=f"an oarlock.{type(thing).__name__} cannot be pickled"):
                 pickle.dumps(thing)
@@ -286,15 +286,15 @@ def test_handles_are_not_pickled(serve):
 # ---- Closing ----
 
 
-def test_threads_that_wait_while_the_server_closes_are_all_answered(make_config):
+def test_closing_a_server_wakes_all_waiting_threads(make_config):
     class Slow(Counter):
         def apply_batch(self, entries):
             time.sleep(0.02)
             return super().apply_batch(entries)
 
     server = oarlock.Server(make_config(), 1, Slow()).start()
-    server.wait_ready(PATIENCE)
-    ends = []
+    server.wait_ready(TIMEOUT)
+    errors = []
 
     def use(i):
         calls = (lambda: server.propose(b"1"), lambda: server.query(b""), lambda: server.propose_future(b"1").result(),
@@ -303,7 +303,7 @@ def test_threads_that_wait_while_the_server_closes_are_all_answered(make_config)
             while True:
                 calls[i % len(calls)]()
         except BaseException as error:
-            ends.append(error)
+            errors.append(error)
 
     threads = [threading.Thread(target=use, args=(i,)) for i in range(64)]
     for thread in threads:
@@ -314,69 +314,69 @@ def test_threads_that_wait_while_the_server_closes_are_all_answered(make_config)
         if not thread.is_alive() and thread in closers:
             thread.start()
     for thread in closers + threads:
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
         assert not thread.is_alive()
-    assert len(ends) == 64
-    strange = [e for e in ends if not isinstance(e, (oarlock.Closed, oarlock.UnknownOutcome))]
-    assert not strange, strange
+    assert len(errors) == 64
+    unexpected = [e for e in errors if not isinstance(e, (oarlock.Closed, oarlock.UnknownOutcome))]
+    assert not unexpected, unexpected
 
 
-def test_what_is_stuck_is_named_and_closing_may_be_tried_again(make_config):
+def test_close_names_the_stuck_component_and_can_be_retried(make_config):
     class Stuck(Counter):
-        entered, may = threading.Event(), threading.Event()
+        entered, release = threading.Event(), threading.Event()
 
         def apply(self, entry):
             self.entered.set()
-            self.may.wait(PATIENCE)
+            self.release.wait(TIMEOUT)
 
     server = oarlock.Server(make_config(timing_close_timeout="200ms"), 1, Stuck()).start()
-    server.wait_ready(PATIENCE)
+    server.wait_ready(TIMEOUT)
     future = server.propose_future(b"1")
-    assert Stuck.entered.wait(PATIENCE)
+    assert Stuck.entered.wait(TIMEOUT)
     with pytest.raises(oarlock.Error) as caught:
         server.close()
     assert "apply" in str(caught.value) or "work" in str(caught.value) or "machine" in str(caught.value)
-    Stuck.may.set()
+    Stuck.release.set()
     server.close()
-    assert isinstance(future.exception(PATIENCE), (oarlock.UnknownOutcome, type(None)))
+    assert isinstance(future.exception(TIMEOUT), (oarlock.UnknownOutcome, type(None)))
 
 
-def test_ctrl_c_ends_the_closing_of_what_is_stuck(script):
+def test_ctrl_c_interrupts_closing_a_stuck_server(script):
     process = script(
         SETUP.replace('"1s"', '"1h"')
         + """
 class Stuck(Counter):
-    entered, may = threading.Event(), threading.Event()
+    entered, release = threading.Event(), threading.Event()
     def apply(self, entry):
         self.entered.set()
-        self.may.wait()
+        self.release.wait()
 server = oarlock.Server(config, 1, Stuck()).start()
-server.wait_ready(PATIENCE)
+server.wait_ready(TIMEOUT)
 server.propose_future(b"1")
-assert Stuck.entered.wait(PATIENCE)
+assert Stuck.entered.wait(TIMEOUT)
 try:
     print("closing", flush=True)
     server.close()
 except KeyboardInterrupt:
     print("interrupted", flush=True)
-Stuck.may.set()
+Stuck.release.set()
 server.close()
 """
     )
     assert process.stdout.readline() == "closing\n"
     time.sleep(0.3)
     process.send_signal(signal.SIGINT)
-    assert ended(process, 0)[0] == "interrupted\n"
+    assert expect_exit(process, 0)[0] == "interrupted\n"
 
 
-def test_a_log_handler_that_hangs_holds_up_neither_a_server_nor_its_end(make_config):
+def test_a_hung_log_handler_blocks_neither_proposals_nor_close(make_config):
     import logging
 
-    free = threading.Event()
+    release = threading.Event()
 
     class Hangs(logging.Handler):
         def emit(self, record):
-            free.wait(PATIENCE)
+            release.wait(TIMEOUT)
 
     handler = Hangs()
     logger = logging.getLogger("oarlock")
@@ -385,14 +385,14 @@ def test_a_log_handler_that_hangs_holds_up_neither_a_server_nor_its_end(make_con
     logger.setLevel(logging.DEBUG)
     try:
         server = oarlock.Server(make_config(), 1, Counter(), log="debug").start()
-        server.wait_ready(PATIENCE)
-        assert server.propose(b"1", PATIENCE) == b"1"
+        server.wait_ready(TIMEOUT)
+        assert server.propose(b"1", TIMEOUT) == b"1"
         began = time.monotonic()
         server.close()
         assert time.monotonic() - began < 10
-        assert not free.is_set()
+        assert not release.is_set()
     finally:
-        free.set()
+        release.set()
         logger.removeHandler(handler)
         logger.setLevel(level)
 
@@ -414,58 +414,58 @@ def test_a_log_handler_may_close_its_server(make_config):
     logging.getLogger("oarlock").setLevel(logging.DEBUG)
     try:
         server = oarlock.Server(make_config(), 1, Counter(), log="debug").start()
-        assert done.wait(PATIENCE)
+        assert done.wait(TIMEOUT)
         server.close()
     finally:
         logging.getLogger("oarlock").removeHandler(handler)
         logging.getLogger("oarlock").setLevel(level)
 
 
-def resident() -> int:
-    """The memory of this process, in bytes."""
+def resident_bytes() -> int:
+    """Returns the resident memory of this process in bytes."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * os.sysconf("SC_PAGESIZE")
 
 
-def test_a_thousand_servers_leave_nothing_behind_also_while_signals_arrive(make_config):
+def test_opening_and_closing_servers_leaks_nothing_even_under_signals(make_config):
     config = make_config()
     gc.collect()
     threads = threading.active_count()
     arrived = []
 
-    def once(i):
+    def run_server(i):
         with oarlock.Server(config, 1, Counter(), log=None if i % 2 else "info") as server:
             if i % 10 == 0:
-                server.wait_ready(PATIENCE)
-                assert server.propose(b"1", PATIENCE) == b"1"
+                server.wait_ready(TIMEOUT)
+                assert server.propose(b"1", TIMEOUT) == b"1"
 
-    def files():
+    def count_open_files():
         return len(os.listdir("/proc/self/fd"))
 
-    once(0)
-    before, files_before = oarlock.debug_counts(), files()
+    run_server(0)
+    before, files_before = oarlock.debug_counts(), count_open_files()
     handler = signal.signal(signal.SIGALRM, lambda *_: arrived.append(1))
     try:
         for i in range(1000):
-            once(i)
+            run_server(i)
             if i == 200:
-                early = resident()
+                early = resident_bytes()
             if i == 500:
                 signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, handler)
     assert len(arrived) > 100
-    until(lambda: all(now <= then for now, then in zip(oarlock.debug_counts(), before)))
-    until(lambda: threading.active_count() <= threads)
-    until(lambda: files() <= files_before)
-    # The Go runtime keeps a heap of about its size. What grows with each server would be some 100 KiB for each.
-    assert resident() < early + (48 << 20)
+    wait_until(lambda: all(now <= then for now, then in zip(oarlock.debug_counts(), before)))
+    wait_until(lambda: threading.active_count() <= threads)
+    wait_until(lambda: count_open_files() <= files_before)
+    # The margin allows for Go's heap. A leak of about 100 KiB per server would exceed it.
+    assert resident_bytes() < early + (48 << 20)
 
 
 # ---- Signals ----
 
 
-def test_signals_that_the_program_waits_for_arrive_there(script):
+def test_library_threads_do_not_consume_blocked_signals(script):
     process = script(
         SETUP
         + """
@@ -473,7 +473,7 @@ import signal
 waited = {signal.SIGTERM, signal.SIGCHLD, signal.SIGPROF, signal.SIGRTMIN, signal.SIGUSR1}
 signal.pthread_sigmask(signal.SIG_BLOCK, waited)
 with oarlock.Server(config, 1, Counter()) as server:
-    server.wait_ready(PATIENCE)
+    server.wait_ready(TIMEOUT)
     for expected in sorted(waited) * 5:
         os.kill(os.getpid(), expected)
         server.propose(b"1")
@@ -482,4 +482,4 @@ with oarlock.Server(config, 1, Counter()) as server:
 print("all")
 """
     )
-    assert ended(process, 0)[0] == "all\n"
+    assert expect_exit(process, 0)[0] == "all\n"

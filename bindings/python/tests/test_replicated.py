@@ -1,4 +1,4 @@
-"""Ordinary classes that are replicated, and the ready-made ones."""
+"""Replicated classes, including those in oarlock.collections."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from typing import Any, Optional
 
 import pytest
-from conftest import PATIENCE, new_config
+from conftest import TIMEOUT, new_config
 
 import oarlock
 from oarlock import _msgpack, _proxy
-from oarlock import collections as ready
+from oarlock import collections
 from oarlock.testing import Cluster, simulate
 
 
@@ -54,8 +54,8 @@ class Stock:
         return self.shelves[room]
 
 
-def upgraded() -> Any:
-    """The same class in the next version of the program."""
+def upgraded_stock() -> Any:
+    """Returns Stock as the next version of the program defines it."""
 
     @dataclass
     class Stock2(Stock):
@@ -71,13 +71,13 @@ def upgraded() -> Any:
     return oarlock.replicated(Stock2)
 
 
-def test_it_stays_an_ordinary_class():
+def test_a_replicated_class_works_without_a_cluster():
     stock = Stock()
     assert stock.add("bolt", 3) == 3 and stock.take("bolt") == 2 and stock.count("bolt") == 2
 
 
-def test_calls_go_through_a_cluster_and_survive_its_leader():
-    with Cluster(lambda: oarlock.Replica(Stock)) as cluster, oarlock.connect(Stock, cluster.client(), timeout=PATIENCE) as stock:
+def test_method_calls_survive_a_leader_crash():
+    with Cluster(lambda: oarlock.Replica(Stock)) as cluster, oarlock.connect(Stock, cluster.client(), timeout=TIMEOUT) as stock:
         assert stock.add("bolt", 2) == 2 and stock.add("bolt") == 3 and stock.add(count=4, item="nut") == 4
         cluster.crash(cluster.leader())
         assert stock.take("bolt") == 2 and stock.take("bolt") == 1 and stock.take("bolt") is None
@@ -96,7 +96,7 @@ def test_calls_go_through_a_cluster_and_survive_its_leader():
         assert [cluster.machine(i).state for i in cluster.servers] == [Stock({"bolt": 0, "nut": 4, "screw": 0}, {4: Shelf(4, ["a", "b"])})] * 3
 
 
-def test_whatever_a_client_sends_stops_nobody():
+def test_malformed_calls_do_not_stop_the_replica():
     with Cluster(lambda: oarlock.Replica(Stock), servers=1) as cluster:
         sent = [
             None, 7, {}, {"Method": 1, "Args": {}}, {"Method": "add"}, {"Method": "add", "Args": {"Item": "a"}}, {"Method": "", "Args": {}},
@@ -108,7 +108,7 @@ def test_whatever_a_client_sends_stops_nobody():
             refused, _ = _msgpack.unpack(cluster.propose(_msgpack.pack(what)))
             assert refused or what in sent[8:10], what
         assert _msgpack.unpack(cluster.propose(b"\xdd\xff\xff\xff\xff"))[0]
-        with oarlock.connect(Stock, cluster.client(), timeout=PATIENCE) as stock:
+        with oarlock.connect(Stock, cluster.client(), timeout=TIMEOUT) as stock:
             assert stock.add("a") == 1
 
 
@@ -127,11 +127,11 @@ class Notes:
         raise ValueError(json.loads(text))
 
 
-def executed(replica: oarlock.Replica, call: bytes) -> Any:
+def apply_call(replica: oarlock.Replica, call: bytes) -> Any:
     return _msgpack.unpack(replica.apply(oarlock.Entry(1, 1, 0, call)))
 
 
-def restored(replica: oarlock.Replica) -> oarlock.Replica:
+def copy_by_snapshot(replica: oarlock.Replica) -> oarlock.Replica:
     snapshot, other = io.BytesIO(), oarlock.Replica(replica.model.kind)
     replica.snapshot(snapshot)
     snapshot.seek(0)
@@ -139,76 +139,77 @@ def restored(replica: oarlock.Replica) -> oarlock.Replica:
     return other
 
 
-def test_an_exception_with_half_a_character_is_an_answer():
+def test_an_exception_with_a_lone_surrogate_becomes_a_result():
     replica = oarlock.Replica(Notes)
-    executed(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))
-    assert executed(replica, replica.model.methods["parse"].encode_call(('"\\ud800"',), {})) == ["ValueError: ?", None]
+    apply_call(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))
+    assert apply_call(replica, replica.model.methods["parse"].encode_call(('"\\ud800"',), {})) == ["ValueError: ?", None]
 
 
 def test_the_deepest_value_that_can_be_sent_fits_into_a_snapshot():
     replica, value, deepest = oarlock.Replica(Notes), None, None
-    executed(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))
+    apply_call(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))
     with pytest.raises(TypeError, match="levels of nesting"):
         while True:
             call, deepest, value = replica.model.methods["put"].encode_call((value,), {}), value, [value]
-            assert executed(replica, call) == ["", None]
-    assert restored(replica).state.entries == {"a": deepest}
+            assert apply_call(replica, call) == ["", None]
+    assert copy_by_snapshot(replica).state.entries == {"a": deepest}
 
 
 def test_an_empty_state_is_the_same_after_a_snapshot():
     replica = oarlock.Replica(Notes)
-    assert repr(replica.state) == repr(restored(replica).state) == "Notes(entries={}, rate=0.0)"
+    assert repr(replica.state) == repr(copy_by_snapshot(replica).state) == "Notes(entries={}, rate=0.0)"
 
 
 def test_a_new_version_becomes_active_when_every_member_has_it(tmp_path):
-    config, new = new_config(tmp_path, members=2, kind="pebble"), upgraded()
-    with oarlock.serve(Stock, config, 1, timeout=PATIENCE) as first:
-        with oarlock.serve(Stock, config, 2, timeout=PATIENCE) as second:
+    config, new = new_config(tmp_path, members=2, kind="pebble"), upgraded_stock()
+    with oarlock.serve(Stock, config, 1, timeout=TIMEOUT) as first:
+        with oarlock.serve(Stock, config, 2, timeout=TIMEOUT) as second:
             assert first.add("bolt", 4) == 4 and second.add("bolt", 4) == 8
-        with oarlock.serve(new, config, 2, timeout=PATIENCE) as second:
+        with oarlock.serve(new, config, 2, timeout=TIMEOUT) as second:
             assert second.add("bolt") == 9, "server 1 does not have version 2"
             with pytest.raises(TypeError, match="no argument Limit"):
                 second.add_limited("bolt", limit=3)
             with pytest.raises(AttributeError, match="clear is not active"):
                 second.clear()
-            _proxy.sync_versions(second, 2)  # what the server does by itself, and now for certain
+            # serve does this in the background. The direct call ensures that it has happened.
+            _proxy.sync_versions(second, 2)
             assert first.add("bolt") == 10
-            # Server 1 gets the new program, too.
-    with oarlock.serve(new, config, 1, timeout=PATIENCE) as first, oarlock.serve(new, config, 2, timeout=PATIENCE) as second:
+            # Next, server 1 also restarts with the new program.
+    with oarlock.serve(new, config, 1, timeout=TIMEOUT) as first, oarlock.serve(new, config, 2, timeout=TIMEOUT) as second:
         for server, calls in ((1, first), (2, second)):
             _proxy.sync_versions(calls, server)
         assert first.add("bolt") == 5 and second.add_limited("bolt", limit=3) == 3
         second.clear()
         assert first.count("bolt") == 0
     with pytest.raises(oarlock.Error), oarlock.Server(config, 1, oarlock.Replica(Stock)) as old, oarlock.Server(config, 2, oarlock.Replica(new)):
-        old.wait_stopped(PATIENCE)  # it names the version that it lacks
+        old.wait_stopped(TIMEOUT)  # The old program lacks the active version, so its server stops.
 
 
-def test_every_member_says_so_by_itself(tmp_path):
-    config, new = new_config(tmp_path, kind="pebble"), upgraded()
-    with oarlock.serve(Stock, config, 1, timeout=PATIENCE) as stock:
+def test_serve_activates_new_method_versions_automatically(tmp_path):
+    config, new = new_config(tmp_path, kind="pebble"), upgraded_stock()
+    with oarlock.serve(Stock, config, 1, timeout=TIMEOUT) as stock:
         assert stock.add("bolt", 9) == 9
-    with oarlock.serve(new, config, 1, timeout=PATIENCE) as stock:
+    with oarlock.serve(new, config, 1, timeout=TIMEOUT) as stock:
         while stock._query_versions()[0].get("add") != 2:
             pass
         assert stock.add("bolt") == 5
 
 
-def test_a_class_that_cannot_work_is_refused_when_it_is_made():
+def test_the_decorator_refuses_invalid_classes():
     def refused(match: str, body: dict[str, Any], fields: Optional[dict[str, Any]] = None) -> None:
         kind = dataclass(type("Bad", (), {"__annotations__": fields or {}, **body}))
         with pytest.raises(TypeError, match=match):
             oarlock.replicated(kind)
 
     def untyped(self, item) -> None: ...
-    def silent(self, item: int): ...
-    def open_ended(self, *items: int) -> None: ...
+    def no_return_type(self, item: int): ...
+    def variadic(self, *items: int) -> None: ...
     def fine(self, item: int) -> None: ...
     def narrower(self, other: int) -> None: ...
 
     refused("needs a type", {"untyped": oarlock.command(untyped)})
-    refused("needs a return type", {"silent": oarlock.command(silent)})
-    refused("sent by name", {"open_ended": oarlock.command(open_ended)})
+    refused("needs a return type", {"silent": oarlock.command(no_return_type)})
+    refused("sent by name", {"open_ended": oarlock.command(variadic)})
     refused("order of a set", {}, {"names": set[str]})
     refused("must be int, float", {}, {"names": object})
     refused("keys of a dict", {}, {"names": dict[float, str]})
@@ -225,13 +226,13 @@ def test_a_class_that_cannot_work_is_refused_when_it_is_made():
         oarlock.Replica(int)
 
 
-@pytest.mark.parametrize("kind", [ready.Dict, ready.Set, ready.Queue, ready.Counter, ready.Lock])
-def test_ready_made_classes_keep_the_promises_of_a_state_machine(kind):
-    def calls(chance):
-        if chance.random() < 0.05:
+@pytest.mark.parametrize("kind", [collections.Dict, collections.Set, collections.Queue, collections.Counter, collections.Lock])
+def test_collections_pass_the_state_machine_checks(kind):
+    def calls(rng):
+        if rng.random() < 0.05:
             return _msgpack.pack({"Method": "", "Args": {"Versions": model.newest}})
-        name, version = chance.choice(sorted(model.commands))
-        values = {"str": chance.choice("abc"), "int": chance.randrange(9), "float": 1.5, "Any": chance.randrange(3), "dict": {"a": 1}}
+        name, version = rng.choice(sorted(model.commands))
+        values = {"str": rng.choice("abc"), "int": rng.randrange(9), "float": 1.5, "Any": rng.randrange(3), "dict": {"a": 1}}
         method = model.commands[name, version]
         types = {p.name: str(p.annotation).partition("[")[0] for p in method.signature.parameters.values()}
         return method.encode_call((), {name: values[types[name]] for name in method.arguments})
@@ -240,32 +241,32 @@ def test_ready_made_classes_keep_the_promises_of_a_state_machine(kind):
     simulate(lambda: oarlock.Replica(kind), calls, snapshots_unchecked=True, clusters=3)
 
 
-def test_ready_made_classes_in_a_cluster():
+def test_collections_work_in_a_cluster():
     def cluster_of(kind):
         return Cluster(lambda: oarlock.Replica(kind))
 
-    with cluster_of(ready.Dict) as cluster, oarlock.connect(ready.Dict, cluster.client(), timeout=PATIENCE) as words:
+    with cluster_of(collections.Dict) as cluster, oarlock.connect(collections.Dict, cluster.client(), timeout=TIMEOUT) as words:
         words["a"] = [1, {"b": None}]
         assert words["a"] == [1, {"b": None}] and "a" in words and len(words) == 1 and words.get("b", 7) == 7
         assert words.replace("a", 1, 2) is False and words.replace("b", None, 2) is True and words.copy()["b"] == 2
         del words["a"]
         with pytest.raises(KeyError):
             words["a"]
-    with cluster_of(ready.Queue) as cluster, oarlock.connect(ready.Queue, cluster.client(), timeout=PATIENCE) as jobs:
+    with cluster_of(collections.Queue) as cluster, oarlock.connect(collections.Queue, cluster.client(), timeout=TIMEOUT) as jobs:
         assert jobs.put("x") == 1 and jobs.put(b"y") == 2 and jobs.peek() == "x" and jobs.get() == "x" and jobs.get() == b"y"
         with pytest.raises(IndexError):
             jobs.get()
-    with cluster_of(ready.Lock) as cluster, oarlock.connect(ready.Lock, cluster.client(), timeout=PATIENCE) as locks:
+    with cluster_of(collections.Lock) as cluster, oarlock.connect(collections.Lock, cluster.client(), timeout=TIMEOUT) as locks:
         first = locks.acquire("door", "me", 3600)
         assert first > 0 and locks.acquire("door", "you", 1) == 0 and locks.acquire("door", "me", 3600) == first
         assert locks.owner("door") == "me" and not locks.release("door", "you") and locks.release("door", "me")
         assert locks.acquire("door", "you", 0) > first and locks.acquire("door", "me", 1) > first + 1
 
 
-def test_a_lock_ends_by_the_time_of_the_cluster(monkeypatch):
+def test_a_lock_expires_by_cluster_time(monkeypatch):
     now = [0.0]
     monkeypatch.setattr("time.monotonic", lambda: now[0])
-    lock = ready.Lock()
+    lock = collections.Lock()
     assert lock.acquire("door", "me", 5) == 1
     now[0] = 5.0
     assert lock.owner("door") is None and not lock.release("door", "me") and lock.acquire("door", "you", 5) == 2

@@ -1,4 +1,4 @@
-"""Snapshots as machines write and read them: through what wraps a stream, and to the end."""
+"""The snapshot streams: wrapping them, closing them, and reading them to the end."""
 
 from __future__ import annotations
 
@@ -6,26 +6,26 @@ import contextlib
 import io
 
 import pytest
-from conftest import PATIENCE, Counter
+from conftest import TIMEOUT, Counter
 
 import oarlock
 import oarlock.testing
 
 
 @contextlib.contextmanager
-def restarted(make_config, machine):
-    """A server that was started again, on a snapshot of 41."""
+def restarted_from_snapshot(make_config, machine):
+    """Yields a server that was restarted from a snapshot in which the counter is 41."""
     config = make_config(kind="pebble")
     with oarlock.Server(config, 1, machine()) as server:
-        server.wait_ready(PATIENCE)
-        server.propose(b"41", PATIENCE)
-        server.snapshot(PATIENCE)
+        server.wait_ready(TIMEOUT)
+        server.propose(b"41", TIMEOUT)
+        server.snapshot(TIMEOUT)
     with oarlock.Server(config, 1, machine()) as server:
         yield server
 
 
 class Padded(Counter):
-    """Does not come to the end of its snapshot, which it may close."""
+    """Leaves the padding of its snapshot unread, and optionally closes the reader."""
 
     padding, closes = b"", False
 
@@ -45,32 +45,32 @@ class Padded(Counter):
             reader.close()
 
 
-LEFT = [
+LEAVE_DATA_UNREAD = [
     type("LittleLeft", (Padded,), {"padding": b"!"}),
     type("MuchLeft", (Padded,), {"padding": b"!" * 3_000_000}),
     type("LeftAndClosed", (Padded,), {"padding": b"!", "closes": True}),
 ]
 
 
-@pytest.mark.parametrize("machine", LEFT)
+@pytest.mark.parametrize("machine", LEAVE_DATA_UNREAD)
 def test_a_restore_that_leaves_a_part_unread_is_a_failure(make_config, machine):
-    with restarted(make_config, machine) as server, pytest.raises(oarlock.StateMachineError, match="restore has left .* unread"):
-        server.wait_ready(PATIENCE)
+    with restarted_from_snapshot(make_config, machine) as server, pytest.raises(oarlock.StateMachineError, match="restore has left .* unread"):
+        server.wait_ready(TIMEOUT)
 
 
-@pytest.mark.parametrize("machine", [LEFT[0], LEFT[2]])
+@pytest.mark.parametrize("machine", [LEAVE_DATA_UNREAD[0], LEAVE_DATA_UNREAD[2]])
 def test_a_check_finds_a_restore_that_leaves_a_part_unread(machine):
     with pytest.raises(oarlock.testing.CheckFailed, match="restore has left .* unread"):
         oarlock.testing.check_state_machine(machine, [b"1", b"2"], snapshots_unchecked=True, commands=20)
 
 
-def test_a_restore_that_knows_where_its_snapshot_ends_need_not_look_for_more(make_config):
-    with restarted(make_config, Padded) as server:
-        server.wait_ready(PATIENCE)
-        assert server.query(b"", PATIENCE) == b"41"
+def test_restore_may_read_the_exact_length_without_reaching_eof(make_config):
+    with restarted_from_snapshot(make_config, Padded) as server:
+        server.wait_ready(TIMEOUT)
+        assert server.query(b"", TIMEOUT) == b"41"
 
 
-def test_a_check_does_not_blame_a_machine_for_what_fails_behind_its_snapshot():
+def test_a_machine_that_reads_the_exact_length_passes_the_check():
     oarlock.testing.check_state_machine(Padded, [b"1", b"2"], snapshots_unchecked=True, commands=20)
 
 
@@ -79,13 +79,13 @@ def test_a_reader_may_be_wrapped(make_config):
         def restore(self, reader):
             self.value = int(io.TextIOWrapper(reader).read())
 
-    with restarted(make_config, Text) as server:
-        server.wait_ready(PATIENCE)
-        assert server.query(b"", PATIENCE) == b"41"
+    with restarted_from_snapshot(make_config, Text) as server:
+        server.wait_ready(TIMEOUT)
+        assert server.query(b"", TIMEOUT) == b"41"
 
 
-class Texts(Counter):
-    """Writes and reads through what wraps a stream, and closes it when it is collected."""
+class TextSnapshots(Counter):
+    """Uses a TextIOWrapper, which closes the underlying stream when it is garbage-collected."""
 
     def apply(self, entry):
         self.value += len(entry.command)
@@ -99,8 +99,8 @@ class Texts(Counter):
         self.value = int(digits)
 
 
-class BesideTexts(Texts):
-    """The same on another thread."""
+class ConcurrentTextSnapshots(TextSnapshots):
+    """Like TextSnapshots, but writes the snapshot on the second thread."""
 
     def prepare_snapshot(self):
         return self.value
@@ -109,16 +109,16 @@ class BesideTexts(Texts):
         io.TextIOWrapper(writer).write(f"{prepared}.")
 
 
-@pytest.mark.parametrize("machine", [Texts, BesideTexts])
+@pytest.mark.parametrize("machine", [TextSnapshots, ConcurrentTextSnapshots])
 def test_a_writer_may_be_wrapped(make_config, machine):
-    with restarted(make_config, machine) as server:
-        server.wait_ready(PATIENCE)
-        assert server.query(b"", PATIENCE) == b"2"
+    with restarted_from_snapshot(make_config, machine) as server:
+        server.wait_ready(TIMEOUT)
+        assert server.query(b"", TIMEOUT) == b"2"
     oarlock.testing.check_state_machine(machine, [b"1", b"22"], snapshots_unchecked=True, commands=20)
 
 
-def test_a_writer_that_was_closed_takes_no_more():
-    class Closing(Texts):
+def test_a_closed_writer_refuses_writes():
+    class Closing(TextSnapshots):
         def snapshot(self, writer):
             with writer:
                 writer.write(b"1")
@@ -128,10 +128,10 @@ def test_a_writer_that_was_closed_takes_no_more():
         Closing().prepare_snapshot()
 
 
-class Half(Counter):
-    """Is left with half of a state when it cannot restore."""
+class PartialRestore(Counter):
+    """Keeps a partial state if restore fails."""
 
-    half, tells = False, False
+    partial, refuses_snapshots = False, False
 
     def apply(self, entry):
         self.value += len(entry.command)
@@ -141,18 +141,18 @@ class Half(Counter):
         return self.value
 
     def snapshot(self, writer):
-        if self.half and self.tells:
+        if self.partial and self.refuses_snapshots:
             raise RuntimeError("half a state")
         writer.write(b"%d." % self.value)
 
     def restore(self, reader):
-        self.half, self.value = True, 77
+        self.partial, self.value = True, 77
         digits, _ = reader.read().split(b".")
-        self.half, self.value = False, int(digits)
+        self.partial, self.value = False, int(digits)
 
 
-def test_a_check_says_what_a_machine_may_do_that_fails_to_restore():
+def test_a_partly_restored_machine_passes_only_if_it_refuses_snapshots():
     with pytest.raises(oarlock.testing.CheckFailed, match="after it had already changed the state .*return an error when capturing a snapshot from then on"):
-        oarlock.testing.check_state_machine(Half, [b"1", b"22"], snapshots_unchecked=True, commands=20)
-    told = type("Told", (Half,), {"tells": True})
-    oarlock.testing.check_state_machine(told, [b"1", b"22"], snapshots_unchecked=True, commands=20)
+        oarlock.testing.check_state_machine(PartialRestore, [b"1", b"22"], snapshots_unchecked=True, commands=20)
+    refusing = type("Refusing", (PartialRestore,), {"refuses_snapshots": True})
+    oarlock.testing.check_state_machine(refusing, [b"1", b"22"], snapshots_unchecked=True, commands=20)

@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from conftest import CALM, PATIENCE, Counter, free_ports, new_config
+from conftest import STABLE_LEADER, TIMEOUT, Counter, free_ports, new_config
 
 import oarlock
 
@@ -18,7 +18,7 @@ def openssl(directory: Path, *words: str) -> None:
     subprocess.run(["openssl", *words], cwd=directory, check=True, capture_output=True)
 
 
-def authority(directory: Path, name: str) -> None:
+def create_authority(directory: Path, name: str) -> None:
     key = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", f"{name}.key")
     openssl(directory, "req", "-x509", *key, "-days", "9", "-subj", f"/CN={name}", "-out", f"{name}.crt")
 
@@ -32,8 +32,8 @@ def sign(directory: Path, by: str, name: str, extensions: str) -> None:
     openssl(directory, "x509", "-req", "-in", "request", *signer, "-days", "9", "-out", f"{name}.crt")
 
 
-def test_client_goes_on_with_renewed_certificates_and_another_authority(tmp_path: Path) -> None:
-    config = new_config(tmp_path, **CALM)
+def test_a_client_reconnects_with_renewed_certificates_and_a_new_authority(tmp_path: Path) -> None:
+    config = new_config(tmp_path, **STABLE_LEADER)
     port = free_ports(2)
     config["member.1.address"], config["member.1.client_address"] = f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"
     server_names = f"subjectAltName=IP:127.0.0.1,URI:oarlock://{config['cluster.id']}/server"
@@ -43,22 +43,22 @@ def test_client_goes_on_with_renewed_certificates_and_another_authority(tmp_path
         sign(tmp_path, by, "client", "extendedKeyUsage=clientAuth")
         shutil.copy(tmp_path / f"{by}.crt", tmp_path / "authorities.crt")
 
-    def files(name: str) -> None:
+    def use_certificate(name: str) -> None:
         config["tls.certificate"], config["tls.key"] = str(tmp_path / f"{name}.crt"), str(tmp_path / f"{name}.key")
         config["tls.authorities"] = str(tmp_path / "authorities.crt")
 
-    authority(tmp_path, "old")
-    authority(tmp_path, "new")
+    create_authority(tmp_path, "old")
+    create_authority(tmp_path, "new")
     renew("old")
-    files("server")
+    use_certificate("server")
     server = oarlock.Server(config, 1, Counter()).start()
-    server.wait_ready(timeout=PATIENCE)
-    files("client")
+    server.wait_ready(timeout=TIMEOUT)
+    use_certificate("client")
     with oarlock.Client(config) as client:
-        assert client.propose(b"1", timeout=PATIENCE) == b"1"
+        assert client.propose(b"1", timeout=TIMEOUT) == b"1"
         server.close()
-        renew("new")  # all at once, so that nothing that was read before is of any use
-        files("server")
+        renew("new")  # The authority changes too, so no cached certificate can still work.
+        use_certificate("server")
         with oarlock.Server(config, 1, Counter()) as restarted:
-            restarted.wait_ready(timeout=PATIENCE)
-            assert client.query(b"", timeout=PATIENCE) == b"0"
+            restarted.wait_ready(timeout=TIMEOUT)
+            assert client.query(b"", timeout=TIMEOUT) == b"0"

@@ -1,4 +1,4 @@
-"""An application's test, as type checkers see it: scripts/python.sh checks this file with mypy, and runs it."""
+"""An application's test with type annotations. scripts/python.sh checks this file with mypy and also runs it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Counter(oarlock.StateMachine):
 
 
 def add(cluster: oarlock.testing.Cluster) -> None:
-    """An annotation that does not name the machine is one for all clusters."""
+    """The bare annotation Cluster accepts a cluster of any state machine."""
     assert cluster.propose(b"1") == b"1"
 
 
@@ -29,9 +29,10 @@ def values(cluster: oarlock.testing.Cluster[Counter]) -> list[int]:
     return [cluster.machine(server).value for server in cluster.servers]
 
 
-def test_a_cluster_knows_the_class_of_its_machines() -> None:
+def test_a_cluster_is_generic_in_its_machine_type() -> None:
     with oarlock.testing.Cluster(Counter) as cluster:
         add(cluster)
         assert values(cluster) == [1, 1, 1]
-        if TYPE_CHECKING:  # mypy is strict: it reports an ignored error that is none
+        # Strict mypy reports an unused ignore comment, so the next line proves that the attribute is rejected.
+        if TYPE_CHECKING:
             cluster.machine(1).volume  # type: ignore[attr-defined]
