@@ -1,10 +1,12 @@
 #!/bin/sh
 # Builds all that `make install` installs: liboarlock into build/lib, as a shared library with its link and as an
 # archive, both with nothing visible but the functions of oarlock.h; the licences of what is linked, beside them; the
-# command, into build/bin. `sh scripts/lib.sh shared` builds only the shared library and the licences, `sh
-# scripts/lib.sh asan` the shared one into build/lib-asan with its C code under AddressSanitizer, `sh
-# scripts/lib.sh arm64` the shared one and the licences into build/lib-arm64 with a cross compiler (CC_ARM64). Go's
-# cache makes it quick when nothing changed. GO is the go command.
+# command, into build/bin. GO is the go command. Go's cache makes the build quick when nothing has changed. An argument
+# selects a part:
+#   shared  the shared library and the licences
+#   wheel   the same, and the command
+#   arm64   like wheel, into build/lib-arm64 and build/bin-arm64, with a cross compiler (CC_ARM64)
+#   asan    the shared library, into build/lib-asan, with its C code under AddressSanitizer
 cd "$(dirname "$0")/.." || exit 1
 go=${GO:-go}
 
@@ -109,10 +111,10 @@ archive() {
 }
 
 # The command is position independent as the library is, so that Go compiles most packages once for both.
-command_() {
-	mkdir -p build/bin || exit 1
+command_() { # command_ FOLDER
+	mkdir -p "$1" || exit 1
 	build -buildmode=pie -ldflags "-s -w $table -linkmode=external -extldflags '$old_glibc $old_start'" \
-		-o build/bin/oarlock ./cmd/oarlock || exit 1
+		-o "$1/oarlock" ./cmd/oarlock || exit 1
 }
 
 licences() { # licences FOLDER
@@ -128,6 +130,7 @@ if [ "$1" = arm64 ]; then
 	echo "shared library for arm64 (the first time, Go compiles everything: minutes)"
 	for_old_glibc build/lib-arm64
 	shared build/lib-arm64 "-s -w"
+	command_ build/bin-arm64
 	exit 0
 fi
 if [ "$1" = asan ]; then
@@ -137,15 +140,16 @@ if [ "$1" = asan ]; then
 	exit 0
 fi
 mkdir -p build/lib || exit 1
-[ "$1" = shared ] || : >build/lib/begun || exit 1
+[ -n "$1" ] || : >build/lib/begun || exit 1
 licences build/lib
 echo "shared library (the first time, Go compiles everything: minutes)"
 for_old_glibc build/lib
 shared build/lib "-s -w"
 [ "$1" = shared ] && exit 0
+echo "command"
+command_ build/bin
+[ "$1" = wheel ] && exit 0
 echo "archive"
 archive
-echo "command"
-command_
 mv build/lib/begun build/lib/complete || exit 1 # its time is that of the start: scripts/install.sh looks for newer sources
 printf 'built: %s\n' "$(ls -x build/lib/liboarlock.* build/bin/oarlock)"

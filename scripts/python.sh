@@ -18,6 +18,7 @@ need() { # need WHAT HOW
 command -v "$python" >/dev/null 2>&1 || need "$python" "Debian: apt install python3 python3-venv; or set PYTHON"
 command -v gcc >/dev/null 2>&1 || need gcc "A test compiles the header. Debian: apt install gcc"
 [ "$1" = venv ] || [ -f "$library" ] || need "$library" "make lib"
+[ "$1" = venv ] || [ -f build/bin/oarlock ] || need build/bin/oarlock "make lib"
 [ "$missing" -eq 0 ] || exit 1
 "$python" -c 'import sys; sys.exit(sys.version_info < (3, 9))' || { need "Python 3.9 or later" "$python is $("$python" -V)"; exit 1; }
 "$python" -c 'import venv, ensurepip' 2>/dev/null || { need "Python's venv" "Debian: apt install python3-venv"; exit 1; }
