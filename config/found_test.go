@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/datadir"
+
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -111,16 +113,16 @@ func TestNewStoreGetsTheKindOfTheOthersWhereTheFileNamesNone(t *testing.T) {
 		c.Log.Kind = Default().Log.Kind
 		c.Members = append(c.Members, Member{ID: 2, Address: freeAddresses(t, 1)[0], Data: "data/2"})
 		require.NoError(t, c.FormatJoining(2))
-		found, there, err := storeIn(c.DataDir(c.Members[1]))
+		found, err := datadir.Dir(c.DataDir(c.Members[1])).Store()
 		require.NoError(t, err)
-		require.True(t, there)
-		require.Equal(t, kind, found.kind)
+		require.True(t, found.Exists)
+		require.Equal(t, kind, found.Kind)
 	}
 	alone := written(t, t.TempDir(), "")
 	require.NoError(t, alone.Format(1))
-	found, _, err := storeIn(alone.DataDir(alone.Members[0]))
+	found, err := datadir.Dir(alone.DataDir(alone.Members[0])).Store()
 	require.NoError(t, err)
-	require.Equal(t, LogSegments, found.kind)
+	require.Equal(t, LogSegments, found.Kind)
 }
 
 func TestNewFileNamesTheKindOfLogAndAnOldOneStaysWithoutIt(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -29,7 +30,7 @@ func TestAJoinThatCannotMarkItsDirectoryLeavesNoStore(t *testing.T) {
 		c.Log.Kind, c.Log.SegmentBytes = kind, 1<<20
 		m := c.Members[0]
 		require.True(t, m.Founder)
-		mark := filepath.Join(c.DataDir(m), joinedName)
+		mark := filepath.Join(c.DataDir(m), datadir.JoinedName)
 		require.NoError(t, os.MkdirAll(mark, 0o700)) // a folder where the file is to be
 
 		require.Error(t, c.FormatJoining(1))
@@ -47,8 +48,8 @@ func TestAJoinThatStoppedHalfWayIsRepeatedAndFoundsNothing(t *testing.T) {
 		c := clusterOf(t, 1)
 		c.Log.Kind, c.Log.SegmentBytes = kind, 1<<20
 		m := c.Members[0]
-		inTheWay := filepath.Join(c.logDir(m), "foreign")
-		require.NoError(t, os.MkdirAll(c.logDir(m), 0o700))
+		inTheWay := filepath.Join(datadir.Dir(c.DataDir(m)).Log(), "foreign")
+		require.NoError(t, os.MkdirAll(datadir.Dir(c.DataDir(m)).Log(), 0o700))
 		require.NoError(t, os.WriteFile(inTheWay, nil, 0o600))
 		require.ErrorContains(t, c.FormatJoining(1), "not empty")
 		require.NoError(t, os.Remove(inTheWay))
@@ -71,6 +72,6 @@ func TestAJoinInADirectoryWithAStoreChangesNothing(t *testing.T) {
 	c := clusterOf(t, 1)
 	require.NoError(t, c.Format(1))
 	require.ErrorIs(t, c.FormatJoining(1), persistentlog.ErrFormatted)
-	require.NoFileExists(t, filepath.Join(c.DataDir(c.Members[0]), joinedName), "the founder would wait for ever for others to feed it")
+	require.NoFileExists(t, filepath.Join(c.DataDir(c.Members[0]), datadir.JoinedName), "the founder would wait for ever for others to feed it")
 	start(t, c)
 }

@@ -16,9 +16,6 @@ const LevelsVariable = "OARLOCK_LOG"
 // ComponentKey is the log attribute that identifies the component: "raft", "server", "tcp", "pebble" or "seglog".
 const ComponentKey = "component"
 
-// serverKey is the attribute of a log line that names the server that wrote it.
-const serverKey = "server"
-
 // LevelOff disables logging. It is higher than every other level.
 const LevelOff = slog.Level(1 << 20)
 

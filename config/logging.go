@@ -23,10 +23,10 @@ const (
 func (c *Config) logging() error {
 	var format, levels error
 	if formats := []string{LogText, LogJSON}; !slices.Contains(formats, c.Logging.Format) {
-		format = c.wrong("logging.format", "unknown format %q%s", c.Logging.Format, didYouMean(c.Logging.Format, formats))
+		format = c.invalid("logging.format", "unknown format %q%s", c.Logging.Format, didYouMean(c.Logging.Format, formats))
 	}
 	if _, err := ParseLevels(c.Logging.Levels); err != nil {
-		levels = c.wrong("logging.levels", "%v", err)
+		levels = c.invalid("logging.levels", "%v", err)
 	}
 	return errors.Join(format, levels)
 }

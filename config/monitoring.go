@@ -29,33 +29,16 @@ func (c *Config) monitoring() error {
 	for _, m := range c.Members {
 		address, err := c.metricsAddress(m)
 		if err != nil {
-			return c.wrong("metrics.listen", "for member %d: %v", m.ID, err)
+			return c.invalid("metrics.listen", "for member %d: %v", m.ID, err)
 		}
 		for _, other := range c.Members {
 			for _, name := range []string{"address", "listen", "client_address"} {
 				key := memberKey(other.ID, name)
 				if taken, err := c.Value(key); err == nil && address != "" && taken == address {
-					return c.wrong("metrics.listen", "%q is already used by %s", address, c.shown(key))
+					return c.invalid("metrics.listen", "%q is already used by %s", address, c.shown(key))
 				}
 			}
 		}
 	}
 	return nil
-}
-
-// openMonitor opens the server's monitoring port, if it has one. A port that cannot be opened does not stop the server.
-func (s *Server) openMonitor(c *Config) {
-	address, err := c.metricsAddress(s.Member)
-	if err != nil {
-		s.SetTrouble("metrics.listen", c.wrong("metrics.listen", "%v", err))
-	}
-	if address == "" {
-		return
-	}
-	port, err := monitor.OpenPort(s.Server, address, monitor.Handler(s.Server, monitor.Options{Profiles: c.Metrics.Profiles}), s.logger)
-	if err != nil {
-		s.SetTrouble("metrics.listen", err)
-		return
-	}
-	s.own = append(s.own, port.Close)
 }

@@ -16,6 +16,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/pebblelog"
 	"github.com/oarlock/oarlock/raft"
@@ -245,10 +246,10 @@ func TestPartsAcceptWhatTheFileAccepts(t *testing.T) {
 		if err := o.Validate(); err != nil {
 			t.Fatalf("server: %v", err)
 		}
-		if err := c.pebbleOptions(slog.Default()).Validate(); err != nil {
+		if err := c.pebbleSettings().Options(slog.Default()).Validate(); err != nil {
 			t.Fatalf("pebblelog: %v", err)
 		}
-		options := c.tcpOptions(persistentlog.Identity{Cluster: c.Cluster, Server: 1, Store: raft.StoreID{1}}, slog.Default())
+		options := node.TransportOptions(c.spec(c.Members[0]), raft.StoreID{1})
 		options.Listener = listener
 		if err := options.Validate(); err != nil {
 			t.Fatalf("tcp: %v", err)

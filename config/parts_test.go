@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/datadir"
 )
 
 // unixSockets is a Network of the sockets in a directory.
@@ -50,9 +51,9 @@ func TestTLSCoversAnyNetwork(t *testing.T) {
 
 func TestToolsWithoutTheDatabaseLeaveItsStoreAlone(t *testing.T) {
 	c := clusterOf(t, 1)
-	log := c.logDir(c.Members[0])
+	log := datadir.Dir(c.DataDir(c.Members[0])).Log()
 	require.NoError(t, os.MkdirAll(log, 0o700))
-	require.NoError(t, os.WriteFile(filepath.Join(log, identityName), []byte("oarlock database\n"), 0o600))
+	require.NoError(t, os.WriteFile(filepath.Join(log, "identity"), []byte("oarlock database\n"), 0o600))
 	require.ErrorContains(t, c.Repair(t.Context(), 1), "only the application")
 	_, err := OpenStopped(c.DataDir(c.Members[0]), t.TempDir())
 	require.ErrorContains(t, err, "only the application")

@@ -12,6 +12,8 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -68,7 +70,7 @@ func TestRestoredServerHasTheStateUnderANewIdentity(t *testing.T) {
 				require.NoError(t, err)
 				require.Contains(t, string(answer), want)
 				require.NoError(t, leader.Close())
-				require.NoFileExists(t, filepath.Join(c.DataDir(c.Members[0]), restoredName))
+				require.NoFileExists(t, filepath.Join(c.DataDir(c.Members[0]), datadir.RestoredName))
 			}
 		}
 	}
@@ -98,9 +100,9 @@ func TestRestoreThatFailsLeavesNothingAndSaysWhy(t *testing.T) {
 		if one.want != nil {
 			require.ErrorIs(t, err, one.want)
 		}
-		require.NotContains(t, files(t, dir), filepath.Join(dir, logName, identityName))
-		require.NoFileExists(t, filepath.Join(dir, restoringName))
-		require.NoFileExists(t, filepath.Join(dir, joinedName))
+		require.NotContains(t, files(t, dir), filepath.Join(dir, datadir.LogName, "identity"))
+		require.NoFileExists(t, filepath.Join(dir, datadir.RestoringName))
+		require.NoFileExists(t, filepath.Join(dir, datadir.JoinedName))
 	}
 	require.Subset(t, files(t, dir), before)
 	_, err := old.Restore(1, bytes.NewReader(taken), RestoreOptions{})
@@ -165,9 +167,9 @@ func TestRestoredStateStartsOnlyWithItsApplication(t *testing.T) {
 func TestRestoreRemovesNothingThatItHasNotMade(t *testing.T) {
 	taken, _ := backupOf(t, false)
 	for _, one := range []struct{ name, words string }{
-		{filepath.Join(logName, "segments", "1.log"), "is not empty (it contains segments"}, // the identity file was lost
-		{filepath.Join(snapshotsName, "1", "1.partial"), "is not empty (it contains 1"},
-		{joinedName, "was interrupted"},
+		{filepath.Join(datadir.LogName, "segments", "1.log"), "is not empty (it contains segments"}, // the identity file was lost
+		{filepath.Join(datadir.SnapshotsName, "1", "1.partial"), "is not empty (it contains 1"},
+		{datadir.JoinedName, "was interrupted"},
 	} {
 		c := clusterOf(t, 1)
 		dir := c.DataDir(c.Members[0])
@@ -225,5 +227,5 @@ func TestRestoredServerReportsThatTheOldClusterRuns(t *testing.T) {
 	}
 	require.Contains(t, s.Status().Troubles[0], "the old cluster "+old.Cluster.String()+" still runs")
 	require.Contains(t, s.Status().Troubles[0], "stop server 1 at "+old.Members[0].Address)
-	require.False(t, answersAs(t.Context(), tcpNetwork{}, c.Members[0].Address, old.Cluster), "the new server is none of the old ones")
+	require.False(t, node.ServesCluster(t.Context(), node.TCP{}, c.Members[0].Address, old.Cluster, false), "the new server is none of the old ones")
 }

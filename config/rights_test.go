@@ -2,9 +2,6 @@ package config
 
 import (
 	"context"
-	"crypto/x509"
-	"crypto/x509/pkix"
-	"net/url"
 	"strings"
 	"testing"
 	"time"
@@ -12,32 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
-
-func TestCertificateIsKnownByItsCommonNameOnlyWithoutAlternativeNames(t *testing.T) {
-	uri, err := url.Parse("spiffe://example/app")
-	require.NoError(t, err)
-	common := pkix.Name{CommonName: "ops"}
-	rights := Rights{Read: []string{"spiffe://example/app"}, Write: []string{"app.example"}, Admin: []string{"ops"}}
-	for _, c := range []struct {
-		shown x509.Certificate
-		want  server.Right
-	}{
-		{x509.Certificate{Subject: common}, server.RightAdmin},
-		{x509.Certificate{Subject: common, DNSNames: []string{"app.example"}}, server.RightWrite},
-		{x509.Certificate{Subject: common, DNSNames: []string{"other.example"}}, server.RightNone},
-		{x509.Certificate{URIs: []*url.URL{uri}}, server.RightRead},
-		{x509.Certificate{URIs: []*url.URL{uri}, DNSNames: []string{"app.example"}}, server.RightWrite},
-		{x509.Certificate{EmailAddresses: []string{"ops"}}, server.RightAdmin},
-		{x509.Certificate{}, server.RightNone},
-		{x509.Certificate{DNSNames: []string{"OPS", "*"}}, server.RightNone},
-	} {
-		require.Equal(t, c.want, rights.of(namesOf(&c.shown)), "%v", namesOf(&c.shown))
-	}
-	require.Equal(t, server.RightRead, Rights{Read: []string{"*"}, Admin: []string{"ops"}}.of(nil))
-}
 
 func TestClientMayDoWhatItsCertificateIsNamedFor(t *testing.T) {
 	c := clusterOf(t, 1)

@@ -3,18 +3,19 @@ package config
 import (
 	"context"
 	"crypto/tls"
-	"crypto/x509"
-	"errors"
 	"fmt"
 	"net"
-	"time"
+	"slices"
 
+	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/transport"
 )
 
 // ServerURI returns the URI that a server's certificate must list as a subject alternative name. A client's certificate
 // must not list this URI: it would allow the client to connect to the ports reserved for traffic between servers.
-func ServerURI(cluster raft.ClusterID) string { return "oarlock://" + cluster.String() + "/server" }
+func ServerURI(cluster raft.ClusterID) string { return certs.ServerURI(cluster) }
 
 // ServerTLS reads a member's TLS files. It returns three TLS configurations: for accepting other servers, for
 // connecting to them, and for accepting clients. Without TLS all three are nil. You need them only to run a server
@@ -26,22 +27,39 @@ func ServerURI(cluster raft.ClusterID) string { return "oarlock://" + cluster.St
 // A renewed certificate takes effect for new connections. ServerTLS reads the certificate authorities only once,
 // whereas OpenServer also reloads them. The error is an *Error.
 func (c *Config) ServerTLS(m Member) (accept, dial, clients *tls.Config, err error) {
-	files, err := c.openTLS(m)
-	if err != nil || files == nil {
+	if !c.TLS.Enabled() {
+		return nil, nil, nil, nil
+	}
+	files, err := c.openServerTLS(m)
+	if err != nil {
 		return nil, nil, nil, err
 	}
-	used := files.used.Load()
-	return files.following(used.accept), files.following(used.dial), files.following(used.clients), nil
+	accept, dial, clients = files.Configs()
+	return accept, dial, clients, nil
 }
 
-// openTLS reads a member's TLS files; nil without TLS.
-func (c *Config) openTLS(m Member) (*tlsFiles, error) {
-	if !c.TLS.Enabled() {
-		return nil, nil
-	}
-	return openTLSFiles(c.TLSFor(m), c.certificateOwner(m), time.Now, func(key string, err error) error {
+func (c *Config) openServerTLS(m Member) (*certs.Files, error) {
+	return certs.Open(certs.Paths(c.TLSFor(m)), c.certificateOwner(m), func(key string, err error) error {
 		return &Error{File: c.path, Line: c.lines[key], Key: key, Text: err.Error(), Err: err}
 	})
+}
+
+// certificateOwner returns the requirements for a member's certificate.
+func (c *Config) certificateOwner(m Member) certs.Owner {
+	o := certs.Owner{Cluster: c.Cluster}
+	acceptsClients := func(other Member) bool { return other.ClientAddress != "" }
+	if !acceptsClients(m) && slices.ContainsFunc(c.Members, acceptsClients) {
+		o.NoClients = c.invalid(memberKey(m.ID, "client_address"), "is missing, although other members have one: with TLS, "+
+			"clients cannot connect to this server, even while it is leader; add it, and restart the server")
+	}
+	for _, a := range []struct{ key, address, usedBy string }{
+		{"address", m.Address, "other servers"}, {"client_address", node.Dialable(m.ClientAddress), "clients"},
+	} {
+		if host, err := transport.HostOf(a.address); err == nil && host != "" {
+			o.Hosts = append(o.Hosts, certs.Host{Name: host, Key: memberKey(m.ID, a.key), UsedBy: a.usedBy})
+		}
+	}
+	return o
 }
 
 // ClientTLS reads a client's TLS files and returns the TLS settings for connecting to servers. It returns nil if t is
@@ -54,7 +72,8 @@ func ClientTLS(t TLS) (*tls.Config, error) {
 	if err != nil || files == nil {
 		return nil, err
 	}
-	return files.following(files.used.Load().dial), nil
+	_, dial, _ := files.Configs()
+	return dial, nil
 }
 
 // ClientDial returns a function for client.Options.Dial that connects with the TLS files of t. If t is empty, it
@@ -66,7 +85,22 @@ func ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, err
 	return new(Config).ClientDial(t)
 }
 
-func openClientTLS(t TLS) (*tlsFiles, error) {
+// ClientDial is like the package-level ClientDial, but uses the Network set by UseNetwork, if any.
+func (c *Config) ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, error), error) {
+	files, err := openClientTLS(t)
+	switch {
+	case err != nil:
+		return nil, err
+	case c.ownNetwork != nil:
+		return files.Over(c.ownNetwork.Dial), nil
+	case files != nil:
+		return files.Over(node.TCP{}.Dial), nil
+	}
+	return nil, nil
+}
+
+// openClientTLS returns nil if t is empty.
+func openClientTLS(t TLS) (*certs.Files, error) {
 	if t == (TLS{}) {
 		return nil, nil
 	}
@@ -75,71 +109,7 @@ func openClientTLS(t TLS) (*tlsFiles, error) {
 			"(%q): specify all three",
 			t.Certificate, t.Key, t.Authorities)}
 	}
-	return openTLSFiles(t, certificateOwner{}, time.Now, func(_ string, err error) error {
-		return &Error{Text: err.Error(), Err: err} // without a key: the names need not come from a file that has them
+	return certs.Open(certs.Paths(t), certs.Owner{}, func(_ string, err error) error {
+		return &Error{Text: err.Error(), Err: err} // The paths may come from flags, so the error names no key.
 	})
-}
-
-// call connects to a server with what the files have now.
-func (f *tlsFiles) call(ctx context.Context, n Network, address string) (net.Conn, error) {
-	conn, err := dialTLS(ctx, n, address, f.latest().dial)
-	if err == nil {
-		return conn, nil
-	}
-	if f.looking.TryLock() {
-		defer f.looking.Unlock()
-		if unused := f.unused(0); len(unused) > 0 {
-			err = fmt.Errorf("%w; %w", err, errors.Join(unused...))
-		}
-	}
-	return nil, err
-}
-
-// following returns a copy of settings that shows the certificate which the files have at each handshake.
-func (f *tlsFiles) following(settings *tls.Config) *tls.Config {
-	settings = settings.Clone()
-	settings.Certificates = nil // crypto/tls prefers it to GetCertificate where the caller names no host
-	settings.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-		return &f.latest().pair.certificate, nil
-	}
-	settings.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		return &f.latest().pair.certificate, nil
-	}
-	return settings
-}
-
-// configs returns settings for accepting servers, for accepting clients, and for calling servers.
-func (o certificateOwner) configs(pair *keyPair, trust *authorities) (accept, clients, dial *tls.Config) {
-	clients = &tls.Config{
-		MinVersion:   tls.VersionTLS13,
-		Certificates: []tls.Certificate{pair.certificate},
-		RootCAs:      trust.pool,
-		ClientCAs:    trust.pool,
-		ClientAuth:   tls.RequireAndVerifyClientCert,
-		// A session that is resumed would not be asked whether its certificate has expired, or whether its authority was
-		// taken out.
-		SessionTicketsDisabled: true,
-	}
-	accept, dial = clients.Clone(), clients.Clone()
-	if o.isServer() {
-		verify := func(state tls.ConnectionState) error {
-			if len(state.PeerCertificates) == 0 {
-				return errors.New("the peer presented no certificate")
-			}
-			return isServer(state.PeerCertificates[0], o.cluster)
-		}
-		accept.VerifyConnection, dial.VerifyConnection = verify, verify
-	}
-	return accept, clients, dial
-}
-
-func isServer(certificate *x509.Certificate, cluster raft.ClusterID) error {
-	want := ServerURI(cluster)
-	for _, uri := range certificate.URIs {
-		if uri.String() == want {
-			return nil
-		}
-	}
-	return fmt.Errorf("the certificate of %q is not for a server of this cluster: it lacks the URI %s among its alternative names",
-		certificate.Subject.CommonName, want)
 }

@@ -17,6 +17,10 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 // authority signs certificates into files of a folder.
@@ -24,6 +28,8 @@ type authority struct {
 	dir  string
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
+	// expired makes sign issue certificates that have already expired.
+	expired bool
 }
 
 func newAuthority(t *testing.T, name string) *authority {
@@ -43,6 +49,9 @@ func (a *authority) sign(t *testing.T, name, uri string) TLS {
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}
+	if a.expired {
+		cert.NotAfter = time.Now().Add(-time.Minute)
 	}
 	if uri != "" {
 		parsed, err := url.Parse(uri)
@@ -66,14 +75,14 @@ func (a *authority) sign(t *testing.T, name, uri string) TLS {
 	return files
 }
 
-// connected returns the ends of a connection that has buffers: on a net.Pipe, two sides that refuse each other at the
-// same time wait for ever.
-func connected() (accepted, called net.Conn, err error) {
+// socketPair returns both ends of a TCP connection. A net.Pipe has no buffer, so two sides that send a refusal at the
+// same time would block for ever.
+func socketPair() (accepted, called net.Conn, err error) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, nil, err
 	}
-	defer listener.Close() // it has done its one service
+	defer listener.Close()
 	if called, err = net.Dial("tcp", listener.Addr().String()); err != nil {
 		return nil, nil, err
 	}
@@ -81,9 +90,9 @@ func connected() (accepted, called net.Conn, err error) {
 	return accepted, called, err
 }
 
-// meet lets two sides shake hands and returns what either says. A client learns of its refusal when it reads.
-func meet(accepting, calling *tls.Config) (accepted, called error) {
-	inside, outside, err := connected()
+// handshake connects two sides and returns the error of each. A TLS client learns of a refusal only when it reads.
+func handshake(accepting, calling *tls.Config) (accepted, called error) {
+	inside, outside, err := socketPair()
 	if err != nil {
 		return err, err
 	}
@@ -124,39 +133,39 @@ func TestOnlyServersOfTheClusterOpenTheServersDoor(t *testing.T) {
 	_, dial, _, err := c.ServerTLS(c.Members[1])
 	require.NoError(t, err)
 
-	accepted, called := meet(accept, dial)
+	accepted, called := handshake(accept, dial)
 	require.NoError(t, accepted)
 	require.NoError(t, called)
 
 	asClient, err := ClientTLS(client)
 	require.NoError(t, err)
-	accepted, called = meet(clients, asClient)
+	accepted, called = handshake(clients, asClient)
 	require.NoError(t, accepted)
 	require.NoError(t, called)
 
-	accepted, called = meet(accept, asClient)
+	accepted, called = handshake(accept, asClient)
 	require.ErrorContains(t, accepted, "is not for a server of this cluster", "a client's certificate at the servers' door")
 	require.Error(t, called)
 
 	asForeign, err := ClientTLS(foreign)
 	require.NoError(t, err)
-	accepted, _ = meet(accept, asForeign)
+	accepted, _ = handshake(accept, asForeign)
 	require.ErrorContains(t, accepted, "is not for a server of this cluster", "a server of another cluster")
 
 	pretended, err := tls.LoadX509KeyPair(client.Certificate, client.Key)
 	require.NoError(t, err)
-	_, called = meet(&tls.Config{Certificates: []tls.Certificate{pretended}}, dial)
+	_, called = handshake(&tls.Config{Certificates: []tls.Certificate{pretended}}, dial)
 	require.ErrorContains(t, called, "is not for a server of this cluster", "a client that answers at a server's address")
 
 	stranger := newAuthority(t, "other").sign(t, "9", uri)
 	asStranger, err := ClientTLS(stranger)
 	require.NoError(t, err)
 	asStranger.RootCAs = dial.RootCAs
-	accepted, _ = meet(accept, asStranger)
+	accepted, _ = handshake(accept, asStranger)
 	require.Error(t, accepted, "signed by another authority")
 
 	nobody := &tls.Config{RootCAs: dial.RootCAs}
-	accepted, _ = meet(clients, nobody)
+	accepted, _ = handshake(clients, nobody)
 	require.Error(t, accepted, "a client without a certificate")
 }
 
@@ -181,4 +190,62 @@ func TestTLSFilesThatCannotServeAreNamed(t *testing.T) {
 	c.TLS.Key = filepath.Join(ca.dir, "none.key")
 	_, _, _, err = c.ServerTLS(c.Members[0])
 	require.ErrorContains(t, err, "none.key")
+}
+
+func TestCertificateMustCoverEveryHostThatOthersDial(t *testing.T) {
+	c, err := Generate(2, "data", 7101)
+	require.NoError(t, err)
+	peerHost := certs.Host{Name: "127.0.0.1", Key: "member.1.address", UsedBy: "other servers"}
+	require.Equal(t, certs.Owner{Cluster: c.Cluster, Hosts: []certs.Host{peerHost}}, c.certificateOwner(c.Members[0]))
+	c.Members[0].ClientAddress = "0.0.0.0:7110"
+	require.Equal(t, []certs.Host{peerHost}, c.certificateOwner(c.Members[0]).Hosts, "nobody dials a wildcard")
+	c.Members[0].ClientAddress = "db.example:7110"
+	require.Equal(t, []certs.Host{peerHost, {Name: "db.example", Key: "member.1.client_address", UsedBy: "clients"}},
+		c.certificateOwner(c.Members[0]).Hosts)
+	require.ErrorContains(t, c.certificateOwner(c.Members[1]).NoClients, "member.2.client_address: is missing, although other members have one")
+}
+
+func TestServerStartsWithAnExpiredCertificateAndUsesTheRenewedOne(t *testing.T) {
+	c, a := clusterOf(t, 1), newAuthority(t, "authority")
+	a.expired = true
+	c.TLS, c.Log.Kind = a.sign(t, "server", ServerURI(c.Cluster)), LogMemory
+	c.Members[0].ClientAddress = freeAddresses(t, 1)[0]
+	events := server.NewSubscription(1000)
+	running, err := c.OpenServerWith(1, kv.New(), nil, func(o *server.Options) { o.Subscription = events })
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, running.Close()) })
+	for e := range events.Events() {
+		if e.Kind == server.EventTrouble {
+			require.ErrorContains(t, e.Err, "has expired")
+			break
+		}
+	}
+	a.expired = false
+	a.sign(t, "server", ServerURI(c.Cluster))
+	running.CheckCertificates()
+	dial, err := ClientDial(c.TLS)
+	require.NoError(t, err)
+	for _, address := range []string{c.Members[0].Address, c.Members[0].ClientAddress} {
+		conn, err := dial(t.Context(), address)
+		require.NoError(t, err)
+		require.NoError(t, conn.Close())
+	}
+}
+
+func TestUnreadableTLSFileIsAConfigurationError(t *testing.T) {
+	c := clusterOf(t, 1)
+	c.TLS = newAuthority(t, "authority").sign(t, "server", ServerURI(c.Cluster))
+	require.NoError(t, os.Remove(c.TLS.Key))
+	_, _, _, err := c.ServerTLS(c.Members[0])
+	var invalid *Error
+	require.ErrorAs(t, err, &invalid)
+	require.Equal(t, "tls.certificate", invalid.Key)
+	require.ErrorIs(t, err, os.ErrNotExist)
+	_, err = ClientDial(c.TLS)
+	require.ErrorContains(t, err, c.TLS.Key)
+	_, err = ClientDial(TLS{Certificate: "c.pem"})
+	require.ErrorContains(t, err, "specify all three")
+	dial, err := ClientDial(TLS{})
+	require.NoError(t, err)
+	require.Nil(t, dial)
 }

@@ -26,8 +26,8 @@ func (c *Config) Validate() error {
 		c.monitoring(), c.logging())
 }
 
-// wrong is an Error about a key of this configuration.
-func (c *Config) wrong(key, format string, args ...any) error {
+// invalid returns an *Error that blames a key of this configuration.
+func (c *Config) invalid(key, format string, args ...any) error {
 	return &Error{File: c.path, Line: c.lines[key], Key: key, Text: fmt.Sprintf(format, args...)}
 }
 
@@ -89,7 +89,7 @@ func (c *Config) ranges() []error {
 	} {
 		if r.value < r.low || r.value > r.high {
 			kind := settingsByName[r.key].kind
-			found = append(found, c.wrong(r.key, "%s must be from %s to %s", c.shown(r.key), format(kind, &r.low), format(kind, &r.high)))
+			found = append(found, c.invalid(r.key, "%s must be from %s to %s", c.shown(r.key), format(kind, &r.low), format(kind, &r.high)))
 		}
 	}
 	return found
@@ -100,24 +100,24 @@ func (c *Config) clashes() []error {
 	var found []error
 	for _, b := range c.bounds() {
 		if b.need > b.room {
-			found = append(found, c.wrong(b.small, "%s%s must fit into %s: raise the second value or lower the first", c.shown(b.small), b.reason, c.shown(b.large)))
+			found = append(found, c.invalid(b.small, "%s%s must fit into %s: raise the second value or lower the first", c.shown(b.small), b.reason, c.shown(b.large)))
 		}
 	}
 	low, high, beat := "timing.election_timeout_min", "timing.election_timeout_max", "timing.heartbeat_interval"
 	if c.Timing.ElectionTimeoutMax <= c.Timing.ElectionTimeoutMin {
-		found = append(found, c.wrong(high, "%s must be longer than %s, so that servers do not start elections at the same time; twice as long is usual", c.shown(high), c.shown(low)))
+		found = append(found, c.invalid(high, "%s must be longer than %s, so that servers do not start elections at the same time; twice as long is usual", c.shown(high), c.shown(low)))
 	}
 	if 3*c.Timing.HeartbeatInterval > c.Timing.ElectionTimeoutMin {
-		found = append(found, c.wrong(beat, "%s must be at most a third of %s, so that one lost heartbeat does not start an election", c.shown(beat), c.shown(low)))
+		found = append(found, c.invalid(beat, "%s must be at most a third of %s, so that one lost heartbeat does not start an election", c.shown(beat), c.shown(low)))
 	}
 	if join := "timing.join_timeout"; c.Timing.JoinTimeout < c.Timing.ElectionTimeoutMax {
-		found = append(found, c.wrong(join, "%s must be at least %s, so that a short delay does not abort a membership change", c.shown(join), c.shown(high)))
+		found = append(found, c.invalid(join, "%s must be at least %s, so that a short delay does not abort a membership change", c.shown(join), c.shown(high)))
 	}
 	if c.database != nil && c.Log.Kind == LogMemory {
-		found = append(found, c.wrong("log.kind", "the application keeps the log in its database, not in memory: remove this key"))
+		found = append(found, c.invalid("log.kind", "the application keeps the log in its database, not in memory: remove this key"))
 	}
 	if kinds := []string{LogPebble, LogSegments, LogMemory}; !slices.Contains(kinds, c.Log.Kind) {
-		found = append(found, c.wrong("log.kind", "unknown kind %q%s", c.Log.Kind, didYouMean(c.Log.Kind, kinds)))
+		found = append(found, c.invalid("log.kind", "unknown kind %q%s", c.Log.Kind, didYouMean(c.Log.Kind, kinds)))
 	}
 	return found
 }
@@ -126,22 +126,22 @@ func (c *Config) clashes() []error {
 func (c *Config) members() []error {
 	var found []error
 	if c.Cluster.IsZero() {
-		found = append(found, c.wrong("cluster.id", "is missing; `oarlock init` writes a file with a new id"))
+		found = append(found, c.invalid("cluster.id", "is missing; `oarlock init` writes a file with a new id"))
 	}
 	if len(c.Members) == 0 {
-		found = append(found, c.wrong("member", "the file has no [[member]]"))
+		found = append(found, c.invalid("member", "the file has no [[member]]"))
 	}
 	ids := make(map[raft.ServerID]bool)
 	owners := make(map[string]string) // address: the key that has it
 	for _, m := range c.Members {
 		if m.ID == 0 || ids[m.ID] {
-			found = append(found, c.wrong("member", "id %d is invalid or used twice: give each server a "+
+			found = append(found, c.invalid("member", "id %d is invalid or used twice: give each server a "+
 				"unique id of at least 1", m.ID))
 		}
 		ids[m.ID] = true
 		found = append(found, c.addresses(m, owners)...)
 		if m.Data == "" {
-			found = append(found, c.wrong(memberKey(m.ID, "data"), "member %d has no data directory", m.ID))
+			found = append(found, c.invalid(memberKey(m.ID, "data"), "member %d has no data directory", m.ID))
 		}
 	}
 	return found
@@ -161,18 +161,18 @@ func (c *Config) addresses(m Member, owners map[string]string) []error {
 		key := memberKey(m.ID, a.name)
 		if a.value == "" {
 			if !a.optional {
-				found = append(found, c.wrong(key, "member %d has no address", m.ID))
+				found = append(found, c.invalid(key, "member %d has no address", m.ID))
 			}
 			continue
 		}
 		host, err := transport.HostOf(a.value)
 		switch ip := net.ParseIP(host); {
 		case err != nil:
-			found = append(found, c.wrong(key, "%v", err))
+			found = append(found, c.invalid(key, "%v", err))
 		case !a.wildcard && CheckAddress(a.value) != nil:
-			found = append(found, c.wrong(key, "other servers cannot reach %q; move this value to listen, and set address to a host and port that they can reach", a.value))
+			found = append(found, c.invalid(key, "other servers cannot reach %q; move this value to listen, and set address to a host and port that they can reach", a.value))
 		case a.mine && owners[a.value] != "" && host != "" && (ip == nil || !ip.IsUnspecified()):
-			found = append(found, c.wrong(key, "%q is already used by %s", a.value, owners[a.value]))
+			found = append(found, c.invalid(key, "%q is already used by %s", a.value, owners[a.value]))
 		}
 		if a.mine {
 			owners[a.value] = c.shown(key)
@@ -205,7 +205,7 @@ func (c *Config) security() []error {
 		var found []error
 		for _, f := range []struct{ name, value string }{{"tls.certificate", t.Certificate}, {"tls.key", t.Key}, {"tls.authorities", t.Authorities}} {
 			if f.value == "" {
-				found = append(found, c.wrong(f.name, "is missing: set certificate, key and authorities, or none of them"))
+				found = append(found, c.invalid(f.name, "is missing: set certificate, key and authorities, or none of them"))
 			}
 		}
 		return found
@@ -222,7 +222,7 @@ func (c *Config) security() []error {
 		for _, name := range []string{listen, "client_address"} {
 			value, err := c.Value(memberKey(m.ID, name))
 			if err == nil && value != "" && !loopback(value) {
-				found = append(found, c.wrong(memberKey(m.ID, name), "other machines can reach %q, but there is no "+
+				found = append(found, c.invalid(memberKey(m.ID, name), "other machines can reach %q, but there is no "+
 					"TLS: configure [tls], or set cluster.insecure = true if everyone on that network is allowed to "+
 					"read and write all data", value))
 			}

@@ -52,7 +52,7 @@ func (c *Config) Write(path string) error {
 	if err != nil {
 		return fmt.Errorf("config: %s: %w", path, errors.Join(err, os.Remove(path)))
 	}
-	named := c.kindWritten()
+	named := c.encodesLogKind()
 	c.path = path
 	if named {
 		return c.Set("log.kind", c.Log.Kind) // as the file does
@@ -76,7 +76,7 @@ func (c *Config) Encode(w io.Writer) error {
 			fmt.Fprintf(&b, "\n[%s]\n", table)
 		}
 		value, mark := format(s.kind, s.at(c)), ""
-		if value == format(s.kind, s.at(defaults)) && !(s.name == "log.kind" && c.kindWritten()) {
+		if value == format(s.kind, s.at(defaults)) && !(s.name == "log.kind" && c.encodesLogKind()) {
 			mark = "# "
 		}
 		fmt.Fprintf(&b, "%s%s = %s\n", mark, key, literal(s.kind, value))
@@ -86,6 +86,53 @@ func (c *Config) Encode(w io.Writer) error {
 	}
 	_, err := io.WriteString(w, b.String())
 	return err
+}
+
+// encodesLogKind reports whether Encode writes log.kind even if it has the default value. A new file always names the
+// kind. An existing file without the key keeps it out, because its stores may have the default of an older version.
+func (c *Config) encodesLogKind() bool { return c.path == "" || c.namesLogKind() }
+
+// AddMember adds a member with Founder = false to the configuration. If the configuration came from a file, AddMember
+// also appends the member to the file.
+func (c *Config) AddMember(m Member) error {
+	m.Founder = false
+	next := c.Clone()
+	next.Members = append(next.Members, m)
+	if err := next.Validate(); err != nil {
+		return err
+	}
+	if c.path != "" {
+		var b strings.Builder
+		next.encodeMember(&b, len(next.Members)-1)
+		if err := c.checkAppend(b.String()); err != nil {
+			return err
+		}
+		file, err := os.OpenFile(c.path, os.O_WRONLY|os.O_APPEND, 0)
+		if err != nil {
+			return fmt.Errorf("config: %w", err)
+		}
+		_, err = file.WriteString(b.String())
+		if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
+			return fmt.Errorf("config: %s: %w", c.path, err)
+		}
+	}
+	c.Members = next.Members
+	return nil
+}
+
+// checkAppend returns an error if appending the text would make the file invalid.
+func (c *Config) checkAppend(addition string) error {
+	content, err := os.ReadFile(c.path)
+	if err != nil {
+		return fmt.Errorf("config: %w", err)
+	}
+	if _, err := Parse(c.path, append(content, addition...)); err != nil {
+		return &Error{
+			File: c.path, Key: "member", Err: err,
+			Text: fmt.Sprintf("cannot append a [[member]] to the file, which was not changed: %v; add the member by hand:\n%s", err, addition),
+		}
+	}
+	return nil
 }
 
 // encodeMember writes one member.

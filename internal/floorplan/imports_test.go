@@ -61,12 +61,24 @@ var plan = []room{
 	{path: "sim/mutants", floor: 6}, // it compiles package sim's tests and imports nothing
 	{path: "internal/health", floor: 5, may: []string{"server", "raft"}},
 	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health"}},
-	{path: "config", floor: 5, may: []string{
-		"monitor", "backup", "server", "client", "raft", "statemachine/...", "persistentlog/...", "transport/...", "internal/wire", "internal/logqueue", "internal/descriptors",
+	{path: "internal/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/storefile"}},
+	{path: "internal/certs", floor: 5, may: []string{"raft", "server"}},
+	{path: "internal/node", floor: 5, may: []string{
+		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
+		"transport", "transport/tcp", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health",
 	}},
-	{path: "slim", floor: 5, may: []string{"server", "raft", "persistentlog", "persistentlog/seglog", "transport", "transport/tcp"}},
+	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
+	{path: "internal/offline", floor: 5, may: []string{
+		"backup", "server", "client", "raft", "statemachine", "persistentlog", "internal/wire", "internal/datadir", "internal/node",
+	}},
+	{path: "config", floor: 5, may: []string{
+		"monitor", "backup", "server", "client", "raft", "statemachine", "persistentlog/seglog", "persistentlog/dblog", "transport", "transport/tcp",
+		"internal/node/...", "internal/datadir", "internal/certs", "internal/offline",
+	}},
+	{path: "internal/launch", floor: 5, may: []string{"config", "raft", "persistentlog", "internal/node", "internal/datadir"}},
+	{path: "slim", floor: 5, may: []string{"server", "raft", "persistentlog/seglog", "internal/node", "internal/datadir"}},
 	{path: ".", floor: 6, may: []string{
-		"backup", "server", "client", "raft", "statemachine", "persistentlog", "config", "internal/wire",
+		"backup", "server", "client", "raft", "statemachine", "persistentlog", "config", "internal/wire", "internal/node", "internal/launch",
 	}},
 	{path: "capi/...", floor: 6, may: []string{"..."}},
 	{path: "cmd/...", floor: 6, may: []string{"..."}},

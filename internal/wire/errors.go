@@ -316,3 +316,7 @@ func (e *RemoteError) sentinel() error {
 	}
 	return nil
 }
+
+// ErrLagging is the ErrBehind of a server whose state machine or disk cannot keep up with the leader. It has the same
+// text and code as ErrBehind, so only callers in the server's process can tell them apart.
+var ErrLagging = fmt.Errorf("%w", ErrBehind)

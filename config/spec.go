@@ -1,0 +1,133 @@
+package config
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"strconv"
+
+	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/node/pebbledriver"
+	"github.com/oarlock/oarlock/monitor"
+	"github.com/oarlock/oarlock/persistentlog/dblog"
+	"github.com/oarlock/oarlock/persistentlog/seglog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// UseDatabase makes the server store its log in the application's database, instead of using the implementation that
+// log.kind selects. Call UseDatabase before you format, restore or open a server. Snapshots stay in the data directory.
+func (c *Config) UseDatabase(open dblog.Opener) { c.database = open }
+
+// Network is a replacement for TCP. Its methods receive the host:port addresses from the configuration and may be
+// called from any goroutine. If TLS is configured, it is layered on top of the Network's connections.
+type Network interface {
+	Listen(address string) (net.Listener, error)
+	// Dial must return when ctx is done.
+	Dial(ctx context.Context, address string) (net.Conn, error)
+}
+
+// UseNetwork makes servers and clients connect through n. The monitoring page still uses TCP.
+func (c *Config) UseNetwork(n Network) { c.ownNetwork = n }
+
+// ServerOptions returns the configured options for member m's server. It leaves the fields Log, Snapshots and Transport
+// and the loggers unset. Use ServerOptions if you supply these components yourself, for example in tests. Otherwise use
+// OpenServer.
+func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) server.Options {
+	z := c.Sizes
+	addresses := make(map[raft.ServerID]string, len(c.Members))
+	for _, other := range c.Members {
+		addresses[other.ID] = other.Address
+	}
+	return server.Options{
+		Addresses: addresses, Clients: server.ClientOptions{FilesReserved: c.Log.OpenFilesMax + 256, Authorizer: c.authorizer()},
+		Group: server.GroupOptions{
+			ID: raft.DefaultGroup, StateMachine: machine, Founders: c.Founders(m), Limits: c.Limits,
+			ElectionTimeoutMin: c.Timing.ElectionTimeoutMin, ElectionTimeoutMax: c.Timing.ElectionTimeoutMax,
+			HeartbeatInterval: c.Timing.HeartbeatInterval, Priority: m.Priority, ClockDriftPPM: c.Timing.ClockDriftPPM,
+			JoinTimeout: c.Timing.JoinTimeout, SnapshotReplayTime: c.Snapshots.ReplayTime,
+			SnapshotLogBytes: c.Snapshots.LogBytes, SnapshotKeepBytes: c.Snapshots.KeepBytes,
+		},
+		CommandBytesMax: z.CommandBytesMax, BlockBytesMax: z.BlockBytesMax, FrameBytesMax: z.FrameBytesMax,
+		InflightBytesMax: z.InflightBytesMax, InflightMessagesMax: z.InflightMessagesMax, TailBytesMax: z.TailBytesMax,
+		InboxBytesMax: z.InboxBytesMax, InboxServerBytesMax: z.InboxServerBytesMax,
+		UncommittedBytesMax: z.UncommittedBytesMax, UncommittedServerBytesMax: z.UncommittedServerBytesMax,
+		UnappliedBytesMax: z.UnappliedBytesMax, UnappliedServerBytesMax: z.UnappliedServerBytesMax,
+		CloseTimeout: c.Timing.CloseTimeout,
+	}
+}
+
+// InternalSpec describes a member to the package that runs it. It exists for the other packages of this module, and is
+// not covered by the compatibility guarantees.
+func (c *Config) InternalSpec(id raft.ServerID) (*node.Spec, error) {
+	m, err := c.Member(id)
+	if err != nil {
+		return nil, err
+	}
+	return c.spec(m), nil
+}
+
+func (c *Config) withSpec(id raft.ServerID, use func(*node.Spec) error) error {
+	s, err := c.InternalSpec(id)
+	if err != nil {
+		return err
+	}
+	return use(s)
+}
+
+// spec translates the configuration for one member. Later changes to c do not affect the result.
+func (c *Config) spec(m Member) *node.Spec {
+	c = c.Clone()
+	describe := func(m Member) node.Member {
+		return node.Member{ID: m.ID, Address: m.Address, Listen: m.Listen, ClientAddress: m.ClientAddress, Dir: datadir.Dir(c.DataDir(m))}
+	}
+	s := &node.Spec{
+		Cluster: c.Cluster, Self: describe(m), Server: c.ServerOptions(m, nil), Log: c.logSpec(), Network: c.ownNetwork,
+		File: c.path, UsualDir: datadir.Dir(c.resolve(filepath.Join("data", strconv.FormatUint(uint64(m.ID), 10)))), Invalid: c.invalid,
+	}
+	for _, other := range c.Members {
+		s.Members = append(s.Members, describe(other))
+	}
+	if c.TLS.Enabled() {
+		s.ServerTLS = func() (*certs.Files, error) { return c.openServerTLS(m) }
+		s.ClientTLS = func() (*certs.Files, error) { return openClientTLS(c.TLSFor(m)) }
+	}
+	if c.Metrics.Listen != "" {
+		s.Monitor = func(running *server.Server, logger *slog.Logger) (io.Closer, error) {
+			address, err := c.metricsAddress(m)
+			if err != nil {
+				return nil, c.invalid("metrics.listen", "%v", err)
+			}
+			return monitor.OpenPort(running, address, monitor.Handler(running, monitor.Options{Profiles: c.Metrics.Profiles}), logger)
+		}
+	}
+	return s
+}
+
+func (c *Config) logSpec() node.LogSpec {
+	drivers := map[string]node.LogDriver{
+		LogSegments: node.SegmentsDriver(seglog.Options{SegmentBytes: c.Log.SegmentBytes, CloseTimeout: c.Timing.CloseTimeout}),
+		LogPebble:   pebbledriver.New(c.pebbleSettings()),
+	}
+	if c.database != nil {
+		drivers[node.LogDatabase] = node.DatabaseDriver(c.database)
+	}
+	return node.LogSpec{Kind: c.Log.Kind, KindNamed: c.namesLogKind(), Repair: c.Log.Repair, Drivers: drivers}
+}
+
+func (c *Config) pebbleSettings() pebbledriver.Settings {
+	return pebbledriver.Settings{
+		MemtableBytes: c.Log.MemtableBytes, CacheBytes: c.Log.CacheBytes, OpenFilesMax: c.Log.OpenFilesMax, CloseTimeout: c.Timing.CloseTimeout,
+	}
+}
+
+// namesLogKind reports whether log.kind was chosen explicitly: in the file, with Set, or by assigning a non-default value.
+func (c *Config) namesLogKind() bool {
+	_, named := c.lines["log.kind"]
+	return named || c.Log.Kind != Default().Log.Kind
+}

@@ -1,0 +1,121 @@
+package certs
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Dial opens a connection to an address. It returns when ctx is done.
+type Dial = func(ctx context.Context, address string) (net.Conn, error)
+
+// ForServers returns the settings for a listener that accepts other servers. They follow renewals of all files. If f
+// is nil, the result is nil.
+func (f *Files) ForServers() *tls.Config {
+	return f.listenerConfig(func(c *credentials) *tls.Config { return c.acceptServers })
+}
+
+// ForClients is like ForServers, for a listener that accepts clients.
+func (f *Files) ForClients() *tls.Config {
+	return f.listenerConfig(func(c *credentials) *tls.Config { return c.acceptClients })
+}
+
+func (f *Files) listenerConfig(pick func(*credentials) *tls.Config) *tls.Config {
+	if f == nil {
+		return nil
+	}
+	return &tls.Config{
+		MinVersion:         tls.VersionTLS13,
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return pick(f.latest()), nil },
+	}
+}
+
+// Configs returns settings for callers that make their own connections. The settings follow renewals of the
+// certificate, but keep the authorities that are active now.
+func (f *Files) Configs() (acceptServers, dial, acceptClients *tls.Config) {
+	active := f.active.Load()
+	return f.withRenewals(active.acceptServers), f.withRenewals(active.dial), f.withRenewals(active.acceptClients)
+}
+
+// withRenewals returns a copy of settings that presents the latest certificate in each handshake.
+func (f *Files) withRenewals(settings *tls.Config) *tls.Config {
+	settings = settings.Clone()
+	// crypto/tls prefers Certificates to GetCertificate if the peer sends no server name.
+	settings.Certificates = nil
+	settings.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+		return &f.latest().pair.certificate, nil
+	}
+	settings.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		return &f.latest().pair.certificate, nil
+	}
+	return settings
+}
+
+// Over returns a Dial that adds TLS to the connections of plain. If f is nil, it returns plain.
+func (f *Files) Over(plain Dial) Dial {
+	if f == nil {
+		return plain
+	}
+	return func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := dialTLS(ctx, plain, address, f.latest().dial)
+		if err == nil {
+			return conn, nil
+		}
+		if f.readMu.TryLock() {
+			defer f.readMu.Unlock()
+			if rejected := f.rejectedRenewals(0); len(rejected) > 0 {
+				err = fmt.Errorf("%w; %w", err, errors.Join(rejected...))
+			}
+		}
+		return nil, err
+	}
+}
+
+// dialTLS connects and completes the handshake. The server's certificate must be valid for the host in address.
+func dialTLS(ctx context.Context, dial Dial, address string, settings *tls.Config) (_ net.Conn, err error) {
+	settings = settings.Clone()
+	if settings.ServerName, _, err = net.SplitHostPort(address); err != nil {
+		return nil, err
+	}
+	plain, err := dial(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	conn := tls.Client(plain, settings)
+	if err := conn.HandshakeContext(ctx); err != nil {
+		if closeErr := plain.Close(); !errors.Is(closeErr, net.ErrClosed) {
+			err = errors.Join(err, closeErr)
+		}
+		return nil, err
+	}
+	return conn, nil
+}
+
+// PresentsServerCertificate reports whether the listener at address presents the certificate of one of the cluster's
+// servers. The caller needs no certificate, because a TLS server presents its own first.
+func PresentsServerCertificate(ctx context.Context, dial Dial, address string, cluster raft.ClusterID) (presented bool) {
+	conn, err := dialTLS(ctx, dial, address, &tls.Config{
+		MinVersion:         tls.VersionTLS13,
+		InsecureSkipVerify: true, // The probe only inspects the certificate and sends no data.
+		VerifyConnection: func(state tls.ConnectionState) error {
+			presented = verifyPeer(state, cluster) == nil
+			return nil
+		},
+	})
+	if err == nil {
+		_ = conn.Close() // No data was sent, so a failed close loses nothing.
+	}
+	return presented
+}
+
+// verifyPeer returns an error unless the peer has presented the certificate of one of the cluster's servers.
+func verifyPeer(state tls.ConnectionState, cluster raft.ClusterID) error {
+	if len(state.PeerCertificates) == 0 {
+		return errors.New("the peer presented no certificate")
+	}
+	return verifyServerURI(state.PeerCertificates[0], cluster)
+}

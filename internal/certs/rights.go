@@ -1,0 +1,79 @@
+package certs
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// anyClient is the name that matches every certificate signed by a trusted authority.
+const anyClient = "*"
+
+// Authorizer grants rights to clients by the names in their certificates.
+type Authorizer struct {
+	Cluster            raft.ClusterID
+	Read, Write, Admin []string
+}
+
+// Authorize implements server.Authorizer. Rights can only be configured together with TLS, so a connection without TLS
+// comes from the server's own process and has full access.
+func (a *Authorizer) Authorize(conn net.Conn) server.Client {
+	secure, ok := conn.(*tls.Conn)
+	if !ok {
+		return server.Client{Right: server.RightAdmin}
+	}
+	chain := secure.ConnectionState().PeerCertificates
+	if len(chain) == 0 {
+		return server.Client{Right: server.RightNone}
+	}
+	if verifyServerURI(chain[0], a.Cluster) == nil {
+		// Restricting a server would protect nothing: as leader, it can write anything to the log.
+		return server.Client{Name: describe(chain[0]), Right: server.RightAdmin}
+	}
+	names := clientNames(chain[0])
+	return server.Client{Name: "the certificate of " + quoteNames(names), Right: a.highestRight(names)}
+}
+
+// highestRight returns the highest right granted to any of the names.
+func (a *Authorizer) highestRight(names []string) server.Right {
+	matches := func(list []string) bool {
+		return slices.ContainsFunc(list, func(name string) bool { return name == anyClient || slices.Contains(names, name) })
+	}
+	switch {
+	case matches(a.Admin):
+		return server.RightAdmin
+	case matches(a.Write):
+		return server.RightWrite
+	case matches(a.Read):
+		return server.RightRead
+	}
+	return server.RightNone
+}
+
+// clientNames returns a certificate's alternative names. The common name counts only if there are none, because an
+// authority that checks alternative names may let the requester choose any common name.
+func clientNames(c *x509.Certificate) (names []string) {
+	names = append(append(names, c.DNSNames...), c.EmailAddresses...)
+	for _, ip := range c.IPAddresses {
+		names = append(names, ip.String())
+	}
+	for _, uri := range c.URIs {
+		names = append(names, uri.String())
+	}
+	if len(names) == 0 && c.Subject.CommonName != "" {
+		names = []string{c.Subject.CommonName}
+	}
+	return names
+}
+
+func quoteNames(names []string) string {
+	if len(names) == 0 {
+		return "a client without a name"
+	}
+	return `"` + strings.Join(names, `", "`) + `"`
+}

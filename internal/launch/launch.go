@@ -1,0 +1,151 @@
+package launch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Open starts a member of a configuration from its existing store, with the configuration unchanged.
+func Open(c *config.Config, id raft.ServerID, o node.Options) (*node.Node, error) {
+	return Options{ID: id, Node: o}.start(c)
+}
+
+// Start starts a server from its existing store.
+func Start(o Options) (*node.Node, error) {
+	if err := o.validate(false); err != nil {
+		return nil, err
+	}
+	c, err := o.loadConfig()
+	if err != nil {
+		return nil, err
+	}
+	return o.start(c)
+}
+
+func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error) {
+	spec, err := c.InternalSpec(o.ID)
+	if err != nil {
+		return nil, err
+	}
+	if o.ReuseMachine && o.Node.Renew == nil && c.Log.Repair {
+		o.Node.Renew = node.RenewFromSnapshot(o.Node.Machine)
+	}
+	return node.Start(spec, o.Node, addresses...)
+}
+
+// Create formats and starts an initial member of a new cluster. After a failure, either Create can be repeated or the
+// store is complete, and the error says to call Start.
+func Create(o Options, members ...raft.Member) (*node.Node, error) {
+	if err := errors.Join(o.validate(true), o.checkInitialMembers(members)); err != nil {
+		return nil, err
+	}
+	c, err := o.newConfig(members, true)
+	if err != nil {
+		return nil, err
+	}
+	if formatted, err := o.dir().HasStore(); err != nil {
+		return nil, err
+	} else if formatted {
+		return nil, fmt.Errorf("%w: %s: call Start to use the existing store", persistentlog.ErrFormatted, filepath.Clean(o.Dir))
+	}
+	spec, err := c.InternalSpec(o.ID)
+	if err != nil {
+		return nil, err
+	}
+	if err := node.RefuseRunningCluster(context.Background(), spec, nil); errors.Is(err, node.ErrClusterExists) {
+		return nil, fmt.Errorf("oarlock: %w; mount this server's disk, or, if the disk is lost, call Join with Options.ReplaceDisk", err)
+	} else if err != nil {
+		return nil, err
+	}
+	// The file comes first: a store without it could be neither created again nor started.
+	if err := o.saveConfig(c); err != nil {
+		return nil, err
+	}
+	if err := c.Format(o.ID); err != nil {
+		return nil, err
+	}
+	n, err := o.start(c)
+	if err != nil && c.Log.Kind != config.LogMemory {
+		return nil, fmt.Errorf("%w; the store was created, so call Start once the cause is removed", err)
+	}
+	return n, err
+}
+
+// Restore creates the first server of a new cluster from a backup file, and starts it.
+func Restore(o Options, file string) (*node.Node, error) {
+	if err := o.validate(true); err != nil {
+		return nil, err
+	}
+	c, err := o.newConfig(nil, true)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := c.RestoreFile(o.ID, file, config.RestoreOptions{File: o.dir().ClusterFile()}); err != nil {
+		return nil, err
+	}
+	n, err := o.start(c)
+	if err != nil {
+		return nil, fmt.Errorf("%w; the store was restored, so call Start once the cause is removed", err)
+	}
+	return n, nil
+}
+
+// Join starts a server, formatting it if necessary, and returns when it is a member of the cluster that has servers at
+// the given client addresses.
+func Join(ctx context.Context, o Options, addresses ...string) (*node.Node, error) {
+	if err := o.validate(true); err != nil {
+		return nil, err
+	}
+	formatted, err := o.dir().HasStore()
+	if err != nil {
+		return nil, err
+	}
+	var c *config.Config
+	if formatted {
+		c, err = o.loadConfig()
+	} else {
+		c, err = o.formatForJoin(ctx, addresses)
+	}
+	if err != nil {
+		return nil, err
+	}
+	n, err := o.start(c, addresses...)
+	if err != nil {
+		return nil, err
+	}
+	if err := n.Join(ctx, o.ReplaceDisk); err != nil {
+		return nil, errors.Join(fmt.Errorf("oarlock: join: %w", err), n.Close())
+	}
+	return n, nil
+}
+
+// formatForJoin asks the cluster for its members, and creates the configuration and the store of a new member.
+func (o Options) formatForJoin(ctx context.Context, addresses []string) (*config.Config, error) {
+	alone, err := o.newConfig(nil, false)
+	if err != nil {
+		return nil, err
+	}
+	spec, err := alone.InternalSpec(o.ID)
+	if err != nil {
+		return nil, err
+	}
+	others, err := node.FetchMembers(ctx, spec, o.Node, addresses, o.ReplaceDisk)
+	if err != nil {
+		return nil, err
+	}
+	c, err := o.newConfig(others, false)
+	if err != nil {
+		return nil, err
+	}
+	if err := o.saveConfig(c); err != nil {
+		return nil, err
+	}
+	return c, c.FormatJoining(o.ID)
+}

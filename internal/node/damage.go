@@ -1,0 +1,213 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"time"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+const (
+	// repairTimeout is how long a starting server waits for a leader that allows a repair.
+	repairTimeout = 30 * time.Second
+	// damageCheckInterval is how often a running server checks whether it should stop for a repair.
+	damageCheckInterval = time.Second
+	// damageRetryInterval replaces damageCheckInterval after a start at which no leader allowed the repair.
+	damageRetryInterval = 10 * time.Minute
+)
+
+// openOrRepairStore opens the member's store. If the store is damaged and repairs are on, it is replaced first.
+func (s *Server) openOrRepairStore(
+	ctx context.Context, machine statemachine.StateMachine, logger *slog.Logger,
+) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+	spec, dir := s.spec, s.spec.Self.Dir
+	if spec.Log.Kind == LogMemory {
+		return s.openMemoryStore()
+	}
+	if err := spec.resumeRepair(); err != nil {
+		return nil, nil, err
+	}
+	log, snapshots, damage := s.openStore(spec.Log.Repair, logger)
+	switch {
+	case !errors.Is(damage, persistentlog.ErrDamaged):
+		return log, snapshots, damage
+	case !spec.Log.Repair && spec.Log.inDatabase():
+		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: set log.repair = true", damage)
+	case !spec.Log.Repair:
+		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: oarlock repair %s %d",
+			damage, spec.fileName(), spec.Self.ID)
+	}
+	s.logger.Warn("the store is damaged; asking the leader whether it may be replaced", "error", damage)
+	failed := spec.repairAtStart(ctx, machine)
+	if failed == nil {
+		s.logger.Warn("the damaged store was replaced; the new store will receive its data from the other servers", "data", string(dir))
+		return s.openStore(false, logger)
+	}
+	_, _, pending, err := dir.PendingRepair()
+	switch {
+	case pending || err != nil || ctx.Err() != nil:
+		// Either a part of the store may have been moved, or the start was cancelled. The next start continues.
+		return nil, nil, errors.Join(failed, err)
+	case errors.Is(damage, errPartialDamage):
+		// The server can run on this store. If entries are missing, it follows the leader but counts towards no majority.
+		// Other damage may have been corrected by hand; if not, the scrubber finds it again.
+		s.logger.Error("the damaged store was not replaced", "error", failed)
+		if err := dir.ForgetDamage(); err != nil {
+			return nil, nil, err
+		}
+		s.damageInterval = damageRetryInterval
+		if !errors.Is(failed, ErrNotRepaired) {
+			s.damageInterval = math.MaxInt64 // Another attempt would fail for the same reason.
+		}
+		return s.openStore(false, logger)
+	case errors.Is(failed, ErrNotRepaired):
+		//nolint:errorlint // The error must not match ErrDamaged, which tells a supervisor that a restart is useless.
+		return nil, nil, fmt.Errorf("%w (%v)", failed, damage)
+	}
+	return nil, nil, fmt.Errorf("%w; %w", damage, failed)
+}
+
+func hasOwnStorage(machine statemachine.StateMachine) bool {
+	_, durable := machine.(statemachine.Durable)
+	return durable
+}
+
+func (s *Spec) repairAtStart(ctx context.Context, machine statemachine.StateMachine) error {
+	switch {
+	case hasOwnStorage(machine) && s.Log.inDatabase(): // `oarlock repair` cannot open the application's database.
+		return errors.New("the state machine has storage of its own: give the server new state machine storage, " +
+			"a new database and a new data directory, " +
+			"then call FormatJoining (oar_server_format_joining in C), and replace the member")
+	case hasOwnStorage(machine):
+		return fmt.Errorf("the state machine has storage of its own, which must be emptied together with the log: "+
+			"run `oarlock repair %s %d`, empty that storage, and start the server", s.fileName(), s.Self.ID)
+	}
+	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
+	defer cancel()
+	return s.replaceStore(ctx)
+}
+
+// startRepairTasks finishes a pending repair in the background. If repairs are on, it also watches for new damage.
+func (s *Server) startRepairTasks(ctx context.Context, log persistentlog.PersistentLog, machine statemachine.StateMachine) {
+	self := s.spec.Self
+	damaged, replacement, pending, err := self.Dir.PendingRepair()
+	if pending {
+		s.tasks.Go(func() {
+			s.finishRepair(ctx, raft.Repair{Server: self.ID, Address: self.Address, Old: damaged, New: replacement})
+		})
+	}
+	if err != nil {
+		s.SetTrouble("repair", err)
+	} else if s.reportKeptStore() {
+		s.tasks.Go(func() {
+			for sleep(ctx, damageCheckInterval) && s.reportKeptStore() { //nolint:revive // The condition does all the work.
+			}
+		})
+	}
+	if !s.spec.Log.Repair {
+		return
+	}
+	s.scrubber = startScrubber(log, s.reportScrubDamage)
+	if !hasOwnStorage(machine) {
+		s.damaged = make(chan struct{})
+		s.tasks.Go(func() { s.watchDamage(ctx) })
+	}
+}
+
+// reportKeptStore sets or clears the problem that an earlier repair's store is still in the directory. It reports
+// whether the problem is set.
+func (s *Server) reportKeptStore() bool {
+	dir := s.spec.Self.Dir
+	kept, problem := dir.KeepsDamagedStore()
+	if kept {
+		problem = fmt.Errorf("%s holds the damaged store that was replaced: delete it when it is no "+
+			"longer needed; until then, the server cannot repair itself again", dir.Damaged())
+	}
+	s.SetTrouble("repair", problem)
+	return problem != nil
+}
+
+// finishRepair asks the leader to replace the old store in the membership by the one that this server runs on.
+func (s *Server) finishRepair(ctx context.Context, r raft.Repair) {
+	c, err := s.spec.clientOfOthers()
+	if err != nil {
+		s.logger.Error("the repaired store is not a member yet", "error", err)
+		return
+	}
+	defer c.Close() //nolint:errcheck // The client has no session to close.
+	for {
+		at, err := c.Members(ctx)
+		if err == nil {
+			switch r.Next(at, true, nil) {
+			case raft.RepairDone:
+				if err := s.spec.Self.Dir.EndRepair(); err != nil {
+					s.logger.Warn("cannot remove the marker file of a completed repair", "error", err)
+				}
+				s.logger.Info("repaired: the new store is a member", "store", r.New)
+				return
+			case raft.RepairStop:
+				s.logger.Error("the repaired store cannot become a member: the server was removed, or the "+
+					"membership lists a different store for it", "store", r.New, "old", r.Old)
+				return
+			default:
+				_, err = c.ChangeMembership(ctx, r.Change(at))
+			}
+		}
+		if err != nil && ctx.Err() == nil {
+			s.logger.Info("the repaired store is not a member yet", "error", err)
+		}
+		if !sleep(ctx, repairRetryDelay) {
+			return
+		}
+	}
+}
+
+// Damaged returns a channel that is closed when the server should be reopened to repair its store. The channel is nil
+// if repairs are off, or if the state machine has its own storage.
+func (s *Server) Damaged() <-chan struct{} { return s.damaged }
+
+// watchDamage closes s.damaged when the store is damaged and the cluster can spare this server.
+func (s *Server) watchDamage(ctx context.Context) {
+	for sleep(ctx, s.damageInterval) {
+		status, ok := s.GroupStatus(raft.DefaultGroup)
+		if ok && status.Leader != 0 && (status.LostData || s.scrubFoundBad.Load()) && s.canBeSpared(status.Membership) {
+			close(s.damaged)
+			return
+		}
+	}
+}
+
+// canBeSpared reports whether a repair can succeed now: the other voters form a majority without this server, and no
+// earlier repair blocks it. Otherwise, closing the server would only make the cluster unavailable.
+func (s *Server) canBeSpared(m raft.Membership) bool {
+	if kept, err := s.spec.Self.Dir.KeepsDamagedStore(); kept || err != nil || m.Changing() {
+		return false
+	}
+	reachable := 0
+	for _, p := range s.Status().Transport.Peers {
+		if p.Connected && m.IsVoter(p.ID, p.Store) {
+			reachable++
+		}
+	}
+	return reachable > len(m.Voters)/2
+}
+
+// recordDamage tells the next start that the store must be replaced, even if it opens without an error.
+func (s *Server) recordDamage(damage error) {
+	if err := s.spec.Self.Dir.RecordDamage(damage); err != nil {
+		s.logger.Error("cannot record the damage for the next start", "error", err)
+	}
+}
+
+// reportScrubDamage handles damage in an old entry, which has not stopped the server.
+func (s *Server) reportScrubDamage(damage error) {
+	s.recordDamage(damage)
+	s.SetTrouble("damage", fmt.Errorf("the store is damaged; the server replaces it at its next start: %w", damage))
+	s.scrubFoundBad.Store(true)
+}

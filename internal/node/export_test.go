@@ -1,0 +1,22 @@
+package node
+
+import "github.com/oarlock/oarlock/raft"
+
+// DamageCheckInterval is exported for tests.
+const DamageCheckInterval = damageCheckInterval
+
+// Scrubbed reports whether the node's current server has read its whole log without finding damage, or has no scrubber.
+func (n *Node) Scrubbed() bool {
+	s := n.current.Load().opened.scrubber
+	return s == nil || s.cleanPasses.Load() > 0
+}
+
+// CanBeSpared reports whether the node would stop its server for a repair now.
+func (n *Node) CanBeSpared() bool {
+	s := n.current.Load().opened
+	status, _ := s.GroupStatus(raft.DefaultGroup)
+	return s.canBeSpared(status.Membership)
+}
+
+// InjectDamage acts as if the scrubber had found damage.
+func (n *Node) InjectDamage(damage error) { n.current.Load().opened.reportScrubDamage(damage) }

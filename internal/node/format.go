@@ -1,0 +1,107 @@
+package node
+
+import (
+	"os"
+	"path/filepath"
+
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Format creates the store of an initial member. It refuses if there are signs that the member already has data.
+func Format(s *Spec) error {
+	if s.Log.Kind == LogMemory {
+		return nil
+	}
+	if err := s.refuseExistingData(); err != nil {
+		return err
+	}
+	return FormatStore(s, raft.StoreID{})
+}
+
+// FormatJoining creates a store that waits to be added to an existing cluster. An interrupted call can be repeated.
+func FormatJoining(s *Spec) error {
+	dir := s.Self.Dir
+	if s.Log.Kind != LogMemory {
+		if formatted, err := dir.HasStore(); err != nil {
+			return err
+		} else if formatted {
+			return FormatStore(s, raft.StoreID{}) // FormatStore reports the existing store, which must not be marked.
+		}
+	}
+	if err := dir.Create(); err != nil {
+		return err
+	}
+	if err := dir.MarkJoined(); err != nil {
+		return err
+	}
+	return FormatStore(s, raft.StoreID{})
+}
+
+// FormatStore creates an empty store with the given id; zero selects a random id. It only checks that the log's
+// directory is empty.
+func FormatStore(s *Spec, store raft.StoreID) error {
+	if s.Log.Kind == LogMemory {
+		return nil
+	}
+	driver, err := s.Log.Driver(s.kindOfNewStore(), s.Self.Dir)
+	if err != nil {
+		return err
+	}
+	return driver.Format(s.Self.Dir.Log(), persistentlog.Identity{Cluster: s.Cluster, Server: s.Self.ID, Store: store})
+}
+
+// refuseExistingData returns an error if a new store for an initial member would hide the member's data or complete an
+// interrupted join. It accepts a directory that has a store, because formatting reports that case.
+func (s *Spec) refuseExistingData() error {
+	dir := s.Self.Dir
+	if formatted, err := dir.HasStore(); err != nil || formatted {
+		return err
+	}
+	if joined, err := dir.Joined(); err != nil {
+		return err
+	} else if joined {
+		return s.invalidDir("`oarlock join` was interrupted in %s: run it again; or, to bootstrap a "+
+			"new cluster with this server, remove the file %s from that directory first", dir, datadir.JoinedName)
+	}
+	if err := s.refuseMisplacedStore(); err != nil {
+		return err
+	}
+	if found, err := dir.HasSnapshots(); err != nil || !found {
+		return err
+	}
+	return s.invalidDir("%s contains snapshots but no log: check that the disk with the log is "+
+		"mounted (to start with a new store, move the directory away)", dir)
+}
+
+// nearbyDirsMax limits how many entries of one directory refuseMisplacedStore examines.
+const nearbyDirsMax = 1000
+
+// refuseMisplacedStore returns an error if the member's store is close to the configured directory: in the usual
+// place, or in a parent, sibling or child of that directory. The configured path is then probably wrong, and formatting
+// a new store would hide the data.
+func (s *Spec) refuseMisplacedStore() error {
+	if joined, err := s.Self.Dir.Joined(); err != nil || joined {
+		return err // A join was interrupted. The data will come from the other servers.
+	}
+	if s.UsualDir == "" {
+		return nil // The path does not come from a configuration.
+	}
+	configured := string(s.Self.Dir)
+	candidates := []string{string(s.UsualDir), filepath.Dir(configured)}
+	for _, parent := range []string{filepath.Dir(configured), configured} {
+		entries, _ := os.ReadDir(parent) // Best effort: the directory may be missing or unreadable.
+		for _, entry := range entries[:min(len(entries), nearbyDirsMax)] {
+			candidates = append(candidates, filepath.Join(parent, entry.Name()))
+		}
+	}
+	for _, dir := range candidates {
+		found, err := datadir.Dir(dir).Store()
+		if err == nil && found.Exists && dir != configured && found.Cluster == s.Cluster && found.Server == s.Self.ID {
+			return s.invalidDir("there is no store in %s, but %s holds the store of server %d: set data "+
+				"to that directory (if that store is no longer needed, move it away first)", configured, dir, s.Self.ID)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,169 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+var (
+	// ErrMemberExists reports that the cluster has a member with this server's id but a different store.
+	ErrMemberExists = errors.New("oarlock: the id belongs to a member with a different store")
+	// ErrRemoved reports that Join was called for a server that was removed from the cluster.
+	ErrRemoved = errors.New("oarlock: the server was removed from the cluster")
+)
+
+// FetchMembers asks the servers at the given client addresses for the members that the server in spec would join. It
+// returns the other members. Unless replaceDisk is set, it fails if the server's id is taken.
+func FetchMembers(ctx context.Context, spec *Spec, o Options, addresses []string, replaceDisk bool) (others []raft.Member, err error) {
+	dial, err := spec.clientDial()
+	if err != nil {
+		return nil, err
+	}
+	options := client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial, Sessionless: true}
+	if o.DefaultGroupOnly {
+		options.Group = raft.DefaultGroup
+	}
+	c, err := client.New(options)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close() //nolint:errcheck // The client has no session to close.
+	at, err := c.Members(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("oarlock: join: asking %v for the members: %w", addresses, err)
+	}
+	if err := c.RequireSingleGroup(ctx); err != nil {
+		return nil, fmt.Errorf("oarlock: join: %w", err)
+	}
+	for _, m := range at.Membership.Members() {
+		if m.ID != spec.Self.ID {
+			others = append(others, m)
+		} else if !replaceDisk {
+			return nil, fmt.Errorf("%w: server %d is a member at %s with store %s, but %s holds no store; mount its disk, "+
+				"or, if the disk is lost, set Options.ReplaceDisk", ErrMemberExists, m.ID, m.Address, m.Store, spec.Self.Dir)
+		}
+	}
+	return others, nil
+}
+
+// Join makes a new server a voter and returns when it is one. For a server that has joined before, Join changes
+// nothing: adding it again would undo an operator's decision to remove or demote it. With replaceDisk, the server's
+// store replaces that of a member with the same id.
+func (n *Node) Join(ctx context.Context, replaceDisk bool) error {
+	dir, s := n.spec.Self.Dir, n.Server()
+	self := raft.Member{ID: n.id, Store: s.Status().Identity.Store, Address: n.spec.Self.Address}
+	local, _ := s.GroupStatus(raft.DefaultGroup)
+	if local.Membership.IsVoter(self.ID, self.Store) && !local.Removed {
+		return dir.EndJoin()
+	}
+	if _, _, repairing, err := dir.PendingRepair(); err != nil || repairing {
+		return err // The repair replaces the member's store by itself.
+	}
+	joining, err := dir.Joining()
+	if err != nil {
+		return err
+	}
+	if local.Born && !joining {
+		return n.requireMembership(ctx, self, local.Membership)
+	}
+	if n.spec.Log.Kind != LogMemory {
+		// The marker must be durable before the leader sends entries, because they make the store look like an old member's.
+		if err := dir.BeginJoin(); err != nil {
+			return err
+		}
+	}
+	if err := n.client.RequireSingleGroup(ctx); err != nil {
+		return err
+	}
+	if err := retry(ctx, func() error { return n.requestVoterRole(ctx, self, replaceDisk) }); err != nil {
+		return err
+	}
+	return dir.EndJoin()
+}
+
+// requireMembership returns ErrRemoved unless the server is a member. The local membership may predate the server's
+// addition, so only the leader can confirm a removal.
+func (n *Node) requireMembership(ctx context.Context, self raft.Member, local raft.Membership) error {
+	if _, ok := local.Find(self.ID, self.Store); ok {
+		return nil
+	}
+	at, err := n.client.Members(ctx)
+	if err != nil {
+		return fmt.Errorf("server %d is not a member according to its own log, and the leader did not answer: %w", self.ID, err)
+	}
+	if _, ok := at.Membership.Find(self.ID, self.Store); ok {
+		return nil
+	}
+	return fmt.Errorf("%w: server %d with the store in %s is no longer a member; stop starting it, or join with a new id and "+
+		"an empty data directory", ErrRemoved, self.ID, n.spec.Self.Dir)
+}
+
+func (n *Node) requestVoterRole(ctx context.Context, self raft.Member, replaceDisk bool) error {
+	at, err := n.client.Members(ctx)
+	if err != nil {
+		return err
+	}
+	change := raft.Change{Kind: raft.ChangeAddVoter, Member: self}
+	if existing, ok := at.Membership.Member(self.ID); ok && existing.Store != self.Store {
+		if !replaceDisk {
+			return fmt.Errorf("%w: server %d has store %s", ErrMemberExists, self.ID, existing.Store)
+		}
+		change.Kind = raft.ChangeReplace
+	}
+	_, err = n.client.ChangeMembership(ctx, raft.MembershipChange{Changes: []raft.Change{change}})
+	if errors.Is(err, wire.ErrChangeOpen) || errors.Is(err, wire.ErrChangeUnsafe) {
+		// Both are temporary here: another server is joining, or this server has only just connected to the leader.
+		return fmt.Errorf("%w: %w", wire.ErrBusy, err)
+	}
+	return err
+}
+
+// joinCheckInterval is how often a server with an unfinished join checks whether it has become a voter.
+const joinCheckInterval = 100 * time.Millisecond
+
+// watchJoin ends an interrupted join once the server is a voter. The leader may complete the change even if the
+// program never calls Join again, and a leftover marker would let a later Join undo a removal.
+func (s *Server) watchJoin(ctx context.Context) {
+	self := s.spec.Self
+	joining, err := self.Dir.Joining()
+	if joining {
+		store := s.Status().Identity.Store
+		for {
+			if status, _ := s.GroupStatus(raft.DefaultGroup); status.Membership.IsVoter(self.ID, store) {
+				err = self.Dir.EndJoin()
+				break
+			}
+			if !sleep(ctx, joinCheckInterval) {
+				break
+			}
+		}
+	}
+	if err != nil {
+		s.logger.Warn("cannot update the marker file of a join", "error", err)
+	}
+}
+
+// Remove permanently removes a server from the cluster.
+func (n *Node) Remove(ctx context.Context, id raft.ServerID) error {
+	if err := n.client.RequireSingleGroup(ctx); err != nil {
+		return err
+	}
+	_, err := n.client.ChangeMembership(ctx, raft.MembershipChange{
+		Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}}},
+	})
+	return err
+}
+
+// Leave removes this node's server from the cluster and closes the node. If the removal fails, the node keeps running.
+func (n *Node) Leave(ctx context.Context) error {
+	if err := n.Remove(ctx, n.id); err != nil {
+		return err
+	}
+	return n.Close()
+}

@@ -1,0 +1,371 @@
+package node
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// ReopenError reports that a node stopped because its server could not be opened again after closing for a repair.
+type ReopenError struct{ Err error }
+
+// Error implements error.
+func (e *ReopenError) Error() string {
+	return "cannot reopen the server to repair its store: " + e.Err.Error()
+}
+
+// Unwrap returns the error of the attempt to open the server.
+func (e *ReopenError) Unwrap() error { return e.Err }
+
+// defaultCloseTimeout matches the default of server.Options.CloseTimeout.
+const defaultCloseTimeout = 10 * time.Second
+
+// Node is a running member. It outlives its server: a repair closes the server and opens a new one. All methods may be
+// called from any goroutine.
+type Node struct {
+	id      raft.ServerID
+	spec    *Spec // nil for an adopted server
+	options Options
+
+	current       atomic.Pointer[serverRun]
+	client        *client.Client
+	clientOptions client.Options
+
+	closing    context.Context // cancelled when Close begins
+	beginClose context.CancelFunc
+	// switching has room for one token, which is held while a server is replaced or closed.
+	switching chan struct{}
+	done      chan struct{}
+	stopErr   error // set before done is closed
+
+	closeMu  sync.Mutex
+	closed   bool
+	closeErr error
+}
+
+// serverRun is one of the servers that a node runs in its lifetime.
+type serverRun struct {
+	*server.Server
+	opened *Server // nil for an adopted server
+	close  func() error
+
+	caughtUp atomic.Bool   // set once the server has been ready
+	retiring atomic.Bool   // set before the server is closed for a repair
+	replaced chan struct{} // closed when Node.current points to the successor
+}
+
+func newServerRun(s *Server) *serverRun {
+	run := &serverRun{Server: s.Server, opened: s, close: s.Close, replaced: make(chan struct{})}
+	go run.watchCatchUp()
+	return run
+}
+
+// catchUpInterval is how often watchCatchUp checks the server.
+const catchUpInterval = 100 * time.Millisecond
+
+// watchCatchUp sets r.caughtUp when the state machine has first reached a commit index learned from a leader.
+func (r *serverRun) watchCatchUp() {
+	ticker := time.NewTicker(catchUpInterval)
+	defer ticker.Stop()
+	for target := raft.Index(0); !r.caughtUp.Load(); {
+		select {
+		case <-r.Done():
+			return
+		case <-ticker.C:
+		}
+		status, _ := r.GroupStatus(raft.DefaultGroup)
+		// A joining server learns low commit indexes first. It is a member once its log has caught up.
+		if _, member := status.Membership.Member(status.ID); target == 0 && status.Leader != 0 && member {
+			target = status.Commit
+		}
+		r.caughtUp.Store(target != 0 && status.Applied >= target)
+	}
+}
+
+// Start opens the member's server from its existing store. It does not wait for a leader. The node's client also tries
+// the given client addresses, in addition to those in spec.
+func Start(spec *Spec, o Options, addresses ...string) (*Node, error) {
+	dial, err := spec.clientDial()
+	if err != nil {
+		return nil, err
+	}
+	s, err := OpenServer(context.Background(), spec, o)
+	if err != nil {
+		return nil, err
+	}
+	addresses = slices.Clone(addresses)
+	for _, address := range spec.otherClientAddresses() {
+		if !slices.Contains(addresses, address) {
+			addresses = append(addresses, address)
+		}
+	}
+	n := &Node{id: spec.Self.ID, spec: spec, options: o}
+	if err := n.begin(newServerRun(s), client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial}); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return n, nil
+}
+
+// Adopt returns a node for a server that is already running, such as a member of a cluster in memory. The node calls
+// closeServer to close it. The client options say how to reach the other servers. The node never repairs its store.
+func Adopt(s *server.Server, closeServer func() error, others client.Options) (*Node, error) {
+	if others.Dial == nil {
+		others.Dial = TCP{}.Dial
+	}
+	n := &Node{id: s.Status().Identity.Server}
+	run := &serverRun{Server: s, close: closeServer}
+	if err := n.begin(run, others); err != nil {
+		return nil, err
+	}
+	go run.watchCatchUp()
+	return n, nil
+}
+
+// ownAddress is the address by which a node's client reaches the node's own server. No host has such a name.
+const ownAddress = "(this server)"
+
+// begin creates the node's client and starts to supervise the first server.
+func (n *Node) begin(first *serverRun, o client.Options) (err error) {
+	n.current.Store(first)
+	dialOthers := o.Dial
+	o.Servers = append([]string{ownAddress}, o.Servers...)
+	byID := map[raft.ServerID]string{}
+	maps.Copy(byID, o.Addresses)
+	byID[n.id] = ownAddress
+	o.Addresses = byID
+	o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+		if address != ownAddress {
+			return dialOthers(ctx, address)
+		}
+		clientEnd, serverEnd := net.Pipe()
+		go n.Server().ServeConn(serverEnd)
+		return clientEnd, nil
+	}
+	n.clientOptions = o
+	if n.options.DefaultGroupOnly {
+		o.Group = raft.DefaultGroup
+	}
+	if n.client, err = client.New(o); err != nil {
+		return err
+	}
+	n.closing, n.beginClose = context.WithCancel(context.Background())
+	n.switching, n.done = make(chan struct{}, 1), make(chan struct{})
+	if n.options.Started != nil {
+		n.options.Started(first.Server)
+	}
+	go func() {
+		n.stopErr = n.supervise()
+		close(n.done)
+	}()
+	return nil
+}
+
+// supervise replaces the server whenever its store needs a repair. It returns the reason why the node has stopped.
+func (n *Node) supervise() error {
+	for {
+		run := n.current.Load()
+		var damaged <-chan struct{}
+		if run.opened != nil {
+			damaged = run.opened.Damaged()
+		}
+		var damage error
+		select {
+		case <-damaged:
+			damage = fmt.Errorf("%w: %s is corrupt or has lost acknowledged data", persistentlog.ErrDamaged, n.spec.Self.Dir)
+		case <-run.Done():
+			if damage = run.Err(); !n.repairs(run, damage) {
+				return damage
+			}
+		}
+		n.switching <- struct{}{}
+		if n.closing.Err() != nil {
+			<-n.switching
+			<-run.Done() // Close has closed this server, or is about to.
+			return run.Err()
+		}
+		err := n.reopen(run, damage)
+		<-n.switching
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// repairs reports whether the node will replace a server that has failed with err, instead of stopping.
+func (n *Node) repairs(run *serverRun, err error) bool {
+	return errors.Is(err, persistentlog.ErrDamaged) && n.options.Renew != nil && run.opened != nil && run.opened.Damaged() != nil
+}
+
+// reopen closes a server whose store is damaged and opens a new one, which repairs the store. The caller holds
+// n.switching.
+func (n *Node) reopen(old *serverRun, damage error) error {
+	logger := n.spec.componentLogger(cmp.Or(n.options.Logger, discardLogger), "server")
+	old.opened.logger.Warn("closing the server to repair its store", "error", damage)
+	old.retiring.Store(true)
+	if err := old.close(); errors.Is(err, server.ErrStuck) {
+		return fmt.Errorf("%w: %w; the server did not close for the repair: %w", wire.ErrFenced, damage, err)
+	} else if err != nil { // The damage itself is the usual cause, and does not prevent the repair.
+		logger.Warn("the server was closed with an error", "error", err)
+	}
+	const advice = "start the server again, which repairs the store"
+	if n.options.Renew == nil {
+		return fmt.Errorf("%w: %w; %s", wire.ErrFenced, damage, advice)
+	}
+	options := n.options
+	var err error
+	if options.Machine, err = options.Renew(); err != nil {
+		return fmt.Errorf("%w: %w; the state machine cannot be emptied for a repair in this process: %w; %s", wire.ErrFenced, damage, err, advice)
+	}
+	s, err := OpenServer(n.closing, n.spec, options)
+	if err != nil && n.closing.Err() != nil {
+		return server.ErrClosed
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", wire.ErrFenced, &ReopenError{Err: err})
+	}
+	n.current.Store(newServerRun(s))
+	if options.Started != nil {
+		options.Started(s.Server)
+	}
+	close(old.replaced)
+	return nil
+}
+
+// ID returns the id of the node's server.
+func (n *Node) ID() raft.ServerID { return n.id }
+
+// Server returns the current server. During a repair, that is the closed server; afterwards it is a different one.
+func (n *Node) Server() *server.Server { return n.current.Load().Server }
+
+// Client returns the node's client, which starts at the node's own server and follows the leader. The node closes it.
+func (n *Node) Client() *client.Client { return n.client }
+
+// ClientOptions returns the options for an additional client that reaches the cluster as the node's own client does.
+func (n *Node) ClientOptions() client.Options {
+	o := n.clientOptions
+	o.Servers, o.Addresses = slices.Clone(o.Servers), maps.Clone(o.Addresses)
+	return o
+}
+
+// Done returns a channel that is closed when the node has stopped. A repair does not close it.
+func (n *Node) Done() <-chan struct{} { return n.done }
+
+// Err returns nil while all replicas are running or being repaired, server.ErrClosed after Close, and otherwise the
+// failure.
+func (n *Node) Err() error {
+	select {
+	case <-n.done:
+		return n.stopErr
+	default:
+	}
+	run := n.current.Load()
+	if err := run.Err(); !n.replacing(run) {
+		return err
+	}
+	return nil
+}
+
+// replacing reports whether a server has stopped, or is stopping, for a repair.
+func (n *Node) replacing(run *serverRun) bool {
+	return run.retiring.Load() || n.repairs(run, run.Err())
+}
+
+// Repairing reports whether the node currently has no running server because it is replacing its store.
+func (n *Node) Repairing() bool { return n.Err() == nil && n.replacing(n.current.Load()) }
+
+// Problems returns the problems that need an operator, with advice. The list is empty, but not nil, for a healthy node.
+func (n *Node) Problems() []string {
+	run := n.current.Load()
+	if !n.replacing(run) {
+		return health.Problems(run.Status())
+	}
+	switch err := n.Err(); {
+	case err == nil:
+		return []string{"the store is damaged; the server is replacing it, and needs a leader among the other servers for that"}
+	case errors.Is(err, server.ErrClosed):
+		return []string{}
+	default:
+		return []string{err.Error()}
+	}
+}
+
+// WaitReady waits until the node follows a leader and has applied what that leader had committed. Group 0 means all
+// groups. The wait continues across a repair. For the errors, see health.WaitReady.
+func (n *Node) WaitReady(ctx context.Context, group raft.GroupID) error {
+	for {
+		run := n.current.Load()
+		err := health.WaitReady(ctx, run.Server, group)
+		if err == nil || !n.replacing(run) && !n.awaitsRepair(run) {
+			return err
+		}
+		select {
+		case <-run.replaced:
+		case <-n.done:
+			return n.stopErr
+		case <-ctx.Done():
+			if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+				return fmt.Errorf("%w: the server is waiting to replace its damaged store", health.ErrTimeout)
+			}
+			return context.Cause(ctx)
+		}
+	}
+}
+
+// awaitsRepair reports whether a running server has lost data and will be replaced as soon as the cluster can spare it.
+func (n *Node) awaitsRepair(run *serverRun) bool {
+	status, _ := run.GroupStatus(raft.DefaultGroup)
+	return status.LostData && run.opened != nil && run.opened.Damaged() != nil && run.opened.damageInterval == damageCheckInterval
+}
+
+// CheckCertificates reloads the TLS files now and reports their problems.
+func (n *Node) CheckCertificates() {
+	if run := n.current.Load(); run.opened != nil {
+		run.opened.CheckCertificates()
+	}
+}
+
+// Close ends pending calls and a repair in progress, and closes the server. If the error matches server.ErrStuck or
+// client.ErrStuck, Close may be called again. Otherwise, later calls return the same result.
+func (n *Node) Close() error {
+	n.beginClose()
+	n.closeMu.Lock()
+	defer n.closeMu.Unlock()
+	if n.closed {
+		return n.closeErr
+	}
+	err := errors.Join(n.client.Close(), n.closeServer())
+	if errors.Is(err, server.ErrStuck) || errors.Is(err, client.ErrStuck) {
+		return err
+	}
+	<-n.done
+	n.closed, n.closeErr = true, err
+	return err
+}
+
+func (n *Node) closeServer() error {
+	timeout := defaultCloseTimeout
+	if n.spec != nil {
+		timeout = cmp.Or(n.spec.Server.CloseTimeout, timeout)
+	}
+	select {
+	case n.switching <- struct{}{}:
+		defer func() { <-n.switching }()
+		return n.current.Load().close()
+	case <-time.After(timeout):
+		return fmt.Errorf("%w: the repair of the store has not ended", server.ErrStuck)
+	}
+}

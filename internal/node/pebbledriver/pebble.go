@@ -1,0 +1,43 @@
+//go:build !nopebble
+
+package pebbledriver
+
+import (
+	"log/slog"
+
+	"github.com/oarlock/oarlock/internal/descriptors"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/pebblelog"
+)
+
+// New returns the driver for node.LogPebble.
+func New(s Settings) node.LogDriver {
+	return node.LogDriver{
+		Component: "pebble",
+		Format: func(dir string, identity persistentlog.Identity) error {
+			return pebblelog.Format(dir, identity, s.Options(slog.New(slog.DiscardHandler)))
+		},
+		Open: func(dir string, logger *slog.Logger) (persistentlog.PersistentLog, error) {
+			return pebblelog.Open(dir, s.Options(logger))
+		},
+	}
+}
+
+// Options returns the options with which the driver opens a log.
+func (s Settings) Options(logger *slog.Logger) pebblelog.Options {
+	return pebblelog.Options{
+		MemtableBytes: s.MemtableBytes, CacheBytes: s.CacheBytes, OpenFilesMax: limitOpenFiles(s.OpenFilesMax),
+		CloseTimeout: s.CloseTimeout, Logger: logger,
+	}
+}
+
+// limitOpenFiles lowers the configured number of open files if the process has a low descriptor limit. Clients may use
+// half of the descriptors. The log gets half of the rest, which leaves some for snapshots and for other servers.
+func limitOpenFiles(configured int) int {
+	const pebbleMin = 16
+	if reserved := descriptors.Reserve(2 * configured); reserved > 0 && configured > pebbleMin {
+		return max(pebbleMin, min(configured, reserved/2))
+	}
+	return configured
+}

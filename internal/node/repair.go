@@ -1,0 +1,199 @@
+package node
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+var (
+	// ErrNotRepaired reports that a damaged store was not replaced, but that a later attempt may succeed.
+	ErrNotRepaired = errors.New("config: the damaged store was not replaced")
+	// ErrNotDamaged reports that there is nothing to repair.
+	ErrNotDamaged = errors.New("the store is not damaged")
+	// ErrUnknownStore reports that the membership does not list the damaged store, so a repair would replace another one.
+	ErrUnknownStore = errors.New("the cluster has a different store recorded for this server")
+
+	// errPartialDamage reports damage that does not prevent the store from being opened.
+	errPartialDamage = fmt.Errorf("%w in part", persistentlog.ErrDamaged)
+)
+
+const (
+	// repairRetryDelay is the delay between two requests to the leader.
+	repairRetryDelay = 500 * time.Millisecond
+	// repairRequestTimeout limits one request, so that the final error can give the reason instead of only a timeout.
+	repairRequestTimeout = 10 * repairRetryDelay
+)
+
+// Repair replaces the damaged store of a stopped server. It asks the leader for permission until ctx is done.
+func Repair(ctx context.Context, s *Spec) error {
+	if err := s.resumeRepair(); err != nil {
+		return err
+	}
+	switch err := s.findDamage(); {
+	case err == nil:
+		return fmt.Errorf("%s: %w", s.Self.Dir, ErrNotDamaged)
+	case !errors.Is(err, persistentlog.ErrDamaged):
+		return err
+	}
+	return s.replaceStore(ctx)
+}
+
+// findDamage opens the store and returns an error that matches persistentlog.ErrDamaged if it is damaged.
+func (s *Spec) findDamage() error {
+	if s.Log.Kind == LogMemory {
+		return nil
+	}
+	log, err := s.openLog(discardLogger)
+	if err != nil {
+		return err
+	}
+	damage := s.findPartialDamage(log)
+	if err := log.Close(); err != nil {
+		return fmt.Errorf("cannot close the log after checking it: %v", err) //nolint:errorlint // An open log must not be moved.
+	}
+	return damage
+}
+
+// findPartialDamage returns an error that matches errPartialDamage if an open log is known to be damaged.
+func (s *Spec) findPartialDamage(log persistentlog.PersistentLog) error {
+	description, recorded, err := s.Self.Dir.RecordedDamage()
+	if err != nil {
+		return err
+	}
+	if recorded {
+		return fmt.Errorf("%w (detected at an earlier start): %s", errPartialDamage, description)
+	}
+	state, err := log.Load(raft.DefaultGroup)
+	if err == nil && state.Hard.Lost {
+		err = fmt.Errorf("%w: acknowledged entries are missing in %s", errPartialDamage, s.Self.Dir.Log())
+	}
+	return err
+}
+
+// replaceStore gets the leader's permission, moves the damaged store aside and formats a new one.
+func (s *Spec) replaceStore(ctx context.Context) error {
+	dir := s.Self.Dir
+	if several, err := dir.HasSeveralGroups(); err != nil {
+		return err
+	} else if several {
+		return fmt.Errorf("the store in %s has several groups, but a repair checks only the default group; "+
+			"replace the store manually: confirm that every group has a majority without this server, "+
+			"then join with a new data directory and replace the member in each group", dir)
+	}
+	if kept, err := dir.KeepsDamagedStore(); err != nil {
+		return err
+	} else if kept {
+		return fmt.Errorf("%w: %s still contains the damaged store from an earlier repair: move it away (or delete "+
+			"it if it is no longer needed), then start the server again", ErrNotRepaired, dir.Damaged())
+	}
+	stores, err := dir.StoreIDs()
+	if err != nil {
+		return err
+	}
+	r := raft.Repair{Server: s.Self.ID, Address: s.Self.Address}
+	_, _ = rand.Read(r.New[:]) // rand.Read never returns an error.
+	if err := s.awaitRepairPermission(ctx, &r, stores); err != nil {
+		return err
+	}
+	if err := dir.BeginRepair(r.Old, r.New); err != nil {
+		return err
+	}
+	return s.resumeRepair()
+}
+
+// resumeRepair completes the local steps of a pending repair: it moves the old store aside and formats the new one.
+func (s *Spec) resumeRepair() error {
+	dir := s.Self.Dir
+	_, replacement, pending, err := dir.PendingRepair()
+	if !pending {
+		return err
+	}
+	stores, err := dir.StoreIDs()
+	if err != nil {
+		return err
+	}
+	if formatted, err := dir.HasStore(); err != nil || formatted && slices.Contains(stores, replacement) {
+		return err
+	}
+	if err := dir.MoveStoreAside(); err != nil {
+		return fmt.Errorf("moving the damaged store: %w", err)
+	}
+	return FormatStore(s, replacement)
+}
+
+// clientOfOthers returns a client that connects to the other members. It has no session, so Close cannot lose anything.
+func (s *Spec) clientOfOthers() (*client.Client, error) {
+	addresses := s.otherClientAddresses()
+	if len(addresses) == 0 {
+		return nil, fmt.Errorf("%w: the configuration lists no other server from which to fetch the data", ErrNotRepaired)
+	}
+	dial, err := s.clientDial()
+	if err != nil {
+		return nil, err
+	}
+	byID := make(map[raft.ServerID]string)
+	for _, m := range s.Members {
+		if m.ID != s.Self.ID && m.ClientAddress != "" {
+			byID[m.ID] = m.ClientAddress
+		}
+	}
+	return client.New(client.Options{Servers: addresses, Addresses: byID, Cluster: s.Cluster, Dial: dial, Sessionless: true})
+}
+
+// awaitRepairPermission asks the leader until it allows the repair, and sets r.Old. The damaged store has one of the
+// ids in stores.
+func (s *Spec) awaitRepairPermission(ctx context.Context, r *raft.Repair, stores []raft.StoreID) error {
+	c, err := s.clientOfOthers()
+	if err != nil {
+		return err
+	}
+	defer c.Close() //nolint:errcheck // The client has no session to close.
+	for {
+		err := askRepairPermission(ctx, c, r, stores)
+		if err == nil || errors.Is(err, ErrUnknownStore) {
+			return err
+		}
+		if !sleep(ctx, repairRetryDelay) {
+			return fmt.Errorf("%w: %w. Nothing was changed. A repair needs a leader among the other servers: "+
+				"make sure that they are running, then try again", ErrNotRepaired, err)
+		}
+	}
+}
+
+func askRepairPermission(ctx context.Context, c *client.Client, r *raft.Repair, stores []raft.StoreID) error {
+	ctx, cancel := context.WithTimeout(ctx, repairRequestTimeout)
+	defer cancel()
+	at, err := c.Members(ctx)
+	if err != nil {
+		return fmt.Errorf("asking the leader: %w", err)
+	}
+	member, ok := at.Membership.Member(r.Server)
+	if !ok {
+		return fmt.Errorf("%w: server %d is not a member", ErrUnknownStore, r.Server)
+	}
+	if !slices.Contains(stores, member.Store) {
+		return fmt.Errorf("%w: the recorded store is %s. If server %d is not running on that store, "+
+			"replace the store by hand (`oarlock join`, then `oarlock member replace`)",
+			ErrUnknownStore, member.Store, r.Server)
+	}
+	r.Old = member.Store
+	plan, err := c.PlanMembership(ctx, r.Change(at))
+	if err != nil {
+		return fmt.Errorf("asking the leader: %w", err)
+	}
+	if r.Next(at, false, plan.Refused) == raft.RepairMove {
+		return nil
+	}
+	if plan.Refused != nil {
+		return plan.Refused
+	}
+	return errors.New("another membership change is in progress")
+}

@@ -1,0 +1,404 @@
+package node_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
+)
+
+// damagePlacesVariable names the environment variable that sets how many bytes of each kind of file are corrupted.
+const damagePlacesVariable = "OARLOCK_DAMAGE_PLACES"
+
+// freeAddress returns a loopback address that is not in use. Its port is below the range for outgoing connections.
+func freeAddress(t *testing.T) string {
+	t.Helper()
+	for range 1000 {
+		if l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(10_000+rand.IntN(20_000))); err == nil {
+			require.NoError(t, l.Close())
+			return l.Addr().String()
+		}
+	}
+	t.Fatal("no free port")
+	return ""
+}
+
+func newConfig(t *testing.T, members int) *config.Config {
+	t.Helper()
+	c, err := config.Generate(members, t.TempDir(), 7101)
+	require.NoError(t, err)
+	for i := range c.Members {
+		for c.Members[i].Address = freeAddress(t); c.Validate() != nil; { // Two members have drawn the same port.
+			c.Members[i].Address = freeAddress(t)
+		}
+	}
+	return c
+}
+
+// listFiles returns the paths of all files below dir.
+func listFiles(t *testing.T, dir string) (paths []string) {
+	require.NoError(t, filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
+			paths = append(paths, path)
+		}
+		return err
+	}))
+	return paths
+}
+
+// repairCluster is a cluster of three nodes with log.repair, and a client.
+type repairCluster struct {
+	t       *testing.T
+	c       *config.Config
+	client  *client.Client
+	written int
+	nodes   map[raft.ServerID]*node.Node
+}
+
+func newRepairCluster(t *testing.T) *repairCluster {
+	t.Helper()
+	r := &repairCluster{t: t, c: newConfig(t, 3), nodes: map[raft.ServerID]*node.Node{}}
+	r.c.Log.Kind, r.c.Log.Repair, r.c.Log.SegmentBytes = config.LogSegments, true, 1<<20
+	r.c.Snapshots.LogBytes, r.c.Snapshots.KeepBytes = 32<<10, 32<<10
+	r.c.Timing.ElectionTimeoutMin, r.c.Timing.ElectionTimeoutMax = time.Second, 1500*time.Millisecond
+	for _, m := range r.c.Members {
+		require.NoError(t, r.c.Format(m.ID))
+		require.NoError(t, r.open(m.ID))
+	}
+	cl, err := client.New(client.Options{Addresses: r.c.ClientAddresses()})
+	require.NoError(t, err)
+	r.client = cl
+	t.Cleanup(func() {
+		require.NoError(t, cl.Close())
+		for id := range r.nodes {
+			r.close(id)
+		}
+	})
+	r.write(40)
+	return r
+}
+
+func (r *repairCluster) dir(id raft.ServerID) datadir.Dir {
+	return datadir.Dir(r.c.DataDir(r.c.Members[id-1]))
+}
+
+func (r *repairCluster) open(id raft.ServerID) error {
+	n, err := launch.Open(r.c, id, node.Options{Machine: kv.New(), Renew: func() (statemachine.StateMachine, error) { return kv.New(), nil }})
+	if err == nil {
+		r.nodes[id] = n
+	}
+	return err
+}
+
+func (r *repairCluster) close(id raft.ServerID) {
+	r.t.Helper()
+	n := r.nodes[id]
+	delete(r.nodes, id)
+	require.NoError(r.t, n.Close())
+}
+
+// write puts keys of 2 KiB.
+func (r *repairCluster) write(n int) {
+	r.t.Helper()
+	for range n {
+		_, err := r.client.Propose(r.t.Context(), kv.Put(r.key(r.written), make([]byte, 2<<10)))
+		require.NoError(r.t, err)
+		r.written++
+	}
+}
+
+func (r *repairCluster) key(n int) []byte { return fmt.Appendf(nil, "key %d", n) }
+
+// awaitHealthy waits until a server is a member, holds the same state as the leader, and has read its whole log.
+func (r *repairCluster) awaitHealthy(id raft.ServerID, what string) {
+	r.t.Helper()
+	want, err := r.client.Query(r.t.Context(), kv.HashOf())
+	require.NoError(r.t, err)
+	var last string
+	for began := time.Now(); time.Since(began) < 4*time.Minute; <-time.After(10 * time.Millisecond) {
+		require.NoError(r.t, r.nodes[id].Err(), what)
+		s := r.nodes[id].Server()
+		st, ok := s.GroupStatus(raft.DefaultGroup)
+		_, _, begun, err := r.dir(id).PendingRepair()
+		require.NoError(r.t, err)
+		has, err := s.QueryLocal(r.t.Context(), raft.DefaultGroup, kv.HashOf())
+		last = fmt.Sprintf("%+v, repair %t, %v", st, begun, err)
+		whole := r.nodes[id].Scrubbed()
+		if ok && !begun && err == nil && !st.LostData && slices.Equal(has, want) && whole {
+			return
+		}
+	}
+	r.t.Fatalf("server %d has not come back after %s: %s", id, what, last)
+}
+
+// corruptByte changes one byte in a file of a stopped server, and describes its position.
+func (r *repairCluster) corruptByte(id raft.ServerID, pattern string, random *rand.Rand) string {
+	r.t.Helper()
+	files, err := filepath.Glob(filepath.Join(r.c.DataDir(r.c.Members[id-1]), pattern))
+	require.NoError(r.t, err)
+	random.Shuffle(len(files), func(i, k int) { files[i], files[k] = files[k], files[i] })
+	for _, path := range files {
+		content, err := os.ReadFile(path)
+		require.NoError(r.t, err)
+		used := len(bytes.TrimRight(content, "\x00")) // Segments are padded with zeros, and a spare segment has nothing else.
+		if used == 0 {
+			continue
+		}
+		at := random.IntN(used)
+		content[at] ^= byte(1 + random.IntN(255))
+		require.NoError(r.t, os.WriteFile(path, content, 0o600))
+		return fmt.Sprintf("byte %d of %s", at, path)
+	}
+	r.t.Fatalf("server %d has no data in %s", id, pattern)
+	return ""
+}
+
+func TestDamagedServersRepairThemselves(t *testing.T) {
+	places, err := strconv.Atoi(os.Getenv(damagePlacesVariable))
+	if err != nil {
+		places = 2
+	}
+	for _, pattern := range []string{"log/segments/*", "log/witness", "log/identity", "snapshots/*/*.snapshot"} {
+		t.Run(filepath.Dir(pattern)+" "+filepath.Base(pattern), func(t *testing.T) {
+			t.Parallel()
+			const seed = 17
+			random := rand.New(rand.NewPCG(seed, 0))
+			r := newRepairCluster(t)
+			repaired := 0
+			for k := range places {
+				id := raft.ServerID(k%3 + 1)
+				kept := filepath.Join(r.c.DataDir(r.c.Members[id-1]), datadir.DamagedName)
+				r.close(id)
+				what := r.corruptByte(id, pattern, random)
+				require.NoError(t, r.open(id), what)
+				r.write(2)
+				r.awaitHealthy(id, what)
+				if there, err := r.dir(id).KeepsDamagedStore(); err != nil || there {
+					require.NoError(t, err)
+					require.NoError(t, os.RemoveAll(kept)) // An operator must do this before the next repair.
+					repaired++
+				}
+			}
+			if pattern == "log/identity" {
+				require.Equal(t, places, repaired, "its damage is always found")
+			}
+			for n := range r.written {
+				value, err := r.client.Query(t.Context(), kv.Get(r.key(n)))
+				require.NoError(t, err)
+				require.Greater(t, len(value), 2<<10, "key %d", n)
+			}
+			t.Logf("%d places, %d stores replaced, %d acknowledged writes kept, seed %d", places, repaired, r.written, seed)
+		})
+	}
+}
+
+func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
+	r := newRepairCluster(t)
+	random := rand.New(rand.NewPCG(1, 0))
+	for _, m := range r.c.Members {
+		r.close(m.ID)
+	}
+	before := map[raft.ServerID][]string{}
+	originals := map[string][]byte{}
+	for _, id := range []raft.ServerID{1, 2} {
+		path := filepath.Join(r.dir(id).Log(), "identity")
+		content, err := os.ReadFile(path)
+		require.NoError(t, err)
+		originals[path] = content
+		r.corruptByte(id, "log/identity", random)
+		before[id] = listFiles(t, r.c.DataDir(r.c.Members[id-1]))
+	}
+	require.NoError(t, r.open(3))
+	for _, id := range []raft.ServerID{1, 2} {
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		err := r.c.Repair(ctx, id)
+		cancel()
+		require.ErrorIs(t, err, node.ErrNotRepaired)
+		require.ErrorContains(t, err, "Nothing was changed")
+		require.Equal(t, before[id], listFiles(t, r.c.DataDir(r.c.Members[id-1])))
+	}
+	// The stores were not touched, so correcting the files brings the cluster back.
+	for path, content := range originals {
+		require.NoError(t, os.WriteFile(path, content, 0o600))
+	}
+	require.NoError(t, r.open(1))
+	require.NoError(t, r.open(2))
+	r.write(1)
+	for _, m := range r.c.Members {
+		r.awaitHealthy(m.ID, "nothing")
+	}
+}
+
+func TestRepairRefusesHealthyRunningAndReplacedStores(t *testing.T) {
+	r := newRepairCluster(t)
+	random := rand.New(rand.NewPCG(1, 0))
+	r.close(2)
+	require.ErrorIs(t, r.c.Repair(t.Context(), 2), node.ErrNotDamaged)
+	require.ErrorIs(t, r.c.Repair(t.Context(), 1), persistentlog.ErrInUse)
+
+	m := r.c.Members[1]
+	kept := filepath.Join(r.c.DataDir(m), datadir.DamagedName)
+	r.corruptByte(2, "log/identity", random)
+	require.NoError(t, os.Mkdir(kept, 0o700))
+	require.ErrorContains(t, r.c.Repair(t.Context(), 2), "the damaged store from an earlier repair")
+	require.NoError(t, os.Remove(kept))
+
+	// An operator has replaced the server's store by another one.
+	require.NoError(t, os.Rename(r.c.DataDir(m), r.c.DataDir(m)+"-old"))
+	require.NoError(t, r.c.FormatJoining(2))
+	require.NoError(t, r.open(2))
+	at, err := r.client.Members(t.Context())
+	require.NoError(t, err)
+	change := raft.Repair{Server: 2, Address: m.Address, New: r.nodes[2].Server().Status().Identity.Store}.Change(at)
+	for began := time.Now(); time.Since(began) < time.Minute; <-time.After(50 * time.Millisecond) {
+		if _, err = r.client.ChangeMembership(t.Context(), change); err == nil {
+			break
+		}
+	}
+	require.NoError(t, err)
+	r.close(2)
+	require.NoError(t, os.Rename(r.c.DataDir(m), r.c.DataDir(m)+"-new"))
+	require.NoError(t, os.Rename(r.c.DataDir(m)+"-old", r.c.DataDir(m)))
+	before := listFiles(t, r.c.DataDir(m))
+	require.ErrorIs(t, r.c.Repair(t.Context(), 2), node.ErrUnknownStore)
+	require.Equal(t, before, listFiles(t, r.c.DataDir(m)))
+}
+
+func TestInterruptedRepairIsContinuedAtTheNextStart(t *testing.T) {
+	r := newRepairCluster(t)
+	random := rand.New(rand.NewPCG(1, 0))
+	r.c.Log.Repair = false // A pending repair must continue even if repairs are off.
+	m := r.c.Members[1]
+	dir, kept := r.c.DataDir(m), filepath.Join(r.c.DataDir(m), datadir.DamagedName)
+	for step := range 4 {
+		r.close(2)
+		r.corruptByte(2, "log/identity", random)
+		stores, err := r.dir(2).StoreIDs()
+		require.NoError(t, err)
+		require.NoError(t, r.dir(2).BeginRepair(stores[len(stores)-1], raft.StoreID{0x57, byte(step)}))
+		for _, name := range []string{datadir.SnapshotsName, datadir.LogName}[:min(step, 2)] {
+			require.NoError(t, os.MkdirAll(kept, 0o700))
+			require.NoError(t, os.Rename(filepath.Join(dir, name), filepath.Join(kept, name)))
+		}
+		if step == 3 { // This interruption is in the middle of formatting.
+			require.NoError(t, os.MkdirAll(filepath.Join(dir, datadir.LogName, "segments"), 0o700))
+			require.NoError(t, os.WriteFile(filepath.Join(dir, datadir.LogName, "identity"+".tmp"), []byte("oar"), 0o600))
+		}
+		require.NoError(t, r.open(2), "step %d", step)
+		r.write(1)
+		r.awaitHealthy(2, fmt.Sprintf("an interruption at step %d", step))
+		require.FileExists(t, filepath.Join(kept, datadir.LogName, "identity"))
+		require.NoError(t, os.RemoveAll(kept))
+	}
+}
+
+func TestDamagedServerKeepsRunningWhileTheClusterNeedsIt(t *testing.T) {
+	r := newRepairCluster(t)
+	r.close(3)
+	needed, spared := r.nodes[2].Server(), r.nodes[2].CanBeSpared
+	require.Eventually(t, func() bool { return !spared() }, time.Minute, time.Millisecond)
+	r.nodes[2].InjectDamage(persistentlog.ErrDamaged)
+	for began := time.Now(); time.Since(began) < 2*node.DamageCheckInterval; {
+		r.write(1)
+	}
+	require.Same(t, needed, r.nodes[2].Server(), "the two that are left are the majority")
+
+	kept := string(r.dir(2).Damaged())
+	require.NoError(t, os.Mkdir(kept, 0o700))
+	require.NoError(t, r.open(3))
+	r.awaitHealthy(3, "a pause")
+	require.False(t, spared(), "no second repair before somebody has looked at the first one")
+	require.NoError(t, os.Remove(kept))
+	require.Eventually(t, func() bool { return r.nodes[2].Server() != needed }, time.Minute, time.Millisecond)
+	r.awaitHealthy(2, "damage that a running server has found")
+	require.DirExists(t, kept)
+}
+
+// A log directory that is a mount point cannot be moved. The test uses an immutable directory for the same effect.
+func TestStoreIsMovedAsAWholeOrNotAtAll(t *testing.T) {
+	r := newRepairCluster(t)
+	r.close(2)
+	dir := r.c.DataDir(r.c.Members[1])
+	log, note := filepath.Join(dir, datadir.LogName), filepath.Join(dir, datadir.DamageName)
+	immutable := func(flag string) error { return exec.Command("chattr", flag, log).Run() }
+	if err := immutable("+i"); err != nil {
+		t.Skipf("needs chattr, and the right to use it: %v", err)
+	}
+	t.Cleanup(func() { _ = immutable("-i") })
+	require.NoError(t, os.WriteFile(note, []byte("a bit was flipped\n"), 0o600))
+	data := func() []string { // Opening a log creates spare segments, which hold no data.
+		return slices.DeleteFunc(listFiles(t, dir), func(name string) bool { return strings.Contains(name, ".spare") })
+	}
+	before := data()
+	err := r.c.Repair(t.Context(), 2)
+	require.ErrorContains(t, err, "replace the store by hand")
+	require.ElementsMatch(t, append(before, filepath.Join(dir, datadir.JoinedName)), data())
+	require.NoError(t, immutable("-i"))
+	require.NoError(t, r.open(2))
+	r.awaitHealthy(2, "a repair after one that was not possible")
+	require.FileExists(t, filepath.Join(dir, datadir.DamagedName, datadir.DamageName))
+}
+
+func TestServerWithoutOthersStartsAgainAfterItsStoreWasCorrected(t *testing.T) {
+	c := newConfig(t, 1)
+	c.Log.Repair = true
+	require.NoError(t, c.Format(1))
+	path := filepath.Join(c.DataDir(c.Members[0]), datadir.DamageName)
+	require.NoError(t, os.WriteFile(path, []byte("a bit was flipped\n"), 0o600))
+	s, err := c.OpenServer(1, kv.New(), nil)
+	require.NoError(t, err)
+	require.NoError(t, s.Close())
+	require.NoFileExists(t, path)
+}
+
+func TestStoreWithSeveralGroupsIsNotRepaired(t *testing.T) {
+	c := newConfig(t, 3)
+	require.NoError(t, c.Format(1))
+	_, err := c.GroupOptions(c.Members[0], config.Group{ID: 2, StateMachine: kv.New(), Founders: []raft.ServerID{1}})
+	require.NoError(t, err)
+	dir := c.DataDir(c.Members[0])
+	require.NoError(t, os.WriteFile(filepath.Join(dir, datadir.DamageName), []byte("a bit was flipped\n"), 0o600))
+	require.ErrorContains(t, c.Repair(t.Context(), 1), "has several groups")
+	require.NoDirExists(t, filepath.Join(dir, datadir.DamagedName))
+}
+
+func TestOpeningAGroupDirectlyAlsoBlocksRepairs(t *testing.T) {
+	c := newConfig(t, 1)
+	require.NoError(t, c.Format(1))
+	second := c.ServerOptions(c.Members[0], kv.New()).Group
+	second.ID = 2
+	open := func(repair bool) error {
+		c.Log.Repair = repair
+		s, err := c.OpenServer(1, kv.New(), nil)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, s.Close()) }()
+		return s.OpenGroup(second)
+	}
+	marker := filepath.Join(c.DataDir(c.Members[0]), datadir.GroupsName)
+	require.ErrorContains(t, open(true), "log.repair")
+	require.NoFileExists(t, marker)
+	require.NoError(t, open(false))
+	require.FileExists(t, marker)
+}

@@ -1,0 +1,88 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+const (
+	// scrubReadBytes is the size of one read. After each read, the scrubber pauses scrubPauseFactor times as long as
+	// the read took.
+	scrubReadBytes, scrubPauseFactor = 1 << 20, 10
+	// scrubInterval is the time between two passes over the log.
+	scrubInterval = 24 * time.Hour
+	// scrubStopTimeout is how long a closing server waits for a read in progress.
+	scrubStopTimeout = time.Second
+)
+
+// scrubber reads the whole log in the background. It finds damage in old entries while the other servers still have
+// intact copies. Without it, the damage could go unnoticed until a second server is damaged, too.
+type scrubber struct {
+	cancel      context.CancelFunc
+	done        chan struct{}
+	cleanPasses atomic.Int64 // passes that found no damage
+}
+
+// startScrubber starts a scrubber, which calls report and ends if it finds damage.
+func startScrubber(log persistentlog.PersistentLog, report func(damage error)) *scrubber {
+	ctx, cancel := context.WithCancel(context.Background())
+	s := &scrubber{cancel: cancel, done: make(chan struct{})}
+	go func() {
+		defer close(s.done)
+		for {
+			if err := readWholeLog(ctx, log); errors.Is(err, persistentlog.ErrDamaged) {
+				report(err)
+				return
+			} else if err == nil {
+				s.cleanPasses.Add(1)
+			}
+			if !sleep(ctx, scrubInterval) {
+				return
+			}
+		}
+	}()
+	return s
+}
+
+// readWholeLog reads every entry once. The log may grow or be compacted meanwhile.
+func readWholeLog(ctx context.Context, log persistentlog.PersistentLog) error {
+	state, err := log.Load(raft.DefaultGroup)
+	for next := state.First; err == nil && next < state.Next; {
+		began := time.Now()
+		var blocks []raft.Block
+		blocks, err = log.Blocks(raft.DefaultGroup, next, state.Next, scrubReadBytes)
+		switch {
+		case errors.Is(err, persistentlog.ErrCompacted):
+			var compacted persistentlog.State
+			compacted, err = log.Load(raft.DefaultGroup)
+			next = max(next+1, compacted.First)
+		case err == nil:
+			next = blocks[len(blocks)-1].Next()
+		}
+		if !sleep(ctx, scrubPauseFactor*time.Since(began)) {
+			return ctx.Err()
+		}
+	}
+	return err
+}
+
+// stop waits until the scrubber no longer uses the log. It may be called repeatedly, and on a nil scrubber.
+func (s *scrubber) stop() error {
+	if s == nil {
+		return nil
+	}
+	s.cancel()
+	select {
+	case <-s.done:
+		return nil
+	case <-time.After(scrubStopTimeout):
+		return fmt.Errorf("%w: a read of the log is stuck", server.ErrStuck)
+	}
+}

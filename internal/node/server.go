@@ -1,0 +1,279 @@
+package node
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/internal/logqueue"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/memlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Options holds the parts of a member that the program supplies.
+type Options struct {
+	Machine statemachine.StateMachine
+	Logger  *slog.Logger // nil discards the log
+	// Tune adjusts the server's options before every start, including the restart after a repair. It may be nil.
+	Tune func(*server.Options)
+
+	// The remaining fields apply only to a Node.
+
+	// Started is called after every start, including the restart after a repair. It may be nil.
+	Started func(*server.Server)
+	// Renew returns an empty state machine for the restart after a repair. It is called after the previous server has
+	// closed. If Renew is nil or fails, the node stops instead, and the store is repaired at the next start.
+	Renew func() (statemachine.StateMachine, error)
+	// DefaultGroupOnly lets Join, Remove and Leave change only the default group of a cluster that has several groups.
+	DefaultGroupOnly bool
+}
+
+// Server is a running server together with the store, listeners and background tasks that OpenServer started for it.
+type Server struct {
+	*server.Server
+	spec   *Spec
+	logger *slog.Logger
+
+	opened         chan struct{} // closed when OpenServer returns; Server is nil if it failed
+	clientListener net.Listener  // nil if clients use the peer address
+	certificates   *certs.Watcher
+	tasks          sync.WaitGroup // background tasks that end when the server stops
+	watcherDone    chan struct{}  // closed when the certificate watcher has ended; nil without TLS
+
+	resources closers // released by Close
+	// components are closed by the embedded server. OpenServer closes them itself only if it fails.
+	components closers
+
+	closeMu  sync.Mutex
+	closed   bool
+	closeErr error
+
+	damaged        chan struct{} // see Damaged
+	scrubber       *scrubber     // nil without log.repair
+	scrubFoundBad  atomic.Bool
+	damageInterval time.Duration // how often watchDamage checks whether the server should stop for a repair
+}
+
+// closers release resources in reverse order.
+type closers []func() error
+
+func (c closers) close() (err error) {
+	for i := len(c) - 1; i >= 0; i-- {
+		err = errors.Join(err, c[i]())
+	}
+	return err
+}
+
+const (
+	// logFlushTimeout is how long a closed server waits for its remaining log lines to be written.
+	logFlushTimeout = time.Second
+	// watcherTimeout is how long a closed server waits for the certificate watcher, whose file system may hang.
+	watcherTimeout = time.Second
+)
+
+// OpenServer opens the member's store and listeners, and starts its server. With LogSpec.Repair, a damaged store is
+// replaced first; ctx can cancel the wait for the leader's permission. If OpenServer fails, nothing stays open.
+func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err error) {
+	if o.Logger == nil {
+		o.Logger = discardLogger
+	}
+	logger, lines := logqueue.Wrap(o.Logger, slog.String(ComponentKey, "server"), slog.Uint64(serverKey, uint64(spec.Self.ID)))
+	s := &Server{spec: spec, logger: spec.componentLogger(logger, "server"), opened: make(chan struct{}), damageInterval: damageCheckInterval}
+	// The queue is released last, because the other resources log while they close.
+	s.resources = append(s.resources, func() error { lines.Close(logFlushTimeout); return nil })
+	defer func() {
+		if err != nil {
+			close(s.opened)
+			err = errors.Join(err, s.components.close(), s.resources.close())
+		}
+	}()
+	if err := spec.checkRestoredStore(o.Machine); err != nil {
+		return nil, err
+	}
+	log, snapshots, err := s.openOrRepairStore(ctx, o.Machine, logger)
+	if err != nil {
+		return nil, err
+	}
+	options, err := spec.serverOptions(o, logger)
+	if err != nil {
+		return nil, err
+	}
+	options.Log, options.Snapshots = log, snapshots
+	if options.Transport, err = s.openTransport(log, logger); err != nil {
+		return nil, err
+	}
+	if s.Server, err = server.Open(options); err != nil {
+		return nil, err
+	}
+	close(s.opened)
+	s.startTasks(options)
+	return s, nil
+}
+
+// serverOptions returns the server's options without its log, snapshots and transport.
+func (s *Spec) serverOptions(o Options, logger *slog.Logger) (server.Options, error) {
+	options := s.Server
+	options.Group.StateMachine = o.Machine
+	joined, err := s.Self.Dir.Joined()
+	if joined {
+		options.Group.Founders = nil
+	}
+	options.AdmitGroup = func(group raft.GroupID) error { return AdmitGroup(s, group) }
+	// The server adds its id to these loggers.
+	options.Logger, options.TraceLogger = logger.With(ComponentKey, "server"), logger.With(ComponentKey, "raft")
+	if o.Tune != nil {
+		o.Tune(&options)
+	}
+	return options, err
+}
+
+// openStore opens the log and the snapshots. With refuseDamage, it also fails for damage that does not prevent opening.
+func (s *Server) openStore(refuseDamage bool, logger *slog.Logger) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+	log, err := s.spec.openLog(logger)
+	if err != nil {
+		return nil, nil, err
+	}
+	err = s.spec.checkIdentity(log)
+	if err == nil && refuseDamage {
+		err = s.spec.findPartialDamage(log)
+	}
+	if err != nil {
+		return nil, nil, errors.Join(err, log.Close())
+	}
+	return s.openSnapshots(log, s.spec.Self.Dir.Snapshots())
+}
+
+// openMemoryStore creates an in-memory log. Its snapshots go to a temporary directory: snapshots that outlived the log
+// would not match the empty log of the next process.
+func (s *Server) openMemoryStore() (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+	if kind, err := s.spec.kindOfStore(); err != nil {
+		return nil, nil, err
+	} else if kind != LogMemory {
+		_, err := s.spec.Log.Driver(kind, s.spec.Self.Dir)
+		return nil, nil, errors.Join(s.spec.Invalid("log.kind", "an in-memory log would ignore the store in %s", s.spec.Self.Dir), err)
+	}
+	dir, err := os.MkdirTemp("", "oarlock-")
+	if err != nil {
+		return nil, nil, fmt.Errorf("cannot create a directory for snapshots: %w", err)
+	}
+	s.resources = append(s.resources, func() error { return os.RemoveAll(dir) })
+	identity := persistentlog.Identity{Cluster: s.spec.Cluster, Server: s.spec.Self.ID}
+	_, _ = rand.Read(identity.Store[:]) // rand.Read never returns an error.
+	return s.openSnapshots(memlog.New(identity), dir)
+}
+
+// openSnapshots completes a store. It closes log if it fails.
+func (s *Server) openSnapshots(log persistentlog.PersistentLog, dir string) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
+	files, err := persistentlog.OpenFiles(dir, persistentlog.FilesOptions{Logger: s.logger})
+	if err != nil {
+		return nil, nil, errors.Join(err, log.Close())
+	}
+	s.resources, s.components = append(s.resources, files.Close), append(s.components, log.Close)
+	return log, files, nil
+}
+
+func (s *Spec) checkIdentity(log persistentlog.PersistentLog) error {
+	found, err := log.Identity()
+	if err != nil || found.Cluster == s.Cluster && found.Server == s.Self.ID {
+		return err
+	}
+	return s.invalidDir("%s belongs to server %d of cluster %s, but this is server %d of cluster %s: "+
+		"set data to the directory of this server, or use the configuration that belongs to that directory",
+		s.Self.Dir, found.Server, found.Cluster, s.Self.ID, s.Cluster)
+}
+
+// startTasks starts everything that runs alongside the server.
+func (s *Server) startTasks(options server.Options) {
+	dir := s.spec.Self.Dir
+	if err := dir.ForgetOrigin(); err != nil {
+		s.logger.Warn("cannot clear the restore marker; the next start will again check that the application matches the backup", "error", err)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	s.tasks.Go(func() {
+		defer cancel()
+		<-s.Done()
+		if err := s.Err(); errors.Is(err, persistentlog.ErrDamaged) && s.spec.Log.Kind != LogMemory {
+			s.recordDamage(err)
+		}
+	})
+	if s.clientListener != nil {
+		s.tasks.Go(s.acceptClients)
+	}
+	if s.spec.Monitor != nil {
+		// A monitoring port that cannot be opened is a problem, but no reason to stop the server.
+		if port, err := s.spec.Monitor(s.Server, s.logger); err != nil {
+			s.SetTrouble("metrics.listen", err)
+		} else {
+			s.resources = append(s.resources, port.Close)
+		}
+	}
+	if s.certificates != nil {
+		s.certificates.SetProblem, s.certificates.SetExpiry = s.SetTrouble, s.SetExpiry
+		s.watcherDone = make(chan struct{})
+		go func() {
+			defer close(s.watcherDone)
+			s.certificates.Run(s.Done())
+		}()
+	}
+	if s.spec.Log.Kind == LogMemory {
+		return
+	}
+	times := dir.CommitTimes()
+	s.SetBackupTimes(times.Between)
+	s.tasks.Go(func() { s.recordCommitTimes(ctx, times) })
+	s.tasks.Go(func() { s.watchOldCluster(ctx) })
+	s.tasks.Go(func() { s.watchJoin(ctx) })
+	if book, ok := options.Transport.(*addressBook); ok {
+		s.tasks.Go(func() { s.recordPeers(ctx, book) })
+	}
+	s.startRepairTasks(ctx, options.Log, options.Group.StateMachine)
+}
+
+// CheckCertificates reloads the TLS files now and reports their problems. Without TLS it does nothing.
+func (s *Server) CheckCertificates() {
+	if s.certificates != nil {
+		s.certificates.Check()
+	}
+}
+
+// Close transfers leadership, stops the server and releases everything that OpenServer opened. If the error matches
+// server.ErrStuck, Close may be called again.
+func (s *Server) Close() error { return s.close(s.Server.Close) }
+
+// CloseNow is like Close but does not transfer leadership.
+func (s *Server) CloseNow() error { return s.close(s.Server.CloseNow) }
+
+func (s *Server) close(closeServer func() error) error {
+	s.closeMu.Lock()
+	defer s.closeMu.Unlock()
+	if s.closed {
+		return s.closeErr
+	}
+	if err := s.scrubber.stop(); err != nil {
+		return err
+	}
+	err := closeServer()
+	if errors.Is(err, server.ErrStuck) {
+		return err
+	}
+	s.tasks.Wait()
+	if s.watcherDone != nil {
+		select {
+		case <-s.watcherDone:
+		case <-time.After(watcherTimeout):
+		}
+	}
+	s.closed, s.closeErr = true, errors.Join(err, s.resources.close())
+	return s.closeErr
+}

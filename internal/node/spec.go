@@ -1,0 +1,129 @@
+// Package node runs one member of a cluster. It formats, restores, opens, joins, repairs and closes the member's
+// server. Every front end (packages oarlock, config and slim, the C library and the command) uses it, so a feature
+// that is added here exists in all languages.
+//
+// A [Spec] describes the member. [OpenServer] opens a [Server], which runs until it is closed or fails. [Start] returns
+// a [Node], which adds a client for calls to the leader, and replaces its Server after a repair.
+package node
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"strconv"
+
+	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// Spec describes one member of a cluster. This package never modifies a Spec.
+type Spec struct {
+	Cluster raft.ClusterID
+	Self    Member
+	// Members lists the members that the configuration knows, including Self. The cluster's membership may differ. If the
+	// list is empty, the server connects only to the members of its groups.
+	Members []Member
+	// Server holds the limits and timeouts. Opening sets the components, the state machine and the loggers.
+	Server server.Options
+	Log    LogSpec
+
+	Network Network // nil means TCP
+	// ServerTLS and ClientTLS read the member's TLS files for use as a server and as a client. Both are nil without TLS.
+	ServerTLS, ClientTLS func() (*certs.Files, error)
+	// Monitor opens the monitoring port of a running server. It may be nil.
+	Monitor func(*server.Server, *slog.Logger) (io.Closer, error)
+
+	// File is the path of the configuration file, for advice in errors. It may be empty.
+	File string
+	// UsualDir is where `oarlock init` would have put the member's data directory. It may be empty.
+	UsualDir datadir.Dir
+	// Invalid returns an error that blames a key of the configuration.
+	Invalid func(key, format string, args ...any) error
+}
+
+// Member is one server as the configuration describes it.
+type Member struct {
+	ID            raft.ServerID
+	Address       string // where other servers reach this one
+	Listen        string // empty means Address
+	ClientAddress string // empty means that clients use Address
+	Dir           datadir.Dir
+}
+
+// Network opens listeners and connections.
+type Network interface {
+	Listen(address string) (net.Listener, error)
+	Dial(ctx context.Context, address string) (net.Conn, error)
+}
+
+// TCP is the default Network.
+type TCP struct{}
+
+// Listen implements Network.
+func (TCP) Listen(address string) (net.Listener, error) { return net.Listen("tcp", address) }
+
+// Dial implements Network.
+func (TCP) Dial(ctx context.Context, address string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", address)
+}
+
+// Listening is the Network of a program that has opened its listener itself.
+type Listening struct {
+	Listener net.Listener
+	DialFunc certs.Dial // nil means TCP
+}
+
+// Listen implements Network.
+func (l Listening) Listen(string) (net.Listener, error) { return l.Listener, nil }
+
+// Dial implements Network.
+func (l Listening) Dial(ctx context.Context, address string) (net.Conn, error) {
+	if l.DialFunc == nil {
+		return TCP{}.Dial(ctx, address)
+	}
+	return l.DialFunc(ctx, address)
+}
+
+func (s *Spec) network() Network {
+	if s.Network == nil {
+		return TCP{}
+	}
+	return s.Network
+}
+
+// clientDial returns the function with which this member connects to other servers as their client.
+func (s *Spec) clientDial() (certs.Dial, error) {
+	if s.ClientTLS == nil {
+		return s.network().Dial, nil
+	}
+	files, err := s.ClientTLS()
+	if err != nil {
+		return nil, err
+	}
+	return files.Over(s.network().Dial), nil
+}
+
+// invalidDir returns an error that blames the setting for the member's data directory.
+func (s *Spec) invalidDir(format string, args ...any) error {
+	return s.Invalid("member."+strconv.FormatUint(uint64(s.Self.ID), 10)+".data", format, args...)
+}
+
+// fileName returns the name to use for the configuration in a suggested command.
+func (s *Spec) fileName() string { return cmp.Or(s.File, "CONFIG") }
+
+// componentLogger returns the logger for one component of the member's server.
+func (s *Spec) componentLogger(logger *slog.Logger, component string) *slog.Logger {
+	return logger.With(ComponentKey, component, serverKey, uint64(s.Self.ID))
+}
+
+// The log attributes that identify the source of a line.
+const (
+	ComponentKey = "component"
+	serverKey    = "server"
+)
+
+var discardLogger = slog.New(slog.DiscardHandler)

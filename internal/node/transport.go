@@ -1,0 +1,168 @@
+package node
+
+import (
+	"cmp"
+	"crypto/rand"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/transport"
+	"github.com/oarlock/oarlock/transport/tcp"
+)
+
+// TransportOptions returns the options of the member's transport, without listener, dialer and logger.
+func TransportOptions(s *Spec, store raft.StoreID) tcp.Options {
+	var run [8]byte
+	_, _ = rand.Read(run[:]) // rand.Read never returns an error.
+	return tcp.Options{
+		Local: transport.Local{
+			Cluster: s.Cluster, Server: s.Self.ID, Store: store, Run: raft.RunID(binary.BigEndian.Uint64(run[:])),
+			Address: s.Self.Address, ClientAddress: Dialable(s.Self.ClientAddress),
+			FrameBytesMax: s.Server.FrameBytesMax, BlockBytesMax: s.Server.BlockBytesMax,
+		},
+		EntriesBytesMax: max(64<<20, s.Server.FrameBytesMax),
+	}
+}
+
+// Dialable returns address if other machines can connect to it. It returns "" for a wildcard address such as ":7400".
+func Dialable(address string) string {
+	if tcp.CheckAddress(address) != nil {
+		return ""
+	}
+	return address
+}
+
+// openTransport opens the listeners and creates the transport.
+func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Logger) (transport.Transport, error) {
+	spec := s.spec
+	identity, err := log.Identity()
+	if err != nil {
+		return nil, err
+	}
+	options := TransportOptions(spec, identity.Store)
+	options.Logger = spec.componentLogger(logger, "tcp")
+	var files *certs.Files
+	if spec.ServerTLS == nil {
+		options.Clients = s.serveClient
+	} else {
+		if files, err = spec.ServerTLS(); err != nil {
+			return nil, err
+		}
+		s.certificates = &certs.Watcher{Files: files, Logger: s.logger}
+	}
+	if files != nil || spec.Network != nil {
+		options.Dial = files.Over(spec.network().Dial)
+	}
+	if own, ok := spec.Network.(Listening); ok {
+		options.Dial = own.DialFunc
+	}
+	if options.Listener, err = s.listen(cmp.Or(spec.Self.Listen, spec.Self.Address), files.ForServers()); err != nil {
+		return nil, err
+	}
+	if spec.Self.ClientAddress != "" {
+		if s.clientListener, err = s.listen(spec.Self.ClientAddress, files.ForClients()); err != nil {
+			return nil, err
+		}
+	}
+	t, err := tcp.New(options)
+	if err != nil {
+		return nil, err
+	}
+	s.components = append(s.components, t.Close)
+	if len(spec.Members) == 0 {
+		return t, nil
+	}
+	book := &addressBook{Transport: t}
+	for _, m := range spec.Members {
+		if m.ID != spec.Self.ID {
+			book.configured = append(book.configured, raft.Member{ID: m.ID, Address: m.Address})
+		}
+	}
+	return book, nil
+}
+
+func (s *Server) listen(address string, settings *tls.Config) (net.Listener, error) {
+	listener, err := s.spec.network().Listen(address)
+	if err != nil {
+		return nil, fmt.Errorf("server %d: %w", s.spec.Self.ID, err)
+	}
+	s.components = append(s.components, func() error { return CloseListener(listener) })
+	if settings != nil {
+		return tls.NewListener(listener, settings), nil
+	}
+	return listener, nil
+}
+
+// CloseListener closes a listener that may be closed already.
+func CloseListener(listener net.Listener) error {
+	if err := listener.Close(); !errors.Is(err, net.ErrClosed) {
+		return err
+	}
+	return nil
+}
+
+// serveClient serves a client that connected to the peer address. The transport may accept it before the server exists.
+func (s *Server) serveClient(conn net.Conn) {
+	<-s.opened
+	if s.Server != nil {
+		s.ServeConn(conn)
+	} else if err := conn.Close(); err != nil {
+		s.logger.Debug("cannot close a client connection", "error", err)
+	}
+}
+
+// acceptClients serves the client address until the server is closed.
+func (s *Server) acceptClients() {
+	if err := s.Serve(s.clientListener); !errors.Is(err, server.ErrClosed) {
+		s.logger.Error("cannot accept clients any more", "address", s.spec.Self.ClientAddress, "error", err)
+	}
+}
+
+// addressBook is a transport that also connects to the members in the configuration. A joining server needs it: the
+// server must answer its leader before it has received the entry that lists the members.
+type addressBook struct {
+	*tcp.Transport
+	configured []raft.Member
+}
+
+// Start implements transport.Transport.
+func (a *addressBook) Start(handler transport.Handler) error {
+	if err := a.Transport.Start(handler); err != nil {
+		return err
+	}
+	a.SetPeers(nil)
+	return nil
+}
+
+// SetPeers implements transport.Transport. An address in a group's membership overrides the one in the configuration.
+func (a *addressBook) SetPeers(peers []raft.Member) {
+	merged := slices.Clone(peers)
+	for _, m := range a.configured {
+		if !containsServer(peers, m.ID) {
+			merged = append(merged, m)
+		}
+	}
+	a.Transport.SetPeers(sortByID(merged))
+}
+
+// CheckAddress implements transport.AddressChecker. It applies the rule of the configuration file. The transport would
+// accept any address when it has a custom dialer, as it does with TLS.
+func (*addressBook) CheckAddress(address string) error { return tcp.CheckAddress(address) }
+
+func containsServer(members []raft.Member, id raft.ServerID) bool {
+	return slices.ContainsFunc(members, func(m raft.Member) bool { return m.ID == id })
+}
+
+func sortByID(members []raft.Member) []raft.Member {
+	slices.SortStableFunc(members, func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
+	return members
+}

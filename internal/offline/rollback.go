@@ -1,0 +1,121 @@
+package offline
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// RollbackOptions configures Rollback. config.RollbackOptions documents the fields.
+type RollbackOptions struct {
+	Until        raft.Index
+	UntilTime    time.Time
+	Machine      statemachine.StateMachine
+	Scratch      string
+	DryRun       bool
+	OtherCluster bool
+	Confirm      func(backup.Info) error
+	Progress     func(done, total int64)
+}
+
+// Rollback verifies a backup file, extracts the selected state from it, and replaces the state of a running cluster with
+// that state. It returns the index of the log entry that replaced the state.
+func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
+	if stat, err := os.Stat(path); err == nil && !stat.Mode().IsRegular() {
+		return 0, fmt.Errorf("%s is not a regular file: the backup must be read twice, so save it to a regular file first", path)
+	}
+	if _, err := backup.CheckFile(path); err != nil {
+		return 0, err
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return 0, err
+	}
+	defer file.Close() //nolint:errcheck // The file was only read.
+	info, state, err := o.extractState(file)
+	if err != nil {
+		return 0, fmt.Errorf("%s: %w", path, err)
+	}
+	defer state.Close() //nolint:errcheck // An error here must not hide a completed rollback.
+	if o.Confirm != nil {
+		if _, err := c.Rollback(ctx, info, state, client.RollbackOptions{DryRun: true, OtherCluster: o.OtherCluster}); err != nil {
+			return 0, err
+		}
+		if err := o.Confirm(info); err != nil {
+			return 0, err
+		}
+	}
+	return c.Rollback(ctx, info, state, client.RollbackOptions{DryRun: o.DryRun, OtherCluster: o.OtherCluster, Progress: o.Progress})
+}
+
+// extractState returns the selected state of a backup as a snapshot stream.
+func (o RollbackOptions) extractState(file *os.File) (info backup.Info, state io.ReadCloser, err error) {
+	r, err := backup.NewReader(file)
+	if err != nil {
+		return info, nil, err
+	}
+	info = r.Info()
+	until := cmp.Or(o.Until, info.Last)
+	if !o.UntilTime.IsZero() {
+		if until, err = info.IndexAt(o.UntilTime); err != nil {
+			return info, nil, err
+		}
+	}
+	switch first := info.Snapshot.Index; {
+	case until < max(first, 1) || until > info.Last:
+		return info, nil, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d: use another backup",
+			until, max(first, 1), info.Last)
+	case until == first:
+		info.Last = until
+		return info, io.NopCloser(r), nil
+	case o.Machine == nil:
+		return info, nil, errors.New("the backup has log entries, which only the application's state machine can execute: set " +
+			"RollbackOptions.Machine, or create a temporary cluster with `oarlock init --from-backup`, back up " +
+			"that cluster without --history, and roll back to the new backup")
+	}
+	scratch, err := newScratchFile(o.Scratch)
+	if err != nil {
+		return info, nil, err
+	}
+	if info, err = server.Replay(file, until, o.Machine, scratch); err == nil {
+		_, err = scratch.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		return info, nil, errors.Join(err, scratch.Close())
+	}
+	return info, scratch, nil
+}
+
+// scratchFile is a temporary file. It is unlinked at once, so that a killed process leaves no copy of the data. On
+// systems that cannot unlink an open file, Close removes it.
+type scratchFile struct {
+	*os.File
+	linked bool
+}
+
+func newScratchFile(dir string) (scratchFile, error) {
+	file, err := os.CreateTemp(dir, "oarlock-state-")
+	if err != nil {
+		return scratchFile{}, fmt.Errorf("%w: choose another scratch directory", err)
+	}
+	return scratchFile{File: file, linked: os.Remove(file.Name()) != nil}, nil
+}
+
+// Close implements io.Closer.
+func (f scratchFile) Close() error {
+	err := f.File.Close()
+	if f.linked {
+		err = errors.Join(err, os.Remove(f.Name()))
+	}
+	return err
+}
