@@ -7,6 +7,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/launch"
 )
 
 // Backup writes a backup of the cluster to a writer. The backup contains all writes acknowledged before the call. The
@@ -17,7 +18,10 @@ import (
 //		return err
 //	})
 func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
-	return n.client.Backup(ctx, to, client.BackupOptions{})
+	if err := n.Client().RequireSingleGroup(ctx); err != nil {
+		return backup.Info{}, withGroupAdvice(err)
+	}
+	return n.Client().Backup(ctx, to, client.BackupOptions{})
 }
 
 // Restore starts the first server of a new cluster from a backup file; the other servers then call Join. Use a new
@@ -25,29 +29,22 @@ func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
 // every later start. The error matches ErrStoreExists if Dir already contains a store. On error, Dir is unchanged. An
 // interrupted Restore can be repeated.
 func Restore(o Options, file string) (*Node, error) {
-	if err := o.check(true); err != nil {
-		return nil, err
-	}
-	c, err := o.fresh(nil, true)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := c.RestoreFile(o.ID, file, config.RestoreOptions{File: o.clusterFile()}); err != nil {
-		return nil, err
-	}
-	return start(o, c, nil)
+	return newNode(launch.Restore(o.forLaunch(), file))
 }
 
-// SetBackOptions configures Node.SetBack. The zero value works for a file written by Node.Backup.
-type SetBackOptions = config.SetBackOptions
+// RollbackOptions configures Node.Rollback. The zero value works for a file written by Node.Backup.
+type RollbackOptions = config.RollbackOptions
 
-// SetBack replaces the state of the running cluster with the state in a backup file. All writes that are not in the
+// Rollback replaces the state of the running cluster with the state in a backup file. All writes that are not in the
 // backup are lost. The membership does not change, and all members must be reachable.
 //
 // Before the cluster's state is replaced, one server restores the backup as a test. If its state machine cannot restore
 // the backup, that server stops and must be restarted. After an error the cluster's state is unchanged, unless the
 // error matches client.ErrUnknown.
-func (n *Node) SetBack(ctx context.Context, file string, o SetBackOptions) error {
-	_, err := config.SetBack(ctx, n.client, file, o)
+func (n *Node) Rollback(ctx context.Context, file string, o RollbackOptions) error {
+	if err := n.Client().RequireSingleGroup(ctx); err != nil {
+		return withGroupAdvice(err)
+	}
+	_, err := config.Rollback(ctx, n.Client(), file, o)
 	return err
 }

@@ -3,6 +3,8 @@ package oarlock
 import (
 	"errors"
 
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 )
@@ -24,10 +26,19 @@ var (
 	// ErrStoreExists reports that Create found an existing store. Use Start instead.
 	ErrStoreExists = persistentlog.ErrFormatted
 	// ErrMemberExists reports that Join found a member with this id but a different store. See Options.ReplaceDisk.
-	ErrMemberExists = errors.New("oarlock: the id belongs to a member with a different store")
+	ErrMemberExists = node.ErrMemberExists
+	// ErrClusterExists reports that Create found the cluster already running, so this server has lost its disk or the
+	// disk is not mounted. See Options.ReplaceDisk.
+	ErrClusterExists = node.ErrClusterExists
+	// ErrRemoved reports that Join was called for a server that was removed from the cluster.
+	ErrRemoved = node.ErrRemoved
+	// ErrBehind reports that this node cannot answer a query, because its disk is full or its state machine is far behind.
+	ErrBehind = wire.ErrBehind
+	// ErrSeveralGroups reports that a call would have covered only the default group. See Options.DefaultGroupOnly.
+	ErrSeveralGroups = client.ErrSeveralGroups
 )
 
-// errNotProposed: a command could not even be encoded.
+// errNotProposed reports that a command could not be encoded, so it never left this process.
 var errNotProposed = errors.New("oarlock: nothing was proposed")
 
 // NotApplied reports whether err proves that the command was not executed and never will be. It is false for nil, for

@@ -4,28 +4,34 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"path/filepath"
-	"slices"
-	"sync"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/server"
 )
 
-// A Node is one running server of a cluster. Its methods may be called from any goroutine.
-type Node struct {
-	id     ServerID
-	server *config.Server
-	client *client.Client
+// A Node is one running server of a cluster. Its methods may be called from any goroutine, but not from the state
+// machine's methods or from the function passed to Model.Read: such a call would wait for itself.
+//
+// With the setting log.repair, a node replaces a damaged store while it runs. It then empties the state machine by
+// passing a snapshot to Restore that it took before the first command. If that is not possible, the node stops, and
+// replaces the store at its next start.
+type Node struct{ node *node.Node }
 
-	closing   sync.Mutex
-	closed    bool
-	closeErr  error
-	closeOnce sync.Once
-	ended     chan struct{} // closed when Close begins
+func newNode(started *node.Node, err error) (*Node, error) {
+	if err != nil {
+		return nil, withGroupAdvice(err)
+	}
+	return &Node{node: started}, nil
+}
+
+// withGroupAdvice adds the way out to an error that matches ErrSeveralGroups.
+func withGroupAdvice(err error) error {
+	if errors.Is(err, ErrSeveralGroups) {
+		return fmt.Errorf("%w (Options.DefaultGroupOnly for the default group, client.Options.Group for the others)", err)
+	}
+	return err
 }
 
 // Open reads a cluster file and starts the server that has the given id. It calls Load, sets Machine, and calls Start.
@@ -40,148 +46,82 @@ func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 
 // Create starts a server of a new cluster. Call it once on each initial server, with the same members. If you pass no
 // members, it creates a one-server cluster that others can Join. The error matches ErrStoreExists if Dir contains a
-// store.
+// store, and ErrClusterExists if another member reports that the cluster is already running.
 //
 // Do not call Create at every start: if the disk is lost, the call would create a second, empty cluster.
 func Create(o Options, members ...Member) (*Node, error) {
-	if err := errors.Join(o.check(true), o.among(members)); err != nil {
-		return nil, err
-	}
-	c, err := o.fresh(members, true)
-	if err != nil {
-		return nil, err
-	}
-	if err := o.mustBeNew(c); err != nil {
-		return nil, err
-	}
-	if err := errors.Join(o.write(c), c.Format(o.ID)); err != nil {
-		return nil, err
-	}
-	return start(o, c, nil)
-}
-
-// mustBeNew refuses a directory that holds a store, before anything is changed.
-func (o Options) mustBeNew(c *config.Config) error {
-	made, err := hasStore(o)
-	if err != nil || !made || c.Log.Kind == config.LogMemory {
-		return err
-	}
-	return fmt.Errorf("%w: %s: call Start to use the existing store", ErrStoreExists, filepath.Clean(o.Dir))
+	return newNode(launch.Create(o.forLaunch(), members...))
 }
 
 // Start starts a server from an existing store, created by Create, Join, Restore or `oarlock init`. It does not wait
 // for a leader. The error matches ErrNoStore if Dir contains no store.
-func Start(o Options) (*Node, error) {
-	if err := o.check(false); err != nil {
-		return nil, err
-	}
-	c, err := o.stored()
-	if err != nil {
-		return nil, err
-	}
-	return start(o, c, nil)
-}
+func Start(o Options) (*Node, error) { return newNode(launch.Start(o.forLaunch())) }
 
-// start opens the server, and a client that reaches it within the process.
-func start(o Options, c *config.Config, others []string) (*Node, error) {
-	m, err := c.Member(o.ID)
-	if err != nil {
-		return nil, err
-	}
-	dial, err := dialer(c, m)
-	if err != nil {
-		return nil, err
-	}
-	s, err := c.OpenServer(o.ID, o.Machine, o.logger())
-	if err != nil {
-		return nil, err
-	}
-	n := &Node{id: o.ID, server: s, ended: make(chan struct{})}
-	n.client, err = client.New(client.Options{
-		Servers: append([]string{ownAddress}, clientAddresses(c, o.ID, others)...), Addresses: map[ServerID]string{o.ID: ownAddress},
-		Cluster: c.Cluster, Dial: n.dial(dial),
-	})
-	if err != nil {
-		return nil, errors.Join(err, s.Close())
-	}
-	return n, nil
+// Join starts a server, adds it to a running cluster, and returns when the server has become a voter. Pass the
+// addresses of one or more existing servers. If ctx is done before the server is a voter, call Join again, with a new
+// state machine. The error matches ErrMemberExists if a member already has this id with a different store; see
+// Options.ReplaceDisk.
+//
+// Join is safe to call at every start. An existing member simply restarts, and a removed server stays removed: the error
+// matches ErrRemoved, or Status reports the removal as soon as the server learns of it.
+func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
+	return newNode(launch.Join(ctx, o.forLaunch(), addresses...))
 }
 
 // Propose executes a command on the cluster and returns the result of Apply. It works on every node, waits for a
 // leader, and executes the command at most once. It retries until ctx is done. After an error, use NotApplied to check
 // whether it is safe to propose the command again.
 func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
-	return n.client.Propose(ctx, command)
+	return n.node.Propose(ctx, command)
 }
 
 // Query reads from this node's state machine. The answer includes all writes acknowledged before the call, unless you
 // pass a weaker Consistency. If there is no leader, Query waits for one until ctx is done. A failed query is always
 // safe to retry.
-func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consistency) (result []byte, err error) {
-	err = patiently(ctx, func() (err error) {
-		result, err = n.server.Query(ctx, raft.DefaultGroup, query, consistency...)
-		return err
-	})
-	return result, err
+//
+// The error matches ErrBehind if this node's disk is full or its state machine has fallen far behind. Client().Query
+// sends the query to the leader instead.
+func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error) {
+	return n.node.Query(ctx, query, consistency...)
 }
+
+// WaitReady waits until the node knows a leader and has applied everything that was committed when it learned of that
+// leader. If ctx is done first, the error says what the node is waiting for. WaitReady fails early if the node stops,
+// or if the other servers refuse it.
+func (n *Node) WaitReady(ctx context.Context) error { return n.node.WaitReady(ctx, 0) }
 
 // TransferLeadership transfers leadership to the given voter. Pass 0 to select the most suitable voter. Use it before
 // maintenance.
 func (n *Node) TransferLeadership(ctx context.Context, to ServerID) error {
-	return n.client.TransferLeadership(ctx, to)
+	return n.node.Client().TransferLeadership(ctx, to)
 }
+
+// Remove permanently removes a server from the cluster. It fails if the removal could leave the cluster without a
+// quorum, for example because too many of the remaining servers are unreachable.
+func (n *Node) Remove(ctx context.Context, id ServerID) error {
+	return withGroupAdvice(n.node.Remove(ctx, id))
+}
+
+// Leave removes this server from the cluster and closes the node. Its data directory cannot be used again.
+func (n *Node) Leave(ctx context.Context) error { return withGroupAdvice(n.node.Leave(ctx)) }
 
 // Close transfers leadership, ends pending calls and releases all resources within timing.close_timeout (default 10 s).
 // The server remains a member; restart it with Start. On a timeout, the error identifies the stuck component and you
 // may call Close again. If Close did not time out, calling it again returns the same result.
-func (n *Node) Close() error {
-	n.closeOnce.Do(func() { close(n.ended) })
-	n.closing.Lock()
-	defer n.closing.Unlock()
-	if n.closed {
-		return n.closeErr
-	}
-	err := errors.Join(n.client.Close(), n.server.Close())
-	if errors.Is(err, server.ErrStuck) || errors.Is(err, client.ErrStuck) {
-		return err
-	}
-	n.closed, n.closeErr = true, err
-	return err
-}
+func (n *Node) Close() error { return n.node.Close() }
 
 // Done returns a channel that is closed when the node stops, either because of Close or because its disk or state
 // machine failed.
-func (n *Node) Done() <-chan struct{} { return n.server.Done() }
+func (n *Node) Done() <-chan struct{} { return n.node.Done() }
 
 // Err returns nil while the node is running, ErrClosed after Close, and otherwise the failure that stopped it.
-func (n *Node) Err() error { return n.server.Err() }
+func (n *Node) Err() error { return n.node.Err() }
 
 // Server returns the underlying server. Use it for sessions, asynchronous proposals, planning membership changes and
-// additional groups. The node owns the server; do not close it.
-func (n *Node) Server() *server.Server { return n.server.Server }
+// additional groups. The node owns the server; do not close it. A repair replaces the server, so do not keep the result
+// if log.repair is set.
+func (n *Node) Server() *server.Server { return n.node.Server() }
 
-// ownAddress stands for the node's own server among the addresses of its client. No host has such a name.
-const ownAddress = "(this server)"
-
-// clientAddresses lists where clients reach the others, as far as the configuration knows. The client learns the rest.
-func clientAddresses(c *config.Config, self ServerID, others []string) []string {
-	known := c.ClientAddresses()
-	for _, m := range c.Members {
-		if address := known[m.ID]; m.ID != self && !slices.Contains(others, address) {
-			others = append(others, address)
-		}
-	}
-	return others
-}
-
-// dial reaches the node's own server within the process, and all others over the network.
-func (n *Node) dial(others func(context.Context, string) (net.Conn, error)) func(context.Context, string) (net.Conn, error) {
-	return func(ctx context.Context, address string) (net.Conn, error) {
-		if address != ownAddress {
-			return others(ctx, address)
-		}
-		near, far := net.Pipe()
-		go n.server.ServeConn(far)
-		return near, nil
-	}
-}
+// Client returns the client through which the node reaches the leader. Use it for calls that must not depend on this
+// node's health. The node owns the client; do not close it.
+func (n *Node) Client() *client.Client { return n.node.Client() }

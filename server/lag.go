@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -12,10 +13,10 @@ import (
 // them sooner. The leader keeps its reads waiting: no other server is known to be ahead of it.
 
 var errDiskFullBehind = fmt.Errorf("%w: its disk is full, so it receives no new log entries; free up disk space, "+
-	"or read from another server", ErrBehind)
+	"or read from another server", wire.ErrLagging)
 
 var errApplyQueueFull = fmt.Errorf("%w: the entries that wait for its state machine exceed "+
-	"sizes.unapplied_bytes_max; read from another server", ErrBehind)
+	"sizes.unapplied_bytes_max; read from another server", wire.ErrLagging)
 
 // lagState tracks whether the state machine is too far behind to serve reads.
 type lagState struct {
@@ -54,10 +55,10 @@ func (r *replica) updateLag(now time.Duration) {
 		return
 	case r.lag.err != nil:
 	case r.lag.restoring:
-		r.lag.err = fmt.Errorf("%w: a snapshot is being restored", ErrBehind)
+		r.lag.err = fmt.Errorf("%w: a snapshot is being restored", wire.ErrLagging)
 	default:
 		r.lag.err = fmt.Errorf("%w: committed entries have waited for its state machine for more than %v; "+
-			"read from another server", ErrBehind, r.lagLimit())
+			"read from another server", wire.ErrLagging, r.lagLimit())
 	}
 	for _, j := range r.readiness.queries {
 		if j.started.Load() {

@@ -14,21 +14,15 @@ package slim
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
-	"path/filepath"
-	"sync"
 
-	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
-	"github.com/oarlock/oarlock/transport"
-	"github.com/oarlock/oarlock/transport/tcp"
 )
 
 // Options describe a server. Dir, Listener and Server.Group are required.
@@ -54,107 +48,65 @@ type Options struct {
 // If a server of a running cluster has lost its disk, never start it again as an initial member. Format it with a new id,
 // leave GroupOptions.Founders empty, and add it to the cluster.
 func Format(dir string, cluster raft.ClusterID, id raft.ServerID) error {
-	return seglog.Format(logDir(dir), persistentlog.Identity{Cluster: cluster, Server: id}, seglog.Options{})
+	return node.FormatStore(Options{Dir: dir}.spec(cluster, id), raft.StoreID{})
 }
 
-func logDir(dir string) string { return filepath.Join(dir, "log") }
+func (o Options) spec(cluster raft.ClusterID, id raft.ServerID) *node.Spec {
+	driver := node.SegmentsDriver(seglog.Options{CloseTimeout: o.Server.CloseTimeout})
+	return &node.Spec{
+		Cluster: cluster, Self: node.Member{ID: id, Dir: datadir.Dir(o.Dir)}, Server: o.Server,
+		Log:     node.LogSpec{Kind: node.LogSegments, Drivers: map[string]node.LogDriver{node.LogSegments: driver}},
+		Invalid: func(_, format string, args ...any) error { return fmt.Errorf("slim: "+format, args...) },
+	}
+}
 
 // Server is a running server.
 type Server struct {
 	*server.Server
-	files *persistentlog.Files
-	ready chan struct{} // closed when Server is set, or never will be
-
-	release    sync.Once
-	releaseErr error
+	opened *node.Server
 }
 
 // Open starts a server from its data directory. The error matches persistentlog.ErrNotFormatted if the directory has no
 // store. Call Close when the server is no longer needed.
-func Open(o Options) (_ *Server, err error) {
+func Open(o Options) (*Server, error) {
 	if o.Listener == nil {
 		return nil, errors.New("slim: Options.Listener is missing")
 	}
-	logger := o.Server.Logger
-	if logger == nil {
-		logger = slog.New(slog.DiscardHandler)
+	s, err := o.open()
+	if err != nil {
+		return nil, errors.Join(err, node.CloseListener(o.Listener))
 	}
-	s := &Server{ready: make(chan struct{})}
-	closers := []func() error{o.Listener.Close}
-	defer func() {
-		close(s.ready)
-		for i := len(closers) - 1; err != nil && i >= 0; i-- {
-			if closed := closers[i](); !errors.Is(closed, net.ErrClosed) {
-				err = errors.Join(err, closed)
+	return &Server{Server: s.Server, opened: s}, nil
+}
+
+func (o Options) open() (*node.Server, error) {
+	// Without a configuration, only the store says which server this is.
+	store, err := datadir.Dir(o.Dir).Store()
+	if err != nil {
+		return nil, err
+	}
+	spec := o.spec(store.Cluster, store.Server)
+	spec.Self.Address = node.Dialable(cmp.Or(o.Address, o.Listener.Addr().String()))
+	spec.Network = node.Listening{Listener: o.Listener, DialFunc: o.Dial}
+	return node.OpenServer(context.Background(), spec, node.Options{
+		Machine: o.Server.Group.StateMachine, Logger: o.Server.Logger,
+		Tune: func(options *server.Options) {
+			options.Logger, options.TraceLogger = o.Server.Logger, o.Server.TraceLogger
+			if o.Server.AdmitGroup != nil {
+				options.AdmitGroup = func(group raft.GroupID) error {
+					if err := o.Server.AdmitGroup(group); err != nil {
+						return err
+					}
+					return node.AdmitGroup(spec, group)
+				}
 			}
-		}
-	}()
-	log, err := seglog.Open(logDir(o.Dir), seglog.Options{Logger: logger, CloseTimeout: o.Server.CloseTimeout})
-	if err != nil {
-		return nil, err
-	}
-	closers = append(closers, log.Close)
-	if s.files, err = persistentlog.OpenFiles(filepath.Join(o.Dir, "snapshots"), persistentlog.FilesOptions{Logger: logger}); err != nil {
-		return nil, err
-	}
-	closers = append(closers, s.files.Close)
-	network, err := o.transport(s, log, logger)
-	if err != nil {
-		return nil, err
-	}
-	closers = append(closers, network.Close)
-	o.Server.Log, o.Server.Snapshots, o.Server.Transport = log, s.files, network
-	s.Server, err = server.Open(o.Server)
-	if err != nil {
-		return nil, err
-	}
-	return s, nil
-}
-
-// transport makes the network between the servers, on which clients may come in as well.
-func (o Options) transport(s *Server, log *seglog.Log, logger *slog.Logger) (*tcp.Transport, error) {
-	who, err := log.Identity()
-	if err != nil {
-		return nil, err
-	}
-	var run [8]byte
-	if _, err := rand.Read(run[:]); err != nil {
-		return nil, fmt.Errorf("slim: cannot generate a random run id: %w", err)
-	}
-	return tcp.New(tcp.Options{
-		Local: transport.Local{
-			Cluster: who.Cluster, Server: who.Server, Store: who.Store, Run: raft.RunID(binary.BigEndian.Uint64(run[:])),
-			Address: o.address(), FrameBytesMax: o.Server.FrameBytesMax, BlockBytesMax: o.Server.BlockBytesMax,
 		},
-		Listener: o.Listener, Dial: o.Dial, Clients: s.serveClient, Logger: logger,
-		EntriesBytesMax: max(64<<20, o.Server.FrameBytesMax),
 	})
-}
-
-func (o Options) address() string {
-	if address := cmp.Or(o.Address, o.Listener.Addr().String()); tcp.CheckAddress(address) == nil {
-		return address
-	}
-	return ""
-}
-
-// serveClient takes over a client's connection, once there is a server to serve it.
-func (s *Server) serveClient(conn net.Conn) {
-	<-s.ready
-	if s.Server != nil {
-		s.ServeConn(conn)
-		return
-	}
-	_ = conn.Close() // the server did not open, and Open says why
 }
 
 // Close stops the server and releases all resources within Options.Server.CloseTimeout. On a timeout, the error matches
 // server.ErrStuck and identifies the stuck component, and you may call Close again.
-func (s *Server) Close() error {
-	err := s.Server.Close()
-	if errors.Is(err, server.ErrStuck) {
-		return err
-	}
-	s.release.Do(func() { s.releaseErr = s.files.Close() })
-	return errors.Join(err, s.releaseErr)
-}
+func (s *Server) Close() error { return s.opened.Close() }
+
+// CloseNow is like Close but does not transfer leadership.
+func (s *Server) CloseNow() error { return s.opened.CloseNow() }

@@ -1,20 +1,23 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog"
-	"github.com/oarlock/oarlock/raft"
 )
 
-// hasStore reports whether a member's data directory holds a store that was formatted to its end (docs/format.md).
-// Where that cannot be found out it says no: formatting and opening say what is wrong.
+// hasStore reports whether a member's data directory contains a completely formatted store. If the directory cannot be
+// read, it returns false, and formatting or opening the store reports the cause.
 func hasStore(conf *config.Config, m config.Member) bool {
-	return isThere(filepath.Join(conf.DataDir(m), "log", "identity"))
+	formatted, _ := datadir.Dir(conf.DataDir(m)).HasStore()
+	return formatted
 }
 
 func isThere(path string) bool {
@@ -34,8 +37,9 @@ func notFormatted(conf *config.Config, m config.Member) error {
 		persistentlog.ErrNotFormatted, conf.DataDir(m))
 	join := fmt.Sprintf("`oarlock join %s %d`", conf.Path(), m.ID)
 	replace := fmt.Sprintf("`oarlock member replace %s %d`", conf.Path(), m.ID)
+	joined, _ := datadir.Dir(conf.DataDir(m)).Joined() // Best effort: the marker only selects the advice.
 	switch {
-	case isThere(filepath.Join(conf.DataDir(m), "joined")):
+	case joined:
 		return fmt.Errorf("%w; an earlier `oarlock join` did not finish formatting the directory: repeat %s", err, join)
 	case !m.Founder:
 		return fmt.Errorf("%w; run %s; after that, if the server was a member and its disk is lost, start the server and run %s",
@@ -68,26 +72,14 @@ func refuseLost(conf *config.Config, members []config.Member, force bool) error 
 			"`oarlock init` could create a second cluster with the same id, so nothing was changed; %s; "+
 			"use `oarlock init --force` only if the cluster has never run", conf.Path(), wayOut)
 	}
-	for _, a := range askAll(conf, probeTimeout) {
-		if a.err != nil {
-			continue // nobody is there, or nobody who may tell
-		}
-		for _, g := range a.status.Groups {
-			if g.Born {
-				return fmt.Errorf("the cluster already exists: server %d answers at %s, %s; nothing was changed; %s",
-					a.status.Server, a.address, storeOf(g.Membership.Membership, m.ID), wayOut)
-			}
-		}
+	spec, err := conf.InternalSpec(m.ID)
+	if err != nil {
+		return err
 	}
-	return nil
-}
-
-// storeOf says which store a membership has for a server, after "server 1 answers at …".
-func storeOf(m raft.Membership, id raft.ServerID) string {
-	for _, one := range m.Members() {
-		if one.ID == id {
-			return fmt.Sprintf("and its membership lists server %d with store %s", id, one.Store)
-		}
+	// With TLS, the probe uses the client certificate of the flags, or else the member's own.
+	dial, _ := dialer(conf)
+	if err := node.RefuseRunningCluster(context.Background(), spec, dial); errors.Is(err, node.ErrClusterExists) {
+		return fmt.Errorf("%w; %s", err, wayOut)
 	}
-	return fmt.Sprintf("and server %d is not currently a member", id)
+	return nil // Any other error means that there is no certificate yet, so no server can be asked.
 }

@@ -6,100 +6,45 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"sync"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// runningServer is one server of this process. It is opened again when its store is to be repaired.
-type runningServer struct {
-	conf   *config.Config
-	member config.Member
-	logger *slog.Logger
-
-	mu     sync.Mutex
-	now    *config.Server // nil while it is opened again
-	closed bool
-}
-
-// open starts the server.
-func (r *runningServer) open() error {
-	s, err := r.conf.OpenServer(r.member.ID, kv.New(), r.logger)
+// startMember starts one server of the key-value store.
+func startMember(conf *config.Config, m config.Member, logger *slog.Logger) (*node.Node, error) {
+	n, err := launch.Open(conf, m.ID, node.Options{
+		Machine: kv.New(), Logger: logger,
+		Renew: func() (statemachine.StateMachine, error) { return kv.New(), nil },
+		Started: func(*server.Server) {
+			say(os.Stdout, startedWordsMax, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, conf.Cluster, m.Address, conf.DataDir(m)))
+		},
+	})
 	if errors.Is(err, persistentlog.ErrNotFormatted) {
-		err = notFormatted(r.conf, r.member)
+		err = notFormatted(conf, m)
 	}
 	if err != nil {
-		return withCode(openCode(err), fmt.Errorf("server %d: %w", r.member.ID, err))
+		return nil, withCode(openCode(err), fmt.Errorf("server %d: %w", m.ID, err))
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.closed {
-		return s.Close()
-	}
-	r.now = s
-	say(os.Stdout, startedWordsMax, fmt.Sprintf("server %d of cluster %s at %s, data in %s",
-		r.member.ID, r.conf.Cluster, r.member.Address, r.conf.DataDir(r.member)))
-	return nil
+	return n, nil
 }
 
-// current returns the server, or nil while it is opened again.
-func (r *runningServer) current() *config.Server {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.now
-}
-
-// close ends the server.
-func (r *runningServer) close() error {
-	r.mu.Lock()
-	s := r.now
-	r.now, r.closed = nil, true
-	r.mu.Unlock()
-	if s == nil {
-		return nil
+// stopError describes why a node has stopped by itself, and selects the exit status.
+func stopError(n *node.Node) error {
+	err := n.Err()
+	var reopen *node.ReopenError
+	if errors.As(err, &reopen) {
+		return withCode(openCode(reopen.Err), fmt.Errorf("server %d: %w", n.ID(), reopen.Err))
 	}
-	return s.Close()
+	return withCode(exitStorage, fmt.Errorf("server %d stopped itself: %w", n.ID(), err))
 }
 
-// run returns nil when the server was closed, and otherwise the error for which it stopped itself. With log.repair, a
-// server with a damaged store is opened again, which repairs it.
-func (r *runningServer) run() error {
-	for {
-		s := r.current()
-		if s == nil {
-			return nil
-		}
-		select {
-		case <-s.Damaged():
-		case <-s.Done():
-			err := s.Err()
-			if errors.Is(err, server.ErrClosed) {
-				return nil
-			}
-			if !r.conf.Log.Repair || !errors.Is(err, persistentlog.ErrDamaged) {
-				return withCode(exitStorage, fmt.Errorf("server %d stopped itself: %w", r.member.ID, err))
-			}
-		}
-		r.logger.Warn("reopening the server to repair its store", config.ComponentKey, "server", "server", uint64(r.member.ID))
-		r.mu.Lock()
-		r.now = nil
-		r.mu.Unlock()
-		if err := s.Close(); errors.Is(err, server.ErrStuck) {
-			return fmt.Errorf("closing server %d: %w", r.member.ID, err)
-		} else if err != nil { // the damage, in most cases
-			r.logger.Warn("the server was closed with an error",
-				config.ComponentKey, "server", "server", uint64(r.member.ID), "error", err)
-		}
-		if err := r.open(); err != nil {
-			return err
-		}
-	}
-}
-
-// runMembers runs servers until ctx ends or one of them stops itself.
+// runMembers runs servers until ctx is done or one of them stops by itself.
 func runMembers(ctx context.Context, conf *config.Config, members []config.Member) (err error) {
 	log, err := openLog(conf, os.Stderr)
 	if err != nil {
@@ -108,35 +53,36 @@ func runMembers(ctx context.Context, conf *config.Config, members []config.Membe
 	config.OwnProcess()
 	hangups, ignore := hangupSignals()
 	defer ignore()
-	var servers []*runningServer
+	var nodes []*node.Node
 	defer func() {
-		for _, s := range servers {
-			if e := s.close(); e != nil && err == nil {
-				err = fmt.Errorf("closing server %d: %w", s.member.ID, e)
+		for _, n := range nodes {
+			if closeErr := n.Close(); closeErr != nil && err == nil {
+				err = fmt.Errorf("closing server %d: %w", n.ID(), closeErr)
 			}
 		}
 	}()
-	failed := make(chan error, len(members))
+	stopped := make(chan *node.Node, len(members))
 	for _, m := range members {
-		s := &runningServer{conf: conf, member: m, logger: log.Logger}
-		if err := s.open(); err != nil {
+		n, err := startMember(conf, m, log.Logger)
+		if err != nil {
 			return err
 		}
-		servers = append(servers, s)
+		nodes = append(nodes, n)
 		go func() {
-			if err := s.run(); err != nil {
-				failed <- err
-			}
+			<-n.Done()
+			stopped <- n
 		}()
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case err := <-failed:
-			return err
+		case n := <-stopped:
+			return stopError(n)
 		case <-hangups:
-			lookAtCertificates(servers)
+			for _, n := range nodes {
+				go n.CheckCertificates() // The file system of the TLS files may hang.
+			}
 			log.reload()
 		}
 	}

@@ -76,13 +76,3 @@ func clientsCanConnect(conf *config.Config) error {
 		"\"HOST:PORT\" to each [[member]], with a separate port"
 	return withCode(exitUsage, &config.Error{File: conf.Path(), Key: "member.client_address", Text: text})
 }
-
-// reloadCertificates makes the servers reload their TLS files, as SIGHUP requests. It does not wait, because reading a
-// file may block.
-func lookAtCertificates(servers []*runningServer) {
-	for _, r := range servers {
-		if s := r.current(); s != nil {
-			go s.LookAtCertificates()
-		}
-	}
-}
