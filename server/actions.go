@@ -5,13 +5,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// carry carries the Node's actions out, in the order in which their fields stand.
-func (r *replica) carry(a *raft.Actions) {
+// performActions carries the Node's actions out, in the order in which their fields stand.
+func (r *replica) performActions(a *raft.Actions) {
 	for i := range a.Traces {
-		r.event(Event{Kind: EventTrace, Trace: a.Traces[i], Server: a.Traces[i].Server})
+		r.emitEvent(Event{Kind: EventTrace, Trace: a.Traces[i], Server: a.Traces[i].Server})
 		if a.Traces[i].Kind == raft.TraceRefusedByPeer {
-			r.tellRefusal(&a.Traces[i])
-			r.tellRemoved()
+			r.reportRefusal(&a.Traces[i])
+			r.reportRemoval()
 		}
 	}
 	if a.Fault != nil {
@@ -20,82 +20,82 @@ func (r *replica) carry(a *raft.Actions) {
 	}
 	r.releaseCommitted(a.Commit) // before new blocks are counted
 	if a.Save.Seq != 0 {
-		if r.carrySave(a); r.fence != nil {
+		if r.startSaveJob(a); r.stopErr != nil {
 			return
 		}
 	}
-	r.snapshotOffered(&a.Save)
+	r.checkOfferedSnapshot(&a.Save)
 	if a.ChangeEnded != nil {
-		r.changeEnded(a.ChangeEnded)
+		r.finishChange(a.ChangeEnded)
 	}
 	if a.TransferEnded != nil {
-		r.resume = true
-		r.transferEnded(a.TransferEnded)
+		r.resumeParked = true
+		r.finishTransfer(a.TransferEnded)
 	}
 	was := r.role
-	r.carryRole(a)
+	r.updateRole(a)
 	for i := range a.Sends {
-		r.carrySend(&a.Sends[i])
+		r.sendOrHold(&a.Sends[i])
 	}
 	for i := range a.Fills {
-		r.carryFill(a.Fills[i])
+		r.startFillJob(a.Fills[i])
 	}
 	moved, left := r.commit != a.Commit, was == raft.RoleLeader && r.role != was
 	r.commit = a.Commit
 	if len(a.Reads) > 0 {
-		r.carryReads(a.Reads)
+		r.resolveReads(a.Reads)
 	}
 	if !a.Install.Snapshot.IsZero() {
-		r.carryInstall(a.Install)
+		r.startFetchJob(a.Install)
 	}
 	if a.Membership != nil {
 		r.membership = a.Membership.Membership
-		r.event(Event{Kind: EventMembership, Index: a.Membership.Index})
+		r.emitEvent(Event{Kind: EventMembership, Index: a.Membership.Index})
 	}
-	news := a.Membership != nil || moved && len(r.orders.memberships) > 1
+	news := a.Membership != nil || moved && len(r.admin.memberships) > 1
 	if news {
-		r.followMembership(a.Membership != nil)
-		r.work.Members = r.members()
+		r.updateMemberships(a.Membership != nil)
+		r.work.Members = r.peerAddresses()
 	}
 	if news || left {
-		r.tellRemoved()
+		r.reportRemoval()
 	}
 }
 
-// carryRole answers those who wait for entries of a leadership that has ended. What is committed will still be executed.
-func (r *replica) carryRole(a *raft.Actions) {
-	for i := range r.fresh {
-		r.fresh[i].Term = a.Term
+// updateRole answers those who wait for entries of a leadership that has ended. What is committed will still be executed.
+func (r *replica) updateRole(a *raft.Actions) {
+	for i := range r.newWaiters {
+		r.newWaiters[i].Term = a.Term
 	}
-	r.waiters = append(r.waiters, r.fresh...) // before they are looked at: leadership may have ended in the turn that appended them
-	clear(r.fresh)
-	r.fresh = r.fresh[:0]
+	r.waiters = append(r.waiters, r.newWaiters...) // before they are looked at: leadership may have ended in the turn that appended them
+	clear(r.newWaiters)
+	r.newWaiters = r.newWaiters[:0]
 	lost := a.Role != raft.RoleLeader || a.Term != r.term
 	if lost {
-		r.dropWaiters(a.Commit)
+		r.failUncommittedWaiters(a.Commit)
 	}
 	if a.Role != r.role || a.Leader != r.leader || a.Term != r.term {
 		if a.Role != r.role {
-			r.event(Event{Kind: EventRole, Term: a.Term, Role: a.Role, Server: a.Leader})
+			r.emitEvent(Event{Kind: EventRole, Term: a.Term, Role: a.Role, Server: a.Leader})
 		}
 		if a.Leader != r.leader {
-			r.event(Event{Kind: EventLeader, Term: a.Term, Role: a.Role, Server: a.Leader})
+			r.emitEvent(Event{Kind: EventLeader, Term: a.Term, Role: a.Role, Server: a.Leader})
 		}
 		if a.Term != r.term {
-			r.termEnded()
+			r.trimHeldSends()
 		}
 		r.role, r.term, r.leader = a.Role, a.Term, a.Leader
 	}
 	if lost {
-		r.dropOrders()
+		r.endAdminAfterStepDown()
 		if len(r.parked) > 0 {
-			r.dropParked(r.notLeader())
+			r.failParked(r.notLeaderError())
 		}
 	}
 }
 
-// dropWaiters gives up on entries above the commit index.
-func (r *replica) dropWaiters(commit raft.Index) {
+// failUncommittedWaiters gives up on entries above the commit index.
+func (r *replica) failUncommittedWaiters(commit raft.Index) {
 	k := len(r.waiters)
 	for k > r.waitersHead && r.waiters[k-1].Index > commit {
 		k--
@@ -106,20 +106,20 @@ func (r *replica) dropWaiters(commit raft.Index) {
 	}
 	clear(lost)
 	r.waiters = r.waiters[:k]
-	r.countOwn(-r.ownBytes)
-	r.own, r.ownNext = r.own[:0], 0 // where they ended says nothing of a later leadership, whose log may be shorter
+	r.addUncommittedBytes(-r.uncommittedBytes)
+	r.uncommitted, r.lastProposalEnd = r.uncommitted[:0], 0 // where they ended says nothing of a later leadership, whose log may be shorter
 }
 
 // releaseCommitted takes what a quorum has off the uncommitted bytes.
 func (r *replica) releaseCommitted(commit raft.Index) {
 	k, bytes := 0, int64(0)
-	for ; k < len(r.own) && r.own[k].next <= commit+1; k++ {
-		bytes += r.own[k].bytes
-		r.batching.commit.add(float64(r.now - r.own[k].at))
-		r.shared.latency.replication.add(r.now - r.own[k].at)
+	for ; k < len(r.uncommitted) && r.uncommitted[k].next <= commit+1; k++ {
+		bytes += r.uncommitted[k].bytes
+		r.batching.commitTime.add(float64(r.now - r.uncommitted[k].appendedAt))
+		r.shared.latency.replication.add(r.now - r.uncommitted[k].appendedAt)
 	}
 	if k > 0 {
-		r.countOwn(-bytes)
-		r.own = append(r.own[:0], r.own[k:]...)
+		r.addUncommittedBytes(-bytes)
+		r.uncommitted = append(r.uncommitted[:0], r.uncommitted[k:]...)
 	}
 }

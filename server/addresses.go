@@ -18,9 +18,9 @@ func (s *shared) checkAddress(address string) error {
 	return nil
 }
 
-// reached returns a member with an address that can be used: its own or, where the transport cannot use that, the one that this
+// withUsableAddress returns a member with an address that can be used: its own or, where the transport cannot use that, the one that this
 // server's configuration has for the id. Where there is none it is returned as it is. It may be called from any goroutine.
-func (r *replica) reached(m raft.Member) raft.Member {
+func (r *replica) withUsableAddress(m raft.Member) raft.Member {
 	if r.shared.checkAddress(m.Address) == nil {
 		return m
 	}
@@ -39,11 +39,11 @@ func (r *replica) reached(m raft.Member) raft.Member {
 	return m
 }
 
-// places returns a member as often as there are addresses at which it may be: that of the membership first, then that
+// candidateAddresses returns a member as often as there are addresses at which it may be: that of the membership first, then that
 // of this server's configuration. Neither is known to be right: a server may have moved before the group could write
 // it down, or this server's file may be an old one. The transport tries all of them for as long as it has to.
-func (r *replica) places(m raft.Member) []raft.Member {
-	places, own := []raft.Member{r.reached(m)}, r.shared.options.Addresses[m.ID]
+func (r *replica) candidateAddresses(m raft.Member) []raft.Member {
+	places, own := []raft.Member{r.withUsableAddress(m)}, r.shared.options.Addresses[m.ID]
 	if own != "" && own != places[0].Address && r.shared.checkAddress(own) == nil {
 		m.Address = own
 		places = append(places, m)
@@ -51,9 +51,9 @@ func (r *replica) places(m raft.Member) []raft.Member {
 	return places
 }
 
-// connected returns where this server has reached others. One that has moved may be at an address that neither the
+// connectedAddresses returns where this server has reached others. One that has moved may be at an address that neither the
 // group nor this server's configuration knows: it has told it itself.
-func (s *Server) connected() map[raft.ServerID]string {
+func (s *Server) connectedAddresses() map[raft.ServerID]string {
 	at := make(map[raft.ServerID]string)
 	for _, p := range s.options.Transport.Status().Peers {
 		if p.Connected {
@@ -63,14 +63,14 @@ func (s *Server) connected() map[raft.ServerID]string {
 	return at
 }
 
-// leaderAt is a member to which a client is sent.
-func (r *replica) leaderAt(m raft.Member) error {
-	return &NotLeaderError{Leader: m.ID, Address: r.reached(m).Address}
+// redirectTo is a member to which a client is sent.
+func (r *replica) redirectTo(m raft.Member) error {
+	return &NotLeaderError{Leader: m.ID, Address: r.withUsableAddress(m).Address}
 }
 
-// refuseAddresses is why a change cannot be made because of an address that it gives to a member; nil where there is another reason, or
+// checkChangeAddresses is why a change cannot be made because of an address that it gives to a member; nil where there is another reason, or
 // none. What the change does not touch is not looked at: a group may have addresses that nobody checked.
-func (r *replica) refuseAddresses(c raft.MembershipChange) error {
+func (r *replica) checkChangeAddresses(c raft.MembershipChange) error {
 	st := r.node.Status()
 	if _, can := r.shared.options.Transport.(transport.AddressChecker); !can || st.Role != raft.RoleLeader || st.Membership.Changing() || st.Membership.Holds(c.Changes) {
 		return nil

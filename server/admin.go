@@ -22,19 +22,19 @@ import (
 //   - ErrChangeImpossible, ErrChangeOpen, ErrChangeMoved, ErrChangeUnsafe: nothing was changed.
 //   - ErrBusy that matches raft.ErrChangeEarly: nothing was changed. The leader is not ready yet; try again soon.
 func (s *Server) ChangeMembership(ctx context.Context, group raft.GroupID, change raft.MembershipChange) (raft.MembershipAt, error) {
-	return awaitValue(ctx, s, ErrUnknown, ParseMembership, func(w *waiter) { s.SubmitChange(group, change, w) })
+	return awaitValue(ctx, s, ErrUnknown, ParseMembership, func(w *blockingCall) { s.SubmitChange(group, change, w) })
 }
 
 // PlanMembership is a dry run of ChangeMembership: it reports what the change would do without applying it. It must be
 // called on the leader. If the change would be refused, the plan's Refused field holds the reason. A reason that
 // matches ErrBusy is temporary, so try again soon.
 func (s *Server) PlanMembership(ctx context.Context, group raft.GroupID, change raft.MembershipChange) (raft.MembershipPlan, error) {
-	return awaitValue(ctx, s, ErrNotSent, ParsePlan, func(w *waiter) { s.SubmitPlan(group, change, w) })
+	return awaitValue(ctx, s, ErrNotSent, ParsePlan, func(w *blockingCall) { s.SubmitPlan(group, change, w) })
 }
 
 // Members returns the committed membership, including any change in progress. The read is linearizable.
 func (s *Server) Members(ctx context.Context, group raft.GroupID) (raft.MembershipAt, error) {
-	return awaitValue(ctx, s, ErrNotSent, ParseMembership, func(w *waiter) { s.SubmitMembers(group, w) })
+	return awaitValue(ctx, s, ErrNotSent, ParseMembership, func(w *blockingCall) { s.SubmitMembers(group, w) })
 }
 
 // TransferLeadership transfers leadership from this server to the given voter. Pass 0 to select the most suitable other
@@ -46,44 +46,44 @@ func (s *Server) Members(ctx context.Context, group raft.GroupID) (raft.Membersh
 // ErrUnknown occurs if ctx was done before the transfer finished, if the replica stopped, or if this server has lost
 // leadership and does not know the new leader yet.
 func (s *Server) TransferLeadership(ctx context.Context, group raft.GroupID, to raft.ServerID) error {
-	_, err := s.await(ctx, ErrUnknown, func(w *waiter) { s.SubmitTransfer(group, to, w) })
+	_, err := s.await(ctx, ErrUnknown, func(w *blockingCall) { s.SubmitTransfer(group, to, w) })
 	return err
 }
 
 // StepDown makes this server step down as leader. If no other server can take over, it steps down anyway, and the group
 // has no leader until the next election.
 func (s *Server) StepDown(ctx context.Context, group raft.GroupID) error {
-	_, err := s.await(ctx, ErrUnknown, func(w *waiter) { s.SubmitStepDown(group, w) })
+	_, err := s.await(ctx, ErrUnknown, func(w *blockingCall) { s.SubmitStepDown(group, w) })
 	return err
 }
 
 // SubmitChange is the asynchronous form of ChangeMembership. Use ParseMembership to decode the result passed to done.
 func (s *Server) SubmitChange(group raft.GroupID, change raft.MembershipChange, done Completion) {
 	change.Changes = slices.Clone(change.Changes)
-	s.submitOrder(group, order{kind: orderChange, change: change, done: done})
+	s.submitAdmin(group, adminRequest{kind: adminChange, change: change, done: done})
 }
 
 // SubmitPlan is the asynchronous form of PlanMembership. Use ParsePlan to decode the result passed to done.
 func (s *Server) SubmitPlan(group raft.GroupID, change raft.MembershipChange, done Completion) {
 	change.Changes = slices.Clone(change.Changes)
-	s.submitOrder(group, order{kind: orderPlan, change: change, done: done})
+	s.submitAdmin(group, adminRequest{kind: adminPlan, change: change, done: done})
 }
 
 // SubmitTransfer is the asynchronous form of TransferLeadership. There is no result to decode: check only the error
 // passed to done.
 func (s *Server) SubmitTransfer(group raft.GroupID, to raft.ServerID, done Completion) {
-	s.submitOrder(group, order{kind: orderTransfer, to: to, done: done})
+	s.submitAdmin(group, adminRequest{kind: adminTransfer, target: to, done: done})
 }
 
 // SubmitStepDown is the asynchronous form of StepDown. There is no result to decode: check only the error passed to
 // done.
 func (s *Server) SubmitStepDown(group raft.GroupID, done Completion) {
-	s.submitOrder(group, order{kind: orderStepDown, done: done})
+	s.submitAdmin(group, adminRequest{kind: adminStepDown, done: done})
 }
 
 // SubmitMembers is the asynchronous form of Members. Use ParseMembership to decode the result passed to done.
 func (s *Server) SubmitMembers(group raft.GroupID, done Completion) {
-	g, err := s.find(group)
+	g, err := s.findGroup(group)
 	if err != nil {
 		done.Complete(nil, err)
 		return
@@ -93,16 +93,16 @@ func (s *Server) SubmitMembers(group raft.GroupID, done Completion) {
 
 // MembersAfter returns a Completion to pass to inputs.Barrier. When the barrier completes, done receives the committed
 // membership, which ParseMembership decodes. Only programs that drive a replica directly need this method.
-func (r *replica) MembersAfter(done Completion) Completion { return membersAsked{r, done} }
+func (r *replica) MembersAfter(done Completion) Completion { return membersCompletion{r, done} }
 
-// membersAsked answers with the members once the moment has come from which on the answer is linearizable.
-type membersAsked struct {
+// membersCompletion answers with the members once the moment has come from which on the answer is linearizable.
+type membersCompletion struct {
 	r    *replica
 	done Completion
 }
 
 // Complete implements Completion.
-func (m membersAsked) Complete(_ []byte, err error) {
+func (m membersCompletion) Complete(_ []byte, err error) {
 	var result []byte
 	if err == nil {
 		result, err = wire.EncodeClientValue(wire.ClientMembershipOf(m.r.CommittedMembership()))
@@ -110,10 +110,10 @@ func (m membersAsked) Complete(_ []byte, err error) {
 	m.done.Complete(result, err)
 }
 
-func (s *Server) submitOrder(group raft.GroupID, o order) {
-	g, err := s.find(group)
+func (s *Server) submitAdmin(group raft.GroupID, o adminRequest) {
+	g, err := s.findGroup(group)
 	if err == nil {
-		err = g.inbox.order(o)
+		err = g.inbox.addAdmin(o)
 	}
 	if err != nil {
 		o.done.Complete(nil, err)
@@ -122,106 +122,106 @@ func (s *Server) submitOrder(group raft.GroupID, o order) {
 	g.wake()
 }
 
-// order is what is asked of a group's members or of its leadership.
-type order struct {
-	kind   orderKind
+// adminRequest is what is asked of a group's members or of its leadership.
+type adminRequest struct {
+	kind   adminKind
 	change raft.MembershipChange
-	to     raft.ServerID // who is to lead; zero: the best
+	target raft.ServerID // who is to lead; zero: the best
 	done   Completion
 
-	patience time.Duration // how long it waits for a successor that can answer; zero: an election timeout
-	by       time.Duration // when that has ended; zero: it has not begun
+	successorTimeout time.Duration // how long it waits for a successor that can answer; zero: an election timeout
+	deadline         time.Duration // when that has ended; zero: it has not begun
 }
 
-type orderKind uint8
+type adminKind uint8
 
 const (
-	orderChange   orderKind = 1
-	orderPlan     orderKind = 2
-	orderTransfer orderKind = 3
-	orderStepDown orderKind = 4
-	orderLeave    orderKind = 5 // a transfer to the best, by a server that is to close
+	adminChange   adminKind = 1
+	adminPlan     adminKind = 2
+	adminTransfer adminKind = 3
+	adminStepDown adminKind = 4
+	adminShutdown adminKind = 5 // a transfer to the best, by a server that is to close
 )
 
-// ordersMax is how many orders of a kind may be under way in a group. They are a person's, or a tool's.
-const ordersMax = 64
+// adminRequestsMax is how many orders of a kind may be under way in a group. They are a person's, or a tool's.
+const adminRequestsMax = 64
 
 // ChangeMembership queues a membership change. Decode the result with ParseMembership. Only programs that drive a
 // replica directly need this method.
 func (in *inputs) ChangeMembership(c raft.MembershipChange, done Completion) {
-	in.orders = append(in.orders, order{kind: orderChange, change: c, done: done})
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminChange, change: c, done: done})
 }
 
 // PlanMembership queues a dry run of a membership change. Decode the result with ParsePlan. Only programs that drive a
 // replica directly need this method.
 func (in *inputs) PlanMembership(c raft.MembershipChange, done Completion) {
-	in.orders = append(in.orders, order{kind: orderPlan, change: c, done: done})
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminPlan, change: c, done: done})
 }
 
 // TransferLeadership queues a leadership transfer. Only programs that drive a replica directly need this method.
 func (in *inputs) TransferLeadership(to raft.ServerID, done Completion) {
-	in.orders = append(in.orders, order{kind: orderTransfer, to: to, done: done})
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminTransfer, target: to, done: done})
 }
 
 // StepDown queues a request to step down as leader. Only programs that drive a replica directly need this method.
 func (in *inputs) StepDown(done Completion) {
-	in.orders = append(in.orders, order{kind: orderStepDown, done: done})
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminStepDown, done: done})
 }
 
-// order takes an order. Its bytes count into no bound, because there are few.
-func (b *inbox) order(o order) error {
+// addAdmin takes an order. Its bytes count into no bound, because there are few.
+func (b *inbox) addAdmin(o adminRequest) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
 	case b.closed != nil:
 		return b.closed
-	case len(b.in.orders) >= ordersMax:
-		return fmt.Errorf("%w: too many pending admin requests for this group (%d); try again later", ErrBusy, len(b.in.orders))
+	case len(b.pending.adminRequests) >= adminRequestsMax:
+		return fmt.Errorf("%w: too many pending admin requests for this group (%d); try again later", ErrBusy, len(b.pending.adminRequests))
 	}
-	b.in.orders = append(b.in.orders, o)
+	b.pending.adminRequests = append(b.pending.adminRequests, o)
 	return nil
 }
 
-// orderState is what the replica's orders wait for.
-type orderState struct {
-	changes   []order // begun; answered when a membership without an open change is committed
-	transfers []order // begun; answered when the transfer has ended
-	retiring  []order // to give leadership up without a successor, in the next turn
-	to        raft.ServerID
-	leaving   []order // leadership is gone; answered when the next leader is known
-	awaiting  []order // not begun: they wait for a successor that can answer
+// adminState is what the replica's orders wait for.
+type adminState struct {
+	changes           []adminRequest // begun; answered when a membership without an open change is committed
+	transfers         []adminRequest // begun; answered when the transfer has ended
+	stepDowns         []adminRequest // to give leadership up without a successor, in the next turn
+	transferTarget    raft.ServerID
+	awaitingLeader    []adminRequest // leadership is gone; answered when the next leader is known
+	awaitingSuccessor []adminRequest // not begun: they wait for a successor that can answer
 
-	inTheWay string // of the newcomer that a change was given up for
+	abortDetail string // of the newcomer that a change was given up for
 
-	memberships []raft.MembershipAt // the newest that is committed, and those behind it in the log
-	removed     bool                // told as an event already
+	memberships     []raft.MembershipAt // the newest that is committed, and those behind it in the log
+	removalReported bool                // told as an event already
 }
 
-// order begins what was asked for in this turn.
-func (r *replica) order(now time.Duration, in *inputs) {
-	for ; in.ordered < len(in.orders); in.ordered++ {
-		o := in.orders[in.ordered]
+// startAdminRequests begins what was asked for in this turn.
+func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
+	for ; in.adminHandled < len(in.adminRequests); in.adminHandled++ {
+		o := in.adminRequests[in.adminHandled]
 		switch o.kind {
-		case orderChange:
-			r.orderChange(now, o)
-		case orderPlan:
+		case adminChange:
+			r.startChange(now, o)
+		case adminPlan:
 			plan, err := r.node.PlanMembership(now, o.change)
-			r.hearNewcomers(&plan)
-			refused := r.refuseAddresses(o.change)
+			r.markConnectedServers(&plan)
+			refused := r.checkChangeAddresses(o.change)
 			if refused == nil {
-				refused = r.changeRefusal(plan.Refused)
+				refused = r.translateChangeError(plan.Refused)
 			}
-			r.answerOrder(o, wire.ClientPlanOf(plan, refused), r.changeRefusal(err))
-		case orderTransfer, orderStepDown:
-			r.orderTransfer(now, o)
-		case orderLeave:
-			r.orderLeave(now, o)
+			r.answerAdmin(o, wire.ClientPlanOf(plan, refused), r.translateChangeError(err))
+		case adminTransfer, adminStepDown:
+			r.startTransfer(now, o)
+		case adminShutdown:
+			r.startShutdownTransfer(now, o)
 		}
 	}
 }
 
-// answerOrder answers an order with a value, encoded as clients are sent it.
-func (r *replica) answerOrder(o order, value any, err error) {
+// answerAdmin answers an order with a value, encoded as clients are sent it.
+func (r *replica) answerAdmin(o adminRequest, value any, err error) {
 	if err != nil {
 		r.answer(o.done, nil, err)
 		return
@@ -230,33 +230,33 @@ func (r *replica) answerOrder(o order, value any, err error) {
 	r.answer(o.done, result, err)
 }
 
-// dropOrders answers those whose order this server cannot bring to its end, because it does not lead any more.
-func (r *replica) dropOrders() {
-	changes, going, awaiting := r.orders.changes, slices.Concat(r.orders.transfers, r.orders.retiring), r.orders.awaiting
-	r.orders.changes, r.orders.transfers, r.orders.retiring, r.orders.awaiting = nil, nil, nil, nil
+// endAdminAfterStepDown answers those whose order this server cannot bring to its end, because it does not lead any more.
+func (r *replica) endAdminAfterStepDown() {
+	changes, going, awaiting := r.admin.changes, slices.Concat(r.admin.transfers, r.admin.stepDowns), r.admin.awaitingSuccessor
+	r.admin.changes, r.admin.transfers, r.admin.stepDowns, r.admin.awaitingSuccessor = nil, nil, nil, nil
 	for _, o := range awaiting {
-		if o.kind == orderTransfer {
-			r.answer(o.done, nil, r.notLeader()) // nothing was begun, and somebody else may lead than who was to
+		if o.kind == adminTransfer {
+			r.answer(o.done, nil, r.notLeaderError()) // nothing was begun, and somebody else may lead than who was to
 		} else {
-			r.gone(o)
+			r.completeStepDown(o)
 		}
 	}
 	for _, o := range changes {
 		r.answer(o.done, nil, errUnknownChange)
 	}
 	for _, o := range going {
-		r.gone(o)
+		r.completeStepDown(o)
 	}
 }
 
-// stopOrders answers every order that is under way in a replica that stops.
-func (r *replica) stopOrders(why error) {
-	for _, list := range [][]order{r.orders.changes, r.orders.transfers, r.orders.retiring, r.orders.leaving, r.orders.awaiting} {
+// failAdminRequests answers every order that is under way in a replica that stops.
+func (r *replica) failAdminRequests(why error) {
+	for _, list := range [][]adminRequest{r.admin.changes, r.admin.transfers, r.admin.stepDowns, r.admin.awaitingLeader, r.admin.awaitingSuccessor} {
 		for _, o := range list {
 			r.answer(o.done, nil, apply.UnknownError(why))
 		}
 	}
-	r.orders.changes, r.orders.transfers, r.orders.retiring, r.orders.leaving, r.orders.awaiting = nil, nil, nil, nil, nil
+	r.admin.changes, r.admin.transfers, r.admin.stepDowns, r.admin.awaitingLeader, r.admin.awaitingSuccessor = nil, nil, nil, nil, nil
 }
 
 // ParseMembership decodes the result of SubmitMembers and SubmitChange. If decoding fails, the error matches

@@ -13,7 +13,7 @@ import (
 // Submit is the asynchronous form of Propose: it returns immediately and passes the result or error to done. It is the
 // most efficient way to keep many proposals in flight.
 func (s *Server) Submit(p Proposal, done Completion) {
-	if g := s.take(p, done); g != nil {
+	if g := s.enqueueProposal(p, done); g != nil {
 		g.wake()
 	}
 }
@@ -28,23 +28,23 @@ type Submission struct {
 func (s *Server) SubmitBatch(batch []Submission) {
 	var last *group
 	for i := range batch {
-		g := s.take(batch[i].Proposal, batch[i].Done)
+		g := s.enqueueProposal(batch[i].Proposal, batch[i].Done)
 		if g == nil || g == last {
 			continue
 		}
 		if last != nil {
-			last.runHere()
+			last.runInline()
 		}
 		last = g
 	}
 	if last != nil {
-		last.runHere()
+		last.runInline()
 	}
 }
 
-// take puts a proposal into its group's inbox, or answers it. It returns the group if that has to be given a turn.
-func (s *Server) take(p Proposal, done Completion) *group {
-	g, err := s.find(p.Group)
+// enqueueProposal puts a proposal into its group's inbox, or answers it. It returns the group if that has to be given a turn.
+func (s *Server) enqueueProposal(p Proposal, done Completion) *group {
+	g, err := s.findGroup(p.Group)
 	var wake bool
 	switch {
 	case err != nil:
@@ -53,9 +53,9 @@ func (s *Server) take(p Proposal, done Completion) *group {
 	case p.Keep && p.Session == 0:
 		err = fmt.Errorf("%w: the session id must not be 0", ErrMalformed)
 	case len(p.Command) > s.options.CommandBytesMax:
-		err = s.tooLarge("a command", p.Command)
+		err = s.tooLargeError("a command", p.Command)
 	default:
-		wake, err = g.inbox.propose(p, done)
+		wake, err = g.inbox.addProposal(p, done)
 	}
 	if err != nil {
 		done.Complete(nil, err)
@@ -66,28 +66,28 @@ func (s *Server) take(p Proposal, done Completion) *group {
 	return g
 }
 
-// tooLarge names the limit as configurations do.
-func (s *Server) tooLarge(what string, body []byte) error {
+// tooLargeError names the limit as configurations do.
+func (s *Server) tooLargeError(what string, body []byte) error {
 	return fmt.Errorf("%w: %s of %d bytes exceeds sizes.command_bytes_max (%d)", ErrTooLarge, what, len(body), s.options.CommandBytesMax)
 }
 
 // SubmitQuery is the asynchronous form of Query. Do not modify q until done has received the result.
 func (s *Server) SubmitQuery(group raft.GroupID, q []byte, done Completion, consistency ...Consistency) {
-	c, err := oneConsistency(consistency)
+	c, err := parseConsistency(consistency)
 	switch {
 	case err != nil:
 		done.Complete(nil, err)
 	case c.Level == raft.Stale:
 		s.SubmitLocal(group, q, done)
 	case len(q) > s.options.CommandBytesMax:
-		done.Complete(nil, s.tooLarge("a query", q))
+		done.Complete(nil, s.tooLargeError("a query", q))
 	default:
 		s.submitQuery(group, query{query: q, consistency: c, done: done})
 	}
 }
 
-// oneConsistency is what a caller has asked for: nothing, which is linearizable, or one thing.
-func oneConsistency(given []Consistency) (c Consistency, err error) {
+// parseConsistency is what a caller has asked for: nothing, which is linearizable, or one thing.
+func parseConsistency(given []Consistency) (c Consistency, err error) {
 	switch len(given) {
 	case 0:
 		return c, nil
@@ -103,17 +103,17 @@ func oneConsistency(given []Consistency) (c Consistency, err error) {
 }
 
 func (s *Server) submitQuery(group raft.GroupID, q query) {
-	if g := s.takeQuery(group, q); g != nil {
+	if g := s.enqueueQuery(group, q); g != nil {
 		g.wake()
 	}
 }
 
-// takeQuery puts a query into its group's inbox, or answers it. It returns the group if that has to be given a turn.
-func (s *Server) takeQuery(group raft.GroupID, q query) *group {
-	g, err := s.find(group)
+// enqueueQuery puts a query into its group's inbox, or answers it. It returns the group if that has to be given a turn.
+func (s *Server) enqueueQuery(group raft.GroupID, q query) *group {
+	g, err := s.findGroup(group)
 	var wake bool
 	if err == nil {
-		wake, err = g.inbox.query(q)
+		wake, err = g.inbox.addQuery(q)
 	}
 	if err != nil {
 		q.done.Complete(nil, err)
@@ -124,8 +124,8 @@ func (s *Server) takeQuery(group raft.GroupID, q query) *group {
 	return g
 }
 
-// find returns a group that is open on this server.
-func (s *Server) find(id raft.GroupID) (*group, error) {
+// findGroup returns a group that is open on this server.
+func (s *Server) findGroup(id raft.GroupID) (*group, error) {
 	if g := s.group(id); g != nil {
 		return g, nil
 	}
@@ -134,17 +134,17 @@ func (s *Server) find(id raft.GroupID) (*group, error) {
 
 // await submits a request and waits for its answer. If ctx ends first the error matches lost; if it had ended before,
 // nothing is submitted and the error matches ErrNotSent.
-func (s *Server) await(ctx context.Context, lost error, submit func(w *waiter)) ([]byte, error) {
+func (s *Server) await(ctx context.Context, lost error, submit func(w *blockingCall)) ([]byte, error) {
 	if ctx.Err() != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
 	}
-	w := s.waiter()
+	w := s.newBlockingCall()
 	submit(w)
 	return w.wait(ctx, lost)
 }
 
 // awaitValue is await for an answer that has to be parsed.
-func awaitValue[T any](ctx context.Context, s *Server, lost error, parse func([]byte) (T, error), submit func(w *waiter)) (value T, err error) {
+func awaitValue[T any](ctx context.Context, s *Server, lost error, parse func([]byte) (T, error), submit func(w *blockingCall)) (value T, err error) {
 	result, err := s.await(ctx, lost, submit)
 	if err != nil {
 		return value, err
@@ -162,10 +162,10 @@ func (s *Server) Propose(ctx context.Context, group raft.GroupID, command []byte
 // ProposeIn is like Propose but uses the session specified in p. If you retry with the same sequence number, the
 // command is still executed only once.
 func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
-	return s.await(ctx, ErrUnknown, func(w *waiter) {
-		p.Kind, p.Command = raft.KindCommand, w.keep(ctx, p.Command)
-		if g := s.take(p, w); g != nil {
-			g.runAwaited()
+	return s.await(ctx, ErrUnknown, func(w *blockingCall) {
+		p.Kind, p.Command = raft.KindCommand, w.copyIfCancellable(ctx, p.Command)
+		if g := s.enqueueProposal(p, w); g != nil {
+			g.runForBlockedCaller()
 		}
 	})
 }
@@ -177,89 +177,89 @@ func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
 // A failed query has no effect. If the error matches ErrNoLeader, ErrNotLeader or ErrBehind, the query may succeed on a
 // different server. If ctx is done first, the error matches ErrNotSent and ctx.Err().
 func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consistency ...Consistency) ([]byte, error) {
-	c, err := oneConsistency(consistency)
+	c, err := parseConsistency(consistency)
 	if err != nil {
 		return nil, err
 	}
 	g := s.group(group)
-	if g == nil || !g.replica.apply.ConcurrentQueries() || c.Level == raft.Stale || len(q) > s.options.CommandBytesMax {
-		return s.await(ctx, ErrNotSent, func(w *waiter) { s.SubmitQuery(group, w.keep(ctx, q), w, c) })
+	if g == nil || !g.replica.applier.ConcurrentQueries() || c.Level == raft.Stale || len(q) > s.options.CommandBytesMax {
+		return s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitQuery(group, w.copyIfCancellable(ctx, q), w, c) })
 	}
 	if c == (Consistency{}) {
 		err = g.awaitLinearizable(ctx)
 	} else {
-		_, err = s.await(ctx, ErrNotSent, func(w *waiter) {
-			if g := s.takeQuery(group, query{consistency: c, confirm: true, done: w}); g != nil {
-				g.runAwaited()
+		_, err = s.await(ctx, ErrNotSent, func(w *blockingCall) {
+			if g := s.enqueueQuery(group, query{consistency: c, barrierOnly: true, done: w}); g != nil {
+				g.runForBlockedCaller()
 			}
 		})
 	}
 	if err != nil {
 		return nil, err
 	}
-	return g.queryHere(q)
+	return g.queryInline(q)
 }
 
 // SubmitLocal is the asynchronous form of QueryLocal. Do not modify q until done has received the result. The error
 // matches ErrNotReady if the server has not restored its state yet.
 func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
-	g, err := s.local(group, q)
+	g, err := s.findLocalReadGroup(group, q)
 	if err == nil {
-		j := g.replica.localQuery(q, done)
+		j := g.replica.newLocalQueryJob(q, done)
 		if err = g.inbox.admitLocal(j); err == nil {
-			g.replica.counts.levels[raft.Stale].Add(1)
-			g.apply.push(j)
+			g.replica.readCounts.levels[raft.Stale].Add(1)
+			g.applyQueue.push(j)
 			return
 		}
 	}
 	done.Complete(nil, err)
 }
 
-// QueryLocal returns a job that queries this replica's local state. Run the job in the laneApply queue and return it in
+// QueryLocal returns a job that queries this replica's local state. Run the job in the queueApply queue and return it in
 // inputs.Finished, like any other job. If the replica has not applied any entries yet, ok is false and done is not
 // called. Only programs that drive a replica directly need this method. With a Server, use SubmitLocal.
 func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
-	if r.apply.Applied() == 0 {
+	if r.applier.Applied() == 0 {
 		return nil, false
 	}
-	r.counts.levels[raft.Stale].Add(1)
-	local := r.localQuery(q, done)
-	for _, b := range local.counted {
+	r.readCounts.levels[raft.Stale].Add(1)
+	local := r.newLocalQueryJob(q, done)
+	for _, b := range local.limits {
 		b.add(local.bytes)
 	}
 	return local, true
 }
 
-// localQuery makes the job of a local read. The bytes are to be counted before it runs.
-func (r *replica) localQuery(q []byte, done Completion) *queryJob {
+// newLocalQueryJob makes the job of a local read. The bytes are to be counted before it runs.
+func (r *replica) newLocalQueryJob(q []byte, done Completion) *queryJob {
 	local := query{query: q, done: done}
 	return &queryJob{
-		ctx: r.ctx, a: r.apply, answering: r.answering, queries: []query{local}, bytes: local.size(), counted: [2]*bound{&r.bounds.inbox, &r.shared.bounds.inbox},
+		ctx: r.ctx, applier: r.applier, answering: r.answering, queries: []query{local}, bytes: local.size(), limits: [2]*bound{&r.bounds.inbox, &r.shared.bounds.inbox},
 	}
 }
 
 // QueryLocal reads this server's local state, which may be arbitrarily stale. It works without a leader. On a server
 // that is not the leader, it fails with ErrBehind while the state machine is too far behind to get to the query.
 func (s *Server) QueryLocal(ctx context.Context, group raft.GroupID, q []byte) ([]byte, error) {
-	return s.await(ctx, ErrNotSent, func(w *waiter) { s.SubmitLocal(group, w.keep(ctx, q), w) })
+	return s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitLocal(group, w.copyIfCancellable(ctx, q), w) })
 }
 
-// local is the group that a local read is for, if it can serve one.
-func (s *Server) local(id raft.GroupID, q []byte) (*group, error) {
-	g, err := s.find(id)
+// findLocalReadGroup is the group that a local read is for, if it can serve one.
+func (s *Server) findLocalReadGroup(id raft.GroupID, q []byte) (*group, error) {
+	g, err := s.findGroup(id)
 	switch {
 	case err != nil:
 		return nil, err
 	case len(q) > s.options.CommandBytesMax:
-		return nil, s.tooLarge("a query", q)
-	case g.replica.apply.Applied() == 0:
+		return nil, s.tooLargeError("a query", q)
+	case g.replica.applier.Applied() == 0:
 		return nil, fmt.Errorf("%w: this server has not restored group %d yet", ErrNotReady, id)
 	}
 	return g, nil
 }
 
-// queryHere runs a confirmed query on the caller's goroutine.
-func (g *group) queryHere(q []byte) (result []byte, err error) {
+// queryInline runs a confirmed query on the caller's goroutine.
+func (g *group) queryInline(q []byte) (result []byte, err error) {
 	var thrown error
 	defer func() {
 		if thrown != nil {
@@ -269,29 +269,29 @@ func (g *group) queryHere(q []byte) (result []byte, err error) {
 		}
 	}()
 	defer panics.Recover(func() string { return "query" }, &thrown)
-	return g.replica.apply.Query(q)
+	return g.replica.applier.Query(q)
 }
 
 // Barrier waits until this server's state machine has executed enough of the log to answer a Query with the given
 // consistency. It returns the same errors as Query.
 func (s *Server) Barrier(ctx context.Context, group raft.GroupID, consistency ...Consistency) error {
-	_, err := s.await(ctx, ErrNotSent, func(w *waiter) { s.SubmitBarrier(group, w, consistency...) })
+	_, err := s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitBarrier(group, w, consistency...) })
 	return err
 }
 
 // SubmitBarrier is the asynchronous form of Barrier: done is called when Barrier would return.
 func (s *Server) SubmitBarrier(group raft.GroupID, done Completion, consistency ...Consistency) {
-	c, err := oneConsistency(consistency)
+	c, err := parseConsistency(consistency)
 	if err != nil {
 		done.Complete(nil, err)
 		return
 	}
-	s.submitQuery(group, query{consistency: c, confirm: true, done: done})
+	s.submitQuery(group, query{consistency: c, barrierOnly: true, done: done})
 }
 
 // OpenSession opens a session and returns its id.
 func (s *Server) OpenSession(ctx context.Context, group raft.GroupID) (uint64, error) {
-	return awaitValue(ctx, s, ErrUnknown, SessionID, func(w *waiter) {
+	return awaitValue(ctx, s, ErrUnknown, SessionID, func(w *blockingCall) {
 		s.Submit(Proposal{Group: group, Kind: raft.KindSession}, w)
 	})
 }
@@ -301,7 +301,7 @@ func SessionID(result []byte) (uint64, error) { return wire.DecodeSessionID(resu
 
 // KeepSession keeps a session alive by resetting its expiry timer.
 func (s *Server) KeepSession(ctx context.Context, group raft.GroupID, session uint64) error {
-	_, err := s.await(ctx, ErrUnknown, func(w *waiter) {
+	_, err := s.await(ctx, ErrUnknown, func(w *blockingCall) {
 		s.Submit(Proposal{Group: group, Kind: raft.KindSession, Session: session, Keep: true}, w)
 	})
 	return err
@@ -309,7 +309,7 @@ func (s *Server) KeepSession(ctx context.Context, group raft.GroupID, session ui
 
 // CloseSession closes a session. It does nothing if the session is already closed or has expired.
 func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session uint64) error {
-	_, err := s.await(ctx, ErrUnknown, func(w *waiter) {
+	_, err := s.await(ctx, ErrUnknown, func(w *blockingCall) {
 		if session == 0 { // this would open one
 			w.Complete(nil, fmt.Errorf("%w: the session id must not be 0", ErrMalformed))
 			return
@@ -322,10 +322,10 @@ func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session u
 // TakeSnapshot takes a snapshot of this server's state, and returns when the snapshot is durable. If the newest
 // snapshot is up to date, the call does nothing.
 func (s *Server) TakeSnapshot(ctx context.Context, group raft.GroupID) error {
-	_, err := s.await(ctx, nil, func(w *waiter) {
-		g, err := s.find(group)
+	_, err := s.await(ctx, nil, func(w *blockingCall) {
+		g, err := s.findGroup(group)
 		if err == nil {
-			err = g.inbox.snapshot(w)
+			err = g.inbox.addSnapshotRequest(w)
 		}
 		if err != nil {
 			w.Complete(nil, err)

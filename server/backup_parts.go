@@ -20,14 +20,14 @@ func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, don
 // lendBackupPart is SubmitBackupRead with a part that is valid only until use returns. New memory for each part would be
 // garbage as large as the state, and beside a large state the collector lets that much pile up.
 func (s *Server) lendBackupPart(group raft.GroupID, number, offset uint64, use func(part []byte, err error)) {
-	b := s.backups.take(number)
+	b := s.backups.lookup(number)
 	if b == nil || b.group != group {
 		use(nil, fmt.Errorf("%w: backup %d is not open here: the server was restarted, or the backup expired after being idle for %v; "+
 			"begin a new backup",
-			ErrBackup, number, backupIdle))
+			ErrBackup, number, backupIdleTimeout))
 		return
 	}
-	s.elastic.run(func() {
+	s.pool.run(func() {
 		b.mu.Lock()
 		part, err := s.readBackup(b, int64(offset))
 		if err == nil {
@@ -41,11 +41,11 @@ func (s *Server) lendBackupPart(group raft.GroupID, number, offset uint64, use f
 	})
 }
 
-// madeBytes is where an openBackup has its parts written to.
-type madeBytes openBackup
+// backupBufferWriter is where an openBackup has its parts written to.
+type backupBufferWriter openBackup
 
-func (b *madeBytes) Write(p []byte) (int, error) {
-	b.made = append(b.made, p...)
+func (b *backupBufferWriter) Write(p []byte) (int, error) {
+	b.buffer = append(b.buffer, p...)
 	return len(p), nil
 }
 
@@ -53,32 +53,32 @@ func (b *madeBytes) Write(p []byte) (int, error) {
 func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error) {
 	defer panics.Recover(func() string { return "read a backup" }, &err)
 	switch offset {
-	case b.offset + int64(b.part):
+	case b.offset + int64(b.partBytes):
 	case b.offset:
-		return b.made[:b.part], nil
+		return b.buffer[:b.partBytes], nil
 	default:
 		return nil, fmt.Errorf("%w: a backup must be read in order: expected offset %d, got %d",
-			ErrMalformed, b.offset+int64(b.part), offset)
+			ErrMalformed, b.offset+int64(b.partBytes), offset)
 	}
-	b.made, b.offset, b.part = append(b.made[:0], b.made[b.part:]...), offset, 0
-	for len(b.made) < backupPartBytes && !b.ended {
-		if err := s.makeBackup(b); err != nil {
+	b.buffer, b.offset, b.partBytes = append(b.buffer[:0], b.buffer[b.partBytes:]...), offset, 0
+	for len(b.buffer) < backupPartBytes && !b.ended {
+		if err := s.extendBackup(b); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 	}
-	if b.part = min(len(b.made), backupPartBytes); b.part == 0 {
-		b.made, b.piece = nil, nil
-		b.read.Store(true)
+	if b.partBytes = min(len(b.buffer), backupPartBytes); b.partBytes == 0 {
+		b.buffer, b.copyBuffer = nil, nil
+		b.fullyRead.Store(true)
 	}
-	return b.made[:b.part], nil
+	return b.buffer[:b.partBytes], nil
 }
 
-// makeBackup makes a little more of a backup: a piece of the state, some entries, or the end.
-func (s *Server) makeBackup(b *openBackup) error {
+// extendBackup makes a little more of a backup: a piece of the state, some entries, or the end.
+func (s *Server) extendBackup(b *openBackup) error {
 	switch {
 	case b.file != nil:
-		n, err := io.ReadFull(b.file, b.piece)
-		if _, writeErr := b.w.Write(b.piece[:n]); writeErr != nil {
+		n, err := io.ReadFull(b.file, b.copyBuffer)
+		if _, writeErr := b.writer.Write(b.copyBuffer[:n]); writeErr != nil {
 			return writeErr
 		}
 		if !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
@@ -90,7 +90,7 @@ func (s *Server) makeBackup(b *openBackup) error {
 	case b.next <= b.last:
 		blocks, err := s.options.Log.Blocks(b.group, b.next, b.last+1, backupPartBytes/4)
 		for _, block := range blocks {
-			if err = b.w.WriteBlock(block); err != nil {
+			if err = b.writer.WriteBlock(block); err != nil {
 				return err
 			}
 			b.next = block.Next()
@@ -98,6 +98,6 @@ func (s *Server) makeBackup(b *openBackup) error {
 		return err
 	}
 	b.ended = true
-	_, err := b.w.Close()
+	_, err := b.writer.Close()
 	return err
 }

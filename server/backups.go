@@ -22,16 +22,16 @@ const (
 	// backupsMax is how many backups a server makes at a time, those that are being begun included. Each takes about
 	// 2 MiB of memory, and keeps a snapshot's file.
 	backupsMax = 8
-	// backupIdle is how long a backup stays open when nobody reads it.
-	backupIdle = time.Minute
-	// backupPause lies between two looks at the log.
-	backupPause = 20 * time.Millisecond
+	// backupIdleTimeout is how long a backup stays open when nobody reads it.
+	backupIdleTimeout = time.Minute
+	// backupPollInterval lies between two looks at the log.
+	backupPollInterval = 20 * time.Millisecond
 	// backupPartBytes is the length of the parts in which a backup is read.
 	backupPartBytes = 1 << 20
 )
 
-// backups are the backups that clients are reading.
-type backups struct {
+// backupRegistry are the backups that clients are reading.
+type backupRegistry struct {
 	mu     sync.Mutex
 	open   map[uint64]*openBackup // nil: it is being begun
 	times  atomic.Pointer[BackupTimes]
@@ -41,19 +41,19 @@ type backups struct {
 // openBackup makes a backup part by part, as it is read. The latest part is kept, so that it can be read again after
 // a lost connection.
 type openBackup struct {
-	group   raft.GroupID
-	mu      sync.Mutex // held while a part is made
-	file    io.ReadCloser
-	w       *backup.Writer
-	piece   []byte // room for a piece of the file
-	made    []byte // the latest part, and what follows it
-	part    int    // the length of the latest part
-	offset  int64  // where it begins
-	next    raft.Index
-	last    raft.Index // entries from next to last follow the state
-	ended   bool
-	read    atomic.Bool // to its end; it is kept in case that the connection was lost with the answer
-	expires *time.Timer
+	group      raft.GroupID
+	mu         sync.Mutex // held while a part is made
+	file       io.ReadCloser
+	writer     *backup.Writer
+	copyBuffer []byte // room for a piece of the file
+	buffer     []byte // the latest part, and what follows it
+	partBytes  int    // the length of the latest part
+	offset     int64  // where it begins
+	next       raft.Index
+	last       raft.Index // entries from next to last follow the state
+	ended      bool
+	fullyRead  atomic.Bool // to its end; it is kept in case that the connection was lost with the answer
+	idleTimer  *time.Timer
 }
 
 // BackupTimes is a function that returns the commit times, where known, of the log entries in the range [first, last].
@@ -71,9 +71,9 @@ func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion)
 		done.Complete(nil, err)
 		return
 	}
-	s.elastic.run(func() {
+	s.pool.run(func() {
 		b, err := s.beginBackup(group, history)
-		if !s.backups.begun(number, b) {
+		if !s.backups.register(number, b) {
 			err = ErrClosed
 		}
 		var answer []byte
@@ -89,7 +89,7 @@ func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion)
 func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, err error) {
 	defer panics.Recover(func() string { return "begin a backup" }, &err)
 	ctx := context.Background() // everything ends with the server
-	executed := make(executedIndex, 1)
+	executed := make(barrierCompletion, 1)
 	s.SubmitBarrier(group, executed)
 	barrier := <-executed
 	if barrier.err != nil {
@@ -98,51 +98,51 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 	status := s.group(group).status()
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed
 	if history {
-		if err := s.awaitLog(group, last); err != nil {
+		if err := s.awaitSaved(group, last); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 	}
 	if history && status.First == 1 {
-		return s.backupFromBeginning(group, last)
+		return s.backupWholeLog(group, last)
 	}
 	if !history {
 		if err := s.TakeSnapshot(ctx, group); err != nil {
 			return nil, fmt.Errorf("%w: taking a snapshot: %w", ErrBackup, err)
 		}
 	}
-	meta, file, err := s.backupSnapshot(group, last, history)
+	meta, file, err := s.openBackupSnapshot(group, last, history)
 	if err != nil {
 		return nil, err
 	}
 	b = &openBackup{group: group, file: file, next: meta.Index + 1, last: max(last, meta.Index)}
-	b.piece = make([]byte, backupPartBytes/4)
-	if err := s.describeBackup(b, meta); err != nil {
+	b.copyBuffer = make([]byte, backupPartBytes/4)
+	if err := s.writeBackupHeader(b, meta); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return b, nil
 }
 
-// executedIndex receives the end of a barrier, with the last entry that the state machine had executed then. The index is
+// barrierCompletion receives the end of a barrier, with the last entry that the state machine had executed then. The index is
 // zero if the server's status includes it already.
-type executedIndex chan struct {
+type barrierCompletion chan struct {
 	index raft.Index
 	err   error
 }
 
 // Complete implements Completion.
-func (e executedIndex) Complete(_ []byte, err error) { e.CompleteAt(0, nil, err) }
+func (e barrierCompletion) Complete(_ []byte, err error) { e.CompleteAt(0, nil, err) }
 
 // CompleteAt implements IndexCompletion.
-func (e executedIndex) CompleteAt(index raft.Index, _ []byte, err error) {
+func (e barrierCompletion) CompleteAt(index raft.Index, _ []byte, err error) {
 	e <- struct {
 		index raft.Index
 		err   error
 	}{index, err}
 }
 
-// awaitLog waits until the log holds an entry that was executed. The other servers may have been quicker to save it.
-func (s *Server) awaitLog(group raft.GroupID, index raft.Index) error {
-	for range int(backupIdle / backupPause) {
+// awaitSaved waits until the log holds an entry that was executed. The other servers may have been quicker to save it.
+func (s *Server) awaitSaved(group raft.GroupID, index raft.Index) error {
+	for range int(backupIdleTimeout / backupPollInterval) {
 		_, err := s.options.Log.Blocks(group, index, index+1, 1)
 		if !errors.Is(err, persistentlog.ErrUnavailable) {
 			if errors.Is(err, persistentlog.ErrCompacted) {
@@ -150,10 +150,10 @@ func (s *Server) awaitLog(group raft.GroupID, index raft.Index) error {
 			}
 			return err
 		}
-		timer, stop := s.clock.NewTimer(backupPause)
+		timer, stop := s.clock.NewTimer(backupPollInterval)
 		select {
 		case <-timer:
-		case <-s.group(group).ended:
+		case <-s.group(group).stopped:
 			stop()
 			return ErrClosed
 		}
@@ -161,26 +161,26 @@ func (s *Server) awaitLog(group raft.GroupID, index raft.Index) error {
 	return fmt.Errorf("entry %d was executed, but the backup timed out waiting for it to be saved to this server's log", index)
 }
 
-// backupFromBeginning is for a log that was never cut. It needs no snapshot.
-func (s *Server) backupFromBeginning(group raft.GroupID, applied raft.Index) (*openBackup, error) {
+// backupWholeLog is for a log that was never cut. It needs no snapshot.
+func (s *Server) backupWholeLog(group raft.GroupID, applied raft.Index) (*openBackup, error) {
 	loaded, err := s.options.Log.Load(group)
 	if err != nil {
 		return nil, err
 	}
 	b := &openBackup{group: group, next: 1, last: applied}
-	if err := s.describeBackup(b, beginningOf(group, loaded.Birth)); err != nil {
+	if err := s.writeBackupHeader(b, emptyStateMeta(group, loaded.Birth)); err != nil {
 		return nil, err
 	}
 	return b, nil
 }
 
-// beginningOf describes the state before the first entry.
-func beginningOf(group raft.GroupID, birth raft.Birth) raft.SnapshotMeta {
+// emptyStateMeta describes the state before the first entry.
+func emptyStateMeta(group raft.GroupID, birth raft.Birth) raft.SnapshotMeta {
 	return raft.SnapshotMeta{Group: group, Membership: birth.Membership, Limits: birth.Limits}
 }
 
-// describeBackup writes the first part.
-func (s *Server) describeBackup(b *openBackup, meta raft.SnapshotMeta) (err error) {
+// writeBackupHeader writes the first part.
+func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta) (err error) {
 	id := s.shared.identity
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: time.Now(), Snapshot: meta, Last: b.last}
 	info.Application, info.Version = apply.Application(s.group(b.group).replica.group.StateMachine)
@@ -189,12 +189,12 @@ func (s *Server) describeBackup(b *openBackup, meta raft.SnapshotMeta) (err erro
 			return err
 		}
 	}
-	b.w, err = backup.NewWriter((*madeBytes)(b), info)
+	b.writer, err = backup.NewWriter((*backupBufferWriter)(b), info)
 	return err
 }
 
-// backupSnapshot opens the newest snapshot; for a history the oldest one that the log continues.
-func (s *Server) backupSnapshot(
+// openBackupSnapshot opens the newest snapshot; for a history the oldest one that the log continues.
+func (s *Server) openBackupSnapshot(
 	group raft.GroupID, applied raft.Index, history bool,
 ) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
 	for range 3 { // the one that was found may be removed before it is open
@@ -218,8 +218,8 @@ func (s *Server) backupSnapshot(
 }
 
 func (b *openBackup) close() {
-	if b.expires != nil {
-		b.expires.Stop()
+	if b.idleTimer != nil {
+		b.idleTimer.Stop()
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -230,7 +230,7 @@ func (b *openBackup) close() {
 }
 
 // reserve makes room for one more backup.
-func (b *backups) reserve() (uint64, error) {
+func (b *backupRegistry) reserve() (uint64, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
@@ -238,13 +238,13 @@ func (b *backups) reserve() (uint64, error) {
 	}
 	making := 0
 	for _, one := range b.open {
-		if one == nil || !one.read.Load() {
+		if one == nil || !one.fullyRead.Load() {
 			making++
 		}
 	}
 	if making >= backupsMax {
 		return 0, fmt.Errorf("%w: this server is already making %d backups, which is the limit; try again later (idle backups expire after %v)",
-			ErrBusy, making, backupIdle)
+			ErrBusy, making, backupIdleTimeout)
 	}
 	for {
 		number := rand.Uint64()
@@ -255,9 +255,9 @@ func (b *backups) reserve() (uint64, error) {
 	}
 }
 
-// begun puts a backup in its place, or gives the place back if there is none. It returns false if the server is
+// register puts a backup in its place, or gives the place back if there is none. It returns false if the server is
 // closing.
-func (b *backups) begun(number uint64, made *openBackup) bool {
+func (b *backupRegistry) register(number uint64, made *openBackup) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
@@ -268,23 +268,23 @@ func (b *backups) begun(number uint64, made *openBackup) bool {
 		made.close()
 		return false
 	}
-	made.expires = time.AfterFunc(backupIdle, func() { b.remove(number) })
+	made.idleTimer = time.AfterFunc(backupIdleTimeout, func() { b.remove(number) })
 	b.open[number] = made
 	return true
 }
 
-// take returns an open backup, whose time begins anew.
-func (b *backups) take(number uint64) *openBackup {
+// lookup returns an open backup, whose time begins anew.
+func (b *backupRegistry) lookup(number uint64) *openBackup {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	made := b.open[number]
 	if made != nil {
-		made.expires.Reset(backupIdle)
+		made.idleTimer.Reset(backupIdleTimeout)
 	}
 	return made
 }
 
-func (b *backups) remove(number uint64) {
+func (b *backupRegistry) remove(number uint64) {
 	b.mu.Lock()
 	made := b.open[number]
 	delete(b.open, number)
@@ -294,7 +294,7 @@ func (b *backups) remove(number uint64) {
 	}
 }
 
-func (b *backups) close() {
+func (b *backupRegistry) close() {
 	b.mu.Lock()
 	b.closed = true
 	open := b.open

@@ -25,14 +25,14 @@ func outcomeOf(submit func(done server.Completion)) ([]byte, error) {
 	return a.result, a.err
 }
 
-type answered chan answer
+type answered chan callResult
 
-type answer struct {
+type callResult struct {
 	result []byte
 	err    error
 }
 
-func (a answered) Complete(result []byte, err error) { a <- answer{result, err} }
+func (a answered) Complete(result []byte, err error) { a <- callResult{result, err} }
 
 // beginBackup returns the number of a new backup.
 func (m *member) beginBackup(history bool) (uint64, error) {

@@ -15,41 +15,41 @@ import (
 
 // Waiting times of a transfer: for one chunk, and after a request that failed.
 const (
-	chunkTimeout = 30 * time.Second
-	chunkPause   = 100 * time.Millisecond
+	chunkTimeout    = 30 * time.Second
+	chunkRetryDelay = 100 * time.Millisecond
 )
 
-// fetch runs a transfer once the one that it replaces, which was cancelled, has let go of its file. It is called in a turn.
-func (s *Server) fetch(g *group, j *fetchJob) {
-	before, ended := g.fetched, make(chan struct{})
-	g.fetched = ended
+// startFetch runs a transfer once the one that it replaces, which was cancelled, has let go of its file. It is called in a turn.
+func (s *Server) startFetch(g *group, j *fetchJob) {
+	before, ended := g.fetchDone, make(chan struct{})
+	g.fetchDone = ended
 	if before == nil {
-		s.fetchNow(g, j, ended)
+		s.startFetchWorkers(g, j, ended)
 		return
 	}
-	s.elastic.run(func() {
+	s.pool.run(func() {
 		<-before
-		s.fetchNow(g, j, ended)
+		s.startFetchWorkers(g, j, ended)
 	})
 }
 
-// fetchNow runs a transfer with several requests under way.
-func (s *Server) fetchNow(g *group, j *fetchJob, ended chan<- struct{}) {
+// startFetchWorkers runs a transfer with several requests under way.
+func (s *Server) startFetchWorkers(g *group, j *fetchJob, ended chan<- struct{}) {
 	left := new(atomic.Int32)
 	left.Store(fetchOutstandingMax)
 	for range fetchOutstandingMax {
-		s.elastic.run(func() {
-			s.fetchSome(j)
+		s.pool.run(func() {
+			s.runFetchWorker(j)
 			if left.Add(-1) == 0 {
 				j.cancel()
 				close(ended)
-				g.finished(j)
+				g.returnJob(j)
 			}
 		})
 	}
 }
 
-func (s *Server) fetchSome(j *fetchJob) {
+func (s *Server) runFetchWorker(j *fetchJob) {
 	for {
 		request, ok := j.Want()
 		if !ok {
@@ -62,7 +62,7 @@ func (s *Server) fetchSome(j *fetchJob) {
 			return
 		}
 		if err != nil {
-			c, stop := s.clock.NewTimer(chunkPause)
+			c, stop := s.clock.NewTimer(chunkRetryDelay)
 			select {
 			case <-c:
 			case <-j.ctx.Done():
@@ -82,11 +82,11 @@ func (s *Server) fetchChunk(ctx context.Context, from raft.Member, request trans
 type chunkReaders struct {
 	s      *Server
 	mu     sync.Mutex
-	byPeer map[chunkReader]*openSnapshot
+	byPeer map[chunkReaderKey]*openSnapshot
 	closed bool
 }
 
-type chunkReader struct {
+type chunkReaderKey struct {
 	peer  raft.Member // by id and store
 	group raft.GroupID
 	index raft.Index
@@ -99,12 +99,12 @@ type openSnapshot struct {
 	idle   *time.Timer
 }
 
-// chunkIdle is how long a snapshot stays open for a peer that asks for nothing more.
-const chunkIdle = 30 * time.Second
+// chunkIdleTimeout is how long a snapshot stays open for a peer that asks for nothing more.
+const chunkIdleTimeout = 30 * time.Second
 
-// take gives the reader that stands at the request's offset, opening the snapshot if there is none. It is the caller's
+// acquire gives the reader that stands at the request's offset, opening the snapshot if there is none. It is the caller's
 // until it is put back.
-func (c *chunkReaders) take(key chunkReader, request transport.ChunkRequest) (*openSnapshot, error) {
+func (c *chunkReaders) acquire(key chunkReaderKey, request transport.ChunkRequest) (*openSnapshot, error) {
 	c.mu.Lock()
 	o := c.byPeer[key]
 	delete(c.byPeer, key)
@@ -123,7 +123,7 @@ func (c *chunkReaders) take(key chunkReader, request transport.ChunkRequest) (*o
 	return &openSnapshot{meta: request.Snapshot, file: file, offset: request.Offset}, nil
 }
 
-func (c *chunkReaders) put(key chunkReader, o *openSnapshot) {
+func (c *chunkReaders) release(key chunkReaderKey, o *openSnapshot) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed || c.byPeer[key] != nil {
@@ -131,10 +131,10 @@ func (c *chunkReaders) put(key chunkReader, o *openSnapshot) {
 		return
 	}
 	c.byPeer[key] = o
-	o.idle = time.AfterFunc(chunkIdle, func() { c.expire(key, o) })
+	o.idle = time.AfterFunc(chunkIdleTimeout, func() { c.expire(key, o) })
 }
 
-func (c *chunkReaders) expire(key chunkReader, o *openSnapshot) {
+func (c *chunkReaders) expire(key chunkReaderKey, o *openSnapshot) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.byPeer[key] == o {
@@ -165,8 +165,8 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 	if request.Offset < 0 || request.Offset >= meta.Size || request.BytesMax <= 0 {
 		return chunk, fmt.Errorf("invalid chunk request for the snapshot at index %d (%d bytes): cannot read %d bytes at offset %d", meta.Index, meta.Size, request.BytesMax, request.Offset)
 	}
-	key := chunkReader{peer: raft.Member{ID: from.ID, Store: from.Store}, group: meta.Group, index: meta.Index}
-	o, err := s.chunks.take(key, request)
+	key := chunkReaderKey{peer: raft.Member{ID: from.ID, Store: from.Store}, group: meta.Group, index: meta.Index}
+	o, err := s.chunks.acquire(key, request)
 	if err != nil {
 		return chunk, err
 	}
@@ -178,10 +178,10 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 	}
 	o.offset += size
 	if o.offset < meta.Size {
-		s.chunks.put(key, o)
+		s.chunks.release(key, o)
 	} else {
 		_ = o.file.Close()
 	}
-	g.inbox.fetched(fetched{By: key.peer, Snapshot: meta, Offset: request.Offset + size})
+	g.inbox.addFetchProgress(fetchProgress{By: key.peer, Snapshot: meta, Offset: request.Offset + size})
 	return transport.Chunk{Offset: request.Offset, Bytes: bytes, Last: request.Offset+size == meta.Size}, nil
 }

@@ -34,16 +34,16 @@ type clientBackend struct{ *Server }
 func (b clientBackend) Hello() wire.ClientHello {
 	id := b.shared.identity
 	return wire.ClientHello{
-		Cluster: id.Cluster[:], Server: uint64(id.Server), CommandBytesMax: b.options.CommandBytesMax, Members: b.addresses(),
+		Cluster: id.Cluster[:], Server: uint64(id.Server), CommandBytesMax: b.options.CommandBytesMax, Members: b.memberAddresses(),
 	}
 }
 
-// addresses are those of the members of all groups, sorted by id.
-func (b clientBackend) addresses() (all []wire.ClientAddress) {
-	connected := b.connected()
+// memberAddresses are those of the members of all groups, sorted by id.
+func (b clientBackend) memberAddresses() (all []wire.ClientAddress) {
+	connected := b.connectedAddresses()
 	b.peersMu.Lock()
 	defer b.peersMu.Unlock()
-	for _, g := range b.sorted() {
+	for _, g := range b.sortedGroups() {
 		for _, m := range g.peers {
 			one := wire.ClientAddress{ID: uint64(m.ID), Address: cmp.Or(b.clientAddress(m.ID), connected[m.ID], m.Address)}
 			if !slices.Contains(all, one) {
@@ -70,7 +70,7 @@ func (b clientBackend) Hint(err error) error {
 	if !errors.As(err, &n) || errors.Is(err, ErrUnknown) {
 		return err
 	}
-	if address := cmp.Or(b.clientAddress(n.Leader), b.connected()[n.Leader]); address != "" {
+	if address := cmp.Or(b.clientAddress(n.Leader), b.connectedAddresses()[n.Leader]); address != "" {
 		return &NotLeaderError{Leader: n.Leader, Address: address}
 	}
 	return err
@@ -78,7 +78,7 @@ func (b clientBackend) Hint(err error) error {
 
 func (b clientBackend) Refuses(group raft.GroupID, bytes int) error {
 	if g := b.group(group); g != nil {
-		return g.inbox.refuses(bytes)
+		return g.inbox.checkProposal(bytes)
 	}
 	return nil // Submit has the words for it
 }
@@ -89,9 +89,9 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 	case wire.MethodPropose:
 		b.Submit(Proposal{Group: r.Group, Kind: raft.KindCommand, Session: r.Session, Sequence: r.Sequence, Floor: r.Floor, Command: r.Body}, c)
 	case wire.MethodQuery:
-		b.query(r, c)
+		b.submitClientQuery(r, c)
 	case wire.MethodBarrier:
-		b.submitQuery(r.Group, query{leader: true, confirm: true, done: c})
+		b.submitQuery(r.Group, query{leaderOnly: true, barrierOnly: true, done: c})
 	case wire.MethodSessionOpen:
 		b.Submit(Proposal{Group: r.Group, Kind: raft.KindSession}, c)
 	case wire.MethodSessionClose, wire.MethodSessionKeep:
@@ -119,17 +119,17 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 	}
 }
 
-// query reads: only if this server leads, unless any server may answer or the level needs no leader.
-func (b clientBackend) query(r wire.ClientRequest, c *clients.Call) {
+// submitClientQuery reads: only if this server leads, unless any server may answer or the level needs no leader.
+func (b clientBackend) submitClientQuery(r wire.ClientRequest, c *clients.Call) {
 	switch {
 	case r.Consistency.Level == raft.Stale:
 		b.SubmitLocal(r.Group, r.Body, c)
 	case r.Any:
 		b.SubmitQuery(r.Group, r.Body, c, r.Consistency)
 	case len(r.Body) > b.options.CommandBytesMax:
-		c.Complete(nil, b.tooLarge("a query", r.Body))
+		c.Complete(nil, b.tooLargeError("a query", r.Body))
 	default:
-		b.submitQuery(r.Group, query{query: r.Body, consistency: r.Consistency, leader: true, done: c})
+		b.submitQuery(r.Group, query{query: r.Body, consistency: r.Consistency, leaderOnly: true, done: c})
 	}
 }
 
@@ -138,21 +138,21 @@ func (b clientBackend) Limits(id raft.GroupID) raft.GroupLimits {
 	if g == nil {
 		return raft.GroupLimits{}
 	}
-	g.turning.Lock()
-	defer g.turning.Unlock()
-	if g.replica.birth == nil {
+	g.turnMu.Lock()
+	defer g.turnMu.Unlock()
+	if g.replica.bootstrap == nil {
 		return raft.GroupLimits{}
 	}
-	return apply.LimitsWithDefaults(g.replica.birth.Limits)
+	return apply.LimitsWithDefaults(g.replica.bootstrap.Limits)
 }
 
 func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
 	st := wire.ClientStatus{Server: uint64(b.shared.identity.Server), Cluster: b.shared.identity.Cluster[:], Store: b.shared.identity.Store[:], Groups: []wire.ClientGroup{}}
-	st.Troubles, st.Stopping, st.Version = b.shared.troubles.texts(), b.stopping(), version()
+	st.Troubles, st.Stopping, st.Version = b.shared.problems.messages(), b.isStopping(), version()
 	for _, unopened := range b.unopenedGroups() {
 		st.Unopened = append(st.Unopened, uint64(unopened))
 	}
-	for _, g := range b.sorted() {
+	for _, g := range b.sortedGroups() {
 		if id == 0 || id == g.id {
 			st.Groups = append(st.Groups, b.clientGroup(g.id, g.status()))
 		}
@@ -166,11 +166,11 @@ func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
 func (b clientBackend) clientGroup(id raft.GroupID, st GroupStatus) wire.ClientGroup {
 	leader, _ := st.Membership.Member(st.Leader)
 	if leader.ID = st.Leader; leader.ID != 0 {
-		leader = b.group(id).replica.reached(leader)
+		leader = b.group(id).replica.withUsableAddress(leader)
 	}
 	g := wire.ClientGroup{
 		Group: uint64(id), Role: st.Role.String(), Term: uint64(st.Term), Leader: uint64(st.Leader),
-		LeaderAddress: cmp.Or(b.clientAddress(st.Leader), b.connected()[st.Leader], leader.Address),
+		LeaderAddress: cmp.Or(b.clientAddress(st.Leader), b.connectedAddresses()[st.Leader], leader.Address),
 		First:         uint64(st.First), Next: uint64(st.Next), Commit: uint64(st.Commit), Applied: uint64(st.Applied), Born: st.Born,
 		Missing: []uint64{}, Progress: []wire.ClientProgress{},
 	}

@@ -41,29 +41,29 @@ func (s *Server) close(parts, handOver bool) error {
 	}
 	end, stopEnd := s.clock.NewTimer(s.options.CloseTimeout)
 	defer stopEnd()
-	timer, stop := s.clock.NewTimer(s.options.CloseTimeout - min(s.options.CloseTimeout/4, closeLastMax))
+	timer, stop := s.clock.NewTimer(s.options.CloseTimeout - min(s.options.CloseTimeout/4, closeGraceMax))
 	defer stop()
-	c := &closer{c: timer, end: end}
-	if pending := s.stuck; pending != nil {
+	c := &shutdownWaiter{timeout: timer, finalTimeout: end}
+	if pending := s.unfinishedSteps; pending != nil {
 		for _, p := range pending {
-			c.wait(p.done, p.why)
+			c.wait(p.done, p.describe)
 		}
 	} else {
 		if handOver {
-			s.handOver(c)
+			s.transferBeforeClose(c)
 		}
 		s.closeErr = s.shutDown(c, parts)
 	}
-	if s.stuck = c.last(); len(s.stuck) > 0 {
-		logqueue.Of(s.options.Logger).Flush(logCloseMax)
-		return stuckError(s.stuck)
+	if s.unfinishedSteps = c.awaitUnfinished(); len(s.unfinishedSteps) > 0 {
+		logqueue.Of(s.options.Logger).Flush(logFlushTimeout)
+		return stuckError(s.unfinishedSteps)
 	}
 	if parts {
 		if err := s.options.Log.Close(); err != nil {
 			s.closeErr = errors.Join(s.closeErr, fmt.Errorf("cannot close the log: %w", err))
 		}
 	}
-	s.log.Close(logCloseMax)
+	s.logQueue.Close(logFlushTimeout)
 	s.closed = true
 	if s.closeErr != nil {
 		s.closeErr = fmt.Errorf("server: close: %w", s.closeErr)
@@ -71,56 +71,56 @@ func (s *Server) close(parts, handOver bool) error {
 	return s.closeErr
 }
 
-// ending is something that has to come to its end before the log can be closed.
-type ending struct {
-	done <-chan struct{}
-	why  func() []error // what is stuck in it
+// shutdownStep is something that has to come to its end before the log can be closed.
+type shutdownStep struct {
+	done     <-chan struct{}
+	describe func() []error // what is stuck in it
 }
 
-// closeLastMax is how much of a Close's time, at most, is kept for the parts that were told to end after one that is stuck.
-const closeLastMax = time.Second
+// closeGraceMax is how much of a Close's time, at most, is kept for the parts that were told to end after one that is stuck.
+const closeGraceMax = time.Second
 
-// closer counts down the time that one call of Close has. Parts are told to end, and waited for, one after the other, until c. Where one of
+// shutdownWaiter counts down the time that one call of Close has. Parts are told to end, and waited for, one after the other, until c. Where one of
 // them is stuck, those behind it have the time that is left until end: which of them are stuck, too, is not to be guessed from
 // what has only just begun to end.
-type closer struct {
-	c     <-chan time.Time
-	end   <-chan time.Time
-	late  bool
-	stuck []ending // or were begun late: last says
+type shutdownWaiter struct {
+	timeout      <-chan time.Time
+	finalTimeout <-chan time.Time
+	timedOut     bool
+	unfinished   []shutdownStep // or were begun late: last says
 }
 
 // wait waits for done, and notes what was waited for if it does not come in time.
-func (c *closer) wait(done <-chan struct{}, why func() []error) bool {
-	if !c.late {
+func (c *shutdownWaiter) wait(done <-chan struct{}, why func() []error) bool {
+	if !c.timedOut {
 		select {
 		case <-done:
 			return true
-		case <-c.c:
-			c.late = true
+		case <-c.timeout:
+			c.timedOut = true
 		}
 	}
 	select {
 	case <-done:
 		return true
 	default:
-		c.stuck = append(c.stuck, ending{done, why})
+		c.unfinished = append(c.unfinished, shutdownStep{done, why})
 		return false
 	}
 }
 
-func (c *closer) waitFor(done <-chan struct{}, what string, args ...any) bool {
+func (c *shutdownWaiter) waitFor(done <-chan struct{}, what string, args ...any) bool {
 	return c.wait(done, func() []error { return []error{fmt.Errorf(what, args...)} })
 }
 
-// last waits for what has not ended yet, and returns what does not.
-func (c *closer) last() []ending {
+// awaitUnfinished waits for what has not ended yet, and returns what does not.
+func (c *shutdownWaiter) awaitUnfinished() []shutdownStep {
 	over := false
-	return slices.DeleteFunc(c.stuck, func(e ending) bool {
+	return slices.DeleteFunc(c.unfinished, func(e shutdownStep) bool {
 		if !over {
 			select {
 			case <-e.done:
-			case <-c.end:
+			case <-c.finalTimeout:
 				over = true
 			}
 		}
@@ -133,16 +133,16 @@ func (c *closer) last() []ending {
 	})
 }
 
-func stuckError(stuck []ending) error {
+func stuckError(stuck []shutdownStep) error {
 	all := []error{ErrStuck}
 	for _, e := range stuck {
-		all = append(all, e.why()...)
+		all = append(all, e.describe()...)
 	}
 	return errors.Join(all...)
 }
 
-// after runs f beside and closes the channel when it returned.
-func after(f func()) <-chan struct{} {
+// runAsync runs f beside and closes the channel when it returned.
+func runAsync(f func()) <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -152,74 +152,74 @@ func after(f func()) <-chan struct{} {
 }
 
 // shutDown tells everything to end and waits for it. The error is that of a part which has ended badly.
-func (s *Server) shutDown(c *closer, parts bool) (failed error) {
+func (s *Server) shutDown(c *shutdownWaiter, parts bool) (failed error) {
 	s.mu.Lock()
 	s.closing = true
 	s.mu.Unlock()
-	groups := s.sorted()
+	groups := s.sortedGroups()
 	for _, g := range groups {
 		g.inbox.stop(ErrClosed)
 		g.wake()
 	}
 	for _, g := range groups {
-		c.waitFor(g.ended, "group %d is still processing events", g.id)
+		c.waitFor(g.stopped, "group %d is still processing events", g.id)
 	}
-	c.waitFor(after(s.clients.Close), "a client connection is still closing")
+	c.waitFor(runAsync(s.clients.Close), "a client connection is still closing")
 	if parts {
 		var err error
-		if c.waitFor(after(func() { err = s.options.Transport.Close() }), "the transport is still closing") && err != nil {
+		if c.waitFor(runAsync(func() { err = s.options.Transport.Close() }), "the transport is still closing") && err != nil {
 			failed = fmt.Errorf("cannot close the transport: %w", err)
 		}
 	}
 	s.writer.drain()
 	c.waitFor(s.writer.done, "a write to the Raft log has not returned")
-	s.elastic.close()
-	c.wait(after(s.elastic.done.Wait), func() []error { return busyIn(groups) })
-	s.alarm.close()
-	c.waitFor(after(s.scheduler.close), "a worker is still processing events")
+	s.pool.close()
+	c.wait(runAsync(s.pool.done.Wait), func() []error { return describeRunningJobs(groups) })
+	s.deadlines.close()
+	c.waitFor(runAsync(s.scheduler.close), "a worker is still processing events")
 	s.chunks.close()
 	s.backups.close()
 	s.hub.close()
-	c.waitFor(s.logged, "a call to the logger has not returned")
-	c.waitFor(after(func() { s.opening <- struct{}{}; <-s.opening }), "a group that is being opened is still blocked reading the Raft log")
+	c.waitFor(s.loggerDone, "a call to the logger has not returned")
+	c.waitFor(runAsync(func() { s.opening <- struct{}{}; <-s.opening }), "a group that is being opened is still blocked reading the Raft log")
 	s.doneOnce.Do(func() { close(s.done) })
 	return failed
 }
 
-// busyIn names what runs beside the loops of groups and does not end.
-func busyIn(groups []*group) []error {
+// describeRunningJobs names what runs beside the loops of groups and does not end.
+func describeRunningJobs(groups []*group) []error {
 	calls := findBlockedCalls()
 	all := []error{errors.New("background jobs are still running")}
 	for _, g := range groups {
-		if g.apply.busy() {
+		if g.applyQueue.isRunning() {
 			all = append(all, fmt.Errorf("a call to the state machine of group %d has not returned", g.id))
-			if call, ok := calls[g.apply.address()]; ok {
+			if call, ok := calls[g.applyQueue.address()]; ok {
 				all = append(all, selfWaitError(g.id, call))
 			}
 		}
-		if g.files.busy() {
+		if g.snapshotQueue.isRunning() {
 			all = append(all, fmt.Errorf("a snapshot of group %d is still being written", g.id))
 		}
 	}
 	return all
 }
 
-func (l *lane) busy() bool {
+func (l *jobQueue) isRunning() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.running
 }
 
-// handOver has the groups that this server leads go on under other leaders before it ends, so that nobody has to find
+// transferBeforeClose has the groups that this server leads go on under other leaders before it ends, so that nobody has to find
 // out by an election timeout that it is gone. Where every successor still executes its log, and could answer nobody,
 // this server serves on until one is ready, within three quarters of the time that Close has; then the best there is
 // takes over. The transfer itself takes two of the longest election timeouts at most, one for a successor to take over
 // and one to hear of it, and never more than half of that time. It is over as soon as nobody can take over.
-func (s *Server) handOver(c *closer) {
-	s.shared.troubles.set(stoppingName, errStopping)
+func (s *Server) transferBeforeClose(c *shutdownWaiter) {
+	s.shared.problems.set(stoppingProblem, errStopping)
 	var left sync.WaitGroup
 	var timeout time.Duration
-	groups := s.sorted()
+	groups := s.sortedGroups()
 	for _, g := range groups {
 		timeout = max(timeout, 2*g.replica.group.ElectionTimeoutMax)
 	}
@@ -227,34 +227,34 @@ func (s *Server) handOver(c *closer) {
 	patience := s.options.CloseTimeout*3/4 - timeout
 	for _, g := range groups {
 		left.Add(1)
-		s.submitOrder(g.id, order{kind: orderLeave, patience: patience, done: leave{&left}})
+		s.submitAdmin(g.id, adminRequest{kind: adminShutdown, successorTimeout: patience, done: waitGroupCompletion{&left}})
 	}
 	timer, stop := s.clock.NewTimer(patience + timeout)
 	defer stop()
 	select {
-	case <-after(left.Wait):
+	case <-runAsync(left.Wait):
 	case <-timer: // who is not answered yet is when its replica stops
-	case <-c.c:
-		c.late = true
+	case <-c.timeout:
+		c.timedOut = true
 	}
 }
 
-// leave counts the answers of groups: how each of them ended makes no difference to a server that closes.
-type leave struct{ all *sync.WaitGroup }
+// waitGroupCompletion counts the answers of groups: how each of them ended makes no difference to a server that closes.
+type waitGroupCompletion struct{ wg *sync.WaitGroup }
 
 // Complete implements Completion.
-func (l leave) Complete([]byte, error) { l.all.Done() }
+func (l waitGroupCompletion) Complete([]byte, error) { l.wg.Done() }
 
-// stoppingName is the name of a trouble that is none of the server's making: it was told to close, and serves on until another server can lead.
+// stoppingProblem is the name of a trouble that is none of the server's making: it was told to close, and serves on until another server can lead.
 // Whoever waits for a restarted server must not take this process for it.
-const stoppingName = "stopping"
+const stoppingProblem = "stopping"
 
 var errStopping = errors.New("shutting down; if this server is the leader, it first tries to transfer leadership")
 
-// stopping reports whether Close was called.
-func (s *Server) stopping() bool {
-	t := &s.shared.troubles
+// isStopping reports whether Close was called.
+func (s *Server) isStopping() bool {
+	t := &s.shared.problems
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.byName[stoppingName] != nil
+	return t.byName[stoppingProblem] != nil
 }

@@ -54,36 +54,36 @@ type Proposal struct {
 	Command []byte
 }
 
-// waiter is the one-slot Completion that a blocked caller waits on. It is reused, with its buffer, once its answer was
+// blockingCall is the one-slot Completion that a blocked caller waits on. It is reused, with its buffer, once its answer was
 // taken; one that its caller gave up on is left to the collector, because its answer is still to come.
-type waiter struct {
-	slot chan answer
-	buf  []byte
-	pool *sync.Pool
+type blockingCall struct {
+	result chan callResult
+	buf    []byte
+	pool   *sync.Pool
 }
 
-type answer struct {
+type callResult struct {
 	result []byte
 	err    error
 }
 
-// waiter returns a free one. The pool is the server's own: what waits in one bubble of virtual time must not turn up in
+// newBlockingCall returns a free one. The pool is the server's own: what waits in one bubble of virtual time must not turn up in
 // another.
-func (s *Server) waiter() *waiter {
-	if w, ok := s.waiters.Get().(*waiter); ok {
+func (s *Server) newBlockingCall() *blockingCall {
+	if w, ok := s.callPool.Get().(*blockingCall); ok {
 		return w
 	}
-	return &waiter{slot: make(chan answer, 1), pool: &s.waiters}
+	return &blockingCall{result: make(chan callResult, 1), pool: &s.callPool}
 }
 
-// waiterBufMax is the largest command buffer that goes back into the pool with its waiter.
-const waiterBufMax = 64 << 10
+// pooledBufferBytesMax is the largest command buffer that goes back into the pool with its waiter.
+const pooledBufferBytesMax = 64 << 10
 
 // Complete implements Completion; the slot has room because there is one answer.
-func (w *waiter) Complete(result []byte, err error) { w.slot <- answer{result, err} }
+func (w *blockingCall) Complete(result []byte, err error) { w.result <- callResult{result, err} }
 
-// keep copies command into the waiter's buffer, for a caller that may leave before the command was encoded.
-func (w *waiter) keep(ctx context.Context, command []byte) []byte {
+// copyIfCancellable copies command into the waiter's buffer, for a caller that may leave before the command was encoded.
+func (w *blockingCall) copyIfCancellable(ctx context.Context, command []byte) []byte {
 	if ctx.Done() == nil {
 		return command
 	}
@@ -92,26 +92,26 @@ func (w *waiter) keep(ctx context.Context, command []byte) []byte {
 }
 
 // wait returns the answer, or gives up when ctx ends. lost is what giving up means for the caller.
-func (w *waiter) wait(ctx context.Context, lost error) ([]byte, error) {
-	var a answer
+func (w *blockingCall) wait(ctx context.Context, lost error) ([]byte, error) {
+	var a callResult
 	if done := ctx.Done(); done == nil {
-		a = <-w.slot
+		a = <-w.result
 	} else {
 		select {
-		case a = <-w.slot:
+		case a = <-w.result:
 		case <-done:
 			return nil, errors.Join(lost, context.Cause(ctx))
 		}
 	}
-	if cap(w.buf) > waiterBufMax {
+	if cap(w.buf) > pooledBufferBytesMax {
 		w.buf = nil
 	}
 	w.pool.Put(w)
 	return a.result, a.err
 }
 
-// take reports whether the caller is the first one, and has to answer.
-func take(taken *uint32) bool { return atomic.CompareAndSwapUint32(taken, 0, 1) }
+// claimAnswer reports whether the caller is the first one, and has to answer.
+func claimAnswer(taken *uint32) bool { return atomic.CompareAndSwapUint32(taken, 0, 1) }
 
 // errUnknownHung is the outcome of the proposals that wait for a hung state machine after its server has stepped down.
 var errUnknownHung = fmt.Errorf("%w: this server's state machine is unresponsive, and the server is no longer the leader", ErrUnknown)

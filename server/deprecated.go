@@ -22,7 +22,7 @@ type Inputs = inputs
 // Fetched reports how much of a snapshot another server has fetched.
 //
 // Deprecated: Use replicacore.Fetched.
-type Fetched = fetched
+type Fetched = fetchProgress
 
 // Work lists the actions that the caller of Replica.Turn must perform.
 //
@@ -37,7 +37,7 @@ type Job jobMethods
 // Lane identifies one of a replica's job queues.
 //
 // Deprecated: Use replicacore.Lane.
-type Lane = laneID
+type Lane = queueID
 
 // Bound limits the bytes in a queue.
 //
@@ -98,11 +98,11 @@ type FetchJob = fetchJob
 //
 // Deprecated: Use the constants of package replicacore.
 const (
-	LaneSave     Lane = laneSave
-	LaneApply    Lane = laneApply
-	LaneFill     Lane = laneFill
-	LaneSnapshot Lane = laneSnapshot
-	LaneFetch    Lane = laneFetch
+	LaneSave     Lane = queueSave
+	LaneApply    Lane = queueApply
+	LaneFill     Lane = queueFill
+	LaneSnapshot Lane = queueSnapshot
+	LaneFetch    Lane = queueFetch
 )
 
 // NewShared returns the shared state for the replicas of one server.

@@ -16,31 +16,31 @@ import (
 // How often the room of the log is looked at: seldom where there is plenty. What is written in between counts by
 // itself (Room.Spend).
 const (
-	roomEvery    = time.Second
-	roomEveryLow = 100 * time.Millisecond
+	spaceCheckInterval    = time.Second
+	lowSpaceCheckInterval = 100 * time.Millisecond
 )
 
-// diskRoom is the room that the log's storage has, for all replicas of a server.
-type diskRoom struct {
-	room          persistentlog.Room
-	entriesMax    int64        // bytes of entries that may be under way
-	written       atomic.Int64 // since the server was started
-	snapshotBytes atomic.Int64 // the size of the newest snapshots of all groups
-	watched       atomic.Bool
-	left          atomic.Int64                            // how much may be written before the next look
-	latest        atomic.Pointer[persistentlog.RoomState] // of the last look; nil: there was none
-	soon          chan struct{}                           // has one when it was more
-	// alarm has one when the log found the disk full; nil: the log does not tell.
-	alarm <-chan struct{}
+// diskSpace is the room that the log's storage has, for all replicas of a server.
+type diskSpace struct {
+	storage          persistentlog.Room
+	inflightBytesMax int64        // bytes of entries that may be under way
+	writtenBytes     atomic.Int64 // since the server was started
+	snapshotBytes    atomic.Int64 // the size of the newest snapshots of all groups
+	watched          atomic.Bool
+	bytesUntilCheck  atomic.Int64                            // how much may be written before the next look
+	lastState        atomic.Pointer[persistentlog.RoomState] // of the last look; nil: there was none
+	checkNow         chan struct{}                           // has one when it was more
+	// diskFull has one when the log found the disk full; nil: the log does not tell.
+	diskFull <-chan struct{}
 }
 
-// roomOf returns the room of a log's storage, nil where nothing is known of that.
-func roomOf(o *Options) *diskRoom {
+// newDiskSpace returns the room of a log's storage, nil where nothing is known of that.
+func newDiskSpace(o *Options) *diskSpace {
 	if roomy, ok := o.Log.(persistentlog.Roomy); ok {
 		if room := roomy.Room(); room != nil {
-			r := &diskRoom{room: room, entriesMax: int64(o.UncommittedBytesMax), soon: make(chan struct{}, 1)}
+			r := &diskSpace{storage: room, inflightBytesMax: int64(o.UncommittedBytesMax), checkNow: make(chan struct{}, 1)}
 			if alarming, ok := room.(persistentlog.RoomAlarm); ok {
-				r.alarm = alarming.Alarm()
+				r.diskFull = alarming.Alarm()
 			}
 			return r
 		}
@@ -48,89 +48,89 @@ func roomOf(o *Options) *diskRoom {
 	return nil
 }
 
-// look finds out how much room there is. Besides the log's own work there may be the next snapshot of each group, a
+// measure finds out how much room there is. Besides the log's own work there may be the next snapshot of each group, a
 // little larger than the last one, and entries that are under way. A log's own code may panic: that is no reason to
 // stop.
-func (r *diskRoom) look() (state persistentlog.RoomState, err error) {
+func (r *diskSpace) measure() (state persistentlog.RoomState, err error) {
 	defer panics.Recover(func() string { return "check the log's disk space" }, &err)
 	snapshots := r.snapshotBytes.Load()
-	entries := r.entries()
-	state, err = r.room.Look(snapshots + snapshots/4 + entries)
+	entries := r.inflightBytes()
+	state, err = r.storage.Look(snapshots + snapshots/4 + entries)
 	left := state.Free / 8
-	if entries < r.entriesMax {
+	if entries < r.inflightBytesMax {
 		left = min(left, entries/4)
 	}
-	r.left.Store(max(left, 64<<10))
+	r.bytesUntilCheck.Store(max(left, 64<<10))
 	if err == nil {
-		r.latest.Store(&state)
+		r.lastState.Store(&state)
 	}
 	return state, err
 }
 
-// known returns the result of the last look, or nil if there is none.
-func (r *diskRoom) known() *persistentlog.RoomState {
+// lastKnown returns the result of the last look, or nil if there is none.
+func (r *diskSpace) lastKnown() *persistentlog.RoomState {
 	if r == nil {
 		return nil
 	}
-	return r.latest.Load()
+	return r.lastState.Load()
 }
 
-// entriesMin is for how many bytes of entries there is room beside the log from the beginning.
-const entriesMin = 4 << 20
+// inflightBytesMin is for how many bytes of entries there is room beside the log from the beginning.
+const inflightBytesMin = 4 << 20
 
-// entries returns how many bytes of entries may be under way: as many as the server takes. A server that has written little
+// inflightBytes returns how many bytes of entries may be under way: as many as the server takes. A server that has written little
 // since its start has not that many, so its reserve may be small, and grows before they can be.
-func (r *diskRoom) entries() int64 {
-	bytes := int64(entriesMin)
-	for written := r.written.Load(); bytes < r.entriesMax && bytes < 4*written; {
+func (r *diskSpace) inflightBytes() int64 {
+	bytes := int64(inflightBytesMin)
+	for written := r.writtenBytes.Load(); bytes < r.inflightBytesMax && bytes < 4*written; {
 		bytes *= 2
 	}
-	return min(bytes, r.entriesMax)
+	return min(bytes, r.inflightBytesMax)
 }
 
-// spend says that bytes are about to be written. After many of them the next look comes at once: a fast writer fills
+// recordWrite says that bytes are about to be written. After many of them the next look comes at once: a fast writer fills
 // a small disk between two.
-func (r *diskRoom) spend(bytes int64) (err error) {
+func (r *diskSpace) recordWrite(bytes int64) (err error) {
 	defer panics.Recover(func() string { return "check the log's disk space" }, &err)
-	r.written.Add(bytes)
-	if r.left.Add(-bytes) < 0 {
+	r.writtenBytes.Add(bytes)
+	if r.bytesUntilCheck.Add(-bytes) < 0 {
 		select {
-		case r.soon <- struct{}{}:
+		case r.checkNow <- struct{}{}:
 		default:
 		}
 	}
-	return r.room.Spend(bytes)
+	return r.storage.Spend(bytes)
 }
 
-// roomWatch looks at the room beside the loops, which wait for no disk, and tells the replicas of it.
-type roomWatch struct {
-	s    *Server
-	last persistentlog.RoomState
-	told map[*group]persistentlog.RoomState
+// spaceMonitor looks at the room beside the loops, which wait for no disk, and tells the replicas of it.
+type spaceMonitor struct {
+	s        *Server
+	last     persistentlog.RoomState
+	notified map[*group]persistentlog.RoomState
 }
 
-// watchRoom keeps an eye on the log's room, from the first turn on, before which nothing is written, until the last
+// startSpaceMonitor keeps an eye on the log's room, from the first turn on, before which nothing is written, until the last
 // save was made.
-func (s *Server) watchRoom() {
-	room := s.shared.room
+func (s *Server) startSpaceMonitor() {
+	room := s.shared.space
 	if room == nil || room.watched.Load() || room.watched.Swap(true) {
 		return
 	}
-	s.writer.room.Store(room)
-	w := &roomWatch{s: s, told: make(map[*group]persistentlog.RoomState)}
-	s.elastic.run(func() {
+	s.writer.space.Store(room)
+	w := &spaceMonitor{s: s, notified: make(map[*group]persistentlog.RoomState)}
+	s.pool.run(func() {
 		for {
-			w.look()
-			pause := roomEvery
+			w.checkSpace()
+			pause := spaceCheckInterval
 			if w.last.Low {
-				pause = roomEveryLow
+				pause = lowSpaceCheckInterval
 			}
 			c, stop := s.clock.NewTimer(pause)
 			select {
 			case <-c:
-			case <-room.soon:
+			case <-room.checkNow:
 				stop()
-			case <-room.alarm:
+			case <-room.diskFull:
 				stop()
 			case <-s.writer.done:
 				stop()
@@ -140,46 +140,46 @@ func (s *Server) watchRoom() {
 	})
 }
 
-func (w *roomWatch) look() {
+func (w *spaceMonitor) checkSpace() {
 	s := w.s
-	state, err := s.shared.room.look()
+	state, err := s.shared.space.measure()
 	if err != nil {
 		s.SetTrouble("room", err)
 		return
 	}
 	before := w.last
 	w.last = state
-	text := roomText(state)
-	switch news := s.shared.troubles.set("room", text); {
+	text := spaceProblem(state)
+	switch news := s.shared.problems.set("room", text); {
 	case state.Full != before.Full && !state.Full:
 		s.hub.publish([]Event{{Kind: EventTrouble, Err: fmt.Errorf("resolved: disk space is available on %s again, and this server accepts new commands", state.Path)}})
 	case news && (state.Full != before.Full || state.Low != before.Low): // the figures alone change all the time
 		s.hub.publish([]Event{{Kind: EventTrouble, Err: text}})
 	}
-	for _, g := range s.sorted() {
-		if told, ok := w.told[g]; !ok || told.Full != state.Full || told.Low != state.Low || text != nil && told.Missing != state.Missing {
-			w.told[g] = state
-			g.inbox.room(state)
+	for _, g := range s.sortedGroups() {
+		if told, ok := w.notified[g]; !ok || told.Full != state.Full || told.Low != state.Low || text != nil && told.Missing != state.Missing {
+			w.notified[g] = state
+			g.inbox.setSpace(state)
 			g.wake()
 		}
 	}
 }
 
-// roomText says what is wrong and how much has to go; nil: nothing is.
-func roomText(s persistentlog.RoomState) error {
+// spaceProblem says what is wrong and how much has to go; nil: nothing is.
+func spaceProblem(s persistentlog.RoomState) error {
 	switch {
 	case s.Full:
 		return fmt.Errorf("disk full: free up %s on the file system of %s; until then this server uses its reserve of %s, and new commands are refused unless a majority of servers has free space",
-			bytesText(s.Missing), s.Path, bytesText(s.Reserve))
+			formatMiB(s.Missing), s.Path, formatMiB(s.Reserve))
 	case s.Low:
 		return fmt.Errorf("disk almost full: %s are left on the file system of %s; free up %s to prevent new commands from being refused",
-			bytesText(s.Free), s.Path, bytesText(s.Missing))
+			formatMiB(s.Free), s.Path, formatMiB(s.Missing))
 	}
 	return nil
 }
 
-// bytesText is a size for people, in MiB and rounded up, so that to free that much is enough.
-func bytesText(n int64) string {
+// formatMiB is a size for people, in MiB and rounded up, so that to free that much is enough.
+func formatMiB(n int64) string {
 	const mega = 1 << 20
 	if n < 10*mega {
 		return fmt.Sprintf("%.1f MiB", float64((n*10+mega-1)/mega)/10)
@@ -187,78 +187,78 @@ func bytesText(n int64) string {
 	return fmt.Sprintf("%d MiB", (n+mega-1)/mega)
 }
 
-// roomWriter keeps a snapshot from taking what the log needs.
-type roomWriter struct {
+// spaceLimitedWriter keeps a snapshot from taking what the log needs.
+type spaceLimitedWriter struct {
 	io.Writer
-	room *diskRoom
+	space *diskSpace
 }
 
 // Write writes p unless that would use disk space reserved for the log.
-func (w roomWriter) Write(p []byte) (int, error) {
-	if w.room != nil {
-		if err := w.room.spend(int64(len(p))); err != nil {
+func (w spaceLimitedWriter) Write(p []byte) (int, error) {
+	if w.space != nil {
+		if err := w.space.recordWrite(int64(len(p))); err != nil {
 			return 0, err
 		}
 	}
 	return w.Writer.Write(p)
 }
 
-// roomView is what a replica knows of the room on disks.
-type roomView struct {
+// spaceState is what a replica knows of the room on disks.
+type spaceState struct {
 	persistentlog.RoomState
-	readOnly bool          // this leader takes no new commands
-	failed   bool          // the last snapshot could not be taken
-	due      bool          // there is less room than at the last snapshot for its sake
-	triedAt  time.Duration // when a snapshot was last wanted because there is little room
+	readOnly        bool          // this leader takes no new commands
+	snapshotFailed  bool          // the last snapshot could not be taken
+	snapshotDue     bool          // there is less room than at the last snapshot for its sake
+	snapshotTriedAt time.Duration // when a snapshot was last wanted because there is little room
 }
 
-// roomSnapshotEvery is how often a replica tries to make room by a snapshot, which lets the log be cut.
-const roomSnapshotEvery = time.Minute
+// lowSpaceSnapshotInterval is how often a replica tries to make room by a snapshot, which lets the log be cut.
+const lowSpaceSnapshotInterval = time.Minute
 
-// takeRoom takes news of the log's room. Where it gets little a snapshot is taken while there is still room for one,
+// updateSpace takes news of the log's room. Where it gets little a snapshot is taken while there is still room for one,
 // and where it is used up another one: what was written in between is cut from the log by nothing else.
-func (r *replica) takeRoom(now time.Duration, news *persistentlog.RoomState) {
-	v := &r.room
+func (r *replica) updateSpace(now time.Duration, news *persistentlog.RoomState) {
+	v := &r.space
 	if news != nil {
-		v.due = (news.Low || news.Full) && (v.due || !v.Low || news.Full && !v.Full)
+		v.snapshotDue = (news.Low || news.Full) && (v.snapshotDue || !v.Low || news.Full && !v.Full)
 		v.RoomState = *news
 		r.node.SetFull(now, news.Full)
 	}
-	if now >= r.roomDeadline() {
-		v.due, v.triedAt, r.snapshot.wanted = false, now, true
+	if now >= r.spaceSnapshotDeadline() {
+		v.snapshotDue, v.snapshotTriedAt, r.snapshot.wanted = false, now, true
 	}
 }
 
-// roomDeadline is when a snapshot is to be taken because there is little room.
-func (r *replica) roomDeadline() time.Duration {
-	switch v := &r.room; {
-	case !v.due && !(v.Full && v.failed):
+// spaceSnapshotDeadline is when a snapshot is to be taken because there is little room.
+func (r *replica) spaceSnapshotDeadline() time.Duration {
+	switch v := &r.space; {
+	case !v.snapshotDue && !(v.Full && v.snapshotFailed):
 		return raft.Never
-	case v.triedAt == 0:
+	case v.snapshotTriedAt == 0:
 		return 0
 	default:
-		return v.triedAt + roomSnapshotEvery
+		return v.snapshotTriedAt + lowSpaceSnapshotInterval
 	}
 }
 
-// writes reports whether a proposal is a new command, or what only new commands are for. Sessions that there are go
+// needsDiskSpace reports whether a proposal is a new command, or what only new commands are for. Sessions that there are go
 // on: if they could not be kept they would expire, and a command whose answer was lost would be executed twice.
-// checkStep decides about the steps of a set-back.
-func (p *proposal) writes() bool { return p.Kind == raft.KindCommand || p.opensSession() }
+// checkRollbackStep decides about the steps of a set-back.
+func (p *proposal) needsDiskSpace() bool { return p.Kind == raft.KindCommand || p.opensSession() }
 
 func (p *proposal) opensSession() bool { return p.Kind == raft.KindSession && p.Session == 0 }
 
-// diskFull is what a client is told whose command is not taken.
-func (r *replica) diskFull() error {
-	return fmt.Errorf("%w: the command was not executed (reads still work): %s", ErrDiskFull, r.fullServers())
+// diskFullError is what a client is told whose command is not taken.
+func (r *replica) diskFullError() error {
+	return fmt.Errorf("%w: the command was not executed (reads still work): %s", ErrDiskFull, r.describeFullServers())
 }
 
-// fullServers says which servers have no room, and what is known of how much is needed.
-func (r *replica) fullServers() string {
+// describeFullServers says which servers have no room, and what is known of how much is needed.
+func (r *replica) describeFullServers() string {
 	var full []string
 	s := r.node.Status()
 	if s.Full {
-		full = append(full, fmt.Sprintf("server %d (free up %s on the file system of %s)", s.ID, bytesText(r.room.Missing), r.room.Path))
+		full = append(full, fmt.Sprintf("server %d (free up %s on the file system of %s)", s.ID, formatMiB(r.space.Missing), r.space.Path))
 	}
 	for _, p := range s.Progress {
 		if p.Full {
@@ -268,37 +268,37 @@ func (r *replica) fullServers() string {
 	return "too few servers have disk space to form a majority; the disk is full on " + strings.Join(full, ", ") + "; run `oarlock status` to see how much space to free on each server"
 }
 
-// tellReadOnly makes known that this leader takes no new commands any more, and when it takes them again.
-func (r *replica) tellReadOnly() {
+// reportReadOnly makes known that this leader takes no new commands any more, and when it takes them again.
+func (r *replica) reportReadOnly() {
 	now := r.node.ReadOnly()
-	if now == r.room.readOnly {
+	if now == r.space.readOnly {
 		return
 	}
-	r.room.readOnly = now
+	r.space.readOnly = now
 	name := fmt.Sprintf("read-only %d", r.group.ID)
 	if !now {
-		r.shared.troubles.set(name, nil)
-		r.event(Event{Kind: EventTrouble, Err: errors.New("resolved: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
+		r.shared.problems.set(name, nil)
+		r.emitEvent(Event{Kind: EventTrouble, Err: errors.New("resolved: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
 		return
 	}
-	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, r.fullServers())
-	r.shared.troubles.set(name, why)
-	r.event(Event{Kind: EventTrouble, Err: why})
+	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, r.describeFullServers())
+	r.shared.problems.set(name, why)
+	r.emitEvent(Event{Kind: EventTrouble, Err: why})
 }
 
-// noteSnapshotSize notes how large this group's newest snapshot is, and so about how large the next one will be.
-func (r *replica) noteSnapshotSize(bytes int64) {
-	if r.shared.room != nil {
-		r.shared.room.snapshotBytes.Add(bytes - r.snapshot.bytes)
+// setSnapshotSize notes how large this group's newest snapshot is, and so about how large the next one will be.
+func (r *replica) setSnapshotSize(bytes int64) {
+	if r.shared.space != nil {
+		r.shared.space.snapshotBytes.Add(bytes - r.snapshot.bytes)
 	}
 	r.snapshot.bytes = bytes
 }
 
-// snapshotTrouble names a snapshot that could not be taken in the status until one was.
-func (r *replica) snapshotTrouble(err error) {
-	r.room.failed = err != nil
+// setSnapshotProblem names a snapshot that could not be taken in the status until one was.
+func (r *replica) setSnapshotProblem(err error) {
+	r.space.snapshotFailed = err != nil
 	if err != nil {
 		err = fmt.Errorf("group %d has no new snapshot, so its log grows: %w", r.group.ID, err)
 	}
-	r.shared.troubles.set(fmt.Sprintf("snapshot %d", r.group.ID), err)
+	r.shared.problems.set(fmt.Sprintf("snapshot %d", r.group.ID), err)
 }

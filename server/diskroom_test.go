@@ -88,7 +88,7 @@ func onDisks(disks map[raft.ServerID]*room) func(*cluster) {
 	}
 }
 
-func troubles(m *member) string { return strings.Join(m.server.Status().Troubles, "\n") }
+func problemSet(m *member) string { return strings.Join(m.server.Status().Troubles, "\n") }
 
 // A log may find its disk full between two looks. The server does not wait for the next one then.
 func TestServerIsToldAtOnceThatAWriteFoundNoRoom(t *testing.T) {
@@ -99,10 +99,10 @@ func TestServerIsToldAtOnceThatAWriteFoundNoRoom(t *testing.T) {
 		c.propose("a")
 		disk.become(fullDisk)
 		synctest.Wait()
-		require.Empty(t, troubles(leader), "between two looks")
+		require.Empty(t, problemSet(leader), "between two looks")
 		disk.alarm <- struct{}{}
 		synctest.Wait()
-		require.Contains(t, troubles(leader), "disk full")
+		require.Contains(t, problemSet(leader), "disk full")
 		_, err := leader.server.Propose(t.Context(), group, []byte("refused"))
 		require.ErrorIs(t, err, server.ErrDiskFull)
 	})
@@ -128,8 +128,8 @@ func TestGroupWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
 		require.ErrorContains(t, err, "free up 5.1 MiB on the file system of /data")
 		_, err = leader.server.OpenSession(t.Context(), group)
 		require.ErrorIs(t, err, server.ErrDiskFull)
-		require.Contains(t, troubles(leader), "group 1 accepts no new commands")
-		require.Contains(t, troubles(c.others(leader)[0]), "free up 5.1 MiB on the file system of /data")
+		require.Contains(t, problemSet(leader), "group 1 accepts no new commands")
+		require.Contains(t, problemSet(c.others(leader)[0]), "free up 5.1 MiB on the file system of /data")
 
 		// All that keeps the group alive goes on, over an election, too.
 		leader.crash(0)
@@ -151,7 +151,7 @@ func TestGroupWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
 		require.Equal(t, "b", lastOf(c.propose("b")+" b"))
 		require.NotContains(t, c.agree(), "refused")
 		for _, m := range c.members {
-			require.Empty(t, troubles(m))
+			require.Empty(t, problemSet(m))
 		}
 	})
 }
@@ -184,7 +184,7 @@ func TestSnapshotIsTakenWhileThereIsRoomForIt(t *testing.T) {
 		require.Empty(t, m.list())
 		disks[1].set(persistentlog.RoomState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
 		require.Len(t, m.list(), 1)
-		require.Contains(t, troubles(m), "disk almost full: 9.0 MiB are left on the file system of /data; free up 3.0 MiB")
+		require.Contains(t, problemSet(m), "disk almost full: 9.0 MiB are left on the file system of /data; free up 3.0 MiB")
 		_, err := m.server.Propose(t.Context(), group, []byte("b"))
 		require.NoError(t, err)
 	})
@@ -260,11 +260,11 @@ func TestSnapshotWithoutRoomIsNamedUntilOneIsTaken(t *testing.T) {
 		disks[1].refuse(persistentlog.ErrNoRoom)
 		err := m.server.TakeSnapshot(t.Context(), group)
 		require.ErrorIs(t, err, persistentlog.ErrNoRoom)
-		require.Contains(t, troubles(m), "group 1 has no new snapshot, so its log grows")
+		require.Contains(t, problemSet(m), "group 1 has no new snapshot, so its log grows")
 		c.propose("b")
 		disks[1].refuse(nil)
 		require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
-		require.Empty(t, troubles(m))
+		require.Empty(t, problemSet(m))
 	})
 }
 
@@ -276,7 +276,7 @@ func TestRoomThatCannotBeLookedAtStopsNothing(t *testing.T) {
 		}).start()
 		c.propose("a")
 		time.Sleep(2 * time.Second)
-		require.Contains(t, troubles(c.members[0]), "no such device")
+		require.Contains(t, problemSet(c.members[0]), "no such device")
 		c.propose("b")
 	})
 }

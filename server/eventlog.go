@@ -12,18 +12,18 @@ import (
 // logEventsMax is how many events wait for the logger.
 const logEventsMax = 4096
 
-// logCloseMax is how long a server that closes waits for its log to be written.
-const logCloseMax = time.Second
+// logFlushTimeout is how long a server that closes waits for its log to be written.
+const logFlushTimeout = time.Second
 
-// queueLog sees to it that nobody in this server waits for a logger.
-func (s *Server) queueLog() {
+// wrapLoggers sees to it that nobody in this server waits for a logger.
+func (s *Server) wrapLoggers() {
 	o := &s.options
-	o.Logger, s.log = logqueue.Wrap(o.Logger)
+	o.Logger, s.logQueue = logqueue.Wrap(o.Logger)
 	o.TraceLogger = logqueue.Of(o.Logger).Wrap(o.TraceLogger)
 }
 
-// named returns a logger that says on each line which server wrote it, or nil for nil.
-func (s *Server) named(log *slog.Logger) *slog.Logger {
+// withServerID returns a logger that says on each line which server wrote it, or nil for nil.
+func (s *Server) withServerID(log *slog.Logger) *slog.Logger {
 	if log == nil {
 		return nil
 	}
@@ -32,17 +32,17 @@ func (s *Server) named(log *slog.Logger) *slog.Logger {
 
 func (s *Server) startLogger() {
 	if s.options.Logger == nil {
-		close(s.logged)
+		close(s.loggerDone)
 		return
 	}
 	sub := s.hub.subscribe(logEventsMax)
-	log := s.named(s.options.Logger)
+	log := s.withServerID(s.options.Logger)
 	traces := log
 	if s.options.TraceLogger != nil {
-		traces = s.named(s.options.TraceLogger)
+		traces = s.withServerID(s.options.TraceLogger)
 	}
 	go func() {
-		defer close(s.logged)
+		defer close(s.loggerDone)
 		for e := range sub.Events() {
 			if e.Kind == EventTrace {
 				logEvent(traces, e)

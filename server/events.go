@@ -92,7 +92,7 @@ type Event struct {
 	Elapsed time.Duration
 }
 
-func (r *replica) event(e Event) {
+func (r *replica) emitEvent(e Event) {
 	e.Group = r.group.ID
 	if e.Term == 0 {
 		e.Term = r.term
@@ -103,10 +103,10 @@ func (r *replica) event(e Event) {
 // Subscription is a bounded queue of events. A slow subscriber never delays the server: while the queue is full, new
 // events are dropped, and a later EventDroppedEvents reports how many.
 type Subscription struct {
-	events  chan Event
-	dropped atomic.Uint64
-	owed    uint64 // dropped and not told yet; guarded by hub.mu
-	hub     *hub
+	events          chan Event
+	dropped         atomic.Uint64
+	unreportedDrops uint64 // dropped and not told yet; guarded by hub.mu
+	hub             *eventHub
 }
 
 // NewSubscription returns a Subscription that buffers up to size events, for use as Options.Subscription.
@@ -124,22 +124,22 @@ func (s *Subscription) Dropped() uint64 { return s.dropped.Load() }
 // Close ends the subscription. Do not call it before Open has returned.
 func (s *Subscription) Close() { s.hub.remove(s) }
 
-// hub hands events to subscribers. It never blocks.
-type hub struct {
-	mu     sync.Mutex
-	subs   []*Subscription
-	some   atomic.Bool
-	closed bool
-	counts eventCounts
+// eventHub hands events to subscribers. It never blocks.
+type eventHub struct {
+	mu             sync.Mutex
+	subs           []*Subscription
+	hasSubscribers atomic.Bool
+	closed         bool
+	counts         eventCounts
 }
 
-func (h *hub) subscribe(size int) *Subscription {
+func (h *eventHub) subscribe(size int) *Subscription {
 	s := NewSubscription(size)
 	h.add(s)
 	return s
 }
 
-func (h *hub) add(s *Subscription) {
+func (h *eventHub) add(s *Subscription) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.hub = h
@@ -148,10 +148,10 @@ func (h *hub) add(s *Subscription) {
 		return
 	}
 	h.subs = append(h.subs, s)
-	h.some.Store(true)
+	h.hasSubscribers.Store(true)
 }
 
-func (h *hub) remove(s *Subscription) {
+func (h *eventHub) remove(s *Subscription) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for k := range h.subs {
@@ -161,40 +161,40 @@ func (h *hub) remove(s *Subscription) {
 			break
 		}
 	}
-	h.some.Store(len(h.subs) > 0)
+	h.hasSubscribers.Store(len(h.subs) > 0)
 }
 
-func (h *hub) publish(events []Event) {
+func (h *eventHub) publish(events []Event) {
 	h.counts.add(events)
-	if len(events) == 0 || !h.some.Load() {
+	if len(events) == 0 || !h.hasSubscribers.Load() {
 		return
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, s := range h.subs {
 		for i := range events {
-			s.put(events[i])
+			s.deliver(events[i])
 		}
 	}
 }
 
-func (s *Subscription) put(e Event) {
-	if s.owed > 0 && cap(s.events)-len(s.events) >= 2 {
-		s.events <- Event{Kind: EventDroppedEvents, Dropped: s.owed}
-		s.owed = 0
+func (s *Subscription) deliver(e Event) {
+	if s.unreportedDrops > 0 && cap(s.events)-len(s.events) >= 2 {
+		s.events <- Event{Kind: EventDroppedEvents, Dropped: s.unreportedDrops}
+		s.unreportedDrops = 0
 	}
-	if s.owed == 0 {
+	if s.unreportedDrops == 0 {
 		select {
 		case s.events <- e:
 			return
 		default:
 		}
 	}
-	s.owed++
+	s.unreportedDrops++
 	s.dropped.Add(1)
 }
 
-func (h *hub) close() {
+func (h *eventHub) close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.closed = true
@@ -202,5 +202,5 @@ func (h *hub) close() {
 		close(s.events)
 	}
 	h.subs = nil
-	h.some.Store(false)
+	h.hasSubscribers.Store(false)
 }

@@ -7,5 +7,5 @@ func FinishedJobs(s *Server, id raft.GroupID) int {
 	g := s.group(id)
 	g.inbox.mu.Lock()
 	defer g.inbox.mu.Unlock()
-	return len(g.inbox.in.Finished)
+	return len(g.inbox.pending.Finished)
 }

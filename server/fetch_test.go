@@ -35,8 +35,8 @@ func TestFetchComesAfterTheOneThatItReplaces(t *testing.T) {
 		files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
 		require.NoError(t, err)
 		network := lateNetwork{back: make(chan struct{})}
-		s := &Server{clock: machineClock{}, options: Options{Transport: network, Snapshots: files}}
-		g := &group{s: s, inbox: newInbox(new(bounds), new(bounds))}
+		s := &Server{clock: systemClock{}, options: Options{Transport: network, Snapshots: files}}
+		g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
 		g.state.Store(groupRunning) // so that no turn follows
 		meta := raft.SnapshotMeta{Group: 1, Index: 9, Term: 1, Size: 4 * transport.ChunkBytesMax}
 		var jobs []*fetchJob
@@ -45,16 +45,16 @@ func TestFetchComesAfterTheOneThatItReplaces(t *testing.T) {
 			if from > 0 {
 				jobs[0].Cancel()
 			}
-			s.fetch(g, j)
+			s.startFetch(g, j)
 			synctest.Wait()
 			jobs = append(jobs, j)
 		}
 		close(network.back)
 		synctest.Wait()
-		s.elastic.close()
-		s.elastic.done.Wait()
-		require.ErrorIs(t, jobs[0].soft, context.Canceled)
-		require.ErrorIs(t, jobs[1].soft, transport.ErrChunkRefused, "it came to ask, and did not find the other one writing")
+		s.pool.close()
+		s.pool.done.Wait()
+		require.ErrorIs(t, jobs[0].retryableErr, context.Canceled)
+		require.ErrorIs(t, jobs[1].retryableErr, transport.ErrChunkRefused, "it came to ask, and did not find the other one writing")
 		require.NoError(t, files.Close())
 	})
 }
@@ -102,30 +102,30 @@ func TestFetchGoesOnWhileTheDiskIsBusyUpToALimit(t *testing.T) {
 			stream := bytes.Repeat([]byte("oarlock "), 3*fetchAheadBytesMax/8)
 			network := quickNetwork{stream: stream, fetched: new(atomic.Int64)}
 			disk := slowDisk{files, make(chan struct{})}
-			s := &Server{clock: machineClock{}, options: Options{Transport: network}}
-			g := &group{s: s, inbox: newInbox(new(bounds), new(bounds))}
+			s := &Server{clock: systemClock{}, options: Options{Transport: network}}
+			g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
 			g.state.Store(groupRunning) // so that no turn follows
 			meta := raft.SnapshotMeta{
 				Group: 1, Index: 9, Term: 1, Size: int64(len(stream)), Checksum: crc32.Checksum(stream, crc32.MakeTable(crc32.Castagnoli)),
 			}
 			j := newFetchJob(network, disk, raft.Install{From: 2, Snapshot: meta})
-			s.fetch(g, j)
+			s.startFetch(g, j)
 			synctest.Wait()
 			require.EqualValues(t, fetchAheadBytesMax, network.fetched.Load())
 			if cancelled {
 				j.Cancel()
 			}
 			close(disk.writes)
-			s.elastic.close()
-			s.elastic.done.Wait()
+			s.pool.close()
+			s.pool.done.Wait()
 			require.NoError(t, j.err)
 			all, err := files.List(1)
 			require.NoError(t, err)
 			if cancelled {
-				require.ErrorIs(t, j.soft, context.Canceled)
+				require.ErrorIs(t, j.retryableErr, context.Canceled)
 				require.Empty(t, all)
 			} else {
-				require.NoError(t, j.soft)
+				require.NoError(t, j.retryableErr)
 				require.Len(t, all, 1)
 			}
 			require.NoError(t, files.Close())
@@ -153,21 +153,21 @@ func TestFetchKeepsLittleInMemoryWhileAChunkIsMissing(t *testing.T) {
 		require.NoError(t, err)
 		stream := bytes.Repeat([]byte("oarlock "), 3*fetchAheadBytesMax/8)
 		network := stuckNetwork{quickNetwork{stream: stream, fetched: new(atomic.Int64)}, new(atomic.Bool)}
-		s := &Server{clock: machineClock{}, options: Options{Transport: network}}
-		g := &group{s: s, inbox: newInbox(new(bounds), new(bounds))}
+		s := &Server{clock: systemClock{}, options: Options{Transport: network}}
+		g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
 		g.state.Store(groupRunning) // so that no turn follows
 		meta := raft.SnapshotMeta{
 			Group: 1, Index: 9, Term: 1, Size: int64(len(stream)), Checksum: crc32.Checksum(stream, crc32.MakeTable(crc32.Castagnoli)),
 		}
 		j := newFetchJob(network, files, raft.Install{From: 2, Snapshot: meta})
-		s.fetch(g, j)
+		s.startFetch(g, j)
 		synctest.Wait()
 		require.EqualValues(t, fetchAheadBytesMax-transport.ChunkBytesMax, network.fetched.Load(), "all but the first chunk")
 		<-j.ctx.Done() // after the first request has timed out and was repeated
-		s.elastic.close()
-		s.elastic.done.Wait()
+		s.pool.close()
+		s.pool.done.Wait()
 		require.NoError(t, j.err)
-		require.NoError(t, j.soft)
+		require.NoError(t, j.retryableErr)
 		all, err := files.List(1)
 		require.NoError(t, err)
 		require.Len(t, all, 1)

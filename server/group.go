@@ -13,39 +13,39 @@ import (
 
 // group is the shell around one replica: its inbox, its place in the queues, and the lanes that run its jobs.
 type group struct {
-	s       *Server
-	id      raft.GroupID
-	inbox   *inbox
-	state   atomic.Int32
-	due     atomic.Bool // its deadline has come
-	trim    atomic.Bool // other groups need the room that its tail takes
-	crowd   crowd
-	replica *replica
-	turning sync.Mutex // held during a turn, and by those who look
-	apply   lane
-	files   lane
-	peers   []raft.Member // guarded by Server.peersMu
-	fetched chan struct{} // closed when the latest transfer has ended; the turn's
+	s             *Server
+	id            raft.GroupID
+	inbox         *inbox
+	state         atomic.Int32
+	deadlineDue   atomic.Bool // its deadline has come
+	trimRequested atomic.Bool // other groups need the room that its tail takes
+	callers       concurrencyTracker
+	replica       *replica
+	turnMu        sync.Mutex // held during a turn, and by those who look
+	applyQueue    jobQueue
+	snapshotQueue jobQueue
+	peers         []raft.Member // guarded by Server.peersMu
+	fetchDone     chan struct{} // closed when the latest transfer has ended; the turn's
 
 	// Guarded by writer.mu.
 	saves []*saveJob
 
 	// Guarded by alarm.mu.
-	deadline   time.Duration
-	alarmAt    time.Duration
-	alarmed    bool
-	alarmPlace int
+	deadline     time.Duration
+	heapDeadline time.Duration
+	inHeap       bool
+	heapIndex    int
 
-	fence atomic.Pointer[error]
-	ended chan struct{} // closed when the replica has stopped for good
+	stopErr atomic.Pointer[error]
+	stopped chan struct{} // closed when the replica has stopped for good
 }
 
 // The states of a group's place in the scheduler.
 const (
-	groupIdle    int32 = 0
-	groupQueued  int32 = 1
-	groupRunning int32 = 2
-	groupAgain   int32 = 3 // something arrived while it was running
+	groupIdle     int32 = 0
+	groupQueued   int32 = 1
+	groupRunning  int32 = 2
+	groupRunAgain int32 = 3 // something arrived while it was running
 )
 
 // wake sees to it that a turn follows. It never blocks.
@@ -58,7 +58,7 @@ func (g *group) wake() {
 				return
 			}
 		case groupRunning:
-			if g.state.CompareAndSwap(groupRunning, groupAgain) {
+			if g.state.CompareAndSwap(groupRunning, groupRunAgain) {
 				return
 			}
 		default:
@@ -67,10 +67,10 @@ func (g *group) wake() {
 	}
 }
 
-// runHere gives the group its turn on the caller's goroutine, if it is idle. A turn waits for nothing, so whoever brings
+// runInline gives the group its turn on the caller's goroutine, if it is idle. A turn waits for nothing, so whoever brings
 // something that ends a wait (a peer's message, a save that is durable) may carry it on by itself: that spares the
 // wake-up of a worker. The caller holds no lock and is not in a turn.
-func (g *group) runHere() {
+func (g *group) runInline() {
 	if g.state.CompareAndSwap(groupIdle, groupRunning) {
 		g.run()
 		return
@@ -78,31 +78,31 @@ func (g *group) runHere() {
 	g.wake()
 }
 
-// runAwaited gives the group its turn for a request whose caller waits for the answer. If the caller seems to be alone,
+// runForBlockedCaller gives the group its turn for a request whose caller waits for the answer. If the caller seems to be alone,
 // its goroutine carries it on, which spares a wake-up. Otherwise a worker does: it takes along what arrives until it runs.
-func (g *group) runAwaited() {
+func (g *group) runForBlockedCaller() {
 	b := &g.replica.bounds
-	if !g.crowd.present() && b.uncommitted.now.Load() == 0 && b.unapplied.now.Load() == 0 {
-		g.runHere()
+	if !g.callers.hasConcurrentCallers() && b.uncommitted.bytes.Load() == 0 && b.unapplied.bytes.Load() == 0 {
+		g.runInline()
 		return
 	}
 	g.wake()
 }
 
-// run is called by the scheduler or by runHere, by one goroutine at a time for a group.
+// run is called by the scheduler or by runInline, by one goroutine at a time for a group.
 func (g *group) run() {
 	g.state.Store(groupRunning)
-	g.turn()
+	g.runTurn()
 	if !g.state.CompareAndSwap(groupRunning, groupIdle) {
 		g.state.Store(groupQueued)
 		g.s.scheduler.push(g) // at the end, so that a busy group does not starve the others
 	}
 }
 
-func (g *group) turn() {
-	g.s.watchRoom()
+func (g *group) runTurn() {
+	g.s.startSpaceMonitor()
 	in := g.inbox.drain()
-	due, trim := g.due.Swap(false), g.trim.Swap(false)
+	due, trim := g.deadlineDue.Swap(false), g.trimRequested.Swap(false)
 	arrived := in != nil
 	if !arrived {
 		if !due && !trim {
@@ -110,16 +110,16 @@ func (g *group) turn() {
 		}
 		in = new(inputs)
 	}
-	g.turning.Lock()
-	defer g.turning.Unlock()
-	g.crowd.note(len(in.proposals) + len(in.queries) + in.shared.others())
-	g.replica.counts.levels[raft.Linearizable].Add(uint64(in.shared.others()))
-	work := g.guarded(in)
+	g.turnMu.Lock()
+	defer g.turnMu.Unlock()
+	g.callers.recordTurn(len(in.proposals) + len(in.queries) + in.sharedRead.extraCallers())
+	g.replica.readCounts.levels[raft.Linearizable].Add(uint64(in.sharedRead.extraCallers()))
+	work := g.turnWithRecover(in)
 	g.publishLag()
-	if g.inbox.holdQueries(g.replica.confirming()) {
+	if g.inbox.setHoldsReads(g.replica.awaitsReadQuorum()) {
 		g.wake()
 	}
-	if g.inbox.hold(g.replica.Holds(), in) {
+	if g.inbox.finishTurn(g.replica.Holds(), in) {
 		g.wake()
 	}
 	for _, j := range work.Jobs {
@@ -131,26 +131,26 @@ func (g *group) turn() {
 		g.s.options.Transport.Send(work.Sends)
 	}
 	for _, j := range work.Jobs {
-		g.start(j)
+		g.startJob(j)
 	}
 	if work.Members != nil {
 		g.s.setPeers(g, work.Members)
 	}
 	g.s.hub.publish(work.Events)
 	if work.Fenced != nil {
-		g.stopped(work)
+		g.handleStop(work)
 	}
-	g.s.alarm.set(g, work.Deadline)
+	g.s.deadlines.setDeadline(g, work.Deadline)
 	// Only what arrives makes a tail grow. Groups that can drop nothing, because none of it is saved, would ask each other
 	// without end.
-	if arrived && g.s.shared.tails.exceeded() {
+	if arrived && g.s.shared.tailBudget.exceeded() {
 		g.s.trimTails(g)
 	}
 }
 
-// guarded runs the turn. A panic in it is a bug of this module or of a part that a turn calls into; it stops the replica
+// turnWithRecover runs the turn. A panic in it is a bug of this module or of a part that a turn calls into; it stops the replica
 // and not the process, and whoever was not answered yet is told that the outcome is unknown.
-func (g *group) guarded(in *inputs) (work *work) {
+func (g *group) turnWithRecover(in *inputs) (work *work) {
 	defer func() {
 		r := recover()
 		if r == nil {
@@ -158,68 +158,68 @@ func (g *group) guarded(in *inputs) (work *work) {
 		}
 		err := fmt.Errorf("group %d: %w", g.id, panics.NewError(r))
 		g.replica.fail(err)
-		in.giveUp(apply.UnknownError(apply.StoppedError(err)))
-		work = g.replica.stopped()
+		in.failUnhandled(apply.UnknownError(apply.StoppedError(err)))
+		work = g.replica.finishStoppedTurn()
 	}()
 	return g.replica.Turn(g.s.clock.Now(), in)
 }
 
-// start hands a job to whatever runs its lane.
-func (g *group) start(j job) {
+// startJob hands a job to whatever runs its lane.
+func (g *group) startJob(j job) {
 	switch j.Lane() {
-	case laneApply:
-		g.apply.push(j)
-	case laneSnapshot:
-		g.files.push(j)
-	case laneFill:
+	case queueApply:
+		g.applyQueue.push(j)
+	case queueSnapshot:
+		g.snapshotQueue.push(j)
+	case queueFill:
 		g.s.fills.push(g, j)
-	case laneFetch:
-		g.s.fetch(g, j.(*fetchJob))
+	case queueFetch:
+		g.s.startFetch(g, j.(*fetchJob))
 	}
 }
 
-// finished gives a job back to the replica.
-func (g *group) finished(j job) {
-	if back(j) {
-		g.inbox.finished(j)
+// returnJob gives a job back to the replica.
+func (g *group) returnJob(j job) {
+	if returnsToReplica(j) {
+		g.inbox.addFinishedJob(j)
 	}
-	if matters(j) {
+	if needsWake(j) {
 		g.wake()
 	}
 }
 
-// matters reports whether anything follows from a job's end. From a query nothing does: the next turn will do.
-func matters(j job) bool {
+// needsWake reports whether anything follows from a job's end. From a query nothing does: the next turn will do.
+func needsWake(j job) bool {
 	q, ok := j.(*queryJob)
 	return !ok || q.err != nil
 }
 
-// back reports whether the replica is to see a job again. Of a query that asked for this server's own state it wants nothing,
+// returnsToReplica reports whether the replica is to see a job again. Of a query that asked for this server's own state it wants nothing,
 // and there may be many without any turn: in a group that waits for nothing, on a server that was removed.
-func back(j job) bool {
+func returnsToReplica(j job) bool {
 	q, ok := j.(*queryJob)
-	return !ok || q.err != nil || q.memory != nil
+	return !ok || q.err != nil || q.allQueries != nil
 }
 
-// stopped ends what still runs for a replica that has stopped.
-func (g *group) stopped(work *work) {
+// handleStop ends what still runs for a replica that has stopped.
+func (g *group) handleStop(work *work) {
 	cause := work.Fenced // work is used again in the next turn
 	why := apply.StoppedError(cause)
 	g.inbox.mu.Lock()
-	g.inbox.shut(why)
+	g.inbox.closeLocked(why)
 	g.inbox.mu.Unlock()
-	g.fence.Store(&cause)
-	g.apply.close(why)
-	g.files.close(why)
-	close(g.ended)
+	g.stopErr.Store(&cause)
+	g.applyQueue.close(why)
+	g.snapshotQueue.close(why)
+	close(g.stopped)
 	if work.StoreFailed {
-		g.s.storeFailed(cause)
+		g.s.stopAfterStoreFailure(cause)
 	}
-	g.s.groupEnded()
+	g.s.closeDoneIfAllStopped()
 }
 
-// timed tells who watches of a state machine that holds up what comes behind it.
-func (g *group) timed(j *applyJob, took time.Duration) {
+// reportSlowApply tells who watches of a state machine that holds up what comes behind it.
+func (g *group) reportSlowApply(j *applyJob, took time.Duration) {
 	if took >= g.s.options.SlowApplyMin {
 		g.s.hub.publish([]Event{{Kind: EventSlowApply, Group: g.id, Index: j.batch.To - 1, Elapsed: took}})
 	}

@@ -8,60 +8,62 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// readiness is what a replica knows of how far its own state machine is with what it was given.
-type readiness struct {
-	applies   []*applyJob   // that the apply lane has not given back, oldest first
-	queries   []*queryJob   // the same of those that wait for the log
-	tellAt    time.Duration // when it is told again that the state machine hangs; zero: it does not
-	abandoned bool          // those who wait for the state machine that hangs were answered
+// applyBacklog is what a replica knows of how far its own state machine is with what it was given.
+type applyBacklog struct {
+	applies      []*applyJob   // that the apply lane has not given back, oldest first
+	queries      []*queryJob   // the same of those that wait for the log
+	nextReportAt time.Duration // when it is told again that the state machine hangs; zero: it does not
+	callsFailed  bool          // those who wait for the state machine that hangs were answered
 }
 
-// watchMachine tells the Node how far the state machine has come. It does so before messages are looked at, whose
+// reportApplyProgress tells the Node how far the state machine has come. It does so before messages are looked at, whose
 // answers say it to the leader, and once more after there is new work.
-func (r *replica) watchMachine(now time.Duration) {
+func (r *replica) reportApplyProgress(now time.Duration) {
 	until := raft.Index(0)
-	if len(r.readiness.applies) > 0 {
-		until = r.readiness.applies[0].batch.To - 1
+	if len(r.backlog.applies) > 0 {
+		until = r.backlog.applies[0].batch.To - 1
 	}
-	r.node.Executing(now, r.apply.Applied(), until)
+	r.node.Executing(now, r.applier.Applied(), until)
 }
 
-// hangRepeatMax is how long after one another, at most, it is told that a state machine still hangs.
-const hangRepeatMax = time.Minute
+// hangReportIntervalMax is how long after one another, at most, it is told that a state machine still hangs.
+const hangReportIntervalMax = time.Minute
 
-// tellHang makes known that the state machine hangs while it does: at first after an election timeout, then each time
+// reportHang makes known that the state machine hangs while it does: at first after an election timeout, then each time
 // that it has lasted twice as long.
-func (r *replica) tellHang(now time.Duration) {
+func (r *replica) reportHang(now time.Duration) {
 	h, hangs := r.node.Hung()
 	if !hangs {
-		r.hangEnded()
+		r.clearHang()
 		return
 	}
-	r.abandon()
-	if now < r.readiness.tellAt {
+	r.failCallsOnHungMachine()
+	if now < r.backlog.nextReportAt {
 		return
 	}
 	lasts := now - h.Since
-	r.readiness.tellAt = now + min(lasts, hangRepeatMax)
-	text := r.hangText(h, lasts)
-	r.shared.troubles.set(r.hangName(), text) // the status of the server names it
-	r.event(Event{Kind: EventSlowApply, Index: h.Next, Elapsed: lasts, Err: text})
+	r.backlog.nextReportAt = now + min(lasts, hangReportIntervalMax)
+	text := r.hangError(h, lasts)
+	r.shared.problems.set(r.hangProblemName(), text) // the status of the server names it
+	r.emitEvent(Event{Kind: EventSlowApply, Index: h.Next, Elapsed: lasts, Err: text})
 }
 
-// hangEnded takes it back that the state machine hangs.
-func (r *replica) hangEnded() {
-	r.readiness.abandoned = false
-	if r.readiness.tellAt != 0 {
-		r.readiness.tellAt = 0
-		r.shared.troubles.set(r.hangName(), nil)
+// clearHang takes it back that the state machine hangs.
+func (r *replica) clearHang() {
+	r.backlog.callsFailed = false
+	if r.backlog.nextReportAt != 0 {
+		r.backlog.nextReportAt = 0
+		r.shared.problems.set(r.hangProblemName(), nil)
 	}
 }
 
-// hangName is what the trouble is called in the status of the server.
-func (r *replica) hangName() string { return fmt.Sprintf("state machine of group %d", r.group.ID) }
+// hangProblemName is what the trouble is called in the status of the server.
+func (r *replica) hangProblemName() string {
+	return fmt.Sprintf("state machine of group %d", r.group.ID)
+}
 
-// hangText says what hangs and what that means for the group.
-func (r *replica) hangText(h raft.Hang, lasts time.Duration) error {
+// hangError says what hangs and what that means for the group.
+func (r *replica) hangError(h raft.Hang, lasts time.Duration) error {
 	text := fmt.Sprintf("the state machine has executed nothing for more than %v, entry %d is next: "+
 		"a call into the state machine has not returned",
 		lasts.Round(time.Millisecond), h.Next)
@@ -76,17 +78,17 @@ func (r *replica) hangText(h raft.Hang, lasts time.Duration) error {
 	return errors.New(text)
 }
 
-// readinessDeadline is when something is due here if nothing arrives before.
-func (r *replica) readinessDeadline() time.Duration {
+// hangAndAdminDeadline is when something is due here if nothing arrives before.
+func (r *replica) hangAndAdminDeadline() time.Duration {
 	at := raft.Never
-	if r.readiness.tellAt > 0 {
-		at = r.readiness.tellAt
+	if r.backlog.nextReportAt > 0 {
+		at = r.backlog.nextReportAt
 	}
-	for i := range r.orders.awaiting {
-		at = min(at, r.orders.awaiting[i].by)
+	for i := range r.admin.awaitingSuccessor {
+		at = min(at, r.admin.awaitingSuccessor[i].deadline)
 	}
-	for i := range r.orders.leaving {
-		at = min(at, r.orders.leaving[i].by)
+	for i := range r.admin.awaitingLeader {
+		at = min(at, r.admin.awaitingLeader[i].deadline)
 	}
 	return at
 }
@@ -94,18 +96,18 @@ func (r *replica) readinessDeadline() time.Duration {
 // Who waits for a state machine that hangs would wait as long as it does, although another server leads and answers.
 // So a turn answers in the place of the apply lane. Each of them gets one answer: whoever takes it first gives it.
 
-// abandon answers everybody who waits for this state machine, which hangs, once this server does not lead any more. The
+// failCallsOnHungMachine answers everybody who waits for this state machine, which hangs, once this server does not lead any more. The
 // outcome of commands is unknown here; a client with a session finds it at the next leader.
-func (r *replica) abandon() {
+func (r *replica) failCallsOnHungMachine() {
 	if r.role == raft.RoleLeader {
-		r.readiness.abandoned = false
+		r.backlog.callsFailed = false
 		return
 	}
-	if r.readiness.abandoned {
+	if r.backlog.callsFailed {
 		return
 	}
-	r.readiness.abandoned = true
-	for _, j := range r.readiness.applies {
+	r.backlog.callsFailed = true
+	for _, j := range r.backlog.applies {
 		for i := range j.batch.Waiters {
 			r.answer(&j.batch.Waiters[i], nil, errUnknownHung)
 		}
@@ -115,9 +117,9 @@ func (r *replica) abandon() {
 	}
 	clear(r.waiters)
 	r.waiters, r.waitersHead = r.waiters[:0], 0
-	for _, j := range r.readiness.queries {
-		for i := range j.memory {
-			if q := &j.memory[i]; take(&q.taken) {
+	for _, j := range r.backlog.queries {
+		for i := range j.allQueries {
+			if q := &j.allQueries[i]; claimAnswer(&q.claimed) {
 				r.answer(q.done, nil, fmt.Errorf("%w: the state machine is unresponsive", ErrBehind))
 			}
 		}

@@ -21,41 +21,41 @@ type proposal struct {
 type query struct {
 	query       []byte
 	consistency Consistency
-	// leader asks for the leader's answer: another server refuses.
-	leader bool
-	// confirm asks for no query, only for the moment from which one is linearizable: a barrier, or a query that its
+	// leaderOnly asks for the leader's answer: another server refuses.
+	leaderOnly bool
+	// barrierOnly asks for no query, only for the moment from which one is linearizable: a barrier, or a query that its
 	// caller will run itself.
-	confirm bool
-	done    Completion
-	taken   uint32 // 1: it has its answer, or is about to have it (replica.abandon)
+	barrierOnly bool
+	done        Completion
+	claimed     uint32 // 1: it has its answer, or is about to have it (replica.abandon)
 }
 
 // messageOverhead is what a message without blocks is counted as; the reserve holds 16 MiB of them. What a peer sends
 // beyond that, while the loop is not running, is lost as the network might have lost it.
 const (
 	messageOverhead = 512
-	reserveBytesMax = 16 << 20
+	controlBytesMax = 16 << 20
 )
 
 // inbox collects what arrives for one group between turns. The two inputs change places at every drain, so that a turn
 // reads one without a lock while the other fills.
 type inbox struct {
-	mu      sync.Mutex
-	in      *inputs
-	spare   *inputs
-	closed  error // why nothing is taken any more
-	reserve int64 // bytes of messages without blocks
-	lost    uint64
-	own     *bounds // the group's
-	all     *bounds // the server's
-	space   *sync.Cond
-	waiting int // goroutines in space.Wait, guarded by mu
+	mu               sync.Mutex
+	pending          *inputs
+	spare            *inputs
+	closed           error // why nothing is taken any more
+	controlBytes     int64 // bytes of messages without blocks
+	droppedMessages  uint64
+	groupLimits      *queueLimits // the group's
+	serverLimits     *queueLimits // the server's
+	spaceFreed       *sync.Cond
+	blockedReceivers int // goroutines in space.Wait, guarded by mu
 
-	// holds: proposals wait for a turn that something else brings about (replica.Holds).
-	holds bool
-	held  int64 // bytes of proposals among in
-	// confirming: so do linearizable reads (replica.confirming).
-	confirming bool
+	// holdsProposals: proposals wait for a turn that something else brings about (replica.Holds).
+	holdsProposals bool
+	proposalBytes  int64 // bytes of proposals among in
+	// holdsReads: so do linearizable reads (replica.confirming).
+	holdsReads bool
 
 	follower   bool        // the replica was not the leader after its last turn
 	lag        error       // why the replica refuses reads; nil while it serves them
@@ -64,9 +64,9 @@ type inbox struct {
 	now func() time.Duration // the clock of the turns; nil: there is none
 }
 
-func newInbox(own, all *bounds) *inbox {
-	b := &inbox{in: new(inputs), spare: new(inputs), own: own, all: all}
-	b.space = sync.NewCond(&b.mu)
+func newInbox(own, all *queueLimits) *inbox {
+	b := &inbox{pending: new(inputs), spare: new(inputs), groupLimits: own, serverLimits: all}
+	b.spaceFreed = sync.NewCond(&b.mu)
 	return b
 }
 
@@ -81,25 +81,25 @@ const (
 
 // admit accounts for bytes at the door, or refuses them. The caller holds mu.
 func (b *inbox) admit(bytes int64, kind requestKind) error {
-	if err := b.door(bytes, kind); err != nil {
+	if err := b.checkAdmission(bytes, kind); err != nil {
 		return err
 	}
-	b.own.inbox.add(bytes)
-	b.all.inbox.add(bytes)
-	b.in.bytes += bytes
+	b.groupLimits.inbox.add(bytes)
+	b.serverLimits.inbox.add(bytes)
+	b.pending.bytes += bytes
 	return nil
 }
 
-// door says why bytes more find no room, after counting it at the bound that is full. The caller holds mu.
-func (b *inbox) door(bytes int64, kind requestKind) error {
+// checkAdmission says why bytes more find no room, after counting it at the bound that is full. The caller holds mu.
+func (b *inbox) checkAdmission(bytes int64, kind requestKind) error {
 	if b.closed != nil {
 		return b.closed
 	}
 	if kind == requestRead && b.lag != nil {
 		return b.lag
 	}
-	for _, s := range [...]*bounds{b.own, b.all} {
-		if b.waiting > 0 || s.inbox.full(bytes) {
+	for _, s := range [...]*queueLimits{b.groupLimits, b.serverLimits} {
+		if b.blockedReceivers > 0 || s.inbox.isFull(bytes) {
 			s.inbox.refused.Add(1)
 			return ErrBusy
 		}
@@ -107,13 +107,13 @@ func (b *inbox) door(bytes int64, kind requestKind) error {
 			// The next turn refuses the request and names the leader. ErrBusy would make the client retry here.
 			continue
 		}
-		if kind == requestProposal && s.uncommitted.full(bytes) {
+		if kind == requestProposal && s.uncommitted.isFull(bytes) {
 			s.uncommitted.refused.Add(1)
 			return ErrBusy
 		}
-		if s.behind.Load() || s.unapplied.full(bytes) {
+		if s.applyBlocked.Load() || s.unapplied.isFull(bytes) {
 			s.unapplied.refused.Add(1)
-			if b.follower && s.behind.Load() {
+			if b.follower && s.applyBlocked.Load() {
 				return errApplyQueueFull
 			}
 			return ErrBusy
@@ -125,63 +125,63 @@ func (b *inbox) door(bytes int64, kind requestKind) error {
 // proposalSize is what a proposal counts as.
 func proposalSize(command int) int64 { return int64(command) + entryOverhead }
 
-// refuses says why a command of so many bytes would be refused now.
-func (b *inbox) refuses(command int) error {
+// checkProposal says why a command of so many bytes would be refused now.
+func (b *inbox) checkProposal(command int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.door(proposalSize(command), requestProposal)
+	return b.checkAdmission(proposalSize(command), requestProposal)
 }
 
-// propose takes a proposal; wake says whether a turn should follow for its sake.
-func (b *inbox) propose(p Proposal, done Completion) (wake bool, err error) {
+// addProposal takes a proposal; wake says whether a turn should follow for its sake.
+func (b *inbox) addProposal(p Proposal, done Completion) (wake bool, err error) {
 	bytes := proposalSize(len(p.Command))
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if err := b.admit(bytes, requestProposal); err != nil {
 		return false, err
 	}
-	if len(b.in.proposals) == 0 && b.now != nil {
-		b.in.since = b.now() // once for a turn, not for each
+	if len(b.pending.proposals) == 0 && b.now != nil {
+		b.pending.firstProposalAt = b.now() // once for a turn, not for each
 	}
-	b.in.proposals = append(b.in.proposals, proposal{Proposal: p, done: done, bytes: bytes})
-	b.held += bytes
-	return !b.holds || b.held >= holdBytesMax, nil
+	b.pending.proposals = append(b.pending.proposals, proposal{Proposal: p, done: done, bytes: bytes})
+	b.proposalBytes += bytes
+	return !b.holdsProposals || b.proposalBytes >= heldProposalBytesMax, nil
 }
 
-// hold says whether proposals wait from now on, and puts those back in front that the turn left for a later one. wake
+// finishTurn says whether proposals wait from now on, and puts those back in front that the turn left for a later one. wake
 // says whether some are there that should not wait.
-func (b *inbox) hold(holds bool, in *inputs) (wake bool) {
+func (b *inbox) finishTurn(holds bool, in *inputs) (wake bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.holds = holds
+	b.holdsProposals = holds
 	done := in.bytes
-	if rest := in.proposals[in.proposed:]; len(rest) > 0 {
+	if rest := in.proposals[in.proposalsHandled:]; len(rest) > 0 {
 		var bytes int64
 		for i := range rest {
 			bytes += rest[i].bytes
 		}
 		done -= bytes
-		b.in.bytes += bytes
-		b.held += bytes
-		b.in.proposals = slices.Insert(b.in.proposals, 0, rest...)
-		b.in.since = in.since
+		b.pending.bytes += bytes
+		b.proposalBytes += bytes
+		b.pending.proposals = slices.Insert(b.pending.proposals, 0, rest...)
+		b.pending.firstProposalAt = in.firstProposalAt
 	}
 	in.Reset() // what no longer counts must not be held on to until the next turn
-	b.own.inbox.add(-done)
-	b.all.inbox.add(-done)
-	if b.waiting > 0 {
-		b.space.Broadcast()
+	b.groupLimits.inbox.add(-done)
+	b.serverLimits.inbox.add(-done)
+	if b.blockedReceivers > 0 {
+		b.spaceFreed.Broadcast()
 	}
-	return len(b.in.proposals) > 0 && (!holds || b.held >= holdBytesMax)
+	return len(b.pending.proposals) > 0 && (!holds || b.proposalBytes >= heldProposalBytesMax)
 }
 
 // size is what a query counts as, from the door until it is answered.
 func (q *query) size() int64 { return int64(len(q.query)) + entryOverhead }
 
-// query takes a read; wake says whether a turn should follow for its sake.
-func (b *inbox) query(q query) (wake bool, err error) {
+// addQuery takes a read; wake says whether a turn should follow for its sake.
+func (b *inbox) addQuery(q query) (wake bool, err error) {
 	kind := requestRead
-	if q.leader {
+	if q.leaderOnly {
 		kind = requestLeaderRead
 	}
 	b.mu.Lock()
@@ -189,17 +189,17 @@ func (b *inbox) query(q query) (wake bool, err error) {
 	if err := b.admit(q.size(), kind); err != nil {
 		return false, err
 	}
-	b.in.queries = append(b.in.queries, q)
-	return !b.confirming || q.consistency.Level != raft.Linearizable, nil
+	b.pending.queries = append(b.pending.queries, q)
+	return !b.holdsReads || q.consistency.Level != raft.Linearizable, nil
 }
 
-// holdQueries sets whether linearizable reads wait for a turn that something else brings about. wake says whether some
+// setHoldsReads sets whether linearizable reads wait for a turn that something else brings about. wake says whether some
 // have arrived during this turn and must not wait.
-func (b *inbox) holdQueries(confirming bool) (wake bool) {
+func (b *inbox) setHoldsReads(confirming bool) (wake bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.confirming = confirming
-	return !confirming && len(b.in.queries) > 0
+	b.holdsReads = confirming
+	return !confirming && len(b.pending.queries) > 0
 }
 
 // admitLocal accounts for a read that goes to the apply lane without a turn, and is given back by its job.
@@ -208,35 +208,35 @@ func (b *inbox) admitLocal(j *queryJob) error {
 	defer b.mu.Unlock()
 	err := b.admit(j.bytes, requestRead)
 	if err == nil {
-		b.in.bytes -= j.bytes // no turn takes it out
+		b.pending.bytes -= j.bytes // no turn takes it out
 		b.dropStartedReads()
 		b.localReads = append(b.localReads, localRead{job: j, query: &j.queries[0]})
 	}
 	return err
 }
 
-// room takes news of the log's room.
-func (b *inbox) room(s persistentlog.RoomState) {
+// setSpace takes news of the log's room.
+func (b *inbox) setSpace(s persistentlog.RoomState) {
 	b.mu.Lock()
-	b.in.Room(s)
+	b.pending.Room(s)
 	b.mu.Unlock()
 }
 
-func (b *inbox) snapshot(done Completion) error {
+func (b *inbox) addSnapshotRequest(done Completion) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed != nil {
 		return b.closed
 	}
-	b.in.snapshots = append(b.in.snapshots, done)
+	b.pending.snapshots = append(b.pending.snapshots, done)
 	return nil
 }
 
-// message takes a message of a peer. One that carries blocks waits until there is room, which holds up its lane alone;
+// addMessage takes a message of a peer. One that carries blocks waits until there is room, which holds up its lane alone;
 // the others have room of their own. It finds room where nothing else waits for the next turn, and nothing is let in before it: reads
 // that count until they are answered must not keep a follower's log from growing. It returns false, with the message not taken, where
 // it would have to wait and may not.
-func (b *inbox) message(m raft.Message, mayWait bool) bool {
+func (b *inbox) addMessage(m raft.Message, mayWait bool) bool {
 	var bytes int64
 	for i := range m.Blocks {
 		bytes += int64(m.Blocks[i].Size())
@@ -244,76 +244,76 @@ func (b *inbox) message(m raft.Message, mayWait bool) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if bytes == 0 {
-		if b.closed != nil || b.reserve+messageOverhead > reserveBytesMax {
-			b.lost++
+		if b.closed != nil || b.controlBytes+messageOverhead > controlBytesMax {
+			b.droppedMessages++
 			return true
 		}
-		b.reserve += messageOverhead
-		b.in.Messages = append(b.in.Messages, m)
+		b.controlBytes += messageOverhead
+		b.pending.Messages = append(b.pending.Messages, m)
 		return true
 	}
-	for b.closed == nil && b.in.bytes > 0 && (b.own.inbox.full(bytes) || b.all.inbox.full(bytes)) {
+	for b.closed == nil && b.pending.bytes > 0 && (b.groupLimits.inbox.isFull(bytes) || b.serverLimits.inbox.isFull(bytes)) {
 		if !mayWait {
 			return false
 		}
-		b.waiting++
-		b.space.Wait()
-		b.waiting--
+		b.blockedReceivers++
+		b.spaceFreed.Wait()
+		b.blockedReceivers--
 	}
 	if b.closed != nil {
 		return true
 	}
-	b.own.inbox.add(bytes)
-	b.all.inbox.add(bytes)
-	b.in.bytes += bytes
-	b.in.Messages = append(b.in.Messages, m)
+	b.groupLimits.inbox.add(bytes)
+	b.serverLimits.inbox.add(bytes)
+	b.pending.bytes += bytes
+	b.pending.Messages = append(b.pending.Messages, m)
 	return true
 }
 
-// finished takes a completion. It has room always: each stands for a job that the replica itself has asked for.
-func (b *inbox) finished(j job) {
+// addFinishedJob takes a completion. It has room always: each stands for a job that the replica itself has asked for.
+func (b *inbox) addFinishedJob(j job) {
 	b.mu.Lock()
-	b.in.Finished = append(b.in.Finished, j)
+	b.pending.Finished = append(b.pending.Finished, j)
 	b.mu.Unlock()
 }
 
-func (b *inbox) unreachable(peer raft.Member) {
+func (b *inbox) addUnreachable(peer raft.Member) {
 	b.mu.Lock()
-	if n := len(b.in.Unreachable); b.closed == nil && (n == 0 || b.in.Unreachable[n-1] != peer) && n < 1024 {
-		b.in.Unreachable = append(b.in.Unreachable, peer)
+	if n := len(b.pending.Unreachable); b.closed == nil && (n == 0 || b.pending.Unreachable[n-1] != peer) && n < 1024 {
+		b.pending.Unreachable = append(b.pending.Unreachable, peer)
 	}
 	b.mu.Unlock()
 }
 
-// fetched takes how much a server was given of a snapshot. No turn follows for its sake, and of one server only the last stands.
-func (b *inbox) fetched(f fetched) {
+// addFetchProgress takes how much a server was given of a snapshot. No turn follows for its sake, and of one server only the last stands.
+func (b *inbox) addFetchProgress(f fetchProgress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for k := range b.in.Fetched {
-		if b.in.Fetched[k].By == f.By {
-			b.in.Fetched[k] = f
+	for k := range b.pending.Fetched {
+		if b.pending.Fetched[k].By == f.By {
+			b.pending.Fetched[k] = f
 			return
 		}
 	}
-	if b.closed == nil && len(b.in.Fetched) < 1024 {
-		b.in.Fetched = append(b.in.Fetched, f)
+	if b.closed == nil && len(b.pending.Fetched) < 1024 {
+		b.pending.Fetched = append(b.pending.Fetched, f)
 	}
 }
 
 // stop lets nothing more in and tells the replica to end.
 func (b *inbox) stop(why error) {
 	b.mu.Lock()
-	b.in.stop = why
-	b.shut(apply.StoppedError(why))
+	b.pending.stopErr = why
+	b.closeLocked(apply.StoppedError(why))
 	b.mu.Unlock()
 }
 
-// shut lets nothing more in; completions still come. The caller holds mu.
-func (b *inbox) shut(why error) {
+// closeLocked lets nothing more in; completions still come. The caller holds mu.
+func (b *inbox) closeLocked(why error) {
 	if b.closed == nil {
 		b.closed = why
 	}
-	b.space.Broadcast()
+	b.spaceFreed.Broadcast()
 }
 
 // drain takes everything that has arrived; it goes on counting as queued until hold ends the turn, because part of it may
@@ -321,13 +321,13 @@ func (b *inbox) shut(why error) {
 func (b *inbox) drain() *inputs {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.in.empty() {
+	if b.pending.isEmpty() {
 		return nil
 	}
-	in := b.in
+	in := b.pending
 	b.spare.Reset()
-	b.in, b.spare = b.spare, in
-	in.mayWait, in.mayLeave = b.held < holdBytesMax, true
-	b.held, b.reserve = 0, 0
+	b.pending, b.spare = b.spare, in
+	in.mayHold, in.maySplit = b.proposalBytes < heldProposalBytesMax, true
+	b.proposalBytes, b.controlBytes = 0, 0
 	return in
 }

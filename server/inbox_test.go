@@ -9,28 +9,28 @@ import (
 )
 
 func TestInboxLetsGoOfTheBytesThatItDoesNotCountAnyMore(t *testing.T) {
-	all := func() *bounds {
-		b := new(bounds)
+	all := func() *queueLimits {
+		b := new(queueLimits)
 		b.inbox.Max, b.uncommitted.Max, b.unapplied.Max = 1000, 1000, 1000
 		return b
 	}
 	b := newInbox(all(), all())
 	for range 3 {
-		_, err := b.propose(Proposal{Group: 1, Kind: raft.KindCommand, Command: make([]byte, 10)}, nil)
+		_, err := b.addProposal(Proposal{Group: 1, Kind: raft.KindCommand, Command: make([]byte, 10)}, nil)
 		require.NoError(t, err)
 	}
-	_, refused := b.query(query{query: make([]byte, 10)})
+	_, refused := b.addQuery(query{query: make([]byte, 10)})
 	require.NoError(t, refused)
 	in := b.drain()
-	in.proposed, in.asked = 1, true // the turn leaves two for the next
-	b.hold(false, in)
-	require.Equal(t, 2*proposalSize(10), b.own.inbox.now.Load())
+	in.proposalsHandled, in.queriesHandled = 1, true // the turn leaves two for the next
+	b.finishTurn(false, in)
+	require.Equal(t, 2*proposalSize(10), b.groupLimits.inbox.bytes.Load())
 	for _, p := range in.proposals[:3] {
 		require.Nil(t, p.Command)
 	}
 	for _, q := range in.queries[:1] {
 		require.Nil(t, q.query)
 	}
-	require.Len(t, b.in.proposals, 2)
-	require.NotNil(t, b.in.proposals[1].Command)
+	require.Len(t, b.pending.proposals, 2)
+	require.NotNil(t, b.pending.proposals[1].Command)
 }

@@ -10,49 +10,49 @@ import (
 
 // inputs collects the messages, requests and finished jobs for the next call to replica.Turn.
 type inputs struct {
-	Messages    []raft.Message
-	Finished    []job
-	Unreachable []raft.Member // unreachable peers, by ID and Store; a zero Store matches any store with that ID
-	Fetched     []fetched
-	proposals   []proposal
-	queries     []query
-	snapshots   []Completion // asked for by TakeSnapshot
-	orders      []order
-	stop        error                    // the replica is to end with this reason
-	room        *persistentlog.RoomState // news of the log's room
-	bytes       int64                    // of proposals, queries and blocks
+	Messages      []raft.Message
+	Finished      []job
+	Unreachable   []raft.Member // unreachable peers, by ID and Store; a zero Store matches any store with that ID
+	Fetched       []fetchProgress
+	proposals     []proposal
+	queries       []query
+	snapshots     []Completion // asked for by TakeSnapshot
+	adminRequests []adminRequest
+	stopErr       error                    // the replica is to end with this reason
+	space         *persistentlog.RoomState // news of the log's room
+	bytes         int64                    // of proposals, queries and blocks
 
-	shared *sharedRead // among queries; nil: there is none
+	sharedRead *sharedRead // among queries; nil: there is none
 
-	mayWait  bool // proposals may be left for a later turn, if the replica has a use for that
-	mayLeave bool // those that are too much for one turn may be left for the next
-	proposed int  // how many proposals the turn has taken care of
-	asked    bool // the turn has taken care of the queries
-	ordered  int  // how many orders the turn has taken care of
+	mayHold          bool // proposals may be left for a later turn, if the replica has a use for that
+	maySplit         bool // those that are too much for one turn may be left for the next
+	proposalsHandled int  // how many proposals the turn has taken care of
+	queriesHandled   bool // the turn has taken care of the queries
+	adminHandled     int  // how many orders the turn has taken care of
 
-	since time.Duration // when the first of the proposals arrived; zero: nobody has looked at a clock
+	firstProposalAt time.Duration // when the first of the proposals arrived; zero: nobody has looked at a clock
 }
 
-// fetched reports how much of a snapshot another server has fetched from this one.
-type fetched struct {
+// fetchProgress reports how much of a snapshot another server has fetched from this one.
+type fetchProgress struct {
 	By       raft.Member // ID and Store of the server that is fetching the snapshot
 	Snapshot raft.SnapshotMeta
 	Offset   int64 // the bytes before this offset were fetched
 }
 
-// giveUp answers what a turn that ended half way did not take care of.
-func (in *inputs) giveUp(why error) {
-	for ; in.proposed < len(in.proposals); in.proposed++ {
-		apply.FailCall(in.proposals[in.proposed].done, why)
+// failUnhandled answers what a turn that ended half way did not take care of.
+func (in *inputs) failUnhandled(why error) {
+	for ; in.proposalsHandled < len(in.proposals); in.proposalsHandled++ {
+		apply.FailCall(in.proposals[in.proposalsHandled].done, why)
 	}
-	if !in.asked {
-		in.asked = true
+	if !in.queriesHandled {
+		in.queriesHandled = true
 		for i := range in.queries {
 			apply.FailCall(in.queries[i].done, why)
 		}
 	}
-	for ; in.ordered < len(in.orders); in.ordered++ {
-		apply.FailCall(in.orders[in.ordered].done, why)
+	for ; in.adminHandled < len(in.adminRequests); in.adminHandled++ {
+		apply.FailCall(in.adminRequests[in.adminHandled].done, why)
 	}
 	for _, done := range in.snapshots {
 		apply.FailCall(done, why)
@@ -60,9 +60,9 @@ func (in *inputs) giveUp(why error) {
 	in.snapshots = in.snapshots[:0]
 }
 
-func (in *inputs) empty() bool {
+func (in *inputs) isEmpty() bool {
 	return len(in.Messages) == 0 && len(in.Finished) == 0 && len(in.Unreachable) == 0 && len(in.Fetched) == 0 && len(in.proposals) == 0 &&
-		len(in.queries) == 0 && len(in.snapshots) == 0 && len(in.orders) == 0 && in.stop == nil && in.room == nil
+		len(in.queries) == 0 && len(in.snapshots) == 0 && len(in.adminRequests) == 0 && in.stopErr == nil && in.space == nil
 }
 
 // Propose queues a proposal. Only programs that drive a replica directly need this method.
@@ -73,13 +73,13 @@ func (in *inputs) Propose(p Proposal, done Completion) {
 // Query queues a query with consistency c, which must be valid. If the leader argument is true and this server is not
 // the leader, the query fails with ErrNotLeader. Only programs that drive a replica directly need this method.
 func (in *inputs) Query(q []byte, c Consistency, leader bool, done Completion) {
-	in.queries = append(in.queries, query{query: q, consistency: c, leader: leader, done: done})
+	in.queries = append(in.queries, query{query: q, consistency: c, leaderOnly: leader, done: done})
 }
 
 // Barrier queues a request that completes once the leader has executed all previously acknowledged writes. Only
 // programs that drive a replica directly need this method.
 func (in *inputs) Barrier(done Completion) {
-	in.queries = append(in.queries, query{leader: true, confirm: true, done: done})
+	in.queries = append(in.queries, query{leaderOnly: true, barrierOnly: true, done: done})
 }
 
 // TakeSnapshot queues a snapshot request. Only programs that drive a replica directly need this method.
@@ -87,11 +87,11 @@ func (in *inputs) TakeSnapshot(done Completion) { in.snapshots = append(in.snaps
 
 // Room tells the replica how much disk space is available for the log. The value applies until the next call. Only
 // programs that drive a replica directly need this method.
-func (in *inputs) Room(s persistentlog.RoomState) { in.room = &s }
+func (in *inputs) Room(s persistentlog.RoomState) { in.space = &s }
 
 // Stop queues a request to stop the replica and fail all its pending calls. The error why gives the reason. Only
 // programs that drive a replica directly need this method.
-func (in *inputs) Stop(why error) { in.stop = why }
+func (in *inputs) Stop(why error) { in.stopErr = why }
 
 // Reset empties the inputs, and keeps their memory for reuse.
 func (in *inputs) Reset() {
@@ -100,10 +100,10 @@ func (in *inputs) Reset() {
 	clear(in.proposals)
 	clear(in.queries)
 	clear(in.snapshots)
-	clear(in.orders)
+	clear(in.adminRequests)
 	clear(in.Fetched)
 	*in = inputs{
 		Messages: in.Messages[:0], Finished: in.Finished[:0], Unreachable: in.Unreachable[:0], Fetched: in.Fetched[:0],
-		proposals: in.proposals[:0], queries: in.queries[:0], snapshots: in.snapshots[:0], orders: in.orders[:0],
+		proposals: in.proposals[:0], queries: in.queries[:0], snapshots: in.snapshots[:0], adminRequests: in.adminRequests[:0],
 	}
 }

@@ -12,20 +12,20 @@ import (
 
 // applyJob executes committed entries and completes the calls that are waiting for their results.
 type applyJob struct {
-	outcome
-	timed
-	a         *apply.Applier
+	jobResult
+	stepTimer
+	applier   *apply.Applier
 	answering func(begins bool) // Options.Answering for this group, or nil
 	batch     apply.Batch
 	bytes     int64         // what the job counts towards the limit of unapplied bytes
-	since     time.Duration // when the job was queued
+	queuedAt  time.Duration // when the job was queued
 
-	due    int64 // the cluster time of the next timer after the batch, if hasDue is true
-	hasDue bool
+	nextTimer int64 // the cluster time of the next timer after the batch, if hasTimer is true
+	hasTimer  bool
 }
 
 // Lane implements job.
-func (j *applyJob) Lane() laneID { return laneApply }
+func (j *applyJob) Lane() queueID { return queueApply }
 
 // Step implements job. A step executes the entries that are in memory, or about 1 MiB of entries from the log.
 func (j *applyJob) Step() (done bool) {
@@ -33,9 +33,9 @@ func (j *applyJob) Step() (done bool) {
 		j.answering(true)
 		defer j.answering(false)
 	}
-	defer panics.Recover(func() string { return fmt.Sprintf("find the next timer after entry %d", j.a.Applied()) }, &j.err)
-	if done, j.err = j.a.Execute(&j.batch); done && j.err == nil {
-		j.due, j.hasDue = j.a.NextDue()
+	defer panics.Recover(func() string { return fmt.Sprintf("find the next timer after entry %d", j.applier.Applied()) }, &j.err)
+	if done, j.err = j.applier.Execute(&j.batch); done && j.err == nil {
+		j.nextTimer, j.hasTimer = j.applier.NextDue()
 	}
 	return done
 }
@@ -49,36 +49,36 @@ func (j *applyJob) Drop(why error) {
 // applyBytesMax is about how much of the tail one applyJob holds, so that a read that comes after it waits for no more.
 const applyBytesMax = 4 << 20
 
-// dispatch hands what is committed, with those who wait for it, to the apply lane, as far as its bound allows.
-func (r *replica) dispatch() {
+// dispatchCommitted hands what is committed, with those who wait for it, to the apply lane, as far as its bound allows.
+func (r *replica) dispatchCommitted() {
 	if !r.restored || !r.restoring.IsZero() {
 		return
 	}
 	limit := r.commit + 1
-	if r.apply.Durable() {
+	if r.applier.Durable() {
 		// A durable machine must not be ahead of the log that would be loaded after a crash.
-		limit = min(limit, r.tail.saved)
+		limit = min(limit, r.tail.savedEnd)
 	}
-	if r.setBack.appended >= r.tail.saved || r.uploading() {
-		limit = min(limit, r.tail.saved) // a set-back and its trial read executed entries from the log
+	if r.rollback.lastAppended >= r.tail.savedEnd || r.isUploading() {
+		limit = min(limit, r.tail.savedEnd) // a set-back and its trial read executed entries from the log
 	}
 	behind := false
-	for r.next < limit {
-		if behind = r.jobs > 0 && r.unappliedFull(r.nextBytes()); behind {
+	for r.nextToApply < limit {
+		if behind = r.applyJobCount > 0 && r.unappliedFull(r.nextApplyBytes()); behind {
 			break
 		}
-		r.dispatchJob(limit)
+		r.dispatchApplyJob(limit)
 	}
-	r.bounds.behind.Store(behind)
+	r.bounds.applyBlocked.Store(behind)
 	r.dispatchReads()
 }
 
-func (r *replica) dispatchJob(limit raft.Index) {
-	j := r.applyJob()
-	j.batch.From, j.batch.To = r.next, limit
-	if k := r.tail.find(r.next); k < 0 {
+func (r *replica) dispatchApplyJob(limit raft.Index) {
+	j := r.newApplyJob()
+	j.batch.From, j.batch.To = r.nextToApply, limit
+	if k := r.tail.find(r.nextToApply); k < 0 {
 		// What the tail does not hold is durable and is read from the log, beside the loop.
-		if r.tail.first() > r.next {
+		if r.tail.first() > r.nextToApply {
 			j.batch.To = min(limit, r.tail.first())
 		}
 		j.bytes = apply.LogReadBytes
@@ -86,7 +86,7 @@ func (r *replica) dispatchJob(limit raft.Index) {
 		for ; k < len(r.tail.blocks) && r.tail.blocks[k].Block.First() < limit; k++ {
 			b := r.tail.blocks[k]
 			size := int64(b.Block.Size())
-			if j.bytes > 0 && (j.bytes+size > applyBytesMax || r.bounds.unapplied.passes(j.bytes+size) || r.shared.bounds.unapplied.passes(j.bytes+size)) {
+			if j.bytes > 0 && (j.bytes+size > applyBytesMax || r.bounds.unapplied.wouldExceed(j.bytes+size) || r.shared.bounds.unapplied.wouldExceed(j.bytes+size)) {
 				j.batch.To = b.Block.First()
 				break
 			}
@@ -99,7 +99,7 @@ func (r *replica) dispatchJob(limit raft.Index) {
 		k++
 	}
 	j.batch.Waiters = append(j.batch.Waiters, r.waiters[r.waitersHead:k]...)
-	j.since = r.now
+	j.queuedAt = r.now
 	clear(r.waiters[r.waitersHead:k])
 	if r.waitersHead = k; k == len(r.waiters) {
 		r.waiters, r.waitersHead = r.waiters[:0], 0
@@ -108,57 +108,57 @@ func (r *replica) dispatchJob(limit raft.Index) {
 		clear(r.waiters[n:])
 		r.waiters, r.waitersHead = r.waiters[:n], 0
 	}
-	r.next = j.batch.To
-	r.jobs++
-	r.readiness.applies = append(r.readiness.applies, j)
-	r.countQueued(j.bytes)
-	r.add(j)
+	r.nextToApply = j.batch.To
+	r.applyJobCount++
+	r.backlog.applies = append(r.backlog.applies, j)
+	r.addUnappliedBytes(j.bytes)
+	r.addJob(j)
 }
 
-// nextBytes is what the next block to be applied adds to the unapplied bytes.
-func (r *replica) nextBytes() int64 {
-	if k := r.tail.find(r.next); k >= 0 {
+// nextApplyBytes is what the next block to be applied adds to the unapplied bytes.
+func (r *replica) nextApplyBytes() int64 {
+	if k := r.tail.find(r.nextToApply); k >= 0 {
 		return int64(r.tail.blocks[k].Block.Size())
 	}
 	return apply.LogReadBytes
 }
 
 func (r *replica) unappliedFull(bytes int64) bool {
-	return r.bounds.unapplied.full(bytes) || r.shared.bounds.unapplied.full(bytes)
+	return r.bounds.unapplied.isFull(bytes) || r.shared.bounds.unapplied.isFull(bytes)
 }
 
-func (r *replica) countQueued(bytes int64) {
-	r.queued += bytes
+func (r *replica) addUnappliedBytes(bytes int64) {
+	r.unappliedBytes += bytes
 	r.bounds.unapplied.add(bytes)
 	r.shared.bounds.unapplied.add(bytes)
 }
 
-// applyJob returns a job to be filled in, one that was used before if there is one.
-func (r *replica) applyJob() *applyJob {
-	n := len(r.spare)
+// newApplyJob returns a job to be filled in, one that was used before if there is one.
+func (r *replica) newApplyJob() *applyJob {
+	n := len(r.freeApplyJobs)
 	if n == 0 {
-		return &applyJob{a: r.apply, answering: r.answering, batch: apply.Batch{Bootstrap: r.birth}}
+		return &applyJob{applier: r.applier, answering: r.answering, batch: apply.Batch{Bootstrap: r.bootstrap}}
 	}
-	j := r.spare[n-1]
-	r.spare = r.spare[:n-1]
-	*j = applyJob{a: r.apply, answering: r.answering, batch: apply.Batch{
-		Bootstrap: r.birth, Blocks: j.batch.Blocks[:0], Waiters: j.batch.Waiters[:0],
+	j := r.freeApplyJobs[n-1]
+	r.freeApplyJobs = r.freeApplyJobs[:n-1]
+	*j = applyJob{applier: r.applier, answering: r.answering, batch: apply.Batch{
+		Bootstrap: r.bootstrap, Blocks: j.batch.Blocks[:0], Waiters: j.batch.Waiters[:0],
 	}}
 	return j
 }
 
 func (r *replica) finishApply(now time.Duration, j *applyJob) {
-	r.jobs--
-	r.readiness.applies = slices.Delete(r.readiness.applies, 0, 1)
-	r.countQueued(-j.bytes)
-	if r.fence != nil {
+	r.applyJobCount--
+	r.backlog.applies = slices.Delete(r.backlog.applies, 0, 1)
+	r.addUnappliedBytes(-j.bytes)
+	if r.stopErr != nil {
 		return
 	}
 	switch {
 	case j.err != nil:
 		r.failRead(j.err)
 		return
-	case j.batch.Superseded && r.installed >= j.batch.From:
+	case j.batch.Superseded && r.installedIndex >= j.batch.From:
 		// A snapshot was installed meanwhile. Its restore stands behind this job, or will.
 	case j.batch.Superseded:
 		r.fail(fmt.Errorf("cannot execute entry %d: it is no longer in the log", j.batch.From))
@@ -166,13 +166,13 @@ func (r *replica) finishApply(now time.Duration, j *applyJob) {
 	default:
 		r.applied = max(r.applied, j.batch.To-1)
 		r.snapshot.logBytes += j.batch.ExecutedBytes
-		r.snapshot.replay += j.took
-		r.batching.apply.add(float64(j.took))
-		r.node.Applied(now, r.applied, j.due, j.hasDue)
+		r.snapshot.replayTime += j.elapsed
+		r.batching.applyTime.add(float64(j.elapsed))
+		r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
 	}
-	if len(r.spare) < 4 {
+	if len(r.freeApplyJobs) < 4 {
 		clear(j.batch.Blocks)
 		clear(j.batch.Waiters)
-		r.spare = append(r.spare, j)
+		r.freeApplyJobs = append(r.freeApplyJobs, j)
 	}
 }

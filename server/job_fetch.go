@@ -19,24 +19,24 @@ import (
 // Step requests one chunk and waits for it. To keep several requests in flight, call Want and Take from several
 // goroutines until the job is done, and do not call Step.
 type fetchJob struct {
-	outcome
+	jobResult
 	transport transport.Transport
 	snapshots persistentlog.Snapshots
 	install   raft.Install
-	room      *diskRoom // nil: nothing is known of it
+	space     *diskSpace // nil: nothing is known of it
 	ctx       context.Context
 	cancel    context.CancelFunc
 
-	mu       sync.Mutex
-	writer   persistentlog.SnapshotWriter
-	todo     []chunkRange // to be asked for, in order
-	early    map[int64]transport.Chunk
-	offset   int64      // written up to here
-	writing  bool       // one goroutine writes, without mu; the others continue to fetch
-	moved    *sync.Cond // a write, a request or the job has ended
-	failures int        // in a row
-	ended    bool
-	soft     error // why it was given up; the replica goes on
+	mu           sync.Mutex
+	writer       persistentlog.SnapshotWriter
+	missing      []chunkRange // to be asked for, in order
+	outOfOrder   map[int64]transport.Chunk
+	offset       int64      // written up to here
+	writing      bool       // one goroutine writes, without mu; the others continue to fetch
+	changed      *sync.Cond // a write, a request or the job has ended
+	failures     int        // in a row
+	ended        bool
+	retryableErr error // why it was given up; the replica goes on
 }
 
 type chunkRange struct{ from, to int64 }
@@ -53,14 +53,14 @@ const fetchAheadBytesMax = 8 << 20
 const fetchOutstandingMax = 4
 
 func newFetchJob(t transport.Transport, s persistentlog.Snapshots, install raft.Install) *fetchJob {
-	j := &fetchJob{transport: t, snapshots: s, install: install, early: make(map[int64]transport.Chunk)}
+	j := &fetchJob{transport: t, snapshots: s, install: install, outOfOrder: make(map[int64]transport.Chunk)}
 	j.ctx, j.cancel = context.WithCancel(context.Background())
-	j.moved = sync.NewCond(&j.mu)
+	j.changed = sync.NewCond(&j.mu)
 	return j
 }
 
 // Lane implements job.
-func (j *fetchJob) Lane() laneID { return laneFetch }
+func (j *fetchJob) Lane() queueID { return queueFetch }
 
 // From returns the ID and Store of the server from which the snapshot is fetched.
 func (j *fetchJob) From() raft.Member {
@@ -99,38 +99,38 @@ func (j *fetchJob) Want() (request transport.ChunkRequest, ok bool) {
 	}
 	meta := j.install.Snapshot
 	if j.writer == nil {
-		if err := j.open(meta); err != nil {
+		if err := j.openFile(meta); err != nil {
 			j.end(err)
 			return request, false
 		}
 	}
-	for !j.ended && j.err == nil && len(j.todo) > 0 && j.todo[0].from-j.offset >= fetchAheadBytesMax {
-		j.moved.Wait()
+	for !j.ended && j.err == nil && len(j.missing) > 0 && j.missing[0].from-j.offset >= fetchAheadBytesMax {
+		j.changed.Wait()
 	}
-	if j.ended || j.err != nil || len(j.todo) == 0 {
+	if j.ended || j.err != nil || len(j.missing) == 0 {
 		return request, false
 	}
-	next := &j.todo[0]
+	next := &j.missing[0]
 	request = transport.ChunkRequest{
 		Snapshot: meta, Offset: next.from, BytesMax: int(min(next.to-next.from, transport.ChunkBytesMax)),
 	}
 	if next.from += int64(request.BytesMax); next.from == next.to {
-		j.todo = j.todo[1:]
+		j.missing = j.missing[1:]
 	}
 	return request, true
 }
 
-func (j *fetchJob) open(meta raft.SnapshotMeta) error {
+func (j *fetchJob) openFile(meta raft.SnapshotMeta) error {
 	w, err := j.snapshots.Create(meta)
 	if err != nil {
 		return err
 	}
 	j.writer, j.offset = w, w.Offset()
 	if j.offset < meta.Size {
-		j.todo = append(j.todo, chunkRange{j.offset, meta.Size})
+		j.missing = append(j.missing, chunkRange{j.offset, meta.Size})
 		return nil
 	}
-	j.finish() // everything had arrived before the last stop
+	j.commitFile() // everything had arrived before the last stop
 	return nil
 }
 
@@ -140,7 +140,7 @@ func (j *fetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 	defer j.mu.Unlock()
 	defer func() {
 		done = j.ended || j.err != nil
-		j.moved.Broadcast()
+		j.changed.Broadcast()
 	}()
 	defer panics.Recover(func() string { return "fetch snapshot" }, &j.err)
 	if j.ended {
@@ -155,7 +155,7 @@ func (j *fetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 		err = fmt.Errorf("%w: received %d bytes at offset %d, but requested %d at offset %d", transport.ErrChunkRefused, n, chunk.Offset, request.BytesMax, request.Offset)
 	}
 	if err != nil {
-		j.todo = append([]chunkRange{{request.Offset, end}}, j.todo...)
+		j.missing = append([]chunkRange{{request.Offset, end}}, j.missing...)
 		if j.failures++; j.failures >= fetchFailuresMax || errors.Is(err, transport.ErrChunkRefused) {
 			j.end(err)
 		}
@@ -163,25 +163,25 @@ func (j *fetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 	}
 	j.failures = 0
 	if at := request.Offset + n; at < end {
-		j.todo = append([]chunkRange{{at, end}}, j.todo...)
+		j.missing = append([]chunkRange{{at, end}}, j.missing...)
 	}
-	j.early[chunk.Offset] = chunk
-	j.write()
+	j.outOfOrder[chunk.Offset] = chunk
+	j.writeReceived()
 	return
 }
 
-// write puts what has arrived in order into the file. While a goroutine does, it takes along what others bring.
-func (j *fetchJob) write() {
+// writeReceived puts what has arrived in order into the file. While a goroutine does, it takes along what others bring.
+func (j *fetchJob) writeReceived() {
 	if j.writing {
 		return
 	}
 	for {
-		chunk, ok := j.early[j.offset]
+		chunk, ok := j.outOfOrder[j.offset]
 		if !ok {
 			break
 		}
-		delete(j.early, j.offset)
-		err := j.put(chunk.Bytes)
+		delete(j.outOfOrder, j.offset)
+		err := j.writeUnlocked(chunk.Bytes)
 		if j.ended {
 			return // meanwhile
 		}
@@ -192,25 +192,25 @@ func (j *fetchJob) write() {
 		j.offset += int64(len(chunk.Bytes))
 	}
 	if j.offset >= j.install.Snapshot.Size {
-		j.finish()
+		j.commitFile()
 	}
 }
 
-// put writes without mu, which it has again when it returns.
-func (j *fetchJob) put(b []byte) error {
-	w := roomWriter{j.writer, j.room}
+// writeUnlocked writes without mu, which it has again when it returns.
+func (j *fetchJob) writeUnlocked(b []byte) error {
+	w := spaceLimitedWriter{j.writer, j.space}
 	j.writing = true
 	j.mu.Unlock()
 	defer func() {
 		j.mu.Lock()
 		j.writing = false
-		j.moved.Broadcast()
+		j.changed.Broadcast()
 	}()
 	_, err := w.Write(b)
 	return err
 }
 
-func (j *fetchJob) finish() {
+func (j *fetchJob) commitFile() {
 	w := j.writer
 	j.writer = nil
 	_, err := w.Commit()
@@ -223,18 +223,18 @@ func (j *fetchJob) end(err error) {
 	}
 	j.ended = true
 	j.cancel()
-	j.moved.Broadcast()
+	j.changed.Broadcast()
 	for j.writing {
-		j.moved.Wait() // the file is closed when this returns
+		j.changed.Wait() // the file is closed when this returns
 	}
 	if j.writer != nil {
 		err = errors.Join(err, j.writer.Abort(!errors.Is(err, persistentlog.ErrNoRoom))) // the log needs that room
 		j.writer = nil
 	}
 	if err != nil {
-		j.soft = fmt.Errorf("cannot fetch snapshot at %d from server %d: %w", j.install.Snapshot.Index, j.install.From, err)
+		j.retryableErr = fmt.Errorf("cannot fetch snapshot at %d from server %d: %w", j.install.Snapshot.Index, j.install.From, err)
 	}
-	j.early, j.todo = nil, nil
+	j.outOfOrder, j.missing = nil, nil
 }
 
 // Drop implements job.
@@ -246,14 +246,14 @@ func (j *fetchJob) Drop(why error) {
 	j.end(why)
 }
 
-func (r *replica) carryInstall(install raft.Install) {
+func (r *replica) startFetchJob(install raft.Install) {
 	if r.fetch != nil {
 		r.fetch.Cancel()
 	}
 	r.fetch = newFetchJob(r.shared.options.Transport, r.shared.options.Snapshots, install)
-	r.fetch.room = r.shared.room
-	r.add(r.fetch)
-	r.event(Event{Kind: EventSnapshotFetch, Server: install.From, Index: install.Snapshot.Index})
+	r.fetch.space = r.shared.space
+	r.addJob(r.fetch)
+	r.emitEvent(Event{Kind: EventSnapshotFetch, Server: install.From, Index: install.Snapshot.Index})
 }
 
 func (r *replica) finishFetch(now time.Duration, j *fetchJob) {
@@ -265,14 +265,14 @@ func (r *replica) finishFetch(now time.Duration, j *fetchJob) {
 		return // a newer one has taken its place
 	}
 	r.fetch = nil
-	if j.soft != nil {
-		r.event(Event{Kind: EventTrouble, Server: j.install.From, Err: j.soft})
-		spoilt := errors.Is(j.soft, transport.ErrChunkRefused) || errors.Is(j.soft, persistentlog.ErrDamaged)
+	if j.retryableErr != nil {
+		r.emitEvent(Event{Kind: EventTrouble, Server: j.install.From, Err: j.retryableErr})
+		spoilt := errors.Is(j.retryableErr, transport.ErrChunkRefused) || errors.Is(j.retryableErr, persistentlog.ErrDamaged)
 		r.node.InstallFailed(now, j.install.Snapshot, spoilt)
 		return
 	}
 	meta := j.install.Snapshot
-	if !r.apply.ReplaceLog(meta.Index, func() bool { return r.node.Installed(now, meta) }) {
-		r.fetch, r.setBack.fetched = j, j
+	if !r.applier.ReplaceLog(meta.Index, func() bool { return r.node.Installed(now, meta) }) {
+		r.fetch, r.rollback.deferredFetch = j, j
 	}
 }

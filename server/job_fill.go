@@ -14,17 +14,17 @@ import (
 // fillJob reads entries from the log when a lagging follower needs them and they are no longer in memory. It may run
 // concurrently with any other job.
 type fillJob struct {
-	outcome
-	log    persistentlog.PersistentLog
-	group  raft.GroupID
-	fill   raft.Fill
-	late   *raft.Message // a message that was to leave at once and found its range gone from the tail
-	blocks []raft.Block
-	result raft.FillResult
+	jobResult
+	log            persistentlog.PersistentLog
+	group          raft.GroupID
+	fill           raft.Fill
+	delayedMessage *raft.Message // a message that was to leave at once and found its range gone from the tail
+	blocks         []raft.Block
+	result         raft.FillResult
 }
 
 // Lane implements job.
-func (j *fillJob) Lane() laneID { return laneFill }
+func (j *fillJob) Lane() queueID { return queueFill }
 
 // Step implements job.
 func (j *fillJob) Step() (done bool) {
@@ -37,7 +37,7 @@ func (j *fillJob) Step() (done bool) {
 	blocks, err := j.log.Blocks(j.group, j.fill.First, j.fill.Next, j.fill.MaxBytes)
 	switch {
 	case err == nil:
-		j.blocks, j.result = j.fitting(blocks), raft.FillRead
+		j.blocks, j.result = j.trimToMessage(blocks), raft.FillRead
 	case errors.Is(err, persistentlog.ErrCompacted):
 		j.result = raft.FillCompacted
 	case errors.Is(err, persistentlog.ErrUnavailable):
@@ -47,9 +47,9 @@ func (j *fillJob) Step() (done bool) {
 	return done
 }
 
-// fitting cuts off what does not fit into one message. A log stops after the block with which it has collected enough,
+// trimToMessage cuts off what does not fit into one message. A log stops after the block with which it has collected enough,
 // which may be nearly twice as much: a frame that no peer reads, and the same one again at every attempt.
-func (j *fillJob) fitting(blocks []raft.Block) []raft.Block {
+func (j *fillJob) trimToMessage(blocks []raft.Block) []raft.Block {
 	bytes := 0
 	for i := range blocks {
 		if bytes += blocks[i].Size(); i > 0 && bytes > j.fill.MaxBytes {
@@ -63,15 +63,15 @@ func (j *fillJob) fitting(blocks []raft.Block) []raft.Block {
 // Drop implements job.
 func (j *fillJob) Drop(error) { j.blocks, j.result = nil, raft.FillDropped }
 
-// read returns where the blocks end and how many bytes they are.
-func (j *fillJob) read() (next raft.Index, bytes int) {
+// extent returns where the blocks end and how many bytes they are.
+func (j *fillJob) extent() (next raft.Index, bytes int) {
 	for _, b := range j.blocks {
 		next, bytes = b.Next(), bytes+b.Size()
 	}
 	return next, bytes
 }
 
-func (r *replica) carryFill(f raft.Fill) {
+func (r *replica) startFillJob(f raft.Fill) {
 	j := &fillJob{log: r.shared.options.Log, group: r.group.ID, fill: f}
 	// The tail may hold the beginning after all, and what is not saved yet stands nowhere else.
 	if k := r.tail.find(f.First); k >= 0 {
@@ -84,22 +84,22 @@ func (r *replica) carryFill(f raft.Fill) {
 			j.blocks, j.result = blocks, raft.FillRead
 		}
 	}
-	r.add(j)
+	r.addJob(j)
 }
 
 func (r *replica) finishFill(now time.Duration, j *fillJob) {
 	if j.err != nil {
-		r.event(Event{Kind: EventTrouble, Server: j.fill.To, Err: j.err})
-		if r.failIfDamaged(j.err); r.fence != nil {
+		r.emitEvent(Event{Kind: EventTrouble, Server: j.fill.To, Err: j.err})
+		if r.failIfDamaged(j.err); r.stopErr != nil {
 			return
 		}
 		j.result = raft.FillDropped
 	}
-	if j.late == nil {
+	if j.delayedMessage == nil {
 		r.checkOversized(now, j)
 	}
-	next, bytes := j.read()
-	if j.late == nil {
+	next, bytes := j.extent()
+	if j.delayedMessage == nil {
 		m, send := r.node.Filled(now, j.fill.To, j.fill.ToStore, j.fill.Seq, j.result, next, bytes)
 		if send {
 			m.Blocks = j.blocks
@@ -108,8 +108,8 @@ func (r *replica) finishFill(now time.Duration, j *fillJob) {
 		return
 	}
 	// A message that came late is as good as one that the network delayed, if nothing has changed in between.
-	if j.result == raft.FillRead && r.role == raft.RoleLeader && r.term == j.late.Term {
-		m := *j.late
+	if j.result == raft.FillRead && r.role == raft.RoleLeader && r.term == j.delayedMessage.Term {
+		m := *j.delayedMessage
 		m.Next, m.Blocks = next, j.blocks
 		r.work.Sends = append(r.work.Sends, m)
 		return
@@ -117,36 +117,36 @@ func (r *replica) finishFill(now time.Duration, j *fillJob) {
 	r.node.Unreachable(now, j.fill.To, j.fill.ToStore)
 }
 
-// fillers runs reads of old entries for followers that lag, a few at a time, so that many of them at once do not take
+// fillPool runs reads of old entries for followers that lag, a few at a time, so that many of them at once do not take
 // the disk and the memory from everybody else.
-type fillers struct {
+type fillPool struct {
 	s       *Server
 	mu      sync.Mutex
-	queue   []fillFor
+	queue   []queuedFill
 	running int
 }
 
-type fillFor struct {
-	g *group
-	j job
+type queuedFill struct {
+	group *group
+	job   job
 }
 
-const fillersMax = 4
+const fillWorkersMax = 4
 
-func (f *fillers) push(g *group, j job) {
+func (f *fillPool) push(g *group, j job) {
 	f.mu.Lock()
-	f.queue = append(f.queue, fillFor{g, j})
-	start := f.running < fillersMax
+	f.queue = append(f.queue, queuedFill{g, j})
+	start := f.running < fillWorkersMax
 	if start {
 		f.running++
 	}
 	f.mu.Unlock()
 	if start {
-		f.s.elastic.run(f.run)
+		f.s.pool.run(f.run)
 	}
 }
 
-func (f *fillers) run() {
+func (f *fillPool) run() {
 	for {
 		f.mu.Lock()
 		if len(f.queue) == 0 {
@@ -155,15 +155,15 @@ func (f *fillers) run() {
 			return
 		}
 		next := f.queue[0]
-		f.queue[0] = fillFor{}
+		f.queue[0] = queuedFill{}
 		f.queue = f.queue[1:]
 		f.mu.Unlock()
-		if err := next.g.fenced(); err != nil {
-			next.j.Drop(err)
+		if err := next.group.stopCause(); err != nil {
+			next.job.Drop(err)
 		} else {
-			for !next.j.Step() {
+			for !next.job.Step() {
 			}
 		}
-		next.g.finished(next.j)
+		next.group.returnJob(next.job)
 	}
 }

@@ -13,7 +13,7 @@ import (
 // measureJob estimates the size of the log that was already on disk when the server started. It runs once, before the
 // first snapshot after startup.
 type measureJob struct {
-	outcome
+	jobResult
 	log      persistentlog.PersistentLog
 	group    raft.GroupID
 	from, to raft.Index // half open
@@ -22,22 +22,22 @@ type measureJob struct {
 
 // The log is read at so many places, and so much of it at each. What is between them is taken to be alike.
 const (
-	measurePlaces    = 64
-	measureBytesEach = 16 << 10
+	measureSamples     = 64
+	measureSampleBytes = 16 << 10
 )
 
 // Lane implements job.
-func (j *measureJob) Lane() laneID { return laneSnapshot }
+func (j *measureJob) Lane() queueID { return queueSnapshot }
 
 // Step implements job.
 func (j *measureJob) Step() (done bool) {
 	done = true
 	defer panics.Recover(func() string { return "measure the log" }, &j.err)
-	piece := max(1, (j.to-j.from)/measurePlaces)
+	piece := max(1, (j.to-j.from)/measureSamples)
 	var bytes int64
 	for next := j.to; next > j.from; {
 		first := max(j.from, next-min(next, piece))
-		blocks, err := j.log.Blocks(j.group, first, next, measureBytesEach)
+		blocks, err := j.log.Blocks(j.group, first, next, measureSampleBytes)
 		if errors.Is(err, persistentlog.ErrCompacted) || errors.Is(err, persistentlog.ErrUnavailable) {
 			break // it was cut meanwhile, or a snapshot has taken its place
 		}
@@ -62,11 +62,11 @@ func (j *measureJob) Drop(why error) { j.err = why }
 
 // measureLog has the log of earlier runs measured, once.
 func (r *replica) measureLog() {
-	l := &r.snapshot.log
-	if l.from < l.to {
-		r.add(&measureJob{log: r.shared.options.Log, group: r.group.ID, from: l.from, to: l.to})
+	l := &r.snapshot.logSizes
+	if l.unmeasuredFrom < l.unmeasuredTo {
+		r.addJob(&measureJob{log: r.shared.options.Log, group: r.group.ID, from: l.unmeasuredFrom, to: l.unmeasuredTo})
 	}
-	l.from, l.to = 0, 0
+	l.unmeasuredFrom, l.unmeasuredTo = 0, 0
 }
 
 func (r *replica) finishMeasure(j *measureJob) {
@@ -74,5 +74,5 @@ func (r *replica) finishMeasure(j *measureJob) {
 		r.failRead(j.err)
 		return
 	}
-	r.snapshot.log.measured(j.marks)
+	r.snapshot.logSizes.prependMarks(j.marks)
 }

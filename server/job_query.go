@@ -13,21 +13,21 @@ import (
 
 // queryJob runs queries against the state machine once their consistency requirements are met.
 type queryJob struct {
-	outcome
-	ctx       context.Context
-	a         *apply.Applier
-	answering func(begins bool) // Options.Answering for this group, or nil
-	index     raft.Index        // what they have to see
-	queries   []query
-	memory    []query   // to be used again
-	bytes     int64     // what the queries count as until they are answered,
-	counted   [2]*bound // and where: they are given back at once, because no turn need follow
+	jobResult
+	ctx        context.Context
+	applier    *apply.Applier
+	answering  func(begins bool) // Options.Answering for this group, or nil
+	readIndex  raft.Index        // what they have to see
+	queries    []query
+	allQueries []query   // to be used again
+	bytes      int64     // what the queries count as until they are answered,
+	limits     [2]*bound // and where: they are given back at once, because no turn need follow
 
 	started atomic.Bool // the job has left the queue of the apply lane
 }
 
 // Lane implements job.
-func (j *queryJob) Lane() laneID { return laneApply }
+func (j *queryJob) Lane() queueID { return queueApply }
 
 // Step implements job.
 func (j *queryJob) Step() (done bool) {
@@ -37,14 +37,14 @@ func (j *queryJob) Step() (done bool) {
 		j.answering(true)
 		defer j.answering(false)
 	}
-	defer j.release()
+	defer j.releaseBytes()
 	defer func() {
 		if j.err != nil {
 			j.Drop(j.err)
 		}
 	}()
-	defer panics.Recover(func() string { return fmt.Sprintf("query after entry %d", j.a.Applied()) }, &j.err)
-	applied := j.a.Applied()
+	defer panics.Recover(func() string { return fmt.Sprintf("query after entry %d", j.applier.Applied()) }, &j.err)
+	applied := j.applier.Applied()
 	for len(j.queries) > 0 {
 		if j.ctx.Err() != nil {
 			j.err = context.Cause(j.ctx)
@@ -54,14 +54,14 @@ func (j *queryJob) Step() (done bool) {
 		var result []byte
 		var err error
 		switch {
-		case atomic.LoadUint32(&q.taken) != 0: // the query was refused while it was queued
-		case applied < j.index:
-			err = behind(j.index, applied) // a snapshot has taken the place of entries that were to be applied before, and is yet to be restored
-		case !q.confirm:
-			result, err = j.a.Query(q.query)
+		case atomic.LoadUint32(&q.claimed) != 0: // the query was refused while it was queued
+		case applied < j.readIndex:
+			err = behindError(j.readIndex, applied) // a snapshot has taken the place of entries that were to be applied before, and is yet to be restored
+		case !q.barrierOnly:
+			result, err = j.applier.Query(q.query)
 		}
 		j.queries = j.queries[1:]
-		if take(&q.taken) {
+		if claimAnswer(&q.claimed) {
 			apply.CompleteAt(q.done, applied, result, err)
 		}
 	}
@@ -73,35 +73,35 @@ func (j *queryJob) Step() (done bool) {
 func (j *queryJob) Drop(why error) {
 	j.err = why
 	j.started.Store(true)
-	defer j.release()
+	defer j.releaseBytes()
 	for i := range j.queries {
-		if q := &j.queries[i]; take(&q.taken) {
+		if q := &j.queries[i]; claimAnswer(&q.claimed) {
 			apply.FailCall(q.done, apply.StoppedError(why))
 		}
 	}
 	j.queries = nil
 }
 
-func (j *queryJob) release() {
-	for _, b := range j.counted {
+func (j *queryJob) releaseBytes() {
+	for _, b := range j.limits {
 		b.add(-j.bytes)
 	}
 	j.bytes = 0
 }
 
 func (r *replica) finishQuery(j *queryJob) {
-	if k := slices.Index(r.readiness.queries, j); k >= 0 {
-		r.readiness.queries = slices.Delete(r.readiness.queries, k, k+1)
+	if k := slices.Index(r.backlog.queries, j); k >= 0 {
+		r.backlog.queries = slices.Delete(r.backlog.queries, k, k+1)
 	}
-	if r.fence != nil {
+	if r.stopErr != nil {
 		return
 	}
 	if j.err != nil {
 		r.fail(j.err)
 		return
 	}
-	if j.memory != nil {
-		clear(j.memory)
-		r.recycle(j.memory)
+	if j.allQueries != nil {
+		clear(j.allQueries)
+		r.recycleQueries(j.allQueries)
 	}
 }

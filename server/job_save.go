@@ -14,12 +14,12 @@ import (
 // several jobs, pass the Update of each to a single PersistentLog.Save call, then call Finish on each job with the
 // error that Save returned.
 type saveJob struct {
-	outcome
-	log    persistentlog.PersistentLog
-	update persistentlog.Update
-	seq    raft.SaveSeq
-	bytes  int
-	since  time.Duration // when it was handed to the writer
+	jobResult
+	log      persistentlog.PersistentLog
+	update   persistentlog.Update
+	seq      raft.SaveSeq
+	bytes    int
+	queuedAt time.Duration // when it was handed to the writer
 }
 
 func newSaveJob(log persistentlog.PersistentLog, group raft.GroupID, s *raft.Save, blocks []raft.Block) *saveJob {
@@ -34,11 +34,11 @@ func newSaveJob(log persistentlog.PersistentLog, group raft.GroupID, s *raft.Sav
 	return j
 }
 
-// part takes off the update what goes into one call of Save, and reports whether that was the last of it. A follower that
+// takePart takes off the update what goes into one call of Save, and reports whether that was the last of it. A follower that
 // was given much at once keeps it as if less had been sent: hard state, birth and an installed snapshot, on which the blocks
 // stand, with the first of them; the commit index and a snapshot that was taken, which may point at any, with the last.
 // Nothing waits for a part.
-func (j *saveJob) part() (u persistentlog.Update, bytes int, last bool) {
+func (j *saveJob) takePart() (u persistentlog.Update, bytes int, last bool) {
 	u, bytes = j.update, j.bytes
 	if bytes <= persistentlog.SaveBytesMax {
 		return u, bytes, true
@@ -61,7 +61,7 @@ func (j *saveJob) part() (u persistentlog.Update, bytes int, last bool) {
 }
 
 // Lane implements job.
-func (j *saveJob) Lane() laneID { return laneSave }
+func (j *saveJob) Lane() queueID { return queueSave }
 
 // Update returns the change to save.
 func (j *saveJob) Update() persistentlog.Update { return j.update }
@@ -89,30 +89,30 @@ type saveProgress struct {
 }
 
 type pendingSave struct {
-	seq     raft.SaveSeq
-	next    raft.Index // with it the present log is durable up to here; zero: it adds nothing
-	pointer *raft.SnapshotMeta
-	restore bool
+	seq      raft.SaveSeq
+	next     raft.Index // with it the present log is durable up to here; zero: it adds nothing
+	snapshot *raft.SnapshotMeta
+	restore  bool
 }
 
-func (s *saveProgress) truncated(from raft.Index) {
+func (s *saveProgress) truncateFrom(from raft.Index) {
 	for k := range s.pending {
 		s.pending[k].next = min(s.pending[k].next, from)
 	}
 }
 
-// carrySave completes the Node's blanks, keeps the blocks in the tail, and asks for them to be made durable.
-func (r *replica) carrySave(a *raft.Actions) {
+// startSaveJob completes the Node's blanks, keeps the blocks in the tail, and asks for them to be made durable.
+func (r *replica) startSaveJob(a *raft.Actions) {
 	s := &a.Save
-	p := pendingSave{seq: s.Seq, pointer: s.Snapshot, restore: !a.Restore.IsZero() && s.Snapshot != nil}
+	p := pendingSave{seq: s.Seq, snapshot: s.Snapshot, restore: !a.Restore.IsZero() && s.Snapshot != nil}
 	if s.Birth != nil {
-		r.birth = s.Birth
+		r.bootstrap = s.Birth
 	}
 	if s.Installed {
-		r.saves.truncated(0)
+		r.saves.truncateFrom(0)
 		r.tail.reset(s.Snapshot.Index+1, s.Snapshot.Chain)
-		r.tail.saved = 0
-		r.installed = s.Snapshot.Index
+		r.tail.savedEnd = 0
+		r.installedIndex = s.Snapshot.Index
 		p.next = s.Snapshot.Index + 1
 	}
 	if p.restore {
@@ -121,11 +121,11 @@ func (r *replica) carrySave(a *raft.Actions) {
 	blocks := make([]raft.Block, len(s.Blocks))
 	for i, b := range s.Blocks {
 		if b.First() < r.tail.next {
-			r.saves.truncated(b.First())
+			r.saves.truncateFrom(b.First())
 		}
 		if b.IsBlank() {
 			var err error
-			if b, err = r.complete(b, a.Membership); err != nil {
+			if b, err = r.fillBlankBlock(b, a.Membership); err != nil {
 				r.fail(err)
 				return
 			}
@@ -134,33 +134,33 @@ func (r *replica) carrySave(a *raft.Actions) {
 			r.fail(fmt.Errorf("entries starting at index %d do not follow the local log (next index %d): the logs have diverged although index and term match", b.First(), r.tail.next))
 			return
 		}
-		r.snapshot.log.appended(b, r.group.SnapshotKeepBytes)
+		r.snapshot.logSizes.recordBlock(b, r.group.SnapshotKeepBytes)
 		if b.Size() > r.shared.options.BlockBytesMax {
 			r.oversized.next = b.Next()
 		}
 		if b.Kind() == raft.KindSetBack {
-			r.setBack.appended = b.First()
+			r.rollback.lastAppended = b.First()
 		}
 		blocks[i], p.next = b, b.Next()
 	}
-	r.built = r.built[:0]
+	r.builtBlocks = r.builtBlocks[:0]
 	r.saves.pending = append(r.saves.pending, p)
 	j := newSaveJob(r.shared.options.Log, r.group.ID, s, blocks)
-	j.since = r.now
-	r.add(j)
+	j.queuedAt = r.now
+	r.addJob(j)
 }
 
-// complete makes one of the leader's own blocks from the Node's word for it.
-func (r *replica) complete(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
+// fillBlankBlock makes one of the leader's own blocks from the Node's word for it.
+func (r *replica) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
 	meta := b.Meta()
 	meta.Chain = r.tail.chain
 	switch meta.Kind {
 	case raft.KindCommand, raft.KindSession, raft.KindSetBack:
-		for k := range r.built {
-			if r.built[k].first == meta.First {
-				buf := r.built[k].buf
-				r.built[k].buf = nil
-				r.ownAppended(meta, len(buf))
+		for k := range r.builtBlocks {
+			if r.builtBlocks[k].first == meta.First {
+				buf := r.builtBlocks[k].buf
+				r.builtBlocks[k].buf = nil
+				r.trackUncommitted(meta, len(buf))
 				return raft.NewBlock(meta, buf), nil
 			}
 		}
@@ -180,20 +180,20 @@ func (r *replica) finishSave(now time.Duration, j *saveJob) {
 		r.failStore(fmt.Errorf("save: %w", j.err))
 		return
 	}
-	r.batching.save.add(float64(now - j.since))
+	r.batching.saveTime.add(float64(now - j.queuedAt))
 	r.saves.done = j.seq
 	k := 0
 	for ; k < len(r.saves.pending) && r.saves.pending[k].seq <= j.seq; k++ {
 		p := r.saves.pending[k]
-		r.tail.saved = max(r.tail.saved, min(p.next, r.tail.next))
-		if p.pointer != nil {
-			r.pointerSaved(now, *p.pointer)
+		r.tail.savedEnd = max(r.tail.savedEnd, min(p.next, r.tail.next))
+		if p.snapshot != nil {
+			r.finishSnapshot(now, *p.snapshot)
 		}
 		if p.restore {
-			r.restore(*p.pointer)
+			r.startRestoreJob(*p.snapshot)
 		}
 	}
 	r.saves.pending = append(r.saves.pending[:0], r.saves.pending[k:]...)
 	r.node.Saved(now, j.seq)
-	r.release()
+	r.releaseHeldSends()
 }

@@ -28,7 +28,7 @@ func parts(t *testing.T, log persistentlog.PersistentLog, u persistentlog.Update
 	for last := false; !last; {
 		var part persistentlog.Update
 		var size int
-		part, size, last = j.part()
+		part, size, last = j.takePart()
 		require.LessOrEqual(t, size, persistentlog.SaveBytesMax)
 		require.NoError(t, log.Save([]persistentlog.Update{part}))
 		all = append(all, part)
@@ -77,7 +77,7 @@ func TestBlockThatIsLargerThanACallIsACallOfItsOwn(t *testing.T) {
 	blocks, bytes := blocksOf(1, 3, persistentlog.SaveBytesMax)
 	j := &saveJob{update: persistentlog.Update{Group: 1, Blocks: blocks}, bytes: bytes}
 	for k := range 3 {
-		part, _, last := j.part()
+		part, _, last := j.takePart()
 		require.Equal(t, 1, len(part.Blocks)) // Len would print megabytes
 		require.Equal(t, k == 2, last)
 	}

@@ -5,32 +5,32 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// setBackJob answers a step of a rollback that is not a log entry: a trial restore, or a step for a closed upload.
-type setBackJob struct {
-	outcome
-	a       *apply.Applier
+// rollbackJob answers a step of a rollback that is not a log entry: a trial restore, or a step for a closed upload.
+type rollbackJob struct {
+	jobResult
+	applier *apply.Applier
 	request apply.RollbackRequest
 	done    Completion
 }
 
 // Lane implements job.
-func (j *setBackJob) Lane() laneID { return laneApply }
+func (j *rollbackJob) Lane() queueID { return queueApply }
 
 // Step implements job.
-func (j *setBackJob) Step() (done bool) {
-	j.err = j.a.AnswerRollback(j.request, j.done)
+func (j *rollbackJob) Step() (done bool) {
+	j.err = j.applier.AnswerRollback(j.request, j.done)
 	return true
 }
 
 // Drop implements job.
-func (j *setBackJob) Drop(why error) {
+func (j *rollbackJob) Drop(why error) {
 	j.err = why
 	apply.FailCall(j.done, apply.StoppedError(why))
 }
 
-func (r *replica) finishSetBack(j *setBackJob) {
+func (r *replica) finishRollback(j *rollbackJob) {
 	if j.request.Step.Op == wire.SetBackTry {
-		r.setBack.trials--
+		r.rollback.runningTrials--
 	}
 	if j.err != nil {
 		r.failRead(j.err)

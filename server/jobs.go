@@ -9,7 +9,7 @@ type job = Job
 // jobMethods are the methods of a job.
 type jobMethods interface {
 	// Lane returns the queue in which the job must run.
-	Lane() laneID
+	Lane() queueID
 	// Step performs the next unit of work and reports whether the job is finished. It never panics: if the state
 	// machine or another component panics, the job fails with an error, which stops the replica.
 	Step() (done bool)
@@ -18,28 +18,28 @@ type jobMethods interface {
 	Drop(why error)
 }
 
-// laneID identifies one of a replica's job queues. Jobs in the same lane must run one at a time and in order, except that
-// jobs in laneFill may run concurrently and in any order. Lanes are independent of each other.
-type laneID uint8
+// queueID identifies one of a replica's job queues. Jobs in the same lane must run one at a time and in order, except that
+// jobs in queueFill may run concurrently and in any order. Lanes are independent of each other.
+type queueID uint8
 
 // The job queues of a replica.
 const (
-	// laneSave is for saveJob. Several jobs, even from different replicas, may share one PersistentLog.Save call.
-	laneSave laneID = 0
-	// laneApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob and captureJob.
-	laneApply laneID = 1
-	// laneFill is for fillJob.
-	laneFill laneID = 2
-	// laneSnapshot is for writeJob, compactJob and measureJob.
-	laneSnapshot laneID = 3
-	// laneFetch is for fetchJob. A new fetchJob cancels the running job and starts once that job has stopped.
-	laneFetch laneID = 4
+	// queueSave is for saveJob. Several jobs, even from different replicas, may share one PersistentLog.Save call.
+	queueSave queueID = 0
+	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob and captureJob.
+	queueApply queueID = 1
+	// queueFill is for fillJob.
+	queueFill queueID = 2
+	// queueSnapshot is for writeJob, compactJob and measureJob.
+	queueSnapshot queueID = 3
+	// queueFetch is for fetchJob. A new fetchJob cancels the running job and starts once that job has stopped.
+	queueFetch queueID = 4
 )
 
-// outcome is how a job ended, for all of them.
-type outcome struct {
+// jobResult is how a job ended, for all of them.
+type jobResult struct {
 	err error // why it failed
 }
 
 // Err returns the error that the job failed with, or nil.
-func (o *outcome) Err() error { return o.err }
+func (o *jobResult) Err() error { return o.err }

@@ -26,10 +26,10 @@ type lagState struct {
 }
 
 // lagLimit returns how long work may wait for the state machine before reads are refused.
-func (r *replica) lagLimit() time.Duration { return readPatience * r.group.ElectionTimeoutMax }
+func (r *replica) lagLimit() time.Duration { return readTimeoutFactor * r.group.ElectionTimeoutMax }
 
-// laggingAt returns when the oldest pending work of the state machine exceeds lagLimit.
-func (r *replica) laggingAt() time.Duration {
+// lagDeadline returns when the oldest pending work of the state machine exceeds lagLimit.
+func (r *replica) lagDeadline() time.Duration {
 	at := raft.Never
 	if r.role == raft.RoleLeader {
 		return at
@@ -37,8 +37,8 @@ func (r *replica) laggingAt() time.Duration {
 	if r.lag.restoring {
 		at = r.lag.restoringSince + r.lagLimit()
 	}
-	if len(r.readiness.applies) > 0 {
-		at = min(at, r.readiness.applies[0].since+r.lagLimit())
+	if len(r.backlog.applies) > 0 {
+		at = min(at, r.backlog.applies[0].queuedAt+r.lagLimit())
 	}
 	return at
 }
@@ -50,7 +50,7 @@ func (r *replica) updateLag(now time.Duration) {
 		r.lag.restoring, r.lag.restoringSince = restoring, now
 	}
 	switch {
-	case now < r.laggingAt():
+	case now < r.lagDeadline():
 		r.lag.err = nil
 		return
 	case r.lag.err != nil:
@@ -60,12 +60,12 @@ func (r *replica) updateLag(now time.Duration) {
 		r.lag.err = fmt.Errorf("%w: committed entries have waited for its state machine for more than %v; "+
 			"read from another server", wire.ErrLagging, r.lagLimit())
 	}
-	for _, j := range r.readiness.queries {
+	for _, j := range r.backlog.queries {
 		if j.started.Load() {
 			continue
 		}
-		for i := range j.memory {
-			if q := &j.memory[i]; take(&q.taken) {
+		for i := range j.allQueries {
+			if q := &j.allQueries[i]; claimAnswer(&q.claimed) {
 				r.countBehind(q)
 				r.answer(q.done, nil, r.lag.err)
 			}
@@ -73,9 +73,9 @@ func (r *replica) updateLag(now time.Duration) {
 	}
 }
 
-// cannotReach returns why a read should not wait for the entry at index, or nil if waiting can help.
-func (r *replica) cannotReach(index raft.Index) error {
-	if r.role != raft.RoleLeader && r.room.Full && index >= r.tail.next {
+// checkReachable returns why a read should not wait for the entry at index, or nil if waiting can help.
+func (r *replica) checkReachable(index raft.Index) error {
+	if r.role != raft.RoleLeader && r.space.Full && index >= r.tail.next {
 		return errDiskFullBehind
 	}
 	return r.lag.err
@@ -84,7 +84,7 @@ func (r *replica) cannotReach(index raft.Index) error {
 // countBehind counts the callers of a read that is refused with ErrBehind.
 func (r *replica) countBehind(q *query) {
 	shared, _ := q.done.(*sharedRead)
-	r.counts.behind.Add(uint64(1 + shared.others()))
+	r.readCounts.behind.Add(uint64(1 + shared.extraCallers()))
 }
 
 // localRead is a stale read in the apply lane. The replica never sees such a read, so the inbox tracks it.
@@ -124,7 +124,7 @@ func (b *inbox) dropStartedReads() {
 func (g *group) publishLag() {
 	r := g.replica
 	for _, read := range g.inbox.setLag(r.role != raft.RoleLeader, r.lag.err) {
-		if !read.job.started.Load() && take(&read.query.taken) {
+		if !read.job.started.Load() && claimAnswer(&read.query.claimed) {
 			r.countBehind(read.query)
 			apply.FailCall(read.query.done, r.lag.err)
 		}

@@ -9,36 +9,36 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 )
 
-// lane runs the jobs of one lane of one group, one at a time, in order, on a goroutine of the elastic pool that it
+// jobQueue runs the jobs of one lane of one group, one at a time, in order, on a goroutine of the elastic pool that it
 // gives back when it has none.
-type lane struct {
+type jobQueue struct {
 	g       *group
 	mu      sync.Mutex
-	queue   []job
+	jobs    []job
 	spare   []job
 	running bool
 	closed  error
-	job     func()
+	runFunc func()
 
 	steps    uint64    // the number of steps that have begun
 	watchdog *watchdog // nil unless this is the apply queue
 }
 
-func (l *lane) init(g *group) {
+func (l *jobQueue) init(g *group) {
 	l.g = g
-	l.job = l.run
+	l.runFunc = l.run
 }
 
-func (l *lane) push(j job) {
+func (l *jobQueue) push(j job) {
 	l.mu.Lock()
 	if l.closed != nil {
 		why := l.closed
 		l.mu.Unlock()
 		j.Drop(why)
-		l.g.finished(j)
+		l.g.returnJob(j)
 		return
 	}
-	l.queue = append(l.queue, j)
+	l.jobs = append(l.jobs, j)
 	start := !l.running
 	l.running = true
 	if start && l.watchdog != nil && !l.watchdog.armed {
@@ -46,44 +46,44 @@ func (l *lane) push(j job) {
 	}
 	l.mu.Unlock()
 	if start {
-		l.g.s.elastic.run(l.job)
+		l.g.s.pool.run(l.runFunc)
 	}
 }
 
-func (l *lane) run() {
+func (l *jobQueue) run() {
 	for {
 		l.mu.Lock()
-		if len(l.queue) == 0 {
+		if len(l.jobs) == 0 {
 			l.running = false
 			l.mu.Unlock()
 			return
 		}
-		jobs := l.queue
-		l.queue, l.spare = l.spare[:0], nil
+		jobs := l.jobs
+		l.jobs, l.spare = l.spare[:0], nil
 		l.mu.Unlock()
 		turn := false
 		for i, j := range jobs {
-			l.do(j)
+			l.runJob(j)
 			if a, ok := j.(*applyJob); ok && len(a.batch.Waiters) > 1 && len(a.batch.Waiters) <= smallBatchEntries {
 				runtime.Gosched() // the callers that were just answered may have more commands for the next batch
 			}
-			if back(j) {
-				l.g.inbox.finished(j)
+			if returnsToReplica(j) {
+				l.g.inbox.addFinishedJob(j)
 			}
-			turn = turn || matters(j)
+			turn = turn || needsWake(j)
 			jobs[i] = nil
 		}
 		l.mu.Lock()
 		l.spare = jobs[:0]
 		l.mu.Unlock()
 		if turn {
-			l.g.runHere()
+			l.g.runInline()
 		}
 	}
 }
 
-// do runs one job, unless the replica has stopped.
-func (l *lane) do(j job) {
+// runJob runs one job, unless the replica has stopped.
+func (l *jobQueue) runJob(j job) {
 	for {
 		l.mu.Lock()
 		why := l.closed
@@ -102,17 +102,17 @@ func (l *lane) do(j job) {
 		}
 		switch j := j.(type) {
 		case *applyJob:
-			l.g.timed(j, took)
-			l.breaks(j.err)
+			l.g.reportSlowApply(j, took)
+			l.closeOnError(j.err)
 			if done && len(j.batch.Waiters) > 0 { // else they are not the commands of this server
-				l.g.s.shared.latency.apply.add(ended - j.since)
+				l.g.s.shared.latency.apply.add(ended - j.queuedAt)
 			}
 		case *restoreJob:
 			if !errors.Is(j.err, apply.ErrSnapshotUnusable) {
-				l.breaks(j.err)
+				l.closeOnError(j.err)
 			}
-		case *setBackJob:
-			l.breaks(j.err)
+		case *rollbackJob:
+			l.closeOnError(j.err)
 		}
 		if done {
 			break
@@ -120,8 +120,8 @@ func (l *lane) do(j job) {
 	}
 }
 
-// breaks keeps what stands behind a failed apply or restore from the state machine: its replica is about to stop.
-func (l *lane) breaks(why error) {
+// closeOnError keeps what stands behind a failed apply or restore from the state machine: its replica is about to stop.
+func (l *jobQueue) closeOnError(why error) {
 	if why == nil {
 		return
 	}
@@ -133,24 +133,24 @@ func (l *lane) breaks(why error) {
 }
 
 // close drops what is queued, and what comes.
-func (l *lane) close(why error) {
+func (l *jobQueue) close(why error) {
 	l.mu.Lock()
 	if l.closed == nil {
 		l.closed = why
 	}
-	jobs := l.queue
-	l.queue = nil
+	jobs := l.jobs
+	l.jobs = nil
 	l.stopWatchdog()
 	l.mu.Unlock()
 	for _, j := range jobs {
 		j.Drop(why)
-		l.g.finished(j)
+		l.g.returnJob(j)
 	}
 }
 
-// timed is part of the jobs whose steps are timed: how often snapshots are taken follows from it.
-type timed struct{ took time.Duration }
+// stepTimer is part of the jobs whose steps are timed: how often snapshots are taken follows from it.
+type stepTimer struct{ elapsed time.Duration }
 
 // Took records how long a step took, measured with the clock used for replica.Turn. Call it after each Step. If it is
 // never called, snapshots are triggered by log size alone rather than also by execution time.
-func (t *timed) Took(d time.Duration) { t.took += d }
+func (t *stepTimer) Took(d time.Duration) { t.elapsed += d }

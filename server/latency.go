@@ -26,8 +26,8 @@ func (l *latencyStatus) Stages() iter.Seq2[string, durationStatus] {
 // durationBuckets is the number of buckets of a histogram.
 const durationBuckets = 21
 
-// durationLeast is the upper limit of the first bucket.
-const durationLeast = 25 * time.Microsecond
+// firstBucketLimit is the upper limit of the first bucket.
+const firstBucketLimit = 25 * time.Microsecond
 
 // durationStatus is a histogram of durations.
 type durationStatus struct {
@@ -44,24 +44,24 @@ func (durationStatus) Limit(bucket int) (limit time.Duration, ok bool) {
 	if bucket < 0 || bucket >= durationBuckets-1 {
 		return 0, false
 	}
-	return durationLeast << bucket, true
+	return firstBucketLimit << bucket, true
 }
 
-// durations counts durations. Its methods may be called from any goroutine.
-type durations struct {
+// histogram counts durations. Its methods may be called from any goroutine.
+type histogram struct {
 	buckets [durationBuckets]atomic.Uint64
 	sum     atomic.Int64
 }
 
 // add counts one. A clock that is read on two goroutines may show a little less than nothing.
-func (h *durations) add(d time.Duration) {
+func (h *histogram) add(d time.Duration) {
 	d = max(d, 0)
-	bucket := bits.Len64(uint64(max(d-1, 0) / durationLeast))
+	bucket := bits.Len64(uint64(max(d-1, 0) / firstBucketLimit))
 	h.buckets[min(bucket, durationBuckets-1)].Add(1)
 	h.sum.Add(int64(d))
 }
 
-func (h *durations) status() (s durationStatus) {
+func (h *histogram) status() (s durationStatus) {
 	s.Sum = time.Duration(h.sum.Load())
 	for i := range h.buckets {
 		s.Buckets[i] = h.buckets[i].Load()
@@ -70,9 +70,9 @@ func (h *durations) status() (s durationStatus) {
 	return s
 }
 
-// latency is what all replicas of a server have counted.
-type latency struct{ queue, disk, replication, apply durations }
+// stageLatencies is what all replicas of a server have counted.
+type stageLatencies struct{ queue, disk, replication, apply histogram }
 
-func (l *latency) status() latencyStatus {
+func (l *stageLatencies) status() latencyStatus {
 	return latencyStatus{Queue: l.queue.status(), Disk: l.disk.status(), Replication: l.replication.status(), Apply: l.apply.status()}
 }

@@ -19,7 +19,7 @@ func TestEachDurationIsInTheFirstBucketThatHasRoomForIt(t *testing.T) {
 			limit, _ := durationStatus{}.Limit(rapid.IntRange(0, durationBuckets-2).Draw(t, "bucket"))
 			d = limit + time.Duration(rapid.IntRange(-1, 1).Draw(t, "beside it"))
 		}
-		var h durations
+		var h histogram
 		h.add(d)
 		s := h.status()
 		require.EqualValues(t, 1, s.Count)
@@ -39,7 +39,7 @@ func TestEachDurationIsInTheFirstBucketThatHasRoomForIt(t *testing.T) {
 }
 
 func TestCountingADurationAllocatesNothing(t *testing.T) {
-	var h durations
+	var h histogram
 	require.Zero(t, testing.AllocsPerRun(100, func() { h.add(time.Millisecond) }))
 }
 

@@ -12,37 +12,37 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-func (r *replica) orderChange(now time.Duration, o order) {
-	if len(r.orders.changes) >= ordersMax {
-		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for a membership change in this group", ErrBusy, ordersMax))
+func (r *replica) startChange(now time.Duration, o adminRequest) {
+	if len(r.admin.changes) >= adminRequestsMax {
+		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for a membership change in this group", ErrBusy, adminRequestsMax))
 		return
 	}
-	if err := r.refuseAddresses(o.change); err != nil {
+	if err := r.checkChangeAddresses(o.change); err != nil {
 		r.answer(o.done, nil, err)
 		return
 	}
 	if err := r.node.ChangeMembership(now, o.change); err != nil {
-		r.answer(o.done, nil, r.changeRefusal(err))
+		r.answer(o.done, nil, r.translateChangeError(err))
 		return
 	}
-	r.orders.changes = append(r.orders.changes, o)
+	r.admin.changes = append(r.admin.changes, o)
 }
 
-// changeEnded answers those who waited for a change: a membership in which none is open is committed.
-func (r *replica) changeEnded(e *raft.ChangeEnded) {
+// finishChange answers those who waited for a change: a membership in which none is open is committed.
+func (r *replica) finishChange(e *raft.ChangeEnded) {
 	var why error
 	if e.GaveUp != nil {
-		why = givenUp(e.GaveUp, r.orders.inTheWay)
-		r.event(Event{Kind: EventChangeGivenUp, Index: e.At.Index, Server: e.GaveUp.Member.ID, Err: why})
+		why = changeAbortedError(e.GaveUp, r.admin.abortDetail)
+		r.emitEvent(Event{Kind: EventChangeGivenUp, Index: e.At.Index, Server: e.GaveUp.Member.ID, Err: why})
 	} else {
-		r.event(Event{Kind: EventChangeEnded, Index: e.At.Index})
+		r.emitEvent(Event{Kind: EventChangeEnded, Index: e.At.Index})
 	}
-	waited := r.orders.changes
-	r.orders.changes = nil
+	waited := r.admin.changes
+	r.admin.changes = nil
 	for _, o := range waited {
 		switch {
 		case o.change.Cancel, e.At.Membership.Holds(o.change.Changes):
-			r.answerOrder(o, wire.ClientMembershipOf(e.At), nil)
+			r.answerAdmin(o, wire.ClientMembershipOf(e.At), nil)
 		case why != nil:
 			r.answer(o.done, nil, why)
 		default:
@@ -52,8 +52,8 @@ func (r *replica) changeEnded(e *raft.ChangeEnded) {
 	}
 }
 
-// givenUp is why a change was given up, in words; inTheWay says more about it, if that is known.
-func givenUp(g *raft.GaveUp, inTheWay string) error {
+// changeAbortedError is why a change was given up, in words; inTheWay says more about it, if that is known.
+func changeAbortedError(g *raft.GaveUp, inTheWay string) error {
 	if g.Member.ID == 0 {
 		return fmt.Errorf("%w: %s; the cluster keeps its old members", ErrChangeGivenUp, g.Reason)
 	}
@@ -66,10 +66,10 @@ func givenUp(g *raft.GaveUp, inTheWay string) error {
 		ErrChangeGivenUp, g.Member.ID, g.Member.Address, g.Member.Store, reason)
 }
 
-// changeRefusal is what a caller is told of an error of the Node about a change: nothing was begun.
-func (r *replica) changeRefusal(err error) error {
+// translateChangeError is what a caller is told of an error of the Node about a change: nothing was begun.
+func (r *replica) translateChangeError(err error) error {
 	say := func(sentinel error, way string) error {
-		text := reasonOf(err)
+		text := refusalReason(err)
 		if text != "" && way != "" {
 			text += "; "
 		}
@@ -89,12 +89,12 @@ func (r *replica) changeRefusal(err error) error {
 	case errors.Is(err, raft.ErrChange):
 		return say(ErrChangeImpossible, "")
 	}
-	return r.refusal(err)
+	return r.translateNodeError(err)
 }
 
-// reasonOf is why a Node refuses a request, without the Node's own name for the error: callers receive this package's. It is
+// refusalReason is why a Node refuses a request, without the Node's own name for the error: callers receive this package's. It is
 // empty if there is nothing to add.
-func reasonOf(err error) string {
+func refusalReason(err error) string {
 	var r *raft.ReasonError
 	if errors.As(err, &r) {
 		return r.Reason.Error()
@@ -104,17 +104,17 @@ func reasonOf(err error) string {
 
 var errUnknownChange = fmt.Errorf("%w: the leader has changed, and the new leader continues the membership change; you may repeat the request", ErrUnknown)
 
-// followMembership keeps the newest membership that is committed, and those behind it. In a turn in which they have changed they are all
+// updateMemberships keeps the newest membership that is committed, and those behind it. In a turn in which they have changed they are all
 // taken anew: one turn may cut some off and bring others.
-func (r *replica) followMembership(changed bool) {
-	list := r.orders.memberships
+func (r *replica) updateMemberships(changed bool) {
+	list := r.admin.memberships
 	if changed {
 		list = r.node.Memberships()
 	}
 	for len(list) > 1 && list[1].Index <= r.commit {
 		list = slices.Delete(list, 0, 1)
 	}
-	r.orders.memberships = list
+	r.admin.memberships = list
 	if len(list) > 0 && list[0].Index <= r.commit {
 		if c := r.committed.Load(); c == nil || c.Index != list[0].Index || changed {
 			first := list[0]
@@ -132,31 +132,31 @@ func (r *replica) CommittedMembership() raft.MembershipAt {
 	return raft.MembershipAt{}
 }
 
-// tellRemoved makes known that this server was removed, or is a member again.
-func (r *replica) tellRemoved() {
+// reportRemoval makes known that this server was removed, or is a member again.
+func (r *replica) reportRemoval() {
 	removed := r.role != raft.RoleLeader && r.node.Status().Refused.Reason == raft.RefusalRemoved
-	if removed != r.orders.removed {
-		r.orders.removed = removed
+	if removed != r.admin.removalReported {
+		r.admin.removalReported = removed
 		if removed {
 			self := r.shared.identity.Server
-			r.event(Event{
+			r.emitEvent(Event{
 				Kind: EventRemoved, Index: r.CommittedMembership().Index, Server: self, Err: errors.New(refusalText(self, self, raft.RefusalRemoved)),
 			})
 		}
 	}
 }
 
-// noteGivenUp keeps what stood in the way of the newcomer that a change is given up for: once that is committed nobody looks for the
+// recordAbortDetail keeps what stood in the way of the newcomer that a change is given up for: once that is committed nobody looks for the
 // newcomer any more.
-func (r *replica) noteGivenUp(g *raft.GaveUp) {
+func (r *replica) recordAbortDetail(g *raft.GaveUp) {
 	if g != nil {
-		r.orders.inTheWay = r.inTheWay(g.Member)
+		r.admin.abortDetail = r.explainUnreachable(g.Member)
 	}
 }
 
-// inTheWay says why a newcomer is not heard of, as far as this leader knows: what it answers, or why there is no connection to it. Empty:
+// explainUnreachable says why a newcomer is not heard of, as far as this leader knows: what it answers, or why there is no connection to it. Empty:
 // nothing is known.
-func (r *replica) inTheWay(m raft.Member) string {
+func (r *replica) explainUnreachable(m raft.Member) string {
 	if refused := r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalUnborn {
 		return "its store was formatted by `oarlock init`, so it cannot join an existing cluster: stop the server, move its data directory away, run `oarlock join`, and restart the server; " +
 			"this gives the server a new store id"
@@ -169,8 +169,8 @@ func (r *replica) inTheWay(m raft.Member) string {
 	return ""
 }
 
-// hearNewcomers marks in a plan those who are no members and are connected with this server.
-func (r *replica) hearNewcomers(plan *raft.MembershipPlan) {
+// markConnectedServers marks in a plan those who are no members and are connected with this server.
+func (r *replica) markConnectedServers(plan *raft.MembershipPlan) {
 	t, can := r.shared.options.Transport.(transport.VisitTeller)
 	for k := range plan.Members {
 		if p := &plan.Members[k]; can && !p.Votes && !p.Learns && !p.Heard {

@@ -79,7 +79,7 @@ func TestAServerThatMovesIsReachedAtBothAddressesUntilThatIsCommitted(t *testing
 		return m
 	}
 	addresses := func() (all []string) {
-		for _, m := range r.members() {
+		for _, m := range r.peerAddresses() {
 			if m.ID == 2 {
 				all = append(all, m.Address)
 			}

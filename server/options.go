@@ -49,8 +49,8 @@ type Options struct {
 	// Clock, if not nil, replaces the system's monotonic clock. It is intended for tests.
 	Clock Clock
 	// Seed determines the random election timeouts. If Seed is 0, a random seed is used.
-	Seed uint64
-	run  uint64 // drawn by Open: tells this run from earlier ones with the same Seed
+	Seed  uint64
+	runID uint64 // drawn by Open: tells this run from earlier ones with the same Seed
 
 	// CommandBytesMax is the maximum size of a command or query. Default: 2 MiB.
 	CommandBytesMax int
@@ -142,16 +142,16 @@ type Clock interface {
 	NewTimer(d time.Duration) (c <-chan time.Time, stop func() bool)
 }
 
-type machineClock struct{ start time.Time }
+type systemClock struct{ start time.Time }
 
-func (c machineClock) Now() time.Duration { return time.Since(c.start) }
+func (c systemClock) Now() time.Duration { return time.Since(c.start) }
 
-func (c machineClock) NewTimer(d time.Duration) (<-chan time.Time, func() bool) {
+func (c systemClock) NewTimer(d time.Duration) (<-chan time.Time, func() bool) {
 	t := time.NewTimer(d)
 	return t.C, t.Stop
 }
 
-func orDefault[T comparable](v *T, d T) {
+func setDefault[T comparable](v *T, d T) {
 	var zero T
 	if *v == zero {
 		*v = d
@@ -159,20 +159,20 @@ func orDefault[T comparable](v *T, d T) {
 }
 
 func (o Options) withDefaults() Options {
-	orDefault(&o.CommandBytesMax, 2<<20)
-	orDefault(&o.BlockBytesMax, 4<<20)
-	orDefault(&o.FrameBytesMax, 8<<20)
-	orDefault(&o.InflightBytesMax, 16<<20)
-	orDefault(&o.InflightMessagesMax, 256)
-	orDefault(&o.TailBytesMax, 8<<20)
+	setDefault(&o.CommandBytesMax, 2<<20)
+	setDefault(&o.BlockBytesMax, 4<<20)
+	setDefault(&o.FrameBytesMax, 8<<20)
+	setDefault(&o.InflightBytesMax, 16<<20)
+	setDefault(&o.InflightMessagesMax, 256)
+	setDefault(&o.TailBytesMax, 8<<20)
 	for _, each := range []*int{&o.InboxBytesMax, &o.UncommittedBytesMax, &o.UnappliedBytesMax} {
-		orDefault(each, 64<<20)
+		setDefault(each, 64<<20)
 	}
 	for _, all := range []*int{&o.InboxServerBytesMax, &o.UncommittedServerBytesMax, &o.UnappliedServerBytesMax} {
-		orDefault(all, 256<<20)
+		setDefault(all, 256<<20)
 	}
-	orDefault(&o.CloseTimeout, 10*time.Second)
-	orDefault(&o.SlowApplyMin, 250*time.Millisecond)
+	setDefault(&o.CloseTimeout, 10*time.Second)
+	setDefault(&o.SlowApplyMin, 250*time.Millisecond)
 	return o
 }
 
@@ -231,14 +231,14 @@ func (o Options) Validate() error {
 }
 
 func (g GroupOptions) withDefaults() GroupOptions {
-	orDefault(&g.ElectionTimeoutMin, 300*time.Millisecond)
-	orDefault(&g.ElectionTimeoutMax, 2*g.ElectionTimeoutMin)
-	orDefault(&g.HeartbeatInterval, g.ElectionTimeoutMin/5)
-	orDefault(&g.SnapshotReplayTime, time.Second)
-	orDefault(&g.SnapshotLogBytes, 256<<20)
-	orDefault(&g.SnapshotKeepBytes, 1<<30)
+	setDefault(&g.ElectionTimeoutMin, 300*time.Millisecond)
+	setDefault(&g.ElectionTimeoutMax, 2*g.ElectionTimeoutMin)
+	setDefault(&g.HeartbeatInterval, g.ElectionTimeoutMin/5)
+	setDefault(&g.SnapshotReplayTime, time.Second)
+	setDefault(&g.SnapshotLogBytes, 256<<20)
+	setDefault(&g.SnapshotKeepBytes, 1<<30)
 	// The state machine gets no more commands of one client at a time than results can fit in here (sessions.mustSettle).
-	orDefault(&g.Limits.SessionResultBytes, 32<<20)
+	setDefault(&g.Limits.SessionResultBytes, 32<<20)
 	g.Limits = apply.LimitsWithDefaults(g.Limits)
 	return g
 }

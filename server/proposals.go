@@ -18,26 +18,26 @@ type builtBlock struct {
 	buf   []byte
 }
 
-// ownBlock is what a leader has appended and no quorum has confirmed.
-type ownBlock struct {
-	next  raft.Index
-	bytes int64
-	at    time.Duration // when it was appended
+// uncommittedBlock is what a leader has appended and no quorum has confirmed.
+type uncommittedBlock struct {
+	next       raft.Index
+	bytes      int64
+	appendedAt time.Duration // when it was appended
 }
 
-func (r *replica) countOwn(bytes int64) {
+func (r *replica) addUncommittedBytes(bytes int64) {
 	if bytes != 0 {
-		r.ownBytes += bytes
+		r.uncommittedBytes += bytes
 		r.bounds.uncommitted.add(bytes)
 		r.shared.bounds.uncommitted.add(bytes)
 	}
 }
 
-func (r *replica) ownAppended(meta raft.BlockMeta, bytes int) {
-	r.ownNext = meta.First + raft.Index(meta.Count)
-	r.own = append(r.own, ownBlock{next: r.ownNext, bytes: int64(bytes), at: r.now})
-	r.countOwn(int64(bytes))
-	r.batching.appended(r.now, int(meta.Count), bytes)
+func (r *replica) trackUncommitted(meta raft.BlockMeta, bytes int) {
+	r.lastProposalEnd = meta.First + raft.Index(meta.Count)
+	r.uncommitted = append(r.uncommitted, uncommittedBlock{next: r.lastProposalEnd, bytes: int64(bytes), appendedAt: r.now})
+	r.addUncommittedBytes(int64(bytes))
+	r.batching.recordBatch(r.now, int(meta.Count), bytes)
 }
 
 // entrySize is what an entry of size bytes takes in a block.
@@ -63,18 +63,18 @@ const (
 	turnBytesMax     = persistentlog.SaveBytesMax - blockBytesTarget
 )
 
-// propose groups what arrived into blocks: as many commands as go into one. What is too much for a turn is left for the
+// handleProposals groups what arrived into blocks: as many commands as go into one. What is too much for a turn is left for the
 // next. While leadership is being handed over, proposals are parked.
-func (r *replica) propose(now time.Duration, in *inputs) {
-	if len(r.parked) > 0 && !r.resume {
-		r.park(in)
+func (r *replica) handleProposals(now time.Duration, in *inputs) {
+	if len(r.parked) > 0 && !r.resumeParked {
+		r.parkProposals(in)
 		return
 	}
-	r.unpark(in)
+	r.unparkProposals(in)
 	blockBytesMax := min(r.shared.options.BlockBytesMax, blockBytesTarget)
-	for turn := 0; in.proposed < len(in.proposals) && (turn < turnBytesMax || !in.mayLeave); {
-		ps := in.proposals[in.proposed:]
-		if ps[0].Kind == raft.KindSetBack && !r.admitSetBack(in) {
+	for turn := 0; in.proposalsHandled < len(in.proposals) && (turn < turnBytesMax || !in.maySplit); {
+		ps := in.proposals[in.proposalsHandled:]
+		if ps[0].Kind == raft.KindSetBack && !r.admitRollbackStep(in) {
 			continue
 		}
 		n, bytes := 1, raft.BlockHeaderSize
@@ -90,38 +90,38 @@ func (r *replica) propose(now time.Duration, in *inputs) {
 		} else {
 			bytes += entrySize(len(ps[0].body()))
 		}
-		if ps[0].writes() && r.node.ReadOnly() {
-			r.refuse(in, n, r.diskFull())
+		if ps[0].needsDiskSpace() && r.node.ReadOnly() {
+			r.refuseProposals(in, n, r.diskFullError())
 			continue
 		}
-		first, err := r.offer(now, ps[0].Kind, n, bytes)
+		first, err := r.proposeBlock(now, ps[0].Kind, n, bytes)
 		if errors.Is(err, raft.ErrTransferring) {
-			r.park(in)
+			r.parkProposals(in)
 			return
 		}
 		if err != nil {
-			r.refuse(in, n, r.refusal(err))
+			r.refuseProposals(in, n, r.translateNodeError(err))
 			continue
 		}
-		in.proposed += n
-		r.build(first, ps[:n], bytes)
+		in.proposalsHandled += n
+		r.buildBlock(first, ps[:n], bytes)
 		turn += bytes
 	}
 }
 
-// refuse answers the next n proposals: none of them was appended.
-func (r *replica) refuse(in *inputs, n int, why error) {
-	for i := range in.proposals[in.proposed : in.proposed+n] {
-		r.answer(in.proposals[in.proposed+i].done, nil, why)
+// refuseProposals answers the next n proposals: none of them was appended.
+func (r *replica) refuseProposals(in *inputs, n int, why error) {
+	for i := range in.proposals[in.proposalsHandled : in.proposalsHandled+n] {
+		r.answer(in.proposals[in.proposalsHandled+i].done, nil, why)
 	}
-	in.proposed += n
+	in.proposalsHandled += n
 }
 
-// offer proposes a block to the Node, unless this server's disk is so far behind that what waits for it would pass the
+// proposeBlock proposes a block to the Node, unless this server's disk is so far behind that what waits for it would pass the
 // bound of uncommitted bytes: followers may have committed it all, and it is in memory here all the same.
-func (r *replica) offer(now time.Duration, kind raft.Kind, entries, bytes int) (raft.Index, error) {
+func (r *replica) proposeBlock(now time.Duration, kind raft.Kind, entries, bytes int) (raft.Index, error) {
 	if r.role == raft.RoleLeader {
-		if unsaved := r.tail.unsaved(); unsaved > 0 && unsaved+r.builtBytes()+int64(bytes) > r.bounds.uncommitted.Max {
+		if unsaved := r.tail.unsavedBytes(); unsaved > 0 && unsaved+r.builtBytes()+int64(bytes) > r.bounds.uncommitted.Max {
 			return 0, raft.ErrUncommittedFull
 		}
 	}
@@ -130,8 +130,8 @@ func (r *replica) offer(now time.Duration, kind raft.Kind, entries, bytes int) (
 
 // builtBytes is the size of the blocks that this turn has proposed and that are not in the tail yet.
 func (r *replica) builtBytes() (bytes int64) {
-	for k := range r.built {
-		bytes += int64(len(r.built[k].buf))
+	for k := range r.builtBlocks {
+		bytes += int64(len(r.builtBlocks[k].buf))
 	}
 	return bytes
 }
@@ -155,8 +155,8 @@ func sessionEntryOf(p *proposal) wire.SessionEntry {
 	return wire.SessionEntry{Op: wire.SessionClose, Session: p.Session}
 }
 
-// build lays the entries of a block: the only time that they are encoded.
-func (r *replica) build(first raft.Index, ps []proposal, bytes int) {
+// buildBlock lays the entries of a block: the only time that they are encoded.
+func (r *replica) buildBlock(first raft.Index, ps []proposal, bytes int) {
 	buf := make([]byte, raft.BlockHeaderSize, bytes)
 	for i := range ps {
 		if ps[i].Kind != raft.KindCommand {
@@ -165,27 +165,27 @@ func (r *replica) build(first raft.Index, ps []proposal, bytes int) {
 			c := commandOf(&ps[i])
 			buf = wire.AppendCommand(raft.AppendEntryHeader(buf, c.Size()), c)
 		}
-		r.fresh = append(r.fresh, apply.Waiter{Index: first + raft.Index(i), Done: ps[i].done})
+		r.newWaiters = append(r.newWaiters, apply.Waiter{Index: first + raft.Index(i), Done: ps[i].done})
 	}
-	r.built = append(r.built, builtBlock{first: first, buf: buf})
+	r.builtBlocks = append(r.builtBlocks, builtBlock{first: first, buf: buf})
 }
 
-// refusal is what a client is told of an error of the Node's door: certainly nothing was appended.
-func (r *replica) refusal(err error) error {
+// translateNodeError is what a client is told of an error of the Node's door: certainly nothing was appended.
+func (r *replica) translateNodeError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrUncommittedFull):
 		r.bounds.uncommitted.refused.Add(1)
 		return fmt.Errorf("%w: %w", ErrBusy, err)
 	case errors.Is(err, raft.ErrNotLeader):
-		return r.notLeader()
+		return r.notLeaderError()
 	case errors.Is(err, raft.ErrFault):
 		return fmt.Errorf("%w: %w", ErrFenced, err)
 	}
 	return fmt.Errorf("%w: %w", ErrBusy, err)
 }
 
-func (r *replica) notLeader() error {
-	if r.birth == nil || !r.birth.Complete {
+func (r *replica) notLeaderError() error {
+	if r.bootstrap == nil || !r.bootstrap.Complete {
 		s := r.node.Status()
 		if !s.Born && len(s.BirthMissing) == 0 && len(r.group.Founders) == 0 {
 			return fmt.Errorf("%w: server %d is not a member of group %d yet", ErrNotReady, r.shared.identity.Server, r.group.ID)
@@ -194,60 +194,60 @@ func (r *replica) notLeader() error {
 			return fmt.Errorf("%w: group %d is waiting for its initial members %d", ErrNotReady, r.group.ID, s.BirthMissing)
 		}
 	}
-	if m, ok := r.elsewhere(); ok {
-		return r.leaderAt(m)
+	if m, ok := r.nextRedirectTarget(); ok {
+		return r.redirectTo(m)
 	}
 	if r.leader == 0 || r.leader == r.shared.identity.Server {
 		return ErrNoLeader
 	}
 	m, _ := r.membership.Member(r.leader)
 	m.ID = r.leader // it may be no member of what is known here
-	return r.leaderAt(m)
+	return r.redirectTo(m)
 }
 
-// elsewhere is where a server that is no member any more sends clients: to the voters that it knows of, one after the other. It
+// nextRedirectTarget is where a server that is no member any more sends clients: to the voters that it knows of, one after the other. It
 // hears of no leader, and one of them does. ok is false at a member.
-func (r *replica) elsewhere() (m raft.Member, ok bool) {
+func (r *replica) nextRedirectTarget() (m raft.Member, ok bool) {
 	self := r.shared.identity
 	_, is := r.membership.Find(self.Server, self.Store)
-	if is && !r.orders.removed { // it may have been told that it was removed, and have a log that is older than that
+	if is && !r.admin.removalReported { // it may have been told that it was removed, and have a log that is older than that
 		return raft.Member{}, false
 	}
 	voters := slices.DeleteFunc(slices.Clone(r.membership.Voters), func(m raft.Member) bool { return m.ID == self.Server && m.Store == self.Store })
 	if len(voters) == 0 {
 		return raft.Member{}, false
 	}
-	r.pointed++
-	return voters[r.pointed%len(voters)], true
+	r.redirects++
+	return voters[r.redirects%len(voters)], true
 }
 
-// park keeps proposals that came while leadership is being handed over. They are refused, or proposed, when it has ended; until
+// parkProposals keeps proposals that came while leadership is being handed over. They are refused, or proposed, when it has ended; until
 // then they count as uncommitted, so that the door refuses what would be too many.
-func (r *replica) park(in *inputs) {
-	for in.proposed < len(in.proposals) {
-		p := in.proposals[in.proposed]
+func (r *replica) parkProposals(in *inputs) {
+	for in.proposalsHandled < len(in.proposals) {
+		p := in.proposals[in.proposalsHandled]
 		size := proposalSize(len(p.Command))
-		if r.bounds.uncommitted.full(size) || r.shared.bounds.uncommitted.full(size) { // the door did not know what else was in the inbox
-			r.refuse(in, 1, r.refusal(raft.ErrUncommittedFull))
+		if r.bounds.uncommitted.isFull(size) || r.shared.bounds.uncommitted.isFull(size) { // the door did not know what else was in the inbox
+			r.refuseProposals(in, 1, r.translateNodeError(raft.ErrUncommittedFull))
 			continue
 		}
 		p.bytes = 0 // the turn gives back what it counted in the inbox
-		r.countParked(size)
+		r.addParkedBytes(size)
 		r.parked = append(r.parked, p)
-		in.proposed++
+		in.proposalsHandled++
 	}
 }
 
-func (r *replica) countParked(bytes int64) {
+func (r *replica) addParkedBytes(bytes int64) {
 	r.bounds.uncommitted.add(bytes)
 	r.shared.bounds.uncommitted.add(bytes)
 }
 
-// unpark puts the proposals that were parked in front of this turn's.
-func (r *replica) unpark(in *inputs) {
-	r.resume = false
+// unparkProposals puts the proposals that were parked in front of this turn's.
+func (r *replica) unparkProposals(in *inputs) {
+	r.resumeParked = false
 	if len(r.parked) > 0 {
-		in.proposals = slices.Insert(in.proposals, in.proposed, r.takeParked()...)
+		in.proposals = slices.Insert(in.proposals, in.proposalsHandled, r.takeParked()...)
 	}
 }
 
@@ -255,13 +255,13 @@ func (r *replica) takeParked() []proposal {
 	parked := r.parked
 	r.parked = nil
 	for i := range parked {
-		r.countParked(-proposalSize(len(parked[i].Command)))
+		r.addParkedBytes(-proposalSize(len(parked[i].Command)))
 	}
 	return parked
 }
 
-// dropParked answers the proposals that were parked. None of them was appended.
-func (r *replica) dropParked(why error) {
+// failParked answers the proposals that were parked. None of them was appended.
+func (r *replica) failParked(why error) {
 	for _, p := range r.takeParked() {
 		r.answer(p.done, nil, why)
 	}

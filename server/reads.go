@@ -27,252 +27,252 @@ const (
 
 // readBatch is reads that wait for the same thing.
 type readBatch struct {
-	id      raft.ReadID
-	asked   time.Duration // when the Node was asked: what it confirms is as new as that
-	index   raft.Index    // what the machine must have executed, once that is known
-	by      time.Duration // when it is refused if it does not have it then
-	queries []query
-	bytes   int64 // what they count as until they are answered
-	over    bool  // the Node has decided what it was asked
+	id          raft.ReadID
+	requestedAt time.Duration // when the Node was asked: what it confirms is as new as that
+	index       raft.Index    // what the machine must have executed, once that is known
+	deadline    time.Duration // when it is refused if it does not have it then
+	queries     []query
+	bytes       int64 // what they count as until they are answered
+	resolved    bool  // the Node has decided what it was asked
 }
 
-// confirmation is what is known of the past: all that was answered to anyone before at is within the log up to index.
-type confirmation struct {
+// confirmedIndex is what is known of the past: all that was answered to anyone before at is within the log up to index.
+type confirmedIndex struct {
 	known bool
 	at    time.Duration
 	index raft.Index
 }
 
-// confirms takes what was confirmed to have been so at a time.
-func (r *replica) confirms(at time.Duration, index raft.Index) {
-	if !r.latest.known || at >= r.latest.at {
-		r.latest = confirmation{known: true, at: at, index: index}
+// recordConfirmation takes what was confirmed to have been so at a time.
+func (r *replica) recordConfirmation(at time.Duration, index raft.Index) {
+	if !r.lastConfirmed.known || at >= r.lastConfirmed.at {
+		r.lastConfirmed = confirmedIndex{known: true, at: at, index: index}
 	}
 }
 
-// heldLease is the leader's lease in one turn, looked at when the first read wants it.
-type heldLease struct {
-	asked, held bool
-	index       raft.Index
+// cachedLease is the leader's lease in one turn, looked at when the first read wants it.
+type cachedLease struct {
+	checked, valid bool
+	index          raft.Index
 }
 
-func (r *replica) lease(now time.Duration, l *heldLease) (raft.Index, bool) {
-	if !l.asked {
-		l.asked = true
-		if l.index, l.held = r.node.Lease(now); l.held {
-			r.confirms(now, l.index)
+func (r *replica) checkLease(now time.Duration, l *cachedLease) (raft.Index, bool) {
+	if !l.checked {
+		l.checked = true
+		if l.index, l.valid = r.node.Lease(now); l.valid {
+			r.recordConfirmation(now, l.index)
 		}
 	}
-	return l.index, l.held
+	return l.index, l.valid
 }
 
-// confirming reports whether this leader waits for a round of heartbeats for reads. New linearizable reads need the next
+// awaitsReadQuorum reports whether this leader waits for a round of heartbeats for reads. New linearizable reads need the next
 // round, so they need no turn of their own: an answer brings one, or the next heartbeat.
-func (r *replica) confirming() bool {
-	return r.role == raft.RoleLeader && r.fence == nil && len(r.reads) > 0
+func (r *replica) awaitsReadQuorum() bool {
+	return r.role == raft.RoleLeader && r.stopErr == nil && len(r.unconfirmedReads) > 0
 }
 
-// readPatience is how many of the longest election timeouts a read waits for entries that this server does not have yet.
-const readPatience = 2
+// readTimeoutFactor is how many of the longest election timeouts a read waits for entries that this server does not have yet.
+const readTimeoutFactor = 2
 
-func (r *replica) countReads(bytes int64) {
+func (r *replica) addReadBytes(bytes int64) {
 	r.bounds.unapplied.add(bytes)
 	r.shared.bounds.unapplied.add(bytes)
 }
 
-// join puts a query into a batch, and its bytes, which are counted for all that join in a turn.
-func (r *replica) join(b *readBatch, q *query) {
+// addToBatch puts a query into a batch, and its bytes, which are counted for all that join in a turn.
+func (r *replica) addToBatch(b *readBatch, q *query) {
 	if b.queries == nil {
-		if n := len(r.idle); n > 0 {
-			b.queries = r.idle[n-1][:0]
-			r.idle = r.idle[:n-1]
+		if n := len(r.freeQuerySlices); n > 0 {
+			b.queries = r.freeQuerySlices[n-1][:0]
+			r.freeQuerySlices = r.freeQuerySlices[:n-1]
 		}
 	}
 	b.queries = append(b.queries, *q)
 	b.bytes += q.size()
 }
 
-// answerBatch refuses everybody in a batch.
-func (r *replica) answerBatch(b *readBatch, err error) {
+// failReadBatch refuses everybody in a batch.
+func (r *replica) failReadBatch(b *readBatch, err error) {
 	for i := range b.queries {
 		r.answer(b.queries[i].done, nil, err)
 	}
 	clear(b.queries)
-	r.countReads(-b.bytes)
-	r.recycle(b.queries)
+	r.addReadBytes(-b.bytes)
+	r.recycleQueries(b.queries)
 }
 
-func (r *replica) recycle(qs []query) {
-	if cap(qs) > 0 && len(r.idle) < 8 {
-		r.idle = append(r.idle, qs)
+func (r *replica) recycleQueries(qs []query) {
+	if cap(qs) > 0 && len(r.freeQuerySlices) < 8 {
+		r.freeQuerySlices = append(r.freeQuerySlices, qs)
 	}
 }
 
-// read takes the reads of a turn. now was read after they had arrived: a lease, or an age, that is judged at another time
+// handleReads takes the reads of a turn. now was read after they had arrived: a lease, or an age, that is judged at another time
 // says nothing of them. What has to be confirmed is confirmed at once for all (dissertation 6.4).
-func (r *replica) read(now time.Duration, qs []query) {
+func (r *replica) handleReads(now time.Duration, qs []query) {
 	if len(qs) == 0 {
 		return
 	}
 	var ready, asked readBatch
-	var lease heldLease
+	var lease cachedLease
 	var refused error
 	for i := range qs {
 		q := &qs[i]
-		r.counts.levels[q.consistency.Level&3].Add(1)
-		if q.leader && r.role != raft.RoleLeader && q.consistency.Level != raft.Stale {
+		r.readCounts.levels[q.consistency.Level&3].Add(1)
+		if q.leaderOnly && r.role != raft.RoleLeader && q.consistency.Level != raft.Stale {
 			if refused == nil {
-				refused = r.notLeader()
+				refused = r.notLeaderError()
 			}
 			r.answer(q.done, nil, refused)
 			continue
 		}
-		if index, ok := r.knows(now, q, &lease); ok {
-			r.join(&ready, q)
+		if index, ok := r.localReadIndex(now, q, &lease); ok {
+			r.addToBatch(&ready, q)
 			ready.index = max(ready.index, index)
-		} else if under := r.underWay(now, q); under != nil {
-			r.join(under, q)
-			r.countReads(q.size())
+		} else if under := r.findJoinableBatch(now, q); under != nil {
+			r.addToBatch(under, q)
+			r.addReadBytes(q.size())
 		} else {
-			r.join(&asked, q)
+			r.addToBatch(&asked, q)
 		}
 	}
-	r.countReads(ready.bytes + asked.bytes)
+	r.addReadBytes(ready.bytes + asked.bytes)
 	if len(asked.queries) > 0 {
 		r.readID++
-		r.counts.confirmed.Add(1)
-		asked.id, asked.asked = r.readID, now
+		r.readCounts.confirmed.Add(1)
+		asked.id, asked.requestedAt = r.readID, now
 		if err := r.node.ReadIndex(now, r.readID); err != nil {
-			r.answerBatch(&asked, r.refusal(err))
+			r.failReadBatch(&asked, r.translateNodeError(err))
 		} else {
-			r.reads = append(r.reads, asked)
+			r.unconfirmedReads = append(r.unconfirmedReads, asked)
 		}
 	}
 	if len(ready.queries) > 0 {
-		r.decide(now, ready)
+		r.awaitReadIndex(now, ready)
 	}
 }
 
-// knows returns what a read has to see, if nobody has to be asked for it.
-func (r *replica) knows(now time.Duration, q *query, l *heldLease) (raft.Index, bool) {
+// localReadIndex returns what a read has to see, if nobody has to be asked for it.
+func (r *replica) localReadIndex(now time.Duration, q *query, l *cachedLease) (raft.Index, bool) {
 	c := &q.consistency
 	switch {
 	case c.Level == raft.Stale, c.Level == raft.Bounded && c.MaxAge == 0:
 		return 0, true
-	case c.Level == raft.Bounded && r.latest.known && r.latest.at >= now-c.MaxAge:
-		return r.latest.index, true
+	case c.Level == raft.Bounded && r.lastConfirmed.known && r.lastConfirmed.at >= now-c.MaxAge:
+		return r.lastConfirmed.index, true
 	case c.Level == raft.Lease, c.Level == raft.Bounded:
-		index, ok := r.lease(now, l)
+		index, ok := r.checkLease(now, l)
 		if ok {
-			r.counts.leased.Add(1)
+			r.readCounts.leased.Add(1)
 		}
 		return index, ok
 	}
 	return 0, false
 }
 
-// underWay returns the reads that a bounded one may join, because they asked late enough.
-func (r *replica) underWay(now time.Duration, q *query) *readBatch {
-	if n := len(r.reads); n > 0 && q.consistency.Level == raft.Bounded && r.reads[n-1].asked >= now-q.consistency.MaxAge {
-		return &r.reads[n-1]
+// findJoinableBatch returns the reads that a bounded one may join, because they asked late enough.
+func (r *replica) findJoinableBatch(now time.Duration, q *query) *readBatch {
+	if n := len(r.unconfirmedReads); n > 0 && q.consistency.Level == raft.Bounded && r.unconfirmedReads[n-1].requestedAt >= now-q.consistency.MaxAge {
+		return &r.unconfirmedReads[n-1]
 	}
 	return nil
 }
 
-// carryReads takes the reads that the Node has decided in a turn: without a leader all that wait may be given up in one.
-func (r *replica) carryReads(reads []raft.Read) {
-	first := len(r.reads)
+// resolveReads takes the reads that the Node has decided in a turn: without a leader all that wait may be given up in one.
+func (r *replica) resolveReads(reads []raft.Read) {
+	first := len(r.unconfirmedReads)
 	for _, read := range reads {
-		k := sort.Search(len(r.reads), func(k int) bool { return r.reads[k].id >= read.ID })
-		if k == len(r.reads) || r.reads[k].id != read.ID || r.reads[k].over {
+		k := sort.Search(len(r.unconfirmedReads), func(k int) bool { return r.unconfirmedReads[k].id >= read.ID })
+		if k == len(r.unconfirmedReads) || r.unconfirmedReads[k].id != read.ID || r.unconfirmedReads[k].resolved {
 			continue
 		}
 		first = min(first, k)
-		r.reads[k].over = true
-		r.carryRead(r.reads[k], read)
+		r.unconfirmedReads[k].resolved = true
+		r.resolveRead(r.unconfirmedReads[k], read)
 	}
-	kept := r.reads[:first]
-	for k := first; k < len(r.reads); k++ {
-		if !r.reads[k].over {
-			kept = append(kept, r.reads[k])
+	kept := r.unconfirmedReads[:first]
+	for k := first; k < len(r.unconfirmedReads); k++ {
+		if !r.unconfirmedReads[k].resolved {
+			kept = append(kept, r.unconfirmedReads[k])
 		}
 	}
-	clear(r.reads[len(kept):])
-	r.reads = kept
+	clear(r.unconfirmedReads[len(kept):])
+	r.unconfirmedReads = kept
 }
 
-func (r *replica) carryRead(b readBatch, read raft.Read) {
+func (r *replica) resolveRead(b readBatch, read raft.Read) {
 	if read.Err != nil {
-		r.answerBatch(&b, r.refusal(read.Err))
+		r.failReadBatch(&b, r.translateNodeError(read.Err))
 		return
 	}
-	r.confirms(b.asked, read.Index)
+	r.recordConfirmation(b.requestedAt, read.Index)
 	b.index = read.Index
-	r.decide(r.now, b)
+	r.awaitReadIndex(r.now, b)
 }
 
-// decide takes reads whose index is known. Who has asked for a later one waits for that by itself and holds nobody up.
-func (r *replica) decide(now time.Duration, b readBatch) {
-	b.by = now + readPatience*r.group.ElectionTimeoutMax
+// awaitReadIndex takes reads whose index is known. Who has asked for a later one waits for that by itself and holds nobody up.
+func (r *replica) awaitReadIndex(now time.Duration, b readBatch) {
+	b.deadline = now + readTimeoutFactor*r.group.ElectionTimeoutMax
 	kept := b.queries[:0]
 	for _, q := range b.queries {
-		if q.consistency.MinIndex < r.next || q.consistency.MinIndex <= b.index {
+		if q.consistency.MinIndex < r.nextToApply || q.consistency.MinIndex <= b.index {
 			kept = append(kept, q)
 			b.index = max(b.index, q.consistency.MinIndex)
 			continue
 		}
 		b.bytes -= q.size()
-		r.decided = append(r.decided, readBatch{index: q.consistency.MinIndex, by: b.by, queries: []query{q}, bytes: q.size()})
+		r.confirmedReads = append(r.confirmedReads, readBatch{index: q.consistency.MinIndex, deadline: b.deadline, queries: []query{q}, bytes: q.size()})
 	}
 	clear(b.queries[len(kept):])
 	if b.queries = kept; len(kept) == 0 {
-		r.recycle(kept)
+		r.recycleQueries(kept)
 		return
 	}
-	r.decided = append(r.decided, b)
+	r.confirmedReads = append(r.confirmedReads, b)
 }
 
 // dispatchReads puts reads into the apply lane once everything that they have to see stands before them there. What only
 // waits for the moment is answered from here when that has passed.
 func (r *replica) dispatchReads() {
-	if len(r.decided) == 0 {
+	if len(r.confirmedReads) == 0 {
 		return
 	}
-	kept := r.decided[:0]
-	for _, b := range r.decided {
-		if b.index >= r.next {
+	kept := r.confirmedReads[:0]
+	for _, b := range r.confirmedReads {
+		if b.index >= r.nextToApply {
 			kept = append(kept, b)
 			continue
 		}
 		// The caller of a confirmed read queries the state machine itself, and would block there if it hangs.
-		if b.index <= r.applied && r.setBack.trials == 0 && !r.readiness.abandoned {
-			b.queries = r.confirmed(b.queries)
+		if b.index <= r.applied && r.rollback.runningTrials == 0 && !r.backlog.callsFailed {
+			b.queries = r.answerBarriers(b.queries)
 		}
 		if len(b.queries) == 0 {
-			r.countReads(-b.bytes)
-			r.recycle(b.queries)
+			r.addReadBytes(-b.bytes)
+			r.recycleQueries(b.queries)
 			continue
 		}
-		if r.readiness.abandoned {
-			r.answerBatch(&b, fmt.Errorf("%w: the state machine is unresponsive", ErrBehind))
+		if r.backlog.callsFailed {
+			r.failReadBatch(&b, fmt.Errorf("%w: the state machine is unresponsive", ErrBehind))
 			continue
 		}
 		j := &queryJob{
-			ctx: r.ctx, a: r.apply, answering: r.answering, index: b.index, queries: b.queries, memory: b.queries, bytes: b.bytes,
-			counted: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied},
+			ctx: r.ctx, applier: r.applier, answering: r.answering, readIndex: b.index, queries: b.queries, allQueries: b.queries, bytes: b.bytes,
+			limits: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied},
 		}
-		r.readiness.queries = append(r.readiness.queries, j)
-		r.add(j)
+		r.backlog.queries = append(r.backlog.queries, j)
+		r.addJob(j)
 	}
-	clear(r.decided[len(kept):])
-	r.decided = kept
+	clear(r.confirmedReads[len(kept):])
+	r.confirmedReads = kept
 }
 
-// confirmed answers the queries that ask for no more than the moment and returns the others.
-func (r *replica) confirmed(qs []query) []query {
+// answerBarriers answers the queries that ask for no more than the moment and returns the others.
+func (r *replica) answerBarriers(qs []query) []query {
 	kept := qs[:0]
 	for _, q := range qs {
-		if q.confirm {
+		if q.barrierOnly {
 			r.answer(q.done, nil, nil)
 			continue
 		}
@@ -287,13 +287,13 @@ func (r *replica) confirmed(qs []query) []query {
 // told of an index above its commit index, before it was elected, and may be deposed before it has committed that.
 func (r *replica) expireReads(now time.Duration) {
 	r.updateLag(now)
-	kept := r.decided[:0]
-	for _, b := range r.decided {
-		if now >= b.by && r.role == raft.RoleLeader && b.index <= r.commit {
-			b.by = now + readPatience*r.group.ElectionTimeoutMax
+	kept := r.confirmedReads[:0]
+	for _, b := range r.confirmedReads {
+		if now >= b.deadline && r.role == raft.RoleLeader && b.index <= r.commit {
+			b.deadline = now + readTimeoutFactor*r.group.ElectionTimeoutMax
 		}
-		why := r.cannotReach(b.index)
-		if why == nil && now < b.by {
+		why := r.checkReachable(b.index)
+		if why == nil && now < b.deadline {
 			kept = append(kept, b)
 			continue
 		}
@@ -305,28 +305,28 @@ func (r *replica) expireReads(now time.Duration) {
 		case b.index <= r.applied:
 			why = fmt.Errorf("%w: a snapshot is being restored", ErrBehind)
 		default:
-			why = behind(b.index, r.applied)
+			why = behindError(b.index, r.applied)
 		}
-		r.answerBatch(&b, why)
+		r.failReadBatch(&b, why)
 	}
-	clear(r.decided[len(kept):])
-	r.decided = kept
+	clear(r.confirmedReads[len(kept):])
+	r.confirmedReads = kept
 }
 
 // readsDeadline is when the first of the reads that wait is refused.
 func (r *replica) readsDeadline() time.Duration {
 	at := raft.Never
 	if r.lag.err == nil {
-		at = r.laggingAt()
+		at = r.lagDeadline()
 	}
-	for i := range r.decided {
-		at = min(at, r.decided[i].by)
+	for i := range r.confirmedReads {
+		at = min(at, r.confirmedReads[i].deadline)
 	}
 	return at
 }
 
-// behind says what a read would have had to see.
-func behind(index, applied raft.Index) error {
+// behindError says what a read would have had to see.
+func behindError(index, applied raft.Index) error {
 	return fmt.Errorf("%w: the query must reflect entry %d, but this server has only executed the log up to entry %d", ErrBehind, index, applied)
 }
 
@@ -346,7 +346,7 @@ type ReadCounts struct {
 	Behind    uint64 // queries refused because this server was behind
 }
 
-func (c *readCounters) read() ReadCounts {
+func (c *readCounters) status() ReadCounts {
 	return ReadCounts{
 		Linearizable: c.levels[raft.Linearizable].Load(), Lease: c.levels[raft.Lease].Load(), Bounded: c.levels[raft.Bounded].Load(),
 		Stale: c.levels[raft.Stale].Load(), Leased: c.leased.Load(), Confirmed: c.confirmed.Load(), Behind: c.behind.Load(),

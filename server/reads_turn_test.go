@@ -21,34 +21,34 @@ func TestReadsOfOneTurnAreOneQuestion(t *testing.T) {
 	r := newTestReplica(t)
 	var h heard
 	for k := range 100 {
-		r.read(time.Hour, []query{{done: &h, query: []byte{byte(k)}}, {done: &h, confirm: true}, {done: &h, consistency: Consistency{Level: Lease}}})
+		r.handleReads(time.Hour, []query{{done: &h, query: []byte{byte(k)}}, {done: &h, barrierOnly: true}, {done: &h, consistency: Consistency{Level: Lease}}})
 	}
-	require.Len(t, r.reads, 100, "each turn asks once")
+	require.Len(t, r.unconfirmedReads, 100, "each turn asks once")
 	require.EqualValues(t, 100, r.Status().Reads.Confirmed)
 	// A bounded read asks nothing if one that is under way was asked late enough.
 	bounded := func(age time.Duration) []query {
 		return []query{{done: &h, consistency: Consistency{Level: Bounded, MaxAge: age}}}
 	}
-	r.read(time.Hour+10, bounded(10))
-	require.Len(t, r.reads, 100)
-	require.Len(t, r.reads[99].queries, 4)
-	r.read(time.Hour+10, bounded(9))
-	require.Len(t, r.reads, 101)
+	r.handleReads(time.Hour+10, bounded(10))
+	require.Len(t, r.unconfirmedReads, 100)
+	require.Len(t, r.unconfirmedReads[99].queries, 4)
+	r.handleReads(time.Hour+10, bounded(9))
+	require.Len(t, r.unconfirmedReads, 101)
 	require.Zero(t, h.n)
 
 	r.now = time.Hour + 20
 	var decided []raft.Read
-	for k := range r.reads[:100] {
-		decided = append(decided, raft.Read{ID: r.reads[k].id, Index: raft.Index(7 + k)})
+	for k := range r.unconfirmedReads[:100] {
+		decided = append(decided, raft.Read{ID: r.unconfirmedReads[k].id, Index: raft.Index(7 + k)})
 	}
-	r.carryReads(decided)
-	require.Equal(t, confirmation{known: true, at: time.Hour, index: 106}, r.latest)
-	r.carryReads([]raft.Read{{ID: r.reads[0].id, Err: raft.ErrNotLeader}})
+	r.resolveReads(decided)
+	require.Equal(t, confirmedIndex{known: true, at: time.Hour, index: 106}, r.lastConfirmed)
+	r.resolveReads([]raft.Read{{ID: r.unconfirmedReads[0].id, Err: raft.ErrNotLeader}})
 	require.Equal(t, 1, h.n)
-	require.Equal(t, confirmation{known: true, at: time.Hour, index: 106}, r.latest, "a refusal confirms nothing")
+	require.Equal(t, confirmedIndex{known: true, at: time.Hour, index: 106}, r.lastConfirmed, "a refusal confirms nothing")
 
 	// Who does not lead gives up on what does not come.
-	deadline := time.Hour + 20 + readPatience*r.group.ElectionTimeoutMax
+	deadline := time.Hour + 20 + readTimeoutFactor*r.group.ElectionTimeoutMax
 	require.Equal(t, deadline, r.readsDeadline())
 	r.expireReads(deadline - 1)
 	require.Equal(t, 1, h.n)
@@ -64,7 +64,7 @@ func TestEachReadIsDecidedOnceAndTheOthersWaitOn(t *testing.T) {
 	r := newTestReplica(t)
 	hs := make([]heard, 6)
 	for k := range hs {
-		r.read(time.Hour, []query{{done: &hs[k]}})
+		r.handleReads(time.Hour, []query{{done: &hs[k]}})
 	}
 	refused := func(ids ...raft.ReadID) (reads []raft.Read) {
 		for _, id := range ids {
@@ -73,19 +73,19 @@ func TestEachReadIsDecidedOnceAndTheOthersWaitOn(t *testing.T) {
 		return reads
 	}
 	waiting := func() (ids []raft.ReadID) {
-		for k := range r.reads {
-			ids = append(ids, r.reads[k].id)
+		for k := range r.unconfirmedReads {
+			ids = append(ids, r.unconfirmedReads[k].id)
 		}
 		return ids
 	}
-	r.carryReads(refused(5, 2, 5, 9))
+	r.resolveReads(refused(5, 2, 5, 9))
 	require.Equal(t, []raft.ReadID{1, 3, 4, 6}, waiting())
-	r.carryReads(refused(2, 7))
+	r.resolveReads(refused(2, 7))
 	require.Equal(t, []raft.ReadID{1, 3, 4, 6}, waiting())
-	r.carryReads(refused(1, 6))
+	r.resolveReads(refused(1, 6))
 	require.Equal(t, []raft.ReadID{3, 4}, waiting())
-	r.read(time.Hour, []query{{done: &hs[0]}})
-	r.carryReads(refused(7, 4, 3))
+	r.handleReads(time.Hour, []query{{done: &hs[0]}})
+	r.resolveReads(refused(7, 4, 3))
 	require.Empty(t, waiting())
 	for k, n := range []int{2, 1, 1, 1, 1, 1} {
 		require.Equal(t, n, hs[k].n, "read %d", k+1)
@@ -98,12 +98,12 @@ func TestEachReadIsDecidedOnceAndTheOthersWaitOn(t *testing.T) {
 // to commit it.
 func TestReadAtALeaderIsRefusedUnlessItsIndexIsCommitted(t *testing.T) {
 	r := newTestReplica(t)
-	patience := readPatience * r.group.ElectionTimeoutMax
+	patience := readTimeoutFactor * r.group.ElectionTimeoutMax
 	var h heard
-	r.role, r.commit, r.next, r.applied = raft.RoleLeader, 90, 50, 49
+	r.role, r.commit, r.nextToApply, r.applied = raft.RoleLeader, 90, 50, 49
 	bounded := []query{{done: &h, consistency: Consistency{Level: Bounded, MaxAge: time.Minute}}}
-	r.confirms(time.Hour, 100)
-	r.read(time.Hour, bounded)
+	r.recordConfirmation(time.Hour, 100)
+	r.handleReads(time.Hour, bounded)
 	require.Equal(t, time.Hour+patience, r.readsDeadline())
 	r.expireReads(time.Hour + patience)
 	require.Equal(t, 1, h.n)
@@ -112,7 +112,7 @@ func TestReadAtALeaderIsRefusedUnlessItsIndexIsCommitted(t *testing.T) {
 
 	// What is committed only waits for the machine, for as long as this server leads.
 	r.commit = 100
-	r.read(time.Hour, bounded)
+	r.handleReads(time.Hour, bounded)
 	for k := range time.Duration(10) {
 		require.Equal(t, time.Hour+(k+1)*patience, r.readsDeadline())
 		r.expireReads(time.Hour + (k+1)*patience)
@@ -129,11 +129,11 @@ func TestReadAtALeaderIsRefusedUnlessItsIndexIsCommitted(t *testing.T) {
 func TestAnAnswerThatComesLateDoesNotMakeOlderWhatIsConfirmed(t *testing.T) {
 	r := newTestReplica(t)
 	var h heard
-	r.read(time.Hour, []query{{done: &h}})
-	r.read(2*time.Hour, []query{{done: &h}})
-	first, second := r.reads[0].id, r.reads[1].id
-	r.carryReads([]raft.Read{{ID: second, Index: 9}, {ID: first, Index: 5}})
-	require.Equal(t, confirmation{known: true, at: 2 * time.Hour, index: 9}, r.latest)
+	r.handleReads(time.Hour, []query{{done: &h}})
+	r.handleReads(2*time.Hour, []query{{done: &h}})
+	first, second := r.unconfirmedReads[0].id, r.unconfirmedReads[1].id
+	r.resolveReads([]raft.Read{{ID: second, Index: 9}, {ID: first, Index: 5}})
+	require.Equal(t, confirmedIndex{known: true, at: 2 * time.Hour, index: 9}, r.lastConfirmed)
 }
 
 // TestAQueryWhoseEntriesWereTakenAwayIsRefused: a snapshot has taken the place of entries that the apply lane was given, and its
@@ -141,7 +141,7 @@ func TestAnAnswerThatComesLateDoesNotMakeOlderWhatIsConfirmed(t *testing.T) {
 func TestAQueryWhoseEntriesWereTakenAwayIsRefused(t *testing.T) {
 	r := newTestReplica(t)
 	var h heard
-	j := &queryJob{ctx: r.ctx, a: r.apply, index: 5, counted: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied}, queries: []query{{done: &h, query: []byte("x")}, {done: &h, confirm: true}}}
+	j := &queryJob{ctx: r.ctx, applier: r.applier, readIndex: 5, limits: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied}, queries: []query{{done: &h, query: []byte("x")}, {done: &h, barrierOnly: true}}}
 	require.True(t, j.Step())
 	require.NoError(t, j.err)
 	require.Equal(t, 2, h.n)
@@ -150,9 +150,9 @@ func TestAQueryWhoseEntriesWereTakenAwayIsRefused(t *testing.T) {
 
 func TestFollowerWithAFullDiskRefusesOnlyReadsOfEntriesThatItLacks(t *testing.T) {
 	r := newTestReplica(t)
-	r.room.Full, r.tail.next = true, 10
+	r.space.Full, r.tail.next = true, 10
 	var has, lacks heard
-	r.read(time.Hour, []query{
+	r.handleReads(time.Hour, []query{
 		{done: &has, consistency: Consistency{Level: Bounded, MinIndex: 9}},
 		{done: &lacks, consistency: Consistency{Level: Bounded, MinIndex: 10}},
 	})

@@ -15,13 +15,13 @@ import (
 
 // shared is the state that all replicas of one server share.
 type shared struct {
-	options  Options
-	identity persistentlog.Identity
-	tails    tailBudget
-	room     *diskRoom // of the log's storage; nil: nothing is known of it
-	bounds   bounds
-	troubles troubles
-	latency  latency
+	options    Options
+	identity   persistentlog.Identity
+	tailBudget tailBudget
+	space      *diskSpace // of the log's storage; nil: nothing is known of it
+	bounds     queueLimits
+	problems   problemSet
+	latency    stageLatencies
 }
 
 // newShared creates the state shared by all replicas of one server. Open does this automatically, so only programs that
@@ -35,8 +35,8 @@ func newShared(o Options) (*shared, error) {
 	if err != nil {
 		return nil, fmt.Errorf("server: %w", err)
 	}
-	s := &shared{options: o, identity: identity, room: roomOf(&o)}
-	s.tails.max = int64(o.TailBytesMax)
+	s := &shared{options: o, identity: identity, space: newDiskSpace(&o)}
+	s.tailBudget.max = int64(o.TailBytesMax)
 	s.bounds.inbox.Max = int64(o.InboxServerBytesMax)
 	s.bounds.uncommitted.Max = int64(o.UncommittedServerBytesMax)
 	s.bounds.unapplied.Max = int64(o.UnappliedServerBytesMax)
@@ -49,15 +49,15 @@ func (s *shared) Identity() persistentlog.Identity { return s.identity }
 // replica is one server's copy of a Raft group. It starts no goroutines, reads no clock and performs no I/O. To drive
 // it, call Turn with the pending inputs and perform the returned work. The same inputs always produce the same work.
 type replica struct {
-	shared *shared
-	group  GroupOptions
-	bounds bounds
-	node   *raft.Node
-	tail   tail
-	apply  *apply.Applier
-	birth  *raft.Birth
-	fence  error // why the replica has stopped for good
-	ended  bool  // and everybody was told
+	shared       *shared
+	group        GroupOptions
+	bounds       queueLimits
+	node         *raft.Node
+	tail         tail
+	applier      *apply.Applier
+	bootstrap    *raft.Birth
+	stopErr      error // why the replica has stopped for good
+	stopReported bool  // and everybody was told
 
 	// ctx is cancelled when the replica stops. Long jobs watch it, so that Close does not have to wait for them.
 	ctx        context.Context
@@ -72,54 +72,54 @@ type replica struct {
 	commit     raft.Index
 	membership raft.Membership
 	committed  atomic.Pointer[raft.MembershipAt] // the newest that is committed
-	orders     orderState
+	admin      adminState
 
 	// Saves.
-	saves saveProgress
-	held  []raft.Send // messages that wait for a save, in the order of the saves
+	saves     saveProgress
+	heldSends []raft.Send // messages that wait for a save, in the order of the saves
 
 	// Proposals.
-	built       []builtBlock   // this turn's own blocks, to be completed by what the Node says of them
-	fresh       []apply.Waiter // this turn's waiters
-	waiters     []apply.Waiter // by index
-	waitersHead int
-	pointed     int        // how often elsewhere was asked
-	own         []ownBlock // appended as leader and not committed
-	ownBytes    int64
-	ownNext     raft.Index // the end of the latest of them
-	batching    batching
-	parked      []proposal // until leadership was handed over, or was not
-	resume      bool       // they may be proposed
+	builtBlocks      []builtBlock   // this turn's own blocks, to be completed by what the Node says of them
+	newWaiters       []apply.Waiter // this turn's waiters
+	waiters          []apply.Waiter // by index
+	waitersHead      int
+	redirects        int                // how often elsewhere was asked
+	uncommitted      []uncommittedBlock // appended as leader and not committed
+	uncommittedBytes int64
+	lastProposalEnd  raft.Index // the end of the latest of them
+	batching         batchStats
+	parked           []proposal // until leadership was handed over, or was not
+	resumeParked     bool       // they may be proposed
 
 	// Applies.
-	restored  bool              // the state machine stands at next-1
-	restoring raft.SnapshotMeta // an installed snapshot that the machine does not have yet
-	installed raft.Index        // the newest snapshot that took the log's place
-	lost      error             // why the machine cannot be restored from this server
-	next      raft.Index        // the first entry that the apply lane was not given
-	applied   raft.Index        // the last one that it reported
-	queued    int64             // bytes that it was given and has not reported
-	jobs      int               // ApplyJobs that it has not reported
-	spare     []*applyJob
-	readiness readiness
-	answering func(begins bool) // Options.Answering for this group, or nil
+	restored       bool              // the state machine stands at next-1
+	restoring      raft.SnapshotMeta // an installed snapshot that the machine does not have yet
+	installedIndex raft.Index        // the newest snapshot that took the log's place
+	restoreErr     error             // why the machine cannot be restored from this server
+	nextToApply    raft.Index        // the first entry that the apply lane was not given
+	applied        raft.Index        // the last one that it reported
+	unappliedBytes int64             // bytes that it was given and has not reported
+	applyJobCount  int               // ApplyJobs that it has not reported
+	freeApplyJobs  []*applyJob
+	backlog        applyBacklog
+	answering      func(begins bool) // Options.Answering for this group, or nil
 
 	// Reads.
-	readID  raft.ReadID
-	reads   []readBatch  // asked and not decided, by id
-	decided []readBatch  // decided; their index was not given to the apply lane yet
-	idle    [][]query    // memory of batches that were answered
-	latest  confirmation // the newest that is known: for reads that may be of some age
-	counts  readCounters
-	lag     lagState
+	readID           raft.ReadID
+	unconfirmedReads []readBatch    // asked and not decided, by id
+	confirmedReads   []readBatch    // decided; their index was not given to the apply lane yet
+	freeQuerySlices  [][]query      // memory of batches that were answered
+	lastConfirmed    confirmedIndex // the newest that is known: for reads that may be of some age
+	readCounts       readCounters
+	lag              lagState
 
 	snapshot snapshotState
 	fetch    *fetchJob
-	room     roomView
-	setBack  setBackState
+	space    spaceState
+	rollback rollbackState
 
-	oversized oversizedEntries
-	refusals  map[raft.ServerID]raft.Refusal // told as events already: what each peer said last
+	oversized        oversizedEntries
+	reportedRefusals map[raft.ServerID]raft.Refusal // told as events already: what each peer said last
 
 	work work
 }
@@ -170,36 +170,36 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 		ElectionTimeoutMin: g.ElectionTimeoutMin, ElectionTimeoutMax: g.ElectionTimeoutMax,
 		HeartbeatInterval: g.HeartbeatInterval, MessageBytesMax: o.BlockBytesMax, InflightBytesMax: o.InflightBytesMax,
 		InflightMessagesMax: o.InflightMessagesMax, UncommittedBytesMax: o.UncommittedBytesMax, Seed: o.Seed,
-		Run: raft.RunID(o.run ^ o.Seed ^ uint64(now)*0x9e3779b97f4a7c15), Priority: g.Priority, ClockDriftPPM: g.ClockDriftPPM, JoinTimeout: g.JoinTimeout,
+		Run: raft.RunID(o.runID ^ o.Seed ^ uint64(now)*0x9e3779b97f4a7c15), Priority: g.Priority, ClockDriftPPM: g.ClockDriftPPM, JoinTimeout: g.JoinTimeout,
 	}, state, now)
 	if err != nil {
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
 	}
 	r := &replica{shared: s, group: g, node: node}
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
-	r.apply = apply.New(r.ctx, apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots})
+	r.applier = apply.New(r.ctx, apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots})
 	if o.Answering != nil {
 		r.answering = func(begins bool) { o.Answering(g.ID, begins) }
 	}
 	r.bounds.inbox.Max = int64(o.InboxBytesMax)
 	r.bounds.uncommitted.Max = int64(o.UncommittedBytesMax)
 	r.bounds.unapplied.Max = int64(o.UnappliedBytesMax)
-	r.tail = tail{next: state.Next, chain: loaded.Chain, saved: state.Next, budget: &s.tails}
-	s.tails.replicas.Add(1)
+	r.tail = tail{next: state.Next, chain: loaded.Chain, savedEnd: state.Next, budget: &s.tailBudget}
+	s.tailBudget.replicas.Add(1)
 	if !state.Birth.IsZero() {
-		r.birth = &state.Birth
+		r.bootstrap = &state.Birth
 	}
 	r.term, r.commit = state.Hard.Term, max(state.Commit, state.Snapshot.Index)
 	r.membership = node.Status().Membership
-	r.followMembership(true)
-	r.snapshot.pointer, r.snapshot.log.from, r.snapshot.log.to = state.Snapshot.Index, state.First, state.Next
-	r.noteSnapshotSize(state.Snapshot.Size)
+	r.updateMemberships(true)
+	r.snapshot.newestIndex, r.snapshot.logSizes.unmeasuredFrom, r.snapshot.logSizes.unmeasuredTo = state.Snapshot.Index, state.First, state.Next
+	r.setSnapshotSize(state.Snapshot.Size)
 	node.Restoring()
-	r.add(&restoreJob{
-		a: r.apply, start: true,
-		stored: apply.Stored{Bootstrap: r.birth, Snapshot: state.Snapshot, First: state.First, Next: state.Next},
+	r.addJob(&restoreJob{
+		applier: r.applier, atStartup: true,
+		stored: apply.Stored{Bootstrap: r.bootstrap, Snapshot: state.Snapshot, First: state.First, Next: state.Next},
 	})
-	r.work.Members = r.members()
+	r.work.Members = r.peerAddresses()
 	return r, nil
 }
 
@@ -221,11 +221,11 @@ func nodeState(l persistentlog.State) (raft.State, error) {
 	return s, nil
 }
 
-// members are those to be connected with: the membership in force or, before the birth, the founders. A member is there
+// peerAddresses are those to be connected with: the membership in force or, before the birth, the founders. A member is there
 // once for each address at which it may be (places).
-func (r *replica) members() []raft.Member {
+func (r *replica) peerAddresses() []raft.Member {
 	members := r.membership.Members()
-	for _, at := range r.orders.memberships { // a server that moves is reached at both addresses until that is committed
+	for _, at := range r.admin.memberships { // a server that moves is reached at both addresses until that is committed
 		for _, m := range at.Membership.Members() {
 			if moved, is := r.membership.Find(m.ID, m.Store); is && moved.Address != m.Address && !slices.Contains(members, m) {
 				members = append(members, m)
@@ -237,7 +237,7 @@ func (r *replica) members() []raft.Member {
 	}
 	var usable []raft.Member
 	for _, m := range members {
-		for _, place := range r.places(m) {
+		for _, place := range r.candidateAddresses(m) {
 			if !slices.Contains(usable, place) {
 				usable = append(usable, place)
 			}
@@ -246,18 +246,18 @@ func (r *replica) members() []raft.Member {
 	return usable
 }
 
-func (r *replica) add(j job) { r.work.Jobs = append(r.work.Jobs, j) }
+func (r *replica) addJob(j job) { r.work.Jobs = append(r.work.Jobs, j) }
 
 // Group returns the id of the group.
 func (r *replica) Group() raft.GroupID { return r.group.ID }
 
 // Deadline returns the time at which to call Turn again if no input arrives earlier.
 func (r *replica) Deadline() time.Duration {
-	if r.fence != nil {
+	if r.stopErr != nil {
 		return raft.Never
 	}
-	return min(r.node.Deadline(), r.readsDeadline(), r.readinessDeadline(), r.roomDeadline(), r.snapshotDeadline())
+	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline())
 }
 
 // Err returns the error that stopped the replica, or nil if the replica is running.
-func (r *replica) Err() error { return r.fence }
+func (r *replica) Err() error { return r.stopErr }

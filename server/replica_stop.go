@@ -10,14 +10,14 @@ import (
 
 // fail stops the replica for good. The turn goes on to its end, where everybody who waits is answered.
 func (r *replica) fail(why error) {
-	if r.fence == nil && why != nil {
-		r.fence = why
+	if r.stopErr == nil && why != nil {
+		r.stopErr = why
 	}
 }
 
 // failStore stops the replica, and every other one on the same store.
 func (r *replica) failStore(why error) {
-	if r.fence == nil {
+	if r.stopErr == nil {
 		r.work.StoreFailed = true
 	}
 	r.fail(why)
@@ -36,67 +36,67 @@ func (r *replica) failRead(why error) {
 	r.fail(why)
 }
 
-// stopped ends a turn of a replica that has stopped: nothing leaves it any more, and everybody is answered.
-func (r *replica) stopped() *work {
-	why := apply.StoppedError(r.fence)
+// finishStoppedTurn ends a turn of a replica that has stopped: nothing leaves it any more, and everybody is answered.
+func (r *replica) finishStoppedTurn() *work {
+	why := apply.StoppedError(r.stopErr)
 	clear(r.work.Sends)
 	r.work.Sends = r.work.Sends[:0]
 	for _, j := range r.work.Jobs {
 		if a, ok := j.(*applyJob); ok {
-			r.countQueued(-a.bytes) // it will not be given back
+			r.addUnappliedBytes(-a.bytes) // it will not be given back
 		}
 		j.Drop(why)
 	}
 	clear(r.work.Jobs)
 	r.work.Jobs = r.work.Jobs[:0]
 	r.work.Deadline = raft.Never
-	if r.ended {
+	if r.stopReported {
 		// Everybody was told, also where the turn never came to forgetting what the one before had said.
 		r.work.Fenced, r.work.StoreFailed = nil, false
 		return &r.work
 	}
-	r.ended = true
+	r.stopReported = true
 	r.cancelJobs(why)
 	r.clearOversized()
-	r.hangEnded()
-	r.work.Fenced = r.fence
-	r.event(Event{Kind: EventFenced, Err: r.fence})
-	r.waiters = append(r.waiters, r.fresh...)
-	r.fresh = nil
+	r.clearHang()
+	r.work.Fenced = r.stopErr
+	r.emitEvent(Event{Kind: EventFenced, Err: r.stopErr})
+	r.waiters = append(r.waiters, r.newWaiters...)
+	r.newWaiters = nil
 	for _, w := range r.waiters[r.waitersHead:] {
 		r.answer(w.Done, nil, apply.UnknownError(why))
 	}
 	r.waiters, r.waitersHead = nil, 0
-	for _, list := range [][]readBatch{r.reads, r.decided} {
+	for _, list := range [][]readBatch{r.unconfirmedReads, r.confirmedReads} {
 		for i := range list {
-			r.answerBatch(&list[i], why)
+			r.failReadBatch(&list[i], why)
 		}
 	}
-	r.reads, r.decided, r.held = nil, nil, nil
+	r.unconfirmedReads, r.confirmedReads, r.heldSends = nil, nil, nil
 	r.answerSnapshots(why)
-	r.stopOrders(why)
-	r.dropParked(why)
+	r.failAdminRequests(why)
+	r.failParked(why)
 	if r.fetch != nil {
 		r.fetch.Cancel()
 	}
-	r.countOwn(-r.ownBytes)
+	r.addUncommittedBytes(-r.uncommittedBytes)
 	r.tail.reset(r.tail.next, r.tail.chain)
-	r.shared.tails.replicas.Add(-1)
+	r.shared.tailBudget.replicas.Add(-1)
 	return &r.work
 }
 
-// refuseAll answers what arrived at a replica that has stopped. None of it was appended.
-func (r *replica) refuseAll(in *inputs) {
-	why := apply.StoppedError(r.fence)
+// refuseInputs answers what arrived at a replica that has stopped. None of it was appended.
+func (r *replica) refuseInputs(in *inputs) {
+	why := apply.StoppedError(r.stopErr)
 	for i := range in.proposals {
 		r.answer(in.proposals[i].done, nil, why)
 	}
-	in.proposed, in.asked = len(in.proposals), true
+	in.proposalsHandled, in.queriesHandled = len(in.proposals), true
 	for i := range in.queries {
 		r.answer(in.queries[i].done, nil, why)
 	}
-	for ; in.ordered < len(in.orders); in.ordered++ {
-		r.answer(in.orders[in.ordered].done, nil, why)
+	for ; in.adminHandled < len(in.adminRequests); in.adminHandled++ {
+		r.answer(in.adminRequests[in.adminHandled].done, nil, why)
 	}
 	for _, done := range in.snapshots {
 		r.answer(done, nil, why)

@@ -46,7 +46,7 @@ func received(first raft.Index, count uint32, term raft.Term, chain uint64) raft
 
 // save has the replica ask for a save of blocks and returns its job, which nobody has run.
 func (r *replica) save(t *testing.T, seq raft.SaveSeq, blocks ...raft.Block) *saveJob {
-	r.carrySave(&raft.Actions{Save: raft.Save{Seq: seq, Blocks: blocks}})
+	r.startSaveJob(&raft.Actions{Save: raft.Save{Seq: seq, Blocks: blocks}})
 	require.NoError(t, r.Err())
 	return r.work.Jobs[len(r.work.Jobs)-1].(*saveJob)
 }
@@ -56,18 +56,18 @@ func TestWhatWasCutOffAndReplacedIsNotTakenForSaved(t *testing.T) {
 		r := newTestReplica(t)
 		old := received(1, 9, 1, 0)
 		one := r.save(t, 1, old)
-		require.EqualValues(t, 1, r.tail.saved, "it is on its way")
+		require.EqualValues(t, 1, r.tail.savedEnd, "it is on its way")
 		if when == "before the cut" {
 			r.finishSave(time.Hour, one)
-			require.EqualValues(t, 10, r.tail.saved)
+			require.EqualValues(t, 10, r.tail.savedEnd)
 		}
 		two := r.save(t, 2, received(5, 3, 2, old.Clip(1, 5).ChainAfter()))
 		if when == "after the cut" {
 			r.finishSave(time.Hour, one)
 		}
-		require.EqualValues(t, 5, r.tail.saved, "what is on disk from 5 on is not this log: %s", when)
+		require.EqualValues(t, 5, r.tail.savedEnd, "what is on disk from 5 on is not this log: %s", when)
 		r.finishSave(time.Hour, two)
-		require.EqualValues(t, 8, r.tail.saved)
+		require.EqualValues(t, 8, r.tail.savedEnd)
 	}
 }
 
@@ -76,18 +76,18 @@ func TestReadWaitsUntilAllThatItHasToSeeIsOnItsWayToTheMachine(t *testing.T) {
 	r.work.reset()
 	answered := 0
 	done := completed(func() { answered++ })
-	r.decided = []readBatch{{index: 5, queries: []query{{confirm: true, done: done}}}}
-	r.next, r.applied = 5, 4
+	r.confirmedReads = []readBatch{{index: 5, queries: []query{{barrierOnly: true, done: done}}}}
+	r.nextToApply, r.applied = 5, 4
 	r.dispatchReads()
-	require.Len(t, r.decided, 1)
+	require.Len(t, r.confirmedReads, 1)
 	require.Empty(t, r.work.Jobs)
 	require.Zero(t, answered)
-	r.next = 6 // given to the machine, which has not said that it was done
+	r.nextToApply = 6 // given to the machine, which has not said that it was done
 	r.dispatchReads()
-	require.Empty(t, r.decided)
+	require.Empty(t, r.confirmedReads)
 	require.Zero(t, answered)
 	require.Len(t, r.work.Jobs, 1, "it stands behind the entry, in the same lane")
-	r.decided = []readBatch{{index: 5, queries: []query{{confirm: true, done: done}}}}
+	r.confirmedReads = []readBatch{{index: 5, queries: []query{{barrierOnly: true, done: done}}}}
 	r.applied = 5
 	r.dispatchReads()
 	require.Equal(t, 1, answered)
@@ -162,13 +162,13 @@ func TestLogIsCutBehindTheOlderOfTwoSnapshotsThatAPointerNamed(t *testing.T) {
 			for _, index := range c.list {
 				s.list = append(s.list, raft.SnapshotMeta{Group: 1, Index: index})
 			}
-			j := &compactJob{ctx: t.Context(), log: l, snapshots: s, group: 1, newest: 60, upTo: c.upTo, offered: c.offered}
+			j := &compactJob{ctx: t.Context(), log: l, snapshots: s, group: 1, newest: 60, compactLimit: c.upTo, offered: c.offered}
 			require.True(t, j.Step())
 			require.NoError(t, j.Err())
 			require.Equal(t, c.through, l.through)
-			require.Equal(t, c.through, j.through)
+			require.Equal(t, c.through, j.compactedThrough)
 			require.Equal(t, c.removed, s.removed)
-			require.Equal(t, len(c.damaged) > 0, errors.Is(j.soft, persistentlog.ErrDamaged), "and the damage is told")
+			require.Equal(t, len(c.damaged) > 0, errors.Is(j.retryableErr, persistentlog.ErrDamaged), "and the damage is told")
 		})
 	}
 }

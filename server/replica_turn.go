@@ -14,23 +14,23 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		r.work.reset()
 	}
 	r.started, r.now = true, now
-	r.watchMachine(now)
+	r.reportApplyProgress(now)
 	for i := range in.Messages {
-		r.step(now, &in.Messages[i])
+		r.stepMessage(now, &in.Messages[i])
 	}
 	for _, j := range in.Finished {
-		r.finish(now, j)
+		r.finishJob(now, j)
 	}
-	if in.stop != nil {
-		r.fail(in.stop)
+	if in.stopErr != nil {
+		r.fail(in.stopErr)
 	}
-	if r.fence != nil {
-		r.refuseAll(in)
-		return r.stopped()
+	if r.stopErr != nil {
+		r.refuseInputs(in)
+		return r.finishStoppedTurn()
 	}
-	r.followSetBack(now)
-	r.takeRoom(now, in.room)
-	r.offerWritten(now)
+	r.updateRollback(now)
+	r.updateSpace(now, in.space)
+	r.offerWrittenSnapshot(now)
 	for _, peer := range in.Unreachable {
 		r.node.Unreachable(now, peer.ID, peer.Store)
 	}
@@ -41,67 +41,69 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	if now >= r.node.Deadline() {
 		r.node.Tick(now)
 	}
-	r.retire(now)
-	r.resumeOrders(now)
-	if !in.mayWait || r.resume || !r.Holds() {
-		r.propose(now, in)
-		if in.since != 0 && len(r.built) > 0 {
-			r.shared.latency.queue.add(now - in.since)
+	r.runStepDowns(now)
+	r.retryDeferredTransfers(now)
+	if !in.mayHold || r.resumeParked || !r.Holds() {
+		r.handleProposals(now, in)
+		if in.firstProposalAt != 0 && len(r.builtBlocks) > 0 {
+			r.shared.latency.queue.add(now - in.firstProposalAt)
 		}
 	}
-	in.asked = true
-	r.read(now, in.queries)
-	r.order(now, in)
-	r.wantSnapshots(in)
+	in.queriesHandled = true
+	r.handleReads(now, in.queries)
+	r.startAdminRequests(now, in)
+	r.queueSnapshotCalls(in)
 	r.node.CacheFrom(r.cacheStart())
 	actions := r.node.Actions()
-	r.noteGivenUp(actions.GaveUp)
-	r.carry(actions)
-	if r.fence != nil {
-		return r.stopped()
+	r.recordAbortDetail(actions.GaveUp)
+	r.performActions(actions)
+	if r.stopErr != nil {
+		return r.finishStoppedTurn()
 	}
-	r.tellHang(now)
-	r.answerLeaving()
-	r.dispatch()
-	r.watchMachine(now)
+	r.reportHang(now)
+	r.finishShutdownTransfers()
+	r.dispatchCommitted()
+	r.reportApplyProgress(now)
 	r.expireReads(now)
-	r.tellReadOnly()
+	r.reportReadOnly()
 	r.clearOversized()
 	r.startSnapshot(now)
 	r.tail.evict()
-	r.tail.release(min(r.next, r.node.KeepFrom(now, r.group.ElectionTimeoutMax)))
-	if r.fence != nil {
-		return r.stopped()
+	r.tail.dropUnneeded(min(r.nextToApply, r.node.KeepFrom(now, r.group.ElectionTimeoutMax)))
+	if r.stopErr != nil {
+		return r.finishStoppedTurn()
 	}
 	r.work.Deadline = r.Deadline()
-	if r.resumes() {
+	if r.needsImmediateTurn() {
 		r.work.Deadline = now
 	}
 	return &r.work
 }
 
-// resumes reports whether something waits for the next turn and for nothing else.
-func (r *replica) resumes() bool { return r.resume && len(r.parked) > 0 || len(r.orders.retiring) > 0 }
+// needsImmediateTurn reports whether something waits for the next turn and for nothing else.
+func (r *replica) needsImmediateTurn() bool {
+	return r.resumeParked && len(r.parked) > 0 || len(r.admin.stepDowns) > 0
+}
 
-// step gives the Node a message, after what it cannot do by itself: decoding memberships, and checking that received
+// stepMessage gives the Node a message, after what it cannot do by itself: decoding memberships, and checking that received
 // blocks continue this very log where the tail knows what stands before them.
-func (r *replica) step(now time.Duration, m *raft.Message) {
-	if r.fence != nil {
+func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
+	if r.stopErr != nil {
 		return
 	}
 	if m.Type == raft.MessageAppendRequest && len(m.Blocks) > 0 {
-		if err := r.inspect(m); err != nil {
-			r.event(Event{Kind: EventDropped, Server: m.From, Err: err})
+		if err := r.checkAppend(m); err != nil {
+			r.emitEvent(Event{Kind: EventDropped, Server: m.From, Err: err})
 			return
 		}
 	}
-	if m.WantSnapshot && (m.Type != raft.MessageAppendResponse || m.PrevIndex >= r.snapshot.pointer) {
-		r.helpOut(now)
+	if m.WantSnapshot && (m.Type != raft.MessageAppendResponse || m.PrevIndex >= r.snapshot.newestIndex) {
+		r.requestSnapshotForFollower(now)
 	}
 	r.node.Step(now, m)
 }
 
-func (r *replica) inspect(m *raft.Message) error {
+func (r *replica) checkAppend(m *raft.Message) error {
 	first := m.Blocks[0]
 	chain, term, ok := r.tail.chainBefore(first.First())
 	// Where the terms differ the logs part before these blocks, and the Node will say so.
@@ -128,43 +130,43 @@ func (r *replica) inspect(m *raft.Message) error {
 	return nil
 }
 
-// finish takes a job back.
-func (r *replica) finish(now time.Duration, j job) {
+// finishJob takes a job back.
+func (r *replica) finishJob(now time.Duration, j job) {
 	switch j := j.(type) {
 	case *applyJob:
 		r.finishApply(now, j)
 	case *saveJob:
-		if r.fence == nil {
+		if r.stopErr == nil {
 			r.finishSave(now, j)
 		}
 	case *queryJob:
 		r.finishQuery(j)
-	case *setBackJob:
-		r.finishSetBack(j)
+	case *rollbackJob:
+		r.finishRollback(j)
 	case *captureJob:
 		r.finishCapture(j)
 	case *measureJob:
-		if r.fence == nil {
+		if r.stopErr == nil {
 			r.finishMeasure(j)
 		}
 	case *fillJob:
-		if r.fence == nil {
+		if r.stopErr == nil {
 			r.finishFill(now, j)
 		}
 	case *restoreJob:
-		if r.fence == nil {
+		if r.stopErr == nil {
 			r.finishRestore(now, j)
 		}
 	case *writeJob:
-		if r.fence == nil {
+		if r.stopErr == nil {
 			r.finishWrite(j)
 		}
 	case *compactJob:
-		if r.fence == nil {
+		if r.stopErr == nil {
 			r.finishCompact(now, j)
 		}
 	case *fetchJob:
-		if r.fence == nil {
+		if r.stopErr == nil {
 			r.finishFetch(now, j)
 		}
 	}

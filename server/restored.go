@@ -38,42 +38,42 @@ func Restore(
 		return fmt.Errorf("server: restore: entry %d is not in the backup, which covers the entries %d to %d: use another backup",
 			until, meta.Index, last)
 	}
-	r := restorer{
+	r := backupRestorer{
 		log: log, snapshots: snapshots, until: until,
 		membership: raft.Membership{Voters: []raft.Member{{ID: who.Server, Store: who.Store, Address: address}}},
 	}
 	r.meta, r.next = meta, 1
 	if meta.Index > 0 {
-		if err := r.state(from, meta); err != nil {
+		if err := r.writeSnapshot(from, meta); err != nil {
 			return fmt.Errorf("server: restore: %w", err)
 		}
 	}
-	if err := r.entries(from); err != nil {
+	if err := r.writeLog(from); err != nil {
 		return fmt.Errorf("server: restore: %w", err)
 	}
 	return nil
 }
 
-// restorer writes a backup into a log.
-type restorer struct {
+// backupRestorer writes a backup into a log.
+type backupRestorer struct {
 	log        persistentlog.PersistentLog
 	snapshots  persistentlog.Snapshots
 	membership raft.Membership
 	until      raft.Index
 
-	meta     raft.SnapshotMeta
-	sessions []uint64 // that are open, by id
-	uploads  bool     // an upload may be open
-	next     raft.Index
-	term     raft.Term
-	time     int64
-	chain    uint64
-	pending  []raft.Block
-	bytes    int
+	meta          raft.SnapshotMeta
+	openSessions  []uint64 // that are open, by id
+	mayHaveUpload bool     // an upload may be open
+	next          raft.Index
+	term          raft.Term
+	time          int64
+	chain         uint64
+	pending       []raft.Block
+	bytes         int
 }
 
-// state writes the snapshot, with this server as the only member.
-func (r *restorer) state(from *backup.Reader, meta raft.SnapshotMeta) (err error) {
+// writeSnapshot writes the snapshot, with this server as the only member.
+func (r *backupRestorer) writeSnapshot(from *backup.Reader, meta raft.SnapshotMeta) (err error) {
 	meta.Membership, meta.MembershipIndex, meta.Size, meta.Checksum = r.membership, 0, 0, 0
 	file, err := r.snapshots.Create(meta)
 	if err != nil {
@@ -110,15 +110,15 @@ func (r *restorer) state(from *backup.Reader, meta raft.SnapshotMeta) (err error
 		return err
 	}
 	for _, s := range images {
-		r.sessions = append(r.sessions, s.ID)
+		r.openSessions = append(r.openSessions, s.ID)
 	}
 	r.next, r.term, r.time, r.chain = meta.Index+1, meta.Term, meta.Time, meta.Chain
 	return nil
 }
 
-// entries writes the log: the pointer to the snapshot, what follows it, and the end of all sessions. Only the last
+// writeLog writes the log: the pointer to the snapshot, what follows it, and the end of all sessions. Only the last
 // save makes the group known to be bootstrapped, after the backup was read to its end.
-func (r *restorer) entries(from *backup.Reader) error {
+func (r *backupRestorer) writeLog(from *backup.Reader) error {
 	group := r.meta.Group
 	if r.meta.Index > 0 {
 		hard := raft.HardState{Term: r.term}
@@ -141,20 +141,20 @@ func (r *restorer) entries(from *backup.Reader) error {
 		if b.IsBlank() {
 			continue // after the wanted end; the rest is read all the same, so that a damaged backup is refused
 		}
-		if err := r.entry(b); err != nil {
+		if err := r.copyBlock(b); err != nil {
 			return err
 		}
 	}
-	if r.uploads {
+	if r.mayHaveUpload {
 		body := wire.AppendSetBack(nil, wire.SetBack{Op: wire.SetBackCancel})
-		if err := r.append(raft.KindSetBack, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body), 1); err != nil {
+		if err := r.appendBlock(raft.KindSetBack, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body), 1); err != nil {
 			return err
 		}
 	}
-	for _, session := range r.sessions {
+	for _, session := range r.openSessions {
 		body := wire.AppendSessionEntry(nil, wire.SessionEntry{Op: wire.SessionClose, Session: session})
 		buf := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body)
-		if err := r.append(raft.KindSession, buf, 1); err != nil {
+		if err := r.appendBlock(raft.KindSession, buf, 1); err != nil {
 			return err
 		}
 	}
@@ -165,15 +165,15 @@ func (r *restorer) entries(from *backup.Reader) error {
 	return r.log.Save([]persistentlog.Update{{Group: group, Commit: r.next - 1, Birth: &birth}})
 }
 
-// entry appends a block of the old log. The old memberships name old stores, so that they become entries without
+// copyBlock appends a block of the old log. The old memberships name old stores, so that they become entries without
 // content.
-func (r *restorer) entry(b raft.Block) error {
+func (r *backupRestorer) copyBlock(b raft.Block) error {
 	r.term, r.time = b.Term(), b.Time()
 	switch b.Kind() {
 	case raft.KindMembership:
-		return r.append(raft.KindNoOp, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil), 1)
+		return r.appendBlock(raft.KindNoOp, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil), 1)
 	case raft.KindSetBack:
-		r.uploads = true
+		r.mayHaveUpload = true
 	case raft.KindSession:
 		for body := range b.Entries() {
 			e, err := wire.DecodeSessionEntry(body)
@@ -182,18 +182,18 @@ func (r *restorer) entry(b raft.Block) error {
 			}
 			switch e.Op {
 			case wire.SessionOpen:
-				r.sessions = append(r.sessions, uint64(b.First()))
+				r.openSessions = append(r.openSessions, uint64(b.First()))
 			case wire.SessionClose:
-				r.sessions = slices.DeleteFunc(r.sessions, func(id uint64) bool { return id == e.Session })
+				r.openSessions = slices.DeleteFunc(r.openSessions, func(id uint64) bool { return id == e.Session })
 			}
 		}
 	}
-	return r.append(b.Kind(), slices.Clone(b.Bytes()), b.Meta().Count)
+	return r.appendBlock(b.Kind(), slices.Clone(b.Bytes()), b.Meta().Count)
 }
 
-// append appends a block of count entries, which follow the room for its header in buf. The chain hash is computed
+// appendBlock appends a block of count entries, which follow the room for its header in buf. The chain hash is computed
 // anew.
-func (r *restorer) append(kind raft.Kind, buf []byte, count uint32) error {
+func (r *backupRestorer) appendBlock(kind raft.Kind, buf []byte, count uint32) error {
 	b := raft.NewBlock(raft.BlockMeta{
 		Group: r.meta.Group, First: r.next, Count: count, Term: r.term, Kind: kind, Time: r.time, Chain: r.chain,
 	}, buf)
@@ -207,7 +207,7 @@ func (r *restorer) append(kind raft.Kind, buf []byte, count uint32) error {
 	return nil
 }
 
-func (r *restorer) flush() error {
+func (r *backupRestorer) flush() error {
 	if len(r.pending) == 0 {
 		return nil
 	}

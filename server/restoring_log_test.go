@@ -21,9 +21,9 @@ func TestNoSnapshotGoesBeforeTheMachineIsRestored(t *testing.T) {
 		}
 		return count
 	}
-	r.pointerSaved(time.Hour, raft.SnapshotMeta{Group: 1, Index: 24})
+	r.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 24})
 	require.Zero(t, compacts())
 	r.restored = true
-	r.pointerSaved(time.Hour, raft.SnapshotMeta{Group: 1, Index: 26})
+	r.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 26})
 	require.Equal(t, 1, compacts())
 }

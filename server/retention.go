@@ -16,32 +16,32 @@ type logMark struct {
 	bytes int64
 }
 
-// logMarks tell how long the log is, for a cut that leaves a number of bytes.
-type logMarks struct {
-	marks []logMark
-	total int64
-	// from and to bound what earlier runs have written and no measureJob has measured.
-	from, to raft.Index
+// logSizeIndex tell how long the log is, for a cut that leaves a number of bytes.
+type logSizeIndex struct {
+	marks      []logMark
+	totalBytes int64
+	// unmeasuredFrom and unmeasuredTo bound what earlier runs have written and no measureJob has measured.
+	unmeasuredFrom, unmeasuredTo raft.Index
 }
 
 // markBytesMax is how far marks are apart: less where little is kept, so that a bound of any size is kept to.
 const markBytesMax = 1 << 20
 
-// appended notes the size of a block.
-func (l *logMarks) appended(b raft.Block, keep int64) {
-	if n := len(l.marks); n == 0 || l.total-l.marks[n-1].bytes >= min(markBytesMax, keep/64) {
-		l.marks = append(l.marks, logMark{index: b.First(), bytes: l.total})
+// recordBlock notes the size of a block.
+func (l *logSizeIndex) recordBlock(b raft.Block, keep int64) {
+	if n := len(l.marks); n == 0 || l.totalBytes-l.marks[n-1].bytes >= min(markBytesMax, keep/64) {
+		l.marks = append(l.marks, logMark{index: b.First(), bytes: l.totalBytes})
 	}
-	l.total += int64(b.Size())
+	l.totalBytes += int64(b.Size())
 }
 
-// measured takes what a measureJob has found.
-func (l *logMarks) measured(older []logMark) { l.marks = append(older, l.marks...) }
+// prependMarks takes what a measureJob has found.
+func (l *logSizeIndex) prependMarks(older []logMark) { l.marks = append(older, l.marks...) }
 
-// cut returns the index up to which the log may be dropped so that about keep bytes stay below the snapshot at index.
+// compactionIndex returns the index up to which the log may be dropped so that about keep bytes stay below the snapshot at index.
 // Zero: the log is not that long, or so little longer that it is not worth the work.
-func (l *logMarks) cut(index raft.Index, keep int64) raft.Index {
-	at := l.total
+func (l *logSizeIndex) compactionIndex(index raft.Index, keep int64) raft.Index {
+	at := l.totalBytes
 	k := len(l.marks) - 1
 	for ; k >= 0 && l.marks[k].index > index; k-- {
 		at = l.marks[k].bytes
@@ -57,7 +57,7 @@ func (l *logMarks) cut(index raft.Index, keep int64) raft.Index {
 	return 0
 }
 
-func (l *logMarks) forget(through raft.Index) {
+func (l *logSizeIndex) dropThrough(through raft.Index) {
 	k := 0
 	for k < len(l.marks) && l.marks[k].index <= through {
 		k++
@@ -65,14 +65,14 @@ func (l *logMarks) forget(through raft.Index) {
 	l.marks = append(l.marks[:0], l.marks[k:]...)
 }
 
-// cutThrough is the index up to which the log may be dropped behind the snapshot at index. Where there is little room,
+// compactionLimit is the index up to which the log may be dropped behind the snapshot at index. Where there is little room,
 // only what followers that can be reached still need is kept, and where there is none, nothing.
-func (r *replica) cutThrough(now, alive time.Duration, index raft.Index) raft.Index {
-	through := r.snapshot.log.cut(index, r.group.SnapshotKeepBytes)
+func (r *replica) compactionLimit(now, alive time.Duration, index raft.Index) raft.Index {
+	through := r.snapshot.logSizes.compactionIndex(index, r.group.SnapshotKeepBytes)
 	switch {
-	case r.room.Full:
+	case r.space.Full:
 		return index
-	case r.room.Low:
+	case r.space.Low:
 		return max(through, r.node.KeepFrom(now, alive)-1)
 	}
 	return through

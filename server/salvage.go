@@ -27,7 +27,7 @@ func Salvage(
 	if err != nil {
 		return info, err
 	}
-	meta, file, err := salvageState(loaded, snapshots, group)
+	meta, file, err := openSalvageSnapshot(loaded, snapshots, group)
 	if err != nil {
 		return info, err
 	}
@@ -60,9 +60,9 @@ func Salvage(
 	return w.Close()
 }
 
-// salvageState opens the newest snapshot that can be read and that the log continues. There is no file if the log has
+// openSalvageSnapshot opens the newest snapshot that can be read and that the log continues. There is no file if the log has
 // everything.
-func salvageState(
+func openSalvageSnapshot(
 	loaded persistentlog.State, snapshots persistentlog.Snapshots, group raft.GroupID,
 ) (raft.SnapshotMeta, io.ReadCloser, error) {
 	list, all := snapshots.List(group)
@@ -78,7 +78,7 @@ func salvageState(
 		return meta, file, err
 	}
 	if loaded.First == 1 && loaded.Next > 1 {
-		return beginningOf(group, loaded.Birth), nil, nil
+		return emptyStateMeta(group, loaded.Birth), nil, nil
 	}
 	if loaded.First == 1 {
 		return raft.SnapshotMeta{}, nil, fmt.Errorf("%w: the store is empty", ErrBackup)

@@ -6,10 +6,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// carrySend lets a message leave, or holds it until what it claims is durable.
-func (r *replica) carrySend(s *raft.Send) {
+// sendOrHold lets a message leave, or holds it until what it claims is durable.
+func (r *replica) sendOrHold(s *raft.Send) {
 	if s.Wait > r.saves.done {
-		r.hold(s)
+		r.holdUntilSaved(s)
 		return
 	}
 	r.send(&s.Message)
@@ -36,41 +36,41 @@ func (r *replica) send(m *raft.Message) {
 		return
 	}
 	late := *m
-	r.add(&fillJob{
-		log: r.shared.options.Log, group: r.group.ID, late: &late,
+	r.addJob(&fillJob{
+		log: r.shared.options.Log, group: r.group.ID, delayedMessage: &late,
 		fill: raft.Fill{To: m.To, ToStore: m.ToStore, First: m.First, Next: m.Next, MaxBytes: r.shared.options.InflightBytesMax},
 	})
 }
 
 // A message that claims what a save makes durable is held until that save is done. A disk that hangs lets none of them go, while
 // leaders and candidates ask on: so an answer takes the place of the one before it, where they wait for the same save. What is
-// held is then at most one message of a kind for each peer and each save under way of this term, and heldKeep of earlier terms.
+// held is then at most one message of a kind for each peer and each save under way of this term, and heldSendsMax of earlier terms.
 // Within a term a leader's window bounds the saves.
 
-// heldKeep is how many messages may be held when a term ends. If there are more the disk is far behind, and all of that term and of
+// heldSendsMax is how many messages may be held when a term ends. If there are more the disk is far behind, and all of that term and of
 // earlier ones are dropped: nobody asks any more for what they answer, or will ask again.
-const heldKeep = 64
+const heldSendsMax = 64
 
-// hold keeps a message until its save is durable. Saves are done in their order, so that r.held stands in the order in which it leaves:
+// holdUntilSaved keeps a message until its save is durable. Saves are done in their order, so that r.held stands in the order in which it leaves:
 // by save, and for each save as it came. A new message waits for the newest save as a rule, and is compared with the few that do, too.
-func (r *replica) hold(s *raft.Send) {
-	r.held = append(r.held, *s)
-	at := len(r.held) - 1
-	for ; at > 0 && r.held[at-1].Wait > s.Wait; at-- {
-		r.held[at] = r.held[at-1]
+func (r *replica) holdUntilSaved(s *raft.Send) {
+	r.heldSends = append(r.heldSends, *s)
+	at := len(r.heldSends) - 1
+	for ; at > 0 && r.heldSends[at-1].Wait > s.Wait; at-- {
+		r.heldSends[at] = r.heldSends[at-1]
 	}
-	r.held[at] = *s
-	for k := at - 1; k >= 0 && r.held[k].Wait == s.Wait; k-- {
-		if supersede(&r.held[at].Message, &r.held[k].Message) {
-			r.held = slices.Delete(r.held, k, k+1)
+	r.heldSends[at] = *s
+	for k := at - 1; k >= 0 && r.heldSends[k].Wait == s.Wait; k-- {
+		if mergeIfSuperseded(&r.heldSends[at].Message, &r.heldSends[k].Message) {
+			r.heldSends = slices.Delete(r.heldSends, k, k+1)
 			return
 		}
 	}
 }
 
-// supersede reports whether m, which waits for the same save as an older message, makes that one superfluous. What the older one says
+// mergeIfSuperseded reports whether m, which waits for the same save as an older message, makes that one superfluous. What the older one says
 // beyond it, because m answers a request that came late, is then in m, too.
-func supersede(m, older *raft.Message) bool {
+func mergeIfSuperseded(m, older *raft.Message) bool {
 	if m.Type != older.Type || m.To != older.To || m.ToStore != older.ToStore {
 		return false
 	}
@@ -104,26 +104,26 @@ func supersede(m, older *raft.Message) bool {
 	return true
 }
 
-// release lets go what waited for saves that are durable now. An acknowledgement of a term that is over is not sent any more, nor an answer
+// releaseHeldSends lets go what waited for saves that are durable now. An acknowledgement of a term that is over is not sent any more, nor an answer
 // to a heartbeat, which acknowledges as well: what they claim may have been cut by another leader's entries in the very call that
 // made it durable.
-func (r *replica) release() {
+func (r *replica) releaseHeldSends() {
 	k := 0
-	for ; k < len(r.held) && r.held[k].Wait <= r.saves.done; k++ {
-		m := &r.held[k].Message
+	for ; k < len(r.heldSends) && r.heldSends[k].Wait <= r.saves.done; k++ {
+		m := &r.heldSends[k].Message
 		if claims := m.Type == raft.MessageAppendResponse || m.Type == raft.MessageHeartbeatResponse; !claims || m.Term >= r.term {
 			r.send(m)
 		}
 	}
 	if k > 0 {
-		r.held = slices.Delete(r.held, 0, k)
+		r.heldSends = slices.Delete(r.heldSends, 0, k)
 	}
 }
 
-// termEnded drops what is held when too much is.
-func (r *replica) termEnded() {
-	if len(r.held) > heldKeep {
-		clear(r.held)
-		r.held = r.held[:0]
+// trimHeldSends drops what is held when too much is.
+func (r *replica) trimHeldSends() {
+	if len(r.heldSends) > heldSendsMax {
+		clear(r.heldSends)
+		r.heldSends = r.heldSends[:0]
 	}
 }

@@ -11,7 +11,7 @@ import (
 // after gives the replica messages that wait for a save.
 func (r *replica) after(wait raft.SaveSeq, messages ...raft.Message) {
 	for _, m := range messages {
-		r.carrySend(&raft.Send{Message: m, Wait: wait})
+		r.sendOrHold(&raft.Send{Message: m, Wait: wait})
 	}
 }
 
@@ -19,7 +19,7 @@ func (r *replica) after(wait raft.SaveSeq, messages ...raft.Message) {
 func (r *replica) saved(seq raft.SaveSeq) []raft.Message {
 	r.work.Sends = nil
 	r.saves.done = seq
-	r.release()
+	r.releaseHeldSends()
 	return r.work.Sends
 }
 
@@ -42,9 +42,9 @@ func TestWhoWasReplacedIsNotAlone(t *testing.T) {
 	r := newTestReplica(t)
 	me := r.shared.identity
 	r.membership = raft.Membership{Voters: []raft.Member{{ID: me.Server, Store: me.Store}}}
-	require.True(t, r.alone())
+	require.True(t, r.isOnlyVoter())
 	r.membership.Voters[0].Store[0]++
-	require.False(t, r.alone())
+	require.False(t, r.isOnlyVoter())
 }
 
 // TestAnswerThatWaitsForASaveTakesThePlaceOfTheOneBefore, and says what that one said, if it says less.
@@ -113,7 +113,7 @@ func TestAnswerThatWaitsForASaveTakesThePlaceOfTheOneBefore(t *testing.T) {
 			r.after(7, c.in...)
 			require.Empty(t, r.saved(6), "the save is not done")
 			require.Equal(t, c.out, r.saved(7))
-			require.Empty(t, r.held)
+			require.Empty(t, r.heldSends)
 		})
 	}
 }
@@ -136,14 +136,14 @@ func TestWhatIsHeldLeavesWithItsSave(t *testing.T) {
 	r.after(2, beat(2))
 	r.after(0, beat(3))
 	require.Equal(t, []raft.Message{beat(3)}, r.work.Sends)
-	require.Len(t, r.held, 4)
+	require.Len(t, r.heldSends, 4)
 	require.Empty(t, r.saved(1))
 	require.Equal(t, []raft.Message{beat(2)}, r.saved(2))
 	require.Equal(t, []raft.Message{ack(11), ack(20)}, r.saved(5))
-	require.Len(t, r.held, 1)
+	require.Len(t, r.heldSends, 1)
 	r.term = 6
 	require.Empty(t, r.saved(6), "the entries may have been cut")
-	require.Empty(t, r.held)
+	require.Empty(t, r.heldSends)
 }
 
 // TestWhatIsHeldStaysBoundedWhileADiskHangs: neither time nor terms make it longer.
@@ -152,7 +152,7 @@ func TestWhatIsHeldStaysBoundedWhileADiskHangs(t *testing.T) {
 	longest := 0
 	for term := raft.Term(1); term <= 200; term++ {
 		save := raft.SaveSeq(term)
-		r.carryRole(&raft.Actions{Term: term})
+		r.updateRole(&raft.Actions{Term: term})
 		for k := range raft.Round(100) {
 			for to := raft.ServerID(2); to <= 3; to++ {
 				r.after(
@@ -164,9 +164,9 @@ func TestWhatIsHeldStaysBoundedWhileADiskHangs(t *testing.T) {
 				)
 			}
 		}
-		longest = max(longest, len(r.held))
+		longest = max(longest, len(r.heldSends))
 	}
-	require.LessOrEqual(t, longest, heldKeep+10)
+	require.LessOrEqual(t, longest, heldSendsMax+10)
 	require.GreaterOrEqual(t, len(r.saved(200)), 10, "what is of the present term leaves")
 }
 
@@ -174,10 +174,10 @@ func TestWhatIsHeldStaysBoundedWhileADiskHangs(t *testing.T) {
 func BenchmarkHold(b *testing.B) {
 	r := &replica{term: 5}
 	for seq := raft.SaveSeq(1); b.Loop(); seq++ {
-		r.carrySend(&raft.Send{Message: raft.Message{Type: raft.MessageAppendResponse, Term: 5, To: 2, Match: raft.Index(seq)}, Wait: seq})
+		r.sendOrHold(&raft.Send{Message: raft.Message{Type: raft.MessageAppendResponse, Term: 5, To: 2, Match: raft.Index(seq)}, Wait: seq})
 		if seq%256 == 0 {
 			r.saves.done = seq
-			r.release()
+			r.releaseHeldSends()
 			r.work.Sends = r.work.Sends[:0]
 		}
 	}

@@ -31,37 +31,37 @@ type Server struct {
 	options Options
 	clock   Clock
 
-	groups   atomic.Pointer[map[raft.GroupID]*group]
-	stored   []raft.GroupID // the groups that the log held when the server was opened
-	opening  chan struct{}  // has room for the one group that is being opened, which waits for the log
-	mu       sync.Mutex     // changes groups, closing, failed; never held while something is waited for
-	closing  bool
-	failed   error // why the store was given up
-	doneOnce sync.Once
-	done     chan struct{}
-	closeMu  sync.Mutex // taken by who closes
-	closed   bool
-	closeErr error    // of parts that ended badly
-	stuck    []ending // what the last Close did not wait for any longer
+	groups          atomic.Pointer[map[raft.GroupID]*group]
+	storedGroups    []raft.GroupID // the groups that the log held when the server was opened
+	opening         chan struct{}  // has room for the one group that is being opened, which waits for the log
+	mu              sync.Mutex     // changes groups, closing, failed; never held while something is waited for
+	closing         bool
+	storeErr        error // why the store was given up
+	doneOnce        sync.Once
+	done            chan struct{}
+	closeMu         sync.Mutex // taken by who closes
+	closed          bool
+	closeErr        error          // of parts that ended badly
+	unfinishedSteps []shutdownStep // what the last Close did not wait for any longer
 
-	scheduler *scheduler
-	alarm     *alarm
-	writer    *writer
-	elastic   elastic
-	fills     fillers
-	chunks    chunkReaders
-	backups   backups
-	hub       hub
-	expiries  expiries
-	stacks    stackSampler
-	waiters   sync.Pool
-	logged    chan struct{}
-	log       *logqueue.Queue // by which this server writes its log; nil if that is the caller's, or there is none
-	clients   *clients.Service
+	scheduler  *scheduler
+	deadlines  *deadlineTimer
+	writer     *logWriter
+	pool       workerPool
+	fills      fillPool
+	chunks     chunkReaders
+	backups    backupRegistry
+	hub        eventHub
+	expiries   expiries
+	stacks     stackSampler
+	callPool   sync.Pool
+	loggerDone chan struct{}
+	logQueue   *logqueue.Queue // by which this server writes its log; nil if that is the caller's, or there is none
+	clients    *clients.Service
 
-	peersMu sync.Mutex
-	peers   []raft.Member
-	strays  atomic.Uint64 // messages for groups that are not here
+	peersMu       sync.Mutex
+	peers         []raft.Member
+	strayMessages atomic.Uint64 // messages for groups that are not here
 }
 
 var _ transport.Handler = (*Server)(nil)
@@ -72,30 +72,30 @@ func Open(o Options) (*Server, error) {
 	if o.Seed == 0 {
 		o.Seed = rand.Uint64()
 	}
-	o.run = rand.Uint64()
+	o.runID = rand.Uint64()
 	shared, err := newShared(o)
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{shared: shared, options: shared.options, clock: o.Clock, done: make(chan struct{}), logged: make(chan struct{}), opening: make(chan struct{}, 1)}
+	s := &Server{shared: shared, options: shared.options, clock: o.Clock, done: make(chan struct{}), loggerDone: make(chan struct{}), opening: make(chan struct{}, 1)}
 	if s.clock == nil {
 		// The origin lies before the start, because a time of zero means none.
-		s.clock = machineClock{start: time.Now().Add(-time.Hour)}
+		s.clock = systemClock{start: time.Now().Add(-time.Hour)}
 	}
 	s.groups.Store(&map[raft.GroupID]*group{})
-	s.fills.s, s.chunks = s, chunkReaders{s: s, byPeer: make(map[chunkReader]*openSnapshot)}
+	s.fills.s, s.chunks = s, chunkReaders{s: s, byPeer: make(map[chunkReaderKey]*openSnapshot)}
 	s.backups.open = make(map[uint64]*openBackup)
 	workers := s.options.Workers
 	if workers == 0 {
 		workers = runtime.GOMAXPROCS(0)
 	}
 	s.scheduler = newScheduler(workers)
-	s.alarm = newAlarm(s.clock)
-	s.writer = newWriter(s.options.Log, s.clock, &s.shared.latency.disk, s.storeFailed)
-	s.queueLog()
+	s.deadlines = newDeadlineTimer(s.clock)
+	s.writer = newLogWriter(s.options.Log, s.clock, &s.shared.latency.disk, s.stopAfterStoreFailure)
+	s.wrapLoggers()
 	s.listStoredGroups()
-	s.shared.troubles.look = s.lookForTroubles
-	s.clients = clients.New(clientBackend{s}, clients.Options(s.options.Clients), s.named(s.options.Logger))
+	s.shared.problems.detect = s.detectProblems
+	s.clients = clients.New(clientBackend{s}, clients.Options(s.options.Clients), s.withServerID(s.options.Logger))
 	if o.Subscription != nil {
 		s.hub.add(o.Subscription)
 	}
@@ -117,7 +117,7 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 	s.opening <- struct{}{}
 	defer func() { <-s.opening }()
 	s.mu.Lock()
-	err := s.mayOpen(g.ID)
+	err := s.checkCanOpen(g.ID)
 	s.mu.Unlock()
 	if admit := s.options.AdmitGroup; err == nil && admit != nil && g.Validate() == nil {
 		err = admit(g.ID)
@@ -129,39 +129,39 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 	if err != nil {
 		return err
 	}
-	opened := &group{s: s, id: g.ID, replica: r, ended: make(chan struct{})}
+	opened := &group{s: s, id: g.ID, replica: r, stopped: make(chan struct{})}
 	opened.inbox = newInbox(&r.bounds, &s.shared.bounds)
 	opened.inbox.now = s.clock.Now
-	opened.apply.init(opened)
-	opened.files.init(opened)
-	opened.apply.watchdog = new(watchdog)
-	if err := s.enter(opened); err != nil {
-		s.shared.tails.replicas.Add(-1)
+	opened.applyQueue.init(opened)
+	opened.snapshotQueue.init(opened)
+	opened.applyQueue.watchdog = new(watchdog)
+	if err := s.registerGroup(opened); err != nil {
+		s.shared.tailBudget.replicas.Add(-1)
 		return err
 	}
-	opened.due.Store(true)
+	opened.deadlineDue.Store(true)
 	opened.wake()
 	return nil
 }
 
-// mayOpen says why a group cannot be opened. The caller holds s.mu.
-func (s *Server) mayOpen(id raft.GroupID) error {
+// checkCanOpen says why a group cannot be opened. The caller holds s.mu.
+func (s *Server) checkCanOpen(id raft.GroupID) error {
 	switch {
 	case s.closing:
 		return fmt.Errorf("server: open group %d: %w", id, ErrClosed)
-	case s.failed != nil:
-		return fmt.Errorf("server: open group %d: %w", id, apply.StoppedError(s.failed))
+	case s.storeErr != nil:
+		return fmt.Errorf("server: open group %d: %w", id, apply.StoppedError(s.storeErr))
 	case s.group(id) != nil:
 		return fmt.Errorf("server: group %d is already open", id)
 	}
 	return nil
 }
 
-// enter puts a group among the others, unless the server has ended while the log was read.
-func (s *Server) enter(g *group) error {
+// registerGroup puts a group among the others, unless the server has ended while the log was read.
+func (s *Server) registerGroup(g *group) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.mayOpen(g.id); err != nil {
+	if err := s.checkCanOpen(g.id); err != nil {
 		return err
 	}
 	next := maps.Clone(*s.groups.Load())
@@ -172,41 +172,41 @@ func (s *Server) enter(g *group) error {
 
 func (s *Server) group(id raft.GroupID) *group { return (*s.groups.Load())[id] }
 
-// sorted returns the groups by id.
-func (s *Server) sorted() []*group {
+// sortedGroups returns the groups by id.
+func (s *Server) sortedGroups() []*group {
 	all := slices.Collect(maps.Values(*s.groups.Load()))
 	slices.SortFunc(all, func(a, b *group) int { return compare(uint64(a.id), uint64(b.id)) })
 	return all
 }
 
-func (g *group) fenced() error {
-	if p := g.fence.Load(); p != nil {
+func (g *group) stopCause() error {
+	if p := g.stopErr.Load(); p != nil {
 		return *p
 	}
 	return nil
 }
 
-// storeFailed stops every replica: none may rely on a store that has failed once.
-func (s *Server) storeFailed(why error) {
+// stopAfterStoreFailure stops every replica: none may rely on a store that has failed once.
+func (s *Server) stopAfterStoreFailure(why error) {
 	s.mu.Lock()
-	if s.failed != nil || s.closing {
+	if s.storeErr != nil || s.closing {
 		s.mu.Unlock()
 		return
 	}
-	s.failed = why
+	s.storeErr = why
 	s.mu.Unlock()
-	for _, g := range s.sorted() {
+	for _, g := range s.sortedGroups() {
 		g.inbox.stop(why)
 		g.wake()
 	}
-	s.groupEnded()
+	s.closeDoneIfAllStopped()
 }
 
-// groupEnded closes Done if nothing works any more.
-func (s *Server) groupEnded() {
+// closeDoneIfAllStopped closes Done if nothing works any more.
+func (s *Server) closeDoneIfAllStopped() {
 	all := *s.groups.Load()
 	for _, g := range all {
-		if g.fenced() == nil {
+		if g.stopCause() == nil {
 			return
 		}
 	}
@@ -223,14 +223,14 @@ func (s *Server) Done() <-chan struct{} { return s.done }
 // returns ErrClosed unless a replica had already failed.
 func (s *Server) Err() error {
 	s.mu.Lock()
-	failed, closing := s.failed, s.closing
+	failed, closing := s.storeErr, s.closing
 	s.mu.Unlock()
 	if failed != nil {
 		return failed
 	}
 	var all []error
-	for _, g := range s.sorted() {
-		if err := g.fenced(); err != nil && !errors.Is(err, ErrClosed) {
+	for _, g := range s.sortedGroups() {
+		if err := g.stopCause(); err != nil && !errors.Is(err, ErrClosed) {
 			all = append(all, fmt.Errorf("group %d: %w", g.id, err))
 		}
 	}
@@ -246,7 +246,7 @@ func (s *Server) GroupErr(id raft.GroupID) error {
 	if g == nil {
 		return fmt.Errorf("%w: %d", ErrNoGroup, id)
 	}
-	return g.fenced()
+	return g.stopCause()
 }
 
 // setPeers notes another membership of a group, and connects beside the loop, which waits for no network.
@@ -254,15 +254,15 @@ func (s *Server) setPeers(g *group, members []raft.Member) {
 	s.peersMu.Lock()
 	g.peers = members
 	s.peersMu.Unlock()
-	s.elastic.run(s.connect)
+	s.pool.run(s.updateTransportPeers)
 }
 
-// connect connects the transport with the members of all groups, at every address that one of them has for a server.
-func (s *Server) connect() {
+// updateTransportPeers connects the transport with the members of all groups, at every address that one of them has for a server.
+func (s *Server) updateTransportPeers() {
 	s.peersMu.Lock()
 	defer s.peersMu.Unlock()
 	all := make(map[raft.Member]struct{})
-	for _, other := range s.sorted() {
+	for _, other := range s.sortedGroups() {
 		for _, m := range other.peers {
 			all[m] = struct{}{}
 		}
@@ -281,9 +281,9 @@ func (s *Server) connect() {
 
 // trimTails has the groups that hold more recent blocks than their share drop some, when others need the room.
 func (s *Server) trimTails(but *group) {
-	share := s.shared.tails.share()
+	share := s.shared.tailBudget.bytesPerReplica()
 	for _, g := range *s.groups.Load() {
-		if g != but && g.replica.tail.own.Load() > share && !g.trim.Swap(true) {
+		if g != but && g.replica.tail.publishedBytes.Load() > share && !g.trimRequested.Swap(true) {
 			g.wake()
 		}
 	}
@@ -295,27 +295,27 @@ func (s *Server) Receive(messages []raft.Message) {
 	for i := range messages {
 		g := s.group(messages[i].Group)
 		if g == nil {
-			s.strays.Add(1)
+			s.strayMessages.Add(1)
 			continue
 		}
 		if last != nil && last != g {
 			last.wake()
 		}
 		last = g
-		if !g.inbox.message(messages[i], false) {
+		if !g.inbox.addMessage(messages[i], false) {
 			g.wake() // a turn makes room
-			g.inbox.message(messages[i], true)
+			g.inbox.addMessage(messages[i], true)
 		}
 	}
 	if last != nil {
-		last.runHere()
+		last.runInline()
 	}
 }
 
 // Unreachable implements transport.Handler.
 func (s *Server) Unreachable(peer raft.ServerID, store raft.StoreID) {
 	for _, g := range *s.groups.Load() {
-		g.inbox.unreachable(raft.Member{ID: peer, Store: store})
+		g.inbox.addUnreachable(raft.Member{ID: peer, Store: store})
 		g.wake()
 	}
 }

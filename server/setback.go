@@ -9,43 +9,43 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// setBackState is what a replica's turns know of set-backs.
-type setBackState struct {
-	appended raft.Index // the latest entry of that kind that was given to the log
-	reported raft.Index // the latest one that has replaced the state
-	trials   int        // in the apply lane
-	fetched  *fetchJob  // its snapshot is installed when the log is no longer pinned
+// rollbackState is what a replica's turns know of set-backs.
+type rollbackState struct {
+	lastAppended  raft.Index // the latest entry of that kind that was given to the log
+	lastReported  raft.Index // the latest one that has replaced the state
+	runningTrials int        // in the apply lane
+	deferredFetch *fetchJob  // its snapshot is installed when the log is no longer pinned
 }
 
-func (r *replica) uploading() bool { return r.apply.OpenUpload() != 0 }
+func (r *replica) isUploading() bool { return r.applier.OpenUpload() != 0 }
 
-// admitSetBack reports whether the next proposal, a step of a set-back, is to be appended. Otherwise it takes the
+// admitRollbackStep reports whether the next proposal, a step of a set-back, is to be appended. Otherwise it takes the
 // proposal and sees to its answer.
-func (r *replica) admitSetBack(in *inputs) bool {
-	p := &in.proposals[in.proposed]
-	s, state, err := decodeStep(p.Command)
+func (r *replica) admitRollbackStep(in *inputs) bool {
+	p := &in.proposals[in.proposalsHandled]
+	s, state, err := decodeRollbackStep(p.Command)
 	if err == nil {
-		err = r.checkStep(s, state)
+		err = r.checkRollbackStep(s, state)
 	}
 	switch {
 	case err != nil, s.Op == wire.SetBackCheck:
 		result, err := apply.RollbackResult(uint64(r.commit), err)
 		r.answer(p.done, result, err)
-	case s.Op == wire.SetBackBegin, s.Op != wire.SetBackTry && s.Upload == r.apply.OpenUpload():
+	case s.Op == wire.SetBackBegin, s.Op != wire.SetBackTry && s.Upload == r.applier.OpenUpload():
 		return true
 	default:
 		if s.Data = nil; s.Op == wire.SetBackTry {
-			r.setBack.trials++
+			r.rollback.runningTrials++
 		}
-		r.add(&setBackJob{
-			a: r.apply, request: apply.RollbackRequest{Step: s, State: state, Snapshot: r.snapshot.pointer}, done: p.done,
+		r.addJob(&rollbackJob{
+			applier: r.applier, request: apply.RollbackRequest{Step: s, State: state, Snapshot: r.snapshot.newestIndex}, done: p.done,
 		})
 	}
-	in.proposed++
+	in.proposalsHandled++
 	return false
 }
 
-func decodeStep(body []byte) (s wire.SetBack, state wire.SetBackState, err error) {
+func decodeRollbackStep(body []byte) (s wire.SetBack, state wire.SetBackState, err error) {
 	if s, err = wire.DecodeSetBack(body); err != nil {
 		return s, state, err
 	}
@@ -61,29 +61,29 @@ func decodeStep(body []byte) (s wire.SetBack, state wire.SetBackState, err error
 	return s, state, nil
 }
 
-// checkStep returns why this server refuses a step now.
-func (r *replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
-	switch open := r.apply.OpenUpload(); {
+// checkRollbackStep returns why this server refuses a step now.
+func (r *replica) checkRollbackStep(s wire.SetBack, state wire.SetBackState) error {
+	switch open := r.applier.OpenUpload(); {
 	case s.Op == wire.SetBackTry:
 		// The way back from a trial is the newest snapshot and the saved log.
-		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.next > r.tail.saved {
+		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.nextToApply > r.tail.savedEnd {
 			return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
 		}
 		return nil
 	case r.role != raft.RoleLeader:
-		return r.notLeader()
+		return r.notLeaderError()
 	case len(s.Data) > 0 && r.node.ReadOnly():
-		return r.diskFull()
+		return r.diskFullError()
 	case s.Op != wire.SetBackBegin && s.Op != wire.SetBackCheck:
 		return nil
 	case s.Op == wire.SetBackCheck && open > s.Upload:
 		return apply.UploadOpenError(open)
 	}
-	if err := r.checkState(state); err != nil {
+	if err := r.checkBackupFits(state); err != nil {
 		return fmt.Errorf("%w: %w", ErrSetBack, err)
 	}
 	// Parts that fill the disk stay in the log until two snapshots follow them, and commands are refused meanwhile.
-	if room := r.shared.room.known(); s.Upload == 0 && room != nil && uint64(max(room.Free, 0))/2 < state.Bytes {
+	if room := r.shared.space.lastKnown(); s.Upload == 0 && room != nil && uint64(max(room.Free, 0))/2 < state.Bytes {
 		return fmt.Errorf("%w: the backup's state is %d bytes and each server needs twice that much disk space, but %s has only %d bytes available: free disk space first",
 			ErrSetBack, state.Bytes, room.Path, room.Free)
 	}
@@ -94,8 +94,8 @@ func (r *replica) checkStep(s wire.SetBack, state wire.SetBackState) error {
 	return nil
 }
 
-// checkState refuses a state that does not fit the group.
-func (r *replica) checkState(state wire.SetBackState) error {
+// checkBackupFits refuses a state that does not fit the group.
+func (r *replica) checkBackupFits(state wire.SetBackState) error {
 	if name, _ := apply.Application(r.group.StateMachine); state.Application != "" && state.Application != name {
 		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, name)
 	}
@@ -107,15 +107,15 @@ func (r *replica) checkState(state wire.SetBackState) error {
 	return nil
 }
 
-// followSetBack does what follows from the apply lane's work on a set-back.
-func (r *replica) followSetBack(now time.Duration) {
-	s := &r.setBack
-	if j := s.fetched; j != nil {
-		s.fetched = nil
+// updateRollback does what follows from the apply lane's work on a set-back.
+func (r *replica) updateRollback(now time.Duration) {
+	s := &r.rollback
+	if j := s.deferredFetch; j != nil {
+		s.deferredFetch = nil
 		r.finishFetch(now, j)
 	}
-	if at := r.apply.LastRollback(); at > s.reported {
-		s.reported, r.snapshot.wanted = at, true // otherwise a start restores the old state first, and then the new one
-		r.event(Event{Kind: EventSetBack, Index: at})
+	if at := r.applier.LastRollback(); at > s.lastReported {
+		s.lastReported, r.snapshot.wanted = at, true // otherwise a start restores the old state first, and then the new one
+		r.emitEvent(Event{Kind: EventSetBack, Index: at})
 	}
 }

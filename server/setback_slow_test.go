@@ -53,7 +53,7 @@ func TestSlowTrialIsNotSeenByReadsAndOutlastsTheIdleTime(t *testing.T) {
 			_, err := c.setBack(taken, func() {})
 			require.NoError(t, err)
 			if servers == 1 {
-				require.Equal(t, answer{result: []byte(before)}, <-local)
+				require.Equal(t, callResult{result: []byte(before)}, <-local)
 			} else { // a follower does not keep a read waiting for so long
 				require.ErrorIs(t, (<-local).err, server.ErrBehind)
 			}

@@ -15,8 +15,8 @@ type sharedRead struct {
 	joined   int   // callers beside the first; guarded by inbox.mu until the turn begins
 }
 
-// others returns how many queries s stands for beside the one that the replica sees. s may be nil.
-func (s *sharedRead) others() int {
+// extraCallers returns how many queries s stands for beside the one that the replica sees. s may be nil.
+func (s *sharedRead) extraCallers() int {
 	if s == nil {
 		return 0
 	}
@@ -29,22 +29,22 @@ func (s *sharedRead) Complete(_ []byte, err error) {
 	close(s.answered)
 }
 
-// shareRead joins the next turn's shared read. wake says whether a turn should follow for its sake.
-func (b *inbox) shareRead() (_ *sharedRead, wake bool, err error) {
+// joinSharedRead joins the next turn's shared read. wake says whether a turn should follow for its sake.
+func (b *inbox) joinSharedRead() (_ *sharedRead, wake bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.in.shared != nil && b.closed == nil {
-		b.in.shared.joined++
-		return b.in.shared, false, nil
+	if b.pending.sharedRead != nil && b.closed == nil {
+		b.pending.sharedRead.joined++
+		return b.pending.sharedRead, false, nil
 	}
-	q := query{confirm: true}
+	q := query{barrierOnly: true}
 	if err := b.admit(q.size(), requestRead); err != nil {
 		return nil, false, err
 	}
-	b.in.shared = &sharedRead{answered: make(chan struct{})}
-	q.done = b.in.shared
-	b.in.queries = append(b.in.queries, q)
-	return b.in.shared, !b.confirming, nil
+	b.pending.sharedRead = &sharedRead{answered: make(chan struct{})}
+	q.done = b.pending.sharedRead
+	b.pending.queries = append(b.pending.queries, q)
+	return b.pending.sharedRead, !b.holdsReads, nil
 }
 
 // awaitLinearizable waits until the state machine includes every write that was acknowledged before the call.
@@ -52,12 +52,12 @@ func (g *group) awaitLinearizable(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
 	}
-	read, wake, err := g.inbox.shareRead()
+	read, wake, err := g.inbox.joinSharedRead()
 	if err != nil {
 		return err
 	}
 	if wake {
-		g.runAwaited()
+		g.runForBlockedCaller()
 	}
 	if ctx.Done() == nil {
 		<-read.answered

@@ -13,13 +13,13 @@ import (
 
 // SubmitSnapshot is the asynchronous form of TakeSnapshot. If the snapshot itself fails, the error matches ErrSnapshot.
 func (s *Server) SubmitSnapshot(group raft.GroupID, done Completion) {
-	s.elastic.run(func() {
-		answer, err := s.snapshotNow(group)
+	s.pool.run(func() {
+		answer, err := s.takeSnapshotForClient(group)
 		done.Complete(answer, err)
 	})
 }
 
-func (s *Server) snapshotNow(group raft.GroupID) (answer []byte, err error) {
+func (s *Server) takeSnapshotForClient(group raft.GroupID) (answer []byte, err error) {
 	defer panics.Recover(func() string { return "take a snapshot" }, &err)
 	if err := s.TakeSnapshot(context.Background(), group); err != nil { // which ends with the server
 		if wire.CodeOf(err) == wire.CodeUnknown {

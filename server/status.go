@@ -77,22 +77,22 @@ func (s *Server) Status() Status {
 	// The unopened groups are read before that, so that a group that is being opened is in at least one of the lists.
 	unopened := s.unopenedGroups()
 	var groups []GroupStatus
-	for _, g := range s.sorted() {
+	for _, g := range s.sortedGroups() {
 		groups = append(groups, g.status())
 	}
 	b := &s.shared.bounds
 	st := Status{
 		Groups: groups, UnopenedGroups: unopened,
-		Identity: s.shared.identity, Err: toStatus(s.Err()), Inbox: b.inbox.Status(), Uncommitted: b.uncommitted.Status(),
-		Unapplied: b.unapplied.Status(), TailBytes: s.shared.tails.bytes.Load(), TailBytesMax: s.shared.tails.max,
+		Identity: s.shared.identity, Err: newStatusError(s.Err()), Inbox: b.inbox.Status(), Uncommitted: b.uncommitted.Status(),
+		Unapplied: b.unapplied.Status(), TailBytes: s.shared.tailBudget.bytes.Load(), TailBytesMax: s.shared.tailBudget.max,
 		Saves: s.writer.saves.Load(), SaveCalls: s.writer.calls.Load(), SaveBytes: s.writer.bytes.Load(),
-		StrayMessages: s.strays.Load(), Transport: s.options.Transport.Status(),
-		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.shared.troubles.texts(),
-		Version: version(), Stopping: s.stopping(), Latency: s.shared.latency.status(),
+		StrayMessages: s.strayMessages.Load(), Transport: s.options.Transport.Status(),
+		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.shared.problems.messages(),
+		Version: version(), Stopping: s.isStopping(), Latency: s.shared.latency.status(),
 		Expiries: s.expiries.status(), Events: s.hub.counts.status(), Elections: s.hub.counts.elections.Load(),
 	}
-	if s.shared.room != nil {
-		st.Room = s.shared.room.latest.Load()
+	if s.shared.space != nil {
+		st.Room = s.shared.space.lastState.Load()
 	}
 	return st
 }
@@ -107,11 +107,11 @@ func (s *Server) GroupStatus(id raft.GroupID) (st GroupStatus, ok bool) {
 }
 
 func (g *group) status() GroupStatus {
-	g.turning.Lock()
+	g.turnMu.Lock()
 	st := g.replica.Status()
-	g.turning.Unlock()
+	g.turnMu.Unlock()
 	g.inbox.mu.Lock()
-	st.Lost = g.inbox.lost
+	st.Lost = g.inbox.droppedMessages
 	g.inbox.mu.Unlock()
 	return st
 }
@@ -119,10 +119,10 @@ func (g *group) status() GroupStatus {
 // Status returns the state of the replica.
 func (r *replica) Status() GroupStatus {
 	st := GroupStatus{
-		Status: r.node.Status(), Applied: r.apply.Applied(), Sessions: r.apply.Sessions(),
-		Commands: r.apply.Commands(), TailBytes: r.tail.bytes, Inbox: r.bounds.inbox.Status(),
-		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: toStatus(r.lost), Fenced: toStatus(r.fence),
-		Reads: r.counts.read(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.took,
+		Status: r.node.Status(), Applied: r.applier.Applied(), Sessions: r.applier.Sessions(),
+		Commands: r.applier.Commands(), TailBytes: r.tail.bytes, Inbox: r.bounds.inbox.Status(),
+		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
+		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration,
 	}
 	// A leader that is to go has to end the change and to hand over first.
 	going := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
@@ -134,8 +134,8 @@ func (r *replica) Status() GroupStatus {
 	return st
 }
 
-// replaceLost is what helps a server whose store has lost data.
-const replaceLost = "this store has lost data; stop the server, move its data directory away, run `oarlock join`, start the server, and run " +
+// lostDataAdvice is what helps a server whose store has lost data.
+const lostDataAdvice = "this store has lost data; stop the server, move its data directory away, run `oarlock join`, start the server, and run " +
 	"`oarlock member replace`"
 
 // refusalText says what a refusal means for this server and what helps.
@@ -143,13 +143,13 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 	id := func(s raft.ServerID) string { return "server " + strconv.FormatUint(uint64(s), 10) }
 	switch why {
 	case raft.RefusalLostLog:
-		lost := "the log of " + id(self) + " is missing entries that the server had acknowledged: " + replaceLost
+		lost := "the log of " + id(self) + " is missing entries that the server had acknowledged: " + lostDataAdvice
 		if by == self {
 			return lost
 		}
 		return id(by) + " reports: " + lost
 	case raft.RefusalLostBirth:
-		return id(by) + " reports: " + id(self) + " has lost the bootstrap record of the group: " + replaceLost
+		return id(by) + " reports: " + id(self) + " has lost the bootstrap record of the group: " + lostDataAdvice
 	case raft.RefusalStranger:
 		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, stop the server, " +
 			"run `oarlock join` with an empty data directory, start it, and run `oarlock member replace`"
@@ -162,19 +162,19 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 	return id(by) + " reports: " + why.String()
 }
 
-// tellRefusal makes trouble known that only an operator can end. A refused server goes on asking, so that each peer's
+// reportRefusal makes trouble known that only an operator can end. A refused server goes on asking, so that each peer's
 // word is told once, and again when it changes.
-func (r *replica) tellRefusal(t *raft.Trace) {
-	if r.refusals[t.Server] == t.Refusal || t.Refusal == raft.RefusalUnborn && r.birth != nil && r.birth.Complete {
+func (r *replica) reportRefusal(t *raft.Trace) {
+	if r.reportedRefusals[t.Server] == t.Refusal || t.Refusal == raft.RefusalUnborn && r.bootstrap != nil && r.bootstrap.Complete {
 		// A server that joins says so before its leader has told it of the group.
 		return
 	}
-	if r.refusals == nil {
-		r.refusals = make(map[raft.ServerID]raft.Refusal)
+	if r.reportedRefusals == nil {
+		r.reportedRefusals = make(map[raft.ServerID]raft.Refusal)
 	}
-	r.refusals[t.Server] = t.Refusal
+	r.reportedRefusals[t.Server] = t.Refusal
 	text := refusalText(r.shared.identity.Server, t.Server, t.Refusal)
-	r.event(Event{Kind: EventTrouble, Server: t.Server, Err: errors.New(text)})
+	r.emitEvent(Event{Kind: EventTrouble, Server: t.Server, Err: errors.New(text)})
 }
 
 // Events returns a new subscription to the server's events. The subscription buffers up to size events.

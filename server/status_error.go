@@ -3,7 +3,7 @@ package server
 // statusError is an error in a Status. Unlike other errors, it has its text in JSON.
 type statusError struct{ error }
 
-func toStatus(err error) error {
+func newStatusError(err error) error {
 	if err == nil {
 		return nil
 	}

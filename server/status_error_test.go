@@ -10,7 +10,7 @@ import (
 )
 
 func TestErrorsOfAStatusAreTextInJSON(t *testing.T) {
-	st := Status{Err: toStatus(io.ErrUnexpectedEOF), Groups: []GroupStatus{{Fenced: toStatus(errors.New("my own words")), NoSnapshot: toStatus(nil)}}}
+	st := Status{Err: newStatusError(io.ErrUnexpectedEOF), Groups: []GroupStatus{{Fenced: newStatusError(errors.New("my own words")), NoSnapshot: newStatusError(nil)}}}
 	text, err := json.Marshal(st)
 	require.NoError(t, err)
 	var read struct {

@@ -16,24 +16,24 @@ type tailBudget struct {
 	replicas atomic.Int64
 }
 
-func (b *tailBudget) share() int64 { return b.max / max(1, b.replicas.Load()) }
+func (b *tailBudget) bytesPerReplica() int64 { return b.max / max(1, b.replicas.Load()) }
 
 func (b *tailBudget) exceeded() bool { return b.bytes.Load() > b.max }
 
 // tail holds a replica's recent blocks, contiguous up to the end of its log: followers are fed from it and commands are
 // applied from it. What is not yet saved is always in it, so a range that it lacks can be read from the log.
 type tail struct {
-	blocks []apply.ChainedBlock // from head on
-	head   int
-	next   raft.Index // the end of the log, also when no block is held
-	chain  uint64     // the chain hash there
-	saved  raft.Index // below it everything is durable
-	bytes  int64
-	own    atomic.Int64 // bytes, for those who look from other goroutines
-	budget *tailBudget
+	blocks         []apply.ChainedBlock // from head on
+	head           int
+	next           raft.Index // the end of the log, also when no block is held
+	chain          uint64     // the chain hash there
+	savedEnd       raft.Index // below it everything is durable
+	bytes          int64
+	publishedBytes atomic.Int64 // bytes, for those who look from other goroutines
+	budget         *tailBudget
 }
 
-func (t *tail) held() []apply.ChainedBlock { return t.blocks[t.head:] }
+func (t *tail) cachedBlocks() []apply.ChainedBlock { return t.blocks[t.head:] }
 
 // first is the first index that is held; next when there is none.
 func (t *tail) first() raft.Index {
@@ -45,15 +45,15 @@ func (t *tail) first() raft.Index {
 
 // reset empties the tail at the end of a log that begins anew.
 func (t *tail) reset(next raft.Index, chain uint64) {
-	t.add(-t.bytes)
+	t.addBytes(-t.bytes)
 	clear(t.blocks)
 	t.blocks, t.head = t.blocks[:0], 0
 	t.next, t.chain = next, chain
 }
 
-func (t *tail) add(bytes int64) {
+func (t *tail) addBytes(bytes int64) {
 	t.bytes += bytes
-	t.own.Store(t.bytes)
+	t.publishedBytes.Store(t.bytes)
 	t.budget.bytes.Add(bytes)
 }
 
@@ -66,10 +66,10 @@ func (t *tail) append(b raft.Block) bool {
 	if b.First() != t.next || b.Chain() != t.chain {
 		return false
 	}
-	t.makeRoom(int64(b.Size()))
+	t.evictFor(int64(b.Size()))
 	t.chain, t.next = b.ChainAfter(), b.Next()
 	t.blocks = append(t.blocks, apply.ChainedBlock{Block: b, ChainAfter: t.chain})
-	t.add(int64(b.Size()))
+	t.addBytes(int64(b.Size()))
 	return true
 }
 
@@ -81,18 +81,18 @@ func (t *tail) truncate(from raft.Index, chain uint64) bool {
 		if last.Block.Next() <= from {
 			break
 		}
-		t.add(-int64(last.Block.Size()))
+		t.addBytes(-int64(last.Block.Size()))
 		part := last.Block.Clip(last.Block.First(), from)
 		if part.Meta().Count > 0 {
 			*last = apply.ChainedBlock{Block: part, ChainAfter: part.ChainAfter()}
-			t.add(int64(part.Size()))
+			t.addBytes(int64(part.Size()))
 			break
 		}
 		*last = apply.ChainedBlock{}
 		t.blocks = t.blocks[:len(t.blocks)-1]
 	}
 	t.next, t.chain = from, chain
-	t.saved = min(t.saved, from)
+	t.savedEnd = min(t.savedEnd, from)
 	if n := len(t.blocks); n > t.head {
 		return t.blocks[n-1].ChainAfter == chain
 	}
@@ -101,7 +101,7 @@ func (t *tail) truncate(from raft.Index, chain uint64) bool {
 
 // find returns the position of the block that holds index, or -1.
 func (t *tail) find(index raft.Index) int {
-	held := t.held()
+	held := t.cachedBlocks()
 	if index >= t.next || len(held) == 0 || index < held[0].Block.First() {
 		return -1
 	}
@@ -134,9 +134,9 @@ func (t *tail) chainBefore(index raft.Index) (chain uint64, term raft.Term, ok b
 	return b.Block.Clip(b.Block.First(), index).ChainAfter(), b.Block.Term(), true
 }
 
-// unsaved returns how many bytes of blocks are not durable yet.
-func (t *tail) unsaved() (bytes int64) {
-	for k := len(t.blocks) - 1; k >= t.head && t.blocks[k].Block.Next() > t.saved; k-- {
+// unsavedBytes returns how many bytes of blocks are not durable yet.
+func (t *tail) unsavedBytes() (bytes int64) {
+	for k := len(t.blocks) - 1; k >= t.head && t.blocks[k].Block.Next() > t.savedEnd; k-- {
 		bytes += int64(t.blocks[k].Block.Size())
 	}
 	return bytes
@@ -144,12 +144,12 @@ func (t *tail) unsaved() (bytes int64) {
 
 // evict drops blocks from the front while the budget is exceeded and the tail holds more than its share. What is not
 // saved stays; how much that can be is bounded elsewhere, by what a leader takes and what it sends ahead of the answers.
-func (t *tail) evict() { t.makeRoom(0) }
+func (t *tail) evict() { t.evictFor(0) }
 
-// makeRoom is evict for what is about to come.
-func (t *tail) makeRoom(bytes int64) {
-	for t.head < len(t.blocks) && t.budget.bytes.Load()+bytes > t.budget.max && t.bytes+bytes > t.budget.share() {
-		if !t.dropFront(t.saved) {
+// evictFor is evict for what is about to come.
+func (t *tail) evictFor(bytes int64) {
+	for t.head < len(t.blocks) && t.budget.bytes.Load()+bytes > t.budget.max && t.bytes+bytes > t.budget.bytesPerReplica() {
+		if !t.dropFront(t.savedEnd) {
 			break
 		}
 	}
@@ -159,10 +159,10 @@ func (t *tail) makeRoom(bytes int64) {
 // a little behind. With less, a small program collects garbage so often that writes get slower.
 const tailBytesKept = 4 << 20
 
-// release drops saved blocks before the index needed, as long as tailBytesKept remain.
-func (t *tail) release(needed raft.Index) {
+// dropUnneeded drops saved blocks before the index needed, as long as tailBytesKept remain.
+func (t *tail) dropUnneeded(needed raft.Index) {
 	for t.head < len(t.blocks) && t.bytes-int64(t.blocks[t.head].Block.Size()) >= tailBytesKept {
-		if !t.dropFront(min(needed, t.saved)) {
+		if !t.dropFront(min(needed, t.savedEnd)) {
 			break
 		}
 	}
@@ -174,7 +174,7 @@ func (t *tail) dropFront(before raft.Index) bool {
 	if front.Block.Next() > before {
 		return false
 	}
-	t.add(-int64(front.Block.Size()))
+	t.addBytes(-int64(front.Block.Size()))
 	*front = apply.ChainedBlock{}
 	t.head++
 	if t.head > 32 && t.head > len(t.blocks)/2 {

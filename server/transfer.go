@@ -8,62 +8,62 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// orderTransfer begins to hand leadership over, or joins the transfer to the same server that is under way.
-func (r *replica) orderTransfer(now time.Duration, o order) {
-	if len(r.orders.awaiting) < ordersMax && r.awaits(now, o) || r.refuseUnready(o) {
+// startTransfer begins to hand leadership over, or joins the transfer to the same server that is under way.
+func (r *replica) startTransfer(now time.Duration, o adminRequest) {
+	if len(r.admin.awaitingSuccessor) < adminRequestsMax && r.deferUntilSuccessorReady(now, o) || r.refuseUnreadyTarget(o) {
 		return
 	}
 	self := r.shared.identity.Server
-	err := r.node.TransferLeadership(now, o.to)
+	err := r.node.TransferLeadership(now, o.target)
 	switch {
-	case len(r.orders.transfers) >= ordersMax:
-		err = fmt.Errorf("%w: too many callers (%d) are already waiting for a leadership transfer in this group", ErrBusy, ordersMax)
+	case len(r.admin.transfers) >= adminRequestsMax:
+		err = fmt.Errorf("%w: too many callers (%d) are already waiting for a leadership transfer in this group", ErrBusy, adminRequestsMax)
 	case err == nil:
-		r.orders.to = o.to
-	case errors.Is(err, raft.ErrTransferOpen) && len(r.orders.transfers) > 0 && (o.kind == orderStepDown || r.orders.to == o.to):
+		r.admin.transferTarget = o.target
+	case errors.Is(err, raft.ErrTransferOpen) && len(r.admin.transfers) > 0 && (o.kind == adminStepDown || r.admin.transferTarget == o.target):
 		err = nil
-	case errors.Is(err, raft.ErrTransferTarget) && o.kind == orderStepDown:
+	case errors.Is(err, raft.ErrTransferTarget) && o.kind == adminStepDown:
 		// Nobody can take over. What was asked for is that this server does not lead.
 		if err = r.node.StepDown(now); err == nil {
 			r.answer(o.done, nil, nil)
 			return
 		}
-	case errors.Is(err, raft.ErrTransferTarget) && o.to == self:
+	case errors.Is(err, raft.ErrTransferTarget) && o.target == self:
 		r.answer(o.done, nil, nil) // it leads: asked again after it took over
 		return
 	}
 	if err != nil {
-		r.answer(o.done, nil, r.transferRefusal(err))
+		r.answer(o.done, nil, r.translateTransferError(err))
 		return
 	}
-	r.orders.transfers = append(r.orders.transfers, o)
+	r.admin.transfers = append(r.admin.transfers, o)
 }
 
-// transferRefusal is what a caller is told of an error of the Node about leadership: nothing was begun.
-func (r *replica) transferRefusal(err error) error {
+// translateTransferError is what a caller is told of an error of the Node about leadership: nothing was begun.
+func (r *replica) translateTransferError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrTransferOpen):
 		return fmt.Errorf("%w: that transfer will finish within %v; try again afterwards", ErrTransferOpen, r.group.ElectionTimeoutMax)
 	case errors.Is(err, raft.ErrTransferTarget):
-		return fmt.Errorf("%w: %s", ErrTransferTarget, reasonOf(err))
+		return fmt.Errorf("%w: %s", ErrTransferTarget, refusalReason(err))
 	}
-	return r.refusal(err)
+	return r.translateNodeError(err)
 }
 
-// transferEnded answers those who waited for the end of a transfer.
-func (r *replica) transferEnded(e *raft.TransferEnded) {
-	waited := r.orders.transfers
-	r.orders.transfers, r.orders.to = nil, 0
-	why := r.transferFailure(e)
-	r.event(Event{Kind: EventTransferEnded, Server: e.To, Err: why})
+// finishTransfer answers those who waited for the end of a transfer.
+func (r *replica) finishTransfer(e *raft.TransferEnded) {
+	waited := r.admin.transfers
+	r.admin.transfers, r.admin.transferTarget = nil, 0
+	why := r.transferError(e)
+	r.emitEvent(Event{Kind: EventTransferEnded, Server: e.To, Err: why})
 	leads := errors.Is(why, ErrTransferFailed)
 	for _, o := range waited {
 		switch {
 		case why == nil:
-			r.gone(o)
-		case o.kind == orderStepDown && leads:
-			r.orders.retiring = append(r.orders.retiring, o)
-		case o.kind == orderStepDown:
+			r.completeStepDown(o)
+		case o.kind == adminStepDown && leads:
+			r.admin.stepDowns = append(r.admin.stepDowns, o)
+		case o.kind == adminStepDown:
 			r.answer(o.done, nil, nil) // it leads no more, as was asked for
 		default:
 			r.answer(o.done, nil, why)
@@ -71,8 +71,8 @@ func (r *replica) transferEnded(e *raft.TransferEnded) {
 	}
 }
 
-// transferFailure is what those who waited are told of a transfer that nobody is known to have followed; nil if leadership was given away.
-func (r *replica) transferFailure(e *raft.TransferEnded) error {
+// transferError is what those who waited are told of a transfer that nobody is known to have followed; nil if leadership was given away.
+func (r *replica) transferError(e *raft.TransferEnded) error {
 	self := r.shared.identity.Server
 	switch {
 	case e.Err == nil:
@@ -91,22 +91,22 @@ func (r *replica) transferFailure(e *raft.TransferEnded) error {
 		ErrTransferFailed, who, r.group.ElectionTimeoutMax, self)
 }
 
-// gone answers an order by which leadership was to go: it went.
-func (r *replica) gone(o order) {
-	if o.kind == orderLeave {
-		r.orders.leaving = append(r.orders.leaving, o)
+// completeStepDown answers an order by which leadership was to go: it went.
+func (r *replica) completeStepDown(o adminRequest) {
+	if o.kind == adminShutdown {
+		r.admin.awaitingLeader = append(r.admin.awaitingLeader, o)
 		return
 	}
 	r.answer(o.done, nil, nil)
 }
 
-// retire gives leadership up to nobody, for those who asked for it and for whom no successor was found.
-func (r *replica) retire(now time.Duration) {
-	if len(r.orders.retiring) == 0 {
+// runStepDowns gives leadership up to nobody, for those who asked for it and for whom no successor was found.
+func (r *replica) runStepDowns(now time.Duration) {
+	if len(r.admin.stepDowns) == 0 {
 		return
 	}
-	waited := r.orders.retiring
-	r.orders.retiring = nil
+	waited := r.admin.stepDowns
+	r.admin.stepDowns = nil
 	err := r.node.StepDown(now)
 	if errors.Is(err, raft.ErrNotLeader) {
 		err = nil // gone already
@@ -116,45 +116,45 @@ func (r *replica) retire(now time.Duration) {
 	}
 }
 
-// awaits keeps an order by which leadership would go to a server that could answer nobody yet, while this one can. It
+// deferUntilSuccessorReady keeps an order by which leadership would go to a server that could answer nobody yet, while this one can. It
 // is looked at again in each turn until a successor is ready, and at the latest when its patience has ended: by then
 // the order has to do with what there is.
-func (r *replica) awaits(now time.Duration, o order) bool {
-	id, ready := r.node.Successor(o.to)
+func (r *replica) deferUntilSuccessorReady(now time.Duration, o adminRequest) bool {
+	id, ready := r.node.Successor(o.target)
 	if id == 0 || ready || !r.node.Answers() {
 		return false
 	}
-	if o.by == 0 {
-		if o.patience == 0 {
-			o.patience = r.group.ElectionTimeoutMax
+	if o.deadline == 0 {
+		if o.successorTimeout == 0 {
+			o.successorTimeout = r.group.ElectionTimeoutMax
 		}
-		o.by = now + o.patience
+		o.deadline = now + o.successorTimeout
 	}
-	if now >= o.by {
+	if now >= o.deadline {
 		return false
 	}
-	r.orders.awaiting = append(r.orders.awaiting, o)
+	r.admin.awaitingSuccessor = append(r.admin.awaitingSuccessor, o)
 	return true
 }
 
-// resumeOrders looks again at the orders that wait for a successor.
-func (r *replica) resumeOrders(now time.Duration) {
-	waited := r.orders.awaiting
-	r.orders.awaiting = nil
+// retryDeferredTransfers looks again at the orders that wait for a successor.
+func (r *replica) retryDeferredTransfers(now time.Duration) {
+	waited := r.admin.awaitingSuccessor
+	r.admin.awaitingSuccessor = nil
 	for _, o := range waited {
-		if o.kind == orderLeave {
-			r.orderLeave(now, o)
+		if o.kind == adminShutdown {
+			r.startShutdownTransfer(now, o)
 		} else {
-			r.orderTransfer(now, o)
+			r.startTransfer(now, o)
 		}
 	}
 }
 
-// refuseUnready refuses a transfer to a server that was to become ready and has not: nothing was begun. Who gives
+// refuseUnreadyTarget refuses a transfer to a server that was to become ready and has not: nothing was begun. Who gives
 // leadership up, or ends, is served by the best there is.
-func (r *replica) refuseUnready(o order) bool {
-	id, ready := r.node.Successor(o.to)
-	if o.kind != orderTransfer || id == 0 || ready || !r.node.Answers() {
+func (r *replica) refuseUnreadyTarget(o adminRequest) bool {
+	id, ready := r.node.Successor(o.target)
+	if o.kind != adminTransfer || id == 0 || ready || !r.node.Answers() {
 		return false
 	}
 	r.answer(o.done, nil, fmt.Errorf("%w: server %d is still executing its log, so it cannot answer clients; "+
@@ -162,32 +162,32 @@ func (r *replica) refuseUnready(o order) bool {
 	return true
 }
 
-// orderLeave hands leadership over because the server is to end, or joins the transfer that is under way. Where this
+// startShutdownTransfer hands leadership over because the server is to end, or joins the transfer that is under way. Where this
 // server does not lead, or nobody can take over, there is nothing to wait for.
-func (r *replica) orderLeave(now time.Duration, o order) {
-	if r.awaits(now, o) {
+func (r *replica) startShutdownTransfer(now time.Duration, o adminRequest) {
+	if r.deferUntilSuccessorReady(now, o) {
 		return
 	}
 	if err := r.node.TransferLeadership(now, 0); err != nil && !errors.Is(err, raft.ErrTransferOpen) {
-		r.answer(o.done, nil, r.transferRefusal(err))
+		r.answer(o.done, nil, r.translateTransferError(err))
 		return
 	}
-	o.by = now + 2*r.group.ElectionTimeoutMax
-	r.orders.transfers = append(r.orders.transfers, o)
+	o.deadline = now + 2*r.group.ElectionTimeoutMax
+	r.admin.transfers = append(r.admin.transfers, o)
 }
 
-// answerLeaving answers who waits to end once a later term has begun: when it is known who leads in it, because clients
+// finishShutdownTransfers answers who waits to end once a later term has begun: when it is known who leads in it, because clients
 // are sent there, and because the vote of this server has then done its work; and when what was committed under it has
 // been answered. Without a majority nobody will lead, so it waits no longer than two election timeouts.
-func (r *replica) answerLeaving() {
+func (r *replica) finishShutdownTransfers() {
 	settled := r.leader != 0 && r.waitersHead == len(r.waiters)
-	waited := r.orders.leaving
-	r.orders.leaving = nil
+	waited := r.admin.awaitingLeader
+	r.admin.awaitingLeader = nil
 	for _, o := range waited {
-		if settled || r.now >= o.by {
+		if settled || r.now >= o.deadline {
 			r.answer(o.done, nil, nil)
 		} else {
-			r.orders.leaving = append(r.orders.leaving, o)
+			r.admin.awaitingLeader = append(r.admin.awaitingLeader, o)
 		}
 	}
 }

@@ -12,15 +12,15 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// troubles are what an operator has to end on this server, by name. All replicas share them.
-type troubles struct {
+// problemSet are what an operator has to end on this server, by name. All replicas share them.
+type problemSet struct {
 	mu     sync.Mutex
 	byName map[string]error
-	look   func() []string // what else there is now; it is set before the first use, and may be nil
+	detect func() []string // what else there is now; it is set before the first use, and may be nil
 }
 
 // set notes a trouble, or with nil its end, and reports whether it is new or another one than before.
-func (t *troubles) set(name string, trouble error) bool {
+func (t *problemSet) set(name string, trouble error) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if trouble == nil {
@@ -37,10 +37,10 @@ func (t *troubles) set(name string, trouble error) bool {
 	return true
 }
 
-// texts returns all troubles: those that have names, in their order, and what else there is.
-func (t *troubles) texts() (all []string) {
-	if t.look != nil {
-		defer func() { all = append(all, t.look()...) }()
+// messages returns all troubles: those that have names, in their order, and what else there is.
+func (t *problemSet) messages() (all []string) {
+	if t.detect != nil {
+		defer func() { all = append(all, t.detect()...) }()
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -55,7 +55,7 @@ func (t *troubles) texts() (all []string) {
 // also logged and emitted as an event. The message should identify the affected file or address and say what to do.
 // SetTrouble is safe for concurrent use.
 func (s *Server) SetTrouble(name string, trouble error) {
-	if s.shared.troubles.set(name, trouble) {
+	if s.shared.problems.set(name, trouble) {
 		s.hub.publish([]Event{{Kind: EventTrouble, Err: trouble}})
 	}
 }
@@ -67,15 +67,15 @@ var _ transport.TroubleHandler = peerHandler{}
 
 // PeerTrouble implements transport.TroubleHandler.
 func (s peerHandler) PeerTrouble(peer raft.ServerID, _ raft.StoreID, trouble error) {
-	if trouble != nil && s.belongsWith(peer) {
+	if trouble != nil && s.sharesGroupWith(peer) {
 		s.hub.publish([]Event{{Kind: EventTrouble, Server: peer, Err: trouble}})
 	}
 }
 
-// belongsWith reports whether this server and another one are members of a group. Between others, a connection that
+// sharesGroupWith reports whether this server and another one are members of a group. Between others, a connection that
 // is missing is no trouble.
-func (s *Server) belongsWith(peer raft.ServerID) bool {
-	for _, g := range s.sorted() {
+func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
+	for _, g := range s.sortedGroups() {
 		st := g.status()
 		if _, member := st.Membership.Member(peer); member && st.Born && !st.Removed && st.Refusal == "" {
 			return true
@@ -84,8 +84,8 @@ func (s *Server) belongsWith(peer raft.ServerID) bool {
 	return false
 }
 
-// lookForTroubles returns what is wrong around the server now, beside what SetTrouble was told.
-func (s *Server) lookForTroubles() (all []string) {
+// detectProblems returns what is wrong around the server now, beside what SetTrouble was told.
+func (s *Server) detectProblems() (all []string) {
 	if unopened := s.unopenedGroups(); len(unopened) > 0 {
 		all = append(all, fmt.Sprintf("groups %v are in this server's store, but not open, so this server does not count "+
 			"towards their majorities; the application must open them after every start", unopened))
@@ -94,7 +94,7 @@ func (s *Server) lookForTroubles() (all []string) {
 		all = append(all, err.Error())
 	}
 	for _, p := range s.options.Transport.Status().Peers {
-		if p.Trouble != "" && s.belongsWith(p.ID) {
+		if p.Trouble != "" && s.sharesGroupWith(p.ID) {
 			all = append(all, p.Trouble)
 		}
 	}
@@ -106,19 +106,19 @@ func (s *Server) lookForTroubles() (all []string) {
 func (s *Server) listStoredGroups() {
 	list := func() (err error) {
 		defer panics.Recover(func() string { return "list the log's groups" }, &err)
-		s.stored, err = s.options.Log.Groups()
+		s.storedGroups, err = s.options.Log.Groups()
 		return err
 	}
 	// The groups that the application opens work without the list, so a failure is reported but stops nothing.
 	if err := list(); err != nil {
-		s.shared.troubles.set("stored groups", fmt.Errorf("cannot list the groups in this server's store, so groups "+
+		s.shared.problems.set("stored groups", fmt.Errorf("cannot list the groups in this server's store, so groups "+
 			"that are not open go unnoticed; check the store, and restart the server: %w", err))
 	}
 }
 
 // unopenedGroups returns the groups that are in the log but not open.
 func (s *Server) unopenedGroups() (unopened []raft.GroupID) {
-	for _, id := range s.stored {
+	for _, id := range s.storedGroups {
 		if s.group(id) == nil {
 			unopened = append(unopened, id)
 		}

@@ -23,11 +23,11 @@ func TestTroubleIsNamedUntilItIsOverAndToldOnce(t *testing.T) {
 	s.SetTrouble("a", errors.New("the disk is old"))
 	s.SetTrouble("c", nil)
 	require.Equal(t, []string{"the certificate expires in 30 days", "the disk is old"}, told())
-	require.Equal(t, []string{"the disk is old", "the certificate expires in 30 days"}, s.shared.troubles.texts())
+	require.Equal(t, []string{"the disk is old", "the certificate expires in 30 days"}, s.shared.problems.messages())
 	s.SetTrouble("b", errors.New("the certificate expires in 7 days"))
 	require.Equal(t, []string{"the certificate expires in 7 days"}, told())
 	s.SetTrouble("b", nil)
 	s.SetTrouble("a", nil)
 	require.Empty(t, told())
-	require.Empty(t, s.shared.troubles.texts())
+	require.Empty(t, s.shared.problems.messages())
 }

@@ -34,7 +34,7 @@ type watchdog struct {
 }
 
 // armWatchdog schedules the next check. The caller holds l.mu.
-func (l *lane) armWatchdog() {
+func (l *jobQueue) armWatchdog() {
 	w := l.watchdog
 	w.armed = true
 	if w.timer == nil {
@@ -45,7 +45,7 @@ func (l *lane) armWatchdog() {
 }
 
 // stopWatchdog stops the timer and withdraws the report. The caller holds l.mu.
-func (l *lane) stopWatchdog() {
+func (l *jobQueue) stopWatchdog() {
 	if w := l.watchdog; w != nil && w.armed {
 		w.armed = false
 		w.timer.Stop()
@@ -55,14 +55,14 @@ func (l *lane) stopWatchdog() {
 
 // checkProgress runs on the watchdog's timer. If the queue has not moved since the previous check, checkProgress looks
 // for a blocked call on the stack of the queue's goroutine.
-func (l *lane) checkProgress() {
+func (l *jobQueue) checkProgress() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.running || l.closed != nil {
 		l.stopWatchdog()
 		return
 	}
-	w, applied := l.watchdog, l.g.replica.apply.Applied()
+	w, applied := l.watchdog, l.g.replica.applier.Applied()
 	if w.steps != l.steps || w.applied != applied || w.since.IsZero() {
 		w.steps, w.applied, w.since = l.steps, applied, time.Now()
 		l.setSelfWait(nil)
@@ -84,7 +84,7 @@ func (l *lane) checkProgress() {
 }
 
 // setSelfWait reports the problem, or withdraws it if err is nil. The caller holds l.mu.
-func (l *lane) setSelfWait(err error) {
+func (l *jobQueue) setSelfWait(err error) {
 	if err != nil || l.watchdog.reported {
 		l.watchdog.reported = err != nil
 		l.g.s.SetTrouble(fmt.Sprintf("blocked call in the state machine of group %d", l.g.id), err)
@@ -92,7 +92,7 @@ func (l *lane) setSelfWait(err error) {
 }
 
 // address returns the queue's address in the form in which stack traces print it.
-func (l *lane) address() string { return fmt.Sprintf("%p", l) }
+func (l *jobQueue) address() string { return fmt.Sprintf("%p", l) }
 
 func selfWaitError(group raft.GroupID, call string) error {
 	return fmt.Errorf("the state machine of group %d is blocked in %s: a call from inside Apply, Query, Read or a Completion "+
@@ -141,10 +141,10 @@ func findBlockedCalls() map[string]string {
 
 // parseBlockedCall parses the stack trace of one goroutine. The trace has a header, and then two lines for each frame,
 // innermost first: the function with its arguments, and the source position. The result describes the outermost public
-// method above lane.run, which is the one that the application called.
+// method above jobQueue.run, which is the one that the application called.
 func parseBlockedCall(stack string) (queue, call string) {
 	header, rest, _ := strings.Cut(stack, "\n")
-	inner, outer, ok := strings.Cut(rest, modulePath+"/server.(*lane).run(")
+	inner, outer, ok := strings.Cut(rest, modulePath+"/server.(*jobQueue).run(")
 	if !ok || strings.Contains(header, "[runnable") { // not blocked; only the caller itself is shown as "running"
 		return "", ""
 	}

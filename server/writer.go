@@ -9,96 +9,96 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// writer is the one goroutine that saves. It takes what all groups have queued, groups in turn, and makes it durable
+// logWriter is the one goroutine that saves. It takes what all groups have queued, groups in turn, and makes it durable
 // with one call and one sync: while the disk is busy the next call gathers.
-type writer struct {
-	log   persistentlog.PersistentLog
-	fail  func(error) // told of the first failed save; none is tried after it
-	mu    sync.Mutex
-	more  *sync.Cond
-	turns []*group // those with saves waiting, each once
-	ends  bool     // once everything queued is saved
-	done  chan struct{}
-	stuck atomic.Bool // a call of Save is under way
+type logWriter struct {
+	log          persistentlog.PersistentLog
+	onFailure    func(error) // told of the first failed save; none is tried after it
+	mu           sync.Mutex
+	nonEmpty     *sync.Cond
+	queuedGroups []*group // those with saves waiting, each once
+	draining     bool     // once everything queued is saved
+	done         chan struct{}
+	stuck        atomic.Bool // a call of Save is under way
 
-	updates []persistentlog.Update
-	jobs    []savedJob
-	room    atomic.Pointer[diskRoom] // nil until somebody watches it
-	size    int                      // of their blocks
+	updates    []persistentlog.Update
+	jobs       []savedJob
+	space      atomic.Pointer[diskSpace] // nil until somebody watches it
+	batchBytes int                       // of their blocks
 
 	saves, calls, bytes atomic.Uint64
 
-	clock Clock
-	took  *durations // by each call of Save
+	clock       Clock
+	saveLatency *histogram // by each call of Save
 }
 
 type savedJob struct {
-	g   *group
-	job *saveJob
+	group *group
+	job   *saveJob
 }
 
-func newWriter(log persistentlog.PersistentLog, clock Clock, took *durations, fail func(error)) *writer {
-	w := &writer{log: log, clock: clock, took: took, fail: fail, done: make(chan struct{})}
-	w.more = sync.NewCond(&w.mu)
+func newLogWriter(log persistentlog.PersistentLog, clock Clock, took *histogram, fail func(error)) *logWriter {
+	w := &logWriter{log: log, clock: clock, saveLatency: took, onFailure: fail, done: make(chan struct{})}
+	w.nonEmpty = sync.NewCond(&w.mu)
 	go w.run()
 	return w
 }
 
 // push queues a group's save.
-func (w *writer) push(g *group, j *saveJob) {
+func (w *logWriter) push(g *group, j *saveJob) {
 	w.mu.Lock()
 	if g.saves = append(g.saves, j); len(g.saves) == 1 {
-		w.turns = append(w.turns, g)
+		w.queuedGroups = append(w.queuedGroups, g)
 	}
 	w.mu.Unlock()
-	w.more.Signal()
+	w.nonEmpty.Signal()
 }
 
-func (w *writer) run() {
+func (w *logWriter) run() {
 	defer close(w.done)
 	var failed error
-	for w.gather() {
+	for w.collectBatch() {
 		if failed == nil {
 			if failed = w.save(); failed != nil {
-				w.fail(failed)
+				w.onFailure(failed)
 			}
 		}
 		for i := range w.jobs {
 			w.jobs[i].job.Finish(failed)
-			w.jobs[i].g.inbox.finished(w.jobs[i].job)
+			w.jobs[i].group.inbox.addFinishedJob(w.jobs[i].job)
 		}
-		w.turn()
+		w.wakeSavedGroups()
 		clear(w.jobs)
 		clear(w.updates)
 		w.jobs, w.updates = w.jobs[:0], w.updates[:0]
 	}
 }
 
-// turn has every group that was saved go on: one alone here, so that what it saves next is saved without a wake-up.
-func (w *writer) turn() {
+// wakeSavedGroups has every group that was saved go on: one alone here, so that what it saves next is saved without a wake-up.
+func (w *logWriter) wakeSavedGroups() {
 	w.mu.Lock()
-	waiting := len(w.turns) > 0
+	waiting := len(w.queuedGroups) > 0
 	w.mu.Unlock()
 	if len(w.jobs) == 1 && !waiting {
-		w.jobs[0].g.runHere()
+		w.jobs[0].group.runInline()
 		return
 	}
 	for i := range w.jobs {
-		w.jobs[i].g.wake()
+		w.jobs[i].group.wake()
 	}
 }
 
-func (w *writer) save() (err error) {
+func (w *logWriter) save() (err error) {
 	w.stuck.Store(true)
 	defer w.stuck.Store(false)
 	defer panics.Recover(func() string { return "save" }, &err)
-	if room := w.room.Load(); room != nil {
-		_ = room.spend(int64(w.size)) // what it says is for others: what is in a log's way is always saved
+	if room := w.space.Load(); room != nil {
+		_ = room.recordWrite(int64(w.batchBytes)) // what it says is for others: what is in a log's way is always saved
 	}
 	began := w.clock.Now()
 	err = w.log.Save(w.updates)
 	if err == nil {
-		w.took.add(w.clock.Now() - began)
+		w.saveLatency.add(w.clock.Now() - began)
 		w.calls.Add(1)
 		w.saves.Add(uint64(len(w.jobs)))
 	} else {
@@ -107,25 +107,25 @@ func (w *writer) save() (err error) {
 	return err
 }
 
-// gather waits for saves and takes one of each group in turn, up to the size of one call; of one that is larger, a part. It
+// collectBatch waits for saves and takes one of each group in turn, up to the size of one call; of one that is larger, a part. It
 // returns false at the end.
-func (w *writer) gather() bool {
+func (w *logWriter) collectBatch() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for len(w.turns) == 0 {
-		if w.ends {
+	for len(w.queuedGroups) == 0 {
+		if w.draining {
 			return false
 		}
-		w.more.Wait()
+		w.nonEmpty.Wait()
 	}
 	bytes, taken := 0, 0
-	for ; taken < len(w.turns); taken++ {
-		g := w.turns[taken]
+	for ; taken < len(w.queuedGroups); taken++ {
+		g := w.queuedGroups[taken]
 		j := g.saves[0]
 		if len(w.updates) > 0 && bytes+j.bytes > persistentlog.SaveBytesMax {
 			break
 		}
-		update, size, last := j.part()
+		update, size, last := j.takePart()
 		bytes += size
 		w.updates = append(w.updates, update)
 		if last {
@@ -134,21 +134,21 @@ func (w *writer) gather() bool {
 			g.saves = g.saves[1:]
 		}
 		if len(g.saves) > 0 {
-			w.turns = append(w.turns, g) // its turn comes again, after the others
+			w.queuedGroups = append(w.queuedGroups, g) // its turn comes again, after the others
 		}
 	}
-	left := copy(w.turns, w.turns[taken:])
-	clear(w.turns[left:])
-	w.turns = w.turns[:left]
+	left := copy(w.queuedGroups, w.queuedGroups[taken:])
+	clear(w.queuedGroups[left:])
+	w.queuedGroups = w.queuedGroups[:left]
 	w.bytes.Add(uint64(bytes))
-	w.size = bytes
+	w.batchBytes = bytes
 	return true
 }
 
 // drain ends the writer once everything that is queued was saved.
-func (w *writer) drain() {
+func (w *logWriter) drain() {
 	w.mu.Lock()
-	w.ends = true
+	w.draining = true
 	w.mu.Unlock()
-	w.more.Broadcast()
+	w.nonEmpty.Broadcast()
 }

@@ -27,42 +27,42 @@ type Applier struct {
 	durable    statemachine.Durable
 	concurrent bool
 
-	sessions   *sessions
-	index      raft.Index // the last entry taken; the machine has executed it once the batch is flushed
-	term       raft.Term
-	time       int64
-	chain      uint64
-	ahead      uint64 // the chain hash after the entry that is being taken
-	membership raft.MembershipAt
-	through    raft.Index // the last entry that the machine has executed
-	gap        bool       // entries after index were not in the log any more: an installed snapshot is yet to be restored
-	upload     upload
+	sessions      *sessionTable
+	index         raft.Index // the last entry taken; the machine has executed it once the batch is flushed
+	term          raft.Term
+	clusterTime   int64
+	chain         uint64
+	nextChain     uint64 // the chain hash after the entry that is being taken
+	membership    raft.MembershipAt
+	executed      raft.Index // the last entry that the machine has executed
+	awaitsRestore bool       // entries after index were not in the log any more: an installed snapshot is yet to be restored
+	upload        uploadState
 
 	// The batch under way, of a machine that takes batches.
-	entries []statemachine.Entry
-	results [][]byte
-	calls   []call
-	changes changes
-	batch   durableBatch // of a durable machine
+	entries       []statemachine.Entry
+	results       [][]byte
+	pending       []pendingCommand
+	recordChanges recordChanges
+	transaction   durableTransaction // of a durable machine
 
-	// gate is held shared by queries that run beside applies, and alone by a restore.
-	gate     sync.RWMutex
-	broken   error         // why the machine is of no use: a restore failed half way; guarded by gate
-	progress atomic.Uint64 // through, for those who look
-	open     atomic.Int64  // sessions
-	applied  atomic.Uint64 // commands executed
+	// stateMu is held shared by queries that run beside applies, and alone by a restore.
+	stateMu        sync.RWMutex
+	restoreErr     error         // why the machine is of no use: a restore failed half way; guarded by gate
+	publishedIndex atomic.Uint64 // through, for those who look
+	sessionCount   atomic.Int64  // sessions
+	commandCount   atomic.Uint64 // commands executed
 }
 
-// call is a command of the batch under way: who asked, and which session keeps its result.
-type call struct {
+// pendingCommand is a command of the batch under way: who asked, and which session keeps its result.
+type pendingCommand struct {
 	index    raft.Index
 	session  *session
 	sequence uint64
 	done     *Waiter
 }
 
-// batchMax is how many commands one ApplyBatch is given at most.
-const batchMax = 4096
+// batchCommandsMax is how many commands one ApplyBatch is given at most.
+const batchCommandsMax = 4096
 
 // Config contains the parts that an Applier works with.
 type Config struct {
@@ -80,41 +80,41 @@ func New(ctx context.Context, c Config) *Applier {
 	m := c.Machine
 	a := &Applier{
 		ctx: ctx, group: c.Group, machine: m, log: c.Log, snapshots: c.Snapshots,
-		sessions: newSessions(LimitsWithDefaults(raft.GroupLimits{})),
+		sessions: newSessionTable(LimitsWithDefaults(raft.GroupLimits{})),
 	}
 	a.upload.history = logHistory(ctx, c.Log, c.Group)
 	a.batcher, _ = m.(statemachine.BatchApplier)
 	a.scheduled, _ = m.(statemachine.Scheduled)
 	_, a.concurrent = m.(statemachine.ConcurrentQuerier)
 	if a.durable, _ = m.(statemachine.Durable); a.durable != nil {
-		a.sessions.changes, a.batch.collect = &a.changes, a.collect
+		a.sessions.changes, a.transaction.collect = &a.recordChanges, a.collectRecords
 		return a
 	}
 	// What a durable machine has executed is stored before a broken promise could stop it, so it is not relied on there.
 	if bounded, ok := m.(statemachine.BoundedResults); ok {
-		a.sessions.resultBytes = uint32(min(uint64(max(bounded.ResultBytesMax(), 0)), math.MaxUint32))
+		a.sessions.declaredResultBytesMax = uint32(min(uint64(max(bounded.ResultBytesMax(), 0)), math.MaxUint32))
 	}
 	return a
 }
 
-// begin tells an applier that has nothing before the first entry how its group was born.
-func (a *Applier) begin(b *raft.Birth) {
+// initFromBootstrap tells an applier that has nothing before the first entry how its group was born.
+func (a *Applier) initFromBootstrap(b *raft.Birth) {
 	if b != nil && a.index == 0 {
 		a.sessions.limits = LimitsWithDefaults(b.Limits)
 		a.membership = raft.MembershipAt{Membership: b.Membership}
 	}
 }
 
-// apply executes the entries of one block up to, not including, index to. after is the chain hash behind the block.
+// applyBlock executes the entries of one block up to, not including, index to. after is the chain hash behind the block.
 // Waiters are taken off the front of w as their entries come.
-func (a *Applier) apply(b raft.Block, after uint64, to raft.Index, batch *Batch) error {
+func (a *Applier) applyBlock(b raft.Block, after uint64, to raft.Index, batch *Batch) error {
 	switch first := b.First(); {
 	case first > a.index+1:
 		return fmt.Errorf("cannot execute entry %d after entry %d: entries between them are missing", first, a.index)
 	case first == a.index+1 && b.Chain() != a.chain:
 		return fmt.Errorf("entry %d does not follow the entry before it: chain hash %016x, want %016x", first, b.Chain(), a.chain)
-	case b.Time() < a.time || b.Term() < a.term:
-		return fmt.Errorf("term or cluster time went backwards: entry %d has term %d and time %d, but the previous entry has term %d and time %d", first, b.Term(), b.Time(), a.term, a.time)
+	case b.Time() < a.clusterTime || b.Term() < a.term:
+		return fmt.Errorf("term or cluster time went backwards: entry %d has term %d and time %d, but the previous entry has term %d and time %d", first, b.Term(), b.Time(), a.term, a.clusterTime)
 	}
 	i, from := b.First(), a.index+1
 	for body := range b.Entries() {
@@ -126,9 +126,9 @@ func (a *Applier) apply(b raft.Block, after uint64, to raft.Index, batch *Batch)
 				return context.Cause(a.ctx)
 			}
 			if a.durable != nil {
-				a.ahead = raft.ChainNext(a.chain, b.Term(), b.Kind(), b.Time(), body)
+				a.nextChain = raft.ChainNext(a.chain, b.Term(), b.Kind(), b.Time(), body)
 			}
-			if err := a.entry(b, i, body, batch.takeWaiter(i, b.Term())); err != nil {
+			if err := a.applyEntry(b, i, body, batch.takeWaiter(i, b.Term())); err != nil {
 				return err
 			}
 		}
@@ -144,21 +144,21 @@ func (a *Applier) apply(b raft.Block, after uint64, to raft.Index, batch *Batch)
 	return nil
 }
 
-// took moves the applier to an entry. A durable machine may be brought to any entry and keeps the chain hash there; for
+// advanceTo moves the applier to an entry. A durable machine may be brought to any entry and keeps the chain hash there; for
 // the others the one at the end of the block will do.
-func (a *Applier) took(b raft.Block, i raft.Index) {
-	a.index, a.term, a.time = i, b.Term(), b.Time()
+func (a *Applier) advanceTo(b raft.Block, i raft.Index) {
+	a.index, a.term, a.clusterTime = i, b.Term(), b.Time()
 	if a.durable != nil {
-		a.chain = a.ahead
+		a.chain = a.nextChain
 	}
 }
 
-func (a *Applier) entry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
-	if a.upload.ID != 0 && a.upload.due() <= b.Time() {
-		a.changeUpload(wire.Upload{})
+func (a *Applier) applyEntry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
+	if a.upload.ID != 0 && a.upload.expiryTime() <= b.Time() {
+		a.storeUpload(wire.Upload{})
 	}
 	if due, ok := a.sessions.nextDue(); ok && due <= b.Time() {
-		if err := a.flush(); err != nil {
+		if err := a.flushBatch(); err != nil {
 			answerUnknown(done, err)
 			return err
 		}
@@ -166,13 +166,13 @@ func (a *Applier) entry(b raft.Block, i raft.Index, body []byte, done *Waiter) e
 	}
 	switch b.Kind() {
 	case raft.KindCommand:
-		return a.command(b, i, body, done)
+		return a.applyCommand(b, i, body, done)
 	case raft.KindSession:
-		return a.sessionEntry(b, i, body, done)
+		return a.applySessionEntry(b, i, body, done)
 	case raft.KindSetBack:
-		return a.setBackEntry(b, i, body, done)
+		return a.applyRollbackEntry(b, i, body, done)
 	case raft.KindClock:
-		return a.clock(b, i)
+		return a.applyClockEntry(b, i)
 	case raft.KindMembership:
 		m, err := wire.DecodeMembership(body)
 		if err != nil {
@@ -184,11 +184,11 @@ func (a *Applier) entry(b raft.Block, i raft.Index, body []byte, done *Waiter) e
 		// An entry that is not understood is never skipped: the other replicas may act on it.
 		return fmt.Errorf("entry %d has the unknown kind %s: upgrade this server", i, b.Kind())
 	}
-	a.took(b, i)
+	a.advanceTo(b, i)
 	return nil
 }
 
-func (a *Applier) command(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
+func (a *Applier) applyCommand(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
 	c, err := wire.DecodeCommand(body)
 	if err != nil {
 		answerUnknown(done, err)
@@ -196,8 +196,8 @@ func (a *Applier) command(b raft.Block, i raft.Index, body []byte, done *Waiter)
 	}
 	var s *session
 	if c.Session != 0 {
-		if a.sessions.mustSettle(c) || len(a.entries) >= batchMax {
-			if err := a.flush(); err != nil {
+		if a.sessions.mustFlushBefore(c) || len(a.entries) >= batchCommandsMax {
+			if err := a.flushBatch(); err != nil {
 				answerUnknown(done, err)
 				return err
 			}
@@ -205,114 +205,114 @@ func (a *Applier) command(b raft.Block, i raft.Index, body []byte, done *Waiter)
 		var kept *wire.Result
 		s, kept, err = a.sessions.admit(c, i, b.Time())
 		if err != nil || kept != nil {
-			a.took(b, i)
+			a.advanceTo(b, i)
 			if done != nil {
 				var result []byte
 				if kept != nil {
-					result, err = answerOf(kept)
+					result, err = cachedOutcome(kept)
 				}
 				done.completeAt(i, result, err)
 			}
 			return nil
 		}
 	}
-	a.took(b, i)
+	a.advanceTo(b, i)
 	e := statemachine.Entry{Index: uint64(i), Term: uint64(b.Term()), Time: b.Time(), Command: c.Command}
 	if a.batcher == nil && a.durable == nil {
-		finish := call{index: i, session: s, sequence: c.Sequence, done: done}
-		a.calls = append(a.calls, finish) // so that a panic leaves nobody waiting
+		finish := pendingCommand{index: i, session: s, sequence: c.Sequence, done: done}
+		a.pending = append(a.pending, finish) // so that a panic leaves nobody waiting
 		result := a.machine.Apply(e)
-		a.calls = a.calls[:0]
-		a.finish(finish, result)
-		a.progress.Store(uint64(i)) // one call may take long, and it is told where the machine hangs
+		a.pending = a.pending[:0]
+		a.finishCommand(finish, result)
+		a.publishedIndex.Store(uint64(i)) // one call may take long, and it is told where the machine hangs
 		return nil
 	}
 	a.entries = append(a.entries, e)
-	a.calls = append(a.calls, call{index: i, session: s, sequence: c.Sequence, done: done})
-	if len(a.entries) >= batchMax {
-		return a.flush()
+	a.pending = append(a.pending, pendingCommand{index: i, session: s, sequence: c.Sequence, done: done})
+	if len(a.entries) >= batchCommandsMax {
+		return a.flushBatch()
 	}
 	return nil
 }
 
-// limited replaces a result that is longer than the group keeps by the error that says so, on every replica alike.
-func (a *Applier) limited(result []byte) ([]byte, error) {
+// limitResult replaces a result that is longer than the group keeps by the error that says so, on every replica alike.
+func (a *Applier) limitResult(result []byte) ([]byte, error) {
 	if len(result) > int(a.sessions.limits.ResultBytesMax) {
 		return nil, wire.ErrResultTooLarge
 	}
 	return result, nil
 }
 
-func (a *Applier) finish(c call, result []byte) {
-	result, err := a.limited(result)
+func (a *Applier) finishCommand(c pendingCommand, result []byte) {
+	result, err := a.limitResult(result)
 	if c.session != nil {
-		a.sessions.settle(c.session, c.sequence, result, err)
+		a.sessions.storeResult(c.session, c.sequence, result, err)
 	}
-	a.applied.Add(1)
+	a.commandCount.Add(1)
 	if c.done != nil {
 		c.done.completeAt(c.index, result, err)
 	}
 }
 
-// flush has the machine execute the batch under way, and brings a durable one to the last entry taken.
-func (a *Applier) flush() error {
+// flushBatch has the machine execute the batch under way, and brings a durable one to the last entry taken.
+func (a *Applier) flushBatch() error {
 	if a.durable != nil {
-		return a.commit()
+		return a.commitDurable()
 	}
 	if n := len(a.entries); n > 0 {
 		a.results = append(a.results[:0], make([][]byte, n)...)
 		a.batcher.ApplyBatch(a.entries, a.results)
-		if err := a.bounded(); err != nil {
+		if err := a.checkResultSizes(); err != nil {
 			return err
 		}
-		calls := a.calls
+		calls := a.pending
 		for k := range calls {
-			a.calls = calls[k+1:] // everybody is answered once, even if a waiter panics
-			a.finish(calls[k], a.results[k])
+			a.pending = calls[k+1:] // everybody is answered once, even if a waiter panics
+			a.finishCommand(calls[k], a.results[k])
 		}
 		a.clearBatch(calls)
 	}
-	a.came()
+	a.publishApplied()
 	return nil
 }
 
-// bounded checks what the batch was put together by. If a result is longer than the machine has promised, a command after
+// checkResultSizes checks what the batch was put together by. If a result is longer than the machine has promised, a command after
 // it may have been executed that other replicas refuse.
-func (a *Applier) bounded() error {
+func (a *Applier) checkResultSizes() error {
 	for k, result := range a.results {
-		if uint64(len(result)) > uint64(a.sessions.resultBytes) {
+		if uint64(len(result)) > uint64(a.sessions.declaredResultBytesMax) {
 			return fmt.Errorf("entry %d: %w: the result is %d bytes, but the state machine declared a maximum of %d",
-				a.calls[k].index, statemachine.ErrResultTooLong, len(result), a.sessions.resultBytes)
+				a.pending[k].index, statemachine.ErrResultTooLong, len(result), a.sessions.declaredResultBytesMax)
 		}
 	}
 	return nil
 }
 
-func (a *Applier) clearBatch(calls []call) {
+func (a *Applier) clearBatch(calls []pendingCommand) {
 	clear(calls)
 	clear(a.entries)
 	clear(a.results)
-	a.calls, a.entries, a.results = calls[:0], a.entries[:0], a.results[:0]
+	a.pending, a.entries, a.results = calls[:0], a.entries[:0], a.results[:0]
 }
 
-// giveUp answers those whose commands were in a batch that failed.
-func (a *Applier) giveUp(why error) {
-	for _, c := range a.calls {
+// failPending answers those whose commands were in a batch that failed.
+func (a *Applier) failPending(why error) {
+	for _, c := range a.pending {
 		if c.done != nil {
 			FailCall(c.done, UnknownError(why))
 		}
 	}
-	a.calls = nil
+	a.pending = nil
 }
 
-func (a *Applier) came() {
-	a.through = a.index
-	a.progress.Store(uint64(a.index))
-	a.open.Store(int64(len(a.sessions.byID)))
+func (a *Applier) publishApplied() {
+	a.executed = a.index
+	a.publishedIndex.Store(uint64(a.index))
+	a.sessionCount.Store(int64(len(a.sessions.byID)))
 }
 
-func (a *Applier) sessionEntry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
-	if err := a.flush(); err != nil {
+func (a *Applier) applySessionEntry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
+	if err := a.flushBatch(); err != nil {
 		answerUnknown(done, err)
 		return err
 	}
@@ -329,30 +329,30 @@ func (a *Applier) sessionEntry(b raft.Block, i raft.Index, body []byte, done *Wa
 	case wire.SessionClose:
 		a.sessions.close(e.Session)
 	case wire.SessionKeep:
-		refused = a.sessions.keep(e.Session, i, b.Time())
+		refused = a.sessions.keepAlive(e.Session, i, b.Time())
 	}
-	a.took(b, i)
+	a.advanceTo(b, i)
 	if done != nil {
 		done.Complete(result, refused)
 	}
 	return nil
 }
 
-// clock executes what falls due at a clock entry. The sessions that do were ended before, by the entry's time.
-func (a *Applier) clock(b raft.Block, i raft.Index) error {
-	if err := a.flush(); err != nil {
+// applyClockEntry executes what falls due at a clock entry. The sessions that do were ended before, by the entry's time.
+func (a *Applier) applyClockEntry(b raft.Block, i raft.Index) error {
+	if err := a.flushBatch(); err != nil {
 		return err
 	}
-	a.took(b, i)
+	a.advanceTo(b, i)
 	if a.scheduled == nil {
 		return nil
 	}
-	a.scheduled.Expire(uint64(i), a.time)
-	if due, ok := a.scheduled.NextDue(); ok && due <= a.time {
-		return fmt.Errorf("entry %d: %w: due at %d, but cluster time is already %d", i, statemachine.ErrStillDue, due, a.time)
+	a.scheduled.Expire(uint64(i), a.clusterTime)
+	if due, ok := a.scheduled.NextDue(); ok && due <= a.clusterTime {
+		return fmt.Errorf("entry %d: %w: due at %d, but cluster time is already %d", i, statemachine.ErrStillDue, due, a.clusterTime)
 	}
 	if a.durable != nil { // what expired belongs to the transaction that follows at once
-		return a.commit()
+		return a.commitDurable()
 	}
 	return nil
 }
@@ -360,7 +360,7 @@ func (a *Applier) clock(b raft.Block, i raft.Index) error {
 // NextDue is the earliest cluster time at which a session, an upload or something in the machine falls due.
 func (a *Applier) NextDue() (int64, bool) {
 	due, ok := a.sessions.nextDue()
-	if d := a.upload.due(); a.upload.ID != 0 && (!ok || d < due) {
+	if d := a.upload.expiryTime(); a.upload.ID != 0 && (!ok || d < due) {
 		due, ok = d, true
 	}
 	if a.scheduled != nil {
@@ -373,10 +373,10 @@ func (a *Applier) NextDue() (int64, bool) {
 
 // Query runs one query; the caller is on the apply lane, or the machine takes queries beside it.
 func (a *Applier) Query(q []byte) ([]byte, error) {
-	a.gate.RLock()
-	defer a.gate.RUnlock()
-	if a.broken != nil {
-		return nil, StoppedError(a.broken)
+	a.stateMu.RLock()
+	defer a.stateMu.RUnlock()
+	if a.restoreErr != nil {
+		return nil, StoppedError(a.restoreErr)
 	}
 	result, err := a.machine.Query(q)
 	if err != nil {
@@ -395,13 +395,13 @@ func answerUnknown(done *Waiter, why error) {
 }
 
 // Applied returns the last entry that the state machine has executed. It is safe for concurrent use.
-func (a *Applier) Applied() raft.Index { return raft.Index(a.progress.Load()) }
+func (a *Applier) Applied() raft.Index { return raft.Index(a.publishedIndex.Load()) }
 
 // Sessions returns the number of open sessions. It is safe for concurrent use.
-func (a *Applier) Sessions() int64 { return a.open.Load() }
+func (a *Applier) Sessions() int64 { return a.sessionCount.Load() }
 
 // Commands returns the number of commands executed since New. It is safe for concurrent use.
-func (a *Applier) Commands() uint64 { return a.applied.Load() }
+func (a *Applier) Commands() uint64 { return a.commandCount.Load() }
 
 // Durable reports whether the state machine is a statemachine.Durable. It is safe for concurrent use.
 func (a *Applier) Durable() bool { return a.durable != nil }

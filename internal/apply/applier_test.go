@@ -17,7 +17,7 @@ import (
 func TestEntriesBehindThoseThatASnapshotCoversWaitForItsRestore(t *testing.T) {
 	for _, gap := range []bool{false, true} {
 		a := New(t.Context(), Config{Group: 1, Machine: new(sizer)})
-		a.gap = gap
+		a.awaitsRestore = gap
 		block := raft.NewBlock(raft.BlockMeta{Group: 1, First: 7, Count: 1, Term: 3, Kind: raft.KindNoOp},
 			raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil))
 		batch := &Batch{From: 7, To: 8, Blocks: []ChainedBlock{{Block: block}}}
@@ -39,7 +39,7 @@ func (replacedLog) Blocks(_ raft.GroupID, from, _ raft.Index, _ int) ([]raft.Blo
 // and the machine restored from it next (sim seed 15, with slow restores).
 func TestDurableMachineThatIsOpenedSlowlySurvivesTheInstallOfASnapshot(t *testing.T) {
 	j := &startup{a: New(t.Context(), Config{Group: 1, Log: replacedLog{}}), Stored: Stored{First: 1, Next: 50}}
-	require.NoError(t, j.follows(14, wire.Applied{Index: 14, Term: 1}))
+	require.NoError(t, j.checkMatchesLog(14, wire.Applied{Index: 14, Term: 1}))
 }
 
 // lastError is a Completion that records its error.

@@ -40,21 +40,21 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 	defer func() {
 		if err != nil {
 			done = true
-			a.giveUp(StoppedError(err)) // no command stays pending between two calls
+			a.failPending(StoppedError(err)) // no command stays pending between two calls
 			batch.FailWaiters(StoppedError(err))
 		}
 	}()
-	defer panics.Recover(func() string { return fmt.Sprintf("apply entries %d to %d", a.through+1, a.index) }, &err)
-	if a.broken != nil {
-		return true, a.broken
+	defer panics.Recover(func() string { return fmt.Sprintf("apply entries %d to %d", a.executed+1, a.index) }, &err)
+	if a.restoreErr != nil {
+		return true, a.restoreErr
 	}
-	a.begin(batch.Bootstrap)
+	a.initFromBootstrap(batch.Bootstrap)
 	done, err = a.executeStep(batch)
 	if errors.Is(err, errSuperseded) {
-		batch.Superseded, a.gap, err = true, true, nil
+		batch.Superseded, a.awaitsRestore, err = true, true, nil
 	}
 	if err == nil {
-		err = a.flush()
+		err = a.flushBatch()
 	}
 	if done && err == nil {
 		batch.FailWaiters(nil) // any remaining waiter's entry was covered by a snapshot that was restored meanwhile
@@ -63,7 +63,7 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 }
 
 func (a *Applier) executeStep(batch *Batch) (done bool, err error) {
-	if len(batch.Blocks) > 0 && a.gap && batch.Blocks[0].Block.First() > a.index+1 {
+	if len(batch.Blocks) > 0 && a.awaitsRestore && batch.Blocks[0].Block.First() > a.index+1 {
 		batch.Superseded = true // what stood before it is gone, too: the restore that covers both comes behind this job
 		batch.FailWaiters(nil)
 		return true, nil
@@ -80,12 +80,12 @@ func (a *Applier) executeStep(batch *Batch) (done bool, err error) {
 	if from >= batch.To {
 		return true, nil
 	}
-	if a.gap && from > a.index+1 {
+	if a.awaitsRestore && from > a.index+1 {
 		return true, errSuperseded
 	}
 	blocks, err := a.log.Blocks(a.group, from, batch.To, LogReadBytes)
 	if errors.Is(err, persistentlog.ErrCompacted) {
-		batch.Superseded, a.gap = true, true
+		batch.Superseded, a.awaitsRestore = true, true
 		batch.FailWaiters(nil)
 		return true, nil
 	}
@@ -105,7 +105,7 @@ func (a *Applier) executeBlock(batch *Batch, b raft.Block, after uint64) error {
 		batch.next = b.Next()
 		return nil // a restore came in between and covers it
 	}
-	if err := a.apply(b, after, batch.To, batch); err != nil {
+	if err := a.applyBlock(b, after, batch.To, batch); err != nil {
 		return err
 	}
 	batch.next = min(b.Next(), batch.To)

@@ -20,42 +20,42 @@ const (
 	keyTrial   = 't' // the state is that of a backup that was being tried, and must not be used; value: 1
 )
 
-// changes collects what a batch changes of the server's own state. A nil one collects nothing: it belongs to a machine
+// recordChanges collects what a batch changes of the server's own state. A nil one collects nothing: it belongs to a machine
 // that is not durable.
-type changes struct {
+type recordChanges struct {
 	records []statemachine.Record
 }
 
-func (c *changes) put(key, value []byte) {
+func (c *recordChanges) put(key, value []byte) {
 	c.records = append(c.records, statemachine.Record{Key: key, Value: value})
 }
 
-func (c *changes) session(s wire.Session) {
+func (c *recordChanges) putSession(s wire.Session) {
 	if c != nil {
 		c.put(sessionKey(s.ID), wire.AppendSession(nil, s))
 	}
 }
 
-func (c *changes) dropSession(id uint64) {
+func (c *recordChanges) deleteSession(id uint64) {
 	if c != nil {
 		c.put(sessionKey(id), nil)
 	}
 }
 
-func (c *changes) result(id uint64, r wire.Result) {
+func (c *recordChanges) putResult(id uint64, r wire.Result) {
 	if c != nil {
 		c.put(resultKey(id, r.Sequence), wire.AppendResult(nil, r))
 	}
 }
 
-func (c *changes) dropResult(id, sequence uint64) {
+func (c *recordChanges) deleteResult(id, sequence uint64) {
 	if c != nil {
 		c.put(resultKey(id, sequence), nil)
 	}
 }
 
-// latest returns the last change of each key.
-func (c *changes) latest() []statemachine.Record {
+// latestByKey returns the last change of each key.
+func (c *recordChanges) latestByKey() []statemachine.Record {
 	seen := make(map[string]struct{}, len(c.records))
 	kept := c.records[len(c.records):]
 	for k := len(c.records) - 1; k >= 0; k-- {
@@ -74,8 +74,8 @@ func resultKey(id, sequence uint64) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte{keyResult}, id), sequence)
 }
 
-// readRecords takes a durable machine's records apart.
-func readRecords(records []statemachine.Record) (at wire.Applied, images []SessionImage, err error) {
+// decodeRecords takes a durable machine's records apart.
+func decodeRecords(records []statemachine.Record) (at wire.Applied, images []SessionImage, err error) {
 	var known bool
 	byID := make(map[uint64]int)
 	for _, r := range records {
@@ -115,14 +115,14 @@ func readRecords(records []statemachine.Record) (at wire.Applied, images []Sessi
 	return at, images, nil
 }
 
-// recordsOf is the reverse: what a durable machine has to keep after it was restored.
-func recordsOf(at wire.Applied, images []SessionImage) []statemachine.Record {
-	var c changes
+// encodeRecords is the reverse: what a durable machine has to keep after it was restored.
+func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record {
+	var c recordChanges
 	c.put([]byte{keyApplied}, wire.AppendApplied(nil, at))
 	for _, s := range images {
-		c.session(s.Session)
+		c.putSession(s.Session)
 		for _, r := range s.results {
-			c.result(s.ID, r)
+			c.putResult(s.ID, r)
 		}
 	}
 	return c.records

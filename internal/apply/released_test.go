@@ -69,7 +69,7 @@ func (t *releasedSessions) command(c wire.Command, index raft.Index, time int64,
 	kept := 0
 	for k := range s.results {
 		if s.results[k].Sequence == c.Sequence {
-			return answerOf(&s.results[k])
+			return cachedOutcome(&s.results[k])
 		}
 		kept += len(s.results[k].Result)
 	}
@@ -82,7 +82,7 @@ func (t *releasedSessions) command(c wire.Command, index raft.Index, time int64,
 	}
 	s.results = append(s.results, r)
 	slices.SortFunc(s.results, func(a, b wire.Result) int { return cmp.Compare(a.Sequence, b.Sequence) })
-	return answerOf(&r)
+	return cachedOutcome(&r)
 }
 
 func (t *releasedSessions) session(e wire.SessionEntry, index raft.Index, time int64) ([]byte, error) {
@@ -187,9 +187,9 @@ func (m *durableSizer) kept(t *testing.T) []SessionImage {
 	for k, v := range m.records {
 		records = append(records, statemachine.Record{Key: []byte(k), Value: v})
 	}
-	_, images, err := readRecords(records)
+	_, images, err := decodeRecords(records)
 	require.NoError(t, err)
-	restored := newSessions(raft.GroupLimits{})
+	restored := newSessionTable(raft.GroupLimits{})
 	restored.restore(images)
 	return restored.capture()
 }
@@ -363,10 +363,10 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 		if !slices.Equal(alone.executed, own.executed) {
 			require.Equal(t, alone.executed, own.executed, "executed: "+where)
 		}
-		state := released.image(t, a.at())
-		require.Equal(t, state, encodedState(t, a.at(), a.sessions.capture()), "state: "+where)
+		state := released.image(t, a.appliedRecord())
+		require.Equal(t, state, encodedState(t, a.appliedRecord(), a.sessions.capture()), "state: "+where)
 		if kind == "durable" {
-			require.Equal(t, state, encodedState(t, a.at(), durable.kept(t)), "records: "+where)
+			require.Equal(t, state, encodedState(t, a.appliedRecord(), durable.kept(t)), "records: "+where)
 		}
 	}
 }

@@ -38,19 +38,19 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	for a.index < until {
 		b, err := r.Next()
 		if err == nil {
-			err = a.apply(b, b.ChainAfter(), until+1, new(Batch))
+			err = a.applyBlock(b, b.ChainAfter(), until+1, new(Batch))
 		}
 		if err == nil {
-			err = a.flush()
+			err = a.flushBatch()
 		}
 		if err != nil {
 			return info, err
 		}
 	}
-	var sum streamSum
+	var sum checksumWriter
 	err = a.writeState(io.MultiWriter(to, &sum))
 	meta := &info.Snapshot
-	meta.Index, meta.Term, meta.Time, meta.Chain = a.index, a.term, a.time, a.chain
+	meta.Index, meta.Term, meta.Time, meta.Chain = a.index, a.term, a.clusterTime, a.chain
 	meta.Membership, meta.MembershipIndex = a.membership.Membership, a.membership.Index
 	meta.Size, meta.Checksum = sum.bytes, sum.checksum
 	info.Last, info.Application, info.Version, info.Moments = until, name, version, nil
@@ -62,7 +62,7 @@ func readBackupAt(from io.ReaderAt) (*backup.Reader, error) {
 }
 
 // backupHistory reads the entries of a backup once more, for a set-back among them.
-func backupHistory(file io.ReaderAt) pastEntries {
+func backupHistory(file io.ReaderAt) historyReader {
 	return func(from, _ raft.Index) func() (raft.Block, error) {
 		r, err := readBackupAt(file)
 		return func() (b raft.Block, _ error) {
@@ -87,7 +87,7 @@ func (a *Applier) beginReplay(r *backup.Reader) error {
 	}
 	meta := r.Info().Snapshot
 	if meta.Index == 0 {
-		a.begin(&raft.Birth{Membership: meta.Membership, Limits: meta.Limits})
+		a.initFromBootstrap(&raft.Birth{Membership: meta.Membership, Limits: meta.Limits})
 		return nil
 	}
 	return a.restoreStream(r, meta)
@@ -99,7 +99,7 @@ func (a *Applier) writeState(to io.Writer) (err error) {
 	if err != nil {
 		return fmt.Errorf("snapshot after entry %d: %w", a.index, err)
 	}
-	image := &Image{at: a.at(), state: state}
+	image := &Image{applied: a.appliedRecord(), state: state}
 	defer func() { err = errors.Join(err, image.Close()) }()
 	return image.Write(a.ctx, to)
 }

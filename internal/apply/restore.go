@@ -32,7 +32,7 @@ type Recovery struct {
 // has stored, the newest snapshot, an older snapshot, or the empty state. After an error the replica must stop.
 func (a *Applier) Start(stored Stored) (Recovery, error) {
 	s := &startup{a: a, Stored: stored}
-	err := a.exclusively(fmt.Sprintf("restore at %d", stored.Snapshot.Index), s.fromStart)
+	err := a.replaceState(fmt.Sprintf("restore at %d", stored.Snapshot.Index), s.recoverState)
 	return s.Recovery, err
 }
 
@@ -40,7 +40,7 @@ func (a *Applier) Start(stored Stored) (Recovery, error) {
 // ErrSnapshotUnusable, the state is unchanged. After any other error the replica must stop.
 func (a *Applier) Restore(meta raft.SnapshotMeta) (err error) {
 	var unusable error
-	err = a.exclusively(fmt.Sprintf("restore at %d", meta.Index), func() error {
+	err = a.replaceState(fmt.Sprintf("restore at %d", meta.Index), func() error {
 		err := a.restoreFile(meta)
 		if errors.Is(err, ErrSnapshotUnusable) {
 			unusable, err = err, nil
@@ -55,26 +55,26 @@ type startup struct {
 	a *Applier
 	Stored
 	Recovery
-	tried bool // the durable machine still holds the state of a rollback's trial restore
+	hasTrialState bool // the durable machine still holds the state of a rollback's trial restore
 }
 
-func (s *startup) fromStart() error {
-	var kept *keptMachine
+func (s *startup) recoverState() error {
+	var kept *storedState
 	if s.a.durable != nil {
 		var err error
 		if kept, err = s.loadMachine(); err != nil {
 			return err
 		}
 		if kept != nil && kept.index >= s.Snapshot.Index {
-			s.fromMachine(kept)
+			s.adoptStoredState(kept)
 			return nil
 		}
 	}
 	if s.Snapshot.IsZero() {
-		if s.tried {
+		if s.hasTrialState {
 			return errors.New("the state machine still contains data from the trial restore of a backup, and this server has no snapshot from which to recover the previous state; you must empty the state machine's storage")
 		}
-		s.a.begin(s.Bootstrap)
+		s.a.initFromBootstrap(s.Bootstrap)
 		if s.First > 1 {
 			return fmt.Errorf("%w: the log begins at index %d, but there is no snapshot of the earlier entries", persistentlog.ErrDamaged, s.First)
 		}
@@ -90,9 +90,9 @@ func (s *startup) fromStart() error {
 
 // fallBack looks for another place from which the log goes on without a gap: where a durable machine was found, an older
 // snapshot, the very beginning.
-func (s *startup) fallBack(kept *keptMachine) error {
+func (s *startup) fallBack(kept *storedState) error {
 	if kept != nil && kept.index+1 >= s.First && (kept.upload.ID == 0 || kept.upload.ID >= uint64(s.First)) {
-		s.fromMachine(kept)
+		s.adoptStoredState(kept)
 		return nil
 	}
 	older, listErr := s.a.snapshots.List(s.a.group)
@@ -104,8 +104,8 @@ func (s *startup) fallBack(kept *keptMachine) error {
 			return err
 		}
 	}
-	if s.First == 1 && kept == nil && !s.tried { // a durable machine is new
-		s.a.begin(s.Bootstrap)
+	if s.First == 1 && kept == nil && !s.hasTrialState { // a durable machine is new
+		s.a.initFromBootstrap(s.Bootstrap)
 		return nil
 	}
 	s.Lost = errors.Join(fmt.Errorf("snapshot at %d cannot be read, and the state cannot be rebuilt from a log that begins at index %d", s.Snapshot.Index, s.First), s.Damaged, listErr)
@@ -145,35 +145,35 @@ func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
 		return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
 	}
 	a.setUpload(wire.Upload{})
-	a.gap = false
+	a.awaitsRestore = false
 	a.sessions.limits = LimitsWithDefaults(meta.Limits)
 	a.sessions.restore(images)
-	a.index, a.term, a.time, a.chain = meta.Index, meta.Term, meta.Time, meta.Chain
+	a.index, a.term, a.clusterTime, a.chain = meta.Index, meta.Term, meta.Time, meta.Chain
 	a.membership = raft.MembershipAt{Index: meta.MembershipIndex, Membership: meta.Membership}
-	a.came()
+	a.publishApplied()
 	return nil
 }
 
-// keptMachine is what a durable machine was found with.
-type keptMachine struct {
+// storedState is what a durable machine was found with.
+type storedState struct {
 	index      raft.Index
-	at         wire.Applied
+	applied    wire.Applied
 	membership raft.Membership
 	sessions   []SessionImage
 	upload     wire.Upload
 }
 
 // loadMachine asks a durable machine where it stands: nil where it is new.
-func (s *startup) loadMachine() (*keptMachine, error) {
+func (s *startup) loadMachine() (*storedState, error) {
 	index, records, err := s.a.durable.Load()
 	if err != nil {
 		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	}
 	records, upload, tried, err := takeUploadRecords(records)
-	if s.tried = tried; tried || err != nil {
+	if s.hasTrialState = tried; tried || err != nil {
 		return nil, err
 	}
-	at, images, err := readRecords(records)
+	at, images, err := decodeRecords(records)
 	switch end := max(s.Next, s.Snapshot.Index+1); {
 	case err != nil:
 		return nil, fmt.Errorf("cannot load the state machine: %w", err)
@@ -184,19 +184,19 @@ func (s *startup) loadMachine() (*keptMachine, error) {
 	case index == 0:
 		return nil, nil
 	}
-	if err := s.follows(raft.Index(index), at); err != nil {
+	if err := s.checkMatchesLog(raft.Index(index), at); err != nil {
 		return nil, err
 	}
 	m, err := wire.DecodeMembership(at.Membership)
 	if err != nil {
 		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	}
-	return &keptMachine{index: raft.Index(index), at: at, membership: m, sessions: images, upload: upload}, nil
+	return &storedState{index: raft.Index(index), applied: at, membership: m, sessions: images, upload: upload}, nil
 }
 
-// follows looks whether a durable machine has come to where it is by this very log: an older copy of the log may be long enough and
+// checkMatchesLog looks whether a durable machine has come to where it is by this very log: an older copy of the log may be long enough and
 // hold other entries at its end, which were replaced after it was made.
-func (s *startup) follows(index raft.Index, at wire.Applied) error {
+func (s *startup) checkMatchesLog(index raft.Index, at wire.Applied) error {
 	term, chain := s.Snapshot.Term, s.Snapshot.Chain
 	switch {
 	case index >= s.First && index < s.Next:
@@ -218,25 +218,25 @@ func (s *startup) follows(index raft.Index, at wire.Applied) error {
 	return nil
 }
 
-// fromMachine takes a durable machine at its word.
-func (s *startup) fromMachine(kept *keptMachine) {
+// adoptStoredState takes a durable machine at its word.
+func (s *startup) adoptStoredState(kept *storedState) {
 	a := s.a
-	a.begin(s.Bootstrap)
+	a.initFromBootstrap(s.Bootstrap)
 	if !s.Snapshot.IsZero() {
 		a.sessions.limits = LimitsWithDefaults(s.Snapshot.Limits)
 	}
 	a.sessions.restore(kept.sessions)
 	a.setUpload(kept.upload)
-	a.index, a.term, a.time, a.chain = kept.index, raft.Term(kept.at.Term), kept.at.Time, kept.at.Chain
-	a.membership = raft.MembershipAt{Index: raft.Index(kept.at.MembershipIndex), Membership: kept.membership}
-	a.came()
+	a.index, a.term, a.clusterTime, a.chain = kept.index, raft.Term(kept.applied.Term), kept.applied.Time, kept.applied.Chain
+	a.membership = raft.MembershipAt{Index: raft.Index(kept.applied.MembershipIndex), Membership: kept.membership}
+	a.publishApplied()
 }
 
-// exclusively replaces the machine's state while no query runs. After a failure, no query runs any more.
-func (a *Applier) exclusively(action string, replace func() error) (err error) {
-	a.gate.Lock()
-	defer a.gate.Unlock()
-	defer func() { a.broken = cmp.Or(a.broken, err) }()
+// replaceState replaces the machine's state while no query runs. After a failure, no query runs any more.
+func (a *Applier) replaceState(action string, replace func() error) (err error) {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	defer func() { a.restoreErr = cmp.Or(a.restoreErr, err) }()
 	defer panics.Recover(func() string { return action }, &err)
 	return replace()
 }
@@ -254,5 +254,5 @@ func (a *Applier) durableRecords(at wire.Applied, images []SessionImage) []state
 	if a.durable == nil {
 		return nil
 	}
-	return recordsOf(at, images)
+	return encodeRecords(at, images)
 }

@@ -12,11 +12,11 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// setBackEntry executes an entry of kind set-back. What it does depends only on the entries before it.
-func (a *Applier) setBackEntry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
+// applyRollbackEntry executes an entry of kind set-back. What it does depends only on the entries before it.
+func (a *Applier) applyRollbackEntry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
 	var result uint64
 	var refused error
-	s, err := a.executeFinish(b, i, body)
+	s, err := a.decodeAndFinishUpload(b, i, body)
 	if err != nil {
 		answerUnknown(done, err)
 		return fmt.Errorf("entry %d: %w", i, err)
@@ -24,23 +24,23 @@ func (a *Applier) setBackEntry(b raft.Block, i raft.Index, body []byte, done *Wa
 	switch u := a.upload.Upload; {
 	case s.Op == wire.SetBackBegin && u.ID == 0:
 		result = uint64(i)
-		a.changeUpload(wire.Upload{ID: result, Token: s.Hash, Time: b.Time(), Began: b.Time()})
+		a.storeUpload(wire.Upload{ID: result, Token: s.Hash, Time: b.Time(), Began: b.Time()})
 	case s.Op == wire.SetBackBegin && s.Hash == u.Token:
 		result = u.ID
 	case s.Op == wire.SetBackBegin:
 		refused = UploadOpenError(u.ID)
 	case s.Op == wire.SetBackCancel && (s.Upload == u.ID || s.Upload == 0):
-		a.changeUpload(wire.Upload{})
+		a.storeUpload(wire.Upload{})
 	case u.ID == 0 || s.Upload != u.ID:
-		result, refused = a.closedUpload(s)
+		result, refused = a.answerClosedUpload(s)
 	case s.Op == wire.SetBackPart:
 		addPart(&u, b, s)
 		u.Time, result = b.Time(), u.Bytes
-		a.changeUpload(u)
+		a.storeUpload(u)
 	default:
 		refused = fmt.Errorf("%w: backup upload %d cannot be applied because no server has verified it with a trial restore", wire.ErrSetBack, u.ID)
 	}
-	a.took(b, i)
+	a.advanceTo(b, i)
 	if done != nil {
 		done.Complete(RollbackResult(result, refused))
 	}
@@ -61,8 +61,8 @@ func UploadOpenError(id uint64) error {
 		wire.ErrSetBack, id, wire.UploadIdle)
 }
 
-// closedUpload answers a step for an upload that is not open. One that has finished has left a session as its receipt.
-func (a *Applier) closedUpload(s wire.SetBack) (uint64, error) {
+// answerClosedUpload answers a step for an upload that is not open. One that has finished has left a session as its receipt.
+func (a *Applier) answerClosedUpload(s wire.SetBack) (uint64, error) {
 	if receipt, ok := a.sessions.byID[s.Upload]; ok && s.Op == wire.SetBackFinish {
 		return receipt.UsedIndex, nil
 	}
@@ -70,8 +70,8 @@ func (a *Applier) closedUpload(s wire.SetBack) (uint64, error) {
 		wire.ErrSetBack, s.Upload, wire.UploadIdle, wire.UploadLife)
 }
 
-// executeFinish decodes a step. If that finishes the open upload, it replaces the state.
-func (a *Applier) executeFinish(b raft.Block, i raft.Index, body []byte) (s wire.SetBack, err error) {
+// decodeAndFinishUpload decodes a step. If that finishes the open upload, it replaces the state.
+func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte) (s wire.SetBack, err error) {
 	defer panics.Recover(func() string { return "set back" }, &err) // so that the entry's caller is answered
 	if s, err = wire.DecodeSetBack(body); err != nil {
 		return s, err
@@ -83,54 +83,54 @@ func (a *Applier) executeFinish(b raft.Block, i raft.Index, body []byte) (s wire
 	if s.Op != wire.SetBackFinish || s.Upload != u.ID || s.Hash != u.Hash || u.Bytes == 0 {
 		return s, nil
 	}
-	if err := a.flush(); err != nil {
+	if err := a.flushBatch(); err != nil {
 		return s, err
 	}
-	if !a.upload.pin.hold(a.index) {
+	if !a.upload.pin.acquire(a.index) {
 		return s, errSuperseded
 	}
 	defer a.upload.pin.release()
-	if _, err := io.Copy(io.Discard, a.upload.reader(a.index)); err != nil {
+	if _, err := io.Copy(io.Discard, a.upload.newReader(a.index)); err != nil {
 		return s, err
 	}
-	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.reader(a.index)}, BufferBytes)
+	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.newReader(a.index)}, BufferBytes)
 	if _, _, err := ReadHeader(state); err != nil {
 		return s, err
 	}
-	return s, a.exclusively("restore", func() error {
-		a.took(b, i)
-		receipt := []SessionImage{{Session: wire.Session{ID: u.ID, Floor: 1, UsedIndex: uint64(i), UsedTime: a.time}}}
-		if err := a.restoreMachine(state, i, recordsOf(a.at(), receipt)); err != nil {
+	return s, a.replaceState("restore", func() error {
+		a.advanceTo(b, i)
+		receipt := []SessionImage{{Session: wire.Session{ID: u.ID, Floor: 1, UsedIndex: uint64(i), UsedTime: a.clusterTime}}}
+		if err := a.restoreMachine(state, i, encodeRecords(a.appliedRecord(), receipt)); err != nil {
 			return err
 		}
-		a.changes.records = nil // they were about the records that have just been replaced
+		a.recordChanges.records = nil // they were about the records that have just been replaced
 		a.sessions.restore(receipt)
 		a.setUpload(wire.Upload{})
-		a.upload.finished.Store(uint64(i))
-		a.came()
+		a.upload.lastRollback.Store(uint64(i))
+		a.publishApplied()
 		return nil
 	})
 }
 
 func (a *Applier) setUpload(u wire.Upload) {
 	a.upload.Upload = u
-	a.upload.open.Store(u.ID)
+	a.upload.openID.Store(u.ID)
 }
 
-// changeUpload is setUpload for a change that a durable machine has to store.
-func (a *Applier) changeUpload(u wire.Upload) {
+// storeUpload is setUpload for a change that a durable machine has to store.
+func (a *Applier) storeUpload(u wire.Upload) {
 	a.setUpload(u)
 	switch {
 	case a.durable == nil:
 	case u.ID == 0:
-		a.changes.put([]byte{keyUpload}, nil)
+		a.recordChanges.put([]byte{keyUpload}, nil)
 	default:
-		a.changes.put([]byte{keyUpload}, wire.AppendUpload(nil, u))
+		a.recordChanges.put([]byte{keyUpload}, wire.AppendUpload(nil, u))
 	}
 }
 
-// due returns the cluster time at which the open upload is closed.
-func (u *upload) due() int64 {
+// expiryTime returns the cluster time at which the open upload is closed.
+func (u *uploadState) expiryTime() int64 {
 	return min(u.Time+int64(wire.UploadIdle), u.Began+int64(wire.UploadLife))
 }
 
@@ -159,7 +159,7 @@ type RollbackRequest struct {
 // AnswerRollback performs a request and passes the outcome to done. After an error the replica must stop.
 func (a *Applier) AnswerRollback(r RollbackRequest, done Completion) (err error) {
 	defer panics.Recover(func() string { return "a Completion" }, &err)
-	result, refused := a.runRequest(r, &err)
+	result, refused := a.runRollbackRequest(r, &err)
 	if err != nil {
 		refused = StoppedError(err)
 	}
@@ -167,35 +167,35 @@ func (a *Applier) AnswerRollback(r RollbackRequest, done Completion) (err error)
 	return err
 }
 
-func (a *Applier) runRequest(r RollbackRequest, failure *error) (result uint64, refused error) {
+func (a *Applier) runRollbackRequest(r RollbackRequest, failure *error) (result uint64, refused error) {
 	defer panics.Recover(func() string { return "try a backup" }, failure)
 	u := a.upload.Upload
 	switch {
-	case a.broken != nil:
-		return 0, StoppedError(a.broken)
+	case a.restoreErr != nil:
+		return 0, StoppedError(a.restoreErr)
 	case u.ID != r.Step.Upload && uint64(a.index) >= r.Step.Upload:
-		return a.closedUpload(r.Step)
-	case u.ID != r.Step.Upload || r.Step.Op != wire.SetBackTry || u.Bytes < r.State.Bytes || !a.upload.pin.hold(a.index):
+		return a.answerClosedUpload(r.Step)
+	case u.ID != r.Step.Upload || r.Step.Op != wire.SetBackTry || u.Bytes < r.State.Bytes || !a.upload.pin.acquire(a.index):
 		return 0, fmt.Errorf("%w: this server has not yet applied all log entries of backup upload %d", wire.ErrBusy, r.Step.Upload)
 	}
 	defer a.upload.pin.release()
-	own, err := a.ownSnapshot(r.Snapshot)
+	own, err := a.verifyCurrentState(r.Snapshot)
 	var state io.Reader
 	if err == nil {
-		state, err = a.verified(r.State)
+		state, err = a.openVerifiedUpload(r.State)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", wire.ErrSetBack, err)
 	}
-	if err := a.exclusively("restore", func() error { return a.try(state, own) }); err != nil {
+	if err := a.replaceState("restore", func() error { return a.runTrialRestore(state, own) }); err != nil {
 		*failure = fmt.Errorf("the trial restore of a backup failed (no data was changed); start this server again: %w", err)
 	}
 	return u.Hash, nil
 }
 
-// ownSnapshot returns the snapshot with which the machine returns to the present, after it has read that and the
+// verifyCurrentState returns the snapshot with which the machine returns to the present, after it has read that and the
 // log after it.
-func (a *Applier) ownSnapshot(index raft.Index) (raft.SnapshotMeta, error) {
+func (a *Applier) verifyCurrentState(index raft.Index) (raft.SnapshotMeta, error) {
 	list, err := a.snapshots.List(a.group)
 	for _, meta := range list {
 		if meta.Index == index {
@@ -210,17 +210,17 @@ func (a *Applier) ownSnapshot(index raft.Index) (raft.SnapshotMeta, error) {
 	return raft.SnapshotMeta{}, errors.Join(errors.New("a trial restore needs a snapshot of this server's current state: take a snapshot before uploading the backup"), err)
 }
 
-// verified compares the upload with its description, and returns the machine's part of it.
-func (a *Applier) verified(want wire.SetBackState) (io.Reader, error) {
-	var sum streamSum
-	if _, err := io.Copy(&sum, a.upload.reader(a.index)); err != nil {
+// openVerifiedUpload compares the upload with its description, and returns the machine's part of it.
+func (a *Applier) openVerifiedUpload(want wire.SetBackState) (io.Reader, error) {
+	var sum checksumWriter
+	if _, err := io.Copy(&sum, a.upload.newReader(a.index)); err != nil {
 		return nil, err
 	}
 	if uint64(sum.bytes) != want.Bytes || sum.checksum != want.Checksum {
 		return nil, fmt.Errorf("the uploaded backup is %d bytes with checksum %08x, expected %d bytes with checksum %08x: verify the backup",
 			sum.bytes, sum.checksum, want.Bytes, want.Checksum)
 	}
-	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.reader(a.index)}, BufferBytes)
+	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.newReader(a.index)}, BufferBytes)
 	at, _, err := ReadHeader(state)
 	if err != nil {
 		return nil, fmt.Errorf("the uploaded backup does not contain a valid snapshot: %w", err)
@@ -231,9 +231,9 @@ func (a *Applier) verified(want wire.SetBackState) (io.Reader, error) {
 	return state, nil
 }
 
-// try restores the machine from state, and brings it back as a start would. A second applier does that, so that the
+// runTrialRestore restores the machine from state, and brings it back as a start would. A second applier does that, so that the
 // replica's position, sessions and counters stay as they are.
-func (a *Applier) try(state io.Reader, own raft.SnapshotMeta) error {
+func (a *Applier) runTrialRestore(state io.Reader, own raft.SnapshotMeta) error {
 	if err := a.restoreMachine(state, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
 		return fmt.Errorf("the state machine cannot restore the backup: %w", err)
 	}
@@ -255,7 +255,7 @@ func (a *Applier) try(state io.Reader, own raft.SnapshotMeta) error {
 }
 
 // OpenUpload returns the id of the backup upload in progress, or 0. It is safe for concurrent use.
-func (a *Applier) OpenUpload() uint64 { return a.upload.open.Load() }
+func (a *Applier) OpenUpload() uint64 { return a.upload.openID.Load() }
 
 // LastRollback returns the latest entry that has rolled the state back since New, or 0. It is safe for concurrent use.
-func (a *Applier) LastRollback() raft.Index { return raft.Index(a.upload.finished.Load()) }
+func (a *Applier) LastRollback() raft.Index { return raft.Index(a.upload.lastRollback.Load()) }

@@ -17,7 +17,7 @@ import (
 type Image struct {
 	Meta raft.SnapshotMeta // without size and checksum
 
-	at       wire.Applied
+	applied  wire.Applied
 	sessions []SessionImage
 	state    statemachine.Snapshot
 }
@@ -44,9 +44,9 @@ func (a *Applier) Capture() (*Image, error) {
 	if err != nil {
 		return nil, fmt.Errorf("snapshot after entry %d: %w", a.index, err)
 	}
-	image := &Image{at: a.at(), sessions: a.sessions.capture(), state: state}
+	image := &Image{applied: a.appliedRecord(), sessions: a.sessions.capture(), state: state}
 	image.Meta = raft.SnapshotMeta{
-		Group: a.group, Index: a.index, Term: a.term, Time: a.time, Chain: a.chain, Membership: a.membership.Membership,
+		Group: a.group, Index: a.index, Term: a.term, Time: a.clusterTime, Chain: a.chain, Membership: a.membership.Membership,
 		MembershipIndex: a.membership.Index, Limits: a.sessions.limits,
 	}
 	return image, nil
@@ -56,7 +56,7 @@ func (a *Applier) Capture() (*Image, error) {
 // ctx is cancelled, the state machine gets an error from its writer within BufferBytes.
 func (m *Image) Write(ctx context.Context, to io.Writer) error {
 	buffered := bufio.NewWriterSize(cancellableWriter{ctx, to}, BufferBytes)
-	if err := WriteHeader(buffered, m.at, m.sessions); err != nil {
+	if err := WriteHeader(buffered, m.applied, m.sessions); err != nil {
 		return err
 	}
 	if _, err := m.state.WriteTo(buffered); err != nil {

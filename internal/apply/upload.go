@@ -14,21 +14,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// upload is a state that arrives in log entries, to replace the group's (decision 47). Its bytes are only in the log.
+// uploadState is a state that arrives in log entries, to replace the group's (decision 47). Its bytes are only in the log.
 // No snapshot is taken while it is open, so a log that has its end has its beginning too.
-type upload struct {
-	wire.Upload               // replicated state
-	open        atomic.Uint64 // ID, for turns
-	finished    atomic.Uint64 // the latest entry that has replaced the state in this run, for turns
-	history     pastEntries   // from which the parts are read again
-	pin         logPin
+type uploadState struct {
+	wire.Upload                // replicated state
+	openID       atomic.Uint64 // ID, for turns
+	lastRollback atomic.Uint64 // the latest entry that has replaced the state in this run, for turns
+	history      historyReader // from which the parts are read again
+	pin          logPin
 }
 
-// pastEntries reads executed entries again, from an index on: each call of next returns one more block.
-type pastEntries func(from, to raft.Index) (next func() (raft.Block, error))
+// historyReader reads executed entries again, from an index on: each call of next returns one more block.
+type historyReader func(from, to raft.Index) (next func() (raft.Block, error))
 
 // logHistory reads from a log.
-func logHistory(ctx context.Context, log persistentlog.PersistentLog, group raft.GroupID) pastEntries {
+func logHistory(ctx context.Context, log persistentlog.PersistentLog, group raft.GroupID) historyReader {
 	return func(from, to raft.Index) func() (raft.Block, error) {
 		var blocks []raft.Block
 		return func() (b raft.Block, err error) {
@@ -59,26 +59,26 @@ func addPart(u *wire.Upload, b raft.Block, s wire.SetBack) bool {
 
 // uploadReader reads the parts of an upload.
 type uploadReader struct {
-	next       func() (raft.Block, error)
-	want, read wire.Upload
+	nextBlock  func() (raft.Block, error)
+	want, seen wire.Upload
 	part       []byte
 }
 
-// reader reads the open upload, whose parts are at or before the entry last.
-func (u *upload) reader(last raft.Index) io.Reader {
-	return &uploadReader{next: u.history(raft.Index(u.ID), last+1), want: u.Upload, read: wire.Upload{ID: u.ID}}
+// newReader reads the open upload, whose parts are at or before the entry last.
+func (u *uploadState) newReader(last raft.Index) io.Reader {
+	return &uploadReader{nextBlock: u.history(raft.Index(u.ID), last+1), want: u.Upload, seen: wire.Upload{ID: u.ID}}
 }
 
 // Read implements io.Reader.
 func (r *uploadReader) Read(p []byte) (int, error) {
 	for len(r.part) == 0 {
-		if r.read.Bytes >= r.want.Bytes {
-			if r.read.Hash != r.want.Hash {
+		if r.seen.Bytes >= r.want.Bytes {
+			if r.seen.Hash != r.want.Hash {
 				return 0, fmt.Errorf("%w: the log entries of the backup upload starting at index %d have changed since they were executed", persistentlog.ErrDamaged, r.want.ID)
 			}
 			return 0, io.EOF
 		}
-		b, err := r.next()
+		b, err := r.nextBlock()
 		if err != nil {
 			return 0, err
 		}
@@ -90,7 +90,7 @@ func (r *uploadReader) Read(p []byte) (int, error) {
 			if err != nil {
 				return 0, fmt.Errorf("entry %d: %w", b.First(), err)
 			}
-			if addPart(&r.read, b, s) {
+			if addPart(&r.seen, b, s) {
 				r.part = s.Data
 			}
 		}
@@ -100,14 +100,14 @@ func (r *uploadReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// streamSum computes the size and checksum of a snapshot stream.
-type streamSum struct {
+// checksumWriter computes the size and checksum of a snapshot stream.
+type checksumWriter struct {
 	bytes    int64
 	checksum uint32
 }
 
 // Write implements io.Writer.
-func (s *streamSum) Write(p []byte) (int, error) {
+func (s *checksumWriter) Write(p []byte) (int, error) {
 	s.bytes += int64(len(p))
 	s.checksum = crc32.Update(s.checksum, crc32.MakeTable(crc32.Castagnoli), p)
 	return len(p), nil
@@ -123,8 +123,8 @@ type logPin struct {
 // errSuperseded means that a snapshot has replaced the log, and that the state machine is restored from it next.
 var errSuperseded = errors.New("a snapshot from the leader has replaced this server's log")
 
-// hold pins the log for a state machine that is at index. It returns false if that is too late.
-func (p *logPin) hold(index raft.Index) bool {
+// acquire pins the log for a state machine that is at index. It returns false if that is too late.
+func (p *logPin) acquire(index raft.Index) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.held = p.installed <= index

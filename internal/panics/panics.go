@@ -44,7 +44,7 @@ func NewError(value any) error {
 func (e *panicError) Error() string {
 	text := strings.ReplaceAll(fmt.Sprintf("%v: %v", errPanic, e.value), "\n", "; ")
 	if len(e.frames) > 0 {
-		text += ", in " + place(e.frames[0])
+		text += ", in " + formatFrame(e.frames[0])
 	}
 	return text
 }
@@ -56,12 +56,14 @@ func (e *panicError) Is(target error) bool { return target == errPanic }
 func (e *panicError) Stack() string {
 	lines := make([]string, len(e.frames))
 	for i, f := range e.frames {
-		lines[i] = place(f)
+		lines[i] = formatFrame(f)
 	}
 	return strings.Join(lines, "\n")
 }
 
-func place(f runtime.Frame) string { return fmt.Sprintf("%s at %s:%d", f.Function, f.File, f.Line) }
+func formatFrame(f runtime.Frame) string {
+	return fmt.Sprintf("%s at %s:%d", f.Function, f.File, f.Line)
+}
 
 // Recover turns a panic into an error, so that what a plug-in throws never reaches the host's process. what names the
 // thing that was done. A machine that gives a reason of its own by statemachine.Broken needs no stack.

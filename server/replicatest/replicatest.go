@@ -23,7 +23,7 @@ import (
 type World struct {
 	random  *rand.Rand
 	now     time.Duration
-	events  events
+	events  eventHeap
 	count   uint64
 	members map[raft.ServerID]*Member
 	trace   []string
@@ -57,27 +57,27 @@ func (w *World) Now() time.Duration { return w.now }
 // Trace returns a record of the run so far, with one line for each message, finished job, and server start or stop.
 func (w *World) Trace() []string { return w.trace }
 
-func (w *World) note(format string, args ...any) {
+func (w *World) recordTrace(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%12v ", w.now-time.Hour)+fmt.Sprintf(format, args...))
 }
 
 // Member is one replica with its log, its snapshots and its jobs.
 type Member struct {
-	world    *World
-	replica  *replicacore.Replica
-	options  server.Options
-	identity persistentlog.Identity
-	run      raft.RunID
-	in       replicacore.Inputs
-	poked    bool
-	down     bool
-	lanes    map[replicacore.Lane][]replicacore.Job
+	world         *World
+	replica       *replicacore.Replica
+	options       server.Options
+	identity      persistentlog.Identity
+	run           raft.RunID
+	inputs        replicacore.Inputs
+	turnScheduled bool
+	down          bool
+	queues        map[replicacore.Lane][]replicacore.Job
 }
 
 // Start starts a server that runs options.Group on options.Log and options.Snapshots, using the World's simulated
 // network. If a server with the same id is already running, Start crashes it first.
 func (w *World) Start(options server.Options) (*Member, error) {
-	m := &Member{world: w, lanes: make(map[replicacore.Lane][]replicacore.Job)}
+	m := &Member{world: w, queues: make(map[replicacore.Lane][]replicacore.Job)}
 	options.Transport = network{w: w}
 	shared, err := replicacore.NewShared(options)
 	if err != nil {
@@ -91,8 +91,8 @@ func (w *World) Start(options server.Options) (*Member, error) {
 	m.run = raft.RunID(w.count)
 	w.Stop(m.identity.Server)
 	w.members[m.identity.Server] = m
-	w.note("server %d starts", m.identity.Server)
-	m.poke()
+	w.recordTrace("server %d starts", m.identity.Server)
+	m.scheduleTurn()
 	return m, nil
 }
 
@@ -101,7 +101,7 @@ func (w *World) Stop(id raft.ServerID) {
 	if m := w.members[id]; m != nil {
 		m.down = true
 		delete(w.members, id)
-		w.note("server %d is gone", id)
+		w.recordTrace("server %d is gone", id)
 	}
 }
 
@@ -110,20 +110,20 @@ func (m *Member) Replica() *replicacore.Replica { return m.replica }
 
 // Propose submits a proposal.
 func (m *Member) Propose(p server.Proposal, done server.Completion) {
-	m.in.Propose(p, done)
-	m.poke()
+	m.inputs.Propose(p, done)
+	m.scheduleTurn()
 }
 
 // Query sends a query to this member, whether it is leader or not.
 func (m *Member) Query(q []byte, c server.Consistency, done server.Completion) {
-	m.in.Query(q, c, false, done)
-	m.poke()
+	m.inputs.Query(q, c, false, done)
+	m.scheduleTurn()
 }
 
 // TakeSnapshot asks for a snapshot.
 func (m *Member) TakeSnapshot(done server.Completion) {
-	m.in.TakeSnapshot(done)
-	m.poke()
+	m.inputs.TakeSnapshot(done)
+	m.scheduleTurn()
 }
 
 // Run advances the simulation by d of virtual time.
@@ -132,14 +132,14 @@ func (w *World) Run(d time.Duration) {
 	for len(w.events) > 0 && w.events[0].at <= end {
 		e := heap.Pop(&w.events).(event)
 		w.now = max(w.now, e.at)
-		e.do()
+		e.action()
 	}
 	w.now = end
 }
 
 func (w *World) after(d time.Duration, do func()) {
 	w.count++
-	heap.Push(&w.events, event{at: w.now + d, number: w.count, do: do})
+	heap.Push(&w.events, event{at: w.now + d, sequence: w.count, action: do})
 }
 
 func (w *World) delay() time.Duration {
@@ -150,36 +150,36 @@ func (w *World) delay() time.Duration {
 	return time.Duration(w.random.Int64N(int64(most)))
 }
 
-// poke sees to it that a turn follows soon; what arrives before it shares it.
-func (m *Member) poke() {
-	if m.poked || m.down {
+// scheduleTurn sees to it that a turn follows soon; what arrives before it shares it.
+func (m *Member) scheduleTurn() {
+	if m.turnScheduled || m.down {
 		return
 	}
-	m.poked = true
-	m.world.after(m.world.delay()/10, m.turn)
+	m.turnScheduled = true
+	m.world.after(m.world.delay()/10, m.runTurn)
 }
 
-func (m *Member) turn() {
-	m.poked = false
+func (m *Member) runTurn() {
+	m.turnScheduled = false
 	if m.down {
 		return
 	}
 	w := m.world
-	work := m.replica.Turn(w.now, &m.in)
-	m.in.Reset()
+	work := m.replica.Turn(w.now, &m.inputs)
+	m.inputs.Reset()
 	if work.Fenced != nil {
-		w.note("server %d has stopped: %v", m.identity.Server, work.Fenced)
+		w.recordTrace("server %d has stopped: %v", m.identity.Server, work.Fenced)
 	}
 	for _, message := range work.Sends {
 		w.send(m, message)
 	}
 	for _, j := range work.Jobs {
-		m.start(j)
+		m.startJob(j)
 	}
 	if at := work.Deadline; at != raft.Never {
 		w.after(max(0, at-w.now), func() {
 			if !m.down && m.replica.Deadline() <= w.now {
-				m.poke()
+				m.scheduleTurn()
 			}
 		})
 	}
@@ -190,7 +190,7 @@ func (w *World) send(from *Member, m raft.Message) {
 		w.Sent(&m)
 	}
 	lost := w.random.Float64() < w.Loss || w.Cut != nil && w.Cut(m.From, m.To)
-	w.note("%d to %d: %s, term %d, %d to %d, commit %d, match %d, reject %t, lost %t", m.From, m.To, m.Type, m.Term, m.First,
+	w.recordTrace("%d to %d: %s, term %d, %d to %d, commit %d, match %d, reject %t, lost %t", m.From, m.To, m.Type, m.Term, m.First,
 		m.Next, m.Commit, m.Match, m.Reject, lost)
 	if lost {
 		return
@@ -208,29 +208,29 @@ func (w *World) deliver(m raft.Message) {
 		if to == nil || !m.ToStore.IsZero() && m.ToStore != to.identity.Store {
 			return
 		}
-		to.in.Messages = append(to.in.Messages, m)
-		to.poke()
+		to.inputs.Messages = append(to.inputs.Messages, m)
+		to.scheduleTurn()
 	})
 }
 
-// start queues a job in its lane. A lane runs one job at a time, but for fills, which overlap each other too.
-func (m *Member) start(j replicacore.Job) {
+// startJob queues a job in its lane. A lane runs one job at a time, but for fills, which overlap each other too.
+func (m *Member) startJob(j replicacore.Job) {
 	if j.Lane() == replicacore.LaneFill {
-		m.world.after(m.stepDelay(j), func() { m.step(j, nil) })
+		m.world.after(m.stepDelay(j), func() { m.stepJob(j, nil) })
 		return
 	}
-	m.lanes[j.Lane()] = append(m.lanes[j.Lane()], j)
-	if len(m.lanes[j.Lane()]) == 1 {
-		m.runLane(j.Lane())
+	m.queues[j.Lane()] = append(m.queues[j.Lane()], j)
+	if len(m.queues[j.Lane()]) == 1 {
+		m.runQueue(j.Lane())
 	}
 }
 
-func (m *Member) runLane(lane replicacore.Lane) {
-	m.world.after(m.stepDelay(m.lanes[lane][0]), func() {
-		m.step(m.lanes[lane][0], func() {
-			m.lanes[lane] = m.lanes[lane][1:]
-			if len(m.lanes[lane]) > 0 {
-				m.runLane(lane)
+func (m *Member) runQueue(lane replicacore.Lane) {
+	m.world.after(m.stepDelay(m.queues[lane][0]), func() {
+		m.stepJob(m.queues[lane][0], func() {
+			m.queues[lane] = m.queues[lane][1:]
+			if len(m.queues[lane]) > 0 {
+				m.runQueue(lane)
 			}
 		})
 	})
@@ -244,28 +244,28 @@ func (m *Member) stepDelay(j replicacore.Job) time.Duration {
 	return d
 }
 
-// step does one step of a job; next is called when the job is done.
-func (m *Member) step(j replicacore.Job, next func()) {
+// stepJob does one step of a job; next is called when the job is done.
+func (m *Member) stepJob(j replicacore.Job, next func()) {
 	if m.down {
 		return
 	}
 	if m.replica.Err() != nil {
 		j.Drop(m.replica.Err())
 	} else if !j.Step() {
-		m.world.after(m.stepDelay(j), func() { m.step(j, next) })
+		m.world.after(m.stepDelay(j), func() { m.stepJob(j, next) })
 		return
 	}
-	m.world.note("server %d: %T done", m.identity.Server, j)
+	m.world.recordTrace("server %d: %T done", m.identity.Server, j)
 	if m.world.Done != nil {
 		if m.world.Done(m.identity.Server, j); m.down {
 			return
 		}
 	}
-	m.in.Finished = append(m.in.Finished, j)
+	m.inputs.Finished = append(m.inputs.Finished, j)
 	if next != nil {
 		next()
 	}
-	m.poke()
+	m.scheduleTurn()
 }
 
 // network is the Transport of a world's members: replicas' messages go by send, so only snapshots go through it.
@@ -306,24 +306,24 @@ func (n network) FetchChunk(_ context.Context, from raft.Member, r transport.Chu
 }
 
 type event struct {
-	at     time.Duration
-	number uint64 // events of one moment happen in the order in which they were foreseen
-	do     func()
+	at       time.Duration
+	sequence uint64 // events of one moment happen in the order in which they were foreseen
+	action   func()
 }
 
-type events []event
+type eventHeap []event
 
-func (h events) Len() int { return len(h) }
-func (h events) Less(i, j int) bool {
-	return h[i].at < h[j].at || h[i].at == h[j].at && h[i].number < h[j].number
+func (h eventHeap) Len() int { return len(h) }
+func (h eventHeap) Less(i, j int) bool {
+	return h[i].at < h[j].at || h[i].at == h[j].at && h[i].sequence < h[j].sequence
 }
-func (h events) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
+func (h eventHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 
 // Push implements heap.Interface.
-func (h *events) Push(x any) { *h = append(*h, x.(event)) }
+func (h *eventHeap) Push(x any) { *h = append(*h, x.(event)) }
 
 // Pop implements heap.Interface.
-func (h *events) Pop() any {
+func (h *eventHeap) Pop() any {
 	old := *h
 	e := old[len(old)-1]
 	*h = old[:len(old)-1]

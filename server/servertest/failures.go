@@ -40,16 +40,16 @@ func (e *stoppedError) Error() string {
 
 func (e *stoppedError) Unwrap() error { return e.err }
 
-// inShort is the failure in one line.
-func (e *stoppedError) inShort() string { return fmt.Sprintf("server %d: %v", e.server, e.err) }
+// summary is the failure in one line.
+func (e *stoppedError) summary() string { return fmt.Sprintf("server %d: %v", e.server, e.err) }
 
-// teller passes failures on to the test while that takes them: an error after the end of a test would be a panic.
-type teller struct {
+// failureReporter passes failures on to the test while that takes them: an error after the end of a test would be a panic.
+type failureReporter struct {
 	mu   sync.Mutex
 	test T // nil: nobody is to be told, or the test is over
 }
 
-func (t *teller) tell(err error) (told bool) {
+func (t *failureReporter) report(err error) (told bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.test != nil {
@@ -58,7 +58,7 @@ func (t *teller) tell(err error) (told bool) {
 	return t.test != nil
 }
 
-func (t *teller) end() {
+func (t *failureReporter) stop() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.test = nil
@@ -73,14 +73,14 @@ func (c *Cluster) Failures() []error {
 	return slices.Clone(c.failures)
 }
 
-// watch waits until a server can do nothing more, and makes known why if nobody has stopped it.
-func (m *member) watch(s *server.Server) {
+// watchFailure waits until a server can do nothing more, and makes known why if nobody has stopped it.
+func (m *member) watchFailure(s *server.Server) {
 	<-s.Done()
 	err := s.GroupErr(raft.DefaultGroup)
 	if err == nil || errors.Is(err, server.ErrClosed) {
 		err = s.Err() // of a group that the test has opened
 	}
-	if err == nil || errors.Is(err, server.ErrClosed) || errors.Is(err, errPower) {
+	if err == nil || errors.Is(err, server.ErrClosed) || errors.Is(err, errPowerLoss) {
 		return
 	}
 	stopped := &stoppedError{server: m.id, err: err}
@@ -91,7 +91,7 @@ func (m *member) watch(s *server.Server) {
 	c.mu.Lock()
 	c.failures = append(c.failures, stopped)
 	c.mu.Unlock()
-	if told := c.teller.tell(stopped); c.judge() && told {
+	if told := c.reporter.report(stopped); c.checkFailure() && told {
 		// The test has failed. Calls of its clients would go on trying, until go test's own timeout if need be.
 		for _, each := range c.allClients() {
 			_ = each.Close()
@@ -99,24 +99,24 @@ func (m *member) watch(s *server.Server) {
 	}
 }
 
-// judge ends the calls of the cluster when the group cannot go on, and lets new ones begin when it may again, because a server that
+// checkFailure ends the calls of the cluster when the group cannot go on, and lets new ones begin when it may again, because a server that
 // had failed was stopped. It reports whether the group cannot go on.
-func (c *Cluster) judge() (lost bool) {
-	c.judging.Lock()
-	defer c.judging.Unlock()
-	why := c.lost()
-	switch ended := c.able.Err() != nil; {
+func (c *Cluster) checkFailure() (lost bool) {
+	c.failureMu.Lock()
+	defer c.failureMu.Unlock()
+	why := c.majorityLostError()
+	switch ended := c.runningCtx.Err() != nil; {
 	case why != nil && !ended:
-		c.disable(why)
+		c.cancelRunning(why)
 	case why == nil && ended:
-		c.able, c.disable = context.WithCancelCause(context.Background())
+		c.runningCtx, c.cancelRunning = context.WithCancelCause(context.Background())
 	}
 	return why != nil
 }
 
-// lost says that, and why, no majority of the group's voters is left of servers that have not failed. Those that are down may be started.
-func (c *Cluster) lost() error {
-	all := c.all()
+// majorityLostError says that, and why, no majority of the group's voters is left of servers that have not failed. Those that are down may be started.
+func (c *Cluster) majorityLostError() error {
+	all := c.allMembers()
 	var failed []*member
 	var first *stoppedError
 	var newest raft.Status
@@ -146,17 +146,17 @@ func (c *Cluster) lost() error {
 			}
 		}
 		if len(half) > 0 && stand <= len(half)/2 {
-			return fmt.Errorf("%w: %s", ErrStopped, first.inShort())
+			return fmt.Errorf("%w: %s", ErrStopped, first.summary())
 		}
 	}
 	return nil
 }
 
-// whileAble runs a call with a context that also ends when the group cannot go on. Its error then says so, and why.
-func (c *Cluster) whileAble(ctx context.Context, call func(ctx context.Context) error) error {
-	c.judging.Lock()
-	able := c.able
-	c.judging.Unlock()
+// withClusterContext runs a call with a context that also ends when the group cannot go on. Its error then says so, and why.
+func (c *Cluster) withClusterContext(ctx context.Context, call func(ctx context.Context) error) error {
+	c.failureMu.Lock()
+	able := c.runningCtx
+	c.failureMu.Unlock()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(able, func() { cancel(context.Cause(able)) })()

@@ -25,16 +25,16 @@ type member struct {
 	cluster *Cluster
 	id      raft.ServerID
 
-	changing sync.Mutex // held while it starts or stops; it guards what follows
-	identity persistentlog.Identity
-	joins    bool // it takes no part in the group's birth
-	runs     uint64
-	log      *memlog.Log
-	disk     *vfs.MemFS // of the snapshots
-	files    *persistentlog.Files
-	serving  sync.WaitGroup
+	lifecycleMu sync.Mutex // held while it starts or stops; it guards what follows
+	identity    persistentlog.Identity
+	joins       bool // it takes no part in the group's birth
+	runs        uint64
+	log         *memlog.Log
+	disk        *vfs.MemFS // of the snapshots
+	files       *persistentlog.Files
+	serving     sync.WaitGroup
 
-	claims atomic.Uintptr // where its machine is, from before the start to after the end; 0: nowhere, or that cannot be said
+	claimedMachine atomic.Uintptr // where its machine is, from before the start to after the end; 0: nowhere, or that cannot be said
 
 	mu      sync.Mutex // guards what follows
 	server  *server.Server
@@ -61,19 +61,19 @@ func (m *member) format(store raft.StoreID) {
 	m.log, m.disk = memlog.New(m.identity), vfs.NewCrashableMem()
 }
 
-func (m *member) named() raft.Member {
+func (m *member) raftMember() raft.Member {
 	return raft.Member{ID: m.id, Store: m.identity.Store, Address: memnet.Address(m.id)}
 }
 
-// all returns every member there is by now.
-func (c *Cluster) all() []*member {
+// allMembers returns every member there is by now.
+func (c *Cluster) allMembers() []*member {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.members[:len(c.members):len(c.members)]
 }
 
 func (c *Cluster) member(id raft.ServerID) (*member, error) {
-	all := c.all()
+	all := c.allMembers()
 	if id < 1 || int(id) > len(all) {
 		return nil, fmt.Errorf("%w: %d", ErrNoServer, id)
 	}
@@ -94,7 +94,7 @@ func (c *Cluster) Add() (raft.Member, error) {
 	m := newMember(c, raft.ServerID(len(c.members)+1))
 	m.joins = true
 	c.members = append(c.members, m)
-	return m.named(), nil
+	return m.raftMember(), nil
 }
 
 // Replace gives a stopped server an empty disk and a new store id. To bring the server back into the group, start it
@@ -104,16 +104,16 @@ func (c *Cluster) Replace(id raft.ServerID) (raft.Member, error) {
 	if err != nil {
 		return raft.Member{}, err
 	}
-	m.changing.Lock()
-	defer m.changing.Unlock()
-	if m.running() != nil {
+	m.lifecycleMu.Lock()
+	defer m.lifecycleMu.Unlock()
+	if m.runningServer() != nil {
 		return raft.Member{}, fmt.Errorf("%w: %d", ErrRunning, id)
 	}
 	store := m.identity.Store
 	store[1]++ // of this one, the next
 	m.format(store)
 	m.joins = true
-	return m.named(), nil
+	return m.raftMember(), nil
 }
 
 // Server returns the server with the given id, or nil if it is down. The Cluster is responsible for closing it.
@@ -170,9 +170,9 @@ func (c *Cluster) Crash(id raft.ServerID) error {
 }
 
 func (m *member) start() error {
-	m.changing.Lock()
-	defer m.changing.Unlock()
-	if m.running() != nil {
+	m.lifecycleMu.Lock()
+	defer m.lifecycleMu.Unlock()
+	if m.runningServer() != nil {
 		return fmt.Errorf("%w: %d", ErrRunning, m.id)
 	}
 	m.cluster.mu.Lock()
@@ -187,7 +187,7 @@ func (m *member) start() error {
 	return nil
 }
 
-func (m *member) running() *server.Server {
+func (m *member) runningServer() *server.Server {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.server
@@ -203,45 +203,45 @@ func (m *member) open() error {
 	}
 	m.runs++
 	machine := m.cluster.options.Machine(m.id)
-	if err := m.claim(machine); err != nil {
+	if err := m.claimMachine(machine); err != nil {
 		return errors.Join(err, m.files.Close())
 	}
-	s, err := server.Open(m.parts(machine))
+	s, err := server.Open(m.buildOptions(machine))
 	if err != nil {
-		m.claims.Store(0)
+		m.claimedMachine.Store(0)
 		m.reopen()
 		return errors.Join(err, m.files.Close())
 	}
-	door, err := m.cluster.network.Listen(m.id)
+	listener, err := m.cluster.network.Listen(m.id)
 	if err != nil {
 		err = errors.Join(err, s.Close(), m.files.Close())
-		m.claims.Store(0)
+		m.claimedMachine.Store(0)
 		m.reopen()
 		return err
 	}
-	m.serving.Go(func() { _ = s.Serve(door) }) // it ends with the server, which is then what it says
+	m.serving.Go(func() { _ = s.Serve(listener) }) // it ends with the server, which is then what it says
 	m.mu.Lock()
 	m.server, m.machine = s, machine
 	m.mu.Unlock()
-	m.serving.Go(func() { m.watch(s) })
+	m.serving.Go(func() { m.watchFailure(s) })
 	return nil
 }
 
 // claim makes a machine this member's until it ends, if no other one that runs has it.
-func (m *member) claim(machine statemachine.StateMachine) error {
-	place := placeOf(machine)
-	m.claims.Store(place)
-	for _, other := range m.cluster.all() {
-		if other != m && place != 0 && other.claims.Load() == place {
-			m.claims.Store(0)
+func (m *member) claimMachine(machine statemachine.StateMachine) error {
+	address := machineAddress(machine)
+	m.claimedMachine.Store(address)
+	for _, other := range m.cluster.allMembers() {
+		if other != m && address != 0 && other.claimedMachine.Load() == address {
+			m.claimedMachine.Store(0)
 			return fmt.Errorf("server %d and server %d were given the same state machine: Options.Machine must return a new instance on each call", other.id, m.id)
 		}
 	}
 	return nil
 }
 
-// placeOf is where in memory a machine is that is one object; 0: it is a value, or takes no room, so that its address says nothing.
-func placeOf(machine statemachine.StateMachine) uintptr {
+// machineAddress is where in memory a machine is that is one object; 0: it is a value, or takes no room, so that its address says nothing.
+func machineAddress(machine statemachine.StateMachine) uintptr {
 	switch v := reflect.ValueOf(machine); {
 	case v.Kind() == reflect.Pointer && v.Type().Elem().Size() > 0, v.Kind() == reflect.Map:
 		return v.Pointer()
@@ -249,8 +249,8 @@ func placeOf(machine statemachine.StateMachine) uintptr {
 	return 0
 }
 
-// parts are a server's options: its log, its snapshots, its network, the machine, and what the test wants.
-func (m *member) parts(machine statemachine.StateMachine) server.Options {
+// buildOptions are a server's options: its log, its snapshots, its network, the machine, and what the test wants.
+func (m *member) buildOptions(machine statemachine.StateMachine) server.Options {
 	var founders []raft.Member
 	for k := range m.cluster.options.Servers {
 		id := raft.ServerID(k + 1)
@@ -274,12 +274,12 @@ func (m *member) parts(machine statemachine.StateMachine) server.Options {
 
 // stop closes the server, if it runs.
 func (m *member) stop() error {
-	m.changing.Lock()
-	defer m.changing.Unlock()
-	if m.running() == nil {
+	m.lifecycleMu.Lock()
+	defer m.lifecycleMu.Unlock()
+	if m.runningServer() == nil {
 		return nil
 	}
-	err := m.end((*server.Server).Close)
+	err := m.closeWith((*server.Server).Close)
 	if !errors.Is(err, server.ErrStuck) {
 		m.reopen()
 	}
@@ -287,8 +287,8 @@ func (m *member) stop() error {
 }
 
 // end closes the server, well or at once, and what goes with it, but for the log.
-func (m *member) end(end func(*server.Server) error) error {
-	err := end(m.running())
+func (m *member) closeWith(end func(*server.Server) error) error {
+	err := end(m.runningServer())
 	if errors.Is(err, server.ErrStuck) {
 		return fmt.Errorf("servertest: server %d: %w", m.id, err)
 	}
@@ -296,8 +296,8 @@ func (m *member) end(end func(*server.Server) error) error {
 	m.mu.Lock()
 	m.server, m.failed = nil, nil
 	m.mu.Unlock()
-	m.claims.Store(0)
-	m.cluster.judge()
+	m.claimedMachine.Store(0)
+	m.cluster.checkFailure()
 	if err = errors.Join(err, m.files.Close()); err != nil {
 		return fmt.Errorf("servertest: server %d: %w", m.id, err)
 	}
@@ -307,23 +307,23 @@ func (m *member) end(end func(*server.Server) error) error {
 // reopen makes of a log that is not used any more the one that the next process finds.
 func (m *member) reopen() { m.log = m.log.CrashCopy(0) }
 
-var errPower = errors.New("servertest: simulated power failure")
+var errPowerLoss = errors.New("servertest: simulated power failure")
 
 // crash makes the log refuse everything before it copies the disk: what the server acknowledges until it has ended is then
 // what was durable before, as with a real power cut.
 func (m *member) crash() error {
-	m.changing.Lock()
-	defer m.changing.Unlock()
-	if m.running() == nil {
+	m.lifecycleMu.Lock()
+	defer m.lifecycleMu.Unlock()
+	if m.runningServer() == nil {
 		return fmt.Errorf("%w: %d", ErrDown, m.id)
 	}
 	for _, call := range []memlog.Call{memlog.CallSave, memlog.CallCompact, memlog.CallDestroy} {
-		m.log.Fail(call, 1, errPower)
+		m.log.Fail(call, 1, errPowerLoss)
 	}
 	seed := m.cluster.options.Seed<<16 + m.runs
 	log := m.log.CrashCopy(seed)
 	disk := m.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: rand.New(rand.NewPCG(seed, uint64(m.id)))})
-	err := m.end((*server.Server).CloseNow)
+	err := m.closeWith((*server.Server).CloseNow)
 	if errors.Is(err, server.ErrStuck) {
 		return err
 	}

@@ -67,9 +67,9 @@ const serversMax = 64
 
 // Cluster is an in-process cluster with a single group, raft.DefaultGroup. It is safe for concurrent use.
 type Cluster struct {
-	options Options
-	network *memnet.Network
-	teller  teller
+	options  Options
+	network  *memnet.Network
+	reporter failureReporter
 
 	mu       sync.Mutex
 	members  []*member // by id, from 1; they become more
@@ -78,9 +78,9 @@ type Cluster struct {
 	failures []error
 	closed   bool
 
-	judging sync.Mutex      // guards what follows
-	able    context.Context // ends when the group cannot go on
-	disable context.CancelCauseFunc
+	failureMu     sync.Mutex      // guards what follows
+	runningCtx    context.Context // ends when the group cannot go on
+	cancelRunning context.CancelCauseFunc
 }
 
 // Start is like Open but closes the cluster automatically when the test ends. It fails the test if the cluster cannot
@@ -91,10 +91,10 @@ func Start(t T, o Options) *Cluster {
 	c, err := New(o)
 	if err == nil {
 		if !o.FailuresExpected {
-			c.teller.test = t
+			c.reporter.test = t
 		}
 		if err = c.startAll(); err != nil {
-			c.teller.end()
+			c.reporter.stop()
 		}
 	}
 	if err != nil {
@@ -103,7 +103,7 @@ func Start(t T, o Options) *Cluster {
 	}
 	t.Cleanup(func() {
 		err := c.Close()
-		c.teller.end()
+		c.reporter.stop()
 		if err != nil {
 			t.Errorf("%v", err)
 		}
@@ -125,7 +125,7 @@ func Open(o Options) (*Cluster, error) {
 
 // startAll starts all servers, or closes the cluster.
 func (c *Cluster) startAll() error {
-	for _, m := range c.all() {
+	for _, m := range c.allMembers() {
 		if err := m.start(); err != nil {
 			return errors.Join(err, c.Close())
 		}
@@ -145,7 +145,7 @@ func New(o Options) (*Cluster, error) {
 		o.Seed = 1
 	}
 	c := &Cluster{options: o, network: memnet.New(o.Seed)}
-	c.able, c.disable = context.WithCancelCause(context.Background())
+	c.runningCtx, c.cancelRunning = context.WithCancelCause(context.Background())
 	for k := range o.Servers {
 		c.members = append(c.members, newMember(c, raft.ServerID(k+1)))
 	}
@@ -166,7 +166,7 @@ func (c *Cluster) Close() error {
 	for _, each := range clients {
 		all = append(all, each.Close())
 	}
-	for _, m := range c.all() {
+	for _, m := range c.allMembers() {
 		all = append(all, m.stop())
 	}
 	return errors.Join(append(all, c.network.Err())...)
@@ -175,7 +175,7 @@ func (c *Cluster) Close() error {
 // IDs returns the ids of all servers, including stopped ones.
 func (c *Cluster) IDs() []raft.ServerID {
 	var all []raft.ServerID
-	for _, m := range c.all() {
+	for _, m := range c.allMembers() {
 		all = append(all, m.id)
 	}
 	return all
@@ -184,7 +184,7 @@ func (c *Cluster) IDs() []raft.ServerID {
 // Addresses returns the servers' client addresses. Connect to them with Network.DialAddress, or use NewClient.
 func (c *Cluster) Addresses() []string {
 	var all []string
-	for _, m := range c.all() {
+	for _, m := range c.allMembers() {
 		all = append(all, memnet.Address(m.id))
 	}
 	return all
@@ -250,7 +250,7 @@ func (c *Cluster) allClients() []*client.Client {
 // Propose executes a command at most once, and returns its result. It retries until ctx ends. The error matches
 // ErrStopped if too many replicas have failed.
 func (c *Cluster) Propose(ctx context.Context, command []byte) (result []byte, err error) {
-	err = c.whileAble(ctx, func(ctx context.Context) error {
+	err = c.withClusterContext(ctx, func(ctx context.Context) error {
 		result, err = c.Client().Propose(ctx, command)
 		return err
 	})
@@ -259,7 +259,7 @@ func (c *Cluster) Propose(ctx context.Context, command []byte) (result []byte, e
 
 // Query performs a linearizable read on the leader's state machine. It retries and reports errors as Propose does.
 func (c *Cluster) Query(ctx context.Context, query []byte) (result []byte, err error) {
-	err = c.whileAble(ctx, func(ctx context.Context) error {
+	err = c.withClusterContext(ctx, func(ctx context.Context) error {
 		result, err = c.Client().Query(ctx, query)
 		return err
 	})
@@ -272,7 +272,7 @@ func (c *Cluster) Partition(sides ...[]raft.ServerID) { c.network.Partition(side
 
 // Isolate cuts the connections between a server and all others, in both directions.
 func (c *Cluster) Isolate(id raft.ServerID) {
-	for _, m := range c.all() {
+	for _, m := range c.allMembers() {
 		if m.id != id {
 			c.network.Cut(id, m.id)
 			c.network.Cut(m.id, id)

@@ -43,9 +43,9 @@ var errNoLeader = errors.New("servertest: no leader is confirmed by a majority")
 // error matches ErrStopped if too many replicas have failed.
 func (c *Cluster) Leader(ctx context.Context) (raft.ServerID, error) {
 	var leader raft.ServerID
-	err := c.whileAble(ctx, func(ctx context.Context) error {
+	err := c.withClusterContext(ctx, func(ctx context.Context) error {
 		return poll(ctx, func() error {
-			if leader = c.leading(ctx); leader == 0 {
+			if leader = c.findLeader(ctx); leader == 0 {
 				return errNoLeader
 			}
 			return nil
@@ -54,10 +54,10 @@ func (c *Cluster) Leader(ctx context.Context) (raft.ServerID, error) {
 	return leader, err
 }
 
-// leading returns who leads a majority now; 0: nobody does.
-func (c *Cluster) leading(ctx context.Context) raft.ServerID {
-	for _, m := range c.all() {
-		s := m.running()
+// findLeader returns who leads a majority now; 0: nobody does.
+func (c *Cluster) findLeader(ctx context.Context) raft.ServerID {
+	for _, m := range c.allMembers() {
+		s := m.runningServer()
 		if s == nil {
 			continue
 		}
@@ -81,30 +81,30 @@ func (c *Cluster) leading(ctx context.Context) raft.ServerID {
 func (c *Cluster) Settle(ctx context.Context) error {
 	var stopped error
 	err := poll(ctx, func() error {
-		leader := c.leading(ctx)
-		for _, m := range c.all() {
-			if s := m.running(); s != nil {
+		leader := c.findLeader(ctx)
+		for _, m := range c.allMembers() {
+			if s := m.runningServer(); s != nil {
 				if err := s.GroupErr(raft.DefaultGroup); err != nil && !errors.Is(err, server.ErrClosed) {
 					stopped = &stoppedError{server: m.id, err: err}
 					return nil
 				}
 			}
 		}
-		return c.differs(leader)
+		return c.describeDivergence(leader)
 	})
 	return errors.Join(err, stopped)
 }
 
-// differs says which server that runs has not executed all that its leader has in its log; nil: none.
-func (c *Cluster) differs(leader raft.ServerID) error {
+// describeDivergence says which server that runs has not executed all that its leader has in its log; nil: none.
+func (c *Cluster) describeDivergence(leader raft.ServerID) error {
 	s := c.Server(leader)
 	if s == nil {
 		return errNoLeader
 	}
 	st, _ := s.GroupStatus(raft.DefaultGroup)
 	end := st.Next
-	for _, m := range c.all() {
-		s := m.running()
+	for _, m := range c.allMembers() {
+		s := m.runningServer()
 		if s == nil || !isMember(&st, m.id, s) {
 			continue
 		}
