@@ -29,8 +29,9 @@ func (e *stoppedError) Error() string {
 	if !errors.As(e.err, &thrown) {
 		return text
 	}
+	const module = "github.com/oarlock/oarlock"
 	for call := range strings.SplitSeq(thrown.Stack(), "\n") {
-		if strings.HasPrefix(call, "github.com/oarlock/oarlock/server.") {
+		if strings.HasPrefix(call, module+"/server.") || strings.HasPrefix(call, module+"/internal/apply.") {
 			break
 		}
 		text += "\n    " + call
