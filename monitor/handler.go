@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -105,7 +106,13 @@ func (h *handler) readyNow(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-func (h *handler) status(w http.ResponseWriter, _ *http.Request) { writeJSON(w, h.server.Status()) }
+func (h *handler) status(w http.ResponseWriter, _ *http.Request) {
+	st := h.server.Status()
+	writeJSON(w, struct {
+		server.Status
+		Problems []string
+	}{st, health.Problems(st)})
+}
 
 func (h *handler) events(w http.ResponseWriter, _ *http.Request) { writeJSON(w, h.history.list()) }
 

@@ -39,6 +39,7 @@ func TestRoutesAnswerAndNonsenseIsRefused(t *testing.T) {
 			{"GET", "/metrics", 200, "oarlock_leader{"},
 			{"GET", "/metrics", 200, "go_goroutines"},
 			{"GET", "/status", 200, `"role":"leader"`},
+			{"GET", "/status", 200, `"problems":[]`},
 			{"GET", "/events", 200, "["},
 			{"HEAD", "/livez", 200, ""},
 			{"GET", "/readyz", 200, "ok"},

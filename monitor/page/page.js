@@ -45,16 +45,11 @@ function roleOf(status, group) {
   return group.role;
 }
 
-// problems returns the problems of one group. The server's own problems are listed separately.
-function problems(group) {
-  const list = [];
-  if (group.fenced) list.push(`The replica has stopped: ${group.fenced}`);
-  if (group.refusal) list.push(group.refusal);
-  if (group.no_snapshot) list.push(`Waits for a snapshot from the leader: ${group.no_snapshot}`);
-  if (!group.born) list.push("Not bootstrapped yet: this server waits for the other initial members, or to be added.");
-  else if (!group.leader && !group.removed) list.push("No leader is known: writes and linearizable reads are unavailable here.");
-  if (group.storage_hung) list.push("The disk does not respond.");
-  return list;
+// waitingNotes describes what a group waits for. The server does not list these passing states among its problems.
+function waitingNotes(group) {
+  if (!group.born) return ["Not bootstrapped yet: this server waits for the other initial members, or to be added."];
+  if (!group.leader && !group.removed) return ["No leader is known: writes and linearizable reads are unavailable here."];
+  return [];
 }
 
 function showHealth(list) {
@@ -122,7 +117,7 @@ function mean(now, then) {
   return n > 0 ? (now.sum - then.sum) / n / 1e9 : null;
 }
 
-function note(status, group, at) {
+function addPoints(status, group, at) {
   const lag = { "this server": Math.max(0, group.commit - group.applied) };
   if (group.role === "leader") for (const p of group.progress ?? []) if (!p.left) lag[`server ${p.id}`] = Math.max(0, group.next - 1 - p.match);
   points.lag.push({ at, values: lag });
@@ -172,23 +167,23 @@ async function get(path) {
   return answer.json();
 }
 
-async function look() {
+async function refresh() {
   try {
     const [status, events] = await Promise.all([get("status"), get("events")]);
     byId("name").textContent = document.title = `Server ${status.identity.server}`;
     byId("about").textContent = `oarlock ${status.version}, cluster ${status.identity.cluster}`;
     showEvents(events);
     if (!status.groups?.length) {
-      showHealth([...(status.troubles ?? []), "This server has no group yet."]);
+      showHealth([...status.problems, "This server has no group yet."]);
       return;
     }
     const group = chooseGroup(status.groups), role = roleOf(status, group);
     byId("role").textContent = role;
     byId("role").className = `role ${role}`;
-    showHealth([...problems(group), ...(status.troubles ?? [])]);
+    showHealth([...status.problems, ...waitingNotes(group)]);
     showMembers(status, group);
     showFacts(status, group);
-    note(status, group, Date.now());
+    addPoints(status, group, Date.now());
   } catch (error) {
     byId("role").textContent = "unreachable";
     byId("role").className = "role unreachable";
@@ -199,10 +194,10 @@ async function look() {
 byId("group").addEventListener("change", () => {
   for (const name in points) points[name] = [];
   before = null;
-  look();
+  refresh();
 });
 
 for (;;) {
-  await look();
+  await refresh();
   await new Promise((resolve) => setTimeout(resolve, interval));
 }
