@@ -17,7 +17,7 @@ import (
 )
 
 // findChromium returns the path of a Chromium executable, or skips the test.
-func browser(t *testing.T) string {
+func findChromium(t *testing.T) string {
 	for _, name := range []string{os.Getenv("CHROMIUM"), "chromium", "chromium-browser", "google-chrome"} {
 		if path, err := exec.LookPath(name); name != "" && err == nil {
 			return path
@@ -28,7 +28,7 @@ func browser(t *testing.T) string {
 }
 
 // renderPage loads a page, runs its scripts for ten seconds of virtual time, and returns the resulting document.
-func seenIn(t *testing.T, chromium, address string) string {
+func renderPage(t *testing.T, chromium, address string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	arguments := []string{
@@ -47,11 +47,11 @@ func seenIn(t *testing.T, chromium, address string) string {
 }
 
 // maliciousAddress is a member address that attempts cross-site scripting.
-const hostile = "<script>document.title='owned'</script><img src=x onerror=document.title='owned'>:1"
+const maliciousAddress = "<script>document.title='owned'</script><img src=x onerror=document.title='owned'>:1"
 
-func TestPageShowsTheClusterAndItsTextAsText(t *testing.T) {
+func TestPageShowsTheClusterAndEscapesHTML(t *testing.T) {
 	t.Parallel()
-	chromium := browser(t)
+	chromium := findChromium(t)
 	c := startCluster(t)
 	leader, err := c.Leader(t.Context())
 	require.NoError(t, err)
@@ -67,11 +67,11 @@ func TestPageShowsTheClusterAndItsTextAsText(t *testing.T) {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return
 		}
-		_, body := ask(h, "GET", "/status")
-		_, _ = w.Write([]byte(strings.ReplaceAll(body, `"memnet:2"`, `"`+hostile+`"`)))
+		_, body := sendRequest(h, "GET", "/status")
+		_, _ = w.Write([]byte(strings.ReplaceAll(body, `"memnet:2"`, `"`+maliciousAddress+`"`)))
 	}))
 	defer web.Close()
-	document := seenIn(t, chromium, web.URL)
+	document := renderPage(t, chromium, web.URL)
 	require.NotContains(t, document, "owned</title>")
 	require.NotContains(t, document, "<img")
 	require.Contains(t, document, "&lt;script&gt;document.title='owned'&lt;/script&gt;", "the address is there to read")

@@ -31,7 +31,7 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
 	st := c.server.Status()
-	s := sink{out: out, id: c.id}
+	s := metricSink{out: out, id: c.id}
 	s.collectServer(&st)
 	s.collectLatency(&st)
 	for i := range st.Groups {
@@ -40,16 +40,16 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 }
 
 // metricSink sends the metrics of one server to a Prometheus registry.
-type sink struct {
+type metricSink struct {
 	out chan<- prometheus.Metric
 	id  string
 }
 
-func (s sink) send(m *metric, value float64, labels ...string) {
+func (s metricSink) send(m *metric, value float64, labels ...string) {
 	s.out <- prometheus.MustNewConstMetric(m.desc(s.id), m.kind, value, labels...)
 }
 
-func (s sink) sendFlag(m *metric, holds bool, labels ...string) {
+func (s metricSink) sendFlag(m *metric, holds bool, labels ...string) {
 	value := 0.0
 	if holds {
 		value = 1
@@ -57,9 +57,9 @@ func (s sink) sendFlag(m *metric, holds bool, labels ...string) {
 	s.send(m, value, labels...)
 }
 
-func (s sink) collectServer(st *server.Status) {
-	s.send(info, 1, st.Identity.Cluster.String(), st.Identity.Store.String(), st.Version)
-	s.send(troubles, float64(len(st.Troubles)))
+func (s metricSink) collectServer(st *server.Status) {
+	s.send(infoMetric, 1, st.Identity.Cluster.String(), st.Identity.Store.String(), st.Version)
+	s.send(problemCount, float64(len(st.Troubles)))
 	s.send(saves, float64(st.Saves))
 	s.send(syncs, float64(st.SaveCalls))
 	s.send(savedBytes, float64(st.SaveBytes))
@@ -77,7 +77,7 @@ func (s sink) collectServer(st *server.Status) {
 		s.sendFlag(diskFull, room.Full)
 	}
 	for name, at := range st.Expiries {
-		s.send(expiry, float64(at.Unix()), name)
+		s.send(certificateExpiry, float64(at.Unix()), name)
 	}
 	t := &st.Transport
 	s.send(sentMessages, float64(t.SentMessages))
@@ -98,7 +98,7 @@ func (s sink) collectServer(st *server.Status) {
 	}
 }
 
-func (s sink) collectQueues(q queueMetrics, inbox, uncommitted, unapplied server.BoundStatus, labels ...string) {
+func (s metricSink) collectQueues(q queueMetrics, inbox, uncommitted, unapplied server.BoundStatus, labels ...string) {
 	for _, one := range []struct {
 		name  string
 		state server.BoundStatus
@@ -111,7 +111,7 @@ func (s sink) collectQueues(q queueMetrics, inbox, uncommitted, unapplied server
 }
 
 // collectLatency sends the latency histogram of each stage. Prometheus expects each bucket to include all lower ones.
-func (s sink) collectLatency(st *server.Status) {
+func (s metricSink) collectLatency(st *server.Status) {
 	for name, took := range st.Latency.Stages() {
 		buckets, below := make(map[float64]uint64), uint64(0)
 		for i, n := range took.Buckets {
@@ -120,6 +120,6 @@ func (s sink) collectLatency(st *server.Status) {
 				buckets[float64(limit)/1e9] = below
 			}
 		}
-		s.out <- prometheus.MustNewConstHistogram(latency.desc(s.id), took.Count, took.Sum.Seconds(), buckets, name)
+		s.out <- prometheus.MustNewConstHistogram(stageLatency.desc(s.id), took.Count, took.Sum.Seconds(), buckets, name)
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-func (s sink) collectGroup(g *server.GroupStatus) {
+func (s metricSink) collectGroup(g *server.GroupStatus) {
 	id := strconv.FormatUint(uint64(g.Group), 10)
-	s.sendFlag(leads, g.Role == raft.RoleLeader, id)
+	s.sendFlag(isLeader, g.Role == raft.RoleLeader, id)
 	s.sendFlag(hasLeader, g.Leader != 0, id)
 	s.sendFlag(stopped, g.Fenced != nil, id)
 	s.sendFlag(readOnly, g.ReadOnly, id)
@@ -35,31 +35,31 @@ func (s sink) collectGroup(g *server.GroupStatus) {
 	}{{"linearizable", r.Linearizable}, {"lease", r.Lease}, {"bounded", r.Bounded}, {"stale", r.Stale}} {
 		s.send(reads, float64(level.count), id, level.name)
 	}
-	s.send(inboxLost, float64(g.Lost), id)
+	s.send(inboxDropped, float64(g.Lost), id)
 	s.collectQueues(groupQueues, g.Inbox, g.Uncommitted, g.Unapplied, id)
 	if g.Role == raft.RoleLeader {
 		s.collectFollowers(g, id)
 	}
 }
 
-func (s sink) collectFollowers(g *server.GroupStatus, id string) {
-	for _, p := range followers(g) {
+func (s metricSink) collectFollowers(g *server.GroupStatus, id string) {
+	for _, p := range followerProgress(g) {
 		follower := strconv.FormatUint(uint64(p.ID), 10)
-		s.send(lag, distance(g.Next-1, p.Match), id, follower)
+		s.send(followerLag, entriesBetween(g.Next-1, p.Match), id, follower)
 		if p.Applied != 0 { // servers of old versions do not report it
-			s.send(applyLag, distance(g.Commit, p.Applied), id, follower)
+			s.send(followerApplyLag, entriesBetween(g.Commit, p.Applied), id, follower)
 		}
 		silence := p.Silent.Seconds()
 		if p.Silent == raft.Never {
 			silence = math.Inf(1)
 		}
-		s.send(silent, silence, id, follower)
+		s.send(followerSilence, silence, id, follower)
 	}
 }
 
 // followerProgress returns the progress of each member that a leader replicates to. While a member's store is being
 // replaced, the leader tracks both stores. The result has the store that answered last.
-func followers(g *server.GroupStatus) map[raft.ServerID]raft.ProgressStatus {
+func followerProgress(g *server.GroupStatus) map[raft.ServerID]raft.ProgressStatus {
 	all := make(map[raft.ServerID]raft.ProgressStatus, len(g.Progress))
 	for _, p := range g.Progress {
 		if other, twice := all[p.ID]; p.Left == 0 && (!twice || p.Silent < other.Silent) {
@@ -70,7 +70,7 @@ func followers(g *server.GroupStatus) map[raft.ServerID]raft.ProgressStatus {
 }
 
 // entriesBetween returns to minus from, or 0 if that would be negative.
-func distance(to, from raft.Index) float64 {
+func entriesBetween(to, from raft.Index) float64 {
 	if from >= to {
 		return 0
 	}

@@ -27,7 +27,7 @@ func startCluster(t *testing.T) *servertest.Cluster {
 }
 
 // withCluster runs a test in virtual time, with three servers that have executed ten commands.
-func inCluster(t *testing.T, story func(t *testing.T, leader *server.Server, followers []*server.Server)) {
+func withCluster(t *testing.T, story func(t *testing.T, leader *server.Server, followers []*server.Server)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		for range 10 {
@@ -48,18 +48,18 @@ func inCluster(t *testing.T, story func(t *testing.T, leader *server.Server, fol
 }
 
 // metricLines returns the lines of a server's metrics in the Prometheus text format.
-func lines(t *testing.T, s *server.Server) []string {
+func metricLines(t *testing.T, s *server.Server) []string {
 	text, err := monitor.Text(s)
 	require.NoError(t, err)
 	return strings.Split(string(text), "\n")
 }
 
-func TestMetricsOfALeaderAndOfAFollower(t *testing.T) {
-	inCluster(t, func(t *testing.T, leader *server.Server, followers []*server.Server) {
+func TestLeaderAndFollowerReportTheirMetrics(t *testing.T) {
+	withCluster(t, func(t *testing.T, leader *server.Server, followers []*server.Server) {
 		leader.SetTrouble("test", os.ErrDeadlineExceeded)
 		id := fmt.Sprint(leader.Status().Identity.Server)
 		of := func(name, labels string) string { return name + `{` + strings.ReplaceAll(labels, "ID", id) + `}` }
-		got := lines(t, leader)
+		got := metricLines(t, leader)
 		for _, want := range []string{
 			of("oarlock_leader", `group="1",server="ID"`) + " 1",
 			of("oarlock_commands_total", `group="1",server="ID"`) + " 10",
@@ -71,14 +71,14 @@ func TestMetricsOfALeaderAndOfAFollower(t *testing.T) {
 		all := strings.Join(got, "\n")
 		require.Equal(t, 2, strings.Count(all, "\noarlock_follower_lag_entries{"), all)
 		require.NotContains(t, all, `oarlock_stage_seconds_count{server="`+id+`",stage="apply"} 0`)
-		other := strings.Join(lines(t, followers[0]), "\n")
+		other := strings.Join(metricLines(t, followers[0]), "\n")
 		require.NotContains(t, other, "oarlock_follower_lag_entries")
 		require.Contains(t, other, "\noarlock_has_leader{")
 	})
 }
 
 func TestServersShareARegistry(t *testing.T) {
-	inCluster(t, func(t *testing.T, leader *server.Server, followers []*server.Server) {
+	withCluster(t, func(t *testing.T, leader *server.Server, followers []*server.Server) {
 		registry := prometheus.NewPedanticRegistry()
 		registry.MustRegister(monitor.Collector(leader), monitor.Collector(followers[0]), monitor.Collector(followers[1]))
 		families, err := registry.Gather()
@@ -89,8 +89,8 @@ func TestServersShareARegistry(t *testing.T) {
 	})
 }
 
-func TestStatusInJSONHasNamesForPeople(t *testing.T) {
-	inCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
+func TestStatusJSONUsesReadableNames(t *testing.T) {
+	withCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
 		leader.SetTrouble("test", os.ErrDeadlineExceeded)
 		text, err := monitor.JSON(leader.Status())
 		require.NoError(t, err)

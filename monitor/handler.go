@@ -29,16 +29,16 @@ type Options struct {
 func Handler(s *server.Server, o Options) http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(Collector(s), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	h := &handler{server: s, history: watch(s), ready: readiness{server: s}}
+	h := &handler{server: s, history: recordEvents(s), readiness: readinessChecker{server: s}}
 	routes := http.NewServeMux()
-	for route, file := range pageFiles {
+	for route, file := range pageRoutes {
 		routes.Handle(route, file)
 	}
 	routes.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: scrapesMax}))
-	routes.HandleFunc("/livez", h.live)
-	routes.HandleFunc("/readyz", h.readyNow)
-	routes.HandleFunc("/status", h.status)
-	routes.HandleFunc("/events", h.events)
+	routes.HandleFunc("/livez", h.serveLiveness)
+	routes.HandleFunc("/readyz", h.serveReadiness)
+	routes.HandleFunc("/status", h.serveStatus)
+	routes.HandleFunc("/events", h.serveEvents)
 	if o.Profiles {
 		routes.HandleFunc(profilesRoute, serveProfiles)
 	} else {
@@ -74,13 +74,13 @@ func readOnlyRoutes(next http.Handler) http.Handler {
 }
 
 type handler struct {
-	server  *server.Server
-	history *history
-	ready   readiness
+	server    *server.Server
+	history   *eventHistory
+	readiness readinessChecker
 }
 
 // serveLiveness fails only if the server has stopped, because only then does a restart of the process help.
-func (h *handler) live(w http.ResponseWriter, _ *http.Request) {
+func (h *handler) serveLiveness(w http.ResponseWriter, _ *http.Request) {
 	if err := h.server.Err(); err != nil {
 		http.Error(w, "stopped: "+err.Error(), http.StatusServiceUnavailable)
 		return
@@ -90,12 +90,12 @@ func (h *handler) live(w http.ResponseWriter, _ *http.Request) {
 
 // readyTimeout is how long /readyz waits for the server to catch up. A Kubernetes probe times out after one second by
 // default.
-const readyPatience = 800 * time.Millisecond
+const readyTimeout = 800 * time.Millisecond
 
-func (h *handler) readyNow(w http.ResponseWriter, r *http.Request) {
-	ctx, cancel := context.WithTimeout(r.Context(), readyPatience)
+func (h *handler) serveReadiness(w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), readyTimeout)
 	defer cancel()
-	if err := h.ready.check(ctx); err != nil {
+	if err := h.readiness.check(ctx); err != nil {
 		text := err.Error()
 		if errors.Is(err, context.DeadlineExceeded) {
 			text = "the state machine is still catching up, or no leader answers"
@@ -106,7 +106,7 @@ func (h *handler) readyNow(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-func (h *handler) status(w http.ResponseWriter, _ *http.Request) {
+func (h *handler) serveStatus(w http.ResponseWriter, _ *http.Request) {
 	st := h.server.Status()
 	writeJSON(w, struct {
 		server.Status
@@ -114,7 +114,7 @@ func (h *handler) status(w http.ResponseWriter, _ *http.Request) {
 	}{st, health.Problems(st)})
 }
 
-func (h *handler) events(w http.ResponseWriter, _ *http.Request) { writeJSON(w, h.history.list()) }
+func (h *handler) serveEvents(w http.ResponseWriter, _ *http.Request) { writeJSON(w, h.history.list()) }
 
 func writeJSON(w http.ResponseWriter, value any) {
 	text, err := JSON(value)

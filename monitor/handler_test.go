@@ -17,14 +17,14 @@ import (
 )
 
 // sendRequest passes one request directly to a handler, and returns the response.
-func ask(h http.Handler, method, path string) (code int, body string) {
+func sendRequest(h http.Handler, method, path string) (code int, body string) {
 	w := httptest.NewRecorder()
 	h.ServeHTTP(w, httptest.NewRequest(method, path, nil))
 	return w.Code, w.Body.String()
 }
 
-func TestRoutesAnswerAndNonsenseIsRefused(t *testing.T) {
-	inCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
+func TestValidRoutesAnswerAndInvalidRequestsAreRefused(t *testing.T) {
+	withCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
 		h := monitor.Handler(leader, monitor.Options{})
 		for _, c := range []struct {
 			method, path string
@@ -49,24 +49,24 @@ func TestRoutesAnswerAndNonsenseIsRefused(t *testing.T) {
 			{"GET", "/%00%ff", 404, "the pages are /, /metrics"},
 			{"GET", "/debug/pprof/heap", 403, "metrics.profiles = true"},
 		} {
-			code, body := ask(h, c.method, c.path)
+			code, body := sendRequest(h, c.method, c.path)
 			require.Equal(t, c.code, code, "%s %s: %s", c.method, c.path, body)
 			require.Contains(t, body, c.says, "%s %s", c.method, c.path)
 		}
-		code, body := ask(monitor.Handler(leader, monitor.Options{Profiles: true}), "GET", "/debug/pprof/goroutine?debug=1")
+		code, body := sendRequest(monitor.Handler(leader, monitor.Options{Profiles: true}), "GET", "/debug/pprof/goroutine?debug=1")
 		require.Equal(t, 200, code)
 		require.Contains(t, body, "goroutine profile")
 	})
 }
 
-func TestPageLoadsNothingFromElsewhere(t *testing.T) {
-	inCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
+func TestPageLoadsNothingFromOtherHosts(t *testing.T) {
+	withCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
 		h := monitor.Handler(leader, monitor.Options{})
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
 		require.Contains(t, w.Header().Get("Content-Security-Policy"), "default-src 'none'; script-src 'self'")
 		for _, path := range []string{"/", "/page.js", "/plot.js", "/page.css"} {
-			_, body := ask(h, "GET", path)
+			_, body := sendRequest(h, "GET", path)
 			// This is an XML namespace, which browsers do not load.
 			body = strings.ReplaceAll(body, "http://www.w3.org/2000/svg", "")
 			require.NotContains(t, body, "://", path)
@@ -76,7 +76,7 @@ func TestPageLoadsNothingFromElsewhere(t *testing.T) {
 }
 
 // An isolated server has applied every entry that it knows of, so it cannot tell by itself that it is behind.
-func TestServerIsReadyWhenItHasWhatTheClusterHas(t *testing.T) {
+func TestIsolatedServerIsLiveButNotReady(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t)
 		leader, err := c.Leader(t.Context())
@@ -84,29 +84,29 @@ func TestServerIsReadyWhenItHasWhatTheClusterHas(t *testing.T) {
 		away := leader%3 + 1
 		h := monitor.Handler(c.Server(away), monitor.Options{})
 		require.NoError(t, c.Settle(t.Context()))
-		code, body := ask(h, "GET", "/readyz")
+		code, body := sendRequest(h, "GET", "/readyz")
 		require.Equal(t, 200, code, body)
 		c.Isolate(away)
 		_, err = c.Propose(t.Context(), kv.Put([]byte("key"), []byte("value")))
 		require.NoError(t, err)
-		code, body = ask(h, "GET", "/readyz")
+		code, body = sendRequest(h, "GET", "/readyz")
 		require.Equal(t, 503, code)
 		require.Contains(t, body, "not ready: ")
-		code, _ = ask(h, "GET", "/livez")
+		code, _ = sendRequest(h, "GET", "/livez")
 		require.Equal(t, 200, code, "starting it again would not help")
 		c.Heal()
 		require.NoError(t, c.Settle(t.Context()))
-		code, body = ask(h, "GET", "/readyz")
+		code, body = sendRequest(h, "GET", "/readyz")
 		require.Equal(t, 200, code, body)
 		require.NoError(t, c.Stop(away))
 		for _, path := range []string{"/readyz", "/livez"} {
-			code, _ = ask(h, "GET", path)
+			code, _ = sendRequest(h, "GET", path)
 			require.Equal(t, 503, code, path)
 		}
 	})
 }
 
-func TestAddressOfAPortAloneIsLocal(t *testing.T) {
+func TestPortWithoutAHostBindsToLoopback(t *testing.T) {
 	t.Parallel()
 	for setting, want := range map[string]string{
 		"7190": "127.0.0.1:7190", ":7190": "127.0.0.1:7190", "0.0.0.0:7190": "0.0.0.0:7190", "[::1]:7190": "[::1]:7190", "host:7190": "host:7190",
@@ -122,21 +122,21 @@ func TestAddressOfAPortAloneIsLocal(t *testing.T) {
 }
 
 // servedSignal is a log writer whose channel is closed when the port logs that it serves metrics.
-type served chan struct{}
+type servedSignal chan struct{}
 
-func (s served) Write(line []byte) (int, error) {
+func (s servedSignal) Write(line []byte) (int, error) {
 	if strings.Contains(string(line), "metrics are served") {
 		close(s)
 	}
 	return len(line), nil
 }
 
-func TestTakenPortIsNamedAndTriedAgain(t *testing.T) {
-	inCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
+func TestPortInUseIsReportedAndRetried(t *testing.T) {
+	withCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
 		taken, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
 		address := taken.Addr().String()
-		open := make(served)
+		open := make(servedSignal)
 		port, err := monitor.OpenPort(leader, address, http.NotFoundHandler(), slog.New(slog.NewTextHandler(open, nil)))
 		require.NoError(t, err, "the server runs without")
 		require.Nil(t, port.Addr())

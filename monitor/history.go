@@ -11,18 +11,18 @@ import (
 
 // historyMax is the number of events that the page shows. eventBufferSize is the buffer of the event subscription.
 const (
-	historyMax = 100
-	waitingMax = 256
+	historyMax      = 100
+	eventBufferSize = 256
 )
 
 // eventHistory holds the most recent events of a server.
-type history struct {
-	mu   sync.Mutex
-	last []note
+type eventHistory struct {
+	mu      sync.Mutex
+	records []eventRecord
 }
 
 // eventRecord is an event in the form that /events returns.
-type note struct {
+type eventRecord struct {
 	Time   time.Time
 	Kind   string
 	Group  raft.GroupID
@@ -34,21 +34,21 @@ type note struct {
 }
 
 // recordEvents returns a history that receives the server's events until the server stops.
-func watch(s *server.Server) *history {
-	h := new(history)
-	events := s.Events(waitingMax)
+func recordEvents(s *server.Server) *eventHistory {
+	h := new(eventHistory)
+	events := s.Events(eventBufferSize)
 	go func() {
 		for e := range events.Events() {
 			if e.Kind != server.EventTrace {
-				h.add(noteOf(e, time.Now()))
+				h.add(newEventRecord(e, time.Now()))
 			}
 		}
 	}()
 	return h
 }
 
-func noteOf(e server.Event, at time.Time) note {
-	n := note{Time: at, Kind: e.Kind.String(), Group: e.Group, Term: e.Term, Index: e.Index, Server: e.Server}
+func newEventRecord(e server.Event, at time.Time) eventRecord {
+	n := eventRecord{Time: at, Kind: e.Kind.String(), Group: e.Group, Term: e.Term, Index: e.Index, Server: e.Server}
 	if e.Kind == server.EventRole {
 		n.Role = e.Role.String()
 	}
@@ -58,20 +58,20 @@ func noteOf(e server.Event, at time.Time) note {
 	return n
 }
 
-func (h *history) add(n note) {
+func (h *eventHistory) add(n eventRecord) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if len(h.last) == historyMax {
-		h.last = slices.Delete(h.last, 0, 1)
+	if len(h.records) == historyMax {
+		h.records = slices.Delete(h.records, 0, 1)
 	}
-	h.last = append(h.last, n)
+	h.records = append(h.records, n)
 }
 
 // list returns the events, the newest first.
-func (h *history) list() []note {
+func (h *eventHistory) list() []eventRecord {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	list := slices.Clone(h.last)
+	list := slices.Clone(h.records)
 	slices.Reverse(list)
 	return list
 }

@@ -13,9 +13,9 @@ import (
 // JSON encodes a status value as JSON. Keys are in snake_case, errors and named constants are strings, multi-byte ids
 // are hexadecimal, durations are in nanoseconds, and times are in RFC 3339 format. Every exported field is included, so
 // new fields appear automatically.
-func JSON(status any) ([]byte, error) { return json.Marshal(snake(reflect.ValueOf(status))) }
+func JSON(status any) ([]byte, error) { return json.Marshal(toJSONValue(reflect.ValueOf(status))) }
 
-func snake(v reflect.Value) any {
+func toJSONValue(v reflect.Value) any {
 	if !v.IsValid() {
 		return nil
 	}
@@ -26,7 +26,7 @@ func snake(v reflect.Value) any {
 		if err, ok := v.Interface().(error); ok {
 			return err.Error()
 		}
-		return snake(v.Elem())
+		return toJSONValue(v.Elem())
 	}
 	// Roles, states and UUIDs are encoded by their String method. Terms, indexes and server ids stay numbers.
 	if text, ok := v.Interface().(fmt.Stringer); ok && (v.Kind() == reflect.Uint8 || v.Kind() == reflect.Array) {
@@ -38,14 +38,14 @@ func snake(v reflect.Value) any {
 			return at
 		}
 		m := make(map[string]any, v.NumField())
-		fields(v, m)
+		addFields(v, m)
 		return m
 	case reflect.Slice, reflect.Array:
-		return list(v)
+		return toJSONList(v)
 	case reflect.Map:
 		m := make(map[string]any, v.Len())
 		for _, k := range v.MapKeys() {
-			m[strings.ReplaceAll(fmt.Sprint(k.Interface()), " ", "_")] = snake(v.MapIndex(k))
+			m[strings.ReplaceAll(fmt.Sprint(k.Interface()), " ", "_")] = toJSONValue(v.MapIndex(k))
 		}
 		return m
 	default:
@@ -53,19 +53,19 @@ func snake(v reflect.Value) any {
 	}
 }
 
-func fields(v reflect.Value, m map[string]any) {
+func addFields(v reflect.Value, m map[string]any) {
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
 		switch {
 		case f.Anonymous && f.Type.Kind() == reflect.Struct:
-			fields(v.Field(i), m)
+			addFields(v.Field(i), m)
 		case f.IsExported():
-			m[snakeName(f.Name)] = snake(v.Field(i))
+			m[snakeName(f.Name)] = toJSONValue(v.Field(i))
 		}
 	}
 }
 
-func list(v reflect.Value) any {
+func toJSONList(v reflect.Value) any {
 	if v.Type().Elem().Kind() == reflect.Uint8 {
 		b := make([]byte, v.Len())
 		reflect.Copy(reflect.ValueOf(b), v)
@@ -73,7 +73,7 @@ func list(v reflect.Value) any {
 	}
 	all := make([]any, v.Len())
 	for i := range all {
-		all[i] = snake(v.Index(i))
+		all[i] = toJSONValue(v.Index(i))
 	}
 	return all
 }

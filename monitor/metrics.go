@@ -20,33 +20,33 @@ func (m *metric) desc(server string) *prometheus.Desc {
 }
 
 func gauge(name, help string, labels ...string) *metric {
-	return listed(&metric{"oarlock_" + name, help, prometheus.GaugeValue, labels})
+	return registerMetric(&metric{"oarlock_" + name, help, prometheus.GaugeValue, labels})
 }
 
 func counter(name, help string, labels ...string) *metric {
-	return listed(&metric{"oarlock_" + name + "_total", help, prometheus.CounterValue, labels})
+	return registerMetric(&metric{"oarlock_" + name + "_total", help, prometheus.CounterValue, labels})
 }
 
-func listed(m *metric) *metric {
+func registerMetric(m *metric) *metric {
 	metrics = append(metrics, m)
 	return m
 }
 
 // Metrics of the server.
 var (
-	info     = gauge("info", "Always 1. The labels hold the cluster id, the id of the server's store (its log and snapshots), and the oarlock version.", "cluster", "store", "version")
-	troubles = gauge("troubles", "Number of problems that need an operator. The server's status lists them.")
-	latency  = listed(&metric{
+	infoMetric   = gauge("info", "Always 1. The labels hold the cluster id, the id of the server's store (its log and snapshots), and the oarlock version.", "cluster", "store", "version")
+	problemCount = gauge("troubles", "Number of problems that need an operator. The server's status lists them.")
+	stageLatency = registerMetric(&metric{
 		name: "oarlock_stage_seconds", labels: []string{"stage"},
 		help: "Latency of commands by stage. The leader measures queue (arrival to append), replication (append to commit, including the disk write) and apply (commit to result). Every server measures disk (one synced write to the log).",
 	})
-	saves        = counter("saves", "Batches of Raft updates, such as entries and votes, saved to disk. Several batches can share one sync.")
-	syncs        = counter("syncs", "Writes to the Raft log, with one sync each.")
-	savedBytes   = counter("saved_bytes", "Bytes of log entries saved to disk.")
-	elections    = counter("elections", "Elections that this server has started.")
-	events       = counter("events", "Events by kind, such as leader, snapshot and trouble.", "kind")
-	expiry       = gauge("expiry_timestamp_seconds", "When a certificate expires, in Unix time. The name label is tls.certificate for this server's certificate chain, and tls.authorities for the CA certificates.", "name")
-	logLinesLost = counter("log_lines_lost", "Log lines that were dropped because the log output was too slow or could not be written.")
+	saves             = counter("saves", "Batches of Raft updates, such as entries and votes, saved to disk. Several batches can share one sync.")
+	syncs             = counter("syncs", "Writes to the Raft log, with one sync each.")
+	savedBytes        = counter("saved_bytes", "Bytes of log entries saved to disk.")
+	elections         = counter("elections", "Elections that this server has started.")
+	events            = counter("events", "Events by kind, such as leader, snapshot and trouble.", "kind")
+	certificateExpiry = gauge("expiry_timestamp_seconds", "When a certificate expires, in Unix time. The name label is tls.certificate for this server's certificate chain, and tls.authorities for the CA certificates.", "name")
+	logLinesLost      = counter("log_lines_lost", "Log lines that were dropped because the log output was too slow or could not be written.")
 )
 
 // Metrics of the disk that the log is on.
@@ -73,7 +73,7 @@ var (
 // queueMetrics describe the queues inbox (received), uncommitted (appended by a leader) and unapplied (committed).
 type queueMetrics struct{ bytes, limit, refused *metric }
 
-func queuesOf(whose, where string, labels ...string) queueMetrics {
+func newQueueMetrics(whose, where string, labels ...string) queueMetrics {
 	labels = append([]string{"queue"}, labels...)
 	return queueMetrics{
 		bytes:   gauge(whose+"queue_bytes", "Bytes in a queue "+where+".", labels...),
@@ -83,13 +83,13 @@ func queuesOf(whose, where string, labels ...string) queueMetrics {
 }
 
 var (
-	serverQueues = queuesOf("server_", "shared by all groups on the server")
-	groupQueues  = queuesOf("", "of one group", "group")
+	serverQueues = newQueueMetrics("server_", "shared by all groups on the server")
+	groupQueues  = newQueueMetrics("", "of one group", "group")
 )
 
 // Metrics of each group.
 var (
-	leads           = gauge("leader", "1 if this server is the leader.", "group")
+	isLeader        = gauge("leader", "1 if this server is the leader.", "group")
 	hasLeader       = gauge("has_leader", "1 if this server knows which server is the leader.", "group")
 	stopped         = gauge("stopped", "1 if this server's replica of the group has stopped after a failure.", "group")
 	readOnly        = gauge("read_only", "1 if this leader refuses new commands because fewer than a majority of the voters have free disk space.", "group")
@@ -107,12 +107,12 @@ var (
 	reads           = counter("reads", "Queries by consistency level.", "group", "consistency")
 	sessions        = gauge("sessions", "Open client sessions.", "group")
 	members         = gauge("members", "Members known to this server, by role: voter or learner.", "group", "role")
-	inboxLost       = counter("inbox_lost_messages", "Received messages that were dropped because the inbox was full.", "group")
+	inboxDropped    = counter("inbox_lost_messages", "Received messages that were dropped because the inbox was full.", "group")
 )
 
 // Metrics of each follower. Only the leader reports them.
 var (
-	lag      = gauge("follower_lag_entries", "Entries in the leader's log that the follower has not yet acknowledged.", "group", "follower")
-	applyLag = gauge("follower_apply_lag_entries", "Committed entries that the follower has not yet reported as executed.", "group", "follower")
-	silent   = gauge("follower_silent_seconds", "Time since the follower last answered; +Inf if it never did.", "group", "follower")
+	followerLag      = gauge("follower_lag_entries", "Entries in the leader's log that the follower has not yet acknowledged.", "group", "follower")
+	followerApplyLag = gauge("follower_apply_lag_entries", "Committed entries that the follower has not yet reported as executed.", "group", "follower")
+	followerSilence  = gauge("follower_silent_seconds", "Time since the follower last answered; +Inf if it never did.", "group", "follower")
 )

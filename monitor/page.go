@@ -8,20 +8,20 @@ import (
 // pageAssets holds the files of the monitoring page. They are served unchanged, and load nothing from other hosts.
 //
 //go:embed page
-var page embed.FS
+var pageAssets embed.FS
 
 // pageRoutes maps each route of the monitoring page to its file.
-var pageFiles = map[string]http.Handler{
-	"/{$}":      pageFile("index.html", "text/html; charset=utf-8"),
-	"/page.css": pageFile("page.css", "text/css; charset=utf-8"),
-	"/page.js":  pageFile("page.js", "text/javascript; charset=utf-8"),
-	"/plot.js":  pageFile("plot.js", "text/javascript; charset=utf-8"),
-	"/icon.svg": pageFile("icon.svg", "image/svg+xml"),
+var pageRoutes = map[string]http.Handler{
+	"/{$}":      servePageFile("index.html", "text/html; charset=utf-8"),
+	"/page.css": servePageFile("page.css", "text/css; charset=utf-8"),
+	"/page.js":  servePageFile("page.js", "text/javascript; charset=utf-8"),
+	"/plot.js":  servePageFile("plot.js", "text/javascript; charset=utf-8"),
+	"/icon.svg": servePageFile("icon.svg", "image/svg+xml"),
 }
 
-func pageFile(name, kind string) http.Handler {
+func servePageFile(name, kind string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		content, err := page.ReadFile("page/" + name)
+		content, err := pageAssets.ReadFile("page/" + name)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return

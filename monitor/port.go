@@ -42,20 +42,20 @@ const (
 	// cluster.
 	connectionsMax = 32
 	// problemName is the name under which a Port reports its problems to the server.
-	troubleName = "metrics.listen"
+	problemName = "metrics.listen"
 )
 
 // Port serves a Handler on a dedicated address while the server is running. A failure of the Port never stops the
 // server.
 type Port struct {
-	server *server.Server
-	web    *http.Server
-	logger *slog.Logger
-	stop   context.CancelFunc
-	ended  sync.WaitGroup
+	server     *server.Server
+	httpServer *http.Server
+	logger     *slog.Logger
+	stop       context.CancelFunc
+	running    sync.WaitGroup
 
-	mu sync.Mutex
-	at net.Addr
+	mu            sync.Mutex
+	listenAddress net.Addr
 }
 
 // OpenPort serves h at address, which is interpreted by Address. OpenPort does not fail if the port is already in use.
@@ -68,12 +68,12 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	p := &Port{server: s, logger: cmp.Or(logger, slog.New(slog.DiscardHandler)), stop: stop}
-	p.web = &http.Server{
+	p.httpServer = &http.Server{
 		Handler: h, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
 		ErrorLog: slog.NewLogLogger(p.logger.Handler(), slog.LevelDebug),
 	}
 	listener := p.listen(address)
-	p.ended.Go(func() {
+	p.running.Go(func() {
 		for listener == nil {
 			select {
 			case <-time.After(retryInterval):
@@ -82,8 +82,8 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 				return
 			}
 		}
-		if err := p.web.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			s.SetTrouble(troubleName, fmt.Errorf("metrics are no longer served at %s: %w; restart the server", address, err))
+		if err := p.httpServer.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
+			s.SetTrouble(problemName, fmt.Errorf("metrics are no longer served at %s: %w; restart the server", address, err))
 		}
 	})
 	return p, nil
@@ -93,12 +93,12 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 func (p *Port) listen(address string) net.Listener {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
-		p.server.SetTrouble(troubleName, fmt.Errorf("metrics are not served: %w; free the port, or change metrics.listen and restart the server", err))
+		p.server.SetTrouble(problemName, fmt.Errorf("metrics are not served: %w; free the port, or change metrics.listen and restart the server", err))
 		return nil
 	}
-	p.server.SetTrouble(troubleName, nil)
+	p.server.SetTrouble(problemName, nil)
 	p.mu.Lock()
-	p.at = listener.Addr()
+	p.listenAddress = listener.Addr()
 	p.mu.Unlock()
 	p.logger.Info("metrics are served", "address", "http://"+listener.Addr().String())
 	return netutil.LimitListener(listener, connectionsMax)
@@ -108,13 +108,13 @@ func (p *Port) listen(address string) net.Listener {
 func (p *Port) Addr() net.Addr {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.at
+	return p.listenAddress
 }
 
 // Close closes all connections and releases the port.
 func (p *Port) Close() error {
 	p.stop()
-	err := p.web.Close()
-	p.ended.Wait()
+	err := p.httpServer.Close()
+	p.running.Wait()
 	return err
 }

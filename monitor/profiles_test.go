@@ -27,11 +27,11 @@ func TestImportRegistersNoProfilesOnTheDefaultMux(t *testing.T) {
 
 func TestProfileRoutesServeWhatPprofExpects(t *testing.T) {
 	var h http.Handler
-	inCluster(t, func(_ *testing.T, leader *server.Server, _ []*server.Server) {
+	withCluster(t, func(_ *testing.T, leader *server.Server, _ []*server.Server) {
 		h = monitor.Handler(leader, monitor.Options{Profiles: true})
 	})
 	for path, sampleType := range map[string]string{"heap?gc=1": "inuse_space", "goroutine": "goroutine", "profile?seconds=0.05": "cpu"} {
-		code, body := ask(h, "GET", "/debug/pprof/"+path)
+		code, body := sendRequest(h, "GET", "/debug/pprof/"+path)
 		require.Equal(t, 200, code, path)
 		p, err := profile.Parse(strings.NewReader(body))
 		require.NoError(t, err, path)
@@ -51,25 +51,25 @@ func TestProfileRoutesServeWhatPprofExpects(t *testing.T) {
 		"heap?seconds=1&debug=1": {400, "cannot be combined"},
 		fmt.Sprintf("symbol?%#x", reflect.ValueOf(monitor.Address).Pointer()): {200, "monitor.Address"},
 	} {
-		code, body := ask(h, "GET", "/debug/pprof/"+path)
+		code, body := sendRequest(h, "GET", "/debug/pprof/"+path)
 		require.Equal(t, want.code, code, path)
 		require.Contains(t, body, want.text, path)
 	}
 }
 
-// counted is global because runtime/pprof accepts each name only once in a process.
-var counted = pprof.NewProfile("counted")
+// countedProfile is global because runtime/pprof accepts each name only once in a process.
+var countedProfile = pprof.NewProfile("counted")
 
 func TestProfileWithSecondsCountsOnlyTheChange(t *testing.T) {
-	inCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
+	withCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
 		add := func(n int) {
 			for range n {
-				counted.Add(new(int), 0)
+				countedProfile.Add(new(int), 0)
 			}
 		}
 		add(5)
 		time.AfterFunc(time.Second, func() { add(3) })
-		code, body := ask(monitor.Handler(leader, monitor.Options{Profiles: true}), "GET", "/debug/pprof/counted?seconds=2")
+		code, body := sendRequest(monitor.Handler(leader, monitor.Options{Profiles: true}), "GET", "/debug/pprof/counted?seconds=2")
 		require.Equal(t, 200, code, body)
 		p, err := profile.Parse(strings.NewReader(body))
 		require.NoError(t, err)

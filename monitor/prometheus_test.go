@@ -54,7 +54,7 @@ func startPrometheus(t *testing.T, targets []string) string {
 }
 
 // queryPrometheus runs a query and returns the first value of its result.
-func answer(address, query string) (string, error) {
+func queryPrometheus(address, query string) (string, error) {
 	response, err := http.Get("http://" + address + "/api/v1/query?query=" + url.QueryEscape(query))
 	if err != nil {
 		return "", err
@@ -94,12 +94,12 @@ func TestPrometheusScrapesACluster(t *testing.T) {
 		`sum(oarlock_stage_seconds_count{stage="apply"}) > bool 0`: "1",
 	} {
 		require.EventuallyWithT(t, func(t *assert.CollectT) {
-			got, err := answer(address, query)
+			got, err := queryPrometheus(address, query)
 			require.NoError(t, err)
 			require.Equal(t, want, got)
 		}, time.Minute, 50*time.Millisecond, query)
 	}
-	firing, err := answer(address, `count(ALERTS{alertstate="firing"}) or vector(0)`)
+	firing, err := queryPrometheus(address, `count(ALERTS{alertstate="firing"}) or vector(0)`)
 	require.NoError(t, err)
 	require.Equal(t, "0", firing, "nothing is wrong")
 }

@@ -10,41 +10,41 @@ import (
 
 // readinessChecker runs health.Confirm for /readyz. Concurrent requests share one check, so that many probes cause only
 // one query to the leader.
-type readiness struct {
-	server *server.Server
-	mu     sync.Mutex
-	now    *question // nil while no check is running
+type readinessChecker struct {
+	server  *server.Server
+	mu      sync.Mutex
+	running *readinessCheck // nil while no check is running
 }
 
-type question struct {
-	answered chan struct{} // closed when err is set
-	err      error
+type readinessCheck struct {
+	done chan struct{} // closed when err is set
+	err  error
 }
 
-func (r *readiness) check(ctx context.Context) error {
-	q := r.ask()
+func (r *readinessChecker) check(ctx context.Context) error {
+	q := r.startOrJoin()
 	select {
-	case <-q.answered:
+	case <-q.done:
 		return q.err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-func (r *readiness) ask() *question {
+func (r *readinessChecker) startOrJoin() *readinessCheck {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.now != nil {
-		return r.now
+	if r.running != nil {
+		return r.running
 	}
-	q := &question{answered: make(chan struct{})}
-	r.now = q
+	q := &readinessCheck{done: make(chan struct{})}
+	r.running = q
 	go func() {
 		err := health.Confirm(context.Background(), r.server)
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.now, q.err = nil, err
-		close(q.answered)
+		r.running, q.err = nil, err
+		close(q.done)
 	}()
 	return q
 }

@@ -13,7 +13,7 @@ import (
 // defaultConfig is the configuration file that a command uses if CONFIG is omitted.
 const defaultConfig = "cluster.toml"
 
-const aboutConfig = "CONFIG is the cluster's configuration file. If it is omitted, the command uses " + defaultConfig + "."
+const configHelp = "CONFIG is the cluster's configuration file. If it is omitted, the command uses " + defaultConfig + "."
 
 // describeConfig appends an explanation of CONFIG to the help of every command that accepts it.
 func describeConfig(c *cobra.Command) {
@@ -24,7 +24,7 @@ func describeConfig(c *cobra.Command) {
 		if c.Long == "" {
 			c.Long = c.Short + "."
 		}
-		c.Long += "\n\n" + aboutConfig
+		c.Long += "\n\n" + configHelp
 	}
 }
 
@@ -66,7 +66,7 @@ func splitConfig(c *cobra.Command, given []string) (path string, rest []string, 
 	names := strings.Fields(c.Use)[2:]
 	many := slices.ContainsFunc(names, func(name string) bool { return strings.Contains(name, "...") })
 	optional := slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, "[") })
-	if right := swapped(c, given); right != "" {
+	if right := suggestArgumentOrder(c, given); right != "" {
 		return "", nil, fmt.Errorf("CONFIG must come first: %s", right)
 	}
 	complete := !many && !optional && len(given) > len(names)
@@ -86,7 +86,7 @@ func splitConfig(c *cobra.Command, given []string) (path string, rest []string, 
 
 // suggestArgumentOrder returns the corrected command line if CONFIG is not the first argument, as in `oarlock node 1
 // cluster.toml`. Otherwise it returns "".
-func swapped(c *cobra.Command, given []string) string {
+func suggestArgumentOrder(c *cobra.Command, given []string) string {
 	isConfig := func(word string) bool {
 		return strings.HasSuffix(word, ".toml") || !isServerOrChange(word) && isFile(word)
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // findCommand returns the command that a command line names, and the command's arguments.
-func found(t *testing.T, line string) (*cobra.Command, []string) {
+func findCommand(t *testing.T, line string) (*cobra.Command, []string) {
 	t.Helper()
 	c, rest, err := newRoot().Find(strings.Fields(line))
 	require.NoError(t, err)
@@ -42,14 +42,14 @@ func TestConfigMayBeLeftOutBeforeServersAndChanges(t *testing.T) {
 
 		"member plan other address 2 b.example:45": "other: address 2 b.example:45",
 	} {
-		c, given := found(t, line)
+		c, given := findCommand(t, line)
 		path, rest, err := splitConfig(c, given)
 		require.NoError(t, err, line)
 		require.Equal(t, want, strings.TrimSpace(path+": "+strings.Join(rest, " ")), line)
 	}
 }
 
-func TestArgumentsInTheWrongOrderAreNamedInTheRightOne(t *testing.T) {
+func TestWrongArgumentOrderSuggestsTheRightOrder(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.WriteFile("file", nil, 0o600))
 	for line, words := range map[string]string{
@@ -66,13 +66,13 @@ func TestArgumentsInTheWrongOrderAreNamedInTheRightOne(t *testing.T) {
 		"status cluster.toml 2":             `unexpected argument "2"; usage: `,
 		"leader transfer cluster.toml 2 3 ": `unexpected argument "3"; usage: `,
 	} {
-		c, given := found(t, line)
+		c, given := findCommand(t, line)
 		_, _, err := splitConfig(c, given)
 		require.ErrorContains(t, err, words, line)
 	}
 }
 
-func TestEveryCommandThatTakesConfigSaysWhatItIsWithoutIt(t *testing.T) {
+func TestHelpOfEveryCommandNamesTheDefaultConfig(t *testing.T) {
 	t.Parallel()
 	var check func(c *cobra.Command) int
 	check = func(c *cobra.Command) (count int) {
@@ -80,7 +80,7 @@ func TestEveryCommandThatTakesConfigSaysWhatItIsWithoutIt(t *testing.T) {
 			count += check(sub)
 		}
 		if strings.Contains(c.Use, "CONFIG") {
-			require.Contains(t, c.Long, aboutConfig, c.CommandPath())
+			require.Contains(t, c.Long, configHelp, c.CommandPath())
 			count++
 		}
 		return count

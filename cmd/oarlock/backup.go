@@ -19,7 +19,7 @@ import (
 )
 
 // stdioName is the FILE argument that stands for standard output or standard input.
-const pipe = "-"
+const stdioName = "-"
 
 type backupFlags struct {
 	server  uint64
@@ -61,7 +61,7 @@ func newBackup() *cobra.Command {
 	c.Flags().Uint32Var(&f.rate, "max-rate", 0, "read at most this many `MiB` per second (default: no limit)")
 	c.Flags().BoolVar(&f.check, "check", false, "verify all of an existing FILE instead of taking a backup; needs no cluster")
 	c.Flags().BoolVar(&f.info, "info", false, "describe an existing FILE, without verifying all of it")
-	f.group.addTo(c, groupRequired)
+	f.group.addTo(c, groupRequiredHelp)
 	c.MarkFlagsMutuallyExclusive("check", "info")
 	return c
 }
@@ -84,13 +84,13 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	}
 	var info backup.Info
 	write := func(to io.Writer) (err error) {
-		progress := &backupProgress{next: time.Now().Add(progressPause)}
+		progress := &backupProgress{next: time.Now().Add(progressInterval)}
 		info, err = c.Backup(ctx, to, client.BackupOptions{
 			Server: raft.ServerID(f.server), History: f.history, BytesPerSecondMax: int64(f.rate) << 20, Progress: progress.show,
 		})
 		return err
 	}
-	if path == pipe {
+	if path == stdioName {
 		out := bufio.NewWriter(os.Stdout)
 		err = write(out)
 		err = errors.Join(err, out.Flush())
@@ -105,24 +105,24 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 		what = fmt.Sprintf("group %d", f.group.id)
 	}
 	fmt.Fprintf(os.Stderr, "backed up %s up to entry %d, from server %d: %s\n",
-		what, info.Last, info.Server, inBytes(info.Bytes))
+		what, info.Last, info.Server, formatBytes(info.Bytes))
 	return nil
 }
 
 // progressInterval is the minimum time between two progress lines.
-const progressPause = 2 * time.Second
+const progressInterval = 2 * time.Second
 
 type backupProgress struct{ next time.Time }
 
 func (p *backupProgress) show(done, total int64) {
 	if now := time.Now(); now.After(p.next) {
-		p.next = now.Add(progressPause)
-		fmt.Fprintf(os.Stderr, "%s of about %s\n", inBytes(done), inBytes(total))
+		p.next = now.Add(progressInterval)
+		fmt.Fprintf(os.Stderr, "%s of about %s\n", formatBytes(done), formatBytes(total))
 	}
 }
 
 // formatBytes formats a size with a binary unit, such as "1.5 MiB".
-func inBytes(n int64) string {
+func formatBytes(n int64) string {
 	const unit = 1024
 	if n < unit {
 		return fmt.Sprintf("%d B", n)
@@ -149,7 +149,7 @@ func describeBackup(path string, whole bool) error {
 		return err
 	}
 	var err error
-	if path == pipe {
+	if path == stdioName {
 		err = read(bufio.NewReader(os.Stdin))
 	} else {
 		err = backup.WithFile(path, read)
@@ -179,9 +179,9 @@ func describeBackup(path string, whole bool) error {
 	} else {
 		fmt.Fprintf(w, "entry\t%d\n", info.Last)
 	}
-	fmt.Fprintf(w, "state\t%s\n", inBytes(info.Snapshot.Size))
+	fmt.Fprintf(w, "state\t%s\n", formatBytes(info.Snapshot.Size))
 	if whole {
-		fmt.Fprintf(w, "verified\t%s, all checksums match\n", inBytes(info.Bytes))
+		fmt.Fprintf(w, "verified\t%s, all checksums match\n", formatBytes(info.Bytes))
 	}
 	return w.Flush()
 }

@@ -28,7 +28,7 @@ func restoredCluster(t *testing.T, file string, flags ...string) *testCluster {
 	return c
 }
 
-func TestClusterComesBackFromABackupAfterAllDisksAreLost(t *testing.T) {
+func TestClusterIsRestoredFromABackupAfterAllDisksAreLost(t *testing.T) {
 	t.Parallel()
 	old := startedCluster(t, 3)
 	cl, p := old.connect(), promise{}
@@ -69,7 +69,7 @@ func TestClusterComesBackFromABackupAfterAllDisksAreLost(t *testing.T) {
 	c.kept(cl, p)
 }
 
-func TestBackupGoesThroughAPipeAndComesFromTheChosenServer(t *testing.T) {
+func TestBackupToStdoutUsesTheChosenServer(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	p := promise{}
@@ -103,7 +103,7 @@ func TestBackupGoesThroughAPipeAndComesFromTheChosenServer(t *testing.T) {
 	require.NoFileExists(t, file)
 }
 
-func TestBackupWithHistoryIsRestoredUntilAnEntry(t *testing.T) {
+func TestBackupWithHistoryRestoresAnEarlierEntry(t *testing.T) {
 	t.Parallel()
 	old := startedCluster(t, 1)
 	file := filepath.Join(t.TempDir(), "x.backup")
@@ -138,7 +138,7 @@ func TestBackupWithHistoryIsRestoredUntilAnEntry(t *testing.T) {
 	}
 }
 
-func TestBadBackupsAndWrongPlacesAreRefusedAndNothingChanges(t *testing.T) {
+func TestRestoreRefusesDamagedBackupsAndUsedDirectories(t *testing.T) {
 	t.Parallel()
 	old := startedCluster(t, 1)
 	oarlock(t, "kv", "-c", old.path, "put", "k", "v").succeeds(t)
@@ -177,7 +177,7 @@ func TestBadBackupsAndWrongPlacesAreRefusedAndNothingChanges(t *testing.T) {
 	oarlock(t, "init", fresh, "--from-backup", file).succeeds(t)
 }
 
-func TestFullDiskLeavesNeitherHalfABackupNorHalfAServer(t *testing.T) {
+func TestFullDiskLeavesNoPartialBackupOrRestore(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	p := promise{}
@@ -204,7 +204,7 @@ func TestFullDiskLeavesNeitherHalfABackupNorHalfAServer(t *testing.T) {
 	require.NoFileExists(t, filepath.Join(dir, "new.toml"))
 }
 
-func TestServerOfAnOlderVersionSaysThatItHasNoBackups(t *testing.T) {
+func TestBackupFromAnOldServerAsksForAnUpgrade(t *testing.T) {
 	t.Parallel()
 	old := promisedBinary(t)
 	c := newTestCluster(t, 1)
@@ -217,7 +217,7 @@ func TestServerOfAnOlderVersionSaysThatItHasNoBackups(t *testing.T) {
 	oarlock(t, "kv", "-c", c.path, "put", "k", "unharmed").succeeds(t)
 }
 
-func TestFailedRestoreRemovesTheConfigAndTheFolderThatItMade(t *testing.T) {
+func TestFailedRestoreRemovesTheFilesItCreated(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "cluster.toml")
@@ -227,8 +227,8 @@ func TestFailedRestoreRemovesTheConfigAndTheFolderThatItMade(t *testing.T) {
 	require.Empty(t, left)
 }
 
-// contents returns the content of every regular file below a directory, by path.
-func contents(t *testing.T, dir string) map[string]string {
+// readFiles returns the content of every regular file below a directory, by path.
+func readFiles(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	all := make(map[string]string)
 	require.NoError(t, filepath.WalkDir(dir, func(path string, entry os.DirEntry, err error) error {
@@ -242,7 +242,7 @@ func contents(t *testing.T, dir string) map[string]string {
 	return all
 }
 
-func TestClusterWithoutAMajorityIsRecoveredFromTheServerWithTheMost(t *testing.T) {
+func TestRecoverUsesTheServerWithTheNewestLog(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{config.LogPebble, config.LogSegments} {
 		t.Run(kind, func(t *testing.T) {
@@ -270,7 +270,7 @@ func TestClusterWithoutAMajorityIsRecoveredFromTheServerWithTheMost(t *testing.T
 
 			dir := t.TempDir()
 			file := filepath.Join(dir, "left.backup")
-			before := contents(t, filepath.Dir(old.dataDir(last)))
+			before := readFiles(t, filepath.Dir(old.dataDir(last)))
 			left := []string{old.dataDir(followers[0]), old.dataDir(last)}
 			out := oarlock(t, append([]string{"recover"}, left...)...).succeeds(t)
 			require.Regexp(t, "(?m)^"+word(last)+" .* selected for recovery$", out)
@@ -283,7 +283,7 @@ func TestClusterWithoutAMajorityIsRecoveredFromTheServerWithTheMost(t *testing.T
 			for _, m := range old.conf.Members {
 				require.Contains(t, out, fmt.Sprintf("server %d at %s: remove it from its supervisor", m.ID, m.Address))
 			}
-			require.Equal(t, before, contents(t, filepath.Dir(old.dataDir(last))), "looking changes nothing")
+			require.Equal(t, before, readFiles(t, filepath.Dir(old.dataDir(last))), "looking changes nothing")
 			entries, err := os.ReadDir(dir)
 			require.NoError(t, err)
 			require.Len(t, entries, 1, "no copies are left")

@@ -68,24 +68,24 @@ func (l *logBuffer) String() string {
 
 // reservedPorts records the ports that tests have been given, so that a stopped server does not lose its port to
 // another test.
-var portsGiven = struct {
+var reservedPorts = struct {
 	sync.Mutex
 	taken map[int]bool
 }{taken: make(map[int]bool)}
 
 func testPorts(t *testing.T, n int) int {
 	t.Helper()
-	portsGiven.Lock()
-	defer portsGiven.Unlock()
+	reservedPorts.Lock()
+	defer reservedPorts.Unlock()
 	for {
-		first, err := freePorts(n)
+		first, err := findFreePorts(n)
 		require.NoError(t, err)
 		ok := true
 		for p := first; p < first+n; p++ {
-			ok = ok && !portsGiven.taken[p]
+			ok = ok && !reservedPorts.taken[p]
 		}
 		for p := first; p < first+n && ok; p++ {
-			portsGiven.taken[p] = true
+			reservedPorts.taken[p] = true
 		}
 		if ok {
 			return first
@@ -156,7 +156,7 @@ func (c *testCluster) startBy(id raft.ServerID, cmd *exec.Cmd) *testNode {
 		old.kill()
 	}
 	n := &testNode{t: c.t, cmd: cmd, log: new(logBuffer), exited: make(chan struct{})}
-	cmd.Env, cmd.Stdout, cmd.Stderr = environment(), n.log, n.log
+	cmd.Env, cmd.Stdout, cmd.Stderr = cleanEnvironment(), n.log, n.log
 	require.NoError(c.t, cmd.Start())
 	go func() {
 		_ = cmd.Wait() // ProcessState holds the result.
@@ -298,7 +298,7 @@ func (c *testCluster) connect(edits ...func(*client.Options)) *client.Client {
 }
 
 // onlyServer returns a client option that restricts the client to one member.
-func onlyAt(m config.Member) func(*client.Options) {
+func onlyServer(m config.Member) func(*client.Options) {
 	return func(o *client.Options) {
 		o.Addresses, o.Servers, o.Sessionless = nil, []string{m.Address}, true
 	}
@@ -364,7 +364,7 @@ func (c *testCluster) wipe(id raft.ServerID) {
 }
 
 // flipBit changes one bit of a file.
-func flip(t *testing.T, path string, offset int64) {
+func flipBit(t *testing.T, path string, offset int64) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	require.NoError(t, err)

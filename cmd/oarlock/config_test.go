@@ -10,7 +10,7 @@ import (
 )
 
 // writeEditedConfig creates a cluster's configuration file and replaces one string in it.
-func spoilt(t *testing.T, old, with string) (path string) {
+func writeEditedConfig(t *testing.T, old, with string) (path string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "cluster.toml")
 	oarlock(t, "init", path, "--port", "4501").succeeds(t)
@@ -21,7 +21,7 @@ func spoilt(t *testing.T, old, with string) (path string) {
 	return path
 }
 
-func TestConfigThatCannotWorkIsRefusedWithItsLineAndTheWayOut(t *testing.T) {
+func TestInvalidConfigErrorNamesTheLineAndTheFix(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		old, with string
@@ -43,7 +43,7 @@ func TestConfigThatCannotWorkIsRefusedWithItsLineAndTheWayOut(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			path := spoilt(t, c.old, c.with)
+			path := writeEditedConfig(t, c.old, c.with)
 			words := append(c.words, path+":")
 			oarlock(t, "node", path, "1").fails(t, exitServerConfig, words...)
 			for _, command := range [][]string{{"init", path}, {"status", path}, {"kv", "-c", path, "get", "k"}} {

@@ -17,8 +17,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// oftenSnapshots configures servers to take a snapshot every 128 KiB of log, and to keep little of the older log.
-func oftenSnapshots(c *config.Config) {
+// frequentSnapshots configures servers to take a snapshot every 128 KiB of log, and to keep little of the older log.
+func frequentSnapshots(c *config.Config) {
 	c.Snapshots.LogBytes, c.Snapshots.KeepBytes = 128<<10, 128<<10
 }
 
@@ -54,22 +54,22 @@ func (c *testCluster) writeSnapshots(p promise, id raft.ServerID) {
 	c.caughtUp(id, c.leader())
 }
 
-// flipMiddle changes one bit in the middle of a file.
-func flipMiddle(t *testing.T, path string) {
+// flipMiddleBit changes one bit in the middle of a file.
+func flipMiddleBit(t *testing.T, path string) {
 	t.Helper()
 	info, err := os.Stat(path)
 	require.NoError(t, err)
-	flip(t, path, info.Size()/2)
+	flipBit(t, path, info.Size()/2)
 }
 
-func TestFlippedBitInTheNewestSnapshotFallsBackToTheOlderOneAndTheLog(t *testing.T) {
+func TestDamagedSnapshotFallsBackToTheOlderSnapshot(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 1, oftenSnapshots)
+	c := startedCluster(t, 1, frequentSnapshots)
 	p := promise{}
 	c.writeSnapshots(p, 1)
 	c.nodes[1].kill()
 	kept := c.snapshots(1)
-	flipMiddle(t, kept[len(kept)-1])
+	flipMiddleBit(t, kept[len(kept)-1])
 	n := c.start(1)
 	c.kept(c.connect(), p)
 	n.says("a snapshot is damaged, so the older one at entry ")
@@ -77,9 +77,9 @@ func TestFlippedBitInTheNewestSnapshotFallsBackToTheOlderOneAndTheLog(t *testing
 	require.Contains(t, n.log.String(), filepath.Base(kept[len(kept)-1]))
 }
 
-func TestLoneServerWithoutASoundSnapshotStopsWithItsReason(t *testing.T) {
+func TestSingleServerStopsIfAllSnapshotsAreDamaged(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 1, oftenSnapshots)
+	c := startedCluster(t, 1, frequentSnapshots)
 	p := promise{}
 	c.writeSnapshots(p, 1)
 	c.nodes[1].kill()
@@ -87,7 +87,7 @@ func TestLoneServerWithoutASoundSnapshotStopsWithItsReason(t *testing.T) {
 	sound, err := os.ReadFile(kept[len(kept)-1])
 	require.NoError(t, err)
 	for _, path := range kept {
-		flipMiddle(t, path)
+		flipMiddleBit(t, path)
 	}
 	e := oarlock(t, "node", c.path, "1")
 	require.Equal(t, exitStorage, e.code, "%s", e.errors)
@@ -103,9 +103,9 @@ func TestLoneServerWithoutASoundSnapshotStopsWithItsReason(t *testing.T) {
 	c.kept(c.connect(), p)
 }
 
-func TestServerWithoutASoundSnapshotFetchesTheLeaders(t *testing.T) {
+func TestServerWithDamagedSnapshotsFetchesOneFromTheLeader(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, oftenSnapshots)
+	c := startedCluster(t, 3, frequentSnapshots)
 	p := promise{}
 	victim := c.followers()[0]
 	c.writeSnapshots(p, victim)
@@ -113,7 +113,7 @@ func TestServerWithoutASoundSnapshotFetchesTheLeaders(t *testing.T) {
 		c.nodes[m.ID].kill()
 	}
 	for _, path := range c.snapshots(victim) {
-		flipMiddle(t, path)
+		flipMiddleBit(t, path)
 	}
 	n := c.start(victim)
 	n.says("cannot be read, and the state cannot be rebuilt from a log that begins at")
@@ -141,9 +141,9 @@ func (c *testCluster) sameStates() {
 	c.t.Helper()
 	d := demoCluster{}
 	for _, m := range c.conf.Members {
-		d.processes = append(d.processes, &demoProcess{member: m, look: c.connect(onlyAt(m))})
+		d.processes = append(d.processes, &demoProcess{member: m, client: c.connect(onlyServer(m))})
 	}
-	states, err := d.states(c.t.Context())
+	states, err := d.collectStates(c.t.Context())
 	require.NoError(c.t, err)
 	for _, s := range states {
 		require.Equal(c.t, states[0].hash, s.hash, "servers %d and %d differ", states[0].server, s.server)
@@ -170,7 +170,7 @@ func (c *testCluster) logFile(id raft.ServerID) (path string) {
 	return path
 }
 
-func TestLogDamagedInTheMiddleIsRefusedWithCodeThreeAndTheOthersGoOn(t *testing.T) {
+func TestDamagedLogStopsOnlyItsOwnServer(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, onPebble)
 	cl := c.connect()
@@ -179,17 +179,17 @@ func TestLogDamagedInTheMiddleIsRefusedWithCodeThreeAndTheOthersGoOn(t *testing.
 	victim := c.leader()
 	c.nodes[victim].kill()
 	c.write(cl, p, "without", 20, 100)
-	flip(t, c.logFile(victim), 20_000)
-	before := tree(t, c.dataDir(victim))
+	flipBit(t, c.logFile(victim), 20_000)
+	before := readTree(t, c.dataDir(victim))
 	e := oarlock(t, "node", c.path, fmt.Sprint(victim))
 	e.fails(t, exitStorage, "persistentlog: damaged: "+c.logFile(victim), "is damaged at offset", "a record that was saved later",
 		"keep the directory for inspection", "replace the member's store")
-	require.Equal(t, before, tree(t, c.dataDir(victim)), "a refusal changes nothing")
+	require.Equal(t, before, readTree(t, c.dataDir(victim)), "a refusal changes nothing")
 	c.write(cl, p, "after", 20, 100)
 	c.kept(cl, p)
 }
 
-func TestTornEndOfTheLogIsNoDamage(t *testing.T) {
+func TestServerStartsAfterATornWrite(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, onPebble)
 	cl := c.connect()
@@ -200,7 +200,7 @@ func TestTornEndOfTheLogIsNoDamage(t *testing.T) {
 	path := c.logFile(victim)
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND, 0)
 	require.NoError(t, err)
-	_, err = f.Write(noise(5, 300)) // garbage such as an interrupted write may leave
+	_, err = f.Write(randomBytes(5, 300)) // garbage such as an interrupted write may leave
 	require.NoError(t, err)
 	require.NoError(t, f.Close())
 	c.write(cl, p, "without", 20, 100)

@@ -14,7 +14,7 @@ import (
 )
 
 // readTree returns the content of every file below a directory, by path. Lock files are left out.
-func tree(t *testing.T, dir string) map[string]string {
+func readTree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := make(map[string]string)
 	require.NoError(t, filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
@@ -28,19 +28,19 @@ func tree(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-func TestInitIsDoneOnceAndASecondOneChangesNothing(t *testing.T) {
+func TestSecondInitFailsAndChangesNothing(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	out := oarlock(t, "init", c.path).succeeds(t)
 	require.Contains(t, out, "formatted server 3 in ")
 	require.Contains(t, out, "to serve the key-value store: oarlock node "+c.path+" 1")
-	before := tree(t, filepath.Dir(c.path))
+	before := readTree(t, filepath.Dir(c.path))
 	oarlock(t, "init", c.path).fails(t, exitFailed, "already formatted", c.dataDir(1), "nothing was changed")
 	again := oarlock(t, "init", c.path, "--member", "2")
 	again.fails(t, exitFailed, "already formatted", c.dataDir(2), "nothing was changed")
 	require.NotContains(t, again.errors, "--member")
 	oarlock(t, "node", "--init", c.path, "2").fails(t, exitFailed, "already formatted", c.dataDir(2), "leave out --init")
-	require.Equal(t, before, tree(t, filepath.Dir(c.path)))
+	require.Equal(t, before, readTree(t, filepath.Dir(c.path)))
 
 	// If only one data directory is missing, init must still refuse, and must not create that directory.
 	require.NoError(t, os.RemoveAll(c.dataDir(1)))
@@ -48,7 +48,7 @@ func TestInitIsDoneOnceAndASecondOneChangesNothing(t *testing.T) {
 	require.NoDirExists(t, c.dataDir(1))
 }
 
-func TestDirectoryThatIsNotThisServersIsRefusedByName(t *testing.T) {
+func TestNodeRefusesAForeignOrUnformattedDirectory(t *testing.T) {
 	t.Parallel()
 	c, other := newTestCluster(t, 3), newTestCluster(t, 3)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -90,12 +90,12 @@ func TestStoreOfANewerFormatIsRefusedAndLeftAlone(t *testing.T) {
 	text = strings.Replace(text, "version 1\n", "version 2\n", 1)
 	text += fmt.Sprintf("crc32c %08x\n", crc32.Checksum([]byte(text), crc32.MakeTable(crc32.Castagnoli)))
 	require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
-	before := tree(t, c.dataDir(1))
+	before := readTree(t, c.dataDir(1))
 	oarlock(t, "node", c.path, "1").fails(t, exitServerConfig, path, "the store has format 2, but this release reads format 1", "install the version that wrote the store")
-	require.Equal(t, before, tree(t, c.dataDir(1)))
+	require.Equal(t, before, readTree(t, c.dataDir(1)))
 }
 
-func TestSecondNodeOnADirectoryIsRefusedWithTheProcessThatHasIt(t *testing.T) {
+func TestLockedDirectoryErrorNamesTheOwningProcess(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	second := oarlock(t, "node", c.path, "1")
@@ -129,7 +129,7 @@ func inNamespace(t *testing.T, script string) []string {
 }
 
 // This test does not measure how long the shutdown takes. Package server tests that in virtual time.
-func TestTerminatedNodeEndsInGoodOrderAndComesBack(t *testing.T) {
+func TestNodeShutsDownCleanlyOnSIGTERM(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	p := promise{}

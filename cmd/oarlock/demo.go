@@ -31,7 +31,7 @@ func newDemo() *cobra.Command {
 			"Then it reads back every acknowledged key and compares the states of all servers.\n\n" +
 			"Exit status 4: an acknowledged write was lost, or the servers ended up with different data.",
 		Args: args(),
-		RunE: o.run((*demo).loseServers),
+		RunE: o.commandFunc((*demo).killServers),
 	}
 	c.PersistentFlags().IntVar(&o.keys, "keys", 12_000, "write at least this many keys")
 	c.PersistentFlags().IntVar(&o.writers, "writers", 16, "number of concurrent writers")
@@ -42,7 +42,7 @@ func newDemo() *cobra.Command {
 }
 
 // commandFunc returns a command function that runs the given demo.
-func (o *demoOptions) run(acts func(*demo, context.Context) error) func(*cobra.Command, []string) error {
+func (o *demoOptions) commandFunc(acts func(*demo, context.Context) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, _ []string) error {
 		ctx, stop := signalContext(c.Context())
 		defer stop()
@@ -70,7 +70,7 @@ func runDemo(ctx context.Context, o demoOptions, acts func(*demo, context.Contex
 	d := &demo{options: o, view: v, dir: dir}
 	defer func() {
 		d.cluster.stop()
-		v.end()
+		v.clearProgress()
 		switch {
 		case err != nil:
 			fmt.Printf("\n  the servers' data and logs are in %s\n", dir)
@@ -101,19 +101,19 @@ type demo struct {
 	cluster demoCluster
 	load    *demoLoad
 
-	measured
+	measurement
 
-	failovers []time.Duration
-	catchUps  []time.Duration
+	failoverTimes []time.Duration
+	catchUpTimes  []time.Duration
 }
 
 // killServers is the default demo: it kills three leaders and one follower while clients write.
-func (d *demo) loseServers(ctx context.Context) error {
-	d.view.title("oarlock demo: a replicated key-value store survives the loss of its leader")
-	if err := d.open(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
+func (d *demo) killServers(ctx context.Context) error {
+	d.view.printTitle("oarlock demo: a replicated key-value store survives the loss of its leader")
+	if err := d.startCluster(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
 		return err
 	}
-	d.view.section(fmt.Sprintf("%d writers put unique keys while servers are killed", d.options.writers))
+	d.view.printSection(fmt.Sprintf("%d writers put unique keys while servers are killed", d.options.writers))
 	d.load = startLoad(ctx, d.cluster.client, d.options.writers, d.view)
 	defer d.load.stop()
 	for act := range 4 {
@@ -121,9 +121,9 @@ func (d *demo) loseServers(ctx context.Context) error {
 		if err := d.load.waitFor(ctx, d.options.keys*(act+1)/6); err != nil {
 			return err
 		}
-		kill := d.loseLeader
+		kill := d.killLeader
 		if act == 2 {
-			kill = d.loseFollower
+			kill = d.killFollower
 		}
 		if err := kill(ctx); err != nil {
 			return err
@@ -137,7 +137,7 @@ func (d *demo) loseServers(ctx context.Context) error {
 }
 
 // startCluster formats and starts a cluster, and waits for its first leader.
-func (d *demo) open(ctx context.Context, servers int, what string) error {
+func (d *demo) startCluster(ctx context.Context, servers int, what string) error {
 	v := d.view
 	c, port, err := demoConfig(d.dir, servers)
 	if err != nil {
@@ -146,25 +146,25 @@ func (d *demo) open(ctx context.Context, servers int, what string) error {
 	if err := formatMembers(c, c.Members, "choose another directory with --dir"); err != nil {
 		return err
 	}
-	v.section(what)
+	v.printSection(what)
 	began := time.Now()
-	d.cluster.port = port
+	d.cluster.firstPort = port
 	if err := d.cluster.start(c, d.dir); err != nil {
 		return err
 	}
 	for _, p := range d.cluster.processes {
-		v.line("server %d   %s   pid %d", p.member.ID, p.member.Address, p.pid())
+		v.printLine("server %d   %s   pid %d", p.member.ID, p.member.Address, p.pid())
 	}
-	leader, err := d.cluster.leader(ctx, 0, nil)
+	leader, err := d.cluster.awaitLeader(ctx, 0, nil)
 	if err != nil {
 		return fmt.Errorf("no leader was elected: %w", err)
 	}
-	v.event(began, "server %d is leader in term %d", leader.server, leader.term)
+	v.printEvent(began, "server %d is leader in term %d", leader.server, leader.term)
 	return nil
 }
 
 func demoConfig(dir string, servers int) (c *config.Config, port int, err error) {
-	port, err = freePorts(demoPorts)
+	port, err = findFreePorts(demoPorts)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -176,8 +176,8 @@ func demoConfig(dir string, servers int) (c *config.Config, port int, err error)
 }
 
 // killLeader kills the leader, measures the time until the next write succeeds, and restarts the killed server.
-func (d *demo) loseLeader(ctx context.Context) error {
-	old, err := d.cluster.leader(ctx, 0, nil)
+func (d *demo) killLeader(ctx context.Context) error {
+	old, err := d.cluster.awaitLeader(ctx, 0, nil)
 	if err != nil {
 		return err
 	}
@@ -186,87 +186,87 @@ func (d *demo) loseLeader(ctx context.Context) error {
 	if err := victim.kill(); err != nil {
 		return err
 	}
-	d.view.kill("SIGKILL server %d, the leader (%s keys written)", old.server, thousands(d.load.written()))
+	d.view.printKill("SIGKILL server %d, the leader (%s keys written)", old.server, formatCount(d.load.written()))
 	took, err := d.load.probe(ctx, killed)
 	if err != nil {
 		return fmt.Errorf("no write succeeded after the leader was killed: %w", err)
 	}
-	d.failovers = append(d.failovers, took)
-	leader, err := d.cluster.leader(ctx, old.term+1, victim)
+	d.failoverTimes = append(d.failoverTimes, took)
+	leader, err := d.cluster.awaitLeader(ctx, old.term+1, victim)
 	if err != nil {
 		return err
 	}
-	d.view.event(killed, "server %d is leader in term %d; first write after %s", leader.server, leader.term, milliseconds(took))
-	return d.revive(ctx, victim)
+	d.view.printEvent(killed, "server %d is leader in term %d; first write after %s", leader.server, leader.term, formatMillis(took))
+	return d.restartAndCatchUp(ctx, victim)
 }
 
 // killFollower kills and restarts a follower. The remaining majority keeps accepting writes.
-func (d *demo) loseFollower(ctx context.Context) error {
-	leader, err := d.cluster.leader(ctx, 0, nil)
+func (d *demo) killFollower(ctx context.Context) error {
+	leader, err := d.cluster.awaitLeader(ctx, 0, nil)
 	if err != nil {
 		return err
 	}
-	victim := d.cluster.notServer(leader.server)
+	victim := d.cluster.otherProcess(leader.server)
 	killed := time.Now()
 	if err := victim.kill(); err != nil {
 		return err
 	}
-	d.view.kill("SIGKILL server %d, a follower (%s keys written)", victim.member.ID, thousands(d.load.written()))
+	d.view.printKill("SIGKILL server %d, a follower (%s keys written)", victim.member.ID, formatCount(d.load.written()))
 	took, err := d.load.probe(ctx, killed)
 	if err != nil {
 		return fmt.Errorf("no write succeeded after a follower was killed: %w", err)
 	}
-	d.view.event(killed, "server %d is still leader; next write after %s", leader.server, milliseconds(took))
-	return d.revive(ctx, victim)
+	d.view.printEvent(killed, "server %d is still leader; next write after %s", leader.server, formatMillis(took))
+	return d.restartAndCatchUp(ctx, victim)
 }
 
 // restartAndCatchUp starts a stopped server and waits until it has caught up.
-func (d *demo) revive(ctx context.Context, p *demoProcess) error {
+func (d *demo) restartAndCatchUp(ctx context.Context, p *demoProcess) error {
 	missed := d.load.written()
 	began := time.Now()
 	if err := p.start(); err != nil {
 		return err
 	}
-	if err := d.cluster.caughtUp(ctx, p); err != nil {
+	if err := d.cluster.awaitCaughtUp(ctx, p); err != nil {
 		return fmt.Errorf("server %d did not catch up: %w", p.member.ID, err)
 	}
 	took := time.Since(began)
-	d.catchUps = append(d.catchUps, took)
-	d.view.event(began, "server %d caught up %s after its restart, while %s more keys were written",
-		p.member.ID, milliseconds(took), thousands(d.load.written()-missed))
+	d.catchUpTimes = append(d.catchUpTimes, took)
+	d.view.printEvent(began, "server %d caught up %s after its restart, while %s more keys were written",
+		p.member.ID, formatMillis(took), formatCount(d.load.written()-missed))
 	return nil
 }
 
 // verify reads back every acknowledged key and compares the states of all servers.
 func (d *demo) verify(ctx context.Context) error {
 	v := d.view
-	v.section("checking that nothing was lost")
+	v.printSection("checking that nothing was lost")
 	acked, unknown := d.load.results()
 	began := time.Now()
 	lost, err := d.load.readBack(ctx)
 	if err != nil {
 		return fmt.Errorf("reading back: %w", err)
 	}
-	v.event(began, "read back %s acknowledged keys: %s missing or wrong", thousands(acked), thousands(lost))
+	v.printEvent(began, "read back %s acknowledged keys: %s missing or wrong", formatCount(acked), formatCount(lost))
 	began = time.Now()
-	states, err := d.cluster.states(ctx)
+	states, err := d.cluster.collectStates(ctx)
 	if err != nil {
 		return fmt.Errorf("comparing the servers' states: %w", err)
 	}
 	same := true
 	for _, s := range states {
 		same = same && s.hash == states[0].hash && s.applied == states[0].applied
-		v.event(began, "server %d   applied %-8s %s keys   state %016x", s.server, thousands(int(s.applied)), thousands(s.keys), s.hash)
+		v.printEvent(began, "server %d   applied %-8s %s keys   state %016x", s.server, formatCount(int(s.applied)), formatCount(s.keys), s.hash)
 	}
 	if d.pauses != nil {
-		v.printPauses(d.pauses, d.aim)
+		v.printPauses(d.pauses, d.pauseTarget)
 	}
-	v.summary(d, unknown, lost, same)
+	v.printSummary(d, unknown, lost, same)
 	switch {
 	case lost > 0:
 		return withCode(exitLost, fmt.Errorf("%d acknowledged keys are lost", lost))
 	case !same:
-		return withCode(exitLost, fmt.Errorf("the states of the %s servers differ", inWords(len(states))))
+		return withCode(exitLost, fmt.Errorf("the states of the %s servers differ", spellNumber(len(states))))
 	case acked < d.options.keys:
 		return fmt.Errorf("only %d of %d keys were written", acked, d.options.keys)
 	}

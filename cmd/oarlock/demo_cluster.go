@@ -23,19 +23,19 @@ import (
 // demoCluster holds the demo's server processes, and a client that knows all of them.
 type demoCluster struct {
 	conf      *config.Config
-	port      int // the port of server 1; the other servers use the following ports
+	firstPort int // the port of server 1; the other servers use the following ports
 	processes []*demoProcess
 	client    *client.Client
 }
 
 // demoProcess is one `oarlock node` process, with a client that talks only to that server.
 type demoProcess struct {
-	member config.Member
-	config string
-	log    string
-	cmd    *exec.Cmd
-	exited chan struct{}
-	look   *client.Client
+	member     config.Member
+	configPath string
+	logPath    string
+	cmd        *exec.Cmd
+	exited     chan struct{}
+	client     *client.Client
 }
 
 func (c *demoCluster) start(conf *config.Config, dir string) error {
@@ -43,7 +43,7 @@ func (c *demoCluster) start(conf *config.Config, dir string) error {
 	var addresses []string
 	for _, m := range conf.Members {
 		addresses = append(addresses, m.Address)
-		if _, err := c.add(m, dir); err != nil {
+		if _, err := c.startMember(m, dir); err != nil {
 			return err
 		}
 	}
@@ -53,25 +53,25 @@ func (c *demoCluster) start(conf *config.Config, dir string) error {
 }
 
 // startMember starts the process of one more member.
-func (c *demoCluster) add(m config.Member, dir string) (*demoProcess, error) {
+func (c *demoCluster) startMember(m config.Member, dir string) (*demoProcess, error) {
 	look, err := client.New(client.Options{Servers: []string{m.Address}, Cluster: c.conf.Cluster, Sessionless: true})
 	if err != nil {
 		return nil, err
 	}
-	p := &demoProcess{member: m, config: c.conf.Path(), look: look, log: filepath.Join(dir, fmt.Sprintf("server-%d.log", m.ID))}
+	p := &demoProcess{member: m, configPath: c.conf.Path(), client: look, logPath: filepath.Join(dir, fmt.Sprintf("server-%d.log", m.ID))}
 	c.processes = append(c.processes, p)
 	return p, p.start()
 }
 
 // forgetProcess removes a process that has exited and will not be restarted.
-func (c *demoCluster) drop(p *demoProcess) {
-	_ = p.look.Close() // The client has no session, so an error does not matter.
+func (c *demoCluster) forgetProcess(p *demoProcess) {
+	_ = p.client.Close() // The client has no session, so an error does not matter.
 	c.processes = slices.DeleteFunc(c.processes, func(o *demoProcess) bool { return o == p })
 }
 
 // address returns the address of a server, which need not be running yet.
 func (c *demoCluster) address(id raft.ServerID) string {
-	return net.JoinHostPort("127.0.0.1", strconv.Itoa(c.port+int(id)-1))
+	return net.JoinHostPort("127.0.0.1", strconv.Itoa(c.firstPort+int(id)-1))
 }
 
 // stop kills every process that is still running.
@@ -80,7 +80,7 @@ func (c *demoCluster) stop() {
 		_ = c.client.Close() // The demo is over, so an error does not matter.
 	}
 	for _, p := range c.processes {
-		_ = p.look.Close()
+		_ = p.client.Close()
 		if p.cmd != nil {
 			_ = p.kill() // The process may have exited already.
 		}
@@ -92,12 +92,12 @@ func (p *demoProcess) start() error {
 	if err != nil {
 		return err
 	}
-	out, err := os.OpenFile(p.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	out, err := os.OpenFile(p.logPath, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer out.Close() //nolint:errcheck // The child process has its own copy of the descriptor.
-	cmd := exec.Command(self, "node", p.config, strconv.FormatUint(uint64(p.member.ID), 10))
+	cmd := exec.Command(self, "node", p.configPath, strconv.FormatUint(uint64(p.member.ID), 10))
 	cmd.Stdout, cmd.Stderr = out, out
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("starting server %d: %w", p.member.ID, err)
@@ -117,7 +117,7 @@ func (p *demoProcess) pid() int { return p.cmd.Process.Pid }
 func (p *demoProcess) kill() error {
 	err := p.cmd.Process.Kill()
 	if errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("server %d had already exited; see its log %s", p.member.ID, p.log)
+		return fmt.Errorf("server %d had already exited; see its log %s", p.member.ID, p.logPath)
 	}
 	if err != nil {
 		return err
@@ -137,16 +137,16 @@ func (p *demoProcess) terminate(ctx context.Context) error {
 		return fmt.Errorf("server %d did not exit: %w", p.member.ID, context.Cause(ctx))
 	}
 	if code := p.cmd.ProcessState.ExitCode(); code != 0 {
-		return fmt.Errorf("server %d exited with status %d; see its log %s", p.member.ID, code, p.log)
+		return fmt.Errorf("server %d exited with status %d; see its log %s", p.member.ID, code, p.logPath)
 	}
 	return nil
 }
 
 // groupStatus returns the server's status of the default group.
-func (p *demoProcess) group(ctx context.Context) (client.GroupStatus, error) {
+func (p *demoProcess) groupStatus(ctx context.Context) (client.GroupStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	status, err := p.look.Status(ctx)
+	status, err := p.client.Status(ctx)
 	if err != nil {
 		return client.GroupStatus{}, err
 	}
@@ -167,7 +167,7 @@ func (c *demoCluster) process(id raft.ServerID) *demoProcess {
 	return nil
 }
 
-func (c *demoCluster) notServer(id raft.ServerID) *demoProcess {
+func (c *demoCluster) otherProcess(id raft.ServerID) *demoProcess {
 	for _, p := range c.processes {
 		if p.member.ID != id {
 			return p
@@ -183,14 +183,14 @@ type leadership struct {
 }
 
 // awaitLeader waits until a server other than not reports itself as leader in a term of at least termMin.
-func (c *demoCluster) leader(ctx context.Context, termMin raft.Term, not *demoProcess) (leadership, error) {
+func (c *demoCluster) awaitLeader(ctx context.Context, termMin raft.Term, not *demoProcess) (leadership, error) {
 	var found leadership
 	err := poll(ctx, func() bool {
 		for _, p := range c.processes {
 			if p == not {
 				continue
 			}
-			if g, err := p.group(ctx); err == nil && g.Role == raft.RoleLeader.String() && g.Term >= termMin {
+			if g, err := p.groupStatus(ctx); err == nil && g.Role == raft.RoleLeader.String() && g.Term >= termMin {
 				found = leadership{server: p.member.ID, term: g.Term}
 				return true
 			}
@@ -201,19 +201,19 @@ func (c *demoCluster) leader(ctx context.Context, termMin raft.Term, not *demoPr
 }
 
 // awaitCaughtUp waits until a server has applied the entries that the leader had committed a moment earlier.
-func (c *demoCluster) caughtUp(ctx context.Context, p *demoProcess) error {
+func (c *demoCluster) awaitCaughtUp(ctx context.Context, p *demoProcess) error {
 	return poll(ctx, func() bool {
-		leader, err := c.leader(ctx, 0, p)
+		leader, err := c.awaitLeader(ctx, 0, p)
 		if err != nil {
 			return false
 		}
-		at, err := c.process(leader.server).group(ctx)
+		at, err := c.process(leader.server).groupStatus(ctx)
 		if err != nil {
 			return false
 		}
 		// Writes continue, so the server only has to reach the commit index that was just read.
 		for range 10 {
-			g, err := p.group(ctx)
+			g, err := p.groupStatus(ctx)
 			if err == nil && g.Applied >= at.Commit {
 				return true
 			}
@@ -234,21 +234,21 @@ type serverState struct {
 }
 
 // collectStates waits until all servers have applied the same entries, and returns the hash of each server's state.
-func (c *demoCluster) states(ctx context.Context) ([]serverState, error) {
+func (c *demoCluster) collectStates(ctx context.Context) ([]serverState, error) {
 	var states []serverState
 	err := poll(ctx, func() bool {
 		states = states[:0]
 		for _, p := range c.processes {
-			before, err := p.group(ctx)
+			before, err := p.groupStatus(ctx)
 			if err != nil {
 				return false
 			}
-			result, err := p.look.QueryLocal(ctx, kv.HashOf())
+			result, err := p.client.QueryLocal(ctx, kv.HashOf())
 			if err != nil {
 				return false
 			}
 			hash, keys, err := kv.DecodeHash(result)
-			after, err2 := p.group(ctx)
+			after, err2 := p.groupStatus(ctx)
 			if errors.Join(err, err2) != nil || before.Applied != after.Applied || after.Applied != after.Commit {
 				return false
 			}
@@ -289,11 +289,11 @@ func pause(ctx context.Context, d time.Duration) bool {
 // findFreePorts finds n consecutive unused ports. They are below the ephemeral range, because an outgoing connection
 // could otherwise take the port of a stopped server. Another process may still take a port first; the server then
 // reports that, and the demo fails.
-func freePorts(n int) (first int, err error) {
+func findFreePorts(n int) (first int, err error) {
 	const low, high = 10_000, 30_000
 	for range 50 {
 		first = low + rand.IntN(high-low-n)
-		held, taken := listenInRow(first, n)
+		held, taken := listenOnRange(first, n)
 		for _, h := range held {
 			if err := h.Close(); err != nil {
 				return 0, err
@@ -307,7 +307,7 @@ func freePorts(n int) (first int, err error) {
 	return 0, fmt.Errorf("cannot find %d consecutive free ports on 127.0.0.1: %w", n, err)
 }
 
-func listenInRow(first, n int) (held []net.Listener, err error) {
+func listenOnRange(first, n int) (held []net.Listener, err error) {
 	for port := first; port < first+n; port++ {
 		l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port))
 		if err != nil {

@@ -18,7 +18,7 @@ import (
 )
 
 func newDemoGrow(o *demoOptions) *cobra.Command {
-	return o.strictFlag(&cobra.Command{
+	return o.addStrictFlag(&cobra.Command{
 		Use:   "grow",
 		Short: "Grow a cluster from one server to five and shrink it again, under load",
 		Long: "Starts a single-server cluster and writes unique keys to it. During the writes, the demo adds four\n" +
@@ -26,24 +26,24 @@ func newDemoGrow(o *demoOptions) *cobra.Command {
 			"new ones. It checks that no call fails and that the remaining server has every acknowledged write, and\n" +
 			"prints how long writes paused.",
 		Args: args(),
-		RunE: o.run((*demo).growAndShrink),
+		RunE: o.commandFunc((*demo).growAndShrink),
 	})
 }
 
 // growAndShrink grows a cluster from one server to five, and shrinks it to one of the new servers, while clients write.
 func (d *demo) growAndShrink(ctx context.Context) error {
-	d.view.title("oarlock demo grow: from one server to five, then down to one of the new servers")
-	if err := d.open(ctx, 1, "one server: a log on disk, TCP for clients and other servers"); err != nil {
+	d.view.printTitle("oarlock demo grow: from one server to five, then down to one of the new servers")
+	if err := d.startCluster(ctx, 1, "one server: a log on disk, TCP for clients and other servers"); err != nil {
 		return err
 	}
-	if err := d.startMeasured(ctx, 4); err != nil {
+	if err := d.startMeasurement(ctx, 4); err != nil {
 		return err
 	}
-	defer d.stopMeasured() //nolint:errcheck // verifyMeasurement reports the errors that matter.
-	d.view.section(fmt.Sprintf("%d writers put unique keys while four servers join", d.options.writers))
+	defer d.stopMeasurement() //nolint:errcheck // verifyMeasurement reports the errors that matter.
+	d.view.printSection(fmt.Sprintf("%d writers put unique keys while four servers join", d.options.writers))
 	acts := []func(context.Context) error{
-		d.grow(2), d.grow(3), d.grow(4, 5), d.compare,
-		d.shrink(1), d.shrink(2, 3), d.shrink(5),
+		d.addServersStep(2), d.addServersStep(3), d.addServersStep(4, 5), d.compareStates,
+		d.removeServersStep(1), d.removeServersStep(2, 3), d.removeServersStep(5),
 	}
 	for n, act := range acts {
 		if err := d.load.waitFor(ctx, d.options.keys*(n+1)/(len(acts)+1)); err != nil {
@@ -56,33 +56,33 @@ func (d *demo) growAndShrink(ctx context.Context) error {
 	if err := d.load.waitFor(ctx, d.options.keys); err != nil {
 		return err
 	}
-	return d.verifyMeasured(ctx)
+	return d.verifyMeasurement(ctx)
 }
 
 // addServersStep returns a step that formats and starts new servers, and adds them in one membership change.
-func (d *demo) grow(ids ...raft.ServerID) func(context.Context) error {
+func (d *demo) addServersStep(ids ...raft.ServerID) func(context.Context) error {
 	return func(ctx context.Context) error {
-		d.pauses.begin("add " + servers(ids))
+		d.pauses.beginStep("add " + servers(ids))
 		began := time.Now()
 		words := []string{"member", "add", d.cluster.conf.Path()}
 		for _, id := range ids {
-			if err := d.join(ctx, id); err != nil {
+			if err := d.joinServer(ctx, id); err != nil {
 				return err
 			}
 			words = append(words, word(id))
 		}
-		if err := d.command(ctx, words...); err != nil {
+		if err := d.runCommand(ctx, words...); err != nil {
 			return err
 		}
-		d.view.event(began, "%s voters after %s: %s", inWords(len(d.cluster.processes)), milliseconds(time.Since(began)), d.leads(ctx))
-		return d.settle(ctx)
+		d.view.printEvent(began, "%s voters after %s: %s", spellNumber(len(d.cluster.processes)), formatMillis(time.Since(began)), d.describeLeader(ctx))
+		return d.finishStep(ctx)
 	}
 }
 
 // joinServer formats a new server with `oarlock join`, and starts it.
-func (d *demo) join(ctx context.Context, id raft.ServerID) error {
+func (d *demo) joinServer(ctx context.Context, id raft.ServerID) error {
 	c := &d.cluster
-	if err := d.command(ctx, "join", c.conf.Path(), word(id), "--address", c.address(id)); err != nil {
+	if err := d.runCommand(ctx, "join", c.conf.Path(), word(id), "--address", c.address(id)); err != nil {
 		return err
 	}
 	conf, err := config.Load(c.conf.Path())
@@ -94,20 +94,20 @@ func (d *demo) join(ctx context.Context, id raft.ServerID) error {
 		return err
 	}
 	c.conf = conf
-	p, err := c.add(m, d.dir)
+	p, err := c.startMember(m, d.dir)
 	if err != nil {
 		return err
 	}
-	d.view.line("server %d   %s   pid %d", id, m.Address, p.pid())
-	if err := poll(ctx, func() bool { _, err := p.group(ctx); return err == nil }); err != nil {
-		return fmt.Errorf("server %d does not answer: %w; see its log %s", id, err, p.log)
+	d.view.printLine("server %d   %s   pid %d", id, m.Address, p.pid())
+	if err := poll(ctx, func() bool { _, err := p.groupStatus(ctx); return err == nil }); err != nil {
+		return fmt.Errorf("server %d does not answer: %w; see its log %s", id, err, p.logPath)
 	}
 	return nil
 }
 
 // runCommand prints an oarlock command line and runs it in a new process.
-func (d *demo) command(ctx context.Context, words ...string) error {
-	d.view.print("36", "  %8s   $ oarlock %s", d.view.clock(), strings.Join(shown(words, d.dir), " "))
+func (d *demo) runCommand(ctx context.Context, words ...string) error {
+	d.view.print("36", "  %8s   $ oarlock %s", d.view.elapsed(), strings.Join(shortenPaths(words, d.dir), " "))
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -121,7 +121,7 @@ func (d *demo) command(ctx context.Context, words ...string) error {
 func word(id raft.ServerID) string { return strconv.FormatUint(uint64(id), 10) }
 
 // shortenPaths removes the demo's directory from the arguments, for display.
-func shown(words []string, dir string) []string {
+func shortenPaths(words []string, dir string) []string {
 	short := slices.Clone(words)
 	for k := range short {
 		short[k] = strings.TrimPrefix(short[k], dir+string(filepath.Separator))
@@ -130,8 +130,8 @@ func shown(words []string, dir string) []string {
 }
 
 // describeLeader returns a description of the current leader, for display only.
-func (d *demo) leads(ctx context.Context) string {
-	leader, err := d.cluster.leader(ctx, 0, nil)
+func (d *demo) describeLeader(ctx context.Context) string {
+	leader, err := d.cluster.awaitLeader(ctx, 0, nil)
 	if err != nil {
 		return "no leader"
 	}
@@ -139,9 +139,9 @@ func (d *demo) leads(ctx context.Context) string {
 }
 
 // removeServersStep returns a step that removes servers in one membership change, and then stops them.
-func (d *demo) shrink(ids ...raft.ServerID) func(context.Context) error {
+func (d *demo) removeServersStep(ids ...raft.ServerID) func(context.Context) error {
 	return func(ctx context.Context) error {
-		leader, err := d.cluster.leader(ctx, 0, nil)
+		leader, err := d.cluster.awaitLeader(ctx, 0, nil)
 		if err != nil {
 			return err
 		}
@@ -149,29 +149,29 @@ func (d *demo) shrink(ids ...raft.ServerID) func(context.Context) error {
 		if slices.Contains(ids, leader.server) {
 			what += fmt.Sprintf(" (%d is leader)", leader.server)
 		}
-		d.pauses.begin(what)
+		d.pauses.beginStep(what)
 		began := time.Now()
 		words := []string{"member", "remove", d.cluster.conf.Path()}
 		for _, id := range ids {
 			words = append(words, word(id))
 		}
-		if err := d.command(ctx, words...); err != nil {
+		if err := d.runCommand(ctx, words...); err != nil {
 			return err
 		}
 		for _, id := range ids {
-			if err := d.retire(ctx, d.cluster.process(id)); err != nil {
+			if err := d.stopRemovedServer(ctx, d.cluster.process(id)); err != nil {
 				return err
 			}
 		}
-		d.view.event(began, "%s left after %s: %s", inWords(len(d.cluster.processes)), milliseconds(time.Since(began)), d.leads(ctx))
-		return d.settle(ctx)
+		d.view.printEvent(began, "%s left after %s: %s", spellNumber(len(d.cluster.processes)), formatMillis(time.Since(began)), d.describeLeader(ctx))
+		return d.finishStep(ctx)
 	}
 }
 
 // stopRemovedServer waits until a server reports that it was removed, and then stops it.
-func (d *demo) retire(ctx context.Context, p *demoProcess) error {
+func (d *demo) stopRemovedServer(ctx context.Context, p *demoProcess) error {
 	err := poll(ctx, func() bool {
-		g, err := p.group(ctx)
+		g, err := p.groupStatus(ctx)
 		return err == nil && g.Removed && g.Role != raft.RoleLeader.String()
 	})
 	if err != nil {
@@ -180,15 +180,15 @@ func (d *demo) retire(ctx context.Context, p *demoProcess) error {
 	if err := p.terminate(ctx); err != nil {
 		return err
 	}
-	d.cluster.drop(p)
+	d.cluster.forgetProcess(p)
 	return nil
 }
 
 // compareStates suspends the writers and checks that all servers have the same state.
-func (d *demo) compare(ctx context.Context) error {
+func (d *demo) compareStates(ctx context.Context) error {
 	goOn := d.load.rest()
 	defer goOn()
-	states, err := d.cluster.states(ctx)
+	states, err := d.cluster.collectStates(ctx)
 	if err != nil {
 		return fmt.Errorf("comparing the servers' states: %w", err)
 	}
@@ -198,9 +198,9 @@ func (d *demo) compare(ctx context.Context) error {
 				s.server, states[0].server, s.hash, states[0].hash))
 		}
 	}
-	d.view.section("the writers pause, to compare the states")
-	d.view.event(time.Now(), "all %s servers have %s keys, state %016x", inWords(len(states)), thousands(states[0].keys), states[0].hash)
-	d.view.section("removing servers until one of the new ones is left")
+	d.view.printSection("the writers pause, to compare the states")
+	d.view.printEvent(time.Now(), "all %s servers have %s keys, state %016x", spellNumber(len(states)), formatCount(states[0].keys), states[0].hash)
+	d.view.printSection("removing servers until one of the new ones is left")
 	return nil
 }
 

@@ -17,8 +17,8 @@ import (
 type demoLoad struct {
 	client *client.Client // used by probe and readBack
 	view   *demoView
-	pauses *pauses      // nil if pauses are not measured
-	gate   sync.RWMutex // each write holds the read lock; suspend takes the write lock
+	pauses *pauseTracker // nil if pauses are not measured
+	gate   sync.RWMutex  // each write holds the read lock; suspend takes the write lock
 	next   atomic.Int64
 	acked  atomic.Int64
 	cancel context.CancelFunc
@@ -37,11 +37,11 @@ func demoValue(n int64) []byte {
 }
 
 func startLoad(ctx context.Context, c *client.Client, writers int, v *demoView) *demoLoad {
-	return startLoadBy(ctx, []*client.Client{c}, writers, v, nil)
+	return startLoadWith(ctx, []*client.Client{c}, writers, v, nil)
 }
 
 // startLoadWith starts the writers, and distributes them evenly over the clients.
-func startLoadBy(ctx context.Context, clients []*client.Client, writers int, v *demoView, p *pauses) *demoLoad {
+func startLoadWith(ctx context.Context, clients []*client.Client, writers int, v *demoView, p *pauseTracker) *demoLoad {
 	ctx, cancel := context.WithCancel(ctx)
 	l := &demoLoad{client: clients[0], view: v, pauses: p, cancel: cancel, moved: make(chan struct{}, 1)}
 	for k := range writers {
@@ -59,7 +59,7 @@ func startLoadBy(ctx context.Context, clients []*client.Client, writers int, v *
 // suspend waits for the writes in flight, and blocks new ones until the returned function is called.
 func (l *demoLoad) rest() (goOn func()) {
 	l.gate.Lock()
-	l.pauses.rest()
+	l.pauses.suspend()
 	return l.gate.Unlock
 }
 
@@ -77,9 +77,9 @@ func (l *demoLoad) write(ctx context.Context, c *client.Client) {
 	case err == nil && existed:
 		l.fail(fmt.Errorf("key %d was written twice: a retry was applied again", n))
 	case err == nil:
-		l.pauses.acknowledged()
+		l.pauses.recordAck()
 		l.keys = append(l.keys, n)
-		l.view.progress(int(l.acked.Add(1)))
+		l.view.showProgress(int(l.acked.Add(1)))
 	case errors.Is(err, client.ErrUnknown):
 		l.unknown++
 	case ctx.Err() == nil:
@@ -157,14 +157,14 @@ func (l *demoLoad) results() (acked, unknown int) {
 }
 
 // readBackWorkers is the number of concurrent reads in readBack.
-const readers = 64
+const readBackWorkers = 64
 
 // readBack reads every acknowledged key with a linearizable query, and returns how many are missing or wrong.
 func (l *demoLoad) readBack(ctx context.Context) (lost int, err error) {
 	var next, bad atomic.Int64
-	errs := make([]error, readers)
+	errs := make([]error, readBackWorkers)
 	var wg sync.WaitGroup
-	for r := range readers {
+	for r := range readBackWorkers {
 		wg.Add(1)
 		go func() {
 			defer wg.Done()

@@ -11,10 +11,10 @@ import (
 
 // pauseTracker records the longest time without an acknowledged write in each step of a demo. A nil tracker ignores
 // writes.
-type pauses struct {
-	mu    sync.Mutex
-	last  time.Time // when the latest write was acknowledged; zero while the writers are suspended
-	steps []stepPause
+type pauseTracker struct {
+	mu      sync.Mutex
+	lastAck time.Time // when the latest write was acknowledged; zero while the writers are suspended
+	steps   []stepPause
 }
 
 // stepPause holds the measurements of one step.
@@ -23,50 +23,50 @@ type stepPause struct {
 	pause time.Duration // the longest pause that ended during the step
 	// stall is the longest delay of a timer or a small sync on this machine during the step. The servers run on the
 	// same machine, so they cannot be blamed for a pause of that length.
-	noise time.Duration
+	stall time.Duration
 }
 
 // beginStep ends the current step and begins a new one. A pause belongs to the step in which it ends.
-func (p *pauses) begin(name string) {
+func (p *pauseTracker) beginStep(name string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.steps = append(p.steps, stepPause{name: name})
 }
 
 // recordAck records that a write was acknowledged.
-func (p *pauses) acknowledged() {
+func (p *pauseTracker) recordAck() {
 	if p == nil {
 		return
 	}
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if s := p.step(); s != nil && !p.last.IsZero() {
-		s.pause = max(s.pause, now.Sub(p.last))
+	if s := p.currentStep(); s != nil && !p.lastAck.IsZero() {
+		s.pause = max(s.pause, now.Sub(p.lastAck))
 	}
-	p.last = now
+	p.lastAck = now
 }
 
 // suspend records that the writers are suspended. The time until the next acknowledgement does not count as a pause.
-func (p *pauses) rest() {
+func (p *pauseTracker) suspend() {
 	if p == nil {
 		return
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.last = time.Time{}
+	p.lastAck = time.Time{}
 }
 
-func (p *pauses) noise(d time.Duration) {
+func (p *pauseTracker) recordStall(d time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if s := p.step(); s != nil {
-		s.noise = max(s.noise, d)
+	if s := p.currentStep(); s != nil {
+		s.stall = max(s.stall, d)
 	}
 }
 
 // currentStep returns the current step, or nil before the first one. The caller holds mu.
-func (p *pauses) step() *stepPause {
+func (p *pauseTracker) currentStep() *stepPause {
 	if len(p.steps) == 0 {
 		return nil
 	}
@@ -74,20 +74,20 @@ func (p *pauses) step() *stepPause {
 }
 
 // latestStep returns a copy of the current step's measurements.
-func (p *pauses) latest() stepPause {
+func (p *pauseTracker) latestStep() stepPause {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return *p.step()
+	return *p.currentStep()
 }
 
 // blamesServers reports whether the machine's stalls were too short to explain the step's pause.
-func (s stepPause) quiet() bool { return s.noise < s.pause/4 }
+func (s stepPause) blamesServers() bool { return s.stall < s.pause/4 }
 
 // worstOverTarget returns the step with the longest pause that exceeds the target and is not explained by a stall.
-func (p *pauses) tooLong(aim time.Duration) (worst stepPause, found bool) {
-	steps, _ := p.all()
+func (p *pauseTracker) worstOverTarget(aim time.Duration) (worst stepPause, found bool) {
+	steps, _ := p.allSteps()
 	for _, s := range steps {
-		if s.pause > aim && s.quiet() && s.pause > worst.pause {
+		if s.pause > aim && s.blamesServers() && s.pause > worst.pause {
 			worst, found = s, true
 		}
 	}
@@ -95,7 +95,7 @@ func (p *pauses) tooLong(aim time.Duration) (worst stepPause, found bool) {
 }
 
 // allSteps returns all steps, and the step with the longest pause.
-func (p *pauses) all() (steps []stepPause, worst stepPause) {
+func (p *pauseTracker) allSteps() (steps []stepPause, worst stepPause) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range p.steps {
@@ -108,7 +108,7 @@ func (p *pauses) all() (steps []stepPause, worst stepPause) {
 
 // measureStalls measures the machine's own stalls, using a file in dir, until stop is called. stop returns any I/O
 // error on that file.
-func (p *pauses) listen(dir string) (stop func() error, err error) {
+func (p *pauseTracker) measureStalls(dir string) (stop func() error, err error) {
 	f, err := os.Create(filepath.Join(dir, "noise"))
 	if err != nil {
 		return nil, err
@@ -116,8 +116,8 @@ func (p *pauses) listen(dir string) (stop func() error, err error) {
 	end := make(chan struct{})
 	var all sync.WaitGroup
 	var failed error
-	all.Go(func() { p.listenToTimers(end) })
-	all.Go(func() { failed = p.listenToSyncs(f, end) })
+	all.Go(func() { p.measureTimerStalls(end) })
+	all.Go(func() { failed = p.measureSyncStalls(f, end) })
 	return func() error {
 		close(end)
 		all.Wait()
@@ -132,7 +132,7 @@ const (
 	syncTick  = 50 * time.Millisecond
 )
 
-func (p *pauses) listenToTimers(end <-chan struct{}) {
+func (p *pauseTracker) measureTimerStalls(end <-chan struct{}) {
 	t := time.NewTimer(timerTick)
 	defer t.Stop()
 	for {
@@ -141,13 +141,13 @@ func (p *pauses) listenToTimers(end <-chan struct{}) {
 		case <-end:
 			return
 		case <-t.C:
-			p.noise(time.Since(began) - timerTick)
+			p.recordStall(time.Since(began) - timerTick)
 			t.Reset(timerTick)
 		}
 	}
 }
 
-func (p *pauses) listenToSyncs(f *os.File, end <-chan struct{}) error {
+func (p *pauseTracker) measureSyncStalls(f *os.File, end <-chan struct{}) error {
 	t := time.NewTicker(syncTick)
 	defer t.Stop()
 	for {
@@ -162,33 +162,33 @@ func (p *pauses) listenToSyncs(f *os.File, end <-chan struct{}) error {
 			if err := f.Sync(); err != nil {
 				return err
 			}
-			p.noise(time.Since(began))
+			p.recordStall(time.Since(began))
 		}
 	}
 }
 
 // printPauses prints each step's longest pause, compares it with the target, and mentions the machine's stalls.
-func (v *demoView) printPauses(p *pauses, aim time.Duration) {
-	steps, worst := p.all()
-	v.section(fmt.Sprintf("longest time without an acknowledged write in each step (target: at most %s)", milliseconds(aim)))
+func (v *demoView) printPauses(p *pauseTracker, aim time.Duration) {
+	steps, worst := p.allSteps()
+	v.printSection(fmt.Sprintf("longest time without an acknowledged write in each step (target: at most %s)", formatMillis(aim)))
 	for _, s := range steps {
-		v.line("%-52s %8s%s", s.name, milliseconds(s.pause), noisy(s))
+		v.printLine("%-52s %8s%s", s.name, formatMillis(s.pause), stallNote(s))
 	}
-	long, judged := p.tooLong(aim)
+	long, judged := p.worstOverTarget(aim)
 	switch {
 	case worst.pause <= aim:
-		v.print("", "\n             never longer than %s: %d%% of the target", milliseconds(worst.pause), 100*worst.pause/aim)
+		v.print("", "\n             never longer than %s: %d%% of the target", formatMillis(worst.pause), 100*worst.pause/aim)
 	case judged:
-		v.print("31", "\n             LONGER than the target: %s, in step %q", milliseconds(long.pause), long.name)
+		v.print("31", "\n             LONGER than the target: %s, in step %q", formatMillis(long.pause), long.name)
 	default:
-		v.print("33", "\n             LONGER than the target, but this machine itself paused for %s in that step", milliseconds(worst.noise))
+		v.print("33", "\n             LONGER than the target, but this machine itself paused for %s in that step", formatMillis(worst.stall))
 	}
 }
 
 // stallNote returns a remark for a step whose pause the machine's stalls may explain, or "".
-func noisy(s stepPause) string {
-	if s.noise < 20*time.Millisecond || s.quiet() {
+func stallNote(s stepPause) string {
+	if s.stall < 20*time.Millisecond || s.blamesServers() {
 		return ""
 	}
-	return fmt.Sprintf("   (this machine delayed a sync or a timer by %s)", milliseconds(s.noise))
+	return fmt.Sprintf("   (this machine delayed a sync or a timer by %s)", formatMillis(s.stall))
 }

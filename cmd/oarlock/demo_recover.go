@@ -29,17 +29,17 @@ func newDemoRecover(o *demoOptions) *cobra.Command {
 			"deletion of keys, and restores the state from before the deletion.\n\n" +
 			"Exit status 4: an acknowledged write was lost.",
 		Args: args(),
-		RunE: o.run((*demo).recoverCluster),
+		RunE: o.commandFunc((*demo).recoverCluster),
 	}
 }
 
 // recoverCluster deletes two of three disks. It then restores one cluster from the third disk, and one from a backup.
 func (d *demo) recoverCluster(ctx context.Context) error {
-	d.view.title("oarlock demo recover: two of three disks are lost, but the data survives")
-	if err := d.open(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
+	d.view.printTitle("oarlock demo recover: two of three disks are lost, but the data survives")
+	if err := d.startCluster(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
 		return err
 	}
-	d.view.section(fmt.Sprintf("%d writers put unique keys while a backup is taken", d.options.writers))
+	d.view.printSection(fmt.Sprintf("%d writers put unique keys while a backup is taken", d.options.writers))
 	d.load = startLoad(ctx, d.cluster.client, d.options.writers, d.view)
 	defer func() { d.load.stop() }()
 	if err := d.load.waitFor(ctx, d.options.keys/2); err != nil {
@@ -53,7 +53,7 @@ func (d *demo) recoverCluster(ctx context.Context) error {
 	if err := backup.CreateFile(file, func(to io.Writer) error {
 		info, err := d.cluster.client.Backup(ctx, to, client.BackupOptions{})
 		if err == nil {
-			d.view.event(began, "backup of everything up to entry %d, from server %d: %s", info.Last, info.Server, inBytes(info.Bytes))
+			d.view.printEvent(began, "backup of everything up to entry %d, from server %d: %s", info.Last, info.Server, formatBytes(info.Bytes))
 		}
 		return err
 	}); err != nil {
@@ -69,28 +69,28 @@ func (d *demo) recoverCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := d.restored(ctx, demoRestore{file: left, port: 4, what: "everything that was acknowledged", keys: d.load.keys}); err != nil {
+	if err := d.restoreAndCheck(ctx, demoRestore{file: left, port: 4, description: "everything that was acknowledged", keys: d.load.keys}); err != nil {
 		return err
 	}
-	return d.restored(ctx, demoRestore{
-		file: file, port: 5, what: "everything that was acknowledged before the backup", keys: promised,
-		then: func(c *demoCluster) error { return d.undoMistake(ctx, c, promised) },
+	return d.restoreAndCheck(ctx, demoRestore{
+		file: file, port: 5, description: "everything that was acknowledged before the backup", keys: promised,
+		whileRunning: func(c *demoCluster) error { return d.undoMistake(ctx, c, promised) },
 	})
 }
 
 // demoRestore describes a new cluster that is made from a backup.
 type demoRestore struct {
-	file  string
-	until raft.Index               // the last entry to restore; 0 means all
-	port  int                      // the position of its port among the demo's ports, starting at 1
-	what  string                   // a description of keys, for display
-	keys  []int64                  // the keys that the restored state must contain
-	then  func(*demoCluster) error // if not nil, is called while the new cluster runs
+	file         string
+	until        raft.Index               // the last entry to restore; 0 means all
+	port         int                      // the position of its port among the demo's ports, starting at 1
+	description  string                   // a description of keys, for display
+	keys         []int64                  // the keys that the restored state must contain
+	whileRunning func(*demoCluster) error // if not nil, is called while the new cluster runs
 }
 
 // undoMistake deletes some keys, and then uses a backup with history to restore the state before the deletion.
 func (d *demo) undoMistake(ctx context.Context, c *demoCluster, keys []int64) error {
-	d.view.section("keys are deleted by mistake")
+	d.view.printSection("keys are deleted by mistake")
 	began, before := time.Now(), c.client.Seen()
 	deleted := keys[:min(len(keys), 20)]
 	for _, n := range deleted {
@@ -102,7 +102,7 @@ func (d *demo) undoMistake(ctx context.Context, c *demoCluster, keys []int64) er
 	if err != nil {
 		return fmt.Errorf("reading back: %w", err)
 	}
-	d.view.event(began, "%d keys were deleted after entry %d", missing, before)
+	d.view.printEvent(began, "%d keys were deleted after entry %d", missing, before)
 	file := filepath.Join(d.dir, "history.backup")
 	if err := backup.CreateFile(file, func(to io.Writer) error {
 		_, err := c.client.Backup(ctx, to, client.BackupOptions{History: true})
@@ -110,26 +110,26 @@ func (d *demo) undoMistake(ctx context.Context, c *demoCluster, keys []int64) er
 	}); err != nil {
 		return err
 	}
-	return d.restored(ctx, demoRestore{file: file, until: before, port: 4, what: fmt.Sprintf("the state at entry %d", before), keys: keys})
+	return d.restoreAndCheck(ctx, demoRestore{file: file, until: before, port: 4, description: fmt.Sprintf("the state at entry %d", before), keys: keys})
 }
 
 // loseMajority kills all servers, deletes the data of two, and returns a backup of the third one.
 func (d *demo) loseMajority(ctx context.Context) (file string, err error) {
-	leader, err := d.cluster.leader(ctx, 0, nil)
+	leader, err := d.cluster.awaitLeader(ctx, 0, nil)
 	if err != nil {
 		return "", err
 	}
-	survivor := d.cluster.notServer(leader.server)
-	if err := d.cluster.caughtUp(ctx, survivor); err != nil {
+	survivor := d.cluster.otherProcess(leader.server)
+	if err := d.cluster.awaitCaughtUp(ctx, survivor); err != nil {
 		return "", err
 	}
-	d.view.section("the disks of two servers are lost")
+	d.view.printSection("the disks of two servers are lost")
 	for _, p := range d.cluster.processes {
 		if err := p.kill(); err != nil {
 			return "", err
 		}
 		if p != survivor {
-			d.view.kill("SIGKILL server %d and delete its data", p.member.ID)
+			d.view.printKill("SIGKILL server %d and delete its data", p.member.ID)
 			if err := os.RemoveAll(d.cluster.conf.DataDir(p.member)); err != nil {
 				return "", err
 			}
@@ -148,16 +148,16 @@ func (d *demo) loseMajority(ctx context.Context) (file string, err error) {
 	}); err != nil {
 		return "", err
 	}
-	d.view.event(began, "backup of server %d, up to its last entry, %d in term %d", stopped.Server, stopped.Last, stopped.LastTerm)
+	d.view.printEvent(began, "backup of server %d, up to its last entry, %d in term %d", stopped.Server, stopped.Last, stopped.LastTerm)
 	return file, nil
 }
 
 // restoreAndCheck creates a new cluster from a backup, and checks that it has the expected keys.
-func (d *demo) restored(ctx context.Context, r demoRestore) error {
-	d.view.section("a new cluster from " + filepath.Base(r.file))
+func (d *demo) restoreAndCheck(ctx context.Context, r demoRestore) error {
+	d.view.printSection("a new cluster from " + filepath.Base(r.file))
 	began := time.Now()
 	dir := filepath.Join(d.dir, "restored-from-"+filepath.Base(r.file))
-	conf, err := config.Generate(1, filepath.Join(dir, "data"), d.cluster.port+r.port-1)
+	conf, err := config.Generate(1, filepath.Join(dir, "data"), d.cluster.firstPort+r.port-1)
 	if err != nil {
 		return err
 	}
@@ -175,23 +175,23 @@ func (d *demo) restored(ctx context.Context, r demoRestore) error {
 	if err := c.start(conf, dir); err != nil {
 		return err
 	}
-	leader, err := c.leader(ctx, 0, nil)
+	leader, err := c.awaitLeader(ctx, 0, nil)
 	if err != nil {
 		return err
 	}
-	d.view.event(began, "restored; its server is leader in term %d", leader.term)
+	d.view.printEvent(began, "restored; its server is leader in term %d", leader.term)
 	began = time.Now()
 	load := &demoLoad{client: c.client, keys: r.keys}
 	lost, err := load.readBack(ctx)
 	if err != nil {
 		return fmt.Errorf("reading back: %w", err)
 	}
-	d.view.event(began, "read back %s: %s keys, %s missing or wrong", r.what, thousands(len(r.keys)), thousands(lost))
+	d.view.printEvent(began, "read back %s: %s keys, %s missing or wrong", r.description, formatCount(len(r.keys)), formatCount(lost))
 	if lost > 0 {
 		return withCode(exitLost, fmt.Errorf("%d acknowledged keys are lost", lost))
 	}
-	if r.then != nil {
-		return r.then(&c)
+	if r.whileRunning != nil {
+		return r.whileRunning(&c)
 	}
 	return nil
 }

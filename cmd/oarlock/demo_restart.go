@@ -13,28 +13,28 @@ import (
 )
 
 func newDemoRestart(o *demoOptions) *cobra.Command {
-	return o.strictFlag(&cobra.Command{
+	return o.addStrictFlag(&cobra.Command{
 		Use:   "restart",
 		Short: "Restart all servers of a cluster one by one, under load",
 		Long: "Starts three `oarlock node` processes, and restarts each with SIGTERM while clients write. A leader transfers\n" +
 			"leadership before it exits. The demo checks that no call fails, and prints how long writes paused.",
 		Args: args(),
-		RunE: o.run((*demo).restartServers),
+		RunE: o.commandFunc((*demo).restartServers),
 	})
 }
 
 // restartServers restarts each server once while clients write. It prefers the current leader, which is the harder
 // case.
 func (d *demo) restartServers(ctx context.Context) error {
-	d.view.title("oarlock demo restart: restart every server without client errors")
-	if err := d.open(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
+	d.view.printTitle("oarlock demo restart: restart every server without client errors")
+	if err := d.startCluster(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
 		return err
 	}
-	if err := d.startMeasured(ctx, 4); err != nil {
+	if err := d.startMeasurement(ctx, 4); err != nil {
 		return err
 	}
-	defer d.stopMeasured() //nolint:errcheck // verifyMeasurement reports the errors that matter.
-	d.view.section(fmt.Sprintf("%d writers put unique keys while every server is restarted, as for an upgrade", d.options.writers))
+	defer d.stopMeasurement() //nolint:errcheck // verifyMeasurement reports the errors that matter.
+	d.view.printSection(fmt.Sprintf("%d writers put unique keys while every server is restarted, as for an upgrade", d.options.writers))
 	var done []raft.ServerID
 	for n := range d.cluster.processes {
 		if err := d.load.waitFor(ctx, d.options.keys*(n+1)/(len(d.cluster.processes)+1)); err != nil {
@@ -52,12 +52,12 @@ func (d *demo) restartServers(ctx context.Context) error {
 	if err := d.load.waitFor(ctx, d.options.keys); err != nil {
 		return err
 	}
-	return d.verifyMeasured(ctx)
+	return d.verifyMeasurement(ctx)
 }
 
 // nextToRestart returns the leader, or another server if the leader has already been restarted.
 func (d *demo) nextToRestart(ctx context.Context, done []raft.ServerID) (p *demoProcess, leads bool, err error) {
-	leader, err := d.cluster.leader(ctx, 0, nil)
+	leader, err := d.cluster.awaitLeader(ctx, 0, nil)
 	if err != nil {
 		return nil, false, err
 	}
@@ -78,20 +78,20 @@ func (d *demo) restart(ctx context.Context, p *demoProcess, leads bool) error {
 	if leads {
 		what = fmt.Sprintf("server %d, the leader", p.member.ID)
 	}
-	d.pauses.begin("restart " + what)
-	d.view.kill("SIGTERM %s (%s keys written)", what, thousands(d.load.written()))
+	d.pauses.beginStep("restart " + what)
+	d.view.printKill("SIGTERM %s (%s keys written)", what, formatCount(d.load.written()))
 	began := time.Now()
 	if err := p.terminate(ctx); err != nil {
 		return err
 	}
 	took := time.Since(began)
-	leader, err := d.cluster.leader(ctx, 0, p)
+	leader, err := d.cluster.awaitLeader(ctx, 0, p)
 	if err != nil {
 		return err
 	}
-	d.view.event(began, "it exited after %s, and server %d is leader in term %d", milliseconds(took), leader.server, leader.term)
-	if err := d.revive(ctx, p); err != nil {
+	d.view.printEvent(began, "it exited after %s, and server %d is leader in term %d", formatMillis(took), leader.server, leader.term)
+	if err := d.restartAndCatchUp(ctx, p); err != nil {
 		return err
 	}
-	return d.settle(ctx)
+	return d.finishStep(ctx)
 }

@@ -45,30 +45,30 @@ func TestDemoRestartsEveryServerAndNoCallFails(t *testing.T) {
 	require.Empty(t, e.errors)
 }
 
-func TestPausesAreOfTheStepInWhichTheyEnd(t *testing.T) {
+func TestPauseBelongsToTheStepInWhichItEnds(t *testing.T) {
 	t.Parallel()
-	p := new(pauses)
-	p.begin("first")
-	p.acknowledged()
-	p.last = p.last.Add(-time.Minute)
-	p.begin("second")
-	p.acknowledged()
-	p.last = p.last.Add(-time.Hour)
-	p.rest() // the writers are suspended, so this hour is not a pause
-	p.acknowledged()
-	p.begin("third")
-	steps, worst := p.all()
+	p := new(pauseTracker)
+	p.beginStep("first")
+	p.recordAck()
+	p.lastAck = p.lastAck.Add(-time.Minute)
+	p.beginStep("second")
+	p.recordAck()
+	p.lastAck = p.lastAck.Add(-time.Hour)
+	p.suspend() // the writers are suspended, so this hour is not a pause
+	p.recordAck()
+	p.beginStep("third")
+	steps, worst := p.allSteps()
 	require.Len(t, steps, 3)
 	require.Zero(t, steps[0].pause)
 	require.GreaterOrEqual(t, steps[1].pause, time.Minute)
 	require.Less(t, steps[1].pause, time.Hour)
 	require.Equal(t, steps[1], worst)
-	require.Zero(t, p.latest().pause)
-	(*pauses)(nil).acknowledged()
-	(*pauses)(nil).rest()
+	require.Zero(t, p.latestStep().pause)
+	(*pauseTracker)(nil).recordAck()
+	(*pauseTracker)(nil).suspend()
 }
 
-func TestPausesAreShownBesideWhatTheMachineHadToDoWithThem(t *testing.T) {
+func TestPauseReportMentionsMachineStalls(t *testing.T) {
 	t.Parallel()
 	const aim = 1200 * time.Millisecond
 	for name, c := range map[string]struct {
@@ -88,7 +88,7 @@ func TestPausesAreShownBesideWhatTheMachineHadToDoWithThem(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			var out bytes.Buffer
 			v := &demoView{w: &out, began: time.Now()}
-			v.printPauses(&pauses{steps: []stepPause{{name: "nothing"}, c.step}}, aim)
+			v.printPauses(&pauseTracker{steps: []stepPause{{name: "nothing"}, c.step}}, aim)
 			for _, w := range c.words {
 				require.Contains(t, out.String(), w)
 			}
@@ -99,7 +99,7 @@ func TestPausesAreShownBesideWhatTheMachineHadToDoWithThem(t *testing.T) {
 
 // A long pause counts against the servers only if the machine did not stall during that step. A stall in one step must
 // not hide a long pause in another.
-func TestPauseIsTooLongOnlyWhereTheMachineWasQuiet(t *testing.T) {
+func TestLongPauseCountsOnlyWithoutAMachineStall(t *testing.T) {
 	t.Parallel()
 	const aim = 1200 * time.Millisecond
 	short, quiet, noisy := stepPause{"short", aim, 0}, stepPause{"quiet", 2 * aim, aim / 10}, stepPause{"noisy", 3 * aim, aim}
@@ -113,14 +113,14 @@ func TestPauseIsTooLongOnlyWhereTheMachineWasQuiet(t *testing.T) {
 		{[]stepPause{noisy, quiet}, "quiet"},
 		{[]stepPause{quiet, {"worse", 3 * aim, 0}}, "worse"},
 	} {
-		p := &pauses{steps: c.steps}
-		s, found := p.tooLong(aim)
+		p := &pauseTracker{steps: c.steps}
+		s, found := p.worstOverTarget(aim)
 		require.Equal(t, c.long, s.name)
 		require.Equal(t, c.long != "", found)
-		d := &demo{measured: measured{pauses: p, aim: aim}}
-		require.NoError(t, d.judge())
+		d := &demo{measurement: measurement{pauses: p, pauseTarget: aim}}
+		require.NoError(t, d.checkPauses())
 		d.options.strict = true
-		if err := d.judge(); found {
+		if err := d.checkPauses(); found {
 			require.ErrorContains(t, err, fmt.Sprintf("in step %q", c.long))
 		} else {
 			require.NoError(t, err)
@@ -132,14 +132,14 @@ func TestPauseIsTooLongOnlyWhereTheMachineWasQuiet(t *testing.T) {
 	}
 }
 
-func TestDemoListensToTheMachineUntilItIsToldToStop(t *testing.T) {
+func TestDemoMeasuresMachineStalls(t *testing.T) {
 	t.Parallel()
-	p := new(pauses)
-	p.begin("a step")
-	stop, err := p.listen(t.TempDir())
+	p := new(pauseTracker)
+	p.beginStep("a step")
+	stop, err := p.measureStalls(t.TempDir())
 	require.NoError(t, err)
 	eventually(t, "a sync was measured", func() error {
-		if p.latest().noise == 0 {
+		if p.latestStep().stall == 0 {
 			return errors.New("none yet")
 		}
 		return nil
@@ -148,10 +148,10 @@ func TestDemoListensToTheMachineUntilItIsToldToStop(t *testing.T) {
 }
 
 // Suspending or finishing the load waits for the writes in flight, so that none of them ends with an unknown outcome.
-func TestLoadThatIsFinishedLeavesNoCallUnanswered(t *testing.T) {
+func TestFinishingTheLoadWaitsForAllCalls(t *testing.T) {
 	t.Parallel()
-	s := inProcess(t)
-	l := startLoad(t.Context(), s.look, 4, &demoView{w: io.Discard})
+	s := startInProcessServer(t)
+	l := startLoad(t.Context(), s.client, 4, &demoView{w: io.Discard})
 	require.NoError(t, l.waitFor(t.Context(), 20))
 	goOn := l.rest()
 	acked, unknown := l.results()
@@ -164,7 +164,7 @@ func TestLoadThatIsFinishedLeavesNoCallUnanswered(t *testing.T) {
 	require.Zero(t, unknown)
 }
 
-func TestNodeThatIsToldToEndHandsLeadershipOverFirst(t *testing.T) {
+func TestLeaderTransfersLeadershipOnSIGTERM(t *testing.T) {
 	toldToEnd(t)
 	t.Parallel()
 	c := startedCluster(t, 3)

@@ -45,7 +45,7 @@ func TestDemoKillsLeadersAndLosesNothing(t *testing.T) {
 }
 
 // startInProcessServer starts a single-server cluster inside the test's process, and wraps it as a demoProcess.
-func inProcess(t *testing.T) *demoProcess {
+func startInProcessServer(t *testing.T) *demoProcess {
 	t.Helper()
 	conf, err := config.Generate(1, t.TempDir(), testPorts(t, 1))
 	require.NoError(t, err)
@@ -56,15 +56,15 @@ func inProcess(t *testing.T) *demoProcess {
 	look, err := client.New(client.Options{Servers: []string{conf.Members[0].Address}, Sessionless: true})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, look.Close()) })
-	return &demoProcess{member: conf.Members[0], look: look}
+	return &demoProcess{member: conf.Members[0], client: look}
 }
 
 // finishedDemo returns a demo that is ready for its final check: every given server has acknowledged the keys.
-func written(t *testing.T, out io.Writer, keys int, servers ...*demoProcess) *demo {
+func finishedDemo(t *testing.T, out io.Writer, keys int, servers ...*demoProcess) *demo {
 	t.Helper()
 	d := &demo{view: &demoView{w: out, began: time.Now()}, options: demoOptions{keys: keys}}
 	d.cluster.processes = servers
-	d.load = &demoLoad{client: servers[0].look, view: d.view}
+	d.load = &demoLoad{client: servers[0].client, view: d.view}
 	for n := range int64(keys) {
 		d.load.keys = append(d.load.keys, n)
 		for i, s := range servers {
@@ -78,11 +78,11 @@ func written(t *testing.T, out io.Writer, keys int, servers ...*demoProcess) *de
 
 func propose(t *testing.T, s *demoProcess, command []byte) {
 	t.Helper()
-	_, err := s.look.Propose(t.Context(), command)
+	_, err := s.client.Propose(t.Context(), command)
 	require.NoError(t, err)
 }
 
-func TestDemoNoticesWhatIsLost(t *testing.T) {
+func TestDemoDetectsLostKeys(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
 		spoil func(t *testing.T, s *demoProcess)
@@ -98,8 +98,8 @@ func TestDemoNoticesWhatIsLost(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			var out bytes.Buffer
-			s := inProcess(t)
-			d := written(t, &out, 20, s, s, s)
+			s := startInProcessServer(t)
+			d := finishedDemo(t, &out, 20, s, s, s)
 			c.spoil(t, s)
 			err := d.verify(t.Context())
 			require.Contains(t, out.String(), fmt.Sprintf("read back 20 acknowledged keys: %d missing or wrong", c.lost))
@@ -122,11 +122,11 @@ func requireLost(t *testing.T, err error, words string) {
 	require.ErrorContains(t, err, words)
 }
 
-func TestDemoNoticesAServerThatDiffers(t *testing.T) {
+func TestDemoDetectsDivergedServers(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
-	first, other := inProcess(t), inProcess(t)
-	d := written(t, &out, 20, first, first, other)
+	first, other := startInProcessServer(t), startInProcessServer(t)
+	d := finishedDemo(t, &out, 20, first, first, other)
 	propose(t, first, kv.Put([]byte("same"), []byte("length of log")))
 	propose(t, other, kv.Put([]byte("same"), []byte("and another value")))
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -135,10 +135,10 @@ func TestDemoNoticesAServerThatDiffers(t *testing.T) {
 	require.Contains(t, out.String(), "DIFFERENT")
 }
 
-func TestDemoThatWroteTooLittleFails(t *testing.T) {
+func TestDemoFailsIfTooFewKeysWereWritten(t *testing.T) {
 	t.Parallel()
-	s := inProcess(t)
-	d := written(t, io.Discard, 5, s, s, s)
+	s := startInProcessServer(t)
+	d := finishedDemo(t, io.Discard, 5, s, s, s)
 	d.options.keys = 6
 	require.ErrorContains(t, d.verify(t.Context()), "only 5 of 6 keys were written")
 }
@@ -146,9 +146,9 @@ func TestDemoThatWroteTooLittleFails(t *testing.T) {
 // The demo detects a retry that was applied twice, because the second put reports that the key already existed.
 func TestDemoNoticesAKeyThatIsWrittenTwice(t *testing.T) {
 	t.Parallel()
-	s := inProcess(t)
+	s := startInProcessServer(t)
 	propose(t, s, kv.Put(demoKey(1), demoValue(1)))
-	l := startLoad(t.Context(), s.look, 1, &demoView{w: io.Discard})
+	l := startLoad(t.Context(), s.client, 1, &demoView{w: io.Discard})
 	defer l.stop()
 	require.ErrorContains(t, l.waitFor(t.Context(), 1_000_000), "key 1 was written twice")
 }

@@ -41,7 +41,7 @@ func startPod(t *testing.T, n int, p *pod, first string) {
 }
 
 // checkReady calls the pod's /readyz route, like a Kubernetes readiness probe.
-func (p *pod) ready() error {
+func (p *pod) checkReady() error {
 	response, err := http.Get("http://" + p.metrics + "/readyz")
 	if err != nil {
 		return err
@@ -53,7 +53,7 @@ func (p *pod) ready() error {
 	return nil
 }
 
-func TestEmptyVolumesJoinAndNothingButOneActFoundsACluster(t *testing.T) {
+func TestPodsBootstrapAClusterOnlyWithTheMarkerFile(t *testing.T) {
 	t.Parallel()
 	notShort(t)
 	first := testPorts(t, 4)
@@ -84,7 +84,7 @@ func TestEmptyVolumesJoinAndNothingButOneActFoundsACluster(t *testing.T) {
 	}
 	members(2)
 	for _, p := range pods {
-		eventually(t, "it is ready", p.ready)
+		eventually(t, "it is ready", p.checkReady)
 	}
 	require.NoFileExists(t, filepath.Join(pods[0].volume, "found"), "it counts once")
 }

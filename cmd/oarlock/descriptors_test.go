@@ -29,7 +29,7 @@ func (c *testCluster) startWithFiles(id raft.ServerID, files int) {
 
 // openIdleClient connects to a server, sends one hello request and keeps the connection open. It returns the server's
 // response and a function that closes the connection.
-func stay(t *testing.T, address string) (said wire.ClientResponse, leave func(), err error) {
+func openIdleClient(t *testing.T, address string) (said wire.ClientResponse, leave func(), err error) {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		return said, nil, err
@@ -59,7 +59,7 @@ func stay(t *testing.T, address string) (said wire.ClientResponse, leave func(),
 	}
 }
 
-func TestClientsLeaveTheLogAndOtherServersTheirFiles(t *testing.T) {
+func TestClientsCannotExhaustFileDescriptors(t *testing.T) {
 	t.Parallel()
 	const files = 160
 	c := newTestCluster(t, 3)
@@ -74,7 +74,7 @@ func TestClientsLeaveTheLogAndOtherServersTheirFiles(t *testing.T) {
 	for _, m := range c.conf.Members {
 		served, refused := 0, 0
 		for range files {
-			said, leave, err := stay(t, m.Address)
+			said, leave, err := openIdleClient(t, m.Address)
 			switch {
 			case err == nil && !said.Notification:
 				served++

@@ -57,7 +57,7 @@ func exitStatus(command string, err error) int {
 	}
 	var mistake *config.Error
 	var file *fs.PathError
-	if errors.As(err, &mistake) || errors.As(err, &file) || unusable(err) {
+	if errors.As(err, &mistake) || errors.As(err, &file) || needsOperator(err) {
 		return exitServerConfig
 	}
 	return exitServerUsage
@@ -65,7 +65,7 @@ func exitStatus(command string, err error) int {
 
 // needsOperator reports whether err means that a data directory or an address is unusable until an operator corrects
 // it.
-func unusable(err error) bool {
+func needsOperator(err error) bool {
 	return errors.Is(err, persistentlog.ErrNotFormatted) || errors.Is(err, persistentlog.ErrFormatVersion) ||
 		errors.Is(err, fs.ErrPermission)
 }

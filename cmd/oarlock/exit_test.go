@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-func TestOnlyServersHaveStatusesThatNoCrashHas(t *testing.T) {
+func TestServerCommandsUseSysexitsForUsageErrors(t *testing.T) {
 	t.Parallel()
 	usage := func(err error) error { return fmt.Errorf("server 1: %w", withCode(exitUsage, err)) }
 	for _, c := range []struct {
@@ -40,7 +40,7 @@ func TestOnlyServersHaveStatusesThatNoCrashHas(t *testing.T) {
 
 // The server cannot start until an operator corrects the permissions, so its exit status must tell the supervisor not
 // to restart it.
-func TestDataDirectoryThatEveryUserCanWriteToIsNoReasonForARestart(t *testing.T) {
+func TestWorldWritableDirectoryExitsWithTheConfigStatus(t *testing.T) {
 	t.Parallel()
 	if runtime.GOOS == "windows" {
 		t.Skip("permissions are Unix's")
@@ -52,7 +52,7 @@ func TestDataDirectoryThatEveryUserCanWriteToIsNoReasonForARestart(t *testing.T)
 }
 
 // Some exit statuses tell a supervisor not to restart the server. A crash must not exit with one of them.
-func TestServerThatCrashedDoesNotEndLikeOneWhoseConfigIsWrong(t *testing.T) {
+func TestCrashAndBadConfigHaveDifferentExitStatuses(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("SIGQUIT is how the Go runtime is made to crash here")
 	}

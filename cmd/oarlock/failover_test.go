@@ -17,7 +17,7 @@ const failoverVariable = "OARLOCK_FAILOVER"
 
 // With OARLOCK_FAILOVER=20, this test kills twenty leaders under load and prints the time from each kill to the next
 // acknowledged write. The result depends on the machine's load, so the test is skipped without the variable.
-func TestFirstWriteFollowsADeadLeaderSoon(t *testing.T) {
+func TestFirstWriteAfterALeaderKillIsFast(t *testing.T) {
 	kills, err := strconv.Atoi(os.Getenv(failoverVariable))
 	if err != nil || kills < 1 {
 		t.Skipf("it measures: %s=20 go test ./cmd/oarlock -run TestFirstWrite -v", failoverVariable)
@@ -38,7 +38,7 @@ func TestFirstWriteFollowsADeadLeaderSoon(t *testing.T) {
 		took, err := l.probe(ctx, killed)
 		cancel()
 		require.NoError(t, err)
-		t.Logf("server %d killed: first write after %s", victim, milliseconds(took))
+		t.Logf("server %d killed: first write after %s", victim, formatMillis(took))
 		all = append(all, took)
 		c.start(victim)
 		c.caughtUp(victim, c.leader())
@@ -46,7 +46,7 @@ func TestFirstWriteFollowsADeadLeaderSoon(t *testing.T) {
 	l.stop()
 	slices.Sort(all)
 	t.Logf("%d leaders killed; first write after %s (median), %s at best, %s at worst; the bound is %s",
-		kills, milliseconds(all[len(all)/2]), milliseconds(all[0]), milliseconds(all[len(all)-1]), milliseconds(bound))
+		kills, formatMillis(all[len(all)/2]), formatMillis(all[0]), formatMillis(all[len(all)-1]), formatMillis(bound))
 	require.LessOrEqual(t, all[len(all)-1], bound, "three of the longest election timeouts")
 	lost, err := l.readBack(t.Context())
 	require.NoError(t, err)

@@ -33,7 +33,7 @@ func (c *testCluster) startOnSmallDisk(id raft.ServerID) (free string) {
 
 // Servers with equal disks become full together. They must keep running, answer reads, report how much space to free,
 // and accept commands again once there is space.
-func TestClusterWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
+func TestClusterWithFullDisksIsReadOnlyUntilSpaceIsFreed(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 1<<20, 1<<20 })
 	oarlock(t, "init", c.path).succeeds(t) // the servers format new stores on their small disks
@@ -78,7 +78,7 @@ func TestClusterWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
 }
 
 // A server with a full disk keeps running while the others accept writes, and it catches up once space is freed.
-func TestFullDiskStopsNobodyAndLosesNothing(t *testing.T) {
+func TestOneFullDiskStopsNoServerAndLosesNoWrite(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 1<<20, 1<<20 })
 	oarlock(t, "init", c.path).succeeds(t)

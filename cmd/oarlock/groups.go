@@ -23,9 +23,9 @@ type groupFlag struct{ id raft.GroupID }
 
 // The help texts of --group.
 const (
-	groupNarrows  = "limit the command to group `N` (default: all groups)"
-	groupRequired = "work on group `N`; required if there are several groups"
-	groupShown    = "show group `N` (default: group 1)"
+	groupFilterHelp   = "limit the command to group `N` (default: all groups)"
+	groupRequiredHelp = "work on group `N`; required if there are several groups"
+	groupShownHelp    = "show group `N` (default: group 1)"
 )
 
 func (f *groupFlag) addTo(c *cobra.Command, help string) { c.PersistentFlags().Var(f, "group", help) }
@@ -69,8 +69,8 @@ func requireSingleGroup(ctx context.Context, c *client.Client) error {
 
 // mentionOtherGroups tells the user of a command that shows one group that the cluster has more. The note goes to
 // standard error, so that scripts read the same output as with a single group.
-func (g *groupCall) mentionOtherGroups() {
-	if g.f.group.id != 0 {
+func (g *adminCall) mentionOtherGroups() {
+	if g.flags.group.id != 0 {
 		return
 	}
 	groups, err := g.client.Groups(g.ctx)

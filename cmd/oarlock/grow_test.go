@@ -66,7 +66,7 @@ func (c *testCluster) goOn(l *demoLoad) {
 	require.NoError(c.t, l.waitFor(ctx, l.written()+20))
 }
 
-func TestDemoGrowsToFiveServersAndShrinksToAnotherOne(t *testing.T) {
+func TestDemoGrowsToFiveServersAndShrinksToOne(t *testing.T) {
 	t.Parallel()
 	notShort(t)
 	toldToEnd(t)
@@ -118,7 +118,7 @@ func TestServerWithoutItsDiskIsReplacedWhileClientsWrite(t *testing.T) {
 	kept()
 }
 
-func TestNewcomerThatNeverComesIsGivenUpWhileClientsWrite(t *testing.T) {
+func TestAddingAnUnreachableServerIsAbortedUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, func(conf *config.Config) { conf.Timing.JoinTimeout = 2 * conf.Timing.ElectionTimeoutMax })
 	cl := c.connect()
@@ -133,7 +133,7 @@ func TestNewcomerThatNeverComesIsGivenUpWhileClientsWrite(t *testing.T) {
 	kept()
 }
 
-func TestLeaderThatIsKilledInAChangeLeavesItToTheNextWhileClientsWrite(t *testing.T) {
+func TestMembershipChangeSurvivesALeaderKillUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl := c.connect()

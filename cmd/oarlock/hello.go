@@ -15,7 +15,7 @@ import (
 const helloBytesMax = 1 << 20
 
 // fetchClientAddresses asks the server at address for the client addresses of all members. An old server reports none.
-func clientAddressesAt(conf *config.Config, address string, timeout time.Duration) (map[raft.ServerID]string, error) {
+func fetchClientAddresses(conf *config.Config, address string, timeout time.Duration) (map[raft.ServerID]string, error) {
 	dial, err := dialer(conf)
 	if err != nil {
 		return nil, err

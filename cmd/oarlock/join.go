@@ -20,7 +20,7 @@ import (
 type joinFlags struct {
 	from, address, listen, clientAddress, data string
 	timeout                                    time.Duration
-	security                                   security
+	tls                                        tlsFlags
 }
 
 func newJoin() *cobra.Command {
@@ -45,7 +45,7 @@ func newJoin() *cobra.Command {
 	c.Flags().StringVar(&f.clientAddress, "client-address", "", "HOST:PORT of a separate client listener on the new server")
 	c.Flags().StringVar(&f.data, "data", "", "data directory, relative to CONFIG (default: next to the other members' directories)")
 	c.Flags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to try to reach the server given with --from")
-	f.security.addFlags(c)
+	f.tls.addFlags(c)
 	return c
 }
 
@@ -54,8 +54,8 @@ func join(path, word string, f joinFlags) error {
 	if err != nil || id == 0 {
 		return withCode(exitUsage, fmt.Errorf("ID %q is not a positive whole number", word))
 	}
-	f.security.orClients()
-	conf, file, err := joinConfig(path, raft.ServerID(id), f)
+	f.tls.shareWithClient()
+	conf, file, err := prepareJoinConfig(path, raft.ServerID(id), f)
 	if err != nil {
 		return err
 	}
@@ -64,18 +64,18 @@ func join(path, word string, f joinFlags) error {
 		err = formatJoining(conf, m)
 	}
 	if err != nil {
-		if kept := file.takeBack(); kept != nil {
+		if kept := file.undo(); kept != nil {
 			err = fmt.Errorf("%w (cannot remove member %d from %s: %w; remove it by hand, then repeat the command)",
 				err, id, path, kept)
 		}
 		return err
 	}
-	if file.did != "" {
-		fmt.Println(file.did)
+	if file.description != "" {
+		fmt.Println(file.description)
 	}
 	fmt.Printf("formatted server %d in %s; it is not a member yet\n", m.ID, conf.DataDir(m))
 	fmt.Printf("start it: oarlock node %s %d\n", path, m.ID)
-	if file.known {
+	if file.alreadyListed {
 		fmt.Printf("then replace its lost store: oarlock member replace %s %d\n", path, m.ID)
 		fmt.Printf("or, if it was never a member, add it: oarlock member add %s %d\n", path, m.ID)
 	} else {
@@ -110,18 +110,18 @@ func refuseRunning(conf *config.Config, id raft.ServerID, address string, timeou
 
 // configEdit records how a join has changed the configuration file. A join that fails undoes the edit, so that the user
 // can repeat it with other flags.
-type joinFile struct {
-	path  string
-	known bool   // the file or the cluster already listed this server
-	did   string // describes the edit to the user; empty if the file was not changed
-	fresh bool   // the join created the file
+type configEdit struct {
+	path          string
+	alreadyListed bool   // the file or the cluster already listed this server
+	description   string // describes the edit to the user; empty if the file was not changed
+	createdFile   bool   // the join created the file
 	// sizeBefore and sizeAfter are the file's sizes before and after the edit.
-	before, after int64
+	sizeBefore, sizeAfter int64
 }
 
 // undo reverts the edit, unless another program has changed the file since.
-func (j joinFile) takeBack() error {
-	if j.did == "" {
+func (j configEdit) undo() error {
+	if j.description == "" {
 		return nil
 	}
 	file, err := os.OpenFile(j.path, os.O_WRONLY, 0)
@@ -131,27 +131,27 @@ func (j joinFile) takeBack() error {
 	info, err := file.Stat()
 	switch {
 	case err != nil:
-	case info.Size() != j.after:
+	case info.Size() != j.sizeAfter:
 		err = errors.New("the file was changed while this command was running")
-	case !j.fresh:
-		err = errors.Join(file.Truncate(j.before), file.Sync())
+	case !j.createdFile:
+		err = errors.Join(file.Truncate(j.sizeBefore), file.Sync())
 	}
 	err = errors.Join(err, file.Close())
-	if err == nil && j.fresh {
+	if err == nil && j.createdFile {
 		err = os.Remove(j.path)
 	}
 	return err
 }
 
 // prepareJoinConfig loads or creates the configuration file, and ensures that it lists the joining member.
-func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config, file joinFile, err error) {
+func prepareJoinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config, file configEdit, err error) {
 	conf, err = config.Load(path)
 	if errors.Is(err, os.ErrNotExist) {
 		if f.from == "" {
 			return nil, file, withCode(exitUsage, fmt.Errorf("%w; copy the cluster's configuration file to this "+
 				"machine, or specify a running server with --from", err))
 		}
-		return newJoinConfig(path, id, f)
+		return createJoinConfig(path, id, f)
 	}
 	if err != nil {
 		if f.from != "" {
@@ -159,7 +159,7 @@ func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config
 		}
 		return nil, file, withCode(exitUsage, err)
 	}
-	if err := f.security.fits(conf); err != nil {
+	if err := f.tls.checkAgainst(conf); err != nil {
 		return nil, file, err
 	}
 	if clientTLS == (config.TLS{}) {
@@ -167,40 +167,40 @@ func joinConfig(path string, id raft.ServerID, f joinFlags) (conf *config.Config
 	}
 	m, absent := conf.Member(id)
 	switch {
-	case absent == nil && f.describes(m): // This is also the case when an interrupted join is repeated.
-		return conf, joinFile{known: true}, joinAgain(conf, m, f)
+	case absent == nil && f.matchMember(m): // This is also the case when an interrupted join is repeated.
+		return conf, configEdit{alreadyListed: true}, checkListedMember(conf, m, f)
 	case f.from != "":
-		return nil, file, withCode(exitUsage, fmt.Errorf("%s exists, but --from is only for creating a new file; %s", path, useOrRemove))
+		return nil, file, withCode(exitUsage, fmt.Errorf("%s exists, but --from is only for creating a new file; %s", path, useOrRemoveAdvice))
 	case absent == nil:
 		return nil, file, withCode(exitUsage, fmt.Errorf("%s already lists member %d; "+
 			"leave out --address, --listen, --client-address and --data, or edit the file", path, id))
 	case f.address == "":
 		return nil, file, withCode(exitUsage, fmt.Errorf("%s does not list member %d; to add the member, pass its --address", path, id))
 	}
-	m = f.member(conf, id)
+	m = f.newMember(conf, id)
 	if err := refuseRunning(conf, id, cmp.Or(m.ClientAddress, m.Address), f.timeout); err != nil {
 		return nil, file, err
 	}
-	file.path, file.did = path, fmt.Sprintf("added member %d at %s to %s", id, m.Address, path)
-	if file.before, err = fileSize(path); err != nil {
+	file.path, file.description = path, fmt.Sprintf("added member %d at %s to %s", id, m.Address, path)
+	if file.sizeBefore, err = fileSize(path); err != nil {
 		return nil, file, err
 	}
 	if err := conf.AddMember(m); err != nil {
 		return nil, file, withCode(exitUsage, err)
 	}
-	file.after, err = fileSize(path)
+	file.sizeAfter, err = fileSize(path)
 	return conf, file, err
 }
 
-// useOrRemove is the advice for a user who passes --from although the configuration file exists.
-const useOrRemove = "leave out --from to use the file, or remove the file if no server was started with it"
+// useOrRemoveAdvice is the advice for a user who passes --from although the configuration file exists.
+const useOrRemoveAdvice = "leave out --from to use the file, or remove the file if no server was started with it"
 
 // checkListedMember checks the join of a member that the configuration file already lists.
-func joinAgain(conf *config.Config, m config.Member, f joinFlags) error {
+func checkListedMember(conf *config.Config, m config.Member, f joinFlags) error {
 	if f.from != "" {
 		if _, err := askAddress(conf, f.from, f.timeout); err != nil {
 			return fmt.Errorf("%s exists, but the server at %s did not confirm that it belongs to the cluster in that file: %w; %s",
-				conf.Path(), f.from, err, useOrRemove)
+				conf.Path(), f.from, err, useOrRemoveAdvice)
 		}
 	}
 	if hasStore(conf, m) {
@@ -218,9 +218,9 @@ func fileSize(path string) (int64, error) {
 }
 
 // createJoinConfig writes a new configuration file with the cluster id and the members that a running server reports.
-func newJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Config, joinFile, error) {
-	file := joinFile{path: path, fresh: true}
-	conf, err := configFrom(f)
+func createJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Config, configEdit, error) {
+	file := configEdit{path: path, createdFile: true}
+	conf, err := fetchConfig(f)
 	if err != nil {
 		return nil, file, err
 	}
@@ -230,16 +230,16 @@ func newJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Config, 
 				return nil, file, err
 			}
 		}
-		file.known = true
+		file.alreadyListed = true
 		f.address = cmp.Or(f.address, old.Address)
 	}
 	if f.address == "" {
 		return nil, file, withCode(exitUsage, fmt.Errorf("the server at %s reports that its cluster has no member "+
 			"%d; pass --address to add a new server", f.from, id))
 	}
-	m := f.member(conf, id)
+	m := f.newMember(conf, id)
 	conf.Members = append(withoutMember(conf.Members, id), m)
-	if err := f.security.apply(conf, m, path); err != nil {
+	if err := f.tls.applyTo(conf, m, path); err != nil {
 		return nil, file, err
 	}
 	if err := conf.Validate(); err != nil {
@@ -248,24 +248,24 @@ func newJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Config, 
 	if err := conf.Write(path); err != nil {
 		return nil, file, err
 	}
-	file.did = fmt.Sprintf("wrote %s: cluster %s, %d members", path, conf.Cluster, len(conf.Members))
+	file.description = fmt.Sprintf("wrote %s: cluster %s, %d members", path, conf.Cluster, len(conf.Members))
 	if conf.Insecure {
-		file.did += "\nthe file has cluster.insecure = true: without TLS, anyone who can reach a server can read " +
+		file.description += "\nthe file has cluster.insecure = true: without TLS, anyone who can reach a server can read " +
 			"and write all data"
 	}
-	file.after, err = fileSize(path)
+	file.sizeAfter, err = fileSize(path)
 	return conf, file, err
 }
 
 // matchMember reports whether every flag that was given agrees with the member's settings.
-func (f joinFlags) describes(m config.Member) bool {
+func (f joinFlags) matchMember(m config.Member) bool {
 	same := func(flag, value string) bool { return flag == "" || flag == value }
 	return same(f.address, m.Address) && same(f.listen, m.Listen) && same(f.clientAddress, m.ClientAddress) && same(f.data, m.Data)
 }
 
 // newMember returns the member that the flags describe. Without --data, its data directory is next to that of the first
 // member.
-func (f joinFlags) member(conf *config.Config, id raft.ServerID) config.Member {
+func (f joinFlags) newMember(conf *config.Config, id raft.ServerID) config.Member {
 	data := f.data
 	if data == "" {
 		data = filepath.Join(filepath.Dir(conf.Members[0].Data), strconv.FormatUint(uint64(id), 10))
@@ -284,9 +284,9 @@ func withoutMember(members []config.Member, id raft.ServerID) []config.Member {
 }
 
 // fetchConfig builds a configuration from the cluster id and the members that the server at --from reports.
-func configFrom(f joinFlags) (*config.Config, error) {
+func fetchConfig(f joinFlags) (*config.Config, error) {
 	conf := config.Default()
-	clientAddresses, err := clientAddressesAt(conf, f.from, f.timeout)
+	clientAddresses, err := fetchClientAddresses(conf, f.from, f.timeout)
 	if err != nil {
 		return nil, fmt.Errorf("asking %s: %w", f.from, explainTLS(err))
 	}

@@ -17,7 +17,7 @@ func anAddress(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
 }
 
-func TestJoinUnderTheIDOfAServerThatRunsIsRefused(t *testing.T) {
+func TestJoinRefusesTheIDOfARunningServer(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	dir := t.TempDir()
@@ -41,7 +41,7 @@ func TestJoinUnderTheIDOfAServerThatRunsIsRefused(t *testing.T) {
 	require.NoDirExists(t, filepath.Join(filepath.Dir(copied), "data"))
 }
 
-func TestServerWhoseMachineIsLostJoinsUnderItsIDFromARunningOne(t *testing.T) {
+func TestJoinFromARunningServerReusesALostMembersID(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	lost := c.followers()[0]
@@ -66,7 +66,7 @@ func TestServerWhoseMachineIsLostJoinsUnderItsIDFromARunningOne(t *testing.T) {
 	require.Equal(t, moved, conf.ClientAddresses()[lost])
 }
 
-func TestJoinThatFailsLeavesTheFileAsItWas(t *testing.T) {
+func TestFailedJoinLeavesTheConfigUnchanged(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	dir := filepath.Dir(c.path)
@@ -96,7 +96,7 @@ func TestJoinThatFailsLeavesTheFileAsItWas(t *testing.T) {
 }
 
 // An interrupted join leaves a configuration file that lists the new member, but no store.
-func TestJoinThatWasInterruptedIsRepeatedWordForWord(t *testing.T) {
+func TestInterruptedJoinCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	other := startedCluster(t, 1)

@@ -18,15 +18,15 @@ import (
 )
 
 // tlsFlags holds the join flags for the new server's own TLS files, and the flag that allows it to run without TLS.
-type security struct {
-	files    config.TLS
-	named    config.TLS // only the files from the --server-* flags, before shareWithClient has added any
-	insecure bool
+type tlsFlags struct {
+	files           config.TLS
+	serverOnlyFiles config.TLS // only the files from the --server-* flags, before shareWithClient has added any
+	insecure        bool
 }
 
-const nameServerFiles = "--server-certificate, --server-key and --server-authorities"
+const serverFileFlags = "--server-certificate, --server-key and --server-authorities"
 
-func (s *security) addFlags(c *cobra.Command) {
+func (s *tlsFlags) addFlags(c *cobra.Command) {
 	f := c.Flags()
 	f.StringVar(&s.files.Certificate, "server-certificate", "", "the new server's certificate (PEM file)")
 	f.StringVar(&s.files.Key, "server-key", "", "private key of --server-certificate (PEM file)")
@@ -36,8 +36,8 @@ func (s *security) addFlags(c *cobra.Command) {
 
 // shareWithClient fills in missing server files from the --tls-* flags, and missing client files from the --server-*
 // flags. One set of files is enough for both, if its certificate was issued for a server.
-func (s *security) orClients() {
-	s.named = s.files
+func (s *tlsFlags) shareWithClient() {
+	s.serverOnlyFiles = s.files
 	complete := func(to *config.TLS, from config.TLS) {
 		if to.Certificate == "" && to.Key == "" {
 			to.Certificate, to.Key = from.Certificate, from.Key
@@ -51,20 +51,20 @@ func (s *security) orClients() {
 // applyTo writes the TLS settings into a new configuration, with paths relative to the file's directory. Without TLS,
 // it sets cluster.insecure if another member has a non-loopback address, because that member must already have this
 // setting.
-func (s *security) apply(conf *config.Config, m config.Member, path string) error {
+func (s *tlsFlags) applyTo(conf *config.Config, m config.Member, path string) error {
 	conf.TLS = s.files
 	if !conf.TLS.Enabled() {
 		conf.Insecure = s.insecure
 		for _, other := range conf.Members {
-			conf.Insecure = conf.Insecure || other.ID != m.ID && !onLoopback(other.Address)
+			conf.Insecure = conf.Insecure || other.ID != m.ID && !isLoopback(other.Address)
 		}
 		return nil
 	}
 	if _, _, _, err := conf.ServerTLS(m); err != nil {
-		return withCode(exitUsage, fmt.Errorf("%w; specify the new server's TLS files with %s", err, nameServerFiles))
+		return withCode(exitUsage, fmt.Errorf("%w; specify the new server's TLS files with %s", err, serverFileFlags))
 	}
 	for _, name := range []*string{&conf.TLS.Certificate, &conf.TLS.Key, &conf.TLS.Authorities} {
-		relative, err := fromFolderOf(path, *name)
+		relative, err := relativeToConfig(path, *name)
 		if err != nil {
 			return err
 		}
@@ -75,16 +75,16 @@ func (s *security) apply(conf *config.Config, m config.Member, path string) erro
 
 // checkAgainst fails if the flags contradict an existing configuration. The --tls-* flags are not compared, because
 // they are used only to connect.
-func (s *security) fits(conf *config.Config) error {
+func (s *tlsFlags) checkAgainst(conf *config.Config) error {
 	for _, name := range []struct{ flag, value, has string }{
-		{"--server-certificate", s.named.Certificate, conf.TLS.Certificate},
-		{"--server-key", s.named.Key, conf.TLS.Key},
-		{"--server-authorities", s.named.Authorities, conf.TLS.Authorities},
+		{"--server-certificate", s.serverOnlyFiles.Certificate, conf.TLS.Certificate},
+		{"--server-key", s.serverOnlyFiles.Key, conf.TLS.Key},
+		{"--server-authorities", s.serverOnlyFiles.Authorities, conf.TLS.Authorities},
 	} {
 		if name.value == "" {
 			continue
 		}
-		relative, err := fromFolderOf(conf.Path(), name.value)
+		relative, err := relativeToConfig(conf.Path(), name.value)
 		if err != nil {
 			return err
 		}
@@ -102,7 +102,7 @@ func (s *security) fits(conf *config.Config) error {
 
 // relativeToConfig returns the path of a file as the configuration file at path should list it: relative if the file is
 // below the configuration's directory, otherwise absolute.
-func fromFolderOf(path, name string) (string, error) {
+func relativeToConfig(path, name string) (string, error) {
 	folder, err := filepath.Abs(filepath.Dir(path))
 	if err != nil || filepath.IsAbs(name) {
 		return name, err
@@ -117,7 +117,7 @@ func fromFolderOf(path, name string) (string, error) {
 	return full, nil
 }
 
-func onLoopback(address string) bool {
+func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	ip := net.ParseIP(host)
 	return err == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
@@ -133,7 +133,7 @@ func explainTLS(err error) error {
 	case clientTLS.Enabled() && ended:
 		return fmt.Errorf("%w; with TLS, use the server's client_address", err)
 	case !clientTLS.Enabled() && (ended || errors.Is(err, client.ErrMalformed)):
-		return fmt.Errorf("%w; if the cluster uses TLS, specify the new server's TLS files with %s", err, nameServerFiles)
+		return fmt.Errorf("%w; if the cluster uses TLS, specify the new server's TLS files with %s", err, serverFileFlags)
 	}
 	return err
 }

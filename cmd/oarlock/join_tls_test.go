@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-func TestJoinCallsServersWithAClientsCertificateWhereTheFileHasTheServers(t *testing.T) {
+func TestJoinAcceptsAClientCertificateWithAnExistingConfig(t *testing.T) {
 	t.Parallel()
 	port := testPorts(t, 3)
 	at := func(n int) string { return fmt.Sprintf("127.0.0.1:%d", port+n) }

@@ -21,8 +21,8 @@ func TestJSONForScriptsKeepsItsNames(t *testing.T) {
 		},
 		`[{"id":1,"role":"follower","applied":7}]`: []readyMember{{ID: 1, Role: "follower", Applied: 7}},
 		`{"leader":1,"term":2,"address":"a:1"}`:    leaderView{Leader: 1, Term: 2, Address: "a:1"},
-		`{"servers":[]}`:                           viewStatus(nil, nil),
-		`{"servers":[{"id":1,"address":"a:1","error":"refused","store":"","version":"","stopping":false,"groups":[]}]}`: viewStatus([]askedMember{{id: 1, address: "a:1", err: errRefused{}}}, nil),
+		`{"servers":[]}`:                           newStatusView(nil, nil),
+		`{"servers":[{"id":1,"address":"a:1","error":"refused","store":"","version":"","stopping":false,"groups":[]}]}`: newStatusView([]askedMember{{id: 1, address: "a:1", err: errRefused{}}}, nil),
 	} {
 		got, err := json.Marshal(value)
 		require.NoError(t, err)
@@ -34,7 +34,7 @@ type errRefused struct{}
 
 func (errRefused) Error() string { return "refused" }
 
-func TestStatusAsJSONSaysWhatTheTableSays(t *testing.T) {
+func TestStatusJSONListsRunningAndStoppedServers(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	down := c.followers()[0]

@@ -15,10 +15,10 @@ import (
 
 // kvFlags are the flags of every kv command.
 type kvFlags struct {
-	config  string
-	timeout time.Duration
-	ttl     time.Duration
-	from    client.ReadFrom
+	config   string
+	timeout  time.Duration
+	ttl      time.Duration
+	readFrom client.ReadFrom
 }
 
 func newKV() *cobra.Command {
@@ -31,13 +31,13 @@ func newKV() *cobra.Command {
 			"Exit status 1: there is no such key (get, delete), or the comparison failed (cas).\n" +
 			"Exit status 5: there was no result within --timeout, or the request was refused. This status does not\n" +
 			"mean that the key is missing, and a write may have been executed despite the error.",
-		Args: subcommand, RunE: showHelp,
+		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	c.PersistentFlags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
 	c.PersistentFlags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
 	put := &cobra.Command{Use: "put KEY VALUE", Short: "Set the value of a key", Args: args("KEY", "VALUE")}
 	put.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the key after this long (0: never); the timer pauses while there is no leader")
-	put.RunE = f.run(func(ctx context.Context, c *client.Client, a []string) error {
+	put.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
 		result, err := c.Propose(ctx, kv.PutExpiring([]byte(a[0]), []byte(a[1]), int64(f.ttl)))
 		if err != nil {
 			return err
@@ -46,7 +46,7 @@ func newKV() *cobra.Command {
 		return err
 	})
 	app := &cobra.Command{Use: "append KEY VALUE", Short: "Append to a value and print the new length", Args: args("KEY", "VALUE")}
-	app.RunE = f.run(func(ctx context.Context, c *client.Client, a []string) error {
+	app.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
 		result, err := c.Propose(ctx, kv.Append([]byte(a[0]), []byte(a[1])))
 		if err != nil {
 			return err
@@ -63,7 +63,7 @@ func newKV() *cobra.Command {
 
 func newDelete(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{Use: "delete KEY", Short: "Remove a key; fails if it does not exist", Args: args("KEY")}
-	c.RunE = f.run(func(ctx context.Context, c *client.Client, a []string) error {
+	c.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
 		result, err := c.Propose(ctx, kv.Delete([]byte(a[0])))
 		if err != nil {
 			return err
@@ -91,7 +91,7 @@ func newCompareAndSet(f *kvFlags) *cobra.Command {
 		return args("KEY", "EXPECTED", "VALUE")(cmd, given)
 	}
 	c.Flags().BoolVar(&absent, "absent", false, "set the key only if it does not exist: cas --absent KEY VALUE")
-	c.RunE = f.run(func(ctx context.Context, c *client.Client, a []string) error {
+	c.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
 		var expected []byte // nil means that the key must not exist
 		if !absent {
 			expected = []byte(a[1])
@@ -118,8 +118,8 @@ func newCompareAndSet(f *kvFlags) *cobra.Command {
 func errNoKey(key string) error { return withCode(exitFailed, fmt.Errorf("there is no key %q", key)) }
 
 // runWithTimeout returns a command function that runs call with a client, and limits the whole call to --timeout.
-func (f *kvFlags) run(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
-	return f.runLong(func(ctx context.Context, c *client.Client, a []string) error {
+func (f *kvFlags) runWithTimeout(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
+	return f.runWithClient(func(ctx context.Context, c *client.Client, a []string) error {
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
 		defer cancel()
 		return call(ctx, c, a)
@@ -128,7 +128,7 @@ func (f *kvFlags) run(call func(context.Context, *client.Client, []string) error
 
 // runWithClient returns a command function that runs call with a client. call must apply --timeout to each of its
 // requests. An error that has no exit status of its own gets exitNoResult.
-func (f *kvFlags) runLong(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
+func (f *kvFlags) runWithClient(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, a []string) (err error) {
 		if err := checkTimes(cmd); err != nil {
 			return err
@@ -137,7 +137,7 @@ func (f *kvFlags) runLong(call func(context.Context, *client.Client, []string) e
 		if err != nil {
 			return err
 		}
-		c, err := newClient(conf, f.from)
+		c, err := newClient(conf, f.readFrom)
 		if err != nil {
 			return err
 		}

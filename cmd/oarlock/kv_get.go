@@ -16,11 +16,11 @@ import (
 
 // getFlags are the flags of kv get.
 type getFlags struct {
-	consistency string
-	maxAge      time.Duration
-	minIndex    uint64
-	any         bool
-	showIndex   bool
+	consistency   string
+	maxAge        time.Duration
+	minIndex      uint64
+	fromAnyServer bool
+	showIndex     bool
 }
 
 func newGet(f *kvFlags) *cobra.Command {
@@ -37,23 +37,25 @@ func newGet(f *kvFlags) *cobra.Command {
 	get.Flags().StringVar(&g.consistency, "consistency", client.Linearizable.String(), "linearizable, lease, bounded or stale")
 	get.Flags().DurationVar(&g.maxAge, "max-age", 0, "maximum staleness (with --consistency bounded)")
 	get.Flags().Uint64Var(&g.minIndex, "min-index", 0, "minimum log index that the value must reflect (with --consistency bounded)")
-	get.Flags().BoolVar(&g.any, "any", false, "read from any server, not only from the leader")
+	get.Flags().BoolVar(&g.fromAnyServer, "any", false, "read from any server, not only from the leader")
 	get.Flags().BoolVar(&g.showIndex, "show-index", false, "also print the log index that the value reflects, for use with --min-index")
 	get.RunE = func(cmd *cobra.Command, a []string) error {
-		consistency, err := g.parse()
+		consistency, err := g.parseConsistency()
 		if err != nil {
 			return withCode(exitUsage, err)
 		}
-		if g.any {
-			f.from = client.ReadAny
+		if g.fromAnyServer {
+			f.readFrom = client.ReadAny
 		}
-		return f.run(func(ctx context.Context, c *client.Client, a []string) error { return g.get(ctx, c, a[0], consistency) })(cmd, a)
+		return f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
+			return g.printValue(ctx, c, a[0], consistency)
+		})(cmd, a)
 	}
 	return get
 }
 
 // parseConsistency returns the consistency that the flags request.
-func (g *getFlags) parse() (client.Consistency, error) {
+func (g *getFlags) parseConsistency() (client.Consistency, error) {
 	c := client.Consistency{MaxAge: g.maxAge, MinIndex: raft.Index(g.minIndex)}
 	switch bounded, bounds := g.consistency == client.Bounded.String(), g.maxAge != 0 || g.minIndex != 0; {
 	case bounded && !bounds:
@@ -70,7 +72,7 @@ func (g *getFlags) parse() (client.Consistency, error) {
 	return c, fmt.Errorf("--consistency %q: use linearizable, lease, bounded or stale", g.consistency)
 }
 
-func (g *getFlags) get(ctx context.Context, c *client.Client, key string, consistency client.Consistency) error {
+func (g *getFlags) printValue(ctx context.Context, c *client.Client, key string, consistency client.Consistency) error {
 	result, err := c.Query(ctx, kv.Get([]byte(key)), consistency)
 	if err != nil {
 		return err

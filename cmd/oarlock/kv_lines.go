@@ -27,27 +27,27 @@ type kvLine struct {
 	ValueBase64 []byte  `json:"value_base64,omitempty"`
 }
 
-const aboutLines = "Each line is a JSON object with \"key\" and \"value\". Keys and values that are not UTF-8 are\n" +
+const linesHelp = "Each line is a JSON object with \"key\" and \"value\". Keys and values that are not UTF-8 are\n" +
 	"base64-encoded in the fields \"key_base64\" and \"value_base64\"."
 
 func newExport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
-		Use: "export [PREFIX]", Short: "Print keys and values as JSON Lines", Args: upTo("PREFIX"),
+		Use: "export [PREFIX]", Short: "Print keys and values as JSON Lines", Args: optionalArgs("PREFIX"),
 		Long: "Prints keys and their values in the format that `oarlock kv import` reads. If you give PREFIX, only the\n" +
-			"keys that begin with it are printed.\n\n" + aboutLines + "\n\n" +
+			"keys that begin with it are printed.\n\n" + linesHelp + "\n\n" +
 			"This is not a backup. Writes during the export may be missing, and lifetimes (--ttl) are not exported.\n" +
 			"Use `oarlock backup` for a complete, consistent copy.",
 	}
-	c.RunE = f.runLong(func(ctx context.Context, c *client.Client, a []string) error {
-		p := &pages{f: f, c: c}
-		p.within(a)
+	c.RunE = f.runWithClient(func(ctx context.Context, c *client.Client, a []string) error {
+		p := &keyScanner{flags: f, client: c}
+		p.restrictToPrefix(a)
 		out := bufio.NewWriter(os.Stdout)
 		lines := json.NewEncoder(out)
 		lines.SetEscapeHTML(false)
 		count := 0
-		err := p.each(ctx, func(pair kv.Pair) error {
+		err := p.forEachPair(ctx, func(pair kv.Pair) error {
 			count++
-			return lines.Encode(lineOf(pair))
+			return lines.Encode(encodeLine(pair))
 		})
 		if err = errors.Join(err, out.Flush()); err != nil {
 			return fmt.Errorf("the export is incomplete: it ends after %d keys: %w", count, err)
@@ -57,7 +57,7 @@ func newExport(f *kvFlags) *cobra.Command {
 	return c
 }
 
-func lineOf(pair kv.Pair) (l kvLine) {
+func encodeLine(pair kv.Pair) (l kvLine) {
 	if utf8.Valid(pair.Key) {
 		text := string(pair.Key)
 		l.Key = &text
@@ -112,33 +112,33 @@ func parseLine(line []byte) (pair kv.Pair, err error) {
 func newImport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
 		Use: "import FILE", Short: "Set keys from JSON Lines", Args: args("FILE"),
-		Long: "Imports keys from FILE, or from standard input if FILE is -. Other keys are not changed.\n\n" + aboutLines + "\n\n" +
+		Long: "Imports keys from FILE, or from standard input if FILE is -. Other keys are not changed.\n\n" + linesHelp + "\n\n" +
 			"The command first checks all lines. If a line is invalid, nothing is written. If a write fails, the\n" +
 			"error reports which lines were written. You can then import the same file again.",
 	}
 	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this long (0: never); the timer pauses while there is no leader")
 	c.RunE = func(cmd *cobra.Command, a []string) (err error) {
-		file, done, err := openLines(a[0])
+		file, done, err := openSeekable(a[0])
 		if err != nil {
 			return withCode(exitUsage, err)
 		}
 		defer func() { err = errors.Join(err, done()) }()
-		err = eachLine(file, func(int, kv.Pair) error { return nil })
+		err = forEachLine(file, func(int, kv.Pair) error { return nil })
 		if err != nil {
 			return withCode(exitUsage, fmt.Errorf("%s: %w; nothing was written", a[0], err))
 		}
-		return f.runLong(func(ctx context.Context, c *client.Client, _ []string) error {
+		return f.runWithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			if _, err := file.Seek(0, io.SeekStart); err != nil {
 				return err
 			}
-			im := &importer{f: f, c: c}
-			if err := eachLine(file, func(line int, pair kv.Pair) error { return im.add(ctx, line, pair) }); err != nil {
+			im := &importer{flags: f, client: c}
+			if err := forEachLine(file, func(line int, pair kv.Pair) error { return im.add(ctx, line, pair) }); err != nil {
 				return err
 			}
 			if err := im.flush(ctx); err != nil {
 				return err
 			}
-			_, err := fmt.Printf("set %d keys\n", im.count)
+			_, err := fmt.Printf("set %d keys\n", im.writtenLines)
 			return err
 		})(cmd, a)
 	}
@@ -147,7 +147,7 @@ func newImport(f *kvFlags) *cobra.Command {
 
 // openSeekable opens the input so that it can be read twice. Standard input and pipes are first copied to a temporary
 // file.
-func openLines(name string) (file *os.File, done func() error, err error) {
+func openSeekable(name string) (file *os.File, done func() error, err error) {
 	from := os.Stdin
 	if name != "-" {
 		if from, err = os.Open(name); err != nil {
@@ -178,7 +178,7 @@ func openLines(name string) (file *os.File, done func() error, err error) {
 const lineBytesMax = 6*(kv.KeyBytesMax+kv.ValueBytesMax) + 1<<10
 
 // forEachLine parses each non-empty line of a file and passes it to each. Line numbers start at 1.
-func eachLine(file io.Reader, each func(line int, pair kv.Pair) error) error {
+func forEachLine(file io.Reader, each func(line int, pair kv.Pair) error) error {
 	lines := bufio.NewScanner(file)
 	lines.Buffer(nil, lineBytesMax)
 	line := 0
@@ -209,38 +209,38 @@ const (
 // importer writes lines in batches. The lines of a batch are written concurrently and in any order, so a batch never
 // contains the same key twice.
 type importer struct {
-	f     *kvFlags
-	c     *client.Client
-	keys  map[string]bool // the keys in the current batch
-	pairs []kv.Pair
-	lines []int
-	bytes int
-	count int // the number of lines written so far
+	flags        *kvFlags
+	client       *client.Client
+	batchKeys    map[string]bool // the keys in the current batch
+	pairs        []kv.Pair
+	lineNumbers  []int
+	batchBytes   int
+	writtenLines int // the number of lines written so far
 }
 
 func (im *importer) add(ctx context.Context, line int, pair kv.Pair) error {
 	size := len(pair.Key) + len(pair.Value)
-	if im.keys[string(pair.Key)] || len(im.pairs) == importLinesMax || im.bytes+size > importBytesMax {
+	if im.batchKeys[string(pair.Key)] || len(im.pairs) == importLinesMax || im.batchBytes+size > importBytesMax {
 		if err := im.flush(ctx); err != nil {
 			return err
 		}
 	}
-	if im.keys == nil {
-		im.keys = make(map[string]bool)
+	if im.batchKeys == nil {
+		im.batchKeys = make(map[string]bool)
 	}
-	im.keys[string(pair.Key)] = true
-	im.pairs, im.lines, im.bytes = append(im.pairs, pair), append(im.lines, line), im.bytes+size
+	im.batchKeys[string(pair.Key)] = true
+	im.pairs, im.lineNumbers, im.batchBytes = append(im.pairs, pair), append(im.lineNumbers, line), im.batchBytes+size
 	return nil
 }
 
 func (im *importer) flush(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, im.f.timeout)
+	ctx, cancel := context.WithTimeout(ctx, im.flags.timeout)
 	defer cancel()
 	failed := make([]error, len(im.pairs))
 	var running sync.WaitGroup
 	for i, pair := range im.pairs {
 		running.Go(func() {
-			result, err := im.c.Propose(ctx, kv.PutExpiring(pair.Key, pair.Value, int64(im.f.ttl)))
+			result, err := im.client.Propose(ctx, kv.PutExpiring(pair.Key, pair.Value, int64(im.flags.ttl)))
 			if err == nil {
 				_, err = kv.DecodePut(result)
 			}
@@ -251,11 +251,11 @@ func (im *importer) flush(ctx context.Context) error {
 	for i, err := range failed {
 		if err != nil {
 			return fmt.Errorf("line %d: %w; all lines before line %d were written, and some of lines %d to %d may also have been written; import the "+
-				"same file again", im.lines[i], err, im.lines[0], im.lines[0], im.lines[len(im.lines)-1])
+				"same file again", im.lineNumbers[i], err, im.lineNumbers[0], im.lineNumbers[0], im.lineNumbers[len(im.lineNumbers)-1])
 		}
 	}
-	im.count += len(im.pairs)
-	clear(im.keys)
-	im.pairs, im.lines, im.bytes = im.pairs[:0], im.lines[:0], 0
+	im.writtenLines += len(im.pairs)
+	clear(im.batchKeys)
+	im.pairs, im.lineNumbers, im.batchBytes = im.pairs[:0], im.lineNumbers[:0], 0
 	return nil
 }

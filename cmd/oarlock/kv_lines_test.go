@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-func TestExportedKeysComeBackWhateverTheirBytes(t *testing.T) {
+func TestExportAndImportPreserveBinaryKeys(t *testing.T) {
 	pairs := []kv.Pair{
 		{Key: []byte(""), Value: []byte("")},
 		{Key: []byte("a\n\"<b>"), Value: []byte("\u2028\ufffd")},
@@ -23,19 +23,19 @@ func TestExportedKeysComeBackWhateverTheirBytes(t *testing.T) {
 	for _, p := range pairs {
 		from = append(from, string(p.Key))
 	}
-	c := oneServer(t, config.LogSegments)
+	c := formatSingleServer(t, config.LogSegments)
 	file := filepath.Join(t.TempDir(), "keys.jsonl")
 	data := c.DataDir(c.Members[0])
 	run := func(words ...string) (string, error) {
-		return printed(t, newKV(), append(words, "-c", c.Path())...)
+		return captureOutput(t, newKV(), append(words, "-c", c.Path())...)
 	}
-	during(t, c, data, func(put func(string, string)) {
+	withServer(t, c, data, func(put func(string, string)) {
 		for _, p := range pairs {
 			put(string(p.Key), string(p.Value))
 		}
 		exported, err := run("export")
 		require.NoError(t, err)
-		require.NoError(t, eachLine(strings.NewReader(exported), func(_ int, p kv.Pair) error {
+		require.NoError(t, forEachLine(strings.NewReader(exported), func(_ int, p kv.Pair) error {
 			to = append(to, string(p.Key))
 			require.Contains(t, pairs, p)
 			return nil
@@ -68,7 +68,7 @@ func TestExportedKeysComeBackWhateverTheirBytes(t *testing.T) {
 	})
 }
 
-func TestLineThatIsNoKeyWithAValueIsRefused(t *testing.T) {
+func TestImportRefusesInvalidLines(t *testing.T) {
 	for line, why := range map[string]string{
 		`{"key":"a","value":"b"} {}`:                                         "extra text after",
 		`{"key":"a","key_base64":"YQ==","value":"b"}`:                        `either "key" or "key_base64"`,

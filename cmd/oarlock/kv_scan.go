@@ -27,7 +27,7 @@ type scanFlags struct {
 func newScan(f *kvFlags) *cobra.Command {
 	s := &scanFlags{}
 	c := &cobra.Command{
-		Use: "scan [PREFIX]", Short: "List keys in order", Args: upTo("PREFIX"),
+		Use: "scan [PREFIX]", Short: "List keys in order", Args: optionalArgs("PREFIX"),
 		Long: "Lists the keys that begin with PREFIX, or all keys, in byte order. If there are more keys than --limit,\n" +
 			"the last line on standard error shows the --after value to continue with. Keys are fetched in pages of\n" +
 			"up to 10000 keys or 1 MiB; each page is a separate linearizable read.\n\n" +
@@ -38,20 +38,20 @@ func newScan(f *kvFlags) *cobra.Command {
 	c.Flags().StringVar(&s.after, "after", "", "list only the keys after this one")
 	c.Flags().BoolVar(&s.values, "values", false, "print the values too, after a tab")
 	c.RunE = func(cmd *cobra.Command, a []string) error {
-		after, err := unquoted(s.after)
+		after, err := unquoteKey(s.after)
 		switch {
 		case err != nil:
 			return withCode(exitUsage, fmt.Errorf("--after %s: %w", s.after, err))
 		case s.limit < 0:
 			return withCode(exitUsage, fmt.Errorf("--limit %d is negative", s.limit))
 		}
-		return f.runLong(func(ctx context.Context, c *client.Client, a []string) error { return s.print(ctx, f, c, a, after) })(cmd, a)
+		return f.runWithClient(func(ctx context.Context, c *client.Client, a []string) error { return s.printKeys(ctx, f, c, a, after) })(cmd, a)
 	}
 	return c
 }
 
 // optionalArgs is like exactArgs, but the arguments may be omitted.
-func upTo(names ...string) cobra.PositionalArgs {
+func optionalArgs(names ...string) cobra.PositionalArgs {
 	return func(c *cobra.Command, given []string) error {
 		if len(given) <= len(names) {
 			return nil
@@ -60,55 +60,55 @@ func upTo(names ...string) cobra.PositionalArgs {
 	}
 }
 
-func (s *scanFlags) print(ctx context.Context, f *kvFlags, c *client.Client, a []string, after string) (err error) {
+func (s *scanFlags) printKeys(ctx context.Context, f *kvFlags, c *client.Client, a []string, after string) (err error) {
 	out := bufio.NewWriter(os.Stdout)
 	defer func() { err = errors.Join(err, out.Flush()) }()
-	p := &pages{f: f, c: c, limit: s.limit}
-	p.within(a)
+	p := &keyScanner{flags: f, client: c, limit: s.limit}
+	p.restrictToPrefix(a)
 	if after != "" {
 		p.from = max(p.from, after+"\x00")
 	}
 	last := ""
-	err = p.each(ctx, func(pair kv.Pair) error {
-		last = quotedKey(pair.Key)
+	err = p.forEachPair(ctx, func(pair kv.Pair) error {
+		last = quoteKey(pair.Key)
 		line := last
 		if s.values {
-			line += "\t" + quotedKey(pair.Value)
+			line += "\t" + quoteKey(pair.Value)
 		}
 		_, err := out.WriteString(line + "\n")
 		return err
 	})
-	if err == nil && p.more {
-		fmt.Fprintf(os.Stderr, "there are more keys: --after %s\n", shellWord(last))
+	if err == nil && p.hasMore {
+		fmt.Fprintf(os.Stderr, "there are more keys: --after %s\n", quoteForShell(last))
 	}
 	return err
 }
 
 // keyScanner reads key-value pairs in key order, one page at a time.
-type pages struct {
-	f     *kvFlags
-	c     *client.Client
-	from  string
-	to    []byte // nil means no upper bound
-	limit int    // 0 means no limit
-	more  bool   // true if keys remain beyond the limit
+type keyScanner struct {
+	flags   *kvFlags
+	client  *client.Client
+	from    string
+	to      []byte // nil means no upper bound
+	limit   int    // 0 means no limit
+	hasMore bool   // true if keys remain beyond the limit
 }
 
 // restrictToPrefix limits the scan to the PREFIX argument, if it was given.
-func (p *pages) within(a []string) {
+func (p *keyScanner) restrictToPrefix(a []string) {
 	if len(a) > 0 {
 		from, to := kv.PrefixRange([]byte(a[0]))
 		p.from, p.to = string(from), to
 	}
 }
 
-func (p *pages) each(ctx context.Context, each func(kv.Pair) error) error {
+func (p *keyScanner) forEachPair(ctx context.Context, each func(kv.Pair) error) error {
 	for left := p.limit; ; {
 		size := kv.ScanLimitMax
 		if p.limit > 0 {
 			size = min(size, left)
 		}
-		pairs, more, err := p.page(ctx, size)
+		pairs, more, err := p.fetchPage(ctx, size)
 		if err != nil {
 			return err
 		}
@@ -119,16 +119,16 @@ func (p *pages) each(ctx context.Context, each func(kv.Pair) error) error {
 			p.from = string(pair.Key) + "\x00"
 		}
 		left -= len(pairs)
-		if p.more = more; !more || p.limit > 0 && left == 0 {
+		if p.hasMore = more; !more || p.limit > 0 && left == 0 {
 			return nil
 		}
 	}
 }
 
-func (p *pages) page(ctx context.Context, size int) ([]kv.Pair, bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.f.timeout)
+func (p *keyScanner) fetchPage(ctx context.Context, size int) ([]kv.Pair, bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.flags.timeout)
 	defer cancel()
-	result, err := p.c.Query(ctx, kv.Scan([]byte(p.from), p.to, size))
+	result, err := p.client.Query(ctx, kv.Scan([]byte(p.from), p.to, size))
 	if err != nil {
 		return nil, false, err
 	}
@@ -140,7 +140,7 @@ func (p *pages) page(ctx context.Context, size int) ([]kv.Pair, bool, error) {
 }
 
 // quoteKey returns printable text unchanged, and anything else as a quoted Go string.
-func quotedKey(b []byte) string {
+func quoteKey(b []byte) string {
 	text := string(b)
 	odd := func(r rune) bool { return !unicode.IsPrint(r) }
 	if !utf8.Valid(b) || strings.HasPrefix(text, `"`) || strings.ContainsFunc(text, odd) {
@@ -150,7 +150,7 @@ func quotedKey(b []byte) string {
 }
 
 // unquoteKey reverses quoteKey.
-func unquoted(text string) (string, error) {
+func unquoteKey(text string) (string, error) {
 	if !strings.HasPrefix(text, `"`) {
 		return text, nil
 	}
@@ -161,5 +161,5 @@ func unquoted(text string) (string, error) {
 	return key, err
 }
 
-// shellWord quotes an argument for a shell.
-func shellWord(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }
+// quoteForShell quotes an argument for a shell.
+func quoteForShell(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestKeyValueCommandsDoWhatTheySay(t *testing.T) {
+func TestKeyValueCommandsReadAndWriteKeys(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	kv := func(args ...string) ended { return oarlock(t, append([]string{"kv", "-c", c.path}, args...)...) }
@@ -63,7 +63,7 @@ func TestKeyValueCommandsDoWhatTheySay(t *testing.T) {
 	kv("put", "k", "v", "--ttl", "soon").fails(t, exitUsage, `invalid argument "soon" for "--ttl"`)
 }
 
-func TestKeyValueCommandWithoutServersSaysWhoRefused(t *testing.T) {
+func TestKeyValueCommandReportsRefusedConnections(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	for _, args := range [][]string{{"put", "k", "v"}, {"get", "k"}} {

@@ -25,58 +25,58 @@ func newLeader() *cobra.Command {
 		Long: "If the leader fails, the other servers elect a new one. Transfer leadership before you stop the leader,\n" +
 			"so that clients do not have to wait for an election. A server that receives SIGTERM transfers leadership\n" +
 			"automatically.",
-		Args: subcommand, RunE: showHelp,
+		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	show, transfer, down := &memberFlags{}, &memberFlags{}, &memberFlags{}
 	c.AddCommand(
-		show.groupCommand("show [CONFIG]", "Show the leader", groupShown, func(g *groupCall, _ []string) error {
-			if err := g.printLeader("", min(g.waits(), g.f.timeout)); err != nil {
+		show.newAdminCommand("show [CONFIG]", "Show the leader", groupShownHelp, func(g *adminCall, _ []string) error {
+			if err := g.printLeader("", min(g.electionTime(), g.flags.timeout)); err != nil {
 				return err
 			}
 			g.mentionOtherGroups()
 			return nil
 		}),
-		transfer.groupCommand("transfer [CONFIG] [ID]", "Transfer leadership to server ID, or to the most suitable other voter", groupRequired, func(g *groupCall, words []string) error {
+		transfer.newAdminCommand("transfer [CONFIG] [ID]", "Transfer leadership to server ID, or to the most suitable other voter", groupRequiredHelp, func(g *adminCall, words []string) error {
 			var to raft.ServerID
 			if len(words) > 0 {
-				id, err := parseServer(words[0])
+				id, err := parseServerID(words[0])
 				if err != nil {
 					return err
 				}
 				to = id
 			}
-			return g.move(func() error { return g.client.TransferLeadership(g.ctx, to) })
+			return g.changeLeader(func() error { return g.client.TransferLeadership(g.ctx, to) })
 		}),
-		down.groupCommand("step-down [CONFIG]", "Make the leader step down, even if no other server can take over", groupRequired, func(g *groupCall, _ []string) error {
-			return g.move(func() error { return g.client.StepDown(g.ctx) })
+		down.newAdminCommand("step-down [CONFIG]", "Make the leader step down, even if no other server can take over", groupRequiredHelp, func(g *adminCall, _ []string) error {
+			return g.changeLeader(func() error { return g.client.StepDown(g.ctx) })
 		}),
 	)
 	return c
 }
 
 // changeLeader sends a request that moves leadership, and then prints the new leader.
-func (g *groupCall) move(order func() error) error {
-	if err := g.await(); err != nil {
+func (g *adminCall) changeLeader(order func() error) error {
+	if err := g.prepareChange(); err != nil {
 		return err
 	}
 	err := order()
 	if errors.Is(err, client.ErrUnknown) {
-		return fmt.Errorf("%w; leadership may have been transferred: see `oarlock leader show %s`", err, g.target())
+		return fmt.Errorf("%w; leadership may have been transferred: see `oarlock leader show %s`", err, g.targetArgs())
 	}
 	if err != nil {
 		return err
 	}
-	return g.printLeader("now ", g.f.timeout)
+	return g.printLeader("now ", g.flags.timeout)
 }
 
-func (g *groupCall) printLeader(since string, patience time.Duration) error {
+func (g *adminCall) printLeader(since string, patience time.Duration) error {
 	at, _, err := g.askLeader(patience, time.Time{})
 	if err != nil {
 		return err
 	}
 	id := at.status.Server
 	l := leaderView{Leader: id, Term: at.group.Term, Address: cmp.Or(g.conf.ClientAddresses()[id], at.group.LeaderAddress)}
-	if g.f.json {
+	if g.flags.json {
 		return printJSON(l)
 	}
 	fmt.Printf("%sserver %d is leader in term %d, at %s\n", since, l.Leader, l.Term, l.Address)

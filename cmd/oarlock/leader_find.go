@@ -15,7 +15,7 @@ import (
 )
 
 // statusTimeout is how long a command waits for one member's status.
-const askTime = 2 * time.Second
+const statusTimeout = 2 * time.Second
 
 // memberAnswer is one member's response to a status request, or the error of that request.
 type askedMember struct {
@@ -29,7 +29,7 @@ func (a *askedMember) group(id raft.GroupID) (client.GroupStatus, bool) {
 	if a.err != nil {
 		return client.GroupStatus{}, false
 	}
-	return groupOf(a.status, id)
+	return findGroup(a.status, id)
 }
 
 func (a *askedMember) leads(group raft.GroupID) bool {
@@ -38,7 +38,7 @@ func (a *askedMember) leads(group raft.GroupID) bool {
 }
 
 // findGroup returns one group's part of a server's status. ok is false if the server has not opened the group.
-func groupOf(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
+func findGroup(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
 	for _, g := range s.Groups {
 		if g.Group == id {
 			return g, true
@@ -62,14 +62,14 @@ func askMembers(conf *config.Config, addresses map[raft.ServerID]string, group r
 }
 
 // leaderSearch collects the members' answers until one of them reports itself as the group's leader.
-type outlook struct {
+type leaderSearch struct {
 	group   raft.GroupID
 	answers []askedMember
 	leader  *askedMember
 }
 
-func (o *outlook) take(conf *config.Config, addresses map[raft.ServerID]string) {
-	told := askMembers(conf, addresses, o.group, askTime)
+func (o *leaderSearch) collectAnswers(conf *config.Config, addresses map[raft.ServerID]string) {
+	told := askMembers(conf, addresses, o.group, statusTimeout)
 	for range addresses {
 		a := <-told
 		o.answers = append(o.answers, a)
@@ -82,11 +82,11 @@ func (o *outlook) take(conf *config.Config, addresses map[raft.ServerID]string) 
 
 // searchLeader asks the members in the configuration file. If none of them is leader, it also asks the members that
 // they know but the file does not list.
-func look(conf *config.Config, group raft.GroupID) *outlook {
-	o := &outlook{group: group}
-	o.take(conf, conf.ClientAddresses())
+func searchLeader(conf *config.Config, group raft.GroupID) *leaderSearch {
+	o := &leaderSearch{group: group}
+	o.collectAnswers(conf, conf.ClientAddresses())
 	others := make(map[raft.ServerID]string)
-	if known, _ := o.knows(); o.leader == nil && known != nil {
+	if known, _ := o.mostCurrent(); o.leader == nil && known != nil {
 		g, _ := known.group(o.group)
 		for _, m := range g.Membership.Membership.Members() {
 			others[m.ID] = m.Address
@@ -97,14 +97,14 @@ func look(conf *config.Config, group raft.GroupID) *outlook {
 		for _, a := range o.answers {
 			delete(others, a.id)
 		}
-		o.take(conf, others)
+		o.collectAnswers(conf, others)
 	}
 	return o
 }
 
 // mostCurrent returns the answer of the member with the highest commit index, or nil if no member has bootstrapped the
 // group. It also returns the leader that any member reports, or 0.
-func (o *outlook) knows() (most *askedMember, named raft.ServerID) {
+func (o *leaderSearch) mostCurrent() (most *askedMember, named raft.ServerID) {
 	var best client.GroupStatus
 	for i := range o.answers {
 		g, ok := o.answers[i].group(o.group)
@@ -120,12 +120,12 @@ func (o *outlook) knows() (most *askedMember, named raft.ServerID) {
 }
 
 // noLeaderError explains why a command found no leader.
-type errNobodyLeads struct{ text string }
+type noLeaderError struct{ text string }
 
-func (e *errNobodyLeads) Error() string { return e.text }
+func (e *noLeaderError) Error() string { return e.text }
 
 // explainNoLeader returns an error that says, as far as the answers show, why there is no leader.
-func (o *outlook) nobody(path string) error {
+func (o *leaderSearch) explainNoLeader(path string) error {
 	var silent []raft.ServerID
 	for _, a := range o.answers {
 		if a.err != nil {
@@ -133,7 +133,7 @@ func (o *outlook) nobody(path string) error {
 		}
 	}
 	slices.Sort(silent)
-	most, named := o.knows()
+	most, named := o.mostCurrent()
 	say := func(format string, args ...any) error {
 		text := []string{"no leader"}
 		if named != 0 {
@@ -146,7 +146,7 @@ func (o *outlook) nobody(path string) error {
 			text = append(text, fmt.Sprintf(format, args...))
 		}
 		text = append(text, fmt.Sprintf("`oarlock status %s` shows the state of each server", path))
-		return &errNobodyLeads{strings.Join(text, "; ")}
+		return &noLeaderError{strings.Join(text, "; ")}
 	}
 	switch {
 	case most == nil && len(silent) == len(o.answers):
@@ -156,7 +156,7 @@ func (o *outlook) nobody(path string) error {
 	case most == nil:
 		return say("the servers that answer are not part of a running cluster yet")
 	}
-	alive, voters := o.available(most)
+	alive, voters := o.availableVoters(most)
 	switch {
 	case len(alive) < voters/2+1:
 		return say("no majority: %d of %d voters are needed, but only these are available: %v", voters/2+1, voters, alive)
@@ -168,7 +168,7 @@ func (o *outlook) nobody(path string) error {
 
 // availableVoters returns the voters that can take part in an election, and the total number of voters. It uses the
 // membership in the answer most.
-func (o *outlook) available(most *askedMember) (alive []raft.ServerID, voters int) {
+func (o *leaderSearch) availableVoters(most *askedMember) (alive []raft.ServerID, voters int) {
 	g, _ := most.group(o.group)
 	for _, v := range g.Membership.Membership.Voters {
 		for i := range o.answers {
@@ -183,24 +183,26 @@ func (o *outlook) available(most *askedMember) (alive []raft.ServerID, voters in
 }
 
 // electionTime returns how long an ordinary election may take. A shorter time without a leader is not reported.
-func (g *groupCall) waits() time.Duration { return 2*g.conf.Timing.ElectionTimeoutMax + time.Second }
+func (g *adminCall) electionTime() time.Duration {
+	return 2*g.conf.Timing.ElectionTimeoutMax + time.Second
+}
 
 // findLeader repeats the search until it finds a leader, the given time has passed, or the command's context is done.
-func (g *groupCall) find(patience time.Duration) (*outlook, error) {
+func (g *adminCall) findLeader(patience time.Duration) (*leaderSearch, error) {
 	for began := time.Now(); ; {
-		o := look(g.conf, g.group)
+		o := searchLeader(g.conf, g.group)
 		if o.leader != nil {
 			return o, nil
 		}
 		if time.Since(began) >= patience || g.ctx.Err() != nil {
-			return o, o.nobody(g.conf.Path())
+			return o, o.explainNoLeader(g.conf.Path())
 		}
-		pause(g.ctx, askPause)
+		pause(g.ctx, retryPause)
 	}
 }
 
 // prepareChange waits for a leader, and then checks that a change would not leave out other groups.
-func (g *groupCall) await() error {
+func (g *adminCall) prepareChange() error {
 	if err := g.awaitLeader(); err != nil {
 		return err
 	}
@@ -210,66 +212,66 @@ func (g *groupCall) await() error {
 
 // awaitLeader waits up to --timeout for a leader, and tells the user if that takes longer than an election. It also
 // succeeds if the members name a leader that this command cannot ask, because the client may still be redirected to it.
-func (g *groupCall) awaitLeader() error {
-	o, err := g.find(g.waits())
+func (g *adminCall) awaitLeader() error {
+	o, err := g.findLeader(g.electionTime())
 	if err == nil || g.ctx.Err() != nil {
 		return err
 	}
-	if _, named := o.knows(); named != 0 {
+	if _, named := o.mostCurrent(); named != 0 {
 		return nil
 	}
-	fmt.Fprintf(os.Stderr, "%v; waiting up to %v for a leader\n", err, g.f.timeout)
-	_, err = g.find(g.f.timeout)
+	fmt.Fprintf(os.Stderr, "%v; waiting up to %v for a leader\n", err, g.flags.timeout)
+	_, err = g.findLeader(g.flags.timeout)
 	return err
 }
 
 // explainTimeout adds to a timeout error that there is no leader, if that is the case.
-func (g *groupCall) explained(err error) error {
-	var nobody *errNobodyLeads
+func (g *adminCall) explainTimeout(err error) error {
+	var nobody *noLeaderError
 	if err == nil || !errors.Is(err, context.DeadlineExceeded) || errors.As(err, &nobody) {
 		return err
 	}
-	if o := look(g.conf, g.group); o.leader == nil {
-		return fmt.Errorf("%w; %w", err, o.nobody(g.conf.Path()))
+	if o := searchLeader(g.conf, g.group); o.leader == nil {
+		return fmt.Errorf("%w; %w", err, o.explainNoLeader(g.conf.Path()))
 	}
 	return err
 }
 
 // leaderReport holds the membership and the status as reported by the leader.
-type atLeader struct {
+type leaderReport struct {
 	members raft.MembershipAt
 	status  client.Status
 	group   client.GroupStatus
 	// recentSilence is the time from the since argument of askLeader to the report. A member that has been silent for
 	// longer has not answered the leader after that moment.
-	recent time.Duration
+	recentSilence time.Duration
 }
 
 // askLeader finds the leader and asks it for the members, which confirms its leadership. If that fails, it returns the
 // other members' answers with the error. If since is not zero, askLeader waits until every member has answered the
 // leader after that moment, so that a server which has just died is not reported as running.
-func (g *groupCall) askLeader(patience time.Duration, since time.Time) (at atLeader, o *outlook, err error) {
+func (g *adminCall) askLeader(patience time.Duration, since time.Time) (at leaderReport, o *leaderSearch, err error) {
 	for began := time.Now(); ; {
-		if o, err = g.find(patience - time.Since(began)); err != nil {
+		if o, err = g.findLeader(patience - time.Since(began)); err != nil {
 			return at, o, err
 		}
-		if at, err = g.asked(o.leader.address, since); err == nil {
+		if at, err = g.queryLeader(o.leader.address, since); err == nil {
 			return at, o, nil
 		}
 		if time.Since(began) >= patience || g.ctx.Err() != nil {
 			return at, o, fmt.Errorf("server %d reports itself as leader but did not confirm it: %w", o.leader.id, err)
 		}
-		pause(g.ctx, askPause)
+		pause(g.ctx, retryPause)
 	}
 }
 
-func (g *groupCall) asked(address string, since time.Time) (at atLeader, err error) {
+func (g *adminCall) queryLeader(address string, since time.Time) (at leaderReport, err error) {
 	cl, err := newClientWith(g.conf, client.Options{Servers: []string{address}, Group: g.group, Sessionless: true})
 	if err != nil {
 		return at, err
 	}
 	defer cl.Close() //nolint:errcheck // The client has no session to close.
-	ctx, cancel := context.WithTimeout(g.ctx, g.conf.Timing.ElectionTimeoutMax+askTime)
+	ctx, cancel := context.WithTimeout(g.ctx, g.conf.Timing.ElectionTimeoutMax+statusTimeout)
 	defer cancel()
 	for began := time.Now(); ; pause(ctx, g.conf.Timing.HeartbeatInterval/2) {
 		// The status reflects the leader's last turn. The Members request forces a new turn, so the status that follows
@@ -281,19 +283,19 @@ func (g *groupCall) asked(address string, since time.Time) (at atLeader, err err
 		if at.status, err = cl.Status(ctx); err != nil {
 			return at, err
 		}
-		if at.group, _ = groupOf(at.status, g.group); at.group.Role != raft.RoleLeader.String() {
+		if at.group, _ = findGroup(at.status, g.group); at.group.Role != raft.RoleLeader.String() {
 			return at, errors.New("the server is no longer the leader")
 		}
-		at.recent = asked.Sub(since)
+		at.recentSilence = asked.Sub(since)
 		// A live follower answers every heartbeat, so waiting for one election timeout is enough.
-		if since.IsZero() || at.heardFromAll() || asked.Sub(began) >= g.conf.Timing.ElectionTimeoutMax {
+		if since.IsZero() || at.allReachable() || asked.Sub(began) >= g.conf.Timing.ElectionTimeoutMax {
 			return at, nil
 		}
 	}
 }
 
 // progress returns the leader's replication progress for another member.
-func (at *atLeader) progress(m raft.Member) (client.Progress, bool) {
+func (at *leaderReport) progress(m raft.Member) (client.Progress, bool) {
 	i := slices.IndexFunc(at.group.Progress, func(p client.Progress) bool { return p.ID == m.ID && p.Store == m.Store })
 	if i < 0 {
 		return client.Progress{}, false
@@ -302,9 +304,9 @@ func (at *atLeader) progress(m raft.Member) (client.Progress, bool) {
 }
 
 // allReachable reports whether every other member has answered the leader within recentSilence.
-func (at *atLeader) heardFromAll() bool {
+func (at *leaderReport) allReachable() bool {
 	return !slices.ContainsFunc(at.members.Membership.Members(), func(m raft.Member) bool {
 		p, known := at.progress(m)
-		return known && p.Silent > at.recent
+		return known && p.Silent > at.recentSilence
 	})
 }

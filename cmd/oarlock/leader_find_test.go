@@ -13,7 +13,7 @@ import (
 
 // Any server can return the membership, but only the leader knows the members' states. `member list` must therefore ask
 // the leader every time.
-func TestMemberListIsTheLeadersView(t *testing.T) {
+func TestMemberListShowsTheLeadersView(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
 	c.write(c.connect(), promise{}, "k", 5, 100)
@@ -47,7 +47,7 @@ func (c *testCluster) lists(leader raft.ServerID) error {
 
 // Server 4 waits to be added, and reports that it is not bootstrapped. The errors must name the missing majority
 // instead, because that is the real problem.
-func TestCommandsSayThatThereIsNoMajorityAndWhoIsMissing(t *testing.T) {
+func TestCommandsReportALostMajorityAndTheMissingServers(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
 	c.join(4)

@@ -48,7 +48,7 @@ func diffLogs(a, b *config.Stopped) error {
 		for _, s := range []*config.Stopped{a, b} {
 			err := s.Blocks(at, at+1, func(block raft.Block) error {
 				return viewEntries(block, func(e entryView) error {
-					_, err := fmt.Printf("%s: term %d, %s, cluster time %d, %d bytes: %s\n", s.Dir, e.Term, e.Kind, e.Time, e.bytes, e.content())
+					_, err := fmt.Printf("%s: term %d, %s, cluster time %d, %d bytes: %s\n", s.Dir, e.Term, e.Kind, e.Time, e.bytes, e.summary())
 					return err
 				})
 			})

@@ -60,7 +60,7 @@ func viewEntries(b raft.Block, each func(entryView) error) error {
 		e := entryView{
 			Index: index, Term: b.Term(), Kind: b.Kind().String(), Time: b.Time(), Chain: fmt.Sprintf("%016x", chain), bytes: len(body),
 		}
-		if err := e.read(b.Kind(), index, body); err != nil {
+		if err := e.decodeBody(b.Kind(), index, body); err != nil {
 			// Continue after an entry that cannot be decoded, because the user may be investigating exactly this
 			// damage.
 			e.Error, e.Body = err.Error(), body
@@ -73,7 +73,7 @@ func viewEntries(b raft.Block, each func(entryView) error) error {
 	return nil
 }
 
-func (e *entryView) read(kind raft.Kind, index raft.Index, body []byte) error {
+func (e *entryView) decodeBody(kind raft.Kind, index raft.Index, body []byte) error {
 	switch kind {
 	case raft.KindCommand:
 		c, err := wire.DecodeCommand(body)
@@ -107,7 +107,7 @@ func (e *entryView) read(kind raft.Kind, index raft.Index, body []byte) error {
 const contentMax = 60
 
 // summary returns a short description of the entry's content.
-func (e *entryView) content() string {
+func (e *entryView) summary() string {
 	switch {
 	case e.Error != "":
 		return fmt.Sprintf("%s: %q", e.Error, e.Body[:min(len(e.Body), contentMax)])
@@ -118,12 +118,12 @@ func (e *entryView) content() string {
 	case e.Operation != "":
 		return fmt.Sprintf("%s session %d", e.Operation, e.Session)
 	case e.Voters != nil:
-		text := "voters " + membersText(e.Voters)
+		text := "voters " + formatMemberList(e.Voters)
 		if e.Outgoing != nil {
-			text += ", before: " + membersText(e.Outgoing)
+			text += ", before: " + formatMemberList(e.Outgoing)
 		}
 		if e.Learners != nil {
-			text += ", learners " + membersText(e.Learners)
+			text += ", learners " + formatMemberList(e.Learners)
 		}
 		return text
 	case e.Command != nil:
@@ -139,7 +139,7 @@ func (e *entryView) content() string {
 	return ""
 }
 
-func membersText(members []entryMember) string {
+func formatMemberList(members []entryMember) string {
 	texts := make([]string, 0, len(members))
 	for _, m := range members {
 		texts = append(texts, fmt.Sprintf("%d at %s", m.ID, m.Address))
@@ -147,10 +147,10 @@ func membersText(members []entryMember) string {
 	return strings.Join(texts, ", ")
 }
 
-const entryLine = "%-10v %-6v %-11s %-9v %s\n"
+const entryLineFormat = "%-10v %-6v %-11s %-9v %s\n"
 
-func (e *entryView) line() string {
-	return strings.TrimRight(fmt.Sprintf(entryLine, e.Index, e.Term, e.Kind, e.bytes, e.content()), " \n") + "\n"
+func (e *entryView) formatLine() string {
+	return strings.TrimRight(fmt.Sprintf(entryLineFormat, e.Index, e.Term, e.Kind, e.bytes, e.summary()), " \n") + "\n"
 }
 
 func dumpLog(s *config.Stopped, f logFlags) (err error) {
@@ -173,7 +173,7 @@ func dumpLog(s *config.Stopped, f logFlags) (err error) {
 		if f.asJSON {
 			return lines.Encode(e)
 		}
-		_, err := out.WriteString(e.line())
+		_, err := out.WriteString(e.formatLine())
 		return err
 	}
 	if !f.asJSON {
@@ -181,7 +181,7 @@ func dumpLog(s *config.Stopped, f logFlags) (err error) {
 			return err
 		}
 		if from <= to {
-			fmt.Fprintf(out, "\n"+entryLine, "ENTRY", "TERM", "KIND", "BYTES", "CONTENT")
+			fmt.Fprintf(out, "\n"+entryLineFormat, "ENTRY", "TERM", "KIND", "BYTES", "CONTENT")
 		}
 	}
 	if from > to {
@@ -203,7 +203,7 @@ func describeStopped(out *bufio.Writer, s *config.Stopped, first raft.Index) err
 		fmt.Fprintln(out, "the store has lost data that the server had acknowledged")
 	}
 	members := entryMembers(s.Members)
-	if _, err := fmt.Fprintf(out, "members: %s\n", membersText(members)); err != nil {
+	if _, err := fmt.Fprintf(out, "members: %s\n", formatMemberList(members)); err != nil {
 		return err
 	}
 	if first > s.Last {

@@ -17,24 +17,24 @@ import (
 func TestLogOfAStoppedServerIsReadWithoutChangingIt(t *testing.T) {
 	for _, kind := range []string{config.LogSegments, config.LogPebble} {
 		t.Run(kind, func(t *testing.T) {
-			c := oneServer(t, kind)
+			c := formatSingleServer(t, kind)
 			data := c.DataDir(c.Members[0])
-			during(t, c, data, func(put func(string, string)) {
+			withServer(t, c, data, func(put func(string, string)) {
 				put("greeting", "hello")
-				_, err := printed(t, newLog(), "dump", data)
+				_, err := captureOutput(t, newLog(), "dump", data)
 				require.ErrorIs(t, err, persistentlog.ErrInUse)
 				require.ErrorContains(t, err, data)
 			})
 			other := filepath.Join(t.TempDir(), "other")
 			require.NoError(t, os.CopyFS(other, os.DirFS(data)))
 			require.NoError(t, os.Remove(filepath.Join(other, "log", "LOCK")), "a copy need not have it")
-			before := tree(t, data)
+			before := readTree(t, data)
 
-			text, err := printed(t, newLog(), "dump", data)
+			text, err := captureOutput(t, newLog(), "dump", data)
 			require.NoError(t, err)
 			require.Regexp(t, `(?m)^\d+ +1 +command +\d+ +".*greeting.*hello.*"`, text)
 			require.Contains(t, text, "members: 1 at "+c.Members[0].Address)
-			lines, err := printed(t, newLog(), "dump", data, "--json")
+			lines, err := captureOutput(t, newLog(), "dump", data, "--json")
 			require.NoError(t, err)
 			var last entryView
 			for _, line := range strings.Split(strings.TrimSpace(lines), "\n") {
@@ -43,39 +43,39 @@ func TestLogOfAStoppedServerIsReadWithoutChangingIt(t *testing.T) {
 				require.NoError(t, json.Unmarshal([]byte(line), &last))
 				require.Equal(t, index+1, last.Index)
 			}
-			text, err = printed(t, newLog(), "verify", data)
+			text, err = captureOutput(t, newLog(), "verify", data)
 			require.NoError(t, err)
 			require.Contains(t, text, "all checksums match")
-			text, err = printed(t, newLog(), "diff", data, other)
+			text, err = captureOutput(t, newLog(), "diff", data, other)
 			require.NoError(t, err)
 			require.Contains(t, text, "are equal")
-			require.Equal(t, before, tree(t, data), "something was changed")
+			require.Equal(t, before, readTree(t, data), "something was changed")
 			require.NoFileExists(t, filepath.Join(other, "log", "LOCK"))
 		})
 	}
 }
 
-func TestFirstEntryAtWhichTwoLogsDifferIsFound(t *testing.T) {
-	c := oneServer(t, config.LogSegments)
+func TestLogDiffFindsTheFirstDifferentEntry(t *testing.T) {
+	c := formatSingleServer(t, config.LogSegments)
 	data := c.DataDir(c.Members[0])
-	during(t, c, data, func(put func(string, string)) {
+	withServer(t, c, data, func(put func(string, string)) {
 		for range 9 {
 			put("both", "have it")
 		}
 	})
 	other := filepath.Join(t.TempDir(), "other")
 	require.NoError(t, os.CopyFS(other, os.DirFS(data)))
-	during(t, c, data, func(put func(string, string)) { put("only", "here") })
-	text, err := printed(t, newLog(), "diff", data, other)
+	withServer(t, c, data, func(put func(string, string)) { put("only", "here") })
+	text, err := captureOutput(t, newLog(), "diff", data, other)
 	require.NoError(t, err)
 	require.Contains(t, text, data+" continues up to entry")
 
-	during(t, c, other, func(put func(string, string)) { put("only", "there"); put("more", "there") })
-	text, err = printed(t, newLog(), "diff", data, other)
+	withServer(t, c, other, func(put func(string, string)) { put("only", "there"); put("more", "there") })
+	text, err = captureOutput(t, newLog(), "diff", data, other)
 	require.ErrorContains(t, err, "different committed entries")
-	ours, err := printed(t, newLog(), "dump", data, "--json")
+	ours, err := captureOutput(t, newLog(), "dump", data, "--json")
 	require.NoError(t, err)
-	theirs, err := printed(t, newLog(), "dump", other, "--json")
+	theirs, err := captureOutput(t, newLog(), "dump", other, "--json")
 	require.NoError(t, err)
 	first, others := 1, strings.Split(theirs, "\n")
 	for _, line := range strings.Split(ours, "\n") {
@@ -88,12 +88,12 @@ func TestFirstEntryAtWhichTwoLogsDifferIsFound(t *testing.T) {
 	require.Contains(t, text, fmt.Sprintf("entry %d is the first that differs\n%s: term ", first, data))
 }
 
-func TestDamageInAStoppedServerIsNamedByItsOwnPath(t *testing.T) {
-	c := oneServer(t, config.LogSegments)
+func TestLogVerifyNamesTheOriginalDamagedFile(t *testing.T) {
+	c := formatSingleServer(t, config.LogSegments)
 	data := c.DataDir(c.Members[0])
-	during(t, c, data, func(put func(string, string)) {
+	withServer(t, c, data, func(put func(string, string)) {
 		put("k", strings.Repeat("v", 100_000))
-		text, err := printed(t, newSnapshot(), c.Path())
+		text, err := captureOutput(t, newSnapshot(), c.Path())
 		require.NoError(t, err)
 		require.Contains(t, text, "server 1: the newest snapshot includes entry ")
 		put("k", "w")
@@ -101,27 +101,27 @@ func TestDamageInAStoppedServerIsNamedByItsOwnPath(t *testing.T) {
 	snapshots, err := filepath.Glob(filepath.Join(data, "snapshots", "*", "*.snapshot"))
 	require.NoError(t, err)
 	require.NotEmpty(t, snapshots)
-	flip(t, snapshots[0], 50_000)
-	text, err := printed(t, newLog(), "verify", data)
+	flipBit(t, snapshots[0], 50_000)
+	text, err := captureOutput(t, newLog(), "verify", data)
 	require.ErrorContains(t, err, data+": the store is damaged (failed checks: 1)")
 	require.Regexp(t, `snapshot of entry \d+: .*damaged`, text)
 
 	segments, err := filepath.Glob(filepath.Join(data, "log", "segments", "*"))
 	require.NoError(t, err)
 	require.Len(t, segments, 1)
-	flip(t, segments[0], 50_000) // this offset is inside the long value
-	_, err = printed(t, newLog(), "verify", data)
+	flipBit(t, segments[0], 50_000) // this offset is inside the long value
+	_, err = captureOutput(t, newLog(), "verify", data)
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
 	require.ErrorContains(t, err, segments[0])
 	require.NotContains(t, err.Error(), "oarlock-recover-", "the copy is gone")
 }
 
-func TestLogThatAnOlderVersionWroteIsReadAndLeftAlone(t *testing.T) {
+func TestLogDumpReadsAnOldStoreWithoutChangingIt(t *testing.T) {
 	data := t.TempDir()
 	require.NoError(t, os.CopyFS(filepath.Join(data, "log"), os.DirFS("../../persistentlog/pebblelog/testdata/store-v1")))
-	before := tree(t, data)
-	text, err := printed(t, newLog(), "dump", data)
+	before := readTree(t, data)
+	text, err := captureOutput(t, newLog(), "dump", data)
 	require.NoError(t, err)
 	require.Contains(t, text, "known to be committed up to")
-	require.Equal(t, before, tree(t, data))
+	require.Equal(t, before, readTree(t, data))
 }

@@ -79,49 +79,49 @@ func (l *serverLog) reload() {
 type levelSwitch struct {
 	levels *atomic.Pointer[config.Levels]
 	next   slog.Handler
-	with   []func(slog.Handler) slog.Handler // the WithAttrs and WithGroup calls to replay after the levels change
-	made   atomic.Pointer[levelHandler]
+	steps  []func(slog.Handler) slog.Handler // the WithAttrs and WithGroup calls to replay after the levels change
+	cached atomic.Pointer[levelHandler]
 }
 
 // levelHandler caches the handler that a levelSwitch has built for one set of levels.
 type levelHandler struct {
 	slog.Handler
-	of *config.Levels
+	levels *config.Levels
 }
 
-func (h *levelSwitch) now() slog.Handler {
+func (h *levelSwitch) currentHandler() slog.Handler {
 	levels := h.levels.Load()
-	if made := h.made.Load(); made != nil && made.of == levels {
+	if made := h.cached.Load(); made != nil && made.levels == levels {
 		return made
 	}
-	made := &levelHandler{Handler: levels.Handler(h.next), of: levels}
-	for _, with := range h.with {
+	made := &levelHandler{Handler: levels.Handler(h.next), levels: levels}
+	for _, with := range h.steps {
 		made.Handler = with(made.Handler)
 	}
-	h.made.Store(made)
+	h.cached.Store(made)
 	return made
 }
 
 // Enabled implements slog.Handler.
 func (h *levelSwitch) Enabled(ctx context.Context, level slog.Level) bool {
-	return h.now().Enabled(ctx, level)
+	return h.currentHandler().Enabled(ctx, level)
 }
 
 // Handle implements slog.Handler.
 func (h *levelSwitch) Handle(ctx context.Context, record slog.Record) error {
-	return h.now().Handle(ctx, record)
+	return h.currentHandler().Handle(ctx, record)
 }
 
 // WithAttrs implements slog.Handler.
 func (h *levelSwitch) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return h.derived(func(next slog.Handler) slog.Handler { return next.WithAttrs(attrs) })
+	return h.withStep(func(next slog.Handler) slog.Handler { return next.WithAttrs(attrs) })
 }
 
 // WithGroup implements slog.Handler.
 func (h *levelSwitch) WithGroup(name string) slog.Handler {
-	return h.derived(func(next slog.Handler) slog.Handler { return next.WithGroup(name) })
+	return h.withStep(func(next slog.Handler) slog.Handler { return next.WithGroup(name) })
 }
 
-func (h *levelSwitch) derived(with func(slog.Handler) slog.Handler) slog.Handler {
-	return &levelSwitch{levels: h.levels, next: h.next, with: append(slices.Clip(h.with), with)}
+func (h *levelSwitch) withStep(with func(slog.Handler) slog.Handler) slog.Handler {
+	return &levelSwitch{levels: h.levels, next: h.next, steps: append(slices.Clip(h.steps), with)}
 }

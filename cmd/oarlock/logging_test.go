@@ -54,7 +54,7 @@ func TestLogLevelsChangeWhileAServerRuns(t *testing.T) {
 	require.Equal(t, "r-debug r-info", written())
 }
 
-func TestLogIsJSONIfTheFileSaysSo(t *testing.T) {
+func TestLogFormatCanBeSetToJSON(t *testing.T) {
 	conf, err := config.Generate(1, "data", 4501)
 	require.NoError(t, err)
 	conf.Logging.Format = config.LogJSON

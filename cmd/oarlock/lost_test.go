@@ -16,11 +16,11 @@ import (
 )
 
 // unrecognizedStoreNote returns the message that a server with a reformatted disk shows in its status and its log.
-func strangerNote(id raft.ServerID) string {
+func unrecognizedStoreNote(id raft.ServerID) string {
 	return fmt.Sprintf("reports: unrecognized store: server %d is registered with a different store id; if its disk was lost, stop the server", id)
 }
 
-func TestServerThatLostItsDiskIsAStrangerAndTheOthersGoOn(t *testing.T) {
+func TestReformattedServerIsRejectedAndTheClusterKeepsWorking(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
 	cl := c.connect()
@@ -31,11 +31,11 @@ func TestServerThatLostItsDiskIsAStrangerAndTheOthersGoOn(t *testing.T) {
 	c.write(cl, p, "without", 20, 100)
 	c.wipe(victim)
 	n := c.start(victim)
-	n.says(strangerNote(victim))
+	n.says(unrecognizedStoreNote(victim))
 	eventually(t, "status says so too", func() error {
 		notes, code := c.notes()
 		require.Zero(t, code, "the others have a leader")
-		if note := notes[fmt.Sprint(victim)]; !contains(note, "not bootstrapped yet: start servers", strangerNote(victim)) {
+		if note := notes[fmt.Sprint(victim)]; !containsAll(note, "not bootstrapped yet: start servers", unrecognizedStoreNote(victim)) {
 			return fmt.Errorf("it says %q", note)
 		}
 		return nil
@@ -46,7 +46,7 @@ func TestServerThatLostItsDiskIsAStrangerAndTheOthersGoOn(t *testing.T) {
 	// no election.
 	before, err := c.group(c.leader())
 	require.NoError(t, err)
-	neverFor(t, 3*c.conf.Timing.ElectionTimeoutMax, func() string {
+	requireNever(t, 3*c.conf.Timing.ElectionTimeoutMax, func() string {
 		g, err := c.group(victim)
 		if err != nil || g.Born || g.Term != 0 || g.Next > 1 || g.Role != raft.RoleFollower.String() {
 			return fmt.Sprintf("server %d: %+v, %v", victim, g, err)
@@ -59,7 +59,7 @@ func TestServerThatLostItsDiskIsAStrangerAndTheOthersGoOn(t *testing.T) {
 	c.kept(cl, p)
 }
 
-func contains(text string, words ...string) bool {
+func containsAll(text string, words ...string) bool {
 	for _, w := range words {
 		if !strings.Contains(text, w) {
 			return false
@@ -68,7 +68,7 @@ func contains(text string, words ...string) bool {
 	return true
 }
 
-func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
+func TestReformattedMajorityElectsNoLeader(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	p := promise{}
@@ -87,7 +87,7 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 			lost = append(lost, id)
 		}
 	}
-	files := tree(t, c.dataDir(survivor))
+	files := readTree(t, c.dataDir(survivor))
 	for _, id := range lost {
 		c.wipe(id)
 		c.start(id)
@@ -105,19 +105,19 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 	c.neverLed(4 * c.conf.Timing.ElectionTimeoutMax)
 	oarlock(t, "kv", "-c", c.path, "--timeout", "5s", "put", "second", "history").fails(t, exitNoResult, "not sent",
 		fmt.Sprintf("not bootstrapped yet: group 1 is waiting for its initial members [%d]", survivor))
-	require.Equal(t, files, tree(t, c.dataDir(survivor)), "the third's data")
+	require.Equal(t, files, readTree(t, c.dataDir(survivor)), "the third's data")
 
 	// When the survivor returns, it rejects the two new stores, so no majority can form.
 	c.start(survivor)
 	for _, id := range lost {
-		c.nodes[id].says(strangerNote(id))
+		c.nodes[id].says(unrecognizedStoreNote(id))
 	}
 	c.neverLed(4 * c.conf.Timing.ElectionTimeoutMax)
 	notes, code := c.notes()
 	require.Equal(t, exitFailed, code)
 	require.Equal(t, "knows no leader", notes[fmt.Sprint(survivor)])
 	for _, id := range lost {
-		require.Contains(t, notes[fmt.Sprint(id)], fmt.Sprintf("server %d %s", survivor, strangerNote(id)))
+		require.Contains(t, notes[fmt.Sprint(id)], fmt.Sprintf("server %d %s", survivor, unrecognizedStoreNote(id)))
 	}
 	e := oarlock(t, "status", c.path)
 	e.fails(t, exitFailed, "no server of "+c.path+" knows a leader: writes and linearizable reads are unavailable")
@@ -128,7 +128,7 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, before.First, after.First)
 	require.GreaterOrEqual(t, after.Next, before.Next) // a leader elected during the kills may have added an entry
-	alone := c.connect(onlyAt(c.member(survivor)))
+	alone := c.connect(onlyServer(c.member(survivor)))
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	for key, want := range p {
@@ -143,7 +143,7 @@ func TestMajorityThatLostItsDisksElectsNoSecondHistory(t *testing.T) {
 // requireNoLeader checks, for the given time, that no server is leader or reports one.
 func (c *testCluster) neverLed(d time.Duration) {
 	c.t.Helper()
-	neverFor(c.t, d, func() string {
+	requireNever(c.t, d, func() string {
 		for _, m := range c.conf.Members {
 			g, err := c.group(m.ID)
 			if err == nil && (g.Leader != 0 || g.Role == raft.RoleLeader.String()) {
@@ -155,7 +155,7 @@ func (c *testCluster) neverLed(d time.Duration) {
 }
 
 // requireNever calls happened repeatedly for the given time, and fails the test if it returns a description.
-func neverFor(t *testing.T, d time.Duration, happened func() string) {
+func requireNever(t *testing.T, d time.Duration, happened func() string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
@@ -166,7 +166,7 @@ func neverFor(t *testing.T, d time.Duration, happened func() string) {
 
 // An old copy of a data directory has the right store id. Only the leader can detect it, because the leader remembers
 // which entries the server has acknowledged.
-func TestOldCopyPutBackIsRefusedWhenItLacksWhatItAcknowledged(t *testing.T) {
+func TestOldCopyOfADataDirectoryIsRefused(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl := c.connect()
@@ -205,7 +205,7 @@ func TestOldCopyPutBackIsRefusedWhenItLacksWhatItAcknowledged(t *testing.T) {
 	n.says("is missing entries that the server had acknowledged: this store has lost data")
 	leader := c.leader()
 	c.nodes[leader].kill()
-	neverFor(t, 4*c.conf.Timing.ElectionTimeoutMax, func() string {
+	requireNever(t, 4*c.conf.Timing.ElectionTimeoutMax, func() string {
 		for _, m := range c.conf.Members {
 			if g, err := c.group(m.ID); err == nil && g.Role == raft.RoleLeader.String() {
 				return fmt.Sprintf("server %d leads, and has the word of server %d alone", m.ID, victim)

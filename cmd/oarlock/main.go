@@ -19,7 +19,7 @@ func main() {
 	root := newRoot()
 	if c, err := root.ExecuteC(); err != nil {
 		// Errors of the root package already have this prefix, which must not appear twice.
-		say(os.Stderr, lastWordsMax, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
+		say(os.Stderr, exitMessageWait, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
 		os.Exit(exitStatus(c.CommandPath(), err))
 	}
 }
@@ -32,12 +32,12 @@ func newRoot() *cobra.Command {
 			"members of a cluster. `oarlock init` writes this file and formats the data directories.\n\n" +
 			"OARLOCK_LOG sets the log level of a server, globally or per component: OARLOCK_LOG=raft=debug,info",
 		Version: server.Version(), SilenceUsage: true, SilenceErrors: true,
-		Args: subcommand, RunE: showHelp,
+		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return withCode(exitUsage, err) })
 	addTLSFlags(root)
 	root.AddCommand(newInit(), newJoin(), newNode(), newCluster(), newStatus(), newBackup(), newRecover(), newMember(), newLeader(), newKV(), newDemo())
-	root.AddCommand(newSnapshot(), newLog(), newRepair(), newRestore())
+	root.AddCommand(newSnapshot(), newLog(), newRepair(), newRollback())
 	describeConfig(root)
 	return root
 }
@@ -56,7 +56,7 @@ func args(names ...string) cobra.PositionalArgs {
 }
 
 // rejectUnknownSubcommand checks the arguments of a command that only groups subcommands, and suggests a similar name.
-func subcommand(c *cobra.Command, given []string) error {
+func rejectUnknownSubcommand(c *cobra.Command, given []string) error {
 	if len(given) == 0 {
 		return nil
 	}

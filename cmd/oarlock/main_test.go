@@ -61,7 +61,7 @@ func TestMain(m *testing.M) {
 }
 
 // commandTimeout is how long a test waits for a command to exit.
-const commandMax = 4 * time.Minute
+const commandTimeout = 4 * time.Minute
 
 // commandResult holds the exit status and the output of a command.
 type ended struct {
@@ -83,14 +83,14 @@ func oarlockWith(t *testing.T, env []string, args ...string) ended {
 
 func runToEnd(t *testing.T, env []string, name string, args ...string) ended {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), commandMax)
+	ctx, cancel := context.WithTimeout(t.Context(), commandTimeout)
 	defer cancel()
 	var out, problems bytes.Buffer
 	c := exec.CommandContext(ctx, name, args...)
 	c.Stdout, c.Stderr, c.WaitDelay = &out, &problems, 5*time.Second
 	// SIGTERM lets a script stop the servers that it has started.
 	c.Cancel = func() error { return c.Process.Signal(syscall.SIGTERM) }
-	c.Env = append(environment(), env...)
+	c.Env = append(cleanEnvironment(), env...)
 	err := c.Run()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) {
@@ -102,7 +102,7 @@ func runToEnd(t *testing.T, env []string, name string, args ...string) ended {
 }
 
 // cleanEnvironment returns the test's environment without the OARLOCK_ variables, which would change the log output.
-func environment() []string {
+func cleanEnvironment() []string {
 	var env []string
 	for _, v := range os.Environ() {
 		if !strings.HasPrefix(v, "OARLOCK_") {
@@ -131,7 +131,7 @@ func (e ended) fails(t *testing.T, code int, words ...string) {
 	require.NotContains(t, e.errors, "goroutine ")
 }
 
-func TestHelpNamesEveryCommandAndTheVariable(t *testing.T) {
+func TestHelpListsTheCommandsAndTheLogVariable(t *testing.T) {
 	t.Parallel()
 	help := oarlock(t, "--help").succeeds(t)
 	for _, c := range []string{"init", "join", "node", "cluster", "status", "member", "leader", "kv", "demo"} {
@@ -150,7 +150,7 @@ func TestHelpNamesEveryCommandAndTheVariable(t *testing.T) {
 	require.Contains(t, oarlock(t, "node", "--help").succeeds(t), "Exit status 3")
 }
 
-func TestWrongWordsEndWithTheStatusOfUsageAndSayWhatWasMeant(t *testing.T) {
+func TestInvalidArgumentsFailWithAUsageErrorAndAHint(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "cluster.toml")
@@ -184,7 +184,7 @@ func TestWrongWordsEndWithTheStatusOfUsageAndSayWhatWasMeant(t *testing.T) {
 	require.NoFileExists(t, filepath.Join(dir, "big.toml"))
 }
 
-func TestLevelsThatCannotBeReadStopANodeBeforeItStarts(t *testing.T) {
+func TestNodeRefusesInvalidLogLevels(t *testing.T) {
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "cluster.toml")
 	oarlock(t, "init", path).succeeds(t)
@@ -200,7 +200,7 @@ func TestLevelsThatCannotBeReadStopANodeBeforeItStarts(t *testing.T) {
 	}
 }
 
-func TestEveryPartThatIsLoggedMayBeGivenALevel(t *testing.T) {
+func TestEveryLogComponentAcceptsALevel(t *testing.T) {
 	for _, part := range []string{"raft", "server", "tcp", "pebble", "seglog"} {
 		t.Setenv(config.LevelsVariable, part+"=debug")
 		_, err := openLog(config.Default(), io.Discard)

@@ -24,7 +24,7 @@ type memberFlags struct {
 	force   bool
 	learner bool
 	from    uint64
-	given   func(flag string) bool // reports whether the user has set a flag
+	isSet   func(flag string) bool // reports whether the user has set a flag
 	store   string
 	address string
 	group   groupFlag
@@ -32,7 +32,7 @@ type memberFlags struct {
 
 // newAdminCommand returns a subcommand of `member` or `leader`. The subcommand connects to the cluster and then calls
 // run.
-func (f *memberFlags) groupCommand(use, short, groupHelp string, run func(g *groupCall, words []string) error) *cobra.Command {
+func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *adminCall, words []string) error) *cobra.Command {
 	c := onConfig(&cobra.Command{Use: use, Short: short}, func(c *cobra.Command, path string, words []string) error {
 		if err := checkTimes(c); err != nil {
 			return err
@@ -50,10 +50,10 @@ func (f *memberFlags) groupCommand(use, short, groupHelp string, run func(g *gro
 		defer stop()
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
 		defer cancel()
-		g := &groupCall{f: f, conf: conf, client: cl, ctx: ctx, group: f.group.orDefault()}
-		return g.explained(run(g, words))
+		g := &adminCall{flags: f, conf: conf, client: cl, ctx: ctx, group: f.group.orDefault()}
+		return g.explainTimeout(run(g, words))
 	})
-	f.given = func(flag string) bool { return c.Flags().Changed(flag) }
+	f.isSet = func(flag string) bool { return c.Flags().Changed(flag) }
 	c.Flags().DurationVar(&f.timeout, "timeout", time.Minute, "how long to wait for the result")
 	c.Flags().BoolVar(&f.json, "json", false, "print JSON")
 	f.group.addTo(c, groupHelp)
@@ -62,16 +62,16 @@ func (f *memberFlags) groupCommand(use, short, groupHelp string, run func(g *gro
 
 // expectedIndex returns the index of the membership that a change must start from. `--from 0` means the initial
 // membership. Without the flag, the result is 0, which accepts any membership.
-func (f *memberFlags) expected() raft.Index {
-	if f.given("from") && f.from == 0 {
+func (f *memberFlags) expectedIndex() raft.Index {
+	if f.isSet("from") && f.from == 0 {
 		return raft.FromBirth
 	}
 	return raft.Index(f.from)
 }
 
 // adminCall holds the state of one run of a member or leader command.
-type groupCall struct {
-	f      *memberFlags
+type adminCall struct {
+	flags  *memberFlags
 	conf   *config.Config
 	client *client.Client
 	ctx    context.Context
@@ -79,8 +79,8 @@ type groupCall struct {
 }
 
 // targetArgs returns the arguments with which another command works on the same cluster and group.
-func (g *groupCall) target() string {
-	if g.f.group.id == 0 && g.group == raft.DefaultGroup {
+func (g *adminCall) targetArgs() string {
+	if g.flags.group.id == 0 && g.group == raft.DefaultGroup {
 		return g.conf.Path()
 	}
 	return fmt.Sprintf("%s --group %d", g.conf.Path(), g.group)
@@ -95,12 +95,12 @@ func newMember() *cobra.Command {
 			"whole change has already been made, the command does nothing and succeeds. Use `oarlock member plan` to\n" +
 			"preview a change.\n\n" +
 			"Each group has its own members. If the cluster has several groups, repeat a change for each of them with\n" +
-			"--group.\n\n" + severalChanges,
-		Args: subcommand, RunE: showHelp,
+			"--group.\n\n" + severalChangesHelp,
+		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
-	c.AddCommand(memberList(), memberWait(), memberPlan(), memberCancel())
+	c.AddCommand(newMemberList(), newMemberWait(), newMemberPlan(), newMemberCancel())
 	for _, v := range memberVerbs {
-		c.AddCommand(memberChange(v))
+		c.AddCommand(newMemberChange(v))
 	}
 	return c
 }
@@ -108,44 +108,44 @@ func newMember() *cobra.Command {
 // memberVerb describes the subcommand for one kind of membership change.
 type memberVerb struct {
 	word, use, short, long string
-	force                  string // the help text of --force
+	forceHelp              string // the help text of --force
 	kind                   raft.ChangeKind
-	newcomer               bool // the change brings in a store that the group does not know yet
+	hasNewStore            bool // the change brings in a store that the group does not know yet
 }
 
 var memberVerbs = []memberVerb{
 	{
-		word: "add", use: "add [CONFIG] ID[@HOST:PORT]...", kind: raft.ChangeAddVoter, newcomer: true,
+		word: "add", use: "add [CONFIG] ID[@HOST:PORT]...", kind: raft.ChangeAddVoter, hasNewStore: true,
 		short: "Add servers that `oarlock join` has formatted",
 		long: "Adds servers. First format each server with `oarlock join` and start it, because this command asks the\n" +
 			"server for its store id. If CONFIG does not list a server, append its address: 4@10.0.0.4:4501. New\n" +
 			"servers start voting once they have caught up. With --learner, they receive the log but do not vote.",
-		force: "add the servers even if the cluster could lose its majority",
+		forceHelp: "add the servers even if the cluster could lose its majority",
 	},
 	{
 		word: "remove", use: "remove [CONFIG] ID...", kind: raft.ChangeRemove,
 		short: "Remove servers",
 		long: "Removes servers. The leader can remove itself: it completes the change and transfers leadership. A removed server\n" +
 			"does not exit by itself. Stop it, and keep its data directory until you are sure that it is not needed.",
-		force: "remove the servers even if the cluster could lose its majority",
+		forceHelp: "remove the servers even if the cluster could lose its majority",
 	},
 	{
 		word: "promote", use: "promote [CONFIG] ID...", kind: raft.ChangePromote,
-		short: "Promote learners to voters", force: "promote the servers even if the cluster could lose its majority",
+		short: "Promote learners to voters", forceHelp: "promote the servers even if the cluster could lose its majority",
 	},
 	{
 		word: "demote", use: "demote [CONFIG] ID...", kind: raft.ChangeDemote,
-		short: "Demote voters to learners", force: "demote the servers even if the cluster could lose its majority",
+		short: "Demote voters to learners", forceHelp: "demote the servers even if the cluster could lose its majority",
 	},
 	{
-		word: "replace", use: "replace [CONFIG] ID[@HOST:PORT]", kind: raft.ChangeReplace, newcomer: true,
+		word: "replace", use: "replace [CONFIG] ID[@HOST:PORT]", kind: raft.ChangeReplace, hasNewStore: true,
 		short: "Replace the lost store of a server",
 		long: "Updates the membership so that the server with the given ID uses a new store (data directory) in place\n" +
 			"of the one it lost.\n\n" +
 			"Before you run this command, make sure that the server is not running on its old data directory. Move\n" +
 			"that directory away, format a new store with `oarlock join`, and start the server. The command fails\n" +
 			"while the old store is reachable.",
-		force: "replace the store even if the old one is reachable, and even if the cluster could lose its majority",
+		forceHelp: "replace the store even if the old one is reachable, and even if the cluster could lose its majority",
 	},
 	{
 		word: "address", use: "address [CONFIG] ID ADDRESS", kind: raft.ChangeAddress,
@@ -154,59 +154,59 @@ var memberVerbs = []memberVerb{
 			"First change the server's `address` in its configuration file, and start the server at the new address.\n" +
 			"The other servers try both the old and the new address until this command has recorded the new one.\n" +
 			"Afterwards, update the configuration file on every machine.",
-		force: "record the address even if the server does not answer there",
+		forceHelp: "record the address even if the server does not answer there",
 	},
 }
 
-// severalChanges is the help text about combining changes in one command.
-const severalChanges = "To make several changes atomically, list them in one command. This example removes server 4 and demotes\n" +
+// severalChangesHelp is the help text about combining changes in one command.
+const severalChangesHelp = "To make several changes atomically, list them in one command. This example removes server 4 and demotes\n" +
 	"server 3:\n\n" +
 	"  oarlock member remove cluster.toml 4 demote 3"
 
-func memberChange(v memberVerb) *cobra.Command {
+func newMemberChange(v memberVerb) *cobra.Command {
 	f := &memberFlags{}
-	c := f.groupCommand(v.use, v.short, groupRequired, func(g *groupCall, words []string) error {
-		changes, err := g.changes(append([]string{v.word}, words...))
+	c := f.newAdminCommand(v.use, v.short, groupRequiredHelp, func(g *adminCall, words []string) error {
+		changes, err := g.resolveChanges(append([]string{v.word}, words...))
 		if err != nil {
 			return err
 		}
-		return g.change(raft.MembershipChange{Changes: changes, From: f.expected(), Forced: f.force})
+		return g.changeMembership(raft.MembershipChange{Changes: changes, From: f.expectedIndex(), Forced: f.force})
 	})
 	c.Long = cmp.Or(v.long, v.short+".")
 	if strings.HasSuffix(v.use, "...") {
-		c.Long += "\n\n" + severalChanges
+		c.Long += "\n\n" + severalChangesHelp
 	}
-	f.changeFlags(c, v)
+	f.addChangeFlags(c, v)
 	return c
 }
 
-func memberPlan() *cobra.Command {
+func newMemberPlan() *cobra.Command {
 	f := &memberFlags{}
-	c := f.groupCommand("plan [CONFIG] CHANGE...", "Show what a change would do, without making it", groupRequired, func(g *groupCall, words []string) error {
-		changes, err := g.changes(words)
+	c := f.newAdminCommand("plan [CONFIG] CHANGE...", "Show what a change would do, without making it", groupRequiredHelp, func(g *adminCall, words []string) error {
+		changes, err := g.resolveChanges(words)
 		if err != nil {
 			return err
 		}
-		return g.plan(raft.MembershipChange{Changes: changes, From: f.expected(), Forced: f.force})
+		return g.planChange(raft.MembershipChange{Changes: changes, From: f.expectedIndex(), Forced: f.force})
 	})
 	c.Long = "CHANGE consists of the arguments that you would pass to `oarlock member`, without CONFIG. This example\n" +
 		"previews adding servers 4 and 5 and removing server 1:\n\n" +
 		"  oarlock member plan cluster.toml add 4 5 remove 1\n\n" +
 		"--learner applies to all servers that are added. Exit status 1: the cluster would refuse the change now."
-	f.changeFlags(c, memberVerbs...)
+	f.addChangeFlags(c, memberVerbs...)
 	return c
 }
 
 // addChangeFlags adds the flags that the given kinds of change accept.
-func (f *memberFlags) changeFlags(c *cobra.Command, verbs ...memberVerb) {
+func (f *memberFlags) addChangeFlags(c *cobra.Command, verbs ...memberVerb) {
 	is := func(ok func(memberVerb) bool) bool { return slices.ContainsFunc(verbs, ok) }
 	force := "show the plan as if the change were made with --force"
 	if len(verbs) == 1 {
-		force = verbs[0].force
+		force = verbs[0].forceHelp
 	}
 	c.Flags().BoolVar(&f.force, "force", false, force)
 	c.Flags().Uint64Var(&f.from, "from", 0, "fail if the membership has changed since `ENTRY`, the index that 'member list' printed")
-	if is(func(v memberVerb) bool { return v.newcomer }) {
+	if is(func(v memberVerb) bool { return v.hasNewStore }) {
 		c.Flags().StringVar(&f.store, "store", "", "store id of the new server (default: ask the server)")
 		c.Flags().StringVar(&f.address, "address", "", "address of the new server (an alternative to writing ID@HOST:PORT)")
 	}
@@ -215,25 +215,25 @@ func (f *memberFlags) changeFlags(c *cobra.Command, verbs ...memberVerb) {
 	}
 }
 
-func memberCancel() *cobra.Command {
+func newMemberCancel() *cobra.Command {
 	f := &memberFlags{}
-	return f.groupCommand("cancel [CONFIG]", "Cancel a change while its new servers are catching up", groupRequired, func(g *groupCall, _ []string) error {
-		return g.change(raft.MembershipChange{Cancel: true})
+	return f.newAdminCommand("cancel [CONFIG]", "Cancel a change while its new servers are catching up", groupRequiredHelp, func(g *adminCall, _ []string) error {
+		return g.changeMembership(raft.MembershipChange{Cancel: true})
 	})
 }
 
 // retryPause is the delay before a command repeats a request that has failed temporarily.
-const askPause = 100 * time.Millisecond
+const retryPause = 100 * time.Millisecond
 
 // retryWhile repeats ask for up to two election timeouts while it fails with the given temporary error.
-func (g *groupCall) patiently(passes error, ask func() error) error {
+func (g *adminCall) retryWhile(passes error, ask func() error) error {
 	err := ask()
 	waits := func() bool { return errors.Is(err, passes) && !errors.Is(err, client.ErrUnknown) }
 	for began := time.Now(); waits() && time.Since(began) < 2*g.conf.Timing.ElectionTimeoutMax; {
 		select {
 		case <-g.ctx.Done():
 			return err
-		case <-time.After(askPause):
+		case <-time.After(retryPause):
 		}
 		err = ask()
 	}
@@ -241,12 +241,12 @@ func (g *groupCall) patiently(passes error, ask func() error) error {
 }
 
 // changeMembership makes the change and prints the new membership.
-func (g *groupCall) change(c raft.MembershipChange) error {
-	if err := g.await(); err != nil {
+func (g *adminCall) changeMembership(c raft.MembershipChange) error {
+	if err := g.prepareChange(); err != nil {
 		return err
 	}
 	for _, one := range c.Changes {
-		if one.Kind == raft.ChangeAddVoter && !g.f.json {
+		if one.Kind == raft.ChangeAddVoter && !g.flags.json {
 			fmt.Fprintf(os.Stderr, "if the change is accepted, server %d receives the log first and starts voting "+
 				"once it has caught up\n", one.Member.ID)
 		}
@@ -254,15 +254,15 @@ func (g *groupCall) change(c raft.MembershipChange) error {
 	var at raft.MembershipAt
 	// For up to an election timeout, the leader may consider a restarted server unreachable, or a stopped one
 	// reachable. The change can look unsafe during that time.
-	err := g.patiently(client.ErrChangeUnsafe, func() (err error) {
+	err := g.retryWhile(client.ErrChangeUnsafe, func() (err error) {
 		at, err = g.client.ChangeMembership(g.ctx, c)
 		return err
 	})
 	if errors.Is(err, client.ErrUnknown) {
-		return fmt.Errorf("%w; the change may have begun, in which case it continues: see `oarlock member list %s`", err, g.target())
+		return fmt.Errorf("%w; the change may have begun, in which case it continues: see `oarlock member list %s`", err, g.targetArgs())
 	}
 	if err != nil {
 		return err
 	}
-	return g.show(at, 0, nil)
+	return g.printMembership(at, 0, nil)
 }

@@ -106,7 +106,7 @@ func TestClusterGrowsFromOneServerToThree(t *testing.T) {
 	require.Equal(t, voters(1, 2, 3), c.roles())
 }
 
-func TestServerWhoseDirectoryIsGoneIsReplacedUnderItsID(t *testing.T) {
+func TestServerWithALostDiskIsReplacedWithTheSameID(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
 	p := promise{}
@@ -133,7 +133,7 @@ func TestServerWhoseDirectoryIsGoneIsReplacedUnderItsID(t *testing.T) {
 	c.kept(c.connect(), p)
 }
 
-func TestFounderThatIsFormattedAgainCannotComeInByItself(t *testing.T) {
+func TestReformattedInitialMemberCannotRejoinByItself(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	lost := c.followers()[0]
@@ -144,7 +144,7 @@ func TestFounderThatIsFormattedAgainCannotComeInByItself(t *testing.T) {
 	oarlock(t, "join", c.path, word(lost)).fails(t, exitFailed, "already formatted", "nothing was changed", "move the directory away")
 }
 
-func TestClusterMovesToNewMachinesWithItsLeader(t *testing.T) {
+func TestAllMembersCanBeReplacedByNewServers(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	p := promise{}
@@ -201,7 +201,7 @@ func TestServerMovesToAnotherAddress(t *testing.T) {
 	c.kept(c.connect(), p)
 }
 
-func TestNewcomerThatNeverComesIsGivenUpAndTheClusterIsAsBefore(t *testing.T) {
+func TestAddingAnUnreachableServerKeepsTheOldMembers(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1, func(conf *config.Config) { conf.Timing.JoinTimeout = 2 * time.Second })
 	address := fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
@@ -214,7 +214,7 @@ func TestNewcomerThatNeverComesIsGivenUpAndTheClusterIsAsBefore(t *testing.T) {
 	c.write(c.connect(), promise{}, "as before", 5, 100)
 }
 
-func TestChangesThatCannotBeAreRefusedInWords(t *testing.T) {
+func TestInvalidMembershipChangesAreRefusedWithAReason(t *testing.T) {
 	t.Parallel()
 	store := "00000000-0000-0000-0000-0000000000ff"
 	c := startedCluster(t, 3, calm)
@@ -278,7 +278,7 @@ func TestChangesThatCannotBeAreRefusedInWords(t *testing.T) {
 
 // Two operators have listed the initial membership, whose index is 0, and both change it with --from 0. The second
 // change is refused.
-func TestChangeThatStartsFromTheFirstMembershipIsRefusedWhenThatHasChanged(t *testing.T) {
+func TestFromZeroIsRefusedAfterTheMembershipHasChanged(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
 	require.Zero(t, c.table().Index)
@@ -295,7 +295,7 @@ func TestChangeThatStartsFromTheFirstMembershipIsRefusedWhenThatHasChanged(t *te
 	require.Equal(t, "learner", c.roles()[other])
 }
 
-func TestLeadershipIsHandedOverByCommand(t *testing.T) {
+func TestLeaderCommandsTransferLeadership(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
 	to := c.followers()[1]
@@ -328,7 +328,7 @@ func TestNewMachineWritesItsConfigFromARunningServer(t *testing.T) {
 
 // Each new machine has its own configuration file, which lists only the first server and itself. One command on the
 // first machine adds both new servers.
-func TestServersThatOtherFilesKnowAreAddedByTheirAddresses(t *testing.T) {
+func TestServersMissingFromTheConfigAreAddedByAddress(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	added := []string{"member", "add", c.path}
@@ -353,7 +353,7 @@ func TestServersThatOtherFilesKnowAreAddedByTheirAddresses(t *testing.T) {
 
 // If the address belongs to a server of another cluster, the error must not advise starting the server or passing
 // --store, because neither would help.
-func TestNewcomerWhoseAddressIsAnotherClustersIsRefused(t *testing.T) {
+func TestAddingAServerOfAnotherClusterIsRefused(t *testing.T) {
 	t.Parallel()
 	c, other := startedCluster(t, 1), startedCluster(t, 1)
 	wrong := "9@" + other.member(1).Address
@@ -400,7 +400,7 @@ func TestEveryChangeCanBePlanned(t *testing.T) {
 
 // A new leader does not know yet which members are reachable, and answers "busy". Like a real change, a plan retries
 // until the leader knows.
-func TestPlanWaitsForALeaderThatWasElectedJustNow(t *testing.T) {
+func TestPlanRetriesWhileANewLeaderIsBusy(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
 	down, next := c.followers()[0], c.followers()[1]
@@ -414,7 +414,7 @@ func TestPlanWaitsForALeaderThatWasElectedJustNow(t *testing.T) {
 
 // A client that was configured before server 2 joined must be redirected to that server's client address, not to its
 // peer address.
-func TestClientsAreSentToThePortForClientsOfAServerThatJoined(t *testing.T) {
+func TestClientsAreRedirectedToANewServersClientAddress(t *testing.T) {
 	t.Parallel()
 	port := testPorts(t, 1)
 	c := startedCluster(t, 1, func(conf *config.Config) { conf.Members[0].ClientAddress = fmt.Sprintf("127.0.0.1:%d", port) })

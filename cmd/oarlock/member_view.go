@@ -15,7 +15,7 @@ import (
 )
 
 // describeRole returns a member's role. During a change, it also names the future role, as in "voter, then learner".
-func roleOf(m raft.Membership, one raft.Member) string {
+func describeRole(m raft.Membership, one raft.Member) string {
 	is := func(list []raft.Member) bool {
 		return slices.ContainsFunc(list, func(o raft.Member) bool { return o.ID == one.ID && o.Store == one.Store })
 	}
@@ -48,7 +48,7 @@ func roleOf(m raft.Membership, one raft.Member) string {
 	return role + ", then " + next
 }
 
-func stageOf(m raft.Membership) string {
+func describeStage(m raft.Membership) string {
 	switch {
 	case m.Joint():
 		return "old and new majority must both agree"
@@ -75,20 +75,20 @@ type memberTable struct {
 	Members []memberRow   `json:"members"`
 }
 
-func memberList() *cobra.Command {
+func newMemberList() *cobra.Command {
 	f := &memberFlags{}
-	c := f.groupCommand("list [CONFIG]", "Show the members and their state", groupShown, func(g *groupCall, _ []string) error {
-		at, seen, err := g.askLeader(min(g.waits(), g.f.timeout), time.Now())
+	c := f.newAdminCommand("list [CONFIG]", "Show the members and their state", groupShownHelp, func(g *adminCall, _ []string) error {
+		at, seen, err := g.askLeader(min(g.electionTime(), g.flags.timeout), time.Now())
 		if err == nil {
 			defer g.mentionOtherGroups()
-			return g.show(at.members, at.status.Server, at.stateOf)
+			return g.printMembership(at.members, at.status.Server, at.describeMember)
 		}
-		most, _ := seen.knows()
+		most, _ := seen.mostCurrent()
 		if most == nil {
 			return err
 		}
 		group, _ := most.group(g.group)
-		if err := g.show(group.Membership, 0, seen.stateOf); err != nil {
+		if err := g.printMembership(group.Membership, 0, seen.describeMember); err != nil {
 			return err
 		}
 		return fmt.Errorf("%w; showing the membership as last seen by server %d, which may be out of date", err, most.id)
@@ -102,16 +102,16 @@ func memberList() *cobra.Command {
 }
 
 // printMembership prints a membership. leader is 0 if unknown. If state is not nil, it supplies the STATE column.
-func (g *groupCall) show(at raft.MembershipAt, leader raft.ServerID, state func(raft.Member) string) error {
-	table := memberTable{Index: at.Index, Stage: stageOf(at.Membership), Leader: leader, Members: []memberRow{}}
+func (g *adminCall) printMembership(at raft.MembershipAt, leader raft.ServerID, state func(raft.Member) string) error {
+	table := memberTable{Index: at.Index, Stage: describeStage(at.Membership), Leader: leader, Members: []memberRow{}}
 	for _, m := range at.Membership.Members() {
-		row := memberRow{ID: m.ID, Role: roleOf(at.Membership, m), Address: m.Address, Store: m.Store.String()}
+		row := memberRow{ID: m.ID, Role: describeRole(at.Membership, m), Address: m.Address, Store: m.Store.String()}
 		if state != nil {
 			row.State = state(m)
 		}
 		table.Members = append(table.Members, row)
 	}
-	if g.f.json {
+	if g.flags.json {
 		return printJSON(table)
 	}
 	fmt.Printf("membership of entry %d, %s\n", table.Index, table.Stage)
@@ -132,7 +132,7 @@ func (g *groupCall) show(at raft.MembershipAt, leader raft.ServerID, state func(
 }
 
 // describeMember returns a member's state as the leader sees it.
-func (at *atLeader) stateOf(m raft.Member) string {
+func (at *leaderReport) describeMember(m raft.Member) string {
 	if m.ID == at.status.Server && m.Store == at.status.Store {
 		return at.group.Role
 	}
@@ -143,8 +143,8 @@ func (at *atLeader) stateOf(m raft.Member) string {
 		return "unknown to the leader"
 	case p.Silent == raft.Never:
 		return "not reached by this leader"
-	case p.Silent > at.recent:
-		return fmt.Sprintf("unreachable for %v", roughly(p.Silent))
+	case p.Silent > at.recentSilence:
+		return fmt.Sprintf("unreachable for %v", roundDuration(p.Silent))
 	case p.State == raft.ProgressSnapshot.String():
 		return "receives a snapshot"
 	case behind > 0:
@@ -156,7 +156,7 @@ func (at *atLeader) stateOf(m raft.Member) string {
 }
 
 // roundDuration rounds a duration for display.
-func roughly(d time.Duration) time.Duration {
+func roundDuration(d time.Duration) time.Duration {
 	if d < 10*time.Second {
 		return d.Round(100 * time.Millisecond)
 	}
@@ -164,7 +164,7 @@ func roughly(d time.Duration) time.Duration {
 }
 
 // describeMember returns a member's state from its own answer. It is used when there is no leader.
-func (o *outlook) stateOf(m raft.Member) string {
+func (o *leaderSearch) describeMember(m raft.Member) string {
 	for i := range o.answers {
 		g, ok := o.answers[i].group(o.group)
 		switch {
@@ -204,22 +204,22 @@ type planMember struct {
 }
 
 // planChange prints what a change would do, without making it.
-func (g *groupCall) plan(c raft.MembershipChange) error {
-	if err := g.await(); err != nil {
+func (g *adminCall) planChange(c raft.MembershipChange) error {
+	if err := g.prepareChange(); err != nil {
 		return err
 	}
 	var p raft.MembershipPlan
 	var failed error
 	// A new leader reports "busy" until it has contacted all members. A refusal that remains is printed with the plan.
-	_ = g.patiently(client.ErrBusy, func() error {
+	_ = g.retryWhile(client.ErrBusy, func() error {
 		p, failed = g.client.PlanMembership(g.ctx, c)
 		return p.Refused
 	})
 	if failed != nil {
 		return failed
 	}
-	view := viewOf(p)
-	if g.f.json {
+	view := newPlanView(p)
+	if g.flags.json {
 		if err := printJSON(view); err != nil {
 			return err
 		}
@@ -232,13 +232,13 @@ func (g *groupCall) plan(c raft.MembershipChange) error {
 	return nil
 }
 
-func viewOf(p raft.MembershipPlan) planView {
+func newPlanView(p raft.MembershipPlan) planView {
 	v := planView{Before: p.Before, During: p.During, After: p.After, Stages: []string{}, Members: []planMember{}}
 	if p.Refused != nil {
 		v.Refused = p.Refused.Error()
 	}
 	for _, s := range p.Stages {
-		v.Stages = append(v.Stages, stageWords(s))
+		v.Stages = append(v.Stages, describeQuorum(s))
 	}
 	for _, m := range p.Members {
 		part := func(votes, learns bool) string {
@@ -259,10 +259,10 @@ func viewOf(p raft.MembershipPlan) planView {
 		case m.Silent == raft.Never:
 			heard = "never"
 		default:
-			heard = fmt.Sprintf("not for %v", roughly(m.Silent))
+			heard = fmt.Sprintf("not for %v", roundDuration(m.Silent))
 		}
 		v.Members = append(v.Members, planMember{
-			ID: m.Member.ID, Store: m.Member.Store.String(), Address: m.Member.Address, MovesTo: movesTo(p, m.Member),
+			ID: m.Member.ID, Store: m.Member.Store.String(), Address: m.Member.Address, MovesTo: plannedAddress(p, m.Member),
 			Now: part(m.Votes, m.Learns), Then: part(m.WillVote, m.WillLearn), Heard: heard, Behind: m.Behind,
 		})
 	}
@@ -270,7 +270,7 @@ func viewOf(p raft.MembershipPlan) planView {
 }
 
 // plannedAddress returns the new address that a plan gives a member, or "" if the address stays the same.
-func movesTo(p raft.MembershipPlan, m raft.Member) string {
+func plannedAddress(p raft.MembershipPlan, m raft.Member) string {
 	if len(p.Stages) == 0 {
 		return ""
 	}
@@ -282,7 +282,7 @@ func movesTo(p raft.MembershipPlan, m raft.Member) string {
 }
 
 // describeQuorum returns the servers that must agree during one stage of a change.
-func stageWords(m raft.Membership) string {
+func describeQuorum(m raft.Membership) string {
 	of := func(list []raft.Member) string {
 		var all []raft.ServerID
 		for _, one := range list {
@@ -317,20 +317,20 @@ func printPlan(p raft.MembershipPlan, v planView) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	fmt.Printf("now: %s\n", stageWords(p.From.Membership))
+	fmt.Printf("now: %s\n", describeQuorum(p.From.Membership))
 	for i, s := range v.Stages {
 		fmt.Printf("step %d: %s\n", i+1, s)
 	}
 	if len(p.Stages) == 0 && p.Refused == nil {
 		fmt.Println("nothing to do: the change has already been made")
 	}
-	fmt.Println(spareWords("before", p.Before))
-	fmt.Println(spareWords("during", p.During))
-	fmt.Println(spareWords("after", p.After))
+	fmt.Println(describeFaultTolerance("before", p.Before))
+	fmt.Println(describeFaultTolerance("during", p.During))
+	fmt.Println(describeFaultTolerance("after", p.After))
 	return nil
 }
 
-func spareWords(when string, n int) string {
+func describeFaultTolerance(when string, n int) string {
 	switch {
 	case n < 0:
 		return fmt.Sprintf("%s: no majority, %d more servers must answer", when, -n)

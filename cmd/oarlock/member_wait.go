@@ -17,12 +17,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func memberWait() *cobra.Command {
+func newMemberWait() *cobra.Command {
 	f := &memberFlags{}
-	c := f.groupCommand("wait [CONFIG] [ID...]", "Wait until servers are ready after a restart", groupNarrows, func(g *groupCall, words []string) error {
+	c := f.newAdminCommand("wait [CONFIG] [ID...]", "Wait until servers are ready after a restart", groupFilterHelp, func(g *adminCall, words []string) error {
 		var ids []raft.ServerID
 		for _, word := range words {
-			id, err := parseServer(word)
+			id, err := parseServerID(word)
 			if err != nil {
 				return err
 			}
@@ -40,17 +40,17 @@ func memberWait() *cobra.Command {
 	return c
 }
 
-// notReady says why a server is not ready yet.
-type notReady struct {
-	server raft.ServerID // 0 if the reason concerns the whole cluster
-	group  raft.GroupID  // 0 if the message need not name the group
-	what   string
-	detail string // may change between checks; a change alone is not printed again
-	final  bool   // waiting does not help
+// notReadyError says why a server is not ready yet.
+type notReadyError struct {
+	server    raft.ServerID // 0 if the reason concerns the whole cluster
+	group     raft.GroupID  // 0 if the message need not name the group
+	reason    string
+	detail    string // may change between checks; a change alone is not printed again
+	permanent bool   // waiting does not help
 }
 
-func (n *notReady) Error() string {
-	text := n.what + n.detail
+func (n *notReadyError) Error() string {
+	text := n.reason + n.detail
 	if n.server != 0 {
 		text = fmt.Sprintf("server %d %s", n.server, text)
 	}
@@ -61,14 +61,14 @@ func (n *notReady) Error() string {
 }
 
 // waitQuietTime is how long `member wait` stays silent before it prints what it is waiting for.
-const waitQuiet = 2 * time.Second
+const waitQuietTime = 2 * time.Second
 
 // waitReady waits until all servers are ready in two checks that are an election timeout apart. One check is not
 // enough, because a process that has just received SIGTERM keeps answering for a moment.
-func (g *groupCall) waitReady(ids []raft.ServerID) error {
+func (g *adminCall) waitReady(ids []raft.ServerID) error {
 	began := time.Now()
-	var said notReady
-	var last *notReady
+	var said notReadyError
+	var last *notReadyError
 	for confirmed := false; ; {
 		ready, why := g.checkAllGroups(ids)
 		if why == nil {
@@ -80,18 +80,18 @@ func (g *groupCall) waitReady(ids []raft.ServerID) error {
 		}
 		confirmed = false
 		switch {
-		case why.final:
+		case why.permanent:
 			return why
 		case g.ctx.Err() != nil:
 			// The last check was cut short by the timeout, so the one before it has the better reason.
 			why = cmp.Or(last, why)
 			return fmt.Errorf("not ready after %v: %w; do not restart another server until all are ready", time.Since(began).Round(time.Second), why)
-		case time.Since(began) > waitQuiet && (why.server != said.server || why.group != said.group || why.what != said.what):
+		case time.Since(began) > waitQuietTime && (why.server != said.server || why.group != said.group || why.reason != said.reason):
 			fmt.Fprintf(os.Stderr, "waiting: %v\n", why)
 			said = *why
 		}
 		last = why
-		pause(g.ctx, askPause)
+		pause(g.ctx, retryPause)
 	}
 }
 
@@ -105,8 +105,8 @@ type readyMember struct {
 	Groups []raft.GroupID `json:"groups,omitempty"`
 }
 
-func (g *groupCall) printReady(ready []readyMember) error {
-	if g.f.json {
+func (g *adminCall) printReady(ready []readyMember) error {
+	if g.flags.json {
 		return printJSON(ready)
 	}
 	for _, m := range ready {
@@ -122,13 +122,13 @@ func (g *groupCall) printReady(ready []readyMember) error {
 // checkAllGroups checks once whether the given servers, or all members if ids is empty, are ready in every group of
 // which they are members. Each group's leader supplies the members, so the check also catches a server that does not
 // report the group at all.
-func (g *groupCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notReady) {
+func (g *adminCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notReadyError) {
 	groups, why := g.groupsToCheck()
 	if why != nil {
 		return nil, why
 	}
 	nameGroups := len(withoutDefaultGroup(groups)) > 0
-	results, reasons := make([][]readyMember, len(groups)), make([]*notReady, len(groups))
+	results, reasons := make([][]readyMember, len(groups)), make([]*notReadyError, len(groups))
 	var failed atomic.Bool // One reason is enough, and each further group could take an election timeout.
 	forEachGroup(groups, func(i int, group raft.GroupID) {
 		if failed.Load() {
@@ -136,7 +136,7 @@ func (g *groupCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 		}
 		call := *g
 		call.group = group
-		if results[i], reasons[i] = call.lookReady(ids); reasons[i] != nil {
+		if results[i], reasons[i] = call.checkGroup(ids); reasons[i] != nil {
 			failed.Store(true)
 		}
 	})
@@ -160,8 +160,8 @@ func (g *groupCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 	}
 	for _, id := range ids {
 		if indexOfServer(ready, id) < 0 {
-			hint := fmt.Sprintf(" (`oarlock member list %s` shows the members)", g.target())
-			return nil, &notReady{server: id, what: "is not a member", detail: hint, final: true}
+			hint := fmt.Sprintf(" (`oarlock member list %s` shows the members)", g.targetArgs())
+			return nil, &notReadyError{server: id, reason: "is not a member", detail: hint, permanent: true}
 		}
 	}
 	return ready, nil
@@ -172,11 +172,11 @@ func indexOfServer(ready []readyMember, id raft.ServerID) int {
 }
 
 // groupsToCheck returns the group that the user has chosen, or else all groups of the cluster.
-func (g *groupCall) groupsToCheck() ([]raft.GroupID, *notReady) {
-	if g.f.group.id != 0 {
+func (g *adminCall) groupsToCheck() ([]raft.GroupID, *notReadyError) {
+	if g.flags.group.id != 0 {
 		return []raft.GroupID{g.group}, nil
 	}
-	ctx, cancel := context.WithTimeout(g.ctx, 2*askTime)
+	ctx, cancel := context.WithTimeout(g.ctx, 2*statusTimeout)
 	defer cancel()
 	groups, err := g.client.Groups(ctx)
 	if err == nil && len(groups) > 0 {
@@ -186,15 +186,15 @@ func (g *groupCall) groupsToCheck() ([]raft.GroupID, *notReady) {
 	if _, _, noLeader := g.askLeader(0, time.Time{}); noLeader != nil {
 		err = noLeader
 	}
-	return nil, &notReady{what: cmp.Or(err, errors.New("no server has opened a group")).Error()}
+	return nil, &notReadyError{reason: cmp.Or(err, errors.New("no server has opened a group")).Error()}
 }
 
 // checkGroup checks one group. It gets the members from the leader, checks each selected member, and finally confirms
 // that the leader can reach them.
-func (g *groupCall) lookReady(ids []raft.ServerID) (ready []readyMember, why *notReady) {
+func (g *adminCall) checkGroup(ids []raft.ServerID) (ready []readyMember, why *notReadyError) {
 	at, _, err := g.askLeader(0, time.Time{})
 	if err != nil {
-		return nil, &notReady{what: err.Error()}
+		return nil, &notReadyError{reason: err.Error()}
 	}
 	members := at.members.Membership.Members()
 	if len(ids) > 0 {
@@ -207,19 +207,19 @@ func (g *groupCall) lookReady(ids []raft.ServerID) (ready []readyMember, why *no
 	}
 	began := time.Now()
 	for _, m := range members {
-		one, why := g.level(&at, m)
+		one, why := g.checkMember(&at, m)
 		if why != nil {
 			return nil, why
 		}
 		ready = append(ready, one)
 	}
 	if at, _, err = g.askLeader(0, began); err != nil {
-		return nil, &notReady{what: err.Error()}
+		return nil, &notReadyError{reason: err.Error()}
 	}
 	for _, m := range members {
-		state := at.stateOf(m)
+		state := at.describeMember(m)
 		if state != at.group.Role && !strings.HasPrefix(state, "follows") {
-			return nil, &notReady{server: m.ID, what: "answers this command, but does not answer the leader", detail: fmt.Sprintf(": leader %d reports %q", at.status.Server, state)}
+			return nil, &notReadyError{server: m.ID, reason: "answers this command, but does not answer the leader", detail: fmt.Sprintf(": leader %d reports %q", at.status.Server, state)}
 		}
 	}
 	return ready, nil
@@ -227,32 +227,32 @@ func (g *groupCall) lookReady(ids []raft.ServerID) (ready []readyMember, why *no
 
 // checkMember waits until a member has applied the entries that the leader had committed. It gives up after an election
 // timeout, because the caller should then get a newer commit index from the leader.
-func (g *groupCall) level(at *atLeader, m raft.Member) (one readyMember, why *notReady) {
+func (g *adminCall) checkMember(at *leaderReport, m raft.Member) (one readyMember, why *notReadyError) {
 	address := cmp.Or(g.conf.ClientAddresses()[m.ID], m.Address)
-	no := func(what, format string, args ...any) (readyMember, *notReady) {
-		return readyMember{}, &notReady{server: m.ID, what: what, detail: fmt.Sprintf(format, args...)}
+	no := func(what, format string, args ...any) (readyMember, *notReadyError) {
+		return readyMember{}, &notReadyError{server: m.ID, reason: what, detail: fmt.Sprintf(format, args...)}
 	}
 	if in, err := g.conf.Member(m.ID); g.conf.TLS.Enabled() && (err != nil || in.ClientAddress == "") {
 		_, why := no("cannot be queried", ": with TLS, clients need its client_address, which is missing from %s", g.conf.Path())
-		why.final = true
+		why.permanent = true
 		return one, why
 	}
 	for began := time.Now(); ; pause(g.ctx, g.conf.Timing.HeartbeatInterval) {
-		status, err := askServer(g.conf, address, g.group, askTime)
+		status, err := askServer(g.conf, address, g.group, statusTimeout)
 		if errors.Is(err, client.ErrCluster) || err == nil && status.Server != m.ID {
-			return no("is not running", ": %v", wrongServer(m.ID, address, status, err))
+			return no("is not running", ": %v", checkServerIdentity(m.ID, address, status, err))
 		}
 		if err != nil {
 			return no("does not answer", " at %s: %v", address, err)
 		}
-		group, open := groupOf(status, g.group)
+		group, open := findGroup(status, g.group)
 		replica := replicaHealth(group)
 		switch {
 		case status.Stopping:
 			return no("is stopping, but still answers", "")
 		case status.Store != m.Store:
 			return no("runs on the wrong store", ": %s, but the membership lists %s; check its data directory, or, "+
-				"if its disk was lost, run `oarlock member replace %s %d`", status.Store, m.Store, g.target(), m.ID)
+				"if its disk was lost, run `oarlock member replace %s %d`", status.Store, m.Store, g.targetArgs(), m.ID)
 		case !open:
 			return no("has not opened the group", ": its application must open the group after every start")
 		case !group.Born:

@@ -27,7 +27,7 @@ func (c *testCluster) listed() map[raft.ServerID]string {
 	return states
 }
 
-func TestListDoesNotShowAServerAsFollowingAfterItsEnd(t *testing.T) {
+func TestMemberListShowsAKilledServerAsUnreachable(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	gone := c.followers()[0]
@@ -41,7 +41,7 @@ func TestListDoesNotShowAServerAsFollowingAfterItsEnd(t *testing.T) {
 	require.Contains(t, c.listed()[gone], "unreachable for ")
 }
 
-func TestWaitEndsWhenTheServerIsBackAndFailsIfItDoesNotCome(t *testing.T) {
+func TestWaitSucceedsOnlyAfterTheServerRestarts(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes = 64 << 10 })
 	wait := func(args ...string) ended { return oarlock(t, append([]string{"member", "wait", c.path}, args...)...) }
@@ -70,7 +70,7 @@ func TestWaitEndsWhenTheServerIsBackAndFailsIfItDoesNotCome(t *testing.T) {
 	wait(word(back), "--timeout", "6s").fails(t, exitFailed, "no leader", "no majority")
 }
 
-func TestWaitServesALoneServerAndLearners(t *testing.T) {
+func TestWaitWorksForASingleServerAndForLearners(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	c.write(c.connect(), promise{}, "k", 10, 10)
@@ -86,23 +86,23 @@ func TestWaitServesALoneServerAndLearners(t *testing.T) {
 }
 
 // gatedMachine is a state machine that applies no command until its channel is closed.
-type gated struct {
+type gatedMachine struct {
 	statemachine.StateMachine
 	open chan struct{}
 }
 
-func (g gated) Apply(e statemachine.Entry) []byte {
+func (g gatedMachine) Apply(e statemachine.Entry) []byte {
 	<-g.open
 	return g.StateMachine.Apply(e)
 }
 
-func TestWaitEndsOnlyWhenTheStateMachineIsLevel(t *testing.T) {
+func TestWaitSucceedsOnlyAfterTheStateMachineCatchesUp(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	c.write(c.connect(), promise{}, "k", 20, 10)
 	slow := c.followers()[0]
 	c.nodes[slow].kill()
-	machine := gated{kv.New(), make(chan struct{})}
+	machine := gatedMachine{kv.New(), make(chan struct{})}
 	s, err := c.conf.OpenServer(slow, machine, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
@@ -113,7 +113,7 @@ func TestWaitEndsOnlyWhenTheStateMachineIsLevel(t *testing.T) {
 }
 
 // After SIGTERM, the old process keeps answering for a moment. `member wait` must not report it as ready.
-func TestWaitIsNotEndedByTheProcessThatStops(t *testing.T) {
+func TestWaitDoesNotReportAStoppingProcessAsReady(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	old := c.leader() // a leader keeps running until another server has taken over
@@ -124,14 +124,14 @@ func TestWaitIsNotEndedByTheProcessThatStops(t *testing.T) {
 }
 
 // After SIGTERM, a leader keeps serving for seconds if no other server is ready to take over.
-func TestWaitIsNotEndedByALeaderThatServesOnUntilItsEnd(t *testing.T) {
+func TestWaitDoesNotReportAStoppingLeaderAsReady(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Timing.CloseTimeout = 20 * time.Second })
 	oarlock(t, "init", c.path).succeeds(t)
 	c.start(1)
 	open := make(chan struct{})
 	for _, id := range []raft.ServerID{2, 3} {
-		s, err := c.conf.OpenServer(id, gated{kv.New(), open}, nil)
+		s, err := c.conf.OpenServer(id, gatedMachine{kv.New(), open}, nil)
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, s.Close()) })
 	}

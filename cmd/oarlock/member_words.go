@@ -15,7 +15,7 @@ import (
 )
 
 // changeArg is one change as the user has written it on the command line.
-type namedChange struct {
+type changeArg struct {
 	verb    memberVerb
 	id      raft.ServerID
 	address string // from `ID@HOST:PORT` or from `address ID HOST:PORT`
@@ -23,10 +23,10 @@ type namedChange struct {
 
 // resolveChanges turns arguments such as `add 4 5@10.0.0.5:4501 remove 1` into changes, and checks the servers that
 // they name.
-func (g *groupCall) changes(words []string) ([]raft.Change, error) {
-	named, err := namedChanges(words)
+func (g *adminCall) resolveChanges(words []string) ([]raft.Change, error) {
+	named, err := parseChangeArgs(words)
 	if err == nil {
-		err = g.f.fit(named)
+		err = g.flags.checkFlagsApply(named)
 	}
 	if err != nil {
 		return nil, withCode(exitUsage, err)
@@ -34,17 +34,17 @@ func (g *groupCall) changes(words []string) ([]raft.Change, error) {
 	var list []raft.Change
 	for _, n := range named {
 		c := raft.Change{Kind: n.verb.kind, Member: raft.Member{ID: n.id, Address: n.address}}
-		if n.verb.newcomer {
-			if c.Member, err = g.newcomer(n); err != nil {
+		if n.verb.hasNewStore {
+			if c.Member, err = g.resolveNewMember(n); err != nil {
 				return nil, err
 			}
 		}
 		if n.verb.kind == raft.ChangeAddress {
-			if err := g.moves(n); err != nil {
+			if err := g.checkNewAddress(n); err != nil {
 				return nil, err
 			}
 		}
-		if n.verb.kind == raft.ChangeAddVoter && g.f.learner {
+		if n.verb.kind == raft.ChangeAddVoter && g.flags.learner {
 			c.Kind = raft.ChangeAddLearner
 		}
 		list = append(list, c)
@@ -52,7 +52,7 @@ func (g *groupCall) changes(words []string) ([]raft.Change, error) {
 	return list, nil
 }
 
-func namedChanges(words []string) (list []namedChange, err error) {
+func parseChangeArgs(words []string) (list []changeArg, err error) {
 	verb := memberVerb{}
 	for i := 0; i < len(words); i++ {
 		if k := slices.IndexFunc(memberVerbs, func(v memberVerb) bool { return v.word == words[i] }); k >= 0 {
@@ -62,12 +62,12 @@ func namedChanges(words []string) (list []namedChange, err error) {
 		if verb.word == "" {
 			return nil, fmt.Errorf("%q is not a change: use add, remove, promote, demote, replace or address", words[i])
 		}
-		n := namedChange{verb: verb}
+		n := changeArg{verb: verb}
 		id, at := words[i], ""
-		if verb.newcomer {
+		if verb.hasNewStore {
 			id, at, _ = strings.Cut(words[i], "@")
 		}
-		if n.id, err = parseServer(id); err != nil {
+		if n.id, err = parseServerID(id); err != nil {
 			return nil, err
 		}
 		if at != "" || id != words[i] {
@@ -95,10 +95,10 @@ func namedChanges(words []string) (list []namedChange, err error) {
 
 // checkFlagsApply rejects a flag that applies to none of the changes, or that is ambiguous because it applies to
 // several.
-func (f *memberFlags) fit(named []namedChange) error {
-	added, newcomers := 0, []namedChange(nil)
+func (f *memberFlags) checkFlagsApply(named []changeArg) error {
+	added, newcomers := 0, []changeArg(nil)
 	for _, n := range named {
-		if n.verb.newcomer {
+		if n.verb.hasNewStore {
 			newcomers = append(newcomers, n)
 		}
 		if n.verb.kind == raft.ChangeAddVoter {
@@ -130,7 +130,7 @@ func (f *memberFlags) fit(named []namedChange) error {
 }
 
 // parseServerID parses a server id from the command line.
-func parseServer(word string) (raft.ServerID, error) {
+func parseServerID(word string) (raft.ServerID, error) {
 	id, err := strconv.ParseUint(word, 10, 64)
 	if err != nil || id == 0 {
 		return 0, withCode(exitUsage, fmt.Errorf("ID %q is not a positive whole number", word))
@@ -140,32 +140,32 @@ func parseServer(word string) (raft.ServerID, error) {
 
 // resolveNewMember returns the address and store of a server that is added or replaced. Unless --store is given, it
 // asks the server for its store id, which also proves that the server runs.
-func (g *groupCall) newcomer(n namedChange) (raft.Member, error) {
-	m := raft.Member{ID: n.id, Address: cmp.Or(n.address, g.f.address)}
+func (g *adminCall) resolveNewMember(n changeArg) (raft.Member, error) {
+	m := raft.Member{ID: n.id, Address: cmp.Or(n.address, g.flags.address)}
 	in, err := g.conf.Member(n.id)
 	if err != nil && m.Address == "" {
 		return m, withCode(exitUsage, fmt.Errorf("%w; give its address as %d@HOST:PORT, or list it in the file", err, n.id))
 	}
 	m.Address = cmp.Or(m.Address, in.Address)
 	door := cmp.Or(in.ClientAddress, m.Address)
-	if g.f.store != "" {
-		if m.Store, err = raft.ParseStoreID(g.f.store); err != nil {
+	if g.flags.store != "" {
+		if m.Store, err = raft.ParseStoreID(g.flags.store); err != nil {
 			return m, withCode(exitUsage, fmt.Errorf("--store: %w", err))
 		}
 		// With --store, the server need not run. If a different server answers at the address, however, the address is
 		// wrong.
-		status, err := askAddress(g.conf, door, min(g.f.timeout, probeTimeout))
+		status, err := askAddress(g.conf, door, min(g.flags.timeout, probeTimeout))
 		if err == nil || errors.Is(err, client.ErrCluster) {
-			return m, wrongServer(n.id, door, status, err)
+			return m, checkServerIdentity(n.id, door, status, err)
 		}
 		return m, nil
 	}
-	status, err := g.there(n.id, m.Address, in.ClientAddress, "give the id of its store with --store")
+	status, err := g.probeServer(n.id, m.Address, in.ClientAddress, "give the id of its store with --store")
 	if err != nil {
 		return m, err
 	}
-	if c, ok := groupOf(status, g.group); ok && c.LostData {
-		return m, g.lostData(n, status.Store)
+	if c, ok := findGroup(status, g.group); ok && c.LostData {
+		return m, g.lostDataError(n, status.Store)
 	}
 	m.Store = status.Store
 	return m, nil
@@ -173,7 +173,7 @@ func (g *groupCall) newcomer(n namedChange) (raft.Member, error) {
 
 // checkServerIdentity fails if the result of a status request shows that a different server or cluster is at the
 // address.
-func wrongServer(id raft.ServerID, door string, status client.Status, err error) error {
+func checkServerIdentity(id raft.ServerID, door string, status client.Status, err error) error {
 	switch {
 	case errors.Is(err, client.ErrCluster):
 		return fmt.Errorf("the server at %s belongs to a different cluster; correct the address of server %d (%w)", door, id, err)
@@ -185,7 +185,7 @@ func wrongServer(id raft.ServerID, door string, status client.Status, err error)
 
 // lostDataError returns the error for a new member whose store has lost data. Such a store never acknowledges entries,
 // so the change could not complete.
-func (g *groupCall) lostData(n namedChange, store raft.StoreID) error {
+func (g *adminCall) lostDataError(n changeArg, store raft.StoreID) error {
 	what := "a store that has lost data"
 	if n.verb.kind == raft.ChangeReplace {
 		what = "the store that is to be replaced, which has lost data"
@@ -196,10 +196,10 @@ func (g *groupCall) lostData(n namedChange, store raft.StoreID) error {
 
 // probeServer returns the status of a server that must be running. It connects to the client address, if there is one.
 // otherwise is the advice for a server that does not answer.
-func (g *groupCall) there(id raft.ServerID, address, forClients, otherwise string) (client.Status, error) {
+func (g *adminCall) probeServer(id raft.ServerID, address, forClients, otherwise string) (client.Status, error) {
 	door := cmp.Or(forClients, address)
-	status, err := askServer(g.conf, door, g.group, min(g.f.timeout, 5*time.Second))
-	switch wrong := wrongServer(id, door, status, err); {
+	status, err := askServer(g.conf, door, g.group, min(g.flags.timeout, 5*time.Second))
+	switch wrong := checkServerIdentity(id, door, status, err); {
 	case wrong != nil:
 		return status, wrong
 	case err != nil && g.conf.TLS.Enabled() && forClients == "":
@@ -216,8 +216,8 @@ func (g *groupCall) there(id raft.ServerID, address, forClients, otherwise strin
 
 // checkNewAddress checks that no other member has a server's new address. Without --force, it also checks that the
 // server answers there.
-func (g *groupCall) moves(n namedChange) error {
-	if err := g.await(); err != nil {
+func (g *adminCall) checkNewAddress(n changeArg) error {
+	if err := g.prepareChange(); err != nil {
 		return err
 	}
 	at, err := g.client.Members(g.ctx)
@@ -231,11 +231,11 @@ func (g *groupCall) moves(n namedChange) error {
 		}
 	}
 	// The leader reports an unknown member, and accepts an unchanged address.
-	if g.f.force || !known || own.Address == n.address {
+	if g.flags.force || !known || own.Address == n.address {
 		return nil
 	}
 	in, _ := g.conf.Member(n.id) // A server that the file does not list has no client address, so the error is ignored.
-	status, err := g.there(n.id, n.address, in.ClientAddress, "use --force if the server cannot be reached from here")
+	status, err := g.probeServer(n.id, n.address, in.ClientAddress, "use --force if the server cannot be reached from here")
 	if err == nil && status.Store != own.Store {
 		err = fmt.Errorf("server %d at %s runs on store %s, but the membership lists store %s; correct the address, "+
 			"or use `oarlock member replace` if the server has lost its disk", n.id, n.address, status.Store, own.Store)

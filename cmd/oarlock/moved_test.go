@@ -84,7 +84,7 @@ func TestClientFollowsServersThatMoveOneAfterTheOther(t *testing.T) {
 }
 
 // The moved server tells its peers its new address when it connects, and the peers pass that address on to clients.
-func TestClientsReachALeaderWhoseNewAddressNobodyHasWrittenDown(t *testing.T) {
+func TestClientsReachALeaderAtAnUnrecordedAddress(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	old, p := c.conf.Clone(), promise{}

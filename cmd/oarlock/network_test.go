@@ -11,7 +11,7 @@ import (
 
 // networkSetup is a shell script that creates two private network namespaces. Servers 1 and 3 run in one, and server 2
 // in the other. A packet that exceeds the receiver's MTU is dropped silently, as by a router that sends no ICMP errors.
-const network = `set -e
+const networkSetup = `set -e
 unshare -n sleep 1000 & other=$! all=$!
 on_two() { nsenter -t $other -n "$@"; }
 trap 'kill $all; wait' EXIT
@@ -66,13 +66,13 @@ func inOwnNetwork(t *testing.T, script string) []string {
 			t.Skipf("a network of its own needs %s, which is not here: %v", tool, err)
 		}
 	}
-	if out, err := exec.Command("unshare", "-Urn", "sh", "-c", network).CombinedOutput(); err != nil {
+	if out, err := exec.Command("unshare", "-Urn", "sh", "-c", networkSetup).CombinedOutput(); err != nil {
 		t.Skipf("this system does not let a process have a network of its own: %v: %s", err, out)
 	}
-	return []string{"unshare", "-Urn", "sh", "-c", network + script}
+	return []string{"unshare", "-Urn", "sh", "-c", networkSetup + script}
 }
 
-func TestStatusNamesWhatIsWrongWithTheNetwork(t *testing.T) {
+func TestStatusReportsNetworkFaults(t *testing.T) {
 	t.Parallel()
 	for name, fault := range networkFaults {
 		t.Run(name, func(t *testing.T) {

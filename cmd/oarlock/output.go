@@ -10,7 +10,7 @@ import (
 )
 
 // exitMessageWait is how long an exiting process waits for its last line to be written.
-const lastWordsMax = 2 * time.Second
+const exitMessageWait = 2 * time.Second
 
 // startMessageWait is how long a server waits for its start message to be written.
 const startedWordsMax = 100 * time.Millisecond

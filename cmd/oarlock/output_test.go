@@ -28,7 +28,7 @@ func (c *testCluster) startWithOutput(id raft.ServerID, levels string, write *os
 	c.startBy(id, cmd)
 }
 
-func TestServersOutliveWhoReadsTheirLogs(t *testing.T) {
+func TestServersSurviveAClosedLogPipe(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -48,7 +48,7 @@ func TestServersOutliveWhoReadsTheirLogs(t *testing.T) {
 	}
 }
 
-func TestServerWhoseLogNobodyReadsWorksOnAndEnds(t *testing.T) {
+func TestBlockedLogPipeBlocksNeitherWritesNorShutdown(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -87,16 +87,16 @@ func fullPipe(t *testing.T) (read, write *os.File) {
 	require.NoError(t, err)
 	t.Cleanup(func() { read.Close(); write.Close() })
 	require.NoError(t, write.SetWriteDeadline(time.Now().Add(100*time.Millisecond)))
-	_, err = io.Copy(write, zeros{})
+	_, err = io.Copy(write, endlessReader{})
 	require.ErrorIs(t, err, os.ErrDeadlineExceeded)
 	return read, write
 }
 
-func TestCommandEndsAlthoughNobodyReadsWhy(t *testing.T) {
+func TestCommandExitsAlthoughStderrIsBlocked(t *testing.T) {
 	t.Parallel()
 	_, write := fullPipe(t)
 	cmd := exec.Command(binary, "node", "no-such-file", "1")
-	cmd.Stderr, cmd.Env = write, environment()
+	cmd.Stderr, cmd.Env = write, cleanEnvironment()
 	ended := make(chan error, 1)
 	require.NoError(t, cmd.Start())
 	go func() { ended <- cmd.Wait() }()
@@ -112,6 +112,6 @@ func TestCommandEndsAlthoughNobodyReadsWhy(t *testing.T) {
 }
 
 // endlessReader is a reader that never reaches the end of its input.
-type zeros struct{}
+type endlessReader struct{}
 
-func (zeros) Read(p []byte) (int, error) { return len(p), nil }
+func (endlessReader) Read(p []byte) (int, error) { return len(p), nil }

@@ -37,7 +37,7 @@ func (n *testNode) residentBytes() int {
 }
 
 // randomBytes returns n pseudo-random bytes that depend only on the seed.
-func noise(seed uint8, n int) []byte {
+func randomBytes(seed uint8, n int) []byte {
 	b := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{seed})
 	_, _ = r.Read(b) // never fails
@@ -46,7 +46,7 @@ func noise(seed uint8, n int) []byte {
 
 // garbageInputs are invalid inputs for a server's port. If atOnce is true, the server can reject the input immediately.
 // Otherwise the input is a valid prefix, and the server waits for more until its timeout.
-var strangersWords = []struct {
+var garbageInputs = []struct {
 	name   string
 	words  []byte
 	atOnce bool
@@ -54,29 +54,29 @@ var strangersWords = []struct {
 }{
 	{"HTTP", []byte("GET / HTTP/1.1\r\nHost: oarlock\r\n\r\n"), true, "malformed"},
 	{"TLS", []byte("\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03"), true, "malformed"},
-	{"noise", noise(1, 1<<20), true, ""},
-	{"a command of 4 GiB", append([]byte("\x94\x00\x01\xa7propose\x95\x01\x00\x00\x00\xc6\xff\xff\xff\xff"), noise(2, 100<<10)...), true, "command too large"},
+	{"noise", randomBytes(1, 1<<20), true, ""},
+	{"a command of 4 GiB", append([]byte("\x94\x00\x01\xa7propose\x95\x01\x00\x00\x00\xc6\xff\xff\xff\xff"), randomBytes(2, 100<<10)...), true, "command too large"},
 	{"an array of 4 Gi", append([]byte("\xdd\xff\xff\xff\xff"), make([]byte, 1000)...), true, "command too large"},
 	{"arrays in arrays", bytes.Repeat([]byte{0x91}, 100<<10), true, "nested deeper"},
-	{"a peer's greeting and noise", append([]byte("\xc1oarlock"), noise(3, 1<<16)...), true, ""},
-	{"a peer's frame of 8 GiB", append([]byte("\xc1oarlock\x00\x00\x00\x00\x01\x00\x00\x00\xff\xff\xff\xff\xff\xff\xff\xff"), noise(4, 100<<10)...), true, ""},
+	{"a peer's greeting and noise", append([]byte("\xc1oarlock"), randomBytes(3, 1<<16)...), true, ""},
+	{"a peer's frame of 8 GiB", append([]byte("\xc1oarlock\x00\x00\x00\x00\x01\x00\x00\x00\xff\xff\xff\xff\xff\xff\xff\xff"), randomBytes(4, 100<<10)...), true, ""},
 	{"half a request", []byte("\x94\x00\x01"), false, ""},
 	{"half a peer's greeting", []byte("\xc1oarl"), false, ""},
 }
 
 // garbageWaitMax is how long the test waits for the server to close a connection. The server's own timeout is ten
 // seconds.
-const strangerMax = patience
+const garbageWaitMax = patience
 
 // sendAndDrain sends bytes to an address and reads until the server closes the connection.
-func speak(address string, words []byte) (answer []byte, took time.Duration, err error) {
+func sendAndDrain(address string, words []byte) (answer []byte, took time.Duration, err error) {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		return nil, 0, err
 	}
 	defer conn.Close()
 	began := time.Now()
-	if err := conn.SetDeadline(began.Add(strangerMax)); err != nil {
+	if err := conn.SetDeadline(began.Add(garbageWaitMax)); err != nil {
 		return nil, 0, err
 	}
 	if _, err := conn.Write(words); err != nil {
@@ -89,7 +89,7 @@ func speak(address string, words []byte) (answer []byte, took time.Duration, err
 	return answer, time.Since(began), nil
 }
 
-func TestGarbageOnThePortEndsItsConnectionAndNothingElse(t *testing.T) {
+func TestGarbageInputClosesOnlyItsOwnConnection(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	n, address := c.nodes[1], c.member(1).Address
@@ -98,10 +98,10 @@ func TestGarbageOnThePortEndsItsConnectionAndNothingElse(t *testing.T) {
 	c.write(cl, p, "before", 20, 100)
 	resident := n.residentBytes()
 	var strangers sync.WaitGroup
-	for _, s := range strangersWords {
+	for _, s := range garbageInputs {
 		for range 20 { // many at once, so that memory for each connection would add up
 			strangers.Go(func() {
-				answer, took, err := speak(address, s.words)
+				answer, took, err := sendAndDrain(address, s.words)
 				switch {
 				case err != nil:
 					t.Errorf("%s: the connection still stands after %v: %v", s.name, took, err)
@@ -125,7 +125,7 @@ func TestGarbageOnThePortEndsItsConnectionAndNothingElse(t *testing.T) {
 	require.Less(t, strings.Count(n.log.String(), "\n"), 100)
 }
 
-func TestCommandOverTheLimitIsRefusedByNameAndNeverApplied(t *testing.T) {
+func TestOversizedCommandIsRefusedAndNotApplied(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1, func(c *config.Config) { c.Sizes.CommandBytesMax = 16 << 10 })
 	long := strings.Repeat("x", 20<<10)
@@ -142,7 +142,7 @@ func TestCommandOverTheLimitIsRefusedByNameAndNeverApplied(t *testing.T) {
 	c.kept(cl, p)
 }
 
-func TestGroupThatDoesNotExistIsSaidToBeMissing(t *testing.T) {
+func TestUnknownGroupFailsWithErrNoGroup(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl := c.connect(func(o *client.Options) { o.Group = 7 })
@@ -171,7 +171,7 @@ func TestClientOfAnotherClusterIsRefused(t *testing.T) {
 	oarlock(t, "kv", "-c", c.path, "get", "k").fails(t, exitFailed, `there is no key "k"`)
 }
 
-func TestPortThatIsTakenIsNamed(t *testing.T) {
+func TestNodeReportsAPortThatIsInUse(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)

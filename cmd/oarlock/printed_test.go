@@ -16,7 +16,7 @@ import (
 )
 
 // captureOutput runs a command inside the test's process and returns its standard output.
-func printed(t *testing.T, c *cobra.Command, words ...string) (string, error) {
+func captureOutput(t *testing.T, c *cobra.Command, words ...string) (string, error) {
 	t.Helper()
 	out, err := os.CreateTemp(t.TempDir(), "")
 	require.NoError(t, err)
@@ -33,7 +33,7 @@ func printed(t *testing.T, c *cobra.Command, words ...string) (string, error) {
 }
 
 // formatSingleServer writes the configuration file of a single-server cluster and formats the server.
-func oneServer(t *testing.T, kind string) *config.Config {
+func formatSingleServer(t *testing.T, kind string) *config.Config {
 	t.Helper()
 	dir := t.TempDir()
 	c, err := config.Generate(1, filepath.Join(dir, "data"), testPorts(t, 1))
@@ -45,7 +45,7 @@ func oneServer(t *testing.T, kind string) *config.Config {
 }
 
 // withServer runs a server on the given data directory inside the test's process, until run returns.
-func during(t *testing.T, c *config.Config, data string, run func(put func(key, value string))) {
+func withServer(t *testing.T, c *config.Config, data string, run func(put func(key, value string))) {
 	t.Helper()
 	c = c.Clone()
 	c.Members[0].Data = data

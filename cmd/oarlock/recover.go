@@ -22,10 +22,10 @@ import (
 )
 
 type recoverFlags struct {
-	to      string
-	scratch string
-	use     uint64
-	confirm string
+	outputFile string
+	scratch    string
+	useServer  uint64
+	confirm    string
 }
 
 func newRecover() *cobra.Command {
@@ -51,18 +51,18 @@ func newRecover() *cobra.Command {
 		},
 		RunE: func(c *cobra.Command, dirs []string) error { return recoverCluster(c.Context(), dirs, f) },
 	}
-	c.Flags().StringVar(&f.to, "to", "", "write a backup to this file")
+	c.Flags().StringVar(&f.outputFile, "to", "", "write a backup to this file")
 	c.Flags().StringVar(&f.scratch, "scratch", "",
 		"directory for temporary copies of the logs (default: see above)")
-	c.Flags().Uint64Var(&f.use, "use",
+	c.Flags().Uint64Var(&f.useServer, "use",
 		0, "recover from the server with this id, even if its log is not the newest or it has lost data")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id; skips the confirmation prompt")
 	return c
 }
 
 func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err error) {
-	if f.scratch == "" && f.to != "" {
-		f.scratch = filepath.Dir(f.to)
+	if f.scratch == "" && f.outputFile != "" {
+		f.scratch = filepath.Dir(f.outputFile)
 	}
 	var left []*config.Stopped
 	defer func() {
@@ -91,15 +91,15 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 				left[0].Dir, left[0].Cluster, s.Dir, s.Cluster)
 		}
 	}
-	best, err := chooseStopped(left, raft.ServerID(f.use))
-	if e := showStopped(left, best, unreadable); e != nil || err != nil {
+	best, err := chooseRecoverySource(left, raft.ServerID(f.useServer))
+	if e := printStoppedServers(left, best, unreadable); e != nil || err != nil {
 		return errors.Join(err, e)
 	}
-	if f.to == "" {
+	if f.outputFile == "" {
 		fmt.Println("nothing was changed; to write a backup of the selected server, add --to FILE")
 		return nil
 	}
-	if len(unreadable) > 0 && f.use == 0 {
+	if len(unreadable) > 0 && f.useServer == 0 {
 		return fmt.Errorf("nothing was written: %d of the directories cannot be read, and may contain acknowledged "+
 			"writes that server %d lacks; make those directories readable, or accept losing those writes with --use %d",
 			len(unreadable), best.Server, best.Server)
@@ -107,18 +107,18 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	if err := refuseLiveCluster(ctx, left); err != nil {
 		return err
 	}
-	if err := confirmEnd(left, f.confirm, os.Stdin); err != nil {
+	if err := confirmShutdown(left, f.confirm, os.Stdin); err != nil {
 		return err
 	}
 	var info backup.Info
-	if err := backup.CreateFile(f.to, func(to io.Writer) (err error) {
+	if err := backup.CreateFile(f.outputFile, func(to io.Writer) (err error) {
 		info, err = best.Backup(to)
 		return err
 	}); err != nil {
 		return err
 	}
-	fmt.Printf("wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.to)
-	fmt.Printf("create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.to)
+	fmt.Printf("wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.outputFile)
+	fmt.Printf("create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.outputFile)
 	return nil
 }
 
@@ -139,8 +139,8 @@ func refuseLiveCluster(ctx context.Context, left []*config.Stopped) error {
 		strings.Join(slices.Compact(running), ", "))
 }
 
-// chooseStopped returns the server whose log has everything that may have been acknowledged, as far as it is left.
-func chooseStopped(left []*config.Stopped, use raft.ServerID) (best *config.Stopped, err error) {
+// chooseRecoverySource returns the server whose log has everything that may have been acknowledged, as far as it is left.
+func chooseRecoverySource(left []*config.Stopped, use raft.ServerID) (best *config.Stopped, err error) {
 	for _, s := range left {
 		if use != 0 && s.Server == use {
 			return s, nil
@@ -158,7 +158,7 @@ func chooseStopped(left []*config.Stopped, use raft.ServerID) (best *config.Stop
 	return best, nil
 }
 
-func showStopped(left []*config.Stopped, best *config.Stopped, unreadable []string) error {
+func printStoppedServers(left []*config.Stopped, best *config.Stopped, unreadable []string) error {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "SERVER\tLAST TERM\tLAST ENTRY\tCOMMITTED\tDIRECTORY\tNOTE")
 	var commit raft.Index
@@ -186,8 +186,8 @@ func showStopped(left []*config.Stopped, best *config.Stopped, unreadable []stri
 	return nil
 }
 
-// confirmEnd names the servers of the old cluster, and waits for its id.
-func confirmEnd(left []*config.Stopped, given string, from io.Reader) error {
+// confirmShutdown names the servers of the old cluster, and waits for its id.
+func confirmShutdown(left []*config.Stopped, given string, from io.Reader) error {
 	var members []raft.Member
 	for _, s := range left {
 		for _, m := range s.Members {

@@ -35,13 +35,13 @@ func (c *testCluster) losesItsEnd(id raft.ServerID) {
 	n.says("this store has lost data; stop the server, move its data directory away, run `oarlock join`, start the server, and run `oarlock member replace`")
 }
 
-func TestStoreThatHasLostDataIsNeitherAddedNorPutInItsOwnPlace(t *testing.T) {
+func TestAddAndReplaceRefuseAStoreThatHasLostData(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, calm)
 	lost := c.followers()[0]
 	c.losesItsEnd(lost)
 	eventually(t, "its status says so", func() error {
-		if notes, _ := c.notes(); !contains(notes[word(lost)], "this store has lost data; stop the server") {
+		if notes, _ := c.notes(); !containsAll(notes[word(lost)], "this store has lost data; stop the server") {
 			return fmt.Errorf("notes: %v", notes)
 		}
 		return nil

@@ -36,7 +36,7 @@ func (c *testCluster) segment(id raft.ServerID) (path string, used int64) {
 
 func TestSegmentsSurviveKillsAndSnapshots(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, onSegments, oftenSnapshots)
+	c := startedCluster(t, 3, onSegments, frequentSnapshots)
 	p := promise{}
 	victim := c.leader()
 	c.writeSnapshots(p, victim)
@@ -51,7 +51,7 @@ func TestSegmentsSurviveKillsAndSnapshots(t *testing.T) {
 	c.kept(c.connect(), p)
 }
 
-func TestDamagedSegmentsAreRefusedAndTornOnesAreNot(t *testing.T) {
+func TestSegmentLogRefusesDamageButAcceptsATornWrite(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, onSegments)
 	cl := c.connect()
@@ -69,11 +69,11 @@ func TestDamagedSegmentsAreRefusedAndTornOnesAreNot(t *testing.T) {
 	sound, err := os.ReadFile(path)
 	require.NoError(t, err)
 
-	flip(t, path, used/2)
-	before := tree(t, c.dataDir(victim))
+	flipBit(t, path, used/2)
+	before := readTree(t, c.dataDir(victim))
 	e := oarlock(t, "node", c.path, fmt.Sprint(victim))
 	e.fails(t, exitStorage, "persistentlog: damaged: "+path, "the data is damaged: a batch that was saved later begins at", "replace the member's store")
-	require.Equal(t, before, tree(t, c.dataDir(victim)), "a refusal changes nothing")
+	require.Equal(t, before, readTree(t, c.dataDir(victim)), "a refusal changes nothing")
 
 	// The end of the log is erased, which the log's own records cannot reveal. The sync marker reveals it: the server
 	// starts, but no longer votes.
@@ -99,7 +99,7 @@ func TestDamagedSegmentsAreRefusedAndTornOnesAreNot(t *testing.T) {
 	require.NoError(t, os.WriteFile(witness, knows, 0o600))
 
 	torn := bytes.Clone(sound)
-	copy(torn[(used+64)/8*8:], noise(5, 300)) // garbage such as an interrupted write may leave
+	copy(torn[(used+64)/8*8:], randomBytes(5, 300)) // garbage such as an interrupted write may leave
 	require.NoError(t, os.WriteFile(path, torn, 0o600))
 	c.start(victim)
 	c.caughtUp(victim, c.leader())
@@ -108,7 +108,7 @@ func TestDamagedSegmentsAreRefusedAndTornOnesAreNot(t *testing.T) {
 	c.kept(cl, p)
 }
 
-func TestFailingDiskUnderSegmentsStopsOneServerAndLosesNothing(t *testing.T) {
+func TestSegmentWriteFailureStopsOneServerAndLosesNoWrite(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3, onSegments)
 	oarlock(t, "init", c.path).succeeds(t)

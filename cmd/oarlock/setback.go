@@ -20,7 +20,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-type setBackFlags struct {
+type rollbackFlags struct {
 	options config.SetBackOptions
 	until   string
 	confirm string
@@ -29,8 +29,8 @@ type setBackFlags struct {
 	doneVerb string
 }
 
-func newRestore() *cobra.Command {
-	var f setBackFlags
+func newRollback() *cobra.Command {
+	var f rollbackFlags
 	c := &cobra.Command{
 		Use:     "rollback [CONFIG] FILE",
 		Aliases: []string{"restore"},
@@ -50,7 +50,7 @@ func newRestore() *cobra.Command {
 			if c.CalledAs() == "restore" {
 				f.doneVerb = "set back"
 			}
-			return setBack(c.Context(), path, file, f)
+			return runRollback(c.Context(), path, file, f)
 		},
 	}
 	c.Flags().StringVar(&f.until, "until", "", "restore the state as of this log index or time, such as 2026-01-31T14:05:00Z")
@@ -59,11 +59,11 @@ func newRestore() *cobra.Command {
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
 	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a temporary copy of the backup's state (default: the "+
 		"system's temporary directory)")
-	f.group.addTo(c, groupRequired)
+	f.group.addTo(c, groupRequiredHelp)
 	return c
 }
 
-func setBack(ctx context.Context, configPath, path string, f setBackFlags) (err error) {
+func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) (err error) {
 	until, err := (&restoreFlags{until: f.until}).options()
 	if err != nil {
 		return err
@@ -74,7 +74,7 @@ func setBack(ctx context.Context, configPath, path string, f setBackFlags) (err 
 	}
 	o := f.options
 	o.Until, o.UntilTime = until.Until, until.UntilTime
-	if o.Machine, err = machineFor(path); err != nil {
+	if o.Machine, err = machineForBackup(path); err != nil {
 		return err
 	}
 	c, err := newAdminClient(conf, f.group.id)
@@ -87,9 +87,9 @@ func setBack(ctx context.Context, configPath, path string, f setBackFlags) (err 
 	if err := requireSingleGroup(ctx, c); err != nil {
 		return err
 	}
-	o.Progress = (&backupProgress{next: time.Now().Add(progressPause)}).show
+	o.Progress = (&backupProgress{next: time.Now().Add(progressInterval)}).show
 	o.Confirm = func(info backup.Info) error {
-		if err := f.ask(conf.Cluster, info); err != nil {
+		if err := f.askConfirmation(conf.Cluster, info); err != nil {
 			return err
 		}
 		// Until now, a signal simply ended the process. From here on, a signal must cancel the upload first.
@@ -115,7 +115,7 @@ func setBack(ctx context.Context, configPath, path string, f setBackFlags) (err 
 
 // machineForBackup returns a state machine that can apply the backup's entries, or nil if the backup belongs to another
 // application.
-func machineFor(path string) (machine statemachine.StateMachine, err error) {
+func machineForBackup(path string) (machine statemachine.StateMachine, err error) {
 	err = backup.WithFile(path, func(from io.Reader) error {
 		r, err := backup.NewReader(from)
 		store := kv.New()
@@ -128,9 +128,9 @@ func machineFor(path string) (machine statemachine.StateMachine, err error) {
 }
 
 // askConfirmation describes the rollback, and requires the user to confirm it with the cluster's id.
-func (f *setBackFlags) ask(cluster raft.ClusterID, info backup.Info) error {
+func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info) error {
 	fmt.Printf("backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
-	fmt.Printf("each server needs %s of disk space for its log, and the same amount for a snapshot\n", inBytes(info.Snapshot.Size))
+	fmt.Printf("each server needs %s of disk space for its log, and the same amount for a snapshot\n", formatBytes(info.Snapshot.Size))
 	fmt.Println("all writes that are not in this state will be lost")
 	given := f.confirm
 	if given == "" && f.options.DryRun {

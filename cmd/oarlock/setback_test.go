@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 )
 
-func TestRunningClusterIsSetBackOnlyAfterAConfirmation(t *testing.T) {
+func TestRollbackRequiresAConfirmation(t *testing.T) {
 	t.Parallel()
 	c, dir := startedCluster(t, 3), t.TempDir()
 	plain, history, cut := filepath.Join(dir, "plain"), filepath.Join(dir, "history"), filepath.Join(dir, "cut")

@@ -42,7 +42,7 @@ func newSnapshot() *cobra.Command {
 		return takeSnapshots(ctx, conf, ids, group.id, len(rest) > 0)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 10*time.Minute, "how long to wait until the snapshots are complete")
-	group.addTo(c, groupNarrows)
+	group.addTo(c, groupFilterHelp)
 	return c
 }
 

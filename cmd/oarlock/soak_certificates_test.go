@@ -25,26 +25,26 @@ import (
 
 // soakCertificateKinds renew certificates or let them expire. Servers and clients must reload the files while they run.
 var soakCertificateKinds = []soakKind{
-	{name: "renew certificates", missing: noCertificates, strike: func(s *soak, _ soakFault) func() {
+	{name: "renew certificates", whyUnavailable: whyNoCertificates, inject: func(s *soak, _ soakFault) func() {
 		serial := s.certificates.issue(s.t, time.Hour)
-		s.net.reset()
-		s.shown(serial)
+		s.net.resetConnections()
+		s.awaitCertificate(serial)
 		return nil
 	}},
 	{
-		name: "certificates expire", most: time.Second, heavy: true, missing: noCertificates,
-		strike: func(s *soak, _ soakFault) func() {
+		name: "certificates expire", durationMax: time.Second, heavy: true, whyUnavailable: whyNoCertificates,
+		inject: func(s *soak, _ soakFault) func() {
 			serial := s.certificates.issue(s.t, 2*time.Second)
-			s.net.reset()
-			s.shown(serial)
+			s.net.resetConnections()
+			s.awaitCertificate(serial)
 			pause(s.t.Context(), 2*time.Second)
-			s.net.reset() // every new connection now fails, because the certificates have expired
+			s.net.resetConnections() // every new connection now fails, because the certificates have expired
 			return func() { s.certificates.issue(s.t, time.Hour) }
 		},
 	},
 }
 
-func noCertificates(s *soak) string {
+func whyNoCertificates(s *soak) string {
 	if s.certificates == nil {
 		return "with TLS, who has dialled can only be told on Linux"
 	}
@@ -57,7 +57,7 @@ type soakCertificates struct {
 	uri              *url.URL
 	authority        *x509.Certificate
 	key              *ecdsa.PrivateKey
-	last             int64 // the serial number of the newest certificate
+	lastSerial       int64 // the serial number of the newest certificate
 }
 
 func newSoakCertificates(t *testing.T, cluster raft.ClusterID) *soakCertificates {
@@ -91,9 +91,9 @@ func newSoakCertificates(t *testing.T, cluster raft.ClusterID) *soakCertificates
 func (c *soakCertificates) issue(t *testing.T, life time.Duration) (serial int64) {
 	t.Helper()
 	for _, files := range []config.TLS{c.clients, c.servers} {
-		c.last++
+		c.lastSerial++
 		cert := &x509.Certificate{
-			SerialNumber: big.NewInt(c.last), Subject: pkix.Name{CommonName: filepath.Base(files.Certificate)},
+			SerialNumber: big.NewInt(c.lastSerial), Subject: pkix.Name{CommonName: filepath.Base(files.Certificate)},
 			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(life),
 			KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		}
@@ -110,7 +110,7 @@ func (c *soakCertificates) issue(t *testing.T, life time.Duration) (serial int64
 		replaceFile(t, files.Certificate, "CERTIFICATE", der)
 		replaceFile(t, files.Key, "EC PRIVATE KEY", secret)
 	}
-	return c.last
+	return c.lastSerial
 }
 
 // replaceFile replaces a PEM file atomically, like the tools that renew certificates.
@@ -122,7 +122,7 @@ func replaceFile(t *testing.T, path, kind string, der []byte) {
 }
 
 // awaitCertificate waits until every member presents the certificate with the given serial number to clients.
-func (s *soak) shown(serial int64) {
+func (s *soak) awaitCertificate(serial int64) {
 	s.t.Helper()
 	settings, err := config.ClientTLS(s.certificates.clients)
 	require.NoError(s.t, err)

@@ -17,7 +17,7 @@ import (
 // The functions in this file connect to servers directly, so the injected network faults do not affect them.
 
 // dialDirect connects to a server's own client listener, bypassing its proxy.
-func (s *soak) direct(ctx context.Context, address string) (net.Conn, error) {
+func (s *soak) dialDirect(ctx context.Context, address string) (net.Conn, error) {
 	if s.certificates == nil {
 		return new(net.Dialer).DialContext(ctx, "tcp", address)
 	}
@@ -29,13 +29,13 @@ func (s *soak) direct(ctx context.Context, address string) (net.Conn, error) {
 }
 
 // withAdminClient calls the function with a client of all members.
-func (s *soak) admin(order func(cl *client.Client) error) error {
-	return s.at(s.conf.ClientAddresses(), order)
+func (s *soak) withAdminClient(order func(cl *client.Client) error) error {
+	return s.withClientOf(s.conf.ClientAddresses(), order)
 }
 
 // withClientOf calls the function with a client of the given servers.
-func (s *soak) at(servers map[raft.ServerID]string, order func(cl *client.Client) error) error {
-	cl, err := client.New(client.Options{Addresses: servers, Cluster: s.cluster, Sessionless: true, Dial: s.direct})
+func (s *soak) withClientOf(servers map[raft.ServerID]string, order func(cl *client.Client) error) error {
+	cl, err := client.New(client.Options{Addresses: servers, Cluster: s.cluster, Sessionless: true, Dial: s.dialDirect})
 	if err != nil {
 		return err
 	}
@@ -46,7 +46,7 @@ func (s *soak) at(servers map[raft.ServerID]string, order func(cl *client.Client
 func (s *soak) status(id raft.ServerID) (status client.Status, err error) {
 	ctx, cancel := context.WithTimeout(s.t.Context(), probeTimeout)
 	defer cancel()
-	err = s.at(map[raft.ServerID]string{id: s.member(id).ClientAddress}, func(cl *client.Client) (err error) {
+	err = s.withClientOf(map[raft.ServerID]string{id: s.member(id).ClientAddress}, func(cl *client.Client) (err error) {
 		status, err = cl.Status(ctx)
 		return err
 	})
@@ -75,19 +75,19 @@ func (s *soak) asMember(id raft.ServerID) raft.Member {
 }
 
 // requireEqualStates waits until all members have applied the same entries, and checks that their states are equal.
-func (s *soak) sameStates() {
+func (s *soak) requireEqualStates() {
 	s.t.Helper()
 	d := demoCluster{}
 	for _, m := range s.conf.Members {
-		o := client.Options{Servers: []string{m.ClientAddress}, Cluster: s.cluster, Sessionless: true, Dial: s.direct}
+		o := client.Options{Servers: []string{m.ClientAddress}, Cluster: s.cluster, Sessionless: true, Dial: s.dialDirect}
 		look, err := client.New(o)
 		require.NoError(s.t, err)
 		defer s.closeClient(look)
-		d.processes = append(d.processes, &demoProcess{member: m, look: look})
+		d.processes = append(d.processes, &demoProcess{member: m, client: look})
 	}
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
 	defer cancel()
-	states, err := d.states(ctx)
+	states, err := d.collectStates(ctx)
 	require.NoError(s.t, err)
 	for _, one := range states {
 		require.Equal(s.t, states[0].hash, one.hash, "servers %d and %d differ", states[0].server, one.server)
@@ -97,14 +97,14 @@ func (s *soak) sameStates() {
 // start runs a member as a process.
 func (s *soak) start(id raft.ServerID) {
 	s.t.Helper()
-	s.startBy(id, exec.Command(binary, "node", s.path, word(id)))
+	s.startWith(id, exec.Command(binary, "node", s.path, word(id)))
 }
 
 // startWith starts a member with the given command, which must exec `oarlock node`.
-func (s *soak) startBy(id raft.ServerID, cmd *exec.Cmd) {
+func (s *soak) startWith(id raft.ServerID, cmd *exec.Cmd) {
 	s.t.Helper()
 	s.testCluster.startBy(id, cmd)
-	s.net.owners.runs(id, cmd.Process.Pid)
+	s.net.owners.register(id, cmd.Process.Pid)
 }
 
 // join formats a server that the configuration already lists.

@@ -21,21 +21,21 @@ import (
 
 // soakDisks are the disk faults. Each moves servers to small disks and keeps those disks full for a while.
 var soakDisks = []soakKind{
-	{name: "a full disk", most: 3 * time.Second, missing: noSmallDisks, strike: func(s *soak, f soakFault) func() {
-		id, _ := s.who(f)
-		s.note("server %d", id)
-		return s.fill(id)
+	{name: "a full disk", durationMax: 3 * time.Second, whyUnavailable: whyNoSmallDisks, inject: func(s *soak, f soakFault) func() {
+		id, _ := s.chooseServers(f)
+		s.addNote("server %d", id)
+		return s.fillDisks(id)
 	}},
 	{
-		name: "all disks are full", most: 3 * time.Second, heavy: true, missing: noSmallDisks,
-		strike: func(s *soak, _ soakFault) func() {
-			return s.fill(s.members...)
+		name: "all disks are full", durationMax: 3 * time.Second, heavy: true, whyUnavailable: whyNoSmallDisks,
+		inject: func(s *soak, _ soakFault) func() {
+			return s.fillDisks(s.members...)
 		},
 	},
 }
 
 // whyNoSmallDisks returns why this system cannot give a process a private file system, or "" if it can.
-func noSmallDisks(s *soak) string {
+func whyNoSmallDisks(s *soak) string {
 	for _, tool := range []string{"unshare", "nsenter"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			return err.Error()
@@ -45,7 +45,7 @@ func noSmallDisks(s *soak) string {
 	if err != nil {
 		return err.Error()
 	}
-	if err := d.end(); err != nil {
+	if err := d.remove(); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -79,7 +79,7 @@ func newSmallDisk(dir string) (*smallDisk, error) {
 		return nil, err
 	}
 	if line, err := bufio.NewReader(out).ReadString('\n'); line != "ready\n" {
-		return nil, errors.Join(fmt.Errorf("no file system for a process alone: %s", line), err, d.end())
+		return nil, errors.Join(fmt.Errorf("no file system for a process alone: %s", line), err, d.remove())
 	}
 	return d, nil
 }
@@ -117,11 +117,11 @@ func (d *smallDisk) fill() error {
 }
 
 // remove discards the disk and all its files.
-func (d *smallDisk) end() error { return errors.Join(d.input.Close(), d.holder.Wait()) }
+func (d *smallDisk) remove() error { return errors.Join(d.input.Close(), d.holder.Wait()) }
 
 // fillDisks moves the servers to small disks and keeps the disks full until heal is called. The servers move back after
 // writes have resumed.
-func (s *soak) fill(ids ...raft.ServerID) (heal func()) {
+func (s *soak) fillDisks(ids ...raft.ServerID) (heal func()) {
 	s.t.Helper()
 	disks := make(map[raft.ServerID]*smallDisk)
 	for _, id := range ids {
@@ -130,14 +130,14 @@ func (s *soak) fill(ids ...raft.ServerID) (heal func()) {
 		d, err := newSmallDisk(s.dataDir(id))
 		require.NoError(s.t, err)
 		disks[id] = d
-		s.startBy(id, d.command(binary, "node", s.path, word(id)))
-		s.isThere(id)
+		s.startWith(id, d.command(binary, "node", s.path, word(id)))
+		s.awaitMember(id)
 	}
-	s.load.refusals.Store(true)
+	s.load.refusalsExpected.Store(true)
 	for _, id := range ids {
 		require.NoError(s.t, disks[id].fill())
 	}
-	enough := s.glut(func() error {
+	enough := s.keepDisksFull(func() error {
 		var err error
 		for _, id := range ids {
 			err = errors.Join(err, disks[id].fill())
@@ -148,14 +148,14 @@ func (s *soak) fill(ids ...raft.ServerID) (heal func()) {
 		for _, id := range ids {
 			select {
 			case <-s.nodes[id].exited:
-				s.note("server %d had ended with status %d", id, s.nodes[id].cmd.ProcessState.ExitCode())
+				s.addNote("server %d had ended with status %d", id, s.nodes[id].cmd.ProcessState.ExitCode())
 				s.t.Errorf("a full disk ended server %d, whose log is:\n%s", id, s.nodes[id].log)
-				s.startBy(id, disks[id].command(binary, "node", s.path, word(id)))
+				s.startWith(id, disks[id].command(binary, "node", s.path, word(id)))
 			default:
 			}
 		}
 	}
-	s.afterwards = func() {
+	s.afterHealing = func() {
 		s.supervisor = nil
 		for _, id := range ids {
 			code := s.nodes[id].terminate()
@@ -165,11 +165,11 @@ func (s *soak) fill(ids ...raft.ServerID) (heal func()) {
 			back := `mkdir -m 700 "$1.back" && cp -a "$0/." "$1.back" && rm -rf "$1" && mv "$1.back" "$1"`
 			out, err := exec.Command("sh", "-c", back, d.path(""), s.dataDir(id)).CombinedOutput()
 			require.NoError(s.t, err, "%s", out)
-			require.NoError(s.t, d.end())
+			require.NoError(s.t, d.remove())
 			s.start(id)
-			s.isThere(id)
+			s.awaitMember(id)
 		}
-		s.load.refusals.Store(false)
+		s.load.refusalsExpected.Store(false)
 	}
 	return func() {
 		enough()
@@ -182,7 +182,7 @@ func (s *soak) fill(ids ...raft.ServerID) (heal func()) {
 
 // keepDisksFull writes large values, to use up the space that the logs have preallocated, and refills the disks
 // whenever space is freed. The writes are allowed to fail.
-func (s *soak) glut(fill func() error) (enough func()) {
+func (s *soak) keepDisksFull(fill func() error) (enough func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	cl := s.newClient()
 	var all sync.WaitGroup

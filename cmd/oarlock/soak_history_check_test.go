@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 )
 
-func TestSoakFindsWhatNoClientShouldBeTold(t *testing.T) {
+func TestSoakCheckDetectsInvalidHistories(t *testing.T) {
 	t.Parallel()
 	// These helpers build a successful write with the resulting value, a failed write, and a read.
 	write := func(from, to time.Duration, word, value string) soakCall {
@@ -19,7 +19,7 @@ func TestSoakFindsWhatNoClientShouldBeTold(t *testing.T) {
 	}
 	fails := func(word string, err error) soakCall { return soakCall{ended: 2, word: word, err: err} }
 	read := func(from, to time.Duration, value string) soakCall {
-		return soakCall{began: from, ended: to, length: len(value), hash: hashOf(soakEmpty, value)}
+		return soakCall{began: from, ended: to, length: len(value), hash: extendHash(emptyValueHash, value)}
 	}
 	unknown := fmt.Errorf("after 30 s: %w", client.ErrUnknown)
 	a, b := write(0, 1, "a;", "a;"), write(2, 4, "b;", "a;b;")
@@ -52,14 +52,14 @@ func TestSoakFindsWhatNoClientShouldBeTold(t *testing.T) {
 	}
 }
 
-func TestSoakPlanIsRepeatedByItsSeed(t *testing.T) {
+func TestSameSeedGivesTheSameSoakPlan(t *testing.T) {
 	t.Parallel()
 	var plans [3][]string
 	for k, seed := range []uint64{7, 7, 8} {
 		p := newSoakPlan(seed, soakKinds())
 		for range 3 * len(p.kinds) {
 			f := p.next()
-			plans[k] = append(plans[k], fmt.Sprint(f, f.leader, f.server, f.other, f.x))
+			plans[k] = append(plans[k], fmt.Sprint(f, f.hitsLeader, f.server, f.other, f.random))
 		}
 	}
 	require.Equal(t, plans[0], plans[1])

@@ -50,7 +50,7 @@ const (
 )
 
 // pickKey chooses one of the open keys, or occasionally an old key, which the caller may only read.
-func (h *soakHistory) pick(r *rand.Rand) (k *soakKey, old bool) {
+func (h *soakHistory) pickKey(r *rand.Rand) (k *soakKey, old bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.calls++
@@ -95,15 +95,15 @@ func (h *soakHistory) read(ctx context.Context, cl *client.Client, number int, k
 	if err != nil {
 		return "", err
 	}
-	c.ended, c.length, c.hash = h.now(), len(b), hashOf(soakEmpty, string(b))
+	c.ended, c.length, c.hash = h.now(), len(b), extendHash(emptyValueHash, string(b))
 	h.add(k, c)
 	return string(b), nil
 }
 
-var soakEmpty = fnv.New64a().Sum64()
+var emptyValueHash = fnv.New64a().Sum64()
 
 // extendHash adds text to an FNV-1a hash.
-func hashOf(sum uint64, text string) uint64 {
+func extendHash(sum uint64, text string) uint64 {
 	for i := range len(text) {
 		sum = (sum ^ uint64(text[i])) * 1099511628211
 	}
@@ -118,19 +118,19 @@ type soakValue struct {
 
 // soakModel is the sequential specification of a key to which words are appended.
 var soakModel = porcupine.Model{
-	Init: func() any { return soakValue{hash: soakEmpty} },
+	Init: func() any { return soakValue{hash: emptyValueHash} },
 	Step: func(state, input, output any) (bool, any) {
 		s, word, out := state.(soakValue), input.(string), output.(soakValue)
 		if word == "" {
 			return out == s, s
 		}
-		s = soakValue{s.length + len(word), hashOf(s.hash, word)}
+		s = soakValue{s.length + len(word), extendHash(s.hash, word)}
 		return out.length == 0 || out.length == s.length, s
 	},
 }
 
 // soakCheckTimeout limits the linearizability check of one key.
-const soakSearch = 20 * time.Second
+const soakCheckTimeout = 20 * time.Second
 
 // check verifies a key's calls against its final value. A write with an unknown outcome counts as not executed if its
 // word is not in that value.
@@ -168,7 +168,7 @@ func (k *soakKey) check(last string) error {
 	for w := range words {
 		return fmt.Errorf("%s: it has %q, which nobody has written", k.name, w)
 	}
-	switch porcupine.CheckOperationsTimeout(soakModel, history, soakSearch) {
+	switch porcupine.CheckOperationsTimeout(soakModel, history, soakCheckTimeout) {
 	case porcupine.Ok:
 		return nil
 	case porcupine.Unknown:

@@ -19,11 +19,11 @@ type soakLoad struct {
 	s       *soak
 	history *soakHistory
 	ctx     context.Context // the workers start no more calls once it is done
-	all     sync.WaitGroup
+	workers sync.WaitGroup
 	acked   atomic.Int64
 	// refusalsExpected is true while disks are full. A failed call then does not fail the test.
-	refusals atomic.Bool
-	refused  atomic.Int64
+	refusalsExpected atomic.Bool
+	refused          atomic.Int64
 
 	mu     sync.Mutex
 	failed map[string]int // the number of failed calls for each error message
@@ -41,14 +41,14 @@ func (s *soak) startLoad() (l *soakLoad, stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	l = &soakLoad{s: s, ctx: ctx, history: &soakHistory{began: s.began}, failed: make(map[string]int)}
 	for number := range soakWorkers {
-		l.all.Go(func() { l.work(number) })
+		l.workers.Go(func() { l.runWorker(number) })
 	}
-	return l, func() { cancel(); l.all.Wait() }
+	return l, func() { cancel(); l.workers.Wait() }
 }
 
 // runWorker makes calls until the load is stopped. Every third worker reads from any server, and every fourth regularly
 // replaces its client.
-func (l *soakLoad) work(number int) {
+func (l *soakLoad) runWorker(number int) {
 	r := rand.New(rand.NewPCG(l.s.seed, uint64(100+number)))
 	var cl *client.Client
 	defer func() { l.s.closeClient(cl) }()
@@ -67,20 +67,20 @@ func (l *soakLoad) work(number int) {
 }
 
 func (l *soakLoad) call(cl *client.Client, number, n int, r *rand.Rand) {
-	ctx, cancel := context.WithTimeout(l.s.t.Context(), l.s.callMax)
+	ctx, cancel := context.WithTimeout(l.s.t.Context(), l.s.callTimeout)
 	defer cancel()
-	key, old := l.history.pick(r)
-	mayRefuse := l.refusals.Load()
+	key, old := l.history.pickKey(r)
+	mayRefuse := l.refusalsExpected.Load()
 	var err error
 	if old || r.IntN(3) == 0 {
 		_, err = l.history.read(ctx, cl, number, key)
 	} else if err = l.history.write(ctx, cl, number, key, fmt.Sprintf("%d.%d;", number, n)); err == nil {
 		l.acked.Add(1)
-		l.s.pauses.acknowledged()
+		l.s.pauses.recordAck()
 	}
 	switch {
 	case err == nil:
-	case mayRefuse || l.refusals.Load():
+	case mayRefuse || l.refusalsExpected.Load():
 		l.refused.Add(1)
 	default:
 		l.mu.Lock()
@@ -90,7 +90,7 @@ func (l *soakLoad) call(cl *client.Client, number, n int, r *rand.Rand) {
 }
 
 // awaitMoreWrites waits until 20 more writes have been acknowledged.
-func (l *soakLoad) goesOn() {
+func (l *soakLoad) awaitMoreWrites() {
 	l.s.t.Helper()
 	want := l.acked.Load() + 20
 	eventually(l.s.t, "writes go on", func() error {

@@ -24,123 +24,123 @@ const (
 
 // soakMembers are the admin operations: changes of members, addresses and leadership.
 var soakMembers = []soakKind{
-	{name: "add or remove a server", strike: func(s *soak, f soakFault) func() {
-		if len(s.members) == soakMembersMin || len(s.members) < soakMembersMax && f.x < 0.5 {
-			s.grow()
+	{name: "add or remove a server", inject: func(s *soak, f soakFault) func() {
+		if len(s.members) == soakMembersMin || len(s.members) < soakMembersMax && f.random < 0.5 {
+			s.addServer()
 		} else {
-			id, _ := s.who(f)
-			s.shrink(id)
+			id, _ := s.chooseServers(f)
+			s.removeServer(id)
 		}
 		return nil
 	}},
-	{name: "replace a server whose disk is gone", strike: func(s *soak, f soakFault) func() {
-		id, _ := s.who(f)
-		s.note("server %d", id)
+	{name: "replace a server whose disk is gone", inject: func(s *soak, f soakFault) func() {
+		id, _ := s.chooseServers(f)
+		s.addNote("server %d", id)
 		s.nodes[id].kill()
 		require.NoError(s.t, os.RemoveAll(s.dataDir(id)))
 		s.join(id)
 		s.start(id)
-		s.made(raft.Change{Kind: raft.ChangeReplace, Member: s.asMember(id)})
+		s.retryChange(raft.Change{Kind: raft.ChangeReplace, Member: s.asMember(id)})
 		return nil
 	}},
-	{name: "move a server to another address", strike: func(s *soak, f soakFault) func() {
-		id, _ := s.who(f)
+	{name: "move a server to another address", inject: func(s *soak, f soakFault) func() {
+		id, _ := s.chooseServers(f)
 		code := s.nodes[id].terminate()
 		require.Zero(s.t, code)
-		s.move(id)
-		s.note("server %d to %s", id, s.member(id).Address)
-		s.rewrite()
+		s.changeAddress(id)
+		s.addNote("server %d to %s", id, s.member(id).Address)
+		s.writeConfig()
 		s.start(id)
-		s.made(raft.Change{Kind: raft.ChangeAddress, Member: s.asMember(id)})
+		s.retryChange(raft.Change{Kind: raft.ChangeAddress, Member: s.asMember(id)})
 		return nil
 	}},
-	{name: "move all servers to other addresses at once", strike: func(s *soak, _ soakFault) func() {
+	{name: "move all servers to other addresses at once", inject: func(s *soak, _ soakFault) func() {
 		for _, id := range s.members {
 			code := s.nodes[id].terminate()
 			require.Zero(s.t, code)
 		}
 		for _, id := range s.members {
-			s.net.follow(id) // simulate a DNS name that follows the server
-			s.move(id)
+			s.net.keepAddresses(id) // simulate a DNS name that follows the server
+			s.changeAddress(id)
 		}
-		s.rewrite()
+		s.writeConfig()
 		return func() {
 			for _, id := range s.members {
 				s.start(id)
 			}
-			s.afterwards = func() { // the membership still has the old addresses
+			s.afterHealing = func() { // the membership still has the old addresses
 				for _, id := range s.members {
-					s.made(raft.Change{Kind: raft.ChangeAddress, Member: s.asMember(id)})
+					s.retryChange(raft.Change{Kind: raft.ChangeAddress, Member: s.asMember(id)})
 				}
 			}
 		}
 	}},
-	{name: "move leadership", strike: func(s *soak, f soakFault) func() {
-		_, to := s.who(soakFault{leader: true, other: f.other})
-		s.note("to server %d", to)
+	{name: "move leadership", inject: func(s *soak, f soakFault) func() {
+		_, to := s.chooseServers(soakFault{hitsLeader: true, other: f.other})
+		s.addNote("to server %d", to)
 		ctx, cancel := context.WithTimeout(s.t.Context(), patience)
 		defer cancel()
 		// A transfer may time out. The old leader then stays leader, which is fine.
-		err := s.admin(func(cl *client.Client) error { return cl.TransferLeadership(ctx, to) })
+		err := s.withAdminClient(func(cl *client.Client) error { return cl.TransferLeadership(ctx, to) })
 		if !errors.Is(err, client.ErrTransferFailed) {
 			require.NoError(s.t, err)
 		}
 		return nil
 	}},
-	{name: "kill the leader in a change", strike: (*soak).killInAChange},
+	{name: "kill the leader in a change", inject: (*soak).killLeaderDuringChange},
 }
 
 // placeServer returns a member with new ports, and opens a proxy in front of them.
-func (s *soak) placed(id raft.ServerID) config.Member {
+func (s *soak) placeServer(id raft.ServerID) config.Member {
 	s.t.Helper()
 	port := testPorts(s.t, 3)
 	at := func(n int) string { return fmt.Sprintf("127.0.0.1:%d", port+n) }
-	s.net.open(s.t, id, at(0), at(1), at(2))
+	s.net.openProxy(s.t, id, at(0), at(1), at(2))
 	data := filepath.Join("data", word(id))
 	return config.Member{ID: id, Address: at(0), Listen: at(1), ClientAddress: at(2), Data: data}
 }
 
 // changeAddress gives an existing server new ports in the configuration.
-func (s *soak) move(id raft.ServerID) {
+func (s *soak) changeAddress(id raft.ServerID) {
 	s.t.Helper()
 	i := slices.IndexFunc(s.conf.Members, func(m config.Member) bool { return m.ID == id })
-	m := s.placed(id)
+	m := s.placeServer(id)
 	m.Founder = s.conf.Members[i].Founder
 	s.conf.Members[i] = m
 }
 
 // writeConfig writes the configuration to a new file. Servers that start from now on read that file.
-func (s *soak) rewrite() {
+func (s *soak) writeConfig() {
 	s.t.Helper()
-	s.files++
-	s.path = filepath.Join(filepath.Dir(s.path), fmt.Sprintf("cluster-%d.toml", s.files))
+	s.configFileCount++
+	s.path = filepath.Join(filepath.Dir(s.path), fmt.Sprintf("cluster-%d.toml", s.configFileCount))
 	require.NoError(s.t, s.conf.Write(s.path))
 }
 
 // startNewServer starts a server that is not a member yet, and returns the change that adds it.
-func (s *soak) newcomer() raft.Change {
+func (s *soak) startNewServer() raft.Change {
 	s.t.Helper()
-	id := s.next
-	s.next++
-	s.conf.Members = append(s.conf.Members, s.placed(id))
-	s.rewrite()
+	id := s.nextID
+	s.nextID++
+	s.conf.Members = append(s.conf.Members, s.placeServer(id))
+	s.writeConfig()
 	s.join(id)
 	s.start(id)
 	return raft.Change{Kind: raft.ChangeAddVoter, Member: s.asMember(id)}
 }
 
-func (s *soak) grow() {
+func (s *soak) addServer() {
 	s.t.Helper()
-	c := s.newcomer()
-	s.note("add server %d", c.Member.ID)
-	s.made(c)
+	c := s.startNewServer()
+	s.addNote("add server %d", c.Member.ID)
+	s.retryChange(c)
 	s.members = append(s.members, c.Member.ID)
 }
 
-func (s *soak) shrink(id raft.ServerID) {
+func (s *soak) removeServer(id raft.ServerID) {
 	s.t.Helper()
-	s.note("remove server %d", id)
-	s.made(raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}})
+	s.addNote("remove server %d", id)
+	s.retryChange(raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}})
 	eventually(s.t, "it knows", func() error {
 		if g, err := s.group(id); err != nil || !g.Removed {
 			return fmt.Errorf("%+v, %w", g, err)
@@ -149,59 +149,59 @@ func (s *soak) shrink(id raft.ServerID) {
 	})
 	code := s.nodes[id].terminate()
 	require.Zero(s.t, code)
-	s.forget(id)
+	s.discardServer(id)
 }
 
 // discardServer deletes a removed server's data, and takes the server out of the configuration.
-func (s *soak) forget(id raft.ServerID) {
+func (s *soak) discardServer(id raft.ServerID) {
 	s.t.Helper()
 	require.NoError(s.t, os.RemoveAll(s.dataDir(id)))
 	delete(s.nodes, id)
 	s.net.close(id)
-	s.members = s.without(id)
+	s.members = s.membersExcept(id)
 	s.conf.Members = slices.DeleteFunc(s.conf.Members, func(m config.Member) bool { return m.ID == id })
-	s.rewrite()
+	s.writeConfig()
 }
 
 // requestChange makes one attempt at a membership change.
-func (s *soak) ask(changes ...raft.Change) error {
-	return s.admin(func(cl *client.Client) error { return s.change(cl, changes...) })
+func (s *soak) requestChange(changes ...raft.Change) error {
+	return s.withAdminClient(func(cl *client.Client) error { return s.change(cl, changes...) })
 }
 
 // retryChange repeats a membership change until it succeeds. The leader may refuse at first, because a server that has
 // just died still counts as reachable.
-func (s *soak) made(changes ...raft.Change) {
+func (s *soak) retryChange(changes ...raft.Change) {
 	s.t.Helper()
-	eventually(s.t, fmt.Sprintf("the change is made: %v", changes), func() error { return s.ask(changes...) })
+	eventually(s.t, fmt.Sprintf("the change is made: %v", changes), func() error { return s.requestChange(changes...) })
 }
 
 // killLeaderDuringChange kills the leader at a random moment of a membership change.
-func (s *soak) killInAChange(f soakFault) func() {
-	victim := s.leads()
+func (s *soak) killLeaderDuringChange(f soakFault) func() {
+	victim := s.awaitLeader()
 	var c raft.Change
 	grown := len(s.members) < soakMembersMax
 	if grown {
-		c = s.newcomer()
+		c = s.startNewServer()
 	} else {
-		id, _ := s.who(f)
+		id, _ := s.chooseServers(f)
 		c = raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}}
 	}
-	s.note("server %d, in: %s server %d", victim, c.Kind, c.Member.ID)
+	s.addNote("server %d, in: %s server %d", victim, c.Kind, c.Member.ID)
 	done := make(chan error, 1)
-	go func() { done <- s.ask(c) }()
-	pause(s.t.Context(), time.Duration(f.x*float64(300*time.Millisecond)))
+	go func() { done <- s.requestChange(c) }()
+	pause(s.t.Context(), time.Duration(f.random*float64(300*time.Millisecond)))
 	s.nodes[victim].kill()
 	s.start(victim)
 	// Whatever the first attempt returned, repeating the request must complete the change.
 	if err := <-done; err != nil {
-		s.note("not made at once: %v", err)
+		s.addNote("not made at once: %v", err)
 	}
-	s.made(c)
+	s.retryChange(c)
 	if grown {
 		s.members = append(s.members, c.Member.ID)
 		return nil
 	}
 	s.nodes[c.Member.ID].kill()
-	s.forget(c.Member.ID)
+	s.discardServer(c.Member.ID)
 	return nil
 }

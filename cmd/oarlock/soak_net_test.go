@@ -22,110 +22,110 @@ import (
 // identifies the dialling server by its first bytes and forwards the connection. Bytes that are sent during a partition
 // arrive after it has healed, as they would with TCP retransmission.
 type soakNet struct {
-	ctx    context.Context
-	all    sync.WaitGroup
-	call   func(ctx context.Context, address string) (net.Conn, error) // dials with TCP or TLS
-	owners soakOwners
+	ctx        context.Context
+	goroutines sync.WaitGroup
+	dialServer func(ctx context.Context, address string) (net.Conn, error) // dials with TCP or TLS
+	owners     socketOwners
 
-	mu      sync.Mutex
-	random  *rand.Rand
-	links   map[soakLink]soakTrouble
-	changed chan struct{} // closed and replaced whenever links changes
-	gates   map[raft.ServerID]*soakGate
-	names   map[string]raft.ServerID // the earlier addresses of servers that have moved
+	mu           sync.Mutex
+	random       *rand.Rand
+	links        map[soakLink]linkFault
+	changed      chan struct{} // closed and replaced whenever links changes
+	proxies      map[raft.ServerID]*soakProxy
+	oldAddresses map[string]raft.ServerID // the earlier addresses of servers that have moved
 	// connections is the parent context of all current connections. Cancelling it closes them.
-	connections context.Context
-	end         context.CancelFunc
+	connections      context.Context
+	closeConnections context.CancelFunc
 }
 
 // soakLink is one direction between two servers. Server 0 stands for the clients.
 type soakLink struct{ from, to raft.ServerID }
 
 // linkFault describes the fault on a link.
-type soakTrouble struct {
+type linkFault struct {
 	cut   bool
 	loss  float64       // the probability that a TCP segment is lost
 	delay time.Duration // added to every read
 }
 
 // soakProxy holds the listeners at which peers and clients reach one server.
-type soakGate struct {
-	id             raft.ServerID
-	door, side     net.Listener
-	peers, clients string // the server's real listen addresses
+type soakProxy struct {
+	id                           raft.ServerID
+	peerListener, clientListener net.Listener
+	peerTarget, clientTarget     string // the server's real listen addresses
 }
 
-func (g *soakGate) close() {
-	_ = errors.Join(g.door.Close(), g.side.Close()) // the proxy is discarded, so the errors do not matter
+func (g *soakProxy) close() {
+	_ = errors.Join(g.peerListener.Close(), g.clientListener.Close()) // the proxy is discarded, so the errors do not matter
 }
 
 func newSoakNet(t *testing.T, seed uint64) *soakNet {
 	ctx, cancel := context.WithCancel(context.Background())
 	n := &soakNet{
 		ctx: ctx, random: rand.New(rand.NewPCG(seed, 2)),
-		links: make(map[soakLink]soakTrouble), changed: make(chan struct{}),
-		gates: make(map[raft.ServerID]*soakGate), names: make(map[string]raft.ServerID),
+		links: make(map[soakLink]linkFault), changed: make(chan struct{}),
+		proxies: make(map[raft.ServerID]*soakProxy), oldAddresses: make(map[string]raft.ServerID),
 	}
 	n.owners.processes = make(map[raft.ServerID]int)
-	n.connections, n.end = context.WithCancel(ctx)
+	n.connections, n.closeConnections = context.WithCancel(ctx)
 	t.Cleanup(func() {
 		cancel()
 		n.mu.Lock()
-		for _, g := range n.gates {
+		for _, g := range n.proxies {
 			g.close()
 		}
 		n.mu.Unlock()
-		n.all.Wait()
+		n.goroutines.Wait()
 	})
 	return n
 }
 
 // openProxy makes a server reachable at a new address, and closes its previous proxy.
-func (n *soakNet) open(t *testing.T, id raft.ServerID, at, peers, clients string) {
+func (n *soakNet) openProxy(t *testing.T, id raft.ServerID, at, peers, clients string) {
 	t.Helper()
 	door, err := net.Listen("tcp", at)
 	require.NoError(t, err)
 	side, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	g := &soakGate{id: id, door: door, side: side, peers: peers, clients: clients}
+	g := &soakProxy{id: id, peerListener: door, clientListener: side, peerTarget: peers, clientTarget: clients}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if old := n.gates[id]; old != nil {
+	if old := n.proxies[id]; old != nil {
 		old.close() // established connections stay open
 	}
-	n.gates[id] = g
-	n.all.Go(func() { n.accept(g, door, peers) })
-	n.all.Go(func() { n.accept(g, side, clients) })
+	n.proxies[id] = g
+	n.goroutines.Go(func() { n.accept(g, door, peers) })
+	n.goroutines.Go(func() { n.accept(g, side, clients) })
 }
 
-func (n *soakNet) accept(g *soakGate, l net.Listener, target string) {
+func (n *soakNet) accept(g *soakProxy, l net.Listener, target string) {
 	for {
 		c, err := l.Accept()
 		if err != nil {
 			return
 		}
-		n.all.Go(func() { n.carry(g, c, target) })
+		n.goroutines.Go(func() { n.forward(g, c, target) })
 	}
 }
 
 // dial connects a client to a server through the server's proxy, whichever of the server's addresses the client uses.
 func (n *soakNet) dial(ctx context.Context, address string) (net.Conn, error) {
 	n.mu.Lock()
-	if g := n.gates[n.names[address]]; g != nil {
-		address = g.clients
+	if g := n.proxies[n.oldAddresses[address]]; g != nil {
+		address = g.clientTarget
 	}
-	for _, g := range n.gates {
-		if address == g.door.Addr().String() || address == g.peers || address == g.clients {
-			address = g.side.Addr().String()
+	for _, g := range n.proxies {
+		if address == g.peerListener.Addr().String() || address == g.peerTarget || address == g.clientTarget {
+			address = g.clientListener.Addr().String()
 			break
 		}
 	}
 	n.mu.Unlock()
-	return n.call(ctx, address)
+	return n.dialServer(ctx, address)
 }
 
 // forward connects an accepted connection to the server, and copies bytes until one side closes.
-func (n *soakNet) carry(g *soakGate, c net.Conn, target string) {
+func (n *soakNet) forward(g *soakProxy, c net.Conn, target string) {
 	n.mu.Lock()
 	ctx, cancel := context.WithCancel(n.connections)
 	n.mu.Unlock()
@@ -134,9 +134,9 @@ func (n *soakNet) carry(g *soakGate, c net.Conn, target string) {
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
 	var from raft.ServerID // stays 0 for a client
 	r := io.Reader(c)
-	if target == g.peers {
+	if target == g.peerTarget {
 		var err error
-		if from, r, err = n.dialler(c); err != nil {
+		if from, r, err = n.identifyDialer(c); err != nil {
 			return
 		}
 	}
@@ -148,33 +148,33 @@ func (n *soakNet) carry(g *soakGate, c net.Conn, target string) {
 	defer server.Close() //nolint:errcheck // The connection is finished.
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
 	var back sync.WaitGroup
-	back.Go(func() { defer cancel(); n.pass(ctx, soakLink{g.id, from}, c, server) })
-	n.pass(ctx, soakLink{from, g.id}, server, r)
+	back.Go(func() { defer cancel(); n.copyOverLink(ctx, soakLink{g.id, from}, c, server) })
+	n.copyOverLink(ctx, soakLink{from, g.id}, server, r)
 	cancel()
 	back.Wait()
 }
 
 // keepAddresses makes the server's current addresses lead clients to it, even after it has moved.
-func (n *soakNet) follow(id raft.ServerID) {
+func (n *soakNet) keepAddresses(id raft.ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	g := n.gates[id]
-	for _, address := range []string{g.door.Addr().String(), g.side.Addr().String(), g.peers, g.clients} {
-		n.names[address] = id
+	g := n.proxies[id]
+	for _, address := range []string{g.peerListener.Addr().String(), g.clientListener.Addr().String(), g.peerTarget, g.clientTarget} {
+		n.oldAddresses[address] = id
 	}
 }
 
 // resetConnections closes all connections.
-func (n *soakNet) reset() {
+func (n *soakNet) resetConnections() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.end()
-	n.connections, n.end = context.WithCancel(n.ctx)
+	n.closeConnections()
+	n.connections, n.closeConnections = context.WithCancel(n.ctx)
 }
 
 // identifyDialer returns the server that has dialled c, and a reader of everything that this server sends, including
 // the bytes that were inspected.
-func (n *soakNet) dialler(c net.Conn) (from raft.ServerID, all io.Reader, err error) {
+func (n *soakNet) identifyDialer(c net.Conn) (from raft.ServerID, all io.Reader, err error) {
 	seen := new(bytes.Buffer)
 	all = io.MultiReader(seen, c)
 	first := io.TeeReader(c, seen)
@@ -183,7 +183,7 @@ func (n *soakNet) dialler(c net.Conn) (from raft.ServerID, all io.Reader, err er
 		return 0, all, err
 	}
 	if magic[0] != wire.PeerMagic[0] { // the connection uses TLS
-		from, err := n.owners.of(c)
+		from, err := n.owners.ownerOf(c)
 		return from, all, err
 	}
 	if _, err := io.ReadFull(first, magic[1:]); err != nil {
@@ -199,11 +199,11 @@ func (n *soakNet) dialler(c net.Conn) (from raft.ServerID, all io.Reader, err er
 
 // copyOverLink copies bytes until the source ends. The link's fault delays the end of the stream just as it delays
 // data.
-func (n *soakNet) pass(ctx context.Context, l soakLink, to io.Writer, from io.Reader) {
+func (n *soakNet) copyOverLink(ctx context.Context, l soakLink, to io.Writer, from io.Reader) {
 	b := make([]byte, 64<<10)
 	for {
 		size, err := from.Read(b)
-		if !n.arrives(ctx, l, size) {
+		if !n.awaitDelivery(ctx, l, size) {
 			return
 		}
 		if _, writeErr := to.Write(b[:size]); errors.Join(err, writeErr) != nil {
@@ -219,7 +219,7 @@ const (
 )
 
 // awaitDelivery waits for as long as the link delays size bytes. It returns false if ctx ends first.
-func (n *soakNet) arrives(ctx context.Context, l soakLink, size int) bool {
+func (n *soakNet) awaitDelivery(ctx context.Context, l soakLink, size int) bool {
 	wait := time.Duration(0)
 	for first := true; ; first = false {
 		n.mu.Lock()
@@ -246,8 +246,8 @@ func (n *soakNet) arrives(ctx context.Context, l soakLink, size int) bool {
 }
 
 // injectFault applies a fault to the links until the returned function is called.
-func (n *soakNet) set(what soakTrouble, links ...soakLink) (heal func()) {
-	put := func(what soakTrouble) {
+func (n *soakNet) injectFault(what linkFault, links ...soakLink) (heal func()) {
+	put := func(what linkFault) {
 		n.mu.Lock()
 		defer n.mu.Unlock()
 		for _, l := range links {
@@ -257,15 +257,15 @@ func (n *soakNet) set(what soakTrouble, links ...soakLink) (heal func()) {
 		n.changed = make(chan struct{})
 	}
 	put(what)
-	return func() { put(soakTrouble{}) }
+	return func() { put(linkFault{}) }
 }
 
 // addresses returns the client addresses of all proxies.
 func (n *soakNet) addresses() (all []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, g := range n.gates {
-		all = append(all, g.side.Addr().String())
+	for _, g := range n.proxies {
+		all = append(all, g.clientListener.Addr().String())
 	}
 	slices.Sort(all)
 	return all
@@ -275,6 +275,6 @@ func (n *soakNet) addresses() (all []string) {
 func (n *soakNet) close(id raft.ServerID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.gates[id].close()
-	delete(n.gates, id)
+	n.proxies[id].close()
+	delete(n.proxies, id)
 }

@@ -4,6 +4,6 @@ package main
 
 import "os"
 
-const canPause = false
+const canSuspend = false
 
-var stopSignal, goOnSignal = os.Kill, os.Kill
+var stopSignal, resumeSignal = os.Kill, os.Kill

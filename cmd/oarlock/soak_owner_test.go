@@ -15,32 +15,32 @@ import (
 )
 
 // canIdentifyDialer is true on systems that reveal which process owns a connection.
-const canTellOwners = runtime.GOOS == "linux"
+const canIdentifyDialer = runtime.GOOS == "linux"
 
 // socketOwners finds the server that has dialled a TLS connection. The proxy cannot read the server's id from encrypted
 // bytes, so it looks up the owner of the socket.
-type soakOwners struct {
-	mu        sync.Mutex
-	processes map[raft.ServerID]int
-	ports     map[int]raft.ServerID // the dialling server for each local port
-	seen      time.Time             // when ports was last refreshed
+type socketOwners struct {
+	mu          sync.Mutex
+	processes   map[raft.ServerID]int
+	ports       map[int]raft.ServerID // the dialling server for each local port
+	refreshedAt time.Time             // when ports was last refreshed
 }
 
 // register records the process id of a server.
-func (o *soakOwners) runs(id raft.ServerID, pid int) {
+func (o *socketOwners) register(id raft.ServerID, pid int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.processes[id] = pid
 }
 
 // ownerOf returns the server whose process has dialled a connection. It fails if that process has exited.
-func (o *soakOwners) of(c net.Conn) (raft.ServerID, error) {
+func (o *socketOwners) ownerOf(c net.Conn) (raft.ServerID, error) {
 	port, came := c.RemoteAddr().(*net.TCPAddr).Port, time.Now()
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.seen.Before(came) { // callers that waited for the lock share one refresh
-		o.seen = time.Now()
-		o.look()
+	if o.refreshedAt.Before(came) { // callers that waited for the lock share one refresh
+		o.refreshedAt = time.Now()
+		o.refreshPorts()
 	}
 	if id, ok := o.ports[port]; ok {
 		return id, nil
@@ -49,7 +49,7 @@ func (o *soakOwners) of(c net.Conn) (raft.ServerID, error) {
 }
 
 // refreshPorts reads the local ports of all servers' connections from /proc. The caller holds mu.
-func (o *soakOwners) look() {
+func (o *socketOwners) refreshPorts() {
 	sockets := make(map[string]raft.ServerID)
 	for id, pid := range o.processes {
 		for _, file := range openFiles(pid) {

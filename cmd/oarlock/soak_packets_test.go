@@ -15,8 +15,8 @@ const soakAloneVariable = "OARLOCK_SOAK_ALONE"
 
 // soakPackets makes the kernel drop packets at random, including those of clients and TCP acknowledgements.
 var soakPackets = []soakKind{{
-	name: "lose packets", most: 5 * time.Second,
-	missing: func(*soak) string {
+	name: "lose packets", durationMax: 5 * time.Second,
+	whyUnavailable: func(*soak) string {
 		if os.Getenv(soakAloneVariable) == "" {
 			return "it needs a loopback interface of its own, which `make soak` has where `unshare -Urnm` works"
 		}
@@ -25,9 +25,9 @@ var soakPackets = []soakKind{{
 		}
 		return ""
 	},
-	strike: func(s *soak, f soakFault) func() {
-		chance := 0.01 + 0.2*f.x
-		s.note("%.0f%%", 100*chance)
+	inject: func(s *soak, f soakFault) func() {
+		chance := 0.01 + 0.2*f.random
+		s.addNote("%.0f%%", 100*chance)
 		traffic := func(args ...string) {
 			s.t.Helper()
 			out, err := exec.Command("tc", args...).CombinedOutput()

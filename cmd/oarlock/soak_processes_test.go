@@ -10,13 +10,13 @@ import (
 
 // soakProcesses are the process faults: kills, suspensions and restarts.
 var soakProcesses = []soakKind{
-	{name: "kill a server", most: 2 * time.Second, strike: func(s *soak, f soakFault) func() {
-		id, _ := s.who(f)
-		s.note("server %d", id)
+	{name: "kill a server", durationMax: 2 * time.Second, inject: func(s *soak, f soakFault) func() {
+		id, _ := s.chooseServers(f)
+		s.addNote("server %d", id)
 		s.nodes[id].kill()
 		return func() { s.start(id) }
 	}},
-	{name: "kill all servers", most: time.Second, strike: func(s *soak, _ soakFault) func() {
+	{name: "kill all servers", durationMax: time.Second, inject: func(s *soak, _ soakFault) func() {
 		for _, id := range s.members {
 			s.nodes[id].kill()
 		}
@@ -26,28 +26,28 @@ var soakProcesses = []soakKind{
 			}
 		}
 	}},
-	{name: "a server stands still", most: 3 * time.Second, missing: func(*soak) string {
-		if !canPause {
+	{name: "a server stands still", durationMax: 3 * time.Second, whyUnavailable: func(*soak) string {
+		if !canSuspend {
 			return "this system has no signal that stops a process"
 		}
 		return ""
-	}, strike: func(s *soak, f soakFault) func() {
-		id, _ := s.who(f)
-		s.note("server %d", id)
+	}, inject: func(s *soak, f soakFault) func() {
+		id, _ := s.chooseServers(f)
+		s.addNote("server %d", id)
 		process := s.nodes[id].cmd.Process
 		require.NoError(s.t, process.Signal(stopSignal))
-		return func() { require.NoError(s.t, process.Signal(goOnSignal)) }
+		return func() { require.NoError(s.t, process.Signal(resumeSignal)) }
 	}},
-	{name: "restart all, one by one", heavy: true, strike: func(s *soak, _ soakFault) func() {
+	{name: "restart all, one by one", heavy: true, inject: func(s *soak, _ soakFault) func() {
 		for _, id := range s.members {
 			s.restart(id)
-			s.isThere(id)
+			s.awaitMember(id)
 		}
 		return nil
 	}},
-	{name: "restart a server", strike: func(s *soak, f soakFault) func() {
-		id, _ := s.who(f)
-		s.note("server %d", id)
+	{name: "restart a server", inject: func(s *soak, f soakFault) func() {
+		id, _ := s.chooseServers(f)
+		s.addNote("server %d", id)
 		s.restart(id)
 		return nil
 	}},

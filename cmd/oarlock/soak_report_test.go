@@ -8,12 +8,12 @@ import (
 )
 
 // soakPauseMax is the longest acceptable time without an acknowledged write after a fault has healed.
-const soakAim = 2 * time.Second
+const soakPauseMax = 2 * time.Second
 
 // soakReport counts the injected faults, and records the longest write pauses for each kind.
 type soakReport struct {
 	rows    map[string]*soakRow
-	missing map[string]string // the reason for each kind that was skipped
+	skipped map[string]string // the reason for each kind that was skipped
 }
 
 // soakRow holds the results for one kind of fault.
@@ -39,9 +39,9 @@ func (r *soakReport) add(f soakFault, during, after stepPause) {
 
 // worstPause returns the kind with the longest pause above soakPauseMax after healing. Steps in which the machine
 // stalled are ignored.
-func (r *soakReport) tooLong() (kind string, worst stepPause) {
+func (r *soakReport) worstPause() (kind string, worst stepPause) {
 	for name, row := range r.rows {
-		if row.after.pause > soakAim && row.after.quiet() && row.after.pause > worst.pause {
+		if row.after.pause > soakPauseMax && row.after.blamesServers() && row.after.pause > worst.pause {
 			kind, worst = name, row.after
 		}
 	}
@@ -61,15 +61,15 @@ func (r *soakReport) String() string {
 	for _, name := range names {
 		row := r.rows[name]
 		fmt.Fprintf(&b, "%-44s %5d %10s %10s%s\n",
-			name, row.times, milliseconds(row.during.pause), milliseconds(row.after.pause), noisy(row.after))
+			name, row.times, formatMillis(row.during.pause), formatMillis(row.after.pause), stallNote(row.after))
 	}
 	names = names[:0]
-	for name := range r.missing {
+	for name := range r.skipped {
 		names = append(names, name)
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		fmt.Fprintf(&b, "%-44s left out: %s\n", name, r.missing[name])
+		fmt.Fprintf(&b, "%-44s left out: %s\n", name, r.skipped[name])
 	}
 	return b.String()
 }

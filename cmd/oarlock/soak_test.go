@@ -35,23 +35,23 @@ func TestSoak(t *testing.T) {
 	s := newSoak(t, soakCallMax)
 	plan := newSoakPlan(s.seed, soakKinds())
 	for time.Since(s.began) < long {
-		s.step(plan.next())
+		s.runFault(plan.next())
 	}
 	s.finish()
-	kind, worst := s.report.tooLong()
-	require.Empty(t, kind, "no write was acknowledged for %s once it had healed (the aim: %s)", worst.pause, soakAim)
+	kind, worst := s.report.worstPause()
+	require.Empty(t, kind, "no write was acknowledged for %s once it had healed (the aim: %s)", worst.pause, soakPauseMax)
 }
 
 // This short form of TestSoak injects each kind of fault once, except the heavy kinds, and checks no durations. It does
 // not run in parallel, because its servers use the default election timeouts, which other tests on a small machine
 // would exceed.
-func TestEveryKindOfFaultLeavesAHistoryThatCanBeExplained(t *testing.T) {
+func TestHistoryIsLinearizableUnderEveryKindOfFault(t *testing.T) {
 	s := newSoak(t, patience)
 	plan := newSoakPlan(s.seed, slices.DeleteFunc(soakKinds(), func(k soakKind) bool { return k.heavy }))
 	for range plan.kinds {
 		f := plan.next()
-		f.lasts /= 4
-		s.step(f)
+		f.duration /= 4
+		s.runFault(f)
 	}
 	s.finish()
 }
@@ -66,25 +66,25 @@ func soakKinds() []soakKind {
 // soak is the state of one soak run: the members, the network between them, and the clients' history.
 type soak struct {
 	*testCluster
-	seed    uint64
-	callMax time.Duration // how long a client waits for an answer
-	cluster raft.ClusterID
+	seed        uint64
+	callTimeout time.Duration // how long a client waits for an answer
+	cluster     raft.ClusterID
 	// certificates is nil in a cluster without TLS.
 	certificates *soakCertificates
 	began        time.Time
 	net          *soakNet
 	load         *soakLoad
-	stop         func() // stops the load
-	pauses       *pauses
+	stopLoad     func() // stops the load
+	pauses       *pauseTracker
 	report       soakReport
 	notes        []string // details of the current step, for the log
 	// afterHealing, if set, is the cleanup that a fault needs after it has healed and writes have resumed.
-	afterwards func()
+	afterHealing func()
 	// supervisor, if set, restarts servers that have exited unexpectedly.
-	supervisor func()
-	members    []raft.ServerID
-	next       raft.ServerID // the id for the next new server; ids are never reused
-	files      int           // the number of configuration files written so far
+	supervisor      func()
+	members         []raft.ServerID
+	nextID          raft.ServerID // the id for the next new server; ids are never reused
+	configFileCount int           // the number of configuration files written so far
 }
 
 func newSoak(t *testing.T, callMax time.Duration) *soak {
@@ -94,10 +94,10 @@ func newSoak(t *testing.T, callMax time.Duration) *soak {
 		require.NoError(t, err)
 	}
 	t.Logf("%s=%d", soakSeedVariable, seed)
-	s := &soak{seed: seed, callMax: callMax, next: 4, pauses: new(pauses)}
-	s.report = soakReport{rows: make(map[string]*soakRow), missing: make(map[string]string)}
+	s := &soak{seed: seed, callTimeout: callMax, nextID: 4, pauses: new(pauseTracker)}
+	s.report = soakReport{rows: make(map[string]*soakRow), skipped: make(map[string]string)}
 	s.net = newSoakNet(t, seed)
-	s.net.call = s.direct
+	s.net.dialServer = s.dialDirect
 	s.testCluster = newTestCluster(t, 3, func(c *config.Config) {
 		defaults := config.Default()
 		c.Timing = defaults.Timing
@@ -106,74 +106,74 @@ func newSoak(t *testing.T, callMax time.Duration) *soak {
 	})
 	for i := range s.conf.Members {
 		id := s.conf.Members[i].ID
-		s.conf.Members[i] = s.placed(id)
+		s.conf.Members[i] = s.placeServer(id)
 		s.conf.Members[i].Founder = true
 		s.members = append(s.members, id)
 	}
 	s.cluster = s.conf.Cluster
-	if canTellOwners {
+	if canIdentifyDialer {
 		s.certificates = newSoakCertificates(t, s.cluster)
 		s.conf.TLS = s.certificates.servers
 	}
-	s.rewrite()
+	s.writeConfig()
 	oarlock(t, "init", s.path).succeeds(t)
 	for _, id := range s.members {
 		s.start(id)
 	}
-	s.leads()
-	s.pauses.begin("nothing")
-	deaf, err := s.pauses.listen(t.TempDir())
+	s.awaitLeader()
+	s.pauses.beginStep("nothing")
+	deaf, err := s.pauses.measureStalls(t.TempDir())
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, deaf()) })
 	s.began = time.Now()
-	s.load, s.stop = s.startLoad()
-	t.Cleanup(s.stop)
-	s.load.goesOn()
+	s.load, s.stopLoad = s.startLoad()
+	t.Cleanup(s.stopLoad)
+	s.load.awaitMoreWrites()
 	return s
 }
 
-func (s *soak) note(format string, a ...any) { s.notes = append(s.notes, fmt.Sprintf(format, a...)) }
+func (s *soak) addNote(format string, a ...any) { s.notes = append(s.notes, fmt.Sprintf(format, a...)) }
 
 // runFault injects one fault, heals it after its duration, and waits until all members have caught up.
-func (s *soak) step(f soakFault) {
+func (s *soak) runFault(f soakFault) {
 	s.t.Helper()
-	if missing := f.kind.missing; missing != nil {
+	if missing := f.kind.whyUnavailable; missing != nil {
 		if why := missing(s); why != "" {
-			s.report.missing[f.kind.name] = why
+			s.report.skipped[f.kind.name] = why
 			return
 		}
 	}
 	s.notes = nil
-	s.pauses.begin(f.String())
-	if heal := f.kind.strike(s, f); heal != nil {
-		pause(s.t.Context(), f.lasts)
+	s.pauses.beginStep(f.String())
+	if heal := f.kind.inject(s, f); heal != nil {
+		pause(s.t.Context(), f.duration)
 		heal()
 	}
-	during := s.pauses.healed()
+	during := s.pauses.endFaultStep()
 	for _, id := range s.members {
-		s.isThere(id)
+		s.awaitMember(id)
 	}
-	s.load.goesOn()
-	after := s.pauses.latest()
-	if s.afterwards != nil {
-		s.afterwards()
-		s.afterwards = nil
+	s.load.awaitMoreWrites()
+	after := s.pauses.latestStep()
+	if s.afterHealing != nil {
+		s.afterHealing()
+		s.afterHealing = nil
 	}
 	s.report.add(f, during, after)
 	s.t.Logf("%7.1f s  %-44s %8s, healed %8s%s  %s",
-		time.Since(s.began).Seconds(), f, milliseconds(during.pause), milliseconds(after.pause),
-		noisy(after), strings.Join(s.notes, "; "))
+		time.Since(s.began).Seconds(), f, formatMillis(during.pause), formatMillis(after.pause),
+		stallNote(after), strings.Join(s.notes, "; "))
 }
 
 // endFaultStep ends the step of a fault and begins the step after its healing. It returns the fault's step, including a
 // pause that is still in progress.
-func (p *pauses) healed() (during stepPause) {
+func (p *pauseTracker) endFaultStep() (during stepPause) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	during = *p.step()
-	during.pause = max(during.pause, now.Sub(p.last))
-	p.last = now
+	during = *p.currentStep()
+	during.pause = max(during.pause, now.Sub(p.lastAck))
+	p.lastAck = now
 	p.steps = append(p.steps, stepPause{name: "healed: " + during.name})
 	return during
 }
@@ -181,9 +181,9 @@ func (p *pauses) healed() (during stepPause) {
 // finish stops the load, checks the clients' history against the final state, and prints the report.
 func (s *soak) finish() {
 	s.t.Helper()
-	s.stop()
+	s.stopLoad()
 	unchecked := s.load.verify()
-	s.sameStates()
+	s.requireEqualStates()
 	calls := 0
 	for _, k := range s.load.history.keys {
 		calls += len(k.calls)
@@ -195,9 +195,9 @@ func (s *soak) finish() {
 }
 
 // awaitMember waits until a member runs, is accepted by its peers and has caught up.
-func (s *soak) isThere(id raft.ServerID) {
+func (s *soak) awaitMember(id raft.ServerID) {
 	s.t.Helper()
-	leader := s.leads()
+	leader := s.awaitLeader()
 	at, err := s.group(leader)
 	require.NoError(s.t, err)
 	eventually(s.t, fmt.Sprintf("server %d has caught up with server %d", id, leader), func() error {
@@ -218,7 +218,7 @@ func (s *soak) isThere(id raft.ServerID) {
 }
 
 // awaitLeader waits until one of the members is leader, and returns its id.
-func (s *soak) leads() (leader raft.ServerID) {
+func (s *soak) awaitLeader() (leader raft.ServerID) {
 	s.t.Helper()
 	eventually(s.t, "a member leads", func() error {
 		var all error

@@ -5,6 +5,6 @@ package main
 import "syscall"
 
 // canSuspend is true on systems that can suspend and resume a process with signals.
-const canPause = true
+const canSuspend = true
 
-var stopSignal, goOnSignal = syscall.SIGSTOP, syscall.SIGCONT
+var stopSignal, resumeSignal = syscall.SIGSTOP, syscall.SIGCONT

@@ -28,7 +28,7 @@ func newStatus() *cobra.Command {
 			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +
 			"elected.\n\n" +
 			"The exit status is 1 if any of these is true: a group has no leader; two servers report themselves as\n" +
-			"leader of a group; a server runs on a store that the others do not recognize.\n\n" + aboutStatusJSON,
+			"leader of a group; a server runs on a store that the others do not recognize.\n\n" + statusJSONHelp,
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if err := checkTimes(c); err != nil {
 			return err
@@ -41,7 +41,7 @@ func newStatus() *cobra.Command {
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 2*time.Second, "how long to wait for each server")
 	c.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	group.addTo(c, groupNarrows)
+	group.addTo(c, groupFilterHelp)
 	return c
 }
 
@@ -64,14 +64,14 @@ func askAllAbout(conf *config.Config, group raft.GroupID, timeout time.Duration)
 
 func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON bool) error {
 	answers := askAllAbout(conf, group, timeout)
-	disputed := disputes(answers)
+	disputed := findConflicts(answers)
 	if len(disputed) > 0 {
 		// Two leaders are normal for a moment: a deposed leader may need an election timeout to notice and step down.
 		time.Sleep(conf.Timing.ElectionTimeoutMax)
 		answers = askAllAbout(conf, group, timeout)
-		disputed = disputes(answers)
+		disputed = findConflicts(answers)
 	}
-	view := viewStatus(answers, disputed)
+	view := newStatusView(answers, disputed)
 	groups, leaderless := view.leaderlessGroups()
 	onlyDefault := len(withoutDefaultGroup(groups)) == 0
 	show := func() error {
@@ -152,7 +152,7 @@ func replicaNotes(g client.GroupStatus) []string {
 		notes = append(notes, "transferring leadership")
 	}
 	if g.Membership.Membership.Changing() && g.Role == raft.RoleLeader.String() {
-		notes = append(notes, "changing the membership: "+stageOf(g.Membership.Membership))
+		notes = append(notes, "changing the membership: "+describeStage(g.Membership.Membership))
 	}
 	return notes
 }

@@ -17,13 +17,13 @@ type replicaKey struct {
 // replicaAnswer is the status of one replica, and the store on which its server runs.
 type replicaAnswer struct {
 	replicaKey
-	store raft.StoreID
-	said  client.GroupStatus
+	store  raft.StoreID
+	status client.GroupStatus
 }
 
 // findConflicts looks for signs that a group has diverged into two histories, and returns notes for the affected
 // replicas. It ignores replicas that are not bootstrapped or were removed, because they take no part in the group.
-func disputes(answers []askedMember) map[replicaKey][]string {
+func findConflicts(answers []askedMember) map[replicaKey][]string {
 	groups := make(map[raft.GroupID][]replicaAnswer)
 	for _, a := range answers {
 		for _, g := range a.status.Groups {
@@ -34,19 +34,19 @@ func disputes(answers []askedMember) map[replicaKey][]string {
 	}
 	notes := make(map[replicaKey][]string)
 	for _, replicas := range groups {
-		twoLeaders(replicas, notes)
-		unrecognized(replicas, notes)
+		noteTwoLeaders(replicas, notes)
+		noteUnrecognizedStores(replicas, notes)
 	}
 	return notes
 }
 
-func twoLeaders(replicas []replicaAnswer, notes map[replicaKey][]string) {
+func noteTwoLeaders(replicas []replicaAnswer, notes map[replicaKey][]string) {
 	var leaders []replicaKey
 	var named []string
 	for _, r := range replicas {
-		if r.said.Role == raft.RoleLeader.String() {
+		if r.status.Role == raft.RoleLeader.String() {
 			leaders = append(leaders, r.replicaKey)
-			named = append(named, fmt.Sprintf("server %d in term %d", r.server, r.said.Term))
+			named = append(named, fmt.Sprintf("server %d in term %d", r.server, r.status.Term))
 		}
 	}
 	if len(leaders) < 2 {
@@ -59,16 +59,16 @@ func twoLeaders(replicas []replicaAnswer, notes map[replicaKey][]string) {
 }
 
 // noteUnrecognizedStores adds a note for each server whose store differs from the one in the newest membership.
-func unrecognized(replicas []replicaAnswer, notes map[replicaKey][]string) {
+func noteUnrecognizedStores(replicas []replicaAnswer, notes map[replicaKey][]string) {
 	var newest replicaAnswer
 	for i, r := range replicas {
-		if i == 0 || r.said.Membership.Index > newest.said.Membership.Index {
+		if i == 0 || r.status.Membership.Index > newest.status.Membership.Index {
 			newest = r
 		}
 	}
 	for _, r := range replicas {
 		known, other := false, raft.StoreID{}
-		for _, m := range newest.said.Membership.Membership.Members() {
+		for _, m := range newest.status.Membership.Membership.Members() {
 			if m.ID == r.server {
 				known = known || m.Store == r.store
 				other = m.Store

@@ -15,7 +15,7 @@ import (
 
 // The cluster started with one server and has grown. That server is formatted again with its original configuration
 // file, which lists no other server that init could ask.
-func TestStatusShowsASecondHistoryUnderOneName(t *testing.T) {
+func TestStatusDetectsTwoClustersWithTheSameID(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	old := filepath.Join(filepath.Dir(c.path), "old.toml")
@@ -40,8 +40,8 @@ func TestStatusShowsASecondHistoryUnderOneName(t *testing.T) {
 	eventually(t, "status says so", func() error {
 		notes, code := c.notes()
 		other := notes["2"] + notes["3"]
-		if code != exitFailed || !contains(notes["1"], "report themselves as leader", "server 1 in term", "unrecognized store", "to have store "+store.String(), "keep its data directory") ||
-			!contains(other, "report themselves as leader", "server 1 in term") || strings.Contains(other, "unrecognized store") {
+		if code != exitFailed || !containsAll(notes["1"], "report themselves as leader", "server 1 in term", "unrecognized store", "to have store "+store.String(), "keep its data directory") ||
+			!containsAll(other, "report themselves as leader", "server 1 in term") || strings.Contains(other, "unrecognized store") {
 			return fmt.Errorf("exit status %d, notes %q", code, notes)
 		}
 		return nil
@@ -54,17 +54,17 @@ func TestStatusShowsASecondHistoryUnderOneName(t *testing.T) {
 }
 
 // newAnswer returns the status of a server on the given store, whose membership at index at has the given voters.
-func told(id raft.ServerID, store byte, role raft.Role, term raft.Term, at raft.Index, voters ...raft.Member) askedMember {
+func newAnswer(id raft.ServerID, store byte, role raft.Role, term raft.Term, at raft.Index, voters ...raft.Member) askedMember {
 	g := client.GroupStatus{Group: raft.DefaultGroup, Role: role.String(), Term: term, Born: true}
 	g.Membership = raft.MembershipAt{Index: at, Membership: raft.Membership{Voters: voters}}
 	return askedMember{id: id, status: client.Status{Server: id, Store: raft.StoreID{store}, Groups: []client.GroupStatus{g}}}
 }
 
-func TestDisputesAreSeenInTheServersThatTheyAreAbout(t *testing.T) {
+func TestConflictsAreNotedOnTheAffectedServers(t *testing.T) {
 	t.Parallel()
 	one, two, three := raft.Member{ID: 1, Store: raft.StoreID{1}}, raft.Member{ID: 2, Store: raft.StoreID{2}}, raft.Member{ID: 2, Store: raft.StoreID{3}}
 	leads, follows := raft.RoleLeader, raft.RoleFollower
-	unborn, removed, silent := told(2, 3, follows, 0, 0), told(2, 3, follows, 4, 0, one, three), told(2, 3, leads, 4, 0, one, three)
+	unborn, removed, silent := newAnswer(2, 3, follows, 0, 0), newAnswer(2, 3, follows, 4, 0, one, three), newAnswer(2, 3, leads, 4, 0, one, three)
 	unborn.status.Groups[0].Born = false
 	removed.status.Groups[0].Removed = true
 	silent.err = errors.New("silent")
@@ -72,17 +72,17 @@ func TestDisputesAreSeenInTheServersThatTheyAreAbout(t *testing.T) {
 		answers []askedMember
 		notes   map[raft.ServerID]string
 	}{
-		"all is well":                {[]askedMember{told(1, 1, leads, 4, 0, one, two), told(2, 2, follows, 4, 0, one, two)}, nil},
-		"two lead in one term":       {[]askedMember{told(1, 1, leads, 4, 0, one, two), told(2, 2, leads, 4, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 4 report themselves as leader", 2: "server 1 in term 4 and server 2 in term 4"}},
-		"two lead in two terms":      {[]askedMember{told(1, 1, leads, 4, 0, one, two), told(2, 2, leads, 5, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 5", 2: "report themselves as leader"}},
-		"another store serves":       {[]askedMember{told(1, 1, leads, 4, 9, one, two), told(2, 3, follows, 4, 0, three)}, map[raft.ServerID]string{2: "unrecognized store: server 1 expects server 2 to have store 02000000-"}},
-		"the newest membership says": {[]askedMember{told(1, 1, leads, 4, 0, one, two), told(2, 3, follows, 4, 9, one, three)}, nil},
-		"a store is being replaced":  {[]askedMember{told(1, 1, leads, 4, 9, one, two, three), told(2, 3, follows, 4, 9, one, two, three)}, nil},
-		"another store waits":        {[]askedMember{told(1, 1, leads, 4, 9, one, two), unborn}, nil},
-		"a removed one":              {[]askedMember{told(1, 1, leads, 4, 9, one, two), removed}, nil},
-		"one does not answer":        {[]askedMember{told(1, 1, leads, 4, 9, one, two), silent}, nil},
+		"all is well":                {[]askedMember{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 2, follows, 4, 0, one, two)}, nil},
+		"two lead in one term":       {[]askedMember{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 2, leads, 4, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 4 report themselves as leader", 2: "server 1 in term 4 and server 2 in term 4"}},
+		"two lead in two terms":      {[]askedMember{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 2, leads, 5, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 5", 2: "report themselves as leader"}},
+		"another store serves":       {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two), newAnswer(2, 3, follows, 4, 0, three)}, map[raft.ServerID]string{2: "unrecognized store: server 1 expects server 2 to have store 02000000-"}},
+		"the newest membership says": {[]askedMember{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 3, follows, 4, 9, one, three)}, nil},
+		"a store is being replaced":  {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two, three), newAnswer(2, 3, follows, 4, 9, one, two, three)}, nil},
+		"another store waits":        {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two), unborn}, nil},
+		"a removed one":              {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two), removed}, nil},
+		"one does not answer":        {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two), silent}, nil},
 	} {
-		notes := disputes(c.answers)
+		notes := findConflicts(c.answers)
 		require.Len(t, notes, len(c.notes), "%s: %v", name, notes)
 		for id, words := range c.notes {
 			require.Contains(t, strings.Join(notes[replicaKey{id, raft.DefaultGroup}], "; "), words, name)

@@ -33,12 +33,12 @@ func printElections(answers []askedMember, group raft.GroupID) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	o := outlook{group: group, answers: answers}
-	most, _ := o.knows()
+	o := leaderSearch{group: group, answers: answers}
+	most, _ := o.mostCurrent()
 	if most == nil {
 		return nil
 	}
-	alive, voters := o.available(most)
+	alive, voters := o.availableVoters(most)
 	_, err := fmt.Printf("a leader needs the votes of %d of %d servers; available: %v\n", voters/2+1, voters, alive)
 	return err
 }
@@ -50,22 +50,22 @@ func electionNote(a *askedMember, g client.GroupStatus, answers []askedMember) s
 	var ahead []string
 	for i := range answers {
 		o, ok := answers[i].group(g.Group)
-		if ok && answers[i].id != a.id && votes(o, &answers[i]) && newerLog(o, g) {
+		if ok && answers[i].id != a.id && canVote(o, &answers[i]) && hasNewerLog(o, g) {
 			ahead = append(ahead, fmt.Sprint(answers[i].id))
 		}
 	}
-	if len(ahead) > 0 && votes(g, a) {
+	if len(ahead) > 0 && canVote(g, a) {
 		text += "; cannot get the vote of server " + strings.Join(ahead, " and ") + ", whose log is newer"
 	}
 	return text
 }
 
-func votes(g client.GroupStatus, a *askedMember) bool {
+func canVote(g client.GroupStatus, a *askedMember) bool {
 	return !g.LostData && g.Membership.Membership.IsVoter(a.status.Server, a.status.Store)
 }
 
 // hasNewerLog reports whether a's log is newer than b's. A server never votes for a candidate with an older log.
-func newerLog(a, b client.GroupStatus) bool {
+func hasNewerLog(a, b client.GroupStatus) bool {
 	last := func(g client.GroupStatus) (raft.Term, raft.Index) { return g.LastTerm, g.Next }
 	aTerm, aNext := last(a)
 	bTerm, bNext := last(b)

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestStatusWithoutALeaderSaysWhoseLogIsTooShort(t *testing.T) {
+func TestElectionTableNamesVotersWithANewerLog(t *testing.T) {
 	var members raft.Membership
 	for id := raft.ServerID(1); id <= 4; id++ {
 		members.Voters = append(members.Voters, raft.Member{ID: id, Store: raft.StoreID{byte(id)}})
@@ -26,7 +26,7 @@ func TestStatusWithoutALeaderSaysWhoseLogIsTooShort(t *testing.T) {
 		{id: 3, err: errors.New("refused")},
 		says(4, 0, 9, ""), // an old version
 	}
-	text, err := printed(t, &cobra.Command{RunE: func(*cobra.Command, []string) error { return printElections(answers, raft.DefaultGroup) }})
+	text, err := captureOutput(t, &cobra.Command{RunE: func(*cobra.Command, []string) error { return printElections(answers, raft.DefaultGroup) }})
 	require.NoError(t, err)
 	require.Equal(t, `
 SERVER  LAST TERM  LAST ENTRY  ELECTION

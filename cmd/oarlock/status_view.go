@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// aboutStatusJSON is the help text for the fields of statusView.
-const aboutStatusJSON = "--json prints an object with the list \"servers\". Each server has:\n\n" +
+// statusJSONHelp is the help text for the fields of statusView.
+const statusJSONHelp = "--json prints an object with the list \"servers\". Each server has:\n\n" +
 	"  id, address   the server's id and client address, from CONFIG\n" +
 	"  error         why the server does not answer; empty if it does\n" +
 	"  store         the id of the store that the server runs on\n" +
@@ -74,7 +74,7 @@ type groupView struct {
 	Election string    `json:"election,omitempty"`
 }
 
-func viewStatus(answers []askedMember, disputed map[replicaKey][]string) statusView {
+func newStatusView(answers []askedMember, disputed map[replicaKey][]string) statusView {
 	view := statusView{Servers: []serverView{}}
 	memberOf := groupsByMember(answers)
 	for _, a := range answers {

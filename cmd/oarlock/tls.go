@@ -50,7 +50,7 @@ func openCode(err error) int {
 		return exitStorage
 	}
 	var mistake *config.Error
-	if errors.As(err, &mistake) || unusable(err) {
+	if errors.As(err, &mistake) || needsOperator(err) {
 		return exitUsage
 	}
 	return exitFailed
@@ -60,14 +60,14 @@ func openCode(err error) int {
 func loadServerConfig(path string) (*config.Config, error) {
 	conf, err := loadConfig(path)
 	if err == nil {
-		err = clientsCanConnect(conf)
+		err = requireClientAddress(conf)
 	}
 	return conf, err
 }
 
 // requireClientAddress refuses a TLS configuration without any client address, because no client could connect.
 // Config.Validate accepts such a file, since a program with an embedded server needs no client address.
-func clientsCanConnect(conf *config.Config) error {
+func requireClientAddress(conf *config.Config) error {
 	reachable := func(m config.Member) bool { return m.ClientAddress != "" }
 	if !conf.TLS.Enabled() || slices.ContainsFunc(conf.Members, reachable) {
 		return nil

@@ -108,7 +108,7 @@ func TestServerJoinsAClusterWithTLSFromANewMachine(t *testing.T) {
 	oarlock(t, append(join, clientFlags(own)...)...).succeeds(t)
 }
 
-func TestNewFileHasWhatTheFlagsAndTheClusterSayOfTLS(t *testing.T) {
+func TestJoinWritesTheTLSSettingsIntoANewConfig(t *testing.T) {
 	s := newSigner(t)
 	members := func(address string) *config.Config {
 		conf := config.Default()
@@ -119,32 +119,32 @@ func TestNewFileHasWhatTheFlagsAndTheClusterSayOfTLS(t *testing.T) {
 	path := filepath.Join(s.dir, "cluster.toml")
 
 	conf := members("10.0.0.1:7101")
-	require.NoError(t, new(security).apply(conf, conf.Members[1], path))
+	require.NoError(t, new(tlsFlags).applyTo(conf, conf.Members[1], path))
 	require.True(t, conf.Insecure, "the cluster answered without TLS other machines can reach")
 	require.NoError(t, conf.Validate())
 
 	conf = members("127.0.0.1:7101")
-	require.NoError(t, new(security).apply(conf, conf.Members[1], path))
+	require.NoError(t, new(tlsFlags).applyTo(conf, conf.Members[1], path))
 	require.False(t, conf.Insecure, "nobody has said that the network may read everything")
 	require.ErrorContains(t, conf.Validate(), "other machines can reach")
-	require.NoError(t, (&security{insecure: true}).apply(conf, conf.Members[1], path))
+	require.NoError(t, (&tlsFlags{insecure: true}).applyTo(conf, conf.Members[1], path))
 	require.True(t, conf.Insecure)
 
 	conf = members("10.0.0.1:7101")
 	s.sign("two", config.ServerURI(conf.Cluster))
 	t.Chdir(s.dir)
 	names := config.TLS{Certificate: "two.crt", Key: "two.key", Authorities: "ca.crt"}
-	require.NoError(t, (&security{files: names}).apply(conf, conf.Members[1], filepath.Join(s.dir, "cluster.toml")))
+	require.NoError(t, (&tlsFlags{files: names}).applyTo(conf, conf.Members[1], filepath.Join(s.dir, "cluster.toml")))
 	require.False(t, conf.Insecure)
 	require.Equal(t, names, conf.TLS, "names begin at the file's folder")
-	require.NoError(t, (&security{files: names}).apply(conf, conf.Members[1], filepath.Join("..", "cluster.toml")))
+	require.NoError(t, (&tlsFlags{files: names}).applyTo(conf, conf.Members[1], filepath.Join("..", "cluster.toml")))
 	require.Equal(t, filepath.Join(filepath.Base(s.dir), "two.crt"), conf.TLS.Certificate)
-	outside, err := fromFolderOf(filepath.Join(t.TempDir(), "cluster.toml"), "two.crt")
+	outside, err := relativeToConfig(filepath.Join(t.TempDir(), "cluster.toml"), "two.crt")
 	require.NoError(t, err)
 	require.True(t, filepath.IsAbs(outside))
 }
 
-func TestServersWithTLSThatNoClientCanReachAreRefused(t *testing.T) {
+func TestTLSWithoutAClientAddressIsRefused(t *testing.T) {
 	t.Parallel()
 	s := newSigner(t)
 	c := newTestCluster(t, 1, func(conf *config.Config) { conf.TLS = s.sign("one", config.ServerURI(conf.Cluster)) })
@@ -154,7 +154,7 @@ func TestServersWithTLSThatNoClientCanReachAreRefused(t *testing.T) {
 	require.NoDirExists(t, c.dataDir(1))
 }
 
-func TestHangupMakesAServerLookAtItsCertificatesAndDoesNotEndIt(t *testing.T) {
+func TestSIGHUPReloadsCertificates(t *testing.T) {
 	t.Parallel()
 	s := newSigner(t)
 	var uri, door string
