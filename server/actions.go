@@ -5,7 +5,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// performActions carries the Node's actions out, in the order in which their fields stand.
+// performActions performs the Node's actions in the order of their fields.
 func (r *replica) performActions(a *raft.Actions) {
 	for i := range a.Traces {
 		r.emitEvent(Event{Kind: EventTrace, Trace: a.Traces[i], Server: a.Traces[i].Server})
@@ -18,7 +18,7 @@ func (r *replica) performActions(a *raft.Actions) {
 		r.fail(a.Fault)
 		return
 	}
-	r.releaseCommitted(a.Commit) // before new blocks are counted
+	r.releaseCommitted(a.Commit) // must run before the new blocks are counted
 	if a.Save.Seq != 0 {
 		if r.startSaveJob(a); r.stopErr != nil {
 			return
@@ -62,12 +62,15 @@ func (r *replica) performActions(a *raft.Actions) {
 	}
 }
 
-// updateRole answers those who wait for entries of a leadership that has ended. What is committed will still be executed.
+// updateRole records the new role, term and leader. If this server has lost leadership, updateRole fails the calls that
+// depended on it. Committed entries keep their waiters, because they will still be executed.
 func (r *replica) updateRole(a *raft.Actions) {
 	for i := range r.newWaiters {
 		r.newWaiters[i].Term = a.Term
 	}
-	r.waiters = append(r.waiters, r.newWaiters...) // before they are looked at: leadership may have ended in the turn that appended them
+	// New waiters are added before the check below, because leadership may have ended in the turn that appended their
+	// entries.
+	r.waiters = append(r.waiters, r.newWaiters...)
 	clear(r.newWaiters)
 	r.newWaiters = r.newWaiters[:0]
 	lost := a.Role != raft.RoleLeader || a.Term != r.term
@@ -94,7 +97,7 @@ func (r *replica) updateRole(a *raft.Actions) {
 	}
 }
 
-// failUncommittedWaiters gives up on entries above the commit index.
+// failUncommittedWaiters fails the waiters for entries above the commit index with ErrUnknown.
 func (r *replica) failUncommittedWaiters(commit raft.Index) {
 	k := len(r.waiters)
 	for k > r.waitersHead && r.waiters[k-1].Index > commit {
@@ -107,10 +110,11 @@ func (r *replica) failUncommittedWaiters(commit raft.Index) {
 	clear(lost)
 	r.waiters = r.waiters[:k]
 	r.addUncommittedBytes(-r.uncommittedBytes)
-	r.uncommitted, r.lastProposalEnd = r.uncommitted[:0], 0 // where they ended says nothing of a later leadership, whose log may be shorter
+	// The log may be shorter when this server leads again, so the old positions must be forgotten.
+	r.uncommitted, r.lastProposalEnd = r.uncommitted[:0], 0
 }
 
-// releaseCommitted takes what a quorum has off the uncommitted bytes.
+// releaseCommitted subtracts newly committed blocks from the uncommitted bytes.
 func (r *replica) releaseCommitted(commit raft.Index) {
 	k, bytes := 0, int64(0)
 	for ; k < len(r.uncommitted) && r.uncommitted[k].next <= commit+1; k++ {

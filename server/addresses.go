@@ -8,9 +8,9 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// What the consensus module never looks at: where members are reached.
+// This file handles the addresses of members, which the consensus module never interprets.
 
-// checkAddress says why the transport cannot use an address; nil where it can, or cannot say.
+// checkAddress returns an error if the transport cannot use an address. A transport without AddressChecker accepts all.
 func (s *shared) checkAddress(address string) error {
 	if c, ok := s.options.Transport.(transport.AddressChecker); ok {
 		return c.CheckAddress(address)
@@ -18,8 +18,9 @@ func (s *shared) checkAddress(address string) error {
 	return nil
 }
 
-// withUsableAddress returns a member with an address that can be used: its own or, where the transport cannot use that, the one that this
-// server's configuration has for the id. Where there is none it is returned as it is. It may be called from any goroutine.
+// withUsableAddress returns m with an address that the transport accepts. If the member's own address is unusable, the
+// result has the address from this server's configuration. If that is unusable too, m is returned unchanged. The method
+// is safe for concurrent use.
 func (r *replica) withUsableAddress(m raft.Member) raft.Member {
 	if r.shared.checkAddress(m.Address) == nil {
 		return m
@@ -39,9 +40,9 @@ func (r *replica) withUsableAddress(m raft.Member) raft.Member {
 	return m
 }
 
-// candidateAddresses returns a member as often as there are addresses at which it may be: that of the membership first, then that
-// of this server's configuration. Neither is known to be right: a server may have moved before the group could write
-// it down, or this server's file may be an old one. The transport tries all of them for as long as it has to.
+// candidateAddresses returns one copy of m for each address at which it may be: first the address in the membership,
+// then the one in this server's configuration. Either can be stale, because a server may have moved before the group
+// recorded it, or the configuration may be old. The transport keeps trying all of them.
 func (r *replica) candidateAddresses(m raft.Member) []raft.Member {
 	places, own := []raft.Member{r.withUsableAddress(m)}, r.shared.options.Addresses[m.ID]
 	if own != "" && own != places[0].Address && r.shared.checkAddress(own) == nil {
@@ -51,8 +52,8 @@ func (r *replica) candidateAddresses(m raft.Member) []raft.Member {
 	return places
 }
 
-// connectedAddresses returns where this server has reached others. One that has moved may be at an address that neither the
-// group nor this server's configuration knows: it has told it itself.
+// connectedAddresses returns the addresses of the connected peers. A peer that has moved announces its new address when
+// it connects, so the address may be in neither the membership nor the configuration.
 func (s *Server) connectedAddresses() map[raft.ServerID]string {
 	at := make(map[raft.ServerID]string)
 	for _, p := range s.options.Transport.Status().Peers {
@@ -63,13 +64,14 @@ func (s *Server) connectedAddresses() map[raft.ServerID]string {
 	return at
 }
 
-// redirectTo is a member to which a client is sent.
+// redirectTo returns an error that sends a client to the member m.
 func (r *replica) redirectTo(m raft.Member) error {
 	return &NotLeaderError{Leader: m.ID, Address: r.withUsableAddress(m).Address}
 }
 
-// checkChangeAddresses is why a change cannot be made because of an address that it gives to a member; nil where there is another reason, or
-// none. What the change does not touch is not looked at: a group may have addresses that nobody checked.
+// checkChangeAddresses returns an error if a change gives a member an unusable or duplicate address. The Node checks
+// everything else. Members outside the change are not checked, because an existing group may have addresses that were
+// never validated.
 func (r *replica) checkChangeAddresses(c raft.MembershipChange) error {
 	st := r.node.Status()
 	if _, can := r.shared.options.Transport.(transport.AddressChecker); !can || st.Role != raft.RoleLeader || st.Membership.Changing() || st.Membership.Holds(c.Changes) {
@@ -77,7 +79,7 @@ func (r *replica) checkChangeAddresses(c raft.MembershipChange) error {
 	}
 	after, err := st.Membership.After(c.Changes)
 	if err != nil {
-		return nil // the consensus module says why
+		return nil // the Node reports this error itself
 	}
 	for _, change := range c.Changes {
 		m, ok := after.Member(change.Member.ID)

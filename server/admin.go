@@ -95,7 +95,8 @@ func (s *Server) SubmitMembers(group raft.GroupID, done Completion) {
 // membership, which ParseMembership decodes. Only programs that drive a replica directly need this method.
 func (r *replica) MembersAfter(done Completion) Completion { return membersCompletion{r, done} }
 
-// membersCompletion answers with the members once the moment has come from which on the answer is linearizable.
+// membersCompletion is the Completion of a barrier. It passes the committed membership to done, and the barrier makes
+// that read linearizable.
 type membersCompletion struct {
 	r    *replica
 	done Completion
@@ -122,15 +123,15 @@ func (s *Server) submitAdmin(group raft.GroupID, o adminRequest) {
 	g.wake()
 }
 
-// adminRequest is what is asked of a group's members or of its leadership.
+// adminRequest is a request to change a group's membership or leader.
 type adminRequest struct {
 	kind   adminKind
 	change raft.MembershipChange
-	target raft.ServerID // who is to lead; zero: the best
+	target raft.ServerID // the next leader; zero selects the most suitable voter
 	done   Completion
 
-	successorTimeout time.Duration // how long it waits for a successor that can answer; zero: an election timeout
-	deadline         time.Duration // when that has ended; zero: it has not begun
+	successorTimeout time.Duration // how long to wait for a ready successor; zero means one election timeout
+	deadline         time.Duration // the end of the current wait; zero until the wait begins
 }
 
 type adminKind uint8
@@ -140,10 +141,11 @@ const (
 	adminPlan     adminKind = 2
 	adminTransfer adminKind = 3
 	adminStepDown adminKind = 4
-	adminShutdown adminKind = 5 // a transfer to the best, by a server that is to close
+	adminShutdown adminKind = 5 // a transfer to the most suitable voter, requested by Close
 )
 
-// adminRequestsMax is how many orders of a kind may be under way in a group. They are a person's, or a tool's.
+// adminRequestsMax limits the pending admin requests of each kind in a group. Only operators and tools send them, so
+// the limit is small.
 const adminRequestsMax = 64
 
 // ChangeMembership queues a membership change. Decode the result with ParseMembership. Only programs that drive a
@@ -168,7 +170,7 @@ func (in *inputs) StepDown(done Completion) {
 	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminStepDown, done: done})
 }
 
-// addAdmin takes an order. Its bytes count into no bound, because there are few.
+// addAdmin queues an admin request. These requests are few, so they do not count towards the size limits.
 func (b *inbox) addAdmin(o adminRequest) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -182,22 +184,22 @@ func (b *inbox) addAdmin(o adminRequest) error {
 	return nil
 }
 
-// adminState is what the replica's orders wait for.
+// adminState holds a replica's pending admin requests, grouped by the event that they wait for.
 type adminState struct {
-	changes           []adminRequest // begun; answered when a membership without an open change is committed
-	transfers         []adminRequest // begun; answered when the transfer has ended
-	stepDowns         []adminRequest // to give leadership up without a successor, in the next turn
+	changes           []adminRequest // wait until the final membership of the change is committed
+	transfers         []adminRequest // wait until the running transfer ends
+	stepDowns         []adminRequest // found no successor; the leader steps down in the next turn
 	transferTarget    raft.ServerID
-	awaitingLeader    []adminRequest // leadership is gone; answered when the next leader is known
-	awaitingSuccessor []adminRequest // not begun: they wait for a successor that can answer
+	awaitingLeader    []adminRequest // have stepped down, and wait until the next leader is known
+	awaitingSuccessor []adminRequest // not started; wait until a successor can serve clients
 
-	abortDetail string // of the newcomer that a change was given up for
+	abortDetail string // why the new member of the last aborted change was unreachable
 
-	memberships     []raft.MembershipAt // the newest that is committed, and those behind it in the log
-	removalReported bool                // told as an event already
+	memberships     []raft.MembershipAt // the newest committed membership, and all later ones in the log
+	removalReported bool                // EventRemoved has been emitted
 }
 
-// startAdminRequests begins what was asked for in this turn.
+// startAdminRequests starts the admin requests that arrived for this turn.
 func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
 	for ; in.adminHandled < len(in.adminRequests); in.adminHandled++ {
 		o := in.adminRequests[in.adminHandled]
@@ -220,7 +222,7 @@ func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
 	}
 }
 
-// answerAdmin answers an order with a value, encoded as clients are sent it.
+// answerAdmin completes an admin request with an error, or with a value in the encoding of the client protocol.
 func (r *replica) answerAdmin(o adminRequest, value any, err error) {
 	if err != nil {
 		r.answer(o.done, nil, err)
@@ -230,13 +232,14 @@ func (r *replica) answerAdmin(o adminRequest, value any, err error) {
 	r.answer(o.done, result, err)
 }
 
-// endAdminAfterStepDown answers those whose order this server cannot bring to its end, because it does not lead any more.
+// endAdminAfterStepDown resolves the pending admin requests after this server has lost leadership.
 func (r *replica) endAdminAfterStepDown() {
 	changes, going, awaiting := r.admin.changes, slices.Concat(r.admin.transfers, r.admin.stepDowns), r.admin.awaitingSuccessor
 	r.admin.changes, r.admin.transfers, r.admin.stepDowns, r.admin.awaitingSuccessor = nil, nil, nil, nil
 	for _, o := range awaiting {
 		if o.kind == adminTransfer {
-			r.answer(o.done, nil, r.notLeaderError()) // nothing was begun, and somebody else may lead than who was to
+			// The transfer never started, and the new leader may not be the requested target.
+			r.answer(o.done, nil, r.notLeaderError())
 		} else {
 			r.completeStepDown(o)
 		}
@@ -249,7 +252,7 @@ func (r *replica) endAdminAfterStepDown() {
 	}
 }
 
-// failAdminRequests answers every order that is under way in a replica that stops.
+// failAdminRequests fails all pending admin requests with ErrUnknown when the replica stops.
 func (r *replica) failAdminRequests(why error) {
 	for _, list := range [][]adminRequest{r.admin.changes, r.admin.transfers, r.admin.stepDowns, r.admin.awaitingLeader, r.admin.awaitingSuccessor} {
 		for _, o := range list {

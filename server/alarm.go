@@ -8,8 +8,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// deadlineTimer wakes groups at their deadlines: one heap, one goroutine, one timer. A deadline that moves back, which it does
-// at each heartbeat, leaves the heap as it is; the early alarm finds the new deadline and takes its place there.
+// deadlineTimer wakes groups at their deadlines, using one heap, one goroutine and one timer for all groups. Every
+// heartbeat postpones a deadline, so postponing does not touch the heap. Instead, the timer fires at the old deadline
+// and moves the group then.
 type deadlineTimer struct {
 	clock       Clock
 	mu          sync.Mutex
@@ -17,7 +18,7 @@ type deadlineTimer struct {
 	rescheduled chan struct{}
 	quit        chan struct{}
 	done        chan struct{}
-	wakeAt      time.Duration // what the goroutine sleeps for; Never while it looks
+	wakeAt      time.Duration // when the goroutine wakes next; raft.Never if no deadline is pending
 }
 
 func newDeadlineTimer(c Clock) *deadlineTimer {
@@ -26,14 +27,14 @@ func newDeadlineTimer(c Clock) *deadlineTimer {
 	return a
 }
 
-// setDeadline notes a group's deadline.
+// setDeadline sets the time of a group's next turn.
 func (a *deadlineTimer) setDeadline(g *group, at time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	g.deadline = at
 	switch {
 	case g.heapDeadline <= at && g.inHeap:
-		return // it will ring before, and look again
+		return // the timer fires earlier, and then finds the new deadline
 	case at == raft.Never:
 		return
 	case g.inHeap:
@@ -72,7 +73,8 @@ func (a *deadlineTimer) run() {
 	}
 }
 
-// wakeDueGroups wakes every group whose deadline has come and returns how long to sleep; negative for ever.
+// wakeDueGroups wakes every group whose deadline has passed. It returns the time until the next deadline, or a negative
+// value if there is none.
 func (a *deadlineTimer) wakeDueGroups() time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -104,7 +106,7 @@ func (a *deadlineTimer) close() {
 	<-a.done
 }
 
-// deadlineHeap orders groups by when the alarm looks at them.
+// deadlineHeap orders groups by heapDeadline.
 type deadlineHeap []*group
 
 func (h deadlineHeap) Len() int           { return len(h) }

@@ -42,7 +42,7 @@ func (s *Server) SubmitBatch(batch []Submission) {
 	}
 }
 
-// enqueueProposal puts a proposal into its group's inbox, or answers it. It returns the group if that has to be given a turn.
+// enqueueProposal adds a proposal to its group's inbox, or fails it. It returns the group if the group needs a turn.
 func (s *Server) enqueueProposal(p Proposal, done Completion) *group {
 	g, err := s.findGroup(p.Group)
 	var wake bool
@@ -66,7 +66,7 @@ func (s *Server) enqueueProposal(p Proposal, done Completion) *group {
 	return g
 }
 
-// tooLargeError names the limit as configurations do.
+// tooLargeError returns an ErrTooLarge that names the limit by its configuration key.
 func (s *Server) tooLargeError(what string, body []byte) error {
 	return fmt.Errorf("%w: %s of %d bytes exceeds sizes.command_bytes_max (%d)", ErrTooLarge, what, len(body), s.options.CommandBytesMax)
 }
@@ -86,7 +86,7 @@ func (s *Server) SubmitQuery(group raft.GroupID, q []byte, done Completion, cons
 	}
 }
 
-// parseConsistency is what a caller has asked for: nothing, which is linearizable, or one thing.
+// parseConsistency validates the optional consistency argument of a query. The default is Linearizable.
 func parseConsistency(given []Consistency) (c Consistency, err error) {
 	switch len(given) {
 	case 0:
@@ -108,7 +108,7 @@ func (s *Server) submitQuery(group raft.GroupID, q query) {
 	}
 }
 
-// enqueueQuery puts a query into its group's inbox, or answers it. It returns the group if that has to be given a turn.
+// enqueueQuery adds a query to its group's inbox, or fails it. It returns the group if the group needs a turn.
 func (s *Server) enqueueQuery(group raft.GroupID, q query) *group {
 	g, err := s.findGroup(group)
 	var wake bool
@@ -132,8 +132,8 @@ func (s *Server) findGroup(id raft.GroupID) (*group, error) {
 	return nil, fmt.Errorf("%w: %d", ErrNoGroup, id)
 }
 
-// await submits a request and waits for its answer. If ctx ends first the error matches lost; if it had ended before,
-// nothing is submitted and the error matches ErrNotSent.
+// await submits a request and waits for its outcome. If ctx is done while the request is pending, the error matches the
+// argument lost. If ctx was already done, nothing is submitted and the error matches ErrNotSent.
 func (s *Server) await(ctx context.Context, lost error, submit func(w *blockingCall)) ([]byte, error) {
 	if ctx.Err() != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
@@ -143,7 +143,7 @@ func (s *Server) await(ctx context.Context, lost error, submit func(w *blockingC
 	return w.wait(ctx, lost)
 }
 
-// awaitValue is await for an answer that has to be parsed.
+// awaitValue is like await, but also parses the result.
 func awaitValue[T any](ctx context.Context, s *Server, lost error, parse func([]byte) (T, error), submit func(w *blockingCall)) (value T, err error) {
 	result, err := s.await(ctx, lost, submit)
 	if err != nil {
@@ -215,7 +215,7 @@ func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
 	done.Complete(nil, err)
 }
 
-// QueryLocal returns a job that queries this replica's local state. Run the job in the queueApply queue and return it in
+// QueryLocal returns a job that queries this replica's local state. Run the job in the apply queue and return it in
 // inputs.Finished, like any other job. If the replica has not applied any entries yet, ok is false and done is not
 // called. Only programs that drive a replica directly need this method. With a Server, use SubmitLocal.
 func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
@@ -230,7 +230,7 @@ func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
 	return local, true
 }
 
-// newLocalQueryJob makes the job of a local read. The bytes are to be counted before it runs.
+// newLocalQueryJob returns the job for a stale read. The caller must add the job's bytes to its limits before it runs.
 func (r *replica) newLocalQueryJob(q []byte, done Completion) *queryJob {
 	local := query{query: q, done: done}
 	return &queryJob{
@@ -244,7 +244,7 @@ func (s *Server) QueryLocal(ctx context.Context, group raft.GroupID, q []byte) (
 	return s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitLocal(group, w.copyIfCancellable(ctx, q), w) })
 }
 
-// findLocalReadGroup is the group that a local read is for, if it can serve one.
+// findLocalReadGroup returns the group for a stale read, or the reason why the read is refused.
 func (s *Server) findLocalReadGroup(id raft.GroupID, q []byte) (*group, error) {
 	g, err := s.findGroup(id)
 	switch {
@@ -258,7 +258,7 @@ func (s *Server) findLocalReadGroup(id raft.GroupID, q []byte) (*group, error) {
 	return g, nil
 }
 
-// queryInline runs a confirmed query on the caller's goroutine.
+// queryInline runs a query on the caller's goroutine. The caller has already waited for the read index.
 func (g *group) queryInline(q []byte) (result []byte, err error) {
 	var thrown error
 	defer func() {
@@ -310,7 +310,7 @@ func (s *Server) KeepSession(ctx context.Context, group raft.GroupID, session ui
 // CloseSession closes a session. It does nothing if the session is already closed or has expired.
 func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session uint64) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *blockingCall) {
-		if session == 0 { // this would open one
+		if session == 0 { // a proposal with session 0 would open a session
 			w.Complete(nil, fmt.Errorf("%w: the session id must not be 0", ErrMalformed))
 			return
 		}

@@ -17,8 +17,8 @@ func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, don
 	s.lendBackupPart(group, number, offset, func(part []byte, err error) { done.Complete(bytes.Clone(part), err) })
 }
 
-// lendBackupPart is SubmitBackupRead with a part that is valid only until use returns. New memory for each part would be
-// garbage as large as the state, and beside a large state the collector lets that much pile up.
+// lendBackupPart is like SubmitBackupRead, but the part is valid only until use returns. Allocating each part would
+// create as much garbage as the state is large, and with a large heap the collector would let all of it accumulate.
 func (s *Server) lendBackupPart(group raft.GroupID, number, offset uint64, use func(part []byte, err error)) {
 	b := s.backups.lookup(number)
 	if b == nil || b.group != group {
@@ -41,7 +41,7 @@ func (s *Server) lendBackupPart(group raft.GroupID, number, offset uint64, use f
 	})
 }
 
-// backupBufferWriter is where an openBackup has its parts written to.
+// backupBufferWriter is an io.Writer that appends to the buffer of an openBackup.
 type backupBufferWriter openBackup
 
 func (b *backupBufferWriter) Write(p []byte) (int, error) {
@@ -73,7 +73,7 @@ func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error
 	return b.buffer[:b.partBytes], nil
 }
 
-// extendBackup makes a little more of a backup: a piece of the state, some entries, or the end.
+// extendBackup appends the next piece of a backup to its buffer: some of the state, some entries, or the trailer.
 func (s *Server) extendBackup(b *openBackup) error {
 	switch {
 	case b.file != nil:

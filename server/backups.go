@@ -19,40 +19,40 @@ import (
 )
 
 const (
-	// backupsMax is how many backups a server makes at a time, those that are being begun included. Each takes about
-	// 2 MiB of memory, and keeps a snapshot's file.
+	// backupsMax limits the concurrent backups of a server, including those that are starting. Each one uses about 2
+	// MiB of memory and keeps a snapshot file open.
 	backupsMax = 8
-	// backupIdleTimeout is how long a backup stays open when nobody reads it.
+	// backupIdleTimeout is how long a backup stays open without being read.
 	backupIdleTimeout = time.Minute
-	// backupPollInterval lies between two looks at the log.
+	// backupPollInterval is how often a starting backup checks whether the log has saved its last entry.
 	backupPollInterval = 20 * time.Millisecond
 	// backupPartBytes is the length of the parts in which a backup is read.
 	backupPartBytes = 1 << 20
 )
 
-// backupRegistry are the backups that clients are reading.
+// backupRegistry holds the backups that clients are reading.
 type backupRegistry struct {
 	mu     sync.Mutex
-	open   map[uint64]*openBackup // nil: it is being begun
+	open   map[uint64]*openBackup // the value is nil while the backup is starting
 	times  atomic.Pointer[BackupTimes]
 	closed bool
 }
 
-// openBackup makes a backup part by part, as it is read. The latest part is kept, so that it can be read again after
-// a lost connection.
+// openBackup produces a backup part by part, as the client reads it. The latest part is kept, so that the client can
+// read it again after losing its connection.
 type openBackup struct {
 	group      raft.GroupID
-	mu         sync.Mutex // held while a part is made
+	mu         sync.Mutex // held while a part is produced
 	file       io.ReadCloser
 	writer     *backup.Writer
-	copyBuffer []byte // room for a piece of the file
-	buffer     []byte // the latest part, and what follows it
+	copyBuffer []byte // used to copy from the snapshot file
+	buffer     []byte // the latest part, followed by the beginning of the next one
 	partBytes  int    // the length of the latest part
-	offset     int64  // where it begins
+	offset     int64  // the position of the latest part in the backup
 	next       raft.Index
-	last       raft.Index // entries from next to last follow the state
+	last       raft.Index // the entries from next to last remain to be written
 	ended      bool
-	fullyRead  atomic.Bool // to its end; it is kept in case that the connection was lost with the answer
+	fullyRead  atomic.Bool // the backup stays open, because the last response may have been lost
 	idleTimer  *time.Timer
 }
 
@@ -84,11 +84,11 @@ func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion)
 	})
 }
 
-// beginBackup waits until this server has executed what the leader had committed, and takes a snapshot of that. A
-// backup that ended earlier would lack acknowledged writes.
+// beginBackup opens a backup. It first waits until this server has executed everything that the leader had committed,
+// because the backup must contain all acknowledged writes.
 func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, err error) {
 	defer panics.Recover(func() string { return "begin a backup" }, &err)
-	ctx := context.Background() // everything ends with the server
+	ctx := context.Background() // closing the server ends the calls below
 	executed := make(barrierCompletion, 1)
 	s.SubmitBarrier(group, executed)
 	barrier := <-executed
@@ -122,8 +122,8 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 	return b, nil
 }
 
-// barrierCompletion receives the end of a barrier, with the last entry that the state machine had executed then. The index is
-// zero if the server's status includes it already.
+// barrierCompletion receives the outcome of a barrier, and the last entry that the state machine had executed at that
+// point. The index is zero if the server's status already includes that entry.
 type barrierCompletion chan struct {
 	index raft.Index
 	err   error
@@ -140,13 +140,14 @@ func (e barrierCompletion) CompleteAt(index raft.Index, _ []byte, err error) {
 	}{index, err}
 }
 
-// awaitSaved waits until the log holds an entry that was executed. The other servers may have been quicker to save it.
+// awaitSaved waits until the local log contains an executed entry. The entry can be missing, because a quorum of other
+// servers may have saved it first.
 func (s *Server) awaitSaved(group raft.GroupID, index raft.Index) error {
 	for range int(backupIdleTimeout / backupPollInterval) {
 		_, err := s.options.Log.Blocks(group, index, index+1, 1)
 		if !errors.Is(err, persistentlog.ErrUnavailable) {
 			if errors.Is(err, persistentlog.ErrCompacted) {
-				err = nil // a snapshot has it
+				err = nil // a snapshot covers the entry
 			}
 			return err
 		}
@@ -161,7 +162,7 @@ func (s *Server) awaitSaved(group raft.GroupID, index raft.Index) error {
 	return fmt.Errorf("entry %d was executed, but the backup timed out waiting for it to be saved to this server's log", index)
 }
 
-// backupWholeLog is for a log that was never cut. It needs no snapshot.
+// backupWholeLog opens a backup of a log that was never compacted. Such a backup needs no snapshot.
 func (s *Server) backupWholeLog(group raft.GroupID, applied raft.Index) (*openBackup, error) {
 	loaded, err := s.options.Log.Load(group)
 	if err != nil {
@@ -179,7 +180,7 @@ func emptyStateMeta(group raft.GroupID, birth raft.Birth) raft.SnapshotMeta {
 	return raft.SnapshotMeta{Group: group, Membership: birth.Membership, Limits: birth.Limits}
 }
 
-// writeBackupHeader writes the first part.
+// writeBackupHeader creates the backup's writer, which writes the header.
 func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta) (err error) {
 	id := s.shared.identity
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: time.Now(), Snapshot: meta, Last: b.last}
@@ -193,11 +194,12 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta) (err e
 	return err
 }
 
-// openBackupSnapshot opens the newest snapshot; for a history the oldest one that the log continues.
+// openBackupSnapshot opens the newest snapshot. For a backup with history, it opens the oldest snapshot from which the
+// log continues.
 func (s *Server) openBackupSnapshot(
 	group raft.GroupID, applied raft.Index, history bool,
 ) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
-	for range 3 { // the one that was found may be removed before it is open
+	for range 3 { // compaction may remove the chosen snapshot before it is opened
 		list, listErr := s.options.Snapshots.List(group)
 		first := s.group(group).status().First
 		at := -1
@@ -224,12 +226,12 @@ func (b *openBackup) close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.file != nil {
-		_ = b.file.Close() // read only: nothing is lost
+		_ = b.file.Close() // the file was only read, so a failure loses nothing
 		b.file = nil
 	}
 }
 
-// reserve makes room for one more backup.
+// reserve allocates the number for a new backup, unless the server is at its limit.
 func (b *backupRegistry) reserve() (uint64, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -255,8 +257,8 @@ func (b *backupRegistry) reserve() (uint64, error) {
 	}
 }
 
-// register puts a backup in its place, or gives the place back if there is none. It returns false if the server is
-// closing.
+// register stores a started backup under its reserved number. If made is nil, register releases the number instead. It
+// returns false if the server is closing.
 func (b *backupRegistry) register(number uint64, made *openBackup) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -273,7 +275,7 @@ func (b *backupRegistry) register(number uint64, made *openBackup) bool {
 	return true
 }
 
-// lookup returns an open backup, whose time begins anew.
+// lookup returns an open backup, or nil, and restarts the backup's idle timer.
 func (b *backupRegistry) lookup(number uint64) *openBackup {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -19,30 +19,31 @@ func (r *replica) Holds() bool {
 	return saving || r.lastProposalEnd > r.applied+1 && r.now < r.batching.holdUntil
 }
 
-// heldProposalBytesMax is how much may wait: beyond it a sync is busy for longer than a turn costs.
+// heldProposalBytesMax limits the proposals that wait for a later turn. Above this size, writing them takes longer than
+// an additional turn, so waiting gains nothing.
 const heldProposalBytesMax = 1 << 20
 
-// A batch above one of these sizes costs more in processor time than in syncs. It is faster to prepare the next one
-// meanwhile.
+// A batch above one of these sizes is limited by the CPU rather than by syncs. It is then faster to prepare the next
+// batch in parallel than to wait.
 const (
 	smallBatchEntries = 32
 	smallBatchBytes   = 32 << 10
 )
 
-// movingAverage is a moving average in which the newest value counts for an eighth.
+// movingAverage is an exponential moving average in which the newest value has a weight of one eighth.
 type movingAverage float64
 
 func (a *movingAverage) add(value float64) { *a += (movingAverage(value) - *a) / 8 }
 
-// batchStats decides from a leader's recent batches whether the next one waits for the answers to the previous one
-// (decision 49). It changes when commands are appended, never their order or their results.
+// batchStats measures a leader's recent batches, to decide whether the next batch waits for the results of the previous
+// one (decision 49). Waiting changes when commands are appended, but never their order or their results.
 type batchStats struct {
 	entries, bytes                  movingAverage
-	saveTime, commitTime, applyTime movingAverage // nanoseconds; save and commit both count from the append
-	holdUntil                       time.Duration // the first turn from then on ends the wait
+	saveTime, commitTime, applyTime movingAverage // in nanoseconds; saveTime and commitTime start at the append
+	holdUntil                       time.Duration // the first turn at or after this time stops waiting
 }
 
-// recordBatch notes a new batch.
+// recordBatch adds a new batch to the averages, and decides how long the next batch may wait.
 func (b *batchStats) recordBatch(now time.Duration, entries, bytes int) {
 	b.entries.add(float64(entries))
 	b.bytes.add(float64(bytes))
@@ -53,10 +54,11 @@ func (b *batchStats) recordBatch(now time.Duration, entries, bytes int) {
 	}
 }
 
-// concurrencyTracker remembers whether recent turns had several callers at once. Only turns change it.
+// concurrencyTracker records whether recent turns served several callers at once. Only the event loop updates it.
 type concurrencyTracker struct{ turnsLeft atomic.Int32 }
 
-// concurrentTurns is after how many turns with a single request its caller is assumed to be alone.
+// concurrentTurns is the number of turns with a single request after which the group assumes that it has only one
+// caller.
 const concurrentTurns = 4
 
 func (c *concurrencyTracker) recordTurn(requests int) {

@@ -28,13 +28,13 @@ func (b *bound) add(n int64) {
 	}
 }
 
-// isFull reports whether n bytes more would pass the bound. What is empty takes anything.
+// isFull reports whether n more bytes would exceed the limit. An empty queue accepts a request of any size.
 func (b *bound) isFull(n int64) bool {
 	now := b.bytes.Load()
 	return now > 0 && now+n > b.Max
 }
 
-// wouldExceed reports whether n bytes, which something that is not empty any more has in part already, would pass the bound.
+// wouldExceed is like isFull, but makes no exception for an empty queue.
 func (b *bound) wouldExceed(n int64) bool { return b.bytes.Load()+n > b.Max }
 
 // Status returns the current and peak usage, the limit, and the number of refusals.
@@ -42,9 +42,9 @@ func (b *bound) Status() BoundStatus {
 	return BoundStatus{Bytes: b.bytes.Load(), BytesPeak: b.peak.Load(), BytesMax: b.Max, Refused: b.refused.Load()}
 }
 
-// queueLimits are the three queues that are limited, for one group or for a server.
+// queueLimits holds the limits of the three queues of one group, or of a whole server.
 type queueLimits struct {
 	inbox, uncommitted, unapplied bound
-	// applyBlocked: something is committed that finds no room on its way to the state machine, so no more should come.
+	// applyBlocked is true while committed entries wait for space in the apply queue. New requests are then refused.
 	applyBlocked atomic.Bool
 }

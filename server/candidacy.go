@@ -7,8 +7,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// electionText says what a server that knows no leader does about it, or why it starts no election. It is empty if there
-// is a leader.
+// electionText describes the election progress of a server without a leader, or why the server starts no election. The
+// text is empty if there is a leader.
 func electionText(st GroupStatus) string {
 	switch {
 	case st.Leader != 0:

@@ -13,13 +13,13 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Waiting times of a transfer: for one chunk, and after a request that failed.
+// A snapshot fetch waits up to chunkTimeout for one chunk, and pauses for chunkRetryDelay after a failed request.
 const (
 	chunkTimeout    = 30 * time.Second
 	chunkRetryDelay = 100 * time.Millisecond
 )
 
-// startFetch runs a transfer once the one that it replaces, which was cancelled, has let go of its file. It is called in a turn.
+// startFetch runs a fetchJob once the previous, cancelled one has closed its file. It is called during a turn.
 func (s *Server) startFetch(g *group, j *fetchJob) {
 	before, ended := g.fetchDone, make(chan struct{})
 	g.fetchDone = ended
@@ -33,7 +33,7 @@ func (s *Server) startFetch(g *group, j *fetchJob) {
 	})
 }
 
-// startFetchWorkers runs a transfer with several requests under way.
+// startFetchWorkers runs a fetchJob on several goroutines, so that several requests are in flight.
 func (s *Server) startFetchWorkers(g *group, j *fetchJob, ended chan<- struct{}) {
 	left := new(atomic.Int32)
 	left.Store(fetchOutstandingMax)
@@ -77,8 +77,8 @@ func (s *Server) fetchChunk(ctx context.Context, from raft.Member, request trans
 	return s.options.Transport.FetchChunk(ctx, from, request)
 }
 
-// chunkReaders are the snapshots that peers are reading, each open where its reader will go on, so that a transfer reads
-// the file once and the file stays while it does.
+// chunkReaders keeps open the snapshots that peers are fetching, each at the offset of the peer's next request. A
+// transfer therefore reads the file only once, and continues even if compaction removes the file.
 type chunkReaders struct {
 	s      *Server
 	mu     sync.Mutex
@@ -87,7 +87,7 @@ type chunkReaders struct {
 }
 
 type chunkReaderKey struct {
-	peer  raft.Member // by id and store
+	peer  raft.Member // only ID and Store are set
 	group raft.GroupID
 	index raft.Index
 }
@@ -99,11 +99,11 @@ type openSnapshot struct {
 	idle   *time.Timer
 }
 
-// chunkIdleTimeout is how long a snapshot stays open for a peer that asks for nothing more.
+// chunkIdleTimeout is how long a snapshot stays open after a peer's last request.
 const chunkIdleTimeout = 30 * time.Second
 
-// acquire gives the reader that stands at the request's offset, opening the snapshot if there is none. It is the caller's
-// until it is put back.
+// acquire returns a reader at the request's offset, and opens the snapshot if there is no such reader. The caller owns
+// the reader until it calls release.
 func (c *chunkReaders) acquire(key chunkReaderKey, request transport.ChunkRequest) (*openSnapshot, error) {
 	c.mu.Lock()
 	o := c.byPeer[key]
@@ -114,7 +114,7 @@ func (c *chunkReaders) acquire(key chunkReaderKey, request transport.ChunkReques
 		if o.offset == request.Offset && o.meta.Same(request.Snapshot) {
 			return o, nil
 		}
-		_ = o.file.Close() // read only: nothing is lost
+		_ = o.file.Close() // the file was only read, so a failure loses nothing
 	}
 	file, err := c.s.options.Snapshots.Open(request.Snapshot, request.Offset)
 	if err != nil {

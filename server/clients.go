@@ -28,7 +28,7 @@ func (s *Server) Serve(listener net.Listener) error {
 // client in the same process, pass one end of a net.Pipe.
 func (s *Server) ServeConn(conn net.Conn) { s.clients.ServeConn(conn) }
 
-// clientBackend is a Server as its clients see it.
+// clientBackend adapts a Server to the interface that package clients needs.
 type clientBackend struct{ *Server }
 
 func (b clientBackend) Hello() wire.ClientHello {
@@ -38,7 +38,7 @@ func (b clientBackend) Hello() wire.ClientHello {
 	}
 }
 
-// memberAddresses are those of the members of all groups, sorted by id.
+// memberAddresses returns the client addresses of the members of all groups, sorted by id.
 func (b clientBackend) memberAddresses() (all []wire.ClientAddress) {
 	connected := b.connectedAddresses()
 	b.peersMu.Lock()
@@ -57,7 +57,7 @@ func (b clientBackend) memberAddresses() (all []wire.ClientAddress) {
 	return all
 }
 
-// clientAddress is where clients reach another server, as that one says; empty: it is not known.
+// clientAddress returns the client address that another server has announced, or an empty string.
 func (b clientBackend) clientAddress(server raft.ServerID) string {
 	if a, ok := b.options.Transport.(transport.ClientAddresser); ok && server != 0 {
 		return a.ClientAddress(server)
@@ -80,7 +80,7 @@ func (b clientBackend) Refuses(group raft.GroupID, bytes int) error {
 	if g := b.group(group); g != nil {
 		return g.inbox.checkProposal(bytes)
 	}
-	return nil // Submit has the words for it
+	return nil // Submit reports the unknown group
 }
 
 // Do executes a request of a client.
@@ -113,13 +113,14 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 	case wire.MethodSnapshot:
 		b.SubmitSnapshot(r.Group, c)
 	case wire.MethodBackupRead:
-		b.lendBackupPart(r.Group, r.Backup, r.Offset, c.Complete) // which copies such a part
+		b.lendBackupPart(r.Group, r.Backup, r.Offset, c.Complete) // Complete copies the part
 	default:
 		c.Complete(nil, fmt.Errorf("%w: %s", ErrMalformed, r.Method))
 	}
 }
 
-// submitClientQuery reads: only if this server leads, unless any server may answer or the level needs no leader.
+// submitClientQuery submits a client's query. Only the leader serves it, unless the client accepts any server or asks
+// for a stale read.
 func (b clientBackend) submitClientQuery(r wire.ClientRequest, c *clients.Call) {
 	switch {
 	case r.Consistency.Level == raft.Stale:

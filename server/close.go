@@ -71,26 +71,26 @@ func (s *Server) close(parts, handOver bool) error {
 	return s.closeErr
 }
 
-// shutdownStep is something that has to come to its end before the log can be closed.
+// shutdownStep is a component that must stop before the log can be closed.
 type shutdownStep struct {
 	done     <-chan struct{}
-	describe func() []error // what is stuck in it
+	describe func() []error // explains which part is stuck
 }
 
-// closeGraceMax is how much of a Close's time, at most, is kept for the parts that were told to end after one that is stuck.
+// closeGraceMax is the most time that Close reserves for the components that are stopped after a stuck one.
 const closeGraceMax = time.Second
 
-// shutdownWaiter counts down the time that one call of Close has. Parts are told to end, and waited for, one after the other, until c. Where one of
-// them is stuck, those behind it have the time that is left until end: which of them are stuck, too, is not to be guessed from
-// what has only just begun to end.
+// shutdownWaiter tracks the time limit of one call to Close. Close stops the components one after another, and waits
+// for each until timeout fires. If one is stuck, the later ones get the time until finalTimeout. Without that grace
+// period, Close would report components as stuck that have only just been asked to stop.
 type shutdownWaiter struct {
 	timeout      <-chan time.Time
 	finalTimeout <-chan time.Time
 	timedOut     bool
-	unfinished   []shutdownStep // or were begun late: last says
+	unfinished   []shutdownStep // steps that had not ended at the timeout
 }
 
-// wait waits for done, and notes what was waited for if it does not come in time.
+// wait waits for done until the timeout. If done is still open then, wait records the step as unfinished.
 func (c *shutdownWaiter) wait(done <-chan struct{}, why func() []error) bool {
 	if !c.timedOut {
 		select {
@@ -113,7 +113,7 @@ func (c *shutdownWaiter) waitFor(done <-chan struct{}, what string, args ...any)
 	return c.wait(done, func() []error { return []error{fmt.Errorf(what, args...)} })
 }
 
-// awaitUnfinished waits for what has not ended yet, and returns what does not.
+// awaitUnfinished waits for the unfinished steps until the final timeout, and returns those that are still running.
 func (c *shutdownWaiter) awaitUnfinished() []shutdownStep {
 	over := false
 	return slices.DeleteFunc(c.unfinished, func(e shutdownStep) bool {
@@ -141,7 +141,7 @@ func stuckError(stuck []shutdownStep) error {
 	return errors.Join(all...)
 }
 
-// runAsync runs f beside and closes the channel when it returned.
+// runAsync runs f on a new goroutine, and returns a channel that is closed when f has returned.
 func runAsync(f func()) <-chan struct{} {
 	done := make(chan struct{})
 	go func() {
@@ -151,7 +151,7 @@ func runAsync(f func()) <-chan struct{} {
 	return done
 }
 
-// shutDown tells everything to end and waits for it. The error is that of a part which has ended badly.
+// shutDown stops all components and waits for them. It returns the error of a component that failed to close.
 func (s *Server) shutDown(c *shutdownWaiter, parts bool) (failed error) {
 	s.mu.Lock()
 	s.closing = true
@@ -186,7 +186,7 @@ func (s *Server) shutDown(c *shutdownWaiter, parts bool) (failed error) {
 	return failed
 }
 
-// describeRunningJobs names what runs beside the loops of groups and does not end.
+// describeRunningJobs returns one error for each background job that keeps the server from closing.
 func describeRunningJobs(groups []*group) []error {
 	calls := findBlockedCalls()
 	all := []error{errors.New("background jobs are still running")}
@@ -210,11 +210,13 @@ func (l *jobQueue) isRunning() bool {
 	return l.running
 }
 
-// transferBeforeClose has the groups that this server leads go on under other leaders before it ends, so that nobody has to find
-// out by an election timeout that it is gone. Where every successor still executes its log, and could answer nobody,
-// this server serves on until one is ready, within three quarters of the time that Close has; then the best there is
-// takes over. The transfer itself takes two of the longest election timeouts at most, one for a successor to take over
-// and one to hear of it, and never more than half of that time. It is over as soon as nobody can take over.
+// transferBeforeClose transfers leadership of all groups that this server leads, so that the other servers need not
+// wait for an election timeout.
+//
+// If every successor is still executing its log and cannot serve clients, this server keeps serving until one is ready,
+// for up to three quarters of CloseTimeout. Then the most suitable voter takes over. The transfer itself is limited to
+// two maximum election timeouts, one for the election and one to learn its result, and to half of CloseTimeout. The
+// wait ends at once if no server can take over.
 func (s *Server) transferBeforeClose(c *shutdownWaiter) {
 	s.shared.problems.set(stoppingProblem, errStopping)
 	var left sync.WaitGroup
@@ -233,20 +235,20 @@ func (s *Server) transferBeforeClose(c *shutdownWaiter) {
 	defer stop()
 	select {
 	case <-runAsync(left.Wait):
-	case <-timer: // who is not answered yet is when its replica stops
+	case <-timer: // the remaining requests are completed when their replicas stop
 	case <-c.timeout:
 		c.timedOut = true
 	}
 }
 
-// waitGroupCompletion counts the answers of groups: how each of them ended makes no difference to a server that closes.
+// waitGroupCompletion counts completed requests. It ignores their outcomes, because the server closes in any case.
 type waitGroupCompletion struct{ wg *sync.WaitGroup }
 
 // Complete implements Completion.
 func (l waitGroupCompletion) Complete([]byte, error) { l.wg.Done() }
 
-// stoppingProblem is the name of a trouble that is none of the server's making: it was told to close, and serves on until another server can lead.
-// Whoever waits for a restarted server must not take this process for it.
+// stoppingProblem names the status entry of a server that is closing but may still be serving as leader. The entry
+// keeps a tool that waits for a restart from mistaking the old process for the new one.
 const stoppingProblem = "stopping"
 
 var errStopping = errors.New("shutting down; if this server is the leader, it first tries to transfer leadership")

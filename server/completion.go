@@ -28,8 +28,8 @@ type IndexCompletion interface {
 	CompleteAt(index raft.Index, result []byte, err error)
 }
 
-// answer answers from within a turn. What a Completion throws stops the replica at the end of the turn; those behind it
-// are answered all the same.
+// answer completes a call from within a turn. If the Completion panics, the replica stops at the end of the turn, and
+// the remaining calls are still completed.
 func (r *replica) answer(done Completion, result []byte, err error) {
 	var thrown error
 	defer func() { r.fail(thrown) }()
@@ -54,8 +54,9 @@ type Proposal struct {
 	Command []byte
 }
 
-// blockingCall is the one-slot Completion that a blocked caller waits on. It is reused, with its buffer, once its answer was
-// taken; one that its caller gave up on is left to the collector, because its answer is still to come.
+// blockingCall is the Completion on which a synchronous call waits. It returns to a pool, with its buffer, once the
+// caller has received the outcome. If the caller gives up, the outcome is still to come, so the blockingCall is not
+// reused.
 type blockingCall struct {
 	result chan callResult
 	buf    []byte
@@ -67,8 +68,8 @@ type callResult struct {
 	err    error
 }
 
-// newBlockingCall returns a free one. The pool is the server's own: what waits in one bubble of virtual time must not turn up in
-// another.
+// newBlockingCall returns an unused blockingCall. Each server has its own pool, because a channel from one synctest
+// bubble must not be used in another.
 func (s *Server) newBlockingCall() *blockingCall {
 	if w, ok := s.callPool.Get().(*blockingCall); ok {
 		return w
@@ -76,13 +77,14 @@ func (s *Server) newBlockingCall() *blockingCall {
 	return &blockingCall{result: make(chan callResult, 1), pool: &s.callPool}
 }
 
-// pooledBufferBytesMax is the largest command buffer that goes back into the pool with its waiter.
+// pooledBufferBytesMax is the size of the largest buffer that a pooled blockingCall keeps.
 const pooledBufferBytesMax = 64 << 10
 
-// Complete implements Completion; the slot has room because there is one answer.
+// Complete implements Completion. It never blocks, because the channel has space for the only outcome.
 func (w *blockingCall) Complete(result []byte, err error) { w.result <- callResult{result, err} }
 
-// copyIfCancellable copies command into the waiter's buffer, for a caller that may leave before the command was encoded.
+// copyIfCancellable copies a command if ctx can be cancelled, because the caller may then return and reuse its slice
+// before the command is encoded.
 func (w *blockingCall) copyIfCancellable(ctx context.Context, command []byte) []byte {
 	if ctx.Done() == nil {
 		return command
@@ -91,7 +93,7 @@ func (w *blockingCall) copyIfCancellable(ctx context.Context, command []byte) []
 	return w.buf
 }
 
-// wait returns the answer, or gives up when ctx ends. lost is what giving up means for the caller.
+// wait returns the outcome of the call. If ctx is done first, the error matches the argument lost.
 func (w *blockingCall) wait(ctx context.Context, lost error) ([]byte, error) {
 	var a callResult
 	if done := ctx.Done(); done == nil {
@@ -110,7 +112,7 @@ func (w *blockingCall) wait(ctx context.Context, lost error) ([]byte, error) {
 	return a.result, a.err
 }
 
-// claimAnswer reports whether the caller is the first one, and has to answer.
+// claimAnswer reports whether the caller is the first to claim a query, and must therefore complete it.
 func claimAnswer(taken *uint32) bool { return atomic.CompareAndSwapUint32(taken, 0, 1) }
 
 // errUnknownHung is the outcome of the proposals that wait for a hung state machine after its server has stepped down.

@@ -13,28 +13,29 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// How often the room of the log is looked at: seldom where there is plenty. What is written in between counts by
-// itself (Room.Spend).
+// The server measures free disk space at these intervals, more often when space is low. Writes between two measurements
+// are counted through Room.Spend.
 const (
 	spaceCheckInterval    = time.Second
 	lowSpaceCheckInterval = 100 * time.Millisecond
 )
 
-// diskSpace is the room that the log's storage has, for all replicas of a server.
+// diskSpace tracks the free space of the log's storage, for all replicas of a server.
 type diskSpace struct {
 	storage          persistentlog.Room
-	inflightBytesMax int64        // bytes of entries that may be under way
-	writtenBytes     atomic.Int64 // since the server was started
-	snapshotBytes    atomic.Int64 // the size of the newest snapshots of all groups
+	inflightBytesMax int64        // the limit on uncommitted entries
+	writtenBytes     atomic.Int64 // the bytes written since the server started
+	snapshotBytes    atomic.Int64 // the total size of the newest snapshots of all groups
 	watched          atomic.Bool
-	bytesUntilCheck  atomic.Int64                            // how much may be written before the next look
-	lastState        atomic.Pointer[persistentlog.RoomState] // of the last look; nil: there was none
-	checkNow         chan struct{}                           // has one when it was more
-	// diskFull has one when the log found the disk full; nil: the log does not tell.
+	// the bytes that may be written before the next measurement
+	bytesUntilCheck atomic.Int64
+	lastState       atomic.Pointer[persistentlog.RoomState] // the last measurement, or nil
+	checkNow        chan struct{}                           // signalled when bytesUntilCheck is used up
+	// diskFull is signalled when the log finds the disk full. It is nil if the log cannot report that.
 	diskFull <-chan struct{}
 }
 
-// newDiskSpace returns the room of a log's storage, nil where nothing is known of that.
+// newDiskSpace returns a tracker for the log's storage, or nil if the log does not report its free space.
 func newDiskSpace(o *Options) *diskSpace {
 	if roomy, ok := o.Log.(persistentlog.Roomy); ok {
 		if room := roomy.Room(); room != nil {
@@ -48,9 +49,9 @@ func newDiskSpace(o *Options) *diskSpace {
 	return nil
 }
 
-// measure finds out how much room there is. Besides the log's own work there may be the next snapshot of each group, a
-// little larger than the last one, and entries that are under way. A log's own code may panic: that is no reason to
-// stop.
+// measure measures the free space. The reserve must cover the log's own needs, the entries in flight, and the next
+// snapshot of each group, which may be somewhat larger than the last one. A panic in the log's code is returned as an
+// error and does not stop the server.
 func (r *diskSpace) measure() (state persistentlog.RoomState, err error) {
 	defer panics.Recover(func() string { return "check the log's disk space" }, &err)
 	snapshots := r.snapshotBytes.Load()
@@ -67,7 +68,7 @@ func (r *diskSpace) measure() (state persistentlog.RoomState, err error) {
 	return state, err
 }
 
-// lastKnown returns the result of the last look, or nil if there is none.
+// lastKnown returns the last measurement, or nil if there is none.
 func (r *diskSpace) lastKnown() *persistentlog.RoomState {
 	if r == nil {
 		return nil
@@ -75,11 +76,11 @@ func (r *diskSpace) lastKnown() *persistentlog.RoomState {
 	return r.lastState.Load()
 }
 
-// inflightBytesMin is for how many bytes of entries there is room beside the log from the beginning.
+// inflightBytesMin is the space that a newly started server reserves for entries in flight.
 const inflightBytesMin = 4 << 20
 
-// inflightBytes returns how many bytes of entries may be under way: as many as the server takes. A server that has written little
-// since its start has not that many, so its reserve may be small, and grows before they can be.
+// inflightBytes returns the space to reserve for entries in flight. A server that has written little since its start
+// cannot have many of them. The reserve therefore starts small, and grows ahead of the writes up to inflightBytesMax.
 func (r *diskSpace) inflightBytes() int64 {
 	bytes := int64(inflightBytesMin)
 	for written := r.writtenBytes.Load(); bytes < r.inflightBytesMax && bytes < 4*written; {
@@ -88,8 +89,8 @@ func (r *diskSpace) inflightBytes() int64 {
 	return min(bytes, r.inflightBytesMax)
 }
 
-// recordWrite says that bytes are about to be written. After many of them the next look comes at once: a fast writer fills
-// a small disk between two.
+// recordWrite accounts for bytes that are about to be written. After many bytes it triggers a measurement at once,
+// because a fast writer can fill a small disk between two regular measurements.
 func (r *diskSpace) recordWrite(bytes int64) (err error) {
 	defer panics.Recover(func() string { return "check the log's disk space" }, &err)
 	r.writtenBytes.Add(bytes)
@@ -102,15 +103,16 @@ func (r *diskSpace) recordWrite(bytes int64) (err error) {
 	return r.storage.Spend(bytes)
 }
 
-// spaceMonitor looks at the room beside the loops, which wait for no disk, and tells the replicas of it.
+// spaceMonitor measures the free space and notifies the replicas. It has its own goroutine, because event loops must
+// not wait for the disk.
 type spaceMonitor struct {
 	s        *Server
 	last     persistentlog.RoomState
 	notified map[*group]persistentlog.RoomState
 }
 
-// startSpaceMonitor keeps an eye on the log's room, from the first turn on, before which nothing is written, until the last
-// save was made.
+// startSpaceMonitor starts the monitor at the server's first turn, before which nothing is written. The monitor runs
+// until the log writer has stopped.
 func (s *Server) startSpaceMonitor() {
 	room := s.shared.space
 	if room == nil || room.watched.Load() || room.watched.Swap(true) {
@@ -153,7 +155,8 @@ func (w *spaceMonitor) checkSpace() {
 	switch news := s.shared.problems.set("room", text); {
 	case state.Full != before.Full && !state.Full:
 		s.hub.publish([]Event{{Kind: EventTrouble, Err: fmt.Errorf("resolved: disk space is available on %s again, and this server accepts new commands", state.Path)}})
-	case news && (state.Full != before.Full || state.Low != before.Low): // the figures alone change all the time
+	// The numbers in the message change all the time, so only a change of the level emits an event.
+	case news && (state.Full != before.Full || state.Low != before.Low):
 		s.hub.publish([]Event{{Kind: EventTrouble, Err: text}})
 	}
 	for _, g := range s.sortedGroups() {
@@ -165,7 +168,7 @@ func (w *spaceMonitor) checkSpace() {
 	}
 }
 
-// spaceProblem says what is wrong and how much has to go; nil: nothing is.
+// spaceProblem returns an error that says how much space to free, or nil if there is enough space.
 func spaceProblem(s persistentlog.RoomState) error {
 	switch {
 	case s.Full:
@@ -178,7 +181,7 @@ func spaceProblem(s persistentlog.RoomState) error {
 	return nil
 }
 
-// formatMiB is a size for people, in MiB and rounded up, so that to free that much is enough.
+// formatMiB formats a size in MiB. It rounds up, so that freeing the printed amount is enough.
 func formatMiB(n int64) string {
 	const mega = 1 << 20
 	if n < 10*mega {
@@ -187,7 +190,7 @@ func formatMiB(n int64) string {
 	return fmt.Sprintf("%d MiB", (n+mega-1)/mega)
 }
 
-// spaceLimitedWriter keeps a snapshot from taking what the log needs.
+// spaceLimitedWriter keeps a snapshot from using the disk space that is reserved for the log.
 type spaceLimitedWriter struct {
 	io.Writer
 	space *diskSpace
@@ -203,20 +206,21 @@ func (w spaceLimitedWriter) Write(p []byte) (int, error) {
 	return w.Writer.Write(p)
 }
 
-// spaceState is what a replica knows of the room on disks.
+// spaceState is a replica's view of the free disk space.
 type spaceState struct {
 	persistentlog.RoomState
-	readOnly        bool          // this leader takes no new commands
-	snapshotFailed  bool          // the last snapshot could not be taken
-	snapshotDue     bool          // there is less room than at the last snapshot for its sake
-	snapshotTriedAt time.Duration // when a snapshot was last wanted because there is little room
+	readOnly        bool          // this leader refuses new commands
+	snapshotFailed  bool          // the last snapshot failed
+	snapshotDue     bool          // space has become scarcer since the last snapshot
+	snapshotTriedAt time.Duration // when low space last triggered a snapshot
 }
 
-// lowSpaceSnapshotInterval is how often a replica tries to make room by a snapshot, which lets the log be cut.
+// lowSpaceSnapshotInterval is how often a replica tries to free space by taking a snapshot and compacting the log.
 const lowSpaceSnapshotInterval = time.Minute
 
-// updateSpace takes news of the log's room. Where it gets little a snapshot is taken while there is still room for one,
-// and where it is used up another one: what was written in between is cut from the log by nothing else.
+// updateSpace records a new measurement, if there is one. When space becomes low, the replica takes a snapshot while
+// one still fits. When the disk becomes full, it takes another, because nothing else would compact the entries written
+// in between.
 func (r *replica) updateSpace(now time.Duration, news *persistentlog.RoomState) {
 	v := &r.space
 	if news != nil {
@@ -229,7 +233,7 @@ func (r *replica) updateSpace(now time.Duration, news *persistentlog.RoomState) 
 	}
 }
 
-// spaceSnapshotDeadline is when a snapshot is to be taken because there is little room.
+// spaceSnapshotDeadline returns when low disk space triggers the next snapshot.
 func (r *replica) spaceSnapshotDeadline() time.Duration {
 	switch v := &r.space; {
 	case !v.snapshotDue && !(v.Full && v.snapshotFailed):
@@ -241,19 +245,19 @@ func (r *replica) spaceSnapshotDeadline() time.Duration {
 	}
 }
 
-// needsDiskSpace reports whether a proposal is a new command, or what only new commands are for. Sessions that there are go
-// on: if they could not be kept they would expire, and a command whose answer was lost would be executed twice.
-// checkRollbackStep decides about the steps of a set-back.
+// needsDiskSpace reports whether a proposal is refused while disks are full: a command, or the opening of a session.
+// Existing sessions can still be kept alive. Otherwise they would expire, and a command whose response was lost could
+// be executed twice. checkRollbackStep decides about rollback steps.
 func (p *proposal) needsDiskSpace() bool { return p.Kind == raft.KindCommand || p.opensSession() }
 
 func (p *proposal) opensSession() bool { return p.Kind == raft.KindSession && p.Session == 0 }
 
-// diskFullError is what a client is told whose command is not taken.
+// diskFullError returns the error for a command that is refused because disks are full.
 func (r *replica) diskFullError() error {
 	return fmt.Errorf("%w: the command was not executed (reads still work): %s", ErrDiskFull, r.describeFullServers())
 }
 
-// describeFullServers says which servers have no room, and what is known of how much is needed.
+// describeFullServers lists the servers whose disks are full, and how much space this server needs.
 func (r *replica) describeFullServers() string {
 	var full []string
 	s := r.node.Status()
@@ -268,7 +272,7 @@ func (r *replica) describeFullServers() string {
 	return "too few servers have disk space to form a majority; the disk is full on " + strings.Join(full, ", ") + "; run `oarlock status` to see how much space to free on each server"
 }
 
-// reportReadOnly makes known that this leader takes no new commands any more, and when it takes them again.
+// reportReadOnly reports when this leader starts or stops refusing commands because disks are full.
 func (r *replica) reportReadOnly() {
 	now := r.node.ReadOnly()
 	if now == r.space.readOnly {
@@ -286,7 +290,7 @@ func (r *replica) reportReadOnly() {
 	r.emitEvent(Event{Kind: EventTrouble, Err: why})
 }
 
-// setSnapshotSize notes how large this group's newest snapshot is, and so about how large the next one will be.
+// setSnapshotSize records the size of the group's newest snapshot, which is the estimate for the next one.
 func (r *replica) setSnapshotSize(bytes int64) {
 	if r.shared.space != nil {
 		r.shared.space.snapshotBytes.Add(bytes - r.snapshot.bytes)
@@ -294,7 +298,7 @@ func (r *replica) setSnapshotSize(bytes int64) {
 	r.snapshot.bytes = bytes
 }
 
-// setSnapshotProblem names a snapshot that could not be taken in the status until one was.
+// setSnapshotProblem lists a failed snapshot in the server's status. A nil error removes the entry.
 func (r *replica) setSnapshotProblem(err error) {
 	r.space.snapshotFailed = err != nil
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// eventCounts counts the events of a server by kind, whether somebody receives them or not.
+// eventCounts counts a server's events by kind, even if there is no subscriber.
 type eventCounts struct {
 	kinds     [len(eventNames)]atomic.Uint64
 	elections atomic.Uint64
@@ -28,7 +28,7 @@ func (c *eventCounts) add(events []Event) {
 func (c *eventCounts) status() map[EventKind]uint64 {
 	all := make(map[EventKind]uint64, len(c.kinds))
 	for kind := EventRole; int(kind) < len(c.kinds); kind++ {
-		if kind != EventDroppedEvents { // subscribers have them, not the server
+		if kind != EventDroppedEvents { // this kind belongs to a subscription, not to the server
 			all[kind] = c.kinds[kind].Load()
 		}
 	}

@@ -9,20 +9,20 @@ import (
 	"github.com/oarlock/oarlock/internal/logqueue"
 )
 
-// logEventsMax is how many events wait for the logger.
+// logEventsMax is the number of events that can wait for the logger.
 const logEventsMax = 4096
 
-// logFlushTimeout is how long a server that closes waits for its log to be written.
+// logFlushTimeout is how long Close waits for pending log lines to be written.
 const logFlushTimeout = time.Second
 
-// wrapLoggers sees to it that nobody in this server waits for a logger.
+// wrapLoggers puts a queue in front of the loggers, so that a slow logger never blocks the server.
 func (s *Server) wrapLoggers() {
 	o := &s.options
 	o.Logger, s.logQueue = logqueue.Wrap(o.Logger)
 	o.TraceLogger = logqueue.Of(o.Logger).Wrap(o.TraceLogger)
 }
 
-// withServerID returns a logger that says on each line which server wrote it, or nil for nil.
+// withServerID returns a logger that adds the server's id to each line. It returns nil if log is nil.
 func (s *Server) withServerID(log *slog.Logger) *slog.Logger {
 	if log == nil {
 		return nil
@@ -53,7 +53,7 @@ func (s *Server) startLogger() {
 	}()
 }
 
-// logEvent writes one event. A logger that panics loses the line, not the process.
+// logEvent logs one event. If the logger panics, only that line is lost.
 func logEvent(log *slog.Logger, e Event) {
 	defer func() { _ = recover() }()
 	level, message := slog.LevelInfo, e.Kind.String()
@@ -62,7 +62,7 @@ func logEvent(log *slog.Logger, e Event) {
 		attrs = append(attrs, slog.Uint64("index", uint64(e.Index)))
 	}
 	switch {
-	case e.Server == 0 || e.Kind == EventRemoved: // it is about this server, which every line names
+	case e.Server == 0 || e.Kind == EventRemoved: // the event is about this server, whose id is already on the line
 	case e.Kind == EventRole || e.Kind == EventLeader:
 		attrs = append(attrs, slog.Uint64("leader", uint64(e.Server)))
 	default:
@@ -81,7 +81,7 @@ func logEvent(log *slog.Logger, e Event) {
 		attrs = append(attrs, slog.Duration("took", e.Elapsed))
 	case EventFenced:
 		level = slog.LevelError
-		if errors.Is(e.Err, ErrClosed) { // nothing has failed: somebody closed the server
+		if errors.Is(e.Err, ErrClosed) { // a normal Close is not a failure
 			level, message, e.Err = slog.LevelInfo, "closed", nil
 		}
 	case EventDroppedEvents:

@@ -105,7 +105,7 @@ func (r *replica) emitEvent(e Event) {
 type Subscription struct {
 	events          chan Event
 	dropped         atomic.Uint64
-	unreportedDrops uint64 // dropped and not told yet; guarded by hub.mu
+	unreportedDrops uint64 // drops since the last EventDroppedEvents; guarded by hub.mu
 	hub             *eventHub
 }
 
@@ -124,7 +124,7 @@ func (s *Subscription) Dropped() uint64 { return s.dropped.Load() }
 // Close ends the subscription. Do not call it before Open has returned.
 func (s *Subscription) Close() { s.hub.remove(s) }
 
-// eventHub hands events to subscribers. It never blocks.
+// eventHub delivers events to subscribers. It never blocks.
 type eventHub struct {
 	mu             sync.Mutex
 	subs           []*Subscription

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// expiries are the ends of what a server needs, by name.
+// expiries holds the expiry times that SetExpiry has recorded, by name.
 type expiries struct {
 	mu     sync.Mutex
 	byName map[string]time.Time

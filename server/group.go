@@ -11,44 +11,44 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// group is the shell around one replica: its inbox, its place in the queues, and the lanes that run its jobs.
+// group runs one replica inside a Server. It owns the replica's inbox, its scheduler state and its job queues.
 type group struct {
 	s             *Server
 	id            raft.GroupID
 	inbox         *inbox
 	state         atomic.Int32
-	deadlineDue   atomic.Bool // its deadline has come
-	trimRequested atomic.Bool // other groups need the room that its tail takes
+	deadlineDue   atomic.Bool // the replica's deadline has passed
+	trimRequested atomic.Bool // other groups need the memory that this group's tail uses
 	callers       concurrencyTracker
 	replica       *replica
-	turnMu        sync.Mutex // held during a turn, and by those who look
+	turnMu        sync.Mutex // held during a turn, and while the status is read
 	applyQueue    jobQueue
 	snapshotQueue jobQueue
 	peers         []raft.Member // guarded by Server.peersMu
-	fetchDone     chan struct{} // closed when the latest transfer has ended; the turn's
+	fetchDone     chan struct{} // closed when the latest fetchJob has ended; used only in turns
 
-	// Guarded by writer.mu.
+	// logWriter.mu guards this field.
 	saves []*saveJob
 
-	// Guarded by alarm.mu.
+	// deadlineTimer.mu guards these fields.
 	deadline     time.Duration
 	heapDeadline time.Duration
 	inHeap       bool
 	heapIndex    int
 
 	stopErr atomic.Pointer[error]
-	stopped chan struct{} // closed when the replica has stopped for good
+	stopped chan struct{} // closed when the replica has stopped
 }
 
-// The states of a group's place in the scheduler.
+// These are the scheduler states of a group.
 const (
 	groupIdle     int32 = 0
 	groupQueued   int32 = 1
 	groupRunning  int32 = 2
-	groupRunAgain int32 = 3 // something arrived while it was running
+	groupRunAgain int32 = 3 // input arrived during the running turn
 )
 
-// wake sees to it that a turn follows. It never blocks.
+// wake schedules a turn. It never blocks.
 func (g *group) wake() {
 	for {
 		switch g.state.Load() {
@@ -67,9 +67,9 @@ func (g *group) wake() {
 	}
 }
 
-// runInline gives the group its turn on the caller's goroutine, if it is idle. A turn waits for nothing, so whoever brings
-// something that ends a wait (a peer's message, a save that is durable) may carry it on by itself: that spares the
-// wake-up of a worker. The caller holds no lock and is not in a turn.
+// runInline runs a turn on the caller's goroutine if the group is idle, and otherwise schedules one. A turn never
+// blocks, so a goroutine that delivers a message or a finished save can run the turn itself, which avoids waking a
+// worker. The caller must hold no lock and must not be in a turn.
 func (g *group) runInline() {
 	if g.state.CompareAndSwap(groupIdle, groupRunning) {
 		g.run()
@@ -78,8 +78,9 @@ func (g *group) runInline() {
 	g.wake()
 }
 
-// runForBlockedCaller gives the group its turn for a request whose caller waits for the answer. If the caller seems to be alone,
-// its goroutine carries it on, which spares a wake-up. Otherwise a worker does: it takes along what arrives until it runs.
+// runForBlockedCaller starts a turn for a request whose caller waits for the outcome. A lone caller runs the turn
+// itself, which avoids a wake-up. With concurrent callers a worker runs it, so that requests arriving meanwhile share
+// the turn.
 func (g *group) runForBlockedCaller() {
 	b := &g.replica.bounds
 	if !g.callers.hasConcurrentCallers() && b.uncommitted.bytes.Load() == 0 && b.unapplied.bytes.Load() == 0 {
@@ -89,13 +90,13 @@ func (g *group) runForBlockedCaller() {
 	g.wake()
 }
 
-// run is called by the scheduler or by runInline, by one goroutine at a time for a group.
+// run runs one turn. The scheduler and runInline call it, never concurrently for the same group.
 func (g *group) run() {
 	g.state.Store(groupRunning)
 	g.runTurn()
 	if !g.state.CompareAndSwap(groupRunning, groupIdle) {
 		g.state.Store(groupQueued)
-		g.s.scheduler.push(g) // at the end, so that a busy group does not starve the others
+		g.s.scheduler.push(g) // queue behind the other groups, so that a busy group does not starve them
 	}
 }
 
@@ -141,15 +142,15 @@ func (g *group) runTurn() {
 		g.handleStop(work)
 	}
 	g.s.deadlines.setDeadline(g, work.Deadline)
-	// Only what arrives makes a tail grow. Groups that can drop nothing, because none of it is saved, would ask each other
-	// without end.
+	// Only new input makes a tail grow, so only such a turn asks other groups to trim. Otherwise groups whose tails are
+	// all unsaved, and cannot shrink, would wake each other forever.
 	if arrived && g.s.shared.tailBudget.exceeded() {
 		g.s.trimTails(g)
 	}
 }
 
-// turnWithRecover runs the turn. A panic in it is a bug of this module or of a part that a turn calls into; it stops the replica
-// and not the process, and whoever was not answered yet is told that the outcome is unknown.
+// turnWithRecover calls Turn. A panic there is a bug in oarlock or in a plug-in. It stops the replica but not the
+// process, and all unanswered calls fail with ErrUnknown.
 func (g *group) turnWithRecover(in *inputs) (work *work) {
 	defer func() {
 		r := recover()
@@ -164,7 +165,7 @@ func (g *group) turnWithRecover(in *inputs) (work *work) {
 	return g.replica.Turn(g.s.clock.Now(), in)
 }
 
-// startJob hands a job to whatever runs its lane.
+// startJob passes a job to its queue. runTurn has already passed the saves to the log writer.
 func (g *group) startJob(j job) {
 	switch j.Lane() {
 	case queueApply:
@@ -178,7 +179,7 @@ func (g *group) startJob(j job) {
 	}
 }
 
-// returnJob gives a job back to the replica.
+// returnJob passes a finished job back to the replica.
 func (g *group) returnJob(j job) {
 	if returnsToReplica(j) {
 		g.inbox.addFinishedJob(j)
@@ -188,22 +189,22 @@ func (g *group) returnJob(j job) {
 	}
 }
 
-// needsWake reports whether anything follows from a job's end. From a query nothing does: the next turn will do.
+// needsWake reports whether a finished job needs a turn at once. A successful query can wait for the next turn.
 func needsWake(j job) bool {
 	q, ok := j.(*queryJob)
 	return !ok || q.err != nil
 }
 
-// returnsToReplica reports whether the replica is to see a job again. Of a query that asked for this server's own state it wants nothing,
-// and there may be many without any turn: in a group that waits for nothing, on a server that was removed.
+// returnsToReplica reports whether the replica must see a finished job. A successful stale read is not returned. Such
+// reads would accumulate in the inbox of a group that has no turns, for example on a removed server.
 func returnsToReplica(j job) bool {
 	q, ok := j.(*queryJob)
 	return !ok || q.err != nil || q.allQueries != nil
 }
 
-// handleStop ends what still runs for a replica that has stopped.
+// handleStop closes the inbox and the job queues of a replica that has stopped.
 func (g *group) handleStop(work *work) {
-	cause := work.Fenced // work is used again in the next turn
+	cause := work.Fenced // a copy, because the next turn reuses work
 	why := apply.StoppedError(cause)
 	g.inbox.mu.Lock()
 	g.inbox.closeLocked(why)
@@ -218,7 +219,7 @@ func (g *group) handleStop(work *work) {
 	g.s.closeDoneIfAllStopped()
 }
 
-// reportSlowApply tells who watches of a state machine that holds up what comes behind it.
+// reportSlowApply emits EventSlowApply if a step of an apply job took too long.
 func (g *group) reportSlowApply(j *applyJob, took time.Duration) {
 	if took >= g.s.options.SlowApplyMin {
 		g.s.hub.publish([]Event{{Kind: EventSlowApply, Group: g.id, Index: j.batch.To - 1, Elapsed: took}})

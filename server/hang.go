@@ -8,16 +8,16 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// applyBacklog is what a replica knows of how far its own state machine is with what it was given.
+// applyBacklog tracks the work that the replica has passed to its state machine, in order to handle a hang.
 type applyBacklog struct {
-	applies      []*applyJob   // that the apply lane has not given back, oldest first
-	queries      []*queryJob   // the same of those that wait for the log
-	nextReportAt time.Duration // when it is told again that the state machine hangs; zero: it does not
-	callsFailed  bool          // those who wait for the state machine that hangs were answered
+	applies      []*applyJob   // unfinished apply jobs, oldest first
+	queries      []*queryJob   // unfinished query jobs, except stale reads
+	nextReportAt time.Duration // when the hang is reported again; zero if there is no hang
+	callsFailed  bool          // the calls that waited for the hung machine have been failed
 }
 
-// reportApplyProgress tells the Node how far the state machine has come. It does so before messages are looked at, whose
-// answers say it to the leader, and once more after there is new work.
+// reportApplyProgress passes the state machine's progress to the Node. A turn calls it before it handles messages,
+// because the responses carry the progress to the leader, and again after it has dispatched new work.
 func (r *replica) reportApplyProgress(now time.Duration) {
 	until := raft.Index(0)
 	if len(r.backlog.applies) > 0 {
@@ -26,11 +26,11 @@ func (r *replica) reportApplyProgress(now time.Duration) {
 	r.node.Executing(now, r.applier.Applied(), until)
 }
 
-// hangReportIntervalMax is how long after one another, at most, it is told that a state machine still hangs.
+// hangReportIntervalMax is the longest interval between two reports of the same hang.
 const hangReportIntervalMax = time.Minute
 
-// reportHang makes known that the state machine hangs while it does: at first after an election timeout, then each time
-// that it has lasted twice as long.
+// reportHang reports a hung state machine. The first report comes after an election timeout, and another one each time
+// the duration has doubled.
 func (r *replica) reportHang(now time.Duration) {
 	h, hangs := r.node.Hung()
 	if !hangs {
@@ -44,11 +44,11 @@ func (r *replica) reportHang(now time.Duration) {
 	lasts := now - h.Since
 	r.backlog.nextReportAt = now + min(lasts, hangReportIntervalMax)
 	text := r.hangError(h, lasts)
-	r.shared.problems.set(r.hangProblemName(), text) // the status of the server names it
+	r.shared.problems.set(r.hangProblemName(), text)
 	r.emitEvent(Event{Kind: EventSlowApply, Index: h.Next, Elapsed: lasts, Err: text})
 }
 
-// clearHang takes it back that the state machine hangs.
+// clearHang removes the hang from the server's status.
 func (r *replica) clearHang() {
 	r.backlog.callsFailed = false
 	if r.backlog.nextReportAt != 0 {
@@ -57,12 +57,12 @@ func (r *replica) clearHang() {
 	}
 }
 
-// hangProblemName is what the trouble is called in the status of the server.
+// hangProblemName returns the name under which the server's status lists a hang.
 func (r *replica) hangProblemName() string {
 	return fmt.Sprintf("state machine of group %d", r.group.ID)
 }
 
-// hangError says what hangs and what that means for the group.
+// hangError describes a hang and its effect on the group.
 func (r *replica) hangError(h raft.Hang, lasts time.Duration) error {
 	text := fmt.Sprintf("the state machine has executed nothing for more than %v, entry %d is next: "+
 		"a call into the state machine has not returned",
@@ -78,7 +78,7 @@ func (r *replica) hangError(h raft.Hang, lasts time.Duration) error {
 	return errors.New(text)
 }
 
-// hangAndAdminDeadline is when something is due here if nothing arrives before.
+// hangAndAdminDeadline returns the time of the next hang report or the next timeout of an admin request.
 func (r *replica) hangAndAdminDeadline() time.Duration {
 	at := raft.Never
 	if r.backlog.nextReportAt > 0 {
@@ -93,11 +93,10 @@ func (r *replica) hangAndAdminDeadline() time.Duration {
 	return at
 }
 
-// Who waits for a state machine that hangs would wait as long as it does, although another server leads and answers.
-// So a turn answers in the place of the apply lane. Each of them gets one answer: whoever takes it first gives it.
-
-// failCallsOnHungMachine answers everybody who waits for this state machine, which hangs, once this server does not lead any more. The
-// outcome of commands is unknown here; a client with a session finds it at the next leader.
+// failCallsOnHungMachine fails all calls that wait for a hung state machine, once this server is no longer the leader.
+// The calls would otherwise wait for as long as the hang lasts, although another server can serve them. The apply queue
+// still holds the calls, so each one is claimed before it is completed. Commands fail with ErrUnknown, and a client
+// with a session gets the result from the next leader.
 func (r *replica) failCallsOnHungMachine() {
 	if r.role == raft.RoleLeader {
 		r.backlog.callsFailed = false
@@ -112,7 +111,7 @@ func (r *replica) failCallsOnHungMachine() {
 			r.answer(&j.batch.Waiters[i], nil, errUnknownHung)
 		}
 	}
-	for _, w := range r.waiters[r.waitersHead:] { // for what is committed, and was not given to the lane yet
+	for _, w := range r.waiters[r.waitersHead:] { // these entries are committed but not yet dispatched
 		r.answer(w.Done, nil, errUnknownHung)
 	}
 	clear(r.waiters)

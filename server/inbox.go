@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// proposal is a Proposal that waits in an inbox, with its cost there.
+// proposal is a Proposal in an inbox, with the number of bytes that it counts towards the inbox's limit.
 type proposal struct {
 	Proposal
 	done  Completion
@@ -21,47 +21,48 @@ type proposal struct {
 type query struct {
 	query       []byte
 	consistency Consistency
-	// leaderOnly asks for the leader's answer: another server refuses.
+	// leaderOnly makes a server that is not the leader refuse the read.
 	leaderOnly bool
-	// barrierOnly asks for no query, only for the moment from which one is linearizable: a barrier, or a query that its
-	// caller will run itself.
+	// barrierOnly means that the state machine is not queried. The call completes as soon as a query could run.
+	// Barriers use this, and so do callers that run their query themselves.
 	barrierOnly bool
 	done        Completion
-	claimed     uint32 // 1: it has its answer, or is about to have it (replica.abandon)
+	claimed     uint32 // 1 once the call is being completed; see claimAnswer
 }
 
-// messageOverhead is what a message without blocks is counted as; the reserve holds 16 MiB of them. What a peer sends
-// beyond that, while the loop is not running, is lost as the network might have lost it.
+// A message without blocks counts as messageOverhead bytes, and an inbox holds controlBytesMax of such messages. If the
+// event loop is stalled and more arrive, they are dropped, as the network might drop them.
 const (
 	messageOverhead = 512
 	controlBytesMax = 16 << 20
 )
 
-// inbox collects what arrives for one group between turns. The two inputs change places at every drain, so that a turn
-// reads one without a lock while the other fills.
+// inbox collects the input of one group between turns. It has two inputs values that drain swaps, so that a turn reads
+// one without a lock while the other one fills.
 type inbox struct {
 	mu               sync.Mutex
 	pending          *inputs
 	spare            *inputs
-	closed           error // why nothing is taken any more
-	controlBytes     int64 // bytes of messages without blocks
+	closed           error // the error for new requests; nil while the inbox is open
+	controlBytes     int64 // the size of the queued messages without blocks
 	droppedMessages  uint64
-	groupLimits      *queueLimits // the group's
-	serverLimits     *queueLimits // the server's
+	groupLimits      *queueLimits
+	serverLimits     *queueLimits
 	spaceFreed       *sync.Cond
-	blockedReceivers int // goroutines in space.Wait, guarded by mu
+	blockedReceivers int // the number of goroutines that wait for spaceFreed
 
-	// holdsProposals: proposals wait for a turn that something else brings about (replica.Holds).
+	// holdsProposals means that a new proposal does not wake the group, but waits for the next turn (see
+	// replica.Holds).
 	holdsProposals bool
-	proposalBytes  int64 // bytes of proposals among in
-	// holdsReads: so do linearizable reads (replica.confirming).
+	proposalBytes  int64 // the size of the proposals in pending
+	// holdsReads means the same for linearizable reads (see replica.awaitsReadQuorum).
 	holdsReads bool
 
 	follower   bool        // the replica was not the leader after its last turn
 	lag        error       // why the replica refuses reads; nil while it serves them
 	localReads []localRead // stale reads that may still be queued in the apply lane, oldest first
 
-	now func() time.Duration // the clock of the turns; nil: there is none
+	now func() time.Duration // the server's clock; may be nil
 }
 
 func newInbox(own, all *queueLimits) *inbox {
@@ -79,7 +80,7 @@ const (
 	requestRead                   // a read that any server serves
 )
 
-// admit accounts for bytes at the door, or refuses them. The caller holds mu.
+// admit adds a request's bytes to the inbox limits, or refuses the request. The caller holds mu.
 func (b *inbox) admit(bytes int64, kind requestKind) error {
 	if err := b.checkAdmission(bytes, kind); err != nil {
 		return err
@@ -90,7 +91,8 @@ func (b *inbox) admit(bytes int64, kind requestKind) error {
 	return nil
 }
 
-// checkAdmission says why bytes more find no room, after counting it at the bound that is full. The caller holds mu.
+// checkAdmission returns an error if a request of the given size must be refused, and counts the refusal at the limit
+// that caused it. The caller holds mu.
 func (b *inbox) checkAdmission(bytes int64, kind requestKind) error {
 	if b.closed != nil {
 		return b.closed
@@ -122,17 +124,17 @@ func (b *inbox) checkAdmission(bytes int64, kind requestKind) error {
 	return nil
 }
 
-// proposalSize is what a proposal counts as.
+// proposalSize returns the bytes that a proposal counts towards the queue limits.
 func proposalSize(command int) int64 { return int64(command) + entryOverhead }
 
-// checkProposal says why a command of so many bytes would be refused now.
+// checkProposal returns an error if a command of the given size would be refused now.
 func (b *inbox) checkProposal(command int) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.checkAdmission(proposalSize(command), requestProposal)
 }
 
-// addProposal takes a proposal; wake says whether a turn should follow for its sake.
+// addProposal queues a proposal. If wake is true, the caller must start a turn.
 func (b *inbox) addProposal(p Proposal, done Completion) (wake bool, err error) {
 	bytes := proposalSize(len(p.Command))
 	b.mu.Lock()
@@ -141,15 +143,15 @@ func (b *inbox) addProposal(p Proposal, done Completion) (wake bool, err error) 
 		return false, err
 	}
 	if len(b.pending.proposals) == 0 && b.now != nil {
-		b.pending.firstProposalAt = b.now() // once for a turn, not for each
+		b.pending.firstProposalAt = b.now() // the clock is read once per turn, not for each proposal
 	}
 	b.pending.proposals = append(b.pending.proposals, proposal{Proposal: p, done: done, bytes: bytes})
 	b.proposalBytes += bytes
 	return !b.holdsProposals || b.proposalBytes >= heldProposalBytesMax, nil
 }
 
-// finishTurn says whether proposals wait from now on, and puts those back in front that the turn left for a later one. wake
-// says whether some are there that should not wait.
+// finishTurn releases the bytes of the inputs that a turn has handled, and puts unhandled proposals back at the front
+// of the inbox. The argument holds sets holdsProposals. If wake is true, queued proposals need another turn now.
 func (b *inbox) finishTurn(holds bool, in *inputs) (wake bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -166,7 +168,7 @@ func (b *inbox) finishTurn(holds bool, in *inputs) (wake bool) {
 		b.pending.proposals = slices.Insert(b.pending.proposals, 0, rest...)
 		b.pending.firstProposalAt = in.firstProposalAt
 	}
-	in.Reset() // what no longer counts must not be held on to until the next turn
+	in.Reset() // the released bytes must not stay referenced until the next turn
 	b.groupLimits.inbox.add(-done)
 	b.serverLimits.inbox.add(-done)
 	if b.blockedReceivers > 0 {
@@ -175,10 +177,10 @@ func (b *inbox) finishTurn(holds bool, in *inputs) (wake bool) {
 	return len(b.pending.proposals) > 0 && (!holds || b.proposalBytes >= heldProposalBytesMax)
 }
 
-// size is what a query counts as, from the door until it is answered.
+// size returns the bytes that a query counts towards the queue limits, from its admission until its completion.
 func (q *query) size() int64 { return int64(len(q.query)) + entryOverhead }
 
-// addQuery takes a read; wake says whether a turn should follow for its sake.
+// addQuery queues a read. If wake is true, the caller must start a turn.
 func (b *inbox) addQuery(q query) (wake bool, err error) {
 	kind := requestRead
 	if q.leaderOnly {
@@ -193,8 +195,7 @@ func (b *inbox) addQuery(q query) (wake bool, err error) {
 	return !b.holdsReads || q.consistency.Level != raft.Linearizable, nil
 }
 
-// setHoldsReads sets whether linearizable reads wait for a turn that something else brings about. wake says whether some
-// have arrived during this turn and must not wait.
+// setHoldsReads sets holdsReads after a turn. If wake is true, reads arrived during that turn and need another one now.
 func (b *inbox) setHoldsReads(confirming bool) (wake bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -202,20 +203,20 @@ func (b *inbox) setHoldsReads(confirming bool) (wake bool) {
 	return !confirming && len(b.pending.queries) > 0
 }
 
-// admitLocal accounts for a read that goes to the apply lane without a turn, and is given back by its job.
+// admitLocal admits a stale read, which goes to the apply queue without a turn.
 func (b *inbox) admitLocal(j *queryJob) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	err := b.admit(j.bytes, requestRead)
 	if err == nil {
-		b.pending.bytes -= j.bytes // no turn takes it out
+		b.pending.bytes -= j.bytes // the job releases these bytes, not finishTurn
 		b.dropStartedReads()
 		b.localReads = append(b.localReads, localRead{job: j, query: &j.queries[0]})
 	}
 	return err
 }
 
-// setSpace takes news of the log's room.
+// setSpace queues a new measurement of the free disk space.
 func (b *inbox) setSpace(s persistentlog.RoomState) {
 	b.mu.Lock()
 	b.pending.Room(s)
@@ -232,10 +233,13 @@ func (b *inbox) addSnapshotRequest(done Completion) error {
 	return nil
 }
 
-// addMessage takes a message of a peer. One that carries blocks waits until there is room, which holds up its lane alone;
-// the others have room of their own. It finds room where nothing else waits for the next turn, and nothing is let in before it: reads
-// that count until they are answered must not keep a follower's log from growing. It returns false, with the message not taken, where
-// it would have to wait and may not.
+// addMessage queues a message from a peer. Messages without blocks have a limit of their own and never wait.
+//
+// A message with blocks waits while the inbox is full, which blocks only the connection that carries entries. Such a
+// message is always accepted if nothing else is queued for the next turn, and new requests are refused while it waits.
+// Otherwise reads, which count until they are completed, could keep a follower's log from growing.
+//
+// If the message would have to wait and mayWait is false, addMessage returns false without queueing it.
 func (b *inbox) addMessage(m raft.Message, mayWait bool) bool {
 	var bytes int64
 	for i := range m.Blocks {
@@ -270,7 +274,7 @@ func (b *inbox) addMessage(m raft.Message, mayWait bool) bool {
 	return true
 }
 
-// addFinishedJob takes a completion. It has room always: each stands for a job that the replica itself has asked for.
+// addFinishedJob queues a finished job. No limit applies, because the replica itself has created every job.
 func (b *inbox) addFinishedJob(j job) {
 	b.mu.Lock()
 	b.pending.Finished = append(b.pending.Finished, j)
@@ -285,7 +289,8 @@ func (b *inbox) addUnreachable(peer raft.Member) {
 	b.mu.Unlock()
 }
 
-// addFetchProgress takes how much a server was given of a snapshot. No turn follows for its sake, and of one server only the last stands.
+// addFetchProgress records how much of a snapshot a peer has fetched. Only the latest value for each peer is kept, and
+// no turn is started for it.
 func (b *inbox) addFetchProgress(f fetchProgress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -300,7 +305,7 @@ func (b *inbox) addFetchProgress(f fetchProgress) {
 	}
 }
 
-// stop lets nothing more in and tells the replica to end.
+// stop closes the inbox, and makes the replica stop in its next turn.
 func (b *inbox) stop(why error) {
 	b.mu.Lock()
 	b.pending.stopErr = why
@@ -308,7 +313,7 @@ func (b *inbox) stop(why error) {
 	b.mu.Unlock()
 }
 
-// closeLocked lets nothing more in; completions still come. The caller holds mu.
+// closeLocked makes the inbox refuse requests and messages. Finished jobs are still accepted. The caller holds mu.
 func (b *inbox) closeLocked(why error) {
 	if b.closed == nil {
 		b.closed = why
@@ -316,8 +321,8 @@ func (b *inbox) closeLocked(why error) {
 	b.spaceFreed.Broadcast()
 }
 
-// drain takes everything that has arrived; it goes on counting as queued until hold ends the turn, because part of it may
-// come back. The result is good until the next drain. A nil result means that there was nothing.
+// drain returns all queued input, or nil if there is none. The result is valid until the next call. The input still
+// counts towards the limits until finishTurn, because the turn may put some proposals back.
 func (b *inbox) drain() *inputs {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -16,21 +16,21 @@ type inputs struct {
 	Fetched       []fetchProgress
 	proposals     []proposal
 	queries       []query
-	snapshots     []Completion // asked for by TakeSnapshot
+	snapshots     []Completion // calls of TakeSnapshot
 	adminRequests []adminRequest
-	stopErr       error                    // the replica is to end with this reason
-	space         *persistentlog.RoomState // news of the log's room
-	bytes         int64                    // of proposals, queries and blocks
+	stopErr       error                    // if not nil, the replica stops with this error
+	space         *persistentlog.RoomState // a new measurement of the free disk space, or nil
+	bytes         int64                    // the size of the proposals, queries and blocks
 
-	sharedRead *sharedRead // among queries; nil: there is none
+	sharedRead *sharedRead // the shared read among the queries, or nil
 
-	mayHold          bool // proposals may be left for a later turn, if the replica has a use for that
-	maySplit         bool // those that are too much for one turn may be left for the next
-	proposalsHandled int  // how many proposals the turn has taken care of
-	queriesHandled   bool // the turn has taken care of the queries
-	adminHandled     int  // how many orders the turn has taken care of
+	mayHold          bool // the turn may keep all proposals for a larger batch
+	maySplit         bool // the turn may leave proposals beyond turnBytesMax for the next one
+	proposalsHandled int  // the number of proposals that the turn has handled
+	queriesHandled   bool // the turn has handled the queries
+	adminHandled     int  // the number of admin requests that the turn has handled
 
-	firstProposalAt time.Duration // when the first of the proposals arrived; zero: nobody has looked at a clock
+	firstProposalAt time.Duration // when the first proposal arrived; zero if unknown
 }
 
 // fetchProgress reports how much of a snapshot another server has fetched from this one.
@@ -40,7 +40,7 @@ type fetchProgress struct {
 	Offset   int64 // the bytes before this offset were fetched
 }
 
-// failUnhandled answers what a turn that ended half way did not take care of.
+// failUnhandled fails the requests that a turn did not handle because it panicked.
 func (in *inputs) failUnhandled(why error) {
 	for ; in.proposalsHandled < len(in.proposals); in.proposalsHandled++ {
 		apply.FailCall(in.proposals[in.proposalsHandled].done, why)

@@ -17,7 +17,7 @@ type applyJob struct {
 	applier   *apply.Applier
 	answering func(begins bool) // Options.Answering for this group, or nil
 	batch     apply.Batch
-	bytes     int64         // what the job counts towards the limit of unapplied bytes
+	bytes     int64         // the bytes that the job counts towards the unapplied limit
 	queuedAt  time.Duration // when the job was queued
 
 	nextTimer int64 // the cluster time of the next timer after the batch, if hasTimer is true
@@ -46,10 +46,10 @@ func (j *applyJob) Drop(why error) {
 	j.batch.FailWaiters(why)
 }
 
-// applyBytesMax is about how much of the tail one applyJob holds, so that a read that comes after it waits for no more.
+// applyBytesMax is the approximate size limit of one applyJob. It bounds how long a read waits behind that job.
 const applyBytesMax = 4 << 20
 
-// dispatchCommitted hands what is committed, with those who wait for it, to the apply lane, as far as its bound allows.
+// dispatchCommitted passes committed entries and their waiters to the apply queue, as far as the queue's limit allows.
 func (r *replica) dispatchCommitted() {
 	if !r.restored || !r.restoring.IsZero() {
 		return
@@ -60,7 +60,7 @@ func (r *replica) dispatchCommitted() {
 		limit = min(limit, r.tail.savedEnd)
 	}
 	if r.rollback.lastAppended >= r.tail.savedEnd || r.isUploading() {
-		limit = min(limit, r.tail.savedEnd) // a set-back and its trial read executed entries from the log
+		limit = min(limit, r.tail.savedEnd) // a rollback and its trial restore read executed entries from the log
 	}
 	behind := false
 	for r.nextToApply < limit {
@@ -77,7 +77,7 @@ func (r *replica) dispatchApplyJob(limit raft.Index) {
 	j := r.newApplyJob()
 	j.batch.From, j.batch.To = r.nextToApply, limit
 	if k := r.tail.find(r.nextToApply); k < 0 {
-		// What the tail does not hold is durable and is read from the log, beside the loop.
+		// Entries that are no longer in the tail are durable, so the job reads them from the log.
 		if r.tail.first() > r.nextToApply {
 			j.batch.To = min(limit, r.tail.first())
 		}
@@ -115,7 +115,7 @@ func (r *replica) dispatchApplyJob(limit raft.Index) {
 	r.addJob(j)
 }
 
-// nextApplyBytes is what the next block to be applied adds to the unapplied bytes.
+// nextApplyBytes returns how much the next block would add to the unapplied bytes.
 func (r *replica) nextApplyBytes() int64 {
 	if k := r.tail.find(r.nextToApply); k >= 0 {
 		return int64(r.tail.blocks[k].Block.Size())
@@ -133,7 +133,7 @@ func (r *replica) addUnappliedBytes(bytes int64) {
 	r.shared.bounds.unapplied.add(bytes)
 }
 
-// newApplyJob returns a job to be filled in, one that was used before if there is one.
+// newApplyJob returns an empty job, and reuses the memory of a finished one if possible.
 func (r *replica) newApplyJob() *applyJob {
 	n := len(r.freeApplyJobs)
 	if n == 0 {
@@ -159,7 +159,7 @@ func (r *replica) finishApply(now time.Duration, j *applyJob) {
 		r.failRead(j.err)
 		return
 	case j.batch.Superseded && r.installedIndex >= j.batch.From:
-		// A snapshot was installed meanwhile. Its restore stands behind this job, or will.
+		// A snapshot was installed meanwhile. Its restore job follows this job.
 	case j.batch.Superseded:
 		r.fail(fmt.Errorf("cannot execute entry %d: it is no longer in the log", j.batch.From))
 		return

@@ -23,33 +23,33 @@ type fetchJob struct {
 	transport transport.Transport
 	snapshots persistentlog.Snapshots
 	install   raft.Install
-	space     *diskSpace // nil: nothing is known of it
+	space     *diskSpace // nil if the log does not report its free space
 	ctx       context.Context
 	cancel    context.CancelFunc
 
 	mu           sync.Mutex
 	writer       persistentlog.SnapshotWriter
-	missing      []chunkRange // to be asked for, in order
+	missing      []chunkRange // the ranges that remain to be requested, in order
 	outOfOrder   map[int64]transport.Chunk
-	offset       int64      // written up to here
-	writing      bool       // one goroutine writes, without mu; the others continue to fetch
-	changed      *sync.Cond // a write, a request or the job has ended
-	failures     int        // in a row
+	offset       int64      // the number of bytes written to the file
+	writing      bool       // one goroutine is writing without mu, while the others keep fetching
+	changed      *sync.Cond // signalled when a write, a request or the job ends
+	failures     int        // the number of consecutive failed requests
 	ended        bool
-	retryableErr error // why it was given up; the replica goes on
+	retryableErr error // why the fetch was abandoned; the replica keeps running
 }
 
 type chunkRange struct{ from, to int64 }
 
-// fetchFailuresMax is how many requests in a row may fail before the leader is told that the transfer was given up. What
-// arrived stays and is not fetched again.
+// fetchFailuresMax is the number of consecutive failed requests after which a fetch is abandoned and the leader is
+// notified. The downloaded data is kept for the next attempt.
 const fetchFailuresMax = 8
 
-// fetchAheadBytesMax is how far requests may be ahead of the file, because the chunks between them are in memory. The
-// file stands still while the disk is busy, or while one chunk does not arrive.
+// fetchAheadBytesMax limits how far requests run ahead of the file, because the chunks in between are held in memory.
+// The file falls behind while the disk is busy or one chunk is delayed.
 const fetchAheadBytesMax = 8 << 20
 
-// fetchOutstandingMax is how many requests a shell keeps under way.
+// fetchOutstandingMax is the number of chunk requests that a Server keeps in flight for one fetch.
 const fetchOutstandingMax = 4
 
 func newFetchJob(t transport.Transport, s persistentlog.Snapshots, install raft.Install) *fetchJob {
@@ -130,7 +130,7 @@ func (j *fetchJob) openFile(meta raft.SnapshotMeta) error {
 		j.missing = append(j.missing, chunkRange{j.offset, meta.Size})
 		return nil
 	}
-	j.commitFile() // everything had arrived before the last stop
+	j.commitFile() // an earlier attempt had already downloaded everything
 	return nil
 }
 
@@ -170,7 +170,8 @@ func (j *fetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 	return
 }
 
-// writeReceived puts what has arrived in order into the file. While a goroutine does, it takes along what others bring.
+// writeReceived writes the chunks that continue the file. If another goroutine is already writing, that goroutine also
+// writes the new chunks.
 func (j *fetchJob) writeReceived() {
 	if j.writing {
 		return
@@ -183,7 +184,7 @@ func (j *fetchJob) writeReceived() {
 		delete(j.outOfOrder, j.offset)
 		err := j.writeUnlocked(chunk.Bytes)
 		if j.ended {
-			return // meanwhile
+			return // the job ended during the write
 		}
 		if err != nil {
 			j.end(err)
@@ -196,7 +197,7 @@ func (j *fetchJob) writeReceived() {
 	}
 }
 
-// writeUnlocked writes without mu, which it has again when it returns.
+// writeUnlocked releases mu while it writes to the file.
 func (j *fetchJob) writeUnlocked(b []byte) error {
 	w := spaceLimitedWriter{j.writer, j.space}
 	j.writing = true
@@ -225,10 +226,11 @@ func (j *fetchJob) end(err error) {
 	j.cancel()
 	j.changed.Broadcast()
 	for j.writing {
-		j.changed.Wait() // the file is closed when this returns
+		j.changed.Wait() // the file must not be aborted during a write
 	}
 	if j.writer != nil {
-		err = errors.Join(err, j.writer.Abort(!errors.Is(err, persistentlog.ErrNoRoom))) // the log needs that room
+		// The partial file is kept for the next attempt, unless the log needs its disk space.
+		err = errors.Join(err, j.writer.Abort(!errors.Is(err, persistentlog.ErrNoRoom)))
 		j.writer = nil
 	}
 	if err != nil {
@@ -262,7 +264,7 @@ func (r *replica) finishFetch(now time.Duration, j *fetchJob) {
 		return
 	}
 	if j != r.fetch {
-		return // a newer one has taken its place
+		return // a newer fetch has replaced this one
 	}
 	r.fetch = nil
 	if j.retryableErr != nil {

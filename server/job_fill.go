@@ -18,7 +18,7 @@ type fillJob struct {
 	log            persistentlog.PersistentLog
 	group          raft.GroupID
 	fill           raft.Fill
-	delayedMessage *raft.Message // a message that was to leave at once and found its range gone from the tail
+	delayedMessage *raft.Message // set if an append was ready to send, but its entries had left the tail
 	blocks         []raft.Block
 	result         raft.FillResult
 }
@@ -31,7 +31,7 @@ func (j *fillJob) Step() (done bool) {
 	done = true
 	defer panics.Recover(func() string { return fmt.Sprintf("read entries from %d", j.fill.First) }, &j.err)
 	if j.result == raft.FillRead {
-		return done // the tail held it
+		return done // startFillJob found the entries in the tail
 	}
 	j.result = raft.FillDropped
 	blocks, err := j.log.Blocks(j.group, j.fill.First, j.fill.Next, j.fill.MaxBytes)
@@ -47,8 +47,8 @@ func (j *fillJob) Step() (done bool) {
 	return done
 }
 
-// trimToMessage cuts off what does not fit into one message. A log stops after the block with which it has collected enough,
-// which may be nearly twice as much: a frame that no peer reads, and the same one again at every attempt.
+// trimToMessage drops the blocks that do not fit into one message. A log returns blocks until it has passed the
+// requested size, which can be nearly twice as much. The peer would refuse such a frame on every attempt.
 func (j *fillJob) trimToMessage(blocks []raft.Block) []raft.Block {
 	bytes := 0
 	for i := range blocks {
@@ -63,7 +63,7 @@ func (j *fillJob) trimToMessage(blocks []raft.Block) []raft.Block {
 // Drop implements job.
 func (j *fillJob) Drop(error) { j.blocks, j.result = nil, raft.FillDropped }
 
-// extent returns where the blocks end and how many bytes they are.
+// extent returns the index after the job's blocks, and their total size.
 func (j *fillJob) extent() (next raft.Index, bytes int) {
 	for _, b := range j.blocks {
 		next, bytes = b.Next(), bytes+b.Size()
@@ -73,7 +73,7 @@ func (j *fillJob) extent() (next raft.Index, bytes int) {
 
 func (r *replica) startFillJob(f raft.Fill) {
 	j := &fillJob{log: r.shared.options.Log, group: r.group.ID, fill: f}
-	// The tail may hold the beginning after all, and what is not saved yet stands nowhere else.
+	// The range may start in the tail after all. Unsaved entries exist only there, so the tail is tried first.
 	if k := r.tail.find(f.First); k >= 0 {
 		bytes, next := 0, f.First
 		for ; k < len(r.tail.blocks) && next < f.Next && (bytes == 0 || bytes+r.tail.blocks[k].Block.Size() <= f.MaxBytes); k++ {
@@ -107,7 +107,7 @@ func (r *replica) finishFill(now time.Duration, j *fillJob) {
 		}
 		return
 	}
-	// A message that came late is as good as one that the network delayed, if nothing has changed in between.
+	// If this server still leads in the same term, sending the message late is no different from a network delay.
 	if j.result == raft.FillRead && r.role == raft.RoleLeader && r.term == j.delayedMessage.Term {
 		m := *j.delayedMessage
 		m.Next, m.Blocks = next, j.blocks
@@ -117,8 +117,8 @@ func (r *replica) finishFill(now time.Duration, j *fillJob) {
 	r.node.Unreachable(now, j.fill.To, j.fill.ToStore)
 }
 
-// fillPool runs reads of old entries for followers that lag, a few at a time, so that many of them at once do not take
-// the disk and the memory from everybody else.
+// fillPool runs the fill jobs of all groups, a few at a time. The limit keeps many lagging followers from using up the
+// disk bandwidth and the memory.
 type fillPool struct {
 	s       *Server
 	mu      sync.Mutex

@@ -16,11 +16,12 @@ type measureJob struct {
 	jobResult
 	log      persistentlog.PersistentLog
 	group    raft.GroupID
-	from, to raft.Index // half open
+	from, to raft.Index // the range of entries, which excludes to
 	marks    []logMark
 }
 
-// The log is read at so many places, and so much of it at each. What is between them is taken to be alike.
+// The job samples the log at measureSamples positions, and reads measureSampleBytes at each. It assumes that the
+// entries between two samples have the same average size.
 const (
 	measureSamples     = 64
 	measureSampleBytes = 16 << 10
@@ -39,7 +40,7 @@ func (j *measureJob) Step() (done bool) {
 		first := max(j.from, next-min(next, piece))
 		blocks, err := j.log.Blocks(j.group, first, next, measureSampleBytes)
 		if errors.Is(err, persistentlog.ErrCompacted) || errors.Is(err, persistentlog.ErrUnavailable) {
-			break // it was cut meanwhile, or a snapshot has taken its place
+			break // the log was compacted or replaced by a snapshot meanwhile
 		}
 		if err != nil {
 			j.err = fmt.Errorf("cannot measure the log size from entry %d: %w", first, err)
@@ -60,7 +61,7 @@ func (j *measureJob) Step() (done bool) {
 // Drop implements job.
 func (j *measureJob) Drop(why error) { j.err = why }
 
-// measureLog has the log of earlier runs measured, once.
+// measureLog starts a measureJob for the entries of earlier process runs. Later calls do nothing.
 func (r *replica) measureLog() {
 	l := &r.snapshot.logSizes
 	if l.unmeasuredFrom < l.unmeasuredTo {

@@ -17,13 +17,13 @@ type queryJob struct {
 	ctx        context.Context
 	applier    *apply.Applier
 	answering  func(begins bool) // Options.Answering for this group, or nil
-	readIndex  raft.Index        // what they have to see
+	readIndex  raft.Index        // the entry that the queries must see
 	queries    []query
-	allQueries []query   // to be used again
-	bytes      int64     // what the queries count as until they are answered,
-	limits     [2]*bound // and where: they are given back at once, because no turn need follow
+	allQueries []query   // all queries, including completed ones; nil for a stale read
+	bytes      int64     // the size of the queries
+	limits     [2]*bound // the job releases bytes here itself, because no turn may follow
 
-	started atomic.Bool // the job has left the queue of the apply lane
+	started atomic.Bool // the job has left the apply queue
 }
 
 // Lane implements job.
@@ -56,7 +56,8 @@ func (j *queryJob) Step() (done bool) {
 		switch {
 		case atomic.LoadUint32(&q.claimed) != 0: // the query was refused while it was queued
 		case applied < j.readIndex:
-			err = behindError(j.readIndex, applied) // a snapshot has taken the place of entries that were to be applied before, and is yet to be restored
+			// A snapshot has replaced the entries up to the read index, and has not been restored yet.
+			err = behindError(j.readIndex, applied)
 		case !q.barrierOnly:
 			result, err = j.applier.Query(q.query)
 		}

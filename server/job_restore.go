@@ -17,7 +17,7 @@ import (
 type restoreJob struct {
 	jobResult
 	applier   *apply.Applier
-	stored    apply.Stored // only Snapshot is set unless start is true
+	stored    apply.Stored // only Snapshot is set unless atStartup is true
 	atStartup bool
 
 	recovery      apply.Recovery
@@ -48,7 +48,7 @@ func (j *restoreJob) Step() (done bool) {
 // Drop implements job.
 func (j *restoreJob) Drop(why error) { j.err = why }
 
-// startRestoreJob brings the machine to a snapshot that was installed and whose pointer is durable now.
+// startRestoreJob restores the machine from a fetched snapshot, once the log's pointer to it is durable.
 func (r *replica) startRestoreJob(meta raft.SnapshotMeta) {
 	r.addJob(&restoreJob{applier: r.applier, stored: apply.Stored{Snapshot: meta}})
 }
@@ -56,7 +56,8 @@ func (r *replica) startRestoreJob(meta raft.SnapshotMeta) {
 func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 	switch {
 	case errors.Is(j.err, apply.ErrSnapshotUnusable) && !j.atStartup && j.stored.Snapshot.Index < r.restoring.Index:
-		return // so long did it wait that newer snapshots took its file's place; the newest one's restore follows
+		// The job waited so long that its file was removed for newer snapshots. The restore of the newest one follows.
+		return
 	case j.err != nil:
 		r.fail(j.err)
 		return
@@ -71,7 +72,7 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 	}
 	if j.recovery.Damaged != nil {
 		r.emitEvent(Event{Kind: EventTrouble, Err: fmt.Errorf("a snapshot is damaged, so the older one at entry %d was restored: %w", j.restoredIndex, j.recovery.Damaged)})
-		r.snapshot.wanted = true // a sound one, as soon as the log is applied
+		r.snapshot.wanted = true // replace the damaged snapshot as soon as the log is applied
 	}
 	if r.restoreErr != nil {
 		r.restoreErr = nil
@@ -89,8 +90,8 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 	r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
 }
 
-// failCoveredWaiters answers those who wait for entries that no apply job will bring any more, because a snapshot covers them.
-// Whether the entries in it are theirs nobody here can say.
+// failCoveredWaiters fails the waiters whose entries a restored snapshot covers, because no apply job will reach them.
+// The outcome is unknown: the snapshot may contain their entries or those of a later leader.
 func (r *replica) failCoveredWaiters() {
 	k := r.waitersHead
 	for ; k < len(r.waiters) && r.waiters[k].Index < r.nextToApply; k++ {

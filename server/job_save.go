@@ -19,7 +19,7 @@ type saveJob struct {
 	update   persistentlog.Update
 	seq      raft.SaveSeq
 	bytes    int
-	queuedAt time.Duration // when it was handed to the writer
+	queuedAt time.Duration // when the job was passed to the log writer
 }
 
 func newSaveJob(log persistentlog.PersistentLog, group raft.GroupID, s *raft.Save, blocks []raft.Block) *saveJob {
@@ -34,10 +34,12 @@ func newSaveJob(log persistentlog.PersistentLog, group raft.GroupID, s *raft.Sav
 	return j
 }
 
-// takePart takes off the update what goes into one call of Save, and reports whether that was the last of it. A follower that
-// was given much at once keeps it as if less had been sent: hard state, birth and an installed snapshot, on which the blocks
-// stand, with the first of them; the commit index and a snapshot that was taken, which may point at any, with the last.
-// Nothing waits for a part.
+// takePart removes from the update as much as fits into one call to Save, and reports whether that was the last part. A
+// follower that received much at once thus saves it as if it had arrived in smaller messages.
+//
+// The first part carries the hard state, the bootstrap record and an installed snapshot, because the blocks depend on
+// them. The last part carries the commit index and a locally taken snapshot, because they may refer to any block. The
+// job finishes only after the last part.
 func (j *saveJob) takePart() (u persistentlog.Update, bytes int, last bool) {
 	u, bytes = j.update, j.bytes
 	if bytes <= persistentlog.SaveBytesMax {
@@ -82,7 +84,7 @@ func (j *saveJob) Step() bool {
 // Drop implements job. The update is not persisted, so the messages and responses that depend on it are never sent.
 func (j *saveJob) Drop(why error) { j.err = why }
 
-// saveProgress knows which saves are under way and what each makes durable.
+// saveProgress tracks the pending saves, and what each one makes durable.
 type saveProgress struct {
 	done    raft.SaveSeq
 	pending []pendingSave
@@ -90,7 +92,7 @@ type saveProgress struct {
 
 type pendingSave struct {
 	seq      raft.SaveSeq
-	next     raft.Index // with it the present log is durable up to here; zero: it adds nothing
+	next     raft.Index // after this save, the log is durable below this index; zero if it adds no entries
 	snapshot *raft.SnapshotMeta
 	restore  bool
 }
@@ -101,7 +103,7 @@ func (s *saveProgress) truncateFrom(from raft.Index) {
 	}
 }
 
-// startSaveJob completes the Node's blanks, keeps the blocks in the tail, and asks for them to be made durable.
+// startSaveJob fills in the Node's blank blocks, appends all blocks to the tail, and starts a job that saves them.
 func (r *replica) startSaveJob(a *raft.Actions) {
 	s := &a.Save
 	p := pendingSave{seq: s.Seq, snapshot: s.Snapshot, restore: !a.Restore.IsZero() && s.Snapshot != nil}
@@ -150,7 +152,8 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 	r.addJob(j)
 }
 
-// fillBlankBlock makes one of the leader's own blocks from the Node's word for it.
+// fillBlankBlock builds one of the leader's own blocks. The Node supplies only the header, and the entries come from
+// this turn's proposals or from the membership.
 func (r *replica) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
 	meta := b.Meta()
 	meta.Chain = r.tail.chain

@@ -19,7 +19,7 @@ type captureJob struct {
 	stepTimer
 	applier      *apply.Applier
 	image        *apply.Image
-	retryableErr error // the machine could not; it goes on and is asked again later
+	retryableErr error // why no image was captured; the replica keeps running
 }
 
 // Lane implements job.
@@ -44,9 +44,9 @@ type writeJob struct {
 	ctx          context.Context
 	snapshots    persistentlog.Snapshots
 	image        *apply.Image
-	meta         raft.SnapshotMeta // with size and checksum
-	newestIndex  raft.Index        // the newest one that the log names
-	newestBytes  int64             // its size
+	meta         raft.SnapshotMeta // the written snapshot, including its size and checksum
+	newestIndex  raft.Index        // the newest snapshot that the log points to
+	newestBytes  int64             // the size of that snapshot
 	space        *diskSpace
 	retryableErr error
 }
@@ -106,14 +106,14 @@ type compactJob struct {
 	log              persistentlog.PersistentLog
 	snapshots        persistentlog.Snapshots
 	group            raft.GroupID
-	newest           raft.Index   // the pointer's
-	compactLimit     raft.Index   // no more of the log is dropped, because the rest is kept for followers
-	compactedThrough raft.Index   // what was dropped
-	offered          []raft.Index // snapshots that live followers fetch, or are about to
+	newest           raft.Index   // the snapshot that the log points to
+	compactLimit     raft.Index   // later entries are kept for followers
+	compactedThrough raft.Index   // the last entry that the job deleted
+	offered          []raft.Index // snapshots that reachable followers are fetching or were offered
 	retryableErr     error
 }
 
-// snapshotsKept is how many sound snapshots stay: the newest and one to fall back to.
+// snapshotsKept is the number of intact snapshots that a replica keeps: the newest one and one fallback.
 const snapshotsKept = 2
 
 // Lane implements job.
@@ -148,19 +148,20 @@ func (j *compactJob) Step() (done bool) {
 	return done
 }
 
-// selectSnapshots finds the two snapshots that are to be kept, the newest and the first behind it that can be read, and those that
-// nobody needs once there are two: what is older, and what is damaged.
+// selectSnapshots chooses the two snapshots to keep: the newest one, and the next older one that is intact. The result
+// drop lists the older and the damaged snapshots, which may be removed only if two are kept.
 func (j *compactJob) selectSnapshots(list []raft.SnapshotMeta) (kept, drop []raft.SnapshotMeta) {
 	for _, meta := range list {
 		switch {
-		case meta.Index > j.newest: // a transfer's that was not wanted, or of a run that ended before its pointer
-		case len(kept) == 0: // just written, or restored from
+		case meta.Index > j.newest: // an unused fetched snapshot, or one whose pointer was never saved
+		case len(kept) == 0: // the newest one was just written or restored, so it needs no check
 			kept = append(kept, meta)
 		case meta.Index == kept[0].Index:
-			// A machine may write one state in more ways than one, and the leader's file came beside our own. Whichever of them
-			// the pointer names, the other is not older, and goes when it is.
+			// The leader's file for this index was fetched next to a local one. Their bytes may differ, and the pointer
+			// may name either. So both stay until a later compaction finds them old.
 		case len(kept) == snapshotsKept && slices.Contains(j.offered, meta.Index):
-			// Begun anew with a newer one, a transfer that outlives two of them would never come to its end. It goes with the next one.
+			// A follower is fetching this snapshot. If each new snapshot restarted the transfer, a slow transfer would
+			// never finish. A later compaction removes the file.
 		case len(kept) == snapshotsKept:
 			drop = append(drop, meta)
 		default:
@@ -191,7 +192,8 @@ func (r *replica) finishCapture(j *captureJob) {
 		r.answerSnapshots(j.retryableErr)
 		return
 	}
-	// What was executed before the capture is in it, and what was executed after it is given back later.
+	// The image includes everything executed so far. Later apply jobs finish after this one, so the counters restart
+	// here.
 	r.snapshot.logBytes, r.snapshot.replayTime, r.snapshot.duration = 0, 0, j.elapsed
 	if j.retryableErr != nil {
 		r.failSnapshot(j.retryableErr)
@@ -231,8 +233,8 @@ func (r *replica) finishCompact(now time.Duration, j *compactJob) {
 	}
 }
 
-// makeSpace removes the older of two snapshots where there is no room for a third one beside them. The newest is
-// read to its end first: from then on it is the only one.
+// makeSpace removes the older of two snapshots if the disk has no space for a third one. The newest snapshot is then
+// the only one, so makeSpace verifies it first.
 func (j *writeJob) makeSpace() error {
 	if j.space == nil || j.newestBytes == 0 {
 		return nil
@@ -248,7 +250,7 @@ func (j *writeJob) makeSpace() error {
 	sound := false
 	for _, meta := range list {
 		switch {
-		case meta.Index > j.newestIndex: // a transfer's
+		case meta.Index > j.newestIndex: // a fetched snapshot that is not installed yet
 		case !sound:
 			if err := apply.VerifySnapshot(j.ctx, j.snapshots, meta); err != nil {
 				return fmt.Errorf("there is no disk space for a third snapshot, and the older snapshot must be kept because the newest cannot be read: %w", err)

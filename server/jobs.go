@@ -2,7 +2,7 @@ package server
 
 // job is work that a replica delegates to its caller because it may block on the disk, the network or the state
 // machine. A job does not run by itself: call Step, on any goroutine, until it returns true. Then pass the job to the
-// next replica.Turn call in inputs.Finished. Jobs in the same lane must be passed back in the order in which they
+// next replica.Turn call in inputs.Finished. Jobs in the same queue must be passed back in the order in which they
 // finished.
 type job = Job
 
@@ -18,15 +18,16 @@ type jobMethods interface {
 	Drop(why error)
 }
 
-// queueID identifies one of a replica's job queues. Jobs in the same lane must run one at a time and in order, except that
-// jobs in queueFill may run concurrently and in any order. Lanes are independent of each other.
+// queueID identifies one of a replica's job queues. Jobs in the same queue must run one at a time and in order, except
+// that jobs in queueFill may run concurrently and in any order. The queues are independent of each other.
 type queueID uint8
 
 // The job queues of a replica.
 const (
 	// queueSave is for saveJob. Several jobs, even from different replicas, may share one PersistentLog.Save call.
 	queueSave queueID = 0
-	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob and captureJob.
+	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob, captureJob and
+	// rollbackJob.
 	queueApply queueID = 1
 	// queueFill is for fillJob.
 	queueFill queueID = 2
@@ -36,9 +37,9 @@ const (
 	queueFetch queueID = 4
 )
 
-// jobResult is how a job ended, for all of them.
+// jobResult is embedded in every job, and holds the job's error.
 type jobResult struct {
-	err error // why it failed
+	err error // nil unless the job failed
 }
 
 // Err returns the error that the job failed with, or nil.

@@ -43,8 +43,8 @@ func (r *replica) lagDeadline() time.Duration {
 	return at
 }
 
-// updateLag decides whether the replica refuses reads. If it does, updateLag also refuses the reads that are queued in
-// the apply lane. A query that the state machine has begun may finish: it can be the reason why entries wait.
+// updateLag decides whether the replica refuses reads. If it does, updateLag also refuses the reads that are in the
+// apply queue. A query that the state machine has begun may finish: it can be the reason why entries wait.
 func (r *replica) updateLag(now time.Duration) {
 	if restoring := !r.restoring.IsZero(); restoring != r.lag.restoring {
 		r.lag.restoring, r.lag.restoringSince = restoring, now
@@ -87,7 +87,7 @@ func (r *replica) countBehind(q *query) {
 	r.readCounts.behind.Add(uint64(1 + shared.extraCallers()))
 }
 
-// localRead is a stale read in the apply lane. The replica never sees such a read, so the inbox tracks it.
+// localRead is a stale read in the apply queue. The replica never sees such a read, so the inbox tracks it.
 type localRead struct {
 	job   *queryJob
 	query *query

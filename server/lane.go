@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 )
 
-// jobQueue runs the jobs of one lane of one group, one at a time, in order, on a goroutine of the elastic pool that it
-// gives back when it has none.
+// jobQueue runs one group's apply jobs or snapshot jobs, one at a time and in order. It borrows a goroutine from the
+// worker pool while it has jobs.
 type jobQueue struct {
 	g       *group
 	mu      sync.Mutex
@@ -82,7 +82,7 @@ func (l *jobQueue) run() {
 	}
 }
 
-// runJob runs one job, unless the replica has stopped.
+// runJob runs a job to its end, or drops it if the queue is closed.
 func (l *jobQueue) runJob(j job) {
 	for {
 		l.mu.Lock()
@@ -104,7 +104,7 @@ func (l *jobQueue) runJob(j job) {
 		case *applyJob:
 			l.g.reportSlowApply(j, took)
 			l.closeOnError(j.err)
-			if done && len(j.batch.Waiters) > 0 { // else they are not the commands of this server
+			if done && len(j.batch.Waiters) > 0 { // a batch without waiters was proposed on another server
 				l.g.s.shared.latency.apply.add(ended - j.queuedAt)
 			}
 		case *restoreJob:
@@ -120,7 +120,8 @@ func (l *jobQueue) runJob(j job) {
 	}
 }
 
-// closeOnError keeps what stands behind a failed apply or restore from the state machine: its replica is about to stop.
+// closeOnError closes the queue after a failed apply or restore. The replica is about to stop, and the jobs that are
+// already queued must not reach the broken state machine.
 func (l *jobQueue) closeOnError(why error) {
 	if why == nil {
 		return
@@ -132,7 +133,7 @@ func (l *jobQueue) closeOnError(why error) {
 	}
 }
 
-// close drops what is queued, and what comes.
+// close drops all queued jobs, and makes push drop later ones.
 func (l *jobQueue) close(why error) {
 	l.mu.Lock()
 	if l.closed == nil {
@@ -148,7 +149,7 @@ func (l *jobQueue) close(why error) {
 	}
 }
 
-// stepTimer is part of the jobs whose steps are timed: how often snapshots are taken follows from it.
+// stepTimer is embedded in the jobs whose duration determines how often snapshots are taken.
 type stepTimer struct{ elapsed time.Duration }
 
 // Took records how long a step took, measured with the clock used for replica.Turn. Call it after each Step. If it is

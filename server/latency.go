@@ -53,7 +53,7 @@ type histogram struct {
 	sum     atomic.Int64
 }
 
-// add counts one. A clock that is read on two goroutines may show a little less than nothing.
+// add records one duration. The duration can be slightly negative if its ends were read on different goroutines.
 func (h *histogram) add(d time.Duration) {
 	d = max(d, 0)
 	bucket := bits.Len64(uint64(max(d-1, 0) / firstBucketLimit))
@@ -70,7 +70,7 @@ func (h *histogram) status() (s durationStatus) {
 	return s
 }
 
-// stageLatencies is what all replicas of a server have counted.
+// stageLatencies holds the histograms that all replicas of a server share.
 type stageLatencies struct{ queue, disk, replication, apply histogram }
 
 func (l *stageLatencies) status() latencyStatus {

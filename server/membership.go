@@ -28,7 +28,7 @@ func (r *replica) startChange(now time.Duration, o adminRequest) {
 	r.admin.changes = append(r.admin.changes, o)
 }
 
-// finishChange answers those who waited for a change: a membership in which none is open is committed.
+// finishChange completes the requests that waited for a membership change, after its final membership is committed.
 func (r *replica) finishChange(e *raft.ChangeEnded) {
 	var why error
 	if e.GaveUp != nil {
@@ -52,7 +52,7 @@ func (r *replica) finishChange(e *raft.ChangeEnded) {
 	}
 }
 
-// changeAbortedError is why a change was given up, in words; inTheWay says more about it, if that is known.
+// changeAbortedError explains why a membership change was aborted. The second argument adds detail and may be empty.
 func changeAbortedError(g *raft.GaveUp, inTheWay string) error {
 	if g.Member.ID == 0 {
 		return fmt.Errorf("%w: %s; the cluster keeps its old members", ErrChangeGivenUp, g.Reason)
@@ -66,7 +66,8 @@ func changeAbortedError(g *raft.GaveUp, inTheWay string) error {
 		ErrChangeGivenUp, g.Member.ID, g.Member.Address, g.Member.Store, reason)
 }
 
-// translateChangeError is what a caller is told of an error of the Node about a change: nothing was begun.
+// translateChangeError converts the Node's refusal of a membership change into this package's error. The change has not
+// started.
 func (r *replica) translateChangeError(err error) error {
 	say := func(sentinel error, way string) error {
 		text := refusalReason(err)
@@ -83,7 +84,7 @@ func (r *replica) translateChangeError(err error) error {
 	case errors.Is(err, raft.ErrChangeMoved):
 		return say(ErrChangeMoved, "list the members again before you repeat the change")
 	case errors.Is(err, raft.ErrChangeUnsafe):
-		return say(ErrChangeUnsafe, "") // each cause has its own way out, which its text names
+		return say(ErrChangeUnsafe, "") // the Node's message already contains the advice for this cause
 	case errors.Is(err, raft.ErrChangeEarly):
 		return fmt.Errorf("%w: %w; try again soon", ErrBusy, err)
 	case errors.Is(err, raft.ErrChange):
@@ -92,8 +93,8 @@ func (r *replica) translateChangeError(err error) error {
 	return r.translateNodeError(err)
 }
 
-// refusalReason is why a Node refuses a request, without the Node's own name for the error: callers receive this package's. It is
-// empty if there is nothing to add.
+// refusalReason returns the reason in an error of the Node, or an empty string. It omits the Node's sentinel error,
+// because callers receive this package's sentinel instead.
 func refusalReason(err error) string {
 	var r *raft.ReasonError
 	if errors.As(err, &r) {
@@ -104,8 +105,8 @@ func refusalReason(err error) string {
 
 var errUnknownChange = fmt.Errorf("%w: the leader has changed, and the new leader continues the membership change; you may repeat the request", ErrUnknown)
 
-// updateMemberships keeps the newest membership that is committed, and those behind it. In a turn in which they have changed they are all
-// taken anew: one turn may cut some off and bring others.
+// updateMemberships keeps the newest committed membership and all later ones. If they have changed, it copies the whole
+// list from the Node, because one turn can both truncate and append membership entries.
 func (r *replica) updateMemberships(changed bool) {
 	list := r.admin.memberships
 	if changed {
@@ -132,7 +133,7 @@ func (r *replica) CommittedMembership() raft.MembershipAt {
 	return raft.MembershipAt{}
 }
 
-// reportRemoval makes known that this server was removed, or is a member again.
+// reportRemoval emits EventRemoved once each time that this server learns of its removal.
 func (r *replica) reportRemoval() {
 	removed := r.role != raft.RoleLeader && r.node.Status().Refused.Reason == raft.RefusalRemoved
 	if removed != r.admin.removalReported {
@@ -146,16 +147,16 @@ func (r *replica) reportRemoval() {
 	}
 }
 
-// recordAbortDetail keeps what stood in the way of the newcomer that a change is given up for: once that is committed nobody looks for the
-// newcomer any more.
+// recordAbortDetail records why the new member of an aborted change was unreachable. The detail must be read now,
+// because the transport stops connecting to that member once the abort is committed.
 func (r *replica) recordAbortDetail(g *raft.GaveUp) {
 	if g != nil {
 		r.admin.abortDetail = r.explainUnreachable(g.Member)
 	}
 }
 
-// explainUnreachable says why a newcomer is not heard of, as far as this leader knows: what it answers, or why there is no connection to it. Empty:
-// nothing is known.
+// explainUnreachable returns why the leader cannot reach a new member: the member's refusal, or the connection error.
+// The result is empty if the leader knows neither.
 func (r *replica) explainUnreachable(m raft.Member) string {
 	if refused := r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalUnborn {
 		return "its store was formatted by `oarlock init`, so it cannot join an existing cluster: stop the server, move its data directory away, run `oarlock join`, and restart the server; " +
@@ -169,7 +170,7 @@ func (r *replica) explainUnreachable(m raft.Member) string {
 	return ""
 }
 
-// markConnectedServers marks in a plan those who are no members and are connected with this server.
+// markConnectedServers marks the new servers of a plan as reachable if they have connected to this server.
 func (r *replica) markConnectedServers(plan *raft.MembershipPlan) {
 	t, can := r.shared.options.Transport.(transport.VisitTeller)
 	for k := range plan.Members {

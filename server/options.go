@@ -50,7 +50,7 @@ type Options struct {
 	Clock Clock
 	// Seed determines the random election timeouts. If Seed is 0, a random seed is used.
 	Seed  uint64
-	runID uint64 // drawn by Open: tells this run from earlier ones with the same Seed
+	runID uint64 // chosen by Open; distinguishes process runs that use the same Seed
 
 	// CommandBytesMax is the maximum size of a command or query. Default: 2 MiB.
 	CommandBytesMax int
@@ -176,10 +176,10 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// frameOverhead is room for what a frame carries beside the blocks of an append.
+// frameOverhead is the space in a frame for everything except the blocks of an append request.
 const frameOverhead = 4 << 10
 
-// entryOverhead is the most that session, sequence, floor and the two lengths add to a command.
+// entryOverhead is the maximum size that the session id, sequence number, floor and two length fields add to a command.
 const entryOverhead = 48
 
 // Validate returns an error for the first missing component, invalid setting or pair of conflicting settings.
@@ -237,7 +237,7 @@ func (g GroupOptions) withDefaults() GroupOptions {
 	setDefault(&g.SnapshotReplayTime, time.Second)
 	setDefault(&g.SnapshotLogBytes, 256<<20)
 	setDefault(&g.SnapshotKeepBytes, 1<<30)
-	// The state machine gets no more commands of one client at a time than results can fit in here (sessions.mustSettle).
+	// This limit also bounds batches: a batch takes only as many commands of one session as their results could fit.
 	setDefault(&g.Limits.SessionResultBytes, 32<<20)
 	g.Limits = apply.LimitsWithDefaults(g.Limits)
 	return g

@@ -12,17 +12,17 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// builtBlock is a block whose entries are laid and whose header the Node has still to dictate.
+// builtBlock is a block whose entries are encoded, and whose header the Node has yet to supply.
 type builtBlock struct {
 	first raft.Index
 	buf   []byte
 }
 
-// uncommittedBlock is what a leader has appended and no quorum has confirmed.
+// uncommittedBlock is a block that this leader has appended but not yet committed.
 type uncommittedBlock struct {
 	next       raft.Index
 	bytes      int64
-	appendedAt time.Duration // when it was appended
+	appendedAt time.Duration
 }
 
 func (r *replica) addUncommittedBytes(bytes int64) {
@@ -40,7 +40,7 @@ func (r *replica) trackUncommitted(meta raft.BlockMeta, bytes int) {
 	r.batching.recordBatch(r.now, int(meta.Count), bytes)
 }
 
-// entrySize is what an entry of size bytes takes in a block.
+// entrySize returns the space that an entry of the given size takes in a block, including its length prefix.
 func entrySize(size int) int {
 	switch {
 	case size < 1<<8:
@@ -55,16 +55,18 @@ func commandOf(p *proposal) wire.Command {
 	return wire.Command{Session: p.Session, Sequence: p.Sequence, Floor: p.Floor, Command: p.Command}
 }
 
-// A block is closed at blockBytesTarget, although one command alone may make it larger: the log, which lays blocks whole
-// into tables and moves them about, takes memory in proportion to the largest. And a turn ends with the block that passes
-// turnBytesMax, so that its save is one call, and on its way to disk and followers while the rest is still being laid.
+// A block ends at blockBytesTarget, unless a single command is larger. A log stores and moves whole blocks, so its
+// memory use grows with the largest block.
+//
+// A turn stops taking proposals after the block that passes turnBytesMax. Its blocks then fit into one call to Save,
+// and are on their way to the disk and the followers while the next turn encodes the rest.
 const (
 	blockBytesTarget = 256 << 10
 	turnBytesMax     = persistentlog.SaveBytesMax - blockBytesTarget
 )
 
-// handleProposals groups what arrived into blocks: as many commands as go into one. What is too much for a turn is left for the
-// next. While leadership is being handed over, proposals are parked.
+// handleProposals packs this turn's proposals into blocks and proposes them. Proposals beyond turnBytesMax are left for
+// the next turn. During a leadership transfer, the proposals are parked instead.
 func (r *replica) handleProposals(now time.Duration, in *inputs) {
 	if len(r.parked) > 0 && !r.resumeParked {
 		r.parkProposals(in)
@@ -109,7 +111,7 @@ func (r *replica) handleProposals(now time.Duration, in *inputs) {
 	}
 }
 
-// refuseProposals answers the next n proposals: none of them was appended.
+// refuseProposals fails the next n proposals, which have not been appended.
 func (r *replica) refuseProposals(in *inputs, n int, why error) {
 	for i := range in.proposals[in.proposalsHandled : in.proposalsHandled+n] {
 		r.answer(in.proposals[in.proposalsHandled+i].done, nil, why)
@@ -117,8 +119,8 @@ func (r *replica) refuseProposals(in *inputs, n int, why error) {
 	in.proposalsHandled += n
 }
 
-// proposeBlock proposes a block to the Node, unless this server's disk is so far behind that what waits for it would pass the
-// bound of uncommitted bytes: followers may have committed it all, and it is in memory here all the same.
+// proposeBlock proposes a block to the Node, unless the unsaved entries would exceed the uncommitted limit. Followers
+// can commit entries that a slow local disk has not saved, and those entries still occupy memory here.
 func (r *replica) proposeBlock(now time.Duration, kind raft.Kind, entries, bytes int) (raft.Index, error) {
 	if r.role == raft.RoleLeader {
 		if unsaved := r.tail.unsavedBytes(); unsaved > 0 && unsaved+r.builtBytes()+int64(bytes) > r.bounds.uncommitted.Max {
@@ -128,7 +130,7 @@ func (r *replica) proposeBlock(now time.Duration, kind raft.Kind, entries, bytes
 	return r.node.Propose(now, kind, uint32(entries), bytes)
 }
 
-// builtBytes is the size of the blocks that this turn has proposed and that are not in the tail yet.
+// builtBytes returns the size of the blocks that this turn has proposed but not yet appended to the tail.
 func (r *replica) builtBytes() (bytes int64) {
 	for k := range r.builtBlocks {
 		bytes += int64(len(r.builtBlocks[k].buf))
@@ -136,7 +138,7 @@ func (r *replica) builtBytes() (bytes int64) {
 	return bytes
 }
 
-// body is the entry of a proposal that is not a command.
+// body returns the encoded entry of a session or rollback proposal.
 func (p *proposal) body() []byte {
 	if p.Kind == raft.KindSetBack {
 		return p.Command
@@ -144,7 +146,7 @@ func (p *proposal) body() []byte {
 	return wire.AppendSessionEntry(nil, sessionEntryOf(p))
 }
 
-// sessionEntryOf is the entry that a proposal of kind session asks for.
+// sessionEntryOf returns the entry for a proposal of kind KindSession.
 func sessionEntryOf(p *proposal) wire.SessionEntry {
 	switch {
 	case p.Session == 0:
@@ -155,7 +157,7 @@ func sessionEntryOf(p *proposal) wire.SessionEntry {
 	return wire.SessionEntry{Op: wire.SessionClose, Session: p.Session}
 }
 
-// buildBlock lays the entries of a block: the only time that they are encoded.
+// buildBlock encodes proposals as the entries of a block. No later step encodes them again.
 func (r *replica) buildBlock(first raft.Index, ps []proposal, bytes int) {
 	buf := make([]byte, raft.BlockHeaderSize, bytes)
 	for i := range ps {
@@ -170,7 +172,7 @@ func (r *replica) buildBlock(first raft.Index, ps []proposal, bytes int) {
 	r.builtBlocks = append(r.builtBlocks, builtBlock{first: first, buf: buf})
 }
 
-// translateNodeError is what a client is told of an error of the Node's door: certainly nothing was appended.
+// translateNodeError converts the Node's refusal of a request into this package's error. Nothing has been appended.
 func (r *replica) translateNodeError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrUncommittedFull):
@@ -201,16 +203,16 @@ func (r *replica) notLeaderError() error {
 		return ErrNoLeader
 	}
 	m, _ := r.membership.Member(r.leader)
-	m.ID = r.leader // it may be no member of what is known here
+	m.ID = r.leader // the leader may be missing from the local membership
 	return r.redirectTo(m)
 }
 
-// nextRedirectTarget is where a server that is no member any more sends clients: to the voters that it knows of, one after the other. It
-// hears of no leader, and one of them does. ok is false at a member.
+// nextRedirectTarget returns the server to which a removed server redirects a client. A removed server no longer learns
+// who leads, but the voters do, so it cycles through the voters that it knows. ok is false if this server is a member.
 func (r *replica) nextRedirectTarget() (m raft.Member, ok bool) {
 	self := r.shared.identity
 	_, is := r.membership.Find(self.Server, self.Store)
-	if is && !r.admin.removalReported { // it may have been told that it was removed, and have a log that is older than that
+	if is && !r.admin.removalReported { // a removed server's own log may still list it as a member
 		return raft.Member{}, false
 	}
 	voters := slices.DeleteFunc(slices.Clone(r.membership.Voters), func(m raft.Member) bool { return m.ID == self.Server && m.Store == self.Store })
@@ -221,17 +223,18 @@ func (r *replica) nextRedirectTarget() (m raft.Member, ok bool) {
 	return voters[r.redirects%len(voters)], true
 }
 
-// parkProposals keeps proposals that came while leadership is being handed over. They are refused, or proposed, when it has ended; until
-// then they count as uncommitted, so that the door refuses what would be too many.
+// parkProposals keeps the proposals that arrive during a leadership transfer. They are proposed or refused when the
+// transfer ends. Until then they count as uncommitted, so that the inbox refuses further proposals at the limit.
 func (r *replica) parkProposals(in *inputs) {
 	for in.proposalsHandled < len(in.proposals) {
 		p := in.proposals[in.proposalsHandled]
 		size := proposalSize(len(p.Command))
-		if r.bounds.uncommitted.isFull(size) || r.shared.bounds.uncommitted.isFull(size) { // the door did not know what else was in the inbox
+		// The admission check did not count the other proposals in the inbox, so the limit is checked again.
+		if r.bounds.uncommitted.isFull(size) || r.shared.bounds.uncommitted.isFull(size) {
 			r.refuseProposals(in, 1, r.translateNodeError(raft.ErrUncommittedFull))
 			continue
 		}
-		p.bytes = 0 // the turn gives back what it counted in the inbox
+		p.bytes = 0 // finishTurn releases the proposal's inbox bytes in this turn
 		r.addParkedBytes(size)
 		r.parked = append(r.parked, p)
 		in.proposalsHandled++
@@ -243,7 +246,7 @@ func (r *replica) addParkedBytes(bytes int64) {
 	r.shared.bounds.uncommitted.add(bytes)
 }
 
-// unparkProposals puts the proposals that were parked in front of this turn's.
+// unparkProposals puts the parked proposals in front of this turn's proposals.
 func (r *replica) unparkProposals(in *inputs) {
 	r.resumeParked = false
 	if len(r.parked) > 0 {
@@ -260,7 +263,7 @@ func (r *replica) takeParked() []proposal {
 	return parked
 }
 
-// failParked answers the proposals that were parked. None of them was appended.
+// failParked fails the parked proposals, which have not been appended.
 func (r *replica) failParked(why error) {
 	for _, p := range r.takeParked() {
 		r.answer(p.done, nil, why)

@@ -25,32 +25,32 @@ const (
 	Bounded = raft.Bounded
 )
 
-// readBatch is reads that wait for the same thing.
+// readBatch is a set of reads that wait for the same confirmation or the same entry.
 type readBatch struct {
 	id          raft.ReadID
-	requestedAt time.Duration // when the Node was asked: what it confirms is as new as that
-	index       raft.Index    // what the machine must have executed, once that is known
-	deadline    time.Duration // when it is refused if it does not have it then
+	requestedAt time.Duration // when the read index was requested; the index is at least that recent
+	index       raft.Index    // the entry that the reads must see, once it is known
+	deadline    time.Duration // when the reads are refused if the entry has not arrived
 	queries     []query
-	bytes       int64 // what they count as until they are answered
-	resolved    bool  // the Node has decided what it was asked
+	bytes       int64 // the size of the queries
+	resolved    bool  // the Node has answered the read index request
 }
 
-// confirmedIndex is what is known of the past: all that was answered to anyone before at is within the log up to index.
+// confirmedIndex is a confirmed read index: every write that was acknowledged before the time at is at or below index.
 type confirmedIndex struct {
 	known bool
 	at    time.Duration
 	index raft.Index
 }
 
-// recordConfirmation takes what was confirmed to have been so at a time.
+// recordConfirmation keeps the most recent confirmed read index, for bounded reads.
 func (r *replica) recordConfirmation(at time.Duration, index raft.Index) {
 	if !r.lastConfirmed.known || at >= r.lastConfirmed.at {
 		r.lastConfirmed = confirmedIndex{known: true, at: at, index: index}
 	}
 }
 
-// cachedLease is the leader's lease in one turn, looked at when the first read wants it.
+// cachedLease caches the leader's lease for one turn. The first read that needs the lease fills it.
 type cachedLease struct {
 	checked, valid bool
 	index          raft.Index
@@ -66,13 +66,14 @@ func (r *replica) checkLease(now time.Duration, l *cachedLease) (raft.Index, boo
 	return l.index, l.valid
 }
 
-// awaitsReadQuorum reports whether this leader waits for a round of heartbeats for reads. New linearizable reads need the next
-// round, so they need no turn of their own: an answer brings one, or the next heartbeat.
+// awaitsReadQuorum reports whether this leader is waiting for a heartbeat round on behalf of reads. New linearizable
+// reads need the following round, so they need not wake the group. A heartbeat response or the next heartbeat causes a
+// turn.
 func (r *replica) awaitsReadQuorum() bool {
 	return r.role == raft.RoleLeader && r.stopErr == nil && len(r.unconfirmedReads) > 0
 }
 
-// readTimeoutFactor is how many of the longest election timeouts a read waits for entries that this server does not have yet.
+// readTimeoutFactor is the number of maximum election timeouts for which a read waits for missing entries.
 const readTimeoutFactor = 2
 
 func (r *replica) addReadBytes(bytes int64) {
@@ -80,7 +81,7 @@ func (r *replica) addReadBytes(bytes int64) {
 	r.shared.bounds.unapplied.add(bytes)
 }
 
-// addToBatch puts a query into a batch, and its bytes, which are counted for all that join in a turn.
+// addToBatch appends a query to a batch. The caller adds the query's size to the unapplied bytes.
 func (r *replica) addToBatch(b *readBatch, q *query) {
 	if b.queries == nil {
 		if n := len(r.freeQuerySlices); n > 0 {
@@ -92,7 +93,7 @@ func (r *replica) addToBatch(b *readBatch, q *query) {
 	b.bytes += q.size()
 }
 
-// failReadBatch refuses everybody in a batch.
+// failReadBatch fails all reads of a batch.
 func (r *replica) failReadBatch(b *readBatch, err error) {
 	for i := range b.queries {
 		r.answer(b.queries[i].done, nil, err)
@@ -108,8 +109,8 @@ func (r *replica) recycleQueries(qs []query) {
 	}
 }
 
-// handleReads takes the reads of a turn. now was read after they had arrived: a lease, or an age, that is judged at another time
-// says nothing of them. What has to be confirmed is confirmed at once for all (dissertation 6.4).
+// handleReads handles the reads of a turn. The time now must be later than their arrival, because a lease or an age
+// that was checked earlier proves nothing about them. All reads that need a confirmation share one (dissertation 6.4).
 func (r *replica) handleReads(now time.Duration, qs []query) {
 	if len(qs) == 0 {
 		return
@@ -153,7 +154,7 @@ func (r *replica) handleReads(now time.Duration, qs []query) {
 	}
 }
 
-// localReadIndex returns what a read has to see, if nobody has to be asked for it.
+// localReadIndex returns the entry that a read must see, if the replica knows it without contacting another server.
 func (r *replica) localReadIndex(now time.Duration, q *query, l *cachedLease) (raft.Index, bool) {
 	c := &q.consistency
 	switch {
@@ -171,7 +172,7 @@ func (r *replica) localReadIndex(now time.Duration, q *query, l *cachedLease) (r
 	return 0, false
 }
 
-// findJoinableBatch returns the reads that a bounded one may join, because they asked late enough.
+// findJoinableBatch returns an unconfirmed batch that is recent enough for a bounded read to join, or nil.
 func (r *replica) findJoinableBatch(now time.Duration, q *query) *readBatch {
 	if n := len(r.unconfirmedReads); n > 0 && q.consistency.Level == raft.Bounded && r.unconfirmedReads[n-1].requestedAt >= now-q.consistency.MaxAge {
 		return &r.unconfirmedReads[n-1]
@@ -179,7 +180,8 @@ func (r *replica) findJoinableBatch(now time.Duration, q *query) *readBatch {
 	return nil
 }
 
-// resolveReads takes the reads that the Node has decided in a turn: without a leader all that wait may be given up in one.
+// resolveReads handles the read index results of one turn. There can be many: without a leader, all pending requests
+// may fail at once.
 func (r *replica) resolveReads(reads []raft.Read) {
 	first := len(r.unconfirmedReads)
 	for _, read := range reads {
@@ -211,7 +213,8 @@ func (r *replica) resolveRead(b readBatch, read raft.Read) {
 	r.awaitReadIndex(r.now, b)
 }
 
-// awaitReadIndex takes reads whose index is known. Who has asked for a later one waits for that by itself and holds nobody up.
+// awaitReadIndex queues a batch whose read index is known. A read with a higher MinIndex gets a batch of its own, so
+// that it does not delay the others.
 func (r *replica) awaitReadIndex(now time.Duration, b readBatch) {
 	b.deadline = now + readTimeoutFactor*r.group.ElectionTimeoutMax
 	kept := b.queries[:0]
@@ -232,8 +235,8 @@ func (r *replica) awaitReadIndex(now time.Duration, b readBatch) {
 	r.confirmedReads = append(r.confirmedReads, b)
 }
 
-// dispatchReads puts reads into the apply lane once everything that they have to see stands before them there. What only
-// waits for the moment is answered from here when that has passed.
+// dispatchReads passes reads to the apply queue once all entries that they must see are ahead of them in that queue. A
+// barrier whose entries are already executed is completed directly.
 func (r *replica) dispatchReads() {
 	if len(r.confirmedReads) == 0 {
 		return
@@ -268,7 +271,7 @@ func (r *replica) dispatchReads() {
 	r.confirmedReads = kept
 }
 
-// answerBarriers answers the queries that ask for no more than the moment and returns the others.
+// answerBarriers completes the barriers among qs, and returns the remaining queries.
 func (r *replica) answerBarriers(qs []query) []query {
 	kept := qs[:0]
 	for _, q := range qs {
@@ -282,9 +285,11 @@ func (r *replica) answerBarriers(qs []query) []query {
 	return kept
 }
 
-// expireReads refuses the reads that have waited for too long: another server may have what this one does not get. Where a
-// leader has committed it there is nothing to wait for but the machine, and no other server to ask; but a leader may have been
-// told of an index above its commit index, before it was elected, and may be deposed before it has committed that.
+// expireReads refuses the reads that have waited too long for their entries, because another server may have them.
+//
+// A leader keeps waiting if the entries are committed: only its state machine is behind, and no other server would do
+// better. A read can also wait at a leader for an uncommitted index, which the server obtained before its election.
+// That read does expire, because the leader may lose leadership before it commits the index.
 func (r *replica) expireReads(now time.Duration) {
 	r.updateLag(now)
 	kept := r.confirmedReads[:0]
@@ -313,7 +318,7 @@ func (r *replica) expireReads(now time.Duration) {
 	r.confirmedReads = kept
 }
 
-// readsDeadline is when the first of the reads that wait is refused.
+// readsDeadline returns the earliest time at which a waiting read is refused.
 func (r *replica) readsDeadline() time.Duration {
 	at := raft.Never
 	if r.lag.err == nil {
@@ -325,12 +330,12 @@ func (r *replica) readsDeadline() time.Duration {
 	return at
 }
 
-// behindError says what a read would have had to see.
+// behindError returns the ErrBehind for a read that needs a later entry than this server has executed.
 func behindError(index, applied raft.Index) error {
 	return fmt.Errorf("%w: the query must reflect entry %d, but this server has only executed the log up to entry %d", ErrBehind, index, applied)
 }
 
-// readCounters count reads; local ones are counted without a turn.
+// readCounters counts reads. The counters are atomic because stale reads are counted outside turns.
 type readCounters struct {
 	levels            [4]atomic.Uint64
 	leased, confirmed atomic.Uint64

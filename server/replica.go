@@ -18,7 +18,7 @@ type shared struct {
 	options    Options
 	identity   persistentlog.Identity
 	tailBudget tailBudget
-	space      *diskSpace // of the log's storage; nil: nothing is known of it
+	space      *diskSpace // nil if the log does not report its free space
 	bounds     queueLimits
 	problems   problemSet
 	latency    stageLatencies
@@ -56,60 +56,60 @@ type replica struct {
 	tail         tail
 	applier      *apply.Applier
 	bootstrap    *raft.Birth
-	stopErr      error // why the replica has stopped for good
-	stopReported bool  // and everybody was told
+	stopErr      error // why the replica has stopped; nil while it runs
+	stopReported bool  // all pending calls have been failed after the stop
 
 	// ctx is cancelled when the replica stops. Long jobs watch it, so that Close does not have to wait for them.
 	ctx        context.Context
 	cancelJobs context.CancelCauseFunc
 
 	started bool
-	now     time.Duration // of the turn
+	now     time.Duration // the time of the current turn
 
 	role       raft.Role
 	term       raft.Term
 	leader     raft.ServerID
 	commit     raft.Index
 	membership raft.Membership
-	committed  atomic.Pointer[raft.MembershipAt] // the newest that is committed
+	committed  atomic.Pointer[raft.MembershipAt] // the newest committed membership
 	admin      adminState
 
-	// Saves.
+	// These fields track saves.
 	saves     saveProgress
 	heldSends []raft.Send // messages that wait for a save, in the order of the saves
 
-	// Proposals.
-	builtBlocks      []builtBlock   // this turn's own blocks, to be completed by what the Node says of them
-	newWaiters       []apply.Waiter // this turn's waiters
-	waiters          []apply.Waiter // by index
+	// These fields track proposals.
+	builtBlocks      []builtBlock   // this turn's blocks, which still need their headers from the Node
+	newWaiters       []apply.Waiter // the waiters for this turn's proposals
+	waiters          []apply.Waiter // sorted by index; the live ones start at waitersHead
 	waitersHead      int
-	redirects        int                // how often elsewhere was asked
-	uncommitted      []uncommittedBlock // appended as leader and not committed
+	redirects        int                // the number of calls to nextRedirectTarget
+	uncommitted      []uncommittedBlock // blocks that this leader has appended but not committed
 	uncommittedBytes int64
-	lastProposalEnd  raft.Index // the end of the latest of them
+	lastProposalEnd  raft.Index // the index after the latest block of proposals
 	batching         batchStats
-	parked           []proposal // until leadership was handed over, or was not
-	resumeParked     bool       // they may be proposed
+	parked           []proposal // proposals that wait for the end of a leadership transfer
+	resumeParked     bool       // the transfer has ended, so the parked proposals can be handled
 
-	// Applies.
-	restored       bool              // the state machine stands at next-1
-	restoring      raft.SnapshotMeta // an installed snapshot that the machine does not have yet
-	installedIndex raft.Index        // the newest snapshot that took the log's place
-	restoreErr     error             // why the machine cannot be restored from this server
-	nextToApply    raft.Index        // the first entry that the apply lane was not given
-	applied        raft.Index        // the last one that it reported
-	unappliedBytes int64             // bytes that it was given and has not reported
-	applyJobCount  int               // ApplyJobs that it has not reported
+	// These fields track the state machine.
+	restored       bool              // the initial restore has finished
+	restoring      raft.SnapshotMeta // an installed snapshot that has not been restored yet
+	installedIndex raft.Index        // the newest fetched snapshot that replaced the log
+	restoreErr     error             // why the state cannot be restored from local storage
+	nextToApply    raft.Index        // the first entry that has not been passed to the apply queue
+	applied        raft.Index        // the last entry of the last finished apply job
+	unappliedBytes int64             // the size of the unfinished apply jobs
+	applyJobCount  int               // the number of unfinished apply jobs
 	freeApplyJobs  []*applyJob
 	backlog        applyBacklog
 	answering      func(begins bool) // Options.Answering for this group, or nil
 
-	// Reads.
+	// These fields track reads.
 	readID           raft.ReadID
-	unconfirmedReads []readBatch    // asked and not decided, by id
-	confirmedReads   []readBatch    // decided; their index was not given to the apply lane yet
-	freeQuerySlices  [][]query      // memory of batches that were answered
-	lastConfirmed    confirmedIndex // the newest that is known: for reads that may be of some age
+	unconfirmedReads []readBatch    // batches that wait for their read index, sorted by id
+	confirmedReads   []readBatch    // batches that wait until their read index is dispatched
+	freeQuerySlices  [][]query      // slices of completed batches, for reuse
+	lastConfirmed    confirmedIndex // the most recent read index, for bounded reads
 	readCounts       readCounters
 	lag              lagState
 
@@ -119,7 +119,7 @@ type replica struct {
 	rollback rollbackState
 
 	oversized        oversizedEntries
-	reportedRefusals map[raft.ServerID]raft.Refusal // told as events already: what each peer said last
+	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
 
 	work work
 }
@@ -203,7 +203,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	return r, nil
 }
 
-// nodeState is what a log loaded with its membership entries decoded.
+// nodeState converts the state that a log has loaded into the Node's initial state. It decodes the membership entries.
 func nodeState(l persistentlog.State) (raft.State, error) {
 	s := raft.State{
 		Birth: l.Birth, Hard: l.Hard, Commit: l.Commit, First: l.First, Next: l.Next, Trail: l.Trail, Snapshot: l.Snapshot,
@@ -221,11 +221,11 @@ func nodeState(l persistentlog.State) (raft.State, error) {
 	return s, nil
 }
 
-// peerAddresses are those to be connected with: the membership in force or, before the birth, the founders. A member is there
-// once for each address at which it may be (places).
+// peerAddresses returns the servers to connect to: the current members, or the initial members before bootstrap. A
+// server appears once for each of its candidateAddresses.
 func (r *replica) peerAddresses() []raft.Member {
 	members := r.membership.Members()
-	for _, at := range r.admin.memberships { // a server that moves is reached at both addresses until that is committed
+	for _, at := range r.admin.memberships { // a moving server keeps both addresses until the change is committed
 		for _, m := range at.Membership.Members() {
 			if moved, is := r.membership.Find(m.ID, m.Store); is && moved.Address != m.Address && !slices.Contains(members, m) {
 				members = append(members, m)

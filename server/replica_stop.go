@@ -8,14 +8,14 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// fail stops the replica for good. The turn goes on to its end, where everybody who waits is answered.
+// fail stops the replica permanently. The current turn continues, and fails all pending calls at its end.
 func (r *replica) fail(why error) {
 	if r.stopErr == nil && why != nil {
 		r.stopErr = why
 	}
 }
 
-// failStore stops the replica, and every other one on the same store.
+// failStore stops the replica and all other replicas that use the same store.
 func (r *replica) failStore(why error) {
 	if r.stopErr == nil {
 		r.work.StoreFailed = true
@@ -30,20 +30,21 @@ func (r *replica) failIfDamaged(err error) {
 	}
 }
 
-// failRead stops the replica, and if acknowledged data is damaged every other one on the same store.
+// failRead stops the replica after a failed read. If acknowledged data is damaged, it stops all replicas of the store.
 func (r *replica) failRead(why error) {
 	r.failIfDamaged(why)
 	r.fail(why)
 }
 
-// finishStoppedTurn ends a turn of a replica that has stopped: nothing leaves it any more, and everybody is answered.
+// finishStoppedTurn ends a turn of a stopped replica. It discards the turn's messages and jobs, cancels running jobs,
+// and fails all pending calls.
 func (r *replica) finishStoppedTurn() *work {
 	why := apply.StoppedError(r.stopErr)
 	clear(r.work.Sends)
 	r.work.Sends = r.work.Sends[:0]
 	for _, j := range r.work.Jobs {
 		if a, ok := j.(*applyJob); ok {
-			r.addUnappliedBytes(-a.bytes) // it will not be given back
+			r.addUnappliedBytes(-a.bytes) // finishApply never sees this job
 		}
 		j.Drop(why)
 	}
@@ -51,7 +52,8 @@ func (r *replica) finishStoppedTurn() *work {
 	r.work.Jobs = r.work.Jobs[:0]
 	r.work.Deadline = raft.Never
 	if r.stopReported {
-		// Everybody was told, also where the turn never came to forgetting what the one before had said.
+		// An earlier turn has reported the stop. These fields may still hold that report if this turn panicked before
+		// it reset them.
 		r.work.Fenced, r.work.StoreFailed = nil, false
 		return &r.work
 	}
@@ -85,7 +87,7 @@ func (r *replica) finishStoppedTurn() *work {
 	return &r.work
 }
 
-// refuseInputs answers what arrived at a replica that has stopped. None of it was appended.
+// refuseInputs fails the requests that arrive at a stopped replica. None of them has been appended.
 func (r *replica) refuseInputs(in *inputs) {
 	why := apply.StoppedError(r.stopErr)
 	for i := range in.proposals {

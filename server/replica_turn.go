@@ -80,13 +80,13 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	return &r.work
 }
 
-// needsImmediateTurn reports whether something waits for the next turn and for nothing else.
+// needsImmediateTurn reports whether parked proposals or step-downs are waiting only for the next turn.
 func (r *replica) needsImmediateTurn() bool {
 	return r.resumeParked && len(r.parked) > 0 || len(r.admin.stepDowns) > 0
 }
 
-// stepMessage gives the Node a message, after what it cannot do by itself: decoding memberships, and checking that received
-// blocks continue this very log where the tail knows what stands before them.
+// stepMessage passes a message to the Node. The Node never sees the contents of entries, so stepMessage first decodes
+// membership entries and checks the chain hashes of the received blocks against the tail.
 func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 	if r.stopErr != nil {
 		return
@@ -106,7 +106,7 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 func (r *replica) checkAppend(m *raft.Message) error {
 	first := m.Blocks[0]
 	chain, term, ok := r.tail.chainBefore(first.First())
-	// Where the terms differ the logs part before these blocks, and the Node will say so.
+	// If the terms differ, the logs diverge before these blocks, and the Node rejects the request by itself.
 	if ok && term == m.PrevTerm && chain != first.Chain() {
 		return fmt.Errorf("entries starting at index %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",
 			first.First(), m.PrevIndex, first.Chain(), chain)
@@ -130,7 +130,7 @@ func (r *replica) checkAppend(m *raft.Message) error {
 	return nil
 }
 
-// finishJob takes a job back.
+// finishJob handles the result of a finished job.
 func (r *replica) finishJob(now time.Duration, j job) {
 	switch j := j.(type) {
 	case *applyJob:

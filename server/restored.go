@@ -62,8 +62,8 @@ type backupRestorer struct {
 	until      raft.Index
 
 	meta          raft.SnapshotMeta
-	openSessions  []uint64 // that are open, by id
-	mayHaveUpload bool     // an upload may be open
+	openSessions  []uint64 // the ids of the open sessions
+	mayHaveUpload bool     // the backup has rollback entries, so an upload may be open
 	next          raft.Index
 	term          raft.Term
 	time          int64
@@ -116,8 +116,8 @@ func (r *backupRestorer) writeSnapshot(from *backup.Reader, meta raft.SnapshotMe
 	return nil
 }
 
-// writeLog writes the log: the pointer to the snapshot, what follows it, and the end of all sessions. Only the last
-// save makes the group known to be bootstrapped, after the backup was read to its end.
+// writeLog writes the snapshot pointer, the backup's entries, and entries that close all sessions. Only the last save
+// marks the group as bootstrapped, after the whole backup has been read.
 func (r *backupRestorer) writeLog(from *backup.Reader) error {
 	group := r.meta.Group
 	if r.meta.Index > 0 {
@@ -139,7 +139,7 @@ func (r *backupRestorer) writeLog(from *backup.Reader) error {
 			b = b.Clip(b.First(), r.until+1)
 		}
 		if b.IsBlank() {
-			continue // after the wanted end; the rest is read all the same, so that a damaged backup is refused
+			continue // skip entries after until, but keep reading so that damage is detected
 		}
 		if err := r.copyBlock(b); err != nil {
 			return err
@@ -165,8 +165,8 @@ func (r *backupRestorer) writeLog(from *backup.Reader) error {
 	return r.log.Save([]persistentlog.Update{{Group: group, Commit: r.next - 1, Birth: &birth}})
 }
 
-// copyBlock appends a block of the old log. The old memberships name old stores, so that they become entries without
-// content.
+// copyBlock appends a block of the backup. Membership entries name the stores of the old cluster, so they become
+// no-ops.
 func (r *backupRestorer) copyBlock(b raft.Block) error {
 	r.term, r.time = b.Term(), b.Time()
 	switch b.Kind() {
@@ -191,8 +191,8 @@ func (r *backupRestorer) copyBlock(b raft.Block) error {
 	return r.appendBlock(b.Kind(), slices.Clone(b.Bytes()), b.Meta().Count)
 }
 
-// appendBlock appends a block of count entries, which follow the room for its header in buf. The chain hash is computed
-// anew.
+// appendBlock appends a block of count entries with a new chain hash. In buf, the entries follow the space for the
+// header.
 func (r *backupRestorer) appendBlock(kind raft.Kind, buf []byte, count uint32) error {
 	b := raft.NewBlock(raft.BlockMeta{
 		Group: r.meta.Group, First: r.next, Count: count, Term: r.term, Kind: kind, Time: r.time, Chain: r.chain,

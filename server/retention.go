@@ -6,28 +6,29 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// How much of the log stays behind the snapshots does not depend on how often they are taken: a server that was down for a
-// moment gets the entries that it lacks, and not the whole state.
+// The amount of log that is retained before a snapshot does not depend on how often snapshots are taken. A server that
+// was down briefly can therefore catch up from the log, without fetching the whole state.
 
-// logMark says how many bytes of log stand below an index, counted from the start of this run: those that earlier runs
-// have written count as negative.
+// logMark records the size of the log below an index. Sizes are relative to the end of the log at the start of this
+// process run, so the marks of older entries are negative.
 type logMark struct {
 	index raft.Index
 	bytes int64
 }
 
-// logSizeIndex tell how long the log is, for a cut that leaves a number of bytes.
+// logSizeIndex maps log indexes to sizes, so that compaction can retain a given number of bytes.
 type logSizeIndex struct {
 	marks      []logMark
 	totalBytes int64
-	// unmeasuredFrom and unmeasuredTo bound what earlier runs have written and no measureJob has measured.
+	// unmeasuredFrom and unmeasuredTo delimit the entries of earlier process runs until a measureJob is started for
+	// them.
 	unmeasuredFrom, unmeasuredTo raft.Index
 }
 
-// markBytesMax is how far marks are apart: less where little is kept, so that a bound of any size is kept to.
+// markBytesMax is the maximum distance between two marks. A small retention limit gets closer marks, to stay accurate.
 const markBytesMax = 1 << 20
 
-// recordBlock notes the size of a block.
+// recordBlock adds the size of an appended block.
 func (l *logSizeIndex) recordBlock(b raft.Block, keep int64) {
 	if n := len(l.marks); n == 0 || l.totalBytes-l.marks[n-1].bytes >= min(markBytesMax, keep/64) {
 		l.marks = append(l.marks, logMark{index: b.First(), bytes: l.totalBytes})
@@ -35,11 +36,11 @@ func (l *logSizeIndex) recordBlock(b raft.Block, keep int64) {
 	l.totalBytes += int64(b.Size())
 }
 
-// prependMarks takes what a measureJob has found.
+// prependMarks adds the marks that a measureJob has produced.
 func (l *logSizeIndex) prependMarks(older []logMark) { l.marks = append(older, l.marks...) }
 
-// compactionIndex returns the index up to which the log may be dropped so that about keep bytes stay below the snapshot at index.
-// Zero: the log is not that long, or so little longer that it is not worth the work.
+// compactionIndex returns the last entry that can be deleted while about keep bytes remain below the snapshot at index.
+// It returns zero if there is too little to delete to be worth a compaction.
 func (l *logSizeIndex) compactionIndex(index raft.Index, keep int64) raft.Index {
 	at := l.totalBytes
 	k := len(l.marks) - 1
@@ -65,8 +66,8 @@ func (l *logSizeIndex) dropThrough(through raft.Index) {
 	l.marks = append(l.marks[:0], l.marks[k:]...)
 }
 
-// compactionLimit is the index up to which the log may be dropped behind the snapshot at index. Where there is little room,
-// only what followers that can be reached still need is kept, and where there is none, nothing.
+// compactionLimit returns the last entry that may be deleted after the snapshot at index. If disk space is low, only
+// the entries that reachable followers need are retained. If the disk is full, none are.
 func (r *replica) compactionLimit(now, alive time.Duration, index raft.Index) raft.Index {
 	through := r.snapshot.logSizes.compactionIndex(index, r.group.SnapshotKeepBytes)
 	switch {

@@ -60,8 +60,8 @@ func Salvage(
 	return w.Close()
 }
 
-// openSalvageSnapshot opens the newest snapshot that can be read and that the log continues. There is no file if the log has
-// everything.
+// openSalvageSnapshot opens the newest intact snapshot from which the log continues. If there is none but the log is
+// complete, the returned file is nil.
 func openSalvageSnapshot(
 	loaded persistentlog.State, snapshots persistentlog.Snapshots, group raft.GroupID,
 ) (raft.SnapshotMeta, io.ReadCloser, error) {

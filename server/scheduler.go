@@ -5,11 +5,11 @@ import (
 	"sync"
 )
 
-// scheduler runs groups that have something to do on a few goroutines. A group that has nothing to do is not in it.
+// scheduler runs the turns of all groups on a few goroutines. Its queue holds only groups that need a turn.
 type scheduler struct {
 	mu           sync.Mutex
 	nonEmpty     *sync.Cond
-	queue        []*group // a ring
+	queue        []*group // a ring buffer
 	head, length int
 	idle         int
 	closed       bool
@@ -26,7 +26,7 @@ func newScheduler(workers int) *scheduler {
 	return s
 }
 
-// push puts a group at the end of the queue. The caller has made sure that it is in it once.
+// push appends a group to the queue. The caller guarantees that the group is not already queued.
 func (s *scheduler) push(g *group) {
 	s.mu.Lock()
 	if s.length == len(s.queue) {
@@ -67,7 +67,7 @@ func (s *scheduler) runWorker() {
 	}
 }
 
-// close lets the workers end once the queue is empty, and waits for them.
+// close stops the workers once the queue is empty, and waits for them.
 func (s *scheduler) close() {
 	s.mu.Lock()
 	s.closed = true
@@ -76,8 +76,8 @@ func (s *scheduler) close() {
 	s.done.Wait()
 }
 
-// workerPool runs functions that may take long: a goroutine that is idle takes the next one, and if there is none another
-// is started. What bounds their number is what is asked of it: one apply at a time for a group, a few fills.
+// workerPool runs functions that may block. It reuses an idle goroutine, or starts a new one. The pool has no limit of
+// its own, because its callers limit their work: one job per queue, and a few fills.
 type workerPool struct {
 	mu     sync.Mutex
 	idle   []chan func()
@@ -85,7 +85,7 @@ type workerPool struct {
 	done   sync.WaitGroup
 }
 
-// idleWorkersMax is how many goroutines stay when there is nothing to do.
+// idleWorkersMax is the number of idle goroutines that the pool keeps.
 const idleWorkersMax = 8
 
 func (e *workerPool) run(f func()) {
@@ -122,7 +122,7 @@ func (e *workerPool) runWorker(f func()) {
 	}
 }
 
-// close sends idle goroutines home; those that work end by themselves.
+// close stops the idle goroutines. Busy goroutines exit when their functions return.
 func (e *workerPool) close() {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// sendOrHold lets a message leave, or holds it until what it claims is durable.
+// sendOrHold sends a message, or holds it until the state that it reports is durable.
 func (r *replica) sendOrHold(s *raft.Send) {
 	if s.Wait > r.saves.done {
 		r.holdUntilSaved(s)
@@ -15,13 +15,14 @@ func (r *replica) sendOrHold(s *raft.Send) {
 	r.send(&s.Message)
 }
 
-// send fills an append's range in from the tail. A range that the tail has lost meanwhile is read beside the loop.
+// send adds a message to the turn's work. An append request gets its entries from the tail. If they have left the tail
+// meanwhile, a fillJob reads them from the log and sends the message later.
 func (r *replica) send(m *raft.Message) {
 	if m.Type != raft.MessageAppendRequest || m.First == m.Next {
 		r.work.Sends = append(r.work.Sends, *m)
 		return
 	}
-	// Followers that keep up are sent the same range in the same turn, and may share the slice.
+	// Followers that are up to date receive the same range in the same turn, so their messages share the slice.
 	if last := len(r.work.Sends) - 1; last >= 0 {
 		if l := &r.work.Sends[last]; l.Type == m.Type && l.First == m.First && l.Next == m.Next && len(l.Blocks) > 0 {
 			r.work.Sends = append(r.work.Sends, *m)
@@ -42,17 +43,17 @@ func (r *replica) send(m *raft.Message) {
 	})
 }
 
-// A message that claims what a save makes durable is held until that save is done. A disk that hangs lets none of them go, while
-// leaders and candidates ask on: so an answer takes the place of the one before it, where they wait for the same save. What is
-// held is then at most one message of a kind for each peer and each save under way of this term, and heldSendsMax of earlier terms.
-// Within a term a leader's window bounds the saves.
+// A message that reports saved state is held until that save is durable. If the disk hangs, leaders and candidates keep
+// sending requests, and the held responses would grow without limit. So a response replaces the previous one that waits
+// for the same save. The replica then holds at most one message per kind, peer and pending save of the current term,
+// plus heldSendsMax from earlier terms. The leader's flow control limits the number of saves within a term.
 
-// heldSendsMax is how many messages may be held when a term ends. If there are more the disk is far behind, and all of that term and of
-// earlier ones are dropped: nobody asks any more for what they answer, or will ask again.
+// heldSendsMax is the number of held messages that may survive the end of a term. With more, the disk is far behind and
+// all of them are dropped. Their requests are either obsolete or will be repeated.
 const heldSendsMax = 64
 
-// holdUntilSaved keeps a message until its save is durable. Saves are done in their order, so that r.held stands in the order in which it leaves:
-// by save, and for each save as it came. A new message waits for the newest save as a rule, and is compared with the few that do, too.
+// holdUntilSaved holds a message until its save is durable. Saves finish in order, so heldSends is sorted by save, and
+// then by arrival. A new message usually waits for the newest save, so it is compared with only a few others.
 func (r *replica) holdUntilSaved(s *raft.Send) {
 	r.heldSends = append(r.heldSends, *s)
 	at := len(r.heldSends) - 1
@@ -68,45 +69,45 @@ func (r *replica) holdUntilSaved(s *raft.Send) {
 	}
 }
 
-// mergeIfSuperseded reports whether m, which waits for the same save as an older message, makes that one superfluous. What the older one says
-// beyond it, because m answers a request that came late, is then in m, too.
+// mergeIfSuperseded reports whether m makes an older message that waits for the same save unnecessary. If m responds to
+// a delayed request, the older message may report more progress, which is then copied into m.
 func mergeIfSuperseded(m, older *raft.Message) bool {
 	if m.Type != older.Type || m.To != older.To || m.ToStore != older.ToStore {
 		return false
 	}
 	switch m.Type {
 	case raft.MessageAppendResponse:
-		// What matches and what does not are two things, and that a snapshot cannot be had is a third. Of rejections only the one that
-		// answers a leader's last probe is of use to it.
+		// An acknowledgement, a rejection and a request for a snapshot do not replace each other. Among rejections, the
+		// leader needs only the response to its latest probe.
 		if m.Reject != older.Reject || m.WantSnapshot != older.WantSnapshot {
 			return false
 		}
 	case raft.MessageHeartbeatResponse:
-		// Each says all there is to say: the newest round, and how the sender is now.
+		// Each response is complete in itself: it has the newest round and the sender's current state.
 	case raft.MessageVoteResponse:
 		if m.Reject != older.Reject {
-			return false // the first answer is the one that counts
+			return false // the candidate counts the first response
 		}
 		return true
 	case raft.MessagePreVoteResponse, raft.MessageBirthResponse:
-		// A refusal tells the newest term, a birth is saved and then complete. Pre-votes that are granted wait for nothing.
+		// A newer refusal has the newer term, and a newer bootstrap response has the later state. Granted pre-votes are
+		// never held.
 		return m.Reject == older.Reject
 	case raft.MessageReadIndexRequest:
-		return true // the same question again, or a later one: the answer to the former would be to nobody any more
+		return true // the newer request replaces the older one, whose response nothing waits for
 	default:
-		return false // a candidate asks once in a term; all others wait for nothing
+		return false // a candidate requests each vote once per term, and other messages are never held
 	}
 	if m.Term == older.Term {
-		// One turn answers several appends with one message in the same way (raft.Node): what both claim is durable with the same save,
-		// and within a term nothing of what a leader's log is known to share is cut.
+		// raft.Node merges the responses of one turn in the same way. This is safe because the same save makes both
+		// responses true, and entries that match the leader's log are never truncated within a term.
 		m.Round, m.Match = max(m.Round, older.Round), max(m.Match, older.Match)
 	}
 	return true
 }
 
-// releaseHeldSends lets go what waited for saves that are durable now. An acknowledgement of a term that is over is not sent any more, nor an answer
-// to a heartbeat, which acknowledges as well: what they claim may have been cut by another leader's entries in the very call that
-// made it durable.
+// releaseHeldSends sends the messages whose saves are now durable. It drops append and heartbeat responses from earlier
+// terms. Both acknowledge entries, and the same call to Save may have replaced those entries with a newer leader's.
 func (r *replica) releaseHeldSends() {
 	k := 0
 	for ; k < len(r.heldSends) && r.heldSends[k].Wait <= r.saves.done; k++ {
@@ -120,7 +121,7 @@ func (r *replica) releaseHeldSends() {
 	}
 }
 
-// trimHeldSends drops what is held when too much is.
+// trimHeldSends runs at the end of a term. It drops all held messages if there are more than heldSendsMax.
 func (r *replica) trimHeldSends() {
 	if len(r.heldSends) > heldSendsMax {
 		clear(r.heldSends)

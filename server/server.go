@@ -33,16 +33,16 @@ type Server struct {
 
 	groups          atomic.Pointer[map[raft.GroupID]*group]
 	storedGroups    []raft.GroupID // the groups that the log held when the server was opened
-	opening         chan struct{}  // has room for the one group that is being opened, which waits for the log
-	mu              sync.Mutex     // changes groups, closing, failed; never held while something is waited for
+	opening         chan struct{}  // a semaphore that lets one OpenGroup at a time read the log
+	mu              sync.Mutex     // guards closing, storeErr and changes to groups; never held while blocking
 	closing         bool
-	storeErr        error // why the store was given up
+	storeErr        error // the failure of the store, or nil
 	doneOnce        sync.Once
 	done            chan struct{}
-	closeMu         sync.Mutex // taken by who closes
+	closeMu         sync.Mutex // serializes calls to Close
 	closed          bool
-	closeErr        error          // of parts that ended badly
-	unfinishedSteps []shutdownStep // what the last Close did not wait for any longer
+	closeErr        error          // the errors of components that failed to close
+	unfinishedSteps []shutdownStep // the steps that were still running when the last Close timed out
 
 	scheduler  *scheduler
 	deadlines  *deadlineTimer
@@ -56,12 +56,12 @@ type Server struct {
 	stacks     stackSampler
 	callPool   sync.Pool
 	loggerDone chan struct{}
-	logQueue   *logqueue.Queue // by which this server writes its log; nil if that is the caller's, or there is none
+	logQueue   *logqueue.Queue // the queue in front of Options.Logger; nil if the caller owns it or there is no logger
 	clients    *clients.Service
 
 	peersMu       sync.Mutex
 	peers         []raft.Member
-	strayMessages atomic.Uint64 // messages for groups that are not here
+	strayMessages atomic.Uint64 // messages for groups that this server does not host
 }
 
 var _ transport.Handler = (*Server)(nil)
@@ -79,7 +79,7 @@ func Open(o Options) (*Server, error) {
 	}
 	s := &Server{shared: shared, options: shared.options, clock: o.Clock, done: make(chan struct{}), loggerDone: make(chan struct{}), opening: make(chan struct{}, 1)}
 	if s.clock == nil {
-		// The origin lies before the start, because a time of zero means none.
+		// The clock starts at one hour, because a time of zero means "not set".
 		s.clock = systemClock{start: time.Now().Add(-time.Hour)}
 	}
 	s.groups.Store(&map[raft.GroupID]*group{})
@@ -144,7 +144,7 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 	return nil
 }
 
-// checkCanOpen says why a group cannot be opened. The caller holds s.mu.
+// checkCanOpen returns an error if a group cannot be opened now. The caller holds s.mu.
 func (s *Server) checkCanOpen(id raft.GroupID) error {
 	switch {
 	case s.closing:
@@ -157,7 +157,7 @@ func (s *Server) checkCanOpen(id raft.GroupID) error {
 	return nil
 }
 
-// registerGroup puts a group among the others, unless the server has ended while the log was read.
+// registerGroup adds a group to the server, unless the server has closed or failed while the group's log was loaded.
 func (s *Server) registerGroup(g *group) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -172,7 +172,7 @@ func (s *Server) registerGroup(g *group) error {
 
 func (s *Server) group(id raft.GroupID) *group { return (*s.groups.Load())[id] }
 
-// sortedGroups returns the groups by id.
+// sortedGroups returns the open groups, sorted by id.
 func (s *Server) sortedGroups() []*group {
 	all := slices.Collect(maps.Values(*s.groups.Load()))
 	slices.SortFunc(all, func(a, b *group) int { return compare(uint64(a.id), uint64(b.id)) })
@@ -186,7 +186,7 @@ func (g *group) stopCause() error {
 	return nil
 }
 
-// stopAfterStoreFailure stops every replica: none may rely on a store that has failed once.
+// stopAfterStoreFailure stops all replicas, because a store cannot be trusted after a failure.
 func (s *Server) stopAfterStoreFailure(why error) {
 	s.mu.Lock()
 	if s.storeErr != nil || s.closing {
@@ -202,7 +202,7 @@ func (s *Server) stopAfterStoreFailure(why error) {
 	s.closeDoneIfAllStopped()
 }
 
-// closeDoneIfAllStopped closes Done if nothing works any more.
+// closeDoneIfAllStopped closes the Done channel if no replica is running any more.
 func (s *Server) closeDoneIfAllStopped() {
 	all := *s.groups.Load()
 	for _, g := range all {
@@ -249,7 +249,8 @@ func (s *Server) GroupErr(id raft.GroupID) error {
 	return g.stopCause()
 }
 
-// setPeers notes another membership of a group, and connects beside the loop, which waits for no network.
+// setPeers records a group's new peers. The transport is updated in the background, because a turn must not wait for
+// the network.
 func (s *Server) setPeers(g *group, members []raft.Member) {
 	s.peersMu.Lock()
 	g.peers = members
@@ -257,7 +258,7 @@ func (s *Server) setPeers(g *group, members []raft.Member) {
 	s.pool.run(s.updateTransportPeers)
 }
 
-// updateTransportPeers connects the transport with the members of all groups, at every address that one of them has for a server.
+// updateTransportPeers passes the peers of all groups to the transport, with every address that any group has for them.
 func (s *Server) updateTransportPeers() {
 	s.peersMu.Lock()
 	defer s.peersMu.Unlock()
@@ -279,7 +280,7 @@ func (s *Server) updateTransportPeers() {
 	}
 }
 
-// trimTails has the groups that hold more recent blocks than their share drop some, when others need the room.
+// trimTails wakes the other groups whose tails exceed their share of the cache, so that they evict blocks.
 func (s *Server) trimTails(but *group) {
 	share := s.shared.tailBudget.bytesPerReplica()
 	for _, g := range *s.groups.Load() {
@@ -303,7 +304,7 @@ func (s *Server) Receive(messages []raft.Message) {
 		}
 		last = g
 		if !g.inbox.addMessage(messages[i], false) {
-			g.wake() // a turn makes room
+			g.wake() // the turn frees space in the inbox
 			g.inbox.addMessage(messages[i], true)
 		}
 	}

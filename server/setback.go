@@ -9,18 +9,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// rollbackState is what a replica's turns know of set-backs.
+// rollbackState is the event loop's view of rollbacks.
 type rollbackState struct {
-	lastAppended  raft.Index // the latest entry of that kind that was given to the log
-	lastReported  raft.Index // the latest one that has replaced the state
-	runningTrials int        // in the apply lane
-	deferredFetch *fetchJob  // its snapshot is installed when the log is no longer pinned
+	lastAppended  raft.Index // the latest rollback entry in the log
+	lastReported  raft.Index // the latest entry for which EventRollback was emitted
+	runningTrials int        // the number of trial restores in the apply queue
+	deferredFetch *fetchJob  // a finished fetch that is installed once the log is unpinned
 }
 
 func (r *replica) isUploading() bool { return r.applier.OpenUpload() != 0 }
 
-// admitRollbackStep reports whether the next proposal, a step of a set-back, is to be appended. Otherwise it takes the
-// proposal and sees to its answer.
+// admitRollbackStep reports whether the next proposal, a rollback step, must be appended to the log. Otherwise it
+// consumes the proposal, and either completes it or starts a job that does.
 func (r *replica) admitRollbackStep(in *inputs) bool {
 	p := &in.proposals[in.proposalsHandled]
 	s, state, err := decodeRollbackStep(p.Command)
@@ -65,7 +65,8 @@ func decodeRollbackStep(body []byte) (s wire.SetBack, state wire.SetBackState, e
 func (r *replica) checkRollbackStep(s wire.SetBack, state wire.SetBackState) error {
 	switch open := r.applier.OpenUpload(); {
 	case s.Op == wire.SetBackTry:
-		// The way back from a trial is the newest snapshot and the saved log.
+		// A trial restore returns to the current state through the newest snapshot and the saved log, so both must be
+		// ready.
 		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.nextToApply > r.tail.savedEnd {
 			return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
 		}
@@ -82,19 +83,21 @@ func (r *replica) checkRollbackStep(s wire.SetBack, state wire.SetBackState) err
 	if err := r.checkBackupFits(state); err != nil {
 		return fmt.Errorf("%w: %w", ErrSetBack, err)
 	}
-	// Parts that fill the disk stay in the log until two snapshots follow them, and commands are refused meanwhile.
+	// If the upload filled the disk, commands would be refused until two more snapshots had removed its parts from the
+	// log.
 	if room := r.shared.space.lastKnown(); s.Upload == 0 && room != nil && uint64(max(room.Free, 0))/2 < state.Bytes {
 		return fmt.Errorf("%w: the backup's state is %d bytes and each server needs twice that much disk space, but %s has only %d bytes available: free disk space first",
 			ErrSetBack, state.Bytes, room.Path, room.Free)
 	}
-	// A server that the last trial has just stopped still counts as reachable, but has not saved the new upload's entry.
+	// A server that an earlier trial has just stopped still counts as reachable. So every member must also have saved
+	// the first entry of this upload.
 	if err := r.node.AllExecute(raft.KindSetBack, raft.Index(s.Upload)); err != nil {
 		return fmt.Errorf("%w: restoring a backup requires all members to be available: %w", ErrBusy, err)
 	}
 	return nil
 }
 
-// checkBackupFits refuses a state that does not fit the group.
+// checkBackupFits returns an error if the backup belongs to another application or is ahead of the group.
 func (r *replica) checkBackupFits(state wire.SetBackState) error {
 	if name, _ := apply.Application(r.group.StateMachine); state.Application != "" && state.Application != name {
 		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, name)
@@ -107,7 +110,7 @@ func (r *replica) checkBackupFits(state wire.SetBackState) error {
 	return nil
 }
 
-// updateRollback does what follows from the apply lane's work on a set-back.
+// updateRollback installs a snapshot that a rollback had deferred, and reports a finished rollback.
 func (r *replica) updateRollback(now time.Duration) {
 	s := &r.rollback
 	if j := s.deferredFetch; j != nil {
@@ -115,7 +118,8 @@ func (r *replica) updateRollback(now time.Duration) {
 		r.finishFetch(now, j)
 	}
 	if at := r.applier.LastRollback(); at > s.lastReported {
-		s.lastReported, r.snapshot.wanted = at, true // otherwise a start restores the old state first, and then the new one
+		// Without a new snapshot, a restart would first restore the old state and then repeat the rollback.
+		s.lastReported, r.snapshot.wanted = at, true
 		r.emitEvent(Event{Kind: EventSetBack, Index: at})
 	}
 }

@@ -12,10 +12,10 @@ import (
 type sharedRead struct {
 	answered chan struct{}
 	err      error // valid after answered is closed
-	joined   int   // callers beside the first; guarded by inbox.mu until the turn begins
+	joined   int   // the number of callers after the first; guarded by inbox.mu until the turn begins
 }
 
-// extraCallers returns how many queries s stands for beside the one that the replica sees. s may be nil.
+// extraCallers returns the number of callers in addition to the one that the replica sees. s may be nil.
 func (s *sharedRead) extraCallers() int {
 	if s == nil {
 		return 0
@@ -29,7 +29,7 @@ func (s *sharedRead) Complete(_ []byte, err error) {
 	close(s.answered)
 }
 
-// joinSharedRead joins the next turn's shared read. wake says whether a turn should follow for its sake.
+// joinSharedRead joins the shared read of the next turn, or creates it. If wake is true, the caller must start a turn.
 func (b *inbox) joinSharedRead() (_ *sharedRead, wake bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -21,7 +21,7 @@ func (s *Server) SubmitSnapshot(group raft.GroupID, done Completion) {
 
 func (s *Server) takeSnapshotForClient(group raft.GroupID) (answer []byte, err error) {
 	defer panics.Recover(func() string { return "take a snapshot" }, &err)
-	if err := s.TakeSnapshot(context.Background(), group); err != nil { // which ends with the server
+	if err := s.TakeSnapshot(context.Background(), group); err != nil { // closing the server ends the call
 		if wire.CodeOf(err) == wire.CodeUnknown {
 			err = fmt.Errorf("%w: %s", ErrSnapshot, err.Error())
 		}

@@ -6,50 +6,50 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// snapshotState is how far a replica is with its own snapshots: capture in the apply lane, write beside it, wait until
-// what it covers is durable, then the pointer, then the log's front and old files.
+// snapshotState tracks a replica's own snapshots. A snapshot takes five steps: capture the state in the apply queue,
+// write the file, wait until the covered entries are saved, save the pointer in the log, and compact.
 type snapshotState struct {
-	newestIndex       raft.Index    // the newest snapshot that a durable pointer names
-	bytes             int64         // its size
-	logBytes          int64         // applied since the last capture
-	replayTime        time.Duration // that the state machine took for it
-	startedAt         time.Duration // when the last one was begun
-	duration          time.Duration // how long it held up the state machine and the disk
+	newestIndex       raft.Index    // the newest snapshot whose pointer is durable
+	bytes             int64         // the size of that snapshot
+	logBytes          int64         // the size of the entries executed since the last capture
+	replayTime        time.Duration // the time that executing those entries took
+	startedAt         time.Duration // when the last snapshot was started
+	duration          time.Duration // how long capturing and writing the last snapshot took
 	wanted            bool
 	running           bool
-	failed            bool               // the last one
-	written           *raft.SnapshotMeta // a file that waits until the log has caught up with it
-	offeredIndex      raft.Index         // handed to the Node in this turn
-	currentCalls      []Completion       // who asked before the capture under way
-	nextCalls         []Completion       // who asked after it
-	lastForFollowerAt time.Duration      // when a snapshot was last taken for a follower's sake
+	failed            bool               // the last snapshot failed
+	written           *raft.SnapshotMeta // a written snapshot that waits for the log to save its entries
+	offeredIndex      raft.Index         // the snapshot that was passed to the Node in this turn
+	currentCalls      []Completion       // TakeSnapshot calls that the running snapshot satisfies
+	nextCalls         []Completion       // TakeSnapshot calls that need the next snapshot
+	lastForFollowerAt time.Duration      // when a follower last caused a snapshot
 	logSizes          logSizeIndex
 }
 
-// queueSnapshotCalls takes what TakeSnapshot asks for.
+// queueSnapshotCalls queues this turn's TakeSnapshot calls for the next snapshot.
 func (r *replica) queueSnapshotCalls(in *inputs) {
 	r.snapshot.nextCalls = append(r.snapshot.nextCalls, in.snapshots...)
 	clear(in.snapshots)
 	in.snapshots = in.snapshots[:0]
 }
 
-// followerSnapshotInterval is how often a leader takes a snapshot because a follower cannot restore its own.
+// followerSnapshotInterval is the shortest interval between two snapshots that a leader takes for followers.
 const followerSnapshotInterval = time.Minute
 
-// requestSnapshotForFollower has a leader take a snapshot for a follower that cannot restore its own, or cannot get the newest one that there is: that may be
-// older than the one that the follower has lost, or its file may be damaged, and then it serves nobody. Where nothing was
-// applied since, it is taken as soon as something is.
+// requestSnapshotForFollower makes a leader take a new snapshot for a follower that cannot use the existing one. The
+// existing snapshot may be damaged, older than the one that the follower has lost, or older than an oversized entry. If
+// nothing was executed since the last snapshot, the new one is taken after the next entry.
 func (r *replica) requestSnapshotForFollower(now time.Duration) {
 	if s := &r.snapshot; r.role == raft.RoleLeader && (s.lastForFollowerAt == 0 || now-s.lastForFollowerAt >= followerSnapshotInterval) {
 		s.lastForFollowerAt, s.wanted = now, true
 	}
 }
 
-// startSnapshot begins a snapshot if one is due or wanted and none is under way.
+// startSnapshot starts a snapshot if one is due or requested, and none is running.
 func (r *replica) startSnapshot(now time.Duration) {
 	s := &r.snapshot
 	if !r.restoring.IsZero() {
-		s.logBytes, s.replayTime = 0, 0 // a restart begins at the snapshot that was installed
+		s.logBytes, s.replayTime = 0, 0 // a restart would replay only the entries after the installed snapshot
 	}
 	if s.running || !r.restored || !r.restoring.IsZero() {
 		return
@@ -60,7 +60,7 @@ func (r *replica) startSnapshot(now time.Duration) {
 	if !s.wanted && r.applied <= s.newestIndex && r.nextToApply == r.applied+1 {
 		s.currentCalls, s.nextCalls = append(s.currentCalls, s.nextCalls...), s.nextCalls[:0]
 		s.logBytes, s.replayTime = 0, 0
-		r.answerSnapshots(nil) // the newest one says it all
+		r.answerSnapshots(nil) // the newest snapshot is up to date
 		return
 	}
 	s.currentCalls, s.nextCalls = s.nextCalls, nil
@@ -69,15 +69,14 @@ func (r *replica) startSnapshot(now time.Duration) {
 	r.addJob(&captureJob{applier: r.applier})
 }
 
-// snapshotIntervalFactor is how many times as long as a snapshot takes it is to the next one, at least. So snapshots take up to a
-// tenth of the time.
+// snapshotIntervalFactor is the minimum interval between snapshots, as a multiple of the last snapshot's duration.
+// Snapshots therefore take at most a tenth of the time.
 const snapshotIntervalFactor = 10
 
-// snapshotRetryDelay is how long it is at least to the next snapshot after one has failed, if only the time of a restart asks
-// for it.
+// snapshotRetryDelay is the minimum delay after a failed snapshot, if only SnapshotReplayTime calls for the next one.
 const snapshotRetryDelay = time.Minute
 
-// nextSnapshotTime is when the next snapshot is to be begun: Never if nothing asks for one.
+// nextSnapshotTime returns when the next snapshot is due, or raft.Never.
 func (r *replica) nextSnapshotTime() time.Duration {
 	s := &r.snapshot
 	rested := s.startedAt + snapshotIntervalFactor*s.duration
@@ -85,7 +84,7 @@ func (r *replica) nextSnapshotTime() time.Duration {
 	case r.applied <= s.newestIndex, r.isUploading():
 		return raft.Never
 	case s.wanted, s.logBytes >= max(r.group.SnapshotLogBytes, r.group.SnapshotKeepBytes):
-		return 0 // the log must not grow without end
+		return 0 // start at once, because the log must not grow without limit
 	case s.logBytes >= r.group.SnapshotLogBytes:
 		return rested
 	case !r.applier.Durable() && s.replayTime >= r.group.SnapshotReplayTime:
@@ -97,7 +96,7 @@ func (r *replica) nextSnapshotTime() time.Duration {
 	return raft.Never
 }
 
-// snapshotDeadline is when a snapshot is to be begun if nothing arrives before.
+// snapshotDeadline returns when a turn is needed to start a snapshot, or raft.Never.
 func (r *replica) snapshotDeadline() time.Duration {
 	if r.snapshot.running || !r.restored || !r.restoring.IsZero() {
 		return raft.Never
@@ -105,7 +104,8 @@ func (r *replica) snapshotDeadline() time.Duration {
 	return r.nextSnapshotTime()
 }
 
-// answerSnapshots tells everybody who asked, those who asked late included if there is a reason.
+// answerSnapshots completes the calls that wait for the running snapshot. An error also fails the calls that wait for
+// the next one.
 func (r *replica) answerSnapshots(err error) {
 	s := &r.snapshot
 	asked := s.currentCalls
@@ -125,9 +125,10 @@ func (r *replica) failSnapshot(err error) {
 	r.answerSnapshots(err)
 }
 
-// offerWrittenSnapshot tells the Node of a snapshot as soon as the local log holds everything that it covers and knows it to be
-// committed: a pointer must not run ahead of the log. The machine may: on entries that a quorum has and this disk does
-// not, and a durable one, at a start, on entries of which the log did not hear yet that they were committed.
+// offerWrittenSnapshot passes a written snapshot to the Node once the local log has saved all covered entries and knows
+// that they are committed. The snapshot pointer must not be ahead of the log, but the state machine can be. It executes
+// entries that a quorum has saved before this server has. After a restart, a durable machine can also be ahead of the
+// stored commit index.
 func (r *replica) offerWrittenSnapshot(now time.Duration) {
 	s := &r.snapshot
 	if s.written == nil || s.written.Index >= r.tail.savedEnd || s.written.Index > min(r.applied, r.commit) {
@@ -138,7 +139,8 @@ func (r *replica) offerWrittenSnapshot(now time.Duration) {
 	r.node.Snapshotted(now, meta)
 }
 
-// checkOfferedSnapshot looks whether the Node asks for the pointer; if it does not, a newer snapshot was installed meanwhile.
+// checkOfferedSnapshot checks that the Node is saving the pointer to the offered snapshot. If it is not, a newer
+// snapshot was installed meanwhile, which also satisfies the waiting calls.
 func (r *replica) checkOfferedSnapshot(save *raft.Save) {
 	s := &r.snapshot
 	if s.offeredIndex == 0 {
@@ -151,7 +153,7 @@ func (r *replica) checkOfferedSnapshot(save *raft.Save) {
 	s.offeredIndex = 0
 }
 
-// finishSnapshot follows a durable pointer: what lies behind the older of two snapshots can go now.
+// finishSnapshot runs when a snapshot pointer is durable. It completes the waiting calls and starts a compaction.
 func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	s := &r.snapshot
 	s.newestIndex = max(s.newestIndex, meta.Index)
@@ -161,7 +163,8 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	s.running, s.failed = false, false
 	r.answerSnapshots(nil)
 	if !r.restored {
-		return // it was installed, and the machine may still be on its way to the one before: what is older goes with the next one
+		// The initial restore may still need an older snapshot, so compaction waits for the next snapshot.
+		return
 	}
 	alive := 10 * r.group.ElectionTimeoutMax
 	r.addJob(&compactJob{

@@ -124,7 +124,7 @@ func (r *replica) Status() GroupStatus {
 		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
 		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration,
 	}
-	// A leader that is to go has to end the change and to hand over first.
+	// A leader that is being removed must first commit the change and transfer leadership.
 	going := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !going
 	if by := st.Refused.By; by != 0 && !going {
@@ -134,11 +134,11 @@ func (r *replica) Status() GroupStatus {
 	return st
 }
 
-// lostDataAdvice is what helps a server whose store has lost data.
+// lostDataAdvice tells the operator how to replace a store that has lost data.
 const lostDataAdvice = "this store has lost data; stop the server, move its data directory away, run `oarlock join`, start the server, and run " +
 	"`oarlock member replace`"
 
-// refusalText says what a refusal means for this server and what helps.
+// refusalText explains a peer's refusal of this server, and what the operator can do about it.
 func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 	id := func(s raft.ServerID) string { return "server " + strconv.FormatUint(uint64(s), 10) }
 	switch why {
@@ -162,11 +162,11 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 	return id(by) + " reports: " + why.String()
 }
 
-// reportRefusal makes trouble known that only an operator can end. A refused server goes on asking, so that each peer's
-// word is told once, and again when it changes.
+// reportRefusal emits an event for a peer's refusal, which only an operator can resolve. A refused server keeps sending
+// requests, so the event is emitted only when the peer's reason changes.
 func (r *replica) reportRefusal(t *raft.Trace) {
 	if r.reportedRefusals[t.Server] == t.Refusal || t.Refusal == raft.RefusalUnborn && r.bootstrap != nil && r.bootstrap.Complete {
-		// A server that joins says so before its leader has told it of the group.
+		// A joining server refuses messages until its leader has sent it the bootstrap record. That is not a problem.
 		return
 	}
 	if r.reportedRefusals == nil {

@@ -1,6 +1,6 @@
 package server
 
-// statusError is an error in a Status. Unlike other errors, it has its text in JSON.
+// statusError wraps an error in a Status, so that JSON shows the error's message.
 type statusError struct{ error }
 
 func newStatusError(err error) error {

@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// tailBudget is the room that the tails of all of a server's replicas share. A replica that finds it exceeded drops
-// what it holds above its even share; nobody is asked to drop what is not yet saved.
+// tailBudget is the memory limit that the tails of all replicas of a server share. While the limit is exceeded, each
+// replica evicts the blocks above its equal share. Unsaved blocks are never evicted.
 type tailBudget struct {
 	max      int64
 	bytes    atomic.Int64
@@ -20,22 +20,22 @@ func (b *tailBudget) bytesPerReplica() int64 { return b.max / max(1, b.replicas.
 
 func (b *tailBudget) exceeded() bool { return b.bytes.Load() > b.max }
 
-// tail holds a replica's recent blocks, contiguous up to the end of its log: followers are fed from it and commands are
-// applied from it. What is not yet saved is always in it, so a range that it lacks can be read from the log.
+// tail caches a replica's most recent blocks, without gaps up to the end of the log. Replication and execution both
+// read from it. Unsaved entries are always in the tail, so any entry that it lacks can be read from the log.
 type tail struct {
-	blocks         []apply.ChainedBlock // from head on
+	blocks         []apply.ChainedBlock // the cached blocks start at head
 	head           int
-	next           raft.Index // the end of the log, also when no block is held
-	chain          uint64     // the chain hash there
-	savedEnd       raft.Index // below it everything is durable
+	next           raft.Index // the index after the last log entry, even if the cache is empty
+	chain          uint64     // the chain hash at the end of the log
+	savedEnd       raft.Index // all entries below this index are durable
 	bytes          int64
-	publishedBytes atomic.Int64 // bytes, for those who look from other goroutines
+	publishedBytes atomic.Int64 // a copy of bytes for other goroutines
 	budget         *tailBudget
 }
 
 func (t *tail) cachedBlocks() []apply.ChainedBlock { return t.blocks[t.head:] }
 
-// first is the first index that is held; next when there is none.
+// first returns the first cached index, or next if the cache is empty.
 func (t *tail) first() raft.Index {
 	if t.head == len(t.blocks) {
 		return t.next
@@ -43,7 +43,7 @@ func (t *tail) first() raft.Index {
 	return t.blocks[t.head].Block.First()
 }
 
-// reset empties the tail at the end of a log that begins anew.
+// reset empties the tail, and sets the index and chain hash at which the log continues.
 func (t *tail) reset(next raft.Index, chain uint64) {
 	t.addBytes(-t.bytes)
 	clear(t.blocks)
@@ -57,8 +57,9 @@ func (t *tail) addBytes(bytes int64) {
 	t.budget.bytes.Add(bytes)
 }
 
-// append puts a block at the end of the log; it first cuts what the block replaces. The block's chain hash must be the
-// one that stands before it here, which is false only where two logs that match by index and term do not hold the same.
+// append adds a block to the end of the log, after truncating the entries that the block replaces. It returns false if
+// the block's chain hash does not continue the log. That happens only if two logs match in index and term but differ in
+// content.
 func (t *tail) append(b raft.Block) bool {
 	if b.First() < t.next && !t.truncate(b.First(), b.Chain()) {
 		return false
@@ -73,8 +74,8 @@ func (t *tail) append(b raft.Block) bool {
 	return true
 }
 
-// truncate cuts the log's end from index from on. chain is the hash before it, which is believed where the tail does not
-// reach back so far.
+// truncate removes all entries at or after the index from. It returns false if chain differs from the hash of the
+// remaining log. If no cached block remains, truncate accepts chain unchecked.
 func (t *tail) truncate(from raft.Index, chain uint64) bool {
 	for len(t.blocks) > t.head {
 		last := &t.blocks[len(t.blocks)-1]
@@ -121,7 +122,7 @@ func (t *tail) slice(dst []raft.Block, from, to raft.Index) ([]raft.Block, bool)
 	return dst, true
 }
 
-// chainBefore returns the chain hash before index and the term of the entry in front of it, where the tail knows both.
+// chainBefore returns the chain hash and the term of the entry before index. ok is false if that entry is not cached.
 func (t *tail) chainBefore(index raft.Index) (chain uint64, term raft.Term, ok bool) {
 	k := t.find(index - 1)
 	if k < 0 {
@@ -142,11 +143,11 @@ func (t *tail) unsavedBytes() (bytes int64) {
 	return bytes
 }
 
-// evict drops blocks from the front while the budget is exceeded and the tail holds more than its share. What is not
-// saved stays; how much that can be is bounded elsewhere, by what a leader takes and what it sends ahead of the answers.
+// evict drops the oldest blocks while the budget is exceeded and the tail holds more than its share. Unsaved blocks
+// stay. The leader's limits on uncommitted and in-flight entries bound their size.
 func (t *tail) evict() { t.evictFor(0) }
 
-// evictFor is evict for what is about to come.
+// evictFor is like evict, but also makes space for the given number of new bytes.
 func (t *tail) evictFor(bytes int64) {
 	for t.head < len(t.blocks) && t.budget.bytes.Load()+bytes > t.budget.max && t.bytes+bytes > t.budget.bytesPerReplica() {
 		if !t.dropFront(t.savedEnd) {
@@ -155,8 +156,8 @@ func (t *tail) evictFor(bytes int64) {
 	}
 }
 
-// tailBytesKept is how much stays in a tail although nobody needs it now. A new leader sends it to followers that are
-// a little behind. With less, a small program collects garbage so often that writes get slower.
+// tailBytesKept is how much a tail keeps even if no follower needs it now. A new leader sends these blocks to followers
+// that are slightly behind. With a smaller value, a small program collects garbage so often that writes slow down.
 const tailBytesKept = 4 << 20
 
 // dropUnneeded drops saved blocks before the index needed, as long as tailBytesKept remain.

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// startTransfer begins to hand leadership over, or joins the transfer to the same server that is under way.
+// startTransfer starts a leadership transfer, or joins a running transfer to the same server.
 func (r *replica) startTransfer(now time.Duration, o adminRequest) {
 	if len(r.admin.awaitingSuccessor) < adminRequestsMax && r.deferUntilSuccessorReady(now, o) || r.refuseUnreadyTarget(o) {
 		return
@@ -23,13 +23,13 @@ func (r *replica) startTransfer(now time.Duration, o adminRequest) {
 	case errors.Is(err, raft.ErrTransferOpen) && len(r.admin.transfers) > 0 && (o.kind == adminStepDown || r.admin.transferTarget == o.target):
 		err = nil
 	case errors.Is(err, raft.ErrTransferTarget) && o.kind == adminStepDown:
-		// Nobody can take over. What was asked for is that this server does not lead.
+		// No server can take over, but the caller only asked this server to stop leading.
 		if err = r.node.StepDown(now); err == nil {
 			r.answer(o.done, nil, nil)
 			return
 		}
 	case errors.Is(err, raft.ErrTransferTarget) && o.target == self:
-		r.answer(o.done, nil, nil) // it leads: asked again after it took over
+		r.answer(o.done, nil, nil) // this server is the target and already leads, so the request is a retry
 		return
 	}
 	if err != nil {
@@ -39,7 +39,8 @@ func (r *replica) startTransfer(now time.Duration, o adminRequest) {
 	r.admin.transfers = append(r.admin.transfers, o)
 }
 
-// translateTransferError is what a caller is told of an error of the Node about leadership: nothing was begun.
+// translateTransferError converts the Node's refusal of a transfer into this package's error. The transfer has not
+// started.
 func (r *replica) translateTransferError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrTransferOpen):
@@ -50,7 +51,7 @@ func (r *replica) translateTransferError(err error) error {
 	return r.translateNodeError(err)
 }
 
-// finishTransfer answers those who waited for the end of a transfer.
+// finishTransfer completes the requests that waited for the end of a transfer.
 func (r *replica) finishTransfer(e *raft.TransferEnded) {
 	waited := r.admin.transfers
 	r.admin.transfers, r.admin.transferTarget = nil, 0
@@ -64,14 +65,14 @@ func (r *replica) finishTransfer(e *raft.TransferEnded) {
 		case o.kind == adminStepDown && leads:
 			r.admin.stepDowns = append(r.admin.stepDowns, o)
 		case o.kind == adminStepDown:
-			r.answer(o.done, nil, nil) // it leads no more, as was asked for
+			r.answer(o.done, nil, nil) // this server no longer leads, which is all that the caller asked for
 		default:
 			r.answer(o.done, nil, why)
 		}
 	}
 }
 
-// transferError is what those who waited are told of a transfer that nobody is known to have followed; nil if leadership was given away.
+// transferError returns the error for a transfer that failed or whose outcome is unknown, or nil after a success.
 func (r *replica) transferError(e *raft.TransferEnded) error {
 	self := r.shared.identity.Server
 	switch {
@@ -91,7 +92,8 @@ func (r *replica) transferError(e *raft.TransferEnded) error {
 		ErrTransferFailed, who, r.group.ElectionTimeoutMax, self)
 }
 
-// completeStepDown answers an order by which leadership was to go: it went.
+// completeStepDown completes a transfer or step-down request after this server has stopped leading. A request from
+// Close keeps waiting for the next leader.
 func (r *replica) completeStepDown(o adminRequest) {
 	if o.kind == adminShutdown {
 		r.admin.awaitingLeader = append(r.admin.awaitingLeader, o)
@@ -100,7 +102,7 @@ func (r *replica) completeStepDown(o adminRequest) {
 	r.answer(o.done, nil, nil)
 }
 
-// runStepDowns gives leadership up to nobody, for those who asked for it and for whom no successor was found.
+// runStepDowns steps down without a successor, for step-down requests whose transfer has failed.
 func (r *replica) runStepDowns(now time.Duration) {
 	if len(r.admin.stepDowns) == 0 {
 		return
@@ -109,16 +111,15 @@ func (r *replica) runStepDowns(now time.Duration) {
 	r.admin.stepDowns = nil
 	err := r.node.StepDown(now)
 	if errors.Is(err, raft.ErrNotLeader) {
-		err = nil // gone already
+		err = nil // this server has already stepped down
 	}
 	for _, o := range waited {
 		r.answer(o.done, nil, err)
 	}
 }
 
-// deferUntilSuccessorReady keeps an order by which leadership would go to a server that could answer nobody yet, while this one can. It
-// is looked at again in each turn until a successor is ready, and at the latest when its patience has ended: by then
-// the order has to do with what there is.
+// deferUntilSuccessorReady defers a request if the successor cannot serve clients yet, but this server can. Each turn
+// retries the request. After successorTimeout it is no longer deferred, even if the successor is still not ready.
 func (r *replica) deferUntilSuccessorReady(now time.Duration, o adminRequest) bool {
 	id, ready := r.node.Successor(o.target)
 	if id == 0 || ready || !r.node.Answers() {
@@ -137,7 +138,7 @@ func (r *replica) deferUntilSuccessorReady(now time.Duration, o adminRequest) bo
 	return true
 }
 
-// retryDeferredTransfers looks again at the orders that wait for a successor.
+// retryDeferredTransfers retries the requests that wait for a ready successor.
 func (r *replica) retryDeferredTransfers(now time.Duration) {
 	waited := r.admin.awaitingSuccessor
 	r.admin.awaitingSuccessor = nil
@@ -150,8 +151,8 @@ func (r *replica) retryDeferredTransfers(now time.Duration) {
 	}
 }
 
-// refuseUnreadyTarget refuses a transfer to a server that was to become ready and has not: nothing was begun. Who gives
-// leadership up, or ends, is served by the best there is.
+// refuseUnreadyTarget refuses a transfer whose target is still not ready, and reports whether it did. Step-downs and
+// shutdowns are never refused for this reason: they use the best voter available.
 func (r *replica) refuseUnreadyTarget(o adminRequest) bool {
 	id, ready := r.node.Successor(o.target)
 	if o.kind != adminTransfer || id == 0 || ready || !r.node.Answers() {
@@ -162,8 +163,8 @@ func (r *replica) refuseUnreadyTarget(o adminRequest) bool {
 	return true
 }
 
-// startShutdownTransfer hands leadership over because the server is to end, or joins the transfer that is under way. Where this
-// server does not lead, or nobody can take over, there is nothing to wait for.
+// startShutdownTransfer starts a leadership transfer for Close, or joins a running one. The request completes at once
+// if this server does not lead or no other server can take over.
 func (r *replica) startShutdownTransfer(now time.Duration, o adminRequest) {
 	if r.deferUntilSuccessorReady(now, o) {
 		return
@@ -176,9 +177,9 @@ func (r *replica) startShutdownTransfer(now time.Duration, o adminRequest) {
 	r.admin.transfers = append(r.admin.transfers, o)
 }
 
-// finishShutdownTransfers answers who waits to end once a later term has begun: when it is known who leads in it, because clients
-// are sent there, and because the vote of this server has then done its work; and when what was committed under it has
-// been answered. Without a majority nobody will lead, so it waits no longer than two election timeouts.
+// finishShutdownTransfers lets Close continue once the next leader is known and all committed proposals are dispatched.
+// Knowing the leader means that clients can be redirected, and that this server's vote is no longer needed. Without a
+// majority no leader is elected, so the wait ends after two election timeouts.
 func (r *replica) finishShutdownTransfers() {
 	settled := r.leader != 0 && r.waitersHead == len(r.waiters)
 	waited := r.admin.awaitingLeader

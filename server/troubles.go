@@ -12,14 +12,15 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// problemSet are what an operator has to end on this server, by name. All replicas share them.
+// problemSet holds the problems of a server that an operator must solve, by name. All replicas share it.
 type problemSet struct {
 	mu     sync.Mutex
 	byName map[string]error
-	detect func() []string // what else there is now; it is set before the first use, and may be nil
+	detect func() []string // finds further problems on demand; set before the first use, and may be nil
 }
 
-// set notes a trouble, or with nil its end, and reports whether it is new or another one than before.
+// set records a problem, or removes it if the error is nil. It reports whether the problem is new or its message has
+// changed.
 func (t *problemSet) set(name string, trouble error) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -37,7 +38,7 @@ func (t *problemSet) set(name string, trouble error) bool {
 	return true
 }
 
-// messages returns all troubles: those that have names, in their order, and what else there is.
+// messages returns the recorded problems, sorted by name, followed by the detected ones.
 func (t *problemSet) messages() (all []string) {
 	if t.detect != nil {
 		defer func() { all = append(all, t.detect()...) }()
@@ -60,7 +61,7 @@ func (s *Server) SetTrouble(name string, trouble error) {
 	}
 }
 
-// peerHandler is a Server as its transport sees it.
+// peerHandler adapts a Server to the handler interfaces of its transport.
 type peerHandler struct{ *Server }
 
 var _ transport.TroubleHandler = peerHandler{}
@@ -72,8 +73,8 @@ func (s peerHandler) PeerTrouble(peer raft.ServerID, _ raft.StoreID, trouble err
 	}
 }
 
-// sharesGroupWith reports whether this server and another one are members of a group. Between others, a connection that
-// is missing is no trouble.
+// sharesGroupWith reports whether this server and a peer are members of the same group. A missing connection to any
+// other server is not a problem.
 func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 	for _, g := range s.sortedGroups() {
 		st := g.status()
@@ -84,7 +85,7 @@ func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 	return false
 }
 
-// detectProblems returns what is wrong around the server now, beside what SetTrouble was told.
+// detectProblems returns the current problems of the logger and of the connections to peers, and any unopened groups.
 func (s *Server) detectProblems() (all []string) {
 	if unopened := s.unopenedGroups(); len(unopened) > 0 {
 		all = append(all, fmt.Sprintf("groups %v are in this server's store, but not open, so this server does not count "+

@@ -9,27 +9,27 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// logWriter is the one goroutine that saves. It takes what all groups have queued, groups in turn, and makes it durable
-// with one call and one sync: while the disk is busy the next call gathers.
+// logWriter is the goroutine that writes to the log. It collects the queued saves of all groups, round robin, and makes
+// them durable with one call and one sync. Saves that arrive while the disk is busy form the next batch.
 type logWriter struct {
 	log          persistentlog.PersistentLog
-	onFailure    func(error) // told of the first failed save; none is tried after it
+	onFailure    func(error) // called for the first failed save; no later save is attempted
 	mu           sync.Mutex
 	nonEmpty     *sync.Cond
-	queuedGroups []*group // those with saves waiting, each once
-	draining     bool     // once everything queued is saved
+	queuedGroups []*group // the groups that have queued saves, each listed once
+	draining     bool     // the writer exits once the queue is empty
 	done         chan struct{}
-	stuck        atomic.Bool // a call of Save is under way
+	stuck        atomic.Bool // a call to Save is running
 
 	updates    []persistentlog.Update
 	jobs       []savedJob
-	space      atomic.Pointer[diskSpace] // nil until somebody watches it
-	batchBytes int                       // of their blocks
+	space      atomic.Pointer[diskSpace] // nil until the space monitor has started
+	batchBytes int                       // the size of the blocks in updates
 
 	saves, calls, bytes atomic.Uint64
 
 	clock       Clock
-	saveLatency *histogram // by each call of Save
+	saveLatency *histogram // the duration of each call to Save
 }
 
 type savedJob struct {
@@ -74,7 +74,8 @@ func (w *logWriter) run() {
 	}
 }
 
-// wakeSavedGroups has every group that was saved go on: one alone here, so that what it saves next is saved without a wake-up.
+// wakeSavedGroups starts a turn for each group whose save has finished. If there is only one, its turn runs on this
+// goroutine, so that its next save needs no wake-up.
 func (w *logWriter) wakeSavedGroups() {
 	w.mu.Lock()
 	waiting := len(w.queuedGroups) > 0
@@ -93,7 +94,7 @@ func (w *logWriter) save() (err error) {
 	defer w.stuck.Store(false)
 	defer panics.Recover(func() string { return "save" }, &err)
 	if room := w.space.Load(); room != nil {
-		_ = room.recordWrite(int64(w.batchBytes)) // what it says is for others: what is in a log's way is always saved
+		_ = room.recordWrite(int64(w.batchBytes)) // the error only stops snapshots; log writes may use the reserve
 	}
 	began := w.clock.Now()
 	err = w.log.Save(w.updates)
@@ -107,8 +108,8 @@ func (w *logWriter) save() (err error) {
 	return err
 }
 
-// collectBatch waits for saves and takes one of each group in turn, up to the size of one call; of one that is larger, a part. It
-// returns false at the end.
+// collectBatch waits for saves, and takes one from each group in turn, up to SaveBytesMax. It takes only a part of a
+// save that is larger than that. It returns false once the writer is drained.
 func (w *logWriter) collectBatch() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -134,7 +135,7 @@ func (w *logWriter) collectBatch() bool {
 			g.saves = g.saves[1:]
 		}
 		if len(g.saves) > 0 {
-			w.queuedGroups = append(w.queuedGroups, g) // its turn comes again, after the others
+			w.queuedGroups = append(w.queuedGroups, g) // the group's next save comes after those of the other groups
 		}
 	}
 	left := copy(w.queuedGroups, w.queuedGroups[taken:])
@@ -145,7 +146,7 @@ func (w *logWriter) collectBatch() bool {
 	return true
 }
 
-// drain ends the writer once everything that is queued was saved.
+// drain makes the writer exit after it has written all queued saves.
 func (w *logWriter) drain() {
 	w.mu.Lock()
 	w.draining = true

@@ -13,11 +13,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Applier is a state machine with what has to move in step with it: the sessions, cluster time, the membership and the
-// chain hash as of the last entry. It belongs to the apply lane; only queries of a ConcurrentQuerier and the counters
-// are for others.
+// Applier owns a state machine and the replicated state that advances with it: the sessions, the cluster time, the
+// membership and the chain hash. Its methods must be called one at a time, unless their comments say otherwise.
 type Applier struct {
-	ctx        context.Context // cancels long work
+	ctx        context.Context // cancels long restores and batches
 	group      raft.GroupID
 	log        persistentlog.PersistentLog
 	snapshots  persistentlog.Snapshots
@@ -28,32 +27,33 @@ type Applier struct {
 	concurrent bool
 
 	sessions      *sessionTable
-	index         raft.Index // the last entry taken; the machine has executed it once the batch is flushed
+	index         raft.Index // the last accepted entry, which may still be pending
 	term          raft.Term
 	clusterTime   int64
 	chain         uint64
-	nextChain     uint64 // the chain hash after the entry that is being taken
+	nextChain     uint64 // the chain hash after the entry that is being accepted
 	membership    raft.MembershipAt
 	executed      raft.Index // the last entry that the machine has executed
-	awaitsRestore bool       // entries after index were not in the log any more: an installed snapshot is yet to be restored
+	awaitsRestore bool       // a snapshot has replaced the entries after index, and Restore has not run yet
 	upload        uploadState
 
-	// The batch under way, of a machine that takes batches.
+	// These fields hold the pending batch: commands that are accepted but not yet executed.
 	entries       []statemachine.Entry
 	results       [][]byte
 	pending       []pendingCommand
 	recordChanges recordChanges
-	transaction   durableTransaction // of a durable machine
+	transaction   durableTransaction // used only for a durable machine
 
-	// stateMu is held shared by queries that run beside applies, and alone by a restore.
+	// stateMu keeps concurrent queries out while the state is replaced. Queries hold it shared, and a restore holds it
+	// exclusively.
 	stateMu        sync.RWMutex
-	restoreErr     error         // why the machine is of no use: a restore failed half way; guarded by gate
-	publishedIndex atomic.Uint64 // through, for those who look
-	sessionCount   atomic.Int64  // sessions
-	commandCount   atomic.Uint64 // commands executed
+	restoreErr     error         // set if a restore failed and left the machine unusable; guarded by stateMu
+	publishedIndex atomic.Uint64 // a copy of executed for other goroutines
+	sessionCount   atomic.Int64  // the number of open sessions
+	commandCount   atomic.Uint64 // the number of executed commands
 }
 
-// pendingCommand is a command of the batch under way: who asked, and which session keeps its result.
+// pendingCommand is a command in the pending batch, with its waiter and the session that will cache its result.
 type pendingCommand struct {
 	index    raft.Index
 	session  *session
@@ -61,15 +61,15 @@ type pendingCommand struct {
 	done     *Waiter
 }
 
-// batchCommandsMax is how many commands one ApplyBatch is given at most.
+// batchCommandsMax is the maximum number of commands in one call to ApplyBatch or ApplyDurable.
 const batchCommandsMax = 4096
 
 // Config contains the parts that an Applier works with.
 type Config struct {
 	Group     raft.GroupID
 	Machine   statemachine.StateMachine
-	Log       persistentlog.PersistentLog // only read
-	Snapshots persistentlog.Snapshots     // only read
+	Log       persistentlog.PersistentLog // the Applier only reads the log
+	Snapshots persistentlog.Snapshots     // the Applier only reads snapshots
 }
 
 // New returns an Applier that has executed nothing. It calls no method that reads or changes the machine's state.
@@ -90,14 +90,15 @@ func New(ctx context.Context, c Config) *Applier {
 		a.sessions.changes, a.transaction.collect = &a.recordChanges, a.collectRecords
 		return a
 	}
-	// What a durable machine has executed is stored before a broken promise could stop it, so it is not relied on there.
+	// A durable machine returns above, so its declared bound is ignored. Such a machine would commit a batch before the
+	// Applier could notice that a result exceeds the bound.
 	if bounded, ok := m.(statemachine.BoundedResults); ok {
 		a.sessions.declaredResultBytesMax = uint32(min(uint64(max(bounded.ResultBytesMax(), 0)), math.MaxUint32))
 	}
 	return a
 }
 
-// initFromBootstrap tells an applier that has nothing before the first entry how its group was born.
+// initFromBootstrap takes the limits and the membership from the bootstrap record, if no entry has been accepted yet.
 func (a *Applier) initFromBootstrap(b *raft.Birth) {
 	if b != nil && a.index == 0 {
 		a.sessions.limits = LimitsWithDefaults(b.Limits)
@@ -105,8 +106,8 @@ func (a *Applier) initFromBootstrap(b *raft.Birth) {
 	}
 }
 
-// applyBlock executes the entries of one block up to, not including, index to. after is the chain hash behind the block.
-// Waiters are taken off the front of w as their entries come.
+// applyBlock accepts the entries of one block up to, but not including, the index to. The argument after is the chain
+// hash at the end of the block. The waiters for the entries come from the batch.
 func (a *Applier) applyBlock(b raft.Block, after uint64, to raft.Index, batch *Batch) error {
 	switch first := b.First(); {
 	case first > a.index+1:
@@ -144,8 +145,8 @@ func (a *Applier) applyBlock(b raft.Block, after uint64, to raft.Index, batch *B
 	return nil
 }
 
-// advanceTo moves the applier to an entry. A durable machine may be brought to any entry and keeps the chain hash there; for
-// the others the one at the end of the block will do.
+// advanceTo makes entry i the last accepted entry. A durable machine can commit at any entry, so it needs the chain
+// hash of each one. For other machines, applyBlock sets the hash once at the end of the block.
 func (a *Applier) advanceTo(b raft.Block, i raft.Index) {
 	a.index, a.term, a.clusterTime = i, b.Term(), b.Time()
 	if a.durable != nil {
@@ -181,7 +182,7 @@ func (a *Applier) applyEntry(b raft.Block, i raft.Index, body []byte, done *Wait
 		a.membership = raft.MembershipAt{Index: i, Membership: m}
 	case raft.KindNoOp:
 	default:
-		// An entry that is not understood is never skipped: the other replicas may act on it.
+		// An entry of an unknown kind must never be skipped, because the other replicas may execute it.
 		return fmt.Errorf("entry %d has the unknown kind %s: upgrade this server", i, b.Kind())
 	}
 	a.advanceTo(b, i)
@@ -220,11 +221,11 @@ func (a *Applier) applyCommand(b raft.Block, i raft.Index, body []byte, done *Wa
 	e := statemachine.Entry{Index: uint64(i), Term: uint64(b.Term()), Time: b.Time(), Command: c.Command}
 	if a.batcher == nil && a.durable == nil {
 		finish := pendingCommand{index: i, session: s, sequence: c.Sequence, done: done}
-		a.pending = append(a.pending, finish) // so that a panic leaves nobody waiting
+		a.pending = append(a.pending, finish) // if Apply panics, failPending finds the waiter here
 		result := a.machine.Apply(e)
 		a.pending = a.pending[:0]
 		a.finishCommand(finish, result)
-		a.publishedIndex.Store(uint64(i)) // one call may take long, and it is told where the machine hangs
+		a.publishedIndex.Store(uint64(i)) // a hang report must name the entry whose Apply is blocked
 		return nil
 	}
 	a.entries = append(a.entries, e)
@@ -235,7 +236,8 @@ func (a *Applier) applyCommand(b raft.Block, i raft.Index, body []byte, done *Wa
 	return nil
 }
 
-// limitResult replaces a result that is longer than the group keeps by the error that says so, on every replica alike.
+// limitResult replaces a result that exceeds the group's limit with ErrResultTooLarge. Every replica has the same
+// limit.
 func (a *Applier) limitResult(result []byte) ([]byte, error) {
 	if len(result) > int(a.sessions.limits.ResultBytesMax) {
 		return nil, wire.ErrResultTooLarge
@@ -254,7 +256,7 @@ func (a *Applier) finishCommand(c pendingCommand, result []byte) {
 	}
 }
 
-// flushBatch has the machine execute the batch under way, and brings a durable one to the last entry taken.
+// flushBatch executes the pending batch. A durable machine also commits up to the last accepted entry.
 func (a *Applier) flushBatch() error {
 	if a.durable != nil {
 		return a.commitDurable()
@@ -267,7 +269,7 @@ func (a *Applier) flushBatch() error {
 		}
 		calls := a.pending
 		for k := range calls {
-			a.pending = calls[k+1:] // everybody is answered once, even if a waiter panics
+			a.pending = calls[k+1:] // if a Completion panics, failPending must not complete it a second time
 			a.finishCommand(calls[k], a.results[k])
 		}
 		a.clearBatch(calls)
@@ -276,8 +278,8 @@ func (a *Applier) flushBatch() error {
 	return nil
 }
 
-// checkResultSizes checks what the batch was put together by. If a result is longer than the machine has promised, a command after
-// it may have been executed that other replicas refuse.
+// checkResultSizes returns an error if a result is longer than the machine has declared. The batch was assembled on the
+// basis of that declaration, so it may contain a later command that other replicas refuse.
 func (a *Applier) checkResultSizes() error {
 	for k, result := range a.results {
 		if uint64(len(result)) > uint64(a.sessions.declaredResultBytesMax) {
@@ -295,7 +297,7 @@ func (a *Applier) clearBatch(calls []pendingCommand) {
 	a.pending, a.entries, a.results = calls[:0], a.entries[:0], a.results[:0]
 }
 
-// failPending answers those whose commands were in a batch that failed.
+// failPending fails the waiters of the pending batch with ErrUnknown.
 func (a *Applier) failPending(why error) {
 	for _, c := range a.pending {
 		if c.done != nil {
@@ -338,7 +340,8 @@ func (a *Applier) applySessionEntry(b raft.Block, i raft.Index, body []byte, don
 	return nil
 }
 
-// applyClockEntry executes what falls due at a clock entry. The sessions that do were ended before, by the entry's time.
+// applyClockEntry fires the machine's timers that are due at a clock entry. applyEntry has already expired the
+// sessions.
 func (a *Applier) applyClockEntry(b raft.Block, i raft.Index) error {
 	if err := a.flushBatch(); err != nil {
 		return err
@@ -351,13 +354,13 @@ func (a *Applier) applyClockEntry(b raft.Block, i raft.Index) error {
 	if due, ok := a.scheduled.NextDue(); ok && due <= a.clusterTime {
 		return fmt.Errorf("entry %d: %w: due at %d, but cluster time is already %d", i, statemachine.ErrStillDue, due, a.clusterTime)
 	}
-	if a.durable != nil { // what expired belongs to the transaction that follows at once
+	if a.durable != nil { // the changes made by Expire must be committed at this very index
 		return a.commitDurable()
 	}
 	return nil
 }
 
-// NextDue is the earliest cluster time at which a session, an upload or something in the machine falls due.
+// NextDue returns the earliest cluster time at which a session, an upload or a timer of the machine expires.
 func (a *Applier) NextDue() (int64, bool) {
 	due, ok := a.sessions.nextDue()
 	if d := a.upload.expiryTime(); a.upload.ID != 0 && (!ok || d < due) {
@@ -371,7 +374,7 @@ func (a *Applier) NextDue() (int64, bool) {
 	return due, ok
 }
 
-// Query runs one query; the caller is on the apply lane, or the machine takes queries beside it.
+// Query runs one query. If ConcurrentQueries is true, Query is safe for concurrent use.
 func (a *Applier) Query(q []byte) ([]byte, error) {
 	a.stateMu.RLock()
 	defer a.stateMu.RUnlock()

@@ -64,7 +64,8 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 
 func (a *Applier) executeStep(batch *Batch) (done bool, err error) {
 	if len(batch.Blocks) > 0 && a.awaitsRestore && batch.Blocks[0].Block.First() > a.index+1 {
-		batch.Superseded = true // what stood before it is gone, too: the restore that covers both comes behind this job
+		// The entries before these blocks were replaced by a snapshot. The restore that follows covers both.
+		batch.Superseded = true
 		batch.FailWaiters(nil)
 		return true, nil
 	}
@@ -103,7 +104,7 @@ func (a *Applier) executeStep(batch *Batch) (done bool, err error) {
 func (a *Applier) executeBlock(batch *Batch, b raft.Block, after uint64) error {
 	if b.Next() <= a.index+1 {
 		batch.next = b.Next()
-		return nil // a restore came in between and covers it
+		return nil // a snapshot that was restored meanwhile covers this block
 	}
 	if err := a.applyBlock(b, after, batch.To, batch); err != nil {
 		return err
@@ -127,7 +128,7 @@ func (b *Batch) takeWaiter(index raft.Index, term raft.Term) *Waiter {
 	return nil
 }
 
-// FailWaiters fails the remaining waiters with wire.ErrUnknown. Their entries are committed, but this state machine will not
+// FailWaiters fails the remaining waiters with ErrUnknown. Their entries are committed, but this state machine will not
 // return the results. The cause may be nil.
 func (b *Batch) FailWaiters(cause error) {
 	for ; b.nextWaiter < len(b.Waiters); b.nextWaiter++ {

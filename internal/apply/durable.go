@@ -8,12 +8,12 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// durableTransaction is what a durable machine's transaction under way has told so far.
+// durableTransaction is the state of the current call to ApplyDurable.
 type durableTransaction struct {
-	collect   func() []statemachine.Record // applier.collect, once for all calls
-	collected bool                         // the machine has asked for the changes
-	records   []statemachine.Record        // what it was given
-	outcomes  []outcome                    // what each command's waiter is told
+	collect   func() []statemachine.Record // Applier.collectRecords, bound once to avoid an allocation
+	collected bool                         // the machine has called collect
+	records   []statemachine.Record        // the records that collect returned
+	outcomes  []outcome                    // the outcome of each pending command
 }
 
 // outcome is the result of a command, or the error that replaces it.
@@ -22,11 +22,12 @@ type outcome struct {
 	err    error
 }
 
-// errChangesNotCalled is what a machine is stopped for that keeps its state and not the records of the same index.
+// errChangesNotCalled stops a replica whose machine committed its state without the server's records for the same
+// index.
 var errChangesNotCalled = errors.New("ApplyDurable returned without calling changes (its callback argument), so the server's records were not stored with the state: call that callback in every transaction")
 
-// commitDurable has a durable machine execute the batch under way, in one transaction with all that it changes of the server's
-// own state: where the machine stands, the sessions, and the results that they keep of this very batch.
+// commitDurable executes the pending batch on a durable machine. The same transaction stores the server's records: the
+// applied index, the sessions, and the cached results of this batch.
 func (a *Applier) commitDurable() error {
 	if a.executed == a.index {
 		return nil
@@ -44,7 +45,7 @@ func (a *Applier) commitDurable() error {
 	a.recordChanges.records, a.transaction.records = a.recordChanges.records[:0], nil
 	calls := a.pending
 	for k := range calls {
-		a.pending = calls[k+1:] // everybody is answered once, even if a waiter panics
+		a.pending = calls[k+1:] // if a Completion panics, failPending must not complete it a second time
 		a.commandCount.Add(1)
 		if done := calls[k].done; done != nil {
 			done.completeAt(calls[k].index, a.transaction.outcomes[k].result, a.transaction.outcomes[k].err)
@@ -56,8 +57,8 @@ func (a *Applier) commitDurable() error {
 	return nil
 }
 
-// collectRecords is what the machine calls once the results are there: it settles the batch's commands in their sessions and
-// returns every record that is another one now. A machine that asks again gets the same answer.
+// collectRecords is the changes callback of ApplyDurable. It caches the results of the batch in their sessions, and
+// returns every record that has changed. A second call returns the same records.
 func (a *Applier) collectRecords() []statemachine.Record {
 	b := &a.transaction
 	if b.collected {
@@ -76,7 +77,7 @@ func (a *Applier) collectRecords() []statemachine.Record {
 	return b.records
 }
 
-// appliedRecord is where the machine stands, as its snapshots and its records say it.
+// appliedRecord describes the last accepted entry in the form that snapshots and durable machines store.
 func (a *Applier) appliedRecord() wire.Applied {
 	return wire.Applied{
 		Index: uint64(a.index), Term: uint64(a.term), Time: a.clusterTime, Chain: a.chain,

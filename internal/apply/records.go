@@ -10,18 +10,18 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Keys of the records that a durable machine keeps for the server: one for where it stands, one for each session, one
-// for each result that a session keeps. Numbers in keys are big-endian.
+// These are the key prefixes of the records that a durable machine stores for the server. There is one record for the
+// applied index, one for each session, and one for each cached result. Numbers in keys are big-endian.
 const (
 	keyApplied = 'a' // value: wire.Applied
-	keySession = 's' // session id; value: wire.Session
-	keyResult  = 'r' // session id, sequence; value: wire.Result
-	keyUpload  = 'u' // only while an upload is open; value: wire.Upload
-	keyTrial   = 't' // the state is that of a backup that was being tried, and must not be used; value: 1
+	keySession = 's' // followed by the session id; value: wire.Session
+	keyResult  = 'r' // followed by the session id and the sequence number; value: wire.Result
+	keyUpload  = 'u' // present only while an upload is open; value: wire.Upload
+	keyTrial   = 't' // marks the state of a trial restore, which must not be used; value: 1
 )
 
-// recordChanges collects what a batch changes of the server's own state. A nil one collects nothing: it belongs to a machine
-// that is not durable.
+// recordChanges collects the records that a batch changes. The pointer is nil for a machine that is not durable, and
+// the methods for sessions and results then do nothing.
 type recordChanges struct {
 	records []statemachine.Record
 }
@@ -74,7 +74,7 @@ func resultKey(id, sequence uint64) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte{keyResult}, id), sequence)
 }
 
-// decodeRecords takes a durable machine's records apart.
+// decodeRecords decodes the applied index and the sessions from the records of a durable machine.
 func decodeRecords(records []statemachine.Record) (at wire.Applied, images []SessionImage, err error) {
 	var known bool
 	byID := make(map[uint64]int)
@@ -115,7 +115,8 @@ func decodeRecords(records []statemachine.Record) (at wire.Applied, images []Ses
 	return at, images, nil
 }
 
-// encodeRecords is the reverse: what a durable machine has to keep after it was restored.
+// encodeRecords returns the records that a durable machine must store after a restore. It is the inverse of
+// decodeRecords.
 func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record {
 	var c recordChanges
 	c.put([]byte{keyApplied}, wire.AppendApplied(nil, at))
@@ -128,14 +129,14 @@ func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record
 	return c.records
 }
 
-// A snapshot's stream is a row of MessagePack bin values, each holding one record, and then the state machine's bytes as
-// it wrote them: one wire.Applied, and for each session, least recently used first, one wire.Session and its
-// wire.Results. The counts stand in the records before.
+// A snapshot stream consists of a header and the state machine's own bytes. The header is a sequence of MessagePack bin
+// values with one record each. The first record is a wire.Applied, which includes the number of sessions. Each session
+// follows as a wire.Session and its wire.Result records, least recently used session first.
 
-// recordBytesMax is the longest record a reader takes: a result and room around it.
+// recordBytesMax is the maximum size of a header record. It allows for the largest possible result.
 const recordBytesMax = 1<<31 - 1
 
-// WriteHeader writes the records in front of the machine's bytes.
+// WriteHeader writes the header of a snapshot stream.
 func WriteHeader(w io.Writer, at wire.Applied, images []SessionImage) error {
 	var buf []byte
 	put := func(record []byte) error {
@@ -166,7 +167,8 @@ func WriteHeader(w io.Writer, at wire.Applied, images []SessionImage) error {
 	return nil
 }
 
-// ReadHeader reads them back and leaves r at the machine's first byte. r is read in small pieces.
+// ReadHeader reads the header of a snapshot stream, and leaves r at the first byte of the machine's state. It makes
+// many small reads, so r should be buffered.
 func ReadHeader(r io.Reader) (at wire.Applied, images []SessionImage, err error) {
 	record, err := readRecord(r)
 	if err != nil {
@@ -198,7 +200,7 @@ func ReadHeader(r io.Reader) (at wire.Applied, images []SessionImage, err error)
 	return at, images, nil
 }
 
-// readRecord reads one bin value. What it returns is the caller's.
+// readRecord reads one bin value. The caller owns the result.
 func readRecord(r io.Reader) ([]byte, error) {
 	var head [5]byte
 	if _, err := io.ReadFull(r, head[:2]); err != nil {
@@ -224,7 +226,7 @@ func readRecord(r io.Reader) ([]byte, error) {
 	if size > recordBytesMax {
 		return nil, fmt.Errorf("%w: snapshot: invalid record length %d (the maximum is %d bytes)", wire.ErrMalformed, size, int64(recordBytesMax))
 	}
-	// The claim is not believed before the bytes are there: memory grows with what arrives.
+	// A damaged stream may declare a huge length, so the buffer grows only as the bytes arrive.
 	record := make([]byte, 0, min(size, 64<<10))
 	for uint64(len(record)) < size {
 		at := len(record)

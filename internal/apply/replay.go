@@ -61,7 +61,8 @@ func readBackupAt(from io.ReaderAt) (*backup.Reader, error) {
 	return backup.NewReader(bufio.NewReaderSize(io.NewSectionReader(from, 0, math.MaxInt64), BufferBytes))
 }
 
-// backupHistory reads the entries of a backup once more, for a set-back among them.
+// backupHistory returns a historyReader for the entries of a backup. Replay needs one if the entries contain a
+// rollback.
 func backupHistory(file io.ReaderAt) historyReader {
 	return func(from, _ raft.Index) func() (raft.Block, error) {
 		r, err := readBackupAt(file)
@@ -74,7 +75,7 @@ func backupHistory(file io.ReaderAt) historyReader {
 	}
 }
 
-// beginReplay brings a new applier to the state with which a backup begins.
+// beginReplay loads the initial state of a backup into a new Applier.
 func (a *Applier) beginReplay(r *backup.Reader) error {
 	if a.durable != nil {
 		index, _, err := a.durable.Load()

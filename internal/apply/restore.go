@@ -88,8 +88,8 @@ func (s *startup) recoverState() error {
 	return s.fallBack(kept)
 }
 
-// fallBack looks for another place from which the log goes on without a gap: where a durable machine was found, an older
-// snapshot, the very beginning.
+// fallBack runs if the newest snapshot is unusable. It looks for another state from which the log continues without a
+// gap: the stored state of a durable machine, an older snapshot, or the empty state.
 func (s *startup) fallBack(kept *storedState) error {
 	if kept != nil && kept.index+1 >= s.First && (kept.upload.ID == 0 || kept.upload.ID >= uint64(s.First)) {
 		s.adoptStoredState(kept)
@@ -104,7 +104,7 @@ func (s *startup) fallBack(kept *storedState) error {
 			return err
 		}
 	}
-	if s.First == 1 && kept == nil && !s.hasTrialState { // a durable machine is new
+	if s.First == 1 && kept == nil && !s.hasTrialState { // the machine is empty, and the log is complete
 		s.a.initFromBootstrap(s.Bootstrap)
 		return nil
 	}
@@ -112,11 +112,12 @@ func (s *startup) fallBack(kept *storedState) error {
 	return nil
 }
 
-// ErrSnapshotUnusable marks a failure that came before the state machine was touched, so that another snapshot may be tried.
+// ErrSnapshotUnusable marks a failure that occurred before the state machine was changed, so another snapshot may be
+// tried.
 var ErrSnapshotUnusable = errors.New("snapshot cannot be used")
 
-// restoreFile restores the machine from one snapshot. The file is read and checked as a whole first, because a machine that was
-// given half of a damaged one could not be used again.
+// restoreFile restores the machine from a snapshot file. It verifies the whole file first, because a machine that has
+// read half of a damaged snapshot cannot be used again.
 func (a *Applier) restoreFile(meta raft.SnapshotMeta) error {
 	if err := VerifySnapshot(a.ctx, a.snapshots, meta); a.ctx.Err() != nil {
 		return context.Cause(a.ctx) // the snapshot is not damaged, so Start must not fall back to an older one
@@ -127,7 +128,7 @@ func (a *Applier) restoreFile(meta raft.SnapshotMeta) error {
 	if err != nil {
 		return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
 	}
-	defer func() { _ = file.Close() }() // read only: a failure to close loses nothing
+	defer func() { _ = file.Close() }() // the file was only read, so a failure loses nothing
 	return a.restoreStream(file, meta)
 }
 
@@ -154,7 +155,7 @@ func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
 	return nil
 }
 
-// storedState is what a durable machine was found with.
+// storedState is the position and the records that a durable machine has loaded from its own storage.
 type storedState struct {
 	index      raft.Index
 	applied    wire.Applied
@@ -163,7 +164,7 @@ type storedState struct {
 	upload     wire.Upload
 }
 
-// loadMachine asks a durable machine where it stands: nil where it is new.
+// loadMachine loads a durable machine. The result is nil if the machine is empty or holds the state of a trial restore.
 func (s *startup) loadMachine() (*storedState, error) {
 	index, records, err := s.a.durable.Load()
 	if err != nil {
@@ -194,22 +195,22 @@ func (s *startup) loadMachine() (*storedState, error) {
 	return &storedState{index: raft.Index(index), applied: at, membership: m, sessions: images, upload: upload}, nil
 }
 
-// checkMatchesLog looks whether a durable machine has come to where it is by this very log: an older copy of the log may be long enough and
-// hold other entries at its end, which were replaced after it was made.
+// checkMatchesLog verifies that a durable machine reached its index through this log. An older copy of the log can be
+// long enough, but end with entries that a later leader replaced.
 func (s *startup) checkMatchesLog(index raft.Index, at wire.Applied) error {
 	term, chain := s.Snapshot.Term, s.Snapshot.Chain
 	switch {
 	case index >= s.First && index < s.Next:
 		blocks, err := s.a.log.Blocks(s.a.group, index, index+1, 1)
 		if errors.Is(err, persistentlog.ErrCompacted) {
-			return nil // so long did this take that a snapshot was installed, from which the machine is restored next
+			return nil // a fetched snapshot replaced the log during Load, and Restore follows
 		}
 		if err != nil {
 			return fmt.Errorf("cannot compare the state machine with the log: %w", err)
 		}
 		term, chain = blocks[0].Term(), blocks[0].ChainAfter()
 	case index != s.Snapshot.Index:
-		return nil // it lags behind the log's beginning, or what it had was compacted
+		return nil // the log no longer has the machine's last entry, so there is nothing to compare
 	}
 	if uint64(term) != at.Term || chain != at.Chain {
 		return fmt.Errorf("the state machine is at index %d with chain hash %016x and term %d, but that log entry has chain hash %016x and term %d: "+
@@ -218,7 +219,7 @@ func (s *startup) checkMatchesLog(index raft.Index, at wire.Applied) error {
 	return nil
 }
 
-// adoptStoredState takes a durable machine at its word.
+// adoptStoredState continues from the state that a durable machine has loaded, without a restore.
 func (s *startup) adoptStoredState(kept *storedState) {
 	a := s.a
 	a.initFromBootstrap(s.Bootstrap)
@@ -232,7 +233,7 @@ func (s *startup) adoptStoredState(kept *storedState) {
 	a.publishApplied()
 }
 
-// replaceState replaces the machine's state while no query runs. After a failure, no query runs any more.
+// replaceState calls replace while no query runs. If replace fails or panics, all later queries fail.
 func (a *Applier) replaceState(action string, replace func() error) (err error) {
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
@@ -241,7 +242,7 @@ func (a *Applier) replaceState(action string, replace func() error) (err error) 
 	return replace()
 }
 
-// restoreMachine replaces the machine's state. index and records are for a durable one.
+// restoreMachine replaces the machine's state. Only a durable machine receives the index and the records.
 func (a *Applier) restoreMachine(state io.Reader, index raft.Index, records []statemachine.Record) error {
 	if a.durable != nil {
 		return a.durable.RestoreDurable(state, uint64(index), records)

@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// applyRollbackEntry executes an entry of kind set-back. What it does depends only on the entries before it.
+// applyRollbackEntry executes one step of a rollback. The outcome depends only on the earlier entries.
 func (a *Applier) applyRollbackEntry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
 	var result uint64
 	var refused error
@@ -61,7 +61,8 @@ func UploadOpenError(id uint64) error {
 		wire.ErrSetBack, id, wire.UploadIdle)
 }
 
-// answerClosedUpload answers a step for an upload that is not open. One that has finished has left a session as its receipt.
+// answerClosedUpload returns the outcome of a step whose upload is not open. A finished upload leaves a session with
+// the upload's id, so that a retry of the final step gets the same result.
 func (a *Applier) answerClosedUpload(s wire.SetBack) (uint64, error) {
 	if receipt, ok := a.sessions.byID[s.Upload]; ok && s.Op == wire.SetBackFinish {
 		return receipt.UsedIndex, nil
@@ -70,9 +71,9 @@ func (a *Applier) answerClosedUpload(s wire.SetBack) (uint64, error) {
 		wire.ErrSetBack, s.Upload, wire.UploadIdle, wire.UploadLife)
 }
 
-// decodeAndFinishUpload decodes a step. If that finishes the open upload, it replaces the state.
+// decodeAndFinishUpload decodes a rollback step. If the step finishes the open upload, it also replaces the state.
 func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte) (s wire.SetBack, err error) {
-	defer panics.Recover(func() string { return "set back" }, &err) // so that the entry's caller is answered
+	defer panics.Recover(func() string { return "set back" }, &err) // the caller must still complete the entry's waiter
 	if s, err = wire.DecodeSetBack(body); err != nil {
 		return s, err
 	}
@@ -103,7 +104,7 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		if err := a.restoreMachine(state, i, encodeRecords(a.appliedRecord(), receipt)); err != nil {
 			return err
 		}
-		a.recordChanges.records = nil // they were about the records that have just been replaced
+		a.recordChanges.records = nil // these changes refer to records that the restore has replaced
 		a.sessions.restore(receipt)
 		a.setUpload(wire.Upload{})
 		a.upload.lastRollback.Store(uint64(i))
@@ -117,7 +118,7 @@ func (a *Applier) setUpload(u wire.Upload) {
 	a.upload.openID.Store(u.ID)
 }
 
-// storeUpload is setUpload for a change that a durable machine has to store.
+// storeUpload is like setUpload, but also records the change for a durable machine.
 func (a *Applier) storeUpload(u wire.Upload) {
 	a.setUpload(u)
 	switch {
@@ -129,12 +130,12 @@ func (a *Applier) storeUpload(u wire.Upload) {
 	}
 }
 
-// expiryTime returns the cluster time at which the open upload is closed.
+// expiryTime returns the cluster time at which the open upload expires.
 func (u *uploadState) expiryTime() int64 {
 	return min(u.Time+int64(wire.UploadIdle), u.Began+int64(wire.UploadLife))
 }
 
-// takeUploadRecords takes the records of a set-back out of those of a durable machine.
+// takeUploadRecords separates the upload record and the trial marker from a durable machine's other records.
 func takeUploadRecords(all []statemachine.Record) (rest []statemachine.Record, u wire.Upload, trial bool, err error) {
 	for _, r := range all {
 		switch string(r.Key) {
@@ -193,8 +194,8 @@ func (a *Applier) runRollbackRequest(r RollbackRequest, failure *error) (result 
 	return u.Hash, nil
 }
 
-// verifyCurrentState returns the snapshot with which the machine returns to the present, after it has read that and the
-// log after it.
+// verifyCurrentState checks that the current state can be rebuilt after a trial restore. It reads the snapshot at index
+// and the log after it, and returns that snapshot.
 func (a *Applier) verifyCurrentState(index raft.Index) (raft.SnapshotMeta, error) {
 	list, err := a.snapshots.List(a.group)
 	for _, meta := range list {
@@ -210,7 +211,7 @@ func (a *Applier) verifyCurrentState(index raft.Index) (raft.SnapshotMeta, error
 	return raft.SnapshotMeta{}, errors.Join(errors.New("a trial restore needs a snapshot of this server's current state: take a snapshot before uploading the backup"), err)
 }
 
-// openVerifiedUpload compares the upload with its description, and returns the machine's part of it.
+// openVerifiedUpload checks the upload against the client's description, and returns a reader for the machine's state.
 func (a *Applier) openVerifiedUpload(want wire.SetBackState) (io.Reader, error) {
 	var sum checksumWriter
 	if _, err := io.Copy(&sum, a.upload.newReader(a.index)); err != nil {
@@ -231,8 +232,8 @@ func (a *Applier) openVerifiedUpload(want wire.SetBackState) (io.Reader, error) 
 	return state, nil
 }
 
-// runTrialRestore restores the machine from state, and brings it back as a start would. A second applier does that, so that the
-// replica's position, sessions and counters stay as they are.
+// runTrialRestore restores the machine from the uploaded state, and then rebuilds the current state from the snapshot
+// own and the log. A second Applier does the rebuilding, so that this one keeps its position, sessions and counters.
 func (a *Applier) runTrialRestore(state io.Reader, own raft.SnapshotMeta) error {
 	if err := a.restoreMachine(state, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
 		return fmt.Errorf("the state machine cannot restore the backup: %w", err)

@@ -12,27 +12,27 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// sessionTable is the table that makes a command take effect once however often it is tried (dissertation 6.3). It is
-// replicated state: what it does depends on the entries so far and on the group's limits, and on nothing else. It
-// belongs to the apply lane.
+// sessionTable makes a command take effect only once, however often a client retries it (dissertation 6.3). The table
+// is replicated state, so its behavior must depend only on the entries so far and on the group's limits.
 type sessionTable struct {
 	limits raft.GroupLimits
 	byID   map[uint64]*session
-	// declaredResultBytesMax is what the state machine says of the length of its results; as good as no limit if it says nothing.
+	// declaredResultBytesMax is the bound that a statemachine.BoundedResults declares, or math.MaxUint32.
 	declaredResultBytesMax uint32
-	// oldest and newest are the ends of the list by use: every use goes to the most recent end, so that both the session
-	// that expires next and the one that gives way to a new one are at the other.
+	// oldest and newest are the ends of a list that is ordered by last use. The oldest session is the next to expire,
+	// and the first to be evicted for a new one.
 	oldest, newest *session
-	// changes collects what a durable machine has to keep; nil for the others.
+	// changes collects the records for a durable machine. It is nil for other machines.
 	changes *recordChanges
 }
 
-// session is one client's. Results are kept from its floor on, sorted by sequence.
+// session is the state of one client. It caches the results from its floor upwards, sorted by sequence number.
 type session struct {
 	wire.Session
 	results []wire.Result
-	bytes   int // of results
-	// pendingSequences are the commands of the batch under way whose results will be kept and are not known yet, sorted by sequence.
+	bytes   int // the total size of the cached results
+	// pendingSequences lists this session's commands in the pending batch whose results will be cached, in ascending
+	// order.
 	pendingSequences []uint64
 	prev, next       *session
 }
@@ -41,16 +41,16 @@ func newSessionTable(limits raft.GroupLimits) *sessionTable {
 	return &sessionTable{limits: limits, byID: make(map[uint64]*session), declaredResultBytesMax: math.MaxUint32}
 }
 
-// admit decides what a command in a session does. With a nil error and a nil result it is to be executed, and settle
-// must follow. A result is the answer of an earlier attempt. An error says why the command is not executed, on any
-// replica, ever, at this index.
+// admit decides whether a command in a session is executed. If both the result and the error are nil, the caller must
+// execute the command and then call storeResult. A result is the cached outcome of an earlier attempt. An error means
+// that no replica executes this entry.
 func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*session, *wire.Result, error) {
 	s, ok := t.byID[c.Session]
 	if !ok {
 		return nil, nil, fmt.Errorf("%w: session %d", wire.ErrSessionExpired, c.Session)
 	}
 	t.raiseFloor(s, c.Floor)
-	t.markUsed(s, index, time) // a durable machine keeps the floor of now with it
+	t.markUsed(s, index, time) // must come second, because it writes the new floor to the durable record
 	if c.Sequence < s.Floor {
 		return nil, nil, fmt.Errorf("%w: sequence %d of session %d is below its floor (lowest pending sequence number) of %d", wire.ErrSequence, c.Sequence, c.Session, s.Floor)
 	}
@@ -70,11 +70,11 @@ func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*ses
 	return s, nil, nil
 }
 
-// mustFlushBefore reports whether results that are not known yet decide what admit would answer: then the batch has to end
-// before it is asked. The borders of batches differ between servers and versions, so nothing may depend on them.
+// mustFlushBefore reports whether the decision of admit for c depends on results of the pending batch. The batch must
+// then be executed first. Batch boundaries differ between servers and versions, so no outcome may depend on them.
 //
-// Only commands of the same session count, and of them only those from the floor on that c brings: the results below it
-// are not kept. So the commands of clients that wait for each answer never end a batch.
+// Only pending commands of the same session matter, and only those at or above the floor of c, because lower results
+// are not cached. A client that waits for each result therefore never ends a batch.
 func (t *sessionTable) mustFlushBefore(c wire.Command) bool {
 	s, ok := t.byID[c.Session]
 	if !ok {
@@ -93,19 +93,19 @@ func (t *sessionTable) mustFlushBefore(c wire.Command) bool {
 	return most >= uint64(t.limits.SessionResultBytes)
 }
 
-// findResult returns where the result of sequence is, or belongs.
+// findResult returns the position of a cached result, or the position at which to insert it.
 func (s *session) findResult(sequence uint64) (int, bool) {
 	k := sort.Search(len(s.results), func(k int) bool { return s.results[k].Sequence >= sequence })
 	return k, k < len(s.results) && s.results[k].Sequence == sequence
 }
 
-// storeResult keeps the result of an executed command.
+// storeResult caches the result of an executed command.
 func (t *sessionTable) storeResult(s *session, sequence uint64, result []byte, err error) {
 	r := wire.Result{Sequence: sequence, Result: result}
 	if err != nil {
 		r.Code, r.Result = wire.CodeOf(err), nil
 	}
-	// A floor that rose behind this command in the same batch has no use for its result any more.
+	// The result is not needed if a later command of the batch has raised the floor, or if the session has ended.
 	if sequence < s.Floor || t.byID[s.ID] != s {
 		return
 	}
@@ -118,7 +118,7 @@ func (t *sessionTable) storeResult(s *session, sequence uint64, result []byte, e
 	t.changes.putResult(s.ID, r)
 }
 
-// cachedOutcome turns a kept result into what the client is told.
+// cachedOutcome converts a cached result into the outcome that the client receives.
 func cachedOutcome(r *wire.Result) ([]byte, error) {
 	switch r.Code {
 	case 0:
@@ -144,7 +144,8 @@ func (t *sessionTable) raiseFloor(s *session, floor uint64) {
 	s.pendingSequences = slices.Delete(s.pendingSequences, 0, k)
 }
 
-// open begins a session whose id is the entry's index; the least recently used one gives way if there are too many.
+// open creates a session whose id is the entry's index. If the table is full, open evicts the least recently used
+// session.
 func (t *sessionTable) open(index raft.Index, time int64) uint64 {
 	for len(t.byID) > 0 && len(t.byID) >= int(t.limits.SessionsMax) {
 		t.remove(t.oldest)
@@ -156,7 +157,7 @@ func (t *sessionTable) open(index raft.Index, time int64) uint64 {
 	return s.ID
 }
 
-// keepAlive uses a session.
+// keepAlive restarts the expiry timer of a session.
 func (t *sessionTable) keepAlive(id uint64, index raft.Index, time int64) error {
 	s, ok := t.byID[id]
 	if !ok {
@@ -172,7 +173,7 @@ func (t *sessionTable) close(id uint64) {
 	}
 }
 
-// expire ends every session that was not used for the expiry time.
+// expire removes every session that has been unused for the expiry time.
 func (t *sessionTable) expire(time int64) {
 	for t.oldest != nil && t.expiryTime(t.oldest) <= time {
 		t.remove(t.oldest)
@@ -186,7 +187,7 @@ func (t *sessionTable) expiryTime(s *session) int64 {
 	return s.UsedTime + t.limits.SessionExpiryNanos
 }
 
-// nextDue is the cluster time at which a session expires next.
+// nextDue returns the cluster time at which the next session expires.
 func (t *sessionTable) nextDue() (nanos int64, ok bool) {
 	if t.oldest == nil {
 		return 0, false
@@ -237,13 +238,14 @@ func (t *sessionTable) remove(s *session) {
 	t.changes.deleteSession(s.ID)
 }
 
-// SessionImage is a session as a snapshot holds it.
+// SessionImage is a session in the form in which a snapshot stores it.
 type SessionImage struct {
 	wire.Session
 	results []wire.Result
 }
 
-// capture copies the table, least recently used first. The results' bytes are shared, because nobody changes them.
+// capture copies the table, least recently used session first. The bytes of results are immutable, so the copy shares
+// them.
 func (t *sessionTable) capture() []SessionImage {
 	images := make([]SessionImage, 0, len(t.byID))
 	for s := t.oldest; s != nil; s = s.next {
@@ -254,7 +256,7 @@ func (t *sessionTable) capture() []SessionImage {
 	return images
 }
 
-// restore replaces the table by what capture returned, in any order.
+// restore replaces the table with the given sessions, which may be in any order.
 func (t *sessionTable) restore(images []SessionImage) {
 	slices.SortFunc(images, func(a, b SessionImage) int { return cmp.Compare(a.UsedIndex, b.UsedIndex) })
 	t.byID = make(map[uint64]*session, len(images))
@@ -270,7 +272,8 @@ func (t *sessionTable) restore(images []SessionImage) {
 	}
 }
 
-// LimitsWithDefaults completes the limits that a group has had since its birth, so its figures never change.
+// LimitsWithDefaults fills in the zero fields of a group's limits. Existing groups rely on these defaults for the
+// results of their entries, so the values must never change.
 func LimitsWithDefaults(l raft.GroupLimits) raft.GroupLimits {
 	l.SessionsMax = cmp.Or(l.SessionsMax, 10_000)
 	l.SessionResultsMax = cmp.Or(l.SessionResultsMax, 256)

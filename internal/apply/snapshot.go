@@ -15,7 +15,7 @@ import (
 
 // Image is a captured state that has not been written yet. Its methods may run while the Applier executes commands.
 type Image struct {
-	Meta raft.SnapshotMeta // without size and checksum
+	Meta raft.SnapshotMeta // the size and the checksum are not set yet
 
 	applied  wire.Applied
 	sessions []SessionImage
@@ -25,11 +25,11 @@ type Image struct {
 // ErrNothingApplied means that there is no state to capture yet.
 var ErrNothingApplied = errors.New("nothing was executed yet, so there is no state to snapshot")
 
-// ErrUploading is why no snapshot is taken.
+// ErrUploading means that no snapshot can be taken, because a backup is being uploaded for a rollback.
 var ErrUploading = errors.New("the group is being rolled back to a backup: try again when the rollback has finished")
 
-// BufferBytes is what gathers the small pieces in which a machine writes and reads its state. The files below work in
-// pieces of their own.
+// BufferBytes is the size of the buffer between a state machine and a snapshot stream. The buffer combines the
+// machine's small reads and writes; the snapshot files have their own, larger chunks.
 const BufferBytes = 64 << 10
 
 // Capture captures the state and the sessions. After an error the Applier is still usable. The caller closes the image.
@@ -75,7 +75,7 @@ func (m *Image) Close() error {
 	return state.Close()
 }
 
-// VerifySnapshot reads a snapshot from end to end; what is damaged is an error.
+// VerifySnapshot reads a whole snapshot, and returns an error if it is damaged.
 func VerifySnapshot(ctx context.Context, snapshots persistentlog.Snapshots, meta raft.SnapshotMeta) error {
 	file, err := snapshots.Open(meta, 0)
 	if err != nil {

@@ -14,20 +14,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// uploadState is a state that arrives in log entries, to replace the group's (decision 47). Its bytes are only in the log.
-// No snapshot is taken while it is open, so a log that has its end has its beginning too.
+// uploadState tracks a backup that arrives in log entries for a rollback (decision 47). The backup's bytes exist only
+// in the log. No snapshot is taken while the upload is open, so a log that contains the last part also contains the
+// first.
 type uploadState struct {
-	wire.Upload                // replicated state
-	openID       atomic.Uint64 // ID, for turns
-	lastRollback atomic.Uint64 // the latest entry that has replaced the state in this run, for turns
-	history      historyReader // from which the parts are read again
+	wire.Upload                // the replicated part of the state
+	openID       atomic.Uint64 // a copy of ID for the event loop
+	lastRollback atomic.Uint64 // the latest entry that replaced the state in this process run
+	history      historyReader // reads the uploaded parts again
 	pin          logPin
 }
 
-// historyReader reads executed entries again, from an index on: each call of next returns one more block.
+// historyReader reads a range of executed entries again. Each call to next returns the following block.
 type historyReader func(from, to raft.Index) (next func() (raft.Block, error))
 
-// logHistory reads from a log.
+// logHistory returns a historyReader for a group's log. The reader fails once ctx is cancelled.
 func logHistory(ctx context.Context, log persistentlog.PersistentLog, group raft.GroupID) historyReader {
 	return func(from, to raft.Index) func() (raft.Block, error) {
 		var blocks []raft.Block
@@ -47,7 +48,8 @@ func logHistory(ctx context.Context, log persistentlog.PersistentLog, group raft
 	}
 }
 
-// addPart counts a step if it is the next part of u. Repeated parts, and those of other uploads, are left out.
+// addPart adds a step to the size and hash of u if the step is the next part. It ignores repeated parts and parts of
+// other uploads.
 func addPart(u *wire.Upload, b raft.Block, s wire.SetBack) bool {
 	if s.Op != wire.SetBackPart || s.Upload != u.ID || s.Offset != u.Bytes || len(s.Data) == 0 {
 		return false
@@ -64,7 +66,7 @@ type uploadReader struct {
 	part       []byte
 }
 
-// newReader reads the open upload, whose parts are at or before the entry last.
+// newReader returns a reader for the open upload, whose parts are all at or before the entry last.
 func (u *uploadState) newReader(last raft.Index) io.Reader {
 	return &uploadReader{nextBlock: u.history(raft.Index(u.ID), last+1), want: u.Upload, seen: wire.Upload{ID: u.ID}}
 }
@@ -85,7 +87,7 @@ func (r *uploadReader) Read(p []byte) (int, error) {
 		if b.Kind() != raft.KindSetBack {
 			continue
 		}
-		for body := range b.Entries() { // there is one
+		for body := range b.Entries() { // a block of this kind has exactly one entry
 			s, err := wire.DecodeSetBack(body)
 			if err != nil {
 				return 0, fmt.Errorf("entry %d: %w", b.First(), err)
@@ -115,7 +117,7 @@ func (s *checksumWriter) Write(p []byte) (int, error) {
 
 // logPin keeps a fetched snapshot from replacing the log while the state machine is restored from that log.
 type logPin struct {
-	mu        sync.Mutex // never held while waiting: turns take it
+	mu        sync.Mutex // the event loop takes it, so it is never held during I/O
 	held      bool
 	installed raft.Index
 }
@@ -123,7 +125,8 @@ type logPin struct {
 // errSuperseded means that a snapshot has replaced the log, and that the state machine is restored from it next.
 var errSuperseded = errors.New("a snapshot from the leader has replaced this server's log")
 
-// acquire pins the log for a state machine that is at index. It returns false if that is too late.
+// acquire pins the log for a state machine that is at index. It returns false if a newer snapshot has already replaced
+// the log.
 func (p *logPin) acquire(index raft.Index) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

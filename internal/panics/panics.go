@@ -10,21 +10,22 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// errPanic marks what was thrown by the application or by a part.
+// errPanic matches every recovered panic.
 var errPanic = errors.New("panic")
 
-// panicError is a panic of the application or of a part, recovered. Its text is one line, because everybody who waits for the
-// replica receives it, clients too; the stack is for logs. It does not match what was thrown: an application that panics with
+// panicError is a recovered panic. Its message is a single line, because every waiting caller receives it, including
+// remote clients. The stack is only for logs. The error does not wrap the panic value: an application that panics with
 // ErrClosed has not closed the server.
 type panicError struct {
 	value  any
-	frames []runtime.Frame // the calls that led to the panic, the innermost first, without those of Go's runtime
+	frames []runtime.Frame // the stack of the panic, innermost first, without the Go runtime's frames
 }
 
-// framesMax is how many calls of a stack are kept.
+// framesMax is the maximum number of stack frames that are kept.
 const framesMax = 64
 
-// NewError takes what recover returned. It is called by the deferred function that recovers, or by one that it calls.
+// NewError converts the result of recover into an error. Call it from the deferred function, while the stack of the
+// panic still exists.
 func NewError(value any) error {
 	calls := make([]uintptr, framesMax)
 	frames := runtime.CallersFrames(calls[:runtime.Callers(1, calls)])
@@ -65,8 +66,8 @@ func formatFrame(f runtime.Frame) string {
 	return fmt.Sprintf("%s at %s:%d", f.Function, f.File, f.Line)
 }
 
-// Recover turns a panic into an error, so that what a plug-in throws never reaches the host's process. what names the
-// thing that was done. A machine that gives a reason of its own by statemachine.Broken needs no stack.
+// Recover must be deferred directly. It stores a panic in *err, prefixed with the description that the function what
+// returns. A statemachine.Broken carries its own reason, so it gets no stack.
 func Recover(what func() string, err *error) {
 	switch r := recover().(type) {
 	case nil:

@@ -150,7 +150,7 @@ func (w *World) delay() time.Duration {
 	return time.Duration(w.random.Int64N(int64(most)))
 }
 
-// scheduleTurn sees to it that a turn follows soon; what arrives before it shares it.
+// scheduleTurn schedules a turn after a short delay. All input that arrives until then shares that turn.
 func (m *Member) scheduleTurn() {
 	if m.turnScheduled || m.down {
 		return
@@ -213,7 +213,7 @@ func (w *World) deliver(m raft.Message) {
 	})
 }
 
-// startJob queues a job in its lane. A lane runs one job at a time, but for fills, which overlap each other too.
+// startJob adds a job to its queue. Each queue runs one job at a time, except that fill jobs may overlap.
 func (m *Member) startJob(j replicacore.Job) {
 	if j.Lane() == replicacore.LaneFill {
 		m.world.after(m.stepDelay(j), func() { m.stepJob(j, nil) })
@@ -244,7 +244,7 @@ func (m *Member) stepDelay(j replicacore.Job) time.Duration {
 	return d
 }
 
-// stepJob does one step of a job; next is called when the job is done.
+// stepJob runs one step of a job, and calls next when the job is done.
 func (m *Member) stepJob(j replicacore.Job, next func()) {
 	if m.down {
 		return
@@ -268,7 +268,7 @@ func (m *Member) stepJob(j replicacore.Job, next func()) {
 	m.scheduleTurn()
 }
 
-// network is the Transport of a world's members: replicas' messages go by send, so only snapshots go through it.
+// network is the Transport of a World's members. It carries only snapshot chunks, because World.send delivers messages.
 type network struct{ w *World }
 
 // Start implements transport.Transport.
@@ -307,7 +307,7 @@ func (n network) FetchChunk(_ context.Context, from raft.Member, r transport.Chu
 
 type event struct {
 	at       time.Duration
-	sequence uint64 // events of one moment happen in the order in which they were foreseen
+	sequence uint64 // events with the same time run in the order in which they were scheduled
 	action   func()
 }
 

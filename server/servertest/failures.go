@@ -16,7 +16,7 @@ import (
 // state machine panics. The error message includes the first failure.
 var ErrStopped = errors.New("servertest: no majority, because too many replicas have stopped after a failure")
 
-// stoppedError is why a replica has stopped.
+// stoppedError is the failure that stopped a server's replica.
 type stoppedError struct {
 	server raft.ServerID
 	err    error
@@ -41,13 +41,13 @@ func (e *stoppedError) Error() string {
 
 func (e *stoppedError) Unwrap() error { return e.err }
 
-// summary is the failure in one line.
+// summary describes the failure in one line.
 func (e *stoppedError) summary() string { return fmt.Sprintf("server %d: %v", e.server, e.err) }
 
-// failureReporter passes failures on to the test while that takes them: an error after the end of a test would be a panic.
+// failureReporter reports failures to the test until the test ends. Package testing panics on a later report.
 type failureReporter struct {
 	mu   sync.Mutex
-	test T // nil: nobody is to be told, or the test is over
+	test T // nil if failures are expected or the test has ended
 }
 
 func (t *failureReporter) report(err error) (told bool) {
@@ -74,12 +74,12 @@ func (c *Cluster) Failures() []error {
 	return slices.Clone(c.failures)
 }
 
-// watchFailure waits until a server can do nothing more, and makes known why if nobody has stopped it.
+// watchFailure waits until a server stops. It reports the cause, unless the test stopped or crashed the server.
 func (m *member) watchFailure(s *server.Server) {
 	<-s.Done()
 	err := s.GroupErr(raft.DefaultGroup)
 	if err == nil || errors.Is(err, server.ErrClosed) {
-		err = s.Err() // of a group that the test has opened
+		err = s.Err() // the failure may be in an additional group that the test has opened
 	}
 	if err == nil || errors.Is(err, server.ErrClosed) || errors.Is(err, errPowerLoss) {
 		return
@@ -93,15 +93,15 @@ func (m *member) watchFailure(s *server.Server) {
 	c.failures = append(c.failures, stopped)
 	c.mu.Unlock()
 	if told := c.reporter.report(stopped); c.checkFailure() && told {
-		// The test has failed. Calls of its clients would go on trying, until go test's own timeout if need be.
+		// The test has failed. Closing the clients keeps their calls from retrying until go test times out.
 		for _, each := range c.allClients() {
 			_ = each.Close()
 		}
 	}
 }
 
-// checkFailure ends the calls of the cluster when the group cannot go on, and lets new ones begin when it may again, because a server that
-// had failed was stopped. It reports whether the group cannot go on.
+// checkFailure reports whether the group has lost its majority to failures, and then cancels the cluster's pending
+// calls. Once the test has stopped a failed server, which can then be restarted, checkFailure allows new calls again.
 func (c *Cluster) checkFailure() (lost bool) {
 	c.failureMu.Lock()
 	defer c.failureMu.Unlock()
@@ -115,7 +115,8 @@ func (c *Cluster) checkFailure() (lost bool) {
 	return why != nil
 }
 
-// majorityLostError says that, and why, no majority of the group's voters is left of servers that have not failed. Those that are down may be started.
+// majorityLostError returns an error if the voters that have not failed are no majority. A server that is merely down
+// does not count as failed, because the test can start it.
 func (c *Cluster) majorityLostError() error {
 	all := c.allMembers()
 	var failed []*member
@@ -153,7 +154,8 @@ func (c *Cluster) majorityLostError() error {
 	return nil
 }
 
-// withClusterContext runs a call with a context that also ends when the group cannot go on. Its error then says so, and why.
+// withClusterContext runs a call with a context that is also cancelled when the group loses its majority to failures.
+// The returned error then includes the failure.
 func (c *Cluster) withClusterContext(ctx context.Context, call func(ctx context.Context) error) error {
 	c.failureMu.Lock()
 	able := c.runningCtx
@@ -162,7 +164,8 @@ func (c *Cluster) withClusterContext(ctx context.Context, call func(ctx context.
 	defer cancel(nil)
 	defer context.AfterFunc(able, func() { cancel(context.Cause(able)) })()
 	err := call(ctx)
-	if err != nil && able.Err() != nil && !errors.Is(err, ErrStopped) { // its client was closed, for instance
+	// for example, the call failed because its client was closed
+	if err != nil && able.Err() != nil && !errors.Is(err, ErrStopped) {
 		return fmt.Errorf("%w (%w)", context.Cause(able), err)
 	}
 	return err

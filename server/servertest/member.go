@@ -20,26 +20,26 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// member is one server: what outlives it, and it itself while it runs.
+// member is one server of the cluster: its simulated disks, which survive restarts, and the running Server.
 type member struct {
 	cluster *Cluster
 	id      raft.ServerID
 
-	lifecycleMu sync.Mutex // held while it starts or stops; it guards what follows
+	lifecycleMu sync.Mutex // held during a start or stop; guards the fields below
 	identity    persistentlog.Identity
-	joins       bool // it takes no part in the group's birth
+	joins       bool // the server is not an initial member
 	runs        uint64
 	log         *memlog.Log
-	disk        *vfs.MemFS // of the snapshots
+	disk        *vfs.MemFS // holds the snapshots
 	files       *persistentlog.Files
 	serving     sync.WaitGroup
 
-	claimedMachine atomic.Uintptr // where its machine is, from before the start to after the end; 0: nowhere, or that cannot be said
+	claimedMachine atomic.Uintptr // the machineAddress of the machine in use, or 0
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	server  *server.Server
 	machine statemachine.StateMachine
-	failed  *stoppedError // why the server that runs can do nothing more
+	failed  *stoppedError // the failure that stopped the running server, or nil
 }
 
 // Errors returned by Cluster methods when the specified server is already running, is down, or does not exist.
@@ -65,7 +65,7 @@ func (m *member) raftMember() raft.Member {
 	return raft.Member{ID: m.id, Store: m.identity.Store, Address: memnet.Address(m.id)}
 }
 
-// allMembers returns every member there is by now.
+// allMembers returns the current members.
 func (c *Cluster) allMembers() []*member {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -110,7 +110,7 @@ func (c *Cluster) Replace(id raft.ServerID) (raft.Member, error) {
 		return raft.Member{}, fmt.Errorf("%w: %d", ErrRunning, id)
 	}
 	store := m.identity.Store
-	store[1]++ // of this one, the next
+	store[1]++ // a new store id for this server
 	m.format(store)
 	m.joins = true
 	return m.raftMember(), nil
@@ -219,7 +219,7 @@ func (m *member) open() error {
 		m.reopen()
 		return err
 	}
-	m.serving.Go(func() { _ = s.Serve(listener) }) // it ends with the server, which is then what it says
+	m.serving.Go(func() { _ = s.Serve(listener) }) // Serve returns ErrClosed when the server closes
 	m.mu.Lock()
 	m.server, m.machine = s, machine
 	m.mu.Unlock()
@@ -227,7 +227,8 @@ func (m *member) open() error {
 	return nil
 }
 
-// claim makes a machine this member's until it ends, if no other one that runs has it.
+// claimMachine reserves a state machine for this member until it stops. It fails if another running member uses the
+// same one.
 func (m *member) claimMachine(machine statemachine.StateMachine) error {
 	address := machineAddress(machine)
 	m.claimedMachine.Store(address)
@@ -240,7 +241,8 @@ func (m *member) claimMachine(machine statemachine.StateMachine) error {
 	return nil
 }
 
-// machineAddress is where in memory a machine is that is one object; 0: it is a value, or takes no room, so that its address says nothing.
+// machineAddress returns the memory address that identifies a state machine. It returns 0 for a machine that has no
+// unique address: a plain value, or a pointer to an empty type.
 func machineAddress(machine statemachine.StateMachine) uintptr {
 	switch v := reflect.ValueOf(machine); {
 	case v.Kind() == reflect.Pointer && v.Type().Elem().Size() > 0, v.Kind() == reflect.Map:
@@ -249,7 +251,7 @@ func machineAddress(machine statemachine.StateMachine) uintptr {
 	return 0
 }
 
-// buildOptions are a server's options: its log, its snapshots, its network, the machine, and what the test wants.
+// buildOptions returns the options for the server's next start, including the changes made by Options.Configure.
 func (m *member) buildOptions(machine statemachine.StateMachine) server.Options {
 	var founders []raft.Member
 	for k := range m.cluster.options.Servers {
@@ -286,7 +288,7 @@ func (m *member) stop() error {
 	return err
 }
 
-// end closes the server, well or at once, and what goes with it, but for the log.
+// closeWith closes the server with the given method, and then its snapshot store. The caller replaces the log.
 func (m *member) closeWith(end func(*server.Server) error) error {
 	err := end(m.runningServer())
 	if errors.Is(err, server.ErrStuck) {
@@ -304,13 +306,13 @@ func (m *member) closeWith(end func(*server.Server) error) error {
 	return nil
 }
 
-// reopen makes of a log that is not used any more the one that the next process finds.
+// reopen replaces the closed log with a copy that holds what a restarted process would find.
 func (m *member) reopen() { m.log = m.log.CrashCopy(0) }
 
 var errPowerLoss = errors.New("servertest: simulated power failure")
 
-// crash makes the log refuse everything before it copies the disk: what the server acknowledges until it has ended is then
-// what was durable before, as with a real power cut.
+// crash simulates a power failure. It makes all log writes fail before it copies the disk, so that the server cannot
+// acknowledge anything that the copy lacks.
 func (m *member) crash() error {
 	m.lifecycleMu.Lock()
 	defer m.lifecycleMu.Unlock()
@@ -328,5 +330,5 @@ func (m *member) crash() error {
 		return err
 	}
 	m.log, m.disk = log, disk
-	return nil // how it ended does not matter: its log was refused everything
+	return nil // errors from closing are expected, because all log writes failed
 }

@@ -72,14 +72,14 @@ type Cluster struct {
 	reporter failureReporter
 
 	mu       sync.Mutex
-	members  []*member // by id, from 1; they become more
+	members  []*member // the member with id n is at index n-1; the slice only grows
 	clients  []*client.Client
 	shared   *client.Client
 	failures []error
 	closed   bool
 
-	failureMu     sync.Mutex      // guards what follows
-	runningCtx    context.Context // ends when the group cannot go on
+	failureMu     sync.Mutex      // guards the fields below
+	runningCtx    context.Context // cancelled when the group loses its majority to failures
 	cancelRunning context.CancelCauseFunc
 }
 
@@ -123,7 +123,7 @@ func Open(o Options) (*Cluster, error) {
 	return c, nil
 }
 
-// startAll starts all servers, or closes the cluster.
+// startAll starts all servers. If one fails to start, startAll closes the cluster.
 func (c *Cluster) startAll() error {
 	for _, m := range c.allMembers() {
 		if err := m.start(); err != nil {
@@ -205,7 +205,7 @@ func (c *Cluster) Client() *client.Client {
 	}
 	fresh, err := c.NewClient(client.Options{})
 	if err != nil {
-		panic(err) // these options are always right
+		panic(err) // cannot happen, because the default options are valid
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -240,7 +240,7 @@ func (c *Cluster) NewClient(o client.Options) (*client.Client, error) {
 	return fresh, nil
 }
 
-// allClients returns every client there is by now.
+// allClients returns the clients that have been created so far.
 func (c *Cluster) allClients() []*client.Client {
 	c.mu.Lock()
 	defer c.mu.Unlock()

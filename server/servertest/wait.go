@@ -11,10 +11,10 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// pollInterval is how often a cluster is looked at by who waits for something.
+// pollInterval is how often a waiting method checks the cluster.
 const pollInterval = 2 * time.Millisecond
 
-// poll calls ready until it says nothing is missing or ctx ends; the error then says what was missing.
+// poll calls ready until it returns nil or ctx is done. In the second case, the error includes the last error of ready.
 func poll(ctx context.Context, ready func() error) error {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
@@ -24,7 +24,7 @@ func poll(ctx context.Context, ready func() error) error {
 		switch {
 		case now == nil:
 			return nil
-		case missing == nil || ctx.Err() == nil: // what is said after the end of ctx may be about nothing else
+		case missing == nil || ctx.Err() == nil: // after ctx is done, ready may report only the cancellation
 			missing = now
 		}
 		select {
@@ -54,7 +54,7 @@ func (c *Cluster) Leader(ctx context.Context) (raft.ServerID, error) {
 	return leader, err
 }
 
-// findLeader returns who leads a majority now; 0: nobody does.
+// findLeader returns the server that currently leads a majority, or 0.
 func (c *Cluster) findLeader(ctx context.Context) raft.ServerID {
 	for _, m := range c.allMembers() {
 		s := m.runningServer()
@@ -64,7 +64,8 @@ func (c *Cluster) findLeader(ctx context.Context) raft.ServerID {
 		if st, ok := s.GroupStatus(raft.DefaultGroup); !ok || st.Role != raft.RoleLeader {
 			continue
 		}
-		// Only who can still reach a majority answers this; who has followed another one since answers, too.
+		// The barrier succeeds only on a server that can reach a majority. It also succeeds on a server that has become
+		// a follower meanwhile, so the role is checked again.
 		short, cancel := context.WithTimeout(ctx, time.Second)
 		err := s.Barrier(short, raft.DefaultGroup)
 		cancel()
@@ -95,7 +96,7 @@ func (c *Cluster) Settle(ctx context.Context) error {
 	return errors.Join(err, stopped)
 }
 
-// describeDivergence says which server that runs has not executed all that its leader has in its log; nil: none.
+// describeDivergence returns an error that names a running server that has not executed the leader's whole log, or nil.
 func (c *Cluster) describeDivergence(leader raft.ServerID) error {
 	s := c.Server(leader)
 	if s == nil {
@@ -115,7 +116,7 @@ func (c *Cluster) describeDivergence(leader raft.ServerID) error {
 	return nil
 }
 
-// isMember reports whether a server belongs to the group, as its leader sees it.
+// isMember reports whether a server is in the leader's membership.
 func isMember(leader *server.GroupStatus, id raft.ServerID, s *server.Server) bool {
 	store := s.Status().Identity.Store
 	return slices.ContainsFunc(leader.Membership.Members(), func(m raft.Member) bool { return m.ID == id && m.Store == store })
