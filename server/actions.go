@@ -52,12 +52,12 @@ func (r *replica) performActions(a *raft.Actions) {
 		r.membership = a.Membership.Membership
 		r.emitEvent(Event{Kind: EventMembership, Index: a.Membership.Index})
 	}
-	news := a.Membership != nil || moved && len(r.admin.memberships) > 1
-	if news {
+	membershipChanged := a.Membership != nil || moved && len(r.admin.memberships) > 1
+	if membershipChanged {
 		r.updateMemberships(a.Membership != nil)
 		r.work.Members = r.peerAddresses()
 	}
-	if news || left {
+	if membershipChanged || left {
 		r.reportRemoval()
 	}
 }

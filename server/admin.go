@@ -18,7 +18,7 @@ import (
 // Check errors in this order:
 //
 //   - ErrUnknown: the change may have started, in which case it continues. Retry, or call Members to see the outcome.
-//   - ErrChangeGivenUp: a new server did not catch up, or the change was cancelled. The members are unchanged.
+//   - ErrChangeAborted: a new server did not catch up, or the change was cancelled. The members are unchanged.
 //   - ErrChangeImpossible, ErrChangeOpen, ErrChangeMoved, ErrChangeUnsafe: nothing was changed.
 //   - ErrBusy that matches raft.ErrChangeEarly: nothing was changed. The leader is not ready yet; try again soon.
 func (s *Server) ChangeMembership(ctx context.Context, group raft.GroupID, change raft.MembershipChange) (raft.MembershipAt, error) {
@@ -234,7 +234,7 @@ func (r *replica) answerAdmin(o adminRequest, value any, err error) {
 
 // endAdminAfterStepDown resolves the pending admin requests after this server has lost leadership.
 func (r *replica) endAdminAfterStepDown() {
-	changes, going, awaiting := r.admin.changes, slices.Concat(r.admin.transfers, r.admin.stepDowns), r.admin.awaitingSuccessor
+	changes, leaving, awaiting := r.admin.changes, slices.Concat(r.admin.transfers, r.admin.stepDowns), r.admin.awaitingSuccessor
 	r.admin.changes, r.admin.transfers, r.admin.stepDowns, r.admin.awaitingSuccessor = nil, nil, nil, nil
 	for _, o := range awaiting {
 		if o.kind == adminTransfer {
@@ -247,7 +247,7 @@ func (r *replica) endAdminAfterStepDown() {
 	for _, o := range changes {
 		r.answer(o.done, nil, errUnknownChange)
 	}
-	for _, o := range going {
+	for _, o := range leaving {
 		r.completeStepDown(o)
 	}
 }

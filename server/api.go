@@ -260,15 +260,15 @@ func (s *Server) findLocalReadGroup(id raft.GroupID, q []byte) (*group, error) {
 
 // queryInline runs a query on the caller's goroutine. The caller has already waited for the read index.
 func (g *group) queryInline(q []byte) (result []byte, err error) {
-	var thrown error
+	var recovered error
 	defer func() {
-		if thrown != nil {
-			g.inbox.stop(thrown)
+		if recovered != nil {
+			g.inbox.stop(recovered)
 			g.wake()
-			err = apply.StoppedError(thrown)
+			err = apply.StoppedError(recovered)
 		}
 	}()
-	defer panics.Recover(func() string { return "query" }, &thrown)
+	defer panics.Recover(func() string { return "query" }, &recovered)
 	return g.replica.applier.Query(q)
 }
 

@@ -176,8 +176,8 @@ func (s *Server) backupWholeLog(group raft.GroupID, applied raft.Index) (*openBa
 }
 
 // emptyStateMeta describes the state before the first entry.
-func emptyStateMeta(group raft.GroupID, birth raft.Birth) raft.SnapshotMeta {
-	return raft.SnapshotMeta{Group: group, Membership: birth.Membership, Limits: birth.Limits}
+func emptyStateMeta(group raft.GroupID, bootstrap raft.Birth) raft.SnapshotMeta {
+	return raft.SnapshotMeta{Group: group, Membership: bootstrap.Membership, Limits: bootstrap.Limits}
 }
 
 // writeBackupHeader creates the backup's writer, which writes the header.
@@ -259,19 +259,19 @@ func (b *backupRegistry) reserve() (uint64, error) {
 
 // register stores a started backup under its reserved number. If made is nil, register releases the number instead. It
 // returns false if the server is closing.
-func (b *backupRegistry) register(number uint64, made *openBackup) bool {
+func (b *backupRegistry) register(number uint64, opened *openBackup) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case made == nil:
+	case opened == nil:
 		delete(b.open, number)
 		return true
 	case b.closed:
-		made.close()
+		opened.close()
 		return false
 	}
-	made.idleTimer = time.AfterFunc(backupIdleTimeout, func() { b.remove(number) })
-	b.open[number] = made
+	opened.idleTimer = time.AfterFunc(backupIdleTimeout, func() { b.remove(number) })
+	b.open[number] = opened
 	return true
 }
 
@@ -279,20 +279,20 @@ func (b *backupRegistry) register(number uint64, made *openBackup) bool {
 func (b *backupRegistry) lookup(number uint64) *openBackup {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	made := b.open[number]
-	if made != nil {
-		made.idleTimer.Reset(backupIdleTimeout)
+	opened := b.open[number]
+	if opened != nil {
+		opened.idleTimer.Reset(backupIdleTimeout)
 	}
-	return made
+	return opened
 }
 
 func (b *backupRegistry) remove(number uint64) {
 	b.mu.Lock()
-	made := b.open[number]
+	opened := b.open[number]
 	delete(b.open, number)
 	b.mu.Unlock()
-	if made != nil {
-		made.close()
+	if opened != nil {
+		opened.close()
 	}
 }
 
@@ -302,9 +302,9 @@ func (b *backupRegistry) close() {
 	open := b.open
 	b.open = nil
 	b.mu.Unlock()
-	for _, made := range open {
-		if made != nil {
-			made.close()
+	for _, opened := range open {
+		if opened != nil {
+			opened.close()
 		}
 	}
 }

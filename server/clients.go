@@ -52,7 +52,7 @@ func (b clientBackend) memberAddresses() (all []wire.ClientAddress) {
 		}
 	}
 	slices.SortFunc(all, func(a, b wire.ClientAddress) int {
-		return cmp.Or(compare(a.ID, b.ID), strings.Compare(a.Address, b.Address))
+		return cmp.Or(cmp.Compare(a.ID, b.ID), strings.Compare(a.Address, b.Address))
 	})
 	return all
 }

@@ -33,7 +33,7 @@ func (s *Server) Close() error { return s.close(true, true) }
 // election, as they would after a crash.
 func (s *Server) CloseNow() error { return s.close(true, false) }
 
-func (s *Server) close(parts, handOver bool) error {
+func (s *Server) close(closeParts, transfer bool) error {
 	s.closeMu.Lock()
 	defer s.closeMu.Unlock()
 	if s.closed {
@@ -49,16 +49,16 @@ func (s *Server) close(parts, handOver bool) error {
 			c.wait(p.done, p.describe)
 		}
 	} else {
-		if handOver {
+		if transfer {
 			s.transferBeforeClose(c)
 		}
-		s.closeErr = s.shutDown(c, parts)
+		s.closeErr = s.shutDown(c, closeParts)
 	}
 	if s.unfinishedSteps = c.awaitUnfinished(); len(s.unfinishedSteps) > 0 {
 		logqueue.Of(s.options.Logger).Flush(logFlushTimeout)
 		return stuckError(s.unfinishedSteps)
 	}
-	if parts {
+	if closeParts {
 		if err := s.options.Log.Close(); err != nil {
 			s.closeErr = errors.Join(s.closeErr, fmt.Errorf("cannot close the log: %w", err))
 		}
@@ -152,7 +152,7 @@ func runAsync(f func()) <-chan struct{} {
 }
 
 // shutDown stops all components and waits for them. It returns the error of a component that failed to close.
-func (s *Server) shutDown(c *shutdownWaiter, parts bool) (failed error) {
+func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 	s.mu.Lock()
 	s.closing = true
 	s.mu.Unlock()
@@ -165,7 +165,7 @@ func (s *Server) shutDown(c *shutdownWaiter, parts bool) (failed error) {
 		c.waitFor(g.stopped, "group %d is still processing events", g.id)
 	}
 	c.waitFor(runAsync(s.clients.Close), "a client connection is still closing")
-	if parts {
+	if closeParts {
 		var err error
 		if c.waitFor(runAsync(func() { err = s.options.Transport.Close() }), "the transport is still closing") && err != nil {
 			failed = fmt.Errorf("cannot close the transport: %w", err)
@@ -226,12 +226,12 @@ func (s *Server) transferBeforeClose(c *shutdownWaiter) {
 		timeout = max(timeout, 2*g.replica.group.ElectionTimeoutMax)
 	}
 	timeout = min(timeout, s.options.CloseTimeout/2)
-	patience := s.options.CloseTimeout*3/4 - timeout
+	successorTimeout := s.options.CloseTimeout*3/4 - timeout
 	for _, g := range groups {
 		left.Add(1)
-		s.submitAdmin(g.id, adminRequest{kind: adminShutdown, successorTimeout: patience, done: waitGroupCompletion{&left}})
+		s.submitAdmin(g.id, adminRequest{kind: adminShutdown, successorTimeout: successorTimeout, done: waitGroupCompletion{&left}})
 	}
-	timer, stop := s.clock.NewTimer(patience + timeout)
+	timer, stop := s.clock.NewTimer(successorTimeout + timeout)
 	defer stop()
 	select {
 	case <-runAsync(left.Wait):

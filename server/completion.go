@@ -31,9 +31,9 @@ type IndexCompletion interface {
 // answer completes a call from within a turn. If the Completion panics, the replica stops at the end of the turn, and
 // the remaining calls are still completed.
 func (r *replica) answer(done Completion, result []byte, err error) {
-	var thrown error
-	defer func() { r.fail(thrown) }()
-	defer panics.Recover(func() string { return "a Completion" }, &thrown)
+	var recovered error
+	defer func() { r.fail(recovered) }()
+	defer panics.Recover(func() string { return "a Completion" }, &recovered)
 	done.Complete(result, err)
 }
 
@@ -42,7 +42,7 @@ func (r *replica) answer(done Completion, result []byte, err error) {
 //   - KindCommand executes Command, within a session if Session is not 0.
 //   - KindSession opens a session if Session is 0. Otherwise it closes that session, or keeps it alive if Keep is set.
 //   - KindSetBack performs one step of a rollback to a backup. Command encodes the step (see set_back in
-//     docs/client-protocol.md). Applications should use client.Client.SetBack instead.
+//     docs/client-protocol.md). Applications should use client.Client.Rollback instead.
 type Proposal struct {
 	Group    raft.GroupID
 	Kind     raft.Kind

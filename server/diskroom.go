@@ -37,11 +37,11 @@ type diskSpace struct {
 
 // newDiskSpace returns a tracker for the log's storage, or nil if the log does not report its free space.
 func newDiskSpace(o *Options) *diskSpace {
-	if roomy, ok := o.Log.(persistentlog.Roomy); ok {
-		if room := roomy.Room(); room != nil {
-			r := &diskSpace{storage: room, inflightBytesMax: int64(o.UncommittedBytesMax), checkNow: make(chan struct{}, 1)}
-			if alarming, ok := room.(persistentlog.RoomAlarm); ok {
-				r.diskFull = alarming.Alarm()
+	if reporter, ok := o.Log.(persistentlog.Roomy); ok {
+		if space := reporter.Room(); space != nil {
+			r := &diskSpace{storage: space, inflightBytesMax: int64(o.UncommittedBytesMax), checkNow: make(chan struct{}, 1)}
+			if notifier, ok := space.(persistentlog.RoomAlarm); ok {
+				r.diskFull = notifier.Alarm()
 			}
 			return r
 		}
@@ -114,11 +114,11 @@ type spaceMonitor struct {
 // startSpaceMonitor starts the monitor at the server's first turn, before which nothing is written. The monitor runs
 // until the log writer has stopped.
 func (s *Server) startSpaceMonitor() {
-	room := s.shared.space
-	if room == nil || room.watched.Load() || room.watched.Swap(true) {
+	space := s.shared.space
+	if space == nil || space.watched.Load() || space.watched.Swap(true) {
 		return
 	}
-	s.writer.space.Store(room)
+	s.writer.space.Store(space)
 	w := &spaceMonitor{s: s, notified: make(map[*group]persistentlog.RoomState)}
 	s.pool.run(func() {
 		for {
@@ -130,9 +130,9 @@ func (s *Server) startSpaceMonitor() {
 			c, stop := s.clock.NewTimer(pause)
 			select {
 			case <-c:
-			case <-room.checkNow:
+			case <-space.checkNow:
 				stop()
-			case <-room.diskFull:
+			case <-space.diskFull:
 				stop()
 			case <-s.writer.done:
 				stop()
@@ -146,21 +146,21 @@ func (w *spaceMonitor) checkSpace() {
 	s := w.s
 	state, err := s.shared.space.measure()
 	if err != nil {
-		s.SetTrouble("room", err)
+		s.SetProblem("room", err)
 		return
 	}
 	before := w.last
 	w.last = state
 	text := spaceProblem(state)
-	switch news := s.shared.problems.set("room", text); {
+	switch changed := s.shared.problems.set("room", text); {
 	case state.Full != before.Full && !state.Full:
-		s.hub.publish([]Event{{Kind: EventTrouble, Err: fmt.Errorf("resolved: disk space is available on %s again, and this server accepts new commands", state.Path)}})
+		s.hub.publish([]Event{{Kind: EventProblem, Err: fmt.Errorf("resolved: disk space is available on %s again, and this server accepts new commands", state.Path)}})
 	// The numbers in the message change all the time, so only a change of the level emits an event.
-	case news && (state.Full != before.Full || state.Low != before.Low):
-		s.hub.publish([]Event{{Kind: EventTrouble, Err: text}})
+	case changed && (state.Full != before.Full || state.Low != before.Low):
+		s.hub.publish([]Event{{Kind: EventProblem, Err: text}})
 	}
 	for _, g := range s.sortedGroups() {
-		if told, ok := w.notified[g]; !ok || told.Full != state.Full || told.Low != state.Low || text != nil && told.Missing != state.Missing {
+		if notified, ok := w.notified[g]; !ok || notified.Full != state.Full || notified.Low != state.Low || text != nil && notified.Missing != state.Missing {
 			w.notified[g] = state
 			g.inbox.setSpace(state)
 			g.wake()
@@ -221,12 +221,12 @@ const lowSpaceSnapshotInterval = time.Minute
 // updateSpace records a new measurement, if there is one. When space becomes low, the replica takes a snapshot while
 // one still fits. When the disk becomes full, it takes another, because nothing else would compact the entries written
 // in between.
-func (r *replica) updateSpace(now time.Duration, news *persistentlog.RoomState) {
+func (r *replica) updateSpace(now time.Duration, update *persistentlog.RoomState) {
 	v := &r.space
-	if news != nil {
-		v.snapshotDue = (news.Low || news.Full) && (v.snapshotDue || !v.Low || news.Full && !v.Full)
-		v.RoomState = *news
-		r.node.SetFull(now, news.Full)
+	if update != nil {
+		v.snapshotDue = (update.Low || update.Full) && (v.snapshotDue || !v.Low || update.Full && !v.Full)
+		v.RoomState = *update
+		r.node.SetFull(now, update.Full)
 	}
 	if now >= r.spaceSnapshotDeadline() {
 		v.snapshotDue, v.snapshotTriedAt, r.snapshot.wanted = false, now, true
@@ -282,12 +282,12 @@ func (r *replica) reportReadOnly() {
 	name := fmt.Sprintf("read-only %d", r.group.ID)
 	if !now {
 		r.shared.problems.set(name, nil)
-		r.emitEvent(Event{Kind: EventTrouble, Err: errors.New("resolved: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
+		r.emitEvent(Event{Kind: EventProblem, Err: errors.New("resolved: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
 		return
 	}
 	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, r.describeFullServers())
 	r.shared.problems.set(name, why)
-	r.emitEvent(Event{Kind: EventTrouble, Err: why})
+	r.emitEvent(Event{Kind: EventProblem, Err: why})
 }
 
 // setSnapshotSize records the size of the group's newest snapshot, which is the estimate for the next one.

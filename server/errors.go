@@ -22,9 +22,11 @@ var (
 	ErrBackup = wire.ErrBackup
 	// ErrSnapshot means that taking a snapshot failed. The message gives the reason. The server keeps running.
 	ErrSnapshot = wire.ErrSnapshot
-	// ErrSetBack means that a request to roll the group back to a backup (see client.Client.SetBack) was refused or
+	// ErrRollback means that a request to roll the group back to a backup (see client.Client.Rollback) was refused or
 	// failed. The message gives the reason.
-	ErrSetBack = wire.ErrSetBack
+	ErrRollback = wire.ErrSetBack
+	// ErrSetBack is another name for ErrRollback.
+	ErrSetBack = ErrRollback
 	// ErrClosed means that the server or the client is closed.
 	ErrClosed = wire.ErrClosed
 	// ErrFenced means that the replica has stopped after the failure given in the message. If a write to the server's
@@ -47,9 +49,11 @@ var (
 	// ErrChangeUnsafe means that the membership change could leave the group without a majority. Set
 	// MembershipChange.Forced to skip this check.
 	ErrChangeUnsafe = wire.ErrChangeUnsafe
-	// ErrChangeGivenUp means that the membership change was cancelled, or was aborted because a new server did not
+	// ErrChangeAborted means that the membership change was cancelled, or was aborted because a new server did not
 	// catch up. The group keeps its previous members.
-	ErrChangeGivenUp = wire.ErrChangeGivenUp
+	ErrChangeAborted = wire.ErrChangeGivenUp
+	// ErrChangeGivenUp is another name for ErrChangeAborted.
+	ErrChangeGivenUp = ErrChangeAborted
 	// ErrTransferOpen means that another leadership transfer is in progress.
 	ErrTransferOpen = wire.ErrTransferOpen
 	// ErrTransferFailed means that the target of a leadership transfer did not take over in time. The leader is

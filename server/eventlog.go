@@ -74,7 +74,7 @@ func logEvent(log *slog.Logger, e Event) {
 		attrs = append(attrs, slog.String("trace", e.Trace.Kind.String()), slog.String("reason", e.Trace.Reason), slog.Uint64("index", uint64(e.Trace.Index)))
 	case EventRole:
 		attrs = append(attrs, slog.String("role", e.Role.String()))
-	case EventTrouble, EventDropped, EventChangeGivenUp, EventRemoved:
+	case EventProblem, EventDropped, EventChangeAborted, EventRemoved:
 		level = slog.LevelWarn
 	case EventSlowApply:
 		level = slog.LevelWarn
@@ -89,9 +89,9 @@ func logEvent(log *slog.Logger, e Event) {
 	}
 	if e.Err != nil {
 		attrs = append(attrs, slog.Any("error", e.Err))
-		var thrown interface{ Stack() string }
-		if errors.As(e.Err, &thrown) {
-			attrs = append(attrs, slog.String("stack", thrown.Stack()))
+		var recovered interface{ Stack() string }
+		if errors.As(e.Err, &recovered) {
+			attrs = append(attrs, slog.String("stack", recovered.Stack()))
 		}
 	}
 	log.LogAttrs(context.Background(), level, message, attrs...)

@@ -31,10 +31,10 @@ const (
 	EventCompacted
 	// EventDropped means that a message from Server was discarded. Err is the reason.
 	EventDropped
-	// EventTrouble reports a problem, which Err describes. Either the server retries the operation, or an operator must
+	// EventProblem reports a problem, which Err describes. Either the server retries the operation, or an operator must
 	// intervene. The event is also emitted when a full disk no longer blocks commands; the message then starts with
 	// "resolved:".
-	EventTrouble
+	EventProblem
 	// EventFenced means that the replica has stopped. Err is the failure, or ErrClosed if the server was closed.
 	EventFenced
 	// EventDroppedEvents means that the subscriber was too slow. Dropped is the number of events that it missed.
@@ -48,25 +48,32 @@ const (
 	EventSlowApply
 	// EventChangeEnded means that a membership change completed with the entry at Index. Only the leader reports it.
 	EventChangeEnded
-	// EventChangeGivenUp means that a membership change was aborted. Index is the change's last log entry, and Err is
+	// EventChangeAborted means that a membership change was aborted. Index is the change's last log entry, and Err is
 	// the reason. Server is the new member that caused the failure, or 0 if none did.
-	EventChangeGivenUp
+	EventChangeAborted
 	// EventTransferEnded means that a leadership transfer to Server has finished. Err is nil on success, and otherwise
 	// matches ErrTransferFailed or ErrUnknown.
 	EventTransferEnded
 	// EventRemoved means that this server was removed from the group. Index is the log index of the latest committed
 	// membership known to this server. Err tells the operator what to do.
 	EventRemoved
-	// EventSetBack means that the log entry at Index has rolled the state back to a backup.
-	EventSetBack
+	// EventRollback means that the log entry at Index has rolled the state back to a backup.
+	EventRollback
+)
+
+// These are the names that releases 0.1.0 and 0.2.0 use for three event kinds.
+const (
+	EventTrouble       = EventProblem
+	EventChangeGivenUp = EventChangeAborted
+	EventSetBack       = EventRollback
 )
 
 var eventNames = [...]string{
 	EventTrace: "trace", EventRole: "role", EventLeader: "leader", EventMembership: "membership", EventSnapshot: "snapshot",
 	EventSnapshotFetch: "snapshot fetch", EventInstalled: "installed", EventCompacted: "compacted", EventDropped: "dropped message",
-	EventTrouble: "trouble", EventFenced: "stopped after a failure", EventDroppedEvents: "dropped events",
-	EventSlowApply: "slow apply", EventChangeEnded: "membership change ended", EventChangeGivenUp: "membership change given up",
-	EventTransferEnded: "leadership transfer ended", EventRemoved: "removed", EventSetBack: "set back to a backup",
+	EventProblem: "trouble", EventFenced: "stopped after a failure", EventDroppedEvents: "dropped events",
+	EventSlowApply: "slow apply", EventChangeEnded: "membership change ended", EventChangeAborted: "membership change given up",
+	EventTransferEnded: "leadership transfer ended", EventRemoved: "removed", EventRollback: "set back to a backup",
 }
 
 // String returns the name of the event kind as it appears in log messages.

@@ -14,7 +14,7 @@ type expiries struct {
 
 // SetExpiry records the expiry time of a resource that the server depends on, such as a certificate. Status and the
 // metrics report the time under the given name. Call SetExpiry again with the same name to update the time, or with the
-// zero time to remove it. SetExpiry does not raise a warning; use SetTrouble for that. It is safe for concurrent use.
+// zero time to remove it. SetExpiry does not raise a warning; use SetProblem for that. It is safe for concurrent use.
 func (s *Server) SetExpiry(name string, at time.Time) {
 	e := &s.expiries
 	e.mu.Lock()

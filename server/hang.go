@@ -41,11 +41,11 @@ func (r *replica) reportHang(now time.Duration) {
 	if now < r.backlog.nextReportAt {
 		return
 	}
-	lasts := now - h.Since
-	r.backlog.nextReportAt = now + min(lasts, hangReportIntervalMax)
-	text := r.hangError(h, lasts)
+	duration := now - h.Since
+	r.backlog.nextReportAt = now + min(duration, hangReportIntervalMax)
+	text := r.hangError(h, duration)
 	r.shared.problems.set(r.hangProblemName(), text)
-	r.emitEvent(Event{Kind: EventSlowApply, Index: h.Next, Elapsed: lasts, Err: text})
+	r.emitEvent(Event{Kind: EventSlowApply, Index: h.Next, Elapsed: duration, Err: text})
 }
 
 // clearHang removes the hang from the server's status.
@@ -63,10 +63,10 @@ func (r *replica) hangProblemName() string {
 }
 
 // hangError describes a hang and its effect on the group.
-func (r *replica) hangError(h raft.Hang, lasts time.Duration) error {
+func (r *replica) hangError(h raft.Hang, duration time.Duration) error {
 	text := fmt.Sprintf("the state machine has executed nothing for more than %v, entry %d is next: "+
 		"a call into the state machine has not returned",
-		lasts.Round(time.Millisecond), h.Next)
+		duration.Round(time.Millisecond), h.Next)
 	st := r.node.Status()
 	switch {
 	case st.Role != raft.RoleLeader || len(st.Membership.Voters) == 1:

@@ -268,9 +268,9 @@ func (r *replica) finishFetch(now time.Duration, j *fetchJob) {
 	}
 	r.fetch = nil
 	if j.retryableErr != nil {
-		r.emitEvent(Event{Kind: EventTrouble, Server: j.install.From, Err: j.retryableErr})
-		spoilt := errors.Is(j.retryableErr, transport.ErrChunkRefused) || errors.Is(j.retryableErr, persistentlog.ErrDamaged)
-		r.node.InstallFailed(now, j.install.Snapshot, spoilt)
+		r.emitEvent(Event{Kind: EventProblem, Server: j.install.From, Err: j.retryableErr})
+		unusable := errors.Is(j.retryableErr, transport.ErrChunkRefused) || errors.Is(j.retryableErr, persistentlog.ErrDamaged)
+		r.node.InstallFailed(now, j.install.Snapshot, unusable)
 		return
 	}
 	meta := j.install.Snapshot

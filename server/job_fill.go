@@ -89,7 +89,7 @@ func (r *replica) startFillJob(f raft.Fill) {
 
 func (r *replica) finishFill(now time.Duration, j *fillJob) {
 	if j.err != nil {
-		r.emitEvent(Event{Kind: EventTrouble, Server: j.fill.To, Err: j.err})
+		r.emitEvent(Event{Kind: EventProblem, Server: j.fill.To, Err: j.err})
 		if r.failIfDamaged(j.err); r.stopErr != nil {
 			return
 		}

@@ -66,12 +66,12 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 		return
 	case j.recovery.Lost != nil:
 		r.restoreErr = j.recovery.Lost
-		r.emitEvent(Event{Kind: EventTrouble, Err: j.recovery.Lost})
+		r.emitEvent(Event{Kind: EventProblem, Err: j.recovery.Lost})
 		r.node.NeedSnapshot(now, true)
 		return
 	}
 	if j.recovery.Damaged != nil {
-		r.emitEvent(Event{Kind: EventTrouble, Err: fmt.Errorf("a snapshot is damaged, so the older one at entry %d was restored: %w", j.restoredIndex, j.recovery.Damaged)})
+		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("a snapshot is damaged, so the older one at entry %d was restored: %w", j.restoredIndex, j.recovery.Damaged)})
 		r.snapshot.wanted = true // replace the damaged snapshot as soon as the log is applied
 	}
 	if r.restoreErr != nil {

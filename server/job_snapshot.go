@@ -220,7 +220,7 @@ func (r *replica) finishWrite(j *writeJob) {
 
 func (r *replica) finishCompact(now time.Duration, j *compactJob) {
 	if j.retryableErr != nil {
-		r.emitEvent(Event{Kind: EventTrouble, Err: j.retryableErr})
+		r.emitEvent(Event{Kind: EventProblem, Err: j.retryableErr})
 	}
 	if j.err != nil {
 		r.failStore(fmt.Errorf("compact: %w", j.err))

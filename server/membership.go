@@ -33,7 +33,7 @@ func (r *replica) finishChange(e *raft.ChangeEnded) {
 	var why error
 	if e.GaveUp != nil {
 		why = changeAbortedError(e.GaveUp, r.admin.abortDetail)
-		r.emitEvent(Event{Kind: EventChangeGivenUp, Index: e.At.Index, Server: e.GaveUp.Member.ID, Err: why})
+		r.emitEvent(Event{Kind: EventChangeAborted, Index: e.At.Index, Server: e.GaveUp.Member.ID, Err: why})
 	} else {
 		r.emitEvent(Event{Kind: EventChangeEnded, Index: e.At.Index})
 	}
@@ -47,48 +47,48 @@ func (r *replica) finishChange(e *raft.ChangeEnded) {
 			r.answer(o.done, nil, why)
 		default:
 			r.answer(o.done, nil, fmt.Errorf("%w: the membership committed at entry %d lacks some of the requested changes; "+
-				"check the members before you try again", ErrChangeGivenUp, e.At.Index))
+				"check the members before you try again", ErrChangeAborted, e.At.Index))
 		}
 	}
 }
 
 // changeAbortedError explains why a membership change was aborted. The second argument adds detail and may be empty.
-func changeAbortedError(g *raft.GaveUp, inTheWay string) error {
+func changeAbortedError(g *raft.GaveUp, detail string) error {
 	if g.Member.ID == 0 {
-		return fmt.Errorf("%w: %s; the cluster keeps its old members", ErrChangeGivenUp, g.Reason)
+		return fmt.Errorf("%w: %s; the cluster keeps its old members", ErrChangeAborted, g.Reason)
 	}
 	reason := g.Reason
-	if inTheWay != "" {
-		reason += " (" + inTheWay + ")"
+	if detail != "" {
+		reason += " (" + detail + ")"
 	}
 	return fmt.Errorf("%w because of server %d at %q (store %s): %s; the cluster keeps its old members. Check that the server is running and "+
 		"can reach the other members, inspect its status, then try again",
-		ErrChangeGivenUp, g.Member.ID, g.Member.Address, g.Member.Store, reason)
+		ErrChangeAborted, g.Member.ID, g.Member.Address, g.Member.Store, reason)
 }
 
 // translateChangeError converts the Node's refusal of a membership change into this package's error. The change has not
 // started.
 func (r *replica) translateChangeError(err error) error {
-	say := func(sentinel error, way string) error {
+	wrap := func(sentinel error, advice string) error {
 		text := refusalReason(err)
-		if text != "" && way != "" {
+		if text != "" && advice != "" {
 			text += "; "
 		}
-		return fmt.Errorf("%w: %s%s", sentinel, text, way)
+		return fmt.Errorf("%w: %s%s", sentinel, text, advice)
 	}
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, raft.ErrChangeOpen):
-		return say(ErrChangeOpen, "wait for that change to finish, or cancel it while its new servers are still catching up")
+		return wrap(ErrChangeOpen, "wait for that change to finish, or cancel it while its new servers are still catching up")
 	case errors.Is(err, raft.ErrChangeMoved):
-		return say(ErrChangeMoved, "list the members again before you repeat the change")
+		return wrap(ErrChangeMoved, "list the members again before you repeat the change")
 	case errors.Is(err, raft.ErrChangeUnsafe):
-		return say(ErrChangeUnsafe, "") // the Node's message already contains the advice for this cause
+		return wrap(ErrChangeUnsafe, "") // the Node's message already contains the advice for this cause
 	case errors.Is(err, raft.ErrChangeEarly):
 		return fmt.Errorf("%w: %w; try again soon", ErrBusy, err)
 	case errors.Is(err, raft.ErrChange):
-		return say(ErrChangeImpossible, "")
+		return wrap(ErrChangeImpossible, "")
 	}
 	return r.translateNodeError(err)
 }

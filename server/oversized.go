@@ -56,7 +56,7 @@ func (r *replica) checkOversized(now time.Duration, j *fillJob) {
 		"exceeds sizes.block_bytes_max (%d); the leader sends a snapshot instead once the entry is committed; if this problem "+
 		"remains, raise sizes.block_bytes_max and sizes.frame_bytes_max on all servers", peer, last, r.group.ID, j.blocks[0].Size(), limit)
 	if r.shared.problems.set(r.oversizedProblemName(peer), err) {
-		r.emitEvent(Event{Kind: EventTrouble, Server: peer, Index: last, Err: err})
+		r.emitEvent(Event{Kind: EventProblem, Server: peer, Index: last, Err: err})
 	}
 	if r.snapshot.newestIndex >= last {
 		j.blocks, j.result = nil, raft.FillCompacted

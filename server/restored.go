@@ -24,14 +24,14 @@ import (
 func Restore(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, address string, from *backup.Reader, until raft.Index,
 ) error {
-	who, err := log.Identity()
+	identity, err := log.Identity()
 	if err != nil {
 		return err
 	}
 	meta := from.Info().Snapshot
 	if groups, err := log.Groups(); err != nil || len(groups) > 0 {
 		return errors.Join(err, fmt.Errorf(
-			"server: restore: the store of server %d is not empty: it already contains groups %v", who.Server, groups),
+			"server: restore: the store of server %d is not empty: it already contains groups %v", identity.Server, groups),
 		)
 	}
 	if last := from.Info().Last; until != 0 && (until < meta.Index || until > last) {
@@ -40,7 +40,7 @@ func Restore(
 	}
 	r := backupRestorer{
 		log: log, snapshots: snapshots, until: until,
-		membership: raft.Membership{Voters: []raft.Member{{ID: who.Server, Store: who.Store, Address: address}}},
+		membership: raft.Membership{Voters: []raft.Member{{ID: identity.Server, Store: identity.Store, Address: address}}},
 	}
 	r.meta, r.next = meta, 1
 	if meta.Index > 0 {
@@ -161,8 +161,8 @@ func (r *backupRestorer) writeLog(from *backup.Reader) error {
 	if err := r.flush(); err != nil {
 		return err
 	}
-	birth := raft.Birth{Membership: r.membership, Limits: r.meta.Limits, Complete: true}
-	return r.log.Save([]persistentlog.Update{{Group: group, Commit: r.next - 1, Birth: &birth}})
+	bootstrap := raft.Birth{Membership: r.membership, Limits: r.meta.Limits, Complete: true}
+	return r.log.Save([]persistentlog.Update{{Group: group, Commit: r.next - 1, Birth: &bootstrap}})
 }
 
 // copyBlock appends a block of the backup. Membership entries name the stores of the old cluster, so they become
@@ -219,7 +219,7 @@ func (r *backupRestorer) flush() error {
 // Replay rebuilds a state from a backup with history. It restores the backup into the given state machine and executes
 // the log entries up to and including the index `until`. The state machine must be new, empty and not in use by a
 // server. Replay then writes the resulting state to the given writer and returns the state's metadata. To roll a group
-// back to that state, pass the state and its metadata to client.Client.SetBack.
+// back to that state, pass the state and its metadata to client.Client.Rollback.
 func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
 	return apply.Replay(from, until, machine, to)
 }

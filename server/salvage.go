@@ -19,7 +19,7 @@ import (
 func Salvage(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, group raft.GroupID, to io.Writer,
 ) (info backup.Info, err error) {
-	who, err := log.Identity()
+	identity, err := log.Identity()
 	if err != nil {
 		return info, err
 	}
@@ -35,7 +35,7 @@ func Salvage(
 		defer func() { err = errors.Join(err, file.Close()) }()
 	}
 	last := max(loaded.Next-1, meta.Index)
-	info = backup.Info{Cluster: who.Cluster, Server: who.Server, Taken: time.Now(), Snapshot: meta, Last: last}
+	info = backup.Info{Cluster: identity.Cluster, Server: identity.Server, Taken: time.Now(), Snapshot: meta, Last: last}
 	w, err := backup.NewWriter(to, info)
 	if err != nil {
 		return info, err

@@ -175,7 +175,7 @@ func (s *Server) group(id raft.GroupID) *group { return (*s.groups.Load())[id] }
 // sortedGroups returns the open groups, sorted by id.
 func (s *Server) sortedGroups() []*group {
 	all := slices.Collect(maps.Values(*s.groups.Load()))
-	slices.SortFunc(all, func(a, b *group) int { return compare(uint64(a.id), uint64(b.id)) })
+	slices.SortFunc(all, func(a, b *group) int { return cmp.Compare(a.id, b.id) })
 	return all
 }
 
@@ -281,10 +281,10 @@ func (s *Server) updateTransportPeers() {
 }
 
 // trimTails wakes the other groups whose tails exceed their share of the cache, so that they evict blocks.
-func (s *Server) trimTails(but *group) {
+func (s *Server) trimTails(except *group) {
 	share := s.shared.tailBudget.bytesPerReplica()
 	for _, g := range *s.groups.Load() {
-		if g != but && g.replica.tail.publishedBytes.Load() > share && !g.trimRequested.Swap(true) {
+		if g != except && g.replica.tail.publishedBytes.Load() > share && !g.trimRequested.Swap(true) {
 			g.wake()
 		}
 	}
@@ -319,14 +319,4 @@ func (s *Server) Unreachable(peer raft.ServerID, store raft.StoreID) {
 		g.inbox.addUnreachable(raft.Member{ID: peer, Store: store})
 		g.wake()
 	}
-}
-
-func compare(a, b uint64) int {
-	switch {
-	case a < b:
-		return -1
-	case a > b:
-		return 1
-	}
-	return 0
 }

@@ -81,18 +81,18 @@ func (r *replica) checkRollbackStep(s wire.SetBack, state wire.SetBackState) err
 		return apply.UploadOpenError(open)
 	}
 	if err := r.checkBackupFits(state); err != nil {
-		return fmt.Errorf("%w: %w", ErrSetBack, err)
+		return fmt.Errorf("%w: %w", ErrRollback, err)
 	}
 	// If the upload filled the disk, commands would be refused until two more snapshots had removed its parts from the
 	// log.
-	if room := r.shared.space.lastKnown(); s.Upload == 0 && room != nil && uint64(max(room.Free, 0))/2 < state.Bytes {
+	if space := r.shared.space.lastKnown(); s.Upload == 0 && space != nil && uint64(max(space.Free, 0))/2 < state.Bytes {
 		return fmt.Errorf("%w: the backup's state is %d bytes and each server needs twice that much disk space, but %s has only %d bytes available: free disk space first",
-			ErrSetBack, state.Bytes, room.Path, room.Free)
+			ErrRollback, state.Bytes, space.Path, space.Free)
 	}
 	// A server that an earlier trial has just stopped still counts as reachable. So every member must also have saved
 	// the first entry of this upload.
 	if err := r.node.AllExecute(raft.KindSetBack, raft.Index(s.Upload)); err != nil {
-		return fmt.Errorf("%w: restoring a backup requires all members to be available: %w", ErrBusy, err)
+		return fmt.Errorf("%w: a rollback requires all members to be available: %w", ErrBusy, err)
 	}
 	return nil
 }
@@ -120,6 +120,6 @@ func (r *replica) updateRollback(now time.Duration) {
 	if at := r.applier.LastRollback(); at > s.lastReported {
 		// Without a new snapshot, a restart would first restore the old state and then repeat the rollback.
 		s.lastReported, r.snapshot.wanted = at, true
-		r.emitEvent(Event{Kind: EventSetBack, Index: at})
+		r.emitEvent(Event{Kind: EventRollback, Index: at})
 	}
 }

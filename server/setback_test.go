@@ -284,7 +284,7 @@ func TestUploadNeedsATrialAndEndsWithoutItsClient(t *testing.T) {
 		m.crash(0)
 		m.start()
 		_, err = c.leader().step(wire.SetBack{Op: wire.SetBackBegin, Hash: 8, Data: []byte{0x80}})
-		require.ErrorContains(t, err, "another restore from a backup is in progress")
+		require.ErrorContains(t, err, "another rollback is in progress")
 		time.Sleep(wire.UploadIdle + time.Second)
 		_, err = c.setBack(taken, func() { time.Sleep(2 * wire.UploadIdle) })
 		require.NoError(t, err, "a client that is only slow keeps its upload")

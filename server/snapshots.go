@@ -120,7 +120,7 @@ func (r *replica) answerSnapshots(err error) {
 
 func (r *replica) failSnapshot(err error) {
 	r.snapshot.running, r.snapshot.failed = false, true
-	r.emitEvent(Event{Kind: EventTrouble, Err: err})
+	r.emitEvent(Event{Kind: EventProblem, Err: err})
 	r.setSnapshotProblem(err)
 	r.answerSnapshots(err)
 }

@@ -30,7 +30,7 @@ type Status struct {
 	StrayMessages uint64 // messages received for groups that this server does not host
 	Transport     transport.Status
 	LogLinesLost  uint64   // lines that Options.Logger did not write, because it was too slow or failed
-	Troubles      []string // problems that an operator must solve (see SetTrouble), ordered by name
+	Troubles      []string // problems that an operator must solve (see SetProblem), ordered by name
 	Stopping      bool     // whether the server is shutting down
 
 	Latency   latencyStatus
@@ -125,9 +125,9 @@ func (r *replica) Status() GroupStatus {
 		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration,
 	}
 	// A leader that is being removed must first commit the change and transfer leadership.
-	going := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
-	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !going
-	if by := st.Refused.By; by != 0 && !going {
+	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
+	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving
+	if by := st.Refused.By; by != 0 && !leaving {
 		st.Refusal = refusalText(r.shared.identity.Server, by, st.Refused.Reason)
 	}
 	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBirth
@@ -174,7 +174,7 @@ func (r *replica) reportRefusal(t *raft.Trace) {
 	}
 	r.reportedRefusals[t.Server] = t.Refusal
 	text := refusalText(r.shared.identity.Server, t.Server, t.Refusal)
-	r.emitEvent(Event{Kind: EventTrouble, Server: t.Server, Err: errors.New(text)})
+	r.emitEvent(Event{Kind: EventProblem, Server: t.Server, Err: errors.New(text)})
 }
 
 // Events returns a new subscription to the server's events. The subscription buffers up to size events.

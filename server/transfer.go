@@ -84,12 +84,12 @@ func (r *replica) transferError(e *raft.TransferEnded) error {
 		return fmt.Errorf("%w: no other voter is reachable, and server %d is still leader; check that the other voters are running, then try again",
 			ErrTransferFailed, self)
 	}
-	who := "no server could"
+	subject := "no server could"
 	if e.To != 0 {
-		who = fmt.Sprintf("server %d did not", e.To)
+		subject = fmt.Sprintf("server %d did not", e.To)
 	}
 	return fmt.Errorf("%w: %s take over within %v, and server %d is still leader; check that the target server is running and has caught up, then try again",
-		ErrTransferFailed, who, r.group.ElectionTimeoutMax, self)
+		ErrTransferFailed, subject, r.group.ElectionTimeoutMax, self)
 }
 
 // completeStepDown completes a transfer or step-down request after this server has stopped leading. A request from

@@ -21,20 +21,20 @@ type problemSet struct {
 
 // set records a problem, or removes it if the error is nil. It reports whether the problem is new or its message has
 // changed.
-func (t *problemSet) set(name string, trouble error) bool {
+func (t *problemSet) set(name string, problem error) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if trouble == nil {
+	if problem == nil {
 		delete(t.byName, name)
 		return false
 	}
-	if old := t.byName[name]; old != nil && old.Error() == trouble.Error() {
+	if old := t.byName[name]; old != nil && old.Error() == problem.Error() {
 		return false
 	}
 	if t.byName == nil {
 		t.byName = make(map[string]error)
 	}
-	t.byName[name] = trouble
+	t.byName[name] = problem
 	return true
 }
 
@@ -51,15 +51,18 @@ func (t *problemSet) messages() (all []string) {
 	return all
 }
 
-// SetTrouble reports an ongoing problem that the server cannot detect on its own, such as an expiring certificate.
-// Status lists the problem until you call SetTrouble with the same name and a nil error. A new or changed message is
+// SetProblem reports an ongoing problem that the server cannot detect on its own, such as an expiring certificate.
+// Status lists the problem until you call SetProblem with the same name and a nil error. A new or changed message is
 // also logged and emitted as an event. The message should identify the affected file or address and say what to do.
-// SetTrouble is safe for concurrent use.
-func (s *Server) SetTrouble(name string, trouble error) {
-	if s.shared.problems.set(name, trouble) {
-		s.hub.publish([]Event{{Kind: EventTrouble, Err: trouble}})
+// SetProblem is safe for concurrent use.
+func (s *Server) SetProblem(name string, problem error) {
+	if s.shared.problems.set(name, problem) {
+		s.hub.publish([]Event{{Kind: EventProblem, Err: problem}})
 	}
 }
+
+// SetTrouble is another name for SetProblem.
+func (s *Server) SetTrouble(name string, problem error) { s.SetProblem(name, problem) }
 
 // peerHandler adapts a Server to the handler interfaces of its transport.
 type peerHandler struct{ *Server }
@@ -67,9 +70,9 @@ type peerHandler struct{ *Server }
 var _ transport.TroubleHandler = peerHandler{}
 
 // PeerTrouble implements transport.TroubleHandler.
-func (s peerHandler) PeerTrouble(peer raft.ServerID, _ raft.StoreID, trouble error) {
-	if trouble != nil && s.sharesGroupWith(peer) {
-		s.hub.publish([]Event{{Kind: EventTrouble, Server: peer, Err: trouble}})
+func (s peerHandler) PeerTrouble(peer raft.ServerID, _ raft.StoreID, problem error) {
+	if problem != nil && s.sharesGroupWith(peer) {
+		s.hub.publish([]Event{{Kind: EventProblem, Server: peer, Err: problem}})
 	}
 }
 

@@ -87,7 +87,7 @@ func (l *jobQueue) checkProgress() {
 func (l *jobQueue) setSelfWait(err error) {
 	if err != nil || l.watchdog.reported {
 		l.watchdog.reported = err != nil
-		l.g.s.SetTrouble(fmt.Sprintf("blocked call in the state machine of group %d", l.g.id), err)
+		l.g.s.SetProblem(fmt.Sprintf("blocked call in the state machine of group %d", l.g.id), err)
 	}
 }
 

@@ -19,7 +19,6 @@ type logWriter struct {
 	queuedGroups []*group // the groups that have queued saves, each listed once
 	draining     bool     // the writer exits once the queue is empty
 	done         chan struct{}
-	stuck        atomic.Bool // a call to Save is running
 
 	updates    []persistentlog.Update
 	jobs       []savedJob
@@ -90,11 +89,9 @@ func (w *logWriter) wakeSavedGroups() {
 }
 
 func (w *logWriter) save() (err error) {
-	w.stuck.Store(true)
-	defer w.stuck.Store(false)
 	defer panics.Recover(func() string { return "save" }, &err)
-	if room := w.space.Load(); room != nil {
-		_ = room.recordWrite(int64(w.batchBytes)) // the error only stops snapshots; log writes may use the reserve
+	if space := w.space.Load(); space != nil {
+		_ = space.recordWrite(int64(w.batchBytes)) // the error only stops snapshots; log writes may use the reserve
 	}
 	began := w.clock.Now()
 	err = w.log.Save(w.updates)

@@ -220,11 +220,11 @@ func (a *Applier) applyCommand(b raft.Block, i raft.Index, body []byte, done *Wa
 	a.advanceTo(b, i)
 	e := statemachine.Entry{Index: uint64(i), Term: uint64(b.Term()), Time: b.Time(), Command: c.Command}
 	if a.batcher == nil && a.durable == nil {
-		finish := pendingCommand{index: i, session: s, sequence: c.Sequence, done: done}
-		a.pending = append(a.pending, finish) // if Apply panics, failPending finds the waiter here
+		command := pendingCommand{index: i, session: s, sequence: c.Sequence, done: done}
+		a.pending = append(a.pending, command) // if Apply panics, failPending finds the waiter here
 		result := a.machine.Apply(e)
 		a.pending = a.pending[:0]
-		a.finishCommand(finish, result)
+		a.finishCommand(command, result)
 		a.publishedIndex.Store(uint64(i)) // a hang report must name the entry whose Apply is blocked
 		return nil
 	}

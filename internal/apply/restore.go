@@ -59,14 +59,14 @@ type startup struct {
 }
 
 func (s *startup) recoverState() error {
-	var kept *storedState
+	var stored *storedState
 	if s.a.durable != nil {
 		var err error
-		if kept, err = s.loadMachine(); err != nil {
+		if stored, err = s.loadMachine(); err != nil {
 			return err
 		}
-		if kept != nil && kept.index >= s.Snapshot.Index {
-			s.adoptStoredState(kept)
+		if stored != nil && stored.index >= s.Snapshot.Index {
+			s.adoptStoredState(stored)
 			return nil
 		}
 	}
@@ -85,14 +85,14 @@ func (s *startup) recoverState() error {
 		return err
 	}
 	s.Damaged = err
-	return s.fallBack(kept)
+	return s.fallBack(stored)
 }
 
 // fallBack runs if the newest snapshot is unusable. It looks for another state from which the log continues without a
 // gap: the stored state of a durable machine, an older snapshot, or the empty state.
-func (s *startup) fallBack(kept *storedState) error {
-	if kept != nil && kept.index+1 >= s.First && (kept.upload.ID == 0 || kept.upload.ID >= uint64(s.First)) {
-		s.adoptStoredState(kept)
+func (s *startup) fallBack(stored *storedState) error {
+	if stored != nil && stored.index+1 >= s.First && (stored.upload.ID == 0 || stored.upload.ID >= uint64(s.First)) {
+		s.adoptStoredState(stored)
 		return nil
 	}
 	older, listErr := s.a.snapshots.List(s.a.group)
@@ -104,7 +104,7 @@ func (s *startup) fallBack(kept *storedState) error {
 			return err
 		}
 	}
-	if s.First == 1 && kept == nil && !s.hasTrialState { // the machine is empty, and the log is complete
+	if s.First == 1 && stored == nil && !s.hasTrialState { // the machine is empty, and the log is complete
 		s.a.initFromBootstrap(s.Bootstrap)
 		return nil
 	}
@@ -220,16 +220,16 @@ func (s *startup) checkMatchesLog(index raft.Index, at wire.Applied) error {
 }
 
 // adoptStoredState continues from the state that a durable machine has loaded, without a restore.
-func (s *startup) adoptStoredState(kept *storedState) {
+func (s *startup) adoptStoredState(stored *storedState) {
 	a := s.a
 	a.initFromBootstrap(s.Bootstrap)
 	if !s.Snapshot.IsZero() {
 		a.sessions.limits = LimitsWithDefaults(s.Snapshot.Limits)
 	}
-	a.sessions.restore(kept.sessions)
-	a.setUpload(kept.upload)
-	a.index, a.term, a.clusterTime, a.chain = kept.index, raft.Term(kept.applied.Term), kept.applied.Time, kept.applied.Chain
-	a.membership = raft.MembershipAt{Index: raft.Index(kept.applied.MembershipIndex), Membership: kept.membership}
+	a.sessions.restore(stored.sessions)
+	a.setUpload(stored.upload)
+	a.index, a.term, a.clusterTime, a.chain = stored.index, raft.Term(stored.applied.Term), stored.applied.Time, stored.applied.Chain
+	a.membership = raft.MembershipAt{Index: raft.Index(stored.applied.MembershipIndex), Membership: stored.membership}
 	a.publishApplied()
 }
 

@@ -57,7 +57,7 @@ func RollbackResult(result uint64, refused error) ([]byte, error) {
 
 // UploadOpenError returns the error for a rollback that is refused because the upload with the given id is open.
 func UploadOpenError(id uint64) error {
-	return fmt.Errorf("%w: another restore from a backup is in progress (started at entry %d); if its client has exited, that restore is cancelled automatically after %v",
+	return fmt.Errorf("%w: another rollback is in progress (started at entry %d); if its client has exited, that rollback is cancelled automatically after %v",
 		wire.ErrSetBack, id, wire.UploadIdle)
 }
 
@@ -73,7 +73,7 @@ func (a *Applier) answerClosedUpload(s wire.SetBack) (uint64, error) {
 
 // decodeAndFinishUpload decodes a rollback step. If the step finishes the open upload, it also replaces the state.
 func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte) (s wire.SetBack, err error) {
-	defer panics.Recover(func() string { return "set back" }, &err) // the caller must still complete the entry's waiter
+	defer panics.Recover(func() string { return "roll back" }, &err) // the caller must still complete the entry's waiter
 	if s, err = wire.DecodeSetBack(body); err != nil {
 		return s, err
 	}
@@ -238,19 +238,19 @@ func (a *Applier) runTrialRestore(state io.Reader, own raft.SnapshotMeta) error 
 	if err := a.restoreMachine(state, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
 		return fmt.Errorf("the state machine cannot restore the backup: %w", err)
 	}
-	again := New(a.ctx, Config{Group: a.group, Machine: a.machine, Log: a.log, Snapshots: a.snapshots})
-	if err := again.restoreFile(own); err != nil {
+	rebuilder := New(a.ctx, Config{Group: a.group, Machine: a.machine, Log: a.log, Snapshots: a.snapshots})
+	if err := rebuilder.restoreFile(own); err != nil {
 		return err
 	}
 	replay := &Batch{From: own.Index + 1, To: a.index + 1}
 	for done := false; !done; {
 		var err error
-		if done, err = again.Execute(replay); err != nil {
+		if done, err = rebuilder.Execute(replay); err != nil {
 			return err
 		}
 	}
-	if again.index != a.index || again.chain != a.chain {
-		return fmt.Errorf("log replay after the trial restore ended at entry %d with chain hash %016x; expected entry %d with chain hash %016x", again.index, again.chain, a.index, a.chain)
+	if rebuilder.index != a.index || rebuilder.chain != a.chain {
+		return fmt.Errorf("log replay after the trial restore ended at entry %d with chain hash %016x; expected entry %d with chain hash %016x", rebuilder.index, rebuilder.chain, a.index, a.chain)
 	}
 	return nil
 }

@@ -104,7 +104,7 @@ func TestMachinesThatPanicFailTheTestAndEndItsCalls(t *testing.T) {
 		require.Regexp(t, `^servertest: server \d has stopped after a failure: apply entries \d+ to \d+: panic: runtime error: index out of range`, each)
 		require.Regexp(t, `(?m)^ +\S+fragile\S*fall at \S+failures_test\.go:\d+$`, each)
 		require.Regexp(t, `(?m)^ +\S+fragile\S*ApplyBatch at \S+failures_test\.go:\d+$`, each)
-		require.NotContains(t, each, "server/group.go", "where oarlock stood says nothing to whoever has written the machine")
+		require.NotContains(t, each, "internal/apply", "the frames of oarlock are of no use to the author of the machine")
 	}
 }
 
