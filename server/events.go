@@ -1,10 +1,14 @@
 package server
 
 import (
+	"context"
+	"errors"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/logqueue"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -210,4 +214,121 @@ func (h *eventHub) close() {
 	}
 	h.subs = nil
 	h.hasSubscribers.Store(false)
+}
+
+// eventCounts counts a server's events by kind, even if there is no subscriber.
+type eventCounts struct {
+	kinds     [len(eventNames)]atomic.Uint64
+	elections atomic.Uint64
+}
+
+func (c *eventCounts) add(events []Event) {
+	for i := range events {
+		if e := &events[i]; e.Kind == EventTrace {
+			if e.Trace.Kind == raft.TraceBecameCandidate {
+				c.elections.Add(1)
+			}
+		} else if int(e.Kind) < len(c.kinds) {
+			c.kinds[e.Kind].Add(1)
+		}
+	}
+}
+
+// status returns the number of events of each kind except traces.
+func (c *eventCounts) status() map[EventKind]uint64 {
+	all := make(map[EventKind]uint64, len(c.kinds))
+	for kind := EventRole; int(kind) < len(c.kinds); kind++ {
+		if kind != EventDroppedEvents { // this kind belongs to a subscription, not to the server
+			all[kind] = c.kinds[kind].Load()
+		}
+	}
+	return all
+}
+
+// logEventsMax is the number of events that can wait for the logger.
+const logEventsMax = 4096
+
+// logFlushTimeout is how long Close waits for pending log lines to be written.
+const logFlushTimeout = time.Second
+
+// wrapLoggers puts a queue in front of the loggers, so that a slow logger never blocks the server.
+func (s *Server) wrapLoggers() {
+	o := &s.options
+	o.Logger, s.logQueue = logqueue.Wrap(o.Logger)
+	o.TraceLogger = logqueue.Of(o.Logger).Wrap(o.TraceLogger)
+}
+
+// withServerID returns a logger that adds the server's id to each line. It returns nil if log is nil.
+func (s *Server) withServerID(log *slog.Logger) *slog.Logger {
+	if log == nil {
+		return nil
+	}
+	return log.With("server", uint64(s.shared.identity.Server))
+}
+
+func (s *Server) startLogger() {
+	if s.options.Logger == nil {
+		close(s.loggerDone)
+		return
+	}
+	sub := s.hub.subscribe(logEventsMax)
+	log := s.withServerID(s.options.Logger)
+	traces := log
+	if s.options.TraceLogger != nil {
+		traces = s.withServerID(s.options.TraceLogger)
+	}
+	go func() {
+		defer close(s.loggerDone)
+		for e := range sub.Events() {
+			if e.Kind == EventTrace {
+				logEvent(traces, e)
+				continue
+			}
+			logEvent(log, e)
+		}
+	}()
+}
+
+// logEvent logs one event. If the logger panics, only that line is lost.
+func logEvent(log *slog.Logger, e Event) {
+	defer func() { _ = recover() }()
+	level, message := slog.LevelInfo, e.Kind.String()
+	attrs := []slog.Attr{slog.Uint64("group", uint64(e.Group)), slog.Uint64("term", uint64(e.Term))}
+	if e.Index != 0 {
+		attrs = append(attrs, slog.Uint64("index", uint64(e.Index)))
+	}
+	switch {
+	case e.Server == 0 || e.Kind == EventRemoved: // the event is about this server, whose id is already on the line
+	case e.Kind == EventRole || e.Kind == EventLeader:
+		attrs = append(attrs, slog.Uint64("leader", uint64(e.Server)))
+	default:
+		attrs = append(attrs, slog.Uint64("peer", uint64(e.Server)))
+	}
+	switch e.Kind {
+	case EventTrace:
+		level = slog.LevelDebug
+		attrs = append(attrs, slog.String("trace", e.Trace.Kind.String()), slog.String("reason", e.Trace.Reason), slog.Uint64("index", uint64(e.Trace.Index)))
+	case EventRole:
+		attrs = append(attrs, slog.String("role", e.Role.String()))
+	case EventProblem, EventDropped, EventChangeAborted, EventRemoved:
+		level = slog.LevelWarn
+	case EventSlowApply:
+		level = slog.LevelWarn
+		attrs = append(attrs, slog.Duration("took", e.Elapsed))
+	case EventFenced:
+		level = slog.LevelError
+		if errors.Is(e.Err, ErrClosed) { // a normal Close is not a failure
+			level, message, e.Err = slog.LevelInfo, "closed", nil
+		}
+	case EventDroppedEvents:
+		attrs = append(attrs, slog.Uint64("dropped", e.Dropped))
+	}
+	if e.Err != nil {
+		attrs = append(attrs, slog.Any("error", e.Err))
+		var recovered interface{ Stack() string }
+		if errors.As(e.Err, &recovered) {
+			attrs = append(attrs, slog.String("stack", recovered.Stack()))
+		}
+	}
+	log.LogAttrs(context.Background(), level, message, attrs...)
 }
