@@ -42,7 +42,7 @@ type Actions struct {
 	// Role, Term and Leader are the state after the turn, for redirects and events.
 	Role   Role
 	Term   Term
-	Leader ServerID // zero: unknown
+	Leader ServerID // Leader is zero if no leader is known.
 
 	// Membership is set if the membership changed in this turn. Connect to its members.
 	Membership *MembershipAt
@@ -91,23 +91,23 @@ type Send struct {
 
 // GaveUp describes a membership change that was given up, and the new member that was the cause.
 type GaveUp struct {
-	Member Member // zero: the change was cancelled, or no single new member was the cause
+	Member Member // Member is zero if the change was cancelled, or if no single new member was the cause.
 	Reason string // a constant text
 }
 
 // ChangeEnded is a committed membership in which no change is open.
 type ChangeEnded struct {
 	At     MembershipAt
-	GaveUp *GaveUp // set if the change was given up; nil: it was made, or this leader knows of no change
+	GaveUp *GaveUp // GaveUp is nil if the change was made, or if this leader knows of no change.
 }
 
 // Fill asks the server to read entries from the log in the background, for an append request to a follower.
 type Fill struct {
 	To       ServerID
 	ToStore  StoreID
-	Seq      uint64 // names the fill in Node.Filled
+	Seq      uint64 // Seq identifies the fill in the call to Node.Filled.
 	First    Index
-	Next     Index // read no further than this
+	Next     Index // Next is the exclusive end of the range to read.
 	MaxBytes int
 }
 
@@ -176,31 +176,31 @@ func (s ProgressState) String() string { return [...]string{"probe", "stream", "
 // TraceKind is the kind of event that a Trace describes.
 type TraceKind uint8
 
-// The kinds of traces. Each comment names the fields of Trace that are set besides Term.
+// These are the kinds of traces. Each comment names the fields of Trace that are set besides Term.
 const (
-	TraceBecameFollower     TraceKind = iota + 1 // Server: the leader, if known
-	TraceBecamePreCandidate                      //
-	TraceBecameCandidate                         //
-	TraceBecameLeader                            // Index: its no-op
-	TraceSteppedDown                             // Reason
-	TraceVoteGranted                             // Server: the candidate
-	TraceVoteRejected                            // Server: the candidate; Reason
-	TraceTruncated                               // Index: first entry dropped
-	TraceAppendRejected                          // Server: the follower; Index: what it hinted
-	TraceProgress                                // Server: the follower; Index: next; Reason: the new state
-	TraceSnapshotOffered                         // Server: the follower; Index: the snapshot's
-	TraceInstalled                               // Index: the snapshot's
-	TraceBirth                                   // Reason: proposed, saved, complete
-	TraceRefused                                 // Server: the sender; Refusal: the answer to it
-	TraceRefusedByPeer                           // Server: the one that refused; Refusal
-	TraceMembership                              // Index: its entry
-	TraceTimeJump                                // Reason: how far
-	TraceDropped                                 // Server: the sender; Reason: why a message had no effect
-	TraceLostLog                                 // Server: the follower; Index: where its log ends
-	TraceGaveUp                                  // Server: the new member; Reason
-	TraceTransfer                                // Server: the successor, if chosen; Reason
-	TraceTransferEnded                           // Server: the successor; Reason
-	TraceDelayed                                 // Index: the last applied entry; this server lets others campaign first
+	TraceBecameFollower     TraceKind = iota + 1 // Server is the leader, if one is known.
+	TraceBecamePreCandidate                      // No other field is set.
+	TraceBecameCandidate                         // No other field is set.
+	TraceBecameLeader                            // Index is the new leader's no-op entry.
+	TraceSteppedDown                             // Reason gives the cause.
+	TraceVoteGranted                             // Server is the candidate.
+	TraceVoteRejected                            // Server is the candidate, and Reason gives the cause.
+	TraceTruncated                               // Index is the first entry that was dropped.
+	TraceAppendRejected                          // Server is the follower, and Index is the last index that may match.
+	TraceProgress                                // Server is the follower, Index its next entry, Reason its new state.
+	TraceSnapshotOffered                         // Server is the follower, and Index is the snapshot's index.
+	TraceInstalled                               // Index is the snapshot's index.
+	TraceBootstrap                               // Reason is "proposed", "saved", "joined" or "complete".
+	TraceRefused                                 // Server is the sender, and Refusal is the response to it.
+	TraceRefusedByPeer                           // Server is the peer that refused, and Refusal is its reason.
+	TraceMembership                              // Index is the membership's log entry.
+	TraceTimeJump                                // Elapsed is how late the server woke up.
+	TraceDropped                                 // Server is the sender, and Reason says why its message was ignored.
+	TraceLostLog                                 // Server is the follower, and Index is the end of its log.
+	TraceGaveUp                                  // Server is the new member, and Reason gives the cause.
+	TraceTransfer                                // Server is the successor, if one was chosen. Reason gives the cause.
+	TraceTransferEnded                           // Server is the successor, and Reason gives the cause.
+	TraceDelayed                                 // Index is the last applied entry. Other servers may campaign first.
 )
 
 // Trace is one thing that happened in a turn.
@@ -219,7 +219,7 @@ var traceNames = [...]string{
 	TraceBecameCandidate: "became candidate", TraceBecameLeader: "became leader", TraceSteppedDown: "stepped down",
 	TraceVoteGranted: "granted vote", TraceVoteRejected: "rejected vote", TraceTruncated: "truncated",
 	TraceAppendRejected: "append rejected", TraceProgress: "progress", TraceSnapshotOffered: "snapshot offered",
-	TraceInstalled: "installed", TraceBirth: "bootstrapped", TraceRefused: "refused", TraceRefusedByPeer: "refused by peer",
+	TraceInstalled: "installed", TraceBootstrap: "bootstrapped", TraceRefused: "refused", TraceRefusedByPeer: "refused by peer",
 	TraceMembership: "membership", TraceTimeJump: "time jump", TraceDropped: "dropped message", TraceLostLog: "follower lost log entries",
 	TraceGaveUp: "membership change given up", TraceTransfer: "leadership transfer begun", TraceTransferEnded: "leadership transfer ended",
 	TraceDelayed: "election delayed",

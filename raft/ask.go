@@ -2,145 +2,152 @@ package raft
 
 import "time"
 
-// A server that does not lead serves linearizable reads too: it asks the leader for the index, waits until its own state
-// machine has applied it, and answers itself (dissertation 6.4). All reads that arrive while a question is under way
-// share the next one.
+// Followers and learners also serve linearizable reads. The server asks the leader for the read index, waits until its
+// own state machine has applied that index, and then answers the read itself (dissertation 6.4). Only one request is in
+// flight at a time. All reads that arrive meanwhile share the next request.
 
-// askState is what a server that does not lead knows of its reads.
-type askState struct {
-	waiting []askedRead // for the next question
-	asked   []askedRead // for the answer to the one under way
-	number  uint64      // of the newest question; never used again in this run of the server
-	sentAt  time.Duration
+// forwardedReads tracks the reads of a server that is not the leader.
+type forwardedReads struct {
+	waiting  []forwardedRead // These reads wait for the next request to be sent.
+	inflight []forwardedRead // These reads wait for the response to the current request.
+	// requestNumber identifies the latest request. It is never reused within a process run.
+	requestNumber uint64
+	sentAt        time.Duration
 }
 
-type askedRead struct {
-	id ReadID
-	at time.Duration // when it came
+type forwardedRead struct {
+	id        ReadID
+	arrivedAt time.Duration
 }
 
-// ask takes a read where this server does not lead.
-func (n *Node) ask(id ReadID) {
-	n.asks.waiting = append(n.asks.waiting, askedRead{id: id, at: n.clock.now})
+// forwardRead queues a read on a server that is not the leader.
+func (n *Node) forwardRead(id ReadID) {
+	n.forwarded.waiting = append(n.forwarded.waiting, forwardedRead{id: id, arrivedAt: n.clock.now})
 }
 
-// askPatience is how many election timeouts a read waits for a leader's answer. It covers one election.
-const askPatience = 2
+// forwardWaitTimeouts is the number of election timeouts for which a read waits for the leader's response. The wait is
+// long enough to cover one election.
+const forwardWaitTimeouts = 2
 
-// askTurn sends the question that is due, and gives up what has waited for too long.
-func (n *Node) askTurn() {
-	a := &n.asks
-	if len(a.waiting)+len(a.asked) == 0 {
+// sendForwardedReads fails the reads that have timed out, and sends or repeats the request for the read index if it is
+// due.
+func (n *Node) sendForwardedReads() {
+	a := &n.forwarded
+	if len(a.waiting)+len(a.inflight) == 0 {
 		return
 	}
 	now := n.clock.now
 	if n.role == RoleLeader {
-		n.takeAsked()
+		n.adoptForwardedReads()
 		return
 	}
-	a.asked, a.waiting = n.expire(a.asked), n.expire(a.waiting)
-	if n.leader == (peer{}) || len(a.asked) > 0 && now < n.askAgainAt() {
+	a.inflight, a.waiting = n.expireReads(a.inflight), n.expireReads(a.waiting)
+	if n.leader == (peer{}) || len(a.inflight) > 0 && now < n.readRetryAt() {
 		return
 	}
-	if len(a.asked) == 0 {
+	if len(a.inflight) == 0 {
 		if len(a.waiting) == 0 {
 			return
 		}
-		a.number++
-		a.asked, a.waiting = a.waiting, a.asked[:0]
+		a.requestNumber++
+		a.inflight, a.waiting = a.waiting, a.inflight[:0]
 	}
 	a.sentAt = now
-	n.sendNow(Message{
-		Type: MessageReadIndexRequest, To: n.leader.id, ToStore: n.leader.store, Term: n.hard.Term, Round: Round(a.number), Run: n.config.Run,
-	}, n.saves.wait(n.saves.hard))
+	n.queueMessage(Message{
+		Type: MessageReadIndexRequest, To: n.leader.id, ToStore: n.leader.store, Term: n.hardState.Term, Round: Round(a.requestNumber), Run: n.config.Run,
+	}, n.saves.pendingSeq(n.saves.hardStateSeq))
 }
 
-// expire answers the reads that have waited for too long with ErrNotLeader, and returns the others.
-func (n *Node) expire(list []askedRead) []askedRead {
+// expireReads fails the reads that have timed out with ErrNotLeader, and returns the remaining reads.
+func (n *Node) expireReads(list []forwardedRead) []forwardedRead {
 	k := 0
-	for ; k < len(list) && n.clock.now-list[k].at >= askPatience*n.config.ElectionTimeoutMax; k++ {
-		n.decide(Read{ID: list[k].id, Err: ErrNotLeader})
+	for ; k < len(list) && n.clock.now-list[k].arrivedAt >= forwardWaitTimeouts*n.config.ElectionTimeoutMax; k++ {
+		n.reportRead(Read{ID: list[k].id, Err: ErrNotLeader})
 	}
 	return append(list[:0], list[k:]...)
 }
 
-// takeAsked makes what was to be asked this leader's own.
-func (n *Node) takeAsked() {
-	a := &n.asks
-	for _, list := range [][]askedRead{a.asked, a.waiting} {
+// adoptForwardedReads turns the forwarded reads into local reads, because this server has become the leader.
+func (n *Node) adoptForwardedReads() {
+	a := &n.forwarded
+	for _, list := range [][]forwardedRead{a.inflight, a.waiting} {
 		for _, r := range list {
-			n.lead.reads = append(n.lead.reads, pendingRead{id: r.id})
+			n.leadership.reads = append(n.leadership.reads, pendingRead{id: r.id})
 		}
 	}
-	a.asked, a.waiting = a.asked[:0], a.waiting[:0]
+	a.inflight, a.waiting = a.inflight[:0], a.waiting[:0]
 }
 
-// askAgain makes the next turn ask again: there is another leader.
-func (n *Node) askAgain() { n.asks.sentAt = n.clock.now - stallHeartbeats*n.config.HeartbeatInterval }
-
-func (n *Node) askAgainAt() time.Duration {
-	return n.asks.sentAt + stallHeartbeats*n.config.HeartbeatInterval
+// scheduleReadRetry makes the next turn repeat the request for the read index. It is called when the leader changes.
+func (n *Node) scheduleReadRetry() {
+	n.forwarded.sentAt = n.clock.now - stallHeartbeats*n.config.HeartbeatInterval
 }
 
-// askDeadline is when the reads that wait want the next turn.
-func (n *Node) askDeadline() time.Duration {
-	a := &n.asks
+func (n *Node) readRetryAt() time.Duration {
+	return n.forwarded.sentAt + stallHeartbeats*n.config.HeartbeatInterval
+}
+
+// forwardDeadline returns the time of the next retry or timeout of a forwarded read.
+func (n *Node) forwardDeadline() time.Duration {
+	a := &n.forwarded
 	at := Never
-	if len(a.asked) > 0 {
-		at = a.asked[0].at + askPatience*n.config.ElectionTimeoutMax
+	if len(a.inflight) > 0 {
+		at = a.inflight[0].arrivedAt + forwardWaitTimeouts*n.config.ElectionTimeoutMax
 		if n.leader != (peer{}) {
-			at = min(at, n.askAgainAt())
+			at = min(at, n.readRetryAt())
 		}
 	}
 	if len(a.waiting) > 0 {
-		at = min(at, a.waiting[0].at+askPatience*n.config.ElectionTimeoutMax)
+		at = min(at, a.waiting[0].arrivedAt+forwardWaitTimeouts*n.config.ElectionTimeoutMax)
 	}
 	return at
 }
 
-// questionsMax is how many questions of one member a leader keeps; a member has one under way.
-const questionsMax = 4
+// readRequestsPerMemberMax limits the read requests that a leader keeps for one member. A member normally has only one
+// request in flight.
+const readRequestsPerMemberMax = 4
 
-// handleReadIndexRequest takes a member's question as a read of its own.
+// handleReadIndexRequest queues a member's request together with the leader's own reads.
 func (n *Node) handleReadIndexRequest(now time.Duration, m *Message) {
-	if n.learnTerm(now, m) || n.role != RoleLeader || m.Term < n.hard.Term {
+	if n.adoptNewerTerm(now, m) || n.role != RoleLeader || m.Term < n.hardState.Term {
 		return
 	}
-	if n.lead.of(m.From, m.FromStore) == nil {
+	if n.leadership.progressOf(m.From, m.FromStore) == nil {
 		return
 	}
-	question := pendingRead{from: m.sender(), run: m.Run, number: m.Round}
+	question := pendingRead{requester: m.sender(), run: m.Run, requestNumber: m.Round}
 	count, oldest := 0, -1
-	for k, r := range n.lead.reads {
-		if r.from == question.from {
-			if r.run == question.run && r.number == question.number {
-				return // it is under way
+	for k, r := range n.leadership.reads {
+		if r.requester == question.requester {
+			if r.run == question.run && r.requestNumber == question.requestNumber {
+				return // The request is a duplicate of one that is already queued.
 			}
 			if count++; oldest < 0 {
 				oldest = k
 			}
 		}
 	}
-	if count >= questionsMax {
-		n.lead.reads = append(n.lead.reads[:oldest], n.lead.reads[oldest+1:]...)
+	if count >= readRequestsPerMemberMax {
+		n.leadership.reads = append(n.leadership.reads[:oldest], n.leadership.reads[oldest+1:]...)
 	}
-	n.lead.reads = append(n.lead.reads, question)
+	n.leadership.reads = append(n.leadership.reads, question)
 }
 
-// handleReadIndexResponse decides the reads that the answer is for. It holds whatever has become of the leader since:
-// the index was confirmed after the question was asked. An answer to a question of an earlier run is to another question.
+// handleReadIndexResponse completes the reads of the request in flight. The response is valid even if its sender has
+// lost leadership since, because the index was confirmed after the request was sent. A response to a request from an
+// earlier process run is ignored.
 func (n *Node) handleReadIndexResponse(m *Message) {
-	a := &n.asks
-	if m.Run != n.config.Run || uint64(m.Round) != a.number || len(a.asked) == 0 {
+	a := &n.forwarded
+	if m.Run != n.config.Run || uint64(m.Round) != a.requestNumber || len(a.inflight) == 0 {
 		return
 	}
-	for _, r := range a.asked {
-		n.decide(Read{ID: r.id, Index: m.Commit})
+	for _, r := range a.inflight {
+		n.reportRead(Read{ID: r.id, Index: m.Commit})
 	}
-	a.asked = a.asked[:0]
+	a.inflight = a.inflight[:0]
 }
 
-func (n *Node) decide(r Read) {
-	a := n.actions()
+func (n *Node) reportRead(r Read) {
+	a := n.pendingActions()
 	a.Reads = append(a.Reads, r)
 }

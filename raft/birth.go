@@ -2,20 +2,23 @@ package raft
 
 import "time"
 
-// birthState is how far this server has come with the birth of its group. A group is born once: the founder with the
-// lowest id proposes the first membership, with the stores that it heard of in handshakes; every voter saves it, one in
-// its life, and says so; whoever has heard that from all of them knows that the birth is complete and tells the others.
-// Until then nobody campaigns and nobody grants a vote. A founder whose disk was lost after that is a stranger and gets
-// no second birth, because every other voter would have to answer for one.
-type birthState struct {
-	value    Birth
-	at       time.Duration // when to ask again
-	stores   []Member      // founders heard of, with the stores they proved
-	answered []ServerID    // voters known to have saved value
+// bootstrapState tracks this server's progress in bootstrapping its group. A group is bootstrapped only once:
+//   - The initial member with the lowest id proposes the first membership, with the store ids that it learned from
+//     handshakes.
+//   - Every voter saves that record and confirms it. A store never saves a second record.
+//   - A server that has the confirmations of all voters marks the bootstrap as complete and notifies the others.
+//
+// Until then, no server starts an election or grants a vote. If an initial member loses its disk later, its new store
+// is unrecognized. It cannot cause a second bootstrap, because every other voter would have to confirm one.
+type bootstrapState struct {
+	record      Birth
+	retryAt     time.Duration // retryAt is the time of the next bootstrap request.
+	knownStores []Member      // knownStores has the store id of each initial member that has connected.
+	confirmedBy []ServerID    // confirmedBy lists the voters that are known to have saved the record.
 }
 
-func (b *birthState) hasAnswered(id ServerID) bool {
-	for _, a := range b.answered {
+func (b *bootstrapState) hasConfirmed(id ServerID) bool {
+	for _, a := range b.confirmedBy {
 		if a == id {
 			return true
 		}
@@ -23,8 +26,8 @@ func (b *birthState) hasAnswered(id ServerID) bool {
 	return false
 }
 
-func (b *birthState) store(id ServerID) (StoreID, bool) {
-	for _, m := range b.stores {
+func (b *bootstrapState) storeOf(id ServerID) (StoreID, bool) {
+	for _, m := range b.knownStores {
 		if m.ID == id {
 			return m.Store, true
 		}
@@ -32,54 +35,56 @@ func (b *birthState) store(id ServerID) (StoreID, bool) {
 	return StoreID{}, false
 }
 
-// noteStore remembers the store of a founder; the latest handshake counts, because before the birth a founder may be
-// formatted as often as its operator likes.
-func (b *birthState) noteStore(id ServerID, store StoreID) {
-	for k := range b.stores {
-		if b.stores[k].ID == id {
-			b.stores[k].Store = store
+// recordStore remembers the store id of an initial member. The latest handshake wins, because an operator may format a
+// server any number of times before the bootstrap.
+func (b *bootstrapState) recordStore(id ServerID, store StoreID) {
+	for k := range b.knownStores {
+		if b.knownStores[k].ID == id {
+			b.knownStores[k].Store = store
 			return
 		}
 	}
-	b.stores = append(b.stores, Member{ID: id, Store: store})
+	b.knownStores = append(b.knownStores, Member{ID: id, Store: store})
 }
 
-// seekBirth asks the others, again and again until the group is born.
-func (n *Node) seekBirth(now time.Duration) {
-	n.birth.at = now + n.config.HeartbeatInterval
-	if n.hard.Lost {
-		return // it may have been born once, and not know it any more
+// requestBootstrap sends a bootstrap request to each initial member that has not confirmed the record. It is called
+// periodically until the bootstrap is complete.
+func (n *Node) requestBootstrap(now time.Duration) {
+	n.bootstrap.retryAt = now + n.config.HeartbeatInterval
+	if n.hardState.Lost {
+		return // The lost data may have included an earlier bootstrap record.
 	}
-	b := &n.birth
-	if b.value.IsZero() {
-		n.proposeBirth()
+	b := &n.bootstrap
+	if b.record.IsZero() {
+		n.proposeBootstrap()
 	}
-	n.countOwnBirth()
-	if n.born {
+	n.countOwnBootstrap()
+	if n.bootstrapped {
 		return
 	}
-	request := Message{Type: MessageBirthRequest}
+	request := Message{Type: MessageBootstrapRequest}
 	voters := n.config.Founders
-	if !b.value.IsZero() && n.saves.wait(n.saves.birth) == 0 {
-		request.Birth, voters = b.value, b.value.Membership.Voters
+	if !b.record.IsZero() && n.saves.pendingSeq(n.saves.bootstrapSeq) == 0 {
+		request.Birth, voters = b.record, b.record.Membership.Voters
 	}
 	for _, v := range voters {
-		if v.ID != n.config.ID && !b.hasAnswered(v.ID) {
+		if v.ID != n.config.ID && !b.hasConfirmed(v.ID) {
 			request.To = v.ID
-			n.sendNow(request, 0)
+			n.queueMessage(request, 0)
 		}
 	}
 }
 
-// proposeBirth makes the birth, if this is the founder with the lowest id and it has heard of every other one.
-func (n *Node) proposeBirth() {
+// proposeBootstrap creates the bootstrap record if this server is the initial member with the lowest id and knows the
+// stores of all other initial members.
+func (n *Node) proposeBootstrap() {
 	founders := n.config.Founders
 	if len(founders) == 0 || founders[0].ID != n.config.ID {
 		return
 	}
 	m := Membership{Voters: append([]Member(nil), founders...)}
 	for k := range m.Voters {
-		store, ok := n.birth.store(m.Voters[k].ID)
+		store, ok := n.bootstrap.storeOf(m.Voters[k].ID)
 		if m.Voters[k].ID == n.config.ID {
 			store, ok = n.config.Store, true
 		}
@@ -88,104 +93,106 @@ func (n *Node) proposeBirth() {
 		}
 		m.Voters[k].Store = store
 	}
-	n.adoptBirth(Birth{Membership: m, Limits: n.config.Limits}, "proposed")
+	n.adoptBootstrap(Birth{Membership: m, Limits: n.config.Limits}, "proposed")
 }
 
-func (n *Node) adoptBirth(b Birth, how string) {
+func (n *Node) adoptBootstrap(b Birth, how string) {
 	b.Membership = b.Membership.Clone()
-	n.birth.value, n.bornNew = b, true
-	n.birth.answered = n.birth.answered[:0]
-	n.saves.birth = n.saves.open()
+	n.bootstrap.record, n.bootstrapDirty = b, true
+	n.bootstrap.confirmedBy = n.bootstrap.confirmedBy[:0]
+	n.saves.bootstrapSeq = n.saves.openSeq()
 	n.memberships = append(n.memberships[:0], MembershipAt{Membership: b.Membership})
-	n.membershipChanged()
-	n.trace(Trace{Kind: TraceBirth, Reason: how})
+	n.reportMembershipChange()
+	n.trace(Trace{Kind: TraceBootstrap, Reason: how})
 }
 
-// countOwnBirth counts this voter's own answer once it is durable.
-func (n *Node) countOwnBirth() {
-	if n.birth.value.IsZero() || n.saves.wait(n.saves.birth) != 0 {
+// countOwnBootstrap counts this server's own confirmation once the bootstrap record is durable.
+func (n *Node) countOwnBootstrap() {
+	if n.bootstrap.record.IsZero() || n.saves.pendingSeq(n.saves.bootstrapSeq) != 0 {
 		return
 	}
-	n.answeredBirth(n.config.ID)
+	n.countBootstrapConfirmation(n.config.ID)
 }
 
-func (n *Node) answeredBirth(id ServerID) {
-	b := &n.birth
-	if !b.hasAnswered(id) {
-		b.answered = append(b.answered, id)
+func (n *Node) countBootstrapConfirmation(id ServerID) {
+	b := &n.bootstrap
+	if !b.hasConfirmed(id) {
+		b.confirmedBy = append(b.confirmedBy, id)
 	}
-	for _, v := range b.value.Membership.Voters {
-		if !b.hasAnswered(v.ID) {
+	for _, v := range b.record.Membership.Voters {
+		if !b.hasConfirmed(v.ID) {
 			return
 		}
 	}
-	n.completeBirth()
+	n.completeBootstrap()
 }
 
-// completeBirth makes the server a member for good. The founder that proposed stands for election at once: somebody has
-// to, and nobody else does yet.
-func (n *Node) completeBirth() {
-	if n.born {
+// completeBootstrap marks the bootstrap as complete and notifies the other voters. The server that proposed the record
+// starts an election immediately, so that the group does not wait an election timeout for its first leader.
+func (n *Node) completeBootstrap() {
+	if n.bootstrapped {
 		return
 	}
-	n.born, n.bornNew = true, true
-	n.birth.value.Complete = true
-	n.saves.birth = n.saves.open()
-	n.trace(Trace{Kind: TraceBirth, Reason: "complete"})
-	if n.refusal.Reason == RefusalLostBirth {
-		n.refusal = Refused{} // overtaken: it asked before it was told
+	n.bootstrapped, n.bootstrapDirty = true, true
+	n.bootstrap.record.Complete = true
+	n.saves.bootstrapSeq = n.saves.openSeq()
+	n.trace(Trace{Kind: TraceBootstrap, Reason: "complete"})
+	if n.refusal.Reason == RefusalLostBootstrap {
+		n.refusal = Refused{} // The refusal answered a request from before the bootstrap, so it is obsolete.
 	}
 	now := n.clock.now
 	n.restartElectionTimer(now)
-	voters := n.birth.value.Membership.Voters
+	voters := n.bootstrap.record.Membership.Voters
 	for _, v := range voters {
 		if v.ID != n.config.ID {
-			n.sendNow(Message{Type: MessageBirthResponse, To: v.ID, Birth: n.birth.value}, 0)
+			n.queueMessage(Message{Type: MessageBootstrapResponse, To: v.ID, Birth: n.bootstrap.record}, 0)
 		}
 	}
 	if voters[0].ID == n.config.ID {
-		n.election.at = now
+		n.election.timeoutAt = now
 	}
 }
 
-// handleBirthRequest answers with the birth that is saved here, after saving the proposed one if there was none.
-func (n *Node) handleBirthRequest(m *Message) {
-	if len(n.config.Founders) == 0 && n.birth.value.IsZero() {
-		return // a server that joins takes no part in a birth
+// handleBootstrapRequest responds with this server's bootstrap record. If the server has no record yet, it first saves
+// the proposed one.
+func (n *Node) handleBootstrapRequest(m *Message) {
+	if len(n.config.Founders) == 0 && n.bootstrap.record.IsZero() {
+		return // A joining server does not take part in the bootstrap.
 	}
-	if n.hard.Lost && n.birth.value.IsZero() {
-		return // what it saved once may be what it has lost
+	if n.hardState.Lost && n.bootstrap.record.IsZero() {
+		return // The lost data may have included a record, so the server must not save another one.
 	}
-	own := &n.birth.value
-	if !n.born {
-		n.birth.noteStore(m.From, m.FromStore)
+	own := &n.bootstrap.record
+	if !n.bootstrapped {
+		n.bootstrap.recordStore(m.From, m.FromStore)
 	}
 	switch {
 	case m.Birth.IsZero():
 		if own.Complete {
-			// It answered for this birth once, with this very store, and does not know it any more; or it asked before.
-			n.refuse(m, RefusalLostBirth)
+			// The sender's store has already confirmed this bootstrap. Either the store has lost its record, or the
+			// request was delayed.
+			n.refuse(m, RefusalLostBootstrap)
 			return
 		}
 	case own.IsZero():
-		if !n.acceptable(m.Birth) {
-			n.refuse(m, RefusalFounders)
+		if !n.matchesInitialMembers(m.Birth) {
+			n.refuse(m, RefusalInitialMembers)
 			return
 		}
-		n.adoptBirth(Birth{Membership: m.Birth.Membership, Limits: m.Birth.Limits}, "saved")
+		n.adoptBootstrap(Birth{Membership: m.Birth.Membership, Limits: m.Birth.Limits}, "saved")
 	case !own.Same(m.Birth):
-		n.refuse(m, RefusalBorn)
+		n.refuse(m, RefusalAlreadyBootstrapped)
 		return
 	}
-	if m.Birth.Complete && !n.born {
-		n.completeBirth()
+	if m.Birth.Complete && !n.bootstrapped {
+		n.completeBootstrap()
 	}
-	n.sendNow(Message{Type: MessageBirthResponse, To: m.From, ToStore: m.FromStore, Birth: *own}, n.saves.wait(n.saves.birth))
+	n.queueMessage(Message{Type: MessageBootstrapResponse, To: m.From, ToStore: m.FromStore, Birth: *own}, n.saves.pendingSeq(n.saves.bootstrapSeq))
 }
 
-// acceptable reports whether a proposed birth is of the founders that this server was configured with, and binds it to
-// the store that it has.
-func (n *Node) acceptable(b Birth) bool {
+// matchesInitialMembers reports whether a proposed record lists exactly the configured initial members, and lists this
+// server with its actual store.
+func (n *Node) matchesInitialMembers(b Birth) bool {
 	voters := b.Membership.Voters
 	if b.Membership.Validate() != nil || len(voters) != len(n.config.Founders) || b.Membership.Joint() {
 		return false
@@ -198,47 +205,49 @@ func (n *Node) acceptable(b Birth) bool {
 	return b.Membership.IsVoter(n.config.ID, n.config.Store)
 }
 
-func (n *Node) handleBirthResponse(m *Message) {
+func (n *Node) handleBootstrapResponse(m *Message) {
 	if n.role == RoleLeader && m.Birth.Complete {
-		// A new member has joined. What it was sent before, it refused.
-		if p := n.lead.of(m.From, m.FromStore); p != nil && p.state == ProgressProbe && p.match == 0 {
-			p.probed = false
+		// A new member has just received the bootstrap record. It refused all earlier messages, so the leader probes it
+		// again.
+		if p := n.leadership.progressOf(m.From, m.FromStore); p != nil && p.state == ProgressProbe && p.match == 0 {
+			p.probeSent = false
 		}
 	}
-	if n.born || n.hard.Lost && n.birth.value.IsZero() {
+	if n.bootstrapped || n.hardState.Lost && n.bootstrap.record.IsZero() {
 		return
 	}
-	n.birth.noteStore(m.From, m.FromStore)
-	b := &n.birth
+	n.bootstrap.recordStore(m.From, m.FromStore)
+	b := &n.bootstrap
 	switch {
-	case b.value.IsZero() && len(n.config.Founders) == 0:
+	case b.record.IsZero() && len(n.config.Founders) == 0:
 		if m.Birth.Complete {
-			n.adoptBirth(m.Birth, "joined")
-			n.completeBirth()
-			if !m.Birth.Membership.IsVoter(m.From, m.FromStore) { // else it was told with the others
-				n.sendNow(Message{Type: MessageBirthResponse, To: m.From, ToStore: m.FromStore, Birth: n.birth.value}, 0)
+			n.adoptBootstrap(m.Birth, "joined")
+			n.completeBootstrap()
+			// Initial members were notified by completeBootstrap. Any other sender needs its own response.
+			if !m.Birth.Membership.IsVoter(m.From, m.FromStore) {
+				n.queueMessage(Message{Type: MessageBootstrapResponse, To: m.From, ToStore: m.FromStore, Birth: n.bootstrap.record}, 0)
 			}
 		}
-	case b.value.IsZero() && m.Birth.IsZero():
-		n.proposeBirth() // one founder more is known
-	case b.value.IsZero() && !m.Birth.Complete && n.acceptable(m.Birth):
-		n.adoptBirth(Birth{Membership: m.Birth.Membership, Limits: m.Birth.Limits}, "saved")
-	case !b.value.IsZero() && !m.Birth.IsZero() && b.value.Same(m.Birth):
+	case b.record.IsZero() && m.Birth.IsZero():
+		n.proposeBootstrap() // The store of one more initial member is known now.
+	case b.record.IsZero() && !m.Birth.Complete && n.matchesInitialMembers(m.Birth):
+		n.adoptBootstrap(Birth{Membership: m.Birth.Membership, Limits: m.Birth.Limits}, "saved")
+	case !b.record.IsZero() && !m.Birth.IsZero() && b.record.Same(m.Birth):
 		if m.Birth.Complete {
-			n.completeBirth()
+			n.completeBootstrap()
 			return
 		}
-		n.answeredBirth(m.From)
+		n.countBootstrapConfirmation(m.From)
 	}
 }
 
-// impliesBirth takes a message that only a server with a complete birth sends, from a member that the saved birth binds:
-// whoever campaigns or leads knows that every voter has answered.
-func (n *Node) impliesBirth(m *Message) bool {
-	_, ok := n.birth.value.Membership.Find(m.From, m.FromStore)
-	if !ok || n.saves.wait(n.saves.birth) != 0 {
+// inferBootstrapComplete completes the bootstrap if m comes from a member of the saved record, and reports whether it
+// did. A server sends election or replication messages only after it knows that every voter has confirmed the record.
+func (n *Node) inferBootstrapComplete(m *Message) bool {
+	_, ok := n.bootstrap.record.Membership.Find(m.From, m.FromStore)
+	if !ok || n.saves.pendingSeq(n.saves.bootstrapSeq) != 0 {
 		return false
 	}
-	n.completeBirth()
+	n.completeBootstrap()
 	return true
 }

@@ -50,7 +50,7 @@ type BlockMeta struct {
 // without a lock. A Block without bytes is a *blank*: the Node uses it for entries that its server must still encode.
 type Block struct {
 	meta    BlockMeta
-	encoded []byte // header and entries; nil for a blank
+	encoded []byte // encoded holds the header and the entries. It is nil for a blank.
 }
 
 // Blank returns a block that has a place in the log, but no bytes yet.
@@ -274,7 +274,8 @@ func (b Block) Entries() func(yield func(body []byte) bool) {
 	}
 }
 
-// splitEntry takes the first entry off rest. ok is false where rest does not begin with a whole entry.
+// splitEntry returns the body of the first entry in rest, and the bytes after it. ok is false if rest does not begin
+// with a complete entry.
 func splitEntry(rest []byte) (body, next []byte, ok bool) {
 	if len(rest) < 2 {
 		return nil, nil, false
@@ -290,7 +291,7 @@ func splitEntry(rest []byte) (body, next []byte, ok bool) {
 	default:
 		return nil, nil, false
 	}
-	if size < 0 || size > len(rest)-at { // size is negative where an int has 32 bits
+	if size < 0 || size > len(rest)-at { // size can be negative on platforms with a 32-bit int.
 		return nil, nil, false
 	}
 	return rest[at : at+size : at+size], rest[at+size:], true

@@ -5,23 +5,23 @@ type Candidacy uint8
 
 // The values of Candidacy.
 const (
-	CandidacyOpen         Candidacy = 0 // it starts elections
-	CandidacyUnborn       Candidacy = 1 // the group is not bootstrapped on this server
-	CandidacyLostLog      Candidacy = 2 // its log has lost acknowledged entries
-	CandidacyRemoved      Candidacy = 3 // it was removed from the group
-	CandidacyNoVoter      Candidacy = 4 // it is a learner, or not a member
-	CandidacyRestoring    Candidacy = 5 // its state machine is being restored from a snapshot
-	CandidacyNeedSnapshot Candidacy = 6 // its state machine can only be restored from another server's snapshot
-	CandidacyStorageHung  Candidacy = 7 // its disk does not respond
+	CandidacyOpen            Candidacy = 0 // The server starts elections.
+	CandidacyNotBootstrapped Candidacy = 1 // The group is not bootstrapped on this server.
+	CandidacyLostLog         Candidacy = 2 // The server's log has lost acknowledged entries.
+	CandidacyRemoved         Candidacy = 3 // The server was removed from the group.
+	CandidacyNoVoter         Candidacy = 4 // The server is a learner, or not a member.
+	CandidacyRestoring       Candidacy = 5 // The state machine is being restored from a snapshot.
+	CandidacyNeedSnapshot    Candidacy = 6 // The state machine needs a snapshot from another server.
+	CandidacyStorageHung     Candidacy = 7 // The server's disk does not respond.
 )
 
 func (n *Node) candidacy() Candidacy {
 	switch {
-	case !n.born:
-		return CandidacyUnborn
-	case n.hard.Lost:
+	case !n.bootstrapped:
+		return CandidacyNotBootstrapped
+	case n.hardState.Lost:
 		return CandidacyLostLog
-	case n.toldRemoved():
+	case n.hasRemovalNotice():
 		return CandidacyRemoved
 	case !n.mayLead():
 		return CandidacyNoVoter
@@ -29,15 +29,15 @@ func (n *Node) candidacy() Candidacy {
 		return CandidacyRestoring
 	case n.election.needSnapshot:
 		return CandidacyNeedSnapshot
-	case n.storageHung():
+	case n.isStorageHung():
 		return CandidacyStorageHung
 	}
 	return CandidacyOpen
 }
 
-// electable reports whether the server may stand for election: a voter in its own view, of a group that was born, with a
-// log that it can answer for, and with a state machine that answers.
-func (n *Node) electable() bool { return n.candidacy() == CandidacyOpen }
+// canCampaign reports whether the server may start an election. It must be a voter of a bootstrapped group, and have an
+// intact log, a working disk and a usable state machine.
+func (n *Node) canCampaign() bool { return n.candidacy() == CandidacyOpen }
 
 // VoteStatus is what another voter has answered to this server's latest requests for votes and pre-votes.
 type VoteStatus struct {
@@ -46,21 +46,22 @@ type VoteStatus struct {
 	Granted  bool
 }
 
-// voteStatus returns nothing if the server has asked nobody since it last followed a leader.
+// voteStatus returns the other voters' latest responses to vote requests. It returns nil if the server has requested no
+// votes since it last followed a leader.
 func (n *Node) voteStatus() []VoteStatus {
 	e := &n.election
-	if n.role == RoleLeader || n.leader != (peer{}) || len(e.votes)+len(e.votesBefore) == 0 {
+	if n.role == RoleLeader || n.leader != (peer{}) || len(e.votes)+len(e.previousVotes) == 0 {
 		return nil
 	}
 	var all []VoteStatus
 	for _, m := range n.membership().Members() {
-		if n.isMe(m) || !n.membership().IsVoter(m.ID, m.Store) {
+		if n.isSelf(m) || !n.membership().IsVoter(m.ID, m.Store) {
 			continue
 		}
 		s := VoteStatus{ID: m.ID}
-		for _, votes := range [][]vote{e.votesBefore, e.votes} { // the newer answer counts
+		for _, votes := range [][]vote{e.previousVotes, e.votes} { // A newer response overrides an older one.
 			for _, v := range votes {
-				if m.is(v.from, v.store) {
+				if m.hasIdentity(v.from, v.store) {
 					s.Answered, s.Granted = true, v.granted
 				}
 			}

@@ -46,27 +46,27 @@ var ErrChange = errors.New("raft: impossible change")
 // has none. The order of the changes does not matter. If two of them concern the same server, the result is an error.
 func (m Membership) After(changes []Change) (Membership, error) {
 	if m.Changing() {
-		return Membership{}, because(ErrChange, "another change is in progress")
+		return Membership{}, withReason(ErrChange, "another change is in progress")
 	}
 	w := Membership{Voters: slices.Clone(m.Voters), Learners: slices.Clone(m.Learners)}
 	for k, c := range changes {
 		if slices.ContainsFunc(changes[:k], func(o Change) bool { return o.Member.ID == c.Member.ID }) {
-			return Membership{}, because(ErrChange, "server %d is listed twice", c.Member.ID)
+			return Membership{}, withReason(ErrChange, "server %d is listed twice", c.Member.ID)
 		}
-		if err := w.apply(c); err != nil {
-			return Membership{}, because(ErrChange, "%s server %d: %w", c.Kind, c.Member.ID, err)
+		if err := w.applyChange(c); err != nil {
+			return Membership{}, withReason(ErrChange, "%s server %d: %w", c.Kind, c.Member.ID, err)
 		}
 	}
 	byID := func(a, b Member) int { return compareIDs(a.ID, b.ID) }
 	slices.SortFunc(w.Voters, byID)
 	slices.SortFunc(w.Learners, byID)
 	if err := w.Validate(); err != nil {
-		return Membership{}, because(ErrChange, "%w", err)
+		return Membership{}, withReason(ErrChange, "%w", err)
 	}
 	return w, nil
 }
 
-func (m *Membership) apply(c Change) error {
+func (m *Membership) applyChange(c Change) error {
 	voter := indexOf(m.Voters, c.Member.ID)
 	learner := indexOf(m.Learners, c.Member.ID)
 	isMember := voter >= 0 || learner >= 0
@@ -82,7 +82,7 @@ func (m *Membership) apply(c Change) error {
 	}
 	switch c.Kind {
 	case ChangeAddVoter, ChangeAddLearner:
-		return m.add(c, voter, learner)
+		return m.addMember(c, voter, learner)
 	case ChangePromote:
 		if voter >= 0 {
 			return errors.New("it is already a voter; leave out this change")
@@ -99,14 +99,14 @@ func (m *Membership) apply(c Change) error {
 		keep := func(v Member) bool { return v.ID == c.Member.ID }
 		m.Voters, m.Learners = slices.DeleteFunc(m.Voters, keep), slices.DeleteFunc(m.Learners, keep)
 	case ChangeReplace, ChangeAddress:
-		return m.rewrite(c, voter, learner)
+		return m.updateMember(c, voter, learner)
 	default:
 		return errors.New("unknown kind of change")
 	}
 	return nil
 }
 
-func (m *Membership) add(c Change, voter, learner int) error {
+func (m *Membership) addMember(c Change, voter, learner int) error {
 	switch {
 	case voter >= 0 && m.Voters[voter].Store == c.Member.Store:
 		return errors.New("it is already a voter; leave out this change")
@@ -125,7 +125,7 @@ func (m *Membership) add(c Change, voter, learner int) error {
 	return nil
 }
 
-func (m *Membership) rewrite(c Change, voter, learner int) error {
+func (m *Membership) updateMember(c Change, voter, learner int) error {
 	var at *Member
 	switch {
 	case voter >= 0:
@@ -151,55 +151,57 @@ func indexOf(list []Member, id ServerID) int {
 	return slices.IndexFunc(list, func(m Member) bool { return m.ID == id })
 }
 
-// The stages of a change. An entry of the log says by itself in which one the group is, so whoever leads goes on with it:
+// A membership change goes through the following stages. Each membership entry identifies its stage, so any new leader
+// can continue the change. V and L are the old voters and learners, and V' and L' the new ones.
 //
-//	settled      V, L                    no change is open
-//	catching up  V, L, wanted V' and L'  who is only wanted receives the log; quorums are those of V
-//	joint        V' and V, wanted        every decision needs a majority of V' and of V (dissertation 4.3)
-//	settled      V', L'
+//	settled      V, L                    No change is in progress.
+//	catching up  V, L, wanted V' and L'  New members receive the log. Only V forms quorums.
+//	joint        V' and V, wanted        Decisions need majorities of both V' and V (dissertation 4.3).
+//	settled      V', L'                  The change is complete.
 
 // sameVoters reports whether two lists hold the same servers.
-func sameVoters(a, b []Member) bool { return slices.EqualFunc(a, b, Member.same) }
+func sameVoters(a, b []Member) bool { return slices.EqualFunc(a, b, Member.sameIdentity) }
 
-// toward returns the entry with which a change from m, which is settled, to w begins.
-func (m Membership) toward(w Membership) Membership {
+// firstStage returns the first membership entry of a change from the settled membership m to w.
+func (m Membership) firstStage(w Membership) Membership {
 	if sameVoters(m.Voters, w.Voters) {
-		return w.Clone() // no quorum changes
+		return w.Clone() // The voters stay the same, so one entry is enough.
 	}
 	next := m.Clone()
 	next.WantedVoters, next.WantedLearners = slices.Clone(w.Voters), slices.Clone(w.Learners)
 	return next
 }
 
-// joint returns the entry that follows when all who are to vote have caught up.
-func (m Membership) joint() Membership {
+// jointStage returns the joint membership, which the leader appends after all new voters have caught up.
+func (m Membership) jointStage() Membership {
 	j := Membership{
 		Voters: slices.Clone(m.WantedVoters), Outgoing: slices.Clone(m.Voters),
 		WantedVoters: slices.Clone(m.WantedVoters), WantedLearners: slices.Clone(m.WantedLearners),
 	}
 	for _, l := range m.WantedLearners {
-		if indexOf(j.Outgoing, l.ID) < 0 { // who is demoted still counts in the old half
+		if indexOf(j.Outgoing, l.ID) < 0 { // A demoted server remains an outgoing voter, so it is not a learner yet.
 			j.Learners = append(j.Learners, l)
 		}
 	}
 	return j
 }
 
-// settled returns the entry that ends the joint phase.
-func (m Membership) settled() Membership {
+// finalStage returns the membership that ends the joint phase.
+func (m Membership) finalStage() Membership {
 	return Membership{Voters: slices.Clone(m.WantedVoters), Learners: slices.Clone(m.WantedLearners)}
 }
 
-// givenUp returns the entry that gives a change up while it is catching up: all is as before.
-func (m Membership) givenUp() Membership {
+// withoutChange returns the membership from before the change. The leader appends it to abort a change in the catch-up
+// stage.
+func (m Membership) withoutChange() Membership {
 	return Membership{Voters: slices.Clone(m.Voters), Learners: slices.Clone(m.Learners)}
 }
 
-// newVoters are those who are to vote and do not yet.
+// newVoters returns the servers that will be voters after the change, but are not voters yet.
 func (m Membership) newVoters() []Member {
 	var list []Member
 	for _, v := range m.WantedVoters {
-		if !slices.ContainsFunc(m.Voters, v.same) {
+		if !slices.ContainsFunc(m.Voters, v.sameIdentity) {
 			list = append(list, v)
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// The errors of ChangeMembership beside ErrNotLeader and ErrChange.
+// ChangeMembership returns these errors in addition to ErrNotLeader and ErrChange.
 var (
 	// ErrChangeOpen: another change is under way; ask again when it has ended.
 	ErrChangeOpen = errors.New("raft: another membership change is in progress")
@@ -21,16 +21,16 @@ var (
 	ErrChangeUnsafe = errors.New("raft: the change could cost the group its majority")
 )
 
-// FromBirth stands for the initial membership in MembershipChange.From. That membership's own index, zero, cannot be
-// used there, because zero means "any membership". FromBirth is unambiguous: entry 1 is always a leader's no-op, never
+// FromBootstrap stands for the initial membership in MembershipChange.From. That membership's own index, zero, cannot be
+// used there, because zero means "any membership". FromBootstrap is unambiguous: entry 1 is always a leader's no-op, never
 // a membership.
-const FromBirth Index = 1
+const FromBootstrap Index = 1
 
 // MembershipChange is the argument of ChangeMembership. Either all of Changes are made, or none.
 type MembershipChange struct {
 	Changes []Change
 	// From guards against concurrent changes: unless the current membership has this index (MembershipAt.Index), the
-	// error is ErrChangeMoved. Use FromBirth for the initial membership, or zero to skip the check. Take the index from
+	// error is ErrChangeMoved. Use FromBootstrap for the initial membership, or zero to skip the check. Take the index from
 	// a committed membership, such as the result of a server's or client's Members method. An uncommitted membership
 	// can still be replaced by a different one at the same index.
 	From Index
@@ -50,14 +50,14 @@ func (m Membership) Holds(changes []Change) bool {
 		w = Membership{Voters: m.WantedVoters, Learners: m.WantedLearners}
 	}
 	for _, c := range changes {
-		if !w.holds(c) {
+		if !w.containsChange(c) {
 			return false
 		}
 	}
 	return true
 }
 
-func (m Membership) holds(c Change) bool {
+func (m Membership) containsChange(c Change) bool {
 	voter, learner := indexOf(m.Voters, c.Member.ID), indexOf(m.Learners, c.Member.ID)
 	var at Member
 	switch {
@@ -92,230 +92,245 @@ func (m Membership) holds(c Change) bool {
 // whether the change was made. If this server loses leadership first, nothing is reported; repeat the request on the
 // new leader. If the call returns an error, no change was started.
 func (n *Node) ChangeMembership(now time.Duration, c MembershipChange) error {
-	if !n.input(now) {
+	if !n.beginInput(now) {
 		return ErrFault
 	}
 	if n.role != RoleLeader {
 		return ErrNotLeader
 	}
-	w, err := n.mayBegin(c)
+	w, err := n.validateChange(c)
 	if err != nil {
 		return err
 	}
 	m := n.membership()
 	switch {
 	case c.Cancel && m.Changing():
-		n.giveUp(m, Member{}, "it was cancelled")
+		n.abortChange(m, Member{}, "it was cancelled")
 		return nil
 	case w.IsZero():
-		n.lead.endAsked = true
-		n.lead.forced = n.lead.forced || c.Forced && m.Changing()
+		n.leadership.repeatChangeReport = true
+		n.leadership.changeForced = n.leadership.changeForced || c.Forced && m.Changing()
 		return nil
 	}
-	n.lead.forced = c.Forced
-	n.appendMembership(m.toward(w))
+	n.leadership.changeForced = c.Forced
+	n.appendMembership(m.firstStage(w))
 	return nil
 }
 
-// mayBegin returns what a change leads to, the zero value if it is so already or leads there already, or if it is a
-// cancellation, or why it may not begin.
-func (n *Node) mayBegin(c MembershipChange) (Membership, error) {
+// validateChange returns the membership that a change would produce, or an error if the change must not start. It
+// returns the zero Membership if the change is already made, is in progress, or is a cancellation.
+func (n *Node) validateChange(c MembershipChange) (Membership, error) {
 	at := n.memberships[len(n.memberships)-1]
 	m := at.Membership
 	switch {
 	case c.Cancel && len(c.Changes) > 0:
-		return Membership{}, because(ErrChange, "Cancel cannot be combined with other changes")
+		return Membership{}, withReason(ErrChange, "Cancel cannot be combined with other changes")
 	case !c.Cancel && len(c.Changes) == 0:
-		return Membership{}, because(ErrChange, "it contains no changes")
+		return Membership{}, withReason(ErrChange, "it contains no changes")
 	case c.Cancel && m.Joint():
-		return Membership{}, because(ErrChangeOpen, "it can no longer be cancelled and will complete automatically")
+		return Membership{}, withReason(ErrChangeOpen, "it can no longer be cancelled and will complete automatically")
 	case !c.Cancel && m.Holds(c.Changes):
 		return Membership{}, nil
-	case n.handing():
+	case n.isHandingOver():
 		return Membership{}, ErrTransferring
 	case !n.ownTermCommitted() || at.Index > n.commit:
-		return Membership{}, n.tooEarly(at)
+		return Membership{}, n.notReadyError(at)
 	case c.Cancel:
 		return Membership{}, nil
 	case m.Changing():
 		return Membership{}, ErrChangeOpen
-	case n.lead.ended != at.Index || n.lead.endAsked:
-		return Membership{}, because(ErrChangeEarly, "the previous change has just ended")
-	case c.From != 0 && c.From != at.from():
-		return Membership{}, because(ErrChangeMoved, "it is now %s, not %s", entryName(at.from()), entryName(c.From))
+	case n.leadership.reportedChangeIndex != at.Index || n.leadership.repeatChangeReport:
+		return Membership{}, withReason(ErrChangeEarly, "the previous change has just ended")
+	case c.From != 0 && c.From != at.guardIndex():
+		return Membership{}, withReason(ErrChangeMoved, "it is now %s, not %s", describeGuardIndex(at.guardIndex()), describeGuardIndex(c.From))
 	}
 	w, err := m.After(c.Changes)
 	if err != nil {
 		return Membership{}, err
 	}
-	return w, n.mayChange(m, w, c.Forced)
+	return w, n.checkChangeSafety(m, w, c.Forced)
 }
 
-// memberBytes is about what a member takes in an entry, beside its address.
-const memberBytes = 32
+// memberOverheadBytes is the approximate size of a member in a membership entry, without its address.
+const memberOverheadBytes = 32
 
-// appendMembership appends a membership, which is in force at once (dissertation 4.1).
+// appendMembership appends a membership entry, which takes effect immediately (dissertation 4.1).
 func (n *Node) appendMembership(m Membership) {
 	bytes := BlockHeaderSize + entryHeaderBytes
-	for _, list := range m.lists() {
+	for _, list := range m.memberLists() {
 		for _, member := range list {
-			bytes += memberBytes + len(member.Address)
+			bytes += memberOverheadBytes + len(member.Address)
 		}
 	}
-	if n.alone() {
-		n.lead.quorumAt = n.clock.now // it needed nobody's answer so far, and looked at no clock (clock.go)
+	if n.isOnlyMember() {
+		// A sole member needs no responses, so quorumContactAt is out of date. Reset it, or the leader would step down
+		// as soon as the group grows.
+		n.leadership.quorumContactAt = n.clock.now
 	}
 	if m.Joint() {
-		n.lead.leaseEnd = 0 // it was promised by the old half; soon the new one may elect without those (lease.go)
+		// Only the old voters have promised the lease. The new voters will soon be able to elect a leader without them
+		// (lease.go).
+		n.leadership.leaseEnd = 0
 	}
-	index := n.trail.next
-	n.lead.readyAt = 0
-	n.appendOwn(KindMembership, 1, bytes)
+	index := n.terms.next
+	n.leadership.caughtUpAt = 0
+	n.appendAsLeader(KindMembership, 1, bytes)
 	n.memberships = append(n.memberships, MembershipAt{Index: index, Membership: m})
-	n.membershipChanged()
-	n.followMembers(index)
+	n.reportMembershipChange()
+	n.syncProgressWithMembers(index)
 }
 
-// followMembers begins to feed who is new, and marks who has left: they are fed until they know it.
-func (n *Node) followMembers(index Index) {
+// syncProgressWithMembers starts replication to new members and marks removed members. The leader keeps replicating to
+// a removed member until that member has learned of its removal.
+func (n *Node) syncProgressWithMembers(index Index) {
 	members := n.membership().Members()
 	for _, member := range members {
-		if n.isMe(member) {
+		if n.isSelf(member) {
 			continue
 		}
-		if p := n.lead.of(member.ID, member.Store); p != nil {
-			p.member, p.left, p.farewell, p.addedAt = member, 0, 0, n.clock.now
-			p.roundEnd, p.slow, p.quick = 0, 0, false
+		if p := n.leadership.progressOf(member.ID, member.Store); p != nil {
+			p.member, p.removalIndex, p.removalRound, p.addedAt = member, 0, 0, n.clock.now
+			p.catchUpTarget, p.slowRounds, p.lastRoundFast = 0, 0, false
 			continue
 		}
-		n.lead.progress = append(n.lead.progress, &progress{member: member, next: n.trail.next, addedAt: n.clock.now, grewAt: n.clock.now})
+		n.leadership.progress = append(n.leadership.progress, &progress{member: member, next: n.terms.next, addedAt: n.clock.now, advancedAt: n.clock.now})
 	}
-	for _, p := range n.lead.progress {
-		if p.left == 0 && !slices.ContainsFunc(members, p.member.same) {
-			p.left, p.leftAt = index, n.clock.now
+	for _, p := range n.leadership.progress {
+		if p.removalIndex == 0 && !slices.ContainsFunc(members, p.member.sameIdentity) {
+			p.removalIndex, p.removedAt = index, n.clock.now
 		}
 	}
 }
 
-// dismiss lets go of those who left and know it, or have been silent for too long.
-func (n *Node) dismiss() {
-	kept := n.lead.progress[:0]
-	for _, p := range n.lead.progress {
-		knows := p.farewell != 0 && p.round >= p.farewell
-		if knows || p.left != 0 && n.clock.now-max(p.leftAt, p.heardAt) > n.config.JoinTimeout {
+// dropRemovedMembers stops replication to removed members that have learned of their removal, or that have been
+// unreachable for JoinTimeout.
+func (n *Node) dropRemovedMembers() {
+	kept := n.leadership.progress[:0]
+	for _, p := range n.leadership.progress {
+		knows := p.removalRound != 0 && p.confirmedRound >= p.removalRound
+		if knows || p.removalIndex != 0 && n.clock.now-max(p.removedAt, p.respondedAt) > n.config.JoinTimeout {
 			continue
 		}
 		kept = append(kept, p)
 	}
-	clear(n.lead.progress[len(kept):])
-	n.lead.progress = kept
+	clear(n.leadership.progress[len(kept):])
+	n.leadership.progress = kept
 }
 
-// changeTurn does a leader's next step of a change that is open.
-func (n *Node) changeTurn() {
+// advanceChange takes the leader's next step in a membership change, once the previous step is committed.
+func (n *Node) advanceChange() {
 	at := n.memberships[len(n.memberships)-1]
 	if n.role != RoleLeader || at.Index > n.commit || !n.ownTermCommitted() {
 		return
 	}
-	n.dismiss()
+	n.dropRemovedMembers()
 	switch m := at.Membership; {
-	case m.Changing() && n.lead.transfer != nil:
-		return // nothing is appended; the next leader goes on
+	case m.Changing() && n.leadership.transfer != nil:
+		return // Nothing may be appended during a transfer. The next leader continues the change.
 	case m.Joint():
-		n.appendMembership(m.settled())
+		n.appendMembership(m.finalStage())
 		return
 	case m.Changing():
-		n.catchUp(m)
+		n.advanceCatchUp(m)
 		return
-	case n.lead.ended != at.Index || n.lead.endAsked:
-		n.lead.ended, n.lead.endAsked = at.Index, false
+	case n.leadership.reportedChangeIndex != at.Index || n.leadership.repeatChangeReport:
+		n.leadership.reportedChangeIndex, n.leadership.repeatChangeReport = at.Index, false
 		at.Membership = m.Clone()
-		n.actions().ChangeEnded = &ChangeEnded{At: at}
-		if n.lead.gaveUpAt == at.Index {
-			n.actions().ChangeEnded.GaveUp = n.lead.gaveUp
+		n.pendingActions().ChangeEnded = &ChangeEnded{At: at}
+		if n.leadership.abortIndex == at.Index {
+			n.pendingActions().ChangeEnded.GaveUp = n.leadership.abortedChange
 		}
 	}
-	if n.leaving() && n.lead.transfer == nil {
-		n.beginTransfer(transfer{leaves: true, reason: "the leader is no longer a voter"})
+	if n.isLeaving() && n.leadership.transfer == nil {
+		n.beginTransfer(transfer{mustStepDown: true, reason: "the leader is no longer a voter"})
 	}
 }
 
-// What a newcomer has to show before it counts (dissertation 4.2.1).
+// A new member must catch up before it becomes a voter (dissertation 4.2.1). These limits decide when the leader aborts
+// the change.
 const (
-	catchUpRounds   = 10 // slow ones in a row, after which it is given up
-	catchUpPatience = 10 // JoinTimeouts in which neither its log nor what it has of a snapshot may grow, while it restores one for instance
+	// slowCatchUpRoundsMax is the number of consecutive slow rounds after which the change is aborted.
+	slowCatchUpRoundsMax = 10
+	// catchUpStallTimeouts is the number of JoinTimeouts for which the member's log and its snapshot download may both
+	// make no progress, for example while it restores a snapshot.
+	catchUpStallTimeouts = 10
 )
 
-// catchUp goes on to the joint phase once every new voter has caught up, and gives the change up if one does not.
-func (n *Node) catchUp(m Membership) {
+// advanceCatchUp starts the joint phase once every new voter has caught up. It aborts the change if a new voter fails
+// to catch up.
+func (n *Node) advanceCatchUp(m Membership) {
 	now, ready := n.clock.now, true
 	for _, v := range m.newVoters() {
-		p := n.lead.of(v.ID, v.Store)
+		p := n.leadership.progressOf(v.ID, v.Store)
 		if p == nil {
-			continue // this server itself, which leads as a voter of the old half with another role to come
+			continue // The new voter is this leader itself, which has no progress record.
 		}
-		p.catchUp(n.commit, now, n.config.ElectionTimeoutMin)
+		p.updateCatchUpRound(n.commit, now, n.config.ElectionTimeoutMin)
 		switch {
-		case now-max(p.heardAt, p.addedAt) > n.config.JoinTimeout:
-			n.giveUp(m, v, p.unheard())
+		case now-max(p.respondedAt, p.addedAt) > n.config.JoinTimeout:
+			n.abortChange(m, v, p.unreachableReason())
 			return
-		case p.slow >= catchUpRounds, p.match < p.roundEnd && now-max(p.grewAt, p.addedAt) > catchUpPatience*n.config.JoinTimeout:
-			n.giveUp(m, v, "it does not catch up")
+		case p.slowRounds >= slowCatchUpRoundsMax, p.match < p.catchUpTarget && now-max(p.advancedAt, p.addedAt) > catchUpStallTimeouts*n.config.JoinTimeout:
+			n.abortChange(m, v, "it does not catch up")
 			return
 		}
-		ready = ready && p.caughtUp(now, n.config.ElectionTimeoutMin) && n.hears(p.member)
+		ready = ready && p.isCaughtUp(now, n.config.ElectionTimeoutMin) && n.isReachable(p.member)
 	}
 	if !ready {
-		n.lead.readyAt = 0
+		n.leadership.caughtUpAt = 0
 		return
 	}
-	if n.lead.readyAt == 0 {
-		n.lead.readyAt = now
+	if n.leadership.caughtUpAt == 0 {
+		n.leadership.caughtUpAt = now
 	}
 	switch {
-	case n.lead.forced || n.majorityOf(m.WantedVoters, n.follows):
-		n.appendMembership(m.joint())
-	case now-n.lead.readyAt > n.config.JoinTimeout:
-		n.giveUp(m, Member{}, n.lacking(m.WantedVoters, n.follows))
+	case n.leadership.changeForced || n.hasMajority(m.WantedVoters, n.canReplicate):
+		n.appendMembership(m.jointStage())
+	case now-n.leadership.caughtUpAt > n.config.JoinTimeout:
+		n.abortChange(m, Member{}, n.describeMissingMajority(m.WantedVoters, n.canReplicate))
 	}
 }
 
-func (n *Node) giveUp(m Membership, v Member, reason string) {
-	n.lead.gaveUp, n.lead.gaveUpAt = &GaveUp{Member: v, Reason: reason}, n.trail.next
-	n.actions().GaveUp = n.lead.gaveUp
+func (n *Node) abortChange(m Membership, v Member, reason string) {
+	n.leadership.abortedChange, n.leadership.abortIndex = &GaveUp{Member: v, Reason: reason}, n.terms.next
+	n.pendingActions().GaveUp = n.leadership.abortedChange
 	n.trace(Trace{Kind: TraceGaveUp, Server: v.ID, Reason: reason})
-	n.appendMembership(m.givenUp())
+	n.appendMembership(m.withoutChange())
 }
 
-// unheard is why nothing was heard of a newcomer: it says nothing once it was told that its log was lost.
-func (p *progress) unheard() string {
-	if p.lost {
+// unreachableReason explains why a new member does not respond. A member stops responding once it learns that it has
+// lost log entries.
+func (p *progress) unreachableReason() string {
+	if p.lostLog {
 		return "its store has lost data; give it a new store"
 	}
 	return "it is unreachable"
 }
 
-// catchUp counts a newcomer's rounds: one ends when the newcomer has what the log held when it began, and is quick if it took less
-// than an election timeout. Then what it still lacks takes no longer than that, and the group does not wait for it.
-func (p *progress) catchUp(last Index, now, enough time.Duration) {
-	if p.roundEnd == 0 {
-		p.roundEnd, p.roundAt = last, now
+// updateCatchUpRound ends the current catch-up round if the member has all entries that were committed when the round
+// started. A round is fast if it took less than enough, an election timeout. After a fast round, the remaining entries
+// should take no longer, so making the member a voter does not stall the group.
+func (p *progress) updateCatchUpRound(last Index, now, enough time.Duration) {
+	if p.catchUpTarget == 0 {
+		p.catchUpTarget, p.catchUpStartedAt = last, now
 	}
-	if p.match < p.roundEnd {
+	if p.match < p.catchUpTarget {
 		return
 	}
-	if p.quick = now-p.roundAt < enough; p.quick {
-		p.slow = 0
+	if p.lastRoundFast = now-p.catchUpStartedAt < enough; p.lastRoundFast {
+		p.slowRounds = 0
 	} else {
-		p.slow++
+		p.slowRounds++
 	}
-	p.roundEnd, p.roundAt = last, now
+	p.catchUpTarget, p.catchUpStartedAt = last, now
 }
 
-// caughtUp reports whether the latest round was quick, and the present one is not slow so far.
-func (p *progress) caughtUp(now, enough time.Duration) bool { return p.quick && now-p.roundAt < enough }
+// isCaughtUp reports whether the last catch-up round was fast and the current one has not taken too long yet.
+func (p *progress) isCaughtUp(now, enough time.Duration) bool {
+	return p.lastRoundFast && now-p.catchUpStartedAt < enough
+}
 
-// leaving reports whether this leader stays only until the membership without it is committed.
-func (n *Node) leaving() bool {
+// isLeaving reports whether this leader is no longer a voter. It then leads only until that membership is committed.
+func (n *Node) isLeaving() bool {
 	return !n.membership().IsVoter(n.config.ID, n.config.Store)
 }

@@ -8,116 +8,124 @@ import (
 // Never is the Deadline of a Node that needs no Tick.
 const Never = time.Duration(math.MaxInt64)
 
-// clock keeps the two times that a Node knows: its server's monotonic one, which it is told, and the group's cluster
-// time, which only a leader moves.
+// clock tracks two times: the server's monotonic time, which arrives with each input, and the group's cluster time,
+// which only a leader advances.
 type clock struct {
-	now  time.Duration // the latest input's
-	wake time.Duration // the Deadline at the end of the last turn; zero before the first
+	now time.Duration // now is the time of the latest input.
+	// expectedWakeAt is the Deadline at the end of the last turn, or zero before the first turn.
+	expectedWakeAt time.Duration
 
-	// cluster is the largest cluster time that stood in the log, came with a heartbeat or was stamped here.
-	cluster int64
-	// base and baseAt anchor a leader's cluster time: base at baseAt, advancing with the monotonic clock.
-	base   int64
-	baseAt time.Duration
-	ticks  bool // true in a leader with authority
+	// clusterTime is the highest cluster time that this server has seen in the log, received or assigned.
+	clusterTime int64
+	// On a leader, cluster time was baseClusterTime at the monotonic time baseAt, and has advanced with the monotonic
+	// clock since.
+	baseClusterTime int64
+	baseAt          time.Duration
+	running         bool // running is true while this server is the leader.
 
-	due    int64
-	hasDue bool
+	nextExpiry int64
+	hasExpiry  bool
 
-	// What the last turn ended with: neither ever goes back (checked at the end of each turn).
-	seenTerm   Term
-	seenCommit Index
+	// These are the term and the commit index at the end of the previous turn. checkInvariants verifies that neither
+	// decreases.
+	previousTerm   Term
+	previousCommit Index
 }
 
-func (c *clock) start(now time.Duration, cluster int64) { c.now, c.cluster = now, cluster }
+func (c *clock) initialize(now time.Duration, cluster int64) { c.now, c.clusterTime = now, cluster }
 
-// heard takes a cluster time from the log or from a leader. It never goes back.
-func (c *clock) heard(cluster int64) { c.cluster = max(c.cluster, cluster) }
+// observeClusterTime records a cluster time from the log or from a leader. Cluster time never decreases.
+func (c *clock) observeClusterTime(cluster int64) { c.clusterTime = max(c.clusterTime, cluster) }
 
-// run makes cluster time advance from where it stands.
-func (c *clock) run(now time.Duration) { c.base, c.baseAt, c.ticks = c.cluster, now, true }
+// startClusterTime lets cluster time advance from its current value.
+func (c *clock) startClusterTime(now time.Duration) {
+	c.baseClusterTime, c.baseAt, c.running = c.clusterTime, now, true
+}
 
-// stop makes cluster time stand still.
-func (c *clock) stop() {
-	if c.ticks {
-		c.stamp()
-		c.ticks = false
+// stopClusterTime freezes cluster time at its current value.
+func (c *clock) stopClusterTime() {
+	if c.running {
+		c.takeTimestamp()
+		c.running = false
 	}
 }
 
-// read returns cluster time at now.
-func (c *clock) read(now time.Duration) int64 {
-	if !c.ticks || now <= c.baseAt {
-		return c.cluster
+// clusterTimeAt returns the cluster time at the monotonic time now.
+func (c *clock) clusterTimeAt(now time.Duration) int64 {
+	if !c.running || now <= c.baseAt {
+		return c.clusterTime
 	}
 	elapsed := int64(now - c.baseAt)
-	if c.base > math.MaxInt64-elapsed {
+	if c.baseClusterTime > math.MaxInt64-elapsed {
 		return math.MaxInt64
 	}
-	return max(c.cluster, c.base+elapsed)
+	return max(c.clusterTime, c.baseClusterTime+elapsed)
 }
 
-// stamp returns cluster time for something that is made now.
-func (c *clock) stamp() int64 {
-	c.cluster = c.read(c.now)
-	return c.cluster
+// takeTimestamp returns the current cluster time for a new entry or message, and records it.
+func (c *clock) takeTimestamp() int64 {
+	c.clusterTime = c.clusterTimeAt(c.now)
+	return c.clusterTime
 }
 
-// passTime takes the time of an input. A server that was to be woken at a time and hears of nothing until much later was
-// paused, or its clock jumped: that is no silence of the others, so election timers start again; a leader cannot know
-// whether it was deposed meanwhile, so it has no authority until a round that begins now; and the pause is no cluster time.
-// One pause excuses the silence before it. If it is late again and has heard nothing in between it is slow, not paused:
-// then time counts, or else a loaded group would never elect, a leader that nobody answers would never step down, and one
-// whose disk hangs would never be found.
-func (n *Node) passTime(now time.Duration) {
+// advanceClock records the time of an input and detects pauses. If an input arrives long after the Deadline, the
+// process was paused or its clock jumped. In that case:
+//   - Election timers restart, because the other servers were not really silent.
+//   - A leader must confirm a new heartbeat round, because it may have been replaced meanwhile.
+//   - The pause does not count as cluster time.
+//
+// The timers restart only once until the server makes progress again. A server that is late repeatedly is slow rather
+// than paused, and its timers must expire. Otherwise an overloaded group would never elect a leader, an isolated leader
+// would never step down, and a hung disk would never be detected.
+func (n *Node) advanceClock(now time.Duration) {
 	c := &n.clock
 	if now <= c.now {
 		return
 	}
-	jumped := c.wake != 0 && c.wake != Never && now-c.wake > n.config.ElectionTimeoutMin/2
+	jumped := c.expectedWakeAt != 0 && c.expectedWakeAt != Never && now-c.expectedWakeAt > n.config.ElectionTimeoutMin/2
 	if jumped {
-		n.trace(Trace{Kind: TraceTimeJump, Elapsed: now - c.wake})
+		n.trace(Trace{Kind: TraceTimeJump, Elapsed: now - c.expectedWakeAt})
 		if n.role == RoleLeader {
-			n.lead.slept(now - max(c.now, c.wake))
-			c.now = max(c.now, min(now, c.wake))
-			c.stamp()
-			c.base, c.baseAt = c.cluster, now
-			n.lead.authority = n.lead.round + 1
-			n.lead.confirmedAt, n.lead.leaseEnd = 0, 0
-			for k := range n.lead.rounds {
-				n.lead.rounds[k].basis = 0
+			n.leadership.discountPause(now - max(c.now, c.expectedWakeAt))
+			c.now = max(c.now, min(now, c.expectedWakeAt))
+			c.takeTimestamp()
+			c.baseClusterTime, c.baseAt = c.clusterTime, now
+			n.leadership.firstRoundAfterPause = n.leadership.round + 1
+			n.leadership.confirmedAt, n.leadership.leaseEnd = 0, 0
+			for k := range n.leadership.unconfirmedRounds {
+				n.leadership.unconfirmedRounds[k].leaseStart = 0
 			}
-			if !n.lead.excused {
-				n.lead.quorumAt, n.lead.excused = now, true
+			if !n.leadership.pauseGraceUsed {
+				n.leadership.quorumContactAt, n.leadership.pauseGraceUsed = now, true
 			}
-		} else if !n.election.excused {
+		} else if !n.election.pauseGraceUsed {
 			n.restartElectionTimer(now)
-			n.election.excused = true
+			n.election.pauseGraceUsed = true
 		}
-		c.wake = now
-		if !n.saves.excused { // the storage may have been paused, too
-			n.saves.movedAt, n.saves.excused = now, true
+		c.expectedWakeAt = now
+		if !n.saves.pauseGraceUsed { // The disk may have been paused too.
+			n.saves.progressedAt, n.saves.pauseGraceUsed = now, true
 		}
-		if !n.execution.excused { // and so may the state machine
-			n.execution.movedAt, n.execution.excused = now, true
+		if !n.execution.pauseGraceUsed { // The state machine may have been paused too.
+			n.execution.progressedAt, n.execution.pauseGraceUsed = now, true
 		}
 	}
 	c.now = now
 }
 
-// slept takes out of a leader's reckoning what it was late: nobody was silent meanwhile, and nobody failed to catch up. However often it
-// is late, the time for which it was not counts.
-func (l *leadState) slept(late time.Duration) {
+// discountPause moves a leader's timestamps forward by the length of a pause, so that no member appears unreachable or
+// slow because of it. The time between pauses still counts, however often the leader is paused.
+func (l *leaderState) discountPause(late time.Duration) {
 	l.electedAt += late
 	for _, p := range l.progress {
-		p.heardAt, p.addedAt, p.grewAt, p.leftAt = p.heardAt+late, p.addedAt+late, p.grewAt+late, p.leftAt+late
-		p.movedAt += late
+		p.respondedAt, p.addedAt, p.advancedAt, p.removedAt = p.respondedAt+late, p.addedAt+late, p.advancedAt+late, p.removedAt+late
+		p.progressedAt += late
 	}
 }
 
 // ClusterTime returns the group's time as this server knows it, in nanoseconds since the bootstrap. It advances on the
 // leader. On other servers it is the latest time received.
-func (n *Node) ClusterTime(now time.Duration) int64 { return n.clock.read(now) }
+func (n *Node) ClusterTime(now time.Duration) int64 { return n.clock.clusterTimeAt(now) }
 
 // Deadline returns when the Node needs its next Tick, or Never.
 func (n *Node) Deadline() time.Duration {
@@ -127,38 +135,38 @@ func (n *Node) Deadline() time.Duration {
 	return min(n.roleDeadline(), n.hangDeadline())
 }
 
-// roleDeadline is when something is due that a server does in its role.
+// roleDeadline returns the time at which the next timer of the server's current role expires.
 func (n *Node) roleDeadline() time.Duration {
 	switch {
-	case !n.born:
-		if n.birth.value.IsZero() && len(n.config.Founders) == 0 {
-			return n.askDeadline() // a server that joins waits to be spoken to
+	case !n.bootstrapped:
+		if n.bootstrap.record.IsZero() && len(n.config.Founders) == 0 {
+			return n.forwardDeadline() // A joining server waits until a leader contacts it.
 		}
-		return min(n.birth.at, n.askDeadline())
+		return min(n.bootstrap.retryAt, n.forwardDeadline())
 	case n.role != RoleLeader:
 		switch {
-		case n.fed():
-			return min(n.election.at, n.askDeadline())
-		case !n.electable() && !n.wonders():
-			return n.askDeadline()
+		case n.isCatchingUpToJoin():
+			return min(n.election.timeoutAt, n.forwardDeadline())
+		case !n.canCampaign() && !n.needsRemovalProbe():
+			return n.forwardDeadline()
 		}
-		return min(n.election.at, n.askDeadline())
+		return min(n.election.timeoutAt, n.forwardDeadline())
 	}
-	l := &n.lead
-	at := min(l.heartbeatAt, l.quorumAt+n.config.ElectionTimeoutMax)
+	l := &n.leadership
+	at := min(l.nextHeartbeatAt, l.quorumContactAt+n.config.ElectionTimeoutMax)
 	if t := l.transfer; t != nil {
 		at = min(at, t.startedAt+n.config.ElectionTimeoutMax)
 	}
-	if n.alone() {
-		// Nobody waits for a heartbeat. While something may fall due the Node still looks at the clock now and then,
-		// or else it could not tell a pause from time that passed.
+	if n.isOnlyMember() {
+		// A sole member sends no heartbeats. While an expiry is pending, it still wakes up regularly. Otherwise it
+		// could not distinguish a pause from normal idle time.
 		at = Never
-		if n.clock.hasDue {
+		if n.clock.hasExpiry {
 			at = n.clock.now + n.config.ElectionTimeoutMin
 		}
 	}
-	if n.clock.hasDue && l.clockEntry == 0 && !n.handing() && n.ownTermCommitted() {
-		wait := max(0, n.clock.due-n.clock.read(n.clock.now))
+	if n.clock.hasExpiry && l.pendingClockEntry == 0 && !n.isHandingOver() && n.ownTermCommitted() {
+		wait := max(0, n.clock.nextExpiry-n.clock.clusterTimeAt(n.clock.now))
 		if wait < int64(Never-n.clock.now) {
 			at = min(at, n.clock.now+time.Duration(wait))
 		}
@@ -168,38 +176,38 @@ func (n *Node) roleDeadline() time.Duration {
 
 // Tick tells the Node that time has passed. Calling it early or twice does no harm.
 func (n *Node) Tick(now time.Duration) {
-	if !n.input(now) {
+	if !n.beginInput(now) {
 		return
 	}
 	now = n.clock.now
 	switch {
-	case !n.born:
-		if now >= n.birth.at {
-			n.seekBirth(now)
+	case !n.bootstrapped:
+		if now >= n.bootstrap.retryAt {
+			n.requestBootstrap(now)
 		}
 	case n.role == RoleLeader:
 		n.tickLeader(now)
-	case now < n.election.at:
-	case n.electable():
-		if !n.letsOthersFirst(now) {
-			n.preCampaign(now)
+	case now < n.election.timeoutAt:
+	case n.canCampaign():
+		if !n.delayCampaignIfBehind(now) {
+			n.startPreVote(now)
 		}
-	case n.wonders():
-		n.wonder(now)
+	case n.needsRemovalProbe():
+		n.sendRemovalProbe(now)
 	}
 }
 
 func (n *Node) tickLeader(now time.Duration) {
-	l := &n.lead
-	if now-l.quorumAt >= n.config.ElectionTimeoutMax && !n.alone() {
+	l := &n.leadership
+	if now-l.quorumContactAt >= n.config.ElectionTimeoutMax && !n.isOnlyMember() {
 		n.stepDown(now, "no quorum answered for an election timeout")
 		return
 	}
-	if now >= l.heartbeatAt {
-		l.beat = true
+	if now >= l.nextHeartbeatAt {
+		l.heartbeatDue = true
 	}
-	if n.clock.hasDue && l.clockEntry == 0 && !n.handing() && n.ownTermCommitted() && n.clock.read(now) >= n.clock.due {
-		l.clockEntry = n.trail.next
-		n.appendOwn(KindClock, 1, BlockHeaderSize)
+	if n.clock.hasExpiry && l.pendingClockEntry == 0 && !n.isHandingOver() && n.ownTermCommitted() && n.clock.clusterTimeAt(now) >= n.clock.nextExpiry {
+		l.pendingClockEntry = n.terms.next
+		n.appendAsLeader(KindClock, 1, BlockHeaderSize)
 	}
 }

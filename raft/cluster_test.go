@@ -9,62 +9,65 @@ import (
 	"time"
 )
 
-// cluster runs Nodes on a virtual clock, over a network and disks that the test plays. Nothing in it is random but rng,
-// so that a seed gives the same run, byte for byte.
+// cluster runs Nodes on a virtual clock, with a simulated network and simulated disks. All randomness comes from rng,
+// so a seed always gives exactly the same run.
 type cluster struct {
-	t       testing.TB
-	rng     *rand.Rand
-	now     time.Duration
-	hosts   []*host // hosts[k] has id k+1
-	events  []event // sorted by time, then by number
-	eventNo uint64
-	net     network
-	pace    pace
-	history *history
-	words   int // commands proposed: each has a body of its own
-	idle    int // instants since time moved last
+	t                    testing.TB
+	rng                  *rand.Rand
+	now                  time.Duration
+	hosts                []*host // hosts[k] has the id k+1.
+	events               []event // events is sorted by time, then by sequence number.
+	eventSeq             uint64
+	net                  network
+	timing               timing
+	history              *history
+	commandCount         int // commandCount gives each proposed command a unique body.
+	stepsWithoutProgress int // stepsWithoutProgress counts the steps since the clock last advanced.
 
-	transcript *strings.Builder // nil: nobody reads it
-	hide       map[string]bool  // message types left out of the transcript
+	transcript  *strings.Builder // transcript is nil if the test records none.
+	hiddenTypes map[string]bool  // hiddenTypes lists the message types that the transcript omits.
 }
 
-// pace is how long things take in a cluster, and how often they go wrong.
-type pace struct {
-	network     [2]time.Duration // shortest and longest
-	disk        [2]time.Duration
-	apply       time.Duration
-	fill        time.Duration // in addition to the disk's
-	lose, twice float64       // share of messages
-	fillLost    float64       // share of fills
-	split       float64       // chance that a turn ends after one input although more have come
-	cacheLag    int           // blocks further back than this many entries are read from the disk
-	compactLost float64       // share of compactions that the disk forgets in a crash
+// timing holds the delays and failure rates of a cluster.
+type timing struct {
+	networkDelay            [2]time.Duration // Each pair is a minimum and a maximum.
+	diskDelay               [2]time.Duration
+	applyDelay              time.Duration
+	fillDelay               time.Duration // fillDelay is added to diskDelay for a Fill.
+	lossRate, duplicateRate float64       // These are fractions of all messages.
+	fillFailureRate         float64       // fillFailureRate is the fraction of Fills that fail.
+	// earlyTurnEndRate is the chance that a turn ends although more inputs are waiting.
+	earlyTurnEndRate float64
+	// Entries more than cacheLag before the end of the log must be read from disk.
+	cacheLag           int
+	compactionLossRate float64 // compactionLossRate is the fraction of compactions that a crash undoes.
 }
 
-func steadyPace() pace {
-	return pace{
-		network: [2]time.Duration{time.Millisecond, time.Millisecond}, disk: [2]time.Duration{time.Millisecond, time.Millisecond},
+func steadyTiming() timing {
+	return timing{
+		networkDelay: [2]time.Duration{time.Millisecond, time.Millisecond}, diskDelay: [2]time.Duration{time.Millisecond, time.Millisecond},
 		cacheLag: 1 << 30,
 	}
 }
 
-// event is an input for one host at one time. It reaches only the run that it was made for; run 0 is any.
+// event is an input for one host at one time. It is delivered only to the process run in run, or to any run if that is
+// zero.
 type event struct {
-	at   time.Duration
-	no   uint64
-	host ServerID
-	run  RunID
-	do   func(h *host)
+	at     time.Duration
+	seq    uint64
+	host   ServerID
+	run    RunID
+	action func(h *host)
 }
 
 func newCluster(t testing.TB, seed uint64) *cluster {
-	c := &cluster{t: t, rng: rand.New(rand.NewPCG(seed, 0x0a41)), pace: steadyPace()}
+	c := &cluster{t: t, rng: rand.New(rand.NewPCG(seed, 0x0a41)), timing: steadyTiming()}
 	c.net = newNetwork()
 	c.history = newHistory(c)
 	return c
 }
 
-// addHosts adds servers with empty disks; founders of them are the first voters.
+// addHosts adds count servers with empty disks. The parameter founders is the number of initial members.
 func (c *cluster) addHosts(count, founders int, change func(*Config)) {
 	var members []Member
 	for id := 1; id <= founders; id++ {
@@ -73,7 +76,7 @@ func (c *cluster) addHosts(count, founders int, change func(*Config)) {
 	for range count {
 		id := ServerID(len(c.hosts) + 1)
 		h := &host{
-			c: c, id: id, life: 1,
+			c: c, id: id, storeGeneration: 1,
 			config: Config{Group: DefaultGroup, ID: id, Founders: members, Seed: c.rng.Uint64()},
 		}
 		h.disk.log.first = 1
@@ -95,17 +98,17 @@ func (c *cluster) startAll() {
 
 func (c *cluster) host(id ServerID) *host { return c.hosts[id-1] }
 
-// schedule brings an input to a host later; those of one time stay in order.
+// schedule queues an input for a host. Inputs for the same time keep their order.
 func (c *cluster) schedule(at time.Duration, id ServerID, run RunID, do func(h *host)) {
-	c.eventNo++
-	e := event{at: at, no: c.eventNo, host: id, run: run, do: do}
+	c.eventSeq++
+	e := event{at: at, seq: c.eventSeq, host: id, run: run, action: do}
 	k := sort.Search(len(c.events), func(k int) bool { return c.events[k].at > at })
 	c.events = append(c.events, event{})
 	copy(c.events[k+1:], c.events[k:])
 	c.events[k] = e
 }
 
-func (c *cluster) between(span [2]time.Duration) time.Duration {
+func (c *cluster) randomDuration(span [2]time.Duration) time.Duration {
 	if span[1] <= span[0] {
 		return span[0]
 	}
@@ -114,62 +117,63 @@ func (c *cluster) between(span [2]time.Duration) time.Duration {
 
 func (c *cluster) chance(p float64) bool { return p > 0 && c.rng.Float64() < p }
 
-// run lets time pass until then, with all that happens meanwhile.
-func (c *cluster) run(until time.Duration) {
+// runTo processes all events up to the time until.
+func (c *cluster) runTo(until time.Duration) {
 	for {
-		at := c.nextAt()
+		at := c.nextEventAt()
 		if at > until {
 			c.now = max(c.now, until)
 			return
 		}
-		c.moveTo(at)
-		c.instant()
+		c.advanceTo(at)
+		c.runDueEvents()
 	}
 }
 
-func (c *cluster) runFor(d time.Duration) { c.run(c.now + d) }
+func (c *cluster) runFor(d time.Duration) { c.runTo(c.now + d) }
 
-// runUntil lets time pass until ok, and fails the test after limit.
+// runUntil processes events until ok returns true. It fails the test if that takes longer than limit.
 func (c *cluster) runUntil(limit time.Duration, what string, ok func() bool) {
 	c.t.Helper()
 	end := c.now + limit
 	for !ok() {
-		at := c.nextAt()
+		at := c.nextEventAt()
 		if at > end {
 			c.fail("not within %v: %s", limit, what)
 		}
-		c.moveTo(at)
-		c.instant()
+		c.advanceTo(at)
+		c.runDueEvents()
 	}
 }
 
-// moveTo moves time, which has to get on: a Node that always wants to be woken at once would spin its server.
-func (c *cluster) moveTo(at time.Duration) {
-	c.idle++
+// advanceTo sets the clock. It fails the test if time stops advancing, because a Node that always requests an immediate
+// Tick would make its server spin.
+func (c *cluster) advanceTo(at time.Duration) {
+	c.stepsWithoutProgress++
 	if at > c.now {
-		c.now, c.idle = at, 0
+		c.now, c.stepsWithoutProgress = at, 0
 	}
-	if c.idle > 10000 {
+	if c.stepsWithoutProgress > 10000 {
 		c.fail("time does not move any more")
 	}
 }
 
-// nextAt is when something happens next.
-func (c *cluster) nextAt() time.Duration {
+// nextEventAt returns the time of the next event or timer.
+func (c *cluster) nextEventAt() time.Duration {
 	at := Never
 	if len(c.events) > 0 {
 		at = c.events[0].at
 	}
 	for _, h := range c.hosts {
 		if h.node != nil {
-			at = min(at, h.wake())
+			at = min(at, h.nextWakeAt())
 		}
 	}
 	return at
 }
 
-// instant carries out all that is due now, host by host.
-func (c *cluster) instant() {
+// runDueEvents processes all events that are due now, one host at a time.
+func (c *cluster) runDueEvents() {
 	due := sort.Search(len(c.events), func(k int) bool { return c.events[k].at > c.now })
 	events := append([]event(nil), c.events[:due]...)
 	c.events = c.events[due:]
@@ -180,12 +184,12 @@ func (c *cluster) instant() {
 				mine = append(mine, e)
 			}
 		}
-		h.instant(mine)
+		h.handleEvents(mine)
 	}
 }
 
-// turnNow lets one host end a turn outside of the run: after a direct call of its Node.
-func (c *cluster) turnNow(id ServerID) { c.host(id).endTurn() }
+// endTurnOf ends a host's turn after the test has called its Node directly.
+func (c *cluster) endTurnOf(id ServerID) { c.host(id).endTurn() }
 
 func (c *cluster) logf(format string, args ...any) {
 	if c.transcript != nil {
@@ -204,17 +208,17 @@ func (c *cluster) fail(format string, args ...any) {
 	}
 	for _, h := range c.hosts {
 		if h.node != nil {
-			c.t.Log(h.look())
+			c.t.Log(h.describe())
 		}
 	}
 	c.t.Fatalf("at %v: %s", c.now, fmt.Sprintf(format, args...))
 }
 
-// leader returns the host that leads in the newest term, nil if nobody does.
+// leader returns the leader with the highest term, or nil if there is none.
 func (c *cluster) leader() *host {
 	var leader *host
 	for _, h := range c.hosts {
-		if h.node != nil && h.node.role == RoleLeader && (leader == nil || h.node.hard.Term > leader.node.hard.Term) {
+		if h.node != nil && h.node.role == RoleLeader && (leader == nil || h.node.hardState.Term > leader.node.hardState.Term) {
 			leader = h
 		}
 	}

@@ -92,8 +92,8 @@ func (c Config) Validate() error {
 		return fmt.Errorf("raft: ElectionTimeoutMax (%v) must be longer than ElectionTimeoutMin (%v)", c.ElectionTimeoutMax, c.ElectionTimeoutMin)
 	case c.HeartbeatInterval <= 0 || c.HeartbeatInterval*3 > c.ElectionTimeoutMin:
 		return fmt.Errorf("raft: HeartbeatInterval (%v) must be at most a third of ElectionTimeoutMin (%v)", c.HeartbeatInterval, c.ElectionTimeoutMin)
-	case c.ClockDriftPPM > driftMax:
-		return fmt.Errorf("raft: ClockDriftPPM (%d) must be at most %d", c.ClockDriftPPM, driftMax)
+	case c.ClockDriftPPM > clockDriftPPMMax:
+		return fmt.Errorf("raft: ClockDriftPPM (%d) must be at most %d", c.ClockDriftPPM, clockDriftPPMMax)
 	case c.MessageBytesMax <= 0 || c.MessageBytesMax > c.InflightBytesMax:
 		return fmt.Errorf("raft: MessageBytesMax (%d) must be at most InflightBytesMax (%d)", c.MessageBytesMax, c.InflightBytesMax)
 	case c.InflightBytesMax > c.UncommittedBytesMax:
@@ -109,10 +109,10 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// driftMax is a clock that runs by a tenth faster than another.
-const driftMax = 100_000
+// clockDriftPPMMax is the largest accepted ClockDriftPPM: one clock runs 10% faster than another.
+const clockDriftPPMMax = 100_000
 
-// The errors of a Node's inputs.
+// The methods of Node return these errors.
 var (
 	// ErrNotLeader: only a leader can do that. Actions.Leader names the leader, if it is known.
 	ErrNotLeader = errors.New("raft: not the leader")

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestConfigNamesTheSettingsThatClash(t *testing.T) {
+func TestConfigErrorNamesTheConflictingSettings(t *testing.T) {
 	good := Config{Group: 1, ID: 1, Store: storeOf(1, 1), Founders: []Member{{ID: 1}, {ID: 2}}}
 	require.NoError(t, good.Validate())
 	for want, spoil := range map[string]func(c *Config){
@@ -30,14 +30,14 @@ func TestConfigNamesTheSettingsThatClash(t *testing.T) {
 	}
 }
 
-func TestDefaultsOfOneTimeoutFollowTheOther(t *testing.T) {
+func TestDefaultTimeoutsAreDerivedFromTheConfiguredOne(t *testing.T) {
 	c := Config{Group: 1, ID: 1, Store: storeOf(1, 1), ElectionTimeoutMax: 2 * time.Second}
 	require.NoError(t, c.Validate())
 	require.Equal(t, time.Second, c.withDefaults().ElectionTimeoutMin)
 	require.Equal(t, 200*time.Millisecond, c.withDefaults().HeartbeatInterval)
 }
 
-func TestIDsReadWhatTheyWrite(t *testing.T) {
+func TestIDsRoundTripThroughStrings(t *testing.T) {
 	id := StoreID{0xab, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 0xf0}
 	for _, s := range []string{id.String(), strings.ReplaceAll(id.String(), "-", ""), strings.ToUpper(id.String())} {
 		store, err := ParseStoreID(s)
@@ -53,7 +53,7 @@ func TestIDsReadWhatTheyWrite(t *testing.T) {
 	}
 }
 
-func TestMembershipThatCannotBeIsRefused(t *testing.T) {
+func TestInvalidMembershipIsRejected(t *testing.T) {
 	good := decodeMembership([]byte("1@1,2@1/1@1,3@1/4@1"))
 	require.NoError(t, good.Validate())
 	require.Len(t, good.Members(), 4)

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestConsistencyIsRefusedWhereItSaysNothingThatCanBeKept(t *testing.T) {
+func TestInvalidConsistencyIsRejected(t *testing.T) {
 	for _, good := range []raft.Consistency{
 		{},
 		{Level: raft.Stale},

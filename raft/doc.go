@@ -61,13 +61,13 @@ Code, messages and documents use these terms:
 	candidate     a server that asks for votes; a pre-candidate first asks whether it would get them
 	voter         a member that counts toward a quorum; a learner receives the log but does not count
 	quorum        a majority of the voters; during a membership change, majorities of both the old and the new voters
-	bootstrap     the start of a group: all initial members save the first membership before there is a leader. The code
-	              calls this "birth", and the initial members "founders"
+	bootstrap     the start of a group: all initial members save the first membership before there is a leader. Exported
+	              fields call the saved record Birth, and the initial members Founders
 	commit        an entry is committed once the leader knows that a quorum has saved the log up to it or beyond,
 	              ending in an entry of the leader's own term; a committed entry is never lost or changed
 	apply         execute committed entries on the state machine, in order
 	save          a numbered, atomic write to disk; a message that depends on a save is held until it is durable
-	new member    a server that is catching up on the log before it may vote; "newcomer" in the code
+	new member    a server that is catching up on the log before it may vote
 	wanted        the target voters and learners of the membership change in progress
 	transfer      the leader passes leadership to another server, called the successor
 	promise       a voter's commitment not to vote for another server for a period; a leader that has promises from a
@@ -76,7 +76,7 @@ Code, messages and documents use these terms:
 	snapshot      a file that contains the state as of an entry; it replaces the log up to that entry
 	compact       remove a prefix of the log that a snapshot covers
 	truncate      remove a suffix of the log, which the leader's entries replace
-	trail         the terms of all entries in the log; this is the only part of the log that a Node keeps
+	term index    the terms of all entries in the log; this is the only part of the log that a Node keeps
 	tail          the server's cache of recent blocks
 	progress      a member's replication state on the leader: Probe (finding the last common entry), Stream or Snapshot
 	round         a numbered set of heartbeats to all members; responses from a quorum prove that the sender was still
@@ -88,15 +88,14 @@ Code, messages and documents use these terms:
 # Sections of the dissertation
 
 	3.3, 3.4  terms, elections, election timeouts      election.go, clock.go
-	3.5, 3.6  replication, log matching, commitment    replicate.go, follow.go, trail.go
+	3.5, 3.6  replication, log matching, commitment    replicate.go, follow.go, term_index.go
 	3.6.2     only own-term entries commit by counting replicate.go
 	3.8       persisted state before answering         saves.go
 	3.10      leadership transfer                      transfer.go
-	4         membership, joint consensus              membership.go, quorum.go, plan.go, change.go, change_lead.go,
-	                                                   change_safe.go
-	4.2.2     leaders and servers that were removed    election.go (mayLead), removed.go
+	4         membership, joint consensus              membership.go, quorum.go, plan.go, change.go, change_leader.go
+	4.2.2     leaders and servers that were removed    election.go (mayLead), removal.go
 	5         snapshots                                snapshot.go
-	6.2, 6.4  leader without a quorum, ReadIndex       read.go, clock.go; ask.go on non-leaders
+	6.2, 6.4  leader without a quorum, ReadIndex       read.go, clock.go; read_forward.go on non-leaders
 	6.4.1     leases                                   lease.go
 	9.6       pre-vote                                 election.go
 	10.2.1    leader writes while it replicates        saves.go, replicate.go

@@ -2,103 +2,105 @@ package raft
 
 import "time"
 
-// heardLeader takes what every message of the present term's leader says. It reports false when the message has no
-// effect: its term is over (the sender is told), or this server leads that term itself, which cannot be, or it has lost
-// its log and may not answer.
-func (n *Node) heardLeader(now time.Duration, m *Message) bool {
-	if m.Term < n.hard.Term {
+// acceptLeaderMessage processes the fields that all messages from a leader share. It returns false if the caller must
+// ignore the rest of the message. That is the case if the sender's term is old, if this server itself leads that term
+// (which should be impossible), or if this server has lost log entries and must not respond.
+func (n *Node) acceptLeaderMessage(now time.Duration, m *Message) bool {
+	if m.Term < n.hardState.Term {
 		// The stale leader learns the newer term from the answer, and steps down.
-		n.send(Message{
-			Type: MessageAppendResponse, To: m.From, ToStore: m.FromStore, Term: n.hard.Term, Reject: true,
-			PrevIndex: m.PrevIndex, LastIndex: n.trail.last(),
+		n.sendAfterHardState(Message{
+			Type: MessageAppendResponse, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Reject: true,
+			PrevIndex: m.PrevIndex, LastIndex: n.terms.last(),
 		}, 0)
 		return false
 	}
-	if n.role == RoleLeader && m.Term == n.hard.Term {
+	if n.role == RoleLeader && m.Term == n.hardState.Term {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "a second leader in one term"})
 		return false
 	}
-	if m.Term > n.hard.Term || n.role != RoleFollower || n.leader != m.sender() {
+	if m.Term > n.hardState.Term || n.role != RoleFollower || n.leader != m.sender() {
 		n.becomeFollower(now, m.Term, m.sender())
 	}
 	n.restartElectionTimer(now)
-	n.election.delayed, n.election.commitHeard = false, max(n.election.commitHeard, m.Commit)
-	if m.Confirmed > n.election.confirmed {
-		n.election.confirmed = m.Confirmed
-		n.election.sticky, n.election.stickyAt = true, now
+	n.election.campaignDelayed, n.election.leaderCommit = false, max(n.election.leaderCommit, m.Commit)
+	if m.Confirmed > n.election.confirmedRound {
+		n.election.confirmedRound = m.Confirmed
+		n.election.leaderConfirmed, n.election.leaderConfirmedAt = true, now
 		n.election.promised, n.election.promisedAt = true, now
 	}
 	if m.Time > 0 {
-		n.clock.heard(m.Time)
+		n.clock.observeClusterTime(m.Time)
 	}
-	return !n.hard.Lost
+	return !n.hardState.Lost
 }
 
 func (n *Node) handleHeartbeatRequest(now time.Duration, m *Message) {
-	if !n.heardLeader(now, m) {
+	if !n.acceptLeaderMessage(now, m) {
 		return
 	}
-	if term, ok := n.trail.termAt(m.PrevIndex); m.Commit > 0 && m.Commit == m.PrevIndex && ok && term == m.PrevTerm {
+	if term, ok := n.terms.termAt(m.PrevIndex); m.Commit > 0 && m.Commit == m.PrevIndex && ok && term == m.PrevTerm {
 		n.commitTo(m.Commit)
 	}
 	response := Message{
-		Type: MessageHeartbeatResponse, To: m.From, ToStore: m.FromStore, Term: n.hard.Term, Round: m.Round,
-		LastIndex: n.trail.last(), LastTerm: n.trail.lastTerm(), WantSnapshot: n.election.needSnapshot, Promise: n.promise(),
-		Applied: n.saysExecuted(), Full: n.full, KindMax: kindMax,
+		Type: MessageHeartbeatResponse, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Round: m.Round,
+		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), WantSnapshot: n.election.needSnapshot, Promise: n.promiseDuration(),
+		Applied: n.reportedExecutedIndex(), Full: n.diskFull, KindMax: kindMax,
 	}
-	if n.electable() {
+	if n.canCampaign() {
 		response.Priority = n.config.Priority
 	}
-	if response.LastTerm == n.hard.Term {
-		// The last entry is this leader's, so all before it is too (Log Matching). It may have missed our answer. The message
-		// waits for the term alone, because a slow disk must not depose a good leader: so it claims what is durable already.
-		response.Match = min(response.LastIndex, n.saves.durable-1)
+	if response.LastTerm == n.hardState.Term {
+		// The last entry is from this leader, so all earlier entries match too (Log Matching). The response repeats the
+		// match index, in case an acknowledgement was lost. It reports only entries that are already durable, because
+		// it must not wait for the disk: a slow follower disk must not depose a healthy leader.
+		response.Match = min(response.LastIndex, n.saves.durableEnd-1)
 	}
-	n.send(response, 0)
+	n.sendAfterHardState(response, 0)
 }
 
-// commitTo takes a commit index that the message at hand has verified.
+// commitTo advances the commit index. The caller must have verified that the log matches the leader's up to index.
 func (n *Node) commitTo(index Index) {
 	if index > n.commit {
-		n.commit = min(index, n.trail.last())
+		n.commit = min(index, n.terms.last())
 	}
 }
 
-// handleAppendRequest is AppendEntries (dissertation 3.5). What matches is left alone, so that a repeated or overtaken
-// message never cuts off what was acknowledged after it was sent.
+// handleAppendRequest implements AppendEntries (dissertation 3.5). Matching entries are kept, so that a duplicated or
+// delayed message never truncates entries that were acknowledged after it was sent.
 func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
-	if !n.heardLeader(now, m) {
+	if !n.acceptLeaderMessage(now, m) {
 		return
 	}
-	if n.contradicts(m) {
+	if n.contradictsCommittedLog(m) {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "an append that contradicts what is committed here"})
 		return
 	}
 	if m.PrevIndex > n.commit {
-		// Everything up to the commit index is the leader's too (Leader Completeness), whether its term is still known
-		// here or compacted; above it the previous entry has to agree.
-		if term, ok := n.trail.termAt(m.PrevIndex); !ok || term != m.PrevTerm {
+		// Above the commit index, the previous entry must match. Committed entries need no check, even if they are
+		// compacted, because the leader is guaranteed to have them (Leader Completeness).
+		if term, ok := n.terms.termAt(m.PrevIndex); !ok || term != m.PrevTerm {
 			n.rejectAppend(m)
 			return
 		}
 	}
 	for k := range m.Blocks {
-		if !n.takeBlock(m, m.Blocks[k]) {
+		if !n.mergeBlock(m, m.Blocks[k]) {
 			return
 		}
 	}
 	verified := max(m.Next-1, n.commit)
-	// The leader's commit index may be past what this very message verified; what stands there could be another
-	// leader's (copycat#265).
+	// The leader's commit index may be beyond the entries that this message verified. The local entries there could
+	// come from another leader, so they must not be committed (copycat#265).
 	n.commitTo(min(m.Commit, m.Next-1))
-	n.acknowledge(m, verified)
+	n.queueAck(m, verified)
 }
 
-// contradicts reports whether an append has another term where this log is committed. No leader sends that (Leader
-// Completeness, dissertation 3.6.3); taken over, it could leave a log whose terms go back, which nobody can load again.
-func (n *Node) contradicts(m *Message) bool {
+// contradictsCommittedLog reports whether an append has a different term for a committed entry. A correct leader never
+// sends such an append (Leader Completeness, dissertation 3.6.3). Accepting it could produce a log with decreasing
+// terms, which could not be loaded again.
+func (n *Node) contradictsCommittedLog(m *Message) bool {
 	differs := func(i Index, term Term) bool {
-		own, ok := n.trail.termAt(i)
+		own, ok := n.terms.termAt(i)
 		return ok && own != term
 	}
 	if m.PrevIndex <= n.commit && differs(m.PrevIndex, m.PrevTerm) {
@@ -114,13 +116,14 @@ func (n *Node) contradicts(m *Message) bool {
 	return false
 }
 
-// takeBlock appends what is new of a block. It reports false when that broke a rule.
-func (n *Node) takeBlock(m *Message, b Block) bool {
+// mergeBlock appends the entries of b that the log does not have yet, and truncates conflicting entries first. It
+// returns false if an invariant was broken.
+func (n *Node) mergeBlock(m *Message, b Block) bool {
 	at := max(b.First(), n.commit+1)
-	for at < b.Next() && at < n.trail.next {
-		term, ok := n.trail.termAt(at)
+	for at < b.Next() && at < n.terms.next {
+		term, ok := n.terms.termAt(at)
 		if ok && term == b.Term() {
-			at = min(n.trail.runEnd(at), b.Next())
+			at = min(n.terms.runEnd(at), b.Next())
 			continue
 		}
 		n.truncate(at)
@@ -129,60 +132,60 @@ func (n *Node) takeBlock(m *Message, b Block) bool {
 	if at >= b.Next() || n.fault != nil {
 		return n.fault == nil
 	}
-	if at > n.trail.next {
-		n.breakRule("an append would leave a gap")
+	if at > n.terms.next {
+		n.failInvariant("an append would leave a gap")
 		return false
 	}
 	size := b.Size()
 	b = b.Clip(at, b.Next())
 	n.appendBlock(b, max(size, 1))
 	if b.Kind() == KindMembership {
-		n.takeMembership(m, b.First())
+		n.adoptMembership(m, b.First())
 	}
 	return n.fault == nil
 }
 
-func (n *Node) takeMembership(m *Message, index Index) {
+func (n *Node) adoptMembership(m *Message, index Index) {
 	for _, at := range m.Memberships {
 		if at.Index == index {
 			n.memberships = append(n.memberships, at)
-			n.membershipChanged()
+			n.reportMembershipChange()
 			return
 		}
 	}
-	n.breakRule("a membership entry was not decoded") // Step checks it before
+	n.failInvariant("a membership entry was not decoded") // Step has already checked that the entry was decoded.
 }
 
-// acknowledge answers at the end of the turn, once for all appends of the turn: up to match this log is the leader's. It
-// leaves when everything up to there is durable.
-func (n *Node) acknowledge(m *Message, match Index) {
-	if n.ack != nil && n.ack.To == m.From && n.ack.ToStore == m.FromStore && n.ack.Term == n.hard.Term {
-		n.ack.Match = max(n.ack.Match, match)
-		n.ack.Round = max(n.ack.Round, m.Round)
+// queueAck records that the log matches the leader's up to match. All appends of one turn share one response, which is
+// held until the log is durable up to match.
+func (n *Node) queueAck(m *Message, match Index) {
+	if n.pendingAck != nil && n.pendingAck.To == m.From && n.pendingAck.ToStore == m.FromStore && n.pendingAck.Term == n.hardState.Term {
+		n.pendingAck.Match = max(n.pendingAck.Match, match)
+		n.pendingAck.Round = max(n.pendingAck.Round, m.Round)
 		return
 	}
-	n.ackRoom = Message{Type: MessageAppendResponse, To: m.From, ToStore: m.FromStore, Term: n.hard.Term, Match: match, Round: m.Round}
-	n.ack = &n.ackRoom
+	n.ackBuffer = Message{Type: MessageAppendResponse, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Match: match, Round: m.Round}
+	n.pendingAck = &n.ackBuffer
 }
 
 func (n *Node) flushAck() {
-	if n.ack == nil {
+	if n.pendingAck == nil {
 		return
 	}
-	n.ack.LastIndex = n.trail.last()
-	n.send(*n.ack, n.saves.waitFor(n.ack.Match))
-	n.ack = nil
+	n.pendingAck.LastIndex = n.terms.last()
+	n.sendAfterHardState(*n.pendingAck, n.saves.pendingSeqForIndex(n.pendingAck.Match))
+	n.pendingAck = nil
 }
 
-// rejectAppend says where the logs can meet at the latest.
+// rejectAppend rejects an append, and tells the leader the last index at which the two logs can still match.
 func (n *Node) rejectAppend(m *Message) {
-	hint, term := n.trail.floor(m.PrevIndex, m.PrevTerm)
+	hint, term := n.terms.lastPossibleMatch(m.PrevIndex, m.PrevTerm)
 	if hint < n.commit {
 		hint = n.commit
-		term, _ = n.trail.termAt(hint)
+		term, _ = n.terms.termAt(hint)
 	}
-	n.send(Message{
-		Type: MessageAppendResponse, To: m.From, ToStore: m.FromStore, Term: n.hard.Term, Reject: true, PrevIndex: m.PrevIndex,
-		HintIndex: hint, HintTerm: term, LastIndex: n.trail.last(), Round: m.Round,
+	n.sendAfterHardState(Message{
+		Type: MessageAppendResponse, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Reject: true, PrevIndex: m.PrevIndex,
+		HintIndex: hint, HintTerm: term, LastIndex: n.terms.last(), Round: m.Round,
 	}, 0)
 }

@@ -2,15 +2,15 @@ package raft
 
 import "time"
 
-// Full disks. Servers that keep the same data fill up together. So each keeps a reserve, and says in its answers to
-// heartbeats when it has nothing beyond that (Message.Full). A leader then takes no new commands once no majority has
-// room; what is in its log already is sent to everybody and taken by everybody, because an election, a change of the
-// membership and a read after an election all need an entry that commits.
+// Servers that store the same data tend to run out of disk space together. Each server therefore keeps a reserve, and
+// reports in its heartbeat responses when only the reserve is left (Message.Full). If no majority has free space, the
+// leader accepts no new commands. It still replicates the entries that are in its log, and followers still store them,
+// because elections, membership changes and the first read after an election all need to commit an entry.
 
 // SetFull tells the Node whether this server's disk is full, apart from reserved space. It takes effect next turn.
 func (n *Node) SetFull(now time.Duration, full bool) {
-	if n.input(now) {
-		n.full = full
+	if n.beginInput(now) {
+		n.diskFull = full
 	}
 }
 
@@ -18,58 +18,62 @@ func (n *Node) SetFull(now time.Duration, full bool) {
 // The server then proposes no new commands. Everything else continues: keeping sessions open, clock entries, elections,
 // membership changes and reads.
 func (n *Node) ReadOnly() bool {
-	return n.role == RoleLeader && n.someFull() && !n.quorum().reached(n.hasRoom)
+	return n.role == RoleLeader && n.anyDiskFull() && !n.quorum().isReached(n.hasFreeSpace)
 }
 
-func (n *Node) someFull() bool {
-	if n.full {
+func (n *Node) anyDiskFull() bool {
+	if n.diskFull {
 		return true
 	}
-	for _, p := range n.lead.progress {
-		if p.noRoom {
+	for _, p := range n.leadership.progress {
+		if p.diskFull {
 			return true
 		}
 	}
 	return false
 }
 
-// hasRoom reports whether a voter can take more. One that does not answer, or is far behind, takes nothing that is new,
-// so it makes no majority with room; but at the beginning of a leadership nobody had the time to answer.
-func (n *Node) hasRoom(m Member) bool {
-	if n.isMe(m) {
-		return !n.full
+// hasFreeSpace reports whether a voter counts toward a majority with free space. An unreachable or lagging voter does
+// not count, because it stores no new entries. Just after an election, voters get the benefit of the doubt, because
+// they have had no time to respond.
+func (n *Node) hasFreeSpace(m Member) bool {
+	if n.isSelf(m) {
+		return !n.diskFull
 	}
-	if n.takes(m) {
+	if n.canStoreEntries(m) {
 		return true
 	}
-	p := n.lead.of(m.ID, m.Store)
-	return p != nil && !p.noRoom && !p.lost && n.clock.now-n.lead.electedAt < n.config.ElectionTimeoutMax
+	p := n.leadership.progressOf(m.ID, m.Store)
+	return p != nil && !p.diskFull && !p.lostLog && n.clock.now-n.leadership.electedAt < n.config.ElectionTimeoutMax
 }
 
-// takes reports whether a voter has room and makes durable what it is sent, so that entries are committed with it: it
-// holds what was committed an election timeout ago, and no append has waited that long for its disk.
-func (n *Node) takes(m Member) bool {
-	if n.isMe(m) {
-		return !n.full && !n.storageHung()
+// canStoreEntries reports whether a voter has free space and keeps up, so that it can help to commit new entries. The
+// voter must have everything that was committed an election timeout ago, and no append may have waited that long for
+// its disk.
+func (n *Node) canStoreEntries(m Member) bool {
+	if n.isSelf(m) {
+		return !n.diskFull && !n.isStorageHung()
 	}
-	p := n.lead.of(m.ID, m.Store)
-	return p != nil && !p.noRoom && n.hears(m) && p.match >= n.lead.marks.old &&
-		(len(p.inflight) == 0 || n.clock.now-p.movedAt < n.config.ElectionTimeoutMax)
+	p := n.leadership.progressOf(m.ID, m.Store)
+	return p != nil && !p.diskFull && n.isReachable(m) && p.match >= n.leadership.commitSamples.older &&
+		(len(p.inflight) == 0 || n.clock.now-p.progressedAt < n.config.ElectionTimeoutMax)
 }
 
-// spares reports whether a follower without room gets no new entries for now: those that have room commit without it,
-// and its reserve would only be used up. As soon as they do not suffice any more it gets everything.
-func (n *Node) spares(p *progress) bool {
-	return p.noRoom && n.quorum().reached(n.takes)
+// withholdsEntries reports whether the leader sends no new entries to a follower with a full disk. While the other
+// voters can commit without that follower, the entries would only use up its reserve. Replication resumes as soon as
+// the follower is needed for a quorum.
+func (n *Node) withholdsEntries(p *progress) bool {
+	return p.diskFull && n.quorum().isReached(n.canStoreEntries)
 }
 
-// roomiest returns the voter that a leader without room hands over to: one that says of itself that it has room, is
-// level, and has the highest priority of those. A server of protocol 1 says nothing, and its disk may be as full.
-func (n *Node) roomiest() *progress {
+// successorWithFreeSpace returns the voter with the highest priority among those that report free space and have caught
+// up, or nil. Servers that use protocol 1 are excluded: they do not report their disk state, so their disks may be full
+// too.
+func (n *Node) successorWithFreeSpace() *progress {
 	var best *progress
-	for _, p := range n.lead.progress {
+	for _, p := range n.leadership.progress {
 		says := p.applied > 0
-		if says && !p.noRoom && n.ready(p) && n.maySucceed(p) && n.reaches(p) && p.state == ProgressStream && p.match >= n.commit && n.ready(p) &&
+		if says && !p.diskFull && n.isReadyToLead(p) && n.isEligibleSuccessor(p) && n.isConnected(p) && p.state == ProgressStream && p.match >= n.commit && n.isReadyToLead(p) &&
 			(best == nil || p.priority > best.priority) {
 			best = p
 		}
@@ -77,15 +81,16 @@ func (n *Node) roomiest() *progress {
 	return best
 }
 
-// preferRoom hands over to a server with room where this one has none. It does so before anything is refused: a
-// leader writes everything first.
-func (n *Node) preferRoom() {
+// transferIfDiskFull transfers leadership to a server with free space if this server's disk is full. It does not wait
+// until commands are refused, because the leader is the first to write every entry.
+func (n *Node) transferIfDiskFull() {
 	now := n.clock.now
-	if !n.full || now < n.lead.roomAt || n.membership().Changing() || !n.ownTermCommitted() {
+	if !n.diskFull || now < n.leadership.nextDiskFullTransferAt || n.membership().Changing() || !n.ownTermCommitted() {
 		return
 	}
-	if p := n.roomiest(); p != nil {
-		n.lead.roomAt = now + priorityPatience*n.config.ElectionTimeoutMax // if it is in vain
-		n.beginTransfer(transfer{to: peer{p.member.ID, p.member.Store}, chosen: true, reason: "its disk is full"})
+	if p := n.successorWithFreeSpace(); p != nil {
+		// This delay applies if the transfer fails.
+		n.leadership.nextDiskFullTransferAt = now + transferDelayTimeouts*n.config.ElectionTimeoutMax
+		n.beginTransfer(transfer{target: peer{p.member.ID, p.member.Store}, targetFixed: true, reason: "its disk is full"})
 	}
 }

@@ -10,8 +10,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// FuzzBlock gives ParseBlock any bytes: an error that matches ErrBadBlock, or a block that is what NewBlock would have
-// made of its parts, and whose clipped parts add up to it.
+// FuzzBlock passes arbitrary bytes to ParseBlock. The result must be an error that matches ErrBadBlock, or a valid
+// block. A valid block must equal the one that NewBlock builds from its entries, and must keep its chain hash when it
+// is split.
 func FuzzBlock(f *testing.F) {
 	whole := sampleBlock(3, []byte("a"), nil, bytes.Repeat([]byte("long"), 100))
 	f.Add(whole.Bytes(), uint8(1), uint8(2))
@@ -19,7 +20,7 @@ func FuzzBlock(f *testing.F) {
 	f.Add(sampleBlock(1, nil).Bytes(), uint8(0), uint8(9))
 	f.Fuzz(func(t *testing.T, record []byte, from, size uint8) {
 		if len(record) >= BlockHeaderSize {
-			// A fuzzer does not find checksums; what lies behind them is to be found too.
+			// A fuzzer cannot guess checksums, so repair the checksum to reach the checks after it.
 			repaired := bytes.Clone(record)
 			binary.BigEndian.PutUint32(repaired[3:], crc32.Checksum(repaired[7:], castagnoli))
 			checkParse(t, repaired, from, size)
@@ -61,13 +62,13 @@ func checkParse(t *testing.T, record []byte, from, size uint8) {
 	require.Equal(t, b.ChainAfter(), b.Clip(min(hi, b.Next()), b.Next()).chainAfterOr(again.ChainAfter()))
 }
 
-// chainAfterOr is ChainAfter, and of an empty part what stands before it.
+// chainAfterOr returns ChainAfter, or before if the block is empty.
 func (b Block) chainAfterOr(before uint64) uint64 {
 	if b.Meta().Count == 0 {
 		return before
 	}
 	if b.Chain() != before {
-		return ^b.ChainAfter() // the parts do not meet
+		return ^b.ChainAfter() // The parts are not contiguous, so return a wrong hash.
 	}
 	return b.ChainAfter()
 }
@@ -81,8 +82,9 @@ func sampleBlock(first Index, bodies ...[]byte) Block {
 	return NewBlock(meta, buf)
 }
 
-// A chain hash runs over entries, never over borders of blocks: two servers that cut differently agree.
-func TestClippedPartsOfABlockAddUpToItsChain(t *testing.T) {
+// The chain hash depends only on the entries, not on block boundaries. Servers that split blocks differently therefore
+// agree.
+func TestSplittingABlockPreservesItsChainHash(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		bodies := rapid.SliceOfN(rapid.SliceOfN(rapid.Byte(), 0, 300), 1, 12).Draw(t, "bodies")
 		b := sampleBlock(Index(rapid.Uint64Range(1, 1<<40).Draw(t, "first")), bodies...)
@@ -108,7 +110,7 @@ func TestClippedPartsOfABlockAddUpToItsChain(t *testing.T) {
 	})
 }
 
-// Every single flipped bit of a block is noticed.
+// ParseBlock must detect a flip of any single bit.
 func TestBlockWithAFlippedBitIsRefused(t *testing.T) {
 	record := sampleBlock(7, []byte("abc"), []byte("d")).Bytes()
 	for k := range len(record) * 8 {
@@ -119,8 +121,8 @@ func TestBlockWithAFlippedBitIsRefused(t *testing.T) {
 	}
 }
 
-// Decoding a blank is a caller's mistake that must not crash it.
-func TestBlankBlockHasNoEntriesAndClipsToBlanks(t *testing.T) {
+// Iterating over a blank block is a caller's mistake, but must not panic.
+func TestBlankBlockHasNoEntriesAndStaysBlankWhenClipped(t *testing.T) {
 	b := Blank(BlockMeta{Group: 1, First: 4, Count: 3, Term: 1, Kind: KindCommand})
 	require.True(t, b.IsBlank())
 	require.Nil(t, b.Bytes())

@@ -2,9 +2,10 @@ package raft
 
 import "time"
 
-// What a host does beside its turns: apply, fill, take and fetch snapshots, compact.
+// These are a host's background jobs: applying entries, reading old entries, taking and fetching snapshots, and
+// compacting.
 
-// step gives the Node a message, after what a server checks before: that its blocks continue the log they claim to.
+// step delivers a message to the Node. Like a real server, it decodes the membership entries first.
 func (h *host) step(m Message) {
 	m.Memberships = nil
 	for _, b := range m.Blocks {
@@ -14,69 +15,69 @@ func (h *host) step(m Message) {
 	}
 	switch m.Type {
 	case MessageAppendRequest:
-		h.bound = max(h.bound, m.Next-1)
+		h.verifiedCommitMax = max(h.verifiedCommitMax, m.Next-1)
 	case MessageHeartbeatRequest:
-		h.bound = max(h.bound, m.PrevIndex)
+		h.verifiedCommitMax = max(h.verifiedCommitMax, m.PrevIndex)
 	case MessageSnapshotOffer:
-		h.bound = max(h.bound, m.Snapshot.Index)
+		h.verifiedCommitMax = max(h.verifiedCommitMax, m.Snapshot.Index)
 	}
 	h.node.Step(h.c.now, &m)
 }
 
-// apply brings the state machine to the commit index, some time later.
-func (h *host) apply(commit Index) {
-	if commit <= h.appliedTo || h.restore != nil || h.needSnapshot {
+// scheduleApply applies the entries up to commit after a delay.
+func (h *host) scheduleApply(commit Index) {
+	if commit <= h.appliedTo || h.pendingRestore != nil || h.needSnapshot {
 		return
 	}
 	h.appliedTo = commit
-	h.c.schedule(h.c.now+h.c.pace.apply, h.id, h.run, func(h *host) { h.applyNow(commit) })
+	h.c.schedule(h.c.now+h.c.timing.applyDelay, h.id, h.run, func(h *host) { h.applyThrough(commit) })
 }
 
-func (h *host) applyNow(commit Index) {
+func (h *host) applyThrough(commit Index) {
 	m := &h.machine
 	for m.index < commit {
 		e, ok := h.log.at(m.index + 1)
 		if !ok {
-			return // a snapshot was installed meanwhile: restoring takes its place
+			return // A snapshot was installed meanwhile, and its restore replaces these entries.
 		}
 		if e.chain != ChainNext(m.chain, e.term, e.kind, e.time, e.body) {
 			h.c.fail("server %d applies %d out of order", h.id, m.index+1)
 		}
 		m.index, m.term, m.time, m.chain = m.index+1, e.term, e.time, e.chain
 		if e.kind == KindMembership {
-			m.membership, m.membershipAt = decodeMembership(e.body), m.index
+			m.membership, m.membershipIndex = decodeMembership(e.body), m.index
 		}
-		h.c.history.applied(h, m.index, m.chain)
+		h.c.history.checkApply(h, m.index, m.chain)
 	}
-	if m.membershipAt == 0 && len(m.membership.Voters) == 0 {
-		m.membership = h.node.birth.value.Membership
+	if m.membershipIndex == 0 && len(m.membership.Voters) == 0 {
+		m.membership = h.node.bootstrap.record.Membership
 	}
-	h.applied()
+	h.reportApplied()
 }
 
-// restoreMachine puts the state machine where an installed snapshot is.
+// restoreMachine restores the state machine from the installed snapshot.
 func (h *host) restoreMachine() {
-	s := *h.restore
-	h.restore = nil
+	s := *h.pendingRestore
+	h.pendingRestore = nil
 	if s.Index > h.machine.index || h.needSnapshot {
 		h.machine = machine{s.Index, s.Term, s.Time, s.Chain, s.Membership, s.MembershipIndex}
-		h.c.history.applied(h, s.Index, s.Chain)
+		h.c.history.checkApply(h, s.Index, s.Chain)
 	}
 	if h.needSnapshot {
 		h.needSnapshot = false
 		h.node.NeedSnapshot(h.c.now, false)
 	}
 	h.appliedTo = h.machine.index
-	h.applied()
+	h.reportApplied()
 }
 
-// fill reads old entries for a follower, from the disk: not more than a few blocks at once.
-func (h *host) fill(f Fill) {
+// runFill reads a few old entries from disk for a follower.
+func (h *host) runFill(f Fill) {
 	c, d := h.c, &h.disk.log
 	result, next, bytes := FillRead, f.First, 0
 	var blocks []Block
 	switch {
-	case c.chance(c.pace.fillLost) || f.First >= d.next():
+	case c.chance(c.timing.fillFailureRate) || f.First >= d.next():
 		result = FillDropped
 	case f.First < d.first:
 		result = FillCompacted
@@ -101,40 +102,41 @@ func (h *host) fill(f Fill) {
 	c.transmit(h, m)
 }
 
-// takeSnapshot takes one of the machine as it is, if all that it holds is saved; its file is durable at once.
+// takeSnapshot returns a snapshot of the state machine if all applied entries are saved. The snapshot is durable
+// immediately.
 func (h *host) takeSnapshot() (SnapshotMeta, bool) {
 	m := h.machine
-	if h.node == nil || h.restore != nil || m.index == 0 || m.index <= h.node.snapshot.Index || m.index >= h.node.saves.durable {
+	if h.node == nil || h.pendingRestore != nil || m.index == 0 || m.index <= h.node.snapshot.Index || m.index >= h.node.saves.durableEnd {
 		return SnapshotMeta{}, false
 	}
 	return SnapshotMeta{
 		Group: DefaultGroup, Index: m.index, Term: m.term, Time: m.time, Chain: m.chain, Membership: m.membership,
-		MembershipIndex: m.membershipAt, Size: int64(m.index), Checksum: uint32(m.chain),
+		MembershipIndex: m.membershipIndex, Size: int64(m.index), Checksum: uint32(m.chain),
 	}, true
 }
 
-// snapshotted tells the Node of a snapshot that was taken.
-func (h *host) snapshotted(meta SnapshotMeta) { h.node.Snapshotted(h.c.now, meta) }
+// reportSnapshot tells the Node that a snapshot was taken.
+func (h *host) reportSnapshot(meta SnapshotMeta) { h.node.Snapshotted(h.c.now, meta) }
 
-// fetch gets a snapshot from where it was offered. A broken transfer is given up.
-func (h *host) fetch(i Install) {
+// fetchSnapshot downloads a snapshot from the server that offered it. A failed download is not retried.
+func (h *host) fetchSnapshot(i Install) {
 	c := h.c
-	c.schedule(c.now+4*c.between(c.pace.network)+time.Millisecond, h.id, h.run, func(h *host) {
+	c.schedule(c.now+4*c.randomDuration(c.timing.networkDelay)+time.Millisecond, h.id, h.run, func(h *host) {
 		from := c.host(i.From)
-		cut := c.net.cut[[2]ServerID{i.From, h.id}] || c.net.cut[[2]ServerID{h.id, i.From}]
-		if from.node == nil || cut || c.chance(c.pace.lose) || !from.disk.snapshot.Same(i.Snapshot) && !from.disk.older.Same(i.Snapshot) {
+		cut := c.net.cutLinks[[2]ServerID{i.From, h.id}] || c.net.cutLinks[[2]ServerID{h.id, i.From}]
+		if from.node == nil || cut || c.chance(c.timing.lossRate) || !from.disk.snapshot.Same(i.Snapshot) && !from.disk.previousSnapshot.Same(i.Snapshot) {
 			c.logf("%d: fetch of snapshot %d failed", h.id, i.Snapshot.Index)
 			h.node.InstallFailed(c.now, i.Snapshot, false)
 			return
 		}
-		h.bound = max(h.bound, i.Snapshot.Index)
+		h.verifiedCommitMax = max(h.verifiedCommitMax, i.Snapshot.Index)
 		wanted := h.node.Installed(c.now, i.Snapshot)
 		c.logf("%d: fetched snapshot %d, wanted %v", h.id, i.Snapshot.Index, wanted)
 	})
 }
 
-// compact drops the log through the older of the two snapshots that are kept.
-func (h *host) compact() { h.compactTo(h.disk.older.Index) }
+// compact removes the entries that the older of the two retained snapshots covers.
+func (h *host) compact() { h.compactTo(h.disk.previousSnapshot.Index) }
 
 func (h *host) compactTo(through Index) {
 	if through <= h.compactedTo {
@@ -142,7 +144,7 @@ func (h *host) compactTo(through Index) {
 	}
 	h.compactedTo = through
 	h.log.compact(through)
-	if !h.c.chance(h.c.pace.compactLost) {
+	if !h.c.chance(h.c.timing.compactionLossRate) {
 		h.disk.log.compact(through)
 	}
 	h.node.Compacted(h.c.now, through)

@@ -2,104 +2,103 @@ package raft
 
 import "time"
 
-// host is a server around a Node as the tests play it: it carries Actions out in the order that the package demands and
-// nothing more cleverly than that.
+// host is a minimal server around a Node. It performs the Actions in the required order, without any optimization.
 type host struct {
-	c       *cluster
-	id      ServerID
-	life    int // how often its disk was formatted
-	config  Config
-	disk    disk
-	damaged bool // its snapshot's file, when it starts next
-	wiped   bool // a stranger: the group knows another disk of it
-	former  disk // that one; what it acknowledged in its last moment may still count
+	c               *cluster
+	id              ServerID
+	storeGeneration int // storeGeneration counts how often the disk was formatted.
+	config          Config
+	disk            disk
+	snapshotDamaged bool // snapshotDamaged makes the snapshot file unreadable at the next start.
+	wiped           bool // wiped is true if the disk was replaced, so that the group does not recognize the store.
+	previousDisk    disk // previousDisk is the disk from before the wipe. Its last acknowledgements may still count.
 
-	// All below belongs to one run of the process.
-	run          RunID
-	node         *Node // nil: not running
-	pausedUntil  time.Duration
-	late         time.Duration // how late its timers wake it
-	diskStalled  bool
-	hungUntil    time.Duration // saves that begin before complete after it
-	log          logbook       // the Node's log, saved or not
-	pending      []diskUpdate
-	lastSaveAt   time.Duration
-	waiting      []Send
-	machine      machine
-	appliedTo    Index // asked to be applied, or applied
-	restore      *SnapshotMeta
-	reads        []Read
-	compactedTo  Index
-	needSnapshot bool
-	seen         seen
-	bound        Index // commit may come to here at most by this turn's messages
+	// The fields below belong to one process run.
+	run               RunID
+	node              *Node // node is nil while the server is down.
+	pausedUntil       time.Duration
+	timerDelay        time.Duration // timerDelay makes every timer fire late.
+	diskStalled       bool
+	hungUntil         time.Duration // Saves that start before hungUntil complete after it.
+	log               testLog       // log is the Node's log, including unsaved entries.
+	pendingSaves      []diskUpdate
+	lastSaveAt        time.Duration
+	heldMessages      []Send
+	machine           machine
+	appliedTo         Index // appliedTo is the last entry that is applied or scheduled to be applied.
+	pendingRestore    *SnapshotMeta
+	reads             []Read
+	compactedTo       Index
+	needSnapshot      bool
+	observed          observedState
+	verifiedCommitMax Index // verifiedCommitMax is the highest commit index that this turn's messages justify.
 
 	changeEnds   []ChangeEnded
 	transferEnds []TransferEnded
 
-	dueEvery int64 // its state machine has something due at each multiple of this; zero: never
+	expiryInterval int64 // The state machine has an expiry at each multiple of expiryInterval, unless it is zero.
 }
 
-// machine is a state machine that knows nothing but what came: the chain hash is its state.
+// machine is a state machine whose only state is the chain hash of the entries that it has applied.
 type machine struct {
-	index        Index
-	term         Term
-	time         int64
-	chain        uint64
-	membership   Membership
-	membershipAt Index
+	index           Index
+	term            Term
+	time            int64
+	chain           uint64
+	membership      Membership
+	membershipIndex Index
 }
 
 func (h *host) start() {
 	c := h.c
-	h.disk.store = storeOf(h.id, h.life)
+	h.disk.store = storeOf(h.id, h.storeGeneration)
 	h.config.Store = h.disk.store
 	run := RunID(c.rng.Uint64() | 1)
 	h.config.Run = run
-	*h = host{c: c, id: h.id, life: h.life, config: h.config, disk: h.disk, run: run, late: h.late, dueEvery: h.dueEvery, damaged: h.damaged, wiped: h.wiped, former: h.former}
+	*h = host{c: c, id: h.id, storeGeneration: h.storeGeneration, config: h.config, disk: h.disk, run: run, timerDelay: h.timerDelay, expiryInterval: h.expiryInterval, snapshotDamaged: h.snapshotDamaged, wiped: h.wiped, previousDisk: h.previousDisk}
 	h.log = h.disk.log.clone()
 	node, err := NewNode(h.config, h.disk.state(), c.now)
 	if err != nil {
 		c.fail("server %d does not start: %v", h.id, err)
 	}
 	h.node = node
-	h.machine = machine{membership: h.disk.birth.Membership}
+	h.machine = machine{membership: h.disk.bootstrap.Membership}
 	if s := h.disk.snapshot; !s.IsZero() {
 		h.machine = machine{s.Index, s.Term, s.Time, s.Chain, s.Membership, s.MembershipIndex}
 	}
 	h.appliedTo = h.machine.index
-	h.seen.begin(h)
-	if h.damaged && !h.disk.snapshot.IsZero() {
-		h.damaged, h.needSnapshot = false, true
+	h.observed.reset(h)
+	if h.snapshotDamaged && !h.disk.snapshot.IsZero() {
+		h.snapshotDamaged, h.needSnapshot = false, true
 		node.NeedSnapshot(c.now, true)
 	}
 	h.endTurn()
 }
 
-// crash ends the run. Of the saves under way the first kept ones have come to the disk, unreported.
+// crash stops the process. The first kept pending saves reach the disk, but the Node is not notified.
 func (h *host) crash(kept int) {
-	for k := 0; k < len(h.pending) && k < kept; k++ {
-		h.disk.save(h.pending[k])
+	for k := 0; k < len(h.pendingSaves) && k < kept; k++ {
+		h.disk.save(h.pendingSaves[k])
 	}
-	h.node, h.pending, h.waiting = nil, nil, nil
-	h.c.history.crashed(h)
+	h.node, h.pendingSaves, h.heldMessages = nil, nil, nil
+	h.c.history.recordCrash(h)
 }
 
-// wake is when its timer wakes it.
-func (h *host) wake() time.Duration {
+// nextWakeAt returns the time at which the host's timer fires.
+func (h *host) nextWakeAt() time.Duration {
 	at := h.node.Deadline()
 	if at == Never {
 		return Never
 	}
-	return max(at+h.late, h.pausedUntil)
+	return max(at+h.timerDelay, h.pausedUntil)
 }
 
-// instant gives the host what has come for it, and its Tick if that is due.
-func (h *host) instant(events []event) {
+// handleEvents delivers the events to the Node, and ends the turn if there was an event or the timer is due.
+func (h *host) handleEvents(events []event) {
 	c := h.c
 	if c.now < h.pausedUntil {
 		for _, e := range events {
-			c.schedule(h.pausedUntil, e.host, e.run, e.do)
+			c.schedule(h.pausedUntil, e.host, e.run, e.action)
 		}
 		return
 	}
@@ -107,27 +106,27 @@ func (h *host) instant(events []event) {
 		if h.node == nil || e.run != 0 && e.run != h.run {
 			continue
 		}
-		e.do(h)
-		if h.node != nil && c.chance(c.pace.split) {
+		e.action(h)
+		if h.node != nil && c.chance(c.timing.earlyTurnEndRate) {
 			h.endTurn()
 		}
 	}
 	if h.node == nil {
 		return
 	}
-	if len(events) == 0 && c.now < h.wake() {
+	if len(events) == 0 && c.now < h.nextWakeAt() {
 		return
 	}
 	h.endTurn()
 }
 
-// endTurn ticks if that is due, takes the Actions and carries them out.
+// endTurn calls Tick if it is due, and then performs the Node's Actions.
 func (h *host) endTurn() {
 	c := h.c
 	if c.now >= h.node.Deadline() {
 		h.node.Tick(c.now)
 	}
-	h.node.CacheFrom(Index(max(int64(h.log.first), int64(h.node.trail.next)-int64(c.pace.cacheLag))))
+	h.node.CacheFrom(Index(max(int64(h.log.first), int64(h.node.terms.next)-int64(c.timing.cacheLag))))
 	a := h.node.Actions()
 	if a.Fault != nil {
 		c.fail("server %d: %v", h.id, a.Fault)
@@ -154,38 +153,38 @@ func (h *host) endTurn() {
 		h.transferEnds = append(h.transferEnds, *a.TransferEnded)
 		c.logf("%d: the transfer to %d has ended: %v", h.id, a.TransferEnded.To, a.TransferEnded.Err)
 	}
-	h.takeSave(&a.Save, a.Membership)
+	h.startSave(&a.Save, a.Membership)
 	for _, s := range a.Sends {
-		if s.Wait > h.node.saves.issued {
+		if s.Wait > h.node.saves.lastIssued {
 			c.fail("server %d: a message waits for save %d, which is not asked for", h.id, s.Wait)
 		}
 		s.Message.Blocks = h.blocksFor(s.Message)
-		if s.Wait > h.node.saves.done {
-			h.waiting = append(h.waiting, s)
+		if s.Wait > h.node.saves.lastCompleted {
+			h.heldMessages = append(h.heldMessages, s)
 			continue
 		}
 		c.transmit(h, s.Message)
 	}
 	for _, f := range a.Fills {
 		c.history.totals.fills++
-		c.schedule(c.now+c.pace.fill+c.between(c.pace.disk), h.id, h.run, func(h *host) { h.fill(f) })
+		c.schedule(c.now+c.timing.fillDelay+c.randomDuration(c.timing.diskDelay), h.id, h.run, func(h *host) { h.runFill(f) })
 	}
 	for _, r := range a.Reads {
 		h.reads = append(h.reads, r)
-		c.history.read(h, r)
+		c.history.checkRead(h, r)
 		c.logRead(h, r)
 	}
 	if !a.Restore.IsZero() {
 		meta := a.Restore
-		h.restore = &meta
+		h.pendingRestore = &meta
 	}
 	if !a.Install.Snapshot.IsZero() {
-		h.fetch(a.Install)
+		h.fetchSnapshot(a.Install)
 	}
-	if a.Commit > h.seen.commit {
+	if a.Commit > h.observed.commit {
 		c.logf("%d: commit %d", h.id, a.Commit)
 	}
-	h.apply(a.Commit)
+	h.scheduleApply(a.Commit)
 	c.checkInvariants(h)
 }
 
@@ -199,8 +198,8 @@ func (h *host) blocksFor(m Message) []Block {
 	return h.log.blocks(m.First, m.Next)
 }
 
-// takeSave completes the blank blocks, brings the log up to date and hands the save to the disk.
-func (h *host) takeSave(s *Save, membership *MembershipAt) {
+// startSave encodes the blank blocks, updates the in-memory log and queues the save for the disk.
+func (h *host) startSave(s *Save, membership *MembershipAt) {
 	if s.Seq == 0 {
 		return
 	}
@@ -219,19 +218,20 @@ func (h *host) takeSave(s *Save, membership *MembershipAt) {
 		if b.First() < h.log.first || b.First() > h.log.next() {
 			c.fail("server %d: save %d continues a log of [%d,%d) at %d", h.id, s.Seq, h.log.first, h.log.next(), b.First())
 		}
-		h.log.put(b.First(), entries)
+		h.log.replaceFrom(b.First(), entries)
 		u.entries = append(u.entries, entries...)
 	}
 	u.save.Blocks = nil
-	c.history.appended(h, u)
-	h.pending = append(h.pending, u)
+	c.history.checkAppend(h, u)
+	h.pendingSaves = append(h.pendingSaves, u)
 	c.logSave(h, u)
 	if !h.diskStalled {
 		h.scheduleSave()
 	}
 }
 
-// entriesOf encodes a blank, or checks that what came from a leader continues this log by its chain hash.
+// entriesOf returns the entries of a block. It encodes a blank block first. For a block from the leader, it checks that
+// the chain hash continues this log.
 func (h *host) entriesOf(b Block, membership *MembershipAt) []entry {
 	chain, ok := h.log.chainAfter(b.First() - 1)
 	if !ok {
@@ -253,8 +253,8 @@ func (h *host) entriesOf(b Block, membership *MembershipAt) []entry {
 			body = encodeMembership(membership.Membership)
 		}
 		if b.Kind() == KindCommand {
-			h.c.words++
-			body = []byte{byte(h.c.words >> 16), byte(h.c.words >> 8), byte(h.c.words)}
+			h.c.commandCount++
+			body = []byte{byte(h.c.commandCount >> 16), byte(h.c.commandCount >> 8), byte(h.c.commandCount)}
 		}
 		buf = AppendEntry(buf, body)
 	}
@@ -268,29 +268,30 @@ func (h *host) scheduleSave() {
 	if h.hungUntil > c.now {
 		h.lastSaveAt = max(h.lastSaveAt, h.hungUntil)
 	}
-	h.lastSaveAt = max(h.lastSaveAt, c.now+c.between(c.pace.disk))
-	c.schedule(h.lastSaveAt, h.id, h.run, func(h *host) { h.saved() })
+	h.lastSaveAt = max(h.lastSaveAt, c.now+c.randomDuration(c.timing.diskDelay))
+	c.schedule(h.lastSaveAt, h.id, h.run, func(h *host) { h.completeSave() })
 }
 
-// saved completes the oldest save: first what waited for it may leave, then the Node hears of it.
-func (h *host) saved() {
-	if len(h.pending) == 0 {
+// completeSave finishes the oldest pending save. It sends the messages that waited for the save, and then notifies the
+// Node.
+func (h *host) completeSave() {
+	if len(h.pendingSaves) == 0 {
 		return
 	}
-	u := h.pending[0]
-	h.pending = h.pending[1:]
+	u := h.pendingSaves[0]
+	h.pendingSaves = h.pendingSaves[1:]
 	h.disk.save(u)
-	kept := h.waiting[:0]
-	for _, s := range h.waiting {
+	kept := h.heldMessages[:0]
+	for _, s := range h.heldMessages {
 		if s.Wait > u.save.Seq {
 			kept = append(kept, s)
 			continue
 		}
 		h.c.transmit(h, s.Message)
 	}
-	h.waiting = kept
+	h.heldMessages = kept
 	h.node.Saved(h.c.now, u.save.Seq)
-	if h.restore != nil && u.save.Snapshot != nil && u.save.Snapshot.Index == h.restore.Index {
+	if h.pendingRestore != nil && u.save.Snapshot != nil && u.save.Snapshot.Index == h.pendingRestore.Index {
 		h.restoreMachine()
 	}
 	if u.save.Snapshot != nil {
@@ -303,21 +304,21 @@ func (h *host) propose(count uint32) (Index, error) {
 }
 
 func (h *host) read(id ReadID) error {
-	h.c.history.reading(h, id)
+	h.c.history.recordReadStart(h, id)
 	return h.node.ReadIndex(h.c.now, id)
 }
 
-// timeout makes the election timer run out, for a server that does not let others stand first.
-func (h *host) timeout() {
-	h.node.election.at, h.node.election.delayed = h.c.now, true
+// expireElectionTimer makes the election timer expire now, and disables the delay for an apply backlog.
+func (h *host) expireElectionTimer() {
+	h.node.election.timeoutAt, h.node.election.campaignDelayed = h.c.now, true
 	h.endTurn()
 }
 
-// applied reports where the state machine is and what falls due next.
-func (h *host) applied() {
+// reportApplied tells the Node the applied index and the time of the next expiry.
+func (h *host) reportApplied() {
 	due := int64(0)
-	if h.dueEvery > 0 {
-		due = (h.machine.time/h.dueEvery + 1) * h.dueEvery
+	if h.expiryInterval > 0 {
+		due = (h.machine.time/h.expiryInterval + 1) * h.expiryInterval
 	}
-	h.node.Applied(h.c.now, h.machine.index, due, h.dueEvery > 0)
+	h.node.Applied(h.c.now, h.machine.index, due, h.expiryInterval > 0)
 }

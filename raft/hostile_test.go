@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// What no honest peer sends must not make a log that its own server refuses to load.
+// An invalid append must not produce a log that NewNode would refuse to load.
 func TestAppendThatContradictsTheCommittedLogHasNoEffect(t *testing.T) {
 	old := logOf(5, 5, 5)
 	for _, c := range []struct {
@@ -20,49 +20,49 @@ func TestAppendThatContradictsTheCommittedLogHasNoEffect(t *testing.T) {
 		{"another term in what is committed", Message{PrevIndex: 1, PrevTerm: 5}, logOf(6, 6, 6)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p := playAlone(t, 3, nil, func(d *disk) {
-				d.hard, d.commit = HardState{Term: 5}, 3
-				d.log.put(1, old)
+			p := startScripted(t, 3, nil, func(d *disk) {
+				d.hardState, d.commit = HardState{Term: 5}, 3
+				d.log.replaceFrom(1, old)
 			})
 			m := c.m
 			m.Type, m.Term = MessageAppendRequest, 7
 			m.First = m.PrevIndex + 1
-			l := logbook{first: m.First, entries: c.add}
+			l := testLog{first: m.First, entries: c.add}
 			m.Next, m.Blocks = l.next(), l.blocks(m.First, l.next())
-			p.says(2, m)
-			require.Equal(t, []TermRun{{First: 1, Term: 5}}, p.h.node.trail.runs)
-			require.EqualValues(t, 4, p.h.node.trail.next)
-			require.Empty(t, p.sentTo(2, MessageAppendResponse), "there is nothing true to answer")
+			p.receive(2, m)
+			require.Equal(t, []TermRun{{First: 1, Term: 5}}, p.h.node.terms.runs)
+			require.EqualValues(t, 4, p.h.node.terms.next)
+			require.Empty(t, p.takeSentTo(2, MessageAppendResponse), "there is nothing true to answer")
 		})
 	}
 }
 
-// An index that no log can have would make a read wait for ever, and a sum go round.
-func TestMessageWithAnIndexThatCannotBeHasNoEffect(t *testing.T) {
-	p, question := asking(t, 1)
+// An impossibly large index would make a read wait forever, and could overflow a sum.
+func TestMessageWithAnOutOfRangeIndexIsIgnored(t *testing.T) {
+	p, question := followerWithPendingRead(t, 1)
 	for _, m := range []Message{
 		{Type: MessageReadIndexResponse, Term: 1, Round: question.Round, Run: question.Run, Commit: ^Index(0)},
 		{Type: MessageRefusal, Refusal: RefusalRemoved, LastIndex: 1, LastTerm: ^Term(0)},
 		{Type: MessageRefusal, Refusal: RefusalRemoved, LastIndex: ^Index(0), LastTerm: 9},
 	} {
-		p.says(2, m)
-		require.Empty(t, p.decided())
-		require.False(t, p.h.node.toldRemoved())
+		p.receive(2, m)
+		require.Empty(t, p.takeReadResults())
+		require.False(t, p.h.node.hasRemovalNotice())
 	}
-	p.lead(3)
+	p.becomeLeader(3)
 	for _, m := range []Message{
 		{Type: MessageAppendResponse, Match: ^Index(0)},
 		{Type: MessageAppendResponse, LastIndex: ^Index(0)},
 		{Type: MessageAppendResponse, Reject: true, PrevIndex: 1, HintIndex: ^Index(0)},
 		{Type: MessageHeartbeatResponse, Match: ^Index(0)},
 	} {
-		m.Term = p.h.node.hard.Term
-		p.says(2, m)
-		require.Zero(t, p.h.node.lead.of(2, storeOf(2, 1)).heardAt)
+		m.Term = p.h.node.hardState.Term
+		p.receive(2, m)
+		require.Zero(t, p.h.node.leadership.progressOf(2, storeOf(2, 1)).respondedAt)
 	}
 }
 
-func TestStateThatNoLogCanHaveLoadedIsRefused(t *testing.T) {
+func TestNewNodeRejectsInconsistentState(t *testing.T) {
 	member := []Member{{ID: 1, Store: storeOf(1, 1)}}
 	config := Config{Group: 1, ID: 1, Store: storeOf(1, 1)}
 	good := State{
@@ -96,40 +96,41 @@ func TestStateThatNoLogCanHaveLoadedIsRefused(t *testing.T) {
 	}
 }
 
-// A server that waits to be admitted has nothing to do until someone speaks to it.
-func TestServerThatJoinsSleepsUntilItIsSpokenTo(t *testing.T) {
+// A joining server needs no timer until another server contacts it.
+func TestJoiningServerIsIdleUntilItReceivesAMessage(t *testing.T) {
 	n, err := NewNode(Config{Group: 1, ID: 4, Store: storeOf(4, 1)}, State{}, 0)
 	require.NoError(t, err)
 	n.Tick(0)
 	n.Actions()
 	require.Equal(t, Never, n.Deadline())
-	n.Step(time.Second, &Message{Type: MessageBirthRequest, Group: 1, From: 1, To: 4, FromStore: storeOf(1, 1)})
+	n.Step(time.Second, &Message{Type: MessageBootstrapRequest, Group: 1, From: 1, To: 4, FromStore: storeOf(1, 1)})
 	n.Actions()
 	require.Equal(t, Never, n.Deadline())
 }
 
-// It may be the one whose place it takes that leads when it is spoken to, with the same id and another store.
-func TestServerThatJoinsIsToldOfTheBirthByTheOneWhosePlaceItTakes(t *testing.T) {
+// The leader that contacts a replacement store may be the old store itself, which has the same server id.
+func TestReplacementAcceptsTheBootstrapRecordFromTheOldStore(t *testing.T) {
 	birth := Birth{Membership: membersOf(1, 2, 3), Limits: GroupLimits{SessionsMax: 1}, Complete: true}
 	for _, founders := range [][]Member{nil, membersOf(1, 2, 3).Voters} {
 		n, err := NewNode(Config{Group: 1, ID: 3, Store: storeOf(3, 2), Founders: founders}, State{}, 0)
 		require.NoError(t, err)
-		n.Step(0, &Message{Type: MessageBirthResponse, Group: 1, From: 3, FromStore: storeOf(3, 1), To: 3, Birth: birth})
+		n.Step(0, &Message{Type: MessageBootstrapResponse, Group: 1, From: 3, FromStore: storeOf(3, 1), To: 3, Birth: birth})
 		require.Equal(t, len(founders) == 0, n.Status().Born, "a founder is nobody's heir")
 	}
 }
 
-// Once a rule is broken nothing leaves the replica any more, whatever comes in: not even what waits for no save.
-func TestBrokenRuleStopsTheNodeForGood(t *testing.T) {
-	for name, broken := range map[string]func(p *played){
-		"compacted past the snapshot": func(p *played) { p.h.node.Compacted(p.now, 1) },
-		"a snapshot of what is not saved": func(p *played) {
+// After an invariant is broken, the replica sends nothing, whatever input it gets. That includes messages that depend
+// on no save.
+func TestBrokenInvariantStopsTheNodePermanently(t *testing.T) {
+	for name, broken := range map[string]func(p *scriptedCluster){
+		"compacted past the snapshot": func(p *scriptedCluster) { p.h.node.Compacted(p.now, 1) },
+		"a snapshot of what is not saved": func(p *scriptedCluster) {
 			p.h.node.Snapshotted(p.now, SnapshotMeta{Group: DefaultGroup, Index: 9, Term: 1})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := playAlone(t, 3, nil, nil)
-			p.lead(2, 3)
+			p := startScripted(t, 3, nil, nil)
+			p.becomeLeader(2, 3)
 			n := p.h.node
 			require.NoError(t, n.ReadIndex(p.now, 1))
 			_, err := n.Propose(p.now, KindCommand, 1, 80)

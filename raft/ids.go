@@ -53,8 +53,8 @@ const (
 	KindClock Kind = 4
 	// KindSession opens or closes a client session.
 	KindSession Kind = 5
-	// KindSetBack is a step of replacing the state by that of a backup. See Node.AllExecute.
-	KindSetBack Kind = 6
+	// KindRollback is a step of replacing the state by that of a backup. See Node.CheckKindSupported.
+	KindRollback Kind = 6
 )
 
 // String returns the kind's name as traces and documents show it.
@@ -70,7 +70,7 @@ func (k Kind) String() string {
 		return "clock"
 	case KindSession:
 		return "session"
-	case KindSetBack:
+	case KindRollback:
 		return "set-back"
 	}
 	return fmt.Sprintf("kind-%d", uint8(k))

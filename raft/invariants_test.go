@@ -7,19 +7,22 @@ import (
 	"time"
 )
 
-// history is what an observer of the whole cluster has seen since its beginning, crashes or not.
+// history records the events of the whole cluster for the invariant checks. It survives crashes of servers.
 type history struct {
-	c           *cluster
-	played      bool // a test speaks for the other servers: their disks say nothing
-	changed     bool // memberships are changed by the module alone, not by a script that jumps
-	leaders     map[Term]ServerID
-	votes       map[ballot]ServerID
-	places      map[place]uint64 // chain hash after each entry that ever stood in a log
-	committed   map[Index]uint64 // chain hash after each index that anyone called committed
+	c *cluster
+	// peersScripted is true if the test supplies the other servers' messages, so their disks cannot be checked.
+	peersScripted bool
+	// checkQuorumOverlap is true if only ChangeMembership changes the membership. A script may skip stages.
+	checkQuorumOverlap bool
+	leaders            map[Term]ServerID
+	votes              map[ballot]ServerID
+	entryChains        map[entryID]uint64 // entryChains has the chain hash after every entry that was ever in a log.
+	// committed has the chain hash after every index that any server has committed.
+	committed   map[Index]uint64
 	commitMax   Index
-	committedBy map[Term]Index // by the leader of a term, the most
-	readsAt     map[ReadID]readStart
-	totals      totals
+	committedBy map[Term]Index // committedBy has the highest commit index of each term's leader.
+	reads       map[ReadID]readStart
+	totals      runCounters
 }
 
 type ballot struct {
@@ -27,27 +30,27 @@ type ballot struct {
 	term  Term
 }
 
-type place struct {
+type entryID struct {
 	index Index
 	term  Term
 }
 
 type readStart struct {
-	host      ServerID
-	commitMax Index
-	decided   bool
-	lost      bool // its server crashed
+	host        ServerID
+	commitMax   Index
+	decided     bool
+	lostInCrash bool // lostInCrash is true if the server crashed before it answered the read.
 }
 
 func newHistory(c *cluster) *history {
 	return &history{
-		c: c, leaders: map[Term]ServerID{}, votes: map[ballot]ServerID{}, places: map[place]uint64{},
-		committed: map[Index]uint64{}, committedBy: map[Term]Index{}, readsAt: map[ReadID]readStart{},
+		c: c, leaders: map[Term]ServerID{}, votes: map[ballot]ServerID{}, entryChains: map[entryID]uint64{},
+		committed: map[Index]uint64{}, committedBy: map[Term]Index{}, reads: map[ReadID]readStart{},
 	}
 }
 
-// seen is a host as the last check of this run of it left it.
-type seen struct {
+// observedState is a host's state at the previous invariant check in the same process run.
+type observedState struct {
 	role     Role
 	term     Term
 	commit   Index
@@ -55,37 +58,37 @@ type seen struct {
 	snapshot Index
 	first    Index
 	time     int64
-	logEnd   Index // in a leader: its log's last entry
+	logEnd   Index // logEnd is the last entry of the log. It is checked only on leaders.
 	logChain uint64
 	members  MembershipAt
 }
 
-func (s *seen) begin(h *host) {
+func (s *observedState) reset(h *host) {
 	n := h.node
-	*s = seen{term: n.hard.Term, commit: n.commit, applied: n.applied, snapshot: n.snapshot.Index, first: n.trail.first, members: n.memberships[len(n.memberships)-1]}
+	*s = observedState{term: n.hardState.Term, commit: n.commit, applied: n.applied, snapshot: n.snapshot.Index, first: n.terms.first, members: n.memberships[len(n.memberships)-1]}
 }
 
-// invariants are checked after every turn of every host, against that host.
+// invariants lists the checks that run on a host after each of its turns.
 var invariants = []struct {
 	number int
 	name   string
 	holds  func(c *cluster, h *host) error
 }{
-	{1, "election safety: at most one leader in a term, ever", electionSafety},
-	{28, "nobody is elected while another leader holds a lease", leaseExcludes},
-	{5, "leader append-only: within its term a leader only adds to its log", leaderAppendOnly},
-	{7, "committed prefix agreement; 8: committed is forever", committedForever},
-	{9, "leader completeness: a leader holds what was committed in earlier terms", leaderCompleteness},
-	{10, "commit on quorum: own term, durable on a majority of each half", commitOnQuorum},
-	{11, "follower commit bound: never past what the message verified", followerCommitBound},
-	{12, "monotonic: term, commit, applied, snapshot, first index, cluster time", monotonic},
-	{13, "order: first <= snapshot+1, snapshot <= applied <= commit <= last", order},
-	{14, "terms do not decrease along the log, and the trail is the log's", trailIsTheLog},
-	{18, "the membership in force is the latest in the log", membershipIsTheLatest},
-	{19, "a leader has one membership at most that is not committed, and has committed in its term", oneOpenMembership},
-	{20, "two memberships that follow one another have majorities that overlap", quorumsOverlap},
-	{40, "progress adds up: match < next, bytes in flight, at most one message over the window", progressAddsUp},
-	{41, "nothing is overdue at the end of a turn", nothingOverdue},
+	{1, "election safety: at most one leader in a term, ever", checkElectionSafety},
+	{28, "nobody is elected while another leader holds a lease", checkNoElectionDuringLease},
+	{5, "leader append-only: within its term a leader only adds to its log", checkLeaderAppendOnly},
+	{7, "committed prefix agreement; 8: committed is forever", checkCommittedEntriesUnchanged},
+	{9, "leader completeness: a leader holds what was committed in earlier terms", checkLeaderCompleteness},
+	{10, "commit on quorum: own term, durable on a majority of each half", checkCommitOnQuorum},
+	{11, "follower commit bound: never past what the message verified", checkFollowerCommitBound},
+	{12, "monotonic: term, commit, applied, snapshot, first index, cluster time", checkMonotonicValues},
+	{13, "order: first <= snapshot+1, snapshot <= applied <= commit <= last", checkIndexOrder},
+	{14, "terms do not decrease along the log, and the trail is the log's", checkTermIndexMatchesLog},
+	{18, "the membership in force is the latest in the log", checkLatestMembershipInForce},
+	{19, "a leader has one membership at most that is not committed, and has committed in its term", checkOneUncommittedMembership},
+	{20, "two memberships that follow one another have majorities that overlap", checkQuorumsOverlap},
+	{40, "progress adds up: match < next, bytes in flight, at most one message over the window", checkProgressConsistent},
+	{41, "nothing is overdue at the end of a turn", checkNoDeadlineOverdue},
 }
 
 func (c *cluster) checkInvariants(h *host) {
@@ -95,61 +98,62 @@ func (c *cluster) checkInvariants(h *host) {
 		}
 	}
 	n := h.node
-	h.seen = seen{
-		role: n.role, term: n.hard.Term, commit: n.commit, applied: n.applied, snapshot: n.snapshot.Index,
-		first: n.trail.first, time: n.clock.cluster, logEnd: n.trail.last(), members: n.memberships[len(n.memberships)-1],
+	h.observed = observedState{
+		role: n.role, term: n.hardState.Term, commit: n.commit, applied: n.applied, snapshot: n.snapshot.Index,
+		first: n.terms.first, time: n.clock.clusterTime, logEnd: n.terms.last(), members: n.memberships[len(n.memberships)-1],
 	}
-	h.seen.logChain, _ = h.log.chainAfter(h.seen.logEnd)
-	h.bound = 0
+	h.observed.logChain, _ = h.log.chainAfter(h.observed.logEnd)
+	h.verifiedCommitMax = 0
 }
 
-func electionSafety(c *cluster, h *host) error {
+func checkElectionSafety(c *cluster, h *host) error {
 	if h.node.role != RoleLeader {
 		return nil
 	}
-	term := h.node.hard.Term
+	term := h.node.hardState.Term
 	if other, ok := c.history.leaders[term]; ok && other != h.id {
 		return fmt.Errorf("term %d was led by server %d", term, other)
 	}
-	if h.seen.role != RoleLeader {
+	if h.observed.role != RoleLeader {
 		c.history.totals.elections++
 	}
 	c.history.leaders[term] = h.id
 	return nil
 }
 
-func leaseExcludes(c *cluster, h *host) error {
-	if h.node.role != RoleLeader || h.seen.role == RoleLeader && h.seen.term == h.node.hard.Term {
+func checkNoElectionDuringLease(c *cluster, h *host) error {
+	if h.node.role != RoleLeader || h.observed.role == RoleLeader && h.observed.term == h.node.hardState.Term {
 		return nil
 	}
 	for _, other := range c.hosts {
-		if other == h || other.node == nil || other.node.hard.Term > h.node.hard.Term { // a late winner of an old term can do nothing
+		// A server that wins an old term late cannot commit anything.
+		if other == h || other.node == nil || other.node.hardState.Term > h.node.hardState.Term {
 			continue
 		}
-		n := *other.node // its lease at this moment, without an input
+		n := *other.node // Use a copy, to check the lease at the current time without changing the Node.
 		n.clock.now = c.now
-		if _, ok := n.lease(); ok {
-			return fmt.Errorf("server %d leads term %d and has a lease until %v", other.id, n.hard.Term, n.lead.leaseEnd)
+		if _, ok := n.currentLease(); ok {
+			return fmt.Errorf("server %d leads term %d and has a lease until %v", other.id, n.hardState.Term, n.leadership.leaseEnd)
 		}
 	}
 	return nil
 }
 
-func leaderAppendOnly(_ *cluster, h *host) error {
-	if h.node.role != RoleLeader || h.seen.role != RoleLeader || h.seen.term != h.node.hard.Term {
+func checkLeaderAppendOnly(_ *cluster, h *host) error {
+	if h.node.role != RoleLeader || h.observed.role != RoleLeader || h.observed.term != h.node.hardState.Term {
 		return nil
 	}
-	if chain, ok := h.log.chainAfter(h.seen.logEnd); !ok || chain != h.seen.logChain {
-		return fmt.Errorf("what stood up to %d is another log now", h.seen.logEnd)
+	if chain, ok := h.log.chainAfter(h.observed.logEnd); !ok || chain != h.observed.logChain {
+		return fmt.Errorf("what stood up to %d is another log now", h.observed.logEnd)
 	}
 	return nil
 }
 
-func committedForever(c *cluster, h *host) error {
-	for i := h.seen.commit + 1; i <= h.node.commit; i++ {
+func checkCommittedEntriesUnchanged(c *cluster, h *host) error {
+	for i := h.observed.commit + 1; i <= h.node.commit; i++ {
 		chain, ok := h.log.chainAfter(i)
 		if !ok {
-			continue // covered by a snapshot: its end is checked, and the chain hash covers the rest
+			continue // The entry is in a snapshot. The chain hash at the snapshot's end covers it.
 		}
 		if was, ok := c.history.committed[i]; ok && was != chain {
 			return fmt.Errorf("index %d was committed with another history", i)
@@ -158,17 +162,17 @@ func committedForever(c *cluster, h *host) error {
 	}
 	c.history.commitMax = max(c.history.commitMax, h.node.commit)
 	if h.node.role == RoleLeader {
-		c.history.committedBy[h.node.hard.Term] = h.node.commit
+		c.history.committedBy[h.node.hardState.Term] = h.node.commit
 	}
 	return nil
 }
 
-func leaderCompleteness(c *cluster, h *host) error {
-	if h.node.role != RoleLeader || h.seen.role == RoleLeader && h.seen.term == h.node.hard.Term {
+func checkLeaderCompleteness(c *cluster, h *host) error {
+	if h.node.role != RoleLeader || h.observed.role == RoleLeader && h.observed.term == h.node.hardState.Term {
 		return nil
 	}
 	for term, index := range c.history.committedBy {
-		if term >= h.node.hard.Term {
+		if term >= h.node.hardState.Term {
 			continue
 		}
 		want, ok := c.history.committed[index]
@@ -179,25 +183,26 @@ func leaderCompleteness(c *cluster, h *host) error {
 	return nil
 }
 
-func commitOnQuorum(c *cluster, h *host) error {
+func checkCommitOnQuorum(c *cluster, h *host) error {
 	n := h.node
-	if c.history.played || n.role != RoleLeader || n.commit == h.seen.commit || h.seen.role != RoleLeader {
+	if c.history.peersScripted || n.role != RoleLeader || n.commit == h.observed.commit || h.observed.role != RoleLeader {
 		return nil
 	}
 	e, ok := h.log.at(n.commit)
-	if !ok || e.term != n.hard.Term {
+	if !ok || e.term != n.hardState.Term {
 		return fmt.Errorf("index %d is of term %d", n.commit, e.term)
 	}
 	m := n.membership()
-	if last := n.memberships[len(n.memberships)-1]; last.Index > h.seen.logEnd {
-		m = h.seen.members.Membership // it was appended after what it was waiting for had been committed
+	if last := n.memberships[len(n.memberships)-1]; last.Index > h.observed.logEnd {
+		// The latest membership was appended after this commit, so the previous one applies.
+		m = h.observed.members.Membership
 	}
 	for _, half := range [][]Member{m.Voters, m.Outgoing} {
 		count := 0
 		for _, v := range half {
 			d := &c.host(v.ID).disk
 			if c.host(v.ID).wiped {
-				d = &c.host(v.ID).former
+				d = &c.host(v.ID).previousDisk
 			}
 			chain, ok := d.log.chainAfter(n.commit)
 			if d.store == v.Store && (ok && chain == e.chain || d.snapshot.Index >= n.commit) {
@@ -211,7 +216,7 @@ func commitOnQuorum(c *cluster, h *host) error {
 	return nil
 }
 
-func oneOpenMembership(_ *cluster, h *host) error {
+func checkOneUncommittedMembership(_ *cluster, h *host) error {
 	n := h.node
 	if n.role != RoleLeader {
 		return nil
@@ -220,8 +225,8 @@ func oneOpenMembership(_ *cluster, h *host) error {
 	for _, at := range n.memberships {
 		if at.Index > n.commit {
 			open++
-			if at.Index >= n.lead.noop && n.commit < n.lead.noop {
-				return fmt.Errorf("entry %d came before its no-op %d was committed", at.Index, n.lead.noop)
+			if at.Index >= n.leadership.noopIndex && n.commit < n.leadership.noopIndex {
+				return fmt.Errorf("entry %d came before its no-op %d was committed", at.Index, n.leadership.noopIndex)
 			}
 		}
 	}
@@ -231,8 +236,8 @@ func oneOpenMembership(_ *cluster, h *host) error {
 	return nil
 }
 
-func quorumsOverlap(c *cluster, h *host) error {
-	if !c.history.changed {
+func checkQuorumsOverlap(c *cluster, h *host) error {
+	if !c.history.checkQuorumOverlap {
 		return nil
 	}
 	for k, at := range h.node.memberships {
@@ -241,9 +246,9 @@ func quorumsOverlap(c *cluster, h *host) error {
 		}
 		was, now := h.node.memberships[k-1].Membership, at.Membership
 		switch {
-		case sameVoters(was.Voters, now.Voters) && sameVoters(was.Outgoing, now.Outgoing): // quorums as before
-		case !was.Joint() && now.Joint() && sameVoters(was.Voters, now.Outgoing): // into the joint phase
-		case was.Joint() && !now.Joint() && sameVoters(was.Voters, now.Voters): // and out of it
+		case sameVoters(was.Voters, now.Voters) && sameVoters(was.Outgoing, now.Outgoing): // The quorums are unchanged.
+		case !was.Joint() && now.Joint() && sameVoters(was.Voters, now.Outgoing): // The joint phase starts.
+		case was.Joint() && !now.Joint() && sameVoters(was.Voters, now.Voters): // The joint phase ends.
 		default:
 			return fmt.Errorf("from %v to %v at %d", was, now, at.Index)
 		}
@@ -251,25 +256,25 @@ func quorumsOverlap(c *cluster, h *host) error {
 	return nil
 }
 
-func followerCommitBound(_ *cluster, h *host) error {
-	if h.node.role == RoleLeader || h.seen.role == RoleLeader || h.node.commit <= max(h.seen.commit, h.bound) {
+func checkFollowerCommitBound(_ *cluster, h *host) error {
+	if h.node.role == RoleLeader || h.observed.role == RoleLeader || h.node.commit <= max(h.observed.commit, h.verifiedCommitMax) {
 		return nil
 	}
-	return fmt.Errorf("commit went from %d to %d, the messages verified %d", h.seen.commit, h.node.commit, h.bound)
+	return fmt.Errorf("commit went from %d to %d, the messages verified %d", h.observed.commit, h.node.commit, h.verifiedCommitMax)
 }
 
-func monotonic(_ *cluster, h *host) error {
-	n, s := h.node, &h.seen
+func checkMonotonicValues(_ *cluster, h *host) error {
+	n, s := h.node, &h.observed
 	for _, x := range []struct {
 		name     string
 		was, now uint64
 	}{
-		{"term", uint64(s.term), uint64(n.hard.Term)},
+		{"term", uint64(s.term), uint64(n.hardState.Term)},
 		{"commit", uint64(s.commit), uint64(n.commit)},
 		{"applied", uint64(s.applied), uint64(n.applied)},
 		{"snapshot", uint64(s.snapshot), uint64(n.snapshot.Index)},
-		{"first", uint64(s.first), uint64(n.trail.first)},
-		{"cluster time", uint64(s.time), uint64(n.clock.cluster)},
+		{"first", uint64(s.first), uint64(n.terms.first)},
+		{"cluster time", uint64(s.time), uint64(n.clock.clusterTime)},
 	} {
 		if x.now < x.was {
 			return fmt.Errorf("%s went from %d back to %d", x.name, x.was, x.now)
@@ -278,21 +283,21 @@ func monotonic(_ *cluster, h *host) error {
 	return nil
 }
 
-func order(_ *cluster, h *host) error {
+func checkIndexOrder(_ *cluster, h *host) error {
 	n := h.node
-	if n.trail.first > n.snapshot.Index+1 || n.snapshot.Index > n.applied || n.applied > n.commit || n.commit > n.trail.last() {
-		return fmt.Errorf("first %d, snapshot %d, applied %d, commit %d, last %d", n.trail.first, n.snapshot.Index, n.applied, n.commit, n.trail.last())
+	if n.terms.first > n.snapshot.Index+1 || n.snapshot.Index > n.applied || n.applied > n.commit || n.commit > n.terms.last() {
+		return fmt.Errorf("first %d, snapshot %d, applied %d, commit %d, last %d", n.terms.first, n.snapshot.Index, n.applied, n.commit, n.terms.last())
 	}
 	return nil
 }
 
-func trailIsTheLog(_ *cluster, h *host) error {
-	t := &h.node.trail
+func checkTermIndexMatchesLog(_ *cluster, h *host) error {
+	t := &h.node.terms
 	if t.first != h.log.first || t.next != h.log.next() {
 		return fmt.Errorf("trail [%d,%d), log [%d,%d)", t.first, t.next, h.log.first, h.log.next())
 	}
-	if t.lastTerm() > h.node.hard.Term {
-		return fmt.Errorf("the log ends in term %d, the term is %d", t.lastTerm(), h.node.hard.Term)
+	if t.lastTerm() > h.node.hardState.Term {
+		return fmt.Errorf("the log ends in term %d, the term is %d", t.lastTerm(), h.node.hardState.Term)
 	}
 	for k, run := range t.runs {
 		end := t.next
@@ -308,13 +313,13 @@ func trailIsTheLog(_ *cluster, h *host) error {
 	return nil
 }
 
-func membershipIsTheLatest(_ *cluster, h *host) error {
-	want := MembershipAt{Membership: h.node.birth.value.Membership}
+func checkLatestMembershipInForce(_ *cluster, h *host) error {
+	want := MembershipAt{Membership: h.node.bootstrap.record.Membership}
 	if s := h.node.snapshot; !s.IsZero() {
 		want = MembershipAt{Index: s.MembershipIndex, Membership: s.Membership}
 	}
-	if k := len(h.log.members); k > 0 && h.log.members[k-1].Index > want.Index {
-		want = h.log.members[k-1]
+	if k := len(h.log.membershipEntries); k > 0 && h.log.membershipEntries[k-1].Index > want.Index {
+		want = h.log.membershipEntries[k-1]
 	}
 	got := h.node.memberships[len(h.node.memberships)-1]
 	if got.Index != want.Index || !got.Membership.Equal(want.Membership) {
@@ -323,16 +328,16 @@ func membershipIsTheLatest(_ *cluster, h *host) error {
 	return nil
 }
 
-func progressAddsUp(_ *cluster, h *host) error {
+func checkProgressConsistent(_ *cluster, h *host) error {
 	c := &h.node.config
-	for _, p := range h.node.lead.progress {
+	for _, p := range h.node.leadership.progress {
 		sum, last := 0, 0
 		for _, f := range p.inflight {
 			sum, last = sum+f.bytes, f.bytes
 		}
 		switch {
-		case p.match >= p.next || p.next > h.node.trail.next:
-			return fmt.Errorf("server %d: match %d, next %d, log ends %d", p.member.ID, p.match, p.next, h.node.trail.last())
+		case p.match >= p.next || p.next > h.node.terms.next:
+			return fmt.Errorf("server %d: match %d, next %d, log ends %d", p.member.ID, p.match, p.next, h.node.terms.last())
 		case sum != p.inflightBytes || sum-last >= c.InflightBytesMax && sum > 0 || len(p.inflight) > c.InflightMessagesMax:
 			return fmt.Errorf("server %d: %d messages of %d (counted %d) bytes in flight", p.member.ID, len(p.inflight), p.inflightBytes, sum)
 		}
@@ -340,27 +345,27 @@ func progressAddsUp(_ *cluster, h *host) error {
 	return nil
 }
 
-func nothingOverdue(c *cluster, h *host) error {
+func checkNoDeadlineOverdue(c *cluster, h *host) error {
 	if at := h.node.Deadline(); at < c.now {
 		return fmt.Errorf("it wants to be woken at %v", at)
 	}
 	return nil
 }
 
-// sent checks what a message claims against the sender's disk, at the moment when it leaves (invariants 2, 3 and 4).
-func (y *history) sent(h *host, m Message) {
-	hard := h.disk.hard
+// checkSend verifies that the sender's disk already has the state that a message reports (invariants 2, 3 and 4).
+func (y *history) checkSend(h *host, m Message) {
+	hard := h.disk.hardState
 	claims := m.Term
 	switch m.Type {
-	case MessagePreVoteRequest, MessageBirthRequest, MessageBirthResponse, MessageRefusal:
+	case MessagePreVoteRequest, MessageBootstrapRequest, MessageBootstrapResponse, MessageRefusal:
 		claims = 0
 	case MessagePreVoteResponse:
 		if !m.Reject {
-			claims = 0 // it repeats the candidate's proposal
+			claims = 0 // A granted pre-vote only repeats the term that the candidate proposed.
 		}
 	}
 	if claims > hard.Term {
-		y.c.fail("server %d breaks invariant 3, term durable before sent: %s with term %d on disk", h.id, describe(m), hard.Term)
+		y.c.fail("server %d breaks invariant 3, term durable before sent: %s with term %d on disk", h.id, describeMessage(m), hard.Term)
 	}
 	vote := ServerID(0)
 	switch {
@@ -371,7 +376,7 @@ func (y *history) sent(h *host, m Message) {
 	}
 	if vote != 0 {
 		if m.Term == hard.Term && hard.Vote != vote {
-			y.c.fail("server %d breaks invariant 3, vote durable before sent: %s with a vote for %d on disk", h.id, describe(m), hard.Vote)
+			y.c.fail("server %d breaks invariant 3, vote durable before sent: %s with a vote for %d on disk", h.id, describeMessage(m), hard.Vote)
 		}
 		b := ballot{h.disk.store, m.Term}
 		if was, ok := y.votes[b]; ok && was != vote {
@@ -380,18 +385,18 @@ func (y *history) sent(h *host, m Message) {
 		y.votes[b] = vote
 	}
 	if m.Type == MessageAppendResponse && !m.Reject {
-		y.acknowledged(h, m)
+		y.checkAck(h, m)
 	}
 }
 
-// acknowledged checks that a match stands on the sender's disk and is the leader's (invariant 4).
-func (y *history) acknowledged(h *host, m Message) {
+// checkAck verifies that acknowledged entries are on the sender's disk and match the leader's log (invariant 4).
+func (y *history) checkAck(h *host, m Message) {
 	chain, ok := h.disk.log.chainAfter(m.Match)
 	if m.Match >= h.disk.log.next() {
 		y.c.fail("server %d breaks invariant 4, durable before acknowledged: match %d, its disk ends at %d", h.id, m.Match, h.disk.log.next()-1)
 	}
 	leader := y.c.host(m.To)
-	if leader.node == nil || leader.node.role != RoleLeader || leader.node.hard.Term != m.Term || !ok {
+	if leader.node == nil || leader.node.role != RoleLeader || leader.node.hardState.Term != m.Term || !ok {
 		return
 	}
 	if want, ok := leader.log.chainAfter(m.Match); ok && want != chain || m.Match >= leader.log.next() {
@@ -399,41 +404,42 @@ func (y *history) acknowledged(h *host, m Message) {
 	}
 }
 
-// appended checks log matching for what came to a log (invariant 6).
-func (y *history) appended(h *host, u diskUpdate) {
+// checkAppend verifies Log Matching for newly appended entries (invariant 6).
+func (y *history) checkAppend(h *host, u diskUpdate) {
 	for k, e := range u.entries {
-		p := place{u.first + Index(k), e.term}
-		if was, ok := y.places[p]; ok && was != e.chain {
+		p := entryID{u.first + Index(k), e.term}
+		if was, ok := y.entryChains[p]; ok && was != e.chain {
 			y.c.fail("server %d breaks invariant 6, log matching, at index %d, term %d", h.id, p.index, p.term)
 		}
-		y.places[p] = e.chain
+		y.entryChains[p] = e.chain
 	}
 }
 
-// applied checks that a state machine holds what was committed there (invariant 15).
-func (y *history) applied(h *host, index Index, chain uint64) {
+// checkApply verifies that a state machine has applied exactly the committed entries (invariant 15).
+func (y *history) checkApply(h *host, index Index, chain uint64) {
 	if was, ok := y.committed[index]; ok && was != chain {
 		y.c.fail("server %d breaks invariant 15, state machine safety, at index %d", h.id, index)
 	}
 }
 
-func (y *history) reading(h *host, id ReadID) {
-	y.readsAt[id] = readStart{host: h.id, commitMax: y.commitMax}
+func (y *history) recordReadStart(h *host, id ReadID) {
+	y.reads[id] = readStart{host: h.id, commitMax: y.commitMax}
 }
 
-// crashed notes the reads that a crash took along.
-func (y *history) crashed(h *host) {
-	for id, r := range y.readsAt {
+// recordCrash marks the unanswered reads of a crashed server as lost.
+func (y *history) recordCrash(h *host) {
+	for id, r := range y.reads {
 		if r.host == h.id && !r.decided {
-			r.lost = true
-			y.readsAt[id] = r
+			r.lostInCrash = true
+			y.reads[id] = r
 		}
 	}
 }
 
-// read checks the read-index rule: at least all that was committed anywhere when the read began (invariant 25).
-func (y *history) read(h *host, r Read) {
-	start, ok := y.readsAt[r.ID]
+// checkRead verifies that a read index covers everything that any server had committed when the read started (invariant
+// 25).
+func (y *history) checkRead(h *host, r Read) {
+	start, ok := y.reads[r.ID]
 	if !ok || start.decided {
 		y.c.fail("server %d decides read %d, which nobody waits for", h.id, r.ID)
 	}
@@ -442,18 +448,18 @@ func (y *history) read(h *host, r Read) {
 	}
 	start.decided = true
 	y.totals.reads++
-	y.readsAt[r.ID] = start
+	y.reads[r.ID] = start
 }
 
 // undecidedReads returns the reads that were never answered.
 func (y *history) undecidedReads() []ReadID {
 	var open []ReadID
-	for _, id := range slices.Sorted(maps.Keys(y.readsAt)) {
-		if !y.readsAt[id].decided {
+	for _, id := range slices.Sorted(maps.Keys(y.reads)) {
+		if !y.reads[id].decided {
 			open = append(open, id)
 		}
 	}
 	return open
 }
 
-const electionTimeout = 600 * time.Millisecond // the longest, by default
+const electionTimeout = 600 * time.Millisecond // This is the default of ElectionTimeoutMax.

@@ -7,32 +7,33 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A lease (dissertation 6.4.1) stands on what voters promise. Each rule here is one without which two leaders can both believe
-// that a read is theirs to answer.
+// A lease (dissertation 6.4.1) relies on the promises of voters. Without any one of the rules tested here, two leaders
+// could serve reads at the same time.
 
-const testDrift = 10_000 // one per cent
+const testDriftPPM = 10_000 // This is a drift of 1%.
 
-func drifting(g *Config) { g.ClockDriftPPM = testDrift }
+func enableLeases(g *Config) { g.ClockDriftPPM = testDriftPPM }
 
-// promises lets a follower confirm the newest round, with a promise.
-func (p *played) promises(from ServerID, promise time.Duration) {
-	p.says(from, Message{
-		Type: MessageHeartbeatResponse, Term: p.h.node.hard.Term, Round: p.h.node.lead.round, Promise: promise, LastTerm: p.h.node.hard.Term,
+// confirmRoundWithPromise delivers a follower's response to the latest round, with a lease promise.
+func (p *scriptedCluster) confirmRoundWithPromise(from ServerID, promise time.Duration) {
+	p.receive(from, Message{
+		Type: MessageHeartbeatResponse, Term: p.h.node.hardState.Term, Round: p.h.node.leadership.round, Promise: promise, LastTerm: p.h.node.hardState.Term,
 	})
 }
 
-// leased makes server 1 of three a leader, and lets it send one more round; it returns when the round before was confirmed.
-func leased(t *testing.T, change func(*Config)) (*played, time.Duration) {
-	p := playAlone(t, 3, change, nil)
-	p.lead(2, 3)
-	basis := p.h.node.lead.confirmedAt
-	require.EqualValues(t, 1, p.h.node.lead.confirmed)
+// leaderWithLease makes server 1 the leader of three servers and lets it send one more round. It also returns the time
+// at which the previous round was confirmed.
+func leaderWithLease(t *testing.T, change func(*Config)) (*scriptedCluster, time.Duration) {
+	p := startScripted(t, 3, change, nil)
+	p.becomeLeader(2, 3)
+	basis := p.h.node.leadership.confirmedAt
+	require.EqualValues(t, 1, p.h.node.leadership.confirmedRound)
 	p.runFor(p.h.node.config.HeartbeatInterval)
-	require.EqualValues(t, 2, p.h.node.lead.round)
+	require.EqualValues(t, 2, p.h.node.leadership.round)
 	return p, basis
 }
 
-func (p *played) holdsLease(at time.Duration) bool {
+func (p *scriptedCluster) holdsLease(at time.Duration) bool {
 	index, ok := p.h.node.Lease(at)
 	if ok {
 		require.Equal(p.t, p.h.node.commit, index)
@@ -40,121 +41,124 @@ func (p *played) holdsLease(at time.Duration) bool {
 	return ok
 }
 
-// less is d by the clock of whoever runs at the other end of the drift.
-func less(d time.Duration) time.Duration { return d - d*testDrift/1_000_000 }
+// reduceByDrift shortens d by the maximum clock drift.
+func reduceByDrift(d time.Duration) time.Duration { return d - d*testDriftPPM/1_000_000 }
 
-// 6.4.1: a round that is confirmed proves that each voter had heard, not before the round before it was confirmed, that it was. So
-// the lease begins there, and not when this round was sent, and not when it was confirmed.
-func TestLeaseBeginsWhereTheRoundBeforeWasConfirmed(t *testing.T) {
-	p, basis := leased(t, drifting)
-	require.False(t, p.h.node.lead.leaseEnd > 0)
+// Dissertation 6.4.1: a voter's promise starts when it learns that the previous round was confirmed, which cannot be
+// before the leader confirmed it. The lease therefore starts at that confirmation, not when the current round was sent
+// or confirmed.
+func TestLeaseStartsWhenThePreviousRoundWasConfirmed(t *testing.T) {
+	p, basis := leaderWithLease(t, enableLeases)
+	require.False(t, p.h.node.leadership.leaseEnd > 0)
 	p.runFor(20 * time.Millisecond)
-	p.promises(2, p.h.node.config.ElectionTimeoutMin)
-	end := basis + less(p.h.node.config.ElectionTimeoutMin)
-	p.run(end - 1)
+	p.confirmRoundWithPromise(2, p.h.node.config.ElectionTimeoutMin)
+	end := basis + reduceByDrift(p.h.node.config.ElectionTimeoutMin)
+	p.runTo(end - 1)
 	require.True(t, p.holdsLease(p.now))
-	p.run(end)
+	p.runTo(end)
 	require.False(t, p.holdsLease(p.now))
 }
 
-// It ends with the shortest promise, whoever made it.
+// The lease ends with the shortest promise of any voter.
 func TestLeaseIsAsLongAsTheShortestPromise(t *testing.T) {
-	p, basis := leased(t, drifting)
-	p.promises(3, 150*time.Millisecond)
-	p.promises(2, 300*time.Millisecond)
-	p.run(basis + less(150*time.Millisecond) - 1)
+	p, basis := leaderWithLease(t, enableLeases)
+	p.confirmRoundWithPromise(3, 150*time.Millisecond)
+	p.confirmRoundWithPromise(2, 300*time.Millisecond)
+	p.runTo(basis + reduceByDrift(150*time.Millisecond) - 1)
 	require.True(t, p.holdsLease(p.now))
-	p.run(basis + less(150*time.Millisecond))
+	p.runTo(basis + reduceByDrift(150*time.Millisecond))
 	require.False(t, p.holdsLease(p.now))
 }
 
-// Who promises nothing does not count; and a leader that states no bound on its clock has no lease, whatever others promise.
-func TestLeaseCountsOnlyWhoPromises(t *testing.T) {
+// A voter that makes no promise does not count. A leader without ClockDriftPPM has no lease, whatever the voters
+// promise.
+func TestLeaseCountsOnlyVotersThatPromise(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		promise time.Duration
 		change  func(*Config)
 		ok      bool
 	}{
-		{"a promise", 300 * time.Millisecond, drifting, true},
-		{"none", 0, drifting, false},
-		{"less than none", -time.Second, drifting, false},
+		{"a promise", 300 * time.Millisecond, enableLeases, true},
+		{"none", 0, enableLeases, false},
+		{"less than none", -time.Second, enableLeases, false},
 		{"no bound of its own", 300 * time.Millisecond, nil, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p, _ := leased(t, c.change)
-			p.promises(2, c.promise)
+			p, _ := leaderWithLease(t, c.change)
+			p.confirmRoundWithPromise(2, c.promise)
 			_, ok := p.h.node.Lease(p.now)
 			require.Equal(t, c.ok, ok)
 		})
 	}
 }
 
-// 6.4 step 1: before an entry of its own term is committed a leader does not know what an earlier one answered.
-func TestNoLeaseBeforeTheTermsFirstCommit(t *testing.T) {
-	p := playAlone(t, 3, drifting, nil)
-	p.h.timeout()
-	p.says(2, Message{Type: MessagePreVoteResponse, Term: 1})
+// Dissertation 6.4, step 1: until a leader has committed an entry of its term, it does not know which writes an earlier
+// leader acknowledged.
+func TestLeaderHasNoLeaseBeforeItsFirstCommit(t *testing.T) {
+	p := startScripted(t, 3, enableLeases, nil)
+	p.h.expireElectionTimer()
+	p.receive(2, Message{Type: MessagePreVoteResponse, Term: 1})
 	p.runFor(2 * time.Millisecond)
-	p.says(2, Message{Type: MessageVoteResponse, Term: 1})
+	p.receive(2, Message{Type: MessageVoteResponse, Term: 1})
 	require.Equal(t, RoleLeader, p.h.node.role)
 	for range 3 {
 		p.runFor(p.h.node.config.HeartbeatInterval)
-		p.promises(2, 300*time.Millisecond)
+		p.confirmRoundWithPromise(2, 300*time.Millisecond)
 	}
-	require.Positive(t, p.h.node.lead.leaseEnd)
+	require.Positive(t, p.h.node.leadership.leaseEnd)
 	_, ok := p.h.node.Lease(p.now)
 	require.False(t, ok)
-	p.acks(2, 1)
+	p.receiveAck(2, 1)
 	require.True(t, p.holdsLease(p.now))
 }
 
-// A leader that was paused does not know what time it is for the others: what was proved before proves nothing, nor do answers to
-// rounds from before that arrive late (etcd#20418 is about reads).
+// A paused leader does not know how much time has passed for the other servers. Rounds from before the pause must not
+// give it a lease, even if their responses arrive later (compare etcd#20418 for reads).
 func TestPauseEndsTheLease(t *testing.T) {
-	p, basis := leased(t, drifting)
-	p.promises(2, 300*time.Millisecond)
-	require.NoError(t, p.h.read(1)) // round 3 is under way
+	p, basis := leaderWithLease(t, enableLeases)
+	p.confirmRoundWithPromise(2, 300*time.Millisecond)
+	require.NoError(t, p.h.read(1)) // The read starts round 3.
 	p.h.endTurn()
-	require.EqualValues(t, 3, p.h.node.lead.round)
+	require.EqualValues(t, 3, p.h.node.leadership.round)
 	wake := p.h.node.Deadline()
 	p.now = wake + p.h.node.config.ElectionTimeoutMin/2 + 1
-	require.Less(t, p.now, basis+less(p.h.node.config.ElectionTimeoutMin), "it would last, but for the pause")
+	require.Less(t, p.now, basis+reduceByDrift(p.h.node.config.ElectionTimeoutMin), "it would last, but for the pause")
 	require.False(t, p.holdsLease(p.now))
-	p.promises(2, 300*time.Millisecond) // of round 3
+	p.confirmRoundWithPromise(2, 300*time.Millisecond) // This response is for round 3, from before the pause.
 	require.False(t, p.holdsLease(p.now))
-	require.Zero(t, p.h.node.lead.leaseEnd, "its messages named a round of before the pause as confirmed")
+	require.Zero(t, p.h.node.leadership.leaseEnd, "its messages named a round of before the pause as confirmed")
 	awake := p.now
 	p.runFor(time.Millisecond)
-	p.promises(2, 300*time.Millisecond) // of round 4, whose messages were made after it
-	require.EqualValues(t, 4, p.h.node.lead.confirmed)
+	p.confirmRoundWithPromise(2, 300*time.Millisecond) // This response is for round 4, which started after the pause.
+	require.EqualValues(t, 4, p.h.node.leadership.confirmedRound)
 	require.True(t, p.holdsLease(p.now))
-	require.Equal(t, awake+less(300*time.Millisecond), p.h.node.lead.leaseEnd)
+	require.Equal(t, awake+reduceByDrift(300*time.Millisecond), p.h.node.leadership.leaseEnd)
 }
 
-// A leader that told another one to campaign has no lease until its term is over, for that server is voted for in spite of every
-// promise, and may get the message late (tikv/raft-rs#234, etcd-io/raft#99).
+// After a TransferRequest, the leader has no lease for the rest of its term. Voters elect the target despite their
+// promises, and the request may reach the target late (tikv/raft-rs#234, etcd-io/raft#99).
 func TestTransferEndsTheLeaseForTheRestOfTheTerm(t *testing.T) {
-	p, _ := leased(t, drifting)
-	p.promises(2, 300*time.Millisecond)
+	p, _ := leaderWithLease(t, enableLeases)
+	p.confirmRoundWithPromise(2, 300*time.Millisecond)
 	require.True(t, p.holdsLease(p.now))
 	require.NoError(t, p.h.node.TransferLeadership(p.now, 2))
 	require.False(t, p.holdsLease(p.now))
 	p.h.endTurn()
 	for range 20 {
 		p.runFor(p.h.node.config.HeartbeatInterval)
-		p.promises(2, 300*time.Millisecond)
+		p.confirmRoundWithPromise(2, 300*time.Millisecond)
 	}
-	require.Nil(t, p.h.node.lead.transfer, "it was in vain")
+	require.Nil(t, p.h.node.leadership.transfer, "it was in vain")
 	require.Equal(t, RoleLeader, p.h.node.role)
 	require.False(t, p.holdsLease(p.now))
 }
 
-// When the new half of a change begins to count, what the old one promised is not enough: of the newcomers some may promise nothing, and
-// those could elect another leader as soon as the new half stands alone.
-func TestJointPhaseEndsTheLeaseUntilBothHalvesPromise(t *testing.T) {
-	p, _ := leased(t, drifting)
-	p.promises(2, 300*time.Millisecond)
+// In the joint phase, promises from the old voters are not enough. New voters that have made no promise could elect
+// another leader as soon as the joint phase ends.
+func TestJointPhaseSuspendsTheLeaseUntilBothMajoritiesPromise(t *testing.T) {
+	p, _ := leaderWithLease(t, enableLeases)
+	p.confirmRoundWithPromise(2, 300*time.Millisecond)
 	require.True(t, p.holdsLease(p.now))
 	p.h.node.appendMembership(Membership{Voters: membersOf(1, 4, 5).Voters, Outgoing: membersOf(1, 2, 3).Voters, WantedVoters: membersOf(1, 4, 5).Voters})
 	p.h.endTurn()
@@ -162,8 +166,8 @@ func TestJointPhaseEndsTheLeaseUntilBothHalvesPromise(t *testing.T) {
 	round := func(promise time.Duration) bool {
 		for range 2 {
 			p.runFor(p.h.node.config.HeartbeatInterval)
-			p.promises(2, 300*time.Millisecond)
-			p.promises(4, promise)
+			p.confirmRoundWithPromise(2, 300*time.Millisecond)
+			p.confirmRoundWithPromise(4, promise)
 		}
 		return p.holdsLease(p.now)
 	}
@@ -171,19 +175,20 @@ func TestJointPhaseEndsTheLeaseUntilBothHalvesPromise(t *testing.T) {
 	require.True(t, round(300*time.Millisecond))
 }
 
-// promised is a follower that heard its leader, 2, say that a round was confirmed; it returns when.
-func promised(t *testing.T, change func(*Config)) (*played, time.Duration) {
-	p := playAlone(t, 3, change, func(d *disk) { d.hard = HardState{Term: 1} })
+// followerWithPromise starts a follower whose leader, server 2, has reported a confirmed round. It also returns the
+// time of that report.
+func followerWithPromise(t *testing.T, change func(*Config)) (*scriptedCluster, time.Duration) {
+	p := startScripted(t, 3, change, func(d *disk) { d.hardState = HardState{Term: 1} })
 	p.runFor(time.Second / 10)
-	p.says(2, Message{Type: MessageHeartbeatRequest, Term: 1, Round: 2, Confirmed: 1})
+	p.receive(2, Message{Type: MessageHeartbeatRequest, Term: 1, Round: 2, Confirmed: 1})
 	p.runFor(2 * time.Millisecond)
 	return p, p.h.node.election.promisedAt
 }
 
-func (p *played) votesFor(from ServerID, term Term, forced bool) bool {
-	p.says(from, Message{Type: MessageVoteRequest, Term: term, LastIndex: 9, LastTerm: 1, Forced: forced})
+func (p *scriptedCluster) grantsVote(from ServerID, term Term, forced bool) bool {
+	p.receive(from, Message{Type: MessageVoteRequest, Term: term, LastIndex: 9, LastTerm: 1, Forced: forced})
 	p.runFor(2 * time.Millisecond)
-	for _, m := range p.sentTo(from, MessageVoteResponse) {
+	for _, m := range p.takeSentTo(from, MessageVoteResponse) {
 		if !m.Reject {
 			return true
 		}
@@ -191,72 +196,74 @@ func (p *played) votesFor(from ServerID, term Term, forced bool) bool {
 	return false
 }
 
-// A follower says for how long it holds fast, and only if its own clock is bounded.
-func TestFollowerSaysWhatItPromises(t *testing.T) {
+// A follower reports a promise only if its own ClockDriftPPM is set.
+func TestFollowerReportsTheDurationOfItsPromise(t *testing.T) {
 	for _, c := range []struct {
 		change  func(*Config)
 		promise time.Duration
-	}{{drifting, 300 * time.Millisecond}, {nil, 0}} {
-		p, _ := promised(t, c.change)
-		answers := p.sentTo(2, MessageHeartbeatResponse)
+	}{{enableLeases, 300 * time.Millisecond}, {nil, 0}} {
+		p, _ := followerWithPromise(t, c.change)
+		answers := p.takeSentTo(2, MessageHeartbeatResponse)
 		require.Len(t, answers, 1)
 		require.Equal(t, c.promise, answers[0].Promise)
 	}
 }
 
-// A newer term makes a follower forget its leader (3.3), not what it promised to it: the leader still counts on it.
-func TestPromiseOutlivesItsTerm(t *testing.T) {
-	for name, forget := range map[string]func(p *played){
-		"a newer term in an answer": func(p *played) { p.says(3, Message{Type: MessagePreVoteResponse, Term: 4, Reject: true}) },
-		"a newer leader":            func(p *played) { p.says(3, Message{Type: MessageHeartbeatRequest, Term: 4, Round: 1}) },
-		"the same term":             func(p *played) { p.h.node.leader, p.h.node.election.sticky = peer{}, false },
+// A newer term makes a follower forget its leader (dissertation 3.3). The follower must still keep its promise, because
+// that leader still relies on it.
+func TestLeasePromiseSurvivesANewTerm(t *testing.T) {
+	for name, forget := range map[string]func(p *scriptedCluster){
+		"a newer term in an answer": func(p *scriptedCluster) { p.receive(3, Message{Type: MessagePreVoteResponse, Term: 4, Reject: true}) },
+		"a newer leader":            func(p *scriptedCluster) { p.receive(3, Message{Type: MessageHeartbeatRequest, Term: 4, Round: 1}) },
+		"the same term":             func(p *scriptedCluster) { p.h.node.leader, p.h.node.election.leaderConfirmed = peer{}, false },
 	} {
 		t.Run(name, func(t *testing.T) {
-			p, since := promised(t, drifting)
+			p, since := followerWithPromise(t, enableLeases)
 			forget(p)
-			p.run(since + p.h.node.config.ElectionTimeoutMin - 10*time.Millisecond)
-			before := p.h.node.hard
-			require.False(t, p.votesFor(2, before.Term+1, false))
-			require.Equal(t, before, p.h.node.hard, "not even the term is taken over (4.2.3)")
-			p.says(2, Message{Type: MessagePreVoteRequest, Term: p.h.node.hard.Term + 1, LastIndex: 9, LastTerm: 1})
-			for _, m := range p.sentTo(2, MessagePreVoteResponse) {
+			p.runTo(since + p.h.node.config.ElectionTimeoutMin - 10*time.Millisecond)
+			before := p.h.node.hardState
+			require.False(t, p.grantsVote(2, before.Term+1, false))
+			require.Equal(t, before, p.h.node.hardState, "not even the term is taken over (4.2.3)")
+			p.receive(2, Message{Type: MessagePreVoteRequest, Term: p.h.node.hardState.Term + 1, LastIndex: 9, LastTerm: 1})
+			for _, m := range p.takeSentTo(2, MessagePreVoteResponse) {
 				require.True(t, m.Reject)
 			}
-			p.run(since + p.h.node.config.ElectionTimeoutMin)
-			require.True(t, p.votesFor(2, p.h.node.hard.Term+1, false))
+			p.runTo(since + p.h.node.config.ElectionTimeoutMin)
+			require.True(t, p.grantsVote(2, p.h.node.hardState.Term+1, false))
 		})
 	}
 }
 
-// The vote of the present term is bound as well as that of a newer one.
-func TestPromiseBindsTheVoteOfTheTermThatWasLearned(t *testing.T) {
-	p, since := promised(t, drifting)
-	p.says(3, Message{Type: MessagePreVoteResponse, Term: 4, Reject: true})
-	require.Equal(t, HardState{Term: 4}, p.h.node.hard)
-	require.False(t, p.votesFor(2, 4, false))
-	p.run(since + p.h.node.config.ElectionTimeoutMin)
-	require.True(t, p.votesFor(2, 4, false))
+// The promise blocks a vote in the follower's current term as well as in a newer one.
+func TestLeasePromiseAlsoBlocksVotesInTheCurrentTerm(t *testing.T) {
+	p, since := followerWithPromise(t, enableLeases)
+	p.receive(3, Message{Type: MessagePreVoteResponse, Term: 4, Reject: true})
+	require.Equal(t, HardState{Term: 4}, p.h.node.hardState)
+	require.False(t, p.grantsVote(2, 4, false))
+	p.runTo(since + p.h.node.config.ElectionTimeoutMin)
+	require.True(t, p.grantsVote(2, 4, false))
 }
 
-// What was promised before a restart is not known after it (a server that is up again in less than an election timeout).
-func TestPromiseOutlivesARestart(t *testing.T) {
-	p, _ := promised(t, drifting)
+// A server can restart within an election timeout, and does not remember its promises. It must assume that it has made
+// one.
+func TestLeasePromiseSurvivesARestart(t *testing.T) {
+	p, _ := followerWithPromise(t, enableLeases)
 	p.h.crash(0)
 	p.h.start()
 	started := p.now
-	require.False(t, p.votesFor(3, 2, false))
-	p.run(started + p.h.node.config.ElectionTimeoutMin - time.Millisecond)
-	require.False(t, p.votesFor(3, 2, false))
-	p.run(started + p.h.node.config.ElectionTimeoutMin)
-	require.True(t, p.votesFor(3, 2, false))
+	require.False(t, p.grantsVote(3, 2, false))
+	p.runTo(started + p.h.node.config.ElectionTimeoutMin - time.Millisecond)
+	require.False(t, p.grantsVote(3, 2, false))
+	p.runTo(started + p.h.node.config.ElectionTimeoutMin)
+	require.True(t, p.grantsVote(3, 2, false))
 }
 
-// A transfer is what promises do not stand in the way of (3.10); and who states no bound has promised nothing.
-func TestPromiseGivesWayToATransferAndBindsNobodyElse(t *testing.T) {
-	p, _ := promised(t, drifting)
-	require.True(t, p.votesFor(3, 2, true))
-	p, _ = promised(t, nil)
+// A promise does not block a leadership transfer (dissertation 3.10). A server without ClockDriftPPM makes no promise.
+func TestVoteIsGrantedForATransferOrIfLeasesAreOff(t *testing.T) {
+	p, _ := followerWithPromise(t, enableLeases)
+	require.True(t, p.grantsVote(3, 2, true))
+	p, _ = followerWithPromise(t, nil)
 	p.h.crash(0)
 	p.h.start()
-	require.True(t, p.votesFor(3, 2, false))
+	require.True(t, p.grantsVote(3, 2, false))
 }

@@ -7,69 +7,70 @@ import (
 	"strings"
 )
 
-// entry is one entry as the tests keep it.
+// entry is a decoded log entry.
 type entry struct {
 	term  Term
 	kind  Kind
 	time  int64
 	body  []byte
-	chain uint64 // the chain hash after it
+	chain uint64 // chain is the chain hash after this entry.
 }
 
-// logbook is a log as the tests keep it, entry by entry, with the chain hash after each.
-type logbook struct {
-	first   Index
-	base    uint64 // the chain hash before first
-	entries []entry
-	members []MembershipAt // all membership entries, also those that were compacted since
+// testLog is a log that stores decoded entries, each with its chain hash.
+type testLog struct {
+	first             Index
+	baseChain         uint64 // baseChain is the chain hash before the first entry.
+	entries           []entry
+	membershipEntries []MembershipAt // membershipEntries also includes entries that were compacted.
 }
 
-func (l *logbook) next() Index { return l.first + Index(len(l.entries)) }
+func (l *testLog) next() Index { return l.first + Index(len(l.entries)) }
 
-func (l *logbook) at(i Index) (entry, bool) {
+func (l *testLog) at(i Index) (entry, bool) {
 	if i < l.first || i >= l.next() {
 		return entry{}, false
 	}
 	return l.entries[i-l.first], true
 }
 
-// chainAfter returns the chain hash after index i, where it is known.
-func (l *logbook) chainAfter(i Index) (uint64, bool) {
+// chainAfter returns the chain hash after index i, if it is known.
+func (l *testLog) chainAfter(i Index) (uint64, bool) {
 	if i+1 == l.first {
-		return l.base, true
+		return l.baseChain, true
 	}
 	e, ok := l.at(i)
 	return e.chain, ok
 }
 
-// put replaces everything from index from on.
-func (l *logbook) put(from Index, entries []entry) {
+// replaceFrom replaces the entries at index from and later.
+func (l *testLog) replaceFrom(from Index, entries []entry) {
 	l.entries = append(l.entries[:from-l.first], entries...)
-	for len(l.members) > 0 && l.members[len(l.members)-1].Index >= from {
-		l.members = l.members[:len(l.members)-1]
+	for len(l.membershipEntries) > 0 && l.membershipEntries[len(l.membershipEntries)-1].Index >= from {
+		l.membershipEntries = l.membershipEntries[:len(l.membershipEntries)-1]
 	}
 	for k, e := range entries {
 		if e.kind == KindMembership {
-			l.members = append(l.members, MembershipAt{Index: from + Index(k), Membership: decodeMembership(e.body)})
+			l.membershipEntries = append(l.membershipEntries, MembershipAt{Index: from + Index(k), Membership: decodeMembership(e.body)})
 		}
 	}
 }
 
-func (l *logbook) compact(through Index) {
+func (l *testLog) compact(through Index) {
 	if through >= l.first && through < l.next() {
-		l.base = l.entries[through-l.first].chain
+		l.baseChain = l.entries[through-l.first].chain
 		l.entries = l.entries[through+1-l.first:]
 		l.first = through + 1
 	}
 }
 
-// reset makes the log empty after a snapshot.
-func (l *logbook) reset(meta SnapshotMeta) {
-	*l = logbook{first: meta.Index + 1, base: meta.Chain}
+// reset empties the log, so that it continues after a snapshot.
+func (l *testLog) reset(meta SnapshotMeta) {
+	*l = testLog{first: meta.Index + 1, baseChain: meta.Chain}
 }
 
-// blocks encodes the entries from index from up to, not including, index to; each run of commands of one turn is a block.
-func (l *logbook) blocks(from, to Index) []Block {
+// blocks encodes the entries from index from up to, but not including, index to. Consecutive commands with the same
+// term and time share a block.
+func (l *testLog) blocks(from, to Index) []Block {
 	var blocks []Block
 	for from < to {
 		head := l.entries[from-l.first]
@@ -90,7 +91,7 @@ func (l *logbook) blocks(from, to Index) []Block {
 	return blocks
 }
 
-// entriesOf takes a block apart.
+// entriesOf decodes the entries of a block.
 func entriesOf(b Block) []entry {
 	chain := b.Chain()
 	entries := make([]entry, 0, b.Meta().Count)
@@ -101,7 +102,7 @@ func entriesOf(b Block) []entry {
 	return entries
 }
 
-func (l *logbook) trail() []TermRun {
+func (l *testLog) termRuns() []TermRun {
 	var runs []TermRun
 	for k, e := range l.entries {
 		if len(runs) == 0 || runs[len(runs)-1].Term != e.term {
@@ -112,32 +113,32 @@ func (l *logbook) trail() []TermRun {
 }
 
 // memberships returns the membership entries that are still in the log.
-func (l *logbook) memberships() []MembershipAt {
+func (l *testLog) memberships() []MembershipAt {
 	k := 0
-	for k < len(l.members) && l.members[k].Index < l.first {
+	for k < len(l.membershipEntries) && l.membershipEntries[k].Index < l.first {
 		k++
 	}
-	return slices.Clone(l.members[k:])
+	return slices.Clone(l.membershipEntries[k:])
 }
 
-func (l *logbook) clone() logbook {
+func (l *testLog) clone() testLog {
 	c := *l
-	c.entries, c.members = slices.Clone(l.entries), slices.Clone(l.members)
+	c.entries, c.membershipEntries = slices.Clone(l.entries), slices.Clone(l.membershipEntries)
 	return c
 }
 
-// disk is what a crash of one server leaves: everything whose save was completed.
+// disk is the state that survives a crash of a server: the result of all completed saves.
 type disk struct {
-	store    StoreID
-	birth    Birth
-	hard     HardState
-	commit   Index
-	log      logbook
-	snapshot SnapshotMeta
-	older    SnapshotMeta // the snapshot before it, kept to fall back to
+	store            StoreID
+	bootstrap        Birth
+	hardState        HardState
+	commit           Index
+	log              testLog
+	snapshot         SnapshotMeta
+	previousSnapshot SnapshotMeta // previousSnapshot is kept as a fallback.
 }
 
-// diskUpdate is one save, with its blocks taken apart.
+// diskUpdate is one save with its blocks decoded into entries.
 type diskUpdate struct {
 	save    Save
 	first   Index
@@ -146,28 +147,28 @@ type diskUpdate struct {
 
 func (d *disk) save(u diskUpdate) {
 	if u.save.Hard != nil {
-		d.hard = *u.save.Hard
+		d.hardState = *u.save.Hard
 	}
 	if u.save.Birth != nil {
-		d.birth = *u.save.Birth
+		d.bootstrap = *u.save.Birth
 	}
 	if u.save.Snapshot != nil {
-		d.older, d.snapshot = d.snapshot, *u.save.Snapshot
+		d.previousSnapshot, d.snapshot = d.snapshot, *u.save.Snapshot
 		if u.save.Installed {
-			d.older = SnapshotMeta{}
+			d.previousSnapshot = SnapshotMeta{}
 			d.log.reset(d.snapshot)
 		}
 	}
 	if len(u.entries) > 0 {
-		d.log.put(u.first, u.entries)
+		d.log.replaceFrom(u.first, u.entries)
 	}
 	d.commit = max(d.commit, u.save.Commit)
 }
 
-// state is what a Node is started from.
+// state returns the State from which a Node starts.
 func (d *disk) state() State {
 	s := State{
-		Birth: d.birth, Hard: d.hard, Commit: d.commit, First: d.log.first, Next: d.log.next(), Trail: d.log.trail(),
+		Birth: d.bootstrap, Hard: d.hardState, Commit: d.commit, First: d.log.first, Next: d.log.next(), Trail: d.log.termRuns(),
 		Memberships: d.log.memberships(), Snapshot: d.snapshot, Time: d.snapshot.Time,
 	}
 	if e, ok := d.log.at(d.log.next() - 1); ok {
@@ -176,8 +177,8 @@ func (d *disk) state() State {
 	return s
 }
 
-// Memberships travel in tests as text: ids of voters, of outgoing voters and of learners, each with its store's number, and, where a
-// change is open, of those who are wanted.
+// encodeMembership encodes a membership as "voters/outgoing/learners", where each member is "id@store". During a
+// change, "/wanted voters/wanted learners" follows.
 func encodeMembership(m Membership) []byte {
 	list := func(members []Member) string {
 		var words []string
@@ -209,7 +210,8 @@ func decodeMembership(body []byte) Membership {
 	m := Membership{
 		Voters: list(parts[0]), Outgoing: list(parts[1]), Learners: list(parts[2]), WantedVoters: list(parts[3]), WantedLearners: list(parts[4]),
 	}
-	if m.Joint() && !m.Changing() { // a script need not say what follows from the voters
+	// A script may omit the wanted voters of a joint membership, because they equal the voters.
+	if m.Joint() && !m.Changing() {
 		m.WantedVoters = slices.Clone(m.Voters)
 	}
 	return m
@@ -223,5 +225,5 @@ func atoi(s string) int {
 	return n
 }
 
-// storeOf is the store that a server has in its life'th life; the first is 1.
+// storeOf returns the store id that a server has after its disk was formatted life times.
 func storeOf(id ServerID, life int) StoreID { return StoreID{byte(id), byte(life)} }

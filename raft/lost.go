@@ -2,71 +2,79 @@ package raft
 
 import "time"
 
-// takeRefusal takes a peer's word that this server's messages have no effect. All but one reason pass, when the peer talks
-// again. That the log was lost is found by the one leader that heard what it had acknowledged, and no later leader can find
-// it again: so whoever is told makes a note of it on its own disk, and counts for nothing from then on.
-func (n *Node) takeRefusal(now time.Duration, m *Message) {
-	if m.Refusal == RefusalLostBirth && !n.birth.value.IsZero() {
+// handleRefusal processes a peer's notice that it ignores this server's messages. Most refusals are cleared when the
+// peer sends a normal message again, but a lost log is permanent. Only the leader that received the acknowledgements
+// can detect the loss, and later leaders cannot. So this server saves the fact, and never counts toward a quorum again.
+func (n *Node) handleRefusal(now time.Duration, m *Message) {
+	if m.Refusal == RefusalLostBootstrap && !n.bootstrap.record.IsZero() {
 		// This server has the bootstrap record, complete or not: the peer answered a request from before it was saved. The
 		// status would otherwise report lost data until that peer talks to this server again.
 		return
 	}
 	if m.Refusal == RefusalRemoved {
-		n.takeRemoval(m)
+		n.handleRemovalNotice(m)
 		return
 	}
 	n.refusal = Refused{By: m.From, Reason: m.Refusal}
 	n.trace(Trace{Kind: TraceRefusedByPeer, Server: m.From, Refusal: m.Refusal})
 	_, ok := n.membership().Find(m.From, m.FromStore)
-	if m.Refusal == RefusalUnborn && ok && n.role == RoleLeader {
-		// It joins: it has no founders, and takes the birth from a server that proved to be of its cluster.
-		n.sendNow(Message{Type: MessageBirthResponse, To: m.From, ToStore: m.FromStore, Birth: n.birth.value}, n.saves.wait(n.saves.birth))
+	if m.Refusal == RefusalNotBootstrapped && ok && n.role == RoleLeader {
+		// The peer is joining and knows no initial members. It accepts the bootstrap record from any server of its
+		// cluster.
+		n.queueMessage(Message{Type: MessageBootstrapResponse, To: m.From, ToStore: m.FromStore, Birth: n.bootstrap.record}, n.saves.pendingSeq(n.saves.bootstrapSeq))
 	}
-	ok = ok || n.leader == m.sender() // who leads may have been added by what was lost
-	if m.Refusal != RefusalLostLog || !ok || n.hard.Lost {
+	ok = ok || n.leader == m.sender() // The lost entries may include the one that added the current leader.
+	if m.Refusal != RefusalLostLog || !ok || n.hardState.Lost {
 		return
 	}
-	h := n.hard
+	h := n.hardState
 	h.Lost = true
-	n.setHard(h)
-	n.ack = nil
+	n.setHardState(h)
+	n.pendingAck = nil
 	if n.role != RoleFollower {
 		n.stepDown(now, "its log was lost")
 	}
 }
 
-// refused is what the status says: a lost log is told also after a restart, when whoever found it is not known any more.
-func (n *Node) refused() Refused {
+// refusalStatus returns the refusal that Status reports. A lost log is also reported after a restart, although the
+// server no longer knows which peer detected it.
+func (n *Node) refusalStatus() Refused {
 	switch {
-	case n.hard.Lost && !n.toldRemoved(): // its own log may be so old that it knows nothing of its being a member
+	// A lost log takes precedence, because an outdated log may wrongly show that this server is not a member.
+	case n.hardState.Lost && !n.hasRemovalNotice():
 		if n.refusal.Reason == RefusalLostLog {
 			return n.refusal
 		}
 		return Refused{By: n.config.ID, Reason: RefusalLostLog}
-	case n.refusal.Reason.passes() && (n.removed() && !n.joining() || n.toldRemoved()):
+	case n.refusal.Reason.yieldsToRemoval() && (n.isRemovedByOwnLog() && !n.isJoining() || n.hasRemovalNotice()):
 		return Refused{By: n.config.ID, Reason: RefusalRemoved}
 	}
 	return n.refusal
 }
 
-// passes reports whether a removal says more than a refusal. What was lost makes no difference to who is no member any more.
-func (r Refusal) passes() bool { return r == RefusalNone || r == RefusalUnborn || r == RefusalLostLog }
-
-// joining reports whether this server has a birth that it took no part in and no more, or a leader feeds it a log in which it has not
-// come yet to the entry that adds it.
-func (n *Node) joining() bool {
-	return n.memberships[len(n.memberships)-1].Index == 0 && !n.belonged || n.fed()
+// yieldsToRemoval reports whether Status should report a removal instead of r. For example, lost entries no longer
+// matter once the server has been removed.
+func (r Refusal) yieldsToRemoval() bool {
+	return r == RefusalNone || r == RefusalNotBootstrapped || r == RefusalLostLog
 }
 
-// fed reports whether this server is no member, has not been one in this run, and hears a leader. What a leader of old has sent may come
-// late, after a restart even, so that one has to be heard again and again.
-func (n *Node) fed() bool {
-	return !n.belonged && n.leader != (peer{}) && n.clock.now < n.election.at && n.removed()
+// isJoining reports whether this server is being added to the group. Either it has only a bootstrap record that does
+// not list it, or it is receiving the log and has not reached the entry that adds it.
+func (n *Node) isJoining() bool {
+	return n.memberships[len(n.memberships)-1].Index == 0 && !n.wasMember || n.isCatchingUpToJoin()
 }
 
-// removed reports whether this server's own log says that it is no member.
-func (n *Node) removed() bool {
+// isCatchingUpToJoin reports whether a leader is replicating to this server although the server has not been a member
+// in this process run. The leader must have sent a message within the election timeout, because a single delayed
+// message from an old leader can arrive even after a restart.
+func (n *Node) isCatchingUpToJoin() bool {
+	return !n.wasMember && n.leader != (peer{}) && n.clock.now < n.election.timeoutAt && n.isRemovedByOwnLog()
+}
+
+// isRemovedByOwnLog reports whether the latest membership in this server's log is committed and does not include the
+// server.
+func (n *Node) isRemovedByOwnLog() bool {
 	at := n.memberships[len(n.memberships)-1]
 	_, ok := at.Membership.Find(n.config.ID, n.config.Store)
-	return n.born && !ok && at.Index <= n.commit
+	return n.bootstrapped && !ok && at.Index <= n.commit
 }

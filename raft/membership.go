@@ -9,14 +9,14 @@ import (
 // Member is one server in a membership.
 type Member struct {
 	ID      ServerID
-	Store   StoreID // the disk that the id is bound to
-	Address string  // where the other servers reach it; the Node never looks at it
+	Store   StoreID // Store is the data directory that the id is bound to.
+	Address string  // Address is where other servers reach the member. The Node does not use it.
 }
 
-func (m Member) is(id ServerID, store StoreID) bool { return m.ID == id && m.Store == store }
+func (m Member) hasIdentity(id ServerID, store StoreID) bool { return m.ID == id && m.Store == store }
 
-// same reports whether two members are one server: an address may change.
-func (m Member) same(o Member) bool { return m.is(o.ID, o.Store) }
+// sameIdentity reports whether m and o are the same server. It ignores the address, which may change.
+func (m Member) sameIdentity(o Member) bool { return m.hasIdentity(o.ID, o.Store) }
 
 // Membership lists the servers of a group. It is an entry of the log. A server uses the last one in its log, committed
 // or not (dissertation 4.1), and a truncation restores the one before. Never change a membership in place: Clone it
@@ -41,7 +41,7 @@ func (m Membership) IsZero() bool { return len(m.Voters) == 0 }
 // Changing reports whether a change is open, in any stage.
 func (m Membership) Changing() bool { return len(m.WantedVoters) > 0 }
 
-func (m Membership) lists() [5][]Member {
+func (m Membership) memberLists() [5][]Member {
 	return [5][]Member{m.Voters, m.Outgoing, m.Learners, m.WantedVoters, m.WantedLearners}
 }
 
@@ -61,8 +61,8 @@ func (m Membership) Member(id ServerID) (Member, bool) {
 	return Member{}, false
 }
 
-// has reports whether id is a member's, with whatever store.
-func (m Membership) has(id ServerID) bool {
+// hasID reports whether any member has this id, regardless of its store.
+func (m Membership) hasID(id ServerID) bool {
 	_, ok := m.Member(id)
 	return ok
 }
@@ -70,9 +70,9 @@ func (m Membership) has(id ServerID) bool {
 // Find returns the member with that id and store, in any role. Both must match: while a server whose disk was lost is
 // being replaced, its id is listed with both stores.
 func (m Membership) Find(id ServerID, store StoreID) (Member, bool) {
-	for _, list := range m.lists() {
+	for _, list := range m.memberLists() {
 		for _, member := range list {
-			if member.is(id, store) {
+			if member.hasIdentity(id, store) {
 				return member, true
 			}
 		}
@@ -82,16 +82,16 @@ func (m Membership) Find(id ServerID, store StoreID) (Member, bool) {
 
 // IsVoter reports whether the server with that id and store is in Voters or Outgoing.
 func (m Membership) IsVoter(id ServerID, store StoreID) bool {
-	is := func(v Member) bool { return v.is(id, store) }
+	is := func(v Member) bool { return v.hasIdentity(id, store) }
 	return slices.ContainsFunc(m.Voters, is) || slices.ContainsFunc(m.Outgoing, is)
 }
 
 // Members returns every pair of id and store once, sorted by id.
 func (m Membership) Members() []Member {
 	var all []Member
-	for _, list := range m.lists() {
+	for _, list := range m.memberLists() {
 		for _, member := range list {
-			if !slices.ContainsFunc(all, member.same) {
+			if !slices.ContainsFunc(all, member.sameIdentity) {
 				all = append(all, member)
 			}
 		}
@@ -110,7 +110,7 @@ func (m Membership) Clone() Membership {
 
 // Equal reports whether m and o are the same.
 func (m Membership) Equal(o Membership) bool {
-	mine, other := m.lists(), o.lists()
+	mine, other := m.memberLists(), o.memberLists()
 	for k := range mine {
 		if !slices.Equal(mine[k], other[k]) {
 			return false
@@ -126,7 +126,7 @@ func (m Membership) Validate() error {
 	if len(m.Voters) == 0 {
 		return errors.New("membership has no voter")
 	}
-	for _, list := range m.lists() {
+	for _, list := range m.memberLists() {
 		for i, member := range list {
 			if member.ID == 0 {
 				return errors.New("membership has a member with id 0")
@@ -136,25 +136,25 @@ func (m Membership) Validate() error {
 			}
 		}
 	}
-	if err := disjoint(m.Voters, m.Learners); err != nil {
+	if err := checkDisjoint(m.Voters, m.Learners); err != nil {
 		return err
 	}
-	if err := disjoint(m.WantedVoters, m.WantedLearners); err != nil {
+	if err := checkDisjoint(m.WantedVoters, m.WantedLearners); err != nil {
 		return err
 	}
 	switch {
 	case !m.Changing() && len(m.Outgoing)+len(m.WantedLearners) > 0:
 		return errors.New("membership is joint or has target learners, but no change is in progress")
-	case m.Joint() && !slices.EqualFunc(m.Voters, m.WantedVoters, Member.same):
+	case m.Joint() && !slices.EqualFunc(m.Voters, m.WantedVoters, Member.sameIdentity):
 		return errors.New("invalid joint membership: its new voters must equal the target voters")
 	case m.Joint():
-		return disjoint(m.Outgoing, m.Learners)
+		return checkDisjoint(m.Outgoing, m.Learners)
 	}
 	return nil
 }
 
-// disjoint reports a server that stands in both lists.
-func disjoint(voters, learners []Member) error {
+// checkDisjoint returns an error if a server is in both lists.
+func checkDisjoint(voters, learners []Member) error {
 	for _, l := range learners {
 		if indexOf(voters, l.ID) >= 0 {
 			return fmt.Errorf("membership lists server %d as both a voter and a learner", l.ID)
@@ -165,21 +165,21 @@ func disjoint(voters, learners []Member) error {
 
 // MembershipAt is a membership and the index of its log entry.
 type MembershipAt struct {
-	Index      Index // zero: the membership of the bootstrap, which has no entry
+	Index      Index // Index is zero for the initial membership, which has no log entry.
 	Membership Membership
 }
 
-// from is what MembershipChange.From calls this membership.
-func (at MembershipAt) from() Index {
+// guardIndex returns the value that identifies this membership in MembershipChange.From.
+func (at MembershipAt) guardIndex() Index {
 	if at.Index == 0 {
-		return FromBirth
+		return FromBootstrap
 	}
 	return at.Index
 }
 
-// entryName is how an error names the membership that From calls so.
-func entryName(from Index) string {
-	if from == FromBirth {
+// describeGuardIndex describes a value of MembershipChange.From for an error message.
+func describeGuardIndex(from Index) string {
+	if from == FromBootstrap {
 		return "the initial one (entry 0)"
 	}
 	return fmt.Sprintf("that of entry %d", from)
@@ -201,14 +201,14 @@ type GroupLimits struct {
 type Birth struct {
 	Membership Membership
 	Limits     GroupLimits
-	Complete   bool // every voter has answered
+	Complete   bool // Complete is true once every voter has confirmed the record.
 }
 
 // Same reports whether b and o are the same bootstrap record, complete or not. Addresses are not compared, because they
 // can be corrected.
 func (b Birth) Same(o Birth) bool {
-	return b.Limits == o.Limits && slices.EqualFunc(b.Membership.Voters, o.Membership.Voters, Member.same) &&
-		slices.EqualFunc(b.Membership.Learners, o.Membership.Learners, Member.same)
+	return b.Limits == o.Limits && slices.EqualFunc(b.Membership.Voters, o.Membership.Voters, Member.sameIdentity) &&
+		slices.EqualFunc(b.Membership.Learners, o.Membership.Learners, Member.sameIdentity)
 }
 
 // IsZero reports whether there is no bootstrap record.

@@ -29,10 +29,10 @@ const (
 	MessageHeartbeatResponse MessageType = 8
 	// MessageSnapshotOffer offers a snapshot to a follower that needs entries which are no longer in the log.
 	MessageSnapshotOffer MessageType = 9
-	// MessageBirthRequest proposes a group's bootstrap record to one of its voters.
-	MessageBirthRequest MessageType = 10
-	// MessageBirthResponse confirms that the sender has saved that record.
-	MessageBirthResponse MessageType = 11
+	// MessageBootstrapRequest proposes a group's bootstrap record to one of its voters.
+	MessageBootstrapRequest MessageType = 10
+	// MessageBootstrapResponse confirms that the sender has saved that record.
+	MessageBootstrapResponse MessageType = 11
 	// MessageRefusal tells a sender why its messages have no effect (Refusal).
 	MessageRefusal MessageType = 12
 	// MessageTransferRequest tells the chosen successor to start an election at once (TimeoutNow in dissertation 3.10).
@@ -49,7 +49,7 @@ var messageNames = [...]string{
 	MessageVoteRequest: "VoteRequest", MessageVoteResponse: "VoteResponse",
 	MessageAppendRequest: "AppendRequest", MessageAppendResponse: "AppendResponse",
 	MessageHeartbeatRequest: "HeartbeatRequest", MessageHeartbeatResponse: "HeartbeatResponse",
-	MessageSnapshotOffer: "SnapshotOffer", MessageBirthRequest: "BirthRequest", MessageBirthResponse: "BirthResponse",
+	MessageSnapshotOffer: "SnapshotOffer", MessageBootstrapRequest: "BirthRequest", MessageBootstrapResponse: "BirthResponse",
 	MessageRefusal: "Refusal", MessageTransferRequest: "TransferRequest",
 	MessageReadIndexRequest: "ReadIndexRequest", MessageReadIndexResponse: "ReadIndexResponse",
 }
@@ -68,23 +68,23 @@ type Refusal uint8
 const (
 	// RefusalNone is no refusal.
 	RefusalNone Refusal = 0
-	// RefusalStranger: the sender's id belongs to another store. Its disk was lost or exchanged. Replace the server
+	// RefusalUnrecognizedStore: the sender's id belongs to another store. Its disk was lost or exchanged. Replace the server
 	// with a membership change, and never put an old copy back.
-	RefusalStranger Refusal = 1
-	// RefusalBorn: the group is already bootstrapped, with another membership, other stores or other limits.
-	RefusalBorn Refusal = 2
-	// RefusalUnborn: the receiver never took part in the group's bootstrap and has no log of the group.
-	RefusalUnborn Refusal = 3
+	RefusalUnrecognizedStore Refusal = 1
+	// RefusalAlreadyBootstrapped: the group is already bootstrapped, with another membership, other stores or other limits.
+	RefusalAlreadyBootstrapped Refusal = 2
+	// RefusalNotBootstrapped: the receiver never took part in the group's bootstrap and has no log of the group.
+	RefusalNotBootstrapped Refusal = 3
 	// RefusalRemoved: the sender is not a member of the group.
 	RefusalRemoved Refusal = 4
 	// RefusalLostLog: the sender's log ends before entries that it acknowledged. A server that receives this refusal
 	// stores it (HardState.Lost).
 	RefusalLostLog Refusal = 5
-	// RefusalFounders: the initial members in the proposed bootstrap record differ from the receiver's configuration.
-	RefusalFounders Refusal = 6
-	// RefusalLostBirth: the sender asks to bootstrap the group, although its store has already confirmed the bootstrap.
+	// RefusalInitialMembers: the initial members in the proposed bootstrap record differ from the receiver's configuration.
+	RefusalInitialMembers Refusal = 6
+	// RefusalLostBootstrap: the sender asks to bootstrap the group, although its store has already confirmed the bootstrap.
 	// Either the store has lost its bootstrap record, or the request was delayed.
-	RefusalLostBirth Refusal = 7
+	RefusalLostBootstrap Refusal = 7
 )
 
 // String returns the reason in words.
@@ -92,19 +92,19 @@ func (r Refusal) String() string {
 	switch r {
 	case RefusalNone:
 		return "none"
-	case RefusalStranger:
+	case RefusalUnrecognizedStore:
 		return "the server's id belongs to another store"
-	case RefusalBorn:
+	case RefusalAlreadyBootstrapped:
 		return "the group is already bootstrapped"
-	case RefusalUnborn:
+	case RefusalNotBootstrapped:
 		return "the receiver is not part of the group"
 	case RefusalRemoved:
 		return "not a member"
 	case RefusalLostLog:
 		return "the log ends before acknowledged entries"
-	case RefusalFounders:
+	case RefusalInitialMembers:
 		return "the initial members differ from the receiver's configuration"
-	case RefusalLostBirth:
+	case RefusalLostBootstrap:
 		return "the store has lost the bootstrap record of the group"
 	}
 	return fmt.Sprintf("refusal-%d", uint8(r))
@@ -211,7 +211,7 @@ type Message struct {
 	Refusal Refusal
 }
 
-// peer is a server as it proved to be.
+// peer identifies another server by the id and the store that it presented in the handshake.
 type peer struct {
 	id    ServerID
 	store StoreID

@@ -7,9 +7,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The small data structures of the core against the plainest thing that does the same.
+// These tests compare the package's small data structures with trivial reference implementations.
 
-func TestTrailIsAListOfTerms(t *testing.T) {
+func TestTermIndexMatchesAPlainListOfTerms(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		first := Index(rapid.IntRange(1, 5).Draw(t, "first"))
 		base := Term(0)
@@ -17,8 +17,8 @@ func TestTrailIsAListOfTerms(t *testing.T) {
 			base = 1
 		}
 		s := State{First: first, Next: first, Snapshot: SnapshotMeta{Index: first - 1, Term: base}}
-		tr := newTrail(s)
-		terms := []Term{base} // of first-1 and on
+		tr := newTermIndex(s)
+		terms := []Term{base} // terms starts with the term of the entry at first-1.
 		at := first - 1
 		for range rapid.IntRange(0, 40).Draw(t, "steps") {
 			last := at + Index(len(terms)) - 1
@@ -46,12 +46,12 @@ func TestTrailIsAListOfTerms(t *testing.T) {
 				terms = []Term{term}
 				tr.reset(at, term)
 			}
-			checkTrail(t, &tr, at, terms)
+			checkTermIndex(t, &tr, at, terms)
 		}
 	})
 }
 
-func checkTrail(t *rapid.T, tr *trail, at Index, terms []Term) {
+func checkTermIndex(t *rapid.T, tr *termIndex, at Index, terms []Term) {
 	next := at + Index(len(terms))
 	if tr.first != at+1 || tr.next != next || tr.last() != next-1 || tr.lastTerm() != terms[len(terms)-1] {
 		t.Fatalf("[%d,%d) term %d, want [%d,%d) term %d", tr.first, tr.next, tr.lastTerm(), at+1, next, terms[len(terms)-1])
@@ -72,7 +72,7 @@ func checkTrail(t *rapid.T, tr *trail, at Index, terms []Term) {
 			}
 		}
 		for want := Term(0); want < 5; want++ {
-			index, found := tr.floor(i, want)
+			index, found := tr.lastPossibleMatch(i, want)
 			k := min(i, next-1)
 			for k > at && terms[k-at] > want {
 				k--
@@ -87,24 +87,24 @@ func checkTrail(t *rapid.T, tr *trail, at Index, terms []Term) {
 	}
 }
 
-// Weights interpolate: a range is off by less than a granule at either end and at each place where the log was cut, and a
-// message never ends inside a large block.
-func TestWeightsAreRightWithinAGranule(t *testing.T) {
+// sizeIndex interpolates, so an estimate may be off by less than sizePointSpacing at each end of a range and at each
+// truncation. A message never ends inside a large block.
+func TestSizeIndexErrorIsBelowThePointSpacing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		first := Index(rapid.IntRange(1, 9).Draw(t, "first"))
-		w := weights{next: first}
+		w := sizeIndex{next: first}
 		type block struct {
 			first, next Index
 			bytes       int
 		}
 		var blocks []block
-		slack := 2 * granule
+		slack := 2 * sizePointSpacing
 		for range rapid.IntRange(0, 60).Draw(t, "steps") {
 			if len(blocks) > 0 && rapid.IntRange(0, 9).Draw(t, "what") == 0 {
 				k := rapid.IntRange(0, len(blocks)-1).Draw(t, "cut")
 				w.truncate(blocks[k].first)
 				blocks = blocks[:k]
-				slack += granule
+				slack += sizePointSpacing
 				continue
 			}
 			size := rapid.OneOf(rapid.IntRange(1, 200), rapid.IntRange(3000, 9000), rapid.Just(1<<20)).Draw(t, "bytes")
@@ -121,7 +121,7 @@ func TestWeightsAreRightWithinAGranule(t *testing.T) {
 				}
 			}
 			limit := rapid.IntRange(1, 20000).Draw(t, "limit")
-			end := w.cut(blocks[a].first, w.next, limit)
+			end := w.messageEnd(blocks[a].first, w.next, limit)
 			if end <= blocks[a].first || end > w.next {
 				t.Fatalf("cut of [%d,%d) at %d", blocks[a].first, w.next, end)
 			}
@@ -130,7 +130,7 @@ func TestWeightsAreRightWithinAGranule(t *testing.T) {
 				if b.first >= end {
 					break
 				}
-				if b.bytes >= granule && b.next > end {
+				if b.bytes >= sizePointSpacing && b.next > end {
 					t.Fatalf("cut at %d inside a block of %d bytes [%d,%d)", end, b.bytes, b.first, b.next)
 				}
 				if k > 0 {
@@ -144,31 +144,32 @@ func TestWeightsAreRightWithinAGranule(t *testing.T) {
 	})
 }
 
-// Durable is what the present log and the disk have in common, whatever was cut and sent again meanwhile.
-func TestDurableIsWhatDiskAndLogShare(t *testing.T) {
+// The durable entries are the common prefix of the current log and the disk, even if entries were truncated and
+// received again.
+func TestDurableIndexIsTheCommonPrefixOfDiskAndLog(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type save struct {
 			from   int
 			labels []int
 		}
-		s := saves{durable: 1}
-		var log, disk []int // labels: no two appends share one
+		s := saveTracker{durableEnd: 1}
+		var log, disk []int // Each entry is a label that is unique to its append.
 		var queue []save
 		label := 0
 		open := save{}
 		for range rapid.IntRange(1, 60).Draw(t, "steps") {
 			switch rapid.IntRange(0, 4).Draw(t, "what") {
-			case 0, 1: // append, perhaps over what stood there
+			case 0, 1: // Append entries, possibly replacing existing ones.
 				from := len(log)
 				if rapid.Bool().Draw(t, "cut") {
 					from = rapid.IntRange(0, len(log)).Draw(t, "from")
 				}
 				if from < len(log) {
-					s.truncated(Index(from + 1))
+					s.recordTruncation(Index(from + 1))
 					log = log[:from]
 				}
 				count := rapid.IntRange(1, 4).Draw(t, "count")
-				s.appended(Index(from+1), Index(from+1+count))
+				s.recordAppend(Index(from+1), Index(from+1+count))
 				for range count {
 					label++
 					log = append(log, label)
@@ -177,9 +178,9 @@ func TestDurableIsWhatDiskAndLogShare(t *testing.T) {
 					open.from, open.labels = from, nil
 				}
 				open.labels = append(open.labels[:from-open.from:from-open.from], log[from:]...)
-			case 2: // the turn ends
+			case 2: // End the turn.
 				if len(open.labels) > 0 {
-					s.issued++
+					s.lastIssued++
 					queue = append(queue, open)
 					open = save{}
 				}
@@ -187,21 +188,21 @@ func TestDurableIsWhatDiskAndLogShare(t *testing.T) {
 				if len(queue) > 0 {
 					disk = append(disk[:queue[0].from:queue[0].from], queue[0].labels...)
 					queue = queue[1:]
-					s.saved(0, s.issued-SaveSeq(len(queue)))
+					s.recordCompletion(0, s.lastIssued-SaveSeq(len(queue)))
 				}
 			}
 			shared := 0
 			for shared < len(log) && shared < len(disk) && log[shared] == disk[shared] {
 				shared++
 			}
-			if int(s.durable) != shared+1 {
-				t.Fatalf("durable %d, log %v, disk %v", s.durable, log, disk)
+			if int(s.durableEnd) != shared+1 {
+				t.Fatalf("durable %d, log %v, disk %v", s.durableEnd, log, disk)
 			}
 			for match := range len(log) {
-				// The first save after which everything up to match is on the disk.
+				// The expected result is the first save after which the disk has every entry up to match.
 				want, state := SaveSeq(0), slices.Clone(disk)
 				covered := func() bool { return len(state) > match && slices.Equal(state[:match+1], log[:match+1]) }
-				done := s.issued - SaveSeq(len(queue))
+				done := s.lastIssued - SaveSeq(len(queue))
 				for k := 0; !covered(); k++ {
 					u := open
 					if k < len(queue) {
@@ -210,7 +211,7 @@ func TestDurableIsWhatDiskAndLogShare(t *testing.T) {
 					want = done + SaveSeq(k) + 1
 					state = append(state[:u.from:u.from], u.labels...)
 				}
-				if got := s.waitFor(Index(match + 1)); got != want {
+				if got := s.pendingSeqForIndex(Index(match + 1)); got != want {
 					t.Fatalf("match %d waits for save %d, want %d", match+1, got, want)
 				}
 			}
@@ -218,14 +219,15 @@ func TestDurableIsWhatDiskAndLogShare(t *testing.T) {
 	})
 }
 
-// Quorum decisions against counting every candidate value in every half.
-func TestQuorumIsAPlainCount(t *testing.T) {
+// The reference implementation counts the voters of each set for every candidate value.
+func TestQuorumMatchesABruteForceCount(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		half := func(name string, least int) []Member {
 			ids := rapid.SliceOfNDistinct(rapid.IntRange(1, 12), least, 9, rapid.ID[int]).Draw(t, name)
 			var members []Member
 			for _, id := range ids {
-				members = append(members, Member{ID: ServerID(id % 7), Store: StoreID{byte(id)}}) // one id, two stores
+				// Some ids occur with two stores.
+				members = append(members, Member{ID: ServerID(id % 7), Store: StoreID{byte(id)}})
 			}
 			return members
 		}
@@ -252,17 +254,18 @@ func TestQuorumIsAPlainCount(t *testing.T) {
 			if majority(atLeast) {
 				want = x
 			}
-			if q.reached(atLeast) != majority(atLeast) || q.confirms(x, value) != majority(atLeast) {
+			if q.isReached(atLeast) != majority(atLeast) || q.majorityHasReached(x, value) != majority(atLeast) {
 				t.Fatalf("value %d of %v in %v", x, values, m)
 			}
-			// Who has said no cannot say yes: the election is lost when the rest is no majority.
+			// A voter that has rejected a request cannot grant it, so the election is lost if the remaining voters are
+			// not a majority.
 			no := func(m Member) bool { return value(m) >= x }
 			rest := func(m Member) bool { return !no(m) }
-			if len(m.Voters) > 0 && q.lost(no) == majority(rest) {
+			if len(m.Voters) > 0 && q.isUnreachable(no) == majority(rest) {
 				t.Fatalf("lost with %d of %v in %v", x, values, m)
 			}
 		}
-		if got := q.largest(value); got != want {
+		if got := q.majorityValue(value); got != want {
 			t.Fatalf("largest is %d, want %d of %v in %v", got, want, values, m)
 		}
 	})

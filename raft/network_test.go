@@ -5,20 +5,20 @@ import (
 	"time"
 )
 
-// network says which messages arrive. Everything that it holds back keeps its order.
+// network decides which messages arrive. Held messages keep their order.
 type network struct {
-	cut  map[[2]ServerID]bool // from, to: lost
-	hold map[[2]ServerID]bool // from, to: kept back until released
-	held []Message
+	cutLinks     map[[2]ServerID]bool // Messages on these links (from, to) are lost.
+	heldLinks    map[[2]ServerID]bool // Messages on these links (from, to) are held until they are released.
+	heldMessages []Message
 }
 
 func newNetwork() network {
-	return network{cut: map[[2]ServerID]bool{}, hold: map[[2]ServerID]bool{}}
+	return network{cutLinks: map[[2]ServerID]bool{}, heldLinks: map[[2]ServerID]bool{}}
 }
 
-// transmit sends a message that may leave: what its claims need is durable.
+// transmit sends a message. The save that the message waited for must be durable.
 func (c *cluster) transmit(h *host, m Message) {
-	c.history.sent(h, m)
+	c.history.checkSend(h, m)
 	m.FromStore, m.FromRun = h.disk.store, h.run
 	way := [2]ServerID{m.From, m.To}
 	lost := ""
@@ -27,21 +27,21 @@ func (c *cluster) transmit(h *host, m Message) {
 		lost = "nobody"
 	case !m.ToStore.IsZero() && c.host(m.To).disk.store != m.ToStore:
 		lost = "other store"
-	case c.net.cut[way] || c.chance(c.pace.lose):
+	case c.net.cutLinks[way] || c.chance(c.timing.lossRate):
 		lost = "lost"
-	case c.net.hold[way]:
+	case c.net.heldLinks[way]:
 		lost = "held"
 	}
 	c.logMessage(m, lost)
 	if lost == "held" {
-		c.net.held = append(c.net.held, m)
+		c.net.heldMessages = append(c.net.heldMessages, m)
 	}
 	if lost != "" {
 		return
 	}
-	c.deliver(m, c.now+c.between(c.pace.network))
-	if c.chance(c.pace.twice) {
-		c.deliver(m, c.now+4*c.between(c.pace.network)+time.Millisecond)
+	c.deliver(m, c.now+c.randomDuration(c.timing.networkDelay))
+	if c.chance(c.timing.duplicateRate) {
+		c.deliver(m, c.now+4*c.randomDuration(c.timing.networkDelay)+time.Millisecond)
 	}
 }
 
@@ -49,17 +49,17 @@ func (c *cluster) deliver(m Message, at time.Duration) {
 	c.schedule(at, m.To, 0, func(h *host) { h.step(m) })
 }
 
-// release lets the held messages of one way through, all at once; count 0 means all of them.
+// release delivers the first count held messages of one link at once. If count is 0, it delivers all of them.
 func (c *cluster) release(from, to ServerID, backwards bool, count int) {
 	var out, kept []Message
-	for _, m := range c.net.held {
+	for _, m := range c.net.heldMessages {
 		if m.From == from && m.To == to && (count == 0 || len(out) < count) {
 			out = append(out, m)
 			continue
 		}
 		kept = append(kept, m)
 	}
-	c.net.held = kept
+	c.net.heldMessages = kept
 	for k := range out {
 		m := out[k]
 		if backwards {
@@ -70,17 +70,17 @@ func (c *cluster) release(from, to ServerID, backwards bool, count int) {
 }
 
 func (c *cluster) logMessage(m Message, lost string) {
-	if c.transcript == nil || c.hide[m.Type.String()] {
+	if c.transcript == nil || c.hiddenTypes[m.Type.String()] {
 		return
 	}
 	if lost != "" {
 		lost = "  (" + lost + ")"
 	}
-	c.logf("  %d->%d %s%s", m.From, m.To, describe(m), lost)
+	c.logf("  %d->%d %s%s", m.From, m.To, describeMessage(m), lost)
 }
 
-// describe puts a message in a line; what is zero is left out.
-func describe(m Message) string {
+// describeMessage formats a message as one line, and omits most zero fields.
+func describeMessage(m Message) string {
 	s := m.Type.String()
 	add := func(format string, args ...any) { s += " " + fmt.Sprintf(format, args...) }
 	if m.Term != 0 {
@@ -115,10 +115,10 @@ func describe(m Message) string {
 		}
 	case MessageSnapshotOffer:
 		add("snapshot %d/%d", m.Snapshot.Index, m.Snapshot.Term)
-	case MessageBirthRequest, MessageBirthResponse:
+	case MessageBootstrapRequest, MessageBootstrapResponse:
 		switch {
 		case m.Birth.IsZero():
-			add("(no birth yet)")
+			add("(no record yet)")
 		case m.Birth.Complete:
 			add("complete %s", encodeMembership(m.Birth.Membership))
 		default:

@@ -11,42 +11,48 @@ import (
 type Node struct {
 	config Config
 
-	hard   HardState
-	role   Role
-	leader peer
-	born   bool
-	birth  birthState
+	hardState    HardState
+	role         Role
+	leader       peer
+	bootstrapped bool
+	bootstrap    bootstrapState
 
-	trail       trail
-	weights     weights
-	memberships []MembershipAt // those in the log, behind the one that the log began with
+	terms termIndex
+	sizes sizeIndex
+	// memberships has the membership at the start of the log, followed by all membership entries in the log.
+	memberships []MembershipAt
 	commit      Index
 	applied     Index
 	snapshot    SnapshotMeta
-	saves       saves
-	cacheFirst  Index // blocks from here on are in the server's cache
+	saves       saveTracker
+	cacheFirst  Index // cacheFirst is the first index that the server has cached in memory.
 
-	clock    clock
-	election electionState
-	lead     leadState
-	install  Install
-	ack      *Message // the answer to this turn's appends, sent once, at its end
-	ackRoom  Message
-	refusal  Refused
-	belonged bool // a membership with this server in it was in force in this run
-	removal  Mark // the committed membership without this server that a peer told of; zero: none
-	asks     askState
+	clock      clock
+	election   electionState
+	leadership leaderState
+	install    Install
+	// pendingAck is the single response to all appends of this turn. It is sent when the turn ends.
+	pendingAck *Message
+	ackBuffer  Message
+	refusal    Refused
+	wasMember  bool // wasMember is true if any membership of this process run has included this server.
+	// reportedRemoval identifies the committed membership that removed this server, as reported by a peer. It is zero
+	// if no peer has reported one.
+	reportedRemoval Mark
+	forwarded       forwardedReads
 
-	preference preference
-	full       bool // this server's store has no room beyond its reserve
-	execution  execution
+	transferBackoff transferBackoff
+	diskFull        bool // diskFull is true if this server's disk has no space left except the reserve.
+	execution       applyProgress
 
-	save    Save // under construction
-	hardNew bool
-	bornNew bool
-	out     [2]Actions // two, so that inputs of the next turn do not disturb what the server still reads
-	outNow  int
-	fault   error
+	openSave       Save // openSave collects the changes that this turn must save.
+	hardStateDirty bool
+	bootstrapDirty bool
+	// Turns alternate between two buffers, so that new inputs do not overwrite the Actions that the server is still
+	// reading.
+	actionBuffers [2]Actions
+	currentBuffer int
+	fault         error
 }
 
 // NewNode returns a Node that continues from s. It sends nothing and asks for nothing before its first Tick.
@@ -56,32 +62,35 @@ func NewNode(c Config, s State, now time.Duration) (*Node, error) {
 	}
 	c = c.withDefaults()
 	n := &Node{
-		config: c, hard: s.Hard, trail: newTrail(s), snapshot: s.Snapshot,
+		config: c, hardState: s.Hard, terms: newTermIndex(s), snapshot: s.Snapshot,
 		commit: max(s.Commit, s.Snapshot.Index), applied: s.Snapshot.Index,
 	}
-	if err := n.checkState(s); err != nil {
+	if err := n.validateState(s); err != nil {
 		return nil, err
 	}
-	n.birth.value = s.Birth
-	n.born = s.Birth.Complete
+	n.bootstrap.record = s.Birth
+	n.bootstrapped = s.Birth.Complete
 	n.memberships = append(n.memberships, firstMembership(s))
 	for _, at := range s.Memberships {
-		if at.Index > n.memberships[0].Index { // the log may begin before the snapshot ends
+		// Skip entries that the snapshot covers. The log may start before the snapshot's index.
+		if at.Index > n.memberships[0].Index {
 			n.memberships = append(n.memberships, at)
 		}
 	}
-	n.belonged = slices.ContainsFunc(n.memberships, func(at MembershipAt) bool {
+	n.wasMember = slices.ContainsFunc(n.memberships, func(at MembershipAt) bool {
 		_, ok := at.Membership.Find(c.ID, c.Store)
 		return ok
 	})
-	n.saves.durable = n.trail.next
-	n.weights.next = n.trail.next
-	n.cacheFirst = n.trail.next
-	n.clock.start(now, max(s.Time, s.Snapshot.Time))
-	n.election.random = mix64(c.Seed ^ uint64(c.ID)*0x9e3779b97f4a7c15 ^ uint64(c.Group))
+	n.saves.durableEnd = n.terms.next
+	n.sizes.next = n.terms.next
+	n.cacheFirst = n.terms.next
+	n.clock.initialize(now, max(s.Time, s.Snapshot.Time))
+	n.election.randomState = mix64(c.Seed ^ uint64(c.ID)*0x9e3779b97f4a7c15 ^ uint64(c.Group))
 	n.restartElectionTimer(now)
-	n.birth.at = now
-	n.asks.number = uint64(max(now, 0)) // above all numbers of an earlier Node of this run: each takes longer than a nanosecond
+	n.bootstrap.retryAt = now
+	// Starting at the current time in nanoseconds skips all numbers of earlier Nodes in this process, because each
+	// request takes longer than a nanosecond.
+	n.forwarded.requestNumber = uint64(max(now, 0))
 	n.election.promised, n.election.promisedAt = s.Hard.Term > 0, now
 	if s.Hard.Lost {
 		n.trace(Trace{Kind: TraceRefusedByPeer, Server: c.ID, Refusal: RefusalLostLog})
@@ -89,7 +98,8 @@ func NewNode(c Config, s State, now time.Duration) (*Node, error) {
 	return n, nil
 }
 
-// firstMembership is what is in force before the log's own membership entries: the snapshot's, or the birth's.
+// firstMembership returns the membership that applies before any membership entry in the log. It comes from the
+// snapshot or, if there is none, from the bootstrap record.
 func firstMembership(s State) MembershipAt {
 	if !s.Snapshot.IsZero() {
 		return MembershipAt{Index: s.Snapshot.MembershipIndex, Membership: s.Snapshot.Membership}
@@ -97,9 +107,9 @@ func firstMembership(s State) MembershipAt {
 	return MembershipAt{Membership: s.Birth.Membership}
 }
 
-// checkState refuses a State that no log that keeps its promises can have loaded.
-func (n *Node) checkState(s State) error {
-	t := &n.trail
+// validateState returns an error for a State that no correct log implementation could have loaded.
+func (n *Node) validateState(s State) error {
+	t := &n.terms
 	switch {
 	case t.first > t.next || t.first > s.Snapshot.Index+1:
 		return fmt.Errorf("raft: the log has the entries %d to %d, but the snapshot ends at %d: entries are missing", t.first, t.last(), s.Snapshot.Index)
@@ -125,57 +135,57 @@ func (n *Node) checkState(s State) error {
 // Actions ends a turn. It completes the work of the turn's inputs and returns what the server must do, exactly once.
 // The result is valid until the next call of Actions.
 func (n *Node) Actions() *Actions {
-	out := &n.out[n.outNow]
+	out := &n.actionBuffers[n.currentBuffer]
 	if n.fault == nil {
 		n.finishTurn()
 	}
 	n.closeSave(out)
-	n.check()
-	out.Commit, out.Role, out.Term, out.Leader = n.commit, n.role, n.hard.Term, n.leader.id
+	n.checkInvariants()
+	out.Commit, out.Role, out.Term, out.Leader = n.commit, n.role, n.hardState.Term, n.leader.id
 	out.Fault = n.fault
 	if n.fault != nil {
-		// Nothing may leave a replica whose rules broke: not even a message that waits for nothing.
+		// A replica with a broken invariant must not send or save anything, not even a message that depends on no save.
 		*out = Actions{Commit: out.Commit, Fault: n.fault, Traces: out.Traces, Role: out.Role, Term: out.Term}
 	}
-	n.clock.wake = n.Deadline()
-	n.outNow = 1 - n.outNow
-	n.out[n.outNow].reset()
+	n.clock.expectedWakeAt = n.Deadline()
+	n.currentBuffer = 1 - n.currentBuffer
+	n.actionBuffers[n.currentBuffer].reset()
 	return out
 }
 
 func (n *Node) finishTurn() {
 	if n.role == RoleLeader {
-		n.leadTurn()
+		n.finishLeaderTurn()
 	}
-	n.askTurn()
+	n.sendForwardedReads()
 	n.flushAck()
 }
 
-// closeSave numbers the save under construction, if there is anything in it.
+// closeSave gives the open save its sequence number and moves it to out. It does nothing if the save is empty.
 func (n *Node) closeSave(out *Actions) {
-	s := &n.save
-	if n.fault != nil || (!n.hardNew && !n.bornNew && len(s.Blocks) == 0 && s.Snapshot == nil) {
+	s := &n.openSave
+	if n.fault != nil || (!n.hardStateDirty && !n.bootstrapDirty && len(s.Blocks) == 0 && s.Snapshot == nil) {
 		return
 	}
-	if n.saves.issued == n.saves.done {
-		n.saves.movedAt, n.saves.excused = n.clock.now, false
+	if n.saves.lastIssued == n.saves.lastCompleted {
+		n.saves.progressedAt, n.saves.pauseGraceUsed = n.clock.now, false
 	}
-	n.saves.issued++
-	s.Seq = n.saves.issued
-	if n.hardNew {
-		hard := n.hard
+	n.saves.lastIssued++
+	s.Seq = n.saves.lastIssued
+	if n.hardStateDirty {
+		hard := n.hardState
 		s.Hard = &hard
 	}
-	if n.bornNew {
-		birth := n.birth.value
+	if n.bootstrapDirty {
+		birth := n.bootstrap.record
 		s.Birth = &birth
 	}
-	s.Commit = min(n.commit, n.trail.last())
+	s.Commit = min(n.commit, n.terms.last())
 	blocks := out.Save.Blocks
 	out.Save = *s
-	// The two Actions swap their block slices with the one under construction, so that neither is allocated anew.
-	n.save = Save{Blocks: blocks[:0]}
-	n.hardNew, n.bornNew = false, false
+	// The open save takes over the block slice of out, which avoids an allocation in every turn.
+	n.openSave = Save{Blocks: blocks[:0]}
+	n.hardStateDirty, n.bootstrapDirty = false, false
 }
 
 func (a *Actions) reset() {
@@ -187,38 +197,38 @@ func (a *Actions) reset() {
 	}
 }
 
-func (n *Node) actions() *Actions { return &n.out[n.outNow] }
+func (n *Node) pendingActions() *Actions { return &n.actionBuffers[n.currentBuffer] }
 
 // Saved reports that every save up to seq is durable.
 func (n *Node) Saved(now time.Duration, seq SaveSeq) {
-	if !n.input(now) || seq > n.saves.issued {
+	if !n.beginInput(now) || seq > n.saves.lastIssued {
 		return
 	}
-	n.saves.saved(n.clock.now, seq)
+	n.saves.recordCompletion(n.clock.now, seq)
 	switch n.role {
 	case RoleCandidate:
 		n.countOwnVote(now)
 	case RoleLeader:
 		n.maybeCommit()
 	}
-	if !n.born {
-		n.countOwnBirth()
+	if !n.bootstrapped {
+		n.countOwnBootstrap()
 	}
 }
 
 // Applied tells the Node that the state machine has executed the log up to index. due is the cluster time of the next
-// expiry in the replicated state; hasDue is false if there is none. At startup, a state machine with its own storage
+// expiry in the replicated state; hasExpiry is false if there is none. At startup, a state machine with its own storage
 // may be ahead of the saved commit index. The Node then treats the entries up to index as committed.
 func (n *Node) Applied(now time.Duration, index Index, due int64, hasDue bool) {
-	if !n.input(now) {
+	if !n.beginInput(now) {
 		return
 	}
-	n.restoredTo(index)
+	n.checkRestoreFinished(index)
 	n.applied = max(n.applied, index)
-	n.commit = max(n.commit, min(n.applied, n.trail.last()))
-	n.clock.due, n.clock.hasDue = due, hasDue
-	if n.lead.clockEntry <= n.applied {
-		n.lead.clockEntry = 0
+	n.commit = max(n.commit, min(n.applied, n.terms.last()))
+	n.clock.nextExpiry, n.clock.hasExpiry = due, hasDue
+	if n.leadership.pendingClockEntry <= n.applied {
+		n.leadership.pendingClockEntry = 0
 	}
 }
 
@@ -230,21 +240,21 @@ func (n *Node) Applied(now time.Duration, index Index, due int64, hasDue bool) {
 // for a quorum (etcd pull request 10167).
 func (n *Node) Propose(now time.Duration, kind Kind, count uint32, bytes int) (Index, error) {
 	switch {
-	case !n.input(now):
+	case !n.beginInput(now):
 		return 0, ErrFault
 	case n.role != RoleLeader:
 		return 0, ErrNotLeader
-	case n.handing():
+	case n.isHandingOver():
 		return 0, ErrTransferring
 	case n.uncommittedBytes() > 0 && n.uncommittedBytes()+bytes > n.config.UncommittedBytesMax:
 		return 0, ErrUncommittedFull
 	}
 	if count == 0 || count > 1 && kind != KindCommand {
-		n.breakRule("the proposal is empty, or has several entries of a kind that must be proposed alone")
+		n.failInvariant("the proposal is empty, or has several entries of a kind that must be proposed alone")
 		return 0, ErrFault
 	}
-	first := n.trail.next
-	n.appendOwn(kind, count, bytes)
+	first := n.terms.next
+	n.appendAsLeader(kind, count, bytes)
 	return first, nil
 }
 
@@ -258,14 +268,15 @@ func (n *Node) CacheFrom(first Index) { n.cacheFirst = first }
 // without this call.
 func (n *Node) Restoring() { n.election.restoring = true }
 
-// restoredTo takes how far the state machine has come.
-func (n *Node) restoredTo(index Index) {
+// checkRestoreFinished ends the restoring state once the state machine has reached the snapshot's index.
+func (n *Node) checkRestoreFinished(index Index) {
 	if !n.election.restoring || index < n.snapshot.Index {
 		return
 	}
 	n.election.restoring = false
-	if n.election.at <= n.clock.now && len(n.membership().Voters) > 1 {
-		n.restartElectionTimer(n.clock.now) // others may have come to theirs in this moment, too
+	if n.election.timeoutAt <= n.clock.now && len(n.membership().Voters) > 1 {
+		// Other servers may finish restoring at the same moment, so wait a random time.
+		n.restartElectionTimer(n.clock.now)
 	}
 }
 
@@ -273,10 +284,10 @@ func (n *Node) restoredTo(index Index) {
 // machine from its own data. While need is true, the server votes and acknowledges entries, but steps down, starts no
 // election, and asks the leader for its snapshot. Call it again if an installed snapshot cannot be restored either.
 func (n *Node) NeedSnapshot(now time.Duration, need bool) {
-	if !n.input(now) {
+	if !n.beginInput(now) {
 		return
 	}
-	n.election.fetched = 0 // what was installed since did not help, or did
+	n.election.installedIndex = 0 // Any installed snapshot has now been either restored or found unusable.
 	if need != n.election.needSnapshot {
 		n.election.needSnapshot = need
 		n.restartElectionTimer(now)
@@ -286,52 +297,53 @@ func (n *Node) NeedSnapshot(now time.Duration, need bool) {
 	}
 }
 
-// input begins every input: it takes the time and reports whether the Node still works.
-func (n *Node) input(now time.Duration) bool {
+// beginInput must be called first for every input. It advances the clock, and returns false if the Node has stopped
+// after a fault.
+func (n *Node) beginInput(now time.Duration) bool {
 	if n.fault != nil {
 		return false
 	}
-	n.passTime(now)
+	n.advanceClock(now)
 	return true
 }
 
-// appendOwn appends entries of the leader's own term, blank.
-func (n *Node) appendOwn(kind Kind, count uint32, bytes int) {
+// appendAsLeader appends a blank block of new entries in the leader's term.
+func (n *Node) appendAsLeader(kind Kind, count uint32, bytes int) {
 	meta := BlockMeta{
-		Group: n.config.Group, First: n.trail.next, Count: count, Term: n.hard.Term, Kind: kind, Time: n.clock.stamp(),
+		Group: n.config.Group, First: n.terms.next, Count: count, Term: n.hardState.Term, Kind: kind, Time: n.clock.takeTimestamp(),
 	}
 	n.appendBlock(Blank(meta), bytes)
 }
 
-// appendBlock puts a block at the end of the log and into the save under construction.
+// appendBlock adds a block to the end of the log and to the open save.
 func (n *Node) appendBlock(b Block, bytes int) {
-	n.saves.appended(b.First(), b.Next())
-	n.weights.add(b.First(), b.Next(), bytes)
-	n.trail.append(b.Next(), b.Term())
-	n.clock.heard(b.Time())
-	n.save.Blocks = append(n.save.Blocks, b)
+	n.saves.recordAppend(b.First(), b.Next())
+	n.sizes.add(b.First(), b.Next(), bytes)
+	n.terms.append(b.Next(), b.Term())
+	n.clock.observeClusterTime(b.Time())
+	n.openSave.Blocks = append(n.openSave.Blocks, b)
 }
 
-// truncate drops the log from index from on, and what this turn was about to save of it.
+// truncate removes the entries at index from and later, both from the log and from the open save.
 func (n *Node) truncate(from Index) {
 	if from <= n.commit {
-		n.breakRule("the log would be truncated at or below its commit index")
+		n.failInvariant("the log would be truncated at or below its commit index")
 		return
 	}
 	n.trace(Trace{Kind: TraceTruncated, Index: from})
-	n.trail.truncate(from)
-	n.weights.truncate(from)
-	n.saves.truncated(from)
-	kept := n.save.Blocks[:0]
-	for _, b := range n.save.Blocks {
+	n.terms.truncate(from)
+	n.sizes.truncate(from)
+	n.saves.recordTruncation(from)
+	kept := n.openSave.Blocks[:0]
+	for _, b := range n.openSave.Blocks {
 		if b = b.Clip(b.First(), from); b.Meta().Count > 0 {
 			kept = append(kept, b)
 		}
 	}
-	n.save.Blocks = kept
+	n.openSave.Blocks = kept
 	for len(n.memberships) > 1 && n.memberships[len(n.memberships)-1].Index >= from {
 		n.memberships = n.memberships[:len(n.memberships)-1]
-		n.membershipChanged()
+		n.reportMembershipChange()
 	}
 }
 
@@ -340,52 +352,54 @@ func (n *Node) truncate(from Index) {
 // but must not change what it refers to.
 func (n *Node) Memberships() []MembershipAt { return slices.Clone(n.memberships) }
 
-// membership is the one in force: the latest in the log, committed or not.
+// membership returns the current membership, which is the latest one in the log, whether or not it is committed.
 func (n *Node) membership() Membership { return n.memberships[len(n.memberships)-1].Membership }
 
-func (n *Node) membershipChanged() {
+func (n *Node) reportMembershipChange() {
 	at := n.memberships[len(n.memberships)-1]
-	n.actions().Membership = &at
-	n.isBack(at)
+	n.pendingActions().Membership = &at
+	n.clearRemovalIfMember(at)
 	n.trace(Trace{Kind: TraceMembership, Index: at.Index})
 }
 
-// isMe reports whether a member is this very server: the id with the store that it runs on.
-func (n *Node) isMe(m Member) bool { return m.is(n.config.ID, n.config.Store) }
+// isSelf reports whether m has both this server's id and its store.
+func (n *Node) isSelf(m Member) bool { return m.hasIdentity(n.config.ID, n.config.Store) }
 
 func (n *Node) votedForItself() bool {
-	return n.hard.Vote == n.config.ID && n.hard.VoteStore == n.config.Store
+	return n.hardState.Vote == n.config.ID && n.hardState.VoteStore == n.config.Store
 }
 
 func (n *Node) quorum() quorum { return quorumOf(n.membership()) }
 
-// setHard changes term and vote; messages that claim them wait for this turn's save. What is lost stays lost.
-func (n *Node) setHard(h HardState) {
-	h.Lost = h.Lost || n.hard.Lost
-	if h == n.hard {
+// setHardState changes the term and the vote. Messages that depend on them are held until this turn's save is durable.
+// The Lost flag is never cleared.
+func (n *Node) setHardState(h HardState) {
+	h.Lost = h.Lost || n.hardState.Lost
+	if h == n.hardState {
 		return
 	}
-	n.hard, n.hardNew = h, true
-	n.saves.hard = n.saves.open()
+	n.hardState, n.hardStateDirty = h, true
+	n.saves.hardStateSeq = n.saves.openSeq()
 }
 
-// send queues a message that claims the present term and waits for it, and for wait if that is later.
-func (n *Node) send(m Message, wait SaveSeq) {
-	n.sendNow(m, max(wait, n.saves.wait(n.saves.hard)))
+// sendAfterHardState queues a message that is held until both the current hard state and the save wait are durable.
+func (n *Node) sendAfterHardState(m Message, wait SaveSeq) {
+	n.queueMessage(m, max(wait, n.saves.pendingSeq(n.saves.hardStateSeq)))
 }
 
-// sendNow queues a message that waits for no more than wait.
-func (n *Node) sendNow(m Message, wait SaveSeq) {
+// queueMessage queues a message that is held only until the save wait is durable. If wait is zero, the message is not
+// held.
+func (n *Node) queueMessage(m Message, wait SaveSeq) {
 	m.Group, m.From = n.config.Group, n.config.ID
 	if member, ok := n.membership().Member(m.To); ok && m.ToStore.IsZero() && m.Type != MessageRefusal {
 		m.ToStore = member.Store
 	}
-	a := n.actions()
+	a := n.pendingActions()
 	a.Sends = append(a.Sends, Send{Message: m, Wait: wait})
 }
 
 func (n *Node) trace(t Trace) {
-	t.Term = n.hard.Term
-	a := n.actions()
+	t.Term = n.hardState.Term
+	a := n.pendingActions()
 	a.Traces = append(a.Traces, t)
 }

@@ -26,18 +26,20 @@ type MembershipPlan struct {
 // PlanMember is one server in a MembershipPlan.
 type PlanMember struct {
 	Member              Member
-	Votes, Learns       bool // in From
-	WillVote, WillLearn bool // at the end
-	Heard               bool // has answered within an election timeout
+	Votes, Learns       bool // These fields give the server's role before the change.
+	WillVote, WillLearn bool // These fields give the server's role after the change.
+	Heard               bool // Heard is true if the server has responded within an election timeout.
 	Silent              time.Duration
-	Behind              Index // entries that it lacks, as far as is known; zero if it does not receive the log yet
+	// Behind is the number of entries that the server is known to lack. It is zero if the server does not receive the
+	// log yet.
+	Behind Index
 }
 
 // PlanMembership returns what ChangeMembership would do with the same argument at the same moment. Only a leader can
 // answer. Errors: ErrNotLeader, ErrFault.
 func (n *Node) PlanMembership(now time.Duration, c MembershipChange) (MembershipPlan, error) {
 	switch {
-	case !n.input(now):
+	case !n.beginInput(now):
 		return MembershipPlan{}, ErrFault
 	case n.role != RoleLeader:
 		return MembershipPlan{}, ErrNotLeader
@@ -45,90 +47,91 @@ func (n *Node) PlanMembership(now time.Duration, c MembershipChange) (Membership
 	at := n.memberships[len(n.memberships)-1]
 	m := at.Membership
 	plan := MembershipPlan{From: MembershipAt{Index: at.Index, Membership: m.Clone()}, Committed: at.Index <= n.commit}
-	wanted, err := n.mayBegin(c)
+	wanted, err := n.validateChange(c)
 	plan.Refused = err
 	end := m
 	switch {
 	case err == nil && c.Cancel:
 		if m.Changing() {
-			end = m.givenUp()
+			end = m.withoutChange()
 			plan.Stages = []Membership{end}
 		}
 	case err == nil && wanted.IsZero() || m.Changing():
 		if m.Changing() {
-			plan.Stages = m.ahead()
-			end = m.settled()
+			plan.Stages = m.remainingStages()
+			end = m.finalStage()
 		}
 	default:
-		if wanted.IsZero() { // refused: what it would come to, if it can be said
+		if wanted.IsZero() { // The change was refused. The plan still shows its stages if they can be computed.
 			if wanted, err = m.After(c.Changes); err != nil {
 				break
 			}
 		}
-		first := m.toward(wanted)
-		plan.Stages = append([]Membership{first}, first.ahead()...)
+		first := m.firstStage(wanted)
+		plan.Stages = append([]Membership{first}, first.remainingStages()...)
 		end = wanted
 	}
-	n.planMembers(&plan, end)
-	plan.Before, plan.After = n.spare(m, m), n.spare(end, m)
+	n.addMembersToPlan(&plan, end)
+	plan.Before, plan.After = n.faultTolerance(m, m), n.faultTolerance(end, m)
 	plan.During = plan.Before
 	for _, s := range plan.Stages {
-		plan.During = min(plan.During, n.spare(s, m))
+		plan.During = min(plan.During, n.faultTolerance(s, m))
 	}
 	return plan, nil
 }
 
-// ahead returns the entries that follow m while a change is open.
-func (m Membership) ahead() []Membership {
+// remainingStages returns the membership entries that follow m in the current change.
+func (m Membership) remainingStages() []Membership {
 	switch {
 	case m.Joint():
-		return []Membership{m.settled()}
+		return []Membership{m.finalStage()}
 	case m.Changing():
-		j := m.joint()
-		return []Membership{j, j.settled()}
+		j := m.jointStage()
+		return []Membership{j, j.finalStage()}
 	}
 	return nil
 }
 
-func (n *Node) planMembers(plan *MembershipPlan, end Membership) {
+func (n *Node) addMembersToPlan(plan *MembershipPlan, end Membership) {
 	all := plan.From.Membership.Members()
 	for _, s := range plan.Stages {
 		for _, member := range s.Members() {
-			if !slices.ContainsFunc(all, member.same) {
+			if !slices.ContainsFunc(all, member.sameIdentity) {
 				all = append(all, member)
 			}
 		}
 	}
 	slices.SortStableFunc(all, func(a, b Member) int { return compareIDs(a.ID, b.ID) })
 	for _, member := range all {
-		is := func(list []Member) bool { return slices.ContainsFunc(list, member.same) }
+		is := func(list []Member) bool { return slices.ContainsFunc(list, member.sameIdentity) }
 		p := PlanMember{
-			Member: member, Heard: n.hears(member), Silent: Never,
+			Member: member, Heard: n.isReachable(member), Silent: Never,
 			Votes: plan.From.Membership.IsVoter(member.ID, member.Store), Learns: is(plan.From.Membership.Learners),
 			WillVote: is(end.Voters), WillLearn: is(end.Learners),
 		}
-		if n.isMe(member) {
+		if n.isSelf(member) {
 			p.Silent = 0
-		} else if q := n.lead.of(member.ID, member.Store); q != nil {
-			if q.heard {
-				p.Silent = n.clock.now - q.heardAt
+		} else if q := n.leadership.progressOf(member.ID, member.Store); q != nil {
+			if q.responded {
+				p.Silent = n.clock.now - q.respondedAt
 			}
-			p.Behind = max(n.sendable(q)-1, q.match) - q.match
+			p.Behind = max(n.sendLimit(q)-1, q.match) - q.match
 		}
 		plan.Members = append(plan.Members, p)
 	}
 }
 
-// spare counts how many more voters of m may fail. now is the membership in force: who is not in it is not fed yet.
-func (n *Node) spare(m, now Membership) int {
+// faultTolerance returns how many more voters of m can fail without the loss of a quorum. now is the current
+// membership. Servers that are not in now count as reachable, because the leader has not contacted them yet.
+func (n *Node) faultTolerance(m, now Membership) int {
 	least := 0
-	for k, half := range quorumOf(m).halves {
+	for k, half := range quorumOf(m).voterSets {
 		if len(half) == 0 {
 			continue
 		}
 		heard := 0
 		for _, v := range half {
-			if n.hears(v) || !slices.ContainsFunc(now.Members(), v.same) {
+			if n.isReachable(v) || !slices.ContainsFunc(now.Members(), v.sameIdentity) {
 				heard++
 			}
 		}

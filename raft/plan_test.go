@@ -6,28 +6,28 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A plan says what a change would do, and does nothing.
+// planOf returns the plan for a change, and checks that planning appended nothing.
 
-func planOf(t *testing.T, p *played, c MembershipChange) MembershipPlan {
-	before := p.h.node.trail.next
+func planOf(t *testing.T, p *scriptedCluster, c MembershipChange) MembershipPlan {
+	before := p.h.node.terms.next
 	plan, err := p.h.node.PlanMembership(p.now, c)
 	require.NoError(t, err)
 	p.h.endTurn()
-	require.Equal(t, before, p.h.node.trail.next)
+	require.Equal(t, before, p.h.node.terms.next)
 	return plan
 }
 
-func TestOnlyALeaderPlans(t *testing.T) {
-	p := playAlone(t, 3, nil, nil)
-	_, err := p.h.node.PlanMembership(p.now, changes(changeOf(ChangeRemove, 3)))
+func TestOnlyTheLeaderCanPlanAChange(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	_, err := p.h.node.PlanMembership(p.now, changeRequest(newChange(ChangeRemove, 3)))
 	require.ErrorIs(t, err, ErrNotLeader)
 }
 
-// The stages are those that are appended then.
-func TestPlanHasTheStagesThatFollow(t *testing.T) {
-	p := playAlone(t, 3, nil, nil)
-	p.lead(2, 3)
-	c := changes(changeOf(ChangeAddVoter, 4), changeOf(ChangeDemote, 3))
+// The planned stages must equal the memberships that the change then appends.
+func TestPlanListsTheStagesThatTheChangeAppends(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.becomeLeader(2, 3)
+	c := changeRequest(newChange(ChangeAddVoter, 4), newChange(ChangeDemote, 3))
 	plan := planOf(t, p, c)
 	require.NoError(t, plan.Refused)
 	require.True(t, plan.Committed)
@@ -35,20 +35,20 @@ func TestPlanHasTheStagesThatFollow(t *testing.T) {
 	require.False(t, plan.Stages[0].Joint())
 	require.True(t, plan.Stages[1].Joint())
 	require.Equal(t, membersOf(1, 2, 4).Voters, plan.Stages[2].Voters)
-	require.NoError(t, p.h.change(c))
+	require.NoError(t, p.h.changeMembership(c))
 	require.Equal(t, plan.Stages[0], p.h.node.membership())
 	require.Equal(t, plan.Stages[1:], planOf(t, p, c).Stages, "of one that is open it is what is left")
-	require.Equal(t, plan.Stages[1:], planOf(t, p, changes(changeOf(ChangeRemove, 2))).Stages)
+	require.Equal(t, plan.Stages[1:], planOf(t, p, changeRequest(newChange(ChangeRemove, 2))).Stages)
 	cancel := planOf(t, p, MembershipChange{Cancel: true})
 	require.ErrorIs(t, cancel.Refused, ErrChangeEarly, "the entry is not committed")
 }
 
-// Where there is nothing to do there are no stages.
-func TestPlanOfWhatIsSoAlreadyIsEmpty(t *testing.T) {
-	p := playAlone(t, 3, nil, nil)
-	p.lead(2, 3)
+// A change that is already made has no stages.
+func TestPlanIsEmptyIfNothingWouldChange(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.becomeLeader(2, 3)
 	for name, c := range map[string]MembershipChange{
-		"a voter that is there": changes(changeOf(ChangeAddVoter, 3)), "nothing to cancel": {Cancel: true},
+		"a voter that is there": changeRequest(newChange(ChangeAddVoter, 3)), "nothing to cancel": {Cancel: true},
 	} {
 		plan := planOf(t, p, c)
 		require.NoError(t, plan.Refused, name)
@@ -56,33 +56,34 @@ func TestPlanOfWhatIsSoAlreadyIsEmpty(t *testing.T) {
 	}
 }
 
-// What is refused is planned all the same, with the reason, if it makes sense at all.
-func TestPlanOfWhatIsRefusedSaysWhy(t *testing.T) {
-	p := playAlone(t, 3, nil, nil)
-	p.lead(2)
-	p.hears(electionTimeout, 2)
-	plan := planOf(t, p, changes(changeOf(ChangeRemove, 2)))
+// The plan of a refused change has the reason, and also the stages if they can be computed.
+func TestPlanOfARefusedChangeIncludesTheReason(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.becomeLeader(2)
+	p.respondFor(electionTimeout, 2)
+	plan := planOf(t, p, changeRequest(newChange(ChangeRemove, 2)))
 	require.ErrorIs(t, plan.Refused, ErrChangeUnsafe)
 	require.Len(t, plan.Stages, 3)
 	require.Equal(t, [3]int{0, -1, -1}, [3]int{plan.Before, plan.During, plan.After})
-	plan = planOf(t, p, changes(changeOf(ChangePromote, 9)))
+	plan = planOf(t, p, changeRequest(newChange(ChangePromote, 9)))
 	require.ErrorIs(t, plan.Refused, ErrChange)
 	require.Empty(t, plan.Stages)
 }
 
-// How many may fail, before, meanwhile and after: of two halves the one that bears less counts.
-func TestPlanCountsWhoMayFail(t *testing.T) {
-	p := playAlone(t, 3, nil, nil)
-	p.lead(2, 3)
+// The plan reports the fault tolerance before, during and after the change. In the joint phase, the weaker voter set
+// decides.
+func TestPlanReportsHowManyVotersMayFail(t *testing.T) {
+	p := startScripted(t, 3, nil, nil)
+	p.becomeLeader(2, 3)
 	for _, c := range []struct {
 		change MembershipChange
 		spare  [3]int
 	}{
-		{changes(changeOf(ChangeAddVoter, 4)), [3]int{1, 1, 1}},
-		{changes(changeOf(ChangeAddVoter, 4), changeOf(ChangeAddVoter, 5)), [3]int{1, 1, 2}},
-		{changes(changeOf(ChangeRemove, 3)), [3]int{1, 0, 0}},
-		{changes(changeOf(ChangeRemove, 3), changeOf(ChangeRemove, 2)), [3]int{1, 0, 0}},
-		{changes(changeOf(ChangeAddLearner, 4)), [3]int{1, 1, 1}},
+		{changeRequest(newChange(ChangeAddVoter, 4)), [3]int{1, 1, 1}},
+		{changeRequest(newChange(ChangeAddVoter, 4), newChange(ChangeAddVoter, 5)), [3]int{1, 1, 2}},
+		{changeRequest(newChange(ChangeRemove, 3)), [3]int{1, 0, 0}},
+		{changeRequest(newChange(ChangeRemove, 3), newChange(ChangeRemove, 2)), [3]int{1, 0, 0}},
+		{changeRequest(newChange(ChangeAddLearner, 4)), [3]int{1, 1, 1}},
 	} {
 		plan := planOf(t, p, c.change)
 		require.NoError(t, plan.Refused)
@@ -90,12 +91,12 @@ func TestPlanCountsWhoMayFail(t *testing.T) {
 	}
 }
 
-// Everybody who is or will be a member is there once, by id and store.
+// Every current or future member appears once for each pair of id and store.
 func TestPlanNamesEveryMember(t *testing.T) {
-	p := playAlone(t, 3, nil, nil)
-	p.lead(2)
-	p.hears(electionTimeout, 2)
-	plan := planOf(t, p, changes(Change{Kind: ChangeReplace, Member: Member{ID: 3, Store: storeOf(3, 2)}}, changeOf(ChangeAddLearner, 4)))
+	p := startScripted(t, 3, nil, nil)
+	p.becomeLeader(2)
+	p.respondFor(electionTimeout, 2)
+	plan := planOf(t, p, changeRequest(Change{Kind: ChangeReplace, Member: Member{ID: 3, Store: storeOf(3, 2)}}, newChange(ChangeAddLearner, 4)))
 	require.NoError(t, plan.Refused)
 	type row struct {
 		id                                ServerID

@@ -2,72 +2,79 @@ package raft
 
 import "time"
 
-// progress is what a leader knows of one follower or learner. It lives for one term.
+// progress is the leader's replication state for one follower or learner. It is discarded when leadership ends.
 type progress struct {
 	member Member
 	state  ProgressState
 
-	match      Index // the follower's log is ours up to here, durably
-	matchRound Round // the newest round when match was acknowledged
-	matchTerm  Term  // of the entry at match; 0: it was compacted when match was acknowledged
-	next       Index // the first entry to send; above match
+	match      Index // match is the last index that the member has saved and that matches the leader's log.
+	matchRound Round // matchRound is the leader's latest round at the time when match was acknowledged.
+	matchTerm  Term  // matchTerm is the term of the entry at match, or 0 if that entry was already compacted.
+	next       Index // next is the next entry to send. It is always above match.
 
-	inflight      []inflight // sent in Stream and not answered, in order
+	inflight      []inflightAppend // inflight lists the unacknowledged appends of the Stream state, oldest first.
 	inflightBytes int
 
-	probed   bool          // Probe: one message is out,
-	probedTo Index         // which ends before this index
-	movedAt  time.Duration // when match last grew, or something was sent after nothing was out
-	heardAt  time.Duration // when it last answered anything
-	heard    bool
-	gone     bool  // a connection to it failed, and it has answered nothing that was sent since:
-	goneIn   Round // no round after this one
+	probeSent bool  // probeSent is true while a probe is unanswered.
+	probeEnd  Index // probeEnd is the index after the last entry of that probe.
+	// progressedAt is when match last increased, or when an append was sent while none was in flight.
+	progressedAt time.Duration
+	respondedAt  time.Duration // respondedAt is the time of the member's latest response.
+	responded    bool
+	// disconnected is true if a connection to the member failed, and the member has not answered any later round.
+	disconnected      bool
+	disconnectedRound Round // disconnectedRound is the leader's latest round at the time of that failure.
 
-	fill      uint64 // the fill under way; zero: none
+	fillSeq   uint64 // fillSeq identifies the Fill in progress, or is zero.
 	fillFirst Index
 
-	offered   SnapshotMeta // Snapshot: what it was offered
-	offeredAt time.Duration
+	offeredSnapshot SnapshotMeta // offeredSnapshot is the snapshot on offer in the Snapshot state.
+	offeredAt       time.Duration
 
-	round    Round // the newest round it has confirmed
-	priority uint8
-	applied  Index         // what it said last that its state machine has executed; zero: it does not say it
-	noRoom   bool          // it said last that its store has no room beyond its reserve
-	kindMax  Kind          // the highest kind of entry that it executes, as it said last
-	run      RunID         // of the process that said it
-	promise  time.Duration // what it said of itself when it last confirmed one (lease.go); zero: nothing
-	lost     bool          // it came back with less than it had acknowledged
+	confirmedRound Round // confirmedRound is the latest round that the member has answered.
+	priority       uint8
+	// applied is the last executed entry that the member reported, or zero if its version does not report one.
+	applied  Index
+	diskFull bool // diskFull is true if the member last reported that only its disk reserve is left.
+	// kindMax is the highest entry kind that the member can execute, according to its last report.
+	kindMax Kind
+	run     RunID         // run identifies the member's process that sent these reports.
+	promise time.Duration // promise is the duration of the member's latest lease promise, or zero (lease.go).
+	lostLog bool          // lostLog is true if the member has lost entries that it had acknowledged.
 
-	addedAt  time.Duration // when this leader began to feed it
-	grewAt   time.Duration // when match, or fetched, last grew
-	fetched  int64         // how far into one snapshot it was given bytes since match grew; who begins anew, and fails again, has no growth
-	roundEnd Index         // catching up: where the log ended when the round began,
-	roundAt  time.Duration // which was then
-	slow     int           // rounds in a row that took too long
-	quick    bool          // the last one did not
+	addedAt    time.Duration // addedAt is when this leader started to replicate to the member.
+	advancedAt time.Duration // advancedAt is when match or snapshotBytesFetched last increased.
+	// snapshotBytesFetched is the highest snapshot offset that the member has fetched since match last increased. A
+	// download that restarts and fails at the same offset therefore does not count as progress.
+	snapshotBytesFetched int64
+	catchUpTarget        Index         // catchUpTarget is the commit index at the start of the current catch-up round.
+	catchUpStartedAt     time.Duration // catchUpStartedAt is the start time of that round.
+	slowRounds           int           // slowRounds counts consecutive catch-up rounds that took too long.
+	lastRoundFast        bool          // lastRoundFast is true if the last catch-up round finished in time.
 
-	left     Index         // the entry by which it left the membership; zero: it has not
-	leftAt   time.Duration // when that was appended
-	farewell Round         // the first heartbeat that told it that the entry is committed
+	removalIndex Index         // removalIndex is the entry that removed the member, or zero.
+	removedAt    time.Duration // removedAt is when that entry was appended.
+	// removalRound is the first heartbeat round that told the member that its removal is committed.
+	removalRound Round
 }
 
-// inflight is one append on its way.
-type inflight struct {
-	next  Index // the index after its last entry
+// inflightAppend is an append that was sent and is not acknowledged yet.
+type inflightAppend struct {
+	next  Index // next is the index after the append's last entry.
 	bytes int
 }
 
-func (p *progress) sent(now time.Duration, next Index, bytes int) {
+func (p *progress) recordSend(now time.Duration, next Index, bytes int) {
 	if len(p.inflight) == 0 {
-		p.movedAt = now
+		p.progressedAt = now
 	}
-	p.inflight = append(p.inflight, inflight{next: next, bytes: bytes})
+	p.inflight = append(p.inflight, inflightAppend{next: next, bytes: bytes})
 	p.inflightBytes += bytes
 	p.next = next
 }
 
-// acknowledged takes a match that the follower claims and reports whether it is news.
-func (p *progress) acknowledged(now time.Duration, match Index) bool {
+// recordAck records the match index from a response, and reports whether it has increased.
+func (p *progress) recordAck(now time.Duration, match Index) bool {
 	k := 0
 	for ; k < len(p.inflight) && p.inflight[k].next <= match+1; k++ {
 		p.inflightBytes -= p.inflight[k].bytes
@@ -77,51 +84,51 @@ func (p *progress) acknowledged(now time.Duration, match Index) bool {
 	if match <= p.match {
 		return false
 	}
-	p.match, p.movedAt, p.grewAt, p.fetched = match, now, now, 0
+	p.match, p.progressedAt, p.advancedAt, p.snapshotBytesFetched = match, now, now, 0
 	return true
 }
 
-// enter changes the state and forgets what was under way in the old one. A fill that is still being read will find that
-// it is not wanted any more.
-func (p *progress) enter(state ProgressState, next Index) {
+// enterState switches to a new state and forgets all appends in flight. The result of an unfinished Fill will be
+// ignored.
+func (p *progress) enterState(state ProgressState, next Index) {
 	p.state, p.next = state, next
 	p.inflight, p.inflightBytes = p.inflight[:0], 0
-	p.probed, p.probedTo, p.fill = false, indexMax, 0
+	p.probeSent, p.probeEnd, p.fillSeq = false, indexMax, 0
 	if state != ProgressSnapshot {
-		p.offered = SnapshotMeta{}
+		p.offeredSnapshot = SnapshotMeta{}
 	}
 }
 
-// retryFrom is where to go on after something that was sent was lost: in Probe at the same place, because match may be
-// zero for no other reason than that nothing was answered yet, and the log may begin far above it.
-func (p *progress) retryFrom() Index {
+// retryIndex returns the index from which to resend after a message was lost. A probe is repeated at the same index.
+// match is not a useful start then: it is zero until the first response, and the log may begin far above it.
+func (p *progress) retryIndex() Index {
 	if p.state == ProgressProbe {
 		return p.next
 	}
 	return p.match + 1
 }
 
-// full reports whether the window is closed.
-func (p *progress) full(c *Config) bool {
+// isWindowFull reports whether the appends in flight have reached the limit on messages or bytes.
+func (p *progress) isWindowFull(c *Config) bool {
 	return len(p.inflight) >= c.InflightMessagesMax || p.inflightBytes >= c.InflightBytesMax
 }
 
-// has reports whether a member's log, which ends at index with an entry of term, holds all that was sent, in the term of
-// the leader that asks. An entry of that term can only have come from this leader: it has arrived, however long the
-// member's disk takes to make it durable.
-func (p *progress) has(index Index, term, own Term) bool {
+// hasReceivedAll reports whether a member whose log ends at index and term has received everything that was sent to it.
+// own is the leader's term. An entry of that term can only have come from this leader, so it has arrived even if the
+// member has not saved it yet.
+func (p *progress) hasReceivedAll(index Index, term, own Term) bool {
 	sent := p.next
 	if p.state == ProgressProbe {
-		sent = p.probedTo
+		sent = p.probeEnd
 	}
 	return term == own && index+1 >= sent
 }
 
-// stalled reports whether something was sent and nothing came back for so long that it must be taken for lost. A live
-// connection loses nothing, so this is the net below Unreachable, not the way of the day.
-func (p *progress) stalled(now time.Duration, c *Config) bool {
-	return (p.probed || len(p.inflight) > 0) && now-p.movedAt > stallHeartbeats*c.HeartbeatInterval
+// isStalled reports whether an append has been unanswered for so long that it must be considered lost. This is only a
+// fallback: a working connection loses nothing, and Unreachable reports a broken one.
+func (p *progress) isStalled(now time.Duration, c *Config) bool {
+	return (p.probeSent || len(p.inflight) > 0) && now-p.progressedAt > stallHeartbeats*c.HeartbeatInterval
 }
 
-// stallHeartbeats is how many heartbeat intervals an unanswered append is waited for before it is sent again.
+// stallHeartbeats is the number of heartbeat intervals after which an unanswered append is sent again.
 const stallHeartbeats = 4

@@ -1,17 +1,17 @@
 package raft
 
-// quorum counts decisions for one membership. Everything that needs a majority asks it, so that joint consensus
-// (dissertation 4.3: a majority of the old half and of the new one) is known in one place. Who counts is a member, id and
-// store: the two halves may have one id with two stores.
+// quorum computes majorities for one membership. All majority decisions use it, so joint consensus (dissertation 4.3)
+// is implemented in one place. A voter is identified by both id and store, because the old and the new voter set may
+// list the same id with different stores.
 type quorum struct {
-	halves [2][]Member // the second is empty outside a change
+	voterSets [2][]Member // The second set holds the outgoing voters. It is empty except in the joint phase.
 }
 
-func quorumOf(m Membership) quorum { return quorum{halves: [2][]Member{m.Voters, m.Outgoing}} }
+func quorumOf(m Membership) quorum { return quorum{voterSets: [2][]Member{m.Voters, m.Outgoing}} }
 
-// reached reports whether a majority of each half satisfies ok.
-func (q quorum) reached(ok func(Member) bool) bool {
-	for _, half := range q.halves {
+// isReached reports whether a majority of each voter set satisfies ok.
+func (q quorum) isReached(ok func(Member) bool) bool {
+	for _, half := range q.voterSets {
 		count := 0
 		for _, v := range half {
 			if ok(v) {
@@ -22,14 +22,14 @@ func (q quorum) reached(ok func(Member) bool) bool {
 			return false
 		}
 	}
-	return len(q.halves[0]) > 0
+	return len(q.voterSets[0]) > 0
 }
 
-// largest returns the largest value that a majority of each half has reached: the commit rule for match indexes, the
-// confirmation rule for rounds.
-func (q quorum) largest(value func(Member) uint64) uint64 {
+// majorityValue returns the largest value that a majority of each voter set has reached. For match indexes, the result
+// is the candidate commit index. For rounds, it is the confirmed round.
+func (q quorum) majorityValue(value func(Member) uint64) uint64 {
 	result := ^uint64(0)
-	for _, half := range q.halves {
+	for _, half := range q.voterSets {
 		if len(half) == 0 {
 			continue
 		}
@@ -47,20 +47,22 @@ func (q quorum) largest(value func(Member) uint64) uint64 {
 		// In descending order, the value in the middle (or just past it) is reached by a majority.
 		result = min(result, sorted[len(half)/2])
 	}
-	if len(q.halves[0]) == 0 {
+	if len(q.voterSets[0]) == 0 {
 		return 0
 	}
 	return result
 }
 
-// confirms is the plain recomputation that guards largest: it counts, for one value, who has reached it.
-func (q quorum) confirms(x uint64, value func(Member) uint64) bool {
-	return q.reached(func(m Member) bool { return value(m) >= x })
+// majorityHasReached reports whether a majority of each voter set has reached x. Callers use this simple count to
+// double-check the result of majorityValue.
+func (q quorum) majorityHasReached(x uint64, value func(Member) uint64) bool {
+	return q.isReached(func(m Member) bool { return value(m) >= x })
 }
 
-// lost reports whether so many voters have said no that a majority of some half is out of reach.
-func (q quorum) lost(no func(Member) bool) bool {
-	for _, half := range q.halves {
+// isUnreachable reports whether so many voters have rejected a request that one voter set can no longer form a
+// majority.
+func (q quorum) isUnreachable(no func(Member) bool) bool {
+	for _, half := range q.voterSets {
 		count := 0
 		for _, v := range half {
 			if no(v) {

@@ -2,29 +2,29 @@ package raft
 
 import "time"
 
-// work is the load: proposals and reads at whoever takes itself for a leader, and snapshots anywhere.
-func (r *chaos) work() {
+// generateLoad performs one random operation, such as a proposal, a read or a snapshot.
+func (r *randomDriver) generateLoad() {
 	c := r.c
 	h := c.hosts[c.rng.IntN(len(c.hosts))]
 	if h.node == nil || c.now < h.pausedUntil {
 		return
 	}
 	kinds := 11
-	if r.changes {
+	if r.withChanges {
 		kinds = 13
 	}
 	switch c.rng.IntN(kinds) {
 	case 8, 9:
-		r.lease(h)
+		r.checkLease(h)
 	case 10:
-		if r.transfers {
-			r.transfer()
+		if r.withTransfers {
+			r.requestTransfer()
 		}
 	case 11, 12:
 		if l := c.leader(); l != nil && c.now >= l.pausedUntil {
 			h = l
 		}
-		r.change(h)
+		r.requestChange(h)
 	case 0, 1, 2, 3:
 		if l := c.leader(); l != nil && c.now >= l.pausedUntil && c.chance(0.8) {
 			h = l
@@ -38,13 +38,13 @@ func (r *chaos) work() {
 		if l := c.leader(); l != nil && c.now >= l.pausedUntil && c.chance(0.5) {
 			h = l
 		}
-		r.reads++
-		if h.read(r.reads) != nil {
-			delete(c.history.readsAt, r.reads)
+		r.lastReadID++
+		if h.read(r.lastReadID) != nil {
+			delete(c.history.reads, r.lastReadID)
 		}
 	case 6:
 		if meta, ok := h.takeSnapshot(); ok {
-			c.schedule(c.now+c.between(c.pace.disk), h.id, h.run, func(h *host) { h.snapshotted(meta) })
+			c.schedule(c.now+c.randomDuration(c.timing.diskDelay), h.id, h.run, func(h *host) { h.reportSnapshot(meta) })
 		}
 	case 7:
 		peer := c.hosts[c.rng.IntN(len(c.hosts))]
@@ -53,8 +53,8 @@ func (r *chaos) work() {
 	h.endTurn()
 }
 
-// lease looks whether a leader holds a lease: then nothing can be committed that it does not know (6.4.1).
-func (r *chaos) lease(h *host) {
+// checkLease verifies that a leader with a lease knows of every committed entry (dissertation 6.4.1).
+func (r *randomDriver) checkLease(h *host) {
 	c := r.c
 	if l := c.leader(); l != nil && c.now >= l.pausedUntil && c.chance(0.5) {
 		h = l
@@ -69,8 +69,8 @@ func (r *chaos) lease(h *host) {
 	}
 }
 
-// transfer hands leadership to anybody.
-func (r *chaos) transfer() {
+// requestTransfer asks the leader to step down or to transfer leadership to a random server.
+func (r *randomDriver) requestTransfer() {
 	c := r.c
 	l := c.leader()
 	if l == nil || c.now < l.pausedUntil {
@@ -93,8 +93,8 @@ func (r *chaos) transfer() {
 	l.endTurn()
 }
 
-// change asks for a change of one server or of several at once: sensible or not.
-func (r *chaos) change(h *host) {
+// requestChange requests a random change of one or more servers. The change may be invalid.
+func (r *randomDriver) requestChange(h *host) {
 	c := r.c
 	change := MembershipChange{Forced: c.chance(0.1)}
 	if c.chance(0.1) {
@@ -102,7 +102,7 @@ func (r *chaos) change(h *host) {
 		return
 	}
 	if c.chance(0.3) {
-		change.From = h.node.memberships[len(h.node.memberships)-1].from()
+		change.From = h.node.memberships[len(h.node.memberships)-1].guardIndex()
 	}
 	for _, other := range c.hosts {
 		if !c.chance(0.3) {
@@ -112,7 +112,7 @@ func (r *chaos) change(h *host) {
 			Kind: ChangeKind(1 + c.rng.IntN(int(ChangeAddress))), Member: Member{ID: other.id, Store: other.disk.store},
 		})
 	}
-	before := h.node.trail.next
+	before := h.node.terms.next
 	plan, _ := h.node.PlanMembership(c.now, change)
 	err := h.node.ChangeMembership(c.now, change)
 	if (plan.Refused == nil) != (err == nil) && h.node.role == RoleLeader {
@@ -124,12 +124,12 @@ func (r *chaos) change(h *host) {
 		}
 	}
 	c.logf("%d: change %v: %v", h.id, change, err)
-	if err == nil && h.node.trail.next != before {
+	if err == nil && h.node.terms.next != before {
 		c.history.totals.changes++
 	}
 }
 
-func (r *chaos) fault() {
+func (r *randomDriver) injectFault() {
 	c := r.c
 	h := c.hosts[c.rng.IntN(len(c.hosts))]
 	other := c.hosts[c.rng.IntN(len(c.hosts))]
@@ -140,11 +140,11 @@ func (r *chaos) fault() {
 			c.logf("%d: full %v", h.id, full)
 			h.node.SetFull(c.now, full)
 		}
-	case 14, 15: // so quickly that nobody has noticed
-		if h.node != nil && h != r.fragile {
+	case 14, 15: // The server restarts before the others can notice.
+		if h.node != nil && h != r.damageTarget {
 			r.crashes++
 			c.logf("%d: crash, and start", h.id)
-			h.crash(c.rng.IntN(len(h.pending) + 1))
+			h.crash(c.rng.IntN(len(h.pendingSaves) + 1))
 			h.start()
 		}
 	case 13:
@@ -153,13 +153,13 @@ func (r *chaos) fault() {
 		if h.node != nil {
 			r.crashes++
 			c.logf("%d: crash", h.id)
-			h.crash(c.rng.IntN(len(h.pending) + 1))
-			h.damaged = h == r.fragile && c.chance(0.5)
-			if h == r.fragile && c.history.commitMax > 0 && c.chance(0.2) {
+			h.crash(c.rng.IntN(len(h.pendingSaves) + 1))
+			h.snapshotDamaged = h == r.damageTarget && c.chance(0.5)
+			if h == r.damageTarget && c.history.commitMax > 0 && c.chance(0.2) {
 				c.logf("%d: wiped", h.id)
-				h.life++
-				h.former, h.disk = h.disk, disk{log: logbook{first: 1}}
-				h.damaged, h.wiped, r.fragile = false, true, nil
+				h.storeGeneration++
+				h.previousDisk, h.disk = h.disk, disk{log: testLog{first: 1}}
+				h.snapshotDamaged, h.wiped, r.damageTarget = false, true, nil
 			}
 		}
 	case 2, 3, 4:
@@ -170,38 +170,38 @@ func (r *chaos) fault() {
 			}
 		}
 	case 5:
-		c.net.cut[[2]ServerID{h.id, other.id}] = true // one way
+		c.net.cutLinks[[2]ServerID{h.id, other.id}] = true // The link is cut in one direction only.
 	case 6:
 		r.partition()
 	case 7, 8:
-		clear(c.net.cut)
+		clear(c.net.cutLinks)
 	case 9:
 		if h.node != nil {
 			h.pausedUntil = c.now + time.Duration(c.rng.IntN(3000))*time.Millisecond
 		}
 	case 10:
-		c.pace.lose, c.pace.twice = c.rng.Float64()/3, c.rng.Float64()/4
+		c.timing.lossRate, c.timing.duplicateRate = c.rng.Float64()/3, c.rng.Float64()/4
 	case 11:
-		c.pace.lose, c.pace.twice = 0, 0
-		c.pace.disk[1] = time.Duration(1+c.rng.IntN(300)) * time.Millisecond
+		c.timing.lossRate, c.timing.duplicateRate = 0, 0
+		c.timing.diskDelay[1] = time.Duration(1+c.rng.IntN(300)) * time.Millisecond
 	case 12:
-		h.late = time.Duration(c.rng.IntN(300)) * time.Millisecond
+		h.timerDelay = time.Duration(c.rng.IntN(300)) * time.Millisecond
 	}
 }
 
-// partition splits the servers in two at random.
-func (r *chaos) partition() {
+// partition splits the servers into two random groups.
+func (r *randomDriver) partition() {
 	side := r.c.rng.Uint64()
 	for _, a := range r.c.hosts {
 		for _, b := range r.c.hosts {
 			if side>>a.id&1 != side>>b.id&1 {
-				r.c.net.cut[[2]ServerID{a.id, b.id}] = true
+				r.c.net.cutLinks[[2]ServerID{a.id, b.id}] = true
 			}
 		}
 	}
 }
 
-// hasMember reports whether another server follows this leader: a member, on the disk that it is bound to.
+// hasMember reports whether other is in this leader's membership and still has its original disk.
 func (h *host) hasMember(other *host) bool {
 	_, ok := h.node.membership().Member(other.id)
 	return ok && !other.wiped

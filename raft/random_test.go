@@ -11,26 +11,26 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A seed expands to a cluster, a load and a schedule of faults; then the faults end, and the cluster has to elect, to
-// commit something new and to agree on everything, each within a bounded time. The invariants hold at every turn.
+// Each seed determines a cluster, a workload and a schedule of faults. After the faults end, the cluster must elect a
+// leader, commit a new entry and converge, each within a time limit. The invariants are checked after every turn.
 //
-//	OARLOCK_SEEDS=5000 go test ./raft -run TestRandomRuns   more seeds, from OARLOCK_SEED on
-//	OARLOCK_SEED=17    go test ./raft -run TestRandomRuns   one of them, with its transcript when it fails
+//	OARLOCK_SEEDS=5000 go test ./raft -run TestRandomRuns   runs more seeds, starting at OARLOCK_SEED
+//	OARLOCK_SEED=17    go test ./raft -run TestRandomRuns   runs one seed and prints its transcript if it fails
 
-const seedsByDefault = 800
+const defaultSeedCount = 800
 
-func TestRandomRunsKeepEveryInvariantAndHeal(t *testing.T) {
-	first, count := uint64(1), uint64(seedsByDefault)
+func TestRandomRunsKeepAllInvariantsAndRecover(t *testing.T) {
+	first, count := uint64(1), uint64(defaultSeedCount)
 	if testing.Short() {
 		count = 25
 	}
 	if s := os.Getenv("OARLOCK_SEED"); s != "" {
-		first, count = number(t, s), 1
+		first, count = parseUint(t, s), 1
 	}
 	if s := os.Getenv("OARLOCK_SEEDS"); s != "" {
-		count = number(t, s)
+		count = parseUint(t, s)
 	}
-	var sum totals
+	var sum runCounters
 	for seed := first; seed < first+count; seed++ {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			var transcript *strings.Builder
@@ -41,8 +41,8 @@ func TestRandomRunsKeepEveryInvariantAndHeal(t *testing.T) {
 		})
 	}
 	t.Logf("%d runs: %+v", count, sum)
-	if count >= seedsByDefault && !t.Failed() {
-		// A generator that stopped to reach what it is for would pass everything.
+	if count >= defaultSeedCount && !t.Failed() {
+		// The test would pass trivially if the generator stopped producing these events.
 		require.Positive(t, sum.elections)
 		require.Positive(t, sum.truncations)
 		require.Positive(t, sum.installs)
@@ -55,7 +55,7 @@ func TestRandomRunsKeepEveryInvariantAndHeal(t *testing.T) {
 	}
 }
 
-func number(t *testing.T, s string) uint64 {
+func parseUint(t *testing.T, s string) uint64 {
 	n, err := strconv.ParseUint(s, 10, 64)
 	require.NoError(t, err)
 	return n
@@ -73,12 +73,12 @@ func TestSameSeedGivesTheSameRun(t *testing.T) {
 	}
 }
 
-// totals say what the runs went through.
-type totals struct {
+// runCounters counts the events that occurred in random runs.
+type runCounters struct {
 	elections, truncations, installs, fills, reads, crashes, commits, changes, leases, transfers int
 }
 
-func (s *totals) add(o totals) {
+func (s *runCounters) add(o runCounters) {
 	s.elections += o.elections
 	s.truncations += o.truncations
 	s.installs += o.installs
@@ -91,60 +91,61 @@ func (s *totals) add(o totals) {
 	s.transfers += o.transfers
 }
 
-func randomRun(t testing.TB, seed uint64, transcript *strings.Builder) totals {
+func randomRun(t testing.TB, seed uint64, transcript *strings.Builder) runCounters {
 	c := newCluster(t, seed)
 	c.transcript = transcript
-	r := &chaos{c: c, voters: 1 + c.rng.IntN(7)}
-	r.begin()
-	c.history.changed = true
+	r := &randomDriver{c: c, voters: 1 + c.rng.IntN(7)}
+	r.setUpCluster()
+	c.history.checkQuorumOverlap = true
 	c.startAll()
 	for end := c.now + time.Duration(2+c.rng.IntN(12))*time.Second; c.now < end; {
 		c.runFor(time.Duration(1+c.rng.IntN(150)) * time.Millisecond)
 		for range 1 + c.rng.IntN(3) {
-			r.work()
+			r.generateLoad()
 		}
-		if c.chance(r.rate) {
-			r.fault()
+		if c.chance(r.faultRate) {
+			r.injectFault()
 		}
 	}
 	r.heal()
-	r.converge()
+	r.checkConvergence()
 	s := c.history.totals
 	s.commits = int(c.history.commitMax)
 	s.crashes = r.crashes
 	return s
 }
 
-// chaos makes the load and the faults of a random run.
-type chaos struct {
-	c       *cluster
-	voters  int
-	rate    float64 // chance of a fault at each step
-	reads   ReadID
-	crashes int
-	changes bool // memberships change
+// randomDriver generates the workload and the faults of a random run.
+type randomDriver struct {
+	c           *cluster
+	voters      int
+	faultRate   float64 // faultRate is the chance of a fault at each step.
+	lastReadID  ReadID
+	crashes     int
+	withChanges bool // withChanges enables membership changes.
 
-	leases, priorities, transfers bool
+	withLeases, withPriorities, withTransfers bool
 
-	fragile *host // its snapshot is damaged now and then; nil: nobody's
+	damageTarget *host // damageTarget is the only server whose snapshot or disk may be destroyed, or nil.
 }
 
-// begin chooses the cluster: born by itself, or found with a history, perhaps in the middle of a membership change.
-func (r *chaos) begin() {
+// setUpCluster creates a random cluster. It either bootstraps itself or starts with existing logs, possibly in the
+// middle of a membership change.
+func (r *randomDriver) setUpCluster() {
 	c := r.c
-	c.pace.split = c.rng.Float64() / 2
-	c.pace.network[1] = time.Duration(1+c.rng.IntN(40)) * time.Millisecond
-	c.pace.disk = [2]time.Duration{0, time.Duration(1+c.rng.IntN(30)) * time.Millisecond}
-	c.pace.apply = time.Duration(c.rng.IntN(3)) * time.Millisecond
-	c.pace.compactLost = 0.5
-	c.pace.fillLost = c.rng.Float64() / 4
-	r.rate = 0.05 + c.rng.Float64()/4
-	r.changes = c.chance(0.5)
+	c.timing.earlyTurnEndRate = c.rng.Float64() / 2
+	c.timing.networkDelay[1] = time.Duration(1+c.rng.IntN(40)) * time.Millisecond
+	c.timing.diskDelay = [2]time.Duration{0, time.Duration(1+c.rng.IntN(30)) * time.Millisecond}
+	c.timing.applyDelay = time.Duration(c.rng.IntN(3)) * time.Millisecond
+	c.timing.compactionLossRate = 0.5
+	c.timing.fillFailureRate = c.rng.Float64() / 4
+	r.faultRate = 0.05 + c.rng.Float64()/4
+	r.withChanges = c.chance(0.5)
 	if c.chance(0.5) {
-		c.pace.cacheLag = 1 + c.rng.IntN(20)
+		c.timing.cacheLag = 1 + c.rng.IntN(20)
 	}
 	small := c.chance(0.3)
-	r.leases, r.priorities, r.transfers = c.chance(0.5), c.chance(0.3), c.chance(0.5)
+	r.withLeases, r.withPriorities, r.withTransfers = c.chance(0.5), c.chance(0.3), c.chance(0.5)
 	founders := r.voters
 	count := r.voters + c.rng.IntN(2)
 	preset := c.chance(0.4) || count > founders
@@ -152,10 +153,10 @@ func (r *chaos) begin() {
 		founders = 0
 	}
 	c.addHosts(count, founders, func(g *Config) {
-		if r.leases {
+		if r.withLeases {
 			g.ClockDriftPPM = 1
 		}
-		if r.priorities {
+		if r.withPriorities {
 			g.Priority = uint8(c.rng.IntN(3))
 		}
 		if small {
@@ -163,20 +164,21 @@ func (r *chaos) begin() {
 		}
 	})
 	if preset {
-		r.preset(count)
-	} else if r.voters >= 3 && !r.changes { // a change may leave no majority without it
-		r.fragile = c.hosts[c.rng.IntN(len(c.hosts))]
+		r.presetLogs(count)
+		// A membership change could make the damaged server necessary for a majority.
+	} else if r.voters >= 3 && !r.withChanges {
+		r.damageTarget = c.hosts[c.rng.IntN(len(c.hosts))]
 	}
 	if every := c.rng.IntN(6); every < 3 {
 		for _, h := range c.hosts {
-			h.dueEvery = int64(every) * int64(time.Second)
+			h.expiryInterval = int64(every) * int64(time.Second)
 		}
 	}
 }
 
-// preset gives every server a birth, and some a log with an uncommitted membership change at its end: joint, out of it,
-// or with learners.
-func (r *chaos) preset(count int) {
+// presetLogs gives every server a bootstrap record and a short log. Some of the logs end with an uncommitted joint
+// membership.
+func (r *randomDriver) presetLogs(count int) {
 	c := r.c
 	var all []Member
 	for id := ServerID(1); int(id) <= count; id++ {
@@ -207,18 +209,18 @@ func (r *chaos) preset(count int) {
 		}
 	}
 	for _, h := range c.hosts {
-		h.disk.birth = Birth{Membership: old, Complete: true}
-		h.disk.hard = HardState{Term: 1}
+		h.disk.bootstrap = Birth{Membership: old, Complete: true}
+		h.disk.hardState = HardState{Term: 1}
 		entries := base[:c.rng.IntN(len(base)+1)]
 		if c.chance(0.5) {
 			entries = append(base[:2:2], entry{term: 1, kind: KindMembership, body: encodeMembership(joint)})
 		}
-		h.disk.log.put(1, chained(0, entries))
+		h.disk.log.replaceFrom(1, withChainHashes(0, entries))
 	}
 }
 
-// chained fills in the chain hashes of entries that follow one with hash chain.
-func chained(chain uint64, entries []entry) []entry {
+// withChainHashes returns a copy of entries with their chain hashes set. chain is the hash before the first entry.
+func withChainHashes(chain uint64, entries []entry) []entry {
 	out := append([]entry(nil), entries...)
 	for k := range out {
 		e := &out[k]
@@ -228,22 +230,22 @@ func chained(chain uint64, entries []entry) []entry {
 	return out
 }
 
-// maySucceedHost reports whether a server could lead after this one.
-func (n *Node) maySucceedHost(h *host) bool {
-	p := n.lead.of(h.id, h.disk.store)
-	return p != nil && n.maySucceed(p) && h.node.electable()
+// canTransferTo reports whether h could take over leadership from n.
+func (n *Node) canTransferTo(h *host) bool {
+	p := n.leadership.progressOf(h.id, h.disk.store)
+	return p != nil && n.isEligibleSuccessor(p) && h.node.canCampaign()
 }
 
 // heal ends all faults.
-func (r *chaos) heal() {
+func (r *randomDriver) heal() {
 	c := r.c
 	c.logf("heal")
-	c.pace.lose, c.pace.twice, c.pace.fillLost = 0, 0, 0
-	c.pace.network = [2]time.Duration{time.Millisecond, 5 * time.Millisecond}
-	c.pace.disk = [2]time.Duration{0, 5 * time.Millisecond}
-	clear(c.net.cut)
+	c.timing.lossRate, c.timing.duplicateRate, c.timing.fillFailureRate = 0, 0, 0
+	c.timing.networkDelay = [2]time.Duration{time.Millisecond, 5 * time.Millisecond}
+	c.timing.diskDelay = [2]time.Duration{0, 5 * time.Millisecond}
+	clear(c.net.cutLinks)
 	for _, h := range c.hosts {
-		h.pausedUntil, h.late, h.hungUntil = min(h.pausedUntil, c.now), 0, min(h.hungUntil, c.now)
+		h.pausedUntil, h.timerDelay, h.hungUntil = min(h.pausedUntil, c.now), 0, min(h.hungUntil, c.now)
 		if h.node == nil {
 			h.start()
 		}
@@ -251,14 +253,14 @@ func (r *chaos) heal() {
 	}
 }
 
-// converge demands what a healed cluster owes (reliability: liveness).
-func (r *chaos) converge() {
+// checkConvergence verifies that the cluster recovers after the faults have ended.
+func (r *randomDriver) checkConvergence() {
 	c := r.c
 	c.runUntil(10*electionTimeout, "a leader with a committed no-op", func() bool {
 		l := c.leader()
 		return l != nil && l.node.ownTermCommitted()
 	})
-	c.runFor(5 * electionTimeout) // a late candidate of before the healing may have had its say
+	c.runFor(5 * electionTimeout) // Let any election that started before the faults ended finish.
 	var index Index
 	c.runUntil(3*electionTimeout, "a proposal is taken", func() bool {
 		l := c.leader()
@@ -268,7 +270,7 @@ func (r *chaos) converge() {
 		at, err := l.propose(1)
 		if err == nil {
 			index = at
-			c.turnNow(l.id)
+			c.endTurnOf(l.id)
 		}
 		return err == nil
 	})
@@ -279,8 +281,9 @@ func (r *chaos) converge() {
 				return false
 			}
 			if h.needSnapshot && m.machine.index > h.node.snapshot.Index {
-				if meta, ok := m.takeSnapshot(); ok { // it needs one that is not older than its own
-					m.snapshotted(meta)
+				// The server needs a snapshot that is at least as new as its damaged one.
+				if meta, ok := m.takeSnapshot(); ok {
+					m.reportSnapshot(meta)
 					m.endTurn()
 				}
 			}
@@ -310,7 +313,7 @@ func (r *chaos) converge() {
 	}
 	if open := c.history.undecidedReads(); len(open) > 0 {
 		for _, id := range open {
-			if !c.history.readsAt[id].lost {
+			if !c.history.reads[id].lostInCrash {
 				c.fail("read %d was never answered", id)
 			}
 		}
@@ -321,20 +324,20 @@ func (r *chaos) converge() {
 			return false
 		}
 		at := leader.node.memberships[len(leader.node.memberships)-1]
-		return !at.Membership.Changing() && at.Index <= leader.node.commit && !leader.node.lead.endAsked && leader.node.lead.transfer == nil
+		return !at.Membership.Changing() && at.Index <= leader.node.commit && !leader.node.leadership.repeatChangeReport && leader.node.leadership.transfer == nil
 	})
-	if r.priorities {
-		c.runFor(100 * electionTimeout) // a preferred one takes over, after all that was in vain
+	if r.withPriorities {
+		c.runFor(100 * electionTimeout) // Wait out the longest backoff, so that the preferred server can take over.
 		leader = c.leader()
 		for _, h := range c.hosts {
-			if leader != nil && leader.node.maySucceedHost(h) && h.config.Priority > leader.config.Priority {
+			if leader != nil && leader.node.canTransferTo(h) && h.config.Priority > leader.config.Priority {
 				c.fail("server %d leads, and server %d has a higher priority", leader.id, h.id)
 			}
 		}
 	}
-	term := leader.node.hard.Term
+	term := leader.node.hardState.Term
 	c.runFor(5 * electionTimeout)
-	if leader.node.role != RoleLeader || leader.node.hard.Term != term {
+	if leader.node.role != RoleLeader || leader.node.hardState.Term != term {
 		c.fail("an election in a healthy cluster")
 	}
 }

@@ -2,23 +2,25 @@ package raft
 
 import "time"
 
-// A read is linearizable when the leader, after it was asked, learns from a quorum that it still led, and the state
-// machine then holds everything committed when it was asked (dissertation 6.4). One round of heartbeats is in flight at
-// a time; all reads that arrive meanwhile share the next one.
+// For a linearizable read, the leader must confirm with a quorum that it was still the leader after the read arrived.
+// The state machine must then apply everything that was committed when the read arrived (dissertation 6.4). Only one
+// heartbeat round for reads is in flight at a time. All reads that arrive meanwhile share the next round.
 
 type pendingRead struct {
-	id     ReadID
-	from   peer  // who asked; the zero value: this server itself
-	run    RunID // of who asked,
-	number Round // and of its question
-	round  Round // zero: not yet assigned to a round
-	index  Index
+	id            ReadID
+	requester     peer  // requester is the server that forwarded the read, or zero for a local read.
+	run           RunID // run is the requester's process run.
+	requestNumber Round // requestNumber is the number of the requester's ReadIndexRequest.
+	round         Round // round is the heartbeat round that confirms the read, or zero if none is assigned yet.
+	index         Index
 }
 
 type sentRound struct {
-	round Round
-	at    time.Duration
-	basis time.Duration // when the round that this one's messages say is confirmed had become so; zero: before a pause, or never
+	round  Round
+	sentAt time.Duration
+	// leaseStart is when the leader confirmed the earlier round that this round's heartbeats report. It is zero if
+	// there was no such round, or if a pause has happened since.
+	leaseStart time.Duration
 }
 
 // ReadIndex requests a linearizable read. It works on any server of the group: a server that is not the leader asks the
@@ -26,34 +28,35 @@ type sentRound struct {
 // or ErrNotLeader if leadership was lost first or no leader answered within two election timeouts. If ReadIndex itself
 // returns an error, no decision follows.
 func (n *Node) ReadIndex(now time.Duration, id ReadID) error {
-	if !n.input(now) {
+	if !n.beginInput(now) {
 		return ErrFault
 	}
 	if n.role != RoleLeader {
-		n.ask(id)
+		n.forwardRead(id)
 		return nil
 	}
-	n.lead.reads = append(n.lead.reads, pendingRead{id: id})
+	n.leadership.reads = append(n.leadership.reads, pendingRead{id: id})
 	return nil
 }
 
-// hasAuthority reports whether a round that began within the last ElectionTimeoutMin, and after the last pause, was
-// confirmed by a quorum.
-func (n *Node) hasAuthority(now time.Duration) bool {
-	l := &n.lead
-	return n.role == RoleLeader && l.confirmed >= l.authority && l.confirmed > 0 && now-l.quorumAt < n.config.ElectionTimeoutMin
+// hasRecentQuorum reports whether a quorum has confirmed a round that started within the last ElectionTimeoutMin and
+// after the last pause.
+func (n *Node) hasRecentQuorum(now time.Duration) bool {
+	l := &n.leadership
+	return n.role == RoleLeader && l.confirmedRound >= l.firstRoundAfterPause && l.confirmedRound > 0 && now-l.quorumContactAt < n.config.ElectionTimeoutMin
 }
 
-// ownTermCommitted reports whether an entry of the leader's own term is committed. Before that its commit index may be
-// behind what an earlier leader answered, so it serves no read (dissertation 6.4 step 1).
-func (n *Node) ownTermCommitted() bool { return n.commit >= n.lead.noop }
+// ownTermCommitted reports whether an entry of the leader's own term is committed. Until then, the leader serves no
+// reads, because its commit index may be behind writes that an earlier leader acknowledged (dissertation 6.4, step 1).
+func (n *Node) ownTermCommitted() bool { return n.commit >= n.leadership.noopIndex }
 
-// startRound opens a round if reads wait for one and none is in flight for reads, or if a heartbeat is due.
+// startRound starts a heartbeat round if a heartbeat is due, or if reads are waiting and no round for reads is in
+// flight.
 func (n *Node) startRound() {
-	l := &n.lead
+	l := &n.leadership
 	now := n.clock.now
-	wanted := l.beat
-	if n.ownTermCommitted() && l.readRound <= l.confirmed {
+	wanted := l.heartbeatDue
+	if n.ownTermCommitted() && l.readRound <= l.confirmedRound {
 		for k := range l.reads {
 			if l.reads[k].round == 0 {
 				wanted = true
@@ -65,7 +68,7 @@ func (n *Node) startRound() {
 		return
 	}
 	l.round++
-	l.rounds = append(l.rounds, sentRound{round: l.round, at: now, basis: l.confirmedAt})
+	l.unconfirmedRounds = append(l.unconfirmedRounds, sentRound{round: l.round, sentAt: now, leaseStart: l.confirmedAt})
 	if n.ownTermCommitted() {
 		for k := range l.reads {
 			if l.reads[k].round == 0 {
@@ -74,8 +77,8 @@ func (n *Node) startRound() {
 			}
 		}
 	}
-	l.beat = false
-	l.heartbeatAt = now + n.config.HeartbeatInterval
+	l.heartbeatDue = false
+	l.nextHeartbeatAt = now + n.config.HeartbeatInterval
 	for _, p := range l.progress {
 		n.sendHeartbeat(p)
 	}
@@ -84,101 +87,101 @@ func (n *Node) startRound() {
 
 func (n *Node) sendHeartbeat(p *progress) {
 	m := Message{
-		Type: MessageHeartbeatRequest, To: p.member.ID, ToStore: p.member.Store, Term: n.hard.Term,
-		Round: n.lead.round, Confirmed: n.lead.confirmed, Time: n.clock.stamp(),
+		Type: MessageHeartbeatRequest, To: p.member.ID, ToStore: p.member.Store, Term: n.hardState.Term,
+		Round: n.leadership.round, Confirmed: n.leadership.confirmedRound, Time: n.clock.takeTimestamp(),
 	}
 	if commit := min(n.commit, p.match); commit > 0 {
-		if term, ok := n.trail.termAt(commit); ok {
+		if term, ok := n.terms.termAt(commit); ok {
 			m.Commit, m.PrevIndex, m.PrevTerm = commit, commit, term
-			if p.left != 0 && commit >= p.left && p.farewell == 0 {
-				p.farewell = m.Round
+			if p.removalIndex != 0 && commit >= p.removalIndex && p.removalRound == 0 {
+				p.removalRound = m.Round
 			}
 		}
 	}
-	n.sendNow(m, 0)
+	n.queueMessage(m, 0)
 }
 
 func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
-	p := n.respondent(now, m)
+	p := n.acceptResponse(now, m)
 	if p == nil {
 		return
 	}
-	if n.hasForgotten(p, m) {
+	if n.detectLostLog(p, m) {
 		return
 	}
 	p.priority, p.promise = m.Priority, max(m.Promise, 0)
-	if m.Round >= p.round { // not the last words of a former run
-		p.applied, p.noRoom = m.Applied, m.Full
+	if m.Round >= p.confirmedRound { // Ignore a delayed response, which may come from before a restart.
+		p.applied, p.diskFull = m.Applied, m.Full
 		p.kindMax = m.KindMax
 	}
-	n.confirmed(p, m.Round)
+	n.recordRoundResponse(p, m.Round)
 	if m.Match > p.match || p.state == ProgressProbe && m.Match+1 >= p.next && m.Match > 0 {
-		n.takeMatch(now, p, m) // the answer to an append was lost, or is still under way
+		n.updateMatch(now, p, m) // The response to an append was lost or has not arrived yet.
 	}
 	if m.WantSnapshot && p.state != ProgressSnapshot && !n.snapshot.IsZero() {
-		// Beside the log, not instead of it: the follower acknowledges like any other, and this snapshot may be older
-		// than the one that it cannot restore.
+		// The leader offers the snapshot and also keeps sending entries. The follower acknowledges entries as usual,
+		// and this snapshot may be useless to it because it is older than the follower's damaged one.
 		n.sendOffer(p, n.snapshot)
 	}
 	switch {
 	case p.state == ProgressSnapshot:
 		if now-p.offeredAt >= n.config.HeartbeatInterval {
-			n.offerSnapshot(p, p.offered)
+			n.offerSnapshot(p, p.offeredSnapshot)
 		}
-	case p.stalled(now, &n.config) && !p.has(m.LastIndex, m.LastTerm, n.hard.Term):
-		n.probe(p, p.retryFrom())
-		p.movedAt = now
+	case p.isStalled(now, &n.config) && !p.hasReceivedAll(m.LastIndex, m.LastTerm, n.hardState.Term):
+		n.startProbing(p, p.retryIndex())
+		p.progressedAt = now
 	}
 }
 
-// confirmed takes a round that a member has confirmed.
-func (n *Node) confirmed(p *progress, round Round) {
-	if round <= p.round || round > n.lead.round || p.lost {
+// recordRoundResponse records that a member has answered a heartbeat round.
+func (n *Node) recordRoundResponse(p *progress, round Round) {
+	if round <= p.confirmedRound || round > n.leadership.round || p.lostLog {
 		return
 	}
-	p.round = round
+	p.confirmedRound = round
 	n.confirmRounds()
 }
 
-// confirmRounds finds the newest round that a quorum has confirmed, the leader itself being in all of them, and decides
-// the reads that waited for it.
+// confirmRounds finds the latest round that a quorum has answered, and completes the reads that waited for it. The
+// leader counts as having answered every round.
 func (n *Node) confirmRounds() {
-	l := &n.lead
+	l := &n.leadership
 	value := func(m Member) uint64 {
-		if n.isMe(m) {
+		if n.isSelf(m) {
 			return uint64(l.round)
 		}
-		if p := l.of(m.ID, m.Store); p != nil {
-			return uint64(p.round)
+		if p := l.progressOf(m.ID, m.Store); p != nil {
+			return uint64(p.confirmedRound)
 		}
 		return 0
 	}
 	q := n.quorum()
-	confirmed := Round(q.largest(value))
-	if confirmed <= l.confirmed {
+	confirmed := Round(q.majorityValue(value))
+	if confirmed <= l.confirmedRound {
 		return
 	}
-	if !q.confirms(uint64(confirmed), value) {
-		n.breakRule("a read round was confirmed without a quorum")
+	if !q.majorityHasReached(uint64(confirmed), value) {
+		n.failInvariant("a read round was confirmed without a quorum")
 		return
 	}
-	l.confirmed, l.excused, l.confirmedAt = confirmed, false, n.clock.now
+	l.confirmedRound, l.pauseGraceUsed, l.confirmedAt = confirmed, false, n.clock.now
 	k := 0
-	for ; k < len(l.rounds) && l.rounds[k].round <= confirmed; k++ {
-		l.quorumAt = max(l.quorumAt, l.rounds[k].at)
-		if l.rounds[k].round == confirmed {
-			n.extendLease(confirmed, l.rounds[k].basis)
+	for ; k < len(l.unconfirmedRounds) && l.unconfirmedRounds[k].round <= confirmed; k++ {
+		l.quorumContactAt = max(l.quorumContactAt, l.unconfirmedRounds[k].sentAt)
+		if l.unconfirmedRounds[k].round == confirmed {
+			n.extendLease(confirmed, l.unconfirmedRounds[k].leaseStart)
 		}
 	}
-	l.rounds = append(l.rounds[:0], l.rounds[k:]...)
-	n.decideReads()
+	l.unconfirmedRounds = append(l.unconfirmedRounds[:0], l.unconfirmedRounds[k:]...)
+	n.answerConfirmedReads()
 }
 
-func (n *Node) decideReads() {
-	l := &n.lead
+func (n *Node) answerConfirmedReads() {
+	l := &n.leadership
 	kept := l.reads[:0]
 	for _, r := range l.reads {
-		if r.round != 0 && r.round <= l.confirmed {
+		if r.round != 0 && r.round <= l.confirmedRound {
 			n.answerRead(r)
 			continue
 		}
@@ -188,22 +191,22 @@ func (n *Node) decideReads() {
 }
 
 func (n *Node) answerRead(r pendingRead) {
-	if r.from == (peer{}) {
-		n.decide(Read{ID: r.id, Index: r.index})
+	if r.requester == (peer{}) {
+		n.reportRead(Read{ID: r.id, Index: r.index})
 		return
 	}
-	n.sendNow(Message{
-		Type: MessageReadIndexResponse, To: r.from.id, ToStore: r.from.store, Term: n.hard.Term, Round: r.number, Run: r.run, Commit: r.index,
+	n.queueMessage(Message{
+		Type: MessageReadIndexResponse, To: r.requester.id, ToStore: r.requester.store, Term: n.hardState.Term, Round: r.requestNumber, Run: r.run, Commit: r.index,
 	}, 0)
 }
 
-// dropReads answers every pending read of this server with ErrNotLeader: none is left in silence (tikv#4688). Other servers ask
-// the next leader.
-func (n *Node) dropReads() {
-	for _, r := range n.lead.reads {
-		if r.from == (peer{}) {
-			n.decide(Read{ID: r.id, Err: ErrNotLeader})
+// failPendingReads fails every pending local read with ErrNotLeader, so that no caller waits forever (tikv#4688).
+// Forwarded reads are dropped, because their senders retry with the next leader.
+func (n *Node) failPendingReads() {
+	for _, r := range n.leadership.reads {
+		if r.requester == (peer{}) {
+			n.reportRead(Read{ID: r.id, Err: ErrNotLeader})
 		}
 	}
-	n.lead.reads = n.lead.reads[:0]
+	n.leadership.reads = n.leadership.reads[:0]
 }

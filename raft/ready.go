@@ -2,97 +2,105 @@ package raft
 
 import "time"
 
-// A leader answers what its state machine has executed, and a restarted server has the log long before its state
-// machine has executed it. So leadership goes to a server whose state machine is close to the leader's commit index.
-// What "close" means is measured in time, because entries and bytes say nothing about it: a server is ready if it has
-// executed everything that was committed an election timeout ago. Under a steady load every follower is thousands of
-// entries behind and ready all the same; a restarted one is not, before it is level.
+// A leader can serve clients only after its state machine has caught up, and a restarted server may have the whole log
+// long before it has executed it. Leadership therefore goes to a server that is ready: one that has executed everything
+// that was committed an election timeout ago. Readiness is measured in time, because a count of entries or bytes says
+// little. Under steady load, a follower can be thousands of entries behind and still be ready. A restarted follower is
+// not ready until it has caught up.
 //
-// Readiness orders successors and delays a candidacy once. It never refuses a vote or a pre-vote: the only server with
-// the complete log may be one that is behind.
+// Readiness only ranks successors and delays a campaign once. It never causes a vote or pre-vote to be rejected,
+// because the only server with the complete log may be one that is not ready.
 
-// execution is how far the own state machine has come in what it was given.
-type execution struct {
-	through Index         // the last entry that it has executed
-	until   Index         // the last entry of the job that it is at; not above through: it has nothing to do
-	movedAt time.Duration // when through last grew, or a job came after there was none
-	excused bool          // movedAt began again after a pause, and neither has happened since
+// applyProgress tracks the progress of this server's state machine, to detect when it hangs.
+type applyProgress struct {
+	executedThrough Index // executedThrough is the last executed entry.
+	// batchEnd is the last entry of the current batch. The state machine is idle unless batchEnd is above
+	// executedThrough.
+	batchEnd Index
+	// progressedAt is when executedThrough last changed, or when an idle state machine received work.
+	progressedAt time.Duration
+	// pauseGraceUsed is true if a pause reset progressedAt, and there has been no progress since.
+	pauseGraceUsed bool
 }
 
 // Executing tells the Node how far the state machine is. through is the last executed entry. until is the last entry of
 // the oldest unfinished batch; if the state machine is idle, until must not exceed through. If Executing is never
 // called, the Node relies on Applied alone.
 func (n *Node) Executing(now time.Duration, through, until Index) {
-	if !n.input(now) {
+	if !n.beginInput(now) {
 		return
 	}
 	e := &n.execution
-	if through != e.through || e.until <= e.through {
-		e.movedAt, e.excused = n.clock.now, false
+	if through != e.executedThrough || e.batchEnd <= e.executedThrough {
+		e.progressedAt, e.pauseGraceUsed = n.clock.now, false
 	}
-	e.through, e.until = through, until
-	if n.clock.wake != 0 {
-		n.clock.wake = n.Deadline() // it may be told at the end of a turn
+	e.executedThrough, e.batchEnd = through, until
+	if n.clock.expectedWakeAt != 0 {
+		n.clock.expectedWakeAt = n.Deadline() // Executing may be called after Actions has computed the wake-up time.
 	}
 }
 
 // Hang describes a state machine that makes no progress.
 type Hang struct {
-	Next  Index         // the first entry that it has not executed; zero: it does not hang
-	Until Index         // the last entry of the stuck batch; a server that has applied it is past the stuck command
-	Since time.Duration // when it last executed something
+	// Next is the first entry that has not been executed, or zero if the state machine does not hang.
+	Next Index
+	// Until is the last entry of the stuck batch. A server that has applied it is past the stuck command.
+	Until Index
+	Since time.Duration // Since is when the state machine last made progress.
 }
 
 // Hung reports a state machine that has work but has executed nothing for longer than ElectionTimeoutMax. A pause of
 // the whole process does not count.
 func (n *Node) Hung() (h Hang, hangs bool) {
 	e := &n.execution
-	if e.until <= e.through || n.clock.now-e.movedAt < n.config.ElectionTimeoutMax {
+	if e.batchEnd <= e.executedThrough || n.clock.now-e.progressedAt < n.config.ElectionTimeoutMax {
 		return h, false
 	}
-	return Hang{Next: e.through + 1, Until: e.until, Since: e.movedAt}, true
+	return Hang{Next: e.executedThrough + 1, Until: e.batchEnd, Since: e.progressedAt}, true
 }
 
-// hangDeadline is when the state machine will count as hanging, unless it gets on.
+// hangDeadline returns the time at which the state machine will count as hung unless it makes progress.
 func (n *Node) hangDeadline() time.Duration {
 	e := &n.execution
-	if e.until <= e.through || n.clock.now-e.movedAt >= n.config.ElectionTimeoutMax {
+	if e.batchEnd <= e.executedThrough || n.clock.now-e.progressedAt >= n.config.ElectionTimeoutMax {
 		return Never
 	}
-	return e.movedAt + n.config.ElectionTimeoutMax
+	return e.progressedAt + n.config.ElectionTimeoutMax
 }
 
-// executed is the last entry that the state machine has executed. While it is being restored it has executed nothing
-// that counts.
-func (n *Node) executed() Index {
+// executedIndex returns the last entry that the state machine has executed. It returns zero while the state machine is
+// being restored or needs a snapshot.
+func (n *Node) executedIndex() Index {
 	if n.election.restoring || n.election.needSnapshot {
 		return 0
 	}
-	return max(n.applied, n.execution.through)
+	return max(n.applied, n.execution.executedThrough)
 }
 
-// saysExecuted is what a follower tells its leader of that: at least 1, because zero means that the sender's version
-// does not say it.
-func (n *Node) saysExecuted() Index { return max(1, n.executed()) }
+// reportedExecutedIndex returns the executed index for a heartbeat response. The result is at least 1, because zero
+// means that the sender's version does not report the index.
+func (n *Node) reportedExecutedIndex() Index { return max(1, n.executedIndex()) }
 
-// commitMarks remember where the commit index stood an election timeout ago.
-type commitMarks struct {
-	old   Index // at least ElectionTimeoutMin ago, and at most twice that
-	new   Index
-	newAt time.Duration
+// commitSamples remembers what the commit index was about an election timeout ago.
+type commitSamples struct {
+	older   Index // older was sampled between one and two times ElectionTimeoutMin ago.
+	newer   Index
+	newerAt time.Duration
 }
 
-// markCommit is called in each turn of a leader.
-func (n *Node) markCommit() {
-	m := &n.lead.marks
-	if now := n.clock.now; now-m.newAt >= n.config.ElectionTimeoutMin {
-		m.old, m.new, m.newAt = m.new, n.commit, now
+// sampleCommit takes a new sample of the commit index if one is due. A leader calls it in every turn.
+func (n *Node) sampleCommit() {
+	m := &n.leadership.commitSamples
+	if now := n.clock.now; now-m.newerAt >= n.config.ElectionTimeoutMin {
+		m.older, m.newer, m.newerAt = m.newer, n.commit, now
 	}
 }
 
-// ready reports whether a member's state machine is close to the commit index. Of a server whose version does not say
-// how far it is that is not known, and it is treated as if it were.
-func (n *Node) ready(p *progress) bool { return p.applied == 0 || p.applied >= n.lead.marks.old }
+// isReadyToLead reports whether a member's state machine has executed everything that was committed an election timeout
+// ago. A member whose version does not report its executed index counts as ready.
+func (n *Node) isReadyToLead(p *progress) bool {
+	return p.applied == 0 || p.applied >= n.leadership.commitSamples.older
+}
 
 // Successor returns the server that TransferLeadership would choose now for the same argument, or zero if no server can
 // take over. ready reports whether that server's state machine is close enough to the commit index to serve clients at
@@ -101,72 +109,74 @@ func (n *Node) Successor(to ServerID) (id ServerID, ready bool) {
 	if n.role != RoleLeader {
 		return 0, false
 	}
-	p := n.best(nil)
+	p := n.bestSuccessor(nil)
 	if to != 0 {
-		if p = n.successor(to); p != nil && !n.hears(p.member) {
+		if p = n.findSuccessor(to); p != nil && !n.isReachable(p.member) {
 			p = nil
 		}
 	}
 	if p == nil {
 		return 0, false
 	}
-	return p.member.ID, n.ready(p)
+	return p.member.ID, n.isReadyToLead(p)
 }
 
-// Answers reports whether this leader can serve clients: its state machine is not hung, and has executed all entries
+// CanServe reports whether this leader can serve clients: its state machine is not hung, and has executed all entries
 // from earlier terms.
-func (n *Node) Answers() bool {
+func (n *Node) CanServe() bool {
 	_, hangs := n.Hung()
-	return n.role == RoleLeader && !hangs && n.ownTermCommitted() && n.executed() >= n.lead.noop
+	return n.role == RoleLeader && !hangs && n.ownTermCommitted() && n.executedIndex() >= n.leadership.noopIndex
 }
 
-// relieve begins a transfer by a leader that cannot answer, to a server that can: one that is past the entry at which
-// this state machine hangs, or that has executed everything from before this term while this one still has not. Servers
-// that do not say how far they are do not count. If there is none the leader stays: an entry may hang everywhere, and
-// leadership would go round for ever.
-func (n *Node) relieve() {
-	now, l := n.clock.now, &n.lead
+// transferIfApplyLags starts a transfer if this leader's state machine cannot serve clients but another server's can.
+// If the state machine hangs, the successor must be past the stuck batch. If it is still executing entries from earlier
+// terms, the successor must have executed them all. Servers that do not report their executed index are not considered.
+//
+// Without such a successor the leader stays. The same entry may hang on every server, and leadership would then rotate
+// forever.
+func (n *Node) transferIfApplyLags() {
+	now, l := n.clock.now, &n.leadership
 	hang, hangs := n.Hung()
 	past, reason := hang.Until, "its state machine hangs"
 	switch {
-	case now < l.relieveAt || !n.ownTermCommitted():
+	case now < l.nextApplyLagTransferAt || !n.ownTermCommitted():
 		return
 	case hangs:
-	case n.executed() >= l.noop || now-l.electedAt < n.relievePatience():
+	case n.executedIndex() >= l.noopIndex || now-l.electedAt < n.applyLagTimeout():
 		return
 	default:
-		past, reason = l.noop, "its state machine is behind"
+		past, reason = l.noopIndex, "its state machine is behind"
 	}
-	if n.bestPast(nil, past) == nil {
+	if n.bestSuccessorPast(nil, past) == nil {
 		return
 	}
 	if !hangs {
-		n.preference.handed, n.preference.handedAt = true, now
+		n.transferBackoff.transferred, n.transferBackoff.transferredAt = true, now
 	}
-	n.beginTransfer(transfer{past: past, reason: reason})
+	n.beginTransfer(transfer{executedMin: past, reason: reason})
 }
 
-// relievePatience is how long a new leader has to come to its own first entry before it looks for somebody who has. If
-// leadership keeps coming back it has longer, as with priorities.
-func (n *Node) relievePatience() time.Duration {
-	if n.preference.vain > 0 {
-		return n.priorityWait()
+// applyLagTimeout returns how long a new leader may take to execute its own first entry before it looks for a
+// successor. If leadership keeps returning to this server, the timeout grows like the delay of priority transfers.
+func (n *Node) applyLagTimeout() time.Duration {
+	if n.transferBackoff.failures > 0 {
+		return n.priorityTransferDelay()
 	}
 	return n.config.ElectionTimeoutMin
 }
 
-// letsOthersFirst puts a candidacy off, once for each leader that is lost and by one election timeout, if this state
-// machine has much to execute: more than it has executed while the last timeout ran, so that it would not be ready when
-// that was over once more.
-func (n *Node) letsOthersFirst(now time.Duration) bool {
+// delayCampaignIfBehind postpones a campaign by one election timeout if the state machine has a large backlog, and
+// reports whether it did. The backlog is large if it exceeds what the state machine executed during the last timeout. A
+// server postpones its campaign only once after each loss of a leader.
+func (n *Node) delayCampaignIfBehind(now time.Duration) bool {
 	e := &n.election
-	executed, known := n.executed(), max(n.commit, e.commitHeard)
-	done := executed - min(executed, e.executed)
-	if e.delayed || len(n.membership().Voters) == 1 || known <= executed+done {
+	executed, known := n.executedIndex(), max(n.commit, e.leaderCommit)
+	done := executed - min(executed, e.executedAtTimerStart)
+	if e.campaignDelayed || len(n.membership().Voters) == 1 || known <= executed+done {
 		return false
 	}
 	n.restartElectionTimer(now)
-	e.delayed = true
+	e.campaignDelayed = true
 	n.trace(Trace{Kind: TraceDelayed, Index: executed})
 	return true
 }

@@ -4,8 +4,8 @@ import "fmt"
 
 // ReasonError adds a detailed reason to one of this package's errors. errors.Is matches both Err and Reason.
 type ReasonError struct {
-	Err    error // an error of this package, such as ErrChangeUnsafe
-	Reason error // why, without the text of Err
+	Err    error // Err is an error of this package, such as ErrChangeUnsafe.
+	Reason error // Reason gives the details, without the text of Err.
 }
 
 // Error returns both texts.
@@ -14,7 +14,7 @@ func (e *ReasonError) Error() string { return e.Err.Error() + ": " + e.Reason.Er
 // Unwrap returns both errors.
 func (e *ReasonError) Unwrap() []error { return []error{e.Err, e.Reason} }
 
-// because adds a reason to an error of this package.
-func because(err error, format string, args ...any) error {
+// withReason adds a formatted reason to an error of this package.
+func withReason(err error, format string, args ...any) error {
 	return &ReasonError{Err: err, Reason: fmt.Errorf(format, args...)}
 }

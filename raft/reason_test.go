@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRefusedChangeSaysItsReasonWithoutTheNameOfTheError(t *testing.T) {
+func TestReasonErrorKeepsTheReasonSeparateFromTheError(t *testing.T) {
 	one := Membership{Voters: []Member{{ID: 1, Store: StoreID{1}, Address: "one:1"}}}
 	remove := Change{Kind: ChangeRemove, Member: Member{ID: 1}}
 	_, err := one.After([]Change{remove, remove})

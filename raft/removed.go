@@ -10,54 +10,59 @@ type Mark struct {
 
 func (m Mark) less(o Mark) bool { return m.Term < o.Term || m.Term == o.Term && m.Index < o.Index }
 
-// A server learns that it was removed from its own log, or, if it was down meanwhile, from whoever knows a committed membership without it.
-// It stops to stand for election and goes on running: nothing here ends by itself, and a later membership with it in it makes it a
-// member again.
+// A server learns of its removal from its own log. If it was down at the time, it learns from any peer that has a
+// committed membership without it. The server then stops campaigning but keeps running. A later membership can make it
+// a member again.
 
-// mark returns the mark of a membership in the log. If its term is compacted away the snapshot's stands for it: a membership
-// that came between the two would be the snapshot's, so the order of marks stays the order of entries.
-func (n *Node) mark(at MembershipAt) Mark {
-	term, ok := n.trail.termAt(at.Index)
+// markOf returns the Mark of a membership in the log. If the entry was compacted, the snapshot's term is used. That
+// keeps Marks in log order, because no other membership lies between the entry and the snapshot's index.
+func (n *Node) markOf(at MembershipAt) Mark {
+	term, ok := n.terms.termAt(at.Index)
 	if !ok && at.Index > 0 {
 		term = n.snapshot.Term
 	}
 	return Mark{Term: term, Index: at.Index}
 }
 
-// toldRemoved reports whether a peer told of a committed membership without this server, and none with it came since.
-func (n *Node) toldRemoved() bool { return n.removal != Mark{} }
+// hasRemovalNotice reports whether a peer has reported a committed membership without this server, and no later
+// membership has added the server again.
+func (n *Node) hasRemovalNotice() bool { return n.reportedRemoval != Mark{} }
 
-// takeRemoval believes a peer whose membership is later than the own one: it may be that the peer does not know yet by
-// which entry this server was added. It may be the own one, too, if this server is not in it: then it learns that it is committed.
-func (n *Node) takeRemoval(m *Message) {
+// handleRemovalNotice accepts a peer's notice that this server was removed, if the peer's membership is newer than the
+// local one. An older membership proves nothing, because the peer may not know yet that this server was added. A notice
+// for the local membership is also accepted if that membership excludes this server: it shows that the membership is
+// committed.
+func (n *Node) handleRemovalNotice(m *Message) {
 	told, at := Mark{Term: m.LastTerm, Index: m.LastIndex}, n.memberships[len(n.memberships)-1]
 	_, in := at.Membership.Find(n.config.ID, n.config.Store)
-	own := n.mark(at)
-	if n.role == RoleLeader || told.less(own) || in && told == own || !n.removal.less(told) {
+	own := n.markOf(at)
+	if n.role == RoleLeader || told.less(own) || in && told == own || !n.reportedRemoval.less(told) {
 		return
 	}
-	n.removal = told
+	n.reportedRemoval = told
 	n.trace(Trace{Kind: TraceRefusedByPeer, Server: m.From, Refusal: RefusalRemoved})
 	if n.role != RoleFollower {
-		n.becomeFollower(n.clock.now, n.hard.Term, n.leader)
+		n.becomeFollower(n.clock.now, n.hardState.Term, n.leader)
 	}
 }
 
-// isBack takes a membership that came into force: what was told of an older one is over if this server is in it.
-func (n *Node) isBack(at MembershipAt) {
+// clearRemovalIfMember discards the removal notice if a newer membership includes this server.
+func (n *Node) clearRemovalIfMember(at MembershipAt) {
 	_, ok := at.Membership.Find(n.config.ID, n.config.Store)
-	n.belonged = n.belonged || ok
-	if ok && !n.mark(at).less(n.removal) {
-		n.removal = Mark{}
+	n.wasMember = n.wasMember || ok
+	if ok && !n.markOf(at).less(n.reportedRemoval) {
+		n.reportedRemoval = Mark{}
 	}
 }
 
-// tellRemoved tells a sender that is no member of what is committed here, nor of anything after it, and by which entry. It may know
-// better: a server that was just added knows the entry that added it, which is a later one.
-func (n *Node) tellRemoved(m *Message) {
+// notifyIfRemoved sends a removal notice if the sender of m is in neither the committed membership nor any later one.
+// The notice identifies the membership entry, so that a recently added server can see that its own membership is newer.
+func (n *Node) notifyIfRemoved(m *Message) {
 	certain := n.commit
-	if term, ok := n.trail.termAt(n.removal.Index); ok && term == n.removal.Term { // of several that left one may have to tell the other
-		certain = max(certain, n.removal.Index)
+	// This server's own removal notice proves that the entry is committed. If several servers were removed together,
+	// one of them may have to notify the others.
+	if term, ok := n.terms.termAt(n.reportedRemoval.Index); ok && term == n.reportedRemoval.Term {
+		certain = max(certain, n.reportedRemoval.Index)
 	}
 	k := len(n.memberships) - 1
 	for ; k >= 0; k-- {
@@ -71,22 +76,24 @@ func (n *Node) tellRemoved(m *Message) {
 	if k < 0 || n.memberships[k].Index == 0 {
 		return
 	}
-	mark := n.mark(n.memberships[k])
+	mark := n.markOf(n.memberships[k])
 	n.trace(Trace{Kind: TraceRefused, Server: m.From, Refusal: RefusalRemoved})
-	n.sendNow(Message{
+	n.queueMessage(Message{
 		Type: MessageRefusal, To: m.From, ToStore: m.FromStore, Refusal: RefusalRemoved, LastIndex: mark.Index, LastTerm: mark.Term,
 	}, 0)
 }
 
-// wonders reports whether this server stands for no election and does not know why nobody feeds it: a learner, one that
-// is no voter any more, or one that waits for a snapshot. It asks, or else it would never hear that it was removed while it was down.
-func (n *Node) wonders() bool {
-	return n.born && !n.hard.Lost && !n.removed() && !n.toldRemoved() && (!n.mayLead() || n.election.needSnapshot)
+// needsRemovalProbe reports whether this server must ask if it is still a member when it has no leader. That applies to
+// servers that start no elections: learners, former voters, and servers that wait for a snapshot. Without asking, they
+// would never learn that they were removed while they were down.
+func (n *Node) needsRemovalProbe() bool {
+	return n.bootstrapped && !n.hardState.Lost && !n.isRemovedByOwnLog() && !n.hasRemovalNotice() && (!n.mayLead() || n.election.needSnapshot)
 }
 
-// wonder asks as a candidate asks, and whatever is answered but a removal is nothing to it.
-func (n *Node) wonder(now time.Duration) {
+// sendRemovalProbe sends pre-vote requests only to provoke a removal notice. The server does not become a
+// pre-candidate, so it ignores any votes.
+func (n *Node) sendRemovalProbe(now time.Duration) {
 	n.restartElectionTimer(now)
 	n.leader = peer{}
-	n.askVotes(MessagePreVoteRequest, n.hard.Term+1, false)
+	n.requestVotes(MessagePreVoteRequest, n.hardState.Term+1, false)
 }

@@ -55,6 +55,6 @@ func (r Repair) Next(at MembershipAt, moved bool, refused error) RepairStep {
 func (r Repair) Change(at MembershipAt) MembershipChange {
 	return MembershipChange{
 		Changes: []Change{{Kind: ChangeReplace, Member: Member{ID: r.Server, Store: r.New, Address: r.Address}}},
-		From:    at.from(),
+		From:    at.guardIndex(),
 	}
 }

@@ -2,214 +2,227 @@ package raft
 
 import "time"
 
-// leadState is what only a leader knows. It is made at the start of leadership and dropped with it.
-type leadState struct {
-	progress   []*progress // of every other member, sorted by id
-	noop       Index       // the first entry of the own term
-	clockEntry Index       // the clock entry under way; zero: none
-	fillSeq    uint64      // never reused in a run
+// leaderState is the state that only a leader has. It is created when the server becomes leader and discarded when it
+// steps down.
+type leaderState struct {
+	progress          []*progress // progress has one element for every other member.
+	noopIndex         Index       // noopIndex is the first entry of this leader's term.
+	pendingClockEntry Index       // pendingClockEntry is the index of the clock entry that is not applied yet, or zero.
+	fillSeq           uint64      // fillSeq is the number of the latest Fill. It is never reused, even in a later term.
 
-	round       Round // the newest sent
-	confirmed   Round // the newest that a quorum has confirmed
-	readRound   Round // the newest that reads wait for
-	authority   Round // rounds below it were sent before a pause and prove nothing about now
-	rounds      []sentRound
-	electedAt   time.Duration
-	quorumAt    time.Duration // when the newest confirmed round was sent
-	confirmedAt time.Duration // when the newest round became confirmed; zero: before a pause, or never
-	leaseEnd    time.Duration
-	noLease     bool          // a transfer was begun in this term
-	transfer    *transfer     // under way; nil: none
-	priorityAt  time.Duration // not before this does it hand over to a higher priority
-	roomAt      time.Duration // nor before this to a server with room
-	relieveAt   time.Duration // nor before this because its own state machine does not answer
-	marks       commitMarks
-	readyAt     time.Duration // since when nothing but a majority of the new voters is missing; zero: more is
-	forced      bool          // the change that is open was asked for in spite of everything
-	ended       Index         // the membership that ChangeEnded was last said of,
-	endAsked    bool          // or is to be said of once more
-	gaveUp      *GaveUp       // what was given up last,
-	gaveUpAt    Index         // and the entry that did so
-	excused     bool          // quorumAt began again after a pause, and no round was confirmed since
-	heartbeatAt time.Duration
-	beat        bool // a heartbeat is due in this turn
-	reads       []pendingRead
+	round                Round // round is the latest heartbeat round that was sent.
+	confirmedRound       Round // confirmedRound is the latest round that a quorum has answered.
+	readRound            Round // readRound is the latest round that reads are waiting for.
+	firstRoundAfterPause Round // Rounds below firstRoundAfterPause do not prove that this server is still the leader.
+	unconfirmedRounds    []sentRound
+	electedAt            time.Duration
+	quorumContactAt      time.Duration // quorumContactAt is when the latest confirmed round was sent.
+	// confirmedAt is when a quorum last confirmed a round. It is zero if none has since the election or the last pause.
+	confirmedAt   time.Duration
+	leaseEnd      time.Duration
+	leaseDisabled bool      // leaseDisabled is true once a transfer has started in this term.
+	transfer      *transfer // transfer is the leadership transfer in progress, or nil.
+	// These three fields are the earliest times for an automatic transfer, one for each cause.
+	nextPriorityTransferAt time.Duration
+	nextDiskFullTransferAt time.Duration
+	nextApplyLagTransferAt time.Duration
+	commitSamples          commitSamples
+	// caughtUpAt is when all new voters had caught up, so that the change only waits for a reachable majority. It is
+	// zero before that.
+	caughtUpAt   time.Duration
+	changeForced bool // changeForced is true if the current change was requested with Forced.
+	// reportedChangeIndex is the last membership for which ChangeEnded was reported.
+	reportedChangeIndex Index
+	// repeatChangeReport is true if ChangeEnded must be reported again for a new caller.
+	repeatChangeReport bool
+	abortedChange      *GaveUp // abortedChange describes the last change that was aborted.
+	abortIndex         Index   // abortIndex is the entry that aborted that change.
+	// pauseGraceUsed is true if a pause reset quorumContactAt, and no round has been confirmed since.
+	pauseGraceUsed  bool
+	nextHeartbeatAt time.Duration
+	heartbeatDue    bool // heartbeatDue is true if this turn must start a heartbeat round.
+	reads           []pendingRead
 }
 
-// of returns the progress of a member, nil for a stranger.
-func (l *leadState) of(id ServerID, store StoreID) *progress {
+// progressOf returns the progress of a member, or nil if no member has this id and store.
+func (l *leaderState) progressOf(id ServerID, store StoreID) *progress {
 	for _, p := range l.progress {
-		if p.member.is(id, store) {
+		if p.member.hasIdentity(id, store) {
 			return p
 		}
 	}
 	return nil
 }
 
-// filling returns the progress of the member that a fill is for, nil if it is not wanted any more.
-func (l *leadState) filling(id ServerID, store StoreID, seq uint64) *progress {
+// progressOfFill returns the progress of the member that waits for a Fill, or nil if the Fill is no longer needed.
+func (l *leaderState) progressOfFill(id ServerID, store StoreID, seq uint64) *progress {
 	for _, p := range l.progress {
-		if p.member.is(id, store) && p.fill == seq {
+		if p.member.hasIdentity(id, store) && p.fillSeq == seq {
 			return p
 		}
 	}
 	return nil
 }
 
-// becomeLeader begins leadership. Nothing is known of any follower, so every match starts at zero (never seeded by
-// hope), and the first entry is a no-op: until it is committed the leader does not know what is.
+// becomeLeader makes this server the leader. Every match index starts at zero, because the leader must not assume
+// anything about a follower's log. The leader appends a no-op entry, because it learns the commit index only by
+// committing an entry of its own term.
 func (n *Node) becomeLeader(now time.Duration) {
-	fills := n.lead.fillSeq
-	n.leadsAgain()
+	fills := n.leadership.fillSeq
+	n.updateTransferBackoff()
 	n.role, n.leader = RoleLeader, peer{n.config.ID, n.config.Store}
-	n.lead = leadState{
-		fillSeq: fills, electedAt: now, quorumAt: now, beat: true, heartbeatAt: now, authority: 1,
-		priorityAt: now + n.priorityWait(), marks: commitMarks{old: n.commit, new: n.commit, newAt: now},
+	n.leadership = leaderState{
+		fillSeq: fills, electedAt: now, quorumContactAt: now, heartbeatDue: true, nextHeartbeatAt: now, firstRoundAfterPause: 1,
+		nextPriorityTransferAt: now + n.priorityTransferDelay(), commitSamples: commitSamples{older: n.commit, newer: n.commit, newerAt: now},
 	}
-	n.election.delayed = false
-	n.clock.run(now)
+	n.election.campaignDelayed = false
+	n.clock.startClusterTime(now)
 	for _, member := range n.membership().Members() {
-		if !n.isMe(member) {
-			n.lead.progress = append(n.lead.progress, &progress{member: member, next: n.trail.next, addedAt: now, grewAt: now})
+		if !n.isSelf(member) {
+			n.leadership.progress = append(n.leadership.progress, &progress{member: member, next: n.terms.next, addedAt: now, advancedAt: now})
 		}
 	}
-	n.lead.noop = n.trail.next
-	n.trace(Trace{Kind: TraceBecameLeader, Index: n.lead.noop})
-	n.appendOwn(KindNoOp, 1, BlockHeaderSize+entryHeaderBytes)
+	n.leadership.noopIndex = n.terms.next
+	n.trace(Trace{Kind: TraceBecameLeader, Index: n.leadership.noopIndex})
+	n.appendAsLeader(KindNoOp, 1, BlockHeaderSize+entryHeaderBytes)
 }
 
-// entryHeaderBytes is the least that an entry takes in a block beside its body.
+// entryHeaderBytes is the minimum size of an entry's length prefix in a block.
 const entryHeaderBytes = 2
 
-// endLeadership drops everything that belonged to it. It ends because somebody began the later term next, or within its own term.
+// endLeadership fails pending reads, ends any transfer and discards the leader state. next is the server's new term. It
+// equals the current term if the leader steps down without a known successor.
 func (n *Node) endLeadership(next Term) {
-	n.dropReads()
-	if n.lead.transfer != nil {
+	n.failPendingReads()
+	if n.leadership.transfer != nil {
 		var err error
-		if next == n.hard.Term {
+		if next == n.hardState.Term {
 			err = ErrTransferUnknown
 		}
-		n.transferEnded(n.lead.transfer, err)
+		n.reportTransferEnd(n.leadership.transfer, err)
 	}
-	n.clock.stop()
-	n.lead = leadState{fillSeq: n.lead.fillSeq}
+	n.clock.stopClusterTime()
+	n.leadership = leaderState{fillSeq: n.leadership.fillSeq}
 }
 
-// leadTurn is a leader's part at the end of a turn: what arrived in it goes out together.
-func (n *Node) leadTurn() {
+// finishLeaderTurn does the leader's work at the end of a turn, so that all inputs of the turn share the same messages.
+func (n *Node) finishLeaderTurn() {
 	n.maybeCommit()
-	n.markCommit()
-	n.changeTurn()
-	n.preferOthers()
-	n.transferTurn()
+	n.sampleCommit()
+	n.advanceChange()
+	n.maybeStartTransfer()
+	n.advanceTransfer()
 	if n.role != RoleLeader {
 		return
 	}
 	n.startRound()
-	for _, p := range n.lead.progress {
+	for _, p := range n.leadership.progress {
 		n.replicate(p)
 	}
 }
 
-func (n *Node) uncommittedBytes() int { return n.weights.size(n.commit+1, n.trail.next) }
+func (n *Node) uncommittedBytes() int { return n.sizes.size(n.commit+1, n.terms.next) }
 
-// maybeCommit advances the commit index. Only an entry of our own term may be committed by counting (dissertation
-// 3.6.2): an older entry on a majority can still be overwritten by a leader that never saw it (figure 3.7 there). The
-// leader counts itself up to what its own disk has, and only if it is a voter.
+// maybeCommit advances the commit index. Only an entry of the leader's own term may be committed by counting replicas
+// (dissertation 3.6.2). An older entry on a majority can still be overwritten by a leader that never saw it (figure 3.7
+// there). The leader counts itself only if it is a voter, and only for entries that it has saved.
 func (n *Node) maybeCommit() {
 	if n.role != RoleLeader {
 		return
 	}
 	value := func(m Member) uint64 {
-		if n.isMe(m) {
-			return uint64(n.saves.durable - 1)
+		if n.isSelf(m) {
+			return uint64(n.saves.durableEnd - 1)
 		}
-		if p := n.lead.of(m.ID, m.Store); p != nil && !p.lost {
+		if p := n.leadership.progressOf(m.ID, m.Store); p != nil && !p.lostLog {
 			return uint64(p.match)
 		}
 		return 0
 	}
 	q := n.quorum()
-	index := Index(q.largest(value))
+	index := Index(q.majorityValue(value))
 	if index <= n.commit {
 		return
 	}
-	if term, ok := n.trail.termAt(index); !ok || term != n.hard.Term {
+	if term, ok := n.terms.termAt(index); !ok || term != n.hardState.Term {
 		return
 	}
-	if !q.confirms(uint64(index), value) {
-		n.breakRule("an entry was committed without a quorum")
+	if !q.majorityHasReached(uint64(index), value) {
+		n.failInvariant("an entry was committed without a quorum")
 		return
 	}
 	n.commit = index
 }
 
-// replicate sends a member what it lacks, as far as its window allows.
+// replicate sends a member the entries that it lacks, within the in-flight limits.
 func (n *Node) replicate(p *progress) {
-	if p.lost || p.state == ProgressSnapshot {
+	if p.lostLog || p.state == ProgressSnapshot {
 		return
 	}
-	limit := max(n.sendable(p), p.next)
-	for limit > p.next || !p.probed && p.state == ProgressProbe {
-		if p.fill != 0 || p.probed || p.full(&n.config) {
+	limit := max(n.sendLimit(p), p.next)
+	for limit > p.next || !p.probeSent && p.state == ProgressProbe {
+		if p.fillSeq != 0 || p.probeSent || p.isWindowFull(&n.config) {
 			return
 		}
-		prevTerm, ok := n.trail.termAt(p.next - 1)
-		if !ok || p.next < n.trail.first {
-			n.needsSnapshot(p)
+		prevTerm, ok := n.terms.termAt(p.next - 1)
+		if !ok || p.next < n.terms.first {
+			n.switchToSnapshot(p)
 			return
 		}
 		if p.next < n.cacheFirst && p.next < limit {
 			n.requestFill(p, limit)
 			return
 		}
-		next := n.weights.cut(p.next, limit, n.config.MessageBytesMax)
-		bytes := n.weights.size(p.next, next)
+		next := n.sizes.messageEnd(p.next, limit, n.config.MessageBytesMax)
+		bytes := n.sizes.size(p.next, next)
 		n.sendAppend(p, n.appendMessage(p, p.next, next, prevTerm), bytes)
 	}
 }
 
-// sendable returns where ends what a member may be sent: the log for who votes, and what is committed of it for who does not. A
-// server without a vote of its own stands for no election. If it had more in its log than others have, it would refuse its vote to those
-// who count it as a voter already, by a membership that is not committed, and nobody could ever lead them.
-func (n *Node) sendable(p *progress) Index {
-	if n.spares(p) {
+// sendLimit returns the exclusive end of the entries that a member may receive. Voters get the whole log, and other
+// members get only committed entries.
+//
+// A non-voter never campaigns. If it had the longest log, it would reject all candidates whose uncommitted membership
+// already counts it as a voter, and the group might never elect a leader.
+func (n *Node) sendLimit(p *progress) Index {
+	if n.withholdsEntries(p) {
 		return 0
 	}
 	if n.membership().IsVoter(p.member.ID, p.member.Store) {
-		return n.trail.next
+		return n.terms.next
 	}
 	return n.commit + 1
 }
 
 func (n *Node) appendMessage(p *progress, first, next Index, prevTerm Term) Message {
 	return Message{
-		Type: MessageAppendRequest, To: p.member.ID, ToStore: p.member.Store, Term: n.hard.Term, PrevIndex: first - 1, PrevTerm: prevTerm,
-		First: first, Next: next, Commit: n.commit, Round: n.lead.round, Confirmed: n.lead.confirmed,
-		Time: n.clock.stamp(),
+		Type: MessageAppendRequest, To: p.member.ID, ToStore: p.member.Store, Term: n.hardState.Term, PrevIndex: first - 1, PrevTerm: prevTerm,
+		First: first, Next: next, Commit: n.commit, Round: n.leadership.round, Confirmed: n.leadership.confirmedRound,
+		Time: n.clock.takeTimestamp(),
 	}
 }
 
 func (n *Node) sendAppend(p *progress, m Message, bytes int) {
-	n.noteAppend(p, m.Next, bytes)
-	n.sendNow(m, 0)
+	n.recordAppend(p, m.Next, bytes)
+	n.queueMessage(m, 0)
 }
 
-// noteAppend accounts for an append that leaves: in Stream it opens the way for the next one, a probe waits for its answer.
-func (n *Node) noteAppend(p *progress, next Index, bytes int) {
+// recordAppend records that an append was sent. In the Stream state, the next append may follow immediately. In the
+// Probe state, the leader waits for the response.
+func (n *Node) recordAppend(p *progress, next Index, bytes int) {
 	if p.state == ProgressProbe {
-		p.probed, p.probedTo, p.movedAt = true, next, n.clock.now
+		p.probeSent, p.probeEnd, p.progressedAt = true, next, n.clock.now
 		return
 	}
-	p.sent(n.clock.now, next, bytes)
+	p.recordSend(n.clock.now, next, bytes)
 }
 
 func (n *Node) requestFill(p *progress, limit Index) {
-	n.lead.fillSeq++
-	p.fill, p.fillFirst = n.lead.fillSeq, p.next
-	a := n.actions()
+	n.leadership.fillSeq++
+	p.fillSeq, p.fillFirst = n.leadership.fillSeq, p.next
+	a := n.pendingActions()
 	a.Fills = append(a.Fills, Fill{
-		To: p.member.ID, ToStore: p.member.Store, Seq: p.fill, First: p.next, Next: limit, MaxBytes: n.config.MessageBytesMax,
+		To: p.member.ID, ToStore: p.member.Store, Seq: p.fillSeq, First: p.next, Next: limit, MaxBytes: n.config.MessageBytesMax,
 	})
 }
 
@@ -220,49 +233,50 @@ func (n *Node) requestFill(p *progress, limit Index) {
 func (n *Node) Filled(
 	now time.Duration, to ServerID, store StoreID, seq uint64, result FillResult, next Index, bytes int,
 ) (m Message, send bool) {
-	if !n.input(now) || n.role != RoleLeader {
+	if !n.beginInput(now) || n.role != RoleLeader {
 		return m, false
 	}
 	now = n.clock.now
-	p := n.lead.filling(to, store, seq)
-	if p == nil || p.lost {
+	p := n.leadership.progressOfFill(to, store, seq)
+	if p == nil || p.lostLog {
 		return m, false
 	}
 	first := p.fillFirst
-	p.fill = 0
-	prevTerm, ok := n.trail.termAt(first - 1)
+	p.fillSeq = 0
+	prevTerm, ok := n.terms.termAt(first - 1)
 	switch {
 	case p.next != first:
-		return m, false // answers overtook the read: what it found, or did not find, is there already
+		return m, false // Responses that arrived during the read show that the follower already has these entries.
 	case result == FillCompacted || !ok:
-		n.needsSnapshot(p)
+		n.switchToSnapshot(p)
 		return m, false
-	case result != FillRead || next <= first || next > n.sendable(p):
-		p.enter(ProgressProbe, p.retryFrom())
-		p.probed, p.movedAt = true, now // paced by the next heartbeats, not at once again
+	case result != FillRead || next <= first || next > n.sendLimit(p):
+		p.enterState(ProgressProbe, p.retryIndex())
+		p.probeSent, p.progressedAt = true, now // Retry after a few heartbeats instead of immediately.
 		return m, false
 	}
 	m = n.appendMessage(p, first, next, prevTerm)
 	m.Group, m.From = n.config.Group, n.config.ID
-	n.noteAppend(p, next, bytes)
+	n.recordAppend(p, next, bytes)
 	return m, true
 }
 
-// respondent takes what every answer to a leader says: that the sender lives. It returns nil for an answer that has no
-// effect: of another term, of a stranger, or to someone who does not lead.
-func (n *Node) respondent(now time.Duration, m *Message) *progress {
-	if n.learnTerm(now, m) {
+// acceptResponse records that a member has responded, and returns its progress. It returns nil if the response must be
+// ignored, because it is from another term or from a non-member, or because this server is not the leader.
+func (n *Node) acceptResponse(now time.Duration, m *Message) *progress {
+	if n.adoptNewerTerm(now, m) {
 		return nil
 	}
-	if n.role != RoleLeader || m.Term < n.hard.Term {
+	if n.role != RoleLeader || m.Term < n.hardState.Term {
 		return nil
 	}
-	p := n.lead.of(m.From, m.FromStore)
+	p := n.leadership.progressOf(m.From, m.FromStore)
 	if p != nil {
-		p.heardAt, p.heard = now, true
-		// Its last words may arrive after the connection to it has failed: they come by another one. Who answers what was sent later is there.
-		p.gone = p.gone && m.Round <= p.goneIn
-		if m.FromRun != p.run { // it was restarted: what it had executed says nothing before it says so again
+		p.respondedAt, p.responded = now, true
+		// A delayed response can arrive on the inbound connection after the outbound one has failed. Only a response to
+		// a later round proves that the member is connected again.
+		p.disconnected = p.disconnected && m.Round <= p.disconnectedRound
+		if m.FromRun != p.run { // The member has restarted, so its previous applied index is no longer valid.
 			p.run, p.applied = m.FromRun, min(p.applied, 1)
 		}
 	}
@@ -270,59 +284,62 @@ func (n *Node) respondent(now time.Duration, m *Message) *progress {
 }
 
 func (n *Node) handleAppendResponse(now time.Duration, m *Message) {
-	p := n.respondent(now, m)
+	p := n.acceptResponse(now, m)
 	if p == nil {
 		return
 	}
-	if n.hasForgotten(p, m) {
+	if n.detectLostLog(p, m) {
 		return
 	}
-	n.confirmed(p, m.Round)
+	n.recordRoundResponse(p, m.Round)
 	if m.Reject {
 		n.handleReject(p, m)
 		return
 	}
-	n.takeMatch(now, p, m)
+	n.updateMatch(now, p, m)
 }
 
-// hasForgotten reports whether a member's log ends below what it had acknowledged, or in an older term, as one does that was put
-// back to an older copy. Its word counts for nothing then, until it is replaced. An answer to a round that began after match was
-// acknowledged was given later than that acknowledgement, whichever connection it came by. (Run ids cannot tell: they have no
-// order, and the last words of a former run may arrive after the first ones of the next.)
-func (n *Node) hasForgotten(p *progress, m *Message) bool {
+// detectLostLog reports whether a member has lost acknowledged entries, for example because an old copy of its store
+// was restored. The member's log then ends below match, or in an older term. The leader ignores the member until it is
+// replaced.
+//
+// Only a response to a round that started after the acknowledgement is evidence, because it must have been sent later,
+// whichever connection carried it. Run ids cannot show this: they have no order, and messages from an old process can
+// arrive after those from the new one.
+func (n *Node) detectLostLog(p *progress, m *Message) bool {
 	short := m.LastIndex < p.match || m.Type == MessageHeartbeatResponse && m.LastTerm < p.matchTerm
-	if !p.lost && (m.Round <= p.matchRound || !short) {
+	if !p.lostLog && (m.Round <= p.matchRound || !short) {
 		return false
 	}
-	if !p.lost {
-		p.lost = true
+	if !p.lostLog {
+		p.lostLog = true
 		n.trace(Trace{Kind: TraceLostLog, Server: m.From, Index: m.LastIndex})
 	}
 	n.refuse(m, RefusalLostLog)
 	return true
 }
 
-// takeMatch takes up to where a member's log is this one's, durably.
-func (n *Node) takeMatch(now time.Duration, p *progress, m *Message) {
-	if m.Match > n.trail.last() {
+// updateMatch records the index up to which a member has saved the leader's log.
+func (n *Node) updateMatch(now time.Duration, p *progress, m *Message) {
+	if m.Match > n.terms.last() {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "it reports a match index past the end of the log"})
 		return
 	}
-	news := p.acknowledged(now, m.Match)
+	news := p.recordAck(now, m.Match)
 	if news {
-		p.matchRound = n.lead.round
-		p.matchTerm, _ = n.trail.termAt(p.match)
+		p.matchRound = n.leadership.round
+		p.matchTerm, _ = n.terms.termAt(p.match)
 	}
 	switch p.state {
 	case ProgressProbe:
-		// Only an answer at or past the entry before the probe shows that the logs meet there.
+		// The probe has succeeded only if the response reaches the entry before the probe, or raises match.
 		if m.Match+1 >= p.next || news {
-			p.enter(ProgressStream, m.Match+1)
+			p.enterState(ProgressStream, m.Match+1)
 			n.traceProgress(p)
 		}
 	case ProgressSnapshot:
-		if m.Match >= p.offered.Index {
-			p.enter(ProgressProbe, m.Match+1)
+		if m.Match >= p.offeredSnapshot.Index {
+			p.enterState(ProgressProbe, m.Match+1)
 			n.traceProgress(p)
 		}
 	}
@@ -331,13 +348,13 @@ func (n *Node) takeMatch(now time.Duration, p *progress, m *Message) {
 	}
 }
 
-// handleReject moves back to where the logs can meet: the leader's last entry at or below the follower's hint whose term
-// is at most the hint's, so that a whole term is passed in one message. It never moves below what is known to match: a
-// rejection from before that is stale (etcd pull request 1207).
+// handleReject lowers the next index after a rejected append. It continues after the leader's last entry that is at or
+// below the follower's hint and whose term is at most the hint's term. One rejection can therefore skip a whole term.
+// The next index never drops to match or below, because such a rejection is stale (etcd pull request 1207).
 func (n *Node) handleReject(p *progress, m *Message) {
 	if p.state == ProgressSnapshot {
-		if m.PrevIndex == p.offered.Index && n.snapshot.Index > p.offered.Index {
-			n.offerSnapshot(p, n.snapshot) // it could not fetch that one; a newer one is there
+		if m.PrevIndex == p.offeredSnapshot.Index && n.snapshot.Index > p.offeredSnapshot.Index {
+			n.offerSnapshot(p, n.snapshot) // The member could not fetch the offered snapshot, and a newer one exists.
 		}
 		return
 	}
@@ -345,15 +362,15 @@ func (n *Node) handleReject(p *progress, m *Message) {
 	if stale {
 		return
 	}
-	hint, _ := n.trail.floor(min(m.HintIndex, m.PrevIndex-1), m.HintTerm)
+	hint, _ := n.terms.lastPossibleMatch(min(m.HintIndex, m.PrevIndex-1), m.HintTerm)
 	n.trace(Trace{Kind: TraceAppendRejected, Server: m.From, Index: hint})
-	n.probe(p, max(hint, p.match)+1)
+	n.startProbing(p, max(hint, p.match)+1)
 }
 
-// probe makes the leader look for the place where the logs meet, from next on.
-func (n *Node) probe(p *progress, next Index) {
+// startProbing switches a member to the Probe state, to search from next for the last index at which the logs match.
+func (n *Node) startProbing(p *progress, next Index) {
 	was := p.state
-	p.enter(ProgressProbe, next)
+	p.enterState(ProgressProbe, next)
 	if was != ProgressProbe {
 		n.traceProgress(p)
 	}
@@ -366,18 +383,18 @@ func (n *Node) traceProgress(p *progress) {
 // Unreachable reports that messages to a peer were lost. Messages that were not answered are sent again after the peer
 // is reachable. If store is not zero, the report counts only for a peer that has this store.
 func (n *Node) Unreachable(now time.Duration, peer ServerID, store StoreID) {
-	if !n.input(now) || n.role != RoleLeader {
+	if !n.beginInput(now) || n.role != RoleLeader {
 		return
 	}
 	now = n.clock.now
-	for _, p := range n.lead.progress {
+	for _, p := range n.leadership.progress {
 		if p.member.ID != peer || !store.IsZero() && p.member.Store != store {
 			continue
 		}
-		p.gone, p.goneIn = true, n.lead.round
+		p.disconnected, p.disconnectedRound = true, n.leadership.round
 		if p.state == ProgressStream {
-			n.probe(p, p.match+1)
-			p.probed, p.movedAt = true, now
+			n.startProbing(p, p.match+1)
+			p.probeSent, p.progressedAt = true, now
 		}
 	}
 }

@@ -2,83 +2,86 @@ package raft
 
 import "time"
 
-// saves knows which of the log's entries, and which hard state, a crash now would leave. Saves complete in order and
-// are counted by a number that is never reused, not by (term, index): an entry that was cut off and sent again must
-// not be acknowledged by the completion of its first life.
-type saves struct {
-	issued SaveSeq // the newest number handed out; issued+1 is the save under construction
-	done   SaveSeq // the newest number reported durable
-	// durable is the index after the last entry of the present log that is known to be on disk.
-	durable Index
-	pending []pendingSave
-	movedAt time.Duration // when a save last completed, or the first of those under way was issued
-	excused bool          // movedAt began again after a pause, and neither has happened since
-	hard    SaveSeq       // the save that holds the present hard state
-	birth   SaveSeq       // the save that holds the present birth
+// saveTracker tracks which entries and which hard state are durable. Saves complete in order. They are identified by a
+// sequence number that is never reused, rather than by term and index. An entry can be truncated and received again,
+// and the completion of its first save must not acknowledge the second copy.
+type saveTracker struct {
+	lastIssued    SaveSeq // lastIssued is the latest save given to the server. The open save has the next number.
+	lastCompleted SaveSeq // lastCompleted is the latest save that was reported as durable.
+	// durableEnd is the index after the last entry of the current log that is known to be on disk.
+	durableEnd Index
+	pending    []pendingSave
+	// progressedAt is when a save last completed, or when a save was issued while none was pending.
+	progressedAt time.Duration
+	// pauseGraceUsed is true if a pause reset progressedAt, and there has been no progress since.
+	pauseGraceUsed bool
+	hardStateSeq   SaveSeq // hardStateSeq is the save that contains the current hard state.
+	bootstrapSeq   SaveSeq // bootstrapSeq is the save that contains the current bootstrap record.
 }
 
-// pendingSave is a range of entries that a save not yet reported holds. Truncation shortens it.
+// pendingSave is the range of entries in a save that has not completed. A truncation shortens the range.
 type pendingSave struct {
 	seq         SaveSeq
 	first, next Index
 }
 
-// open is the number of the save under construction.
-func (s *saves) open() SaveSeq { return s.issued + 1 }
+// openSeq returns the sequence number of the save that the current turn is building.
+func (s *saveTracker) openSeq() SaveSeq { return s.lastIssued + 1 }
 
-// appended notes that the open save holds entries from first to next.
-func (s *saves) appended(first, next Index) {
-	if k := len(s.pending) - 1; k >= 0 && s.pending[k].seq == s.open() && s.pending[k].next == first {
+// recordAppend records that the open save contains the entries from first up to, but not including, next.
+func (s *saveTracker) recordAppend(first, next Index) {
+	if k := len(s.pending) - 1; k >= 0 && s.pending[k].seq == s.openSeq() && s.pending[k].next == first {
 		s.pending[k].next = next
 		return
 	}
-	s.pending = append(s.pending, pendingSave{seq: s.open(), first: first, next: next})
+	s.pending = append(s.pending, pendingSave{seq: s.openSeq(), first: first, next: next})
 }
 
-// truncated voids what was saved, or is being saved, from index from on.
-func (s *saves) truncated(from Index) {
-	s.durable = min(s.durable, from)
+// recordTruncation records that the entries at index from and later no longer count as saved or pending.
+func (s *saveTracker) recordTruncation(from Index) {
+	s.durableEnd = min(s.durableEnd, from)
 	for k := range s.pending {
 		s.pending[k].first = min(s.pending[k].first, from)
 		s.pending[k].next = min(s.pending[k].next, from)
 	}
 }
 
-// installed notes that the open save replaces the log by a snapshot that ends before next.
-func (s *saves) installed(next Index) {
-	s.durable = 1
-	s.pending = append(s.pending[:0], pendingSave{seq: s.open(), first: 0, next: next})
+// recordInstall records that the open save replaces the log with a snapshot that ends before next.
+func (s *saveTracker) recordInstall(next Index) {
+	s.durableEnd = 1
+	s.pending = append(s.pending[:0], pendingSave{seq: s.openSeq(), first: 0, next: next})
 }
 
-// saved takes the completion of every save up to seq.
-func (s *saves) saved(now time.Duration, seq SaveSeq) {
-	s.done, s.movedAt, s.excused = max(s.done, seq), now, false
+// recordCompletion records that all saves up to seq are durable.
+func (s *saveTracker) recordCompletion(now time.Duration, seq SaveSeq) {
+	s.lastCompleted, s.progressedAt, s.pauseGraceUsed = max(s.lastCompleted, seq), now, false
 	k := 0
 	for ; k < len(s.pending) && s.pending[k].seq <= seq; k++ {
 		if p := s.pending[k]; p.next > p.first {
-			s.durable = max(s.durable, p.next)
+			s.durableEnd = max(s.durableEnd, p.next)
 		}
 	}
 	s.pending = append(s.pending[:0], s.pending[k:]...)
 }
 
-// wait returns the save that a message must wait for: seq, unless it is done.
-func (s *saves) wait(seq SaveSeq) SaveSeq {
-	if seq <= s.done {
+// pendingSeq returns seq if that save has not completed, and zero otherwise. A message waits for the result.
+func (s *saveTracker) pendingSeq(seq SaveSeq) SaveSeq {
+	if seq <= s.lastCompleted {
 		return 0
 	}
 	return seq
 }
 
-// waitFor returns the newest save that holds an entry at or below match, zero when all of them are durable. It may be
-// one of an earlier turn: a repeated append is not acknowledged while its entries are still on their way to the disk.
-func (s *saves) waitFor(match Index) SaveSeq {
-	if match < s.durable {
+// pendingSeqForIndex returns the latest pending save that contains an entry at or below match, or zero if all those
+// entries are durable. The save may be from an earlier turn, because a repeated append must not be acknowledged while
+// its entries are still being written.
+func (s *saveTracker) pendingSeqForIndex(match Index) SaveSeq {
+	if match < s.durableEnd {
 		return 0
 	}
 	for k := len(s.pending) - 1; k >= 0; k-- {
 		if p := s.pending[k]; p.next > p.first && p.first <= match {
-			return s.wait(p.seq)
+			return s.pendingSeq(p.seq)
 		}
 	}
 	return 0

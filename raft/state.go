@@ -4,7 +4,7 @@ package raft
 // acknowledged entries.
 type HardState struct {
 	Term Term
-	Vote ServerID // zero: nobody yet
+	Vote ServerID // Vote is zero if the server has not voted in this term.
 	// VoteStore is the store of the server that received the vote. A vote is for an id and a store: a server that
 	// replaces a lost one under the same id is another candidate of the same term.
 	VoteStore StoreID
@@ -23,7 +23,7 @@ type TermRun struct {
 // State is what a Node starts from: the content of its log, with membership entries decoded. The zero value is a store
 // without any data of the group.
 type State struct {
-	Birth Birth // zero (no voters): the group was never bootstrapped on this server
+	Birth Birth // Birth is zero if the group was never bootstrapped on this server.
 	Hard  HardState
 	// Commit is an index that is known to be committed. The latest commit index can be higher. The log contains every
 	// entry up to Commit.

@@ -21,13 +21,13 @@ type Status struct {
 	ClusterTime     int64
 
 	Candidacy Candidacy    // whether this server starts elections
-	Votes     []VoteStatus // the answers to its requests for votes, while it knows no leader
+	Votes     []VoteStatus // Votes has the responses to this server's vote requests while it knows no leader.
 
 	Priority     uint8
 	Lease        bool     // this server leads, and held a valid lease at the time of the last event
 	Transferring bool     // this leader is transferring leadership
 	Successor    ServerID // the target of the transfer; zero if none is chosen yet
-	// LeaseEnd is when that lease ends by this server's clock, unless it is extended; zero: there is none.
+	// LeaseEnd is when the lease ends on this server's clock, unless it is extended. It is zero if there is no lease.
 	LeaseEnd    time.Duration
 	StorageHung bool // saves are under way, and none has completed for an election timeout
 
@@ -36,10 +36,11 @@ type Status struct {
 	Refused          Refused    // set if a peer ignores this server's messages
 	LostLog          bool       // the log has lost acknowledged entries, so this server counts towards no majority
 	UncommittedBytes int
-	Progress         []ProgressStatus // a leader's view of the others
+	Progress         []ProgressStatus // Progress has one element for each other member. Only a leader sets it.
 
-	Full     bool // this server's store has no room beyond its reserve
-	ReadOnly bool // this leader takes no new commands, because no majority has room (Node.ReadOnly)
+	Full bool // Full is true if this server's disk has no space left except the reserve.
+	// ReadOnly is true if this leader accepts no commands because no majority has free space (Node.ReadOnly).
+	ReadOnly bool
 	// ApplyHung is how long the state machine has been stuck, and ApplyNext is the entry at which it is stuck.
 	// ApplyHung is zero unless the state machine has work but has executed nothing for an election timeout.
 	ApplyHung time.Duration
@@ -55,14 +56,14 @@ type ProgressStatus struct {
 	InflightBytes    int
 	InflightMessages int
 	Silent           time.Duration // time since its last answer; Never if it has not answered
-	Filling          bool          // old entries are being read for it
-	Snapshot         Index         // the snapshot that it was offered
-	LostLog          bool          // its log lacks entries that it had acknowledged
+	Filling          bool          // Filling is true while old entries are being read from disk for the member.
+	Snapshot         Index         // Snapshot is the index of the snapshot offered to the member.
+	LostLog          bool          // LostLog is true if the member has lost acknowledged entries.
 	Priority         uint8
-	CaughtUp         bool  // a future voter has caught up
+	CaughtUp         bool  // CaughtUp is true if the member is a future voter and has caught up.
 	SlowRounds       int   // consecutive rounds in which a future voter did not catch up
-	Left             Index // the entry that removed it; zero if it is a member
-	Full             bool  // its disk has no space left except the reserve
+	Left             Index // Left is the entry that removed the server, or zero if it is a member.
+	Full             bool  // Full is true if the member's disk has no space left except the reserve.
 	// Applied is the last entry that its state machine has executed, or zero if the member does not report it. Ready
 	// means that the state machine has executed everything that was committed an election timeout ago. So the member
 	// could lead and answer at once.
@@ -73,49 +74,49 @@ type ProgressStatus struct {
 // Status returns the state of the Node. It shares only the immutable lists of the membership with the Node.
 func (n *Node) Status() Status {
 	s := Status{
-		ID: n.config.ID, Group: n.config.Group, Role: n.role, Term: n.hard.Term, Leader: n.leader.id, Commit: n.commit,
-		Applied: n.applied, First: n.trail.first, Next: n.trail.next, Durable: n.saves.durable - 1,
-		Snapshot: n.snapshot.Index, Membership: n.membership(), ClusterTime: n.clock.read(n.clock.now), Born: n.born,
-		Refused: n.refused(), UncommittedBytes: n.uncommittedBytes(), MembershipIndex: n.memberships[len(n.memberships)-1].Index,
-		Priority: n.config.Priority, StorageHung: n.storageHung(), LostLog: n.hard.Lost,
-		Full: n.full, ReadOnly: n.ReadOnly(), LastTerm: n.trail.lastTerm(), Candidacy: n.candidacy(), Votes: n.voteStatus(),
+		ID: n.config.ID, Group: n.config.Group, Role: n.role, Term: n.hardState.Term, Leader: n.leader.id, Commit: n.commit,
+		Applied: n.applied, First: n.terms.first, Next: n.terms.next, Durable: n.saves.durableEnd - 1,
+		Snapshot: n.snapshot.Index, Membership: n.membership(), ClusterTime: n.clock.clusterTimeAt(n.clock.now), Born: n.bootstrapped,
+		Refused: n.refusalStatus(), UncommittedBytes: n.uncommittedBytes(), MembershipIndex: n.memberships[len(n.memberships)-1].Index,
+		Priority: n.config.Priority, StorageHung: n.isStorageHung(), LostLog: n.hardState.Lost,
+		Full: n.diskFull, ReadOnly: n.ReadOnly(), LastTerm: n.terms.lastTerm(), Candidacy: n.candidacy(), Votes: n.voteStatus(),
 	}
-	if _, s.Lease = n.lease(); s.Lease {
-		s.LeaseEnd = n.lead.leaseEnd
+	if _, s.Lease = n.currentLease(); s.Lease {
+		s.LeaseEnd = n.leadership.leaseEnd
 	}
 	if h, hangs := n.Hung(); hangs {
 		s.ApplyHung, s.ApplyNext = n.clock.now-h.Since, h.Next
 	}
-	if t := n.lead.transfer; t != nil {
-		s.Transferring, s.Successor = true, t.to.id
+	if t := n.leadership.transfer; t != nil {
+		s.Transferring, s.Successor = true, t.target.id
 	}
-	if !n.born {
-		s.BirthMissing = n.birthMissing()
+	if !n.bootstrapped {
+		s.BirthMissing = n.missingInitialMembers()
 	}
-	for _, p := range n.lead.progress {
+	for _, p := range n.leadership.progress {
 		silent := Never
-		if p.heard {
-			silent = n.clock.now - p.heardAt
+		if p.responded {
+			silent = n.clock.now - p.respondedAt
 		}
 		s.Progress = append(s.Progress, ProgressStatus{
 			ID: p.member.ID, Store: p.member.Store, State: p.state, Match: p.match, Next: p.next, InflightBytes: p.inflightBytes,
-			InflightMessages: len(p.inflight), Silent: silent, Filling: p.fill != 0, Snapshot: p.offered.Index,
-			LostLog: p.lost, Priority: p.priority, CaughtUp: p.caughtUp(n.clock.now, n.config.ElectionTimeoutMin), SlowRounds: p.slow, Left: p.left,
-			Full:    p.noRoom,
-			Applied: p.applied, Ready: p.heard && n.ready(p),
+			InflightMessages: len(p.inflight), Silent: silent, Filling: p.fillSeq != 0, Snapshot: p.offeredSnapshot.Index,
+			LostLog: p.lostLog, Priority: p.priority, CaughtUp: p.isCaughtUp(n.clock.now, n.config.ElectionTimeoutMin), SlowRounds: p.slowRounds, Left: p.removalIndex,
+			Full:    p.diskFull,
+			Applied: p.applied, Ready: p.responded && n.isReadyToLead(p),
 		})
 	}
 	return s
 }
 
-func (n *Node) birthMissing() []ServerID {
+func (n *Node) missingInitialMembers() []ServerID {
 	voters, missing := n.config.Founders, []ServerID(nil)
-	if !n.birth.value.IsZero() {
-		voters = n.birth.value.Membership.Voters
+	if !n.bootstrap.record.IsZero() {
+		voters = n.bootstrap.record.Membership.Voters
 	}
 	for _, v := range voters {
-		_, heard := n.birth.store(v.ID)
-		if n.birth.value.IsZero() && (heard || v.ID == n.config.ID) || n.birth.hasAnswered(v.ID) {
+		_, heard := n.bootstrap.storeOf(v.ID)
+		if n.bootstrap.record.IsZero() && (heard || v.ID == n.config.ID) || n.bootstrap.hasConfirmed(v.ID) {
 			continue
 		}
 		missing = append(missing, v.ID)

@@ -15,52 +15,52 @@ type Refused struct {
 // blocks. A message has no effect if it is malformed, is for another group, or if the sender's store is not the one
 // recorded for the sender's id.
 func (n *Node) Step(now time.Duration, m *Message) {
-	if !n.input(now) {
+	if !n.beginInput(now) {
 		return
 	}
 	now = n.clock.now
-	if err := n.inspect(m); err != nil {
+	if err := n.validateMessage(m); err != nil {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: err.Error()})
 		return
 	}
 	if m.Type == MessageRefusal {
-		n.takeRefusal(now, m)
+		n.handleRefusal(now, m)
 		return
 	}
-	if n.role == RoleLeader && n.stranger(m) {
-		n.refuse(m, RefusalStranger)
+	if n.role == RoleLeader && n.isFromUnrecognizedStore(m) {
+		n.refuse(m, RefusalUnrecognizedStore)
 		return
 	}
 	switch m.Type {
-	case MessageBirthRequest:
-		if n.stranger(m) {
-			n.refuse(m, RefusalStranger)
+	case MessageBootstrapRequest:
+		if n.isFromUnrecognizedStore(m) {
+			n.refuse(m, RefusalUnrecognizedStore)
 			return
 		}
-		n.handleBirthRequest(m)
+		n.handleBootstrapRequest(m)
 		return
-	case MessageBirthResponse:
-		n.handleBirthResponse(m)
+	case MessageBootstrapResponse:
+		n.handleBootstrapResponse(m)
 		return
 	}
-	if !n.born && !n.impliesBirth(m) {
-		if n.birth.value.IsZero() && !n.hard.Lost {
-			n.refuse(m, RefusalUnborn)
+	if !n.bootstrapped && !n.inferBootstrapComplete(m) {
+		if n.bootstrap.record.IsZero() && !n.hardState.Lost {
+			n.refuse(m, RefusalNotBootstrapped)
 		}
 		return
 	}
 	if n.refusal.By == m.From && n.refusal.Reason != RefusalLostLog {
-		n.refusal = Refused{} // it talks to us again; but a log that was lost stays lost
+		n.refusal = Refused{} // The peer accepts this server's messages again. Only a lost log is permanent.
 	}
 	n.dispatch(now, m)
 }
 
-// stranger reports whether a message comes from a store that its sender's id is not bound to. Only who counts may judge by that,
-// and does so wherever it counts; a leader says it, too. Anybody else may know less than the sender: it may have slept while
-// the sender took the place of a lost server.
-func (n *Node) stranger(m *Message) bool {
+// isFromUnrecognizedStore reports whether the sender's id is a member's, but with a different store. Such a sender
+// never counts toward a quorum. Apart from bootstrap requests, only a leader refuses its messages. Any other server may
+// have an outdated membership, for example if it was down while the sender replaced a lost store.
+func (n *Node) isFromUnrecognizedStore(m *Message) bool {
 	_, ok := n.membership().Find(m.From, m.FromStore)
-	return !ok && n.membership().has(m.From)
+	return !ok && n.membership().hasID(m.From)
 }
 
 func (n *Node) dispatch(now time.Duration, m *Message) {
@@ -95,21 +95,22 @@ func (n *Node) dispatch(now time.Duration, m *Message) {
 // refuse tells a sender why its message has no effect.
 func (n *Node) refuse(m *Message, reason Refusal) {
 	n.trace(Trace{Kind: TraceRefused, Server: m.From, Refusal: reason})
-	// For the store that asked, and for no other one with the same id: who takes its place, or was replaced, would not know what it is about.
-	n.sendNow(Message{Type: MessageRefusal, To: m.From, ToStore: m.FromStore, Refusal: reason}, 0)
+	// The refusal is addressed to the sender's store. Another store with the same server id must not receive it,
+	// because it does not apply there.
+	n.queueMessage(Message{Type: MessageRefusal, To: m.From, ToStore: m.FromStore, Refusal: reason}, 0)
 }
 
-// inspect finds what no honest peer sends. Peers are trusted not to lie (dissertation 3.1 assumes as much), but a bug or
-// a decayed message must not make this server panic or break its own log.
-func (n *Node) inspect(m *Message) error {
+// validateMessage returns an error for a message that no correct peer would send. Peers are trusted not to lie
+// (dissertation 3.1), but a bug or a corrupted message must not make this server panic or damage its log.
+func (n *Node) validateMessage(m *Message) error {
 	switch {
 	case m.Group != n.config.Group:
 		return fmt.Errorf("the message is for a different group (%d)", m.Group)
-	case m.To != n.config.ID || m.From == 0 || m.From == n.config.ID && !n.isOtherStore(m):
+	case m.To != n.config.ID || m.From == 0 || m.From == n.config.ID && !n.isFromOtherStore(m):
 		return fmt.Errorf("the message is misaddressed: from server %d to server %d", m.From, m.To)
 	case !m.ToStore.IsZero() && m.ToStore != n.config.Store:
 		return fmt.Errorf("the message is for a different store (%s)", m.ToStore)
-	case m.Term == 0 && m.Type != MessageBirthRequest && m.Type != MessageBirthResponse && m.Type != MessageRefusal:
+	case m.Term == 0 && m.Type != MessageBootstrapRequest && m.Type != MessageBootstrapResponse && m.Type != MessageRefusal:
 		return fmt.Errorf("the %s message has no term", m.Type)
 	case m.Term > termMax:
 		return fmt.Errorf("term %d is invalid", m.Term)
@@ -120,10 +121,10 @@ func (n *Node) inspect(m *Message) error {
 	}
 	switch m.Type {
 	case MessageAppendRequest:
-		return n.inspectAppend(m)
+		return n.validateAppend(m)
 	case MessageSnapshotOffer:
-		return n.inspectOffer(m)
-	case MessageBirthRequest, MessageBirthResponse:
+		return n.validateOffer(m)
+	case MessageBootstrapRequest, MessageBootstrapResponse:
 		if !m.Birth.IsZero() {
 			return m.Birth.Membership.Validate()
 		}
@@ -131,28 +132,28 @@ func (n *Node) inspect(m *Message) error {
 	return nil
 }
 
-// isOtherStore reports whether a message of this server's own id comes from another store: one of the two takes the other's place,
-// and each may count in one half of a joint membership. The one that is there already may lead, and tell the other of the group's birth.
-// Among founders a birth binds an id to one store, so there it is nobody.
-func (n *Node) isOtherStore(m *Message) bool {
+// isFromOtherStore reports whether a message with this server's own id validly comes from another store. That happens
+// while one store replaces the other: both can be voters in the joint phase, and the old one may be the leader that
+// sends the bootstrap record. During the bootstrap itself, an id has only one store, so such a message is invalid.
+func (n *Node) isFromOtherStore(m *Message) bool {
 	switch {
 	case m.FromStore == n.config.Store || m.FromStore.IsZero():
 		return false
-	case m.Type == MessageBirthRequest:
+	case m.Type == MessageBootstrapRequest:
 		return false
-	case m.Type == MessageBirthResponse:
+	case m.Type == MessageBootstrapResponse:
 		return len(n.config.Founders) == 0
 	}
 	return true
 }
 
-// termMax and indexMax leave room above them, so that no sum overflows.
+// termMax and indexMax are far below the maximum of their types, so that sums cannot overflow.
 const (
 	termMax  = Term(1) << 62
 	indexMax = Index(1) << 62
 )
 
-func (n *Node) inspectAppend(m *Message) error {
+func (n *Node) validateAppend(m *Message) error {
 	if m.PrevIndex >= indexMax || m.First != m.PrevIndex+1 || m.Next < m.First || m.Next > indexMax || m.PrevTerm > m.Term {
 		return fmt.Errorf("append request has an invalid range or term: entries %d to %d after index %d, term %d", m.First, m.Next, m.PrevIndex, m.PrevTerm)
 	}
@@ -178,7 +179,7 @@ func (n *Node) inspectAppend(m *Message) error {
 	return nil
 }
 
-func (n *Node) inspectOffer(m *Message) error {
+func (n *Node) validateOffer(m *Message) error {
 	s := m.Snapshot
 	if s.Group != m.Group || s.Index == 0 || s.Index >= indexMax || s.Term == 0 || s.Term > m.Term || s.MembershipIndex > s.Index ||
 		s.Size < 0 || s.Time < 0 {

@@ -11,79 +11,86 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// story is a script under way.
+// story is the state of a running script.
 type story struct {
-	t      *testing.T
-	c      *cluster
-	taking SnapshotMeta
+	t               *testing.T
+	c               *cluster
+	pendingSnapshot SnapshotMeta
 }
 
-// storyCommands are the words of a script. A server is named by its id, "all" means every one.
+// storyCommands maps each command of a script to its implementation. Commands name servers by id, or use "all".
 var storyCommands = map[string]func(s *story, words []string, options map[string]string){
-	// servers N [founders=N | voters=N] [drift=PPM] [key=value ...]: a cluster of N servers with empty disks; nobody runs yet. With
-	// voters the first N of them are born as a group, and the others are to join
-	"servers": (*story).servers,
-	// given IDS [log=terms] [term=T] [vote=ID] [commit=I] [snapshot=I] [members=M]: born, and with this on disk. A term
-	// followed by m is a membership entry, which brings M, written as voters/outgoing voters/learners, each id@store
-	"given": (*story).given,
-	// start IDS, crash ID [saves=N]: of the saves under way the first N come to the disk; wipe ID: another disk, formatted
-	"start": func(s *story, words []string, _ map[string]string) { s.each(words, (*host).start) },
+	// "servers N [founders=N | voters=N] [drift=PPM] [key=value ...]" creates N stopped servers with empty disks. With
+	// voters=N, the first N are already bootstrapped and the others can join.
+	"servers": (*story).createServers,
+	// "given IDS [log=terms] [term=T] [vote=ID] [commit=I] [snapshot=I] [members=M]" puts this state on the disks of
+	// bootstrapped servers. A term followed by m is an entry with the membership M (see encodeMembership).
+	"given": (*story).presetDisks,
+	// "start IDS" starts servers. "crash ID [saves=N]" stops a server after N of its pending saves. "wipe ID" gives a
+	// server a newly formatted disk.
+	"start": func(s *story, words []string, _ map[string]string) { s.forEachHost(words, (*host).start) },
 	"crash": func(s *story, words []string, o map[string]string) {
-		s.live(words, func(h *host) { h.crash(atoi("0" + o["saves"])) })
+		s.forEachRunningHost(words, func(h *host) { h.crash(atoi("0" + o["saves"])) })
 	},
 	"wipe": (*story).wipe,
-	// forget ID from=I: a stopped server's disk loses the end of its log
+	// "forget ID from=I" removes the end of a stopped server's log.
 	"forget": func(s *story, words []string, o map[string]string) {
-		s.each(words, func(h *host) {
-			h.disk.log.put(Index(atoi(o["from"])), nil)
+		s.forEachHost(words, func(h *host) {
+			h.disk.log.replaceFrom(Index(atoi(o["from"])), nil)
 			h.disk.commit = min(h.disk.commit, h.disk.log.next()-1)
 		})
 	},
-	// wait D: time passes. timeout IDS: their election timers run out now
-	"wait": func(s *story, words []string, _ map[string]string) { s.c.runFor(s.duration(words[0])) },
+	// "wait D" runs the cluster for D. "timeout IDS" makes election timers expire now.
+	"wait": func(s *story, words []string, _ map[string]string) { s.c.runFor(s.parseDuration(words[0])) },
 	"timeout": func(s *story, words []string, _ map[string]string) {
-		s.live(words, (*host).timeout)
+		s.forEachRunningHost(words, (*host).expireElectionTimer)
 	},
-	// pause ID D: the server gets no turn for so long
+	// "pause ID D" gives a server no turns for D.
 	"pause": func(s *story, words []string, _ map[string]string) {
-		s.each(words[:1], func(h *host) { h.pausedUntil = s.c.now + s.duration(words[1]) })
+		s.forEachHost(words[:1], func(h *host) { h.pausedUntil = s.c.now + s.parseDuration(words[1]) })
 	},
-	"propose": (*story).propose, // propose ID [count=N]
-	// transfer ID [to=ID], change ID [add=ID] [learn=ID] [promote=ID] [demote=ID] [remove=ID], cancel ID, lease ID
+	"propose": (*story).propose, // Usage: propose ID [count=N]
+	// Usage: "transfer ID [to=ID]", "change ID [add=ID] [learn=ID] [promote=ID] [demote=ID] [remove=ID]", "cancel ID"
+	// and "lease ID".
 	"transfer": (*story).transfer,
-	"change":   (*story).change,
+	"change":   (*story).changeMembership,
 	"cancel": func(s *story, words []string, _ map[string]string) {
-		s.live(words, func(h *host) { s.answer(h, h.node.ChangeMembership(s.c.now, MembershipChange{Cancel: true})) })
+		s.forEachRunningHost(words, func(h *host) { s.logResult(h, h.node.ChangeMembership(s.c.now, MembershipChange{Cancel: true})) })
 	},
 	"lease": func(s *story, words []string, _ map[string]string) {
-		s.live(words, func(h *host) {
+		s.forEachRunningHost(words, func(h *host) {
 			index, ok := h.node.Lease(s.c.now)
 			s.c.logf("%d: lease %v at %d", h.id, ok, index)
 		})
 	},
-	"read":     (*story).read,    // read ID READ...
-	"cut":      (*story).cut,     // cut A B, or A->B: messages are lost
-	"isolate":  (*story).isolate, // isolate ID: cut from everybody
-	"hold":     (*story).hold,    // hold A->B: messages are kept back
-	"release":  (*story).release, // release A->B [count=N] [order=backwards] [copies=N]: held ones arrive; later ones pass
-	"heal":     func(s *story, _ []string, _ map[string]string) { clear(s.c.net.cut) },
-	"disk":     (*story).disk, // disk ID stalls | saves | works
-	"damage":   func(s *story, words []string, _ map[string]string) { s.each(words, func(h *host) { h.damaged = true }) },
-	"snapshot": (*story).snapshot, // snapshot IDS: each takes one of what it has applied
+	"read":    (*story).read,    // Usage: read ID READ...
+	"cut":     (*story).cut,     // "cut A B" or "cut A->B" drops the messages on a link.
+	"isolate": (*story).isolate, // "isolate ID" cuts all links of a server.
+	"hold":    (*story).hold,    // "hold A->B" holds back the messages on a link.
+	// "release A->B [count=N] [order=backwards] [copies=N]" delivers held messages. Without count, it also stops
+	// holding new ones.
+	"release": (*story).release,
+	"heal":    func(s *story, _ []string, _ map[string]string) { clear(s.c.net.cutLinks) },
+	"disk":    (*story).controlDisk, // Usage: disk ID stalls | saves | works
+	"damage": func(s *story, words []string, _ map[string]string) {
+		s.forEachHost(words, func(h *host) { h.snapshotDamaged = true })
+	},
+	"snapshot": (*story).takeSnapshot, // "snapshot IDS" takes a snapshot on each server.
 	"begin-snapshot": func(s *story, words []string, _ map[string]string) {
-		s.each(words, func(h *host) { s.taking, _ = h.takeSnapshot() })
+		s.forEachHost(words, func(h *host) { s.pendingSnapshot, _ = h.takeSnapshot() })
 	},
 	"end-snapshot": func(s *story, words []string, _ map[string]string) {
-		s.each(words, func(h *host) {
-			h.snapshotted(s.taking)
+		s.forEachHost(words, func(h *host) {
+			h.reportSnapshot(s.pendingSnapshot)
 			h.endTurn()
 		})
 	},
-	"compact": (*story).compact, // compact ID through=I
-	"fills":   (*story).fills,   // fills old=N [take=D]: what lies further back than N entries is read from the disk, in D
-	"due":     (*story).due,     // due D: the state machines have something due at each multiple of it
-	"show":    func(s *story, words []string, _ map[string]string) { s.hiding(words, false) },
-	"hide":    func(s *story, words []string, _ map[string]string) { s.hiding(words, true) },
+	"compact": (*story).compact, // Usage: compact ID through=I
+	// "fills old=N [take=D]" caches only the last N entries. Reading older ones takes D.
+	"fills": (*story).configureFills,
+	"due":   (*story).setExpiryInterval, // "due D" gives the state machines an expiry at each multiple of D.
+	"show":  func(s *story, words []string, _ map[string]string) { s.setHidden(words, false) },
+	"hide":  func(s *story, words []string, _ map[string]string) { s.setHidden(words, true) },
 	"time": func(s *story, _ []string, _ map[string]string) {
 		for _, h := range s.c.hosts {
 			if h.node == nil {
@@ -92,17 +99,18 @@ var storyCommands = map[string]func(s *story, words []string, options map[string
 			s.c.logf("%d: cluster time %v", h.id, time.Duration(h.node.ClusterTime(s.c.now)).Round(10*time.Millisecond))
 		}
 	},
-	"say":  (*story).say, // say A->B TYPE [field=value ...]: a message out of nowhere
-	"look": (*story).look,
-	"logs": (*story).logs, // the terms of every log, with m for memberships
+	"say":  (*story).injectMessage, // "say A->B TYPE [field=value ...]" injects a message.
+	"look": (*story).printStatus,
+	"logs": (*story).printLogs, // "logs" prints the terms of every log, with m for membership entries.
 }
 
-// play carries a command out and returns what happened.
-func (s *story) play(command string) string {
+// runCommand runs one command and returns its output.
+func (s *story) runCommand(command string) string {
 	if s.c != nil {
 		s.c.transcript.Reset()
 	}
-	command, quietly := strings.CutPrefix(command, "quietly ") // what happens is known from another story
+	// The prefix hides output that another story already covers.
+	command, quietly := strings.CutPrefix(command, "quietly ")
 	words, options := []string{}, map[string]string{}
 	for _, word := range strings.Fields(command) {
 		if key, value, ok := strings.Cut(word, "="); ok {
@@ -120,13 +128,13 @@ func (s *story) play(command string) string {
 	return s.c.transcript.String()
 }
 
-func (s *story) duration(word string) time.Duration {
+func (s *story) parseDuration(word string) time.Duration {
 	d, err := time.ParseDuration(word)
 	require.NoError(s.t, err)
 	return d
 }
 
-func (s *story) each(words []string, do func(h *host)) {
+func (s *story) forEachHost(words []string, do func(h *host)) {
 	for _, h := range s.c.hosts {
 		if slices.Contains(words, "all") || slices.Contains(words, strconv.Itoa(int(h.id))) {
 			do(h)
@@ -134,24 +142,24 @@ func (s *story) each(words []string, do func(h *host)) {
 	}
 }
 
-// live is each, for those that run.
-func (s *story) live(words []string, do func(h *host)) {
-	s.each(words, func(h *host) {
+// forEachRunningHost is like forEachHost, but skips stopped servers.
+func (s *story) forEachRunningHost(words []string, do func(h *host)) {
+	s.forEachHost(words, func(h *host) {
 		if h.node != nil {
 			do(h)
 		}
 	})
 }
 
-func way(word string) [2]ServerID {
+func parseLink(word string) [2]ServerID {
 	from, to, _ := strings.Cut(word, "->")
 	return [2]ServerID{ServerID(atoi(from)), ServerID(atoi(to))}
 }
 
-func (s *story) servers(words []string, o map[string]string) {
+func (s *story) createServers(words []string, o map[string]string) {
 	s.c = newCluster(s.t, 1)
 	s.c.transcript = &strings.Builder{}
-	s.c.hide = map[string]bool{"HeartbeatRequest": true, "HeartbeatResponse": true}
+	s.c.hiddenTypes = map[string]bool{"HeartbeatRequest": true, "HeartbeatResponse": true}
 	count := atoi(words[0])
 	founders := count
 	if o["founders"] != "" {
@@ -177,13 +185,13 @@ func (s *story) servers(words []string, o map[string]string) {
 			m.Voters = append(m.Voters, Member{ID: h.id, Store: h.disk.store})
 		}
 		for _, h := range s.c.hosts[:len(m.Voters)] {
-			h.disk.birth = Birth{Membership: m, Complete: true}
+			h.disk.bootstrap = Birth{Membership: m, Complete: true}
 		}
 	}
 }
 
-// answer logs what a server said to a call, and ends its turn.
-func (s *story) answer(h *host, err error) {
+// logResult logs the error of a call, if any, and ends the host's turn.
+func (s *story) logResult(h *host, err error) {
 	if err != nil {
 		s.c.logf("%d: refused: %v", h.id, err)
 	}
@@ -191,10 +199,10 @@ func (s *story) answer(h *host, err error) {
 }
 
 func (s *story) transfer(words []string, o map[string]string) {
-	s.live(words, func(h *host) { s.answer(h, h.node.TransferLeadership(s.c.now, ServerID(atoi("0"+o["to"])))) })
+	s.forEachRunningHost(words, func(h *host) { s.logResult(h, h.node.TransferLeadership(s.c.now, ServerID(atoi("0"+o["to"])))) })
 }
 
-func (s *story) change(words []string, o map[string]string) {
+func (s *story) changeMembership(words []string, o map[string]string) {
 	var c MembershipChange
 	for _, kind := range []struct {
 		word string
@@ -207,19 +215,19 @@ func (s *story) change(words []string, o map[string]string) {
 			c.Changes = append(c.Changes, Change{Kind: kind.kind, Member: Member{ID: id, Store: storeOf(id, 1)}})
 		}
 	}
-	s.live(words, func(h *host) { s.answer(h, h.node.ChangeMembership(s.c.now, c)) })
+	s.forEachRunningHost(words, func(h *host) { s.logResult(h, h.node.ChangeMembership(s.c.now, c)) })
 }
 
-func (s *story) given(words []string, o map[string]string) {
-	if s.c.hosts[0].disk.birth.IsZero() {
-		s.c.presetBirth()
+func (s *story) presetDisks(words []string, o map[string]string) {
+	if s.c.hosts[0].disk.bootstrap.IsZero() {
+		s.c.presetBootstrap()
 	}
-	s.each(words, func(h *host) {
+	s.forEachHost(words, func(h *host) {
 		if o["term"] != "" {
-			h.disk.hard.Term = Term(atoi(o["term"]))
+			h.disk.hardState.Term = Term(atoi(o["term"]))
 		}
 		if o["vote"] != "" {
-			h.disk.hard.Vote = ServerID(atoi(o["vote"]))
+			h.disk.hardState.Vote = ServerID(atoi(o["vote"]))
 		}
 		var entries []entry
 		for k, word := range strings.FieldsFunc(o["log"], func(r rune) bool { return r == ',' }) {
@@ -230,13 +238,13 @@ func (s *story) given(words []string, o map[string]string) {
 			}
 			entries = append(entries, e)
 		}
-		h.disk.log.put(1, chained(0, entries))
+		h.disk.log.replaceFrom(1, withChainHashes(0, entries))
 		h.disk.commit = Index(atoi("0" + o["commit"]))
 		if o["snapshot"] != "" {
 			e, _ := h.disk.log.at(Index(atoi(o["snapshot"])))
 			h.disk.snapshot = SnapshotMeta{
 				Group: DefaultGroup, Index: Index(atoi(o["snapshot"])), Term: e.term, Chain: e.chain,
-				Membership: h.disk.birth.Membership, Size: 1,
+				Membership: h.disk.bootstrap.Membership, Size: 1,
 			}
 			h.disk.log.compact(h.disk.snapshot.Index)
 		}
@@ -244,17 +252,17 @@ func (s *story) given(words []string, o map[string]string) {
 }
 
 func (s *story) wipe(words []string, _ map[string]string) {
-	s.each(words, func(h *host) {
+	s.forEachHost(words, func(h *host) {
 		if h.node != nil {
 			h.crash(0)
 		}
-		h.life++
-		h.disk = disk{log: logbook{first: 1}}
+		h.storeGeneration++
+		h.disk = disk{log: testLog{first: 1}}
 	})
 }
 
 func (s *story) propose(words []string, o map[string]string) {
-	s.live(words, func(h *host) {
+	s.forEachRunningHost(words, func(h *host) {
 		count := 1
 		if o["count"] != "" {
 			count = atoi(o["count"])
@@ -270,7 +278,7 @@ func (s *story) propose(words []string, o map[string]string) {
 }
 
 func (s *story) read(words []string, _ map[string]string) {
-	s.live(words[:1], func(h *host) {
+	s.forEachRunningHost(words[:1], func(h *host) {
 		for _, id := range words[1:] {
 			if err := h.read(ReadID(atoi(id))); err != nil {
 				s.c.logf("%d: refused: %v", h.id, err)
@@ -283,54 +291,54 @@ func (s *story) read(words []string, _ map[string]string) {
 func (s *story) cut(words []string, _ map[string]string) {
 	if strings.Contains(words[0], "->") {
 		for _, word := range words {
-			s.c.net.cut[way(word)] = true
+			s.c.net.cutLinks[parseLink(word)] = true
 		}
 		return
 	}
 	a, b := ServerID(atoi(words[0])), ServerID(atoi(words[1]))
-	s.c.net.cut[[2]ServerID{a, b}], s.c.net.cut[[2]ServerID{b, a}] = true, true
+	s.c.net.cutLinks[[2]ServerID{a, b}], s.c.net.cutLinks[[2]ServerID{b, a}] = true, true
 }
 
 func (s *story) isolate(words []string, _ map[string]string) {
-	s.each(words, func(h *host) {
+	s.forEachHost(words, func(h *host) {
 		for _, other := range s.c.hosts {
-			s.c.net.cut[[2]ServerID{h.id, other.id}], s.c.net.cut[[2]ServerID{other.id, h.id}] = true, true
+			s.c.net.cutLinks[[2]ServerID{h.id, other.id}], s.c.net.cutLinks[[2]ServerID{other.id, h.id}] = true, true
 		}
 	})
 }
 
 func (s *story) hold(words []string, _ map[string]string) {
 	for _, word := range words {
-		s.c.net.hold[way(word)] = true
+		s.c.net.heldLinks[parseLink(word)] = true
 	}
 }
 
 func (s *story) release(words []string, o map[string]string) {
 	for _, word := range words {
-		w := way(word)
-		again := slices.Clone(s.c.net.held)
+		w := parseLink(word)
+		again := slices.Clone(s.c.net.heldMessages)
 		for copies := atoi("0" + o["copies"]); copies > 1; copies-- {
 			s.c.release(w[0], w[1], o["order"] == "backwards", atoi("0"+o["count"]))
-			s.c.net.held = slices.Clone(again)
+			s.c.net.heldMessages = slices.Clone(again)
 		}
 		s.c.release(w[0], w[1], o["order"] == "backwards", atoi("0"+o["count"]))
 		if o["count"] == "" {
-			delete(s.c.net.hold, w)
+			delete(s.c.net.heldLinks, w)
 		}
 	}
 }
 
-func (s *story) disk(words []string, _ map[string]string) {
-	s.live(words[:1], func(h *host) {
+func (s *story) controlDisk(words []string, _ map[string]string) {
+	s.forEachRunningHost(words[:1], func(h *host) {
 		switch words[1] {
 		case "stalls":
 			h.diskStalled = true
 		case "saves":
-			h.saved()
+			h.completeSave()
 			h.endTurn()
 		case "works":
 			h.diskStalled = false
-			for range h.pending {
+			for range h.pendingSaves {
 				h.scheduleSave()
 			}
 		default:
@@ -339,57 +347,57 @@ func (s *story) disk(words []string, _ map[string]string) {
 	})
 }
 
-func (s *story) snapshot(words []string, _ map[string]string) {
-	s.live(words, func(h *host) {
+func (s *story) takeSnapshot(words []string, _ map[string]string) {
+	s.forEachRunningHost(words, func(h *host) {
 		meta, ok := h.takeSnapshot()
 		require.True(s.t, ok, "server %d has nothing to take a snapshot of", h.id)
-		h.snapshotted(meta)
+		h.reportSnapshot(meta)
 		h.endTurn()
 	})
 }
 
 func (s *story) compact(words []string, o map[string]string) {
-	s.live(words, func(h *host) {
+	s.forEachRunningHost(words, func(h *host) {
 		h.compactTo(Index(atoi(o["through"])))
 		h.endTurn()
 	})
 }
 
-func (s *story) fills(_ []string, o map[string]string) {
-	s.c.pace.cacheLag = atoi(o["old"])
+func (s *story) configureFills(_ []string, o map[string]string) {
+	s.c.timing.cacheLag = atoi(o["old"])
 	if o["take"] != "" {
-		d := s.duration(o["take"])
-		s.c.pace.fill = d
+		d := s.parseDuration(o["take"])
+		s.c.timing.fillDelay = d
 	}
 }
 
-func (s *story) due(words []string, _ map[string]string) {
+func (s *story) setExpiryInterval(words []string, _ map[string]string) {
 	for _, h := range s.c.hosts {
-		h.dueEvery = int64(s.duration(words[0]))
+		h.expiryInterval = int64(s.parseDuration(words[0]))
 		if h.node != nil {
-			h.applied()
+			h.reportApplied()
 			h.endTurn()
 		}
 	}
 }
 
-func (s *story) hiding(words []string, hide bool) {
+func (s *story) setHidden(words []string, hide bool) {
 	for _, word := range words {
 		if word == "heartbeats" {
-			s.c.hide["HeartbeatRequest"], s.c.hide["HeartbeatResponse"] = hide, hide
+			s.c.hiddenTypes["HeartbeatRequest"], s.c.hiddenTypes["HeartbeatResponse"] = hide, hide
 			continue
 		}
-		s.c.hide[word] = hide
+		s.c.hiddenTypes[word] = hide
 	}
 }
 
-func (s *story) look(_ []string, _ map[string]string) {
+func (s *story) printStatus(_ []string, _ map[string]string) {
 	for _, h := range s.c.hosts {
-		s.c.logf("%s", h.look())
+		s.c.logf("%s", h.describe())
 	}
 }
 
-func (s *story) logs(_ []string, _ map[string]string) {
+func (s *story) printLogs(_ []string, _ map[string]string) {
 	for _, h := range s.c.hosts {
 		if h.node == nil {
 			continue
@@ -398,9 +406,9 @@ func (s *story) logs(_ []string, _ map[string]string) {
 	}
 }
 
-// say makes up a message. What it is not told it leaves zero.
-func (s *story) say(words []string, o map[string]string) {
-	w := way(words[0])
+// injectMessage delivers a made-up message. Fields that the command does not set are zero.
+func (s *story) injectMessage(words []string, o map[string]string) {
+	w := parseLink(words[0])
 	m := Message{Group: DefaultGroup, From: w[0], To: w[1], FromStore: s.c.host(w[0]).disk.store, FromRun: s.c.host(w[0]).run}
 	for t := MessagePreVoteRequest; t <= MessageTransferRequest; t++ {
 		if t.String() == words[1] {
@@ -416,7 +424,7 @@ func (s *story) say(words []string, o map[string]string) {
 		"forced": func(v int) { m.Forced = v != 0 }, "store": func(v int) { m.FromStore = storeOf(w[0], v) },
 		"match": func(v int) { m.Match = Index(v) },
 		"snapshot": func(v int) {
-			m.Snapshot = SnapshotMeta{Group: DefaultGroup, Index: Index(v), Term: m.Term, Membership: s.c.host(w[1]).disk.birth.Membership}
+			m.Snapshot = SnapshotMeta{Group: DefaultGroup, Index: Index(v), Term: m.Term, Membership: s.c.host(w[1]).disk.bootstrap.Membership}
 		},
 	}
 	for _, key := range slices.Sorted(maps.Keys(o)) {
@@ -427,7 +435,7 @@ func (s *story) say(words []string, o map[string]string) {
 			numbers[key](atoi(o[key]))
 		}
 	}
-	s.c.logf("  %d->%d %s  (made up)", w[0], w[1], describe(m))
+	s.c.logf("  %d->%d %s  (made up)", w[0], w[1], describeMessage(m))
 	s.c.deliver(m, s.c.now)
 	s.c.runFor(0)
 }

@@ -11,11 +11,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write the transcripts of testdata/stories anew; read the difference")
+var rewrite = flag.Bool("rewrite", false, "rewrite the transcripts in testdata/stories")
 
-// A story is a script with its whole transcript: lines that begin with "> " are commands (story_commands_test.go), lines
-// that begin with "#" are for the reader, all others are what happened. The invariants hold throughout.
-func TestStories(t *testing.T) {
+// A story is a script together with its transcript. Lines that start with "> " are commands (story_commands_test.go),
+// lines that start with "#" are comments, and all other lines are the expected output. The invariants are checked
+// throughout.
+func TestStoriesMatchTheirTranscripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/stories/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
@@ -28,33 +29,34 @@ func TestStories(t *testing.T) {
 				require.NoError(t, os.WriteFile(file, []byte(is), 0o644))
 				return
 			}
-			require.Equal(t, string(was), is, "the story went another way; go test ./raft -run TestStories -rewrite, and read the difference")
+			require.Equal(t, string(was), is, "the transcript differs; run go test ./raft -run TestStories -rewrite, and review the diff")
 		})
 	}
 }
 
-// playStory returns the script with what happened now.
+// playStory runs a script, and returns it with the actual output after each command.
 func playStory(t *testing.T, script string) string {
 	s := &story{t: t}
 	var out strings.Builder
 	for _, line := range strings.Split(script, "\n") {
 		command, is := strings.CutPrefix(line, "> ")
 		if !is && !strings.HasPrefix(line, "#") {
-			continue // what happened last time
+			continue // Skip the expected output.
 		}
 		if is || out.Len() > 0 && !strings.HasSuffix(out.String(), "\n\n") && !endsInComment(out.String()) {
-			separate(&out)
+			addBlankLine(&out)
 		}
 		out.WriteString(line + "\n")
 		if is {
-			out.WriteString(s.play(command))
+			out.WriteString(s.runCommand(command))
 		}
 	}
 	return out.String()
 }
 
-// separate puts an empty line before a command that has output before it; a comment belongs to the command after it.
-func separate(out *strings.Builder) {
+// addBlankLine separates the previous command's output from the next command. A comment stays with the command that
+// follows it.
+func addBlankLine(out *strings.Builder) {
 	text := out.String()
 	if text == "" || endsInComment(text) || strings.HasSuffix(text, "\n\n") {
 		return

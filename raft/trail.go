@@ -2,71 +2,73 @@ package raft
 
 import "sort"
 
-// trail is the spine of the log: which term stands at which index, as a short list of runs. It never holds a command.
-type trail struct {
+// termIndex maps each log index to its term, as a short list of runs of entries with the same term. It holds no
+// commands.
+type termIndex struct {
 	runs        []TermRun
-	first, next Index // half open
-	// base is an index below first whose term is still known: where the last compaction or snapshot ended.
-	base     Index
-	baseTerm Term
+	first, next Index // The log has the entries from first up to, but not including, next.
+	// baseIndex is the last entry of the latest compaction or snapshot. Its term is still known, although the entry may
+	// no longer be in the log.
+	baseIndex Index
+	baseTerm  Term
 }
 
-func newTrail(s State) trail {
-	t := trail{runs: append([]TermRun(nil), s.Trail...), first: s.First, next: s.Next}
+func newTermIndex(s State) termIndex {
+	t := termIndex{runs: append([]TermRun(nil), s.Trail...), first: s.First, next: s.Next}
 	if t.first == 0 {
 		t.first, t.next = 1, 1
 	}
-	t.base, t.baseTerm = s.Snapshot.Index, s.Snapshot.Term
+	t.baseIndex, t.baseTerm = s.Snapshot.Index, s.Snapshot.Term
 	return t
 }
 
-// last returns the index of the last entry, or the one before the log where it is empty.
-func (t *trail) last() Index { return t.next - 1 }
+// last returns the index of the last entry. For an empty log, it returns the index before first.
+func (t *termIndex) last() Index { return t.next - 1 }
 
-// lastTerm returns the term at last.
-func (t *trail) lastTerm() Term {
+// lastTerm returns the term of the entry at last().
+func (t *termIndex) lastTerm() Term {
 	term, _ := t.termAt(t.last())
 	return term
 }
 
-// termAt returns the term of the entry at i; ok is false where it is not known: past the end, or compacted.
-func (t *trail) termAt(i Index) (term Term, ok bool) {
+// termAt returns the term of the entry at i. ok is false if the entry is compacted or past the end of the log.
+func (t *termIndex) termAt(i Index) (term Term, ok bool) {
 	switch {
 	case i == 0:
 		return 0, true
 	case i >= t.first && i < t.next:
-		return t.runs[t.run(i)].Term, true
-	case i == t.base:
+		return t.runs[t.findRun(i)].Term, true
+	case i == t.baseIndex:
 		return t.baseTerm, true
 	}
 	return 0, false
 }
 
-// run returns the position of the run that holds i, which must be in the log.
-func (t *trail) run(i Index) int {
+// findRun returns the position in runs of the run that contains i, which must be in the log.
+func (t *termIndex) findRun(i Index) int {
 	if last := len(t.runs) - 1; t.runs[last].First <= i {
-		return last // nearly every question is about the end of the log
+		return last // Most lookups are near the end of the log.
 	}
 	return sort.Search(len(t.runs), func(k int) bool { return t.runs[k].First > i }) - 1
 }
 
-// runEnd returns the index after the run that holds i, which must be in the log.
-func (t *trail) runEnd(i Index) Index {
-	if k := t.run(i); k+1 < len(t.runs) {
+// runEnd returns the index after the run that contains i, which must be in the log.
+func (t *termIndex) runEnd(i Index) Index {
+	if k := t.findRun(i); k+1 < len(t.runs) {
 		return t.runs[k+1].First
 	}
 	return t.next
 }
 
-func (t *trail) append(next Index, term Term) {
+func (t *termIndex) append(next Index, term Term) {
 	if len(t.runs) == 0 || t.runs[len(t.runs)-1].Term != term {
 		t.runs = append(t.runs, TermRun{First: t.next, Term: term})
 	}
 	t.next = next
 }
 
-// truncate drops the entries from index from on.
-func (t *trail) truncate(from Index) {
+// truncate removes the entries at index from and later.
+func (t *termIndex) truncate(from Index) {
 	for len(t.runs) > 0 && t.runs[len(t.runs)-1].First >= from {
 		t.runs = t.runs[:len(t.runs)-1]
 	}
@@ -74,12 +76,12 @@ func (t *trail) truncate(from Index) {
 }
 
 // compact drops the entries up to and including through, and remembers the term of through.
-func (t *trail) compact(through Index) {
+func (t *termIndex) compact(through Index) {
 	if through < t.first || through >= t.next {
 		return
 	}
-	k := t.run(through)
-	t.base, t.baseTerm = through, t.runs[k].Term
+	k := t.findRun(through)
+	t.baseIndex, t.baseTerm = through, t.runs[k].Term
 	t.first = through + 1
 	if t.runEnd(through) == t.first {
 		k++
@@ -90,26 +92,26 @@ func (t *trail) compact(through Index) {
 	}
 }
 
-// reset makes the log empty after index, which had term.
-func (t *trail) reset(index Index, term Term) {
+// reset empties the log, so that it continues after an entry with this index and term.
+func (t *termIndex) reset(index Index, term Term) {
 	t.runs = t.runs[:0]
 	t.first, t.next = index+1, index+1
-	t.base, t.baseTerm = index, term
+	t.baseIndex, t.baseTerm = index, term
 }
 
-// floor returns the last index at or below i whose term is at most term, and that term: where two logs can still agree
-// when the other one has term at i. It steps over whole terms, so that a conflict is found in one message a term
-// (dissertation 3.5, the optimisation at its end). It returns zeros when nothing in the log qualifies.
-func (t *trail) floor(i Index, term Term) (Index, Term) {
+// lastPossibleMatch returns the last index at or below i whose term is at most term, together with that entry's term.
+// If another log has term at index i, the two logs cannot match beyond the result. The search skips whole terms, so
+// resolving a conflict takes one message per term (end of dissertation 3.5). It returns zeros if no entry qualifies.
+func (t *termIndex) lastPossibleMatch(i Index, term Term) (Index, Term) {
 	i = min(i, t.last())
 	for i >= t.first && i < t.next {
-		k := t.run(i)
+		k := t.findRun(i)
 		if t.runs[k].Term <= term {
 			return i, t.runs[k].Term
 		}
 		i = t.runs[k].First - 1
 	}
-	if i > 0 && i == t.base && t.baseTerm <= term {
+	if i > 0 && i == t.baseIndex && t.baseTerm <= term {
 		return i, t.baseTerm
 	}
 	return 0, 0

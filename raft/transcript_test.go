@@ -5,11 +5,11 @@ import (
 	"strings"
 )
 
-// What a transcript says, in lines that a stranger can read.
+// This file formats the events of a run as readable transcript lines.
 
 func (c *cluster) logTrace(h *host, t Trace) {
 	refusal := t.Kind == TraceRefused || t.Kind == TraceRefusedByPeer
-	if c.transcript == nil || refusal && c.hide["Refusal"] {
+	if c.transcript == nil || refusal && c.hiddenTypes["Refusal"] {
 		return
 	}
 	c.logf("%d: %s", h.id, describeTrace(t))
@@ -35,7 +35,7 @@ func describeTrace(t Trace) string {
 	case TraceVoteRejected:
 		return fmt.Sprintf("no vote for %d: %s", t.Server, t.Reason)
 	case TraceTruncated:
-		return fmt.Sprintf("cuts its log from %d on", t.Index)
+		return fmt.Sprintf("truncates its log from %d", t.Index)
 	case TraceAppendRejected:
 		return fmt.Sprintf("%d does not match, can meet at %d", t.Server, t.Index)
 	case TraceProgress:
@@ -44,8 +44,8 @@ func describeTrace(t Trace) string {
 		return fmt.Sprintf("offers %d its snapshot %d", t.Server, t.Index)
 	case TraceInstalled:
 		return fmt.Sprintf("installed snapshot %d", t.Index)
-	case TraceBirth:
-		return "birth " + t.Reason
+	case TraceBootstrap:
+		return "bootstrap " + t.Reason
 	case TraceRefused:
 		return fmt.Sprintf("refuses %d: %s", t.Server, t.Refusal)
 	case TraceRefusedByPeer:
@@ -57,13 +57,13 @@ func describeTrace(t Trace) string {
 	case TraceDropped:
 		return fmt.Sprintf("drops a message of %d: %s", t.Server, t.Reason)
 	case TraceGaveUp:
-		return "gives the change up: " + t.Reason
+		return "aborts the change: " + t.Reason
 	case TraceTransfer:
 		return "transfers leadership: " + t.Reason
 	case TraceTransferEnded:
 		return "still leads: " + t.Reason
 	case TraceDelayed:
-		return fmt.Sprintf("lets others stand first, applied %d", t.Index)
+		return fmt.Sprintf("delays its campaign, applied %d", t.Index)
 	case TraceLostLog:
 		return fmt.Sprintf("%d has lost its log after %d", t.Server, t.Index)
 	}
@@ -71,7 +71,7 @@ func describeTrace(t Trace) string {
 }
 
 func (c *cluster) logSave(h *host, u diskUpdate) {
-	if c.transcript == nil || c.hide["saves"] {
+	if c.transcript == nil || c.hiddenTypes["saves"] {
 		return
 	}
 	var parts []string
@@ -82,7 +82,7 @@ func (c *cluster) logSave(h *host, u diskUpdate) {
 		}
 	}
 	if b := u.save.Birth; b != nil {
-		parts = append(parts, fmt.Sprintf("birth %s complete %v", encodeMembership(b.Membership), b.Complete))
+		parts = append(parts, fmt.Sprintf("bootstrap %s complete %v", encodeMembership(b.Membership), b.Complete))
 	}
 	if s := u.save.Snapshot; s != nil {
 		how := "taken"
@@ -105,7 +105,7 @@ func (c *cluster) logRead(h *host, r Read) {
 	c.logf("%d: read %d at index %d", h.id, r.ID, r.Index)
 }
 
-// describeLog puts a log in a line: terms by index, as the dissertation's figures do.
+// describeLog formats a log as the list of its entries' terms, like the figures in the dissertation.
 func describeLog(h *host) string {
 	var terms []string
 	for _, e := range h.log.entries {
@@ -121,10 +121,10 @@ func describeLog(h *host) string {
 	return strings.Join(terms, " ")
 }
 
-// look puts a server in a few lines.
-func (h *host) look() string {
+// describe formats the state of a server in a few lines.
+func (h *host) describe() string {
 	if h.node == nil {
-		return fmt.Sprintf("%d: down, log [%d,%d), term %d", h.id, h.disk.log.first, h.disk.log.next(), h.disk.hard.Term)
+		return fmt.Sprintf("%d: down, log [%d,%d), term %d", h.id, h.disk.log.first, h.disk.log.next(), h.disk.hardState.Term)
 	}
 	s := h.node.Status()
 	text := fmt.Sprintf("%d: %s term %d leader %d log [%d,%d) saved %d commit %d applied %d snapshot %d", h.id, s.Role, s.Term, s.Leader,

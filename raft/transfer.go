@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// The errors of leadership transfers.
+// Leadership transfers return these errors.
 var (
 	// ErrTransferOpen: another transfer is under way; it ends within ElectionTimeoutMax.
 	ErrTransferOpen = errors.New("raft: a leadership transfer is in progress")
@@ -23,26 +23,26 @@ var (
 
 // TransferEnded is the result of a leadership transfer.
 type TransferEnded struct {
-	To ServerID // the server that was asked last; zero: none was
+	To ServerID // To is the last server that was asked to take over, or zero.
 	// Err is nil if a later term has begun, which counts as success. After ErrTransferTimeout or ErrTransferTarget (no
 	// reachable server can take over), this server is still the leader. After ErrTransferUnknown it is not.
 	Err error
 }
 
-// transfer is a leadership transfer under way (dissertation 3.10). It belongs to a term and ends with it.
+// transfer is a leadership transfer in progress (dissertation 3.10). It ends with the term at the latest.
 type transfer struct {
-	to     peer  // who is to take over; the zero value where the best one is looked for anew
-	chosen bool  // by the caller: nobody else will do
-	asked  bool  // by a caller, who is told of the end
-	leaves bool  // at its end this server does not lead on, whoever does
-	past   Index // whoever takes over must have executed this; zero: it need not
-	reason string
+	target       peer  // target is the successor, or zero if the leader has yet to choose one.
+	targetFixed  bool  // targetFixed is true if no other server may be tried.
+	requested    bool  // requested is true if a caller of TransferLeadership waits for the result.
+	mustStepDown bool  // mustStepDown is true if this server steps down even if the transfer fails.
+	executedMin  Index // executedMin is an entry that the successor must have executed, or zero.
+	reason       string
 
-	startedAt time.Duration
-	turnAt    time.Duration // when to is given up for another one
-	sentAt    time.Duration // when it was last told to campaign
-	sent      bool
-	tried     []peer
+	startedAt    time.Duration
+	nextTargetAt time.Duration // nextTargetAt is when the leader gives up on target and tries another server.
+	sentAt       time.Duration // sentAt is when the last TransferRequest was sent.
+	requestSent  bool
+	triedTargets []peer
 }
 
 // TransferLeadership transfers leadership to a voter. If to is zero, the leader chooses the server with the highest
@@ -56,33 +56,35 @@ type transfer struct {
 // If an error is returned, nothing was begun: ErrNotLeader, ErrTransferOpen, ErrTransferTarget or ErrFault.
 func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 	switch {
-	case !n.input(now):
+	case !n.beginInput(now):
 		return ErrFault
 	case n.role != RoleLeader:
 		return ErrNotLeader
-	case n.lead.transfer != nil && n.lead.transfer.asked:
+	case n.leadership.transfer != nil && n.leadership.transfer.requested:
 		return ErrTransferOpen
-	case n.storageHung() && n.best(nil) != nil: // asked for again and again, a transfer in vain would keep a leader that can do nothing
-		return because(ErrTransferOpen, "the leader's disk does not respond, so another server takes over")
+	// The leader must step down because of its disk. Repeated requests for a transfer that fails would otherwise keep
+	// it in office.
+	case n.isStorageHung() && n.bestSuccessor(nil) != nil:
+		return withReason(ErrTransferOpen, "the leader's disk does not respond, so another server takes over")
 	}
-	t := transfer{asked: true, reason: "requested"}
+	t := transfer{requested: true, reason: "requested"}
 	if to != 0 {
-		p := n.successor(to)
+		p := n.findSuccessor(to)
 		switch {
 		case to == n.config.ID:
-			return because(ErrTransferTarget, "server %d is already leader", to)
+			return withReason(ErrTransferTarget, "server %d is already leader", to)
 		case p == nil:
-			return because(ErrTransferTarget, "server %d is not a voter", to)
-		case !n.hears(p.member):
-			return because(ErrTransferTarget, "server %d is unreachable", to)
+			return withReason(ErrTransferTarget, "server %d is not a voter", to)
+		case !n.isReachable(p.member):
+			return withReason(ErrTransferTarget, "server %d is unreachable", to)
 		}
-		t.to, t.chosen = peer{p.member.ID, p.member.Store}, true
-	} else if n.best(nil) == nil {
-		return because(ErrTransferTarget, "no other voter is reachable")
+		t.target, t.targetFixed = peer{p.member.ID, p.member.Store}, true
+	} else if n.bestSuccessor(nil) == nil {
+		return withReason(ErrTransferTarget, "no other voter is reachable")
 	}
-	if n.lead.transfer != nil { // one that this server began by itself gives way
-		t.leaves = n.lead.transfer.leaves
-		n.lead.transfer = nil
+	if n.leadership.transfer != nil { // A requested transfer replaces an automatic one.
+		t.mustStepDown = n.leadership.transfer.mustStepDown
+		n.leadership.transfer = nil
 	}
 	n.beginTransfer(t)
 	return nil
@@ -92,79 +94,82 @@ func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 // election timeouts, so that others come first. If an error is returned, nothing was done: ErrNotLeader or ErrFault.
 func (n *Node) StepDown(now time.Duration) error {
 	switch {
-	case !n.input(now):
+	case !n.beginInput(now):
 		return ErrFault
 	case n.role != RoleLeader:
 		return ErrNotLeader
 	}
-	n.retire("requested")
+	n.stepDownAndDelayCampaign("requested")
 	return nil
 }
 
-// retire gives leadership up to nobody, and lets the others stand first.
-func (n *Node) retire(reason string) {
+// stepDownAndDelayCampaign steps down without a successor, and extends the election timer so that other servers
+// campaign first.
+func (n *Node) stepDownAndDelayCampaign(reason string) {
 	now := n.clock.now
 	n.stepDown(now, reason)
-	n.election.at = max(n.election.at, now+2*n.config.ElectionTimeoutMax)
+	n.election.timeoutAt = max(n.election.timeoutAt, now+2*n.config.ElectionTimeoutMax)
 }
 
-// successor returns the progress of a voter that may lead when what is in force has come to its end.
-func (n *Node) successor(id ServerID) *progress {
-	for _, p := range n.lead.progress {
-		if p.member.ID == id && n.maySucceed(p) {
+// findSuccessor returns the progress of the voter with this id, or nil. Outgoing voters of a joint membership are not
+// eligible.
+func (n *Node) findSuccessor(id ServerID) *progress {
+	for _, p := range n.leadership.progress {
+		if p.member.ID == id && n.isEligibleSuccessor(p) {
 			return p
 		}
 	}
 	return nil
 }
 
-func (n *Node) maySucceed(p *progress) bool {
+func (n *Node) isEligibleSuccessor(p *progress) bool {
 	for _, v := range n.membership().Voters {
-		if v.same(p.member) {
+		if v.sameIdentity(p.member) {
 			return true
 		}
 	}
 	return false
 }
 
-// best returns who should lead next, nil where nobody can: of the voters that are reached and were not tried, the one
-// with the highest priority among those that are ready and level, and else the one that is nearest to it.
-func (n *Node) best(tried []peer) *progress { return n.bestPast(tried, 0) }
+// bestSuccessor returns the best connected voter that is not in tried, or nil. It prefers the highest priority among
+// voters that are ready and have all committed entries. Otherwise it chooses the voter that is closest to that state.
+func (n *Node) bestSuccessor(tried []peer) *progress { return n.bestSuccessorPast(tried, 0) }
 
-// bestPast is best among those that are known to have executed an entry; zero: it makes no difference.
-func (n *Node) bestPast(tried []peer, past Index) *progress {
+// bestSuccessorPast is like bestSuccessor, but considers only voters that have executed the entry past. If past is
+// zero, it considers all voters.
+func (n *Node) bestSuccessorPast(tried []peer, past Index) *progress {
 	var best, all *progress
-	for _, p := range n.lead.progress {
-		if !n.maySucceed(p) || !n.reaches(p) || p.applied < past {
+	for _, p := range n.leadership.progress {
+		if !n.isEligibleSuccessor(p) || !n.isConnected(p) || p.applied < past {
 			continue
 		}
-		if all == nil || n.better(p, all) {
+		if all == nil || n.isBetterSuccessor(p, all) {
 			all = p
 		}
-		if !contains(tried, p.member) && (best == nil || n.better(p, best)) {
+		if !containsMember(tried, p.member) && (best == nil || n.isBetterSuccessor(p, best)) {
 			best = p
 		}
 	}
-	if best != nil && !n.ready(best) && n.ready(all) {
-		return nil // who is ready is asked once more before one that would answer nobody
+	if best != nil && !n.isReadyToLead(best) && n.isReadyToLead(all) {
+		return nil // The caller should retry a ready server before it tries one that could not serve clients.
 	}
 	return best
 }
 
-// reaches reports whether a member is heard of, and has answered what was sent since a connection to it failed last: one that has just
-// ended is no successor.
-func (n *Node) reaches(p *progress) bool { return n.hears(p.member) && !p.gone }
+// isConnected reports whether a member is reachable and has responded since its connection last failed. This excludes a
+// server that has just stopped.
+func (n *Node) isConnected(p *progress) bool { return n.isReachable(p.member) && !p.disconnected }
 
-func (n *Node) better(a, b *progress) bool {
+func (n *Node) isBetterSuccessor(a, b *progress) bool {
 	level := func(p *progress) bool { return p.match >= n.commit }
 	switch {
-	case n.ready(a) != n.ready(b):
-		return n.ready(a)
+	case n.isReadyToLead(a) != n.isReadyToLead(b):
+		return n.isReadyToLead(a)
 	case level(a) != level(b):
 		return level(a)
-	case level(a) && a.noRoom != b.noRoom:
-		return b.noRoom
-	case !n.ready(a) && a.applied != b.applied:
+	case level(a) && a.diskFull != b.diskFull:
+		return b.diskFull
+	case !n.isReadyToLead(a) && a.applied != b.applied:
 		return a.applied > b.applied
 	case level(a) && a.priority != b.priority:
 		return a.priority > b.priority
@@ -172,9 +177,9 @@ func (n *Node) better(a, b *progress) bool {
 	return a.match > b.match
 }
 
-func contains(list []peer, m Member) bool {
+func containsMember(list []peer, m Member) bool {
 	for _, p := range list {
-		if m.is(p.id, p.store) {
+		if m.hasIdentity(p.id, p.store) {
 			return true
 		}
 	}
@@ -183,160 +188,166 @@ func contains(list []peer, m Member) bool {
 
 func (n *Node) beginTransfer(t transfer) {
 	t.startedAt = n.clock.now
-	n.lead.transfer = &t
-	// A successor that is told to campaign is voted for although this leader is heard: what a quorum confirmed proves nothing
-	// any more about who leads. The message may arrive late, so this is for the rest of the term (dissertation 6.4.1).
-	n.lead.noLease = true
-	n.trace(Trace{Kind: TraceTransfer, Server: t.to.id, Reason: t.reason})
+	n.leadership.transfer = &t
+	// Voters grant the successor's requests despite their promises, so confirmed rounds no longer guarantee leadership.
+	// The TransferRequest may be delayed, so leases stay disabled for the rest of the term (dissertation 6.4.1).
+	n.leadership.leaseDisabled = true
+	n.trace(Trace{Kind: TraceTransfer, Server: t.target.id, Reason: t.reason})
 }
 
-// transferTurn goes on with a transfer. Every message on this path waits for no disk.
-func (n *Node) transferTurn() {
-	now, t := n.clock.now, n.lead.transfer
+// advanceTransfer takes the next step of a leadership transfer. Its messages never wait for a save, so it also works if
+// the disk hangs.
+func (n *Node) advanceTransfer() {
+	now, t := n.clock.now, n.leadership.transfer
 	switch {
 	case t == nil:
 		return
 	case now-t.startedAt >= n.config.ElectionTimeoutMax:
-		n.endTransfer(ErrTransferTimeout)
+		n.failTransfer(ErrTransferTimeout)
 		return
 	}
-	p := n.lead.of(t.to.id, t.to.store)
+	p := n.leadership.progressOf(t.target.id, t.target.store)
 	switch {
-	case t.chosen && p == nil:
-		n.endTransfer(ErrTransferTarget)
+	case t.targetFixed && p == nil:
+		n.failTransfer(ErrTransferTarget)
 		return
-	case p == nil || !t.chosen && (now >= t.turnAt || !n.reaches(p)):
-		if p = n.bestPast(t.tried, t.past); p == nil {
-			t.tried = t.tried[:0]
-			if p = n.bestPast(nil, t.past); p == nil {
-				if t.asked || !t.leaves {
-					n.endTransfer(ErrTransferTarget) // as it would not have begun
+	case p == nil || !t.targetFixed && (now >= t.nextTargetAt || !n.isConnected(p)):
+		if p = n.bestSuccessorPast(t.triedTargets, t.executedMin); p == nil {
+			t.triedTargets = t.triedTargets[:0]
+			if p = n.bestSuccessorPast(nil, t.executedMin); p == nil {
+				if t.requested || !t.mustStepDown {
+					n.failTransfer(ErrTransferTarget) // TransferLeadership would return the same error now.
 				}
-				return // a server that is to go by itself goes when the time is over: somebody may be reached until then
+				// A leader that must step down keeps waiting until the timeout, because a successor may still become
+				// reachable.
+				return
 			}
 		}
-		t.to, t.sent, t.turnAt = peer{p.member.ID, p.member.Store}, false, now+n.config.ElectionTimeoutMin/2
-		t.tried = append(t.tried, t.to)
+		t.target, t.requestSent, t.nextTargetAt = peer{p.member.ID, p.member.Store}, false, now+n.config.ElectionTimeoutMin/2
+		t.triedTargets = append(t.triedTargets, t.target)
 	}
-	if p.match < n.trail.last() || t.sent && now-t.sentAt < n.config.HeartbeatInterval {
+	if p.match < n.terms.last() || t.requestSent && now-t.sentAt < n.config.HeartbeatInterval {
 		return
 	}
-	// Callers of entries that are not committed when the term ends never learn their outcome. The wait is short because
-	// servers that are too far behind to commit can still elect the successor.
-	if n.commit < n.trail.last() && now-t.startedAt < n.config.HeartbeatInterval {
+	// If the term ends before an entry is committed, its caller never learns the outcome, so wait for the commit. The
+	// wait is short, because servers that are too far behind to commit can still elect the successor.
+	if n.commit < n.terms.last() && now-t.startedAt < n.config.HeartbeatInterval {
 		return
 	}
-	t.sent, t.sentAt = true, now
-	n.sendNow(Message{
-		Type: MessageTransferRequest, To: t.to.id, ToStore: t.to.store, Term: n.hard.Term,
-		LastIndex: n.trail.last(), LastTerm: n.trail.lastTerm(),
+	t.requestSent, t.sentAt = true, now
+	n.queueMessage(Message{
+		Type: MessageTransferRequest, To: t.target.id, ToStore: t.target.store, Term: n.hardState.Term,
+		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(),
 	}, 0)
 }
 
-// endTransfer ends a transfer that nobody followed.
-func (n *Node) endTransfer(why error) {
-	t := n.lead.transfer
-	n.lead.transfer = nil
-	n.leadsAgain()
-	n.lead.priorityAt, n.lead.relieveAt = n.clock.now+n.priorityWait(), n.clock.now+2*n.config.ElectionTimeoutMax
-	n.trace(Trace{Kind: TraceTransferEnded, Server: t.to.id, Reason: "the successor did not take over"})
-	if t.leaves {
-		n.transferEnded(t, ErrTransferUnknown)
-		n.retire(t.reason)
+// failTransfer ends a transfer in which no successor took over.
+func (n *Node) failTransfer(why error) {
+	t := n.leadership.transfer
+	n.leadership.transfer = nil
+	n.updateTransferBackoff()
+	n.leadership.nextPriorityTransferAt, n.leadership.nextApplyLagTransferAt = n.clock.now+n.priorityTransferDelay(), n.clock.now+2*n.config.ElectionTimeoutMax
+	n.trace(Trace{Kind: TraceTransferEnded, Server: t.target.id, Reason: "the successor did not take over"})
+	if t.mustStepDown {
+		n.reportTransferEnd(t, ErrTransferUnknown)
+		n.stepDownAndDelayCampaign(t.reason)
 		return
 	}
-	n.transferEnded(t, why)
+	n.reportTransferEnd(t, why)
 }
 
-// transferEnded reports the end; the proposals that waited for it are heard again.
-func (n *Node) transferEnded(t *transfer, err error) {
-	n.actions().TransferEnded = &TransferEnded{To: t.to.id, Err: err}
+// reportTransferEnd sets Actions.TransferEnded, so that the server can retry the proposals that it held back.
+func (n *Node) reportTransferEnd(t *transfer, err error) {
+	n.pendingActions().TransferEnded = &TransferEnded{To: t.target.id, Err: err}
 }
 
-// handing reports whether nothing may be appended, because this leader is about to go.
-func (n *Node) handing() bool { return n.lead.transfer != nil || n.leaving() }
+// isHandingOver reports whether this leader is about to give up leadership. It must not append entries then.
+func (n *Node) isHandingOver() bool { return n.leadership.transfer != nil || n.isLeaving() }
 
-// priorityPatience is how many election timeouts a leader lets pass, at its beginning and after a transfer in vain, before it
-// hands over to a server with a higher priority: leadership must not go round. Each time that it comes back within twice as long, which
-// is what a preferred server that nobody else can reach brings about, the time doubles, up to priorityVainMax times.
+// A leader waits transferDelayTimeouts election timeouts before it transfers to a server with a higher priority, both
+// after its election and after a failed transfer. This keeps leadership from rotating. The delay doubles each time
+// leadership returns within twice the delay, at most transferBackoffMax times. That happens if the preferred server
+// cannot reach the other voters.
 const (
-	priorityPatience = 5
-	priorityVainMax  = 4
+	transferDelayTimeouts = 5
+	transferBackoffMax    = 4
 )
 
-// preference is what a server remembers over its leaderships of those that it handed over to a higher priority.
-type preference struct {
-	handed   bool // since it led last
-	handedAt time.Duration
-	vain     int // how often in a row it was of no use
+// transferBackoff remembers, across terms, whether this server's automatic transfers have lasted.
+type transferBackoff struct {
+	transferred   bool // transferred is true if this server's last leadership ended with such a transfer.
+	transferredAt time.Duration
+	failures      int // failures counts the consecutive transfers after which leadership soon returned.
 }
 
-// priorityWait is how long this leader keeps leadership although a higher priority is there.
-func (n *Node) priorityWait() time.Duration {
-	return priorityPatience * n.config.ElectionTimeoutMax << n.preference.vain
+// priorityTransferDelay returns how long this leader waits before it transfers to a server with a higher priority.
+func (n *Node) priorityTransferDelay() time.Duration {
+	return transferDelayTimeouts * n.config.ElectionTimeoutMax << n.transferBackoff.failures
 }
 
-// leadsAgain looks, at the beginning of a leadership, what became of the last one that was handed to a higher priority.
-func (n *Node) leadsAgain() {
-	p := &n.preference
+// updateTransferBackoff is called when this server becomes leader or stays leader after a failed transfer. It increases
+// the backoff if the last automatic transfer was recent, and resets it otherwise.
+func (n *Node) updateTransferBackoff() {
+	p := &n.transferBackoff
 	switch {
-	case !p.handed:
-	case n.clock.now-p.handedAt < 2*n.priorityWait():
-		p.vain = min(p.vain+1, priorityVainMax)
+	case !p.transferred:
+	case n.clock.now-p.transferredAt < 2*n.priorityTransferDelay():
+		p.failures = min(p.failures+1, transferBackoffMax)
 	default:
-		p.vain = 0
+		p.failures = 0
 	}
-	p.handed = false
+	p.transferred = false
 }
 
-// preferOthers begins a transfer that nobody asked for: to a server with a higher priority that is level, or to
-// whoever can, when the own disk hangs. Where nobody else votes, or is heard of, it helps nobody that this leader goes.
-func (n *Node) preferOthers() {
+// maybeStartTransfer starts an automatic transfer if the leader's disk is hung or full, if its state machine lags, or
+// if a voter with a higher priority has caught up. The leader stays if no other voter is reachable, because stepping
+// down would only cause an outage.
+func (n *Node) maybeStartTransfer() {
 	now := n.clock.now
-	if n.lead.transfer != nil || n.alone() {
+	if n.leadership.transfer != nil || n.isOnlyMember() {
 		return
 	}
-	if n.storageHung() && n.best(nil) != nil {
-		n.beginTransfer(transfer{leaves: true, reason: "the leader's disk does not respond"})
+	if n.isStorageHung() && n.bestSuccessor(nil) != nil {
+		n.beginTransfer(transfer{mustStepDown: true, reason: "the leader's disk does not respond"})
 		return
 	}
-	if n.preferRoom(); n.lead.transfer != nil {
+	if n.transferIfDiskFull(); n.leadership.transfer != nil {
 		return
 	}
-	if n.relieve(); n.lead.transfer != nil {
+	if n.transferIfApplyLags(); n.leadership.transfer != nil {
 		return
 	}
 	at := n.memberships[len(n.memberships)-1]
-	if now < n.lead.priorityAt || at.Membership.Changing() || at.Index > n.commit || !n.ownTermCommitted() {
+	if now < n.leadership.nextPriorityTransferAt || at.Membership.Changing() || at.Index > n.commit || !n.ownTermCommitted() {
 		return
 	}
 	best := (*progress)(nil)
-	for _, p := range n.lead.progress {
-		if p.priority > n.config.Priority && !p.noRoom && n.maySucceed(p) && n.hears(p.member) && p.state == ProgressStream && p.match >= n.commit &&
-			n.ready(p) && (best == nil || p.priority > best.priority) {
+	for _, p := range n.leadership.progress {
+		if p.priority > n.config.Priority && !p.diskFull && n.isEligibleSuccessor(p) && n.isReachable(p.member) && p.state == ProgressStream && p.match >= n.commit &&
+			n.isReadyToLead(p) && (best == nil || p.priority > best.priority) {
 			best = p
 		}
 	}
 	if best != nil {
-		n.preference.handed, n.preference.handedAt = true, now
-		n.beginTransfer(transfer{to: peer{best.member.ID, best.member.Store}, chosen: true, reason: "the successor has a higher priority"})
+		n.transferBackoff.transferred, n.transferBackoff.transferredAt = true, now
+		n.beginTransfer(transfer{target: peer{best.member.ID, best.member.Store}, targetFixed: true, reason: "the successor has a higher priority"})
 	}
 }
 
-// handleTransferRequest campaigns at once, for the leader that asked for it (dissertation 3.10): without asking first,
-// and with requests that voters grant although they hear a leader. It dies with its term and with a log that is shorter
-// than the leader's was.
+// handleTransferRequest starts an election immediately at the leader's request (dissertation 3.10). It skips the
+// pre-vote, and voters grant its requests even though they have a leader. The request is ignored if its term has ended,
+// or if this server lacks the leader's last entry.
 func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
-	term, ok := n.trail.termAt(m.LastIndex)
-	if m.Term != n.hard.Term || m.sender() != n.leader || !n.electable() || !ok || term != m.LastTerm {
+	term, ok := n.terms.termAt(m.LastIndex)
+	if m.Term != n.hardState.Term || m.sender() != n.leader || !n.canCampaign() || !ok || term != m.LastTerm {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "a leadership transfer that has ended, or that this server cannot accept"})
 		return
 	}
-	n.campaign(now, true)
+	n.startElection(now, true)
 }
 
-// storageHung reports whether saves are under way and none has completed for an election timeout.
-func (n *Node) storageHung() bool {
+// isStorageHung reports whether saves are pending and none has completed for an election timeout.
+func (n *Node) isStorageHung() bool {
 	s := &n.saves
-	return s.issued > s.done && n.clock.now-s.movedAt >= n.config.ElectionTimeoutMax
+	return s.lastIssued > s.lastCompleted && n.clock.now-s.progressedAt >= n.config.ElectionTimeoutMax
 }

@@ -2,72 +2,72 @@ package raft
 
 import "sort"
 
-// weights knows about how many bytes a range of recent entries takes, so that the Node can keep its windows without
-// holding a byte of them. It keeps a point at every block that is large and else at every few KiB, and interpolates
-// between points: a range is off by less than granule at either end, and where the log was cut inside it, and a large
-// block is never split.
-type weights struct {
-	points []point
-	next   Index
-	total  uint64
+// sizeIndex estimates the size in bytes of a range of recent entries, so that the Node can enforce its limits without
+// holding the entries. It stores a point at every large block, and otherwise every few KiB, and interpolates between
+// points. An estimate is off by less than sizePointSpacing at each end of the range and at each truncation inside it. A
+// large block is never split.
+type sizeIndex struct {
+	points     []sizePoint
+	next       Index
+	totalBytes uint64
 }
 
-// point says how many bytes lie before index.
-type point struct {
-	index Index
-	bytes uint64
+// sizePoint records the total size of the entries before index.
+type sizePoint struct {
+	index       Index
+	bytesBefore uint64
 }
 
-// granule is the distance of points, in bytes: 16 B of bookkeeping for each.
-const granule = 4 << 10
+// sizePointSpacing is the distance between points in bytes. Each point costs 16 bytes of memory.
+const sizePointSpacing = 4 << 10
 
-// add appends a block.
-func (w *weights) add(first, next Index, bytes int) {
-	if len(w.points) == 0 || bytes >= granule || w.total-w.points[len(w.points)-1].bytes >= granule {
-		w.points = append(w.points, point{index: first, bytes: w.total})
+// add records a block that was appended to the log.
+func (w *sizeIndex) add(first, next Index, bytes int) {
+	if len(w.points) == 0 || bytes >= sizePointSpacing || w.totalBytes-w.points[len(w.points)-1].bytesBefore >= sizePointSpacing {
+		w.points = append(w.points, sizePoint{index: first, bytesBefore: w.totalBytes})
 	}
-	w.total += uint64(bytes)
+	w.totalBytes += uint64(bytes)
 	w.next = next
 }
 
-// span returns the points around i: the last one at or below it and the one after that, or the end.
-func (w *weights) span(i Index) (p, q point, k int) {
+// pointsAround returns the last point at or below i, and the next point or the end of the log. k is the position of p.
+func (w *sizeIndex) pointsAround(i Index) (p, q sizePoint, k int) {
 	k = sort.Search(len(w.points), func(k int) bool { return w.points[k].index > i }) - 1
-	q = point{index: w.next, bytes: w.total}
+	q = sizePoint{index: w.next, bytesBefore: w.totalBytes}
 	if k+1 < len(w.points) {
 		q = w.points[k+1]
 	}
 	return w.points[max(k, 0)], q, k
 }
 
-// before returns about how many bytes lie before index i, counted from an arbitrary start.
-func (w *weights) before(i Index) uint64 {
+// bytesBefore estimates the size of the entries before index i. Only differences between its results are meaningful.
+func (w *sizeIndex) bytesBefore(i Index) uint64 {
 	if len(w.points) == 0 || i >= w.next {
-		return w.total
+		return w.totalBytes
 	}
-	p, q, k := w.span(i)
+	p, q, k := w.pointsAround(i)
 	if k < 0 || q.index == p.index {
-		return p.bytes
+		return p.bytesBefore
 	}
-	return p.bytes + (q.bytes-p.bytes)*uint64(i-p.index)/uint64(q.index-p.index)
+	return p.bytesBefore + (q.bytesBefore-p.bytesBefore)*uint64(i-p.index)/uint64(q.index-p.index)
 }
 
-// size returns about how many bytes the entries from index from up to, not including, index to take.
-func (w *weights) size(from, to Index) int {
+// size estimates the size of the entries from index from up to, but not including, index to.
+func (w *sizeIndex) size(from, to Index) int {
 	if from >= to {
 		return 0
 	}
-	return int(w.before(to) - w.before(from))
+	return int(w.bytesBefore(to) - w.bytesBefore(from))
 }
 
-// cut returns where a message that begins at from ends, so that it takes at most about bytesMax bytes and at least one
-// entry, and does not end inside a large block.
-func (w *weights) cut(from, to Index, bytesMax int) Index {
+// messageEnd returns the exclusive end of a message that starts at from. The message has at least one entry and about
+// bytesMax bytes at most, and does not end inside a large block.
+func (w *sizeIndex) messageEnd(from, to Index, bytesMax int) Index {
 	if w.size(from, to) <= bytesMax {
 		return to
 	}
-	target := w.before(from) + uint64(bytesMax)
-	k := sort.Search(len(w.points), func(k int) bool { return w.points[k].bytes > target }) - 1
+	target := w.bytesBefore(from) + uint64(bytesMax)
+	k := sort.Search(len(w.points), func(k int) bool { return w.points[k].bytesBefore > target }) - 1
 	end := w.next
 	if k >= 0 && w.points[k].index > from {
 		end = w.points[k].index
@@ -77,21 +77,22 @@ func (w *weights) cut(from, to Index, bytesMax int) Index {
 	return max(from+1, min(end, to))
 }
 
-func (w *weights) truncate(from Index) {
+func (w *sizeIndex) truncate(from Index) {
 	if from >= w.next {
 		return
 	}
-	w.total = w.before(from)
+	w.totalBytes = w.bytesBefore(from)
 	for len(w.points) > 0 && w.points[len(w.points)-1].index >= from {
 		w.points = w.points[:len(w.points)-1]
 	}
 	w.next = from
 }
 
-// forget drops the points that only describe entries below first.
-func (w *weights) forget(first Index) {
+// compact drops the points that describe only entries below first.
+func (w *sizeIndex) compact(first Index) {
 	k := sort.Search(len(w.points), func(k int) bool { return w.points[k].index > first }) - 1
-	if k > len(w.points)/2 { // amortised: each point is moved at most twice
+	// Waiting until half of the points are obsolete keeps the amortized cost of copying constant.
+	if k > len(w.points)/2 {
 		w.points = append(w.points[:0], w.points[k:]...)
 	}
 }
