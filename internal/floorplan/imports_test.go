@@ -86,6 +86,7 @@ var plan = []room{
 		".",
 		"raft", "statemachine/...", "persistentlog/...", "transport/...", "server", "server/servertest", "client", "sim", "config",
 	}},
+	{path: "internal/compat", floor: 6},
 	{path: "internal/floorplan", floor: 6},
 }
 
