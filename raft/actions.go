@@ -126,7 +126,8 @@ const (
 // Read is the result of a call to Node.ReadIndex.
 type Read struct {
 	ID ReadID
-	// Index is the index that the state machine must have applied before the read is answered. It is zero where Err is set.
+	// Index is the index that the state machine must have applied before the read is answered. It is zero if Err is
+	// set.
 	Index Index
 	// Err is ErrNotLeader when leadership was lost before the read was confirmed.
 	Err error

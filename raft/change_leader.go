@@ -23,18 +23,18 @@ var (
 	ErrChangeUnsafe = errors.New("raft: the change could cost the group its majority")
 )
 
-// FromBootstrap stands for the initial membership in MembershipChange.From. That membership's own index, zero, cannot be
-// used there, because zero means "any membership". FromBootstrap is unambiguous: entry 1 is always a leader's no-op, never
-// a membership.
+// FromBootstrap stands for the initial membership in MembershipChange.From. That membership's own index, zero, cannot
+// be used there, because zero means "any membership". FromBootstrap is unambiguous: entry 1 is always a leader's no-op,
+// never a membership.
 const FromBootstrap Index = 1
 
 // MembershipChange is the argument of ChangeMembership. Either all of Changes are made, or none.
 type MembershipChange struct {
 	Changes []Change
 	// From guards against concurrent changes: unless the current membership has this index (MembershipAt.Index), the
-	// error is ErrChangeMoved. Use FromBootstrap for the initial membership, or zero to skip the check. Take the index from
-	// a committed membership, such as the result of a server's or client's Members method. An uncommitted membership
-	// can still be replaced by a different one at the same index.
+	// error is ErrChangeMoved. Use FromBootstrap for the initial membership, or zero to skip the check. Take the index
+	// from a committed membership, such as the result of a server's or client's Members method. An uncommitted
+	// membership can still be replaced by a different one at the same index.
 	From Index
 	// Forced skips two checks: that a majority of the resulting voters is reachable, and that no server still runs on a
 	// store that is being replaced. Forced is not stored in the log, so a new leader that takes over the change runs

@@ -149,9 +149,10 @@ func hexDigit(c byte) (byte, bool) {
 // kindMax is the highest entry kind that this version can execute.
 const kindMax = KindRollback
 
-// CheckKindSupported checks that it is safe to propose an entry of the given kind. Call it on the leader for any kind above
-// KindSession, because an older replica stops at a kind that it does not know. Every member, including learners, must
-// be reachable, support the kind, and have saved the log up to the index saved. The error names a member that does not.
+// CheckKindSupported checks that it is safe to propose an entry of the given kind. Call it on the leader for any kind
+// above KindSession, because an older replica stops at a kind that it does not know. Every member, including learners,
+// must be reachable, support the kind, and have saved the log up to the index saved. The error names a member that does
+// not.
 func (n *Node) CheckKindSupported(kind Kind, saved Index) error {
 	if n.role != RoleLeader {
 		return ErrNotLeader

@@ -68,10 +68,11 @@ type Refusal uint8
 const (
 	// RefusalNone is no refusal.
 	RefusalNone Refusal = 0
-	// RefusalUnrecognizedStore: the sender's id belongs to another store. Its disk was lost or exchanged. Replace the server
-	// with a membership change, and never put an old copy back.
+	// RefusalUnrecognizedStore: the sender's id belongs to another store. Its disk was lost or exchanged. Replace the
+	// server with a membership change, and never put an old copy back.
 	RefusalUnrecognizedStore Refusal = 1
-	// RefusalAlreadyBootstrapped: the group is already bootstrapped, with another membership, other stores or other limits.
+	// RefusalAlreadyBootstrapped: the group is already bootstrapped, with another membership, other stores or other
+	// limits.
 	RefusalAlreadyBootstrapped Refusal = 2
 	// RefusalNotBootstrapped: the receiver never took part in the group's bootstrap and has no log of the group.
 	RefusalNotBootstrapped Refusal = 3
@@ -80,10 +81,11 @@ const (
 	// RefusalLostLog: the sender's log ends before entries that it acknowledged. A server that receives this refusal
 	// stores it (HardState.Lost).
 	RefusalLostLog Refusal = 5
-	// RefusalInitialMembers: the initial members in the proposed bootstrap record differ from the receiver's configuration.
+	// RefusalInitialMembers: the initial members in the proposed bootstrap record differ from the receiver's
+	// configuration.
 	RefusalInitialMembers Refusal = 6
-	// RefusalLostBootstrap: the sender asks to bootstrap the group, although its store has already confirmed the bootstrap.
-	// Either the store has lost its bootstrap record, or the request was delayed.
+	// RefusalLostBootstrap: the sender asks to bootstrap the group, although its store has already confirmed the
+	// bootstrap. Either the store has lost its bootstrap record, or the request was delayed.
 	RefusalLostBootstrap Refusal = 7
 )
 
@@ -197,8 +199,8 @@ type Message struct {
 	// Full, in a HeartbeatResponse, reports that the sender's disk has no space left except the reserve. The sender
 	// still stores what the leader sends. A leader accepts nothing new from clients while no majority has space.
 	Full bool
-	// KindMax, in a HeartbeatResponse, is the highest kind of entry that the sender executes. Zero: the sender's version
-	// does not report it.
+	// KindMax, in a HeartbeatResponse, is the highest kind of entry that the sender executes. Zero: the sender's
+	// version does not report it.
 	KindMax Kind
 	// Run, in a ReadIndexRequest, is Config.Run of the Node that asks. The response repeats it.
 	Run RunID

@@ -232,8 +232,8 @@ func (n *Node) Applied(now time.Duration, index Index, due int64, hasDue bool) {
 	}
 }
 
-// Propose appends count entries of one kind (command, session or set-back) as one block of the given length, and returns
-// the index of the first. This turn's Save contains the block, still blank.
+// Propose appends count entries of one kind (command, session or rollback) as one block of the given length, and
+// returns the index of the first. This turn's Save contains the block, still blank.
 //
 // If an error is returned, nothing was appended. ErrNotLeader: only a leader accepts proposals. ErrTransferring: keep
 // the proposals until the leadership transfer has ended (dissertation 3.10). ErrUncommittedFull: too many bytes wait

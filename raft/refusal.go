@@ -7,8 +7,8 @@ import "time"
 // can detect the loss, and later leaders cannot. So this server saves the fact, and never counts toward a quorum again.
 func (n *Node) handleRefusal(now time.Duration, m *Message) {
 	if m.Refusal == RefusalLostBootstrap && !n.bootstrap.record.IsZero() {
-		// This server has the bootstrap record, complete or not: the peer answered a request from before it was saved. The
-		// status would otherwise report lost data until that peer talks to this server again.
+		// This server has the bootstrap record, complete or not: the peer answered a request from before it was saved.
+		// The status would otherwise report lost data until that peer talks to this server again.
 		return
 	}
 	if m.Refusal == RefusalRemoved {
