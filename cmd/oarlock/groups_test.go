@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -171,4 +172,42 @@ func TestWaitFailsUntilANewDiskIsInEveryGroup(t *testing.T) {
 	c.openGroup(1, config.Group{ID: 2, Founders: groupMembers[2]})
 	oarlock(t, "member", "replace", c.path, "1", "--group", "2").succeeds(t)
 	oarlock(t, "member", "wait", c.path, "1").succeeds(t)
+}
+
+func TestEveryGroupIsRecoveredFromStoppedServers(t *testing.T) {
+	t.Parallel()
+	old := startGroupCluster(t)
+	old.closeAll()
+	dirs, files := []string{old.dataDir(1), old.dataDir(2), old.dataDir(3)}, t.TempDir()
+	recoverTo := func(file string, flags ...string) ended {
+		to := []string{"recover", "--to", filepath.Join(files, file), "--confirm", old.conf.Cluster.String()}
+		return oarlock(t, slices.Concat(to, dirs, flags)...)
+	}
+	recoverTo("all").fails(t, exitFailed, "would miss groups [2 3]", "--group N")
+	require.NoFileExists(t, filepath.Join(files, "all"))
+	for _, args := range [][]string{{"log", "dump", dirs[1]}, {"log", "verify", dirs[1]}, {"log", "diff", dirs[0], dirs[1]}} {
+		oarlock(t, args...).fails(t, exitFailed, "would miss groups [2 3]", "--group N")
+	}
+	dump := oarlock(t, "log", "dump", dirs[1], "--group", "3").succeeds(t)
+	require.Contains(t, dump, "group3/0")
+	require.NotContains(t, dump, "group1/0")
+	oarlock(t, "log", "verify", dirs[1], "--group", "3").succeeds(t)
+	oarlock(t, "log", "verify", dirs[0], "--group", "3").fails(t, exitFailed, "has no group 3")
+
+	require.Contains(t, recoverTo("1", "--group", "1").succeeds(t), "holds only group 1; recover each of the groups [1 2 3]")
+	out := recoverTo("3", "--group", "3").succeeds(t)
+	require.Contains(t, out, "skipped: ")
+	require.Contains(t, out, "config.Rollback")
+
+	c := &groupCluster{testCluster: newTestCluster(t, 1), servers: make(map[raft.ServerID]*config.Server)}
+	t.Cleanup(c.closeAll)
+	oarlock(t, "init", c.path, "--from-backup", filepath.Join(files, "1")).succeeds(t)
+	c.open(1)
+	c.openGroup(1, config.Group{ID: 3, Founders: []raft.ServerID{1}, New: true})
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	_, err := config.Rollback(t.Context(), c.connectTo(3), filepath.Join(files, "3"), config.RollbackOptions{Machine: kv.New(), OtherCluster: true})
+	require.NoError(t, err)
+	for _, group := range []raft.GroupID{1, 3} {
+		c.kept(c.connectTo(group), old.written[group])
+	}
 }

@@ -13,11 +13,12 @@ import (
 
 const stoppedHelp = "The server must be stopped. No file in DATA_DIR is changed: the command reads a copy of the log,\nwhich it makes in the --scratch directory."
 
-// logFlags are those of the log commands.
+// logFlags holds the flags of the log commands.
 type logFlags struct {
 	scratch  string
 	from, to uint64
 	asJSON   bool
+	group    groupFlag
 }
 
 func newLog() *cobra.Command {
@@ -27,6 +28,7 @@ func newLog() *cobra.Command {
 		Long: "Shows, verifies or compares the logs of stopped servers.\n\n" + stoppedHelp,
 	}
 	c.PersistentFlags().StringVar(&f.scratch, "scratch", "", "directory for copies of the logs (default: the system's temporary directory)")
+	f.group.addTo(c, groupRequiredHelp)
 	dump := &cobra.Command{
 		Use: "dump DATA_DIR", Short: "Print the entries of a log", Args: args("DATA_DIR"),
 		Long: "Prints a server's snapshots, and each entry of its log with term, kind, size and content.\n\n" + stoppedHelp +
@@ -39,7 +41,7 @@ func newLog() *cobra.Command {
 			"If the content of an entry cannot be decoded, the \"error\" field gives the reason and the \"body\"\n" +
 			"field contains the content in base64.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return withStopped(a, f.scratch, func(s []*config.Stopped) error { return dumpLog(s[0], f) })
+			return f.withStopped(a, func(s []*config.Stopped) error { return dumpLog(s[0], f) })
 		},
 	}
 	dump.Flags().Uint64Var(&f.from, "from", 0, "first entry to print (default: the first in the log)")
@@ -50,7 +52,7 @@ func newLog() *cobra.Command {
 		Long: "Reads the whole log and all snapshots of a server, and verifies their checksums.\n\n" + stoppedHelp +
 			"\n\nExit status 1: data is damaged or missing. The output shows which data.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return withStopped(a, f.scratch, func(s []*config.Stopped) error { return verifyStopped(s[0]) })
+			return f.withStopped(a, func(s []*config.Stopped) error { return verifyStopped(s[0]) })
 		},
 	}
 	diff := &cobra.Command{
@@ -58,15 +60,15 @@ func newLog() *cobra.Command {
 		Long: "Compares the logs of two servers of a cluster, and prints the first entry at which they differ. It is\n" +
 			"normal for uncommitted entries to differ. Committed entries must never differ.\n\n" + stoppedHelp + "\n\nExit status 1: the logs differ.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return withStopped(a, f.scratch, func(s []*config.Stopped) error { return diffLogs(s[0], s[1]) })
+			return f.withStopped(a, func(s []*config.Stopped) error { return diffLogs(s[0], s[1]) })
 		},
 	}
 	c.AddCommand(dump, verify, diff)
 	return c
 }
 
-// withStopped opens the directories of stopped servers for a command.
-func withStopped(dirs []string, scratch string, run func([]*config.Stopped) error) (err error) {
+// withStopped opens the chosen group in each data directory, calls run, and closes the directories again.
+func (f *logFlags) withStopped(dirs []string, run func([]*config.Stopped) error) (err error) {
 	var open []*config.Stopped
 	defer func() {
 		for _, s := range slices.Backward(open) {
@@ -74,19 +76,22 @@ func withStopped(dirs []string, scratch string, run func([]*config.Stopped) erro
 		}
 	}()
 	for _, dir := range dirs {
-		s, err := config.OpenStopped(dir, scratch)
+		s, err := config.OpenStoppedGroup(dir, f.scratch, f.group.orDefault())
 		if err != nil {
 			return fmt.Errorf("%w; nothing was changed", err)
 		}
 		open = append(open, s)
 	}
+	if err := f.group.requireSingleStoredGroup(open); err != nil {
+		return err
+	}
 	return run(open)
 }
 
-// verifyStopped reads everything that a server has.
+// verifyStopped reads the group's whole log and all its snapshots, and prints the result of each check.
 func verifyStopped(s *config.Stopped) error {
 	var wrong []error
-	say := func(what string, err error) {
+	report := func(what string, err error) {
 		result := "all checksums match"
 		if err != nil {
 			result = err.Error()
@@ -102,22 +107,22 @@ func verifyStopped(s *config.Stopped) error {
 	if first <= s.Last {
 		what = fmt.Sprintf("entries %d to %d", first, s.Last)
 	}
-	say(what, s.Blocks(first, s.Last+1, func(raft.Block) error { return nil }))
+	report(what, s.Blocks(first, s.Last+1, func(raft.Block) error { return nil }))
 	if s.Lost {
-		say("the end of the log", errors.New("acknowledged entries are missing, so the server no longer votes; replace its store"))
+		report("the end of the log", errors.New("acknowledged entries are missing, so the server no longer votes; replace its store"))
 	}
 	list, err := s.Snapshots()
 	if err != nil {
-		say("snapshots", err)
+		report("snapshots", err)
 	}
 	usable := first == 1
 	for _, meta := range list {
 		err := s.VerifySnapshot(meta)
-		say(fmt.Sprintf("snapshot of entry %d", meta.Index), err)
+		report(fmt.Sprintf("snapshot of entry %d", meta.Index), err)
 		usable = usable || err == nil && meta.Index+1 >= first
 	}
 	if !usable {
-		say("the state", fmt.Errorf("the log begins with entry %d, but no usable snapshot covers the earlier "+
+		report("the state", fmt.Errorf("the log begins with entry %d, but no usable snapshot covers the earlier "+
 			"entries; the server needs a snapshot from another server", first))
 	}
 	if len(wrong) > 0 {

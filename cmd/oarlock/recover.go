@@ -19,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 )
 
 type recoverFlags struct {
@@ -26,6 +27,7 @@ type recoverFlags struct {
 	scratch    string
 	useServer  uint64
 	confirm    string
+	group      groupFlag
 }
 
 func newRecover() *cobra.Command {
@@ -41,6 +43,7 @@ func newRecover() *cobra.Command {
 			"remaining servers to one machine, and pass them all as arguments. The command copies each log to the\n" +
 			"--scratch directory and reads the copy. It refuses to write a backup while any server of the cluster\n" +
 			"still responds.\n\n" +
+			"A backup holds one group. If the servers have several groups, recover each of them with --group.\n\n" +
 			"By default, the copies go into the directory that contains the --to file. Without --to, they go into\n" +
 			"the system's temporary directory.",
 		Args: func(c *cobra.Command, given []string) error {
@@ -57,6 +60,7 @@ func newRecover() *cobra.Command {
 	c.Flags().Uint64Var(&f.useServer, "use",
 		0, "recover from the server with this id, even if its log is not the newest or it has lost data")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id; skips the confirmation prompt")
+	f.group.addTo(c, groupRequiredHelp)
 	return c
 }
 
@@ -64,35 +68,18 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	if f.scratch == "" && f.outputFile != "" {
 		f.scratch = filepath.Dir(f.outputFile)
 	}
-	var left []*config.Stopped
+	var survivors []*config.Stopped
 	defer func() {
-		for _, s := range left {
+		for _, s := range survivors {
 			err = errors.Join(err, s.Close())
 		}
 	}()
-	var unreadable []string
-	for _, dir := range dirs {
-		s, err := config.OpenStopped(dir, f.scratch)
-		if errors.Is(err, persistentlog.ErrInUse) {
-			return fmt.Errorf("%w; nothing was changed", err)
-		}
-		if err != nil {
-			unreadable = append(unreadable, err.Error())
-			continue
-		}
-		left = append(left, s)
+	survivors, unreadable, err := openSurvivors(dirs, f)
+	if err != nil {
+		return err
 	}
-	if len(left) == 0 {
-		return fmt.Errorf("none of the directories can be read: %s", strings.Join(unreadable, "; "))
-	}
-	for _, s := range left {
-		if s.Cluster != left[0].Cluster {
-			return fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s: all directories must belong to the same cluster",
-				left[0].Dir, left[0].Cluster, s.Dir, s.Cluster)
-		}
-	}
-	best, err := chooseRecoverySource(left, raft.ServerID(f.useServer))
-	if e := printStoppedServers(left, best, unreadable); e != nil || err != nil {
+	best, err := chooseRecoverySource(survivors, raft.ServerID(f.useServer))
+	if e := printStoppedServers(survivors, best, unreadable); e != nil || err != nil {
 		return errors.Join(err, e)
 	}
 	if f.outputFile == "" {
@@ -104,10 +91,10 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 			"writes that server %d lacks; make those directories readable, or accept losing those writes with --use %d",
 			len(unreadable), best.Server, best.Server)
 	}
-	if err := refuseLiveCluster(ctx, left); err != nil {
+	if err := refuseLiveCluster(ctx, survivors); err != nil {
 		return err
 	}
-	if err := confirmShutdown(left, f.confirm, os.Stdin); err != nil {
+	if err := confirmShutdown(survivors, f.confirm, os.Stdin); err != nil {
 		return err
 	}
 	var info backup.Info
@@ -118,14 +105,56 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		return err
 	}
 	fmt.Printf("wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.outputFile)
-	fmt.Printf("create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.outputFile)
+	if groups := storedGroups(survivors); len(withoutDefaultGroup(groups)) > 0 {
+		fmt.Printf("the file holds only group %d; recover each of the groups %v, and keep the data directories until then\n",
+			f.group.orDefault(), groups)
+	}
+	if f.group.orDefault() == raft.DefaultGroup {
+		fmt.Printf("create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.outputFile)
+	} else {
+		// The file usually has log entries, which this program cannot apply because it lacks the group's state machine.
+		fmt.Printf("to restore it, create a new cluster from the backup of group 1, and let the application open group %d "+
+			"as a new group; the application then calls config.Rollback with a client for that group, and with "+
+			"RollbackOptions.Machine and OtherCluster set\n", f.group.id)
+	}
 	return nil
 }
 
-// refuseLiveCluster fails if a server of the cluster answers. It may have newer writes than the stopped ones.
-func refuseLiveCluster(ctx context.Context, left []*config.Stopped) error {
+// openSurvivors opens the chosen group in each data directory. unreadable describes the directories that cannot be
+// opened. The caller must close the opened ones, even if there is an error.
+func openSurvivors(dirs []string, f recoverFlags) (opened []*config.Stopped, unreadable []string, err error) {
+	var skipped []string
+	for _, dir := range dirs {
+		switch s, err := config.OpenStoppedGroup(dir, f.scratch, f.group.orDefault()); {
+		case errors.Is(err, persistentlog.ErrInUse):
+			return opened, nil, fmt.Errorf("%w; nothing was changed", err)
+		case errors.Is(err, server.ErrNoGroup): // A server that never hosted the group has none of its writes.
+			skipped = append(skipped, err.Error())
+		case err != nil:
+			unreadable = append(unreadable, err.Error())
+		default:
+			opened = append(opened, s)
+		}
+	}
+	if len(opened) == 0 {
+		return nil, nil, fmt.Errorf("none of the directories can be read: %s", strings.Join(append(unreadable, skipped...), "; "))
+	}
+	for _, s := range opened {
+		if s.Cluster != opened[0].Cluster {
+			return opened, nil, fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s: all directories must belong to the same cluster",
+				opened[0].Dir, opened[0].Cluster, s.Dir, s.Cluster)
+		}
+	}
+	for _, text := range skipped {
+		fmt.Println("skipped:", text)
+	}
+	return opened, unreadable, f.group.requireSingleStoredGroup(opened)
+}
+
+// refuseLiveCluster fails if a server of the cluster answers. That server may have newer writes.
+func refuseLiveCluster(ctx context.Context, survivors []*config.Stopped) error {
 	var running []string
-	for _, s := range left {
+	for _, s := range survivors {
 		for _, m := range s.Running(ctx) {
 			running = append(running, fmt.Sprintf("server %d at %s", m.ID, m.Address))
 		}
@@ -139,9 +168,10 @@ func refuseLiveCluster(ctx context.Context, left []*config.Stopped) error {
 		strings.Join(slices.Compact(running), ", "))
 }
 
-// chooseRecoverySource returns the server whose log has everything that may have been acknowledged, as far as it is left.
-func chooseRecoverySource(left []*config.Stopped, use raft.ServerID) (best *config.Stopped, err error) {
-	for _, s := range left {
+// chooseRecoverySource returns the server given by --use, or else the server with the newest log that has not lost data.
+// That log has every acknowledged write that any of the servers still has.
+func chooseRecoverySource(survivors []*config.Stopped, use raft.ServerID) (best *config.Stopped, err error) {
+	for _, s := range survivors {
 		if use != 0 && s.Server == use {
 			return s, nil
 		}
@@ -158,11 +188,11 @@ func chooseRecoverySource(left []*config.Stopped, use raft.ServerID) (best *conf
 	return best, nil
 }
 
-func printStoppedServers(left []*config.Stopped, best *config.Stopped, unreadable []string) error {
+func printStoppedServers(survivors []*config.Stopped, best *config.Stopped, unreadable []string) error {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "SERVER\tLAST TERM\tLAST ENTRY\tCOMMITTED\tDIRECTORY\tNOTE")
 	var commit raft.Index
-	for _, s := range left {
+	for _, s := range survivors {
 		note := ""
 		switch {
 		case s.Lost:
@@ -186,10 +216,11 @@ func printStoppedServers(left []*config.Stopped, best *config.Stopped, unreadabl
 	return nil
 }
 
-// confirmShutdown names the servers of the old cluster, and waits for its id.
-func confirmShutdown(left []*config.Stopped, given string, from io.Reader) error {
+// confirmShutdown lists the old cluster's servers, which must never start again, and requires the user to confirm that
+// with the cluster's id.
+func confirmShutdown(survivors []*config.Stopped, given string, from io.Reader) error {
 	var members []raft.Member
-	for _, s := range left {
+	for _, s := range survivors {
 		for _, m := range s.Members {
 			if !slices.ContainsFunc(members, func(o raft.Member) bool { return o.ID == m.ID }) {
 				members = append(members, m)
@@ -202,7 +233,7 @@ func confirmShutdown(left []*config.Stopped, given string, from io.Reader) error
 		fmt.Printf("  server %d at %s: remove it from its supervisor, and move its data directory away\n",
 			m.ID, m.Address)
 	}
-	cluster := left[0].Cluster.String()
+	cluster := survivors[0].Cluster.String()
 	if given == "" {
 		fmt.Printf("To confirm, type the id of the old cluster, %s: ", cluster)
 		line, err := bufio.NewReader(from).ReadString('\n')

@@ -21,7 +21,7 @@ import (
 )
 
 type rollbackFlags struct {
-	options config.SetBackOptions
+	options config.RollbackOptions
 	until   string
 	confirm string
 	group   groupFlag
@@ -97,7 +97,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		context.AfterFunc(signalled, func() { stop(); cancel() })
 		return nil
 	}
-	index, err := config.SetBack(ctx, c, path, o)
+	index, err := config.Rollback(ctx, c, path, o)
 	switch {
 	case errors.Is(err, client.ErrUnknown):
 		return withCode(exitNoResult, err)
