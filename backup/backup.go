@@ -46,15 +46,15 @@ var (
 	ErrVersion = errors.New("backup: written by a newer version of oarlock")
 )
 
-// The format: a magic number with the version, then frames (docs/format.md).
+// A backup consists of a magic number and a version, followed by frames (docs/format.md).
 const (
 	magic         = "oarbkup"
 	formatVersion = 1
 
 	frameHeaderBytes = 12
-	// pieceBytes is how much of the state a frame has at most when it is written.
-	pieceBytes = 256 << 10
-	// frameBytesMax is the longest frame that is read: a log block can be as long as a block's length can say.
+	// stateFrameBytesMax is the most snapshot data that Writer puts into one frame.
+	stateFrameBytesMax = 256 << 10
+	// frameBytesMax is the longest frame that Reader accepts. It is the largest possible size of a log block.
 	frameBytesMax = 1<<31 - 1
 )
 
@@ -68,8 +68,8 @@ const (
 	kindEnd         frameKind = 4
 )
 
-// description is the first frame. Fields can be added: readers ignore those that they do not know.
-type description struct {
+// descriptionFrame is the body of the first frame. Fields can be added, because readers ignore unknown ones.
+type descriptionFrame struct {
 	Cluster     []byte     `msgpack:"cluster"`
 	Server      uint64     `msgpack:"server"`
 	Taken       int64      `msgpack:"taken"` // nanoseconds since 1970, UTC
@@ -80,13 +80,13 @@ type description struct {
 	Times       [][2]int64 `msgpack:"times,omitempty"` // index, and nanoseconds since 1970, UTC
 }
 
-// end is the last frame.
-type end struct {
-	Checksum uint32 `msgpack:"checksum"` // of the checksums of all frames before
+// endFrame is the body of the last frame.
+type endFrame struct {
+	Checksum uint32 `msgpack:"checksum"` // the checksum over the checksums of all earlier frames
 }
 
 func (i Info) encode() ([]byte, error) {
-	return wire.EncodeClientValue(description{
+	return wire.EncodeClientValue(descriptionFrame{
 		Cluster: i.Cluster[:], Server: uint64(i.Server), Taken: i.Taken.UnixNano(), Application: i.Application,
 		Version: i.Version, Snapshot: wire.AppendSnapshotMeta(nil, i.Snapshot), Last: uint64(i.Last),
 		Times: encodeMoments(i.Moments),
@@ -94,9 +94,9 @@ func (i Info) encode() ([]byte, error) {
 }
 
 func decodeInfo(body []byte) (Info, error) {
-	var d description
+	var d descriptionFrame
 	if err := wire.DecodeClientValue(body, &d); err != nil {
-		// Its text alone: it may match io.EOF, which means something else here.
+		// The error is not wrapped: it may match io.EOF, which callers would take for the regular end of the backup.
 		return Info{}, fmt.Errorf("%w: %s", ErrDamaged, err.Error())
 	}
 	snapshot, err := wire.DecodeSnapshotMeta(d.Snapshot)

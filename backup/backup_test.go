@@ -23,8 +23,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write testdata/*.golden anew instead of comparing with them")
 
-// example returns a description of state, and blocks that follow it.
-func example(state []byte) (Info, []raft.Block) {
+// exampleContents returns the metadata for a snapshot with the given state, and log blocks that follow it.
+func exampleContents(state []byte) (Info, []raft.Block) {
 	info := Info{
 		Cluster: raft.ClusterID{0xc1}, Server: 2, Taken: time.Unix(1_800_000_000, 5).UTC(),
 		Application: "ledger", Version: "7",
@@ -54,9 +54,9 @@ func example(state []byte) (Info, []raft.Block) {
 	return info, blocks
 }
 
-func write(t *testing.T, state []byte) []byte {
+func encodeBackup(t *testing.T, state []byte) []byte {
 	t.Helper()
-	info, blocks := example(state)
+	info, blocks := exampleContents(state)
 	var out bytes.Buffer
 	w, err := NewWriter(&out, info)
 	require.NoError(t, err)
@@ -72,13 +72,13 @@ func write(t *testing.T, state []byte) []byte {
 	return out.Bytes()
 }
 
-func TestBackupComesBackAsItWasWritten(t *testing.T) {
-	for _, size := range []int{0, 1, pieceBytes, 2*pieceBytes + 9} {
+func TestBackupRoundTrips(t *testing.T) {
+	for _, size := range []int{0, 1, stateFrameBytesMax, 2*stateFrameBytesMax + 9} {
 		state := bytes.Repeat([]byte("state"), size/5+1)[:size]
-		taken := write(t, state)
+		taken := encodeBackup(t, state)
 		r, err := NewReader(iotest.HalfReader(bytes.NewReader(taken)))
 		require.NoError(t, err)
-		want, blocks := example(state)
+		want, blocks := exampleContents(state)
 		require.Equal(t, want, r.Info())
 		got, err := io.ReadAll(r)
 		require.NoError(t, err)
@@ -97,9 +97,9 @@ func TestBackupComesBackAsItWasWritten(t *testing.T) {
 	}
 }
 
-// The file shows the format to people, and holds it: a difference needs a new version.
-func TestBackupBytesStayAsTheyAre(t *testing.T) {
-	taken := write(t, []byte("the state"))
+// The golden file pins the format. If the bytes differ, the format needs a new version.
+func TestBackupEncodingMatchesTheGoldenFile(t *testing.T) {
+	taken := encodeBackup(t, []byte("the state"))
 	var text strings.Builder
 	for at := 0; at < len(taken); at += 32 {
 		text.WriteString(hex.EncodeToString(taken[at:min(at+32, len(taken))]) + "\n")
@@ -114,8 +114,8 @@ func TestBackupBytesStayAsTheyAre(t *testing.T) {
 	require.Equal(t, string(want), text.String())
 }
 
-func TestEveryCutAndEveryFlippedByteIsFound(t *testing.T) {
-	taken := write(t, []byte("the state"))
+func TestEveryTruncationAndFlippedByteIsDetected(t *testing.T) {
+	taken := encodeBackup(t, []byte("the state"))
 	for at := range taken {
 		_, err := Check(bytes.NewReader(taken[:at]))
 		switch {
@@ -142,8 +142,8 @@ func TestEveryCutAndEveryFlippedByteIsFound(t *testing.T) {
 	require.ErrorIs(t, err, ErrDamaged)
 }
 
-func TestPartsOfTwoBackupsAreNotTakenForOne(t *testing.T) {
-	one, other := write(t, []byte("state one")), write(t, []byte("state two"))
+func TestSpliceOfTwoBackupsIsDetected(t *testing.T) {
+	one, other := encodeBackup(t, []byte("state one")), encodeBackup(t, []byte("state two"))
 	require.Len(t, other, len(one))
 	for at := len(magic) + 1; at < len(one); at++ {
 		mixed := append(bytes.Clone(one[:at]), other[at:]...)
@@ -154,8 +154,8 @@ func TestPartsOfTwoBackupsAreNotTakenForOne(t *testing.T) {
 	}
 }
 
-func TestWriterRefusesWhatWouldBeNoBackup(t *testing.T) {
-	info, blocks := example([]byte("abc"))
+func TestWriterRejectsContentsThatContradictTheInfo(t *testing.T) {
+	info, blocks := exampleContents([]byte("abc"))
 	w, err := NewWriter(io.Discard, info)
 	require.NoError(t, err)
 	require.ErrorIs(t, w.WriteBlock(blocks[0]), ErrDamaged, "the state is missing")
@@ -175,7 +175,7 @@ func TestWriterRefusesWhatWouldBeNoBackup(t *testing.T) {
 	require.ErrorContains(t, err, "the last entry is 40, but Info.Last is 43")
 }
 
-func TestFileAppearsWholeOrNotAtAll(t *testing.T) {
+func TestCreateFileIsAtomic(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "daily.backup")
 	names := func() (all []string) {
@@ -213,8 +213,8 @@ func TestFileAppearsWholeOrNotAtAll(t *testing.T) {
 	}
 }
 
-func TestErrorsNameTheFileAndTheWayOut(t *testing.T) {
-	taken := write(t, []byte("the state"))
+func TestErrorsIncludeThePathAndAdvice(t *testing.T) {
+	taken := encodeBackup(t, []byte("the state"))
 	newer := bytes.Clone(taken)
 	newer[len(magic)]++
 	for want, content := range map[string][]byte{
@@ -235,18 +235,19 @@ func TestErrorsNameTheFileAndTheWayOut(t *testing.T) {
 func FuzzReader(f *testing.F) {
 	f.Add([]byte("the state"), byte(1))
 	f.Fuzz(func(t *testing.T, input []byte, kind byte) {
-		// As it comes, and as a change of a backup whose checksum is right: what a reader meets behind the checksums.
+		// The input is tried as a whole backup, and then as one frame with a valid checksum, which reaches the code
+		// after the checksum test.
 		_, err := Check(bytes.NewReader(input))
 		if err != nil && !errors.Is(err, ErrDamaged) && !errors.Is(err, ErrFormat) && !errors.Is(err, ErrVersion) {
 			t.Fatal(err)
 		}
 		var out bytes.Buffer
-		info, _ := example(input)
+		info, _ := exampleContents(input)
 		w, err := NewWriter(&out, info)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := w.frame(frameKind(kind), input); err != nil {
+		if err := w.writeFrame(frameKind(kind), input); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := Check(&out); !errors.Is(err, ErrDamaged) {

@@ -42,11 +42,11 @@ func WithFile(path string, read func(from io.Reader) error) error {
 		return fmt.Errorf("backup: %w", err)
 	}
 	defer file.Close() //nolint:errcheck // it was only read from
-	return named(path, read(bufio.NewReaderSize(file, pieceBytes)))
+	return withPathAndAdvice(path, read(bufio.NewReaderSize(file, stateFrameBytesMax)))
 }
 
-// named adds the file's name to an error, and the way out.
-func named(path string, err error) error {
+// withPathAndAdvice adds the file's path to an error, and advice on what to do.
+func withPathAndAdvice(path string, err error) error {
 	hint := ""
 	switch {
 	case err == nil:
@@ -64,7 +64,7 @@ func named(path string, err error) error {
 // kind of file. After an error, no partial file remains.
 func CreateFile(path string, write func(to io.Writer) error) (err error) {
 	dir, name := filepath.Split(path)
-	if err := mayReplace(path); err != nil {
+	if err := checkReplaceable(path); err != nil {
 		return err
 	}
 	file, err := os.CreateTemp(filepath.Clean(dir+"."), "."+name+".*.partial")
@@ -77,7 +77,7 @@ func CreateFile(path string, write func(to io.Writer) error) (err error) {
 			err = errors.Join(err, ignoreMissing(os.Remove(made)))
 		}
 	}()
-	buffered := bufio.NewWriterSize(&syncingFile{file: file}, pieceBytes)
+	buffered := bufio.NewWriterSize(&syncingFile{file: file}, stateFrameBytesMax)
 	if err = write(buffered); err == nil {
 		err = buffered.Flush()
 	}
@@ -96,7 +96,8 @@ func CreateFile(path string, write func(to io.Writer) error) (err error) {
 	return syncDir(filepath.Dir(path))
 }
 
-// syncBytes is how much is written between two syncs. One sync of gigabytes would hold up a log on the same disk.
+// syncBytes is how much data is written between two syncs. A single sync of gigabytes would stall a log on the same
+// disk.
 const syncBytes = 8 << 20
 
 // syncingFile syncs a file while it is written.
@@ -113,8 +114,8 @@ func (f *syncingFile) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// mayReplace refuses a file that is not a backup: its name was probably meant for something else.
-func mayReplace(path string) error {
+// checkReplaceable fails if path holds a file that is not a backup, because the user has probably mistyped the path.
+func checkReplaceable(path string) error {
 	stat, err := os.Stat(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -131,7 +132,7 @@ func mayReplace(path string) error {
 		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
 			return err
 		}
-		if string(head[:n]) != magic[:n] { // an empty file, as mktemp makes it, may be replaced
+		if string(head[:n]) != magic[:n] { // an empty file, such as one from mktemp, may be replaced
 			return ErrFormat
 		}
 		return nil
@@ -150,7 +151,7 @@ func ignoreMissing(err error) error {
 }
 
 func syncDir(path string) error {
-	if runtime.GOOS == "windows" { // it has no such call, and logs names by itself
+	if runtime.GOOS == "windows" { // Windows cannot sync a directory, and journals renames itself
 		return nil
 	}
 	dir, err := os.Open(path)

@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestStateIsFoundByItsTime(t *testing.T) {
+func TestIndexAtReturnsTheLatestMomentUpToTheTime(t *testing.T) {
 	at := func(seconds int) time.Time { return time.Unix(int64(1_800_000_000+seconds), 0).UTC() }
-	info, _ := example(nil)
+	info, _ := exampleContents(nil)
 	_, err := info.IndexAt(at(0))
 	require.ErrorContains(t, err, "specify the last entry to restore instead, from 40 to 43")
 	info.Moments = []Moment{{41, at(0)}, {42, at(10)}, {43, at(60)}}

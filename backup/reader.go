@@ -16,25 +16,25 @@ import (
 // returns io.EOF to get the log entries. Only then is the backup known to be complete. Reader verifies every byte
 // before returning it, and buffers one frame of the file at a time.
 type Reader struct {
-	from   io.Reader
-	info   Info
-	frames uint64
-	sum    uint32 // of the checksums of all frames
-	before uint32 // of all but the latest one
-	bytes  int64
-	buf    []byte
+	from                   io.Reader
+	info                   Info
+	frames                 uint64
+	framesChecksum         uint32 // the checksum over the checksums of all frames so far
+	previousFramesChecksum uint32 // framesChecksum without the latest frame
+	bytes                  int64
+	buf                    []byte
 
-	piece []byte // what Read has not returned yet
-	state int64
-	crc   uint32
-	at    raft.Index // the last entry that was read
-	chain uint64     // after it
+	unread        []byte // the rest of the current state frame, which Read has not returned yet
+	stateBytes    int64
+	stateChecksum uint32
+	lastIndex     raft.Index // the index of the last entry that was read
+	chain         uint64     // the chain hash after that entry
 
-	whole bool // the state was read to its end
-	// The frame that ended the state, until Next has taken it.
-	kind  frameKind
-	body  []byte
-	ended bool
+	stateDone bool // the snapshot has been read to its end
+	// Read finds the end of the snapshot by reading the frame after it. That frame waits here for Next.
+	pendingKind frameKind
+	pendingBody []byte
+	ended       bool
 }
 
 // NewReader reads a backup's metadata and returns a Reader for its contents.
@@ -47,7 +47,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 	}
 	switch version := head[len(magic)]; {
 	case n > 0 && n < len(head) && string(head[:min(n, len(magic))]) == magic[:min(n, len(magic))]:
-		return nil, r.cut()
+		return nil, r.truncatedError()
 	case n < len(head) || string(head[:len(magic)]) != magic:
 		return nil, ErrFormat
 	case version > formatVersion:
@@ -55,17 +55,17 @@ func NewReader(from io.Reader) (*Reader, error) {
 	case version != formatVersion:
 		return nil, fmt.Errorf("%w: format %d does not exist", ErrDamaged, version)
 	}
-	kind, body, err := r.frame()
+	kind, body, err := r.readFrame()
 	if err != nil {
 		return nil, err
 	}
 	if kind != kindDescription {
-		return nil, r.misplaced(kind)
+		return nil, r.unexpectedFrameError(kind)
 	}
 	if r.info, err = decodeInfo(body); err != nil {
 		return nil, err
 	}
-	r.at, r.chain = r.info.Snapshot.Index, r.info.Snapshot.Chain
+	r.lastIndex, r.chain = r.info.Snapshot.Index, r.info.Snapshot.Chain
 	return r, nil
 }
 
@@ -74,34 +74,34 @@ func (r *Reader) Info() Info { return r.info }
 
 // Read implements io.Reader. It reads the bytes of the snapshot.
 func (r *Reader) Read(p []byte) (int, error) {
-	for len(r.piece) == 0 {
-		if r.whole {
+	for len(r.unread) == 0 {
+		if r.stateDone {
 			return 0, io.EOF
 		}
-		kind, body, err := r.frame()
+		kind, body, err := r.readFrame()
 		if err != nil {
 			return 0, err
 		}
 		if kind != kindState {
-			return 0, r.endState(kind, body)
+			return 0, r.finishState(kind, body)
 		}
-		r.piece, r.state, r.crc = body, r.state+int64(len(body)), crc32.Update(r.crc, castagnoli, body)
-		if r.state > r.info.Snapshot.Size {
+		r.unread, r.stateBytes, r.stateChecksum = body, r.stateBytes+int64(len(body)), crc32.Update(r.stateChecksum, castagnoli, body)
+		if r.stateBytes > r.info.Snapshot.Size {
 			return 0, fmt.Errorf("%w: the snapshot is longer than the backup's metadata specifies", ErrDamaged)
 		}
 	}
-	n := copy(p, r.piece)
-	r.piece = r.piece[n:]
+	n := copy(p, r.unread)
+	r.unread = r.unread[n:]
 	return n, nil
 }
 
-// endState compares the state with its description.
-func (r *Reader) endState(kind frameKind, body []byte) error {
-	if meta := r.info.Snapshot; r.state != meta.Size || r.crc != meta.Checksum {
+// finishState checks the snapshot's size and checksum against the metadata, and saves the following frame for Next.
+func (r *Reader) finishState(kind frameKind, body []byte) error {
+	if meta := r.info.Snapshot; r.stateBytes != meta.Size || r.stateChecksum != meta.Checksum {
 		return fmt.Errorf("%w: the snapshot has %d bytes with checksum %08x, want %d bytes with checksum %08x",
-			ErrDamaged, r.state, r.crc, meta.Size, meta.Checksum)
+			ErrDamaged, r.stateBytes, r.stateChecksum, meta.Size, meta.Checksum)
 	}
-	r.whole, r.kind, r.body = true, kind, body
+	r.stateDone, r.pendingKind, r.pendingBody = true, kind, body
 	return io.EOF
 }
 
@@ -114,43 +114,44 @@ func (r *Reader) Next() (raft.Block, error) {
 	if r.ended {
 		return raft.Block{}, io.EOF
 	}
-	kind, body := r.kind, r.body
-	r.kind, r.body = 0, nil
+	kind, body := r.pendingKind, r.pendingBody
+	r.pendingKind, r.pendingBody = 0, nil
 	if kind == 0 {
 		var err error
-		if kind, body, err = r.frame(); err != nil {
+		if kind, body, err = r.readFrame(); err != nil {
 			return raft.Block{}, err
 		}
 	}
 	switch kind {
 	case kindEntries:
-		return r.block(body)
+		return r.parseBlock(body)
 	case kindEnd:
-		return raft.Block{}, r.finish(body)
+		return raft.Block{}, r.checkEndFrame(body)
 	}
-	return raft.Block{}, r.misplaced(kind)
+	return raft.Block{}, r.unexpectedFrameError(kind)
 }
 
-func (r *Reader) block(body []byte) (raft.Block, error) {
+func (r *Reader) parseBlock(body []byte) (raft.Block, error) {
 	b, err := raft.ParseBlock(append([]byte(nil), body...))
 	if err != nil {
 		return raft.Block{}, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	if b.Group() != r.info.Snapshot.Group || b.First() != r.at+1 || b.Chain() != r.chain {
+	if b.Group() != r.info.Snapshot.Group || b.First() != r.lastIndex+1 || b.Chain() != r.chain {
 		return raft.Block{}, fmt.Errorf("%w: entry %d does not continue the log after entry %d",
-			ErrDamaged, b.First(), r.at)
+			ErrDamaged, b.First(), r.lastIndex)
 	}
-	r.at, r.chain = b.Next()-1, b.ChainAfter()
+	r.lastIndex, r.chain = b.Next()-1, b.ChainAfter()
 	return b, nil
 }
 
-// finish reads the last frame. Nothing may follow it.
-func (r *Reader) finish(body []byte) error {
-	var e end
+// checkEndFrame verifies the last frame, and that no data follows it.
+func (r *Reader) checkEndFrame(body []byte) error {
+	var e endFrame
 	if err := wire.DecodeClientValue(body, &e); err != nil {
-		return fmt.Errorf("%w: %s", ErrDamaged, err.Error()) // it may match io.EOF, which means something else here
+		// The error is not wrapped: it may match io.EOF, which callers would take for the regular end of the backup.
+		return fmt.Errorf("%w: %s", ErrDamaged, err.Error())
 	}
-	if e.Checksum != r.before || r.at != r.info.Last {
+	if e.Checksum != r.previousFramesChecksum || r.lastIndex != r.info.Last {
 		return fmt.Errorf("%w: it contains parts of two backups", ErrDamaged)
 	}
 	var more [1]byte
@@ -163,10 +164,10 @@ func (r *Reader) finish(body []byte) error {
 	return io.EOF
 }
 
-// frame reads one frame and verifies its checksum. The body is good until the next call.
-func (r *Reader) frame() (frameKind, []byte, error) {
+// readFrame reads one frame and verifies its checksum. The body is valid until the next call.
+func (r *Reader) readFrame() (frameKind, []byte, error) {
 	var head [frameHeaderBytes]byte
-	if err := r.fill(head[:]); err != nil {
+	if err := r.readFull(head[:]); err != nil {
 		return 0, nil, err
 	}
 	size := int(binary.BigEndian.Uint32(head[8:]))
@@ -175,11 +176,11 @@ func (r *Reader) frame() (frameKind, []byte, error) {
 			ErrDamaged, r.bytes-frameHeaderBytes, uint32(size))
 	}
 	r.buf = append(r.buf[:0], head[4:]...)
-	// The length is not trusted before the bytes are there: memory grows with what arrives.
+	// The length may be corrupt, so the buffer grows only as data arrives.
 	for left := size; left > 0; {
-		at, step := len(r.buf), min(left, max(pieceBytes, len(r.buf)))
+		at, step := len(r.buf), min(left, max(stateFrameBytesMax, len(r.buf)))
 		r.buf = slices.Grow(r.buf, step)[:at+step]
-		if err := r.fill(r.buf[at:]); err != nil {
+		if err := r.readFull(r.buf[at:]); err != nil {
 			return 0, nil, err
 		}
 		left -= step
@@ -189,22 +190,22 @@ func (r *Reader) frame() (frameKind, []byte, error) {
 			ErrDamaged, r.bytes-frameHeaderBytes-int64(size), r.bytes, got, want)
 	}
 	r.frames++
-	r.before, r.sum = r.sum, crc32.Update(r.sum, castagnoli, head[:4])
+	r.previousFramesChecksum, r.framesChecksum = r.framesChecksum, crc32.Update(r.framesChecksum, castagnoli, head[:4])
 	return frameKind(head[4]), r.buf[8:], nil
 }
 
-// fill reads exactly len(b) bytes.
-func (r *Reader) fill(b []byte) error {
+// readFull reads exactly len(b) bytes.
+func (r *Reader) readFull(b []byte) error {
 	n, err := io.ReadFull(r.from, b)
 	r.bytes += int64(n)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return r.cut()
+		return r.truncatedError()
 	}
 	return err
 }
 
-func (r *Reader) cut() error { return fmt.Errorf("%w, after %d bytes", ErrCut, r.bytes) }
+func (r *Reader) truncatedError() error { return fmt.Errorf("%w, after %d bytes", ErrCut, r.bytes) }
 
-func (r *Reader) misplaced(kind frameKind) error {
+func (r *Reader) unexpectedFrameError(kind frameKind) error {
 	return fmt.Errorf("%w: the section that ends at byte %d has unexpected type %d", ErrDamaged, r.bytes, kind)
 }

@@ -205,7 +205,8 @@ func (c *Client) Seen() raft.Index {
 }
 
 // QueryLocal reads from the server that the client is connected to. That server's state may be arbitrarily stale.
-// QueryLocal is shorthand for Query with consistency Stale and works without a leader.
+// QueryLocal is shorthand for Query with consistency Stale and works without a leader. If that server's state machine
+// is too far behind to get to the query, the client tries its other addresses.
 func (c *Client) QueryLocal(ctx context.Context, query []byte) ([]byte, error) {
 	return c.call(ctx, OpQueryLocal, query)
 }

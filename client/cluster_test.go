@@ -604,6 +604,6 @@ func TestClientStaysConnectedDuringASlowCommand(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		close(gate)
 		done.Wait()
-		require.Equal(t, before, dials.Load(), "all went by one connection, and nobody else was asked")
+		require.Equal(t, before, dials.Load(), "the client opened no further connection")
 	})
 }

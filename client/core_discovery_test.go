@@ -73,7 +73,7 @@ func TestFullAddressListEvictsTheOldestLearnedAddress(t *testing.T) {
 	require.Len(t, s.core.addresses, addressesMax)
 	require.Equal(t, []string{"one", "two"}, s.core.addresses[:2])
 	require.True(t, slices.Contains(s.core.addresses, fmt.Sprint(3*addressesMax-1)), "the newest is there")
-	require.Equal(t, fmt.Sprint(2*addressesMax+2), s.core.addresses[2], "the oldest gave way")
+	require.Equal(t, fmt.Sprint(2*addressesMax+2), s.core.addresses[2], "the oldest learned address was evicted")
 
 	var many []string
 	for n := range 2 * addressesMax {

@@ -42,7 +42,7 @@ func TestErrUnknownIncludesTheLastFailure(t *testing.T) {
 			require.ErrorIs(t, err, ErrUnknown)
 			require.Equal(t, wire.CodeUnknown, wire.CodeOf(err))
 			require.ErrorContains(t, err, "replica stopped: apply entries 7 to 7: it cannot")
-			require.ErrorAs(t, err, new(*wire.RemoteError), "what the server has said")
+			require.ErrorAs(t, err, new(*wire.RemoteError), "the server's error is wrapped")
 		})
 	}
 	t.Run("a refusal after it", func(t *testing.T) {
@@ -92,7 +92,7 @@ func TestErrorNamesALeaderWhoseAddressIsUnknown(t *testing.T) {
 		require.ErrorIs(t, err, ErrNotSent)
 		require.ErrorContains(t, err, says)
 	}
-	require.ErrorContains(t, &wire.NotLeaderError{Leader: 4}, says, "whoever says it")
+	require.ErrorContains(t, &wire.NotLeaderError{Leader: 4}, says, "the server-side error has the same text")
 
 	// If the options give the leader's address, the client connects there.
 	s := newCoreDriver(t, coreOptions{ByID: map[raft.ServerID]string{4: "four"}})
@@ -120,6 +120,6 @@ func TestAddressesThatTCPCannotDialAreRefusedAtOnce(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, c.Close())
 	c, err = New(Options{Servers: []string{"nonsense"}, Dial: func(context.Context, string) (net.Conn, error) { return nil, net.ErrClosed }})
-	require.NoError(t, err, "who dials by itself knows what it dials")
+	require.NoError(t, err, "a custom Dial may accept any address")
 	require.NoError(t, c.Close())
 }

@@ -57,7 +57,7 @@ func TestClientSwitchesFromASilentLeaderToTheNewLeader(t *testing.T) {
 	two := s.connectTo("two", 2)
 	s.fail(two, s.advanceUntilProbe(two), &wire.NotLeaderError{Leader: 1, Address: "one"})
 	s.fail(two, s.advanceUntilProbe(two), wire.ErrNoLeader)
-	require.NotContains(t, s.hangups, one, "nobody leads: the silent server may still do so")
+	require.NotContains(t, s.hangups, one, "the silent server may still be the leader")
 	s.fail(two, s.advanceUntilProbe(two), &wire.NotLeaderError{Leader: 3, Address: "three"})
 	three := s.connectTo("three", 3)
 	require.NotContains(t, s.hangups, one, "the other one has not confirmed that it leads")
@@ -71,7 +71,7 @@ func TestClientSwitchesFromASilentLeaderToTheNewLeader(t *testing.T) {
 	require.NoError(t, s.completed["a"].Err)
 	require.NoError(t, s.completed["q"].Err)
 	require.Less(t, s.now, time.Second)
-	require.Contains(t, s.hangups, two, "it is of no use any more")
+	require.Contains(t, s.hangups, two, "the spare link is closed")
 }
 
 // An open connection produces no further event, so the core must send on it immediately after the redirect.
@@ -136,7 +136,7 @@ func TestClientStaysConnectedToASlowServer(t *testing.T) {
 			}
 		}
 		if lag == 0 {
-			require.Len(t, s.dials, 1, "nobody else is asked")
+			require.Len(t, s.dials, 1, "no other server is dialed")
 		}
 		require.NotContains(t, s.hangups, one, "a ping takes %v", lag)
 		s.succeed(one, r)
@@ -175,7 +175,7 @@ func TestSecondConnectionToTheSameLeaderReplacesADeadOne(t *testing.T) {
 		again := s.connect("one")
 		s.respond(again, wire.AppendClientTrue(nil, s.advanceUntilProbe(again).ID))
 		if bytes == 900 {
-			require.Empty(t, s.hangups, "much is under way: it may be a slow line")
+			require.Empty(t, s.hangups, "the ping may be queued behind the data")
 			continue
 		}
 		require.Equal(t, []connID{one}, s.hangups)
@@ -245,7 +245,7 @@ func TestNextServerIsDialedWhileADialHangs(t *testing.T) {
 	require.Equal(t, dialStagger, s.advanceUntilDial("two"))
 	require.Equal(t, dialStagger, s.advanceUntilDial("three"))
 	three := s.connectAndOpenSession("three")
-	require.Empty(t, s.hangups, "the others may still be wanted")
+	require.Empty(t, s.hangups, "the other dials may still be needed")
 	s.succeed(three, s.takeRequest(three, wire.MethodPropose))
 	require.NoError(t, s.completed["a"].Err)
 	require.ElementsMatch(t, []connID{hangs, s.dials[1].Conn}, s.hangups)

@@ -40,8 +40,8 @@ type link struct {
 	probeCount   int
 
 	commandBytesMax int // the server's limit for a command or query; 0 if it has not reported one
-	// busyFailoverAt is when the client starts to try other servers because this one keeps answering ErrBusy. It is 0 if
-	// the server has not answered ErrBusy since it last served a call.
+	// busyFailoverAt is when the client starts to try other servers because this one keeps answering ErrBusy. It is 0
+	// if the server has not answered ErrBusy since it last served a call.
 	busyFailoverAt time.Duration
 }
 

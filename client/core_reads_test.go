@@ -187,7 +187,7 @@ func TestReadAnySwitchesServersPeriodically(t *testing.T) {
 	require.Len(t, s.dials, 2)
 	s.respondWithIndex(id, s.takeRequest(id, wire.MethodQuery), 2)
 	require.NoError(t, s.completed["under way"].Err)
-	require.Contains(t, s.hangups, id, "when all that it owed has come")
+	require.Contains(t, s.hangups, id, "the link closes after its last response")
 	next, address := s.connectWithIndexes()
 	require.NotEqual(t, at, address)
 	s.respondWithIndex(next, s.takeRequest(next, wire.MethodQuery), 3)

@@ -266,7 +266,7 @@ func TestClientEscapesARedirectLoop(t *testing.T) {
 			s.fail(id, s.takeRequest(id, wire.MethodPropose), &wire.NotLeaderError{Leader: 1, Address: "one"})
 		}
 	}
-	t.Fatal("it goes round for ever")
+	t.Fatal("the client never leaves the redirect loop")
 }
 
 func TestSilentServerIsPingedAndThenDisconnected(t *testing.T) {

@@ -193,8 +193,8 @@ func (c *Client) knownAddresses() ([]string, error) {
 }
 
 // ServerStatus returns the state of the server at the given client address. It makes one attempt on a connection of its
-// own, and needs no leader. Status.Groups lists all groups that the server has opened. If Options.Group is set, it lists
-// only that group, and is empty if the server has not opened it.
+// own, and needs no leader. Status.Groups lists all groups that the server has opened. If Options.Group is set, it
+// lists only that group, and is empty if the server has not opened it.
 func (c *Client) ServerStatus(ctx context.Context, address string) (Status, error) {
 	status, _, err := c.fetchStatus(ctx, address, c.options.Group)
 	return status, err

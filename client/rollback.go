@@ -53,10 +53,10 @@ func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader,
 // made with BackupOptions.History, obtain both arguments from server.Replay. To restore directly from a file, use
 // config.SetBack.
 //
-// Rollback first runs a trial restore on one server. If the state machine fails to restore the backup, that server stops
-// and must be restarted. If Rollback returns an error that does not match ErrUnknown, the group's state is unchanged.
-// Rollback continues across leader changes and takes effect at most once. To abort it, cancel ctx; closing the Client
-// does not abort it.
+// Rollback first runs a trial restore on one server. If the state machine fails to restore the backup, that server
+// stops and must be restarted. If Rollback returns an error that does not match ErrUnknown, the group's state is
+// unchanged. Rollback continues across leader changes and takes effect at most once. To abort it, cancel ctx; closing
+// the Client does not abort it.
 func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader, o RollbackOptions) (raft.Index, error) {
 	meta := info.Snapshot
 	switch {

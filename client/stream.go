@@ -16,8 +16,8 @@ import (
 
 const (
 	defaultDialTimeout = 3 * time.Second
-	// streamSilenceMax is how long a stream waits for a silent server before it sends a ping. If the server stays silent
-	// for the same time again, the call fails.
+	// streamSilenceMax is how long a stream waits for a silent server before it sends a ping. If the server stays
+	// silent for the same time again, the call fails.
 	streamSilenceMax = 5 * time.Second
 	// streamPingID is the request id of those pings. Calls count up from 1, so they do not use it.
 	streamPingID = 1 << 31

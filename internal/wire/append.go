@@ -2,7 +2,7 @@ package wire
 
 import "encoding/binary"
 
-// The writers below are the other half of cursor: each appends one MessagePack value in its shortest form.
+// Each function in this file appends one MessagePack value in its shortest form. The type cursor reads these values.
 
 func appendUint(dst []byte, v uint64) []byte {
 	switch {

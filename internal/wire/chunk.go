@@ -43,11 +43,11 @@ func AppendChunkRequest(dst []byte, r ChunkRequest) []byte {
 func DecodeChunkRequest(f Frame) (ChunkRequest, error) {
 	c := cursor{b: f.Head}
 	c.array(4)
-	r := ChunkRequest{ID: c.uint(), Snapshot: c.snapshotMeta(), Offset: c.natural(), BytesMax: int(c.uint32())}
+	r := ChunkRequest{ID: c.uint(), Snapshot: c.snapshotMeta(), Offset: c.nonNegativeInt64(), BytesMax: int(c.uint32())}
 	if len(f.Body) != 0 {
 		c.fail("an unexpected body")
 	}
-	if err := c.end("chunk request"); err != nil {
+	if err := c.finish("chunk request"); err != nil {
 		return ChunkRequest{}, err
 	}
 	return r, nil
@@ -69,9 +69,9 @@ func AppendChunk(dst []byte, chunk Chunk) []byte {
 func DecodeChunk(f Frame) (Chunk, error) {
 	c := cursor{b: f.Head}
 	c.array(4)
-	chunk := Chunk{ID: c.uint(), Offset: c.natural(), Last: c.bool(), Bytes: f.Body}
+	chunk := Chunk{ID: c.uint(), Offset: c.nonNegativeInt64(), Last: c.bool(), Bytes: f.Body}
 	want := c.uint32()
-	if err := c.end("chunk"); err != nil {
+	if err := c.finish("chunk"); err != nil {
 		return Chunk{}, err
 	}
 	if got := crc32.Checksum(f.Body, castagnoli); got != want {
@@ -96,7 +96,7 @@ func DecodeChunkRefusal(f Frame) (ChunkRefusal, error) {
 	if len(f.Body) != 0 {
 		c.fail("an unexpected body")
 	}
-	if err := c.end("chunk refusal"); err != nil {
+	if err := c.finish("chunk refusal"); err != nil {
 		return ChunkRefusal{}, err
 	}
 	return r, nil

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestChunksKeepTheirBytes(t *testing.T) {
+func TestChunkEncodingMatchesTheGoldenFile(t *testing.T) {
 	chunk := Chunk{ID: 7, Offset: 1 << 33, Bytes: []byte("bytes of a snapshot"), Last: true}
 	compareGolden(t, "chunks.golden", []goldenCase{
 		{"chunk request", AppendChunkRequest(nil, ChunkRequest{ID: 7, Snapshot: exampleSnapshot(), Offset: 1 << 33, BytesMax: 1 << 20})},
@@ -18,7 +18,7 @@ func TestChunksKeepTheirBytes(t *testing.T) {
 	})
 }
 
-func TestChunksReadBackAsTheyWere(t *testing.T) {
+func TestChunksRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		next := func(b []byte) Frame {
 			f, err := NewFrameReader(bytes.NewReader(b), 8<<20).Next()

@@ -7,15 +7,16 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 )
 
-// What is asked for rarely is written as MessagePack maps with names, so that a person with any library can read it and
-// fields can be added: readers skip names that they do not know.
+// The results of infrequent requests are MessagePack maps with string keys. They are easy to read with any library, and
+// fields can be added, because readers skip unknown keys.
 
 // ClientHello is the result of hello.
 type ClientHello struct {
 	Version uint64 `msgpack:"version"` // the protocol version for this connection
 	Cluster []byte `msgpack:"cluster"` // 16 bytes
 	Server  uint64 `msgpack:"server"`
-	// RequestBytesMax is the longest request that the server reads; CommandBytesMax the longest command or query in one.
+	// RequestBytesMax is the longest request that the server reads; CommandBytesMax the longest command or query in
+	// one.
 	RequestBytesMax int `msgpack:"request_bytes_max"`
 	CommandBytesMax int `msgpack:"command_bytes_max"`
 	// OutstandingMax is how many requests the server processes concurrently per connection. At this limit, it stops
@@ -29,7 +30,7 @@ type ClientHello struct {
 	Members []ClientAddress `msgpack:"members,omitempty"`
 }
 
-// ClientAddress is a server and where the other servers reach it.
+// ClientAddress is a server's id and address.
 type ClientAddress struct {
 	ID      uint64 `msgpack:"id"`
 	Address string `msgpack:"address"`
@@ -55,7 +56,7 @@ type ClientGroup struct {
 	Role          string   `msgpack:"role"`
 	Term          uint64   `msgpack:"term"`
 	Leader        uint64   `msgpack:"leader"`         // 0: unknown
-	LeaderAddress string   `msgpack:"leader_address"` // its client address if known, else its server address; empty: unknown
+	LeaderAddress string   `msgpack:"leader_address"` // client address if known, else peer address
 	First         uint64   `msgpack:"first"`          // the log holds the entries First to Next - 1
 	Next          uint64   `msgpack:"next"`
 	Commit        uint64   `msgpack:"commit"`
@@ -74,7 +75,7 @@ type ClientGroup struct {
 	Priority     uint64           `msgpack:"priority"`
 	LostData     bool             `msgpack:"lost_data,omitempty"` // its store has lost acknowledged or saved data
 	Progress     []ClientProgress `msgpack:"progress"`            // a leader's view of the others
-	LastTerm     uint64           `msgpack:"last_term,omitempty"` // of the log's last entry
+	LastTerm     uint64           `msgpack:"last_term,omitempty"` // the term of the log's last entry
 	Election     string           `msgpack:"election,omitempty"`  // election state; empty if there is a leader
 }
 
@@ -83,10 +84,10 @@ type ClientProgress struct {
 	ID       uint64 `msgpack:"id"`
 	Store    []byte `msgpack:"store"`
 	State    string `msgpack:"state"`  // probe, stream or snapshot
-	Match    uint64 `msgpack:"match"`  // its log is known to hold everything up to here
-	Silent   int64  `msgpack:"silent"` // nanoseconds since it last answered; negative: it never did
+	Match    uint64 `msgpack:"match"`  // the highest index that the server is known to have stored
+	Silent   int64  `msgpack:"silent"` // nanoseconds since the server last responded; negative if it never has
 	CaughtUp bool   `msgpack:"caught_up"`
-	Left     bool   `msgpack:"left"` // it was removed, and the leader is notifying it
+	Left     bool   `msgpack:"left"` // the server was removed, and the leader is notifying it
 	// Applied is the last entry that the server's state machine has executed; omitted if unknown. Executing is true if
 	// Applied is below the commit index of one election timeout ago.
 	Applied   uint64 `msgpack:"applied,omitempty"`
@@ -95,7 +96,7 @@ type ClientProgress struct {
 
 // ClientBackup is the result of backup_open.
 type ClientBackup struct {
-	Backup uint64 `msgpack:"backup"` // its number, for backup_read
+	Backup uint64 `msgpack:"backup"` // the id to pass to backup_read
 }
 
 // AppendClientValue appends a response whose result is one of the values above, or a slice of them.
@@ -107,7 +108,8 @@ func AppendClientValue(buf []byte, id uint32, result any) ([]byte, error) {
 	return AppendClientEncoded(buf, id, b), nil
 }
 
-// AppendClientEncoded appends a response whose result is what EncodeClientValue returned.
+// AppendClientEncoded appends a response whose result is the output of EncodeClientValue. It repairs any text in the
+// result that is not valid UTF-8.
 func AppendClientEncoded(buf []byte, id uint32, result []byte) []byte {
 	return appendWithValidTexts(appendResponseHead(buf, id), result)
 }

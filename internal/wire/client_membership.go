@@ -165,16 +165,16 @@ func (c ClientPlan) Plan() (p raft.MembershipPlan, err error) {
 	return p, nil
 }
 
-// changeNames are the kinds of change as they stand on the wire.
+// changeNames are the names of the kinds of change on the wire.
 var changeNames = [...]string{
 	raft.ChangeAddVoter: "add_voter", raft.ChangeAddLearner: "add_learner", raft.ChangePromote: "promote",
 	raft.ChangeDemote: "demote", raft.ChangeRemove: "remove", raft.ChangeReplace: "replace", raft.ChangeAddress: "address",
 }
 
-// changesMax bounds the changes of one request; a membership of so many servers is none that anybody runs.
+// changesMax limits the number of changes in one request. No real cluster has this many servers.
 const changesMax = 256
 
-// addressBytesMax bounds an address in a request.
+// addressBytesMax limits the length of an address in a request.
 const addressBytesMax = 255
 
 // AppendClientChange appends the parameters of change_membership and plan_membership that follow the group id: changes,
@@ -203,8 +203,8 @@ func AppendClientChange(buf []byte, c raft.MembershipChange) []byte {
 	return appendBool(appendBool(buf, c.Forced), c.Cancel)
 }
 
-// change takes what AppendClientChange wrote.
-func (c *rpcCursor) change() (raft.MembershipChange, error) {
+// membershipChange reads the parameters that AppendClientChange writes.
+func (c *rpcCursor) membershipChange() (raft.MembershipChange, error) {
 	var m raft.MembershipChange
 	n := c.array()
 	if n > changesMax {
@@ -216,15 +216,15 @@ func (c *rpcCursor) change() (raft.MembershipChange, error) {
 		}
 		kind := string(c.bytes())
 		change := raft.Change{Member: raft.Member{ID: raft.ServerID(c.uint())}}
-		if !c.null() {
+		if !c.skipNil() {
 			store := c.bytes()
-			if !c.bad && len(store) != len(change.Member.Store) {
+			if !c.failed && len(store) != len(change.Member.Store) {
 				return m, fmt.Errorf("%w: a store id must have %d bytes, not %d", ErrMalformed, len(change.Member.Store), len(store))
 			}
 			copy(change.Member.Store[:], store)
 		}
 		change.Member.Address = string(c.bytes())
-		if c.bad {
+		if c.failed {
 			return m, nil
 		}
 		if len(change.Member.Address) > addressBytesMax {
@@ -246,9 +246,9 @@ func (c *rpcCursor) change() (raft.MembershipChange, error) {
 }
 
 func (c *rpcCursor) bool() bool {
-	t := c.token()
+	t := c.peekToken()
 	if t.kind != rpcBool {
-		c.bad = true
+		c.failed = true
 		return false
 	}
 	v := c.b[0] == 0xc3

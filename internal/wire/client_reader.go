@@ -7,33 +7,33 @@ import (
 )
 
 const (
-	// rpcDepthMax bounds how deep arrays and maps are nested; nothing in the protocol needs more than five.
+	// rpcDepthMax limits the nesting of arrays and maps. The protocol needs at most five levels.
 	rpcDepthMax = 8
-	// clientChunkMin and clientChunkMax bound the pieces in which a reader's buffer is allocated.
+	// clientChunkMin and clientChunkMax bound the size of the buffers that a reader allocates for short messages.
 	clientChunkMin = 4 << 10
 	clientChunkMax = 64 << 10
-	// clientShareMax is the largest part of a message that shares its buffer with others when it is kept.
+	// clientShareMax is the largest slice that Keep leaves in a shared buffer. It copies a larger one.
 	clientShareMax = clientChunkMax / 4
-	// clientReuseMax is the largest buffer that is used again. A longer message gets one of its own.
+	// clientReuseMax is the largest buffer that is reused. A longer message gets a buffer of its own.
 	clientReuseMax = 2 * clientChunkMax
-	// clientRoomMin is the smallest rest of a buffer that is worth another read.
-	clientRoomMin = 512
-	// clientEmptyReadsMax ends a connection whose Read returns nothing and no error over and over.
+	// clientReadBytesMin is the least free space in a buffer that is worth another read.
+	clientReadBytesMin = 512
+	// clientEmptyReadsMax is how many consecutive reads may return no data and no error before Fill gives up.
 	clientEmptyReadsMax = 100
 )
 
-// rpcScan finds the end of one message in bytes that arrive in pieces. It goes on where it stopped, so that a message
-// that comes byte by byte costs no more than one that comes at once.
-type rpcScan struct {
-	pos   int
-	known int // where the value ends that was looked at last
-	depth int
-	left  [rpcDepthMax]uint64 // values still to come in each open container
+// messageScanner finds the end of a message that arrives in pieces. It resumes where it stopped, so a message that
+// arrives byte by byte is scanned only once.
+type messageScanner struct {
+	pos        int
+	valueEnd   int // the end offset of the latest value whose header was read
+	depth      int
+	valuesLeft [rpcDepthMax]uint64 // values still to come in each open container
 }
 
-// advance scans what is there of the message at the start of b. An error matches ErrMalformed or, where the message
-// claims to be longer than bytesMax, ErrTooLarge; both are found as soon as the claim is read.
-func (s *rpcScan) advance(b []byte, bytesMax int) (done bool, err error) {
+// advance scans the available bytes of the message at the start of b. An error matches ErrMalformed, or ErrTooLarge if
+// the message declares a length above bytesMax. Both are detected as soon as the offending header is read.
+func (s *messageScanner) advance(b []byte, bytesMax int) (done bool, err error) {
 	for s.pos == 0 || s.depth > 0 {
 		t, ok := rpcReadToken(b[s.pos:])
 		if !ok {
@@ -45,11 +45,11 @@ func (s *rpcScan) advance(b []byte, bytesMax int) (done bool, err error) {
 		if t.size == 0 {
 			return false, nil
 		}
-		// Every value that is still to come needs one byte at least.
+		// Each element of a container takes at least one byte.
 		if t.size > uint64(bytesMax-s.pos) || t.children > uint64(bytesMax-s.pos) {
 			return false, fmt.Errorf("%w: a message may have at most %d bytes", ErrTooLarge, bytesMax)
 		}
-		if s.known = s.pos + int(t.size); s.known > len(b) {
+		if s.valueEnd = s.pos + int(t.size); s.valueEnd > len(b) {
 			return false, nil
 		}
 		s.pos += int(t.size)
@@ -57,13 +57,13 @@ func (s *rpcScan) advance(b []byte, bytesMax int) (done bool, err error) {
 			if s.depth == rpcDepthMax {
 				return false, fmt.Errorf("%w: the message is nested deeper than %d levels", ErrMalformed, rpcDepthMax)
 			}
-			s.left[s.depth] = t.children
+			s.valuesLeft[s.depth] = t.children
 			s.depth++
 			continue
 		}
 		for s.depth > 0 {
-			s.left[s.depth-1]--
-			if s.left[s.depth-1] > 0 {
+			s.valuesLeft[s.depth-1]--
+			if s.valuesLeft[s.depth-1] > 0 {
 				break
 			}
 			s.depth--
@@ -72,10 +72,10 @@ func (s *rpcScan) advance(b []byte, bytesMax int) (done bool, err error) {
 	return true, nil
 }
 
-// least returns how long the message is at least: every value that is still to come has one byte.
-func (s *rpcScan) least() int {
-	n := uint64(s.known)
-	for _, left := range s.left[:s.depth] {
+// minLength returns a lower bound for the message's length, counting one byte for each value that has not arrived.
+func (s *messageScanner) minLength() int {
+	n := uint64(s.valueEnd)
+	for _, left := range s.valuesLeft[:s.depth] {
 		n += left - 1
 	}
 	return int(n)
@@ -90,23 +90,23 @@ func (s *rpcScan) least() int {
 //		err = r.Fill()                // blocks
 //	}
 type ClientReader struct {
-	r        io.Reader
-	buf      []byte // buf[start:end] was read and not returned
-	start    int
-	end      int
-	bytesMax int
-	keep     bool
-	shared   bool // parts of messages that are kept refer to buf: it is not written to again
-	whole    bool // the last message is all of buf, which was made for it
-	chunk    int
-	scan     rpcScan
-	err      error
+	r          io.Reader
+	buf        []byte // buf[start:end] was read and not returned
+	start      int
+	end        int
+	bytesMax   int
+	keep       bool
+	shared     bool // slices from Keep refer to buf, so its contents must not be overwritten
+	ownsBuffer bool // the latest message fills buf, which was allocated for it
+	chunkBytes int
+	scanner    messageScanner
+	err        error
 }
 
 // NewClientReader returns a reader for messages of up to bytesMax bytes. Set keep if you will call Keep for most
 // messages. Each long message then gets its own buffer, so an idle connection retains no large buffer.
 func NewClientReader(r io.Reader, bytesMax int, keep bool) *ClientReader {
-	return &ClientReader{r: r, bytesMax: bytesMax, keep: keep, chunk: clientChunkMin}
+	return &ClientReader{r: r, bytesMax: bytesMax, keep: keep, chunkBytes: clientChunkMin}
 }
 
 // Buffered returns the next message, or nil if it has not fully arrived. The bytes are valid until the next Fill. An
@@ -116,23 +116,23 @@ func (r *ClientReader) Buffered() ([]byte, error) {
 	if r.err != nil {
 		return nil, r.err
 	}
-	done, err := r.scan.advance(r.buf[r.start:r.end], r.bytesMax)
+	done, err := r.scanner.advance(r.buf[r.start:r.end], r.bytesMax)
 	if err != nil || !done {
 		r.err = err
 		return nil, err
 	}
-	n := r.scan.pos
+	n := r.scanner.pos
 	raw := r.buf[r.start : r.start+n : r.start+n]
 	r.start += n
-	r.scan = rpcScan{}
-	r.whole = n == len(r.buf) && n > clientReuseMax
+	r.scanner = messageScanner{}
+	r.ownsBuffer = n == len(r.buf) && n > clientReuseMax
 	return raw, nil
 }
 
 // Keep returns the bytes of part in a slice that stays valid after Fill. part must belong to the message that Buffered
 // returned last. Small parts share a 64 KiB buffer. A large part is copied, unless its message has its own buffer.
 func (r *ClientReader) Keep(part []byte) []byte {
-	if len(part) > clientShareMax && !r.whole {
+	if len(part) > clientShareMax && !r.ownsBuffer {
 		return bytes.Clone(part)
 	}
 	r.shared = true
@@ -148,12 +148,12 @@ func (r *ClientReader) Rest() []byte { return r.buf[r.start:r.end] }
 // Fill reads once from the connection. Its error is the connection's; io.EOF in the middle of a message is
 // io.ErrUnexpectedEOF.
 func (r *ClientReader) Fill() error {
-	r.makeRoom()
+	r.ensureCapacity()
 	for range clientEmptyReadsMax {
 		n, err := r.r.Read(r.buf[r.end:])
 		r.end += n
 		if n > 0 {
-			return nil // an error beside bytes comes again with the next read
+			return nil // if Read also returned an error, the next Read returns it again
 		}
 		if err == io.EOF && r.Partial() > 0 {
 			return io.ErrUnexpectedEOF
@@ -165,29 +165,30 @@ func (r *ClientReader) Fill() error {
 	return io.ErrNoProgress
 }
 
-func (r *ClientReader) makeRoom() {
+func (r *ClientReader) ensureCapacity() {
 	unread := r.end - r.start
 	if r.keep && unread == 0 && len(r.buf) > clientReuseMax {
 		r.buf, r.start, r.end, r.shared = nil, 0, 0, false
 	}
-	if !r.shared && r.start > 0 && (unread == 0 || len(r.buf)-r.end < clientRoomMin && unread <= len(r.buf)/2) {
+	if !r.shared && r.start > 0 && (unread == 0 || len(r.buf)-r.end < clientReadBytesMin && unread <= len(r.buf)/2) {
 		copy(r.buf, r.buf[r.start:r.end])
 		r.start, r.end = 0, unread
 	}
-	least := r.scan.least()
-	if room := len(r.buf) - r.end; room >= clientRoomMin || room > 0 && len(r.buf) == r.start+least {
+	least := r.scanner.minLength()
+	if room := len(r.buf) - r.end; room >= clientReadBytesMin || room > 0 && len(r.buf) == r.start+least {
 		return
 	}
-	// A buffer that filled up was too small for the traffic: the next is twice as large, up to a bound, and always has
-	// as much room again as it holds already. The last one for a long message that is kept has room for nothing else.
+	// The buffer has filled up, so the next one is twice as large, up to clientChunkMax. It is always at least twice
+	// the size of the unread data. If long messages are kept, the final buffer has the message's exact size, so that
+	// Keep wastes no memory.
 	if r.buf != nil {
-		r.chunk = min(2*r.chunk, clientChunkMax)
+		r.chunkBytes = min(2*r.chunkBytes, clientChunkMax)
 	}
 	size := 2 * unread
 	if r.keep && least > max(unread, clientReuseMax) {
 		size = min(size, least)
 	}
-	buf := make([]byte, max(r.chunk, size))
+	buf := make([]byte, max(r.chunkBytes, size))
 	copy(buf, r.buf[r.start:r.end])
 	r.buf, r.start, r.end, r.shared = buf, 0, unread, false
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// proposals is a stream of n proposals of size bytes.
-func proposals(n, size int) []byte {
+// encodeProposals returns n encoded proposals of size bytes each.
+func encodeProposals(n, size int) []byte {
 	var stream []byte
 	for k := range n {
 		r := ClientRequest{ID: uint32(k), Method: MethodPropose, Group: 1, Body: bytes.Repeat([]byte{byte(k)}, size)}
@@ -39,12 +39,12 @@ func readAll(t *testing.T, r *ClientReader, f func(raw []byte, request ClientReq
 	}
 }
 
-func TestKeptCommandsHoldLittleMoreThanTheirBytesInMemory(t *testing.T) {
+func TestRetainedCommandsHaveLittleMemoryOverhead(t *testing.T) {
 	for _, size := range []int{100, 1000, 10_000, 17_000, 64 << 10, 200_000, 2 << 20} {
 		n := min(100, 8<<20/size)
 		var kept [][]byte
-		buffers := make(map[*byte]int) // each distinct piece of memory, by its last byte
-		r := NewClientReader(bytes.NewReader(proposals(n, size)), 4<<20, true)
+		buffers := make(map[*byte]int) // the distinct buffers, keyed by the address of their last byte
+		r := NewClientReader(bytes.NewReader(encodeProposals(n, size)), 4<<20, true)
 		readAll(t, r, func(_ []byte, request ClientRequest) {
 			body := r.Keep(request.Body)
 			kept = append(kept, body)
@@ -65,9 +65,9 @@ func TestKeptCommandsHoldLittleMoreThanTheirBytesInMemory(t *testing.T) {
 	}
 }
 
-func TestCommandsThatAreNotKeptTakeNoMemory(t *testing.T) {
+func TestReaderReusesItsBufferIfNoCommandIsRetained(t *testing.T) {
 	for _, size := range []int{100, 64 << 10} {
-		stream := proposals(50, size)
+		stream := encodeProposals(50, size)
 		source := new(bytes.Reader)
 		r := NewClientReader(source, 4<<20, true)
 		read := func() {
@@ -83,7 +83,7 @@ func TestCommandsThatAreNotKeptTakeNoMemory(t *testing.T) {
 
 func TestLongMessageGetsABufferOfItsOwnAndIsNotCopied(t *testing.T) {
 	const size = 1 << 20
-	r := NewClientReader(bytes.NewReader(proposals(1, size)), 4<<20, true)
+	r := NewClientReader(bytes.NewReader(encodeProposals(1, size)), 4<<20, true)
 	messages := 0
 	readAll(t, r, func(raw []byte, request ClientRequest) {
 		messages++
@@ -94,7 +94,7 @@ func TestLongMessageGetsABufferOfItsOwnAndIsNotCopied(t *testing.T) {
 	require.LessOrEqual(t, len(r.buf), clientReuseMax, "an idle connection holds on to a large buffer")
 }
 
-func TestQueryThatEndsBehindItsBodyFitsIntoItsBuffer(t *testing.T) {
+func TestLongQueryWithTrailingFieldsFitsItsBuffer(t *testing.T) {
 	r := ClientRequest{ID: 1, Method: MethodQuery, Group: 1, Body: make([]byte, 300_000), Consistency: raft.Consistency{Level: raft.Stale}}
 	reader := NewClientReader(bytes.NewReader(AppendClientRequest(nil, &r)), 1<<20, true)
 	readAll(t, reader, func(raw []byte, request ClientRequest) {

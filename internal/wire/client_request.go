@@ -77,7 +77,7 @@ func methodOf(name []byte) (Method, bool) {
 	return 0, false
 }
 
-// consistencyParams is how many elements a consistency has as an array: level, age in nanoseconds, index, any.
+// consistencyParams is the length of a consistency array: level, maximum age in nanoseconds, minimum index, and any.
 const consistencyParams = 4
 
 // ClientRequest is one request of a client: [0, id, method, params]. The Method constants list each method's fields.
@@ -178,18 +178,18 @@ func ParseClientRequest(raw []byte) (r ClientRequest, answerable bool, err error
 	c := rpcCursor{b: raw}
 	n, kind := c.array(), c.uint()
 	switch {
-	case !c.bad && n == 4 && kind == 0:
+	case !c.failed && n == 4 && kind == 0:
 		r.ID = c.uint32()
-	case !c.bad && n == 3 && kind == 2:
+	case !c.failed && n == 3 && kind == 2:
 		r.Notification = true
 	default:
 		return r, false, fmt.Errorf("%w: a request must be [0, id, method, params]", ErrMalformed)
 	}
-	if c.bad {
+	if c.failed {
 		return r, false, fmt.Errorf("%w: a request's id must be a 32-bit integer", ErrMalformed)
 	}
 	name := c.bytes()
-	if c.bad {
+	if c.failed {
 		return r, true, fmt.Errorf("%w: the method name must be a string", ErrMalformed)
 	}
 	method, ok := methodOf(name)
@@ -197,19 +197,19 @@ func ParseClientRequest(raw []byte) (r ClientRequest, answerable bool, err error
 		return r, true, fmt.Errorf("%w: no method %.40q in protocol version %d", ErrMalformed, name, ClientVersion)
 	}
 	r.Method = method
-	// Parameters that we do not know are refused and never skipped: their sender meant something by them.
+	// Unknown parameters are rejected rather than skipped, because ignoring them could change the request's meaning.
 	n = c.array()
 	if method == MethodPropose && n == methodParams[method]+1 {
 		r.Indexed = true
 		n--
 	}
-	if c.bad || n != methodParams[method] {
+	if c.failed || n != methodParams[method] {
 		return r, true, fmt.Errorf("%w: %s takes an array of %d parameters", ErrMalformed, method, methodParams[method])
 	}
 	if err := r.parseParams(&c); err != nil {
 		return r, true, err
 	}
-	if c.bad || len(c.b) != 0 {
+	if c.failed || len(c.b) != 0 {
 		return r, true, fmt.Errorf("%w: a parameter of %s has the wrong type", ErrMalformed, method)
 	}
 	return r, true, nil
@@ -219,17 +219,17 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 	switch r.Method {
 	case MethodHello:
 		r.Version = c.uint()
-		if c.null() {
+		if c.skipNil() {
 			return nil
 		}
 		id := c.bytes()
-		if !c.bad && len(id) != len(r.Cluster) {
+		if !c.failed && len(id) != len(r.Cluster) {
 			return fmt.Errorf("%w: a cluster id must have %d bytes, not %d", ErrMalformed, len(r.Cluster), len(id))
 		}
 		copy(r.Cluster[:], id)
 		return nil
 	case MethodStatus:
-		if c.null() {
+		if c.skipNil() {
 			return nil
 		}
 	case MethodPing:
@@ -240,7 +240,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 	case MethodPropose:
 		r.Session, r.Sequence, r.Floor = c.uint(), c.uint(), c.uint()
 		r.Body = c.bytes()
-		if r.Indexed && !c.bool() && !c.bad {
+		if r.Indexed && !c.bool() && !c.failed {
 			return fmt.Errorf("%w: the sixth parameter of propose must be true or omitted", ErrMalformed)
 		}
 	case MethodQuery:
@@ -258,7 +258,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.Backup, r.Offset = c.uint(), c.uint()
 	case MethodChangeMembership, MethodPlanMembership:
 		whole := c.b
-		change, err := c.change()
+		change, err := c.membershipChange()
 		if err != nil {
 			return err
 		}
@@ -269,7 +269,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 
 // parseConsistency reads the consistency of a query in either form.
 func (r *ClientRequest) parseConsistency(c *rpcCursor) error {
-	if c.token().kind != rpcArray {
+	if c.peekToken().kind != rpcArray {
 		level := c.uint()
 		if level > uint64(raft.Stale) {
 			return fmt.Errorf("%w: consistency must be 0 (linearizable), 1 (stale) or an array, not %d", ErrMalformed, level)
@@ -277,13 +277,13 @@ func (r *ClientRequest) parseConsistency(c *rpcCursor) error {
 		r.Consistency.Level = raft.Level(level)
 		return nil
 	}
-	if n := c.array(); !c.bad && n != consistencyParams {
+	if n := c.array(); !c.failed && n != consistencyParams {
 		return fmt.Errorf("%w: a consistency array must have %d elements, not %d", ErrMalformed, consistencyParams, n)
 	}
 	level, age := c.uint(), c.uint()
 	r.Consistency.MinIndex = raft.Index(c.uint())
 	r.Any, r.Indexed = c.bool(), true
-	if c.bad {
+	if c.failed {
 		return nil
 	}
 	if level > math.MaxUint8 || age > math.MaxInt64 {
@@ -300,12 +300,12 @@ func (r *ClientRequest) parseConsistency(c *rpcCursor) error {
 // too long to read.
 func ClientRequestID(prefix []byte) (id uint32, ok bool) {
 	c := rpcCursor{b: prefix}
-	t := c.token()
-	if c.bad || t.kind != rpcArray || t.children != 4 {
+	t := c.peekToken()
+	if c.failed || t.kind != rpcArray || t.children != 4 {
 		return 0, false
 	}
 	c.take(t)
 	kind := c.uint()
 	id = c.uint32()
-	return id, !c.bad && kind == 0
+	return id, !c.failed && kind == 0
 }

@@ -85,7 +85,8 @@ func AppendClientErrorAt(buf []byte, id uint32, index raft.Index, err error) []b
 	return append(buf, rpcNil)
 }
 
-// AppendClientNotice appends the notification that a server sends before it closes a connection that broke the protocol.
+// AppendClientNotice appends the notification that a server sends before it closes a connection that broke the
+// protocol.
 func AppendClientNotice(buf []byte, err error) []byte {
 	buf = appendStr(append(buf, 0x93, 0x02), "error")
 	return appendError(append(buf, 0x91), err)
@@ -109,47 +110,48 @@ func ParseClientResponse(raw []byte) (r ClientResponse, err error) {
 	c := rpcCursor{b: raw}
 	n, kind := c.array(), c.uint()
 	switch {
-	case !c.bad && n == 4 && kind == 1:
+	case !c.failed && n == 4 && kind == 1:
 		r.ID = c.uint32()
-		if !c.null() {
+		if !c.skipNil() {
 			r.Index, r.Err = c.error()
 		}
 		r.Result = c.skip()
-	case !c.bad && n == 3 && kind == 2:
+	case !c.failed && n == 3 && kind == 2:
 		r.Notification = true
 		c.bytes()
 		if c.array() == 1 {
 			_, r.Err = c.error()
 		}
 	default:
-		c.bad = true
+		c.failed = true
 	}
-	if c.bad || len(c.b) != 0 {
+	if c.failed || len(c.b) != 0 {
 		return ClientResponse{}, fmt.Errorf("%w: a response must be [1, id, error, result]", ErrMalformed)
 	}
 	return r, nil
 }
 
-// error takes an error value and the index in its detail. Elements and details that this version does not know are skipped.
+// error reads an error value and the index in its detail map. It skips elements and keys that this version does not
+// know.
 func (c *rpcCursor) error() (index raft.Index, err error) {
 	n := c.array()
 	if n < 2 {
-		c.bad = true
+		c.failed = true
 		return 0, nil
 	}
 	code := c.uint()
 	text := string(c.bytes())
-	if c.bad || code == 0 || code > 999 {
-		c.bad = true
+	if c.failed || code == 0 || code > 999 {
+		c.failed = true
 		return 0, nil
 	}
 	var hint NotLeaderError
-	for i := 2; i < n && !c.bad; i++ {
-		if i > 2 || c.token().kind != rpcMap {
+	for i := 2; i < n && !c.failed; i++ {
+		if i > 2 || c.peekToken().kind != rpcMap {
 			c.skip()
 			continue
 		}
-		for range c.pairs() {
+		for range c.mapPairs() {
 			switch string(c.bytes()) {
 			case "leader":
 				hint.Leader = raft.ServerID(c.uint())
@@ -160,7 +162,7 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 			default:
 				c.skip()
 			}
-			if c.bad {
+			if c.failed {
 				return 0, nil
 			}
 		}
@@ -178,7 +180,7 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 func (r *ClientResponse) ClientBytes() ([]byte, error) {
 	c := rpcCursor{b: r.Result}
 	b := c.bytes()
-	return b, c.result("a byte string")
+	return b, c.checkResult("a byte string")
 }
 
 // ClientIndexed reads the result of a propose or query that asked for an index. The bytes refer to the message.
@@ -186,10 +188,10 @@ func (r *ClientResponse) ClientIndexed() (index raft.Index, b []byte, err error)
 	c := rpcCursor{b: r.Result}
 	n := c.array()
 	index, b = raft.Index(c.uint()), c.bytes()
-	for i := 2; i < n && !c.bad; i++ {
+	for i := 2; i < n && !c.failed; i++ {
 		c.skip()
 	}
-	return index, b, c.result("an index and a byte string")
+	return index, b, c.checkResult("an index and a byte string")
 }
 
 // ClientSession reads the result of session_open.
@@ -199,18 +201,18 @@ func (r *ClientResponse) ClientSession() (s ClientSession, err error) {
 	s.Session = c.uint()
 	expiry := c.uint()
 	s.Window = c.uint()
-	for i := 3; i < n && !c.bad; i++ {
+	for i := 3; i < n && !c.failed; i++ {
 		c.skip()
 	}
 	if s.Session == 0 || expiry > 1<<62 {
-		c.bad = true
+		c.failed = true
 	}
 	s.ExpiryNanos = int64(expiry)
-	return s, c.result("a session, its expiry and its window")
+	return s, c.checkResult("a session, its expiry and its window")
 }
 
-func (c *rpcCursor) result(want string) error {
-	if c.bad || len(c.b) != 0 {
+func (c *rpcCursor) checkResult(want string) error {
+	if c.failed || len(c.b) != 0 {
 		return fmt.Errorf("%w: the result is not %s", ErrMalformed, want)
 	}
 	return nil

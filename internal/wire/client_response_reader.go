@@ -52,7 +52,7 @@ func (r *ResponseReader) Next() (response ClientResponse, ok bool, err error) {
 			return response, false, fmt.Errorf("%w: a message of more than %d bytes is not a result",
 				ErrMalformed, r.messages.bytesMax)
 		}
-		r.messages.err, r.messages.scan, r.valuesLeft = nil, rpcScan{}, 1
+		r.messages.err, r.messages.scanner, r.valuesLeft = nil, messageScanner{}, 1
 		return r.discard()
 	}
 	if err != nil || raw == nil {
@@ -93,7 +93,7 @@ func parseResponseHead(prefix []byte) (r ClientResponse, ok bool) {
 	c := rpcCursor{b: prefix}
 	n, kind := c.array(), c.uint()
 	r.ID = c.uint32()
-	if !c.null() || n != 4 || kind != 1 {
+	if !c.skipNil() || n != 4 || kind != 1 {
 		return r, false
 	}
 	if c.array() >= 2 {

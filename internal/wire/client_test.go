@@ -66,7 +66,7 @@ func exampleErrors() []error {
 	}
 }
 
-func TestClientBytesStayAsTheyAre(t *testing.T) {
+func TestClientEncodingMatchesTheGoldenFile(t *testing.T) {
 	var cases []goldenCase
 	for _, r := range exampleRequests() {
 		name := fmt.Sprintf("request %s id %d group %d session %d", r.Method, r.ID, r.Group, r.Session)
@@ -97,7 +97,7 @@ func TestClientBytesStayAsTheyAre(t *testing.T) {
 	compareGolden(t, "client.golden", cases)
 }
 
-func TestRequestComesBackAsItWas(t *testing.T) {
+func TestRequestRoundTrips(t *testing.T) {
 	for _, want := range exampleRequests() {
 		raw := AppendClientRequest(nil, &want)
 		got, answerable, err := ParseClientRequest(raw)
@@ -107,8 +107,8 @@ func TestRequestComesBackAsItWas(t *testing.T) {
 	}
 }
 
-// A foreign library may write the same request in other forms of the same types.
-func TestRequestIsReadInEveryFormThatTheSpecificationAllows(t *testing.T) {
+// Other MessagePack libraries may encode the same values differently.
+func TestRequestIsAcceptedInEveryValidMessagePackEncoding(t *testing.T) {
 	want := ClientRequest{ID: 4, Method: MethodPropose, Group: 1, Session: 7, Sequence: 5, Floor: 3, Body: []byte("abc")}
 	forms := map[string]string{
 		"wide integers, bin 32": "\xdc\x00\x04\xd0\x00\xcf\x00\x00\x00\x00\x00\x00\x00\x04\xd9\x07propose" +
@@ -127,7 +127,7 @@ func TestRequestIsReadInEveryFormThatTheSpecificationAllows(t *testing.T) {
 	}
 }
 
-func TestMalformedRequestIsAnsweredWhereItsEnvelopeCanBeRead(t *testing.T) {
+func TestMalformedRequestIsAnswerableIfItsIDIsReadable(t *testing.T) {
 	encode := func(v ...any) []byte {
 		b, err := msgpack.Marshal(v)
 		require.NoError(t, err)
@@ -173,7 +173,7 @@ func TestMalformedRequestIsAnsweredWhereItsEnvelopeCanBeRead(t *testing.T) {
 	}
 }
 
-func TestErrorKeepsItsMeaningOverTheWire(t *testing.T) {
+func TestErrorKeepsItsCodeAndClassOverTheWire(t *testing.T) {
 	for _, want := range exampleErrors() {
 		r, err := ParseClientResponse(AppendClientError(nil, 9, want))
 		require.NoError(t, err)
@@ -196,7 +196,7 @@ func TestErrorKeepsItsMeaningOverTheWire(t *testing.T) {
 	}
 }
 
-// A refusal that comes with an unknown outcome must not hide it, in whichever order the two were joined.
+// An error that joins ErrUnknown with a refusal must be classed as unknown, in either order.
 func TestUnknownIsNeverHiddenByAnotherError(t *testing.T) {
 	for _, s := range sentinels {
 		require.Equal(t, ClassUnknown, ClassOf(errors.Join(s.err, ErrUnknown)))
@@ -208,7 +208,7 @@ func TestUnknownIsNeverHiddenByAnotherError(t *testing.T) {
 	require.Equal(t, ClassUnknown, ClassOf(&RemoteError{Code: 999}))
 }
 
-func TestErrorThatIsAnAnswerHasItsIndex(t *testing.T) {
+func TestResultErrorCarriesItsLogIndex(t *testing.T) {
 	r, err := ParseClientResponse(AppendClientErrorAt(nil, 1, 1<<40, ErrResultTooLarge))
 	require.NoError(t, err)
 	require.ErrorIs(t, r.Err, ErrResultTooLarge)
@@ -218,13 +218,14 @@ func TestErrorThatIsAnAnswerHasItsIndex(t *testing.T) {
 	require.ErrorIs(t, r.Err, ErrResultTooLarge)
 	require.EqualError(t, r.Err, "oarlock: the query's answer is too large: 5 bytes", "a query applies nothing")
 	require.EqualValues(t, 9, r.Index)
-	r, err = ParseClientResponse(AppendClientErrorAt(nil, 1, 7, ErrBusy)) // which answers nothing
+	// a refusal is not a result, so its index is ignored
+	r, err = ParseClientResponse(AppendClientErrorAt(nil, 1, 7, ErrBusy))
 	require.NoError(t, err)
 	require.ErrorIs(t, r.Err, ErrBusy)
 	require.Zero(t, r.Index)
 }
 
-func TestResultsComeBackAsTheyWere(t *testing.T) {
+func TestResultsRoundTrip(t *testing.T) {
 	parse := func(raw []byte) *ClientResponse {
 		r, err := ParseClientResponse(raw)
 		require.NoError(t, err)
@@ -256,7 +257,7 @@ func TestResultsComeBackAsTheyWere(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-func TestReaderCutsAStreamTheSameHoweverItArrives(t *testing.T) {
+func TestReaderFindsTheSameMessagesForAnyReadSizes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var stream []byte
 		var want []ClientRequest
@@ -270,7 +271,7 @@ func TestReaderCutsAStreamTheSameHoweverItArrives(t *testing.T) {
 		}
 		sizes := rapid.SliceOfN(rapid.IntRange(1, 9000), 1, 10).Draw(t, "reads")
 		keep := rapid.Bool().Draw(t, "keep")
-		r := NewClientReader(&pieces{b: stream, sizes: sizes}, 1<<20, keep)
+		r := NewClientReader(&chunkedReader{b: stream, sizes: sizes}, 1<<20, keep)
 		var got []ClientRequest
 		for {
 			raw, err := r.Buffered()
@@ -301,14 +302,14 @@ func TestReaderCutsAStreamTheSameHoweverItArrives(t *testing.T) {
 	})
 }
 
-// pieces is a connection whose reads come in the given sizes, over and over.
-type pieces struct {
+// chunkedReader returns its data in reads of the given sizes, cycling through them.
+type chunkedReader struct {
 	b     []byte
 	sizes []int
 	n     int
 }
 
-func (p *pieces) Read(b []byte) (int, error) {
+func (p *chunkedReader) Read(b []byte) (int, error) {
 	if len(p.b) == 0 {
 		return 0, io.EOF
 	}
@@ -317,7 +318,7 @@ func (p *pieces) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-func TestReaderRefusesAClaimBeforeItsBytesArrive(t *testing.T) {
+func TestReaderRejectsAnOversizedLengthBeforeTheDataArrives(t *testing.T) {
 	claims := map[string]error{
 		"\x94\x00\x01\xa7propose\x95\x01\x01\x01\x01\xc6\xff\xff\xff\xff": ErrTooLarge,
 		"\x94\x00\x01\xdb\xff\xff\xff\xff":                                ErrTooLarge,
@@ -348,7 +349,7 @@ func TestReaderRefusesAClaimBeforeItsBytesArrive(t *testing.T) {
 	require.EqualValues(t, 5, id)
 }
 
-func TestReaderHoldsNoMoreThanTwiceWhatArrived(t *testing.T) {
+func TestReaderBuffersAtMostTwiceTheReceivedBytes(t *testing.T) {
 	claim := "\x94\x00\x01\xa7propose\x95\x01\x01\x01\x01\xc6\x00\x10\x00\x00"
 	r := NewClientReader(io.MultiReader(strings.NewReader(claim), bytes.NewReader(make([]byte, 100_000))), 2<<20, true)
 	for {
@@ -362,10 +363,10 @@ func TestReaderHoldsNoMoreThanTwiceWhatArrived(t *testing.T) {
 	}
 }
 
-// A message that trickles in is scanned once, not once a byte: a million empty values cost a million steps.
+// The scanner must resume where it stopped. Rescanning after each byte would take quadratic time on this message.
 func TestTrickledMessageIsScannedOnce(t *testing.T) {
 	raw := append([]byte("\x94\x00\x01\xa4ping\xdd\x00\x0f\x00\x00"), bytes.Repeat([]byte{rpcNil}, 0xf0000)...)
-	var s rpcScan
+	var s messageScanner
 	for n := range raw {
 		before := s.pos
 		done, err := s.advance(raw[:n+1], 1<<20)

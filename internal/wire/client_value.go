@@ -6,14 +6,14 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// What clients send is read by a reader of its own: their libraries are not ours, so it takes every form in which the
-// MessagePack specification allows a value to be written, where servers among themselves have exactly one.
+// The client protocol has its own decoder. Clients may use any MessagePack library, so this decoder accepts every valid
+// encoding of a value. Messages between servers allow only the shortest encoding.
 
 const rpcNil = 0xc0
 
 func rpcAppendBytes(buf, b []byte) []byte { return append(raft.AppendEntryHeader(buf, len(b)), b...) }
 
-// rpcTextMax bounds texts that go out: an error's text may quote anything.
+// rpcTextMax limits the length of an outgoing text, because an error message can quote input of any size.
 const rpcTextMax = 1 << 12
 
 func rpcAppendText(buf []byte, s string) []byte {
@@ -22,10 +22,10 @@ func rpcAppendText(buf []byte, s string) []byte {
 
 // rpcToken is one MessagePack token: a scalar with its payload, or the header of an array or a map.
 type rpcToken struct {
-	size     uint64 // bytes of the token; for a container of its header alone
-	head     int    // bytes before the payload
-	children uint64 // values that follow inside it: elements, or keys and values
-	kind     rpcKind
+	size        uint64 // the token's length in bytes; for a container, only its header
+	headerBytes int    // the number of bytes before the payload
+	children    uint64 // for a container, its number of elements, or of keys plus values
+	kind        rpcKind
 }
 
 type rpcKind uint8
@@ -41,8 +41,9 @@ const (
 	rpcMap
 )
 
-// rpcReadToken reads the token at the start of b. size is 0 when b is too short to tell; ok is false for the one byte
-// that is never used. A size may reach past b: the caller checks before it touches a payload.
+// rpcReadToken reads the token at the start of b. The size is 0 if b is too short for the header. ok is false for the
+// byte 0xc1, which MessagePack never uses. The size may exceed len(b), so the caller must check it before it reads the
+// payload.
 func rpcReadToken(b []byte) (t rpcToken, ok bool) {
 	if len(b) == 0 {
 		return t, true
@@ -56,18 +57,18 @@ func rpcReadToken(b []byte) (t rpcToken, ok bool) {
 	case c < 0xa0:
 		return rpcToken{size: 1, children: uint64(c & 0x0f), kind: rpcArray}, true
 	case c < 0xc0:
-		return rpcToken{size: 1 + uint64(c&0x1f), head: 1, kind: rpcString}, true
+		return rpcToken{size: 1 + uint64(c&0x1f), headerBytes: 1, kind: rpcString}, true
 	case c >= 0xe0:
 		return rpcToken{size: 1, kind: rpcNegative}, true
 	}
-	f := rpcForms[c-0xc0]
+	f := rpcFormats[c-0xc0]
 	if f.head == 0 {
 		return t, false
 	}
 	if len(b) < int(f.head) {
 		return t, true
 	}
-	t = rpcToken{size: uint64(f.head) + uint64(f.extra), head: int(f.head), kind: f.kind}
+	t = rpcToken{size: uint64(f.head) + uint64(f.extra), headerBytes: int(f.head), kind: f.kind}
 	if f.length == 0 {
 		return t, true
 	}
@@ -83,13 +84,13 @@ func rpcReadToken(b []byte) (t rpcToken, ok bool) {
 	return t, true
 }
 
-// rpcForms describes the first bytes from 0xc0 to 0xdf: head bytes in all before the payload, of which length ones (after
-// the first) hold a size or count, and extra bytes of payload that are always there.
-var rpcForms = [32]struct {
+// rpcFormats describes the MessagePack formats 0xc0 to 0xdf. head is the number of bytes before the payload. length is
+// how many of those bytes hold a size or count. extra is the size of the fixed part of the payload.
+var rpcFormats = [32]struct {
 	head, length, extra uint8
 	kind                rpcKind
 }{
-	0x00: {head: 1, kind: rpcNull}, // 0x01 is never used
+	0x00: {head: 1, kind: rpcNull}, // 0xc1 is never used
 	0x02: {head: 1, kind: rpcBool}, 0x03: {head: 1, kind: rpcBool},
 	0x04: {head: 2, length: 1, kind: rpcString}, 0x05: {head: 3, length: 2, kind: rpcString}, 0x06: {head: 5, length: 4, kind: rpcString},
 	0x07: {head: 2, length: 1, extra: 1}, 0x08: {head: 3, length: 2, extra: 1}, 0x09: {head: 5, length: 4, extra: 1},
@@ -111,102 +112,102 @@ func rpcReadUint(b []byte) (v uint64) {
 	return v
 }
 
-// rpcCursor takes values off a message that was scanned whole. The first value of a wrong type spoils it, after which
-// everything it returns is zero: callers look at bad once, at the end.
+// rpcCursor reads values from a complete message. After the first value of a wrong type every read returns zero, so
+// callers need to check the failed field only once, at the end.
 type rpcCursor struct {
-	b   []byte
-	bad bool
+	b      []byte
+	failed bool
 }
 
-func (c *rpcCursor) token() rpcToken {
+func (c *rpcCursor) peekToken() rpcToken {
 	t, ok := rpcReadToken(c.b)
-	if c.bad || !ok || t.size == 0 || t.size > uint64(len(c.b)) {
-		c.bad = true
+	if c.failed || !ok || t.size == 0 || t.size > uint64(len(c.b)) {
+		c.failed = true
 		return rpcToken{}
 	}
 	return t
 }
 
 func (c *rpcCursor) take(t rpcToken) []byte {
-	if c.bad {
+	if c.failed {
 		return nil
 	}
-	payload := c.b[t.head:t.size:t.size]
+	payload := c.b[t.headerBytes:t.size:t.size]
 	c.b = c.b[t.size:]
 	return payload
 }
 
-// array takes an array's header and returns the number of its elements.
-func (c *rpcCursor) array() int { return c.container(rpcArray) }
+// array reads an array's header and returns the number of its elements.
+func (c *rpcCursor) array() int { return c.containerHeader(rpcArray) }
 
-// pairs takes a map's header and returns the number of its pairs.
-func (c *rpcCursor) pairs() int { return c.container(rpcMap) / 2 }
+// mapPairs reads a map's header and returns the number of its key-value pairs.
+func (c *rpcCursor) mapPairs() int { return c.containerHeader(rpcMap) / 2 }
 
-func (c *rpcCursor) container(kind rpcKind) int {
-	t := c.token()
+func (c *rpcCursor) containerHeader(kind rpcKind) int {
+	t := c.peekToken()
 	if t.kind != kind || t.children > uint64(len(c.b)) {
-		c.bad = true
+		c.failed = true
 		return 0
 	}
 	c.take(t)
 	return int(t.children)
 }
 
-// uint takes an integer that is not negative, in any of its forms.
+// uint reads a non-negative integer in any of its encodings.
 func (c *rpcCursor) uint() uint64 {
-	t := c.token()
+	t := c.peekToken()
 	if t.kind == rpcUint {
-		if t.head == 0 {
+		if t.headerBytes == 0 {
 			return uint64(c.take(t)[0])
 		}
 		return rpcReadUint(c.take(t))
 	}
 	// Some libraries write small positive numbers in the signed forms.
-	if t.kind == rpcNegative && t.head == 1 && c.b[1] < 0x80 {
+	if t.kind == rpcNegative && t.headerBytes == 1 && c.b[1] < 0x80 {
 		return rpcReadUint(c.take(t))
 	}
-	c.bad = true
+	c.failed = true
 	return 0
 }
 
 func (c *rpcCursor) uint32() uint32 {
 	v := c.uint()
 	if v > math.MaxUint32 {
-		c.bad = true
+		c.failed = true
 		return 0
 	}
 	return uint32(v)
 }
 
-// bytes takes a bin or str value: libraries older than the bin type have only the one.
+// bytes reads a bin or str value. Old MessagePack libraries have no bin type.
 func (c *rpcCursor) bytes() []byte {
-	t := c.token()
+	t := c.peekToken()
 	if t.kind != rpcString {
-		c.bad = true
+		c.failed = true
 		return nil
 	}
 	return c.take(t)
 }
 
-// null takes a nil if one is next, and says so.
-func (c *rpcCursor) null() bool {
-	t := c.token()
-	if c.bad || t.kind != rpcNull {
+// skipNil reports whether the next value is nil, and consumes it if so.
+func (c *rpcCursor) skipNil() bool {
+	t := c.peekToken()
+	if c.failed || t.kind != rpcNull {
 		return false
 	}
 	c.take(t)
 	return true
 }
 
-// skip takes one value of any type and returns its bytes.
+// skip consumes one value of any type and returns its encoding.
 func (c *rpcCursor) skip() []byte {
 	whole, left := c.b, uint64(1)
-	for left > 0 && !c.bad {
-		t := c.token()
+	for left > 0 && !c.failed {
+		t := c.peekToken()
 		c.take(t)
 		left += t.children - 1
 	}
-	if c.bad {
+	if c.failed {
 		return nil
 	}
 	return whole[: len(whole)-len(c.b) : len(whole)-len(c.b)]

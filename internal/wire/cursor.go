@@ -6,33 +6,34 @@ import (
 	"math"
 )
 
-// cursor reads MessagePack values off the front of b. The first failure sticks: after it every read returns zero, so
-// that a reader of a record asks once, at its end. It neither allocates nor copies, but for strings.
+// cursor reads MessagePack values from the front of b. After the first failure every read returns zero, so a decoder
+// needs to check for an error only once, at the end. Only reading a string allocates.
 type cursor struct {
-	b   []byte
-	why string // why reading failed, a constant text; empty while it goes well
+	b       []byte
+	failure string // a constant text that says why reading failed; empty if it has not
 }
 
-// fail makes the failure stick and leaves nothing to read.
+// fail records the first failure and discards the remaining input.
 func (c *cursor) fail(why string) {
-	if c.why == "" {
-		c.why = why
+	if c.failure == "" {
+		c.failure = why
 	}
 	c.b = nil
 }
 
-// end reports the failure, if there was one or if bytes are left over. what names the thing that was read.
-func (c *cursor) end(what string) error {
-	if c.why == "" && len(c.b) > 0 {
-		c.why = "unexpected bytes after the end"
+// finish returns an error if a read has failed or input is left over. The what argument names the value for the
+// message.
+func (c *cursor) finish(what string) error {
+	if c.failure == "" && len(c.b) > 0 {
+		c.failure = "unexpected bytes after the end"
 	}
-	return c.failed(what)
+	return c.errSoFar(what)
 }
 
-// failed is end for a value that others follow.
-func (c *cursor) failed(what string) error {
-	if c.why != "" {
-		return fmt.Errorf("%w: %s: %s", ErrMalformed, what, c.why)
+// errSoFar is like finish, but allows input to be left over.
+func (c *cursor) errSoFar(what string) error {
+	if c.failure != "" {
+		return fmt.Errorf("%w: %s: %s", ErrMalformed, what, c.failure)
 	}
 	return nil
 }
@@ -102,8 +103,8 @@ func (c *cursor) uint32() uint32 {
 	return uint32(v)
 }
 
-// natural reads an integer that is not negative and fits into an int64.
-func (c *cursor) natural() int64 {
+// nonNegativeInt64 reads an unsigned integer that fits into an int64.
+func (c *cursor) nonNegativeInt64() int64 {
 	v := c.uint()
 	if v > math.MaxInt64 {
 		c.fail("integer is too large")
@@ -125,15 +126,15 @@ func (c *cursor) bool() bool {
 	return tag[0] == 0xc3
 }
 
-// array reads the head of an array of exactly n values.
+// array reads the header of an array that must have exactly n elements.
 func (c *cursor) array(n int) {
 	if c.arrayUpTo(n) != n {
 		c.fail("array has the wrong length")
 	}
 }
 
-// arrayUpTo reads the head of an array of at most most values and returns how many they are. Each value takes a byte at
-// least, so a count above what is left is refused before anyone allocates for it.
+// arrayUpTo reads the header of an array and returns its length, which must not exceed the given maximum. Each element
+// takes at least one byte, so a length above the remaining input is rejected before the caller allocates for it.
 func (c *cursor) arrayUpTo(most int) int {
 	tag := c.take(1)
 	if tag == nil {
@@ -179,7 +180,7 @@ func (c *cursor) id16() (id [16]byte) {
 	return id
 }
 
-// str reads a string of at most most bytes and copies it.
+// str reads a string whose length must not exceed the given maximum, and returns a copy.
 func (c *cursor) str(most int) string {
 	tag := c.take(1)
 	if tag == nil {

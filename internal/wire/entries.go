@@ -42,8 +42,8 @@ func DecodeCommand(b []byte) (Command, error) {
 	c := cursor{b: b}
 	c.array(4)
 	v := Command{Session: c.uint(), Sequence: c.uint(), Floor: c.uint(), Command: c.bin()}
-	if c.why != "" || len(c.b) > 0 {
-		return Command{}, c.end("command entry")
+	if c.failure != "" || len(c.b) > 0 {
+		return Command{}, c.finish("command entry")
 	}
 	return v, nil
 }
@@ -84,7 +84,7 @@ func DecodeSessionEntry(b []byte) (SessionEntry, error) {
 	if op < uint64(SessionOpen) || op > uint64(SessionKeep) {
 		c.fail("unknown session operation")
 	}
-	if err := c.end("session entry"); err != nil {
+	if err := c.finish("session entry"); err != nil {
 		return SessionEntry{}, err
 	}
 	return e, nil
@@ -97,7 +97,7 @@ func AppendSessionID(dst []byte, id uint64) []byte { return appendUint(dst, id) 
 func DecodeSessionID(b []byte) (uint64, error) {
 	c := cursor{b: b}
 	id := c.uint()
-	return id, c.end("session id")
+	return id, c.finish("session id")
 }
 
 func uintSize(v uint64) int {
@@ -152,7 +152,7 @@ func (c *cursor) bin() []byte {
 		return nil
 	}
 	switch {
-	case c.why != "":
+	case c.failure != "":
 		return nil
 	case n < least:
 		c.fail("bin length is not in its shortest form")
@@ -196,13 +196,13 @@ func AppendApplied(dst []byte, a Applied) []byte {
 func DecodeApplied(b []byte) (Applied, error) {
 	c := cursor{b: b}
 	c.array(8)
-	if v := c.uint(); c.why == "" && v != AppliedVersion {
+	if v := c.uint(); c.failure == "" && v != AppliedVersion {
 		return Applied{}, fmt.Errorf("%w: state record has version %d, but this release reads version %d", ErrMalformed, v, AppliedVersion)
 	}
-	a := Applied{Index: c.uint(), Term: c.uint(), Time: c.natural(), Chain: c.uint(), MembershipIndex: c.uint()}
+	a := Applied{Index: c.uint(), Term: c.uint(), Time: c.nonNegativeInt64(), Chain: c.uint(), MembershipIndex: c.uint()}
 	a.Membership = c.bin()
 	a.Sessions = c.uint32()
-	if err := c.end("state record"); err != nil {
+	if err := c.finish("state record"); err != nil {
 		return Applied{}, err
 	}
 	return a, nil
@@ -231,8 +231,8 @@ func AppendSession(dst []byte, s Session) []byte {
 func DecodeSession(b []byte) (Session, error) {
 	c := cursor{b: b}
 	c.array(5)
-	s := Session{ID: c.uint(), Floor: c.uint(), UsedIndex: c.uint(), UsedTime: c.natural(), Results: c.uint32()}
-	if err := c.end("session record"); err != nil {
+	s := Session{ID: c.uint(), Floor: c.uint(), UsedIndex: c.uint(), UsedTime: c.nonNegativeInt64(), Results: c.uint32()}
+	if err := c.finish("session record"); err != nil {
 		return Session{}, err
 	}
 	return s, nil
@@ -264,7 +264,7 @@ func DecodeResult(b []byte) (Result, error) {
 	if code > 1<<16-1 {
 		c.fail("code is too large")
 	}
-	if err := c.end("result record"); err != nil {
+	if err := c.finish("result record"); err != nil {
 		return Result{}, err
 	}
 	return r, nil

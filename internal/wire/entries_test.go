@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestCommandComesBackAsItWasAndTakesTheSizeItSays(t *testing.T) {
+func TestCommandRoundTripsAndMatchesItsSize(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := Command{
 			Session: rapid.Uint64().Draw(t, "session"), Sequence: rapid.Uint64().Draw(t, "sequence"),
@@ -38,7 +38,7 @@ func TestCommandIsReadWithoutCopyOrAllocation(t *testing.T) {
 	require.Zero(t, n)
 }
 
-func TestStateRecordsComeBackAsTheyWere(t *testing.T) {
+func TestStateRecordsRoundTrip(t *testing.T) {
 	a := Applied{Index: 9, Term: 2, Time: 77, Chain: 1 << 63, MembershipIndex: 3, Membership: []byte{1}, Sessions: 2}
 	gotA, err := DecodeApplied(AppendApplied(nil, a))
 	require.NoError(t, err)
@@ -62,7 +62,7 @@ func TestSessionEntryOfAnUnknownOperationIsRefused(t *testing.T) {
 	require.ErrorIs(t, err, ErrMalformed)
 }
 
-func TestEntriesAndStateRecordsKeepTheirBytes(t *testing.T) {
+func TestEntryAndStateRecordEncodingMatchesTheGoldenFile(t *testing.T) {
 	compareGolden(t, "entries.golden", []goldenCase{
 		{"command outside of a session", AppendCommand(nil, Command{Command: []byte("put")})},
 		{"command in session 300, sequence 7, floor 5", AppendCommand(nil, Command{Session: 300, Sequence: 7, Floor: 5, Command: []byte("put")})},

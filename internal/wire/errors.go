@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The errors that a server and a client share. Packages server and client export these same values under the same names,
-// so that errors.Is means the same on both sides of a connection and of a process.
+// The errors that a server and a client share. Packages server and client export these same values under the same
+// names, so that errors.Is means the same on both sides of a connection and of a process.
 //
 // If a proposal fails, check errors.Is(err, ErrUnknown) first. If it matches, the command may have been applied, or may
 // be applied later. This holds even if the error also matches a cause, such as ErrFenced. For other errors, ClassOf
@@ -41,7 +41,8 @@ var (
 	// ErrSequence: the sequence number is below the session's floor or too far above it (SequenceWindow).
 	ErrSequence = errors.New("oarlock: sequence number outside the session's window")
 
-	// ErrBehind: the server did not apply the entries that the query requires in time. Try another server.
+	// ErrBehind: the server did not apply the entries that the query requires in time, or cannot do so because its disk
+	// is full or its state machine is far behind. The text gives the cause. Try another server.
 	ErrBehind = errors.New("oarlock: this server is behind")
 
 	// ErrDiskFull: fewer than a majority of the voters have disk space for new commands. The command was not applied.
@@ -162,7 +163,8 @@ const (
 	CodeQuery          Code = 401
 )
 
-// sentinels is ordered: of an error that matches several, the first one counts, and unknown comes before all.
+// sentinels maps errors to codes. If an error matches several entries, the first one wins, so ErrUnknown must stay
+// first.
 var sentinels = [...]struct {
 	code Code
 	err  error

@@ -51,13 +51,13 @@ const frameTypeMax = FrameChunkRefusal
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// beginFrame makes room for a frame's header; the head is appended next.
+// beginFrame appends a placeholder for a frame's header. The caller appends the head next.
 func beginFrame(dst []byte) []byte {
 	return append(dst, make([]byte, FrameHeaderSize)...)
 }
 
-// endFrame fills in the header of the frame that begins at dst[at] and whose head reaches to the end of dst. The body,
-// of bodyBytes bytes, is sent after it.
+// endFrame fills in the header of the frame that begins at dst[at]. The head must extend to the end of dst. The caller
+// sends the body, of bodyBytes bytes, afterwards.
 func endFrame(dst []byte, at int, typ FrameType, bodyBytes int) []byte {
 	h := dst[at:]
 	h[4], h[5], h[6], h[7] = byte(typ), 0, 0, 0
@@ -86,18 +86,18 @@ func (f Frame) Size() int { return FrameHeaderSize + len(f.Head) + len(f.Body) }
 // FrameReader reads frames from a connection. It is not safe for concurrent use. It does not trust length fields: it
 // allocates at most 256 KiB or four times the bytes of the frame received so far, whichever is more.
 type FrameReader struct {
-	r        *bufio.Reader
-	bytesMax int
-	header   [FrameHeaderSize]byte
-	head     []byte // reused from frame to frame
-	longest  int    // of the bodies that have arrived: another one like it is read without a copy
+	r           *bufio.Reader
+	bytesMax    int
+	header      [FrameHeaderSize]byte
+	head        []byte // reused from frame to frame
+	longestBody int    // the largest body so far; a body of similar size is read in one allocation
 }
 
 const (
-	readBufferBytes = 64 << 10
-	growFirstBytes  = 256 << 10
-	headFirstBytes  = 512
-	headKeepBytes   = 64 << 10 // a head buffer that grew beyond this is not kept
+	readBufferBytes     = 64 << 10
+	bodyFirstAllocBytes = 256 << 10
+	headFirstBytes      = 512
+	headKeepBytes       = 64 << 10 // a head buffer that grew beyond this is not kept
 )
 
 // NewFrameReader reads frames of at most bytesMax bytes from r, header and all.
@@ -118,14 +118,14 @@ func (r *FrameReader) Next() (Frame, error) {
 	if _, err := io.ReadFull(r.r, h); err != nil {
 		return Frame{}, err
 	}
-	head, body, err := r.sizes()
+	head, body, err := r.parseHeader()
 	if err != nil {
 		return Frame{}, err
 	}
 	if cap(r.head) > headKeepBytes {
 		r.head = make([]byte, 0, headFirstBytes)
 	}
-	if r.head, err = r.read(r.head[:0], head); err != nil {
+	if r.head, err = r.readGrowing(r.head[:0], head); err != nil {
 		return Frame{}, err
 	}
 	sum := crc32.Update(crc32.Checksum(h[4:], castagnoli), castagnoli, r.head)
@@ -134,16 +134,16 @@ func (r *FrameReader) Next() (Frame, error) {
 	}
 	f := Frame{Type: FrameType(h[4]), Head: r.head}
 	if body > 0 {
-		if f.Body, err = r.read(nil, body); err != nil {
+		if f.Body, err = r.readGrowing(nil, body); err != nil {
 			return Frame{}, err
 		}
-		r.longest = max(r.longest, body)
+		r.longestBody = max(r.longestBody, body)
 	}
 	return f, nil
 }
 
-// sizes checks the header, all but its checksum, and returns the lengths that it claims.
-func (r *FrameReader) sizes() (head, body int, err error) {
+// parseHeader validates the header, except for its checksum, and returns the lengths of the head and the body.
+func (r *FrameReader) parseHeader() (head, body int, err error) {
 	h := r.header[:]
 	if typ := FrameType(h[4]); typ == 0 || typ > frameTypeMax || h[5]|h[6]|h[7] != 0 {
 		return 0, 0, fmt.Errorf("%w: % x is not a frame header", ErrMalformed, h)
@@ -155,10 +155,11 @@ func (r *FrameReader) sizes() (head, body int, err error) {
 	return int(headBytes), int(bodyBytes), nil
 }
 
-// read reads n bytes behind buf. It allocates in steps, each paid for by bytes that have arrived.
-func (r *FrameReader) read(buf []byte, n int) ([]byte, error) {
+// readGrowing reads until buf holds n bytes. It grows buf in steps as data arrives, so a false length cannot cause a
+// large allocation.
+func (r *FrameReader) readGrowing(buf []byte, n int) ([]byte, error) {
 	for len(buf) < n {
-		if size := min(n, max(growFirstBytes, 4*len(buf), 2*r.longest)); cap(buf) < size {
+		if size := min(n, max(bodyFirstAllocBytes, 4*len(buf), 2*r.longestBody)); cap(buf) < size {
 			grown := make([]byte, len(buf), size)
 			copy(grown, buf)
 			buf = grown

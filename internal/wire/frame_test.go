@@ -13,7 +13,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestFramesArriveWholeHoweverTheyAreCut(t *testing.T) {
+func TestFramesAreReadCorrectlyForAnyReadSizes(t *testing.T) {
 	big := exampleAppend(100, 20_000)
 	stream := AppendKeepalive(nil)
 	for _, m := range exampleMessages() {
@@ -45,7 +45,7 @@ func TestFramesArriveWholeHoweverTheyAreCut(t *testing.T) {
 	}
 }
 
-func TestFrameCutShortIsNotTheEndOfTheConnection(t *testing.T) {
+func TestTruncatedFrameReturnsUnexpectedEOF(t *testing.T) {
 	m := exampleAppend(2, 100)
 	whole := frameBytes(&m)
 	for cut := 1; cut < len(whole); cut++ {
@@ -68,7 +68,7 @@ func TestFrameLengthIsCheckedBeforeAnythingIsAllocatedForIt(t *testing.T) {
 		require.ErrorIs(t, err, ErrMalformed)
 	}
 
-	// A length within the limit is believed only as far as bytes arrive.
+	// Even a length within the limit causes allocations only as the data arrives.
 	r := NewFrameReader(bytes.NewReader(claim(1<<30, 0)), 2<<30)
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
@@ -100,7 +100,7 @@ func TestBodyIsNeverOverwrittenByTheNextFrame(t *testing.T) {
 	require.Equal(t, one.Blocks[0].Bytes(), first.Body)
 }
 
-func TestFrameIsReadyOnlyOnceItIsThereWhole(t *testing.T) {
+func TestReadyIsTrueOnlyForACompleteFrame(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := exampleAppend(1, 40)
 		b := append(AppendKeepalive(nil), frameBytes(&m)...)

@@ -20,8 +20,9 @@ type goldenCase struct {
 	bytes []byte
 }
 
-// compareGolden holds cases against testdata/name: a heading line per case, then its bytes in hexadecimal, 32 a line. A
-// difference is a change of what is on disk or on the wire and needs a new version, not a rewritten file.
+// compareGolden compares the cases with testdata/name. The file has a heading for each case, followed by its bytes in
+// hexadecimal, 32 per line. A difference means that the disk or wire format has changed, which needs a new format
+// version rather than a rewritten file.
 func compareGolden(t *testing.T, name string, cases []goldenCase) {
 	t.Helper()
 	var text strings.Builder

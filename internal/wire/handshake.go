@@ -26,9 +26,9 @@ const HandshakeBytesMax = 4096
 type Lane uint8
 
 const (
-	// LaneControl takes every message without blocks: votes, heartbeats, responses, offers.
+	// LaneControl carries every message without blocks: votes, heartbeats, responses and snapshot offers.
 	LaneControl Lane = 1
-	// LaneEntries takes append requests.
+	// LaneEntries carries append requests.
 	LaneEntries Lane = 2
 	// LaneChunks carries requests for snapshot chunks, and their responses. It is the only two-way lane.
 	LaneChunks Lane = 3
@@ -101,7 +101,7 @@ type Refused struct {
 	Reason string // what differs, and what to do about it
 }
 
-// refusalReasonBytesMax bounds a reason on the wire.
+// refusalReasonBytesMax limits the length of a refusal's reason on the wire.
 const refusalReasonBytesMax = 1024
 
 // Error returns the reason.
@@ -114,7 +114,8 @@ func (r *Refused) Is(target error) bool {
 }
 
 // AppendHello appends the magic and the frame that open a connection: [version min, version max, lane, cluster, server,
-// store, run, frame bytes max, block bytes max, to, store of to, address, address for clients]. An address longer than AddressBytesMax is left out.
+// store, run, frame bytes max, block bytes max, to, to store, address, client address]. An address longer than
+// AddressBytesMax is sent as empty.
 func AppendHello(dst []byte, h Hello) []byte {
 	dst = append(dst, PeerMagic...)
 	at := len(dst)
@@ -138,11 +139,11 @@ func AppendHello(dst []byte, h Hello) []byte {
 // DecodeHello reads the frame that follows the magic. The last three values may be missing. Errors match ErrMalformed.
 func DecodeHello(f Frame) (Hello, error) {
 	c := cursor{b: f.Head}
-	n := c.handshake(f, FrameHello, helloValuesLeast)
+	n := c.handshakeHeader(f, FrameHello, helloValuesMin)
 	h := Hello{
 		VersionMin: c.uint32(), VersionMax: c.uint32(), Lane: Lane(c.byte()), From: c.identity(), To: raft.ServerID(c.uint()),
 	}
-	if n >= helloValuesAddress {
+	if n >= helloValuesWithAddress {
 		h.ToStore, h.Address = c.id16(), c.str(AddressBytesMax)
 	}
 	if n >= helloValues {
@@ -154,7 +155,7 @@ func DecodeHello(f Frame) (Hello, error) {
 	if h.Lane == 0 || h.Lane > LaneChunks {
 		c.fail("unknown lane")
 	}
-	if err := c.failed("hello"); err != nil {
+	if err := c.errSoFar("hello"); err != nil {
 		return Hello{}, err
 	}
 	return h, nil
@@ -183,16 +184,16 @@ func AppendRefused(dst []byte, r *Refused) []byte {
 func DecodeAnswer(f Frame) (Welcome, error) {
 	c := cursor{b: f.Head}
 	if f.Type == FrameRefusal {
-		c.handshake(f, FrameRefusal, 2)
+		c.handshakeHeader(f, FrameRefusal, 2)
 		r := &Refused{Code: RefusalCode(c.byte()), Reason: c.str(refusalReasonBytesMax)}
-		if err := c.failed("refusal"); err != nil {
+		if err := c.errSoFar("refusal"); err != nil {
 			return Welcome{}, err
 		}
 		return Welcome{}, r
 	}
-	c.handshake(f, FrameWelcome, welcomeValues)
+	c.handshakeHeader(f, FrameWelcome, welcomeValues)
 	w := Welcome{Version: c.uint32(), From: c.identity()}
-	if err := c.failed("welcome"); err != nil {
+	if err := c.errSoFar("welcome"); err != nil {
 		return Welcome{}, err
 	}
 	return w, nil
@@ -235,9 +236,9 @@ func Agree(local PeerIdentity, to raft.ServerID, store raft.StoreID, w Welcome) 
 	return checkIdentity(local, w.From, !store.IsZero())
 }
 
-// checkIdentity is what both sides check of each other. Which store an id is bound to is known by each group's membership, and
-// the consensus module answers a stranger. Two servers with one id talk to each other only if that is meant: the dialler has
-// named the store. While one takes the other's place it is so.
+// checkIdentity performs the checks that both sides of a handshake share. It does not check that the peer's store is a
+// member, because package raft does that for each group. Two servers with the same id may connect only if the dialler
+// has named the expected store, which happens while one of them replaces the other.
 func checkIdentity(local, peer PeerIdentity, named bool) error {
 	switch {
 	case peer.Cluster != local.Cluster:
@@ -248,14 +249,14 @@ func checkIdentity(local, peer PeerIdentity, named bool) error {
 		return &Refused{RefusedServer, fmt.Sprintf(
 			"server %d received a connection from another server with id %d; give each server its own id", local.Server, peer.Server)}
 	}
-	if err := fits(local, peer); err != nil {
+	if err := checkBlockFitsFrame(local, peer); err != nil {
 		return err
 	}
-	return fits(peer, local)
+	return checkBlockFitsFrame(peer, local)
 }
 
-// fits refuses a sender whose blocks are larger than the frames that the receiver reads.
-func fits(sender, receiver PeerIdentity) error {
+// checkBlockFitsFrame refuses a sender whose blocks can be larger than the frames that the receiver accepts.
+func checkBlockFitsFrame(sender, receiver PeerIdentity) error {
 	if sender.BlockBytesMax <= receiver.FrameBytesMax-FrameOverheadMax {
 		return nil
 	}
@@ -265,20 +266,20 @@ func fits(sender, receiver PeerIdentity) error {
 }
 
 const (
-	helloValues         = 13
-	helloValuesAddress  = 12 // without the address for clients
-	helloValuesLeast    = 10 // without the store of to, and the address
-	welcomeValues       = 7
-	handshakeValuesMost = 64 // what a later version may have grown to
+	helloValues            = 13
+	helloValuesWithAddress = 12 // a hello without ClientAddress
+	helloValuesMin         = 10 // a hello without ToStore, Address and ClientAddress
+	welcomeValues          = 7
+	handshakeValuesMax     = 64 // leaves space for values that later versions add
 )
 
-// handshake reads the head of an array of at least n values, of a frame that must be of type typ and without a body, and
-// returns how many there are.
-func (c *cursor) handshake(f Frame, typ FrameType, n int) (has int) {
+// handshakeHeader checks that the frame has the given type and no body. It then reads the header of an array with at
+// least n values, and returns their number.
+func (c *cursor) handshakeHeader(f Frame, typ FrameType, n int) (has int) {
 	if f.Type != typ || len(f.Body) != 0 {
 		c.fail("expected a handshake frame")
 	}
-	if has = c.arrayUpTo(handshakeValuesMost); has < n {
+	if has = c.arrayUpTo(handshakeValuesMax); has < n {
 		c.fail("too few values")
 	}
 	return has

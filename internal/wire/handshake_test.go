@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func identity(server raft.ServerID) PeerIdentity {
+func exampleIdentity(server raft.ServerID) PeerIdentity {
 	return PeerIdentity{
 		Cluster: raft.ClusterID{0: 0xc1, 15: 9}, Server: server, Store: raft.StoreID{0: 0xa0, 15: byte(server)},
 		Run: raft.RunID(server) << 40, FrameBytesMax: 8 << 20, BlockBytesMax: 4 << 20,
@@ -21,41 +21,41 @@ func identity(server raft.ServerID) PeerIdentity {
 
 func exampleHello() Hello {
 	return Hello{
-		VersionMin: 1, VersionMax: 3, Lane: LaneEntries, From: identity(2), To: 1, ToStore: identity(1).Store, Address: "two.example:7000",
+		VersionMin: 1, VersionMax: 3, Lane: LaneEntries, From: exampleIdentity(2), To: 1, ToStore: exampleIdentity(1).Store, Address: "two.example:7000",
 		ClientAddress: "two.example:7500",
 	}
 }
 
-// one reads the only frame in b.
-func one(t require.TestingT, b []byte) Frame {
+// readOnlyFrame reads the only frame in b.
+func readOnlyFrame(t require.TestingT, b []byte) Frame {
 	f, err := NewFrameReader(bytes.NewReader(b), HandshakeBytesMax).Next()
 	require.NoError(t, err)
 	require.Equal(t, len(b), f.Size())
 	return f
 }
 
-func TestHandshakeKeepsItsBytes(t *testing.T) {
+func TestHandshakeEncodingMatchesTheGoldenFile(t *testing.T) {
 	compareGolden(t, "handshake.golden", []goldenCase{
 		{"magic and hello", AppendHello(nil, exampleHello())},
-		{"welcome", AppendWelcome(nil, Welcome{Version: 1, From: identity(1)})},
+		{"welcome", AppendWelcome(nil, Welcome{Version: 1, From: exampleIdentity(1)})},
 		{"refusal", AppendRefused(nil, &Refused{Code: RefusedCluster, Reason: "another cluster"})},
 		{"keepalive", AppendKeepalive(nil)},
 	})
 }
 
-func TestHandshakeReadsBackAsItWas(t *testing.T) {
+func TestHandshakeRoundTrips(t *testing.T) {
 	hello, ok := strings.CutPrefix(string(AppendHello(nil, exampleHello())), PeerMagic)
 	require.True(t, ok)
-	got, err := DecodeHello(one(t, []byte(hello)))
+	got, err := DecodeHello(readOnlyFrame(t, []byte(hello)))
 	require.NoError(t, err)
 	require.Equal(t, exampleHello(), got)
 
-	w := Welcome{Version: 1, From: identity(1)}
-	welcome, err := DecodeAnswer(one(t, AppendWelcome(nil, w)))
+	w := Welcome{Version: 1, From: exampleIdentity(1)}
+	welcome, err := DecodeAnswer(readOnlyFrame(t, AppendWelcome(nil, w)))
 	require.NoError(t, err)
 	require.Equal(t, w, welcome)
 
-	_, err = DecodeAnswer(one(t, AppendRefused(nil, &Refused{Code: RefusedBusy, Reason: strings.Repeat("full ", 1000)})))
+	_, err = DecodeAnswer(readOnlyFrame(t, AppendRefused(nil, &Refused{Code: RefusedBusy, Reason: strings.Repeat("full ", 1000)})))
 	var refused *Refused
 	require.ErrorAs(t, err, &refused)
 	require.Equal(t, RefusedBusy, refused.Code)
@@ -70,12 +70,12 @@ func TestHandshakeOfALaterVersionMayBeLonger(t *testing.T) {
 	require.Equal(t, exampleHello(), h)
 }
 
-func TestHandshakeRefusesWhoDoesNotBelong(t *testing.T) {
-	local := identity(1)
+func TestHandshakeRefusesAMismatchedPeer(t *testing.T) {
+	local := exampleIdentity(1)
 	version, err := Accept(local, exampleHello())
 	require.NoError(t, err)
 	require.EqualValues(t, PeerVersionMax, version)
-	require.NoError(t, Agree(identity(2), 1, raft.StoreID{}, Welcome{Version: 1, From: local}))
+	require.NoError(t, Agree(exampleIdentity(2), 1, raft.StoreID{}, Welcome{Version: 1, From: local}))
 
 	cases := []struct {
 		name  string
@@ -86,7 +86,7 @@ func TestHandshakeRefusesWhoDoesNotBelong(t *testing.T) {
 		{"another receiver", RefusedServer, func(h *Hello) { h.To = 7 }},
 		{"another store", RefusedStore, func(h *Hello) { h.ToStore[4] = 1 }},
 		{"our own id, and no store named", RefusedServer, func(h *Hello) { h.From.Server, h.ToStore = 1, raft.StoreID{} }},
-		{"our own id and store", RefusedServer, func(h *Hello) { h.From = identity(1) }},
+		{"our own id and store", RefusedServer, func(h *Hello) { h.From = exampleIdentity(1) }},
 		{"no id", RefusedServer, func(h *Hello) { h.From.Server = 0 }},
 		{"another cluster", RefusedCluster, func(h *Hello) { h.From.Cluster[3] = 1 }},
 		{"blocks larger than our frames", RefusedLimits, func(h *Hello) { h.From.BlockBytesMax = 8<<20 - FrameOverheadMax + 1 }},
@@ -103,14 +103,14 @@ func TestHandshakeRefusesWhoDoesNotBelong(t *testing.T) {
 			require.ErrorIs(t, err, &Refused{Code: c.code}, c.name)
 		}
 	}
-	require.ErrorIs(t, Agree(local, 3, raft.StoreID{}, Welcome{Version: 1, From: identity(2)}), &Refused{Code: RefusedServer})
-	require.ErrorIs(t, Agree(local, 2, raft.StoreID{}, Welcome{Version: PeerVersionMax + 1, From: identity(2)}), &Refused{Code: RefusedVersion})
-	require.ErrorIs(t, Agree(local, 2, identity(3).Store, Welcome{Version: 1, From: identity(2)}), &Refused{Code: RefusedStore})
+	require.ErrorIs(t, Agree(local, 3, raft.StoreID{}, Welcome{Version: 1, From: exampleIdentity(2)}), &Refused{Code: RefusedServer})
+	require.ErrorIs(t, Agree(local, 2, raft.StoreID{}, Welcome{Version: PeerVersionMax + 1, From: exampleIdentity(2)}), &Refused{Code: RefusedVersion})
+	require.ErrorIs(t, Agree(local, 2, exampleIdentity(3).Store, Welcome{Version: 1, From: exampleIdentity(2)}), &Refused{Code: RefusedStore})
 }
 
-// While a server with another store takes the place of one with the same id, the two may need each other.
-func TestServersWithOneIDTalkIfThatIsMeant(t *testing.T) {
-	local, other := identity(1), identity(1)
+// While a server is being replaced, the old and the new server have the same id and may need to connect.
+func TestServersWithTheSameIDConnectOnlyIfTheStoreIsNamed(t *testing.T) {
+	local, other := exampleIdentity(1), exampleIdentity(1)
 	other.Store = raft.StoreID{0: 0xa1}
 	h := exampleHello()
 	h.From = other
@@ -121,34 +121,34 @@ func TestServersWithOneIDTalkIfThatIsMeant(t *testing.T) {
 	require.ErrorIs(t, Agree(local, 1, local.Store, Welcome{Version: 1, From: local}), &Refused{Code: RefusedServer})
 }
 
-// Programs of before say neither which store they want nor where they are.
-func TestHelloOfTenValuesIsRead(t *testing.T) {
+// Older versions send neither the expected store nor their own addresses.
+func TestHelloWithoutStoreAndAddressesIsAccepted(t *testing.T) {
 	want := exampleHello()
 	want.ToStore, want.Address, want.ClientAddress = raft.StoreID{}, "", ""
 	head := AppendHello(nil, want)[len(PeerMagic)+FrameHeaderSize:]
-	short := append([]byte{0x90 | helloValuesLeast}, head[1:len(head)-2-18]...)
+	short := append([]byte{0x90 | helloValuesMin}, head[1:len(head)-2-18]...)
 	h, err := DecodeHello(Frame{Type: FrameHello, Head: short})
 	require.NoError(t, err)
 	require.Equal(t, want, h)
 }
 
-func TestAddressThatIsTooLongIsNotClaimed(t *testing.T) {
+func TestHelloOmitsAnAddressThatIsTooLong(t *testing.T) {
 	h := exampleHello()
 	h.Address = strings.Repeat("a", AddressBytesMax)
-	got, err := DecodeHello(one(t, AppendHello(nil, h)[len(PeerMagic):]))
+	got, err := DecodeHello(readOnlyFrame(t, AppendHello(nil, h)[len(PeerMagic):]))
 	require.NoError(t, err)
 	require.Equal(t, h, got)
 	h.Address += "a"
-	got, err = DecodeHello(one(t, AppendHello(nil, h)[len(PeerMagic):]))
+	got, err = DecodeHello(readOnlyFrame(t, AppendHello(nil, h)[len(PeerMagic):]))
 	require.NoError(t, err)
 	require.Empty(t, got.Address)
 }
 
-func TestLimitsAtTheEdgeFit(t *testing.T) {
+func TestHandshakeAcceptsABlockLimitThatExactlyFitsTheFrameLimit(t *testing.T) {
 	h := exampleHello()
 	h.From.BlockBytesMax = 8<<20 - FrameOverheadMax
 	h.From.FrameBytesMax = 4<<20 + FrameOverheadMax
-	_, err := Accept(identity(1), h)
+	_, err := Accept(exampleIdentity(1), h)
 	require.NoError(t, err)
 }
 
@@ -161,7 +161,7 @@ func TestPeerMagicCannotBeginARequestOfAClient(t *testing.T) {
 
 func FuzzHandshake(f *testing.F) {
 	f.Add(AppendHello(nil, exampleHello())[len(PeerMagic):])
-	f.Add(AppendWelcome(nil, Welcome{Version: 1, From: identity(1)}))
+	f.Add(AppendWelcome(nil, Welcome{Version: 1, From: exampleIdentity(1)}))
 	f.Add(AppendRefused(nil, &Refused{Code: RefusedCluster, Reason: "another cluster"}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, head := range [][]byte{b, b[min(len(b), FrameHeaderSize):]} {
@@ -170,7 +170,7 @@ func FuzzHandshake(f *testing.F) {
 				if h, err := DecodeHello(frame); err != nil {
 					require.ErrorIs(t, err, ErrMalformed)
 				} else {
-					again, err := DecodeHello(one(t, AppendHello(nil, h)[len(PeerMagic):]))
+					again, err := DecodeHello(readOnlyFrame(t, AppendHello(nil, h)[len(PeerMagic):]))
 					require.NoError(t, err)
 					require.Equal(t, h, again)
 				}

@@ -30,22 +30,24 @@ const (
 	fieldTime
 	fieldRefusal
 	fieldSnapshot     // as AppendSnapshotMeta writes it
-	fieldBirth        // as AppendBirth writes it
+	fieldBootstrap    // as AppendBirth writes it
 	fieldBlocks       // how many blocks the body holds
 	fieldWantSnapshot // flag
 	fieldPriority
 	fieldPromise
 	fieldRun
-	fieldApplied // from version 2 of the protocol on
-	fieldFull    // flag, from version 2 on
-	fieldKindMax // from version 3 on
+	fieldApplied // since protocol version 2
+	fieldFull    // flag, since protocol version 2
+	fieldKindMax // since protocol version 3
 	fieldsEnd
 
-	fieldLate = fieldPriority | fieldPromise | fieldRun | fieldApplied | fieldKindMax // numbers whose bits stand behind the fields that are none
+	// fieldsAfterBlocks are the numeric fields that are encoded after the snapshot, the bootstrap record and the block
+	// count.
+	fieldsAfterBlocks = fieldPriority | fieldPromise | fieldRun | fieldApplied | fieldKindMax
 
 	fieldFlags    = fieldReject | fieldForced | fieldWantSnapshot | fieldFull
 	fieldVersion2 = fieldApplied | fieldFull
-	headValues    = 6 // before the fields' values
+	headValues    = 6 // the number of values that precede the optional fields
 )
 
 // AppendMessage appends the frame of m without its body. The caller sends the body next: Block.Bytes of each of
@@ -69,13 +71,13 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 	dst = appendUint(dst, uint64(m.To))
 	dst = appendUint(dst, uint64(m.Term))
 	dst = appendUint(dst, uint64(fields))
-	for rest := fields &^ (fieldFlags | fieldSnapshot | fieldBirth | fieldBlocks | fieldLate); rest != 0; rest &= rest - 1 {
-		dst = appendUint(dst, scalar(m, rest&-rest))
+	for rest := fields &^ (fieldFlags | fieldSnapshot | fieldBootstrap | fieldBlocks | fieldsAfterBlocks); rest != 0; rest &= rest - 1 {
+		dst = appendUint(dst, scalarField(m, rest&-rest))
 	}
 	if fields&fieldSnapshot != 0 {
 		dst = AppendSnapshotMeta(dst, m.Snapshot)
 	}
-	if fields&fieldBirth != 0 {
+	if fields&fieldBootstrap != 0 {
 		dst = AppendBirth(dst, m.Birth)
 	}
 	body := 0
@@ -85,8 +87,8 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 			body += m.Blocks[i].Size()
 		}
 	}
-	for rest := fields & fieldLate; rest != 0; rest &= rest - 1 {
-		dst = appendUint(dst, scalar(m, rest&-rest))
+	for rest := fields & fieldsAfterBlocks; rest != 0; rest &= rest - 1 {
+		dst = appendUint(dst, scalarField(m, rest&-rest))
 	}
 	return endFrame(dst, at, FrameMessage, body)
 }
@@ -94,20 +96,20 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 func messageFields(m *raft.Message) uint32 {
 	var fields uint32
 	for f := uint32(1); f < fieldSnapshot; f <<= 1 {
-		if scalar(m, f) != 0 {
+		if scalarField(m, f) != 0 {
 			fields |= f
 		}
 	}
 	for f := uint32(fieldPriority); f < fieldsEnd; f <<= 1 {
-		if scalar(m, f) != 0 {
+		if scalarField(m, f) != 0 {
 			fields |= f
 		}
 	}
 	if !snapshotIsEmpty(&m.Snapshot) {
 		fields |= fieldSnapshot
 	}
-	if !birthIsEmpty(&m.Birth) {
-		fields |= fieldBirth
+	if !bootstrapIsEmpty(&m.Birth) {
+		fields |= fieldBootstrap
 	}
 	if len(m.Blocks) > 0 {
 		fields |= fieldBlocks
@@ -118,17 +120,17 @@ func messageFields(m *raft.Message) uint32 {
 	return fields
 }
 
-// scalar returns one of the fields that are numbers, or flags, as a number.
-func scalar(m *raft.Message, field uint32) uint64 {
+// scalarField returns a numeric or boolean field of m as a number.
+func scalarField(m *raft.Message, field uint32) uint64 {
 	switch field {
 	case fieldLastIndex:
 		return uint64(m.LastIndex)
 	case fieldLastTerm:
 		return uint64(m.LastTerm)
 	case fieldReject:
-		return bit(m.Reject)
+		return boolToUint(m.Reject)
 	case fieldForced:
-		return bit(m.Forced)
+		return boolToUint(m.Forced)
 	case fieldPrevIndex:
 		return uint64(m.PrevIndex)
 	case fieldPrevTerm:
@@ -162,14 +164,14 @@ func scalar(m *raft.Message, field uint32) uint64 {
 	case fieldApplied:
 		return uint64(m.Applied)
 	case fieldFull:
-		return bit(m.Full)
+		return boolToUint(m.Full)
 	case fieldKindMax:
 		return uint64(m.KindMax)
 	}
 	return 0
 }
 
-func setScalar(m *raft.Message, field uint32, v uint64) {
+func setScalarField(m *raft.Message, field uint32, v uint64) {
 	switch field {
 	case fieldLastIndex:
 		m.LastIndex = raft.Index(v)
@@ -216,7 +218,7 @@ func setScalar(m *raft.Message, field uint32, v uint64) {
 	}
 }
 
-func bit(set bool) uint64 {
+func boolToUint(set bool) uint64 {
 	if set {
 		return 1
 	}
@@ -232,7 +234,7 @@ func snapshotIsEmpty(s *raft.SnapshotMeta) bool {
 		s.Size == 0 && s.Checksum == 0 && s.Limits == raft.GroupLimits{} && membersAreEmpty(&s.Membership)
 }
 
-func birthIsEmpty(b *raft.Birth) bool {
+func bootstrapIsEmpty(b *raft.Birth) bool {
 	return !b.Complete && b.Limits == raft.GroupLimits{} && membersAreEmpty(&b.Membership)
 }
 
@@ -252,27 +254,27 @@ func DecodeMessage(head, body []byte, m *raft.Message) error {
 	if fields >= fieldsEnd || values != headValues+bits.OnesCount32(fields&^fieldFlags) {
 		c.fail("unknown fields")
 	}
-	for rest := fields & (fieldSnapshot - 1); rest != 0 && c.why == ""; rest &= rest - 1 {
+	for rest := fields & (fieldSnapshot - 1); rest != 0 && c.failure == ""; rest &= rest - 1 {
 		c.scalar(m, rest&-rest)
 	}
 	if fields&fieldSnapshot != 0 {
 		m.Snapshot = c.snapshotMeta()
 	}
-	if fields&fieldBirth != 0 {
-		m.Birth = c.birth()
+	if fields&fieldBootstrap != 0 {
+		m.Birth = c.bootstrapRecord()
 	}
 	blocks := 0
 	if fields&fieldBlocks != 0 {
 		blocks = int(c.uint32())
 	}
 	m.WantSnapshot, m.Full = fields&fieldWantSnapshot != 0, fields&fieldFull != 0
-	for rest := fields & fieldLate; rest != 0 && c.why == ""; rest &= rest - 1 {
+	for rest := fields & fieldsAfterBlocks; rest != 0 && c.failure == ""; rest &= rest - 1 {
 		c.scalar(m, rest&-rest)
 	}
-	if c.why == "" {
+	if c.failure == "" {
 		c.checkMessage(m, fields, blocks)
 	}
-	if err := c.end("message"); err != nil {
+	if err := c.finish("message"); err != nil {
 		return err
 	}
 	return decodeBlocks(body, blocks, m)
@@ -288,13 +290,13 @@ func (c *cursor) byte() byte {
 	return byte(v)
 }
 
-// scalar reads one field that is a number or a flag. A field that is there is not zero.
+// scalar reads one numeric or boolean field into m. A field that is present must not be zero.
 func (c *cursor) scalar(m *raft.Message, field uint32) {
 	v := uint64(1)
 	switch field {
 	case fieldReject, fieldForced:
 	case fieldTime, fieldPromise:
-		v = uint64(c.natural())
+		v = uint64(c.nonNegativeInt64())
 	case fieldRefusal, fieldPriority, fieldKindMax:
 		v = uint64(c.byte())
 	default:
@@ -304,10 +306,10 @@ func (c *cursor) scalar(m *raft.Message, field uint32) {
 		c.fail("a field has the value 0, but such fields must be omitted")
 		return
 	}
-	setScalar(m, field, v)
+	setScalarField(m, field, v)
 }
 
-// checkMessage refuses what no server of this version sends.
+// checkMessage rejects combinations of fields that no server of this version sends.
 func (c *cursor) checkMessage(m *raft.Message, fields uint32, blocks int) {
 	appends := m.Type == raft.MessageAppendRequest
 	births := m.Type == raft.MessageBirthRequest || m.Type == raft.MessageBirthResponse
@@ -322,7 +324,7 @@ func (c *cursor) checkMessage(m *raft.Message, fields uint32, blocks int) {
 		c.fail("the snapshot belongs to a different group")
 	case m.Type == raft.MessageSnapshotOffer && m.Snapshot.IsZero():
 		c.fail("the snapshot offer has no snapshot")
-	case fields&fieldBirth != 0 && (!births || birthIsEmpty(&m.Birth)):
+	case fields&fieldBootstrap != 0 && (!births || bootstrapIsEmpty(&m.Birth)):
 		c.fail("an unexpected bootstrap record")
 	case m.First > m.Next || fields&fieldBlocks == 0 && m.First != m.Next:
 		c.fail("the range of entries is invalid or has no blocks")
@@ -333,7 +335,7 @@ func (c *cursor) checkMessage(m *raft.Message, fields uint32, blocks int) {
 	}
 }
 
-// decodeBlocks takes count blocks off body, which must hold nothing else.
+// decodeBlocks parses body, which must consist of exactly count blocks, into m.
 func decodeBlocks(body []byte, count int, m *raft.Message) error {
 	if count > len(body)/raft.BlockHeaderSize {
 		return fmt.Errorf("%w: message: %d blocks cannot fit in %d bytes", ErrMalformed, count, len(body))

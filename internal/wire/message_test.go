@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// block makes a block of commands, or of one entry of another kind.
-func block(group raft.GroupID, first raft.Index, term raft.Term, kind raft.Kind, bodies ...[]byte) raft.Block {
+// makeBlock makes a block of commands, or of one entry of another kind.
+func makeBlock(group raft.GroupID, first raft.Index, term raft.Term, kind raft.Kind, bodies ...[]byte) raft.Block {
 	buf := make([]byte, raft.BlockHeaderSize)
 	for _, body := range bodies {
 		buf = raft.AppendEntry(buf, body)
@@ -24,7 +24,7 @@ func block(group raft.GroupID, first raft.Index, term raft.Term, kind raft.Kind,
 	}, buf)
 }
 
-// frameBytes is what a sender puts on the connection for m.
+// frameBytes returns the complete frame of m, including its blocks.
 func frameBytes(m *raft.Message) []byte {
 	b := AppendMessage(nil, m, PeerVersionMax)
 	for _, block := range m.Blocks {
@@ -53,7 +53,7 @@ func exampleAppend(entries, size int) raft.Message {
 	return raft.Message{
 		Type: raft.MessageAppendRequest, Group: 1, From: 1, To: 2, Term: 5, PrevIndex: 999_999, PrevTerm: 5,
 		First: 1_000_000, Next: 1_000_000 + raft.Index(entries), Commit: 999_990, Round: 70_000, Confirmed: 69_999,
-		Time: 123_456_789_012, Blocks: []raft.Block{block(1, 1_000_000, 5, raft.KindCommand, bodies...)},
+		Time: 123_456_789_012, Blocks: []raft.Block{makeBlock(1, 1_000_000, 5, raft.KindCommand, bodies...)},
 	}
 }
 
@@ -64,9 +64,9 @@ func exampleHeartbeat() raft.Message {
 	}
 }
 
-// exampleMessages holds one of each type, with the fields that the comments of raft.Message give it.
+// exampleMessages returns a message of each type, with the fields that raft.Message documents for that type.
 func exampleMessages() []raft.Message {
-	membership := block(3, 12, 4, raft.KindMembership, AppendMembership(nil, exampleMembership()))
+	membership := makeBlock(3, 12, 4, raft.KindMembership, AppendMembership(nil, exampleMembership()))
 	snapshot := exampleSnapshot()
 	snapshot.Group = 3
 	list := []raft.Message{
@@ -77,7 +77,7 @@ func exampleMessages() []raft.Message {
 		{
 			Type: raft.MessageAppendRequest, Term: 4, PrevIndex: 9, PrevTerm: 3, First: 10, Next: 13, Commit: 8, Round: 6,
 			Confirmed: 5, Time: 1 << 40,
-			Blocks:      []raft.Block{block(3, 10, 4, raft.KindCommand, []byte("one"), nil), membership},
+			Blocks:      []raft.Block{makeBlock(3, 10, 4, raft.KindCommand, []byte("one"), nil), membership},
 			Memberships: []raft.MembershipAt{{Index: 12, Membership: exampleMembership()}},
 		},
 		{Type: raft.MessageAppendResponse, Term: 4, Reject: true, LastIndex: 20, PrevIndex: 9, HintIndex: 7, HintTerm: 2, Round: 6},
@@ -85,7 +85,7 @@ func exampleMessages() []raft.Message {
 		{Type: raft.MessageHeartbeatRequest, Term: 4, Commit: 8, Round: 7, Confirmed: 6, Time: 1 << 40},
 		{Type: raft.MessageHeartbeatResponse, Term: 4, Round: 7},
 		{Type: raft.MessageSnapshotOffer, Term: 4, Snapshot: snapshot},
-		{Type: raft.MessageBirthRequest}, // asks for what the receiver has
+		{Type: raft.MessageBirthRequest}, // asks for the receiver's bootstrap record
 		{Type: raft.MessageBirthRequest, Birth: raft.Birth{Membership: exampleMembership(), Limits: exampleLimits()}},
 		{Type: raft.MessageBirthResponse, Birth: raft.Birth{Membership: exampleMembership(), Limits: exampleLimits(), Complete: true}},
 		{Type: raft.MessageRefusal, Term: 4, Refusal: raft.RefusalStranger},
@@ -93,7 +93,7 @@ func exampleMessages() []raft.Message {
 		{Type: raft.MessageHeartbeatResponse, Term: 4, Round: 7, WantSnapshot: true, Priority: 9, Promise: 300 * time.Millisecond},
 		{Type: raft.MessageReadIndexRequest, Term: 4, Round: 17, Run: 1 << 60},
 		{Type: raft.MessageReadIndexResponse, Term: 4, Round: 17, Run: 1 << 60, Commit: 20},
-		{Type: raft.MessageHeartbeatResponse, Term: 4, Round: 8, Applied: 19, Full: true}, // from version 2 on
+		{Type: raft.MessageHeartbeatResponse, Term: 4, Round: 8, Applied: 19, Full: true}, // since protocol version 2
 	}
 	for i := range list {
 		list[i].Group, list[i].From, list[i].To = 3, 1, 2
@@ -101,16 +101,16 @@ func exampleMessages() []raft.Message {
 	return list
 }
 
-func TestVersion1OfTheProtocolGetsNoFieldsThatItRefuses(t *testing.T) {
+func TestNewerFieldsAreOmittedForProtocolVersion1(t *testing.T) {
 	m := raft.Message{Type: raft.MessageHeartbeatResponse, Group: 3, From: 1, To: 2, Term: 4, Round: 8, Match: 19, Applied: 18, Full: true}
 	old := m
 	old.Applied, old.Full = 0, false
 	require.Equal(t, AppendMessage(nil, &old, 1), AppendMessage(nil, &m, 1))
-	require.Equal(t, AppendMessage(nil, &old, 1), AppendMessage(nil, &old, 2), "what version 1 has looks the same in both")
+	require.Equal(t, AppendMessage(nil, &old, 1), AppendMessage(nil, &old, 2), "the fields of version 1 are encoded alike in both versions")
 	require.NotEqual(t, AppendMessage(nil, &m, 1), AppendMessage(nil, &m, 2))
 }
 
-func TestMessagesKeepTheirBytes(t *testing.T) {
+func TestMessageEncodingMatchesTheGoldenFile(t *testing.T) {
 	var cases []goldenCase
 	for _, m := range exampleMessages() {
 		cases = append(cases, goldenCase{m.Type.String(), frameBytes(&m)})
@@ -118,7 +118,7 @@ func TestMessagesKeepTheirBytes(t *testing.T) {
 	compareGolden(t, "messages.golden", cases)
 }
 
-func TestEveryTypeOfMessageArrivesAsItLeft(t *testing.T) {
+func TestEveryMessageTypeRoundTrips(t *testing.T) {
 	seen := map[raft.MessageType]bool{}
 	for _, m := range exampleMessages() {
 		got, err := readMessage(frameBytes(&m))
@@ -131,7 +131,8 @@ func TestEveryTypeOfMessageArrivesAsItLeft(t *testing.T) {
 	}
 }
 
-// anyMessage makes a message with any set of fields: what arrives must not depend on which ones its type is known to use.
+// anyMessage generates a message with an arbitrary set of fields. The encoding must not depend on which fields a type
+// uses today.
 func anyMessage(t *rapid.T) raft.Message {
 	number := func(name string) uint64 {
 		return rapid.OneOf(rapid.Just(uint64(0)), rapid.Uint64Range(0, 300), rapid.Uint64()).Draw(t, name)
@@ -160,7 +161,7 @@ func anyMessage(t *rapid.T) raft.Message {
 		m.Snapshot = anySnapshot(t)
 		m.Snapshot.Group, m.Snapshot.Index = m.Group, max(m.Snapshot.Index, 1)
 	case raft.MessageBirthRequest, raft.MessageBirthResponse:
-		m.Birth = anyBirth(t)
+		m.Birth = anyBootstrap(t)
 	}
 	return m
 }
@@ -180,19 +181,19 @@ func anyBlocks(t *rapid.T, m *raft.Message) {
 		} else {
 			bodies = rapid.SliceOfN(rapid.SliceOfN(rapid.Byte(), 0, 300), 1, 5).Draw(t, "bodies")
 		}
-		m.Blocks = append(m.Blocks, block(m.Group, m.Next, m.Term, kind, bodies...))
+		m.Blocks = append(m.Blocks, makeBlock(m.Group, m.Next, m.Term, kind, bodies...))
 		m.Next = m.Blocks[len(m.Blocks)-1].Next()
 	}
 }
 
-func TestAnyFieldOfAMessageArrives(t *testing.T) {
+func TestAnyCombinationOfMessageFieldsRoundTrips(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := anyMessage(t)
 		b := frameBytes(&m)
 		got, err := readMessage(b)
 		require.NoError(t, err)
 		require.Equal(t, m, got)
-		require.LessOrEqual(t, len(AppendMessage(nil, &m, PeerVersionMax)), overheadMost(&m))
+		require.LessOrEqual(t, len(AppendMessage(nil, &m, PeerVersionMax)), largestOverhead(&m))
 
 		head := AppendMessage(nil, &m, PeerVersionMax)[FrameHeaderSize:]
 		other := msgpack.NewDecoder(bytes.NewReader(head))
@@ -206,14 +207,14 @@ func TestAnyFieldOfAMessageArrives(t *testing.T) {
 	})
 }
 
-func overheadMost(m *raft.Message) int {
+func largestOverhead(m *raft.Message) int {
 	if m.Type == raft.MessageAppendRequest {
 		return FrameOverheadMax
 	}
 	return 1 << 30
 }
 
-func TestMessageRefusesWhatCannotBe(t *testing.T) {
+func TestInvalidMessagesAreRejected(t *testing.T) {
 	spoil := map[string]func(*raft.Message){
 		"unknown type":          func(m *raft.Message) { m.Type = 14 },
 		"no type":               func(m *raft.Message) { m.Type = 0 },
@@ -238,7 +239,7 @@ func TestMessageRefusesWhatCannotBe(t *testing.T) {
 		"offer of other group": func(m *raft.Message) {
 			*m = raft.Message{Type: raft.MessageSnapshotOffer, Group: 3, From: 1, To: 2, Snapshot: exampleSnapshot()}
 		},
-		"membership that is none": func(m *raft.Message) { m.Blocks[1] = block(3, 12, 4, raft.KindMembership, []byte("x")) },
+		"membership that is none": func(m *raft.Message) { m.Blocks[1] = makeBlock(3, 12, 4, raft.KindMembership, []byte("x")) },
 	}
 	for name, f := range spoil {
 		m := exampleMessages()[4]
@@ -316,7 +317,7 @@ func BenchmarkDecodeMessage(b *testing.B) {
 	}
 }
 
-// BenchmarkReadMessage is the whole receiving side without a network: frames from a stream, each into its own buffer.
+// BenchmarkReadMessage measures the receiving side without a network: it reads frames from a stream and decodes them.
 func BenchmarkReadMessage(b *testing.B) {
 	for _, entries := range []int{0, 1, 64} {
 		m := exampleHeartbeat()
@@ -325,7 +326,7 @@ func BenchmarkReadMessage(b *testing.B) {
 		}
 		b.Run(fmt.Sprintf("entries=%d", entries), func(b *testing.B) {
 			frame := frameBytes(&m)
-			r := NewFrameReader(&repeated{frame: frame}, 8<<20)
+			r := NewFrameReader(&repeatingReader{frame: frame}, 8<<20)
 			var got raft.Message
 			b.ReportAllocs()
 			b.SetBytes(int64(len(frame)))
@@ -342,13 +343,13 @@ func BenchmarkReadMessage(b *testing.B) {
 	}
 }
 
-// repeated is a stream of one frame without end.
-type repeated struct {
+// repeatingReader returns the same frame endlessly.
+type repeatingReader struct {
 	frame []byte
 	at    int
 }
 
-func (r *repeated) Read(p []byte) (int, error) {
+func (r *repeatingReader) Read(p []byte) (int, error) {
 	n := 0
 	for n < len(p) {
 		k := copy(p[n:], r.frame[r.at:])

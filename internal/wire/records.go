@@ -7,8 +7,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// recordVersion is the first value of every record. A reader refuses any other: an older program must not misread what
-// a newer one wrote.
+// recordVersion is the first value of every record. Decoders reject any other version, so that an older program never
+// misreads a newer record.
 const recordVersion = 1
 
 const (
@@ -47,9 +47,9 @@ func AppendHardState(dst []byte, h raft.HardState) []byte {
 // DecodeHardState reads what AppendHardState wrote. All of b must be the record; errors match ErrMalformed.
 func DecodeHardState(b []byte) (raft.HardState, error) {
 	c := cursor{b: b}
-	c.record(5)
+	c.recordHeader(5)
 	h := raft.HardState{Term: raft.Term(c.uint()), Vote: raft.ServerID(c.uint()), Lost: c.bool(), VoteStore: c.id16()}
-	if err := c.end("hard state"); err != nil {
+	if err := c.finish("hard state"); err != nil {
 		return raft.HardState{}, err
 	}
 	return h, nil
@@ -66,8 +66,8 @@ func AppendBirth(dst []byte, birth raft.Birth) []byte {
 // DecodeBirth reads what AppendBirth wrote. All of b must be the record; errors match ErrMalformed.
 func DecodeBirth(b []byte) (raft.Birth, error) {
 	c := cursor{b: b}
-	birth := c.birth()
-	if err := c.end("birth"); err != nil {
+	birth := c.bootstrapRecord()
+	if err := c.finish("birth"); err != nil {
 		return raft.Birth{}, err
 	}
 	return birth, nil
@@ -84,9 +84,9 @@ func AppendMembership(dst []byte, m raft.Membership) []byte {
 // raft.Membership.Validate; errors match ErrMalformed.
 func DecodeMembership(b []byte) (raft.Membership, error) {
 	c := cursor{b: b}
-	c.record(2)
+	c.recordHeader(2)
 	m := c.members()
-	if err := c.end("membership"); err != nil {
+	if err := c.finish("membership"); err != nil {
 		return raft.Membership{}, err
 	}
 	if err := m.Validate(); err != nil {
@@ -115,7 +115,7 @@ func AppendSnapshotMeta(dst []byte, m raft.SnapshotMeta) []byte {
 func DecodeSnapshotMeta(b []byte) (raft.SnapshotMeta, error) {
 	c := cursor{b: b}
 	m := c.snapshotMeta()
-	if err := c.end("snapshot description"); err != nil {
+	if err := c.finish("snapshot description"); err != nil {
 		return raft.SnapshotMeta{}, err
 	}
 	return m, nil
@@ -137,7 +137,7 @@ func AppendTrail(dst []byte, trail []raft.TermRun) []byte {
 // to run; errors match ErrMalformed.
 func DecodeTrail(b []byte) ([]raft.TermRun, error) {
 	c := cursor{b: b}
-	c.record(2)
+	c.recordHeader(2)
 	n := c.arrayUpTo(math.MaxInt32)
 	if n%2 != 0 {
 		c.fail("the list of terms has an index without a term")
@@ -154,7 +154,7 @@ func DecodeTrail(b []byte) ([]raft.TermRun, error) {
 		trail = append(trail, run)
 		before = run
 	}
-	if err := c.end("trail"); err != nil {
+	if err := c.finish("trail"); err != nil {
 		return nil, err
 	}
 	return trail, nil
@@ -183,40 +183,40 @@ func appendLimits(dst []byte, l raft.GroupLimits) []byte {
 	return appendUint(dst, uint64(l.ResultBytesMax))
 }
 
-// record reads the head of a record of n values, the version among them.
-func (c *cursor) record(n int) {
+// recordHeader reads the array header and the version of a record. The count n includes the version.
+func (c *cursor) recordHeader(n int) {
 	c.array(n)
 	if version := c.uint(); version != recordVersion {
 		c.fail("unsupported record version")
 	}
 }
 
-func (c *cursor) birth() raft.Birth {
-	c.record(4)
+func (c *cursor) bootstrapRecord() raft.Birth {
+	c.recordHeader(4)
 	birth := raft.Birth{Membership: c.members(), Limits: c.limits(), Complete: c.bool()}
 	c.checkMembers(birth.Membership)
 	return birth
 }
 
 func (c *cursor) snapshotMeta() raft.SnapshotMeta {
-	c.record(11)
+	c.recordHeader(11)
 	m := raft.SnapshotMeta{
 		Group:           raft.GroupID(c.uint()),
 		Index:           raft.Index(c.uint()),
 		Term:            raft.Term(c.uint()),
-		Time:            c.natural(),
+		Time:            c.nonNegativeInt64(),
 		Chain:           c.uint(),
 		Membership:      c.members(),
 		MembershipIndex: raft.Index(c.uint()),
 		Limits:          c.limits(),
-		Size:            c.natural(),
+		Size:            c.nonNegativeInt64(),
 		Checksum:        c.uint32(),
 	}
 	c.checkMembers(m.Membership)
 	return m
 }
 
-// checkMembers refuses an impossible membership; one without any member stands for none.
+// checkMembers rejects an invalid membership. An empty membership is allowed, and means that there is none.
 func (c *cursor) checkMembers(m raft.Membership) {
 	if len(m.Voters)+len(m.Outgoing)+len(m.Learners)+len(m.WantedVoters)+len(m.WantedLearners) == 0 {
 		return
@@ -245,7 +245,7 @@ func (c *cursor) memberList() []raft.Member {
 		list = append(list, raft.Member{
 			ID: raft.ServerID(c.uint()), Store: c.id16(), Address: c.str(AddressBytesMax),
 		})
-		if c.why != "" {
+		if c.failure != "" {
 			return nil
 		}
 	}
@@ -258,7 +258,7 @@ func (c *cursor) limits() raft.GroupLimits {
 		SessionsMax:        c.uint32(),
 		SessionResultsMax:  c.uint32(),
 		SessionResultBytes: c.uint32(),
-		SessionExpiryNanos: c.natural(),
+		SessionExpiryNanos: c.nonNegativeInt64(),
 		ResultBytesMax:     c.uint32(),
 	}
 }

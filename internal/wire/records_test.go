@@ -46,7 +46,7 @@ func exampleSnapshot() raft.SnapshotMeta {
 	}
 }
 
-func TestRecordsKeepTheirBytes(t *testing.T) {
+func TestRecordEncodingMatchesTheGoldenFile(t *testing.T) {
 	compareGolden(t, "records.golden", []goldenCase{
 		{"hard state, term 7, voted for 3", AppendHardState(nil, raft.HardState{Term: 7, Vote: 3})},
 		{"hard state, of a log that was lost", AppendHardState(nil, raft.HardState{Term: 7, Vote: 3, Lost: true})},
@@ -60,7 +60,7 @@ func TestRecordsKeepTheirBytes(t *testing.T) {
 	})
 }
 
-// anyMember and the generators after it make values as a server could hold them.
+// anyMembership and the generators below produce only values that are valid on a server.
 func anyMembership(t *rapid.T) raft.Membership {
 	ids := rapid.SliceOfNDistinct(rapid.Uint64Min(1), 1, 9, rapid.ID[uint64]).Draw(t, "ids")
 	var m raft.Membership
@@ -85,7 +85,7 @@ func anyMembership(t *rapid.T) raft.Membership {
 	switch {
 	case m.Joint():
 		m.WantedVoters = slices.Clone(m.Voters)
-	case rapid.Bool().Draw(t, "changing"): // all who learn are to vote, and half of those who vote are to learn
+	case rapid.Bool().Draw(t, "changing"): // promote all learners, and demote every second voter
 		for k, v := range m.Voters {
 			if k%2 == 0 {
 				m.WantedVoters = append(m.WantedVoters, v)
@@ -107,7 +107,7 @@ func anyLimits(t *rapid.T) raft.GroupLimits {
 	}
 }
 
-func anyBirth(t *rapid.T) raft.Birth {
+func anyBootstrap(t *rapid.T) raft.Birth {
 	return raft.Birth{Membership: anyMembership(t), Limits: anyLimits(t), Complete: rapid.Bool().Draw(t, "complete")}
 }
 
@@ -121,7 +121,7 @@ func anySnapshot(t *rapid.T) raft.SnapshotMeta {
 	}
 }
 
-func anyTrail(t *rapid.T) []raft.TermRun {
+func anyTermIndex(t *rapid.T) []raft.TermRun {
 	trail := []raft.TermRun{}
 	var at raft.TermRun
 	for range rapid.IntRange(0, 40).Draw(t, "runs") {
@@ -132,8 +132,8 @@ func anyTrail(t *rapid.T) []raft.TermRun {
 	return trail
 }
 
-// checkRecord holds one record to its promises: it reads back as it was, it is one MessagePack value to a reader that
-// is not ours, and neither a shorter nor a longer one is accepted.
+// checkRecord checks three properties of a record: it round-trips, an independent library decodes it as one MessagePack
+// value, and a truncated or extended encoding is rejected.
 func checkRecord[V any](t *rapid.T, v V, appendTo func([]byte, V) []byte, decode func([]byte) (V, error)) {
 	prefix := []byte("before")
 	b := appendTo(prefix, v)
@@ -154,19 +154,19 @@ func checkRecord[V any](t *rapid.T, v V, appendTo func([]byte, V) []byte, decode
 	require.ErrorIs(t, err, ErrMalformed)
 }
 
-func TestRecordsReadBackAsTheyWere(t *testing.T) {
+func TestRecordsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := raft.HardState{Term: raft.Term(rapid.Uint64().Draw(t, "term")), Vote: raft.ServerID(rapid.Uint64().Draw(t, "vote"))}
 		h.Lost = rapid.Bool().Draw(t, "lost")
 		checkRecord(t, h, AppendHardState, DecodeHardState)
-		checkRecord(t, anyBirth(t), AppendBirth, DecodeBirth)
+		checkRecord(t, anyBootstrap(t), AppendBirth, DecodeBirth)
 		checkRecord(t, anyMembership(t), AppendMembership, DecodeMembership)
 		checkRecord(t, anySnapshot(t), AppendSnapshotMeta, DecodeSnapshotMeta)
-		checkRecord(t, anyTrail(t), AppendTrail, DecodeTrail)
+		checkRecord(t, anyTermIndex(t), AppendTrail, DecodeTrail)
 	})
 }
 
-func TestRecordsRefuseWhatCannotBe(t *testing.T) {
+func TestInvalidRecordsAreRejected(t *testing.T) {
 	voters := func(n int) (m raft.Membership) {
 		for i := range n {
 			m.Voters = append(m.Voters, raft.Member{ID: raft.ServerID(i + 1)})
@@ -241,7 +241,7 @@ func FuzzRecords(f *testing.F) {
 	})
 }
 
-// fuzzRecord: whatever is read is written again as the same bytes, and whatever is not read is ErrMalformed.
+// fuzzRecord checks that accepted input encodes to the same bytes again, and that any rejection matches ErrMalformed.
 func fuzzRecord[V any](t *testing.T, b []byte, appendTo func([]byte, V) []byte, decode func([]byte) (V, error)) {
 	v, err := decode(b)
 	if err != nil {

@@ -28,7 +28,7 @@ func (r Right) String() string {
 	return fmt.Sprintf("right-%d", uint8(r))
 }
 
-// methodRights is which right each method needs. A method that is missing here would need the highest one.
+// methodRights lists the right that each method needs. A method that is not listed needs RightAdmin.
 var methodRights = [MethodLast + 1]Right{
 	MethodHello: RightNone, MethodPing: RightNone,
 	MethodQuery: RightRead, MethodBarrier: RightRead, MethodStatus: RightRead, MethodMembers: RightRead,

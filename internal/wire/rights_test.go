@@ -8,8 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Whoever adds a method has to decide who may call it. The page names the same rights.
-func TestEveryMethodNeedsARightThatThePageNames(t *testing.T) {
+// A new method must be given a right explicitly, and docs/client-protocol.md must list the same right.
+func TestEveryMethodsRightMatchesTheDocumentation(t *testing.T) {
 	page, err := os.ReadFile("../../docs/client-protocol.md")
 	require.NoError(t, err)
 	named := make(map[string]string)
@@ -22,6 +22,6 @@ func TestEveryMethodNeedsARightThatThePageNames(t *testing.T) {
 		require.Equal(t, words[m.Right()], named[m.String()], "%s, on the page", m)
 	}
 	require.Len(t, named, int(MethodLast))
-	require.Equal(t, RightAdmin, Method(0).Right(), "a method that nobody knows")
-	require.Equal(t, RightAdmin, (MethodLast + 1).Right(), "a method that nobody knows")
+	require.Equal(t, RightAdmin, Method(0).Right(), "an unknown method")
+	require.Equal(t, RightAdmin, (MethodLast + 1).Right(), "an unknown method")
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// SetBackOp is a step of setting a group back to a backup (decision 47).
+// SetBackOp identifies a step of a rollback to a backup (decision 47).
 type SetBackOp uint8
 
 // The steps, each with the fields of SetBack that it uses. The first four are log entries.
@@ -13,7 +13,7 @@ const (
 	SetBackBegin  SetBackOp = 1 // Hash: a random number, the same in each attempt; Data: a SetBackState
 	SetBackPart   SetBackOp = 2 // Upload, Offset, Data
 	SetBackFinish SetBackOp = 3 // Upload; Hash: the result of SetBackTry
-	SetBackCancel SetBackOp = 4 // Upload; in a log, 0 stands for whichever is open
+	SetBackCancel SetBackOp = 4 // Upload; in a log entry, 0 means the upload that is open
 	SetBackCheck  SetBackOp = 5 // Upload: the caller's, or 0; Data: a SetBackState
 	SetBackTry    SetBackOp = 6 // Upload; Data: a SetBackState
 )
@@ -32,7 +32,7 @@ const (
 	UploadIdle = time.Minute
 	// UploadLife is the cluster time after which every upload is closed. It is part of the format, too.
 	UploadLife = time.Hour
-	// SetBackOverhead is how much longer than its Data an encoded step is, at most.
+	// SetBackOverhead is the most that the encoding of a step adds to its Data, in bytes.
 	SetBackOverhead = 34
 )
 
@@ -61,13 +61,13 @@ func DecodeSetBack(b []byte) (SetBack, error) {
 	if s.Op < SetBackBegin || s.Op > SetBackTry {
 		c.fail("unknown step")
 	}
-	if err := c.end("set-back step"); err != nil {
+	if err := c.finish("set-back step"); err != nil {
 		return SetBack{}, err
 	}
 	return s, nil
 }
 
-// SetBackState describes the snapshot stream to which a group is to be set back. No replicated state depends on it.
+// SetBackState describes the snapshot stream to which a group is rolled back. No replicated state depends on it.
 type SetBackState struct {
 	Application string `msgpack:"application"`
 	Index       uint64 `msgpack:"index"`
@@ -82,10 +82,10 @@ func AppendSetBackResult(dst []byte, result uint64) []byte { return appendUint(d
 
 // Upload is an open upload, as a durable machine stores it: a MessagePack array of its six fields.
 type Upload struct {
-	ID    uint64 // the entry that began it; 0: none is open
+	ID    uint64 // the index of the entry that began the upload; 0 if none is open
 	Token uint64 // the random number of that entry
-	Bytes uint64 // of its parts so far
-	Hash  uint64 // of these parts
+	Bytes uint64 // the total size of the parts so far
+	Hash  uint64 // the hash of those parts
 	Time  int64  // cluster time of its latest entry
 	Began int64  // cluster time of its first entry
 }
@@ -101,6 +101,6 @@ func AppendUpload(dst []byte, u Upload) []byte {
 func DecodeUpload(b []byte) (Upload, error) {
 	c := cursor{b: b}
 	c.array(6)
-	u := Upload{ID: c.uint(), Token: c.uint(), Bytes: c.uint(), Hash: c.uint(), Time: c.natural(), Began: c.natural()}
-	return u, c.end("upload record")
+	u := Upload{ID: c.uint(), Token: c.uint(), Bytes: c.uint(), Hash: c.uint(), Time: c.nonNegativeInt64(), Began: c.nonNegativeInt64()}
+	return u, c.finish("upload record")
 }

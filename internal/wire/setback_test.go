@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestSetBackRecordsKeepTheirBytes(t *testing.T) {
+func TestRollbackEncodingMatchesTheGoldenFile(t *testing.T) {
 	step, raw := SetBack{Op: SetBackPart, Upload: 9, Offset: 300, Hash: 4, Data: []byte("x")}, []byte("\x95\x02\x09\xcd\x01\x2c\x04\xc4\x01x")
 	require.Equal(t, raw, AppendSetBack(nil, step))
 	got, err := DecodeSetBack(raw)
@@ -29,7 +29,7 @@ func TestSetBackRecordsKeepTheirBytes(t *testing.T) {
 	require.Len(t, AppendSetBack(nil, longest), 1<<16+SetBackOverhead)
 }
 
-func TestOnlyVersion3OfTheProtocolGetsTheHighestKind(t *testing.T) {
+func TestKindMaxIsSentOnlyFromProtocolVersion3(t *testing.T) {
 	old := raft.Message{Type: raft.MessageHeartbeatResponse, Group: 3, From: 1, To: 2, Term: 4, Applied: 18}
 	m := old
 	m.KindMax = raft.KindSetBack

@@ -7,8 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-// A MessagePack str must hold UTF-8. On anything else, a standard decoder fails and loses its place in the stream. Error
-// texts can quote arbitrary bytes, such as a file name, a query or a panic value, so they are repaired when sent.
+// A MessagePack str must hold UTF-8. On anything else, a standard decoder fails and loses its place in the stream.
+// Error texts can quote arbitrary bytes, such as a file name, a query or a panic value, so they are repaired when sent.
 
 // validText replaces each run of invalid bytes in s with U+FFFD. It then shortens the text to at most bytesMax bytes
 // without splitting a character.
@@ -33,11 +33,11 @@ func appendWithValidTexts(dst, value []byte) []byte {
 		token := value[:t.size]
 		value = value[t.size:]
 		isBin := token[0] >= 0xc4 && token[0] <= 0xc6
-		if t.kind != rpcString || isBin || utf8.Valid(token[t.head:]) {
+		if t.kind != rpcString || isBin || utf8.Valid(token[t.headerBytes:]) {
 			dst = append(dst, token...)
 			continue
 		}
-		text := validText(string(token[t.head:]), math.MaxInt32)
+		text := validText(string(token[t.headerBytes:]), math.MaxInt32)
 		dst = append(binary.BigEndian.AppendUint32(append(dst, 0xdb), uint32(len(text))), text...)
 	}
 	return dst

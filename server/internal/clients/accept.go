@@ -17,7 +17,8 @@ func (c *Service) Serve(listener net.Listener) error {
 	c.mu.Lock()
 	if c.closed {
 		c.mu.Unlock()
-		if err := listener.Close(); err != nil && !errors.Is(err, net.ErrClosed) { // nobody else will
+		// Close has already run, so it will not close this listener
+		if err := listener.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 			return errors.Join(wire.ErrClosed, err)
 		}
 		return wire.ErrClosed
@@ -39,10 +40,10 @@ func (c *Service) Serve(listener net.Listener) error {
 			continue
 		case c.isClosed():
 			return wire.ErrClosed
-		case !passes(err):
+		case !isTemporaryAcceptError(err):
 			return fmt.Errorf("server: accepting clients: %w", err)
 		}
-		c.warnOf("cannot accept client connections, retrying", "listener", listener.Addr, err)
+		c.warnWithAddress("cannot accept client connections, retrying", "listener", listener.Addr, err)
 		timer := time.NewTimer(pause)
 		select {
 		case <-timer.C:
@@ -53,35 +54,38 @@ func (c *Service) Serve(listener net.Listener) error {
 	}
 }
 
-// brokenListener are the errors of accept that say that the listener itself is not, or no more, one that can accept.
-var brokenListener = []error{syscall.EBADF, syscall.EINVAL, syscall.ENOTSOCK, syscall.EFAULT}
+// fatalAcceptErrors are the errors of accept(2) that mean that the listener itself is unusable.
+var fatalAcceptErrors = []error{syscall.EBADF, syscall.EINVAL, syscall.ENOTSOCK, syscall.EFAULT}
 
-// passes reports whether an error of Accept will pass: the connection was gone already, a firewall forbids it, or
-// something has run out. Linux also reports errors of the network by accept, whichever there are (accept(2)). So
-// every error of the system passes but those that are about the listener; of others, those that say so.
-func passes(err error) bool {
+// isTemporaryAcceptError reports whether a later Accept may succeed: for example, the connection was already gone, a
+// firewall rejected it, or a resource ran out. Linux also passes arbitrary network errors through accept(2), so every
+// system error counts as temporary unless it is in fatalAcceptErrors. Any other error is temporary only if it declares
+// so.
+func isTemporaryAcceptError(err error) bool {
 	var number syscall.Errno
 	if errors.As(err, &number) {
-		return !slices.ContainsFunc(brokenListener, func(e error) bool { return errors.Is(number, e) })
+		return !slices.ContainsFunc(fatalAcceptErrors, func(e error) bool { return errors.Is(number, e) })
 	}
 	var says interface{ Temporary() bool }
 	return isTimeout(err) || errors.As(err, &says) && says.Temporary()
 }
 
 const (
-	// refusedMax is how many connections at a time are told why they are not served. More are closed without a word.
-	refusedMax = 16
-	// refusedBytesMax is how much a client that is refused may have sent until it reads why.
-	refusedBytesMax = 64 << 10
+	// rejectionsMax limits how many rejected connections receive an explanation at the same time. Further ones are just
+	// closed.
+	rejectionsMax = 16
+	// rejectedDrainBytesMax limits how much input is discarded while a rejected client reads its error.
+	rejectedDrainBytesMax = 64 << 10
 )
 
-// turnAway tells a client that it is not served, so that it tries another server, and closes the connection.
-func (c *Service) turnAway(conn net.Conn, why error) {
+// rejectConn sends a client the reason why it is not served, so that it tries another server, and closes the
+// connection.
+func (c *Service) rejectConn(conn net.Conn, why error) {
 	defer conn.Close() //nolint:errcheck // it was never used
 	c.mu.Lock()
-	tell := !c.closed && c.refused < refusedMax
+	tell := !c.closed && c.rejecting < rejectionsMax
 	if tell {
-		c.refused++
+		c.rejecting++
 	}
 	c.mu.Unlock()
 	if !tell {
@@ -89,18 +93,19 @@ func (c *Service) turnAway(conn net.Conn, why error) {
 	}
 	defer func() {
 		c.mu.Lock()
-		c.refused--
+		c.rejecting--
 		c.mu.Unlock()
 	}()
-	if conn.SetDeadline(time.Now().Add(lastWords)) != nil {
+	if conn.SetDeadline(time.Now().Add(closeGracePeriod)) != nil {
 		return
 	}
 	if _, err := conn.Write(wire.AppendClientNotice(nil, why)); err != nil {
 		return
 	}
-	// Closed with requests unread, TCP would throw the answer away.
+	// Closing a socket with unread input resets the connection, and the client could lose the error. So drain the input
+	// first.
 	if half, ok := conn.(interface{ CloseWrite() error }); ok && half.CloseWrite() != nil {
 		return
 	}
-	_, _ = io.CopyN(io.Discard, conn, refusedBytesMax) // however it ends, the connection is closed next
+	_, _ = io.CopyN(io.Discard, conn, rejectedDrainBytesMax) // the connection is closed next, whatever the outcome
 }

@@ -15,17 +15,17 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// fakeBackend is a backend for the serving of clients: it answers at once what it is told to, or holds what it is given.
+// fakeBackend is a Backend with canned responses. If hold is set, it keeps proposals pending until release is called.
 type fakeBackend struct {
-	mu       sync.Mutex
-	hold     bool
-	held     []heldCall
-	leader   bool
-	applied  []string
-	result   []byte // of every command and query; nil: what was sent
-	commands int    // the longest command that is taken
+	mu              sync.Mutex
+	hold            bool
+	held            []heldCall
+	leader          bool
+	applied         []string
+	result          []byte // the result of every command and query; if nil, the result echoes the request
+	commandBytesMax int
 
-	full      bool // refuses at the door
+	full      bool // Refuses returns ErrBusy
 	submitted int
 }
 
@@ -34,7 +34,7 @@ type heldCall struct {
 	done *Call
 }
 
-func newFakeBackend() *fakeBackend { return &fakeBackend{leader: true, commands: 1 << 16} }
+func newFakeBackend() *fakeBackend { return &fakeBackend{leader: true, commandBytesMax: 1 << 16} }
 
 func (f *fakeBackend) Refuses(raft.GroupID, int) error {
 	if f.full {
@@ -50,7 +50,7 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 	case wire.MethodQuery:
 		f.query(r, done)
 	case wire.MethodMembers:
-		f.tell(wire.ClientMembershipOf(fakeMembers()), done)
+		f.respondIfLeader(wire.ClientMembershipOf(fakeMembers()), done)
 	case wire.MethodChangeMembership:
 		f.change(*r.Change, done)
 	case wire.MethodPlanMembership:
@@ -63,7 +63,7 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 		done.Complete(nil, nil)
 	case wire.MethodBackupOpen:
 		done.Complete(wire.EncodeClientValue(wire.ClientBackup{Backup: 5}))
-	case wire.MethodBackupRead: // it has three bytes
+	case wire.MethodBackupRead: // the backup is three bytes long
 		if r.Backup != 5 {
 			done.Complete(nil, fmt.Errorf("%w: backup %d is not open", wire.ErrBackup, r.Backup))
 			return
@@ -78,8 +78,8 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 	}
 }
 
-// answer completes a call as a server does whose state machine has applied entry 8.
-func answer(done *Call, result []byte, err error) {
+// completeAtIndex8 completes a call like a server whose state machine has applied entry 8.
+func completeAtIndex8(done *Call, result []byte, err error) {
 	if err == nil || wire.ClassOf(err) == wire.ClassResult {
 		done.CompleteAt(8, result, err)
 		return
@@ -97,7 +97,7 @@ func (f *fakeBackend) submit(r wire.ClientRequest, done *Call) {
 	}
 	result, err := f.execute(r)
 	f.mu.Unlock()
-	answer(done, result, err)
+	completeAtIndex8(done, result, err)
 }
 
 func (f *fakeBackend) execute(r wire.ClientRequest) ([]byte, error) {
@@ -125,7 +125,7 @@ func (f *fakeBackend) execute(r wire.ClientRequest) ([]byte, error) {
 	return []byte("did " + string(r.Body)), nil
 }
 
-// release answers what was held.
+// release executes and completes the n oldest held calls.
 func (f *fakeBackend) release(n int) {
 	f.mu.Lock()
 	held := f.held[:n]
@@ -133,11 +133,11 @@ func (f *fakeBackend) release(n int) {
 	f.mu.Unlock()
 	for _, h := range held {
 		result, err := f.execute(h.r)
-		answer(h.done, result, err)
+		completeAtIndex8(h.done, result, err)
 	}
 }
 
-func (f *fakeBackend) count() int {
+func (f *fakeBackend) heldCount() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return len(f.held)
@@ -151,18 +151,18 @@ func (f *fakeBackend) query(r wire.ClientRequest, done *Call) {
 	case r.Consistency.MinIndex > 8:
 		done.Complete(nil, fmt.Errorf("%w: the answer must include entry %d, and this server has executed 8", wire.ErrBehind, r.Consistency.MinIndex))
 	case f.result != nil:
-		answer(done, f.result, nil)
+		completeAtIndex8(done, f.result, nil)
 	case stale:
-		answer(done, append([]byte("local "), r.Body...), nil)
+		completeAtIndex8(done, append([]byte("local "), r.Body...), nil)
 	default:
-		answer(done, append([]byte("read "), r.Body...), nil)
+		completeAtIndex8(done, append([]byte("read "), r.Body...), nil)
 	}
 }
 
 func (f *fakeBackend) Hint(err error) error { return err }
 
 func (f *fakeBackend) Hello() wire.ClientHello {
-	return wire.ClientHello{Cluster: bytes.Repeat([]byte{0xc1}, 16), Server: 1, CommandBytesMax: f.commands}
+	return wire.ClientHello{Cluster: bytes.Repeat([]byte{0xc1}, 16), Server: 1, CommandBytesMax: f.commandBytesMax}
 }
 
 func (f *fakeBackend) Limits(raft.GroupID) raft.GroupLimits {
@@ -185,7 +185,7 @@ func fakeMembers() raft.MembershipAt {
 	}}}
 }
 
-func (f *fakeBackend) tell(value any, done *Call) {
+func (f *fakeBackend) respondIfLeader(value any, done *Call) {
 	if !f.leader {
 		done.Complete(nil, &wire.NotLeaderError{Leader: 2, Address: "two.example:7400"})
 		return
@@ -193,7 +193,7 @@ func (f *fakeBackend) tell(value any, done *Call) {
 	done.Complete(wire.EncodeClientValue(value))
 }
 
-func (f *fakeBackend) changed(c raft.MembershipChange) (raft.MembershipAt, error) {
+func (f *fakeBackend) membershipAfter(c raft.MembershipChange) (raft.MembershipAt, error) {
 	m, err := fakeMembers().Membership.After(c.Changes)
 	if err != nil {
 		return raft.MembershipAt{}, fmt.Errorf("%w: %w", wire.ErrChangeImpossible, err)
@@ -202,47 +202,47 @@ func (f *fakeBackend) changed(c raft.MembershipChange) (raft.MembershipAt, error
 }
 
 func (f *fakeBackend) change(c raft.MembershipChange, done *Call) {
-	at, err := f.changed(c)
+	at, err := f.membershipAfter(c)
 	if err != nil {
 		done.Complete(nil, err)
 		return
 	}
-	f.tell(wire.ClientMembershipOf(at), done)
+	f.respondIfLeader(wire.ClientMembershipOf(at), done)
 }
 
 func (f *fakeBackend) plan(c raft.MembershipChange, done *Call) {
-	at, err := f.changed(c)
+	at, err := f.membershipAfter(c)
 	plan := raft.MembershipPlan{From: fakeMembers(), Committed: true}
 	if err == nil {
 		plan.Stages = []raft.Membership{at.Membership}
 	}
-	f.tell(wire.ClientPlanOf(plan, err), done)
+	f.respondIfLeader(wire.ClientPlanOf(plan, err), done)
 }
 
-// visitor is the client's end of a connection that is being served.
-type visitor struct {
-	t    *testing.T
-	conn net.Conn
-	r    *wire.ClientReader
-	over chan struct{} // closed when ServeConn has returned
+// testClient is the client's end of a connection to a Service.
+type testClient struct {
+	t      *testing.T
+	conn   net.Conn
+	r      *wire.ClientReader
+	served chan struct{} // closed when ServeConn has returned
 }
 
-func visit(t *testing.T, c *Service) *visitor {
+func connectClient(t *testing.T, c *Service) *testClient {
 	ours, theirs := net.Pipe()
-	v := &visitor{t: t, conn: ours, r: wire.NewClientReader(ours, 64<<20, true), over: make(chan struct{})}
+	v := &testClient{t: t, conn: ours, r: wire.NewClientReader(ours, 64<<20, true), served: make(chan struct{})}
 	go func() {
-		defer close(v.over)
+		defer close(v.served)
 		c.ServeConn(theirs)
 	}()
 	t.Cleanup(func() {
 		_ = ours.Close()
-		<-v.over
+		<-v.served
 	})
 	return v
 }
 
-// say sends requests; a served connection reads even while it writes, so that it need not be a goroutine.
-func (v *visitor) say(requests ...wire.ClientRequest) {
+// send writes requests. It needs no goroutine of its own, because the Service keeps reading while it writes.
+func (v *testClient) send(requests ...wire.ClientRequest) {
 	var raw []byte
 	for i := range requests {
 		raw = wire.AppendClientRequest(raw, &requests[i])
@@ -251,16 +251,16 @@ func (v *visitor) say(requests ...wire.ClientRequest) {
 	require.NoError(v.t, err)
 }
 
-// hear reads one response.
-func (v *visitor) hear() wire.ClientResponse {
-	raw, err := v.next()
+// receive reads one response.
+func (v *testClient) receive() wire.ClientResponse {
+	raw, err := v.receiveRaw()
 	require.NoError(v.t, err)
 	response, err := wire.ParseClientResponse(raw)
 	require.NoError(v.t, err)
 	return response
 }
 
-func (v *visitor) next() ([]byte, error) {
+func (v *testClient) receiveRaw() ([]byte, error) {
 	for {
 		raw, err := v.r.Buffered()
 		if raw != nil || err != nil {
@@ -272,20 +272,20 @@ func (v *visitor) next() ([]byte, error) {
 	}
 }
 
-func (v *visitor) ask(r wire.ClientRequest) wire.ClientResponse {
-	v.say(r)
-	response := v.hear()
+func (v *testClient) roundTrip(r wire.ClientRequest) wire.ClientResponse {
+	v.send(r)
+	response := v.receive()
 	require.Equal(v.t, r.ID, response.ID)
 	return response
 }
 
-// gone reads to the end of the connection.
-func (v *visitor) gone() {
+// awaitClose reads until the Service closes the connection.
+func (v *testClient) awaitClose() {
 	_, err := io.Copy(io.Discard, v.conn)
 	require.NoError(v.t, err)
-	<-v.over
+	<-v.served
 }
 
-func propose(id uint32, command string) wire.ClientRequest {
+func proposeRequest(id uint32, command string) wire.ClientRequest {
 	return wire.ClientRequest{ID: id, Method: wire.MethodPropose, Group: 1, Body: []byte(command)}
 }

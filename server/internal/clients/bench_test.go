@@ -8,25 +8,26 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// BenchmarkServe is a client that has 64 requests under way, over TCP on loopback, to a backend that answers at once.
+// BenchmarkServe measures one client with 64 pending requests over loopback TCP, against a backend that responds
+// immediately.
 func BenchmarkServe(b *testing.B) {
 	for _, c := range []struct{ command, result int }{{16, 16}, {128, 4 << 10}, {64 << 10, 16}, {16, 64 << 10}, {16, 1 << 20}} {
 		b.Run(fmt.Sprintf("command=%d/result=%d", c.command, c.result), func(b *testing.B) {
 			f := newFakeBackend()
-			f.result, f.commands = make([]byte, c.result), 1<<20
+			f.result, f.commandBytesMax = make([]byte, c.result), 1<<20
 			served := New(sinkBackend{f}, Options{}, nil)
 			defer served.Close()
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			if err != nil {
 				b.Fatal(err)
 			}
-			go func() { _ = served.Serve(listener) }() // it ends with close
+			go func() { _ = served.Serve(listener) }() // Close makes Serve return
 			conn, err := net.Dial("tcp", listener.Addr().String())
 			if err != nil {
 				b.Fatal(err)
 			}
 			defer func() { _ = conn.Close() }()
-			request := propose(1, string(make([]byte, c.command)))
+			request := proposeRequest(1, string(make([]byte, c.command)))
 			raw := wire.AppendClientRequest(nil, &request)
 			room := make(chan struct{}, 64)
 			b.ReportAllocs()

@@ -11,24 +11,24 @@ import (
 // Call is a request in progress. Completing it encodes the response for the client's connection. Calls are pooled, so a
 // Backend must not use a Call after completing it.
 type Call struct {
-	k      *connection
-	id     uint32
-	method wire.Method
-	silent bool // a notification: nobody wants the answer
-	asked  bool // the answer is to carry its index
-	index  raft.Index
-	bytes  int
-	limits raft.GroupLimits // of the group, for session_open; zero: not known
+	conn           *connection
+	id             uint32
+	method         wire.Method
+	isNotification bool // the client expects no response
+	wantsIndex     bool // the response must include the log index
+	index          raft.Index
+	requestBytes   int
+	limits         raft.GroupLimits // the group's limits, for session_open; zero if unknown
 }
 
-var calls = sync.Pool{New: func() any { return new(Call) }}
+var callPool = sync.Pool{New: func() any { return new(Call) }}
 
 func (k *connection) newCall(r *wire.ClientRequest) *Call {
-	call := calls.Get().(*Call)
-	*call = Call{k: k, id: r.ID, method: r.Method, silent: r.Notification, asked: r.Indexed, bytes: len(r.Body) + requestOverhead}
+	call := callPool.Get().(*Call)
+	*call = Call{conn: k, id: r.ID, method: r.Method, isNotification: r.Notification, wantsIndex: r.Indexed, requestBytes: len(r.Body) + requestOverhead}
 	k.mu.Lock()
 	k.outstanding++
-	k.bytes += call.bytes
+	k.outstandingBytes += call.requestBytes
 	k.mu.Unlock()
 	return call
 }
@@ -36,11 +36,11 @@ func (k *connection) newCall(r *wire.ClientRequest) *Call {
 // Complete queues the response for the connection's writer and never blocks. Call either Complete or CompleteAt,
 // exactly once.
 func (c *Call) Complete(result []byte, err error) {
-	k := c.k
-	c.answer(result, err)
-	k.poke()
+	k := c.conn
+	c.queueResponse(result, err)
+	k.wakeWriter()
 	*c = Call{}
-	calls.Put(c)
+	callPool.Put(c)
 }
 
 // CompleteAt is like Complete but also reports the last log index that the result reflects.
@@ -49,71 +49,73 @@ func (c *Call) CompleteAt(index raft.Index, result []byte, err error) {
 	c.Complete(result, err)
 }
 
-func (c *Call) answer(result []byte, err error) {
-	k := c.k
+func (c *Call) queueResponse(result []byte, err error) {
+	k := c.conn
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.outstanding--
-	k.bytes -= c.bytes
-	if !k.dead && !c.silent {
-		k.expect(len(result))
-		c.lay(&k.out, result, err)
+	k.outstandingBytes -= c.requestBytes
+	if !k.closed && !c.isNotification {
+		k.updateResponseEstimate(len(result))
+		c.writeResponse(&k.out, result, err)
 	}
-	if k.waiting > 0 {
+	if k.waiters > 0 {
 		k.changed.Broadcast()
 	}
 }
 
-// lay lays the response. The caller holds k.mu.
-func (c *Call) lay(o *outbox, result []byte, err error) {
+// writeResponse encodes the response into the outbox. The caller holds the connection's mutex.
+func (c *Call) writeResponse(o *outbox, result []byte, err error) {
 	// A result of any size may follow a few unread bytes. Otherwise the response to a ping could displace a result that
 	// is larger than the limit, on every attempt.
-	limit, unread := c.k.c.options.UnreadBytesMax, c.k.unread()
-	if err == nil && len(result) > shortBytes && unread > min(pieceBytes, limit/2) && unread+len(result) > limit {
-		err = withheld(c.method, limit)
+	limit, unread := c.conn.service.options.UnreadBytesMax, c.conn.unreadBytes()
+	if err == nil && len(result) > shortResultBytes && unread > min(progressBytes, limit/2) && unread+len(result) > limit {
+		err = droppedResponseError(c.method, limit)
 	}
 	if err != nil {
 		result = nil
 	}
-	if len(result) >= outboxResultMin && (c.method == wire.MethodPropose || c.method == wire.MethodQuery || c.method == wire.MethodBackupRead) {
-		head := o.room(requestOverhead)
-		if c.asked {
+	if len(result) >= zeroCopyBytesMin && (c.method == wire.MethodPropose || c.method == wire.MethodQuery || c.method == wire.MethodBackupRead) {
+		head := o.reserve(requestOverhead)
+		if c.wantsIndex {
 			head = wire.AppendClientIndexedHead(head, c.id, c.index, len(result))
 		} else {
 			head = wire.AppendClientBytesHead(head, c.id, len(result))
 		}
-		o.grown(head)
+		o.commit(head)
 		if c.method == wire.MethodBackupRead {
-			o.write(result) // the server reuses its memory
+			o.addCopy(result) // the server reuses the buffer of a backup part
 		} else {
-			o.refer(result)
+			o.addWithoutCopy(result)
 		}
 		return
 	}
-	o.grown(c.append(o.room(len(result)+requestOverhead), result, err))
+	o.commit(c.appendResponse(o.reserve(len(result)+requestOverhead), result, err))
 }
 
-// withheld is what is said instead of an answer that finds no room: it is true of what was only asked that nothing was done.
-func withheld(m wire.Method, limit int) error {
+// droppedResponseError returns the error that replaces a result that does not fit within the limit. Only a request
+// without side effects may be reported as refused.
+func droppedResponseError(m wire.Method, limit int) error {
 	err := fmt.Errorf("%w: the response was dropped because the client is reading responses too slowly: "+
 		"its unread responses would exceed %d bytes (ClientOptions.UnreadBytesMax)", wire.ErrBusy, limit)
 	switch m {
 	case wire.MethodQuery, wire.MethodMembers, wire.MethodPlanMembership, wire.MethodBackupOpen, wire.MethodBackupRead:
 		return err
 	}
-	return fmt.Errorf("%w: %w", wire.ErrUnknown, err) // it was done; a command that is asked again, in its session, will be answered
+	// The request was executed. If the client retries a command in its session, it receives the stored result.
+	return fmt.Errorf("%w: %w", wire.ErrUnknown, err)
 }
 
-func (c *Call) append(out, result []byte, err error) []byte {
+func (c *Call) appendResponse(out, result []byte, err error) []byte {
 	switch {
-	case err != nil && c.asked && c.index > 0 && wire.ClassOf(err) == wire.ClassResult:
+	case err != nil && c.wantsIndex && c.index > 0 && wire.ClassOf(err) == wire.ClassResult:
 		return wire.AppendClientErrorAt(out, c.id, c.index, err)
 	case err != nil:
-		return wire.AppendClientError(out, c.id, c.k.c.backend.Hint(err))
+		return wire.AppendClientError(out, c.id, c.conn.service.backend.Hint(err))
 	}
 	switch c.method {
 	case wire.MethodPropose, wire.MethodQuery:
-		if c.asked {
+		if c.wantsIndex {
 			return wire.AppendClientIndexed(out, c.id, c.index, result)
 		}
 		return wire.AppendClientBytes(out, c.id, result)
@@ -134,43 +136,44 @@ func (c *Call) append(out, result []byte, err error) []byte {
 	return wire.AppendClientTrue(out, c.id)
 }
 
-// request hands in one request, or answers it at once. An error ends the connection; its reason has been told.
-func (k *connection) request(raw []byte) error {
+// handleRequest passes one request to the backend, or responds to it directly. An error ends the connection; the client
+// has then been sent the reason.
+func (k *connection) handleRequest(raw []byte) error {
 	r, answerable, err := wire.ParseClientRequest(raw)
 	if err != nil {
 		if !answerable {
-			k.say(func(out []byte) []byte { return wire.AppendClientNotice(out, err) })
-			k.told = true
+			k.queueMessage(func(out []byte) []byte { return wire.AppendClientNotice(out, err) })
+			k.closeReasonQueued = true
 			return err
 		}
-		k.respond(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
+		k.queueReply(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
 		return nil
 	}
-	if err := k.may(r.Method); err != nil {
-		k.respond(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
+	if err := k.checkRight(r.Method); err != nil {
+		k.queueReply(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
 		return nil
 	}
-	b := k.c.backend
-	if r.Method == wire.MethodPropose && len(r.Body) > copyMin {
+	b := k.service.backend
+	if r.Method == wire.MethodPropose && len(r.Body) > precheckBytesMin {
 		if err := b.Refuses(r.Group, len(r.Body)); err != nil {
-			k.respond(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
+			k.queueReply(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
 			return nil
 		}
 	}
 	if r.Method == wire.MethodPropose && r.Session == 0 && r.Sequence|r.Floor != 0 {
-		// A client that has lost its session's id: a retry would be executed again.
+		// The client has probably lost its session id. Without a session, each of its retries would be executed again.
 		err := fmt.Errorf("%w: a sequence number or floor requires a session", wire.ErrMalformed)
-		k.respond(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
+		k.queueReply(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
 		return nil
 	}
 	r.Body = k.requests.Keep(r.Body)
 	switch r.Method {
 	case wire.MethodHello, wire.MethodStatus, wire.MethodPing:
-		return k.cold(&r)
+		return k.handleLocalRequest(&r)
 	case wire.MethodSessionClose, wire.MethodSessionKeep:
-		if r.Session == 0 { // as a proposal it would open a session
+		if r.Session == 0 { // the backend would take session 0 as a request to open a session
 			err := fmt.Errorf("%w: %s: the session id must not be 0", wire.ErrMalformed, r.Method)
-			k.respond(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
+			k.queueReply(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
 			return nil
 		}
 	}
@@ -182,13 +185,13 @@ func (k *connection) request(raw []byte) error {
 	return nil
 }
 
-// cold answers what needs no log.
-func (k *connection) cold(r *wire.ClientRequest) error {
+// handleLocalRequest responds to hello, status and ping, which do not involve the log.
+func (k *connection) handleLocalRequest(r *wire.ClientRequest) error {
 	var value any
 	var refused error
 	switch r.Method {
 	case wire.MethodHello:
-		hello := k.c.hello()
+		hello := k.service.helloResponse()
 		switch {
 		case r.Version != wire.ClientVersion:
 			refused = fmt.Errorf("%w: %d; this server supports version %d", wire.ErrVersion, r.Version, wire.ClientVersion)
@@ -197,12 +200,12 @@ func (k *connection) cold(r *wire.ClientRequest) error {
 		}
 		value = hello
 	case wire.MethodStatus:
-		value, refused = k.c.backend.Status(r.Group)
+		value, refused = k.service.backend.Status(r.Group)
 	case wire.MethodPing:
-		k.respond(r, func(out []byte) []byte { return wire.AppendClientTrue(out, r.ID) })
+		k.queueReply(r, func(out []byte) []byte { return wire.AppendClientTrue(out, r.ID) })
 		return nil
 	}
-	k.respond(r, func(out []byte) []byte {
+	k.queueReply(r, func(out []byte) []byte {
 		if refused == nil {
 			var err error
 			if out, err = wire.AppendClientValue(out, r.ID, value); err == nil {
@@ -213,25 +216,25 @@ func (k *connection) cold(r *wire.ClientRequest) error {
 		return wire.AppendClientError(out, r.ID, refused)
 	})
 	if r.Method == wire.MethodHello && refused != nil {
-		// What it sent behind its hello was meant for somebody else.
-		k.told = true
+		// Any requests that follow this hello were meant for a different server, so they must not be executed.
+		k.closeReasonQueued = true
 		return refused
 	}
 	return nil
 }
 
-// respond answers a request from the reader, unless nobody wants the answer.
-func (k *connection) respond(r *wire.ClientRequest, lay func(out []byte) []byte) {
+// queueReply queues a response from the reader goroutine, unless the request is a notification.
+func (k *connection) queueReply(r *wire.ClientRequest, lay func(out []byte) []byte) {
 	if !r.Notification {
-		k.say(lay)
+		k.queueMessage(lay)
 	}
 }
 
-func (k *connection) say(lay func(out []byte) []byte) {
+func (k *connection) queueMessage(lay func(out []byte) []byte) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !k.dead {
-		k.out.lay(lay)
+	if !k.closed {
+		k.out.appendWith(lay)
 	}
-	k.poke()
+	k.wakeWriter()
 }

@@ -12,113 +12,116 @@ import (
 )
 
 const (
-	// pieceBytes is what a client must send, or take, within a timeout to count as alive.
-	pieceBytes      = 64 << 10
-	writeBytesMax   = 256 << 10
-	copyMin         = 16 << 10 // a longer command is copied out of the read buffer; not before it is known to have room
-	lingerBytesMax  = 4 << 20
-	requestOverhead = 128 // what stands around a command in a request, generously
-	shortBytes      = 64  // a result that is not longer is never withheld: its refusal would take as much room
+	// progressBytes is how much of a request a client must send within each RequestTimeout.
+	progressBytes = 64 << 10
+	writeBytesMax = 256 << 10
+	// precheckBytesMin is the size above which a command is copied out of the read buffer. The reader first checks that
+	// the backend has capacity for such a command, to avoid a useless copy.
+	precheckBytesMin = 16 << 10
+	drainBytesMax    = 4 << 20
+	requestOverhead  = 128 // an upper bound on the encoding around a command
+	shortResultBytes = 64  // a result up to this size is never dropped, because the error would be as large
 
-	// lastWords is how long a connection that ends, from our side, may take to pass on what was still to be said.
-	lastWords = time.Second
+	// closeGracePeriod is how long a connection that the server closes may take to flush its output.
+	closeGracePeriod = time.Second
 )
 
-// connection is one connection of a client: a goroutine that reads requests and hands them in, and one that writes what
-// completions left. Completions come on any goroutine and do not wait.
+// connection serves one client. One goroutine reads requests and passes them to the backend, and another writes the
+// queued responses. Calls may complete on any goroutine, and never block.
 type connection struct {
-	c    *Service
-	conn net.Conn
-	wake chan struct{} // one slot: there may be something to write, or an end
+	service *Service
+	conn    net.Conn
+	wake    chan struct{} // signals the writer; has capacity 1
 
-	mu          sync.Mutex
-	changed     *sync.Cond // outstanding, unread, dead or ending changed, and waiting > 0
-	waiting     int
-	out         outbox
-	writing     int // bytes taken from out and not written yet
-	outstanding int
-	bytes       int  // of outstanding requests
-	expected    int  // bytes that an answer takes, going by the latest ones
-	ending      bool // write what is left, then end
-	stopped     bool // the server closes
-	dead        bool // nothing more is written
+	mu sync.Mutex
+	// signalled when the pending requests, the unread bytes or the shutdown flags change
+	changed               *sync.Cond
+	waiters               int
+	out                   outbox
+	writingBytes          int // bytes that the writer has taken from out and not written yet
+	outstanding           int
+	outstandingBytes      int  // total size of the pending requests
+	expectedResponseBytes int  // a moving estimate of the size of a response
+	closeAfterFlush       bool // the writer exits after it has written the remaining output
+	serverClosing         bool // Service.Close has been called
+	closed                bool // the connection is closed, and further responses are discarded
 
-	// The reader's.
-	requests *wire.ClientReader
-	told     bool // the last thing in out says why the connection ends
-	who      Client
+	// Only the reader goroutine uses the following fields.
+	requests          *wire.ClientReader
+	closeReasonQueued bool // the last queued message explains why the connection is closing
+	client            Client
 }
 
 func newConnection(c *Service, conn net.Conn) *connection {
-	k := &connection{c: c, conn: conn, wake: make(chan struct{}, 1)}
+	k := &connection{service: c, conn: conn, wake: make(chan struct{}, 1)}
 	k.changed = sync.NewCond(&k.mu)
 	return k
 }
 
-// serve reads and writes until the connection ends. An error is worth a line in the log.
+// serve reads and writes until the connection ends. It returns an error only if the cause should be logged.
 func (k *connection) serve() error {
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
-		k.write()
+		k.writeLoop()
 	}()
-	err := k.read()
+	err := k.readLoop()
 	if errors.Is(err, io.EOF) {
-		// The client has said all that it had to say; it may still be listening.
-		k.awaitAnswers()
+		// The client has closed its sending side, but may still be waiting for responses.
+		k.awaitResponses()
 		err = nil
 	}
 	k.mu.Lock()
-	stopped, dead := k.stopped, k.dead
-	k.ending = true
+	stopped, dead := k.serverClosing, k.closed
+	k.closeAfterFlush = true
 	k.mu.Unlock()
-	k.poke()
+	k.wakeWriter()
 	<-written
-	if k.told && !stopped && !dead {
-		k.linger()
+	if k.closeReasonQueued && !stopped && !dead {
+		k.drainInput()
 	}
-	k.kill()
+	k.abort()
 	if stopped || dead || errors.Is(err, net.ErrClosed) || errors.Is(err, io.ErrClosedPipe) {
 		return nil
 	}
 	return err
 }
 
-// read takes in requests until there are no more, or one breaks the protocol.
-func (k *connection) read() error {
-	o := k.c.options
-	r := wire.NewClientReader(k.conn, k.c.hello().RequestBytesMax, true)
+// readLoop handles requests until the input ends or violates the protocol.
+func (k *connection) readLoop() error {
+	o := k.service.options
+	r := wire.NewClientReader(k.conn, k.service.helloResponse().RequestBytesMax, true)
 	k.requests = r
 	requests, begun, pieces := 0, -1, 0
 	for {
 		raw, err := r.Buffered()
 		if err != nil {
-			return k.refuseRest(r, err)
+			return k.rejectStream(r, err)
 		}
 		if raw != nil {
 			requests++
-			if !k.admit() {
+			if !k.waitForCapacity() {
 				return nil
 			}
-			if err := k.request(raw); err != nil {
+			if err := k.handleRequest(raw); err != nil {
 				return err
 			}
 			continue
 		}
-		switch n := r.Partial() / pieceBytes; {
+		switch n := r.Partial() / progressBytes; {
 		case r.Partial() == 0 && requests > 0:
 			begun = -1
-			err = k.readBefore(o.IdleTimeout)
+			err = k.setReadTimeout(o.IdleTimeout)
 		case begun != requests || pieces != n:
 			begun, pieces = requests, n
-			err = k.readBefore(o.RequestTimeout)
+			err = k.setReadTimeout(o.RequestTimeout)
 		}
 		if err == nil {
 			err = r.Fill()
 		}
 		if err != nil && requests > 0 && r.Partial() == 0 && isTimeout(err) {
-			if k.busy() {
-				continue // it waits for us: that is not idleness
+			if k.hasPendingRequests() {
+				continue // a client that waits for a response is not idle
 			}
 			return nil
 		}
@@ -133,31 +136,32 @@ func isTimeout(err error) bool {
 	return errors.As(err, &t) && t.Timeout()
 }
 
-// readBefore sets the deadline of the next reads, unless the server is closing and has set its own.
-func (k *connection) readBefore(d time.Duration) error {
+// setReadTimeout sets the deadline for the next reads. It fails if the server is closing, so that the shutdown deadline
+// stays in force.
+func (k *connection) setReadTimeout(d time.Duration) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.stopped {
+	if k.serverClosing {
 		return wire.ErrClosed
 	}
 	return k.conn.SetReadDeadline(time.Now().Add(d))
 }
 
-func (k *connection) busy() bool {
+func (k *connection) hasPendingRequests() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.outstanding > 0 && !k.stopped
+	return k.outstanding > 0 && !k.serverClosing
 }
 
-// refuseRest tells the client why nothing more of what it sends is read.
-func (k *connection) refuseRest(r *wire.ClientReader, why error) error {
+// rejectStream queues the error that explains why the server reads nothing more from this connection.
+func (k *connection) rejectStream(r *wire.ClientReader, why error) error {
 	if errors.Is(why, wire.ErrTooLarge) {
 		why = fmt.Errorf("%w (sizes.command_bytes_max plus %d)", why, requestOverhead)
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.told = true
-	k.out.lay(func(out []byte) []byte {
+	k.closeReasonQueued = true
+	k.out.appendWith(func(out []byte) []byte {
 		if id, ok := wire.ClientRequestID(r.Rest()); ok && errors.Is(why, wire.ErrTooLarge) {
 			return wire.AppendClientError(out, id, why)
 		}
@@ -166,83 +170,83 @@ func (k *connection) refuseRest(r *wire.ClientReader, why error) error {
 	return why
 }
 
-// admit waits until one more request may be under way. It returns false when the connection has ended meanwhile. Not to
-// read on is what slows a client down that asks faster than it takes answers.
-func (k *connection) admit() bool {
-	o := &k.c.options
+// waitForCapacity blocks until the connection may have one more pending request. It returns false if the connection
+// ends first. Not reading is the backpressure on a client that sends requests faster than it reads responses.
+func (k *connection) waitForCapacity() bool {
+	o := &k.service.options
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for !k.dead && !k.stopped && (k.outstanding >= o.OutstandingMax || k.bytes >= o.OutstandingBytesMax || k.behind()) {
-		k.wait()
+	for !k.closed && !k.serverClosing && (k.outstanding >= o.OutstandingMax || k.outstandingBytes >= o.OutstandingBytesMax || k.hasResponseBacklog()) {
+		k.waitForChange()
 	}
-	return !k.dead && !k.stopped
+	return !k.closed && !k.serverClosing
 }
 
-// behind reports whether the answers that the client has not taken, with those to come of requests under way, are half of
-// what they may be. The other half is room for answers that are larger than was to be expected.
-func (k *connection) behind() bool {
-	n := k.unread() + k.outstanding*k.expected
-	return n > 0 && n >= k.c.options.UnreadBytesMax/2
+// hasResponseBacklog reports whether the unread responses, plus the estimated responses to pending requests, have
+// reached half of UnreadBytesMax. The other half is a reserve for responses that are larger than estimated.
+func (k *connection) hasResponseBacklog() bool {
+	n := k.unreadBytes() + k.outstanding*k.expectedResponseBytes
+	return n > 0 && n >= k.service.options.UnreadBytesMax/2
 }
 
-func (k *connection) unread() int { return k.out.bytes + k.writing }
+func (k *connection) unreadBytes() int { return k.out.bytes + k.writingBytes }
 
-// expect learns from the size of a result: at once where it is larger than the latest ones, slowly where it is smaller.
-func (k *connection) expect(size int) {
-	if d := size - k.expected; d > 0 {
-		k.expected += (d + 1) / 2
+// updateResponseEstimate moves the estimate towards the size of a result: quickly upwards, and slowly downwards.
+func (k *connection) updateResponseEstimate(size int) {
+	if d := size - k.expectedResponseBytes; d > 0 {
+		k.expectedResponseBytes += (d + 1) / 2
 	} else {
-		k.expected += d / 8
+		k.expectedResponseBytes += d / 8
 	}
 }
 
-func (k *connection) wait() {
-	k.waiting++
+func (k *connection) waitForChange() {
+	k.waiters++
 	k.changed.Wait()
-	k.waiting--
+	k.waiters--
 }
 
-// awaitAnswers waits until every request is answered, for as long as a client has to take an answer.
-func (k *connection) awaitAnswers() {
-	timer := time.AfterFunc(k.c.options.WriteTimeout, k.kill)
+// awaitResponses waits until all pending requests have completed, for at most WriteTimeout.
+func (k *connection) awaitResponses() {
+	timer := time.AfterFunc(k.service.options.WriteTimeout, k.abort)
 	defer timer.Stop()
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for k.outstanding > 0 && !k.dead && !k.stopped {
-		k.wait()
+	for k.outstanding > 0 && !k.closed && !k.serverClosing {
+		k.waitForChange()
 	}
 }
 
-func (k *connection) poke() {
+func (k *connection) wakeWriter() {
 	select {
 	case k.wake <- struct{}{}:
-	default: // it has been told and has not looked yet
+	default: // a wake-up is already pending
 	}
 }
 
-// write sends what has piled up, all of it at once, until the connection ends.
-func (k *connection) write() {
+// writeLoop writes all queued output in batches until the connection ends.
+func (k *connection) writeLoop() {
 	defer func() {
 		if r := recover(); r != nil {
-			k.c.warn("client dropped", k.conn, fmt.Errorf("panic: %v", r))
-			k.kill()
+			k.service.warn("client dropped", k.conn, fmt.Errorf("panic: %v", r))
+			k.abort()
 		}
 	}()
 	var taken outbox
 	for range k.wake {
 		k.mu.Lock()
 		taken, k.out = k.out, taken
-		k.writing = taken.bytes
-		ending, dead := k.ending, k.dead
+		k.writingBytes = taken.bytes
+		ending, dead := k.closeAfterFlush, k.closed
 		k.mu.Unlock()
 		if dead {
 			return
 		}
-		if err := k.send(&taken); err != nil {
+		if err := k.sendOutbox(&taken); err != nil {
 			if isTimeout(err) {
-				k.c.warn("client dropped", k.conn, fmt.Errorf("the client is not reading its responses: %w", err))
+				k.service.warn("client dropped", k.conn, fmt.Errorf("the client is not reading its responses: %w", err))
 			}
-			k.kill()
+			k.abort()
 			return
 		}
 		if ending {
@@ -252,14 +256,14 @@ func (k *connection) write() {
 	}
 }
 
-func (k *connection) send(o *outbox) error {
+func (k *connection) sendOutbox(o *outbox) error {
 	o.seal()
 	var some [][]byte
 	for pieces := o.pieces; len(pieces) > 0; {
-		some, pieces = cut(some[:0], pieces, writeBytesMax)
-		timeout := k.c.options.WriteTimeout
-		if k.c.isClosed() {
-			timeout = min(timeout, lastWords)
+		some, pieces = splitPieces(some[:0], pieces, writeBytesMax)
+		timeout := k.service.options.WriteTimeout
+		if k.service.isClosed() {
+			timeout = min(timeout, closeGracePeriod)
 		}
 		if err := k.conn.SetWriteDeadline(time.Now().Add(timeout)); err != nil {
 			return err
@@ -268,7 +272,7 @@ func (k *connection) send(o *outbox) error {
 		if err != nil {
 			return err
 		}
-		k.wrote(n)
+		k.recordWritten(n)
 	}
 	return nil
 }
@@ -282,49 +286,50 @@ func writePieces(conn net.Conn, pieces [][]byte) (int, error) {
 	return int(n), err
 }
 
-// wrote gives the room of bytes back that the client's side has taken.
-func (k *connection) wrote(n int) {
+// recordWritten stops counting n bytes as unread, and wakes the reader if it waits for capacity.
+func (k *connection) recordWritten(n int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.writing -= n
-	if k.waiting > 0 {
+	k.writingBytes -= n
+	if k.waiters > 0 {
 		k.changed.Broadcast()
 	}
 }
 
-// linger lets the client read why the connection ends. Closed with requests unread, TCP would throw the answer away.
-func (k *connection) linger() {
+// drainInput discards input for a short time before the connection closes. Closing a socket with unread input resets
+// the connection, and the client could lose the final error.
+func (k *connection) drainInput() {
 	if half, ok := k.conn.(interface{ CloseWrite() error }); ok {
 		if half.CloseWrite() != nil {
 			return
 		}
 	}
-	if k.conn.SetReadDeadline(time.Now().Add(lastWords)) != nil {
+	if k.conn.SetReadDeadline(time.Now().Add(closeGracePeriod)) != nil {
 		return
 	}
-	// However it ends, the connection is closed next.
-	_, _ = io.CopyN(io.Discard, k.conn, lingerBytesMax)
+	// The connection is closed next, whatever the outcome.
+	_, _ = io.CopyN(io.Discard, k.conn, drainBytesMax)
 }
 
-// kill ends the connection. Answers that come later interest nobody.
-func (k *connection) kill() {
+// abort closes the connection immediately. Later responses are discarded.
+func (k *connection) abort() {
 	k.mu.Lock()
-	first := !k.dead
-	k.dead, k.out = true, outbox{}
+	first := !k.closed
+	k.closed, k.out = true, outbox{}
 	k.changed.Broadcast()
 	k.mu.Unlock()
 	if first {
-		_ = k.conn.Close() // nothing depends on how it ends
+		_ = k.conn.Close() // an error from Close changes nothing here
 	}
-	k.poke()
+	k.wakeWriter()
 }
 
-// stop ends the connection once what it has is written: the server closes.
-func (k *connection) stop() {
+// beginShutdown stops reading, and gives the writer closeGracePeriod to flush the queued responses.
+func (k *connection) beginShutdown() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.stopped = true
+	k.serverClosing = true
 	k.changed.Broadcast()
-	_ = k.conn.SetReadDeadline(time.Now()) // if these fail, the connection has ended
-	_ = k.conn.SetWriteDeadline(time.Now().Add(lastWords))
+	_ = k.conn.SetReadDeadline(time.Now()) // these calls fail only if the connection has already ended
+	_ = k.conn.SetWriteDeadline(time.Now().Add(closeGracePeriod))
 }

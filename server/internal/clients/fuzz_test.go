@@ -7,11 +7,11 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// FuzzServeConn sends anything at all to a served connection: it has to end when its client does, and to say nothing
-// but what a client can read.
+// FuzzServeConn sends arbitrary bytes to a connection. The server must send only well-formed responses, and ServeConn
+// must return.
 func FuzzServeConn(f *testing.F) {
 	for _, r := range []wire.ClientRequest{
-		propose(1, "x"),
+		proposeRequest(1, "x"),
 		{ID: 2, Method: wire.MethodHello, Version: 1},
 		{ID: 3, Method: wire.MethodSessionOpen, Group: 1},
 		{ID: 4, Method: wire.MethodStatus},
@@ -30,7 +30,7 @@ func FuzzServeConn(f *testing.F) {
 			c.ServeConn(theirs)
 		}()
 		go func() {
-			// The other side may hang up first.
+			// The write may fail, because the server may close the connection first.
 			_, _ = ours.Write(raw)
 			c.Close()
 		}()

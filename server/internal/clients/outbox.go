@@ -2,96 +2,98 @@ package clients
 
 import "sync"
 
-// outbox is what a connection has to write, in order and in pieces: answers one behind the other in buffers of its own,
-// which are used again, and large results as they are, which are referred to and never copied. Two of them take turns on
-// a connection, so that in a steady state nothing is allocated. Its zero value is ready.
+// outbox holds the pending output of a connection as an ordered list of byte slices. Small responses are copied into
+// reusable buffers, and large results are referenced without copying. Each connection alternates between two outboxes,
+// so it allocates nothing in a steady state. The zero value is ready to use.
 type outbox struct {
-	pieces [][]byte
-	buffer []byte // the rest of it, from sealed on, is the last piece
-	sealed int
-	bytes  int
-	own    []byte          // the first buffer
-	lent   []*outboxBuffer // the others
+	pieces      [][]byte
+	buffer      []byte // the current buffer; the bytes from sealedBytes on form the last piece
+	sealedBytes int
+	bytes       int
+	ownBuffer   []byte          // the first buffer, which the outbox keeps
+	pooled      []*outboxBuffer // further buffers, borrowed from outboxBuffers
 }
 
 type outboxBuffer [outboxBufferBytes]byte
 
-// outboxBuffers lends to connections that have much to write at the moment.
+// outboxBuffers holds the extra buffers for connections that temporarily have a lot of output.
 var outboxBuffers = sync.Pool{New: func() any { return new(outboxBuffer) }}
 
 const (
-	outboxOwnBytes    = 4 << 10 // so much stays with an idle connection, twice
+	outboxOwnBytes    = 4 << 10 // an idle connection keeps two buffers of this size
 	outboxBufferBytes = 64 << 10
-	// outboxResultMin is the smallest result that is not copied: a piece of its own costs about as much as its copy.
-	outboxResultMin = 16 << 10
+	// zeroCopyBytesMin is the smallest result that is referenced instead of copied. For smaller results, a separate
+	// piece costs more than the copy.
+	zeroCopyBytesMin = 16 << 10
 )
 
-// lay adds what f appends.
-func (o *outbox) lay(f func(b []byte) []byte) {
-	b := o.room(requestOverhead)
-	o.grown(f(b))
+// appendWith adds the bytes that f appends to its argument.
+func (o *outbox) appendWith(f func(b []byte) []byte) {
+	b := o.reserve(requestOverhead)
+	o.commit(f(b))
 }
 
-// room returns the buffer to be appended to and then given to grown. size is about how much that will be.
-func (o *outbox) room(size int) []byte {
+// reserve returns a buffer with capacity for about size more bytes. Append to it, and pass the result to commit.
+func (o *outbox) reserve(size int) []byte {
 	if o.buffer == nil {
-		if o.own == nil {
-			o.own = make([]byte, 0, outboxOwnBytes)
+		if o.ownBuffer == nil {
+			o.ownBuffer = make([]byte, 0, outboxOwnBytes)
 		}
-		o.buffer = o.own
+		o.buffer = o.ownBuffer
 	}
 	if len(o.buffer)+size > cap(o.buffer) {
 		o.seal()
 		lent := outboxBuffers.Get().(*outboxBuffer)
-		o.lent = append(o.lent, lent)
-		o.buffer, o.sealed = lent[:0], 0
+		o.pooled = append(o.pooled, lent)
+		o.buffer, o.sealedBytes = lent[:0], 0
 	}
 	return o.buffer
 }
 
-func (o *outbox) grown(b []byte) {
+func (o *outbox) commit(b []byte) {
 	o.bytes += len(b) - len(o.buffer)
 	o.buffer = b
 }
 
-// write adds a copy of b.
-func (o *outbox) write(b []byte) {
+// addCopy adds a copy of b.
+func (o *outbox) addCopy(b []byte) {
 	for len(b) > 0 {
-		buffer := o.room(1)
+		buffer := o.reserve(1)
 		n := min(len(b), cap(buffer)-len(buffer))
-		o.grown(append(buffer, b[:n]...))
+		o.commit(append(buffer, b[:n]...))
 		b = b[n:]
 	}
 }
 
-// refer adds bytes that nobody changes.
-func (o *outbox) refer(b []byte) {
+// addWithoutCopy adds b by reference. The caller must not modify b afterwards.
+func (o *outbox) addWithoutCopy(b []byte) {
 	o.seal()
 	o.pieces = append(o.pieces, b)
 	o.bytes += len(b)
 }
 
-// seal makes a piece of what was appended since the last one. What is appended next may move the buffer; the piece keeps
-// what it has.
+// seal turns the bytes appended since the last piece into a piece. The piece stays valid even if a later append
+// reallocates the buffer.
 func (o *outbox) seal() {
-	if n := len(o.buffer); n > o.sealed {
-		o.pieces = append(o.pieces, o.buffer[o.sealed:n:n])
-		o.sealed = n
+	if n := len(o.buffer); n > o.sealedBytes {
+		o.pieces = append(o.pieces, o.buffer[o.sealedBytes:n:n])
+		o.sealedBytes = n
 	}
 }
 
-// reset empties the outbox, of which everything was written.
+// reset empties the outbox after all of its contents have been written.
 func (o *outbox) reset() {
-	for _, lent := range o.lent {
+	for _, lent := range o.pooled {
 		outboxBuffers.Put(lent)
 	}
-	clear(o.lent)
+	clear(o.pooled)
 	clear(o.pieces)
-	*o = outbox{pieces: o.pieces[:0], own: o.own, lent: o.lent[:0]}
+	*o = outbox{pieces: o.pieces[:0], ownBuffer: o.ownBuffer, pooled: o.pooled[:0]}
 }
 
-// cut moves the first bytesMax bytes of the pieces to vec and returns the rest of them, which may begin within a piece.
-func cut(vec, pieces [][]byte, bytesMax int) (_, rest [][]byte) {
+// splitPieces appends the first bytesMax bytes of pieces to vec, and returns vec and the remaining pieces. The split
+// may fall inside a piece.
+func splitPieces(vec, pieces [][]byte, bytesMax int) (_, rest [][]byte) {
 	for bytesMax > 0 && len(pieces) > 0 {
 		n := min(len(pieces[0]), bytesMax)
 		vec = append(vec, pieces[0][:n])
@@ -100,7 +102,7 @@ func cut(vec, pieces [][]byte, bytesMax int) (_, rest [][]byte) {
 			pieces[0] = pieces[0][n:]
 			break
 		}
-		pieces[0] = nil // written, it is not held on to
+		pieces[0] = nil // lets the garbage collector free a large result after it is written
 		pieces = pieces[1:]
 	}
 	return vec, pieces

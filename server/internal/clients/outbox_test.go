@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-func TestOutboxGivesBackWhatWasLaidInOrderAndCountsIt(t *testing.T) {
+func TestOutboxKeepsBytesInOrderAndCountsThem(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var o outbox
 		var want, got []byte
@@ -22,7 +22,7 @@ func TestOutboxGivesBackWhatWasLaidInOrderAndCountsIt(t *testing.T) {
 			}
 			for pieces := o.pieces; len(pieces) > 0; {
 				var some [][]byte
-				some, pieces = cut(nil, pieces, rapid.IntRange(1, 100_000).Draw(t, "write"))
+				some, pieces = splitPieces(nil, pieces, rapid.IntRange(1, 100_000).Draw(t, "write"))
 				got = append(got, bytes.Join(some, nil)...)
 			}
 			o.reset()
@@ -32,11 +32,11 @@ func TestOutboxGivesBackWhatWasLaidInOrderAndCountsIt(t *testing.T) {
 			want = append(want, answer...)
 			switch rapid.IntRange(0, 2).Draw(t, "how") {
 			case 0:
-				o.lay(func(b []byte) []byte { return append(b, answer...) })
+				o.appendWith(func(b []byte) []byte { return append(b, answer...) })
 			case 1:
-				o.grown(append(o.room(len(answer)), answer...))
+				o.commit(append(o.reserve(len(answer)), answer...))
 			default:
-				o.refer(answer)
+				o.addWithoutCopy(answer)
 			}
 			if rapid.IntRange(0, 5).Draw(t, "write now") == 0 {
 				take()
@@ -44,13 +44,13 @@ func TestOutboxGivesBackWhatWasLaidInOrderAndCountsIt(t *testing.T) {
 		}
 		take()
 		if !bytes.Equal(want, got) {
-			t.Fatal("something else comes out than was laid")
+			t.Fatal("the output differs from the input")
 		}
 	})
 }
 
-// only is the connection that is being served.
-func only(c *Service) *connection {
+// onlyConnection returns the Service's single connection.
+func onlyConnection(c *Service) *connection {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for k := range c.conns {
@@ -59,31 +59,31 @@ func only(c *Service) *connection {
 	return nil
 }
 
-func (k *connection) unreadNow() int {
+func (k *connection) lockedUnreadBytes() int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.unread()
+	return k.unreadBytes()
 }
 
-func TestAnswersThatAreBeingWrittenCountAsUnread(t *testing.T) {
+func TestResponsesBeingWrittenCountAsUnread(t *testing.T) {
 	const unreadBytesMax, result, n = 100_000, 30_000, 20
-	served(t, Options{UnreadBytesMax: unreadBytesMax}, func(t *testing.T, f *fakeBackend, c *Service) {
+	withService(t, Options{UnreadBytesMax: unreadBytesMax}, func(t *testing.T, f *fakeBackend, c *Service) {
 		f.hold = true
 		f.result = make([]byte, result)
-		v := visit(t, c)
+		v := connectClient(t, c)
 		for id := range uint32(n) {
-			v.say(propose(id, "x"))
+			v.send(proposeRequest(id, "x"))
 		}
 		synctest.Wait()
 		for range n {
 			f.release(1)
-			synctest.Wait() // the writer has taken what there is, and waits for the client
+			synctest.Wait() // the writer has taken the output and is blocked on the client
 		}
-		require.Greater(t, only(c).unreadNow(), unreadBytesMax-result)
-		require.LessOrEqual(t, only(c).unreadNow(), unreadBytesMax+n*requestOverhead)
+		require.Greater(t, onlyConnection(c).lockedUnreadBytes(), unreadBytesMax-result)
+		require.LessOrEqual(t, onlyConnection(c).lockedUnreadBytes(), unreadBytesMax+n*requestOverhead)
 		whole := 0
 		for range n {
-			r := v.hear()
+			r := v.receive()
 			if r.Err != nil {
 				require.ErrorIs(t, r.Err, wire.ErrUnknown)
 				continue
@@ -95,18 +95,18 @@ func TestAnswersThatAreBeingWrittenCountAsUnread(t *testing.T) {
 		}
 		require.Equal(t, unreadBytesMax/result, whole)
 		synctest.Wait()
-		require.Zero(t, only(c).unreadNow())
+		require.Zero(t, onlyConnection(c).lockedUnreadBytes())
 	})
 }
 
-func TestRequestsUnderWayCountWithWhatTheyAreLikelyToBring(t *testing.T) {
-	served(t, Options{UnreadBytesMax: 1 << 20}, func(t *testing.T, f *fakeBackend, c *Service) {
+func TestPendingRequestsCountWithTheirEstimatedResponseSize(t *testing.T) {
+	withService(t, Options{UnreadBytesMax: 1 << 20}, func(t *testing.T, f *fakeBackend, c *Service) {
 		f.hold = true
-		v := visit(t, c)
+		v := connectClient(t, c)
 		ask := func(ids ...uint32) {
 			go func() {
 				for _, id := range ids {
-					r := propose(id, "x")
+					r := proposeRequest(id, "x")
 					if _, err := v.conn.Write(wire.AppendClientRequest(nil, &r)); err != nil {
 						return
 					}
@@ -117,13 +117,13 @@ func TestRequestsUnderWayCountWithWhatTheyAreLikelyToBring(t *testing.T) {
 		answer := func(n int) {
 			f.release(n)
 			for range n {
-				require.NoError(t, v.hear().Err)
+				require.NoError(t, v.receive().Err)
 			}
 			synctest.Wait()
 		}
 		many := make([]uint32, 100)
 		ask(many...)
-		require.Equal(t, 100, f.count(), "small answers hold nobody up")
+		require.Equal(t, 100, f.heldCount(), "small responses cause no backpressure")
 		answer(100)
 
 		f.result = make([]byte, 200_000)
@@ -132,27 +132,27 @@ func TestRequestsUnderWayCountWithWhatTheyAreLikelyToBring(t *testing.T) {
 			answer(1)
 		}
 		ask(many...)
-		require.LessOrEqual(t, f.count(), 4, "more would bring more than half of the bound")
-		require.Positive(t, f.count())
+		require.LessOrEqual(t, f.heldCount(), 4, "more responses would exceed half of the limit")
+		require.Positive(t, f.heldCount())
 		f.result = []byte("short")
 		for answered := 0; answered < 100; {
-			n := f.count()
+			n := f.heldCount()
 			require.Positive(t, n)
 			answer(n)
 			answered += n
 		}
 		ask(many...)
-		require.Equal(t, 100, f.count(), "what was large once does not count for ever")
+		require.Equal(t, 100, f.heldCount(), "the estimate shrinks again")
 		answer(100)
 	})
 }
 
-func TestResultLargerThanTheBoundIsNotWithheldFromAClientThatReads(t *testing.T) {
-	served(t, Options{UnreadBytesMax: 1000}, func(t *testing.T, f *fakeBackend, c *Service) {
+func TestResultAboveTheUnreadLimitReachesAClientThatReads(t *testing.T) {
+	withService(t, Options{UnreadBytesMax: 1000}, func(t *testing.T, f *fakeBackend, c *Service) {
 		f.result = bytes.Repeat([]byte{7}, 1<<20)
-		v := visit(t, c)
+		v := connectClient(t, c)
 		for id := range uint32(3) {
-			r := v.ask(wire.ClientRequest{ID: id, Method: wire.MethodQuery, Group: 1})
+			r := v.roundTrip(wire.ClientRequest{ID: id, Method: wire.MethodQuery, Group: 1})
 			b, err := r.ClientBytes()
 			require.NoError(t, err)
 			require.True(t, bytes.Equal(f.result, b))
@@ -161,25 +161,25 @@ func TestResultLargerThanTheBoundIsNotWithheldFromAClientThatReads(t *testing.T)
 	})
 }
 
-func TestCommandThatFindsNoRoomIsRefusedBeforeItIsCopied(t *testing.T) {
-	served(t, Options{}, func(t *testing.T, f *fakeBackend, c *Service) {
+func TestFullQueueRefusesALargeCommandBeforeItIsCopied(t *testing.T) {
+	withService(t, Options{}, func(t *testing.T, f *fakeBackend, c *Service) {
 		f.full = true
-		v := visit(t, c)
-		require.ErrorIs(t, v.ask(propose(1, string(make([]byte, 50_000)))).Err, wire.ErrBusy)
+		v := connectClient(t, c)
+		require.ErrorIs(t, v.roundTrip(proposeRequest(1, string(make([]byte, 50_000)))).Err, wire.ErrBusy)
 		require.Zero(t, f.submitted)
 		f.full = false
-		require.NoError(t, v.ask(propose(2, string(make([]byte, 50_000)))).Err)
+		require.NoError(t, v.roundTrip(proposeRequest(2, string(make([]byte, 50_000)))).Err)
 		require.Equal(t, 1, f.submitted)
 	})
 }
 
-func TestUnreadPingDoesNotDisplaceAResultLargerThanTheBound(t *testing.T) {
-	served(t, Options{UnreadBytesMax: 1000}, func(t *testing.T, f *fakeBackend, c *Service) {
+func TestLargeResultIsSentAlthoughAPingResponseIsUnread(t *testing.T) {
+	withService(t, Options{UnreadBytesMax: 1000}, func(t *testing.T, f *fakeBackend, c *Service) {
 		f.result = bytes.Repeat([]byte{7}, 5000)
-		v := visit(t, c)
-		v.say(wire.ClientRequest{ID: 1, Method: wire.MethodPing}, propose(2, "x"))
+		v := connectClient(t, c)
+		v.send(wire.ClientRequest{ID: 1, Method: wire.MethodPing}, proposeRequest(2, "x"))
 		synctest.Wait()
-		require.NoError(t, v.hear().Err)
-		require.NoError(t, v.hear().Err)
+		require.NoError(t, v.receive().Err)
+		require.NoError(t, v.receive().Err)
 	})
 }

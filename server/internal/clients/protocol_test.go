@@ -20,9 +20,9 @@ const clientProtocol = "../../../docs/client-protocol.md"
 
 var hexBytes = regexp.MustCompile(`^[0-9a-f ]*`)
 
-// TestDocumentedExchangesAreWhatAServerSays plays every example of docs/client-protocol.md against the code: what
-// stands behind > is sent, and what stands behind < has to come back, byte by byte.
-func TestDocumentedExchangesAreWhatAServerSays(t *testing.T) {
+// This test replays every example in docs/client-protocol.md. It sends each line that begins with ">", and compares the
+// response byte for byte with the line that begins with "<".
+func TestDocumentedExchangesMatchTheServer(t *testing.T) {
 	text, err := os.ReadFile(clientProtocol)
 	require.NoError(t, err)
 	lines := strings.Split(string(text), "\n")
@@ -44,7 +44,7 @@ func playExchange(t *testing.T, lines []string, at int, methods map[wire.Method]
 	f := newFakeBackend()
 	c := New(f, Options{}, nil)
 	defer c.Close()
-	v := visit(t, c)
+	v := connectClient(t, c)
 	for ; lines[at] != "```"; at++ {
 		line := lines[at]
 		direction, rest := line[0], line[1:]
@@ -60,15 +60,15 @@ func playExchange(t *testing.T, lines []string, at int, methods map[wire.Method]
 			_, err = v.conn.Write(raw)
 			require.NoError(t, err)
 		case '<':
-			got, err := v.next()
+			got, err := v.receiveRaw()
 			require.NoError(t, err)
 			if *rewriteDocs {
-				lines[at] = "< " + spaced(got) + " " + strings.TrimSpace(rest[len(hexBytes.FindString(rest)):])
+				lines[at] = "< " + formatHex(got) + " " + strings.TrimSpace(rest[len(hexBytes.FindString(rest)):])
 				continue
 			}
 			require.Equal(t, hex.EncodeToString(raw), hex.EncodeToString(got), line)
 		case '!':
-			f.leader = false // told in the text
+			f.leader = false // the page explains that "!" marks a change of leader
 		default:
 			t.Fatalf("%q begins with neither > nor < nor !", line)
 		}
@@ -76,8 +76,8 @@ func playExchange(t *testing.T, lines []string, at int, methods map[wire.Method]
 	return at
 }
 
-// spaced is hexadecimal in groups of four bytes.
-func spaced(b []byte) string {
+// formatHex formats b as hexadecimal, in groups of four bytes.
+func formatHex(b []byte) string {
 	var s strings.Builder
 	for i := range b {
 		if i > 0 && i%4 == 0 {

@@ -19,19 +19,19 @@ type Client struct {
 	Right wire.Right
 }
 
-// may says why the client may not call a method. Who it is shows with its first request: a TLS connection has no
-// certificate before that.
-func (k *connection) may(m wire.Method) error {
-	if k.who.Right == 0 {
-		k.who.Right = wire.RightAdmin
-		if a := k.c.options.Authorizer; a != nil {
-			k.who = a.Authorize(k.conn)
-			k.who.Right = max(k.who.Right, wire.RightNone)
+// checkRight returns ErrDenied if the client may not call the method. The client is identified at its first request,
+// because a TLS connection has no certificate before that.
+func (k *connection) checkRight(m wire.Method) error {
+	if k.client.Right == 0 {
+		k.client.Right = wire.RightAdmin
+		if a := k.service.options.Authorizer; a != nil {
+			k.client = a.Authorize(k.conn)
+			k.client.Right = max(k.client.Right, wire.RightNone)
 		}
 	}
-	if need := m.Right(); k.who.Right < need {
+	if need := m.Right(); k.client.Right < need {
 		return fmt.Errorf("%w: %s needs the right %s; %s has only the right %s", wire.ErrDenied, m, need,
-			cmp.Or(k.who.Name, "this client"), k.who.Right)
+			cmp.Or(k.client.Name, "this client"), k.client.Right)
 	}
 	return nil
 }

@@ -10,17 +10,19 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// limited gives all clients the same right.
-type limited wire.Right
+// fixedRightAuthorizer gives all clients the same right.
+type fixedRightAuthorizer wire.Right
 
-func (l limited) Authorize(net.Conn) Client { return Client{Name: "dashboard", Right: wire.Right(l)} }
+func (l fixedRightAuthorizer) Authorize(net.Conn) Client {
+	return Client{Name: "dashboard", Right: wire.Right(l)}
+}
 
 func TestRequestIsDeniedExactlyIfTheClientLacksItsRight(t *testing.T) {
 	change := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: 1}}}}
 	for _, has := range []wire.Right{0, wire.RightNone, wire.RightRead, wire.RightWrite, wire.RightAdmin} {
 		f := newFakeBackend()
-		c := New(f, Options{Authorizer: limited(has)}, nil)
-		v := visit(t, c)
+		c := New(f, Options{Authorizer: fixedRightAuthorizer(has)}, nil)
+		v := connectClient(t, c)
 		for m := wire.MethodHello; m <= wire.MethodLast; m++ {
 			r := wire.ClientRequest{ID: uint32(m), Method: m, Version: wire.ClientVersion, Group: 1, Body: []byte("x")}
 			switch m {
@@ -29,7 +31,7 @@ func TestRequestIsDeniedExactlyIfTheClientLacksItsRight(t *testing.T) {
 			case wire.MethodChangeMembership, wire.MethodPlanMembership:
 				r.Body = wire.AppendClientChange(nil, change)
 			}
-			err := v.ask(r).Err
+			err := v.roundTrip(r).Err
 			if has >= m.Right() || m.Right() == wire.RightNone {
 				require.NotErrorIs(t, err, wire.ErrDenied, "%s by one who has the right %s", m, has)
 				continue
@@ -47,5 +49,5 @@ func TestRequestIsDeniedExactlyIfTheClientLacksItsRight(t *testing.T) {
 func TestEveryClientMayDoEverythingWithoutAnAuthorizer(t *testing.T) {
 	c := New(newFakeBackend(), Options{}, nil)
 	defer c.Close()
-	require.NoError(t, visit(t, c).ask(wire.ClientRequest{Method: wire.MethodStepDown, Group: 1}).Err)
+	require.NoError(t, connectClient(t, c).roundTrip(wire.ClientRequest{Method: wire.MethodStepDown, Group: 1}).Err)
 }

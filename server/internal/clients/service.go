@@ -33,18 +33,18 @@ type Backend interface {
 
 // Service accepts clients and serves their connections.
 type Service struct {
-	backend Backend
-	options Options      // with defaults
-	log     *slog.Logger // nil: none
-	limit   logLimit
+	backend    Backend
+	options    Options      // with defaults
+	log        *slog.Logger // nil disables logging
+	logLimiter logRateLimiter
 
-	mu        sync.Mutex
-	conns     map[*connection]struct{}
-	listeners map[net.Listener]struct{}
-	closed    bool
-	done      chan struct{} // closed with closed
-	refused   int           // connections that are being told why they are not served
-	running   sync.WaitGroup
+	mu                 sync.Mutex
+	conns              map[*connection]struct{}
+	listeners          map[net.Listener]struct{}
+	closed             bool
+	done               chan struct{} // closed when Close is called
+	rejecting          int           // connections that are being sent a rejection
+	connectionsRunning sync.WaitGroup
 }
 
 // New returns a Service without connections. log may be nil.
@@ -55,25 +55,25 @@ func New(backend Backend, o Options, log *slog.Logger) *Service {
 	}
 }
 
-// hello is what a client is told about the server.
-func (c *Service) hello() wire.ClientHello {
+// helloResponse returns the result of the hello method.
+func (c *Service) helloResponse() wire.ClientHello {
 	hello := c.backend.Hello()
 	hello.Version, hello.Indexes = wire.ClientVersion, true
 	hello.RequestBytesMax, hello.OutstandingMax = hello.CommandBytesMax+requestOverhead, c.options.OutstandingMax
 	return hello
 }
 
-// warn logs what a client did, unless clients did a lot lately.
+// warn logs a problem with a client's connection, subject to the rate limit.
 func (c *Service) warn(text string, conn net.Conn, err error) {
-	c.warnOf(text, "remote", conn.RemoteAddr, err)
+	c.warnWithAddress(text, "remote", conn.RemoteAddr, err)
 }
 
-// warnOf is warn where it is not about a connection.
-func (c *Service) warnOf(text, key string, of func() net.Addr, err error) {
+// warnWithAddress is like warn, but logs any address under the given key.
+func (c *Service) warnWithAddress(text, key string, of func() net.Addr, err error) {
 	if c.log == nil {
 		return
 	}
-	ok, missed := c.limit.allow(time.Now())
+	ok, missed := c.logLimiter.allow(time.Now())
 	if !ok {
 		return
 	}
@@ -84,33 +84,33 @@ func (c *Service) warnOf(text, key string, of func() net.Addr, err error) {
 	c.log.Warn(text, args...)
 }
 
-// logLimit lets ten lines a minute through and counts the others.
-type logLimit struct {
-	mu     sync.Mutex
-	minute time.Time
-	lines  int
-	missed int
+// logRateLimiter allows logLinesMax log lines per minute, and counts the lines that it suppresses.
+type logRateLimiter struct {
+	mu          sync.Mutex
+	windowStart time.Time
+	lines       int
+	suppressed  int
 }
 
 const logLinesMax = 10
 
-func (l *logLimit) allow(now time.Time) (ok bool, missed int) {
+func (l *logRateLimiter) allow(now time.Time) (ok bool, missed int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if now.Sub(l.minute) >= time.Minute {
-		l.minute, l.lines = now, 0
+	if now.Sub(l.windowStart) >= time.Minute {
+		l.windowStart, l.lines = now, 0
 	}
 	if l.lines == logLinesMax {
-		l.missed++
+		l.suppressed++
 		return false, 0
 	}
 	l.lines++
-	missed, l.missed = l.missed, 0
+	missed, l.suppressed = l.suppressed, 0
 	return true, missed
 }
 
-// join registers a connection, or says why it is not served.
-func (c *Service) join(k *connection) error {
+// addConnection registers a connection, or returns the reason why it cannot be served.
+func (c *Service) addConnection(k *connection) error {
 	reserved := descriptors.Reserved(k.conn, c.options.FilesReserved)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -125,30 +125,30 @@ func (c *Service) join(k *connection) error {
 			"log and peer connections; raise the limit (ulimit -n)", wire.ErrBusy, len(c.conns))
 	}
 	c.conns[k] = struct{}{}
-	c.running.Add(1)
+	c.connectionsRunning.Add(1)
 	return nil
 }
 
-func (c *Service) leave(k *connection) {
+func (c *Service) removeConnection(k *connection) {
 	c.mu.Lock()
 	delete(c.conns, k)
 	c.mu.Unlock()
-	c.running.Done()
+	c.connectionsRunning.Done()
 }
 
 // ServeConn serves a connection until it ends, and closes it.
 func (c *Service) ServeConn(conn net.Conn) {
 	k := newConnection(c, conn)
-	if err := c.join(k); err != nil {
+	if err := c.addConnection(k); err != nil {
 		c.warn("client refused", conn, err)
-		c.turnAway(conn, err)
+		c.rejectConn(conn, err)
 		return
 	}
-	defer c.leave(k)
+	defer c.removeConnection(k)
 	defer func() {
 		if r := recover(); r != nil {
 			c.warn("client dropped", conn, fmt.Errorf("panic: %v\n%s", r, debug.Stack()))
-			k.kill()
+			k.abort()
 		}
 	}()
 	if err := k.serve(); err != nil {
@@ -171,11 +171,11 @@ func (c *Service) Close() {
 		close(c.done)
 	}
 	for listener := range c.listeners {
-		_ = listener.Close() // Serve returns by it
+		_ = listener.Close() // this makes Serve return
 	}
 	for k := range c.conns {
-		k.stop()
+		k.beginShutdown()
 	}
 	c.mu.Unlock()
-	c.running.Wait()
+	c.connectionsRunning.Wait()
 }
