@@ -1,8 +1,10 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,9 +12,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -197,17 +201,25 @@ func TestEveryGroupIsRecoveredFromStoppedServers(t *testing.T) {
 	require.Contains(t, recoverTo("1", "--group", "1").succeeds(t), "holds only group 1; recover each of the groups [1 2 3]")
 	out := recoverTo("3", "--group", "3").succeeds(t)
 	require.Contains(t, out, "skipped: ")
-	require.Contains(t, out, "config.Rollback")
+	require.Contains(t, out, "server.Replay")
 
-	c := &groupCluster{testCluster: newTestCluster(t, 1), servers: make(map[raft.ServerID]*config.Server)}
-	t.Cleanup(c.closeAll)
+	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path, "--from-backup", filepath.Join(files, "1")).succeeds(t)
-	c.open(1)
-	c.openGroup(1, config.Group{ID: 3, Founders: []raft.ServerID{1}, New: true})
-	oarlock(t, "member", "wait", c.path).succeeds(t)
-	_, err := config.Rollback(t.Context(), c.connectTo(3), filepath.Join(files, "3"), config.RollbackOptions{Machine: kv.New(), OtherCluster: true})
+	c.start(1)
+	c.kept(c.connect(), old.written[1])
+
+	file, err := os.ReadFile(filepath.Join(files, "3"))
 	require.NoError(t, err)
-	for _, group := range []raft.GroupID{1, 3} {
-		c.kept(c.connectTo(group), old.written[group])
+	info, err := backup.Check(bytes.NewReader(file))
+	require.NoError(t, err)
+	state := kv.New()
+	_, err = server.Replay(bytes.NewReader(file), info.Last, state, io.Discard)
+	require.NoError(t, err)
+	for key, want := range old.written[3] {
+		result, err := state.Query(kv.Get([]byte(key)))
+		require.NoError(t, err)
+		value, _, err := kv.DecodeGet(result)
+		require.NoError(t, err)
+		require.Equal(t, want, string(value))
 	}
 }

@@ -112,10 +112,8 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	if f.group.orDefault() == raft.DefaultGroup {
 		fmt.Printf("create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.outputFile)
 	} else {
-		// The file usually has log entries, which this program cannot apply because it lacks the group's state machine.
-		fmt.Printf("to restore it, create a new cluster from the backup of group 1, and let the application open group %d "+
-			"as a new group; the application then calls config.Rollback with a client for that group, and with "+
-			"RollbackOptions.Machine and OtherCluster set\n", f.group.id)
+		fmt.Printf("`oarlock init --from-backup` restores only group 1; the application must read the state of group %d "+
+			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", f.group.id)
 	}
 	return nil
 }
