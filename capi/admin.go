@@ -66,7 +66,7 @@ func (p *byteReader) u32() uint32 { return binary.NativeEndian.Uint32(p.bytes(4)
 func (p *byteReader) u64() uint64 { return binary.NativeEndian.Uint64(p.bytes(8)) }
 
 // submitAdminRequest submits an admin request to a server, which passes the result to done.
-func submitAdminRequest(s *running, r *C.struct_oar_request, body []byte, done server.Completion) {
+func submitAdminRequest(s *server.Server, r *C.struct_oar_request, body []byte, done server.Completion) {
 	group := raft.GroupID(r.group)
 	change, err := raft.MembershipChange{}, error(nil)
 	if r.op == C.OAR_OP_CHANGE || r.op == C.OAR_OP_PLAN {

@@ -9,8 +9,6 @@ import "C"
 
 import (
 	"io"
-	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -21,18 +19,21 @@ import (
 
 //export oargo_client_backup
 func oargo_client_backup(
-	h C.uintptr_t, o *C.oar_backup_options, path *C.char, timeout C.int64_t, out *C.oar_backup_info, e *C.struct_oar_task,
+	h C.uintptr_t, o *C.oar_backup_options, path *C.char, timeout C.int64_t, out *C.oar_backup_info, task *C.struct_oar_task,
 ) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+	runInBackground(task, func() C.oar_status {
 		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		options := client.BackupOptions{Server: raft.ServerID(o.server), History: o.flags&C.OAR_BACKUP_HISTORY != 0}
-		err := backup.CreateFile(C.GoString(path), func(to io.Writer) error {
-			info, err := clientOf(h).client.Backup(ctx, to, options)
-			describeBackup(out, info)
-			return err
-		})
+		b := clientOf(h)
+		err := b.requireSingleGroup(ctx)
+		if err == nil {
+			err = backup.CreateFile(C.GoString(path), func(to io.Writer) error {
+				info, err := b.client.Backup(ctx, to, options)
+				describeBackup(out, info)
+				return err
+			})
+		}
 		if err != nil {
 			return asReadFailure(newFailure(err, C.OAR_ERR_IO)).setLastError()
 		}
@@ -42,10 +43,9 @@ func oargo_client_backup(
 
 //export oargo_server_restore
 func oargo_server_restore(
-	conf C.uintptr_t, id C.uint64_t, o *C.oar_restore_options, path *C.char, out *C.oar_backup_info, e *C.struct_oar_task,
+	conf C.uintptr_t, id C.uint64_t, o *C.oar_restore_options, path *C.char, out *C.oar_backup_info, task *C.struct_oar_task,
 ) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+	runInBackground(task, func() C.oar_status {
 		c, err := configOf(conf).validatedClone()
 		if err != nil {
 			return fail(err, C.OAR_ERR_CONFIG)
@@ -72,11 +72,7 @@ func describeBackup(out *C.oar_backup_info, info backup.Info) {
 
 // restoreMember creates a member's store from a backup. It first creates the parent of the data directory.
 func restoreMember(c *config.Config, id raft.ServerID, path string, o config.RestoreOptions) (backup.Info, error) {
-	m, err := c.Member(id)
-	if err != nil {
-		return backup.Info{}, unknownServerError{err}
-	}
-	if err := os.MkdirAll(filepath.Dir(c.DataDir(m)), 0o700); err != nil {
+	if err := createParentDir(c, id); err != nil {
 		return backup.Info{}, err
 	}
 	return c.RestoreFile(id, path, o)

@@ -33,6 +33,8 @@ type clientBinding struct {
 	results *deliverer
 	parts   hostParts
 
+	groupChecks *taskGroup // membership changes that are waiting for requireSingleGroup
+
 	mu    sync.Mutex
 	calls map[*C.struct_oar_call_object]*clientCall
 }
@@ -49,6 +51,7 @@ type clientCall struct {
 	handle    client.Handle
 	submitted bool
 	cancelled error
+	stopCheck context.CancelCauseFunc // ends the check for other groups; nil if the call has none
 }
 
 // Complete implements client.Completion.
@@ -77,6 +80,9 @@ func (k *clientCall) cancel(cause error) {
 	k.owner.mu.Lock()
 	if !k.submitted {
 		k.cancelled = cause
+		if k.stopCheck != nil {
+			k.stopCheck(cause)
+		}
 		k.owner.mu.Unlock()
 		return
 	}
@@ -114,14 +120,48 @@ func (b *clientBinding) acceptCall(call *C.struct_oar_call_object) {
 	b.mu.Lock()
 	b.calls[call] = k
 	b.mu.Unlock()
-	handle, err := b.submitRequest(r, k)
+	if r.op != C.OAR_OP_CHANGE {
+		b.submitCall(k)
+	} else if !b.groupChecks.start(func(ctx context.Context) { b.changeIfSingleGroup(ctx, k) }) {
+		k.Complete(nil, server.ErrClosed)
+	}
+}
+
+// changeIfSingleGroup submits a membership change, unless it would miss some of the cluster's groups. Finding that out
+// takes a request to each server, so the function runs on its own goroutine.
+func (b *clientBinding) changeIfSingleGroup(ctx context.Context, k *clientCall) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	b.mu.Lock()
+	if k.stopCheck = cancel; k.cancelled != nil {
+		cancel(k.cancelled)
+	}
+	b.mu.Unlock()
+	if err := requireSingleGroup(ctx, b.client); err != nil {
+		k.Complete(nil, err)
+		return
+	}
+	b.submitCall(k)
+}
+
+// requireSingleGroup is like the function of the same name, but also ends when the client is closed.
+func (b *clientBinding) requireSingleGroup(ctx context.Context) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(b.groupChecks.ctx, func() { cancel(server.ErrClosed) })()
+	return requireSingleGroup(ctx, b.client)
+}
+
+// submitCall submits a registered call, and passes on a cancellation that has arrived in the meantime.
+func (b *clientBinding) submitCall(k *clientCall) {
+	handle, err := b.submitRequest(&k.call.request, k)
 	if err != nil {
 		// After an error from submitRequest, the client may or may not have completed the call. Complete it here if it
 		// is still pending.
 		b.mu.Lock()
-		_, under := b.calls[call]
+		pending := b.calls[k.call] == k
 		b.mu.Unlock()
-		if under {
+		if pending {
 			k.Complete(nil, err)
 		}
 		return
@@ -200,9 +240,7 @@ func openClient(
 		options.CloseTimeout = time.Second
 	}
 	if o.servers != nil {
-		for address := range strings.SplitSeq(C.GoString(o.servers), ",") {
-			options.Servers = append(options.Servers, strings.TrimSpace(address))
-		}
+		options.Servers = splitAddresses(o.servers)
 	}
 	if err := selectCluster(&options); err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
@@ -212,12 +250,21 @@ func openClient(
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
 	box := &clientBinding{
-		client: c, closeTimeout: options.CloseTimeout, calls: make(map[*C.struct_oar_call_object]*clientCall), results: newDeliverer(&object.inbox, C.OAR_CLIENT),
+		client: c, closeTimeout: options.CloseTimeout, calls: make(map[*C.struct_oar_call_object]*clientCall),
+		results: newDeliverer(&object.inbox, C.OAR_CLIENT), groupChecks: newTaskGroup(),
 	}
 	registerOpen(box)
 	*out = C.uintptr_t(cgo.NewHandle(box))
 	box.results.owner = *out
 	return C.OAR_OK
+}
+
+// splitAddresses splits a comma-separated list.
+func splitAddresses(list *C.char) (addresses []string) {
+	for address := range strings.SplitSeq(C.GoString(list), ",") {
+		addresses = append(addresses, strings.TrimSpace(address))
+	}
+	return addresses
 }
 
 //export oargo_client_seen
@@ -246,9 +293,8 @@ func configureClient(o *client.Options, c *config.Config) error {
 }
 
 //export oargo_client_json
-func oargo_client_json(h C.uintptr_t, op C.enum_oar_op, timeout C.int64_t, out **C.char, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_client_json(h C.uintptr_t, op C.enum_oar_op, timeout C.int64_t, out **C.char, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		b := clientOf(h)
 		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
@@ -301,7 +347,7 @@ func (b *clientBinding) close() error {
 	expired := time.After(b.closeTimeout)
 	err := b.client.Close()
 	switch {
-	case !b.results.stop(expired):
+	case !b.groupChecks.stop(expired) || !b.results.stop(expired):
 		return errors.Join(fmt.Errorf("%w: a completion callback has not returned", server.ErrStuck), err)
 	case errors.Is(err, client.ErrStuck):
 		return err
@@ -310,9 +356,8 @@ func (b *clientBinding) close() error {
 }
 
 //export oargo_client_close
-func oargo_client_close(h C.uintptr_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_client_close(h C.uintptr_t, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		return fail(clientOf(h).close(), C.OAR_ERR_IO)
 	})
 }

@@ -35,6 +35,9 @@ const (
 	clusterHeartbeat   = 20 * time.Millisecond
 )
 
+// clusterPollInterval is how often a waiting call reads the servers' status. No event reports each applied entry.
+const clusterPollInterval = 5 * time.Millisecond
+
 func clusterOf(h C.uintptr_t) *clusterBinding { return cgo.Handle(h).Value().(*clusterBinding) }
 
 //export oargo_cluster_new
@@ -71,7 +74,8 @@ func oargo_cluster_open(
 	if err != nil {
 		return fail(err, C.OAR_ERR_NOT_FOUND)
 	}
-	s := newServerBox(object, m.open, b.closeTimeout, pullFlags, nil, machineMetadata{})
+	s := newServerBinding(object, pullFlags, nil, machineMetadata{})
+	s.startNode, s.closeTimeout = m.open, b.closeTimeout
 	*out = s.newHandle()
 	m.mu.Lock()
 	m.binding = s
@@ -83,9 +87,8 @@ func oargo_cluster_open(
 // stopped completely, which can be true even if an error is returned.
 //
 //export oargo_cluster_close
-func oargo_cluster_close(h C.uintptr_t, id C.uint64_t, object *C.struct_oar_server_object, crash C.bool, ended *C.bool, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_cluster_close(h C.uintptr_t, id C.uint64_t, object *C.struct_oar_server_object, crash C.bool, ended *C.bool, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		m, err := clusterOf(h).member(raft.ServerID(id))
 		if err != nil {
 			return fail(err, C.OAR_ERR_NOT_FOUND)
@@ -116,20 +119,15 @@ func (b *clusterBinding) close() (all error) {
 }
 
 // runningServers returns the servers that have been started and not closed.
-func (b *clusterBinding) runningServers() map[raft.ServerID]*running {
-	found := make(map[raft.ServerID]*running)
+func (b *clusterBinding) runningServers() map[raft.ServerID]*server.Server {
+	found := make(map[raft.ServerID]*server.Server)
 	for _, m := range b.allMembers() {
 		m.mu.Lock()
 		s := m.binding
 		m.mu.Unlock()
-		if s == nil {
-			continue
-		}
-		select {
-		case <-s.stopped:
-		default:
-			if r := s.started.Load(); r != nil {
-				found[m.id] = r
+		if s != nil && s.closing.Err() == nil {
+			if n := s.node.Load(); n != nil {
+				found[m.id] = n.Server()
 			}
 		}
 	}
@@ -140,7 +138,7 @@ func (b *clusterBinding) runningServers() map[raft.ServerID]*running {
 const leaderConfirmTimeout = 500 * time.Millisecond
 
 // findLeader returns the server whose leadership a majority confirms, or nil if there is none at the moment.
-func (b *clusterBinding) findLeader(ctx context.Context) (raft.ServerID, *running) {
+func (b *clusterBinding) findLeader(ctx context.Context) (raft.ServerID, *server.Server) {
 	for id, s := range b.runningServers() {
 		st, ok := s.GroupStatus(raft.DefaultGroup)
 		if !ok || st.Role != raft.RoleLeader {
@@ -170,13 +168,12 @@ func (b *clusterBinding) waitForTick(ctx context.Context, ticker *time.Ticker) e
 }
 
 //export oargo_cluster_leader
-func oargo_cluster_leader(h C.uintptr_t, timeout C.int64_t, out *C.uint64_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_cluster_leader(h C.uintptr_t, timeout C.int64_t, out *C.uint64_t, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		b := clusterOf(h)
-		ticker := time.NewTicker(readyLookEvery)
+		ticker := time.NewTicker(clusterPollInterval)
 		defer ticker.Stop()
 		for {
 			if id, s := b.findLeader(ctx); s != nil {
@@ -191,9 +188,8 @@ func oargo_cluster_leader(h C.uintptr_t, timeout C.int64_t, out *C.uint64_t, e *
 }
 
 //export oargo_cluster_settle
-func oargo_cluster_settle(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_cluster_settle(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		return fail(clusterOf(h).settle(ctx), C.OAR_ERR_TIMEOUT)
@@ -204,7 +200,7 @@ func oargo_cluster_settle(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_task
 // that moment. It fails if a server has stopped after a failure, because that server would never catch up.
 func (b *clusterBinding) settle(ctx context.Context) error {
 	var goal raft.Index // 0 until a leader is found
-	ticker := time.NewTicker(readyLookEvery)
+	ticker := time.NewTicker(clusterPollInterval)
 	defer ticker.Stop()
 	for {
 		why, err := b.findLaggingServer(goal)
@@ -226,7 +222,7 @@ func (b *clusterBinding) settle(ctx context.Context) error {
 }
 
 // isNonMember reports whether a server has been removed from the group or has not been added yet.
-func isNonMember(s *running, st *server.GroupStatus) bool {
+func isNonMember(s *server.Server, st *server.GroupStatus) bool {
 	store := s.Status().Identity.Store
 	return st.Removed || !slices.ContainsFunc(st.Membership.Members(), func(m raft.Member) bool { return m.ID == st.ID && m.Store == store })
 }
@@ -333,9 +329,8 @@ func oargo_cluster_heal(h C.uintptr_t) (status C.oar_status) {
 // and decoding during the test, the first call reports that.
 //
 //export oargo_cluster_close_all
-func oargo_cluster_close_all(h C.uintptr_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_cluster_close_all(h C.uintptr_t, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		return fail(clusterOf(h).Close(), C.OAR_ERR_INTERNAL)
 	})
 }

@@ -112,9 +112,8 @@ func (d hostDatabase) Close() error {
 }
 
 //export oargo_database_check
-func oargo_database_check(p *C.struct_oar_part, directory *C.char, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_database_check(p *C.struct_oar_part, directory *C.char, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		dir, err := os.MkdirTemp(C.GoString(directory), "oarlock-check-")
 		if err != nil {
 			return fail(err, C.OAR_ERR_IO)

@@ -106,10 +106,8 @@ func oargo_events_open(h C.uintptr_t, room C.uint32_t, levels *C.char, out *C.ui
 	b.server.eventsMu.Lock()
 	b.server.events[b] = struct{}{}
 	b.server.eventsMu.Unlock()
-	select {
-	case <-b.server.stopped:
+	if b.server.closing.Err() != nil {
 		b.markServerClosed()
-	default:
 	}
 	*out = C.uintptr_t(cgo.NewHandle(b))
 	return C.OAR_OK
@@ -124,9 +122,8 @@ func oargo_events_now(h C.uintptr_t, out *C.oar_event, text, component **C.char)
 }
 
 //export oargo_events_next
-func oargo_events_next(h C.uintptr_t, timeout C.int64_t, out *C.oar_event, text, component **C.char, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_events_next(h C.uintptr_t, timeout C.int64_t, out *C.oar_event, text, component **C.char, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		return cgo.Handle(h).Value().(*eventQueue).next(timeout, out, text, component)
 	})
 }

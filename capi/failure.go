@@ -17,6 +17,8 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -29,7 +31,7 @@ var (
 	errCancelled     = errors.New("cancelled by the caller")
 	errWrongState    = errors.New("not allowed in this state")
 	errPending       = errors.New("still in progress")
-	errRefused       = errors.New("the other servers refuse this server")
+	errArgument      = errors.New("invalid argument")
 	errTimeout       = errors.New("timeout")
 	errUnknownServer = errors.New("there is no such server")
 	errSnapshot      = errors.New("the state machine failed to take a snapshot")
@@ -58,7 +60,13 @@ var statuses = []statusMapping{
 	{client.ErrStuck, C.OAR_ERR_TIMEOUT},
 	{errWrongState, C.OAR_ERR_ORDER},
 	{errPanic, C.OAR_ERR_INTERNAL},
-	{errRefused, C.OAR_ERR_REFUSED},
+	{errArgument, C.OAR_ERR_ARGUMENT},
+	{client.ErrSeveralGroups, C.OAR_ERR_ARGUMENT},
+	{health.ErrTimeout, C.OAR_ERR_TIMEOUT},
+	{health.ErrRefused, C.OAR_ERR_REFUSED},
+	{node.ErrRemoved, C.OAR_ERR_REFUSED},
+	{node.ErrMemberExists, C.OAR_ERR_MEMBER_EXISTS},
+	{node.ErrClusterExists, C.OAR_ERR_MEMBER_EXISTS},
 	{server.ErrNotLeader, C.OAR_ERR_NOT_LEADER},
 	{server.ErrNoLeader, C.OAR_ERR_NO_LEADER},
 	{server.ErrDiskFull, C.OAR_ERR_DISK_FULL},

@@ -10,7 +10,8 @@ import (
 
 // machineFeatures lists the optional interfaces that a host's state machine implements.
 type machineFeatures struct {
-	scheduled, hashed, concurrent, durable bool
+	snapshots, scheduled, hashed, concurrent, durable bool
+	resultsRepeat                                     bool // a replayed command must return the same result
 	machineMetadata
 }
 

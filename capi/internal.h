@@ -208,6 +208,7 @@ enum oar_op {
 struct oar_request {
     enum oar_op op;
     uint64_t group, session, sequence, floor;
+    bool group_named; /* the caller has set the group, instead of passing 0 */
     uint32_t consistency;         /* this and the next two are for queries and barriers */
     int64_t max_age;
     uint64_t min_index;
@@ -489,7 +490,19 @@ struct oar_server_object {
     bool in_cluster; /* only its oar_cluster may start and stop the server */
 };
 
+/* These three functions are the steps of opening a server. The first copies and validates the options. The second
+ * creates the C side of the server. The third creates the handle if `status` is OAR_OK, and otherwise frees the object;
+ * call it even if the second has failed. */
+oar_status oar_server_copy_options(oar_server_options *o, const oar_server_options *options);
+oar_status oar_server_object_new(const oar_server_options *o, struct oar_server_object **object);
+oar_status oar_server_finish_open(oar_status status, struct oar_server_object *s, oar_server **server);
 void oar_server_object_free(struct oar_server_object *s);
+
+/* Enters a server's handle for a function that callbacks may not call, and sets *go to the server's Go handle. After
+ * OAR_OK, the caller must call oar_handle_leave. */
+oar_status oar_server_enter(oar_server *server, uintptr_t *go);
+/* Like oar_server_enter, but fails for a server of an oar_cluster, which only that cluster may start and stop. */
+oar_status oar_server_enter_standalone(oar_server *server, uintptr_t *go);
 /* Destroys and frees the state machines of the additional groups. */
 void oar_groups_destroy(struct oar_server_object *s);
 

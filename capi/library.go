@@ -39,9 +39,8 @@ func unregisterOpen(c closer) {
 }
 
 //export oargo_shutdown
-func oargo_shutdown(timeout C.int64_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_shutdown(timeout C.int64_t, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		openObjects.mu.Lock()
 		var all []closer
 		for c := range openObjects.all {

@@ -1,25 +1,31 @@
-// Package main is liboarlock: what is behind bindings/c/include/oarlock.h. It is built as a C library (`make lib`).
+// Package main is liboarlock, the implementation of bindings/c/include/oarlock.h. `make lib` builds it as a C library.
+// Comments call the application that has loaded the library "the host".
 //
-// The public functions are C, in the .c files of this folder: they check arguments, handles and struct sizes, wait, keep
-// the last error of a thread, and answer in a forked child. Behind them are the functions named oargo_* in the Go files,
-// which no program sees. A Go function that is called from C recovers what is thrown in it: a fault becomes a status, and
-// the host's process lives.
+// The public functions are written in C. They validate arguments, handles and struct sizes, do all waiting, keep each
+// thread's last error, and fail in a forked child. They call the Go functions named oargo_*, which are not exported.
+// Those functions turn a panic into a status, so that a bug does not end the host's process. Package internal/node
+// runs the servers; this package only adapts it.
 //
-// # Where is what
+// # Files
 //
-//	thread.c, handle.c   the calling thread, the table of handles
-//	call.c, queue.c      what is under way, and how its answer comes back
-//	request.c            proposals and queries, of servers and of clients, each in four ways
-//	machine.c, push.go   state machines that the library calls
-//	work.c, pull.go      state machines whose work a host fetches
-//	abilities.go, durable.go, result_check.go  optional parts of machines, their storage, and how one without is found out
-//	signals.c, apart.go  whose signals are whose, and what takes long
-//	server.c, server.go  servers; events.go, log.go what they tell
-//	group.c, group.go    further groups of a server
-//	parts.c, parts.go, database.go, network*.go  the host's database and network, and their checks
-//	cluster.c, cluster.go, memory.go  clusters in memory, for tests
-//	check.c, check*.go   checks of state machines, on the thread that called
-//	failure.go           Go errors as statuses
+//	thread.c, handle.c                     the state of the calling thread; the handle table
+//	signals.c, background.go               signal masks; long operations on library threads
+//	request.c, batch.c, submit.go          submitting proposals and queries
+//	call.c, queue.c, deliver.go            pending calls and the delivery of their results
+//	admin.c, admin.go, membership.c        membership changes and leadership transfers
+//	server.c, server.go, status.go         opening, starting, inspecting and closing servers
+//	node.c, node.go                        creating, joining and leaving a cluster
+//	group.c, group.go                      additional groups
+//	events.go, log.go                      events and log lines
+//	client.c, client.go, backup.*          clients, backups and restores
+//	machine.c, machine.go, push.go         state machines in push mode
+//	work.c, pull.go                        state machines in pull mode
+//	features.go, durable.go                optional features of state machines
+//	host_wrappers.go                       comparing replayed results; emptying a state machine for a repair
+//	parts.*, database.go, network*.go      the host's database and network, and their checks
+//	cluster.*, memory_cluster.go           in-memory clusters for tests
+//	check.c, check*.go                     checks of state machines
+//	failure.go                             Go errors as status codes
 package main
 
 /*
@@ -30,4 +36,4 @@ package main
 */
 import "C"
 
-func main() {} // a c-shared library needs one; nobody calls it
+func main() {} // A c-shared library must have this function, but it is never called.

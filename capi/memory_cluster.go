@@ -3,9 +3,9 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
 	"path/filepath"
 	"strconv"
 	"sync"
@@ -13,6 +13,8 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -114,21 +116,31 @@ func (m *memoryCluster) addMember() (raft.Member, error) {
 // configureClient makes a client connect through the cluster's in-memory network.
 func (m *memoryCluster) configureClient(o *client.Options) {
 	o.Servers, o.Dial = m.Addresses(), m.Network().DialAddress
+	o.Group = cmp.Or(o.Group, raft.DefaultGroup) // The cluster has only this group, so no call needs to check for others.
 }
 
 // open starts the member's server. The C code never starts two servers of a cluster at once.
-func (m *memoryMember) open(machine statemachine.StateMachine, logger *slog.Logger, tune func(*server.Options)) (*running, error) {
-	m.machine, m.options = machine, func(o *server.Options) {
-		o.Logger, o.TraceLogger = logger.With(config.ComponentKey, "server"), logger.With(config.ComponentKey, "raft")
-		tune(o)
+func (m *memoryMember) open(launchOptions launch.Options) (*node.Node, error) {
+	host := launchOptions.Node
+	m.machine, m.options = host.Machine, func(o *server.Options) {
+		o.Logger, o.TraceLogger = host.Logger.With(config.ComponentKey, "server"), host.Logger.With(config.ComponentKey, "raft")
+		host.Tune(o)
 	}
 	if err := m.cluster.Start(m.id); err != nil {
 		return nil, err
 	}
 	m.mu.Lock()
-	defer m.mu.Unlock()
 	m.crash = false
-	return &running{m.cluster.Server(m.id), m.stop}, nil
+	m.mu.Unlock()
+	s := m.cluster.Server(m.id)
+	host.Started(s)
+	var others client.Options
+	m.cluster.configureClient(&others)
+	n, err := node.Adopt(s, m.stop, others)
+	if err != nil {
+		return nil, errors.Join(err, m.stop())
+	}
+	return n, nil
 }
 
 // stop stops the server. After a timeout, it may be called again.

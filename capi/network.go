@@ -85,9 +85,8 @@ func adoptSocket[T any](
 }
 
 //export oargo_network_check
-func oargo_network_check(p *C.struct_oar_part, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
+func oargo_network_check(p *C.struct_oar_part, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
 		if violation := checkNetwork(hostNetwork{p}); violation != nil {
 			return checkFailed("network", violation)
 		}

@@ -37,10 +37,15 @@ func (list hostParts) release() {
 func (b *configBinding) retainParts() hostParts {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, p := range b.parts {
+	return b.parts.retain()
+}
+
+// retain returns new references to the parts. The caller must already hold references to them.
+func (list hostParts) retain() hostParts {
+	for _, p := range list {
 		p.users.Add(1)
 	}
-	return slices.Clone(b.parts)
+	return slices.Clone(list)
 }
 
 //export oargo_config_use

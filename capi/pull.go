@@ -11,7 +11,6 @@ import (
 	"runtime/cgo"
 	"unsafe"
 
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -24,18 +23,13 @@ type pullHost struct {
 	noSnapshots bool // the state machine does not support snapshots
 }
 
-func newPullMachine(
-	q *C.struct_oar_work_queue, group C.uint64_t, f *entryBuffer, flags C.uint32_t, past *apply.ResultCheck, d machineMetadata,
-) statemachine.StateMachine {
-	var h host = &pullHost{queue: q, group: group, entries: f, noSnapshots: flags&C.OAR_PULL_NO_SNAPSHOTS != 0}
-	if past != nil && flags&C.OAR_PULL_RESULTS_REPEAT != 0 && flags&C.OAR_PULL_DURABLE == 0 {
-		h = comparedHost{h, past}
-	}
-	return newStateMachine(h, machineFeatures{
-		scheduled: flags&C.OAR_PULL_SCHEDULED != 0, hashed: flags&C.OAR_PULL_STATE_HASH != 0,
+func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuffer, flags C.uint32_t) (host, machineFeatures) {
+	features := machineFeatures{
+		snapshots: flags&C.OAR_PULL_NO_SNAPSHOTS == 0, scheduled: flags&C.OAR_PULL_SCHEDULED != 0, hashed: flags&C.OAR_PULL_STATE_HASH != 0,
 		concurrent: flags&C.OAR_PULL_CONCURRENT_QUERIES != 0, durable: flags&C.OAR_PULL_DURABLE != 0,
-		machineMetadata: d,
-	})
+		resultsRepeat: flags&C.OAR_PULL_RESULTS_REPEAT != 0,
+	}
+	return &pullHost{queue: q, group: group, entries: entries, noSnapshots: !features.snapshots}, features
 }
 
 // pendingWork is a work item whose completion a goroutine is waiting for.

@@ -11,7 +11,6 @@ import (
 	"runtime/cgo"
 	"unsafe"
 
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -21,16 +20,12 @@ type pushHost struct {
 	entries *entryBuffer
 }
 
-func newPushMachine(m *C.struct_oar_machine, f *entryBuffer, past *apply.ResultCheck, d machineMetadata) statemachine.StateMachine {
+func newPushHost(m *C.struct_oar_machine, entries *entryBuffer) (host, machineFeatures) {
 	v := &m.vtable
-	var h host = &pushHost{m: m, entries: f}
-	if past != nil && v.flags&C.OAR_MACHINE_RESULTS_VARY == 0 && v.load == nil {
-		h = comparedHost{h, past}
+	return &pushHost{m: m, entries: entries}, machineFeatures{
+		snapshots: v.snapshot_write != nil, scheduled: v.next_due != nil, hashed: v.state_hash != nil, durable: v.load != nil,
+		concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
 	}
-	return newStateMachine(h, machineFeatures{
-		scheduled: v.next_due != nil, hashed: v.state_hash != nil, concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0, durable: v.load != nil,
-		machineMetadata: d,
-	})
 }
 
 // takeCallbackError is like callbackError, but takes the message as a C string and frees it. It returns nil for OAR_OK.

@@ -198,6 +198,7 @@ struct oar_request oar_request_without_body(enum oar_op op, uint64_t group) {
     memset(&r, 0, sizeof r);
     r.op = op;
     r.group = group == 0 ? OAR_GROUP_DEFAULT : group;
+    r.group_named = group != 0;
     return r;
 }
 

@@ -67,8 +67,14 @@ static oar_status check_options(const oar_server_options *o) {
     return OAR_OK;
 }
 
-/* Fills in the C side of a server from validated options. */
-static oar_status init_server(struct oar_server_object *s, const oar_server_options *o) {
+oar_status oar_server_copy_options(oar_server_options *o, const oar_server_options *options) {
+    OAR_TRY(oar_struct_copy_in(o, sizeof *o, options, "oar_server_options", OAR_SIZE_BEFORE(oar_server_options, program)));
+    return check_options(o);
+}
+
+oar_status oar_server_object_new(const oar_server_options *o, struct oar_server_object **object) {
+    struct oar_server_object *s = *object = oar_alloc(sizeof *s);
+    if (s == NULL) return OAR_ERR_NO_MEMORY;
     s->log = o->log;
     s->log_user_data = o->log_user_data;
     s->log_destroy = o->log_destroy;
@@ -79,25 +85,28 @@ static oar_status init_server(struct oar_server_object *s, const oar_server_opti
     return oar_machine_new(o->machine, o->machine_user_data, &s->machine);
 }
 
-oar_status oar_server_open(oar_config *config, uint64_t server_id, const oar_server_options *options, oar_server **server) {
-    OAR_ENTER();
-    if (server == NULL) return oar_failed(OAR_ERR_ARGUMENT, "server is NULL");
-    *server = NULL;
-    oar_server_options o;
-    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_server_options", OAR_SIZE_BEFORE(oar_server_options, program)));
-    OAR_TRY(check_options(&o));
-    uintptr_t conf = (uintptr_t)oar_handle_enter(config, OAR_CONFIG);
-    if (conf == 0) return OAR_ERR_HANDLE;
-    struct oar_server_object *s = oar_alloc(sizeof *s);
-    oar_status status = s == NULL ? OAR_ERR_NO_MEMORY : init_server(s, &o);
-    if (status == OAR_OK) status = OAR_GO(oargo_server_open(conf, server_id, s, &o, &s->go));
-    oar_handle_leave(config);
+oar_status oar_server_finish_open(oar_status status, struct oar_server_object *s, oar_server **server) {
     if (status == OAR_OK && (*server = oar_handle_new(OAR_SERVER, s)) == NULL) {
         OAR_GO(oargo_server_free(s->go));
         status = OAR_ERR_NO_MEMORY;
     }
     if (status != OAR_OK && s != NULL) oar_server_object_free(s);
     return status;
+}
+
+oar_status oar_server_open(oar_config *config, uint64_t server_id, const oar_server_options *options, oar_server **server) {
+    OAR_ENTER();
+    if (server == NULL) return oar_failed(OAR_ERR_ARGUMENT, "server is NULL");
+    *server = NULL;
+    oar_server_options o;
+    struct oar_server_object *s;
+    OAR_TRY(oar_server_copy_options(&o, options));
+    uintptr_t conf = (uintptr_t)oar_handle_enter(config, OAR_CONFIG);
+    if (conf == 0) return OAR_ERR_HANDLE;
+    oar_status status = oar_server_object_new(&o, &s);
+    if (status == OAR_OK) status = OAR_GO(oargo_server_open(conf, server_id, s, &o, &s->go));
+    oar_handle_leave(config);
+    return oar_server_finish_open(status, s, server);
 }
 
 static oar_status format_store(oar_config *config, uint64_t server_id, bool joining) {
@@ -121,25 +130,29 @@ oar_status oar_server_format_joining(oar_config *config, uint64_t server_id) {
 
 /* ---- Starting, waiting and closing ---- */
 
-/* Fails if the server belongs to an oar_cluster, because only the cluster may start and stop such a server. */
-static oar_status check_not_in_cluster(const struct oar_server_object *s) {
-    if (!s->in_cluster) return OAR_OK;
-    return oar_failed(OAR_ERR_ORDER, "this server belongs to an oar_cluster: use oar_cluster_start, oar_cluster_stop or oar_cluster_free instead");
+oar_status oar_server_enter(oar_server *server, uintptr_t *go) {
+    OAR_TRY(oar_check_may_wait());
+    struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
+    if (s == NULL) return OAR_ERR_HANDLE;
+    *go = s->go;
+    return OAR_OK;
 }
 
-/* Enters the handle and returns the server's Go handle. On failure, sets the last error and returns 0. */
-static uintptr_t enter_server(oar_server *server) {
+oar_status oar_server_enter_standalone(oar_server *server, uintptr_t *go) {
+    OAR_TRY(oar_check_may_wait());
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
-    return s == NULL ? 0 : s->go;
+    if (s == NULL) return OAR_ERR_HANDLE;
+    *go = s->go;
+    if (!s->in_cluster) return OAR_OK;
+    oar_handle_leave(server);
+    return oar_failed(OAR_ERR_ORDER, "this server belongs to an oar_cluster: use oar_cluster_start, oar_cluster_stop or oar_cluster_free instead");
 }
 
 oar_status oar_server_start(oar_server *server) {
     OAR_ENTER();
-    OAR_TRY(oar_check_may_wait());
-    struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
-    if (s == NULL) return OAR_ERR_HANDLE;
-    oar_status status = check_not_in_cluster(s);
-    if (status == OAR_OK) status = OAR_IN_BACKGROUND(oargo_server_start(s->go, &task));
+    uintptr_t go;
+    OAR_TRY(oar_server_enter_standalone(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_start(go, &task));
     oar_handle_leave(server);
     return status;
 }
@@ -151,9 +164,8 @@ oar_status oar_server_wait_ready(oar_server *server, int64_t timeout) { return o
 oar_status oar_server_wait_group_ready(oar_server *server, uint64_t group, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_check_may_wait());
-    uintptr_t go = enter_server(server);
-    if (go == 0) return OAR_ERR_HANDLE;
+    uintptr_t go;
+    OAR_TRY(oar_server_enter(server, &go));
     oar_status status = OAR_IN_BACKGROUND(oargo_server_wait_ready(go, group == 0 ? OAR_GROUP_DEFAULT : group, timeout, &task));
     oar_handle_leave(server);
     return status;
@@ -162,9 +174,8 @@ oar_status oar_server_wait_group_ready(oar_server *server, uint64_t group, int64
 oar_status oar_server_wait_stopped(oar_server *server, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_check_may_wait());
-    uintptr_t go = enter_server(server);
-    if (go == 0) return OAR_ERR_HANDLE;
+    uintptr_t go;
+    OAR_TRY(oar_server_enter(server, &go));
     oar_status status = OAR_IN_BACKGROUND(oargo_server_wait_stopped(go, timeout, &task));
     oar_handle_leave(server);
     return status;
@@ -172,11 +183,9 @@ oar_status oar_server_wait_stopped(oar_server *server, int64_t timeout) {
 
 oar_status oar_server_close(oar_server *server) {
     OAR_ENTER();
-    OAR_TRY(oar_check_may_wait());
-    struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
-    if (s == NULL) return OAR_ERR_HANDLE;
-    oar_status status = check_not_in_cluster(s);
-    if (status == OAR_OK) status = OAR_IN_BACKGROUND(oargo_server_close(s->go, &task));
+    uintptr_t go;
+    OAR_TRY(oar_server_enter_standalone(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_close(go, &task));
     oar_handle_leave(server);
     return status;
 }
@@ -202,9 +211,8 @@ oar_status oar_server_group_info(oar_server *server, uint64_t group, oar_group_i
     oar_group_info now;
     OAR_INIT(&now);
     OAR_TRY(oar_struct_copy_out(info, &now, sizeof now, "oar_group_info", OAR_SIZE_BEFORE(oar_group_info, membership_index)));
-    OAR_TRY(oar_check_may_wait());
-    uintptr_t go = enter_server(server);
-    if (go == 0) return OAR_ERR_HANDLE;
+    uintptr_t go;
+    OAR_TRY(oar_server_enter(server, &go));
     oar_status status = OAR_GO(oargo_server_group_info(go, group == 0 ? OAR_GROUP_DEFAULT : group, &now));
     if (status == OAR_OK) (void)oar_struct_copy_out(info, &now, sizeof now, "oar_group_info", OAR_SIZE_BEFORE(oar_group_info, membership_index));
     oar_handle_leave(server);
@@ -216,9 +224,8 @@ oar_status oar_server_identity(oar_server *server, oar_identity *identity) {
     oar_identity now;
     OAR_INIT(&now);
     OAR_TRY(oar_struct_copy_out(identity, &now, sizeof now, "oar_identity", sizeof now));
-    OAR_TRY(oar_check_may_wait());
-    uintptr_t go = enter_server(server);
-    if (go == 0) return OAR_ERR_HANDLE;
+    uintptr_t go;
+    OAR_TRY(oar_server_enter(server, &go));
     oar_status status = OAR_GO(oargo_server_identity(go, &now));
     if (status == OAR_OK) (void)oar_struct_copy_out(identity, &now, sizeof now, "oar_identity", sizeof now);
     oar_handle_leave(server);
@@ -229,10 +236,20 @@ oar_status oar_server_status_json(oar_server *server, char **json) {
     OAR_ENTER();
     if (json == NULL) return oar_failed(OAR_ERR_ARGUMENT, "json is NULL");
     *json = NULL;
-    OAR_TRY(oar_check_may_wait());
-    uintptr_t go = enter_server(server);
-    if (go == 0) return OAR_ERR_HANDLE;
+    uintptr_t go;
+    OAR_TRY(oar_server_enter(server, &go));
     oar_status status = OAR_GO(oargo_server_status_json(go, json));
+    oar_handle_leave(server);
+    return status;
+}
+
+oar_status oar_server_metrics(oar_server *server, char **text) {
+    OAR_ENTER();
+    if (text == NULL) return oar_failed(OAR_ERR_ARGUMENT, "text is NULL");
+    *text = NULL;
+    uintptr_t go;
+    OAR_TRY(oar_server_enter(server, &go));
+    oar_status status = OAR_GO(oargo_server_metrics(go, text));
     oar_handle_leave(server);
     return status;
 }
@@ -240,9 +257,8 @@ oar_status oar_server_status_json(oar_server *server, char **json) {
 oar_status oar_server_snapshot(oar_server *server, uint64_t group, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_check_may_wait());
-    uintptr_t go = enter_server(server);
-    if (go == 0) return OAR_ERR_HANDLE;
+    uintptr_t go;
+    OAR_TRY(oar_server_enter(server, &go));
     oar_status status = OAR_IN_BACKGROUND(oargo_server_snapshot(go, group == 0 ? OAR_GROUP_DEFAULT : group, timeout, &task));
     oar_handle_leave(server);
     return status;
@@ -268,10 +284,10 @@ oar_status oar_events_open(oar_server *server, const oar_events_options *options
     if (o.room < 2 || o.room > 1 << 24) return oar_failed(OAR_ERR_ARGUMENT, "oar_events_options.room is %u, but must be from 2 to 2^24", o.room);
     struct oar_events_object *e = oar_alloc(sizeof *e);
     if (e == NULL) return OAR_ERR_NO_MEMORY;
-    uintptr_t go = enter_server(server);
+    struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     oar_status status = OAR_ERR_HANDLE;
-    if (go != 0) {
-        status = OAR_GO(oargo_events_open(go, o.room, (char *)(uintptr_t)o.log_levels, &e->go));
+    if (s != NULL) {
+        status = OAR_GO(oargo_events_open(s->go, o.room, (char *)(uintptr_t)o.log_levels, &e->go));
         oar_handle_leave(server);
     }
     if (status == OAR_OK && (*events = oar_handle_new(OAR_EVENTS, e)) == NULL) {

@@ -6,99 +6,103 @@ package main
 import "C"
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"path/filepath"
 	"runtime/cgo"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// serverBinding is a server from oar_server_open to oar_server_free.
+// serverBinding is the Go side of an oar_server, from oar_server_open to oar_server_free. The node does the work. This
+// type connects the node to the host's state machine, calls, events and log.
 type serverBinding struct {
 	object       *C.struct_oar_server_object
-	source       source
-	closeTimeout time.Duration // how long closing may take
-	machine      statemachine.StateMachine
-	entries      *entryBuffer
-	groups       moreGroups
-	parts        hostParts
-	log          *logForwarder            // nil: no callback
-	addresses    map[raft.ServerID]string // where clients reach each server; nil: where servers do
+	options      launch.Options // describes the member; unused in an oar_cluster
+	startNode    nodeStarter    // how oar_server_start starts the node
+	closeTimeout time.Duration  // the time limit for callbacks to return in close
 
-	inboxMu sync.Mutex // held by who empties the door
-	batch   []server.Submission
-	results *deliverer
-	started atomic.Pointer[running]
-	stopped chan struct{} // closed by the first close
+	machine       statemachine.StateMachine // of the default group
+	metadata      machineMetadata
+	reset         *machineReset      // nil if the state machine cannot be emptied for a repair
+	repairEnabled bool               // log.repair is set
+	entries       *entryBuffer       // of the default group
+	resultCheck   *apply.ResultCheck // nil in an oar_cluster
+	parts         hostParts
+	log           *logForwarder            // nil without a log callback
+	addresses     map[raft.ServerID]string // the client addresses; nil if they equal the peer addresses
 
-	mu         sync.Mutex // taken by who starts and who closes
-	closed     bool
-	forwarders sync.WaitGroup
+	inboxMu     sync.Mutex          // held by the goroutine that drains the inbox
+	batch       []server.Submission // proposals from the inbox that have not been submitted yet
+	results     *deliverer
+	groupChecks *taskGroup // membership changes that are waiting for requireSingleGroup
+
+	node       atomic.Pointer[node.Node] // nil until the server has started
+	closing    context.Context           // cancelled when the first close begins
+	beginClose context.CancelFunc
+
+	mu          sync.Mutex // held while the server is started or closed
+	closed      bool
+	abandoned   error // not nil if a failed join could not stop its node, which may therefore still call the host
+	extraGroups []extraGroup
+	forwarders  sync.WaitGroup // the goroutines that run forwardEvents
 
 	eventsMu sync.Mutex
 	events   map[*eventQueue]struct{}
 }
 
-// running is a server that was started, with what closes it and its parts.
-type running struct {
-	*server.Server
-	close func() error
-}
+// nodeStarter starts a node in one of the ways that package launch offers.
+type nodeStarter func(launch.Options) (*node.Node, error)
 
-// source is where a server comes from: a member of a configuration, or of a cluster in memory.
-type source func(machine statemachine.StateMachine, logger *slog.Logger, tune func(*server.Options)) (*running, error)
-
-// memberOf opens a member as the configuration has it.
-func memberOf(c *config.Config, id raft.ServerID, past *apply.ResultCheck) source {
-	return func(machine statemachine.StateMachine, logger *slog.Logger, tune func(*server.Options)) (*running, error) {
-		past.Load()
-		s, err := c.OpenServerWith(id, machine, logger, tune)
-		if err != nil {
-			return nil, err
-		}
-		return &running{s.Server, func() error {
-			err := s.Close()
-			past.Close()
-			return err
-		}}, nil
-	}
-}
-
-// newServerBox makes a box for the object, whose machine, or queue of work, is there. past is nil for a server without a disk.
-func newServerBox(
-	object *C.struct_oar_server_object, from source, closeTimeout time.Duration, pullFlags C.uint32_t, past *apply.ResultCheck, d machineMetadata,
+// newServerBinding creates the Go side of a server whose C object already has its state machine or work queue.
+func newServerBinding(
+	object *C.struct_oar_server_object, pullFlags C.uint32_t, check *apply.ResultCheck, metadata machineMetadata,
 ) *serverBinding {
 	s := &serverBinding{
-		object: object, source: from, closeTimeout: closeTimeout, entries: new(entryBuffer), stopped: make(chan struct{}),
+		object: object, metadata: metadata, entries: new(entryBuffer), resultCheck: check, groupChecks: newTaskGroup(),
 		events: make(map[*eventQueue]struct{}), results: newDeliverer(&object.inbox, C.OAR_SERVER),
 	}
+	s.closing, s.beginClose = context.WithCancel(context.Background())
+	var h host
+	var features machineFeatures
 	if object.work != nil {
-		s.machine = newPullMachine(object.work, C.uint64_t(raft.DefaultGroup), s.entries, pullFlags, past, d)
+		h, features = newPullHost(object.work, C.uint64_t(raft.DefaultGroup), s.entries, pullFlags)
 	} else {
-		s.machine = newPushMachine(object.machine, s.entries, past, d)
+		h, features = newPushHost(object.machine, s.entries)
 	}
+	features.machineMetadata = metadata
+	if features.snapshots && !features.durable {
+		s.reset = &machineReset{host: h, machine: newStateMachine(h, features)}
+		h = s.reset
+	}
+	s.machine = newStateMachine(withResultCheck(h, features, check), features)
 	return s
 }
 
-//export oargo_server_format
-func oargo_server_format(conf C.uintptr_t, id C.uint64_t, joining C.bool, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
-		c, err := configOf(conf).validatedClone()
-		if err != nil {
-			return fail(err, C.OAR_ERR_CONFIG)
-		}
-		return fail(formatMember(c, raft.ServerID(id), bool(joining)), C.OAR_ERR_IO)
+// openServer creates the Go side of a server that has a data directory.
+func openServer(object *C.struct_oar_server_object, o *C.oar_server_options, member launch.Options) (s *serverBinding, err error) {
+	s = newServerBinding(object, o.pull_flags, apply.NewResultCheck(member.LogDir(), uint64(o.program)), machineMetadata{
+		resultBytesMax: uint64(o.result_bytes_max), application: C.GoString(o.application), version: C.GoString(o.application_version),
 	})
+	s.options = member
+	if object.log != nil {
+		if s.log, err = newLogForwarder(object, C.GoString(o.log_levels)); err != nil {
+			return nil, err
+		}
+	}
+	return s, nil
 }
 
 //export oargo_server_open
@@ -110,123 +114,168 @@ func oargo_server_open(
 	if err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
-	member, err := c.Member(raft.ServerID(id))
+	member, err := launch.FromConfig(c, raft.ServerID(id))
 	if err != nil {
 		return fail(unknownServerError{err}, C.OAR_ERR_NOT_FOUND)
 	}
-	past := apply.NewResultCheck(filepath.Join(c.DataDir(member), "log"), uint64(o.program))
-	d := machineMetadata{
-		resultBytesMax: uint64(o.result_bytes_max), application: C.GoString(o.application), version: C.GoString(o.application_version),
+	s, err := openServer(object, o, member)
+	if err != nil {
+		return fail(err, C.OAR_ERR_CONFIG)
 	}
-	s := newServerBox(object, memberOf(c, member.ID, past), c.Timing.CloseTimeout, o.pull_flags, past, d)
-	for _, m := range c.Members {
-		if m.ClientAddress != "" && m.ClientAddress != m.Address {
-			s.addresses = c.ClientAddresses()
-		}
-	}
-	if object.log != nil {
-		if s.log, err = newLogForwarder(object, C.GoString(o.log_levels)); err != nil {
-			return fail(err, C.OAR_ERR_CONFIG)
-		}
-	}
-	s.groups, s.parts = moreGroups{config: c, member: member, first: past, declared: d}, configOf(conf).retainParts()
+	s.startNode, s.parts = launch.StartFromBase, configOf(conf).retainParts()
+	s.useConfig(c)
 	registerOpen(s)
 	*out = s.newHandle()
 	return C.OAR_OK
 }
 
-// newHandle gives the box its handle.
+// useConfig copies the settings that the binding itself needs.
+func (s *serverBinding) useConfig(c *config.Config) {
+	s.closeTimeout = c.Timing.CloseTimeout
+	for _, m := range c.Members {
+		if m.ClientAddress != "" && m.ClientAddress != m.Address {
+			s.addresses = c.ClientAddresses()
+		}
+	}
+}
+
+// newHandle creates the handle by which C refers to the binding.
 func (s *serverBinding) newHandle() C.uintptr_t {
 	s.results.owner = C.uintptr_t(cgo.NewHandle(s))
 	return s.results.owner
 }
 
-// running returns the server that was started.
-func (s *serverBinding) running() (*running, error) {
-	if started := s.started.Load(); started != nil {
-		return started, nil
+// startedNode returns the node, even if it has stopped. It fails if the server was never started.
+func (s *serverBinding) startedNode() (*node.Node, error) {
+	if n := s.node.Load(); n != nil {
+		return n, nil
 	}
-	select {
-	case <-s.stopped:
+	if s.closing.Err() != nil {
 		return nil, server.ErrClosed
-	default:
-		return nil, fmt.Errorf("%w: the server was not started; call oar_server_start first", errWrongState)
 	}
+	return nil, fmt.Errorf("%w: the server was not started; call oar_server_start first", errWrongState)
+}
+
+// currentServer returns the node's server, which changes after a repair.
+func (s *serverBinding) currentServer() (*server.Server, error) {
+	n, err := s.startedNode()
+	if err != nil {
+		return nil, err
+	}
+	return n.Server(), nil
 }
 
 //export oargo_server_start
-func oargo_server_start(h C.uintptr_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
-		return fail(serverOf(h).start(), C.OAR_ERR_CONFIG)
-	})
+func oargo_server_start(h C.uintptr_t, task *C.struct_oar_task) {
+	runTask(task, func() error { s := serverOf(h); return s.start(s.startNode) }, C.OAR_ERR_CONFIG)
 }
 
-func (s *serverBinding) start() error {
+// start starts the node with the given function.
+func (s *serverBinding) start(startNode nodeStarter) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.closed:
+	case s.closing.Err() != nil:
 		return server.ErrClosed
-	case s.started.Load() != nil:
+	case s.node.Load() != nil:
 		return fmt.Errorf("%w: the server was already started", errWrongState)
 	}
-	events := server.NewSubscription(eventBufferSize)
-	opened, err := s.source(s.machine, slog.New(s.logHandler()), func(o *server.Options) {
-		o.Subscription = events
-		o.Answering = func(_ raft.GroupID, begins bool) { s.results.markBatch(begins) }
-	})
-	if err != nil {
-		return err
+	o := s.options
+	o.Node = s.nodeOptions()
+	o.Prepare = s.prepare
+	n, err := startNode(o)
+	if errors.Is(err, server.ErrStuck) {
+		s.abandoned = err
 	}
-	s.forwarders.Go(func() { s.forwardEvents(events) })
-	s.started.Store(opened)
+	if err != nil {
+		return withCNames(err)
+	}
+	s.node.Store(n)
 	C.oar_server_set_state(s.object, C.OAR_STATE_STARTED)
 	return nil
 }
 
-//export oargo_server_close
-func oargo_server_close(h C.uintptr_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
-		return fail(serverOf(h).close(), C.OAR_ERR_IO)
-	})
+// nodeOptions connects the node to the host. After a repair, the node calls Tune and Started again for its new server.
+func (s *serverBinding) nodeOptions() node.Options {
+	var events *server.Subscription
+	return node.Options{
+		Machine: s.machine, Logger: slog.New(s.logHandler()),
+		Tune: func(o *server.Options) {
+			events = server.NewSubscription(eventBufferSize)
+			o.Subscription = events
+			o.Answering = func(_ raft.GroupID, begins bool) { s.results.markBatch(begins) }
+			if s.resultCheck != nil {
+				s.resultCheck.Load() // Only now is the store known: it may have just been created or replaced.
+			}
+		},
+		Started: func(*server.Server) {
+			subscription := events
+			s.forwarders.Go(func() { s.forwardEvents(subscription) })
+		},
+	}
 }
 
-// close may be called again after a failure.
+// prepare receives the final configuration just before the node starts.
+func (s *serverBinding) prepare(c *config.Config, o *node.Options) {
+	s.useConfig(c)
+	s.repairEnabled = c.Log.Repair
+	if !c.Log.Repair || s.reset == nil {
+		return
+	}
+	s.reset.enabled = true
+	o.Renew = func() (statemachine.StateMachine, error) {
+		s.resultCheck.Close() // A pending save must not write into the log's directory while the repair replaces it.
+		return s.machine, s.reset.restoreEmptyState()
+	}
+}
+
+//export oargo_server_close
+func oargo_server_close(h C.uintptr_t, task *C.struct_oar_task) {
+	runTask(task, func() error { return serverOf(h).close() }, C.OAR_ERR_IO)
+}
+
+// close stops the server and waits for all callbacks to return. After a timeout, it may be called again.
 func (s *serverBinding) close() error {
+	s.beginClose() // A join holds mu until this cancels it.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
 		return nil
 	}
-	select {
-	case <-s.stopped:
-	default:
-		close(s.stopped)
-	}
 	C.oar_server_set_state(s.object, C.OAR_STATE_CLOSED)
 	if s.object.work != nil {
 		C.oar_work_close(s.object.work)
 	}
-	expired := time.After(s.closeTimeout)
-	var failed error
-	if started := s.started.Load(); started != nil {
-		if failed = started.close(); errors.Is(failed, server.ErrStuck) {
-			return failed
-		}
-		s.forwarders.Wait()
-		s.groups.close()
+	if s.abandoned != nil {
+		return s.abandoned
 	}
-	if !s.results.stop(expired) {
+	expired := time.After(s.closeTimeout)
+	var closeErr error
+	if n := s.node.Load(); n != nil {
+		if closeErr = n.Close(); errors.Is(closeErr, server.ErrStuck) || errors.Is(closeErr, client.ErrStuck) {
+			return closeErr
+		}
+	}
+	s.forwarders.Wait()
+	s.closeResultChecks()
+	if !s.groupChecks.stop(expired) || !s.results.stop(expired) {
 		return fmt.Errorf("%w: a completion callback has not returned", server.ErrStuck)
 	}
 	s.closeEventQueues()
 	if !s.log.close(expired) {
 		return fmt.Errorf("%w: the log callback has not returned", server.ErrStuck)
 	}
-	s.closed = true // also if a part has ended badly: that is told once
-	return failed
+	s.closed = true // Everything has stopped, so closeErr is reported only once.
+	return closeErr
+}
+
+func (s *serverBinding) closeResultChecks() {
+	if s.resultCheck != nil {
+		s.resultCheck.Close()
+	}
+	for _, g := range s.extraGroups {
+		g.resultCheck.Close()
+	}
 }
 
 //export oargo_server_free
@@ -234,148 +283,138 @@ func oargo_server_free(h C.uintptr_t) {
 	s := serverOf(h)
 	unregisterOpen(s)
 	s.mu.Lock()
-	s.closed = true // of one that never started, too: nobody is to close what is gone
+	s.closed = true // If the server was never started, a concurrent oar_shutdown must not use the freed C object.
 	s.mu.Unlock()
 	s.log.close(nil)
 	s.results.stop(nil)
 	s.results.free()
 	s.entries.free()
-	s.groups.free()
+	for _, g := range s.extraGroups {
+		g.entries.free()
+	}
 	s.parts.release()
 	cgo.Handle(h).Delete()
 }
 
-// readyLookEvery is how often a replica that applies is looked at: nothing tells of every entry.
-const readyLookEvery = 5 * time.Millisecond
-
-//export oargo_server_wait_ready
-func oargo_server_wait_ready(h C.uintptr_t, group C.uint64_t, timeout C.int64_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
-		b := serverOf(h)
-		s, err := b.running()
+// runOnNode runs a long operation on a started server's node as a background task, with a timeout in nanoseconds.
+func runOnNode(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, otherwise C.oar_status, f func(context.Context, *node.Node) error) {
+	runTask(task, func() error {
+		n, err := serverOf(h).startedNode()
 		if err != nil {
-			return fail(err, C.OAR_ERR_ORDER)
+			return err
 		}
 		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
-		ticker := time.NewTicker(readyLookEvery)
-		defer ticker.Stop()
-		var want ready
-		for {
-			ok, err := want.look(s, raft.GroupID(group))
-			if err != nil || ok {
-				return fail(err, C.OAR_ERR_FENCED)
-			}
-			select {
-			case <-ctx.Done():
-				return fail(fmt.Errorf("%w: %s", errTimeout, want.why), C.OAR_ERR_TIMEOUT)
-			case <-b.stopped:
-				return fail(server.ErrClosed, C.OAR_ERR_CLOSED)
-			case <-ticker.C:
-			}
-		}
+		return f(ctx, n)
+	}, otherwise)
+}
+
+//export oargo_server_wait_ready
+func oargo_server_wait_ready(h C.uintptr_t, group C.uint64_t, timeout C.int64_t, task *C.struct_oar_task) {
+	runOnNode(h, timeout, task, C.OAR_ERR_FENCED, func(ctx context.Context, n *node.Node) error {
+		return n.WaitReady(ctx, raft.GroupID(group))
 	})
-}
-
-// ready is what a server waits for: to have applied what was committed when it learned of its leader.
-type ready struct {
-	refused time.Time // since when the others refuse this server; zero: they do not
-	leader  raft.ServerID
-	term    raft.Term
-	index   raft.Index
-	why     string // it is not ready
-}
-
-// refusalLasts is how long a server has to be refused for it to be told so. A refusal that was overtaken passes: at a group's
-// birth, a server that asked for it before it had it may be answered afterwards.
-const refusalLasts = time.Second
-
-func (r *ready) look(s *running, group raft.GroupID) (bool, error) {
-	st, ok := s.GroupStatus(group)
-	switch {
-	case st.Refusal == "":
-		r.refused = time.Time{}
-	case r.refused.IsZero():
-		r.refused = time.Now()
-	}
-	switch {
-	case !ok:
-		return false, server.ErrNoGroup
-	case st.Fenced != nil:
-		return false, fmt.Errorf("%w: %w", server.ErrFenced, st.Fenced)
-	case st.Refusal != "" && time.Since(r.refused) >= refusalLasts:
-		return false, fmt.Errorf("%w: %s", errRefused, st.Refusal)
-	case st.Refusal != "":
-		r.why = st.Refusal
-		return false, nil
-	case st.NoSnapshot != nil:
-		r.why = st.NoSnapshot.Error()
-	case st.Leader == 0:
-		r.why = "no leader is known"
-		if len(st.BirthMissing) > 0 {
-			r.why = fmt.Sprintf("the group is not bootstrapped yet: servers %v have not answered", st.BirthMissing)
-		}
-	case st.Commit == 0:
-		r.why = "nothing is committed yet"
-	}
-	if st.Leader == 0 || st.Commit == 0 || st.NoSnapshot != nil {
-		*r = ready{refused: r.refused, why: r.why}
-		return false, nil
-	}
-	if r.leader != st.Leader || r.term != st.Term {
-		r.leader, r.term, r.index = st.Leader, st.Term, st.Commit
-		if st.Role == raft.RoleLeader { // its own no-op, so that reads and proposals go through at once
-			r.index = st.Next - 1
-		}
-	}
-	r.why = fmt.Sprintf("server %d is leader, but this server has applied only %d of %d entries", r.leader, st.Applied, r.index)
-	return st.Applied >= r.index, nil
 }
 
 //export oargo_server_wait_stopped
-func oargo_server_wait_stopped(h C.uintptr_t, timeout C.int64_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
-		b := serverOf(h)
-		ctx, cancel := timeoutContext(timeout)
-		defer cancel()
-		s := b.started.Load()
-		if s == nil {
-			_, err := b.running()
-			return fail(err, C.OAR_ERR_ORDER)
-		}
+func oargo_server_wait_stopped(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task) {
+	runOnNode(h, timeout, task, C.OAR_ERR_FENCED, func(ctx context.Context, n *node.Node) error {
 		select {
-		case <-s.Done():
+		case <-n.Done():
 		case <-ctx.Done():
-			select {
-			case <-s.Done(): // select draws lots where both are ready, as with a timeout of 0
-			default:
-				return fail(fmt.Errorf("%w: the server is still running", errTimeout), C.OAR_ERR_TIMEOUT)
-			}
 		}
-		err := s.Err()
-		if err == nil || errors.Is(err, server.ErrClosed) {
-			return fail(server.ErrClosed, C.OAR_ERR_CLOSED)
+		if !hasStopped(n) {
+			return fmt.Errorf("%w: the server is still running", errTimeout)
 		}
-		return fail(fmt.Errorf("%w: %w", server.ErrFenced, err), C.OAR_ERR_FENCED)
+		return stopReason(n)
 	})
 }
 
+func hasStopped(n *node.Node) bool {
+	select {
+	case <-n.Done():
+		return true
+	default:
+		return false
+	}
+}
+
+// stopReason returns the error of a stopped node: either server.ErrClosed, or an error that matches server.ErrFenced.
+func stopReason(n *node.Node) error {
+	switch err := n.Err(); {
+	case err == nil || errors.Is(err, server.ErrClosed):
+		return server.ErrClosed
+	case errors.Is(err, server.ErrFenced):
+		return err
+	default:
+		return fmt.Errorf("%w: %w", server.ErrFenced, err)
+	}
+}
+
+// explainClosed corrects the error of a call that failed because the node closed its server for a repair. The host has
+// not closed the server, so OAR_ERR_CLOSED would mislead it.
+func (s *serverBinding) explainClosed(err error) error {
+	n := s.node.Load()
+	if n == nil || s.closing.Err() != nil || !errors.Is(err, server.ErrClosed) || errors.Is(err, server.ErrUnknown) {
+		return err
+	}
+	switch stopErr := n.Err(); {
+	case errors.Is(stopErr, server.ErrFenced):
+		return stopErr
+	case stopErr == nil && s.repairEnabled:
+		return fmt.Errorf("%w: the server is replacing its damaged store", server.ErrNotReady)
+	}
+	return err
+}
+
+//export oargo_server_wait_leading
+func oargo_server_wait_leading(h C.uintptr_t, timeout C.int64_t, out *C.uint64_t, task *C.struct_oar_task) {
+	runOnNode(h, timeout, task, C.OAR_ERR_FENCED, func(ctx context.Context, n *node.Node) error {
+		term, err := n.WaitLeading(ctx)
+		switch {
+		case err == nil:
+			*out = C.uint64_t(term)
+			return nil
+		case hasStopped(n):
+			return stopReason(n)
+		}
+		return fmt.Errorf("%w: this server is not the confirmed leader", errTimeout)
+	})
+}
+
+//export oargo_server_wait_deposed
+func oargo_server_wait_deposed(h C.uintptr_t, term C.uint64_t, timeout C.int64_t, task *C.struct_oar_task) {
+	runOnNode(h, timeout, task, C.OAR_ERR_FENCED, func(ctx context.Context, n *node.Node) error {
+		if n.WaitDeposed(ctx, raft.Term(term)) != nil {
+			return fmt.Errorf("%w: this server is still the leader of term %d", errTimeout, term)
+		}
+		return nil
+	})
+}
+
+//export oargo_server_problems
+func oargo_server_problems(h C.uintptr_t, out **C.char) (status C.oar_status) {
+	defer recoverAsStatus(&status)
+	n, err := serverOf(h).startedNode()
+	if err != nil {
+		return fail(err, C.OAR_ERR_ORDER)
+	}
+	var text strings.Builder
+	oneLine := strings.NewReplacer("\n", " ", "\x00", " ")
+	for _, problem := range n.Problems() {
+		text.WriteString(oneLine.Replace(problem) + "\n")
+	}
+	*out = C.CString(text.String())
+	return C.OAR_OK
+}
+
 //export oargo_server_snapshot
-func oargo_server_snapshot(h C.uintptr_t, group C.uint64_t, timeout C.int64_t, e *C.struct_oar_task) {
-	runInBackground(e, func() (status C.oar_status) {
-		defer recoverAsStatus(&status)
-		s, err := serverOf(h).running()
-		if err != nil {
-			return fail(err, C.OAR_ERR_ORDER)
-		}
-		ctx, cancel := timeoutContext(timeout)
-		defer cancel()
-		err = s.TakeSnapshot(ctx, raft.GroupID(group))
+func oargo_server_snapshot(h C.uintptr_t, group C.uint64_t, timeout C.int64_t, task *C.struct_oar_task) {
+	runOnNode(h, timeout, task, C.OAR_ERR_IO, func(ctx context.Context, n *node.Node) error {
+		err := n.Server().TakeSnapshot(ctx, raft.GroupID(group))
 		if err != nil && ctx.Err() != nil && !errors.Is(err, server.ErrNotSent) {
-			err = fmt.Errorf("%w: %w", errPending, err)
+			return fmt.Errorf("%w: %w", errPending, err)
 		}
-		return fail(err, C.OAR_ERR_IO)
+		return serverOf(h).explainClosed(err)
 	})
 }

@@ -16,7 +16,7 @@ import (
 //export oargo_server_group_info
 func oargo_server_group_info(h C.uintptr_t, group C.uint64_t, out *C.oar_group_info) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	s, err := serverOf(h).running()
+	s, err := serverOf(h).currentServer()
 	if err != nil {
 		return fail(err, C.OAR_ERR_ORDER)
 	}
@@ -58,7 +58,7 @@ func groupFlags(st *server.GroupStatus) (flags C.uint32_t) {
 //export oargo_server_identity
 func oargo_server_identity(h C.uintptr_t, out *C.oar_identity) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	s, err := serverOf(h).running()
+	s, err := serverOf(h).currentServer()
 	if err != nil {
 		return fail(err, C.OAR_ERR_ORDER)
 	}
@@ -83,11 +83,25 @@ func boolToC(b bool) C.uint32_t {
 //export oargo_server_status_json
 func oargo_server_status_json(h C.uintptr_t, out **C.char) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	s, err := serverOf(h).running()
+	s, err := serverOf(h).currentServer()
 	if err != nil {
 		return fail(err, C.OAR_ERR_ORDER)
 	}
 	text, err := monitor.JSON(s.Status())
+	if err == nil {
+		*out = C.CString(string(text))
+	}
+	return fail(err, C.OAR_ERR_INTERNAL)
+}
+
+//export oargo_server_metrics
+func oargo_server_metrics(h C.uintptr_t, out **C.char) (status C.oar_status) {
+	defer recoverAsStatus(&status)
+	s, err := serverOf(h).currentServer()
+	if err != nil {
+		return fail(err, C.OAR_ERR_ORDER)
+	}
+	text, err := monitor.Text(s)
 	if err == nil {
 		*out = C.CString(string(text))
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -42,7 +43,7 @@ func (d *queryCompletion) Complete(result []byte, err error) { d.CompleteAt(0, r
 func (d *proposalCompletion) CompleteAt(index raft.Index, result []byte, err error) {
 	a := callResult{call: d.call, result: result, index: index}
 	if err != nil {
-		f := newFailure(err, C.OAR_ERR_UNKNOWN).withClientAddress(d.owner.addresses)
+		f := d.owner.callFailure(err)
 		f.index, a.failure = index, &f
 	}
 	d.owner.results.add(a)
@@ -52,10 +53,15 @@ func (d *proposalCompletion) CompleteAt(index raft.Index, result []byte, err err
 func (d *queryCompletion) CompleteAt(index raft.Index, result []byte, err error) {
 	a := callResult{call: d.call, result: result, index: index}
 	if err != nil {
-		f := asReadFailure(newFailure(err, C.OAR_ERR_UNKNOWN).withClientAddress(d.owner.addresses))
+		f := asReadFailure(d.owner.callFailure(err))
 		f.index, a.failure = index, &f
 	}
 	d.owner.results.add(a)
+}
+
+// callFailure classifies the error of one of the server's calls.
+func (s *serverBinding) callFailure(err error) failure {
+	return newFailure(s.explainClosed(err), C.OAR_ERR_UNKNOWN).withClientAddress(s.addresses)
 }
 
 // asReadFailure adjusts a failure for an operation that changes nothing. Such an operation never has an unknown
@@ -149,43 +155,43 @@ func drainInbox(inbox *C.struct_oar_inbox, accept func(call *C.struct_oar_call_o
 
 //export oargo_server_drain
 func oargo_server_drain(h C.uintptr_t, inbox *C.struct_oar_inbox) {
-	b := serverOf(h)
+	s := serverOf(h)
 	// The lock admits one goroutine at a time, which keeps the calls in order.
-	drainExclusively(&b.inboxMu, inbox, b.acceptCall, b.submitProposals)
+	drainExclusively(&s.inboxMu, inbox, s.acceptCall, s.submitProposals)
 }
 
 // submitProposals submits the proposals that acceptCall has collected. The caller holds inboxMu.
-func (b *serverBinding) submitProposals() {
-	if len(b.batch) == 0 {
+func (s *serverBinding) submitProposals() {
+	if len(s.batch) == 0 {
 		return
 	}
 	defer func() {
 		_ = recover() // even after a panic, the server completes the proposals that it has received
-		clear(b.batch)
-		b.batch = b.batch[:0]
+		clear(s.batch)
+		s.batch = s.batch[:0]
 	}()
-	if s := b.started.Load(); s != nil {
-		s.SubmitBatch(b.batch)
+	if n := s.node.Load(); n != nil {
+		n.Server().SubmitBatch(s.batch)
 	}
 }
 
 // acceptCall passes a call to the server. From then on the server is responsible for completing the call.
-func (b *serverBinding) acceptCall(call *C.struct_oar_call_object) {
+func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 	submitted := false
-	b.results.pendingCalls.Add(1)
+	s.results.pendingCalls.Add(1)
 	defer func() {
 		if r := recover(); r != nil && !submitted {
 			f := newFailure(panicError(r), C.OAR_ERR_INTERNAL)
-			b.results.add(callResult{call: call, failure: &f})
+			s.results.add(callResult{call: call, failure: &f})
 		}
 	}()
 	r := &call.request
 	query := isReadOnly(r.op)
-	var done server.IndexCompletion = &proposalCompletion{b, call}
+	var done server.IndexCompletion = &proposalCompletion{s, call}
 	if query {
-		done = &queryCompletion{b, call}
+		done = &queryCompletion{s, call}
 	}
-	s, err := b.running()
+	n, err := s.startedNode()
 	if err != nil {
 		submitted = true
 		done.Complete(nil, err)
@@ -203,11 +209,32 @@ func (b *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 		if r.op == C.OAR_OP_SESSION_OPEN {
 			completion = sessionCompletion{done}
 		}
-		b.batch = append(b.batch, server.Submission{Proposal: p, Done: completion})
+		s.batch = append(s.batch, server.Submission{Proposal: p, Done: completion})
 		return
 	}
-	b.submitProposals()
-	submitOther(s, r, body, done)
+	s.submitProposals()
+	if r.op == C.OAR_OP_CHANGE && !r.group_named {
+		s.changeIfSingleGroup(n, *r, body, done)
+		return
+	}
+	submitOther(n.Server(), r, body, done)
+}
+
+// changeIfSingleGroup submits a membership change that names no group, provided that the cluster has only one. Finding
+// that out takes a request to each server, so it must not block the inbox. The request is passed by value, because a
+// timeout frees the call's C memory.
+func (s *serverBinding) changeIfSingleGroup(n *node.Node, r C.struct_oar_request, body []byte, done server.Completion) {
+	r.body = nil
+	started := s.groupChecks.start(func(ctx context.Context) {
+		if err := requireSingleGroup(ctx, n.Client()); err != nil {
+			done.Complete(nil, err)
+			return
+		}
+		submitAdminRequest(n.Server(), &r, body, done)
+	})
+	if !started {
+		done.Complete(nil, server.ErrClosed)
+	}
 }
 
 // toProposal converts a request into a proposal. It returns false if the request is not a proposal.
@@ -227,7 +254,7 @@ func toProposal(r *C.struct_oar_request, body []byte) (p server.Proposal, ok boo
 	return p, true
 }
 
-func submitOther(s *running, r *C.struct_oar_request, body []byte, done server.Completion) {
+func submitOther(s *server.Server, r *C.struct_oar_request, body []byte, done server.Completion) {
 	group := raft.GroupID(r.group)
 	switch {
 	case r.op == C.OAR_OP_QUERY && r.consistency == C.OAR_LINEARIZABLE:

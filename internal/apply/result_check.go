@@ -67,7 +67,8 @@ func (c *ResultCheck) ForGroup(group uint64) *ResultCheck {
 func (c *ResultCheck) Load() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.previous, c.saved = make(map[uint64]uint32), savedResults{}
+	c.stopSaving()
+	c.previous, c.saved, c.timer = make(map[uint64]uint32), savedResults{}, nil
 	identity, err := os.ReadFile(filepath.Join(c.logDir, "identity"))
 	if c.stopped = err != nil; c.stopped {
 		return

@@ -17,6 +17,9 @@ func Open(c *config.Config, id raft.ServerID, o node.Options) (*node.Node, error
 	return Options{ID: id, Node: o}.start(c)
 }
 
+// StartFromBase is like Open with the configuration o.Base. It ignores the fields of o that would override a setting.
+func StartFromBase(o Options) (*node.Node, error) { return o.start(o.Base) }
+
 // Start starts a server from its existing store.
 func Start(o Options) (*node.Node, error) {
 	if err := o.validate(false); err != nil {
@@ -36,6 +39,9 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 	}
 	if o.ReuseMachine && o.Node.Renew == nil && c.Log.Repair {
 		o.Node.Renew = node.RenewFromSnapshot(o.Node.Machine)
+	}
+	if o.Prepare != nil {
+		o.Prepare(c, &o.Node)
 	}
 	return node.Start(spec, o.Node, addresses...)
 }

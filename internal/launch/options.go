@@ -36,6 +36,8 @@ type Options struct {
 	Node node.Options
 	// ReuseMachine makes a node without Node.Renew empty its state machine for a repair; see node.RenewFromSnapshot.
 	ReuseMachine bool
+	// Prepare receives the final configuration just before the node starts, and may adjust Node. It may be nil.
+	Prepare func(*config.Config, *node.Options)
 }
 
 // FromConfig returns the options of one member of a configuration.
@@ -49,6 +51,9 @@ func FromConfig(c *config.Config, id raft.ServerID) (Options, error) {
 		TLS: c.TLSFor(m), Insecure: c.Insecure, Base: c,
 	}, nil
 }
+
+// LogDir returns the directory of the server's log.
+func (o Options) LogDir() string { return o.dir().Log() }
 
 func (o Options) dir() datadir.Dir { return datadir.Dir(o.Dir) }
 

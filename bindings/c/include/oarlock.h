@@ -67,7 +67,7 @@ extern "C" {
 /* The ABI version that this header describes. A library is compatible with a header if their major versions are equal
  * and the library's minor version is at least the header's. */
 #define OAR_ABI_MAJOR 1
-#define OAR_ABI_MINOR 2
+#define OAR_ABI_MINOR 3
 
 /* ---- Statuses ---------------------------------------------------------------------------------------------------- */
 
@@ -131,6 +131,7 @@ extern "C" {
     X(OAR_ERR_TRANSFER_FAILED, 218, 1u, "the transfer target did not take over in time; the leader is unchanged")      \
     X(OAR_ERR_DISK_FULL, 219, 1u, "too few servers have disk space to commit new commands; reads still work")          \
     X(OAR_ERR_DENIED, 220, 0u, "the client's certificate lacks the required permission")                               \
+    X(OAR_ERR_MEMBER_EXISTS, 221, 0u, "the id belongs to a member with a different store")                             \
     X(OAR_ERR_STORAGE, 300, 8u, "the log or its disk failed")                                                          \
     X(OAR_ERR_NOT_FORMATTED, 301, 0u, "there is no store in the directory: check that its disk is mounted")            \
     X(OAR_ERR_FORMATTED, 302, 0u, "there is already a store in the directory")                                         \
@@ -552,7 +553,12 @@ OAR_API oar_status oar_server_open(oar_config *config, uint64_t server_id, const
 
 /* Opens the data directory and the ports, and starts the server. This function does not wait for the state machine to
  * be restored. In pull mode (OAR_SERVER_PULL), your threads may call oar_work_next before the server is started. If
- * oar_server_start fails, you may retry it. */
+ * oar_server_start fails, you may retry it.
+ *
+ * With log.repair, a server that finds its store damaged replaces the store while it runs, and its handle stays valid.
+ * The new store needs an empty state machine. The library therefore takes a snapshot before the first command, and
+ * passes that snapshot to `restore` during a repair. A state machine without snapshots cannot be reset in this way;
+ * its store is repaired at the next start. */
 OAR_API oar_status oar_server_start(oar_server *server);
 
 /* Waits until the server has discovered the leader and has executed all entries committed up to that moment. Returns
@@ -560,8 +566,25 @@ OAR_API oar_status oar_server_start(oar_server *server);
 OAR_API oar_status oar_server_wait_ready(oar_server *server, int64_t timeout);
 
 /* Waits until the server has stopped, and returns the reason as a status. After a normal shutdown with
- * oar_server_close, the status is OAR_ERR_CLOSED. */
+ * oar_server_close, the status is OAR_ERR_CLOSED. A repair (see oar_server_start) does not count as a stop. */
 OAR_API oar_status oar_server_wait_stopped(oar_server *server, int64_t timeout);
+
+/* Since ABI 1.3. Returns the problems of this server that need an operator, with advice. Each problem is one line that
+ * ends with a newline. The text is empty if the server is healthy. */
+OAR_API oar_status oar_server_problems(oar_server *server, char **text);
+
+/* Since ABI 1.3. Use these two functions to run work only while this server leads OAR_GROUP_DEFAULT.
+ *
+ * oar_server_wait_leading waits until this server is the leader and has executed all earlier writes, and sets *term. It
+ * confirms the leadership with the other servers, so it needs a timeout greater than 0.
+ * oar_server_wait_deposed returns OAR_OK once this server is no longer the leader of that term, even if the reason is
+ * that the server has stopped. It returns OAR_ERR_TIMEOUT while the server still leads, so call it with a timeout of 0
+ * between two steps of the work, or with the length of a pause.
+ *
+ * A server learns with a delay that it has been deposed, so two servers may briefly both do the work. Send the term
+ * with each request to an external system, and have that system reject older terms. */
+OAR_API oar_status oar_server_wait_leading(oar_server *server, int64_t timeout, uint64_t *term);
+OAR_API oar_status oar_server_wait_deposed(oar_server *server, uint64_t term, int64_t timeout);
 
 /* Stops the server, waiting at most timing.close_timeout. Does nothing if the server is already closed.
  *
@@ -682,7 +705,7 @@ typedef struct oar_query_options {
                              * set one or both of these options */
 
 /* Proposes a command, waits until it has been executed, and returns its result. This function makes a single attempt on
- * this server; use an oar_client to find the leader and retry automatically. options may be NULL. Errors include:
+ * this server; use oar_server_client to propose from any server. options may be NULL. Errors include:
  *   - OAR_ERR_NOT_LEADER: this server is not the leader.
  *   - OAR_ERR_UNKNOWN with cause OAR_ERR_TIMEOUT: the timeout expired.
  *   - OAR_ERR_NOT_SENT: the timeout was 0, so nothing was proposed. */
@@ -907,8 +930,8 @@ typedef struct oar_order {
     const oar_change *changes;  /* CHANGE, PLAN: the changes, which are copied; NULL if OAR_ORDER_CANCEL is set */
     size_t change_count;        /* at most 256 */
     uint64_t from;              /* CHANGE, PLAN: expected index of the current membership; on a mismatch, the request
-                                 * fails with OAR_ERR_CHANGE_MOVED. Use OAR_FROM_BIRTH to expect the initial membership,
-                                 * or 0 to skip the check */
+                                 * fails with OAR_ERR_CHANGE_MOVED. Use OAR_FROM_BOOTSTRAP to expect the initial
+                                 * membership, or 0 to skip the check */
     uint64_t to;                /* TRANSFER: id of the new leader, or 0 to let the leader choose the best voter */
     uint32_t flags;             /* CHANGE, PLAN: OAR_ORDER_FORCED, or OAR_ORDER_CANCEL */
     uint32_t reserved;          /* must be 0 */
@@ -922,8 +945,9 @@ typedef struct oar_order {
 #define OAR_ORDER_STEP_DOWN 5u /* make the leader step down; the result is empty */
 
 /* Set oar_order.from to this value to require that the group still has its initial membership. You cannot pass that
- * membership's index, 0, because a `from` of 0 turns the check off. */
+ * membership's index, 0, because a `from` of 0 turns the check off. OAR_FROM_BIRTH is the deprecated name. */
 #define OAR_FROM_BIRTH 1u
+#define OAR_FROM_BOOTSTRAP OAR_FROM_BIRTH
 
 #define OAR_ORDER_FORCED 1u /* make the change even if the group could lose its majority */
 #define OAR_ORDER_CANCEL 2u /* cancel a change whose new servers are still catching up; change_count must be 0 */
@@ -935,7 +959,8 @@ typedef struct oar_order {
  *   - OAR_ERR_CHANGE_GIVEN_UP: a new server did not catch up, so the group keeps its old members.
  *   - OAR_ERR_CHANGE_IMPOSSIBLE, OAR_ERR_CHANGE_OPEN, OAR_ERR_CHANGE_MOVED, OAR_ERR_CHANGE_UNSAFE: the request was
  *     rejected, and nothing was changed.
- *   - OAR_ERR_BUSY: nothing was changed. Try again shortly. */
+ *   - OAR_ERR_BUSY: nothing was changed. Try again shortly.
+ *   - OAR_ERR_ARGUMENT: order->group is 0, but the cluster has several groups. Repeat the call for each group. */
 OAR_API oar_status oar_change_membership(oar_server *server, const oar_order *order, int64_t timeout, void **result,
                                          size_t *result_len);
 
@@ -1025,6 +1050,7 @@ typedef struct oar_plan_member {
 #define OAR_PLAN_WILL_VOTE 4u
 #define OAR_PLAN_WILL_LEARN 8u
 #define OAR_PLAN_HEARD 16u /* the member is reachable: it responded within the last election timeout */
+#define OAR_PLAN_REACHABLE OAR_PLAN_HEARD /* the preferred name; OAR_PLAN_HEARD is deprecated */
 
 OAR_API oar_status oar_plan_read(const void *result, size_t result_len, oar_plan *plan);
 OAR_API oar_status oar_plan_member_read(const void *result, size_t result_len, uint32_t number, oar_plan_member *member);
@@ -1033,13 +1059,80 @@ OAR_API oar_status oar_plan_member_read(const void *result, size_t result_len, u
  * and stages 1 to oar_plan.stages are the steps of the change. *stage points into the plan's buffer. */
 OAR_API oar_status oar_plan_stage(const void *result, size_t result_len, uint32_t number, const void **stage, size_t *stage_len);
 
+/* ---- Creating, joining and leaving in code ----------------------------------------------------------------------- */
+
+/* Since ABI 1.3. Describes one server without a configuration file. All strings are copied; NULL means not set.
+ * oar_server_start needs only id and data_dir, and reads the rest from the file cluster.toml in the data directory. The
+ * functions that create a store write that file, and also need cluster and address. */
+typedef struct oar_node_options {
+    uint32_t struct_size;
+    uint32_t flags;              /* OAR_NODE_ bits */
+    uint64_t id;                 /* this server's id; never reuse it for a different server */
+    const char *cluster;         /* unique name of the cluster (or its id), the same on all servers */
+    const char *data_dir;        /* never share it between processes or start a server from a copy */
+    const char *address;         /* host:port where the other servers reach this one */
+    const char *listen;          /* address to listen on, if different from `address` */
+    const char *client_address;  /* host:port where clients connect instead of `address`; required with TLS */
+    const char *tls_certificate; /* paths of three PEM files; leave all three NULL for plain TCP */
+    const char *tls_key;
+    const char *tls_authorities;
+    const char *const *settings; /* other keys of the configuration, each as "key=value": "log.repair=true" */
+    size_t setting_count;
+} oar_node_options;
+
+#define OAR_NODE_INSECURE 1u /* accept connections from other machines without TLS */
+
+/* Since ABI 1.3. Like oar_server_open, but takes no configuration. No files or ports are opened until you start the
+ * server with oar_server_create, oar_server_create_from_backup, oar_server_join or oar_server_start. */
+OAR_API oar_status oar_server_open_node(const oar_node_options *node, const oar_server_options *options,
+                                        oar_server **server);
+
+/* Since ABI 1.3. Creates the store of an initial member of a new cluster, and starts the server. Call it once on each
+ * initial member, with the same members; only their id and address are used. With no members, the cluster consists of
+ * this server, and others can join it. If the call fails, you may retry it, unless the error message says that the
+ * store was created; then call oar_server_start. Errors include:
+ *   - OAR_ERR_FORMATTED: the data directory already contains a store. Use oar_server_start.
+ *   - OAR_ERR_MEMBER_EXISTS: the other members are already running this cluster. Check that the disk is mounted.
+ *   - OAR_ERR_ORDER: the server does not come from oar_server_open_node. Use oar_server_format.
+ *
+ * Do not call this function at every start: if the disk is lost, it would create a second, empty cluster. */
+OAR_API oar_status oar_server_create(oar_server *server, const oar_member *members, size_t member_count);
+
+/* Since ABI 1.3. Like oar_server_create with no members, but the state comes from a backup file. Use a new cluster
+ * name, because servers of the old cluster may still be running. */
+OAR_API oar_status oar_server_create_from_backup(oar_server *server, const char *path);
+
+/* Since ABI 1.3. Starts the server, adds it to a running cluster, and waits until it is a voter. `servers` holds the
+ * comma-separated addresses of one or more members. The server may come from oar_server_open or oar_server_open_node.
+ * It is safe to call this function at every start: an existing member simply restarts. In pull mode, your threads must
+ * already be fetching work. oar_server_close on another thread ends the wait.
+ *
+ * A failed attempt closes the server, because its state machine may have executed commands. To try again, free the
+ * server and open a new one with an empty state machine. Errors include:
+ *   - OAR_ERR_TIMEOUT: the server is not a voter yet. Join again.
+ *   - OAR_ERR_MEMBER_EXISTS: a member has this id and a different store. Check that the disk is mounted.
+ *   - OAR_ERR_REFUSED: this server was removed from the cluster. */
+OAR_API oar_status oar_server_join(oar_server *server, const char *servers, uint32_t flags, int64_t timeout);
+
+/* Lets oar_server_join replace the store of the member with this id. Set it only if the old disk is lost, not if it is
+ * merely unmounted: the old store must never be used again. */
+#define OAR_JOIN_REPLACE_DISK 1u
+
+/* Since ABI 1.3. Removes this server from the cluster, and closes it. Its data directory cannot be used again. If the
+ * removal fails, the server keeps running; the errors are those of oar_client_change_membership.
+ *
+ * If the cluster has several groups, joining and leaving fail with OAR_ERR_ARGUMENT. Change the members of each group
+ * with oar_change_membership instead. */
+OAR_API oar_status oar_server_leave(oar_server *server, int64_t timeout);
+
 /* ---- Client ------------------------------------------------------------------------------------------------------ */
 
 typedef struct oar_client_options {
     uint32_t struct_size;
     uint32_t flags;                  /* OAR_CLIENT_ bits */
     const char *servers;             /* comma-separated server addresses, or NULL to use the configured ones */
-    uint64_t group;
+    uint64_t group;                  /* if the cluster has several groups, backups and membership changes fail with
+                                      * OAR_ERR_ARGUMENT unless this field is set */
     uint32_t outstanding_max;        /* maximum number of queries in flight; further queries wait. Default: 1024.
                                       * Proposals have a separate limit of 256. With OAR_CLIENT_SESSIONLESS, this field
                                       * sets the limit for proposals too */
@@ -1068,6 +1161,12 @@ typedef struct oar_client_options {
  * oar_config_set or in the configuration file. If you renew the certificate and key files, new connections use them
  * automatically. */
 OAR_API oar_status oar_client_open(oar_config *config, const oar_client_options *options, oar_client **client);
+
+/* Since ABI 1.3. Opens a client for the cluster of a started server. Use it to propose, query and change the members
+ * from any server, whichever is the leader. The client reaches its own server within the process, and the others with
+ * that server's certificate. Free it with oar_client_free, either before or after freeing the server. options may be
+ * NULL. If you pass options, leave options->servers NULL. */
+OAR_API oar_status oar_server_client(oar_server *server, const oar_client_options *options, oar_client **client);
 
 /* Like oar_propose, oar_query and their variants, but these functions find the leader and retry until the timeout
  * expires. On timeout, a proposal whose outcome is unknown fails with OAR_ERR_UNKNOWN. Any other call fails with
@@ -1188,6 +1287,10 @@ enum oar_event_number {
 #undef OAR_EVENT_MEMBER_
     OAR_EVENT_MAX_ = 9999
 };
+
+/* The preferred names of two event kinds. The names in OAR_EVENT_LIST are deprecated. */
+#define OAR_EVENT_PROBLEM OAR_EVENT_TROUBLE
+#define OAR_EVENT_ROLLBACK OAR_EVENT_SET_BACK
 
 typedef struct oar_event {
     uint32_t struct_size;

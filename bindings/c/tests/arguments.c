@@ -108,7 +108,16 @@ static oar_status s_ostart(void *h) {
     oar_order o = order(OAR_ORDER_PLAN);
     return oar_order_start(h, &o, &out.call);
 }
-static const with_handle of_server[] = {s_identity, s_barrier_at, s_change, s_plan, s_members, s_transfer, s_step, s_oasync, s_oqueued, s_ostart,
+static oar_status s_create(void *h) { return oar_server_create(h, NULL, 0); }
+static oar_status s_from_backup(void *h) { return oar_server_create_from_backup(h, "none"); }
+static oar_status s_join(void *h) { return oar_server_join(h, "127.0.0.1:1", 0, 0); }
+static oar_status s_leave(void *h) { return oar_server_leave(h, 0); }
+static oar_status s_client(void *h) { return oar_server_client(h, NULL, (oar_client **)&out.result); }
+static oar_status s_problems(void *h) { return oar_server_problems(h, &out.text); }
+static oar_status s_leading(void *h) { return oar_server_wait_leading(h, 0, &out.session); }
+static oar_status s_deposed(void *h) { return oar_server_wait_deposed(h, 1, 0); }
+static const with_handle of_server[] = {s_create, s_from_backup, s_join, s_leave, s_client, s_problems, s_leading, s_deposed,
+                                        s_identity, s_barrier_at, s_change, s_plan, s_members, s_transfer, s_step, s_oasync, s_oqueued, s_ostart,
                                         s_start,   s_ready,  s_stopped, s_close,  s_info,   s_json,    s_snapshot, s_propose,
                                         s_query,   s_barrier, s_open,   s_keep,   s_end,    s_pasync,  s_qasync,   s_pqueued,
                                         s_qqueued, s_pstart, s_qstart,  s_work,   s_done,   s_abandon, s_events,   s_free, NULL};

@@ -46,6 +46,15 @@ static void waiting_is_refused(oar_server *s) {
     REFUSED(oar_session_keep(s, 0, 1, OAR_FOREVER));
     REFUSED(oar_session_close(s, 0, 1, OAR_FOREVER));
     REFUSED(oar_server_start(s));
+    oar_client *new_client;
+    REFUSED(oar_server_create(s, NULL, 0));
+    REFUSED(oar_server_create_from_backup(s, "none"));
+    REFUSED(oar_server_join(s, "127.0.0.1:1", 0, 0));
+    REFUSED(oar_server_leave(s, 0));
+    REFUSED(oar_server_client(s, NULL, &new_client));
+    REFUSED(oar_server_problems(s, &json));
+    REFUSED(oar_server_wait_leading(s, 0, &session));
+    REFUSED(oar_server_wait_deposed(s, 1, 0));
     REFUSED(oar_server_close(s));
     REFUSED(oar_server_free(s));
     REFUSED(oar_server_wait_ready(s, 0));

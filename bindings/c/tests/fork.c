@@ -95,6 +95,16 @@ static void of_servers(void) {
     FORKED(oar_order_async(server, &order, never, NULL));
     FORKED(oar_order_queued(server, &order, queue, 0));
     FORKED(oar_order_start(server, &order, &call));
+    oar_client *new_client;
+    FORKED(oar_server_open_node(NULL, &o, &s));
+    FORKED(oar_server_create(server, NULL, 0));
+    FORKED(oar_server_create_from_backup(server, "none"));
+    FORKED(oar_server_join(server, "127.0.0.1:1", 0, 0));
+    FORKED(oar_server_leave(server, 0));
+    FORKED(oar_server_client(server, NULL, &new_client));
+    FORKED(oar_server_problems(server, &text));
+    FORKED(oar_server_wait_leading(server, 0, &session));
+    FORKED(oar_server_wait_deposed(server, 1, 0));
     FORKED(oar_server_close(server));
     FORKED(oar_server_free(server));
 }

@@ -217,7 +217,47 @@ static void refused_beside_a_hang(void) {
     OK(oar_server_free(server));
 }
 
+/* A backup or a membership change that names no group would cover group 1 only, so it must fail. */
+static void unnamed_group_is_rejected(void) {
+    oar_client_options options;
+    oar_client *unnamed, *named;
+    oar_change change;
+    oar_order request;
+    OAR_INIT(&options), OAR_INIT(&change), OAR_INIT(&request);
+    oar_config *config = cluster(1, false);
+    oar_server *server = with_groups(config, 1, 1);
+    for (uint64_t group = 1; group <= 3; group++) OK(propose_in(server, group, "+1"));
+    options.group = 1;
+    OK(oar_client_open(config, NULL, &unnamed));
+    OK(oar_client_open(config, &options, &named));
+    change.kind = OAR_CHANGE_ADDRESS, change.id = 1, change.address = "127.0.0.1:1";
+    request.changes = &change, request.change_count = 1;
+    SAYS(oar_client_backup(unnamed, "one.backup", PATIENCE), OAR_ERR_ARGUMENT, "[2 3]");
+    SAYS(oar_client_change_membership(unnamed, &request, PATIENCE, NULL, NULL), OAR_ERR_ARGUMENT, "[2 3]");
+    SAYS(oar_change_membership(server, &request, PATIENCE, NULL, NULL), OAR_ERR_ARGUMENT, "[2 3]");
+    SAYS(oar_server_leave(server, PATIENCE), OAR_ERR_ARGUMENT, "[2 3]");
+    CHECK(access("one.backup", F_OK) != 0 && info_of(server).membership_index == 0);
+    OK(oar_client_backup(named, "one.backup", PATIENCE));
+    OK(oar_client_change_membership(named, &request, PATIENCE, NULL, NULL));
+    request.group = 1;
+    OK(oar_change_membership(server, &request, PATIENCE, NULL, NULL));
+    OK(oar_server_free(server));
+
+    /* With no server to ask, the check for other groups ends at the timeout or when the client is closed. */
+    oar_call *call;
+    request.group = 0, request.kind = OAR_ORDER_CHANGE;
+    IS(oar_client_change_membership(unnamed, &request, 50 * OAR_MILLISECOND, NULL, NULL), OAR_ERR_NOT_SENT);
+    CHECK(cause() == OAR_ERR_TIMEOUT);
+    OK(oar_client_order_start(unnamed, &request, &call));
+    OK(oar_client_free(unnamed));
+    IS(oar_call_wait(call, 0, NULL, NULL), OAR_ERR_CLOSED);
+    OK(oar_call_free(call));
+    OK(oar_client_free(named));
+    OK(oar_config_free(config));
+}
+
 const struct phase groups_phases[] = {
+    {"groups.unnamed-group-is-rejected", unnamed_group_is_rejected},
     {"groups.refused-beside-a-hang", refused_beside_a_hang},
     {"groups.restart", restart}, {"groups.members", members},     {"groups.replaced", replaced},
     {"groups.pulled", pulled},   {"groups.arguments", arguments}, {"groups.while-freed", while_freed}, {NULL, NULL},

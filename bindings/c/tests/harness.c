@@ -108,7 +108,7 @@ static const struct phase *const areas[] = {
     arguments_phases, structs_phases, errors_phases, config_phases, one_phases, sessions_phases, three_phases, ways_phases, loops_phases, calls_phases,
     machine_phases, stuck_phases, deadlock_phases, signals_phases, durable_phases, events_phases, pull_phases, closing_phases,
     fork_phases, damage_phases, cluster_phases, members_phases, reads_phases, check_phases, leaks_phases, backup_phases,
-    groups_phases, database_phases, network_phases,
+    groups_phases, database_phases, network_phases, node_phases,
 };
 
 enum { AREAS = sizeof areas / sizeof areas[0], PHASE_SECONDS = 300 };

@@ -53,6 +53,7 @@ AREA(backup);
 AREA(groups);
 AREA(database);
 AREA(network);
+AREA(node);
 
 /* ---- Checks ---- */
 

@@ -381,11 +381,58 @@ static void own_parts() {
     CHECK(has(failure([&] { oarlock::testing::check_network(sockets); }, OAR_ERR_CHECK_FAILED).what(), "unplugged"));
 }
 
+/* ---- Servers that are created in code ------------------------------------------------------------------------------ */
+
+static oarlock::NodeOptions node_options(std::uint64_t id) {
+    return {"words", id, "data/" + std::to_string(id), "127.0.0.1:" + std::to_string(free_port())};
+}
+
+static void cluster_grows_and_shrinks() {
+    const auto one = node_options(1), two = node_options(2), three = node_options(3);
+    const std::map<std::uint64_t, std::string> initial{{1, one.address}, {2, two.address}};
+    auto first = oarlock::Server::create(one, words(), initial);
+    (void)oarlock::Server::create(two, words(), initial);
+    failure([&] { (void)oarlock::Server::create(two, words(), initial); }, OAR_ERR_FORMATTED);
+    oarlock::Server second(two, words());
+    auto third = oarlock::Server::join(three, words(), one.address + "," + two.address, patience);
+    int count = 0;
+    for (const auto *server : {&first, &second, &third}) CHECK(server->client().propose("a", patience) == std::to_string(++count));
+    CHECK(third.problems().empty());
+    first.client().backup("one.backup", patience);
+    third.leave(patience);
+    third.wait_stopped(0s);
+    CHECK(first.client().members(patience).size() == 2);
+
+    auto restored = node_options(4);
+    restored.cluster = "restored words", restored.settings = {{"limits.nonsense", "1"}};
+    failure([&] { (void)oarlock::Server::create_from_backup(restored, words(), "one.backup"); }, OAR_ERR_CONFIG);
+    restored.settings.clear();
+    CHECK(oarlock::Server::create_from_backup(restored, words(), "one.backup").client().query("a", patience) == "3");
+}
+
+static void work_runs_once_in_each_term() {
+    auto server = oarlock::Server::create(node_options(1), words());
+    std::vector<std::uint64_t> terms;
+    server.while_leader([&](const oarlock::Leadership &leadership) {
+        terms.push_back(leadership.term);
+        CHECK(!leadership.ended());
+        oarlock::check(terms.size() < 3 ? oar_step_down(server.handle(), 0, OAR_FOREVER) : oar_server_close(server.handle()));
+        CHECK(leadership.ended(patience));
+    });
+    CHECK(terms.size() == 3 && terms[0] < terms[1] && terms[1] < terms[2]);
+
+    auto failing = oarlock::Server::create(node_options(2), words());
+    const auto fail_in_apply = [&](const oarlock::Leadership &) { failure([&] { (void)failing.propose("throw"); }, OAR_ERR_UNKNOWN); };
+    CHECK(has(failure([&] { failing.while_leader(fail_in_apply); }, OAR_ERR_FENCED).what(), "the word is throw"));
+    CHECK(has(failing.problems().at(0), "the word is throw"));
+}
+
 int main(int argc, char **argv) {
     const std::pair<const char *, void (*)()> tests[] = {
         {"bytes", bytes}, {"errors", errors}, {"configurations", configurations}, {"calls", calls}, {"members", members},
         {"exceptions-in-apply", exceptions_in_apply}, {"restarts", restarts}, {"what-cannot-start", what_cannot_start},
         {"optional-parts", optional_parts}, {"checks", checks}, {"own-parts", own_parts},
+        {"cluster-grows-and-shrinks", cluster_grows_and_shrinks}, {"work-runs-once-in-each-term", work_runs_once_in_each_term},
     };
     int failed = 0;
     std::setbuf(stdout, nullptr);

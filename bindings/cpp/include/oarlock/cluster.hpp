@@ -6,6 +6,7 @@
 #include <oarlock/parts.hpp>
 
 #include <future>
+#include <map>
 #include <vector>
 
 namespace oarlock {
@@ -109,10 +110,10 @@ using ProposeOptions = Defaults<oar_propose_options>;
 using QueryOptions = Defaults<oar_query_options>;
 using ClientOptions = Defaults<oar_client_options>;
 
-/* A Change modifies one member. An Order is an admin request, which can contain several changes. See oarlock.h for
- * their fields. */
+/* A Change modifies one member. An AdminRequest can contain several changes. See oarlock.h for their fields. */
 using Change = Defaults<oar_change>;
-using Order = Defaults<oar_order>;
+using AdminRequest = Defaults<oar_order>;
+using Order = AdminRequest; /* deprecated */
 
 /* A member of a group. */
 struct Member {
@@ -122,10 +123,11 @@ struct Member {
 };
 
 /* The operations shared by Server and Client. */
-template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync, auto OrderStart> class Calls {
+template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync, auto AdminStart> class Calls {
   public:
     /* Executes a command, and returns its result. A Client finds the leader and retries until the timeout expires. A
-     * Server makes a single attempt, which fails with OAR_ERR_NOT_LEADER if it is not the leader. */
+     * Server makes a single attempt, which fails with OAR_ERR_NOT_LEADER if it is not the leader; use
+     * Server::client to propose from any server. */
     std::string propose(Bytes command, Timeout timeout = forever, const ProposeOptions &options = {}) {
         Returned result;
         check(Propose(self(), &options, command.data(), command.size(), timeout.count(), &result.data, &result.len));
@@ -141,12 +143,12 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
     /* Asynchronous variants of propose and query that pass the result to `done`. If they throw, `done` is never
      * called. */
     void propose_async(Bytes command, Done done, const ProposeOptions &options = {}) {
-        begin(std::move(done), [&](void *held) {
-            return ProposeAsync(self(), &options, command.data(), command.size(), completed, held);
+        submit(std::move(done), [&](void *callback) {
+            return ProposeAsync(self(), &options, command.data(), command.size(), on_completion, callback);
         });
     }
     void query_async(Bytes query, Done done, const QueryOptions &options = {}) {
-        begin(std::move(done), [&](void *held) { return QueryAsync(self(), &options, query.data(), query.size(), completed, held); });
+        submit(std::move(done), [&](void *callback) { return QueryAsync(self(), &options, query.data(), query.size(), on_completion, callback); });
     }
 
     /* Asynchronous variants that return a std::future, whose get() returns the result or throws an Error. */
@@ -158,32 +160,32 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
     }
 
     /* Returns the committed membership. */
-    std::vector<Member> members(Timeout timeout = forever) { return members_in(ordered(OAR_ORDER_MEMBERS, {}, timeout)); }
+    std::vector<Member> members(Timeout timeout = forever) { return parse_members(run_admin_request(OAR_ORDER_MEMBERS, {}, timeout)); }
     /* Applies the changes atomically, waits until they are committed, and returns the new membership. */
-    std::vector<Member> change_membership(const std::vector<Change> &changes, Timeout timeout = forever, Order order = {}) {
-        const std::vector<oar_change> list(changes.begin(), changes.end());
+    std::vector<Member> change_membership(const std::vector<Change> &changes, Timeout timeout = forever, AdminRequest order = {}) {
+        const std::vector<oar_change> list(changes.submit(), changes.end());
         order.changes = list.data(), order.change_count = list.size();
-        return members_in(ordered(OAR_ORDER_CHANGE, order, timeout));
+        return parse_members(run_admin_request(OAR_ORDER_CHANGE, order, timeout));
     }
     /* Transfers leadership to the voter `to`. If `to` is 0, the leader chooses the best successor. */
     void transfer_leadership(std::uint64_t to = 0, Timeout timeout = forever) {
-        Order order;
+        AdminRequest order;
         order.to = to;
-        (void)ordered(OAR_ORDER_TRANSFER, order, timeout);
+        (void)run_admin_request(OAR_ORDER_TRANSFER, order, timeout);
     }
 
   private:
     friend T;
     auto *self() noexcept { return static_cast<T *>(this)->handle(); }
 
-    static void completed(void *held, const oar_completion *completion) noexcept {
-        const std::unique_ptr<Done> done(static_cast<Done *>(held));
+    static void on_completion(void *callback, const oar_completion *completion) noexcept {
+        const std::unique_ptr<Done> done(static_cast<Done *>(callback));
         (*done)(Completion(*completion));
     }
-    template <class F> static void begin(Done done, F &&call) {
-        auto held = std::make_unique<Done>(std::move(done));
-        check(call(held.get()));
-        (void)held.release(); /* completed() deletes it */
+    template <class F> static void submit(Done done, F &&call) {
+        auto callback = std::make_unique<Done>(std::move(done));
+        check(call(callback.get()));
+        (void)callback.release(); /* on_completion deletes it */
     }
     template <class F> static std::future<std::string> future_of(F &&call) {
         auto promise = std::make_shared<std::promise<std::string>>(); /* a std::function must be copyable */
@@ -197,13 +199,13 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
         return future;
     }
 
-    std::string ordered(std::uint32_t kind, Order order, Timeout timeout) {
+    std::string run_admin_request(std::uint32_t kind, AdminRequest order, Timeout timeout) {
         if (timeout.count() == 0) check(OAR_ERR_NOT_SENT);
         Handle<oar_call, oar_call_free> call;
         Returned result;
         order.kind = kind;
         order.timeout = timeout == forever ? 0 : timeout.count();
-        check(OrderStart(self(), &order, call.out()));
+        check(AdminStart(self(), &order, call.out()));
         oar_status status;
         do { /* a signal can interrupt the wait */
             status = oar_call_wait(call.get(), OAR_FOREVER, &result.data, &result.len);
@@ -211,7 +213,7 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
         check(status);
         return result.str();
     }
-    static std::vector<Member> members_in(const std::string &answer) {
+    static std::vector<Member> parse_members(const std::string &answer) {
         Defaults<oar_membership> all;
         check(oar_membership_read(answer.data(), answer.size(), &all));
         std::vector<Member> members;
@@ -224,6 +226,39 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
     }
 };
 
+/* A cluster client. It connects on first use. */
+class Client : public Calls<Client, oar_client_propose, oar_client_query, oar_client_propose_async, oar_client_query_async, oar_client_order_start> {
+  public:
+    explicit Client(const Config &config, const ClientOptions &options = {}) {
+        check(oar_client_open(config.handle(), &options, client_.out()));
+    }
+    /* `servers` is a comma-separated list of addresses. */
+    explicit Client(const std::string &servers, ClientOptions options = {}) {
+        options.servers = servers.c_str();
+        check(oar_client_open(nullptr, &options, client_.out()));
+    }
+    /* Takes ownership of a client that was opened through the C API. */
+    explicit Client(oar_client *client) noexcept : client_(client) {}
+
+    /* Waits until the leader has executed everything that was acknowledged before the call. */
+    void barrier(Timeout timeout = forever) { check(oar_client_barrier(handle(), timeout.count())); }
+    /* Writes a backup of the cluster to a file. */
+    void backup(const std::string &path, Timeout timeout = forever) { check(oar_client_backup(handle(), path.c_str(), timeout.count())); }
+    /* Writes a backup, with options to include history or choose the source server. */
+    Defaults<oar_backup_info> backup(const std::string &path, const oar_backup_options &options, Timeout timeout = forever) {
+        Defaults<oar_backup_info> info;
+        check(oar_client_backup_with(handle(), &options, path.c_str(), timeout.count(), &info));
+        return info;
+    }
+    /* Closes the client. All pending calls fail. */
+    void close() { check(oar_client_close(handle())); }
+
+    oar_client *handle() const noexcept { return client_.get(); }
+
+  private:
+    Handle<oar_client, oar_client_free> client_;
+};
+
 /* Receives log messages, one at a time, on a library thread. It must not throw. */
 using Log = std::function<void(const oar_log_record &)>;
 
@@ -234,28 +269,116 @@ struct ServerOptions {
     std::string application{}, application_version{}; /* for backups, as in oar_server_options */
 };
 
+/* Describes one server without a configuration file. See oar_node_options for the fields; an empty string means not
+ * set. */
+struct NodeOptions {
+    std::string cluster{};
+    std::uint64_t id = 0;
+    std::string data_dir{}, address{}, listen{}, client_address{};
+    std::string tls_certificate{}, tls_key{}, tls_authorities{};
+    bool insecure = false;                         /* accept connections from other machines without TLS */
+    bool replace_disk = false;                     /* for Server::join; see OAR_JOIN_REPLACE_DISK */
+    std::map<std::string, std::string> settings{}; /* other keys of the configuration, such as {"log.repair", "true"} */
+};
+
+/* One term in which a server is the leader. Server::while_leader passes it to the work. */
+class Leadership {
+  public:
+    Leadership(oar_server *server, std::uint64_t leader_term) noexcept : term(leader_term), server_(server) {}
+
+    /* Returns whether the server has lost this leadership or has stopped. Waits up to `timeout` for that to happen, so
+     * it also serves as a pause that ends early. */
+    bool ended(Timeout timeout = Timeout::zero()) const {
+        const oar_status status = oar_server_wait_deposed(server_, term, timeout.count());
+        if (status != OAR_ERR_TIMEOUT) check(status);
+        return status == OAR_OK;
+    }
+
+    const std::uint64_t term; /* send it to external systems, and have them reject older terms */
+
+  private:
+    oar_server *server_;
+};
+
 /* A server in this process. It starts on construction and runs until it is closed or destroyed. */
 class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, oar_query_async, oar_order_start> {
   public:
     /* Opens the data directory and the ports, and starts the server. It does not wait for the state machine to be
      * restored. `machine` is a std::unique_ptr or std::shared_ptr, which the server holds for its own lifetime. */
     Server(const Config &config, std::uint64_t server_id, Machine machine, ServerOptions options = {}) {
-        auto host = std::make_unique<Host>(std::move(machine));
-        auto log = std::make_unique<Log>(std::move(options.log));
-        const auto callbacks = host->callbacks();
-        Defaults<oar_server_options> o;
-        o.machine = &callbacks, o.machine_user_data = host.get(), o.program = options.program;
-        o.application = options.application.c_str(), o.application_version = options.application_version.c_str();
-        if (*log != nullptr) {
-            o.log = [](void *to, const oar_log_record *record) noexcept { (*static_cast<Log *>(to))(*record); };
-            o.log_destroy = [](void *to) noexcept { delete static_cast<Log *>(to); };
-            o.log_user_data = log.get();
-            if (!options.log_levels.empty()) o.log_levels = options.log_levels.c_str();
-        }
-        check(oar_server_open(config.handle(), server_id, &o, server_.out()));
-        (void)host.release(); /* the server now owns host and log */
-        if (o.log != nullptr) (void)log.release();
+        open(std::move(machine), std::move(options),
+             [&](const oar_server_options &o) { return oar_server_open(config.handle(), server_id, &o, server_.out()); });
         check(oar_server_start(handle()));
+    }
+    /* Starts a server whose store was made by create, create_from_backup or join. */
+    Server(const NodeOptions &node, Machine machine, ServerOptions options = {}) {
+        open_node(node, std::move(machine), std::move(options));
+        check(oar_server_start(handle()));
+    }
+
+    /* Creates and starts an initial member of a new cluster. `members` maps the ids of all initial members to their
+     * addresses; if it is empty, the cluster consists of this server. Call it only once; see oar_server_create. */
+    static Server create(const NodeOptions &node, Machine machine, const std::map<std::uint64_t, std::string> &members = {},
+                         ServerOptions options = {}) {
+        std::vector<oar_member> list;
+        for (const auto &[id, address] : members) {
+            Defaults<oar_member> member;
+            member.id = id, member.address = address.c_str();
+            list.push_back(member);
+        }
+        Server server;
+        server.open_node(node, std::move(machine), std::move(options));
+        check(oar_server_create(server.handle(), list.data(), list.size()));
+        return server;
+    }
+    /* Creates and starts the first server of a new cluster from a backup file. */
+    static Server create_from_backup(const NodeOptions &node, Machine machine, const std::string &path, ServerOptions options = {}) {
+        Server server;
+        server.open_node(node, std::move(machine), std::move(options));
+        check(oar_server_create_from_backup(server.handle(), path.c_str()));
+        return server;
+    }
+    /* Starts a server, adds it to a running cluster, and returns when it is a voter. `servers` is a comma-separated list
+     * of addresses. It is safe to call at every start; see oar_server_join. */
+    static Server join(const NodeOptions &node, Machine machine, const std::string &servers, Timeout timeout = forever,
+                       ServerOptions options = {}) {
+        Server server;
+        server.open_node(node, std::move(machine), std::move(options));
+        check(oar_server_join(server.handle(), servers.c_str(), node.replace_disk ? OAR_JOIN_REPLACE_DISK : 0, timeout.count()));
+        return server;
+    }
+    /* Removes this server from the cluster, and closes it. */
+    void leave(Timeout timeout = forever) { check(oar_server_leave(handle(), timeout.count())); }
+
+    /* Opens a client that starts at this server and follows the leader. Use it to propose from any server. Keep the
+     * client for many calls, because each client has its own session. */
+    Client client(const ClientOptions &options = {}) const {
+        oar_client *opened = nullptr;
+        check(oar_server_client(handle(), &options, &opened));
+        return Client(opened);
+    }
+
+    /* Calls `work` on this thread once for each term in which this server leads. The work must return soon after
+     * Leadership::ended becomes true. Returns when the server is closed, and throws if it stops after a failure or if
+     * `work` throws. */
+    void while_leader(const std::function<void(const Leadership &)> &work) {
+        for (;;) {
+            std::uint64_t term = 0;
+            const oar_status status = oar_server_wait_leading(handle(), OAR_FOREVER, &term);
+            if (status == OAR_ERR_CLOSED) return;
+            check(status);
+            const Leadership leadership(handle(), term);
+            work(leadership);
+            (void)leadership.ended(forever);
+        }
+    }
+
+    /* Returns the problems that need an operator, with advice. The list is empty if the server is healthy. */
+    std::vector<std::string> problems() const {
+        const std::string text = text_of([&](char **out) { return oar_server_problems(handle(), out); });
+        std::vector<std::string> lines;
+        for (std::size_t at = 0, end; (end = text.find('\n', at)) != std::string::npos; at = end + 1) lines.push_back(text.substr(at, end - at));
+        return lines;
     }
 
     /* Opens an additional group. `initial` lists its initial voters. See oar_group_options for details and flags. */
@@ -305,40 +428,42 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
     oar_server *handle() const noexcept { return server_.get(); }
 
   private:
+    Server() = default;
+
+    /* Converts the options, and passes them to `open_handle`, which sets server_. */
+    template <class F> void open(Machine machine, ServerOptions options, F &&open_handle) {
+        auto host = std::make_unique<Host>(std::move(machine));
+        auto log = std::make_unique<Log>(std::move(options.log));
+        const auto callbacks = host->callbacks();
+        Defaults<oar_server_options> o;
+        o.machine = &callbacks, o.machine_user_data = host.get(), o.program = options.program;
+        o.application = options.application.c_str(), o.application_version = options.application_version.c_str();
+        if (*log != nullptr) {
+            o.log = [](void *to, const oar_log_record *record) noexcept { (*static_cast<Log *>(to))(*record); };
+            o.log_destroy = [](void *to) noexcept { delete static_cast<Log *>(to); };
+            o.log_user_data = log.get();
+            if (!options.log_levels.empty()) o.log_levels = options.log_levels.c_str();
+        }
+        check(open_handle(o));
+        (void)host.release(); /* the server now owns host and log */
+        if (o.log != nullptr) (void)log.release();
+    }
+
+    void open_node(const NodeOptions &node, Machine machine, ServerOptions options) {
+        std::vector<std::string> settings;
+        std::vector<const char *> pointers;
+        for (const auto &[key, value] : node.settings) settings.push_back(key + "=" + value);
+        for (const std::string &setting : settings) pointers.push_back(setting.c_str());
+        Defaults<oar_node_options> n;
+        n.flags = node.insecure ? OAR_NODE_INSECURE : 0, n.id = node.id, n.cluster = node.cluster.c_str();
+        n.data_dir = node.data_dir.c_str(), n.address = node.address.c_str(), n.listen = node.listen.c_str();
+        n.client_address = node.client_address.c_str(), n.tls_certificate = node.tls_certificate.c_str();
+        n.tls_key = node.tls_key.c_str(), n.tls_authorities = node.tls_authorities.c_str();
+        n.settings = pointers.data(), n.setting_count = pointers.size();
+        open(std::move(machine), std::move(options), [&](const oar_server_options &o) { return oar_server_open_node(&n, &o, server_.out()); });
+    }
+
     Handle<oar_server, oar_server_free> server_;
-};
-
-/* A cluster client. It connects on first use. */
-class Client : public Calls<Client, oar_client_propose, oar_client_query, oar_client_propose_async, oar_client_query_async, oar_client_order_start> {
-  public:
-    explicit Client(const Config &config, const ClientOptions &options = {}) {
-        check(oar_client_open(config.handle(), &options, client_.out()));
-    }
-    /* `servers` is a comma-separated list of addresses. */
-    explicit Client(const std::string &servers, ClientOptions options = {}) {
-        options.servers = servers.c_str();
-        check(oar_client_open(nullptr, &options, client_.out()));
-    }
-    /* Takes ownership of a client that was opened through the C API. */
-    explicit Client(oar_client *client) noexcept : client_(client) {}
-
-    /* Waits until the leader has executed everything that was acknowledged before the call. */
-    void barrier(Timeout timeout = forever) { check(oar_client_barrier(handle(), timeout.count())); }
-    /* Writes a backup of the cluster to a file. */
-    void backup(const std::string &path, Timeout timeout = forever) { check(oar_client_backup(handle(), path.c_str(), timeout.count())); }
-    /* Writes a backup, with options to include history or choose the source server. */
-    Defaults<oar_backup_info> backup(const std::string &path, const oar_backup_options &options, Timeout timeout = forever) {
-        Defaults<oar_backup_info> info;
-        check(oar_client_backup_with(handle(), &options, path.c_str(), timeout.count(), &info));
-        return info;
-    }
-    /* Closes the client. All pending calls fail. */
-    void close() { check(oar_client_close(handle())); }
-
-    oar_client *handle() const noexcept { return client_.get(); }
-
-  private:
-    Handle<oar_client, oar_client_free> client_;
 };
 
 } // namespace oarlock

@@ -1,0 +1,74 @@
+//go:build cgo
+
+package main
+
+import (
+	"io"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// resultCheckingHost compares the results of a host with those of the previous run.
+type resultCheckingHost struct {
+	host
+	check *apply.ResultCheck
+}
+
+// withResultCheck wraps a host whose results must repeat when the log is replayed. The check may be nil.
+func withResultCheck(h host, features machineFeatures, check *apply.ResultCheck) host {
+	if check == nil || !features.resultsRepeat || features.durable {
+		return h
+	}
+	return resultCheckingHost{h, check}
+}
+
+func (c resultCheckingHost) apply(entries []statemachine.Entry, results [][]byte) error {
+	if err := c.host.apply(entries, results); err != nil {
+		return err
+	}
+	return c.check.Compare(entries, results)
+}
+
+// machineReset wraps a host so that its state machine can be emptied for a repair. It takes a snapshot just before the
+// first change of the state. Taking the snapshot in oar_server_start would block a program in pull mode that starts its
+// worker threads only afterwards.
+//
+// No lock is needed: a server makes one change at a time, and a repair begins only after the server has closed.
+type machineReset struct {
+	host
+	machine statemachine.StateMachine                 // the host without this wrapper
+	enabled bool                                      // log.repair is set
+	renew   func() (statemachine.StateMachine, error) // nil until the snapshot is taken
+}
+
+func (r *machineReset) captureEmptyState() {
+	if r.enabled && r.renew == nil {
+		r.renew = node.RenewFromSnapshot(r.machine)
+	}
+}
+
+// restoreEmptyState returns the state machine to the state that it had before the first start.
+func (r *machineReset) restoreEmptyState() error {
+	if r.renew == nil {
+		return nil // The state has never changed.
+	}
+	_, err := r.renew()
+	return err
+}
+
+func (r *machineReset) apply(entries []statemachine.Entry, results [][]byte) error {
+	r.captureEmptyState()
+	return r.host.apply(entries, results)
+}
+
+func (r *machineReset) restore(snapshot io.Reader) error {
+	r.captureEmptyState()
+	return r.host.restore(snapshot)
+}
+
+func (r *machineReset) expire(index uint64, nanos int64) error {
+	r.captureEmptyState()
+	return r.host.expire(index, nanos)
+}

@@ -1,0 +1,149 @@
+/* Creating, joining and leaving a cluster in code, and the functions that follow a server's role and health. */
+#include "internal.h"
+
+#include "_cgo_export.h"
+
+enum { MEMBERS_MAX = 256, SETTINGS_MAX = 4096 };
+
+/* ---- Opening and starting ---- */
+
+static oar_status check_node_options(const oar_node_options *n) {
+    if (n->flags & ~OAR_NODE_INSECURE) return oar_failed(OAR_ERR_FLAGS, "oar_node_options.flags (%#x) contains an unknown flag", n->flags);
+    if (n->id == 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.id is required");
+    if (n->data_dir == NULL || *n->data_dir == 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.data_dir is required");
+    if (n->setting_count > SETTINGS_MAX || (n->settings == NULL && n->setting_count > 0))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.setting_count is %zu: either that exceeds the maximum of %d, or settings is NULL",
+                          n->setting_count, SETTINGS_MAX);
+    for (size_t i = 0; i < n->setting_count; i++)
+        if (n->settings[i] == NULL || strchr(n->settings[i], '=') == NULL)
+            return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.settings[%zu] must have the form key=value", i);
+    return OAR_OK;
+}
+
+oar_status oar_server_open_node(const oar_node_options *node, const oar_server_options *options, oar_server **server) {
+    OAR_ENTER();
+    if (server == NULL) return oar_failed(OAR_ERR_ARGUMENT, "server is NULL");
+    *server = NULL;
+    oar_node_options n;
+    oar_server_options o;
+    struct oar_server_object *s;
+    OAR_TRY(oar_struct_copy_in(&n, sizeof n, node, "oar_node_options", sizeof n));
+    OAR_TRY(check_node_options(&n));
+    OAR_TRY(oar_server_copy_options(&o, options));
+    oar_status status = oar_server_object_new(&o, &s);
+    if (status == OAR_OK) status = OAR_GO(oargo_server_open_node(&n, s, &o, &s->go));
+    return oar_server_finish_open(status, s, server);
+}
+
+/* Copies the caller's array of members. The struct_size of the first element is the array's stride. */
+static oar_status copy_members(oar_member *to, const oar_member *members, size_t count) {
+    for (size_t i = 0; i < count; i++) {
+        const void *at = (const unsigned char *)members + i * members->struct_size;
+        OAR_TRY(oar_struct_copy_in(&to[i], sizeof *to, at, "oar_member", sizeof *to));
+        if (to[i].struct_size != members->struct_size)
+            return oar_failed(OAR_ERR_STRUCT_SIZE, "members[%zu].struct_size must equal members[0].struct_size", i);
+        if (to[i].id == 0 || to[i].address == NULL) return oar_failed(OAR_ERR_ARGUMENT, "members[%zu] needs an id and an address", i);
+    }
+    return OAR_OK;
+}
+
+oar_status oar_server_create(oar_server *server, const oar_member *members, size_t member_count) {
+    OAR_ENTER();
+    oar_member copies[MEMBERS_MAX];
+    uintptr_t go;
+    if (member_count > MEMBERS_MAX || (members == NULL && member_count > 0))
+        return oar_failed(OAR_ERR_ARGUMENT, "member_count is %zu: either that exceeds the maximum of %d, or members is NULL", member_count, MEMBERS_MAX);
+    OAR_TRY(copy_members(copies, members, member_count));
+    OAR_TRY(oar_server_enter_standalone(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_create(go, copies, member_count, &task));
+    oar_handle_leave(server);
+    return status;
+}
+
+oar_status oar_server_create_from_backup(oar_server *server, const char *path) {
+    OAR_ENTER();
+    uintptr_t go;
+    if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
+    OAR_TRY(oar_server_enter_standalone(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_create_from_backup(go, (char *)(uintptr_t)path, &task));
+    oar_handle_leave(server);
+    return status;
+}
+
+/* ---- Joining and leaving ---- */
+
+oar_status oar_server_join(oar_server *server, const char *servers, uint32_t flags, int64_t timeout) {
+    OAR_ENTER();
+    uintptr_t go;
+    if (flags & ~OAR_JOIN_REPLACE_DISK) return oar_failed(OAR_ERR_FLAGS, "flags (%#x) contains an unknown flag", flags);
+    if (servers == NULL || *servers == 0) return oar_failed(OAR_ERR_ARGUMENT, "servers must contain the address of at least one member");
+    OAR_TRY(oar_check_timeout(timeout));
+    OAR_TRY(oar_server_enter_standalone(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_join(go, (char *)(uintptr_t)servers, flags, timeout, &task));
+    oar_handle_leave(server);
+    return status;
+}
+
+oar_status oar_server_leave(oar_server *server, int64_t timeout) {
+    OAR_ENTER();
+    uintptr_t go;
+    OAR_TRY(oar_check_timeout(timeout));
+    OAR_TRY(oar_server_enter_standalone(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_leave(go, timeout, &task));
+    oar_handle_leave(server);
+    return status;
+}
+
+/* ---- The server's client ---- */
+
+oar_status oar_server_client(oar_server *server, const oar_client_options *options, oar_client **client) {
+    OAR_ENTER();
+    if (client == NULL) return oar_failed(OAR_ERR_ARGUMENT, "client is NULL");
+    *client = NULL;
+    oar_client_options o;
+    uintptr_t go;
+    OAR_TRY(oar_client_copy_options(&o, options));
+    if (o.servers != NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_client_options.servers must be NULL for the client of a server");
+    OAR_TRY(oar_server_enter(server, &go));
+    struct oar_client_object *c = oar_alloc(sizeof *c);
+    if (c != NULL) c->waiting_bytes_max = o.waiting_bytes_max;
+    oar_status status = c == NULL ? OAR_ERR_NO_MEMORY : OAR_GO(oargo_server_client(go, &o, c, &c->go));
+    oar_handle_leave(server);
+    return oar_client_finish_open(status, c, client);
+}
+
+/* ---- Problems and leadership ---- */
+
+oar_status oar_server_problems(oar_server *server, char **text) {
+    OAR_ENTER();
+    uintptr_t go;
+    if (text == NULL) return oar_failed(OAR_ERR_ARGUMENT, "text is NULL");
+    *text = NULL;
+    OAR_TRY(oar_server_enter(server, &go));
+    oar_status status = OAR_GO(oargo_server_problems(go, text));
+    oar_handle_leave(server);
+    return status;
+}
+
+oar_status oar_server_wait_leading(oar_server *server, int64_t timeout, uint64_t *term) {
+    OAR_ENTER();
+    uintptr_t go;
+    if (term == NULL) return oar_failed(OAR_ERR_ARGUMENT, "term is NULL");
+    *term = 0;
+    OAR_TRY(oar_check_timeout(timeout));
+    OAR_TRY(oar_server_enter(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_wait_leading(go, timeout, term, &task));
+    oar_handle_leave(server);
+    return status;
+}
+
+oar_status oar_server_wait_deposed(oar_server *server, uint64_t term, int64_t timeout) {
+    OAR_ENTER();
+    uintptr_t go;
+    if (term == 0) return oar_failed(OAR_ERR_ARGUMENT, "term is 0: pass the term from oar_server_wait_leading");
+    OAR_TRY(oar_check_timeout(timeout));
+    OAR_TRY(oar_server_enter(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_wait_deposed(go, term, timeout, &task));
+    oar_handle_leave(server);
+    return status;
+}
