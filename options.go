@@ -41,7 +41,7 @@ type Options struct {
 }
 
 // TLS holds the paths of three PEM files: the node's certificate, its key, and the CA certificates used to verify all
-// servers and clients. docs/operations.md lists the names that a certificate must contain.
+// servers and clients. docs/tls.md lists the names that a certificate must contain.
 type TLS struct{ Certificate, Key, Authorities string }
 
 // Load reads a cluster file and returns the options of one of its servers. Set Machine before you pass the options to

@@ -34,7 +34,7 @@ var tableDocs = map[string]string{
 		"address, unless `cluster.insecure = true`.\n\n" +
 		"With TLS, a member's `address` accepts only other servers, and clients must connect to its `client_address`.\n" +
 		"`oarlock node` therefore requires at least one member to have a `client_address`.\n\n" +
-		"[A cluster with TLS](operations.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
+		"[A cluster with TLS](tls.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
 		"renew certificates.",
 	"rights": "These lists grant access to clients based on the names in their certificates. **If all lists are empty, every client has\n" +
 		"full access.** Otherwise, a client that is not listed can connect but do nothing else. `\"*\"` matches all clients.\n\n" +
@@ -63,7 +63,7 @@ One TOML file describes a cluster. ` + "`oarlock init`" + ` writes it, and every
 An unknown key causes an error that suggests the closest valid key. If two settings conflict, the error shows both,
 with their values and line numbers.
 
-The environment variable ` + "`OARLOCK_LOG`" + ` sets [what is logged](operations.md#read-the-log).
+The environment variable ` + "`OARLOCK_LOG`" + ` sets [what is logged](logging.md).
 
 This page is generated from the table of keys in package ` + "`config`" + `: ` + "`go test ./config -run Documentation -update`" + `.
 `)

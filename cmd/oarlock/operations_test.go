@@ -15,39 +15,60 @@ import (
 
 var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```\n(?:\n```text\n(.*?)^```\n)?")
 
-// morePatience gives the servers of a cluster.toml that init has just written longer election timeouts.
-const morePatience = `sed -e 's/^# election_timeout_min.*/election_timeout_min = "1s"/' -e 's/^# election_timeout_max.*/election_timeout_max = "1500ms"/' \
+// longerTimeouts gives the servers of a cluster.toml that init has just written longer election timeouts.
+const longerTimeouts = `sed -e 's/^# election_timeout_min.*/election_timeout_min = "1s"/' -e 's/^# election_timeout_max.*/election_timeout_max = "1500ms"/' \
 	cluster.toml >patient.toml && mv patient.toml cluster.toml
 grep -q '^election_timeout_max' cluster.toml
 `
 
-// TestOperationsPageSaysWhatHappens runs the page's commands in one shell, at other ports, and looks for what the page shows,
-// line by line and in order, in what each block printed. "…" stands for anything.
-func TestOperationsPageSaysWhatHappens(t *testing.T) {
+// threeServersLink marks a page whose examples need the cluster that the first two blocks of operations.md start.
+const threeServersLink = "[three local servers](operations.md#start-three-servers)"
+
+// Each page runs alone in an empty directory, so a page cannot depend on the commands of another.
+func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
 	t.Parallel()
 	notShort(t)
+	port := testPorts(t, 12)
+	for _, name := range []string{"operations", "membership", "lost-disk", "backup", "recovery", "tls", "scripting", "logging"} {
+		t.Run(name, func(t *testing.T) {
+			page := readPage(t, name, port)
+			blocks := shellBlock.FindAllStringSubmatch(page, -1)
+			require.NotEmpty(t, blocks)
+			if strings.Contains(page, threeServersLink) {
+				blocks = append(shellBlock.FindAllStringSubmatch(readPage(t, "operations", port), 2), blocks...)
+			}
+			runBlocks(t, blocks)
+		})
+	}
+}
+
+// readPage returns a page of the manual, with its ports replaced by the twelve ports that begin at firstPort.
+func readPage(t *testing.T, name string, firstPort int) string {
+	page, err := os.ReadFile(filepath.Join("..", "..", "docs", name+".md"))
+	require.NoError(t, err)
+	var pairs []string
+	for i := range 12 {
+		pairs = append(pairs, strconv.Itoa(4501+i), strconv.Itoa(firstPort+i))
+	}
+	return strings.NewReplacer(pairs...).Replace(string(page))
+}
+
+// runBlocks runs the matches of shellBlock in one shell. The output of each block must contain the lines that the page
+// shows, in the same order. "…" matches any text.
+func runBlocks(t *testing.T, blocks [][]string) {
 	shell, err := exec.LookPath("sh")
 	if err != nil {
-		t.Skipf("the page is for a shell: %v", err)
+		t.Skipf("the pages need a shell: %v", err)
 	}
-	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "operations.md"))
-	require.NoError(t, err)
-	port := testPorts(t, 12)
-	text := string(page)
-	for i := range 12 {
-		text = strings.ReplaceAll(text, strconv.Itoa(4501+i), strconv.Itoa(port+i))
-	}
-	blocks := shellBlock.FindAllStringSubmatch(text, -1)
-	require.Greater(t, len(blocks), 8)
 	dir := t.TempDir()
-	script := "cd '" + dir + "'\ntrap 'kill -9 $(cat server-*.pid) 2>/dev/null' EXIT\ntrap 'exit 1' TERM\nset -eu\n"
+	script := "cd '" + dir + "'\ntrap 'jobs -p >jobs; kill -9 $(cat jobs) 2>/dev/null || true; wait' EXIT\ntrap 'exit 1' TERM\nset -eu\n"
 	for i, b := range blocks {
 		script += fmt.Sprintf("echo '=== %d'\n%s", i, b[1])
-		if i == 0 { // many servers share a small machine here
-			script += morePatience
+		if strings.HasPrefix(b[1], "oarlock init cluster.toml") { // The test machine may be small and busy.
+			script += longerTimeouts
 		}
 	}
-	script += "wait\necho '=== end'\n"
+	script += "echo '=== end'\n"
 	path := filepath.Join(dir, "page.sh")
 	require.NoError(t, os.WriteFile(path, []byte(script), 0o600))
 	e := runToEnd(t, []string{"PATH=" + filepath.Dir(binary) + ":" + os.Getenv("PATH")}, shell, path)
