@@ -160,12 +160,16 @@ func (c *core) assignReadyLink(l *link) {
 	}
 }
 
-// replaceActiveLink makes l the route's active link and closes the previous one. That link's calls are retried where a
-// retry is safe.
+// replaceActiveLink makes l the route's active link. If the previous server is silent, its link is closed, and the
+// calls are retried where that is safe. A server that is only busy will still refuse the calls in flight, so its link
+// drains. Closing it would leave the outcome of commands without a session unknown.
 func (c *core) replaceActiveLink(l *link) {
-	silent := l.route.active
-	l.route.active, silent.draining = l, true
-	c.abortLink(silent, errLinkReplaced)
+	previous := l.route.active
+	c.startDraining(previous)
+	l.route.active = l
+	if l.route.anyServer || c.now >= c.pingDeadline(previous) {
+		c.abortLink(previous, errLinkReplaced)
+	}
 }
 
 // handleProbeResponse handles the response to a leadership probe. A nil error means that the server is the leader and

@@ -374,3 +374,26 @@ func TestMovedServerIsFoundAtItsAdvertisedAddress(t *testing.T) {
 		}
 	}
 }
+
+func TestSwitchFromABusyFollowerDoesNotLoseACommandWithoutASession(t *testing.T) {
+	s, one := newDriverWithLeader(t, coreOptions{Sessionless: true})
+	s.start(OpPropose, "a")
+	for len(s.dials) == 1 {
+		if len(s.sent[one]) > 0 {
+			s.fail(one, s.takeRequest(one, wire.MethodPropose), ErrBusy)
+		}
+		s.advanceToDeadline()
+	}
+	two := s.connectTo("two", 2)
+	probe := s.advanceUntilProbe(two)
+	for len(s.sent[one]) == 0 {
+		s.advanceToDeadline()
+	}
+	inFlight := s.takeRequest(one, wire.MethodPropose)
+	s.respond(two, wire.AppendClientTrue(nil, probe.ID))
+	require.NotContains(t, s.completed, "a")
+	s.fail(one, inFlight, ErrBusy)
+	require.Contains(t, s.hangups, one)
+	s.succeed(two, s.takeRequest(two, wire.MethodPropose))
+	require.NoError(t, s.completed["a"].Err)
+}

@@ -81,7 +81,7 @@ const (
 // rejectConn sends a client the reason why it is not served, so that it tries another server, and closes the
 // connection.
 func (c *Service) rejectConn(conn net.Conn, why error) {
-	defer conn.Close() //nolint:errcheck // it was never used
+	defer conn.Close() //nolint:errcheck // the connection was rejected, so an error changes nothing
 	c.mu.Lock()
 	tell := !c.closed && c.rejecting < rejectionsMax
 	if tell {
