@@ -111,7 +111,10 @@ func (s *Server) detectProblems() (all []string) {
 func (s *Server) listStoredGroups() {
 	list := func() (err error) {
 		defer panics.Recover(func() string { return "list the log's groups" }, &err)
-		s.storedGroups, err = s.options.Log.Groups()
+		all, err := s.options.Log.Groups()
+		s.storedGroups = slices.DeleteFunc(slices.Clone(all), func(id raft.GroupID) bool {
+			return id != s.options.Group.ID && s.hasLeftStoredGroup(id)
+		})
 		return err
 	}
 	// The groups that the application opens work without the list, so a failure is reported but stops nothing.
@@ -119,6 +122,27 @@ func (s *Server) listStoredGroups() {
 		s.shared.problems.set("stored groups", fmt.Errorf("cannot list the groups in this server's store, so groups "+
 			"that are not open go unnoticed; check the store, and restart the server: %w", err))
 	}
+}
+
+// hasLeftStoredGroup reports whether the group's log shows that this server was removed. The application need not open
+// such a group any more. If the log cannot be read, the group counts as needed, and OpenGroup reports the cause.
+func (s *Server) hasLeftStoredGroup(id raft.GroupID) bool {
+	loaded, err := s.options.Log.Load(id)
+	if err != nil {
+		return false
+	}
+	state, err := nodeState(loaded)
+	if err != nil {
+		return false
+	}
+	// The newest membership need not be known as committed: a leader appends the one without this server only after the
+	// joint membership is committed, so the removal cannot be undone.
+	newest := state.Snapshot.Membership
+	if n := len(state.Memberships); n > 0 && state.Memberships[n-1].Index > state.Snapshot.Index {
+		newest = state.Memberships[n-1].Membership
+	}
+	_, member := newest.Find(s.shared.identity.Server, s.shared.identity.Store)
+	return len(newest.Voters) > 0 && !member
 }
 
 // unopenedGroups returns the groups that are in the log but not open.

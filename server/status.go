@@ -19,6 +19,7 @@ type Status struct {
 	Err      error  // errors that have stopped replicas, or nil if all are running
 	Groups   []GroupStatus
 	// UnopenedGroups lists, in ascending order, the groups that are in the server's store but have not been opened.
+	// It leaves out a group whose log shows that this server was removed.
 	UnopenedGroups []raft.GroupID
 
 	Inbox, Uncommitted, Unapplied BoundStatus // queue usage, summed over all groups

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -124,6 +125,24 @@ func TestSingleGroupCommandsRefuseSeveralGroupsUnlessOneIsChosen(t *testing.T) {
 		var table memberTable
 		require.NoError(t, json.Unmarshal([]byte(oarlock(t, "member", "list", c.path, "--json", "--group", group).succeeds(t)), &table))
 		require.Len(t, table.Members, members, "group %s", group)
+	}
+}
+
+func TestRemovedServerIsReadyWithoutOpeningTheGroup(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	oarlock(t, "member", "remove", c.path, "1", "--group", "2").succeeds(t)
+	eventually(t, "server 1 has applied its removal", func() error {
+		g, _ := c.servers[1].GroupStatus(2)
+		if _, member := g.Membership.Member(1); member || g.Applied < g.MembershipIndex {
+			return fmt.Errorf("%+v", g)
+		}
+		return nil
+	})
+	for id, unopened := range map[raft.ServerID][]raft.GroupID{1: nil, 2: {2, 3}} {
+		c.close(id)
+		c.open(id)
+		require.Equal(t, unopened, c.servers[id].Status().UnopenedGroups, "server %d", id)
 	}
 }
 
