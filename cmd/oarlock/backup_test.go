@@ -147,7 +147,7 @@ func TestRestoreRefusesDamagedBackupsAndUsedDirectories(t *testing.T) {
 	oarlock(t, "backup", old.path, file).succeeds(t)
 	content, err := os.ReadFile(file)
 	require.NoError(t, err)
-	spoilt := func(name string, content []byte) string {
+	writeFile := func(name string, content []byte) string {
 		path := filepath.Join(dir, name)
 		require.NoError(t, os.WriteFile(path, content, 0o600))
 		return path
@@ -157,11 +157,11 @@ func TestRestoreRefusesDamagedBackupsAndUsedDirectories(t *testing.T) {
 	newer[7]++
 	fresh := filepath.Join(dir, "fresh.toml")
 	for path, words := range map[string]string{
-		spoilt("cut", content[:len(content)-3]):  "it ends too early",
-		spoilt("flipped", flipped):               "use another copy of it",
-		spoilt("newer", newer):                   "update oarlock on this machine first",
-		spoilt("letter", []byte("dear backup,")): "not a backup of oarlock",
-		filepath.Join(dir, "missing"):            "no such file",
+		writeFile("cut", content[:len(content)-3]):  "it ends too early",
+		writeFile("flipped", flipped):               "use another copy of it",
+		writeFile("newer", newer):                   "update oarlock on this machine first",
+		writeFile("letter", []byte("dear backup,")): "not a backup of oarlock",
+		filepath.Join(dir, "missing"):               "no such file",
 	} {
 		oarlock(t, "backup", "--check", path).fails(t, exitFailed, path, words)
 		oarlock(t, "init", fresh, "--from-backup", path).fails(t, exitFailed, path, words, "nothing was changed")

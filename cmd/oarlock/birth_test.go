@@ -11,14 +11,14 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestInitOfAFounderIsRefusedWhileAnotherServerKnowsThatTheClusterHasRun(t *testing.T) {
+func TestInitIsRefusedWhileTheClusterRuns(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	lost := c.followers()[0]
 	store := c.asMember(lost).Store
 	c.nodes[lost].kill()
 	require.NoError(t, os.RemoveAll(c.dataDir(lost)))
-	way := []string{
+	advice := []string{
 		"the cluster already exists: server ", " answers at ", "and its membership lists server " + word(lost) + " with store " + store.String(), "nothing was changed",
 		fmt.Sprintf("`oarlock join %s %d`", c.path, lost), fmt.Sprintf("`oarlock member replace %s %d`", c.path, lost),
 	}
@@ -28,17 +28,18 @@ func TestInitOfAFounderIsRefusedWhileAnotherServerKnowsThatTheClusterHasRun(t *t
 		{"node", c.path, word(lost), "--init"},
 		{"cluster", c.path, "3", "--init"},
 	} {
-		oarlock(t, args...).fails(t, exitFailed, way...)
+		oarlock(t, args...).fails(t, exitFailed, advice...)
 		require.NoDirExists(t, c.dataDir(lost))
 	}
-	// When nobody answers nobody knows, and it would be a stranger.
+	// If no server answers, init cannot know that the cluster has run, and succeeds. The others reject the new store
+	// later.
 	for _, n := range c.nodes {
 		n.kill()
 	}
 	oarlock(t, "init", c.path, "--member", word(lost)).succeeds(t)
 }
 
-func TestFileWithServersThatWereAddedIsNoneToBeginWith(t *testing.T) {
+func TestInitIsRefusedIfTheConfigListsAddedMembers(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)
@@ -57,7 +58,7 @@ func TestFileWithServersThatWereAddedIsNoneToBeginWith(t *testing.T) {
 	oarlock(t, "init", c.path, "--member", "1", "--force").succeeds(t)
 }
 
-func TestNodeWhoseJoinWasInterruptedIsToldToRepeatIt(t *testing.T) {
+func TestNodeAdvisesRepeatingAnInterruptedJoin(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	require.NoError(t, os.MkdirAll(c.dataDir(2), 0o700))
@@ -67,7 +68,7 @@ func TestNodeWhoseJoinWasInterruptedIsToldToRepeatIt(t *testing.T) {
 	require.NotContains(t, e.errors, "init")
 }
 
-func TestFoundersAreFormattedOneByOneWhileOthersWaitForThem(t *testing.T) {
+func TestInitialMembersCanBeFormattedOneByOne(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	for _, m := range c.conf.Members {

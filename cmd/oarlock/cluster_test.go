@@ -224,7 +224,7 @@ func (c *testCluster) dataDir(id raft.ServerID) string { return c.conf.DataDir(c
 
 // status returns the status of one server.
 func (c *testCluster) status(id raft.ServerID) (client.Status, error) {
-	return askStatus(c.conf, c.member(id), patience/4)
+	return askAddress(c.conf, c.conf.ClientAddresses()[id], patience/4)
 }
 
 // group returns one server's status of the default group.

@@ -84,7 +84,7 @@ func TestSingleServerStopsIfAllSnapshotsAreDamaged(t *testing.T) {
 	c.writeSnapshots(p, 1)
 	c.nodes[1].kill()
 	kept := c.snapshots(1)
-	sound, err := os.ReadFile(kept[len(kept)-1])
+	intact, err := os.ReadFile(kept[len(kept)-1])
 	require.NoError(t, err)
 	for _, path := range kept {
 		flipMiddleBit(t, path)
@@ -98,7 +98,7 @@ func TestSingleServerStopsIfAllSnapshotsAreDamaged(t *testing.T) {
 		require.Contains(t, e.errors, words)
 	}
 	// The advice in the error works: the server starts again once the snapshot file is restored.
-	require.NoError(t, os.WriteFile(kept[len(kept)-1], sound, 0o600))
+	require.NoError(t, os.WriteFile(kept[len(kept)-1], intact, 0o600))
 	c.start(1)
 	c.kept(c.connect(), p)
 }

@@ -42,11 +42,11 @@ func newDemo() *cobra.Command {
 }
 
 // commandFunc returns a command function that runs the given demo.
-func (o *demoOptions) commandFunc(acts func(*demo, context.Context) error) func(*cobra.Command, []string) error {
+func (o *demoOptions) commandFunc(scenario func(*demo, context.Context) error) func(*cobra.Command, []string) error {
 	return func(c *cobra.Command, _ []string) error {
 		ctx, stop := signalContext(c.Context())
 		defer stop()
-		return runDemo(ctx, *o, acts)
+		return runDemo(ctx, *o, scenario)
 	}
 }
 
@@ -56,7 +56,7 @@ const demoPorts = 5
 // demoTimeout ends a demo that hangs. A normal run takes about half a minute.
 const demoTimeout = 110 * time.Second
 
-func runDemo(ctx context.Context, o demoOptions, acts func(*demo, context.Context) error) (err error) {
+func runDemo(ctx context.Context, o demoOptions, scenario func(*demo, context.Context) error) (err error) {
 	if o.keys < 1 || o.writers < 1 {
 		return withCode(exitUsage, fmt.Errorf("--keys (%d) and --writers (%d) must be positive", o.keys, o.writers))
 	}
@@ -78,7 +78,7 @@ func runDemo(ctx context.Context, o demoOptions, acts func(*demo, context.Contex
 			err = os.RemoveAll(dir)
 		}
 	}()
-	return acts(d, ctx)
+	return scenario(d, ctx)
 }
 
 func demoDir(dir string) (path string, made bool, err error) {
@@ -116,13 +116,13 @@ func (d *demo) killServers(ctx context.Context) error {
 	d.view.printSection(fmt.Sprintf("%d writers put unique keys while servers are killed", d.options.writers))
 	d.load = startLoad(ctx, d.cluster.client, d.options.writers, d.view)
 	defer d.load.stop()
-	for act := range 4 {
+	for step := range 4 {
 		// Spread the kills over the run: each waits for its share of the keys to be written.
-		if err := d.load.waitFor(ctx, d.options.keys*(act+1)/6); err != nil {
+		if err := d.load.waitFor(ctx, d.options.keys*(step+1)/6); err != nil {
 			return err
 		}
 		kill := d.killLeader
-		if act == 2 {
+		if step == 2 {
 			kill = d.killFollower
 		}
 		if err := kill(ctx); err != nil {

@@ -54,11 +54,11 @@ func (c *demoCluster) start(conf *config.Config, dir string) error {
 
 // startMember starts the process of one more member.
 func (c *demoCluster) startMember(m config.Member, dir string) (*demoProcess, error) {
-	look, err := client.New(client.Options{Servers: []string{m.Address}, Cluster: c.conf.Cluster, Sessionless: true})
+	direct, err := client.New(client.Options{Servers: []string{m.Address}, Cluster: c.conf.Cluster, Sessionless: true})
 	if err != nil {
 		return nil, err
 	}
-	p := &demoProcess{member: m, configPath: c.conf.Path(), client: look, logPath: filepath.Join(dir, fmt.Sprintf("server-%d.log", m.ID))}
+	p := &demoProcess{member: m, configPath: c.conf.Path(), client: direct, logPath: filepath.Join(dir, fmt.Sprintf("server-%d.log", m.ID))}
 	c.processes = append(c.processes, p)
 	return p, p.start()
 }

@@ -41,15 +41,15 @@ func (d *demo) growAndShrink(ctx context.Context) error {
 	}
 	defer d.stopMeasurement() //nolint:errcheck // verifyMeasurement reports the errors that matter.
 	d.view.printSection(fmt.Sprintf("%d writers put unique keys while four servers join", d.options.writers))
-	acts := []func(context.Context) error{
+	steps := []func(context.Context) error{
 		d.addServersStep(2), d.addServersStep(3), d.addServersStep(4, 5), d.compareStates,
 		d.removeServersStep(1), d.removeServersStep(2, 3), d.removeServersStep(5),
 	}
-	for n, act := range acts {
-		if err := d.load.waitFor(ctx, d.options.keys*(n+1)/(len(acts)+1)); err != nil {
+	for n, step := range steps {
+		if err := d.load.waitFor(ctx, d.options.keys*(n+1)/(len(steps)+1)); err != nil {
 			return err
 		}
-		if err := act(ctx); err != nil {
+		if err := step(ctx); err != nil {
 			return err
 		}
 	}
@@ -186,8 +186,8 @@ func (d *demo) stopRemovedServer(ctx context.Context, p *demoProcess) error {
 
 // compareStates suspends the writers and checks that all servers have the same state.
 func (d *demo) compareStates(ctx context.Context) error {
-	goOn := d.load.rest()
-	defer goOn()
+	resume := d.load.rest()
+	defer resume()
 	states, err := d.cluster.collectStates(ctx)
 	if err != nil {
 		return fmt.Errorf("comparing the servers' states: %w", err)

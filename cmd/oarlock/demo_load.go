@@ -57,7 +57,7 @@ func startLoadWith(ctx context.Context, clients []*client.Client, writers int, v
 }
 
 // suspend waits for the writes in flight, and blocks new ones until the returned function is called.
-func (l *demoLoad) rest() (goOn func()) {
+func (l *demoLoad) rest() (resume func()) {
 	l.gate.Lock()
 	l.pauses.suspend()
 	return l.gate.Unlock
@@ -136,9 +136,9 @@ func (l *demoLoad) probe(ctx context.Context, since time.Time) (time.Duration, e
 
 // finish stops the load after every write in flight has completed, and returns the first failure.
 func (l *demoLoad) finish() error {
-	goOn := l.rest()
+	resume := l.rest()
 	l.cancel()
-	goOn()
+	resume()
 	l.wg.Wait()
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -90,10 +90,10 @@ func (p *pauseTracker) latestStep() stepPause {
 func (s stepPause) blamesServers() bool { return s.stall < s.pause/4 }
 
 // worstOverTarget returns the step with the longest pause that exceeds the target and is not explained by a stall.
-func (p *pauseTracker) worstOverTarget(aim time.Duration) (worst stepPause, found bool) {
+func (p *pauseTracker) worstOverTarget(target time.Duration) (worst stepPause, found bool) {
 	steps, _ := p.allSteps()
 	for _, s := range steps {
-		if s.pause > aim && s.blamesServers() && s.pause > worst.pause {
+		if s.pause > target && s.blamesServers() && s.pause > worst.pause {
 			worst, found = s, true
 		}
 	}
@@ -174,16 +174,16 @@ func (p *pauseTracker) measureSyncStalls(f *os.File, end <-chan struct{}) error 
 }
 
 // printPauses prints each step's longest pause, compares it with the target, and mentions the machine's stalls.
-func (v *demoView) printPauses(p *pauseTracker, aim time.Duration) {
+func (v *demoView) printPauses(p *pauseTracker, target time.Duration) {
 	steps, worst := p.allSteps()
-	v.printSection(fmt.Sprintf("longest time without an acknowledged write in each step (target: at most %s)", formatMillis(aim)))
+	v.printSection(fmt.Sprintf("longest time without an acknowledged write in each step (target: at most %s)", formatMillis(target)))
 	for _, s := range steps {
 		v.printLine("%-52s %8s%s", s.name, formatMillis(s.pause), stallNote(s))
 	}
-	long, judged := p.worstOverTarget(aim)
+	long, judged := p.worstOverTarget(target)
 	switch {
-	case worst.pause <= aim:
-		v.print("", "\n             never longer than %s: %d%% of the target", formatMillis(worst.pause), 100*worst.pause/aim)
+	case worst.pause <= target:
+		v.print("", "\n             never longer than %s: %d%% of the target", formatMillis(worst.pause), 100*worst.pause/target)
 	case judged:
 		v.print("31", "\n             LONGER than the target: %s, in step %q", formatMillis(long.pause), long.name)
 	default:

@@ -46,7 +46,7 @@ func (d *demo) recoverCluster(ctx context.Context) error {
 		return err
 	}
 	d.load.mu.Lock()
-	promised := slices.Clone(d.load.keys)
+	ackedBeforeBackup := slices.Clone(d.load.keys)
 	d.load.mu.Unlock()
 	file := filepath.Join(d.dir, "demo.backup")
 	began := time.Now()
@@ -65,16 +65,16 @@ func (d *demo) recoverCluster(ctx context.Context) error {
 	if err := d.load.finish(); err != nil {
 		return err
 	}
-	left, err := d.loseMajority(ctx)
+	survivorBackup, err := d.loseMajority(ctx)
 	if err != nil {
 		return err
 	}
-	if err := d.restoreAndCheck(ctx, demoRestore{file: left, port: 4, description: "everything that was acknowledged", keys: d.load.keys}); err != nil {
+	if err := d.restoreAndCheck(ctx, demoRestore{file: survivorBackup, port: 4, description: "everything that was acknowledged", keys: d.load.keys}); err != nil {
 		return err
 	}
 	return d.restoreAndCheck(ctx, demoRestore{
-		file: file, port: 5, description: "everything that was acknowledged before the backup", keys: promised,
-		whileRunning: func(c *demoCluster) error { return d.undoMistake(ctx, c, promised) },
+		file: file, port: 5, description: "everything that was acknowledged before the backup", keys: ackedBeforeBackup,
+		whileRunning: func(c *demoCluster) error { return d.undoMistake(ctx, c, ackedBeforeBackup) },
 	})
 }
 

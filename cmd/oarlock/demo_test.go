@@ -53,10 +53,10 @@ func startInProcessServer(t *testing.T) *demoProcess {
 	s, err := conf.OpenServer(1, kv.New(), nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
-	look, err := client.New(client.Options{Servers: []string{conf.Members[0].Address}, Sessionless: true})
+	direct, err := client.New(client.Options{Servers: []string{conf.Members[0].Address}, Sessionless: true})
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, look.Close()) })
-	return &demoProcess{member: conf.Members[0], client: look}
+	t.Cleanup(func() { require.NoError(t, direct.Close()) })
+	return &demoProcess{member: conf.Members[0], client: direct}
 }
 
 // finishedDemo returns a demo that is ready for its final check: every given server has acknowledged the keys.
@@ -85,8 +85,8 @@ func propose(t *testing.T, s *demoProcess, command []byte) {
 func TestDemoDetectsLostKeys(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		spoil func(t *testing.T, s *demoProcess)
-		lost  int
+		corrupt func(t *testing.T, s *demoProcess)
+		lost    int
 	}{
 		"nothing":       {func(*testing.T, *demoProcess) {}, 0},
 		"a key is gone": {func(t *testing.T, s *demoProcess) { propose(t, s, kv.Delete(demoKey(7))) }, 1},
@@ -100,7 +100,7 @@ func TestDemoDetectsLostKeys(t *testing.T) {
 			var out bytes.Buffer
 			s := startInProcessServer(t)
 			d := finishedDemo(t, &out, 20, s, s, s)
-			c.spoil(t, s)
+			c.corrupt(t, s)
 			err := d.verify(t.Context())
 			require.Contains(t, out.String(), fmt.Sprintf("read back 20 acknowledged keys: %d missing or wrong", c.lost))
 			if c.lost == 0 {

@@ -29,32 +29,32 @@ func (c *testCluster) startWithFiles(id raft.ServerID, files int) {
 
 // openIdleClient connects to a server, sends one hello request and keeps the connection open. It returns the server's
 // response and a function that closes the connection.
-func openIdleClient(t *testing.T, address string) (said wire.ClientResponse, leave func(), err error) {
+func openIdleClient(t *testing.T, address string) (response wire.ClientResponse, disconnect func(), err error) {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
-		return said, nil, err
+		return response, nil, err
 	}
-	leave = func() { conn.Close() }
-	t.Cleanup(leave)
+	disconnect = func() { conn.Close() }
+	t.Cleanup(disconnect)
 	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
-		return said, leave, err
+		return response, disconnect, err
 	}
 	hello := wire.ClientRequest{ID: 1, Method: wire.MethodHello, Version: wire.ClientVersion}
 	if _, err := conn.Write(wire.AppendClientRequest(nil, &hello)); err != nil {
-		return said, leave, err
+		return response, disconnect, err
 	}
 	r := wire.NewClientReader(conn, 1<<20, true)
 	for {
 		raw, err := r.Buffered()
 		if err != nil {
-			return said, leave, err
+			return response, disconnect, err
 		}
 		if raw != nil {
-			said, err = wire.ParseClientResponse(raw)
-			return said, leave, err
+			response, err = wire.ParseClientResponse(raw)
+			return response, disconnect, err
 		}
 		if err := r.Fill(); err != nil {
-			return said, leave, err
+			return response, disconnect, err
 		}
 	}
 }
@@ -67,20 +67,20 @@ func TestClientsCannotExhaustFileDescriptors(t *testing.T) {
 	for _, m := range c.conf.Members {
 		c.startWithFiles(m.ID, files)
 	}
-	again := c.followers()[0]
+	restarted := c.followers()[0]
 	writer, kept := c.connect(), make(promise)
 	c.write(writer, kept, "before", 1, 0)
 	var clients []func()
 	for _, m := range c.conf.Members {
 		served, refused := 0, 0
 		for range files {
-			said, leave, err := openIdleClient(t, m.Address)
+			response, disconnect, err := openIdleClient(t, m.Address)
 			switch {
-			case err == nil && !said.Notification:
+			case err == nil && !response.Notification:
 				served++
-				clients = append(clients, leave)
+				clients = append(clients, disconnect)
 			case err == nil:
-				require.ErrorIs(t, said.Err, wire.ErrBusy)
+				require.ErrorIs(t, response.Err, wire.ErrBusy)
 				refused++
 			// under a flood, the server closes some connections without a reason
 			case !errors.Is(err, syscall.ECONNRESET):
@@ -93,18 +93,18 @@ func TestClientsCannotExhaustFileDescriptors(t *testing.T) {
 	c.write(writer, kept, "large", 60, 100<<10) // these writes force the log to open new files
 
 	// A restarted server can still connect to peers whose client connections are all in use.
-	c.startWithFiles(again, files)
+	c.startWithFiles(restarted, files)
 	eventually(t, "the server that has started again hears a leader", func() error {
-		g, err := c.group(again)
+		g, err := c.group(restarted)
 		if err == nil && g.Leader == 0 {
 			err = errors.New("it knows no leader")
 		}
 		return err
 	})
-	for _, leave := range clients {
-		leave()
+	for _, disconnect := range clients {
+		disconnect()
 	}
-	c.caughtUp(again, c.leader())
+	c.caughtUp(restarted, c.leader())
 	c.kept(writer, kept)
 	for id, n := range c.nodes {
 		require.NotContains(t, n.log.String(), "too many open files", "server %d", id)

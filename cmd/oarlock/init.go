@@ -18,7 +18,7 @@ import (
 
 func newInit() *cobra.Command {
 	var members, port int
-	var only uint64
+	var onlyMember uint64
 	var data string
 	var force bool
 	var backup restoreFlags
@@ -37,33 +37,33 @@ func newInit() *cobra.Command {
 			return withCode(exitUsage, errors.New("--until needs --from-backup"))
 		}
 		if backup.from != "" && !c.Flags().Changed("members") {
-			members = 1 // the others join
+			members = 1 // The other servers join after the restore.
 		}
 		conf, fresh, err := loadOrGenerate(c, path, members, data, port)
 		if err != nil {
 			return err
 		}
 		if backup.from != "" {
-			return backup.restore(path, conf, fresh, only)
+			return backup.restore(path, conf, fresh, onlyMember)
 		}
 		chosen := conf.Members
-		if only != 0 {
-			m, err := conf.Member(raft.ServerID(only))
+		if onlyMember != 0 {
+			m, err := conf.Member(raft.ServerID(onlyMember))
 			if err != nil {
 				return withCode(exitUsage, err)
 			}
 			chosen = []config.Member{m}
 		}
-		if !fresh { // nobody can know of a cluster that was named just now
-			if err := refuseLost(conf, chosen, force); err != nil {
+		if !fresh { // A cluster whose id was just generated cannot have run.
+			if err := refuseSecondBootstrap(conf, chosen, force); err != nil {
 				return err
 			}
 		}
-		wayOut := "nothing was changed"
-		if only == 0 {
-			wayOut += "; to format only one member, use --member ID"
+		advice := "nothing was changed"
+		if onlyMember == 0 {
+			advice += "; to format only one member, use --member ID"
 		}
-		if err := formatMembers(conf, chosen, wayOut); err != nil {
+		if err := formatMembers(conf, chosen, advice); err != nil {
 			return err
 		}
 		for _, m := range chosen {
@@ -76,12 +76,12 @@ func newInit() *cobra.Command {
 	c.Flags().IntVar(&members, "members", 3, "number of servers (only for a new CONFIG)")
 	c.Flags().IntVar(&port, "port", 4501, "port of the first server (only for a new CONFIG)")
 	c.Flags().StringVar(&data, "data", "data", "parent of the data directories, relative to CONFIG (only for a new CONFIG)")
-	c.Flags().Uint64Var(&only, "member", 0, "format only the member with this id")
+	c.Flags().Uint64Var(&onlyMember, "member", 0, "format only the member with this id")
 	c.Flags().BoolVar(&force, "force", false, "format even if CONFIG lists members added later (founder = false)")
 	return c
 }
 
-// loadOrGenerate reads the config, or writes one, which is fresh then.
+// loadOrGenerate loads the configuration file, or generates it if it is missing. fresh reports that it was generated.
 func loadOrGenerate(c *cobra.Command, path string, members int, data string, port int) (conf *config.Config, fresh bool, err error) {
 	conf, err = config.Load(path)
 	if !errors.Is(err, os.ErrNotExist) {
@@ -105,18 +105,18 @@ func loadOrGenerate(c *cobra.Command, path string, members int, data string, por
 	return conf, true, nil
 }
 
-// formatMembers makes the stores of the given members. If one is there already, that is an error and no store is made.
-func formatMembers(c *config.Config, members []config.Member, wayOut string) error {
-	// Those that have something are asked first: the refusal then comes before anything was changed.
+// formatMembers formats the stores of the given members. If any of them already has a store, it fails and formats none.
+func formatMembers(c *config.Config, members []config.Member, advice string) error {
+	// Directories that are not empty come first, so that an existing store is found before anything has been changed.
 	order := slices.Clone(members)
-	slices.SortStableFunc(order, func(a, b config.Member) int { return cmp.Compare(emptiness(c, a), emptiness(c, b)) })
+	slices.SortStableFunc(order, func(a, b config.Member) int { return cmp.Compare(emptyDirRank(c, a), emptyDirRank(c, b)) })
 	for _, m := range order {
 		if err := os.MkdirAll(filepath.Dir(c.DataDir(m)), 0o700); err != nil {
 			return err
 		}
 		if err := c.Format(m.ID); err != nil {
 			if errors.Is(err, persistentlog.ErrFormatted) {
-				return fmt.Errorf("server %d: %w; %s", m.ID, err, wayOut)
+				return fmt.Errorf("server %d: %w; %s", m.ID, err, advice)
 			}
 			return fmt.Errorf("server %d: %w", m.ID, err)
 		}
@@ -124,16 +124,16 @@ func formatMembers(c *config.Config, members []config.Member, wayOut string) err
 	return nil
 }
 
-// emptiness is 1 for a member without a data directory, or with an empty one.
-func emptiness(c *config.Config, m config.Member) int {
+// emptyDirRank returns 1 if a member's data directory is missing or empty, and 0 otherwise. It is a sort key.
+func emptyDirRank(c *config.Config, m config.Member) int {
 	if entries, err := os.ReadDir(c.DataDir(m)); err != nil || len(entries) == 0 {
 		return 1
 	}
 	return 0
 }
 
-// memberOf reads ID: which member of the file this server is.
-func memberOf(c *config.Config, word string) (config.Member, error) {
+// parseMember returns the member that the ID argument names.
+func parseMember(c *config.Config, word string) (config.Member, error) {
 	id, err := strconv.ParseUint(word, 10, 64)
 	if err != nil {
 		return config.Member{}, withCode(exitUsage, fmt.Errorf("ID %q is not a number; use the id of a member in %s", word, c.Path()))

@@ -58,12 +58,12 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	if !fresh {
 		// Restoring a second server would create a second cluster with the same id. The file's founder settings are not
 		// checked, because they may come from the old cluster.
-		if err := refuseLost(conf, []config.Member{m}, true); err != nil {
+		if err := refuseSecondBootstrap(conf, []config.Member{m}, true); err != nil {
 			return err
 		}
 	}
 	parent := filepath.Dir(conf.DataDir(m))
-	hadParent := isThere(parent)
+	hadParent := pathExists(parent)
 	o, err := f.options()
 	if err == nil {
 		err = os.MkdirAll(parent, 0o700)
@@ -73,12 +73,12 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 		info, err = conf.RestoreFile(m.ID, f.from, o)
 	}
 	if err != nil {
-		if !hadParent && isThere(parent) {
+		if !hadParent && pathExists(parent) {
 			err = errors.Join(err, os.Remove(parent))
 		}
 		if fresh {
-			if kept := os.Remove(path); kept != nil {
-				err = fmt.Errorf("%w (cannot remove %s, which this command wrote: %w)", err, path, kept)
+			if removeErr := os.Remove(path); removeErr != nil {
+				err = fmt.Errorf("%w (cannot remove %s, which this command wrote: %w)", err, path, removeErr)
 			} else {
 				err = fmt.Errorf("%w; removed %s, which this command had just created", err, path)
 			}

@@ -64,9 +64,9 @@ func join(path, word string, f joinFlags) error {
 		err = formatJoining(conf, m)
 	}
 	if err != nil {
-		if kept := file.undo(); kept != nil {
+		if undoErr := file.undo(); undoErr != nil {
 			err = fmt.Errorf("%w (cannot remove member %d from %s: %w; remove it by hand, then repeat the command)",
-				err, id, path, kept)
+				err, id, path, undoErr)
 		}
 		return err
 	}
@@ -165,13 +165,13 @@ func prepareJoinConfig(path string, id raft.ServerID, f joinFlags) (conf *config
 	if clientTLS == (config.TLS{}) {
 		clientTLS = conf.TLSFor(config.Member{ID: id}) // A server's certificate also works as a client certificate.
 	}
-	m, absent := conf.Member(id)
+	m, notListed := conf.Member(id)
 	switch {
-	case absent == nil && f.matchMember(m): // This is also the case when an interrupted join is repeated.
+	case notListed == nil && f.matchMember(m): // This is also the case when an interrupted join is repeated.
 		return conf, configEdit{alreadyListed: true}, checkListedMember(conf, m, f)
 	case f.from != "":
 		return nil, file, withCode(exitUsage, fmt.Errorf("%s exists, but --from is only for creating a new file; %s", path, useOrRemoveAdvice))
-	case absent == nil:
+	case notListed == nil:
 		return nil, file, withCode(exitUsage, fmt.Errorf("%s already lists member %d; "+
 			"leave out --address, --listen, --client-address and --data, or edit the file", path, id))
 	case f.address == "":

@@ -21,10 +21,10 @@ func TestJoinRefusesTheIDOfARunningServer(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	dir := t.TempDir()
-	path, door := filepath.Join(dir, "two.toml"), c.member(1).Address
-	wrong := []string{"join", path, "1", "--from", door, "--address", anAddress(t)}
+	path, serverAddress := filepath.Join(dir, "two.toml"), c.member(1).Address
+	wrong := []string{"join", path, "1", "--from", serverAddress, "--address", anAddress(t)}
 	for range 2 { // the first attempt must leave nothing behind that changes the second
-		oarlock(t, wrong...).fails(t, exitFailed, "server 1 is running at "+door, "an id that has never been used", "to replace the store of server 1, stop that server first")
+		oarlock(t, wrong...).fails(t, exitFailed, "server 1 is running at "+serverAddress, "an id that has never been used", "to replace the store of server 1, stop that server first")
 	}
 	left, err := os.ReadDir(dir)
 	require.NoError(t, err)
@@ -37,7 +37,7 @@ func TestJoinRefusesTheIDOfARunningServer(t *testing.T) {
 	content, err := os.ReadFile(c.path)
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(copied, content, 0o600))
-	oarlock(t, "join", copied, "1").fails(t, exitFailed, "server 1 is running at "+door)
+	oarlock(t, "join", copied, "1").fails(t, exitFailed, "server 1 is running at "+serverAddress)
 	require.NoDirExists(t, filepath.Join(filepath.Dir(copied), "data"))
 }
 

@@ -55,11 +55,11 @@ func newLeader() *cobra.Command {
 }
 
 // changeLeader sends a request that moves leadership, and then prints the new leader.
-func (g *adminCall) changeLeader(order func() error) error {
+func (g *adminCall) changeLeader(request func() error) error {
 	if err := g.prepareChange(); err != nil {
 		return err
 	}
-	err := order()
+	err := request()
 	if errors.Is(err, client.ErrUnknown) {
 		return fmt.Errorf("%w; leadership may have been transferred: see `oarlock leader show %s`", err, g.targetArgs())
 	}
@@ -69,8 +69,8 @@ func (g *adminCall) changeLeader(order func() error) error {
 	return g.printLeader("now ", g.flags.timeout)
 }
 
-func (g *adminCall) printLeader(since string, patience time.Duration) error {
-	at, _, err := g.askLeader(patience, time.Time{})
+func (g *adminCall) printLeader(prefix string, waitMax time.Duration) error {
+	at, _, err := g.askLeader(waitMax, time.Time{})
 	if err != nil {
 		return err
 	}
@@ -79,6 +79,6 @@ func (g *adminCall) printLeader(since string, patience time.Duration) error {
 	if g.flags.json {
 		return printJSON(l)
 	}
-	fmt.Printf("%sserver %d is leader in term %d, at %s\n", since, l.Leader, l.Term, l.Address)
+	fmt.Printf("%sserver %d is leader in term %d, at %s\n", prefix, l.Leader, l.Term, l.Address)
 	return nil
 }

@@ -50,15 +50,15 @@ func findGroup(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
 // askMembers requests the status of the servers concurrently, and sends each answer as soon as it arrives.
 func askMembers(conf *config.Config, addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) <-chan askedMember {
 	// The buffer holds all answers, so the goroutines end even if the caller stops reading.
-	told := make(chan askedMember, len(addresses))
+	answers := make(chan askedMember, len(addresses))
 	for id, address := range addresses {
 		go func() {
 			a := askedMember{id: id, address: address}
 			a.status, a.err = askServer(conf, address, group, timeout)
-			told <- a
+			answers <- a
 		}()
 	}
-	return told
+	return answers
 }
 
 // leaderSearch collects the members' answers until one of them reports itself as the group's leader.
@@ -69,9 +69,9 @@ type leaderSearch struct {
 }
 
 func (o *leaderSearch) collectAnswers(conf *config.Config, addresses map[raft.ServerID]string) {
-	told := askMembers(conf, addresses, o.group, statusTimeout)
+	answers := askMembers(conf, addresses, o.group, statusTimeout)
 	for range addresses {
-		a := <-told
+		a := <-answers
 		o.answers = append(o.answers, a)
 		if a.leads(o.group) {
 			o.leader = &a
@@ -104,19 +104,19 @@ func searchLeader(conf *config.Config, group raft.GroupID) *leaderSearch {
 
 // mostCurrent returns the answer of the member with the highest commit index, or nil if no member has bootstrapped the
 // group. It also returns the leader that any member reports, or 0.
-func (o *leaderSearch) mostCurrent() (most *askedMember, named raft.ServerID) {
+func (o *leaderSearch) mostCurrent() (current *askedMember, reportedLeader raft.ServerID) {
 	var best client.GroupStatus
 	for i := range o.answers {
 		g, ok := o.answers[i].group(o.group)
 		if ok && g.Leader != 0 {
-			named = g.Leader
+			reportedLeader = g.Leader
 		}
 		if ok && g.Born && len(g.Membership.Membership.Voters) > 0 &&
-			(most == nil || g.Commit > best.Commit || g.Commit == best.Commit && g.Term > best.Term) {
-			most, best = &o.answers[i], g
+			(current == nil || g.Commit > best.Commit || g.Commit == best.Commit && g.Term > best.Term) {
+			current, best = &o.answers[i], g
 		}
 	}
-	return most, named
+	return current, reportedLeader
 }
 
 // noLeaderError explains why a command found no leader.
@@ -126,21 +126,21 @@ func (e *noLeaderError) Error() string { return e.text }
 
 // explainNoLeader returns an error that says, as far as the answers show, why there is no leader.
 func (o *leaderSearch) explainNoLeader(path string) error {
-	var silent []raft.ServerID
+	var unreachable []raft.ServerID
 	for _, a := range o.answers {
 		if a.err != nil {
-			silent = append(silent, a.id)
+			unreachable = append(unreachable, a.id)
 		}
 	}
-	slices.Sort(silent)
-	most, named := o.mostCurrent()
-	say := func(format string, args ...any) error {
+	slices.Sort(unreachable)
+	current, reportedLeader := o.mostCurrent()
+	newError := func(format string, args ...any) error {
 		text := []string{"no leader"}
-		if named != 0 {
+		if reportedLeader != 0 {
 			text[0] = "the leader does not answer"
 		}
-		if len(silent) > 0 {
-			text = append(text, fmt.Sprintf("servers %v do not answer (start them: `oarlock node %s ID`)", silent, path))
+		if len(unreachable) > 0 {
+			text = append(text, fmt.Sprintf("servers %v do not answer (start them: `oarlock node %s ID`)", unreachable, path))
 		}
 		if format != "" {
 			text = append(text, fmt.Sprintf(format, args...))
@@ -149,31 +149,31 @@ func (o *leaderSearch) explainNoLeader(path string) error {
 		return &noLeaderError{strings.Join(text, "; ")}
 	}
 	switch {
-	case most == nil && len(silent) == len(o.answers):
-		return say("")
-	case most == nil && o.group != raft.DefaultGroup:
-		return say("none of the servers that answer runs group %d", o.group)
-	case most == nil:
-		return say("the servers that answer are not part of a running cluster yet")
+	case current == nil && len(unreachable) == len(o.answers):
+		return newError("")
+	case current == nil && o.group != raft.DefaultGroup:
+		return newError("none of the servers that answer runs group %d", o.group)
+	case current == nil:
+		return newError("the servers that answer are not part of a running cluster yet")
 	}
-	alive, voters := o.availableVoters(most)
+	alive, voters := o.availableVoters(current)
 	switch {
 	case len(alive) < voters/2+1:
-		return say("no majority: %d of %d voters are needed, but only these are available: %v", voters/2+1, voters, alive)
-	case named != 0:
-		return say("other servers report server %d as leader, but it did not confirm its leadership to this command", named)
+		return newError("no majority: %d of %d voters are needed, but only these are available: %v", voters/2+1, voters, alive)
+	case reportedLeader != 0:
+		return newError("other servers report server %d as leader, but it did not confirm its leadership to this command", reportedLeader)
 	}
-	return say("a majority is available, so an election may be under way")
+	return newError("a majority is available, so an election may be under way")
 }
 
 // availableVoters returns the voters that can take part in an election, and the total number of voters. It uses the
-// membership in the answer most.
-func (o *leaderSearch) availableVoters(most *askedMember) (alive []raft.ServerID, voters int) {
-	g, _ := most.group(o.group)
+// membership in the answer current.
+func (o *leaderSearch) availableVoters(current *askedMember) (alive []raft.ServerID, voters int) {
+	g, _ := current.group(o.group)
 	for _, v := range g.Membership.Membership.Voters {
 		for i := range o.answers {
 			a := &o.answers[i]
-			if its, ok := a.group(o.group); ok && a.status.Server == v.ID && a.status.Store == v.Store && its.Fenced == "" && !its.LostData {
+			if replica, ok := a.group(o.group); ok && a.status.Server == v.ID && a.status.Store == v.Store && replica.Fenced == "" && !replica.LostData {
 				alive = append(alive, v.ID)
 			}
 		}
@@ -188,13 +188,13 @@ func (g *adminCall) electionTime() time.Duration {
 }
 
 // findLeader repeats the search until it finds a leader, the given time has passed, or the command's context is done.
-func (g *adminCall) findLeader(patience time.Duration) (*leaderSearch, error) {
+func (g *adminCall) findLeader(waitMax time.Duration) (*leaderSearch, error) {
 	for began := time.Now(); ; {
 		o := searchLeader(g.conf, g.group)
 		if o.leader != nil {
 			return o, nil
 		}
-		if time.Since(began) >= patience || g.ctx.Err() != nil {
+		if time.Since(began) >= waitMax || g.ctx.Err() != nil {
 			return o, o.explainNoLeader(g.conf.Path())
 		}
 		pause(g.ctx, retryPause)
@@ -217,7 +217,7 @@ func (g *adminCall) awaitLeader() error {
 	if err == nil || g.ctx.Err() != nil {
 		return err
 	}
-	if _, named := o.mostCurrent(); named != 0 {
+	if _, reportedLeader := o.mostCurrent(); reportedLeader != 0 {
 		return nil
 	}
 	fmt.Fprintf(os.Stderr, "%v; waiting up to %v for a leader\n", err, g.flags.timeout)
@@ -227,8 +227,8 @@ func (g *adminCall) awaitLeader() error {
 
 // explainTimeout adds to a timeout error that there is no leader, if that is the case.
 func (g *adminCall) explainTimeout(err error) error {
-	var nobody *noLeaderError
-	if err == nil || !errors.Is(err, context.DeadlineExceeded) || errors.As(err, &nobody) {
+	var noLeader *noLeaderError
+	if err == nil || !errors.Is(err, context.DeadlineExceeded) || errors.As(err, &noLeader) {
 		return err
 	}
 	if o := searchLeader(g.conf, g.group); o.leader == nil {
@@ -250,15 +250,15 @@ type leaderReport struct {
 // askLeader finds the leader and asks it for the members, which confirms its leadership. If that fails, it returns the
 // other members' answers with the error. If since is not zero, askLeader waits until every member has answered the
 // leader after that moment, so that a server which has just died is not reported as running.
-func (g *adminCall) askLeader(patience time.Duration, since time.Time) (at leaderReport, o *leaderSearch, err error) {
+func (g *adminCall) askLeader(waitMax time.Duration, since time.Time) (at leaderReport, o *leaderSearch, err error) {
 	for began := time.Now(); ; {
-		if o, err = g.findLeader(patience - time.Since(began)); err != nil {
+		if o, err = g.findLeader(waitMax - time.Since(began)); err != nil {
 			return at, o, err
 		}
 		if at, err = g.queryLeader(o.leader.address, since); err == nil {
 			return at, o, nil
 		}
-		if time.Since(began) >= patience || g.ctx.Err() != nil {
+		if time.Since(began) >= waitMax || g.ctx.Err() != nil {
 			return at, o, fmt.Errorf("server %d reports itself as leader but did not confirm it: %w", o.leader.id, err)
 		}
 		pause(g.ctx, retryPause)

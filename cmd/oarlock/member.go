@@ -226,10 +226,10 @@ func newMemberCancel() *cobra.Command {
 const retryPause = 100 * time.Millisecond
 
 // retryWhile repeats ask for up to two election timeouts while it fails with the given temporary error.
-func (g *adminCall) retryWhile(passes error, ask func() error) error {
+func (g *adminCall) retryWhile(temporary error, ask func() error) error {
 	err := ask()
-	waits := func() bool { return errors.Is(err, passes) && !errors.Is(err, client.ErrUnknown) }
-	for began := time.Now(); waits() && time.Since(began) < 2*g.conf.Timing.ElectionTimeoutMax; {
+	shouldRetry := func() bool { return errors.Is(err, temporary) && !errors.Is(err, client.ErrUnknown) }
+	for began := time.Now(); shouldRetry() && time.Since(began) < 2*g.conf.Timing.ElectionTimeoutMax; {
 		select {
 		case <-g.ctx.Done():
 			return err

@@ -96,10 +96,10 @@ func parseChangeArgs(words []string) (list []changeArg, err error) {
 // checkFlagsApply rejects a flag that applies to none of the changes, or that is ambiguous because it applies to
 // several.
 func (f *memberFlags) checkFlagsApply(named []changeArg) error {
-	added, newcomers := 0, []changeArg(nil)
+	added, newStores := 0, []changeArg(nil)
 	for _, n := range named {
 		if n.verb.hasNewStore {
-			newcomers = append(newcomers, n)
+			newStores = append(newStores, n)
 		}
 		if n.verb.kind == raft.ChangeAddVoter {
 			added++
@@ -110,12 +110,12 @@ func (f *memberFlags) checkFlagsApply(named []changeArg) error {
 	}
 	for _, flag := range []struct{ name, value string }{{"--store", f.store}, {"--address", f.address}} {
 		switch {
-		case flag.value == "" || len(newcomers) == 1:
-		case len(newcomers) == 0:
+		case flag.value == "" || len(newStores) == 1:
+		case len(newStores) == 0:
 			return fmt.Errorf("%s applies only to a server that is added or replaced", flag.name)
 		default:
 			return fmt.Errorf("%s applies to one server, but you specified %d servers; write ID@HOST:PORT for each, or add one server at a time",
-				flag.name, len(newcomers))
+				flag.name, len(newStores))
 		}
 	}
 	if f.address != "" {
@@ -123,8 +123,8 @@ func (f *memberFlags) checkFlagsApply(named []changeArg) error {
 			return fmt.Errorf("--address: %w", err)
 		}
 	}
-	if f.address != "" && newcomers[0].address != "" {
-		return fmt.Errorf("server %d has two addresses: %s after its id, and --address %s; specify only one", newcomers[0].id, newcomers[0].address, f.address)
+	if f.address != "" && newStores[0].address != "" {
+		return fmt.Errorf("server %d has two addresses: %s after its id, and --address %s; specify only one", newStores[0].id, newStores[0].address, f.address)
 	}
 	return nil
 }
@@ -142,25 +142,25 @@ func parseServerID(word string) (raft.ServerID, error) {
 // asks the server for its store id, which also proves that the server runs.
 func (g *adminCall) resolveNewMember(n changeArg) (raft.Member, error) {
 	m := raft.Member{ID: n.id, Address: cmp.Or(n.address, g.flags.address)}
-	in, err := g.conf.Member(n.id)
+	listed, err := g.conf.Member(n.id)
 	if err != nil && m.Address == "" {
 		return m, withCode(exitUsage, fmt.Errorf("%w; give its address as %d@HOST:PORT, or list it in the file", err, n.id))
 	}
-	m.Address = cmp.Or(m.Address, in.Address)
-	door := cmp.Or(in.ClientAddress, m.Address)
+	m.Address = cmp.Or(m.Address, listed.Address)
+	dialAddress := cmp.Or(listed.ClientAddress, m.Address)
 	if g.flags.store != "" {
 		if m.Store, err = raft.ParseStoreID(g.flags.store); err != nil {
 			return m, withCode(exitUsage, fmt.Errorf("--store: %w", err))
 		}
 		// With --store, the server need not run. If a different server answers at the address, however, the address is
 		// wrong.
-		status, err := askAddress(g.conf, door, min(g.flags.timeout, probeTimeout))
+		status, err := askAddress(g.conf, dialAddress, min(g.flags.timeout, probeTimeout))
 		if err == nil || errors.Is(err, client.ErrCluster) {
-			return m, checkServerIdentity(n.id, door, status, err)
+			return m, checkServerIdentity(n.id, dialAddress, status, err)
 		}
 		return m, nil
 	}
-	status, err := g.probeServer(n.id, m.Address, in.ClientAddress, "give the id of its store with --store")
+	status, err := g.probeServer(n.id, m.Address, listed.ClientAddress, "give the id of its store with --store")
 	if err != nil {
 		return m, err
 	}
@@ -173,12 +173,12 @@ func (g *adminCall) resolveNewMember(n changeArg) (raft.Member, error) {
 
 // checkServerIdentity fails if the result of a status request shows that a different server or cluster is at the
 // address.
-func checkServerIdentity(id raft.ServerID, door string, status client.Status, err error) error {
+func checkServerIdentity(id raft.ServerID, dialAddress string, status client.Status, err error) error {
 	switch {
 	case errors.Is(err, client.ErrCluster):
-		return fmt.Errorf("the server at %s belongs to a different cluster; correct the address of server %d (%w)", door, id, err)
+		return fmt.Errorf("the server at %s belongs to a different cluster; correct the address of server %d (%w)", dialAddress, id, err)
 	case err == nil && status.Server != id:
-		return fmt.Errorf("server %d answers at %s, not server %d; correct the address or the id", status.Server, door, id)
+		return fmt.Errorf("server %d answers at %s, not server %d; correct the address or the id", status.Server, dialAddress, id)
 	}
 	return nil
 }
@@ -195,19 +195,19 @@ func (g *adminCall) lostDataError(n changeArg, store raft.StoreID) error {
 }
 
 // probeServer returns the status of a server that must be running. It connects to the client address, if there is one.
-// otherwise is the advice for a server that does not answer.
-func (g *adminCall) probeServer(id raft.ServerID, address, forClients, otherwise string) (client.Status, error) {
-	door := cmp.Or(forClients, address)
-	status, err := askServer(g.conf, door, g.group, min(g.flags.timeout, 5*time.Second))
-	switch wrong := checkServerIdentity(id, door, status, err); {
+// advice is the suggestion for a server that does not answer.
+func (g *adminCall) probeServer(id raft.ServerID, address, clientAddress, advice string) (client.Status, error) {
+	dialAddress := cmp.Or(clientAddress, address)
+	status, err := askServer(g.conf, dialAddress, g.group, min(g.flags.timeout, 5*time.Second))
+	switch wrong := checkServerIdentity(id, dialAddress, status, err); {
 	case wrong != nil:
 		return status, wrong
-	case err != nil && g.conf.TLS.Enabled() && forClients == "":
+	case err != nil && g.conf.TLS.Enabled() && clientAddress == "":
 		return status, fmt.Errorf("server %d does not answer at %s: %w; with TLS, add its client_address to the file, or %s",
-			id, door, err, otherwise)
+			id, dialAddress, err, advice)
 	case err != nil:
 		return status, fmt.Errorf("server %d does not answer at %s: %w; start it (`oarlock node %s %d`), or %s",
-			id, door, err, g.conf.Path(), id, otherwise)
+			id, dialAddress, err, g.conf.Path(), id, advice)
 	case len(status.Groups) == 0:
 		return status, fmt.Errorf("server %d has not opened group %d; its application must open the group first", id, g.group)
 	}
@@ -234,8 +234,8 @@ func (g *adminCall) checkNewAddress(n changeArg) error {
 	if g.flags.force || !known || own.Address == n.address {
 		return nil
 	}
-	in, _ := g.conf.Member(n.id) // A server that the file does not list has no client address, so the error is ignored.
-	status, err := g.probeServer(n.id, n.address, in.ClientAddress, "use --force if the server cannot be reached from here")
+	listed, _ := g.conf.Member(n.id) // A server that the file does not list has no client address, so the error is ignored.
+	status, err := g.probeServer(n.id, n.address, listed.ClientAddress, "use --force if the server cannot be reached from here")
 	if err == nil && status.Store != own.Store {
 		err = fmt.Errorf("server %d at %s runs on store %s, but the membership lists store %s; correct the address, "+
 			"or use `oarlock member replace` if the server has lost its disk", n.id, n.address, status.Store, own.Store)

@@ -419,8 +419,8 @@ func TestClientsAreRedirectedToANewServersClientAddress(t *testing.T) {
 	port := testPorts(t, 1)
 	c := startedCluster(t, 1, func(conf *config.Config) { conf.Members[0].ClientAddress = fmt.Sprintf("127.0.0.1:%d", port) })
 	old := c.conf.Clone()
-	door := fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
-	oarlock(t, "join", c.path, "2", "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1)), "--client-address", door).succeeds(t)
+	serverAddress := fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
+	oarlock(t, "join", c.path, "2", "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1)), "--client-address", serverAddress).succeeds(t)
 	c.reload()
 	c.start(2)
 	c.answers(2)
@@ -428,7 +428,7 @@ func TestClientsAreRedirectedToANewServersClientAddress(t *testing.T) {
 	oarlock(t, "leader", "transfer", c.path, "2").succeeds(t)
 	eventually(t, "server 1 knows who leads", func() error {
 		g, err := c.group(1)
-		if err == nil && (g.Leader != 2 || g.LeaderAddress != door) {
+		if err == nil && (g.Leader != 2 || g.LeaderAddress != serverAddress) {
 			err = fmt.Errorf("server %d at %s", g.Leader, g.LeaderAddress)
 		}
 		return err
@@ -449,5 +449,5 @@ func TestClientsAreRedirectedToANewServersClientAddress(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	slices.Sort(dialled) // on a slow machine, the client may dial an address twice
-	require.ElementsMatch(t, []string{old.Members[0].ClientAddress, door}, slices.Compact(dialled))
+	require.ElementsMatch(t, []string{old.Members[0].ClientAddress, serverAddress}, slices.Compact(dialled))
 }

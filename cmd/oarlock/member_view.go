@@ -78,20 +78,20 @@ type memberTable struct {
 func newMemberList() *cobra.Command {
 	f := &memberFlags{}
 	c := f.newAdminCommand("list [CONFIG]", "Show the members and their state", groupShownHelp, func(g *adminCall, _ []string) error {
-		at, seen, err := g.askLeader(min(g.electionTime(), g.flags.timeout), time.Now())
+		at, search, err := g.askLeader(min(g.electionTime(), g.flags.timeout), time.Now())
 		if err == nil {
 			defer g.mentionOtherGroups()
 			return g.printMembership(at.members, at.status.Server, at.describeMember)
 		}
-		most, _ := seen.mostCurrent()
-		if most == nil {
+		current, _ := search.mostCurrent()
+		if current == nil {
 			return err
 		}
-		group, _ := most.group(g.group)
-		if err := g.printMembership(group.Membership, 0, seen.describeMember); err != nil {
+		group, _ := current.group(g.group)
+		if err := g.printMembership(group.Membership, 0, search.describeMember); err != nil {
 			return err
 		}
-		return fmt.Errorf("%w; showing the membership as last seen by server %d, which may be out of date", err, most.id)
+		return fmt.Errorf("%w; showing the membership as last seen by server %d, which may be out of date", err, current.id)
 	})
 	c.Long = "Asks the leader for the members. If there is no leader, the command prints the membership known to one\n" +
 		"of the reachable servers, and exits with status 1.\n\n" +

@@ -67,7 +67,7 @@ const waitQuietTime = 2 * time.Second
 // enough, because a process that has just received SIGTERM keeps answering for a moment.
 func (g *adminCall) waitReady(ids []raft.ServerID) error {
 	began := time.Now()
-	var said notReadyError
+	var printed notReadyError
 	var last *notReadyError
 	for confirmed := false; ; {
 		ready, why := g.checkAllGroups(ids)
@@ -86,9 +86,9 @@ func (g *adminCall) waitReady(ids []raft.ServerID) error {
 			// The last check was cut short by the timeout, so the one before it has the better reason.
 			why = cmp.Or(last, why)
 			return fmt.Errorf("not ready after %v: %w; do not restart another server until all are ready", time.Since(began).Round(time.Second), why)
-		case time.Since(began) > waitQuietTime && (why.server != said.server || why.group != said.group || why.reason != said.reason):
+		case time.Since(began) > waitQuietTime && (why.server != printed.server || why.group != printed.group || why.reason != printed.reason):
 			fmt.Fprintf(os.Stderr, "waiting: %v\n", why)
-			said = *why
+			printed = *why
 		}
 		last = why
 		pause(g.ctx, retryPause)
@@ -229,40 +229,40 @@ func (g *adminCall) checkGroup(ids []raft.ServerID) (ready []readyMember, why *n
 // timeout, because the caller should then get a newer commit index from the leader.
 func (g *adminCall) checkMember(at *leaderReport, m raft.Member) (one readyMember, why *notReadyError) {
 	address := cmp.Or(g.conf.ClientAddresses()[m.ID], m.Address)
-	no := func(what, format string, args ...any) (readyMember, *notReadyError) {
+	notReady := func(what, format string, args ...any) (readyMember, *notReadyError) {
 		return readyMember{}, &notReadyError{server: m.ID, reason: what, detail: fmt.Sprintf(format, args...)}
 	}
-	if in, err := g.conf.Member(m.ID); g.conf.TLS.Enabled() && (err != nil || in.ClientAddress == "") {
-		_, why := no("cannot be queried", ": with TLS, clients need its client_address, which is missing from %s", g.conf.Path())
+	if listed, err := g.conf.Member(m.ID); g.conf.TLS.Enabled() && (err != nil || listed.ClientAddress == "") {
+		_, why := notReady("cannot be queried", ": with TLS, clients need its client_address, which is missing from %s", g.conf.Path())
 		why.permanent = true
 		return one, why
 	}
 	for began := time.Now(); ; pause(g.ctx, g.conf.Timing.HeartbeatInterval) {
 		status, err := askServer(g.conf, address, g.group, statusTimeout)
 		if errors.Is(err, client.ErrCluster) || err == nil && status.Server != m.ID {
-			return no("is not running", ": %v", checkServerIdentity(m.ID, address, status, err))
+			return notReady("is not running", ": %v", checkServerIdentity(m.ID, address, status, err))
 		}
 		if err != nil {
-			return no("does not answer", " at %s: %v", address, err)
+			return notReady("does not answer", " at %s: %v", address, err)
 		}
 		group, open := findGroup(status, g.group)
 		replica := replicaHealth(group)
 		switch {
 		case status.Stopping:
-			return no("is stopping, but still answers", "")
+			return notReady("is stopping, but still answers", "")
 		case status.Store != m.Store:
-			return no("runs on the wrong store", ": %s, but the membership lists %s; check its data directory, or, "+
+			return notReady("runs on the wrong store", ": %s, but the membership lists %s; check its data directory, or, "+
 				"if its disk was lost, run `oarlock member replace %s %d`", status.Store, m.Store, g.targetArgs(), m.ID)
 		case !open:
-			return no("has not opened the group", ": its application must open the group after every start")
+			return notReady("has not opened the group", ": its application must open the group after every start")
 		case !group.Born:
-			return no("has not joined the cluster yet", "")
+			return notReady("has not joined the cluster yet", "")
 		case replica.NotReady(0) != "":
-			return no("is not ready", ": %s", replica.NotReady(0))
+			return notReady("is not ready", ": %s", replica.NotReady(0))
 		case replica.NotReady(at.group.Commit) == "":
 			return readyMember{ID: m.ID, Role: group.Role, Applied: group.Applied}, nil
 		case time.Since(began) > g.conf.Timing.ElectionTimeoutMax || g.ctx.Err() != nil:
-			return no("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.group.Commit)
+			return notReady("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.group.Commit)
 		}
 	}
 }

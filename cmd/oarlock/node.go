@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// leaveOutInit is the way out for one who formats what is formatted.
-const leaveOutInit = "nothing was changed; leave out --init to start the server on the existing store"
+// leaveOutInitAdvice is the advice for a user who passes --init although the store exists.
+const leaveOutInitAdvice = "nothing was changed; leave out --init to start the server on the existing store"
 
 func newNode() *cobra.Command {
 	var format bool
@@ -35,12 +35,12 @@ func newNode() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		m, err := memberOf(conf, rest[0])
+		m, err := parseMember(conf, rest[0])
 		if err != nil {
 			return err
 		}
 		if format {
-			if err := formatFirst(conf, []config.Member{m}); err != nil {
+			if err := formatBeforeStart(conf, []config.Member{m}); err != nil {
 				return err
 			}
 		}
@@ -71,7 +71,7 @@ func newCluster() *cobra.Command {
 				rest[0], len(conf.Members), path))
 		}
 		if format {
-			if err := formatFirst(conf, conf.Members[:n]); err != nil {
+			if err := formatBeforeStart(conf, conf.Members[:n]); err != nil {
 				return err
 			}
 		}
@@ -83,15 +83,15 @@ func newCluster() *cobra.Command {
 	return c
 }
 
-// formatFirst is what --init does.
-func formatFirst(conf *config.Config, members []config.Member) error {
-	if err := refuseLost(conf, members, false); err != nil {
+// formatBeforeStart implements --init: it formats the members' stores, unless the cluster has already run.
+func formatBeforeStart(conf *config.Config, members []config.Member) error {
+	if err := refuseSecondBootstrap(conf, members, false); err != nil {
 		return err
 	}
-	return formatMembers(conf, members, leaveOutInit)
+	return formatMembers(conf, members, leaveOutInitAdvice)
 }
 
-// signalContext ends with SIGINT or SIGTERM. A second signal ends the process as if nobody had listened.
+// signalContext returns a context that is cancelled by SIGINT or SIGTERM. A second signal ends the process at once.
 func signalContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if ctx == nil {
 		ctx = context.Background()
@@ -101,9 +101,9 @@ func signalContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return ctx, stop
 }
 
-// hangupSignals returns a channel that gets SIGHUP. It ends no server: it is sent after a renewal of certificates, and when
-// a terminal closes.
-func hangupSignals() (hangups chan os.Signal, ignore func()) {
+// notifyHangups returns a channel that receives SIGHUP. The signal must not end a server, because it is sent after
+// certificates are renewed and when a terminal closes.
+func notifyHangups() (hangups chan os.Signal, ignore func()) {
 	hangups = make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP)
 	return hangups, func() { signal.Stop(hangups) }

@@ -26,7 +26,7 @@ func startMember(conf *config.Config, m config.Member, logger *slog.Logger) (*no
 		},
 	})
 	if errors.Is(err, persistentlog.ErrNotFormatted) {
-		err = notFormatted(conf, m)
+		err = notFormattedError(conf, m)
 	}
 	if err != nil {
 		return nil, withCode(openCode(err), fmt.Errorf("server %d: %w", m.ID, err))
@@ -51,7 +51,7 @@ func runMembers(ctx context.Context, conf *config.Config, members []config.Membe
 		return err
 	}
 	config.OwnProcess()
-	hangups, ignore := hangupSignals()
+	hangups, ignore := notifyHangups()
 	defer ignore()
 	var nodes []*node.Node
 	defer func() {

@@ -97,10 +97,10 @@ func TestGarbageInputClosesOnlyItsOwnConnection(t *testing.T) {
 	p := promise{}
 	c.write(cl, p, "before", 20, 100)
 	resident := n.residentBytes()
-	var strangers sync.WaitGroup
+	var senders sync.WaitGroup
 	for _, s := range garbageInputs {
 		for range 20 { // many at once, so that memory for each connection would add up
-			strangers.Go(func() {
+			senders.Go(func() {
 				answer, took, err := sendAndDrain(address, s.words)
 				switch {
 				case err != nil:
@@ -114,7 +114,7 @@ func TestGarbageInputClosesOnlyItsOwnConnection(t *testing.T) {
 		}
 	}
 	c.write(cl, p, "beside", 20, 100) // the garbage does not disturb other clients
-	strangers.Wait()
+	senders.Wait()
 	require.Less(t, n.residentBytes(), resident+256<<20, "200 strangers claimed some 400 GiB")
 	c.write(cl, p, "after", 20, 100)
 	c.kept(cl, p)

@@ -28,7 +28,7 @@ func newRepair() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		m, err := memberOf(conf, rest[0])
+		m, err := parseMember(conf, rest[0])
 		if err != nil {
 			return err
 		}

@@ -66,7 +66,7 @@ func TestSegmentLogRefusesDamageButAcceptsATornWrite(t *testing.T) {
 	}
 	c.nodes[victim].kill()
 	path, used := c.segment(victim)
-	sound, err := os.ReadFile(path)
+	intact, err := os.ReadFile(path)
 	require.NoError(t, err)
 
 	flipBit(t, path, used/2)
@@ -77,10 +77,10 @@ func TestSegmentLogRefusesDamageButAcceptsATornWrite(t *testing.T) {
 
 	// The end of the log is erased, which the log's own records cannot reveal. The sync marker reveals it: the server
 	// starts, but no longer votes.
-	witness := filepath.Join(c.dataDir(victim), "log", "witness")
-	knows, err := os.ReadFile(witness)
+	syncMarker := filepath.Join(c.dataDir(victim), "log", "witness")
+	markerContent, err := os.ReadFile(syncMarker)
 	require.NoError(t, err)
-	lost := bytes.Clone(sound)
+	lost := bytes.Clone(intact)
 	clear(lost[used-200:])
 	require.NoError(t, os.WriteFile(path, lost, 0o600))
 	for range 2 { // the server reports the loss at every start
@@ -96,9 +96,9 @@ func TestSegmentLogRefusesDamageButAcceptsATornWrite(t *testing.T) {
 		c.write(cl, p, "without", 5, 100)
 		n.kill()
 	}
-	require.NoError(t, os.WriteFile(witness, knows, 0o600))
+	require.NoError(t, os.WriteFile(syncMarker, markerContent, 0o600))
 
-	torn := bytes.Clone(sound)
+	torn := bytes.Clone(intact)
 	copy(torn[(used+64)/8*8:], randomBytes(5, 300)) // garbage such as an interrupted write may leave
 	require.NoError(t, os.WriteFile(path, torn, 0o600))
 	c.start(victim)

@@ -29,17 +29,17 @@ func (s *soak) dialDirect(ctx context.Context, address string) (net.Conn, error)
 }
 
 // withAdminClient calls the function with a client of all members.
-func (s *soak) withAdminClient(order func(cl *client.Client) error) error {
-	return s.withClientOf(s.conf.ClientAddresses(), order)
+func (s *soak) withAdminClient(request func(cl *client.Client) error) error {
+	return s.withClientOf(s.conf.ClientAddresses(), request)
 }
 
 // withClientOf calls the function with a client of the given servers.
-func (s *soak) withClientOf(servers map[raft.ServerID]string, order func(cl *client.Client) error) error {
+func (s *soak) withClientOf(servers map[raft.ServerID]string, request func(cl *client.Client) error) error {
 	cl, err := client.New(client.Options{Addresses: servers, Cluster: s.cluster, Sessionless: true, Dial: s.dialDirect})
 	if err != nil {
 		return err
 	}
-	return errors.Join(order(cl), cl.Close())
+	return errors.Join(request(cl), cl.Close())
 }
 
 // status returns the status of one server.
@@ -80,10 +80,10 @@ func (s *soak) requireEqualStates() {
 	d := demoCluster{}
 	for _, m := range s.conf.Members {
 		o := client.Options{Servers: []string{m.ClientAddress}, Cluster: s.cluster, Sessionless: true, Dial: s.dialDirect}
-		look, err := client.New(o)
+		direct, err := client.New(o)
 		require.NoError(s.t, err)
-		defer s.closeClient(look)
-		d.processes = append(d.processes, &demoProcess{member: m, client: look})
+		defer s.closeClient(direct)
+		d.processes = append(d.processes, &demoProcess{member: m, client: direct})
 	}
 	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
 	defer cancel()

@@ -137,7 +137,7 @@ func (s *soak) fillDisks(ids ...raft.ServerID) (heal func()) {
 	for _, id := range ids {
 		require.NoError(s.t, disks[id].fill())
 	}
-	enough := s.keepDisksFull(func() error {
+	stop := s.keepDisksFull(func() error {
 		var err error
 		for _, id := range ids {
 			err = errors.Join(err, disks[id].fill())
@@ -172,7 +172,7 @@ func (s *soak) fillDisks(ids ...raft.ServerID) (heal func()) {
 		s.load.refusalsExpected.Store(false)
 	}
 	return func() {
-		enough()
+		stop()
 		for _, id := range ids {
 			require.NoError(s.t, os.Remove(disks[id].path("filler")))
 		}
@@ -182,7 +182,7 @@ func (s *soak) fillDisks(ids ...raft.ServerID) (heal func()) {
 
 // keepDisksFull writes large values, to use up the space that the logs have preallocated, and refills the disks
 // whenever space is freed. The writes are allowed to fail.
-func (s *soak) keepDisksFull(fill func() error) (enough func()) {
+func (s *soak) keepDisksFull(fill func() error) (stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	cl := s.newClient()
 	var all sync.WaitGroup

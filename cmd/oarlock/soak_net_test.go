@@ -83,19 +83,19 @@ func newSoakNet(t *testing.T, seed uint64) *soakNet {
 // openProxy makes a server reachable at a new address, and closes its previous proxy.
 func (n *soakNet) openProxy(t *testing.T, id raft.ServerID, at, peers, clients string) {
 	t.Helper()
-	door, err := net.Listen("tcp", at)
+	peerListener, err := net.Listen("tcp", at)
 	require.NoError(t, err)
-	side, err := net.Listen("tcp", "127.0.0.1:0")
+	clientListener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	g := &soakProxy{id: id, peerListener: door, clientListener: side, peerTarget: peers, clientTarget: clients}
+	g := &soakProxy{id: id, peerListener: peerListener, clientListener: clientListener, peerTarget: peers, clientTarget: clients}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if old := n.proxies[id]; old != nil {
 		old.close() // established connections stay open
 	}
 	n.proxies[id] = g
-	n.goroutines.Go(func() { n.accept(g, door, peers) })
-	n.goroutines.Go(func() { n.accept(g, side, clients) })
+	n.goroutines.Go(func() { n.accept(g, peerListener, peers) })
+	n.goroutines.Go(func() { n.accept(g, clientListener, clients) })
 }
 
 func (n *soakNet) accept(g *soakProxy, l net.Listener, target string) {
@@ -223,17 +223,17 @@ func (n *soakNet) awaitDelivery(ctx context.Context, l soakLink, size int) bool 
 	wait := time.Duration(0)
 	for first := true; ; first = false {
 		n.mu.Lock()
-		trouble, changed := n.links[l], n.changed
+		fault, changed := n.links[l], n.changed
 		if first {
-			wait = trouble.delay
+			wait = fault.delay
 			for range 1 + size/segmentBytes {
-				for again := resendAfter; n.random.Float64() < trouble.loss; again *= 2 {
+				for again := resendAfter; n.random.Float64() < fault.loss; again *= 2 {
 					wait += again
 				}
 			}
 		}
 		n.mu.Unlock()
-		if !trouble.cut {
+		if !fault.cut {
 			break
 		}
 		select {

@@ -28,13 +28,13 @@ const (
 // processes for that long, while clients read and write. A seed decides the order. The clients' history must be
 // linearizable, and writes must resume soon after each fault has healed. The test is skipped without the variable.
 func TestSoak(t *testing.T) {
-	long, err := time.ParseDuration(os.Getenv(soakVariable))
-	if err != nil || long <= 0 {
+	duration, err := time.ParseDuration(os.Getenv(soakVariable))
+	if err != nil || duration <= 0 {
 		t.Skipf("%s=5m go test ./cmd/oarlock -run TestSoak -v -timeout 0", soakVariable)
 	}
 	s := newSoak(t, soakCallMax)
 	plan := newSoakPlan(s.seed, soakKinds())
-	for time.Since(s.began) < long {
+	for time.Since(s.began) < duration {
 		s.runFault(plan.next())
 	}
 	s.finish()
@@ -122,9 +122,9 @@ func newSoak(t *testing.T, callMax time.Duration) *soak {
 	}
 	s.awaitLeader()
 	s.pauses.beginStep("nothing")
-	deaf, err := s.pauses.measureStalls(t.TempDir())
+	stopStalls, err := s.pauses.measureStalls(t.TempDir())
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, deaf()) })
+	t.Cleanup(func() { require.NoError(t, stopStalls()) })
 	s.began = time.Now()
 	s.load, s.stopLoad = s.startLoad()
 	t.Cleanup(s.stopLoad)

@@ -45,33 +45,28 @@ func newStatus() *cobra.Command {
 	return c
 }
 
-// askAll asks all members in the configuration file for all their groups.
-func askAll(conf *config.Config, timeout time.Duration) []askedMember {
-	return askAllAbout(conf, 0, timeout)
-}
-
-// askAllAbout asks all members in the configuration file for one group, or for all groups if group is 0. The answers
+// askAllMembers asks all members in the configuration file for one group, or for all groups if group is 0. The answers
 // are sorted by server id.
-func askAllAbout(conf *config.Config, group raft.GroupID, timeout time.Duration) []askedMember {
-	told := askMembers(conf, conf.ClientAddresses(), group, timeout)
+func askAllMembers(conf *config.Config, group raft.GroupID, timeout time.Duration) []askedMember {
+	pending := askMembers(conf, conf.ClientAddresses(), group, timeout)
 	var answers []askedMember
 	for range conf.Members {
-		answers = append(answers, <-told)
+		answers = append(answers, <-pending)
 	}
 	slices.SortFunc(answers, func(a, b askedMember) int { return cmp.Compare(a.id, b.id) })
 	return answers
 }
 
 func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON bool) error {
-	answers := askAllAbout(conf, group, timeout)
-	disputed := findConflicts(answers)
-	if len(disputed) > 0 {
+	answers := askAllMembers(conf, group, timeout)
+	conflicts := findConflicts(answers)
+	if len(conflicts) > 0 {
 		// Two leaders are normal for a moment: a deposed leader may need an election timeout to notice and step down.
 		time.Sleep(conf.Timing.ElectionTimeoutMax)
-		answers = askAllAbout(conf, group, timeout)
-		disputed = findConflicts(answers)
+		answers = askAllMembers(conf, group, timeout)
+		conflicts = findConflicts(answers)
 	}
-	view := newStatusView(answers, disputed)
+	view := newStatusView(answers, conflicts)
 	groups, leaderless := view.leaderlessGroups()
 	onlyDefault := len(withoutDefaultGroup(groups)) == 0
 	show := func() error {
@@ -103,14 +98,10 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	case len(leaderless) > 0:
 		return fmt.Errorf("no server of %s knows a leader of groups %v: their writes and linearizable reads are unavailable",
 			conf.Path(), leaderless)
-	case len(disputed) > 0:
+	case len(conflicts) > 0:
 		return fmt.Errorf("the servers of %s may have diverged into two histories: see the NOTE column for what to do", conf.Path())
 	}
 	return nil
-}
-
-func askStatus(conf *config.Config, m config.Member, timeout time.Duration) (client.Status, error) {
-	return askAddress(conf, conf.ClientAddresses()[m.ID], timeout)
 }
 
 // probeTimeout is how long a command waits for a server that may not be running.

@@ -34,11 +34,11 @@ func printElections(answers []askedMember, group raft.GroupID) error {
 		return err
 	}
 	o := leaderSearch{group: group, answers: answers}
-	most, _ := o.mostCurrent()
-	if most == nil {
+	current, _ := o.mostCurrent()
+	if current == nil {
 		return nil
 	}
-	alive, voters := o.availableVoters(most)
+	alive, voters := o.availableVoters(current)
 	_, err := fmt.Printf("a leader needs the votes of %d of %d servers; available: %v\n", voters/2+1, voters, alive)
 	return err
 }

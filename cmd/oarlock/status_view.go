@@ -74,7 +74,7 @@ type groupView struct {
 	Election string    `json:"election,omitempty"`
 }
 
-func newStatusView(answers []askedMember, disputed map[replicaKey][]string) statusView {
+func newStatusView(answers []askedMember, conflicts map[replicaKey][]string) statusView {
 	view := statusView{Servers: []serverView{}}
 	memberOf := groupsByMember(answers)
 	for _, a := range answers {
@@ -93,7 +93,7 @@ func newStatusView(answers []askedMember, disputed map[replicaKey][]string) stat
 			s.Notes = a.status.Troubles
 		}
 		for i, g := range a.status.Groups {
-			notes := append(replicaNotes(g), disputed[replicaKey{a.id, g.Group}]...)
+			notes := append(replicaNotes(g), conflicts[replicaKey{a.id, g.Group}]...)
 			if i == 0 { // The server's own problems are shown once, with its first group.
 				notes = append(notes, a.status.Troubles...)
 			}

@@ -157,10 +157,10 @@ func TestTLSWithoutAClientAddressIsRefused(t *testing.T) {
 func TestSIGHUPReloadsCertificates(t *testing.T) {
 	t.Parallel()
 	s := newSigner(t)
-	var uri, door string
+	var uri, serverAddress string
 	c := newTestCluster(t, 1, func(conf *config.Config) {
-		uri, door = config.ServerURI(conf.Cluster), fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
-		conf.TLS, conf.Members[0].ClientAddress = s.sign("one", uri), door
+		uri, serverAddress = config.ServerURI(conf.Cluster), fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
+		conf.TLS, conf.Members[0].ClientAddress = s.sign("one", uri), serverAddress
 	})
 	client := clientFlags(s.sign("client", ""))
 	s.usage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
