@@ -18,15 +18,16 @@ import (
 // Files stores snapshots as files, with a subdirectory for each group. It implements Snapshots. All methods may be
 // called from any goroutine.
 type Files struct {
-	fs         FS
-	dir        string // for errors; empty if FilesOptions.FS is given
+	fs FS
+	// dir appears in error messages. It is empty if FilesOptions.FS is set.
+	dir        string
 	pieceBytes int64
 	syncBytes  int64
 
 	mu     sync.Mutex
-	active map[writing]bool // what is being written
-	pins   map[string]int   // open readers, by file name
-	doomed map[string]bool  // files to remove when their last reader closes
+	active map[writing]bool // the snapshots that have an open writer
+	pins   map[string]int   // the number of open readers, by file name
+	doomed map[string]bool  // the files to remove when their last reader closes
 }
 
 var _ Snapshots = (*Files)(nil)
@@ -94,9 +95,9 @@ func (f *Files) Close() error { return f.fs.Close() }
 // A file name consists of the snapshot's index, a number that is unique within the group, and one of these suffixes. A
 // new file therefore never replaces a file that is being read.
 const (
-	suffixTaken    = ".tmp"      // being taken
-	suffixTransfer = ".partial"  // being transferred
-	suffixWhole    = ".snapshot" // committed
+	suffixTaken    = ".tmp"      // a snapshot that this server is taking
+	suffixTransfer = ".partial"  // a snapshot that is being transferred from another server
+	suffixWhole    = ".snapshot" // a committed snapshot
 )
 
 func groupDir(group raft.GroupID) string { return fmt.Sprintf("%016x", uint64(group)) }
@@ -105,7 +106,7 @@ func fileName(group raft.GroupID, index raft.Index, number uint64, suffix string
 	return fmt.Sprintf("%s/%016x-%08x%s", groupDir(group), uint64(index), number, suffix)
 }
 
-// stored is a file that was found.
+// snapshotFile describes a file in a group's directory. meta and layout are zero until loadHeader has read them.
 type stored struct {
 	name   string
 	index  raft.Index
@@ -129,7 +130,8 @@ func parseName(dir, name string) (stored, bool) {
 	return s, err == nil && err2 == nil && len(first) == 16 && known
 }
 
-// scan returns a group's files by their names, what is doomed left out, newest first.
+// listFiles returns a group's snapshot files, newest first, without opening them. It omits files that are waiting for
+// removal.
 func (f *Files) scan(group raft.GroupID) ([]stored, error) {
 	dir := groupDir(group)
 	names, err := f.fs.List(dir)
@@ -151,7 +153,8 @@ func (f *Files) scan(group raft.GroupID) ([]stored, error) {
 	return found, nil
 }
 
-// describe reads a file's header and checks that it is the file's own and that the file has the length it must have.
+// loadHeader reads the file's header into s. It checks that the header matches the file's name and, for a committed
+// snapshot, that the file has the expected length.
 func (f *Files) describe(s *stored, group raft.GroupID) (err error) {
 	file, err := f.fs.Open(s.name, false)
 	if err != nil {
@@ -179,7 +182,7 @@ func (f *Files) describe(s *stored, group raft.GroupID) (err error) {
 	return nil
 }
 
-// find returns the newest committed file of a snapshot.
+// findCommitted returns the newest committed file of a snapshot.
 func (f *Files) find(meta raft.SnapshotMeta) (stored, error) {
 	files, err := f.scan(meta.Group)
 	if err != nil {
@@ -198,7 +201,8 @@ func (f *Files) find(meta raft.SnapshotMeta) (stored, error) {
 			return s, nil
 		}
 	}
-	// A file of that index whose header cannot be read may be the one; then it is damaged, not absent.
+	// A file with the right index and an unreadable header may be the requested snapshot, so report it as damaged
+	// rather than missing.
 	if damaged != nil {
 		return stored{}, damaged
 	}
@@ -238,7 +242,8 @@ func (f *Files) Remove(meta raft.SnapshotMeta) error {
 	return f.remove(meta, "")
 }
 
-// remove deletes all files of a snapshot but one, and those of its index whose header cannot be read.
+// removeExcept deletes all files of a snapshot except the one named keep. It also deletes files with the same index
+// whose header is damaged.
 func (f *Files) remove(meta raft.SnapshotMeta, but string) error {
 	files, err := f.scan(meta.Group)
 	if err != nil {
@@ -252,7 +257,7 @@ func (f *Files) remove(meta raft.SnapshotMeta, but string) error {
 		}
 		switch err := f.describe(&s, meta.Group); {
 		case s.meta.Same(meta), s.meta.IsZero() && errors.Is(err, ErrDamaged):
-			// A file of that index that cannot say what it is, is of no use to anybody.
+			// A file with a damaged header can never be opened, so it is removed along with the snapshot.
 			failed = append(failed, f.removeFile(s.name))
 		case err != nil && !errors.Is(err, ErrDamaged):
 			failed = append(failed, err)
@@ -286,7 +291,8 @@ func (f *Files) unpin(name string) error {
 	return f.removeFile(name)
 }
 
-// recover clears away what nobody will go on with. It runs before anything is open.
+// removeLeftovers deletes the files that a crash left behind and that cannot be resumed: unfinished local snapshots,
+// and transfers with a damaged header. It runs before any reader or writer exists.
 func (f *Files) recover() error {
 	dirs, err := f.fs.List(".")
 	if err != nil {
@@ -295,7 +301,7 @@ func (f *Files) recover() error {
 	for _, dir := range dirs {
 		group, err := strconv.ParseUint(dir, 16, 64)
 		if err != nil || dir != groupDir(raft.GroupID(group)) {
-			continue // not ours
+			continue // This entry is not a group directory.
 		}
 		files, err := f.scan(raft.GroupID(group))
 		if err != nil {
@@ -317,7 +323,7 @@ func (f *Files) recover() error {
 	return nil
 }
 
-// failed names the file with its whole path, so that an operator finds it.
+// wrapError adds the operation and the file's full path to err, so that an operator can find the file.
 func (f *Files) failed(what, name string, err error) error {
 	return fmt.Errorf("persistentlog: cannot %s snapshot file %s: %w", what, filepath.Join(f.dir, name), err)
 }

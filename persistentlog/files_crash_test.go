@@ -16,9 +16,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// diary is what a run of the history below was promised.
+// workloadResult records the outcome of runWorkload.
 type diary struct {
-	committed map[raft.Index][]byte // whose Commit returned and whose Remove was not called
+	committed map[raft.Index][]byte // the snapshots that were committed and not removed
 	trouble   error                 // the first error that was not injected
 }
 
@@ -30,7 +30,7 @@ func openVFS(disk vfs.FS) (*persistentlog.Files, error) {
 	return persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir, PieceBytes: piece, SyncBytes: 2 * piece})
 }
 
-// history takes, transfers, resumes, reads and removes snapshots, and goes on after errors as a server would.
+// runWorkload takes, transfers, resumes, reads and removes snapshots. Like a server, it continues after errors.
 func history(disk vfs.FS, d *diary) {
 	note := func(err error) {
 		if err != nil && !errors.Is(err, errorfs.ErrInjected) && d.trouble == nil {
@@ -74,13 +74,14 @@ func history(disk vfs.FS, d *diary) {
 		delete(d.committed, 1)
 		note(f.Remove(transferOf(1, first)))
 	}
-	save(3, transferOf(3, b), b) // the same again, over what is there
+	save(3, transferOf(3, b), b) // Transfer the same snapshot again, although it exists.
 	_, err = f.List(7)
 	note(err)
 	note(f.Close())
 }
 
-// inspect opens what a crash left. What was promised must be there, and whatever is there must be right.
+// verify opens the directory after a crash. Every committed snapshot must exist, and every existing snapshot must have
+// the right contents.
 func (d *diary) inspect(disk vfs.FS) error {
 	f, err := openVFS(disk)
 	if err != nil {
@@ -103,7 +104,7 @@ func (d *diary) inspect(disk vfs.FS) error {
 			return fmt.Errorf("snapshot %d was committed: listed %v, %d of %d bytes, error %w", index, listed[index], len(back), len(want), err)
 		}
 	}
-	// Whatever is left of the transfer, it comes to its end.
+	// The transfer must be able to finish, whatever the crash left of it.
 	b := stream(4*piece + 1)
 	m, err := write(f, transferOf(3, b), b)
 	if err != nil {
@@ -161,7 +162,7 @@ func TestAnErrorAtAnyCallIsReportedAndLeavesWhatWasCommitted(t *testing.T) {
 	}
 }
 
-// TestADiskThatFailsForGoodNeverCommits checks that no write, sync or rename on the way to a commit may fail unseen.
+// No write, sync or rename that a commit depends on may fail without the commit failing.
 func TestADiskThatFailsForGoodNeverCommits(t *testing.T) {
 	for _, kind := range []errorfs.OpKind{errorfs.OpFileWriteAt, errorfs.OpFileSync, errorfs.OpRename, errorfs.OpOpenDir} {
 		on := false

@@ -47,13 +47,14 @@ type File interface {
 	Size() (int64, error)
 }
 
-// diskFS is a directory of the machine, locked. os.Root keeps every name inside of it, whatever links stand there.
+// diskFS implements FS with a locked directory of the operating system. os.Root prevents symbolic links from leading
+// outside the directory.
 type diskFS struct {
 	root *os.Root
 	lock *owndir.Lock
 }
 
-// openDisk opens a directory, and makes it durably if it is not there; what is above it must exist.
+// openDisk opens and locks a directory, and creates it durably if it is missing. The parent directory must exist.
 func openDisk(dir string, logger *slog.Logger) (FS, error) {
 	switch err := os.Mkdir(dir, 0o700); {
 	case errors.Is(err, fs.ErrExist):
@@ -64,8 +65,8 @@ func openDisk(dir string, logger *slog.Logger) (FS, error) {
 			return nil, err
 		}
 	}
-	// Snapshots have checksums of their own, and may be kept where modes cannot be changed: that others can write to
-	// them is no refusal.
+	// Unsafe permissions cause only a warning here, because snapshots have their own checksums and may be stored on a
+	// file system that does not support chmod.
 	if changed, err := owndir.TakeBack(dir); err != nil {
 		logger.Warn("persistentlog: other users can write to the snapshots", "dir", dir, "error", err)
 	} else if changed {
@@ -166,7 +167,8 @@ func syncParent(dir string) error {
 	return syncAndClose(f)
 }
 
-// syncAndClose syncs a directory. Windows has no such call, and NTFS logs its names by itself.
+// syncAndClose syncs and closes a directory. Windows cannot sync a directory, and NTFS journals directory entries
+// itself.
 func syncAndClose(dir *os.File) error {
 	var err error
 	if runtime.GOOS != "windows" {

@@ -10,13 +10,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The layout of a snapshot file stands in docs/format.md. In short: a header with the snapshot's description and a
-// checksum of its own, then the stream in pieces of one size, each followed by its checksum, so that what is read from
-// any offset on can be verified, and so can the part of a transfer that a crash left behind.
+// A snapshot file begins with a checksummed header that contains the snapshot's metadata. The data follows in pieces of
+// equal size, each followed by its own checksum. A reader can therefore verify the data from any offset, and an
+// interrupted transfer can verify the part that it already has. docs/format.md specifies the layout.
 const (
-	headerMagic   = "oarsnap\x01" // the last byte is the version
-	headerFixed   = 20            // magic, piece bytes, header bytes, record bytes
-	headerBytes   = 1 << 20       // no header is longer
+	headerMagic   = "oarsnap\x01" // The last byte is the format version.
+	headerFixed   = 20            // the size of the magic and of three lengths: piece, header and metadata record
+	headerBytes   = 1 << 20       // the maximum size of a header
 	pieceBytesMin = 1 << 9
 	pieceBytesMax = 1 << 24
 	checksumBytes = 4
@@ -24,36 +24,37 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// layout says where things stand in one file.
+// layout describes the positions of the header and the pieces in one snapshot file.
 type layout struct {
-	header int64 // length of the header: where the first piece begins
-	piece  int64 // bytes of the stream in a piece; the last one may hold fewer
+	header int64 // the length of the header, which is also the offset of the first piece
+	piece  int64 // the number of snapshot bytes in each piece; the last piece may be shorter
 }
 
-// at returns where a piece begins in the file.
+// pieceOffset returns the file offset at which a piece begins.
 func (l layout) at(piece int64) int64 { return l.header + piece*(l.piece+checksumBytes) }
 
-// file returns the length of a file whose stream has size bytes.
+// fileSize returns the length of the file for a snapshot of size bytes.
 func (l layout) file(size int64) int64 {
 	pieces := (size + l.piece - 1) / l.piece
 	return l.header + size + pieces*checksumBytes
 }
 
-// pieceChecksum covers the piece's number, so that a piece at another's place is noticed.
+// pieceChecksum returns the checksum of a piece. The checksum includes the piece's number, so a piece in the wrong
+// position is detected.
 func pieceChecksum(piece int64, b []byte) uint32 {
 	var number [8]byte
 	binary.BigEndian.PutUint64(number[:], uint64(piece))
 	return crc32.Update(crc32.Checksum(number[:], castagnoli), castagnoli, b)
 }
 
-// newLayout leaves room for the longest size and checksum that the description can get, because those of a snapshot
-// that is being taken are known at its end.
+// newLayout returns the layout for a new file. The header has space for the longest possible size and checksum, because
+// a snapshot that is being taken learns these values only at the end.
 func newLayout(meta raft.SnapshotMeta, piece int64) layout {
 	meta.Size, meta.Checksum = math.MaxInt64, math.MaxUint32
 	return layout{header: headerFixed + int64(len(wire.AppendSnapshotMeta(nil, meta))) + checksumBytes, piece: piece}
 }
 
-// encodeHeader returns a header, after making sure that it can be read back.
+// encodeHeader encodes a header and verifies that it can be decoded again.
 func encodeHeader(meta raft.SnapshotMeta, l layout) ([]byte, error) {
 	h := make([]byte, headerFixed, l.header)
 	copy(h, headerMagic)
@@ -73,8 +74,8 @@ func encodeHeader(meta raft.SnapshotMeta, l layout) ([]byte, error) {
 	return h, nil
 }
 
-// readHeader reads and checks a file's header. What is not as it was written is an error that matches ErrDamaged; a
-// newer version one that matches ErrFormatVersion.
+// readHeader reads and verifies a file's header. The error matches ErrDamaged if the header is corrupt, or
+// ErrFormatVersion if a newer version wrote it.
 func readHeader(file File) (raft.SnapshotMeta, layout, error) {
 	size, err := file.Size()
 	if err != nil {

@@ -92,7 +92,7 @@ func TestDamagedSnapshotIsNamedWithItsPath(t *testing.T) {
 		flipped := bytes.Clone(whole)
 		flipped[at] ^= 4
 		if at == 7 {
-			continue // the version: a newer one is no damage
+			continue // This byte is the version, and a newer version is not damage.
 		}
 		check(fmt.Sprintf("byte %d", at), flipped)
 	}

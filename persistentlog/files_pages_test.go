@@ -13,15 +13,15 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
 )
 
-// pagesFS is a file system whose failed sync gives up what it was to write: readers still see it, and no later sync makes it durable,
-// unless it is written again.
+// pageCacheFS models how Linux treats a failed sync. The unsynced bytes stay readable, but no later sync makes them
+// durable unless they are written again.
 type pagesFS struct {
 	persistentlog.FS
 	files map[string]*pages
-	syncs int // the n-th from now on fails
+	syncs int // counts down with each sync; the sync that reaches zero fails
 }
 
-// pages says of each byte of a file whether it is to be synced, and whether it is durable.
+// byteStates records, for each byte of a file, whether it is dirty and whether it is durable.
 type pages struct{ dirty, durable []bool }
 
 type pagesFile struct {
@@ -84,7 +84,8 @@ func (f pagesFile) Sync() error {
 }
 
 func TestATransferThatIsResumedAfterAFailedSyncIsDurableWhenItIsCommitted(t *testing.T) {
-	for _, killed := range []bool{false, true} { // or the writer gave up as it should
+	// If the process is not killed, the writer is aborted normally.
+	for _, killed := range []bool{false, true} {
 		disk := newPagesFS(t)
 		options := persistentlog.FilesOptions{FS: disk, PieceBytes: piece, SyncBytes: 2 * piece}
 		f, err := persistentlog.OpenFiles("", options)

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// readFull fills b from an offset. A file that ends before is an error that matches ErrDamaged.
+// readFull fills b from the given file offset. If the file ends early, the error matches ErrDamaged.
 func readFull(file File, b []byte, at int64) error {
 	switch n, err := file.ReadAt(b, at); {
 	case n == len(b):
@@ -22,7 +22,7 @@ func readFull(file File, b []byte, at int64) error {
 	}
 }
 
-// readPiece reads a piece's bytes into buf, which has room for them and their checksum, and verifies them.
+// readPiece reads one piece into buf and verifies its checksum. buf must have capacity for the piece and the checksum.
 func readPiece(file File, l layout, piece int64, size int, buf []byte) ([]byte, error) {
 	buf = buf[:size+checksumBytes]
 	if err := readFull(file, buf, l.at(piece)); err != nil {
@@ -36,8 +36,8 @@ func readPiece(file File, l layout, piece int64, size int, buf []byte) ([]byte, 
 	return buf[:size], nil
 }
 
-// fileReader reads a committed snapshot. No byte leaves it before its piece was verified, and the last piece not before
-// the whole was, where the whole was read.
+// fileReader reads a committed snapshot. It verifies each piece before returning any of its bytes. If reading started
+// at offset 0, it also verifies the checksum of the whole snapshot before returning the last piece.
 type fileReader struct {
 	files  *Files
 	name   string
@@ -45,16 +45,17 @@ type fileReader struct {
 	meta   raft.SnapshotMeta
 	layout layout
 
-	piece int64  // the next one to read
-	skip  int    // bytes of it that lie before the offset asked for
-	buf   []byte // room for a piece and its checksum
-	rest  []byte // of the piece read last
-	whole bool   // from offset 0 on
-	sum   uint32 // of the stream so far, if whole
+	piece int64  // the number of the next piece to read
+	skip  int    // the number of bytes in that piece that precede the requested offset
+	buf   []byte // the buffer for one piece and its checksum
+	rest  []byte // the bytes of the current piece that Read has not returned yet
+	whole bool   // true if reading started at offset 0
+	sum   uint32 // the checksum of the bytes read so far, if fromStart is true
 	err   error
 }
 
-// Read implements io.Reader. Damage is an error that matches ErrDamaged; it does not go away.
+// Read implements io.Reader. If the file is damaged, this call and all later calls return an error that matches
+// ErrDamaged.
 func (r *fileReader) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
@@ -96,7 +97,7 @@ func (r *fileReader) load() error {
 	return nil
 }
 
-// Close ends the reading. A snapshot that was removed meanwhile goes with its last reader.
+// Close closes the reader. If the snapshot was removed while it was open, the last reader to close deletes the file.
 func (r *fileReader) Close() error {
 	if r.file == nil {
 		return nil

@@ -38,11 +38,11 @@ func meta(index raft.Index) raft.SnapshotMeta {
 func stream(size int) []byte {
 	b := make([]byte, size)
 	random := rand.NewChaCha8([32]byte{byte(size), byte(size >> 8)})
-	_, _ = random.Read(b) // never fails
+	_, _ = random.Read(b) // This Read never fails.
 	return b
 }
 
-// transferOf describes a snapshot that comes from elsewhere.
+// transferMeta returns the metadata of a snapshot with contents b that is transferred from another server.
 func transferOf(index raft.Index, b []byte) raft.SnapshotMeta {
 	m := meta(index)
 	m.Size, m.Checksum = int64(len(b)), crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli))
@@ -57,14 +57,14 @@ func open(t *testing.T, dir string) *persistentlog.Files {
 	return f
 }
 
-// openNext is open for the next process, after the one that had before died: what that one was writing stays as it is.
+// reopenFiles simulates a restart: it opens the directory again without finishing the open writers.
 func openNext(t *testing.T, before *persistentlog.Files, dir string) *persistentlog.Files {
 	t.Helper()
 	require.NoError(t, before.Close())
 	return open(t, dir)
 }
 
-// write takes or transfers a snapshot from where the writer stands.
+// writeSnapshot writes and commits a snapshot, starting at the writer's current offset.
 func write(f *persistentlog.Files, m raft.SnapshotMeta, b []byte) (raft.SnapshotMeta, error) {
 	w, err := f.Create(m)
 	if err != nil {
@@ -85,7 +85,7 @@ func read(f *persistentlog.Files, m raft.SnapshotMeta, offset int64) (b []byte, 
 	return io.ReadAll(r)
 }
 
-// theFile returns the only file of the group with that ending.
+// onlyFileWithSuffix returns the path of the group's only file with the given suffix.
 func theFile(t *testing.T, dir, suffix string) string {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(dir, "0000000000000007", "*"+suffix))
@@ -128,7 +128,7 @@ func TestListGivesCommittedSnapshotsNewestFirst(t *testing.T) {
 		_, err := write(f, meta(index), stream(700))
 		require.NoError(t, err)
 	}
-	_, err = write(f, transferOf(20, stream(700)), stream(700)) // the same bytes again
+	_, err = write(f, transferOf(20, stream(700)), stream(700)) // Write the same snapshot a second time.
 	require.NoError(t, err)
 	unfinished, err := f.Create(transferOf(21, stream(700)))
 	require.NoError(t, err)
@@ -157,7 +157,7 @@ func filesIn(t *testing.T, dir string) []string {
 	return names
 }
 
-// expectDamage demands that no part of a damaged file is taken for data, from any offset.
+// expectDamage checks that reading a damaged file never returns wrong data, from any offset.
 func expectDamage(t *testing.T, f *persistentlog.Files, m raft.SnapshotMeta, b []byte, what string, args ...any) {
 	t.Helper()
 	what = fmt.Sprintf(what, args...)
@@ -190,7 +190,7 @@ func TestAFlippedBitAnywhereIsFound(t *testing.T) {
 		damaged := bytes.Clone(whole)
 		damaged[at] ^= 1 << (at % 8)
 		if at == 7 {
-			damaged[at] = 0 // a version above ours is not damage but news, and has a test of its own
+			damaged[at] = 0 // A higher version is not damage, and has a separate test.
 		}
 		require.NoError(t, os.WriteFile(name, damaged, 0o600))
 		expectDamage(t, f, m, b, "bit %d of byte %d", at%8, at)
@@ -284,7 +284,7 @@ func TestADamagedFileDoesNotHideTheOthers(t *testing.T) {
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
 	require.Equal(t, []raft.SnapshotMeta{older}, list)
 
-	// Fetched again, it is whole, and the damaged file is gone.
+	// Fetching the snapshot again replaces the damaged file.
 	m, err := write(f, transferOf(9, b), b)
 	require.NoError(t, err)
 	list, err = f.List(7)

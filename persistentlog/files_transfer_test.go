@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// begun leaves size bytes of a transfer behind.
+// leavePartialTransfer writes a transfer up to size bytes and then aborts it, keeping the file.
 func begun(t *testing.T, f *persistentlog.Files, index, size int, b []byte) {
 	t.Helper()
 	w, err := f.Create(transferOf(9, b))
@@ -29,7 +29,7 @@ func TestATransferGoesOnWhereItStopped(t *testing.T) {
 		f := open(t, t.TempDir())
 		begun(t, f, 0, stop, b)
 		if stop%2 == 0 {
-			begun(t, f, stop/piece*piece, stop, b) // in three attempts
+			begun(t, f, stop/piece*piece, stop, b) // The whole transfer takes three attempts.
 		}
 		w, err := f.Create(transferOf(9, b))
 		require.NoError(t, err)
@@ -100,8 +100,8 @@ func TestAPartialFileThatIsTooLongOrCannotBeReadIsBegunAnew(t *testing.T) {
 func TestAnotherTransferReplacesAnUnfinishedOne(t *testing.T) {
 	b, other := stream(3*piece), stream(3*piece+1)
 	for _, m := range []func() (int, []byte){
-		func() (int, []byte) { return 9, other },  // the same index, other bytes
-		func() (int, []byte) { return 12, other }, // another index
+		func() (int, []byte) { return 9, other },  // the same index with different contents
+		func() (int, []byte) { return 12, other }, // a different index
 	} {
 		dir := t.TempDir()
 		f := open(t, dir)
@@ -182,7 +182,7 @@ func TestWhatIsOpenIsRemovedWhenItIsClosed(t *testing.T) {
 	_, err = f.Open(m, 0)
 	require.ErrorIs(t, err, persistentlog.ErrNoSnapshot)
 
-	// Fetched again meanwhile, it is another file.
+	// A copy that is fetched while the removed one is open gets a new file.
 	again, err := write(f, transferOf(9, b), b)
 	require.NoError(t, err)
 	for i, r := range []io.ReadCloser{first, second} {

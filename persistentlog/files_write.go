@@ -11,21 +11,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// fileWriter writes one snapshot, hashing as it goes.
+// fileWriter writes one snapshot file and computes the snapshot's checksum along the way.
 type fileWriter struct {
 	files    *Files
 	meta     raft.SnapshotMeta
-	transfer bool // size and checksum are known
+	transfer bool // true for a transfer from another server, whose size and checksum are known in advance
 	name     string
 	final    string
 	file     File
 	layout   layout
 
-	written  int64  // bytes of the stream so far
-	sum      uint32 // their checksum
-	buf      []byte // the piece under construction: written modulo the size of a piece
+	written  int64  // the number of snapshot bytes written so far
+	sum      uint32 // the checksum of those bytes
+	buf      []byte // the current piece, which has not been written to the file yet
 	unsynced int64
-	err      error // the first failure; nothing is written after it
+	err      error // the first error; nothing is written after it
 	done     bool
 }
 
@@ -39,7 +39,7 @@ func (f *Files) Create(meta raft.SnapshotMeta) (SnapshotWriter, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Verifying what is there reads it all, so it happens without the lock.
+	// Resuming reads and verifies the whole partial file, so it runs without holding f.mu.
 	if w.transfer && w.resume() {
 		return w, nil
 	}
@@ -50,7 +50,7 @@ func (f *Files) Create(meta raft.SnapshotMeta) (SnapshotWriter, error) {
 	return w, nil
 }
 
-// begin reserves the place and chooses the file.
+// newWriter registers a writer for the snapshot's group and index, and chooses the name of its file.
 func (f *Files) begin(meta raft.SnapshotMeta) (*fileWriter, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -63,7 +63,7 @@ func (f *Files) begin(meta raft.SnapshotMeta) (*fileWriter, error) {
 	if err := f.fs.Mkdir(dir); err != nil {
 		return nil, f.failed("create the directory for", dir, err)
 	}
-	// Also when it was there: nobody knows whether the run that made it came to sync it.
+	// Sync even if the directory already existed: the process that created it may have crashed before syncing.
 	if err := f.fs.SyncDir("."); err != nil {
 		return nil, f.failed("sync the parent directory of", dir, err)
 	}
@@ -94,8 +94,8 @@ func (f *Files) begin(meta raft.SnapshotMeta) (*fileWriter, error) {
 	return w, nil
 }
 
-// choose returns the number of the transfer's newest unfinished file, or the fresh one, and removes the unfinished
-// transfers of the group that this one replaces.
+// choosePartialFile returns the number of the newest partial file of this transfer, or fresh if there is none. It
+// removes the group's other partial files, except those that are being written.
 func (w *fileWriter) choose(files []stored, fresh uint64) (uint64, error) {
 	number := fresh
 	for _, s := range files {
@@ -114,15 +114,17 @@ func (w *fileWriter) choose(files []stored, fresh uint64) (uint64, error) {
 	return number, nil
 }
 
-// sameDescription is stricter than Same: the header that is there stays.
+// sameEncoding reports whether a and b have identical encodings. It is stricter than SnapshotMeta.Same, because a
+// resumed transfer keeps the layout of its existing header.
 func sameDescription(a, b raft.SnapshotMeta) bool {
 	return bytes.Equal(wire.AppendSnapshotMeta(nil, a), wire.AppendSnapshotMeta(nil, b))
 }
 
-// resume goes on with what is there, as far as every checksum holds; what follows is written anew. What is there is
-// written again, too: a sync of the run before may have failed, and then the kernel takes for clean what it still shows
-// and has not written, so that a sync that follows would prove nothing. It reports false where there is nothing to go
-// on with.
+// resume continues an interrupted transfer after the last piece that has a valid checksum. It returns false if the
+// transfer cannot be resumed.
+//
+// resume also rewrites the valid pieces. If a sync failed in an earlier process, the kernel may still serve pages that
+// it considers clean but never wrote, and a later sync would skip them.
 func (w *fileWriter) resume() bool {
 	if w.layout.piece == 0 {
 		return false
@@ -132,7 +134,7 @@ func (w *fileWriter) resume() bool {
 		return false
 	}
 	w.file = file
-	// Bytes behind the end could not be cut off by writing over them.
+	// A file that is too long cannot be resumed, because overwriting does not remove the extra bytes.
 	if size, err := file.Size(); err != nil || size > w.layout.file(w.meta.Size) {
 		return false
 	}
@@ -150,7 +152,7 @@ func (w *fileWriter) resume() bool {
 		if err != nil {
 			break
 		}
-		w.buf = b // a last piece that is short stays there until Commit
+		w.buf = b // A short final piece stays in the buffer until Commit.
 		w.sum = crc32.Update(w.sum, castagnoli, b)
 		w.written += size
 		if size == w.layout.piece && w.flush() != nil {
@@ -160,9 +162,9 @@ func (w *fileWriter) resume() bool {
 	return true
 }
 
-// create makes the file and writes its header.
+// createFile creates the file and writes its header.
 func (w *fileWriter) create() error {
-	if w.layout.piece != 0 { // there is one, and it could not be resumed
+	if w.layout.piece != 0 { // A partial file exists but could not be resumed.
 		if err := w.drop(nil); err != nil {
 			return err
 		}
@@ -184,10 +186,10 @@ func (w *fileWriter) create() error {
 	return nil
 }
 
-// Offset is how many bytes of the stream are there.
+// Offset returns the number of snapshot bytes written so far.
 func (w *fileWriter) Offset() int64 { return w.written }
 
-// Write adds to the stream. After an error nothing more is written, and Commit returns it too.
+// Write appends to the snapshot. After an error nothing more is written, and Commit returns the same error.
 func (w *fileWriter) Write(p []byte) (int, error) {
 	if err := w.usable(); err != nil {
 		return 0, err
@@ -213,7 +215,7 @@ func (w *fileWriter) Write(p []byte) (int, error) {
 	return n, nil
 }
 
-// flush writes the piece under construction.
+// flushPiece writes the current piece and its checksum to the file.
 func (w *fileWriter) flush() error {
 	if len(w.buf) == 0 {
 		return nil
@@ -240,12 +242,12 @@ func (w *fileWriter) flush() error {
 	return nil
 }
 
-// writeBacker is a File that can write to the disk what Sync would have to write, while the next bytes are written to it.
+// writebackFile is a File that can write data to disk in the background, which leaves less work for the final Sync.
 type writeBacker interface {
 	writeBack(from, size int64) error
 }
 
-// Commit makes the snapshot durable under its name. After an error the bytes are gone.
+// Commit makes the snapshot durable under its final name. If Commit fails, the file is deleted.
 func (w *fileWriter) Commit() (raft.SnapshotMeta, error) {
 	if w.done {
 		return raft.SnapshotMeta{}, w.usable()
@@ -275,7 +277,7 @@ func (w *fileWriter) Commit() (raft.SnapshotMeta, error) {
 	return meta, nil
 }
 
-// finish makes the file itself complete and durable.
+// finishFile writes the last piece and the final header, and syncs the file.
 func (w *fileWriter) finish(meta raft.SnapshotMeta) error {
 	if err := w.flush(); err != nil {
 		return err
@@ -304,15 +306,15 @@ func (w *fileWriter) publish(meta raft.SnapshotMeta) error {
 		return errors.Join(f.failed("rename", w.name, err), f.removeFile(w.name))
 	}
 	if err := f.fs.SyncDir(groupDir(meta.Group)); err != nil {
-		// Nobody was told of this snapshot, so whether the name survives a crash makes no difference.
+		// No caller knows about this snapshot yet, so it does not matter whether the new name survives a crash.
 		return errors.Join(f.failed("sync the directory of", w.final, err), f.removeFile(w.final))
 	}
-	// An older file of the same bytes that does not go now goes with the snapshot: Remove takes all of them.
+	// The error can be ignored: an older copy that remains is deleted when Remove is called for the snapshot.
 	_ = f.remove(meta, w.final)
 	return nil
 }
 
-// Abort ends the writing.
+// Abort implements SnapshotWriter.
 func (w *fileWriter) Abort(keep bool) error {
 	if w.done {
 		return w.usable()
@@ -321,7 +323,7 @@ func (w *fileWriter) Abort(keep bool) error {
 	if !keep || !w.transfer {
 		return w.drop(nil)
 	}
-	// What a failed write left is told by its checksums, at the next attempt.
+	// The file is kept even after a failed write, because the next attempt verifies the checksum of each piece.
 	err := w.file.Close()
 	w.file = nil
 	if err != nil {
@@ -337,7 +339,7 @@ func (w *fileWriter) usable() error {
 	return w.err
 }
 
-// drop closes and removes the file and returns err with whatever goes wrong in that.
+// discardFile closes and removes the file. It returns err joined with any errors from those steps.
 func (w *fileWriter) drop(err error) error {
 	if w.file != nil {
 		if closed := w.file.Close(); closed != nil {

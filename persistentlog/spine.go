@@ -14,7 +14,9 @@ import (
 //
 // Read-only methods may be called concurrently. All other methods require external locking.
 type Spine struct {
-	state State // First of 0 stands for 1; Time and Chain stay zero: State fills them in from the last block
+	// In state, a First or Next of 0 stands for 1. Time and Chain stay zero, because State takes them from the last
+	// block.
+	state State
 }
 
 // NewSpine returns a Spine for a group state that was loaded from disk. It ignores state.Time and state.Chain. The
@@ -136,7 +138,8 @@ func (s *Spine) Apply(u Update) {
 		at := u.Snapshot.Index
 		s.state.First, s.state.Next = at+1, at+1
 		s.state.Trail, s.state.Memberships = nil, nil
-		// The hint promises that the log holds what is committed. What stood behind the snapshot is gone.
+		// The commit index must not point past the end of the log, and the entries after the snapshot were just
+		// discarded.
 		s.state.Commit = min(s.state.Commit, at)
 	}
 	for _, b := range u.Blocks {
@@ -165,7 +168,7 @@ func (s *Spine) Compact(through raft.Index) error {
 	if first == s.state.Next {
 		s.state.Trail = nil
 	} else {
-		// The run that holds the new first entry is kept and begins there.
+		// Keep the term run that contains the new first entry, and make it begin at that entry.
 		keep := sort.Search(len(trail), func(i int) bool { return trail[i].First > first }) - 1
 		s.state.Trail = slices.Clone(trail[keep:])
 		s.state.Trail[0].First = first

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// spineOf applies updates, each of which must be valid.
+// metadataAfter returns the metadata that results from the updates, which must all be valid.
 func spineOf(t *testing.T, updates ...persistentlog.Update) *persistentlog.Spine {
 	t.Helper()
 	s := new(persistentlog.Spine)
@@ -49,7 +49,7 @@ func TestTheZeroSpineIsANewGroup(t *testing.T) {
 }
 
 func TestTheSpineFollowsReplacementsAndCompactions(t *testing.T) {
-	s := spineOf(t, blocks(1, 1, 2, 4), blocks(6, 5)) // the last one cuts a membership away
+	s := spineOf(t, blocks(1, 1, 2, 4), blocks(6, 5)) // The second update truncates a membership block.
 	require.Equal(t, []raft.TermRun{{First: 1, Term: 1}, {First: 4, Term: 2}, {First: 6, Term: 5}}, s.Trail())
 	require.Equal(t, []raft.Index{3, 8}, memberships(s))
 	require.Equal(t, raft.Index(9), s.Next())

@@ -16,7 +16,8 @@ func Validate(updates []Update, spine func(raft.GroupID) *Spine) error {
 		return validateOne(spine(updates[0].Group), updates[0])
 	}
 	type seen struct {
-		spine *Spine // with the earlier updates applied; nil until there is a second one
+		// meta has the group's earlier updates applied. It is nil until a second update for the group appears.
+		spine *Spine
 		first int
 	}
 	groups := make(map[raft.GroupID]seen, len(updates))
@@ -111,7 +112,8 @@ func (s *Spine) validateRecords(u Update) error {
 	return nil
 }
 
-// validateBlocks returns where the log ends after the update. The log is [first, next) before the blocks.
+// validateBlocks checks the update's blocks against a log that contains the entries [first, next). It returns the index
+// after the last entry once the blocks are appended.
 func (s *Spine) validateBlocks(u Update, first, next raft.Index) (raft.Index, error) {
 	if len(u.Blocks) == 0 {
 		return next, nil
@@ -151,7 +153,8 @@ func (s *Spine) validateBlocks(u Update, first, next raft.Index) (raft.Index, er
 	return u.Blocks[len(u.Blocks)-1].Next(), nil
 }
 
-// validateSnapshot checks the pointer against the log that ends before next once the update's blocks are in it.
+// validateSnapshot checks the update's snapshot pointer. next is the index after the last entry once the update's
+// blocks are appended.
 func (s *Spine) validateSnapshot(u Update, next raft.Index) error {
 	p := u.Snapshot
 	if p == nil {
@@ -175,7 +178,7 @@ func (s *Spine) validateSnapshot(u Update, next raft.Index) error {
 	return nil
 }
 
-// termAfter is TermAt once the update's blocks are in the log.
+// termAfterUpdate returns what TermAt would return after the update's blocks are appended.
 func (s *Spine) termAfter(u Update, index raft.Index) raft.Term {
 	for _, b := range u.Blocks {
 		if index >= b.First() && index < b.Next() {

@@ -8,8 +8,9 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
 )
 
-// writeBack has the kernel begin to write a range to the disk, and waits until what it began to write before is there. In
-// contrast to a sync, the disk stays busy, and the file system records nothing: a snapshot of 256 MiB takes half as long.
+// startWriteback waits until the bytes before from are on disk, and then starts writing the given range in the
+// background. Unlike a sync, it keeps the disk busy and commits no metadata, which halves the time needed for a
+// snapshot of 256 MiB.
 func (f diskFile) writeBack(from, size int64) error {
 	raw, err := f.SyscallConn()
 	if err != nil {

@@ -2,5 +2,5 @@
 
 package persistentlog
 
-// writeBack syncs the file.
+// startWriteback syncs the whole file, because this system cannot start writing a range in the background.
 func (f diskFile) writeBack(_, _ int64) error { return f.Sync() }

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// through is a layer that can be looked through, as TLS is.
+// wrappedConn exposes its underlying connection in the same way as tls.Conn.
 type through struct{ net.Conn }
 
 func (c through) NetConn() net.Conn { return c.Conn }
@@ -45,7 +45,7 @@ func TestTheLastDescriptorsOfAProcessAreReserved(t *testing.T) {
 		kept++
 		require.Less(t, kept, 70)
 	}
-	for range 29 { // the listener's backlog takes no descriptors of ours
+	for range 29 { // Connections in the listener's backlog use no descriptors.
 		f, err := os.Open(os.DevNull)
 		require.NoError(t, err, "a reserved descriptor was taken")
 		defer f.Close()

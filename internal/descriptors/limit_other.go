@@ -4,7 +4,7 @@ package descriptors
 
 import "net"
 
-// limit is not known: there is none worth mentioning.
+// descriptorLimit returns 0, because this system has no relevant limit.
 func limit() int { return 0 }
 
 func number(net.Conn) (n int, ok bool) { return 0, false }

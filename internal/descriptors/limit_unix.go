@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// limit returns how many descriptors the process may have, 0 if that is not known. It may change while the process
-// runs. The Go runtime has raised it as far as it may.
+// descriptorLimit returns how many descriptors the process may open, or 0 if unknown. The Go runtime raises the limit
+// at startup. The result is not cached, because the limit can change while the process runs.
 func limit() int {
 	var l syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {
@@ -18,7 +18,7 @@ func limit() int {
 	return int(min(uint64(l.Cur), math.MaxInt32)) //nolint:unconvert // it is signed on some systems
 }
 
-// number returns the descriptor of a connection, below any layers that can be looked through.
+// descriptorNumber returns the file descriptor of a connection. It looks through wrappers such as TLS.
 func number(conn net.Conn) (n int, ok bool) {
 	for {
 		switch c := conn.(type) {
@@ -27,7 +27,7 @@ func number(conn net.Conn) (n int, ok bool) {
 			if err == nil {
 				err = raw.Control(func(fd uintptr) { n = int(fd) })
 			}
-			return n, err == nil // on an error the connection has ended
+			return n, err == nil // An error means that the connection is closed.
 		case interface{ NetConn() net.Conn }:
 			conn = c.NetConn()
 		default:

@@ -13,14 +13,14 @@ import (
 )
 
 const (
-	// linesMax and bytesMax bound what waits for the handler.
+	// linesMax and bytesMax limit the size of the queue.
 	linesMax = 8192
 	bytesMax = 4 << 20
 
-	// noticePause is the least time between two notices of lost lines while the log is slow but not stuck.
+	// noticeInterval is the minimum time between two notices about lost lines, while the output is slow but not
+	// blocked.
 	noticePause = time.Second
-	// retryMin and retryMax bound the pause after which a handler that failed is tried again although there is nothing
-	// new to log.
+	// retryMin and retryMax bound the delay after which a failed handler is tried again, even if there is no new line.
 	retryMin = time.Second
 	retryMax = 30 * time.Second
 )
@@ -39,23 +39,23 @@ type Handler struct {
 
 // Queue holds the lines that are waiting to be written. It runs a goroutine only while there are any.
 type Queue struct {
-	notices slog.Handler // receives the counts of lost lines
+	notices slog.Handler // receives the notices about lost lines
 
 	mu      sync.Mutex
 	lines   []line
-	bytes   int // of lines, and of the one that is being written
-	writing int // bytes of the latter
+	bytes   int // the size of the queued lines, including the one being written
+	writing int // the size of the line being written
 	began   time.Time
 	running bool
-	idle    chan struct{} // not nil: somebody waits, it is closed when running ends
+	idle    chan struct{} // non-nil while Flush waits; closed when the goroutine exits
 	closed  bool
 
-	lost    uint64 // in all
-	owed    loss   // not logged yet
+	lost    uint64 // the total number of lost lines
+	owed    loss   // the lost lines that no notice has reported yet
 	noticed time.Time
-	retry   *time.Timer // set after a failure
+	retry   *time.Timer // non-nil from a failed write until the next successful one
 	pause   time.Duration
-	due     bool // the retry's time has come
+	due     bool // true once the retry timer has fired
 }
 
 type line struct {
@@ -65,11 +65,11 @@ type line struct {
 	bytes  int
 }
 
-// loss is what a notice says of lines that were lost.
+// lossReport is the content of a notice about lost lines.
 type loss struct {
 	lines        uint64
 	since, until time.Time
-	why          error // of the latest
+	why          error // the reason for the most recent loss
 }
 
 // Wrap returns a non-blocking logger that forwards to logger through a queue. attrs are added to warnings about lost
@@ -142,7 +142,7 @@ func (q *Queue) put(l line) {
 	}
 }
 
-// start is called with mu held.
+// startWriter starts the writing goroutine unless it is already running. The caller must hold mu.
 func (q *Queue) start() {
 	if !q.running {
 		q.running = true
@@ -150,7 +150,7 @@ func (q *Queue) start() {
 	}
 }
 
-// lose counts a line. It is called with mu held.
+// recordLoss counts one lost line. The caller must hold mu.
 func (q *Queue) lose(at time.Time, why error) {
 	q.lost++
 	if q.owed.lines == 0 {
@@ -160,11 +160,11 @@ func (q *Queue) lose(at time.Time, why error) {
 	q.owed.until, q.owed.why = at, why
 }
 
-// run writes until nothing is left.
+// writeQueued writes lines until the queue is empty.
 func (q *Queue) run() {
 	returned := false
 	defer func() {
-		if !returned { // a handler has ended the goroutine (runtime.Goexit)
+		if !returned { // A handler terminated this goroutine with runtime.Goexit.
 			q.wrote(line{bytes: q.writing, record: slog.Record{Time: time.Now()}}, loss{}, errExit)
 			go q.run()
 		}
@@ -179,7 +179,7 @@ func (q *Queue) run() {
 	returned = true
 }
 
-// next returns what is to be written now. If it is a notice, told is what it says.
+// takeNext returns the next line to write. If the line is a notice about lost lines, reported describes that loss.
 func (q *Queue) next() (l line, told loss, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -202,7 +202,7 @@ func (q *Queue) next() (l line, told loss, ok bool) {
 	return l, told, true
 }
 
-// rest tells who waits that nothing is being written. It is called with mu held.
+// notifyIdle wakes up the callers of Flush. The caller must hold mu.
 func (q *Queue) rest() {
 	if q.idle != nil {
 		close(q.idle)
@@ -217,7 +217,7 @@ func (q *Queue) notice() line {
 	return line{to: q.notices, ctx: context.Background(), record: r}
 }
 
-// write calls the handler. One that panics loses the line, not the process.
+// callHandler passes a line to its handler. A panic in the handler loses the line but does not crash the process.
 func write(l line) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -227,7 +227,7 @@ func write(l line) (err error) {
 	return l.to.Handle(l.ctx, l.record)
 }
 
-// wrote ends what next began.
+// finishWrite records the result of writing a line that takeNext returned.
 func (q *Queue) wrote(l line, told loss, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -248,19 +248,20 @@ func (q *Queue) wrote(l line, told loss, err error) {
 			q.owed.since = told.until
 		}
 	}
-	if q.retry != nil { // it works again
+	if q.retry != nil { // The handler works again.
 		q.retry.Stop()
 		q.retry, q.pause = nil, 0
 	}
 }
 
-// later has the handler tried again after a while, also if nothing new comes. It is called with mu held.
+// scheduleRetry arranges for the handler to be tried again after a delay, even if no new line arrives. The caller must
+// hold mu.
 func (q *Queue) later() {
 	if q.closed {
 		return
 	}
 	if q.retry != nil {
-		if !q.retry.Stop() { // it has run: this was its attempt
+		if !q.retry.Stop() { // The timer has fired and that attempt failed, so double the delay.
 			q.pause = min(2*q.pause, retryMax)
 		}
 	}
@@ -316,7 +317,7 @@ func (q *Queue) Close(timeout time.Duration) {
 	}
 }
 
-// stuckMin is how long a line has to take until Trouble calls the log stuck.
+// blockedThreshold is how long a write must take before Problem reports the output as blocked.
 const stuckMin = 10 * time.Second
 
 // Lost returns how many lines were lost so far.
@@ -349,7 +350,7 @@ func (q *Queue) Trouble() error {
 	return nil
 }
 
-// size estimates how much memory a record holds.
+// recordSize estimates the memory that a record occupies.
 func size(r slog.Record) int {
 	n := 128 + len(r.Message)
 	r.Attrs(func(a slog.Attr) bool {
@@ -377,6 +378,7 @@ func attrSize(a slog.Attr) int {
 }
 
 func errorSize(err error) (n int) {
-	defer func() { _ = recover() }() // a nil pointer, for one; the handler will say so
+	// The Error method may panic, for example on a nil pointer. The handler reports that later.
+	defer func() { _ = recover() }()
 	return len(err.Error())
 }

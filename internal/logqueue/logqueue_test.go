@@ -14,11 +14,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// reader is what a log is written to. It can sleep and fail.
+// fakeOutput is a log destination that can block or fail.
 type reader struct {
 	mu     sync.Mutex
 	text   strings.Builder
-	asleep chan struct{} // not nil: a write waits until it is closed
+	asleep chan struct{} // if non-nil, writes block until the channel is closed
 	err    error
 }
 
@@ -78,7 +78,7 @@ func TestSleepingReaderHoldsNobodyUpAndLearnsWhatItMissed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &reader{asleep: make(chan struct{})}
 		log, q := open(r)
-		for range linesMax + 101 { // one is being written, and so many wait
+		for range linesMax + 101 { // One line is being written, linesMax are queued, and 100 are lost.
 			log.Info("line")
 			synctest.Wait()
 		}
@@ -127,7 +127,7 @@ func TestFullDiskCostsLinesAndSaysHowManyWhenThereIsRoom(t *testing.T) {
 		require.ErrorContains(t, q.Trouble(), "no space left on device")
 		time.Sleep(time.Hour)
 		r.fail(nil)
-		time.Sleep(retryMax + time.Second) // nothing new is logged
+		time.Sleep(retryMax + time.Second) // The notice must appear although nothing new is logged.
 		require.Len(t, r.lines(), 1)
 		require.Contains(t, r.lines()[0], `msg="log lines were lost" component=server lines=3`)
 		require.NoError(t, q.Trouble())

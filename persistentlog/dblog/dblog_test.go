@@ -19,10 +19,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// table is a database in memory. A read returns two records at most.
+// memDatabase is an in-memory database. Each read returns at most two records.
 type table struct {
-	records, before []dblog.Record // now, and before the last write
-	fails, keeps    bool           // of the next write
+	records, before []dblog.Record // the current records, and the records before the last write
+	fails, keeps    bool           // whether the next write fails, and whether its data is stored anyway
 }
 
 func (t *table) find(key []byte) int {
@@ -79,7 +79,7 @@ func TestALogOnADatabaseKeepsThePromisesOfALog(t *testing.T) {
 	}))
 }
 
-// store is a logtest.Store that can be damaged.
+// damageableStore is a logtest.Store that also implements logtest.Damager.
 type store struct {
 	*table
 	id      byte
@@ -122,7 +122,7 @@ func TestDamageInTheDatabaseIsNeverTakenForData(t *testing.T) { check(t, "Damage
 
 func TestReadersSeeOneMomentBesideASaver(t *testing.T) { check(t, "Readers") }
 
-// check runs the check of the suite whose name begins with a word.
+// runSuiteCase runs the conformance check whose name begins with word.
 func check(t *testing.T, word string) {
 	t.Helper()
 	stories := logtest.Stories()
@@ -130,7 +130,7 @@ func check(t *testing.T, word string) {
 	stories[at].Check(t, func() (logtest.Store, error) { return newStore(new(table), 1) })
 }
 
-// filled returns a closed store whose last save was a vote.
+// storeEndingWithVote returns a closed store whose last save recorded a vote.
 func filled(t *testing.T) *store {
 	t.Helper()
 	s, err := newStore(new(table), 1)
@@ -162,7 +162,7 @@ func TestTheRecordsAreThoseOfFormat1(t *testing.T) {
 
 func TestAnOldRecordAmongNewOnesIsDamage(t *testing.T) {
 	s := filled(t)
-	s.records[2] = s.before[2] // without the vote
+	s.records[2] = s.before[2] // Restore the record as it was before the vote.
 	if _, err := s.Open(); !errors.Is(err, persistentlog.ErrDamaged) {
 		t.Fatal(err)
 	}

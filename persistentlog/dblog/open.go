@@ -20,7 +20,7 @@ import (
 
 var storeKind = storedir.Kind{Name: "dblog", Title: storefile.TitleDatabase, Version: 1}
 
-// databaseName is Place.Dir in the directory of the store.
+// databaseDirName is the subdirectory of the store that is passed as Place.Dir.
 const databaseName = "database"
 
 // Options are the settings of a log.
@@ -48,7 +48,7 @@ type Log struct {
 	fence    *storedir.Fence
 	lock     io.Closer
 
-	mu      sync.Mutex // guards the rest, also while the database is called
+	mu      sync.Mutex // guards the fields below, and is held during calls to the database
 	db      Database
 	witness *storedir.Witness
 	head    head
@@ -58,10 +58,10 @@ type Log struct {
 
 var _ persistentlog.PersistentLog = (*Log)(nil)
 
-// group is what is kept in memory of a group.
+// groupState is the in-memory state of one group.
 type group struct {
 	spine              *persistentlog.Spine
-	endSeal, stateSeal uint32 // of its stored records
+	endSeal, stateSeal uint32 // the checksums of the group's stored records
 }
 
 func placeOf(f vfs.FS, dir string, store raft.StoreID, create bool) Place {
@@ -99,7 +99,8 @@ func Format(dir string, identity persistentlog.Identity, open Opener, options Op
 	return nil
 }
 
-// create writes the first record. An interrupted Format of the same store may have written it already.
+// createDatabase creates the database and writes its first record. An interrupted Format of the same store may already
+// have written that record.
 func create(open Opener, place Place, first Record) (err error) {
 	db, err := open(place)
 	if err != nil {
@@ -164,11 +165,12 @@ func (l *Log) open(open Opener, options Options) (err error) {
 		seen, _ := l.witness.Newest()
 		l.head.number = max(l.head.number, seen)
 	}
-	// A killed process may have left a transaction that can be read and is not durable. The server will rely on it.
+	// A killed process may have left a transaction that is readable but not durable. Commit an empty transaction to
+	// make it durable before the server relies on it.
 	return l.commit(new(transaction))
 }
 
-// readGroups reads all records except the blocks.
+// readGroups reads and verifies all records except the blocks.
 func (l *Log) readGroups() error {
 	var sum uint64
 	states := make(map[raft.GroupID]*persistentlog.State)
@@ -238,7 +240,7 @@ func (l *Log) Close() (err error) {
 	return l.fence.Closed(l.dir, errors.Join(err, l.lock.Close()))
 }
 
-// usable returns the reason why nothing can be done any more.
+// checkUsable returns an error if the log is closed or has stopped after a failure.
 func (l *Log) usable() error {
 	if l.closed {
 		return fmt.Errorf("%w: %s", persistentlog.ErrClosed, l.dir)

@@ -12,10 +12,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// readBytesMax is the most that one Read is asked for.
+// readBytesMax is the largest number of bytes requested in one call to Database.Read.
 const readBytesMax = 256 << 10
 
-// records returns the records of a range, and checks their keys. An error is the last element.
+// scanRecords iterates over the records in a key range and checks their keys. The iteration ends after an error.
 func (l *Log) records(keys Range, bytesWanted int) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		for {
@@ -41,7 +41,7 @@ func (l *Log) records(keys Range, bytesWanted int) iter.Seq2[Record, error] {
 	}
 }
 
-// spine returns that of a group, or an empty one.
+// metadataOf returns the metadata of a group, or empty metadata if the group does not exist.
 func (l *Log) spine(id raft.GroupID) *persistentlog.Spine {
 	if g := l.groups[id]; g != nil {
 		return g.spine
@@ -112,7 +112,7 @@ func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) (blocks
 	return nil, l.missing(id, from)
 }
 
-// blockWith returns the whole stored block that contains an entry of the log.
+// readBlockContaining returns the whole stored block that contains the given index.
 func (l *Log) blockWith(id raft.GroupID, index raft.Index) (raft.Block, error) {
 	for r, err := range l.records(span(kindBlock, id, index, l.spine(id).Next()), 1) {
 		if err != nil {
@@ -123,7 +123,7 @@ func (l *Log) blockWith(id raft.GroupID, index raft.Index) (raft.Block, error) {
 	return raft.Block{}, l.missing(id, index)
 }
 
-// openBlock decodes a record that must contain an entry.
+// decodeBlock decodes a block record and checks that it contains the given index.
 func (l *Log) openBlock(r Record, id raft.GroupID, index raft.Index) (raft.Block, error) {
 	b, err := raft.ParseBlock(r.Value)
 	switch s := l.spine(id); {

@@ -10,12 +10,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Kinds of records: the first byte of a key. docs/format.md has their layouts.
+// The first byte of a key is the kind of the record. docs/format.md specifies the layouts.
 const (
-	kindHead  = 1 // of the store
-	kindEnd   = 2 // what most saves change of a group
-	kindState = 3 // the rest of a group's spine
-	kindBlock = 4 // by its last index, so that the first record from an index on contains that index
+	kindHead  = 1 // the single record that describes the store
+	kindEnd   = 2 // a group's next index and commit index, which most saves change
+	kindState = 3 // the rest of a group's metadata
+	kindBlock = 4 // a block, keyed by its last index, so that a read from an index finds the block that contains it
 )
 
 const (
@@ -27,7 +27,7 @@ func key(kind byte, group raft.GroupID, index raft.Index) []byte {
 	return appendNumbers(append(make([]byte, 0, keyBytes), kind), uint64(group), uint64(index))
 }
 
-// span returns the keys of one kind and group between two indexes.
+// keyRange returns the range of keys of one kind and group for the indexes [from, to).
 func span(kind byte, group raft.GroupID, from, to raft.Index) Range {
 	return Range{key(kind, group, from), key(kind, group, to)}
 }
@@ -49,7 +49,7 @@ func sealOf(key, content []byte) uint32 {
 	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, content)
 }
 
-// sealed returns a record that ends with its checksum, and the checksum.
+// withChecksum returns a record whose value ends with a checksum of its key and content. It also returns the checksum.
 func sealed(key, content []byte) (Record, uint32) {
 	seal := sealOf(key, content)
 	return Record{key, binary.BigEndian.AppendUint32(content, seal)}, seal
@@ -64,7 +64,7 @@ func unsealed(r Record) (content *fields, seal uint32, ok bool) {
 	return &fields{left: r.Value[:at]}, seal, seal == sealOf(r.Key, r.Value[:at])
 }
 
-// fields reads the content of a record. After an error it returns zero values.
+// decoder reads the fields of a record. After an error, it returns zero values.
 type fields struct {
 	left []byte
 	err  error
@@ -87,7 +87,7 @@ func (f *fields) number() uint64 {
 	return 0
 }
 
-// piece decodes what appendPiece wrote. An empty piece is the zero value.
+// decodePrefixed decodes a field that appendPrefixed wrote. An empty field yields the zero value.
 func piece[T any](f *fields, decode func([]byte) (T, error)) (value T) {
 	if b := f.take(f.number()); len(b) > 0 {
 		value, f.err = decode(b)
@@ -95,11 +95,12 @@ func piece[T any](f *fields, decode func([]byte) (T, error)) (value T) {
 	return value
 }
 
-// head is written in every transaction. Its sum reveals a record of a group that is missing or from another one.
+// headRecord is rewritten in every transaction. Its checksum total reveals a group record that is missing or left over
+// from another transaction.
 type head struct {
 	store  raft.StoreID
-	number uint64 // of the transaction
-	sum    uint64 // of the checksums of all records of kindEnd and kindState
+	number uint64 // the number of the transaction
+	sum    uint64 // the sum of the checksums of all kindEnd and kindState records
 }
 
 func (h head) record() Record {

@@ -9,18 +9,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// transaction has the arguments of one Database.Write.
+// transaction holds the arguments of one call to Database.Write.
 type transaction struct {
 	deleted []Range
 	records []Record
 }
 
-// edit is the effect of all updates of a Save on one group.
+// groupEdit is the combined effect of one Save's updates on one group.
 type edit struct {
 	id     raft.GroupID
-	cut    raft.Index   // stored blocks that end here or later are deleted; 0: none
-	blocks []raft.Block // they follow the remaining ones
-	state  bool         // the record of kindState changes
+	cut    raft.Index   // stored blocks that contain this or a later index are deleted; 0 for none
+	blocks []raft.Block // the blocks to store after the deletion
+	state  bool         // true if the group's kindState record must be rewritten
 }
 
 // Save implements persistentlog.PersistentLog.
@@ -44,7 +44,7 @@ func (l *Log) Save(updates []persistentlog.Update) error {
 			edits = append(edits, byGroup[u.Group])
 		}
 		if err := l.apply(byGroup[u.Group], u); err != nil {
-			l.fence.Fail("replace entries in", l.dir, err) // the spines are ahead of the database
+			l.fence.Fail("replace entries in", l.dir, err) // The in-memory metadata is now ahead of the database.
 			return l.fence.Check()
 		}
 	}
@@ -55,7 +55,7 @@ func (l *Log) Save(updates []persistentlog.Update) error {
 	return l.commit(&t)
 }
 
-// apply adds an update to an edit and to the group's spine.
+// applyUpdate adds an update to an edit and applies it to the group's metadata.
 func (l *Log) apply(e *edit, u persistentlog.Update) error {
 	if l.groups[e.id] == nil {
 		l.groups[e.id], e.state = &group{spine: new(persistentlog.Spine)}, true
@@ -76,7 +76,8 @@ func (l *Log) apply(e *edit, u persistentlog.Update) error {
 	return nil
 }
 
-// truncate removes the entries from an index on. A block that begins earlier is stored again without them.
+// truncateFrom removes the entries from the given index onwards. A block that begins before that index is stored again
+// without the removed entries.
 func (l *Log) truncate(e *edit, from raft.Index) error {
 	if len(e.blocks) == 0 || from < e.blocks[0].First() {
 		stored, err := l.blockWith(e.id, from)
@@ -93,7 +94,7 @@ func (l *Log) truncate(e *edit, from raft.Index) error {
 	return nil
 }
 
-// add puts an edit into a transaction.
+// addEdit adds the deletions and records of an edit to a transaction.
 func (l *Log) add(t *transaction, e *edit) {
 	if e.cut != 0 {
 		t.deleted = append(t.deleted, span(kindBlock, e.id, e.cut, math.MaxUint64))
@@ -113,7 +114,8 @@ func (l *Log) add(t *transaction, e *edit) {
 	}
 }
 
-// commit writes a transaction. The state in memory already includes it, so the log is unusable after a failure.
+// commitTransaction writes a transaction to the database. The in-memory state already includes it, so a failure stops
+// the log.
 func (l *Log) commit(t *transaction) error {
 	l.head.number++
 	err := l.fence.Do("write the database of", l.dir, func() error {

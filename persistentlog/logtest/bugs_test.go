@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// bugs are mistakes that a log could well be shipped with.
+// allBugs returns realistic bugs of log implementations. The suite must find each of them.
 func bugs() []*bug {
 	return slices.Concat(lostRecords(), wrongBorders(), wrongBlocks(), wrongDurability())
 }
@@ -98,8 +98,8 @@ func wrongBorders() []*bug {
 	}
 }
 
-// cuts remembers, for each log and group, where entries were replaced last and where the log ended before. Readers look
-// while a saver writes.
+// truncationTracker records, for each log and group, where entries were last replaced and where the log ended before
+// that. It is safe for concurrent use.
 type cuts struct{ places sync.Map }
 
 type cut struct{ from, next raft.Index }
@@ -151,7 +151,7 @@ func keepsTail() *bug {
 	}
 }
 
-// keepsBehindInstall appends again what stood behind an installed snapshot.
+// keepEntriesAfterInstall is a faulty Save that keeps the entries that follow an installed snapshot.
 func keepsBehindInstall(l *memlog.Log, updates []persistentlog.Update) error {
 	updates = slices.Clone(updates)
 	for i, u := range updates {
@@ -217,7 +217,7 @@ func wrongBlocks() []*bug {
 			return append([]raft.Block{first}, blocks[1:]...)
 		})},
 		{name: "writes into the blocks that it was given", save: func(l *memlog.Log, updates []persistentlog.Update) error {
-			// It saves a copy, so that nobody sees it but who looks at his own bytes again.
+			// The log saves a copy, so only a caller that checks its own bytes again can notice the bug.
 			err := l.Save(copied(updates))
 			for _, u := range updates {
 				for _, b := range u.Blocks {
@@ -246,7 +246,7 @@ func wrongBlocks() []*bug {
 	}
 }
 
-// copied returns the updates over other memory.
+// deepCopyUpdates returns the updates with copies of their blocks.
 func copied(updates []persistentlog.Update) []persistentlog.Update {
 	updates = slices.Clone(updates)
 	for i, u := range updates {
@@ -264,7 +264,7 @@ func wrongDurability() []*bug {
 	return []*bug{
 		{name: "returns before the sync", opened: (*memlog.Log).HoldSyncs},
 		{name: "saves an update in two parts", save: func(l *memlog.Log, updates []persistentlog.Update) error {
-			// Otherwise right: the whole save is refused or accepted.
+			// Apart from the bug, the save is still validated as a whole.
 			if err := l.CrashCopy(0).Save(updates); err != nil {
 				return l.Save(updates)
 			}

@@ -76,5 +76,5 @@ func (b *Builder) add(term raft.Term, kind raft.Kind, bodies ...[]byte) *Builder
 	return b
 }
 
-// timeAt is the cluster time of an entry or a snapshot: never negative, however high the index.
+// timeAt returns the cluster time for an entry or a snapshot. The result is never negative, even for a very high index.
 func timeAt(index raft.Index, term raft.Term) int64 { return int64(index%(1<<40))*1000 + int64(term) }

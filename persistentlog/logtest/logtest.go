@@ -96,7 +96,8 @@ func (s Story) Check(t T, factory Factory) {
 	}
 }
 
-// guarded makes an error of a panic: a log that mangles what it was given must not end the process that examines it.
+// runRecovering runs the check and converts a panic to an error, so that a faulty log cannot crash the process that
+// tests it.
 func (s Story) guarded(factory Factory) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -162,7 +163,7 @@ var errNotOffered = errors.New("the store does not support this feature")
 
 func notOffered(what string) error { return fmt.Errorf("%w: %s", errNotOffered, what) }
 
-// once tells a story that needs one store.
+// withOneStore adapts a check that needs exactly one store.
 func once(tell func(*script) error) func(Factory) error {
 	return func(factory Factory) (err error) {
 		s, err := newScript(factory)

@@ -16,7 +16,7 @@ import (
 
 var identity = persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 2, Store: raft.StoreID{3}}
 
-// recorder is a T that only counts.
+// errorRecorder is a T that collects the reported errors.
 type recorder struct{ errors []string }
 
 func (*recorder) Helper()             {}
@@ -25,7 +25,7 @@ func (r *recorder) Errorf(format string, args ...any) {
 	r.errors = append(r.errors, fmt.Sprintf(format, args...))
 }
 
-// buggy is a log with one bug. What a hook leaves nil is right.
+// buggyLog is a log with one bug. Methods without a hook in the bug behave correctly.
 type buggy struct {
 	*memlog.Log
 	bug *bug
@@ -33,7 +33,7 @@ type buggy struct {
 
 type bug struct {
 	name   string
-	races  bool // the race detector stops the test before the suite can speak
+	races  bool // true if the race detector would report the bug before the suite does
 	save   func(l *memlog.Log, updates []persistentlog.Update) error
 	load   func(persistentlog.State) persistentlog.State
 	loadOf func(*memlog.Log, raft.GroupID, persistentlog.State) persistentlog.State
@@ -101,7 +101,7 @@ func (b *buggy) Destroy(id raft.GroupID) error {
 	return b.Log.Destroy(id)
 }
 
-// buggyStore opens buggy logs on a memory disk.
+// buggyStore opens buggy logs on an in-memory disk.
 type buggyStore struct {
 	*memlog.Disk
 	bug *bug
@@ -120,7 +120,7 @@ func (s *buggyStore) Open() (persistentlog.PersistentLog, error) {
 	return s.log, nil
 }
 
-// CrashInSave goes through the bug, so that a bug in the order of writes can show.
+// CrashInSave calls the buggy Save, so that a bug in the order of writes has an effect.
 func (s *buggyStore) CrashInSave(updates []persistentlog.Update, seed uint64) error {
 	s.log.HoldSyncs()
 	if err := s.log.Save(updates); err != nil {
@@ -139,7 +139,7 @@ func changed(change func(*persistentlog.Update)) func(*memlog.Log, []persistentl
 	}
 }
 
-// inParts saves each update by itself, in two parts where it has two.
+// saveInParts is a faulty Save that saves each update separately, and splits the hard state from the blocks.
 func inParts(l *memlog.Log, updates []persistentlog.Update) error {
 	for _, u := range updates {
 		rest := u
@@ -205,7 +205,7 @@ func TestTheSuiteCatchesEveryBug(t *testing.T) {
 	}
 }
 
-// damagedStore has a disk that forgets, and notices it or not.
+// damagedStore is a store that can be damaged, and that may or may not report the damage.
 type damagedStore struct {
 	*memlog.Disk
 	notices, damaged bool
@@ -220,7 +220,7 @@ func (s *damagedStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 		return false, err
 	}
 	s.damaged = true
-	// The last entries of one group are others now, as if the newest save had never been.
+	// Replace the last entries of one group, which imitates the loss of its newest save.
 	b := &logtest.Builder{Group: raft.GroupID(1 + seed%3), Next: 30}
 	if err := log.Save([]persistentlog.Update{b.Commands(30, 1).Update()}); err != nil {
 		return false, err

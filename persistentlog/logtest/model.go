@@ -11,19 +11,20 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// model is what a group must look like, kept as plainly as possible: one element an entry, nothing ever compacted. Where
-// the log may choose, how much of a compacted front it keeps, the model has two borders.
+// groupModel is the expected state of a group, in the simplest possible form: one element per entry, and no entry is
+// ever compacted away. A log may keep some compacted entries, so the model has a lower and an upper bound for the first
+// index.
 type model struct {
 	birth    raft.Birth
 	hard     raft.HardState
 	commit   raft.Index
 	snapshot raft.SnapshotMeta
 
-	base      raft.Index // index of entries[0]: 1, or after the installed snapshot
-	baseChain uint64     // chain hash before it
+	base      raft.Index // the index of entries[0]: 1, or the index after an installed snapshot
+	baseChain uint64     // the chain hash before that index
 	entries   []entry
-	// The log's first index is at least firstMin, which it has shown since it was opened, and at most firstMax, which
-	// calls of Compact have asked for.
+	// The log's first index must be at least firstMin, the highest value that it has reported since it was opened. It
+	// must be at most firstMax, the highest value that Compact has allowed.
 	firstMin, firstMax raft.Index
 }
 
@@ -32,7 +33,7 @@ type entry struct {
 	kind  raft.Kind
 	time  int64
 	body  []byte
-	chain uint64 // after the entry
+	chain uint64 // the chain hash after this entry
 }
 
 func newModel() *model { return &model{base: 1, firstMin: 1, firstMax: 1} }
@@ -93,13 +94,13 @@ func (m *model) apply(u persistentlog.Update) {
 	}
 }
 
-// reopened says that the log is another run's: what was compacted may be back.
+// markReopened records that the log was reopened, after which compacted entries may reappear.
 func (m *model) reopened() { m.firstMin = m.base }
 
-// compacted says that Compact(through) was called.
+// markCompacted records a call to Compact.
 func (m *model) compacted(through raft.Index) { m.firstMax = max(m.firstMax, min(through+1, m.next())) }
 
-// checkState compares what Load returned and learns where the log begins now.
+// checkState compares the result of Load with the model, and records the log's current first index.
 func (m *model) checkState(got persistentlog.State) error {
 	if got.First < m.firstMin || got.First > m.firstMax || got.First > got.Next {
 		return fmt.Errorf("the log's first index is %d (next index %d), want a first index between %d and %d", got.First, got.Next, m.firstMin, m.firstMax)
@@ -134,7 +135,7 @@ func (m *model) checkState(got persistentlog.State) error {
 	return differ(got, want)
 }
 
-// differ names the first field in which two states are not the same.
+// diffStates returns an error that names the first field in which two states differ.
 func differ(got, want persistentlog.State) error {
 	g, w := got.Birth, want.Birth
 	if !g.Membership.Equal(w.Membership) || g.Limits != w.Limits || g.Complete != w.Complete {
@@ -154,7 +155,7 @@ func differ(got, want persistentlog.State) error {
 	return nil
 }
 
-// checkBlocks compares blocks with the entries from an index on; none may reach past to.
+// checkBlocks compares blocks with the model's entries, starting at index from. No block may extend past index to.
 func (m *model) checkBlocks(blocks []raft.Block, from, to raft.Index) error {
 	next := from
 	for _, b := range blocks {

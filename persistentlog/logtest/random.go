@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// step is one call of a random history, as numbers that mean something in every state: so a history stays a history when
-// steps are taken out of it, and a failing one can be made short.
+// randomStep is one call in a random sequence. Its numbers are valid in any state of the log, so a failing sequence can
+// be shortened by removing steps.
 type step struct {
 	what uint8
 	seed uint64
@@ -24,7 +24,8 @@ const (
 	randomSteps = 60
 )
 
-// random compares random histories with the model. A history that fails is shortened before it is reported.
+// testRandomCalls compares the log with the model during random sequences of calls. It shortens a failing sequence
+// before reporting it.
 func random(factory Factory) error {
 	for seed := range uint64(randomRuns) {
 		draw := rand.New(rand.NewPCG(seed, 2))
@@ -44,7 +45,8 @@ func random(factory Factory) error {
 	return nil
 }
 
-// shorten takes out of a failing history whatever it also fails without: halves first, single steps last.
+// shrinkSteps removes as many steps as possible from a failing sequence while it still fails. It tries large groups of
+// steps first and single steps last.
 func shorten(steps []step, fails func([]step) bool) []step {
 	for size := len(steps) / 2; size > 0; size /= 2 {
 		for at := 0; at+size <= len(steps); {
@@ -76,7 +78,7 @@ func replay(factory Factory, steps []step, transcript *strings.Builder) error {
 	})(factory)
 }
 
-// play makes one call.
+// runStep makes one call and returns a description of it.
 func (s *script) play(st step) (what string, err error) {
 	draw := rand.New(rand.NewPCG(st.seed, 3))
 	id := raft.GroupID(1 + draw.IntN(3))
@@ -107,7 +109,7 @@ func ignoreNotOffered(err error) error {
 	return err
 }
 
-// tryCrashInSave leaves the log open where the store cannot crash.
+// tryCrashInSave is like crashInSave, but leaves the log open if the store cannot simulate the crash.
 func (s *script) tryCrashInSave(updates []persistentlog.Update, seed uint64) error {
 	if _, ok := s.store.(SaveCrasher); !ok {
 		return errNotOffered
@@ -127,9 +129,10 @@ func (s *script) playRead(draw *rand.Rand, id raft.GroupID) (string, error) {
 	return fmt.Sprintf("blocks of group %d from %d to %d, %d bytes", id, from, to, limit), err
 }
 
-// draw makes the updates of one save: mostly of one group, sometimes of all, sometimes several of one.
+// randomUpdates returns the updates for one save. They cover one to three groups, and sometimes include several updates
+// for the same group.
 func (s *script) draw(draw *rand.Rand) []persistentlog.Update {
-	ahead := &script{groups: maps.Clone(s.groups)} // as the updates so far leave it
+	ahead := &script{groups: maps.Clone(s.groups)} // the models after the updates generated so far
 	var updates []persistentlog.Update
 	for _, n := range draw.Perm(3)[:1+draw.IntN(3)] {
 		id := raft.GroupID(n + 1)
@@ -184,7 +187,7 @@ func (m *model) lastTerm() raft.Term {
 	return m.snapshot.Term
 }
 
-// drawBlocks appends, or replaces from somewhere behind what is committed.
+// randomBlocks returns blocks that either extend the log or replace some of its uncommitted entries.
 func (s *script) drawBlocks(draw *rand.Rand, id raft.GroupID) *Builder {
 	m := s.group(id)
 	from := m.next()

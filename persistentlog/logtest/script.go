@@ -17,7 +17,8 @@ type script struct {
 	log    persistentlog.PersistentLog // nil while none is open
 	groups map[raft.GroupID]*model     // every group that was saved and not destroyed
 
-	// held are blocks that went in or came out, with a copy of how they were: nobody may change them afterwards.
+	// tracked lists blocks that were passed to the log or returned by it, each with a copy of its bytes. The bytes must
+	// never change.
 	held      []heldBlock
 	heldBytes int
 }
@@ -50,7 +51,7 @@ func (s *script) open() error {
 	return nil
 }
 
-// end closes what is open and looks a last time at all bytes that went in and came out.
+// finish closes the log and verifies that the bytes of the tracked blocks are unchanged.
 func (s *script) end(err error) error {
 	if s.log != nil {
 		if closed := s.log.Close(); closed != nil && err == nil {
@@ -82,8 +83,8 @@ func (s *script) crash() error {
 	return s.open()
 }
 
-// reload gives the log every way to forget: it looks, closes, opens and looks again, and the same with a crash where the
-// store offers one.
+// verifyAcrossRestarts verifies the log as it is, again after closing and reopening it, and again after a crash if the
+// store can simulate one.
 func (s *script) reload() error {
 	if err := s.verify(); err != nil {
 		return err
@@ -106,7 +107,7 @@ func (s *script) reload() error {
 	return nil
 }
 
-// group returns the model of a group, an empty one if it was never saved.
+// modelOf returns the model of a group, or an empty model if the group was never saved.
 func (s *script) group(id raft.GroupID) *model {
 	if m, ok := s.groups[id]; ok {
 		return m
@@ -114,15 +115,15 @@ func (s *script) group(id raft.GroupID) *model {
 	return newModel()
 }
 
-// from returns a builder for blocks of a group from an index on.
+// builderAt returns a builder for blocks of a group that start at the given index.
 func (s *script) from(id raft.GroupID, index raft.Index) *Builder {
 	return &Builder{Group: id, Next: index, Chain: s.group(id).chainBefore(index)}
 }
 
-// end of a group's log: where appended blocks begin.
+// builderAtEnd returns a builder for blocks that are appended to a group's log.
 func (s *script) append(id raft.GroupID) *Builder { return s.from(id, s.group(id).next()) }
 
-// taken returns the pointer to a snapshot of the group at an index of its log.
+// localSnapshot returns the metadata of a snapshot taken at the given index of the group's log.
 func (s *script) taken(id raft.GroupID, index raft.Index) *raft.SnapshotMeta {
 	m := s.group(id)
 	meta := snapshotMeta(id, index, m.termAt(index))
@@ -148,7 +149,7 @@ func membership(voters int) raft.Membership {
 	return m
 }
 
-// save saves and expects it to succeed.
+// save saves the updates, which must succeed, and applies them to the models.
 func (s *script) save(updates ...persistentlog.Update) error {
 	for _, u := range updates {
 		s.hold(u.Blocks)
@@ -206,7 +207,7 @@ func (s *script) destroy(id raft.GroupID) error {
 	return nil
 }
 
-// verify compares everything that the log says with the models.
+// verify compares the whole contents of the log with the models.
 func (s *script) verify() error {
 	identity, err := s.log.Identity()
 	if err != nil || identity != s.store.Identity() {
@@ -253,7 +254,7 @@ func (s *script) verifyGroup(id raft.GroupID, m *model) error {
 	if first == next {
 		return nil
 	}
-	// The answer is also asked for in pieces, so that borders inside the range are seen.
+	// Also read the log in pieces, so that some reads begin and end inside the range.
 	for from := first; from < next; {
 		blocks, err := s.read(id, m, from, next, 1<<20)
 		if err != nil {
@@ -276,7 +277,7 @@ func (s *script) refused(id raft.GroupID, from, to raft.Index, want error) error
 	return fmt.Errorf("reading blocks of group %d from index %d: want error %q, got: %w", id, from, want, err) //nolint:errorlint // the wanted one is no cause
 }
 
-// read calls Blocks and checks the answer in every respect.
+// readAndCheck calls Blocks and verifies the result.
 func (s *script) read(id raft.GroupID, m *model, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
 	blocks, err := s.log.Blocks(id, from, to, maxBytes)
 	if err == nil {
@@ -312,7 +313,7 @@ func (s *script) checkRead(id raft.GroupID, m *model, blocks []raft.Block, from,
 	return nil
 }
 
-// hold remembers how blocks look now.
+// trackBlocks keeps a copy of the blocks' bytes, for checkTrackedBlocks to compare later.
 func (s *script) hold(blocks []raft.Block) {
 	for _, b := range blocks {
 		if s.heldBytes+b.Size() <= heldBytesMax {

@@ -43,7 +43,7 @@ func emptyStore(s *script) error {
 }
 
 func groupsInOrder(s *script) error {
-	// Numbers whose text, little endian or variable length forms sort otherwise.
+	// These ids sort differently if a log encodes them as text, little endian or varints.
 	for _, id := range []raft.GroupID{300, 1, 255, 256, 2, 1 << 40, 10, math.MaxUint64, 65536, 127, 128} {
 		if err := s.save(persistentlog.Update{Group: id, Hard: &raft.HardState{Term: raft.Term(id), Vote: 1}}); err != nil {
 			return err
@@ -52,7 +52,7 @@ func groupsInOrder(s *script) error {
 			return err
 		}
 	}
-	// Groups whose keys are neighbours must not see each other's entries.
+	// Groups with adjacent ids must not see each other's entries.
 	for _, id := range []raft.GroupID{255, 256, 1, 2, math.MaxUint64} {
 		if err := s.save(s.append(id).Commands(1, 10, 10).Commands(2, 10).Update()); err != nil {
 			return err
@@ -114,7 +114,7 @@ func blocksOfAnySize(s *script) error {
 			return err
 		}
 	}
-	// One update with many blocks, about as much as a server puts in one save.
+	// This update has many blocks, and is about as large as the largest save of a server.
 	many := s.append(id).Commands(3, big/2, big/2-16).Commands(3, thousand...).Single(4, raft.KindMembership).Single(4, raft.KindClock)
 	for term := raft.Term(5); term < 8; term++ {
 		many.Commands(term, big).Single(term, raft.KindSession)
@@ -149,7 +149,7 @@ func updatesInOrder(s *script) error {
 	first := s.append(id).Commands(1, 10, 10, 10).Commands(2, 10, 10)
 	second := &Builder{Group: id, Next: first.Next, Chain: first.Chain}
 	second.Commands(2, 10)
-	// The third replaces what the second and a part of what the first one brought.
+	// The third update replaces the entries of the second, and some of the first.
 	third := &Builder{Group: id, Next: 3, Chain: first.Blocks[0].Clip(1, 3).ChainAfter()}
 	third.Commands(3, 11).Single(3, raft.KindMembership)
 	other := s.append(2).Commands(1, 5)
@@ -164,7 +164,7 @@ func updatesInOrder(s *script) error {
 	return s.recordsInOrder(id)
 }
 
-// recordsInOrder puts updates of one group, with blocks and without, into one save.
+// checkRecordOrder saves several updates for one group, with and without blocks, in a single call.
 func (s *script) recordsInOrder(id raft.GroupID) error {
 	birth := raft.Birth{Membership: membership(3)}
 	complete := raft.Birth{Membership: membership(3), Complete: true}
@@ -208,7 +208,7 @@ func (s *script) recordsInOrder(id raft.GroupID) error {
 	return nil
 }
 
-// shape is a log of blocks of many sizes, terms and kinds: 20 entries.
+// addMixedBlocks adds 20 entries in blocks of various sizes, terms and kinds.
 func shape(b *Builder) *Builder {
 	return b.Single(1, raft.KindMembership).Commands(1, 8, 80, 800).Commands(1, 8).Single(2, raft.KindNoOp).
 		Commands(2, 30, 30, 30, 30, 30).Single(2, raft.KindMembership).Single(2, raft.KindClock).
@@ -235,7 +235,7 @@ func replacement(s *script) error {
 			if err := s.verifyGroup(id, s.groups[id]); err != nil {
 				return fmt.Errorf("after overwriting entries from index %d: %w", from, err)
 			}
-			// What was cut must not come back below what is appended next.
+			// The truncated entries must not reappear when more entries are appended.
 			if err := s.save(s.append(id).Commands(20, 3).Update()); err != nil {
 				return err
 			}
@@ -246,7 +246,7 @@ func replacement(s *script) error {
 	if err := s.reload(); err != nil {
 		return err
 	}
-	// A second and a third replacement, each from within what the one before it brought.
+	// Replace entries twice more, each time starting inside the previous replacement.
 	for _, id := range ids {
 		next := s.group(id).next()
 		if err := s.save(s.from(id, next-1).Commands(21, 1, 2, 3).Update()); err != nil {
@@ -259,7 +259,8 @@ func replacement(s *script) error {
 	return s.reload()
 }
 
-// shapeAfter is longer than shape, so that a replacement outgrows what it replaces.
+// addLongerBlocks adds more entries than addMixedBlocks, so that a replacement is longer than the entries that it
+// replaces.
 func shapeAfter(b *Builder, term raft.Term) *Builder {
 	for range 6 {
 		b.Commands(term, 10, 20, 30, 40).Single(term, raft.KindMembership)
@@ -273,7 +274,7 @@ func everyRange(s *script) error {
 	if err := s.save(shape(s.append(id)).Update()); err != nil {
 		return err
 	}
-	// A replacement in mid-block, so that one of the records is clipped behind.
+	// Replace from the middle of a block, so that one stored block has an obsolete end.
 	if err := s.save(s.from(id, 18).Commands(8, 64, 64, 64).Update()); err != nil {
 		return err
 	}
@@ -303,7 +304,7 @@ func everyRange(s *script) error {
 	return s.ranges(id)
 }
 
-// ranges reads every range of a log with limits around the sizes of its blocks.
+// checkAllRanges reads every range of a log, with size limits close to the sizes of its blocks.
 func (s *script) ranges(id raft.GroupID) error {
 	m := s.groups[id]
 	for from := m.firstMin; from < m.next(); from++ {

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// badUpdates tries what Validate refuses, alone and behind an update that is right.
+// testBadUpdates saves each kind of invalid update, both alone and after a valid update.
 func badUpdates(s *script) error {
 	const id, compacted = raft.GroupID(1), raft.GroupID(2)
 	birth := &raft.Birth{Membership: membership(3), Complete: true}
@@ -120,7 +120,7 @@ func (s *script) badUpdates(id, compacted raft.GroupID) []badCase {
 	}
 }
 
-// failedSave lets the disk fail and looks what is left.
+// testFailedSave makes a save fail and checks the state of the log afterwards.
 func failedSave(factory Factory) error {
 	for round := range 4 {
 		err := once(func(s *script) error { return s.failOnce(round) })(factory)
@@ -164,7 +164,7 @@ func (s *script) failOnce(round int) error {
 			return fmt.Errorf("%s after a failed save returned %v, want an error that matches %q", call, err, persistentlog.ErrFenced) //nolint:errorlint // a report of what came, not a cause
 		}
 	}
-	// The log is of no use any more, and whether Close can still write is its own affair.
+	// The log has stopped, so Close is allowed to fail.
 	_ = s.log.Close()
 	s.log = nil
 	if err := s.open(); err != nil {
@@ -173,7 +173,8 @@ func (s *script) failOnce(round int) error {
 	return s.settle(updates)
 }
 
-// settle finds out which of the updates of a save that did not return are there: of each group, the first so many.
+// adoptUnfinishedSave determines which updates of an unfinished save took effect, and applies them to the models. For
+// each group, they must be a prefix of its updates.
 func (s *script) settle(updates []persistentlog.Update) error {
 	byGroup := make(map[raft.GroupID][]persistentlog.Update)
 	for _, u := range updates {

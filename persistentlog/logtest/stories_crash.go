@@ -8,7 +8,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// life is a short history of two groups with every kind of call; each step stands on those before it.
+// crashScenario returns a short sequence of steps on two groups that includes every kind of call. Each step depends on
+// the previous ones.
 func life() []func(*script) error {
 	save := func(update func(*script) persistentlog.Update) func(*script) error {
 		return func(s *script) error { return s.save(update(s)) }
@@ -39,7 +40,8 @@ func life() []func(*script) error {
 	}
 }
 
-// crashBetweenCalls loses power once after each number of calls, and then after every call.
+// testCrashBetweenCalls runs the scenario once for each possible crash point, and once more with a crash after every
+// step.
 func crashBetweenCalls(factory Factory) error {
 	steps := life()
 	for at := 0; at <= len(steps)+1; at++ {
@@ -69,7 +71,7 @@ func crashBetweenCalls(factory Factory) error {
 	return nil
 }
 
-// crashWithinSave loses power in a save of several groups, at many moments.
+// testCrashWithinSave simulates power failures at many points within a save of several groups.
 func crashWithinSave(factory Factory) error {
 	for seed := range uint64(32) {
 		err := once(func(s *script) error {
@@ -92,7 +94,7 @@ func crashWithinSave(factory Factory) error {
 	return nil
 }
 
-// unfinished returns updates that change everything an update can change, two of one group among them.
+// updatesToInterrupt returns updates that change every field of an Update. Two of them belong to the same group.
 func (s *script) unfinished(term raft.Term) []persistentlog.Update {
 	replaced := s.from(1, s.group(1).next()-2).Commands(term, 30, 30, 30).Single(term, raft.KindMembership)
 	first := replaced.Update()
@@ -125,7 +127,7 @@ func (s *script) crashInSave(updates []persistentlog.Update, seed uint64) error 
 	return s.settle(updates)
 }
 
-// saysLost reports whether the store says of every group, also of one that was never saved, that acknowledged saves are missing.
+// reportsLostTail reports whether the log sets Hard.Lost for every group, including one that was never saved.
 func (s *script) saysLost() bool {
 	for id := raft.GroupID(1); id <= 4; id++ {
 		if st, err := s.log.Load(id); err != nil || !st.Hard.Lost {
@@ -135,7 +137,8 @@ func (s *script) saysLost() bool {
 	return true
 }
 
-// damage changes what is stored and accepts three answers: the data as it was, ErrDamaged, or a store that says that it has lost its end.
+// testDamage corrupts the stored data. The log must then return the original data, return ErrDamaged, or report lost
+// saves.
 func damage(factory Factory) error {
 	offered := false
 	for _, kind := range []Damage{FlippedBit, LostTail, LostRecord} {
@@ -196,7 +199,7 @@ func (s *script) damageOnce(kind Damage, seed uint64) (bool, error) {
 	if err := s.verify(); err != nil && !errors.Is(err, persistentlog.ErrDamaged) {
 		return true, fmt.Errorf("damaged data was accepted as valid: %w", err)
 	}
-	// Closing a damaged store may fail; nothing more is expected of it.
+	// Close may fail on a damaged store.
 	_ = s.log.Close()
 	s.log = nil
 	return true, nil

@@ -21,7 +21,7 @@ func compaction(s *script) error {
 		if err := s.verify(); err != nil {
 			return fmt.Errorf("before compaction through %d: %w", through, err)
 		}
-		// In two steps, and again what is gone already.
+		// Compact in two steps, and then repeat compactions that are already done.
 		for _, step := range []raft.Index{through / 2, through, through, 1} {
 			if err := s.compact(id, step); err != nil {
 				return err
@@ -36,11 +36,11 @@ func compaction(s *script) error {
 	}
 	for through := raft.Index(1); through <= 20; through++ {
 		id := raft.GroupID(through)
-		// After a crash the front may be back; then it is dropped again.
+		// The compacted entries may reappear after a crash, so compact them again.
 		if err := s.compact(id, through); err != nil {
 			return err
 		}
-		next := max(through+1, 19) // replaces a part of what was kept, where there is any
+		next := max(through+1, 19) // Replace some of the remaining entries, if there are any.
 		if err := s.save(s.from(id, next).Commands(9, 10, 20).Single(10, raft.KindMembership).Update()); err != nil {
 			return err
 		}
@@ -51,7 +51,7 @@ func compaction(s *script) error {
 	return wholeLogCompacted(s, 30)
 }
 
-// wholeLogCompacted empties a log from the front, goes on behind it and empties it again.
+// checkFullCompaction repeatedly compacts a whole log and appends to it again.
 func wholeLogCompacted(s *script, id raft.GroupID) error {
 	for range 3 {
 		if err := s.save(shape(s.append(id)).Update()); err != nil {
@@ -85,7 +85,7 @@ func takenSnapshot(s *script) error {
 	}
 	for _, index := range []raft.Index{1, 4, 4, 13, 20} {
 		u := persistentlog.Update{Group: id, Snapshot: s.taken(id, index)}
-		u.Snapshot.Size++ // the same index, taken again, is another file
+		u.Snapshot.Size++ // A snapshot that is taken again at the same index may differ.
 		if err := s.save(u); err != nil {
 			return err
 		}
@@ -110,7 +110,7 @@ func installedSnapshot(s *script) error {
 		{"far after the end of the log", math.MaxUint64 >> 2, func(b *Builder) *Builder { return b.Commands(9, 1, 2, 3) }},
 	}
 	for i, install := range installs {
-		for _, begun := range []bool{true, false} { // a log with entries and an empty one
+		for _, begun := range []bool{true, false} { // Test both a log with entries and an empty one.
 			id := raft.GroupID(2*i + 1)
 			if begun {
 				id++
@@ -140,7 +140,7 @@ func installedSnapshot(s *script) error {
 	return installedTwice(s)
 }
 
-// installedTwice installs over what followed an install, and compacts what follows that.
+// checkRepeatedInstalls installs several snapshots in turn, and compacts the entries appended after them.
 func installedTwice(s *script) error {
 	const id = 50
 	for _, index := range []raft.Index{5, 6, 40} {
@@ -169,7 +169,7 @@ func termsAndMemberships(s *script) error {
 	for term := raft.Term(1); term <= 40; term++ {
 		b := s.append(id)
 		if term%3 == 0 {
-			b = s.from(id, b.Next-2) // takes the membership before it away
+			b = s.from(id, b.Next-2) // This replaces the previous membership.
 		}
 		b.Single(term, raft.KindNoOp).Single(term, raft.KindMembership).Commands(term, 4, 4).Single(term, raft.KindMembership)
 		if err := s.save(b.Update()); err != nil {
@@ -206,7 +206,7 @@ func destroyed(s *script) error {
 	if err := s.compact(2, 3); err != nil {
 		return err
 	}
-	for range 2 { // the second time it does not exist
+	for range 2 { // The second call finds no such group.
 		if err := s.destroy(2); err != nil {
 			return err
 		}
@@ -217,7 +217,7 @@ func destroyed(s *script) error {
 	if err := s.refused(2, 1, 2, persistentlog.ErrUnavailable); err != nil {
 		return err
 	}
-	// The next life of the group begins at 1, with terms lower than the first one ended.
+	// A recreated group starts at index 1, and may use lower terms than before.
 	if err := s.save(s.append(2).Commands(1, 3, 3).Update()); err != nil {
 		return err
 	}
@@ -232,7 +232,7 @@ func destroyed(s *script) error {
 	return s.reload()
 }
 
-// bytesStay keeps blocks over everything that could make a log write to their memory again.
+// testBlockBytesAreImmutable keeps blocks across every operation that could make a log reuse their memory.
 func bytesStay(s *script) error {
 	const id = raft.DefaultGroup
 	if err := s.save(shape(s.append(id)).Update()); err != nil {
@@ -260,7 +260,7 @@ func bytesStay(s *script) error {
 			return err
 		}
 	}
-	// Bytes outlive the log that they came from.
+	// The bytes must stay valid after the log is closed.
 	blocks, err := s.read(id, s.groups[id], s.groups[id].firstMin, s.groups[id].next(), math.MaxInt)
 	if err != nil {
 		return err

@@ -10,7 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// history is which chain hash has ever stood before an index of a group: what a reader beside a saver may meet.
+// chainHistory records every chain hash that has ever preceded an index of a group. A reader that runs concurrently
+// with Save may see any of them.
 type history struct {
 	mu     sync.Mutex
 	chains map[place]bool
@@ -57,10 +58,11 @@ func (h *history) over() bool {
 	return h.done
 }
 
-// overlapGroups are the groups that concurrency saves, reads and compacts at the same time.
+// concurrentGroups is the number of groups in testConcurrentAccess.
 const overlapGroups = 3
 
-// concurrency saves on one goroutine while others load, read and compact. Every answer must be the log of one moment.
+// testConcurrentAccess saves on one goroutine while others load, read and compact. Every result must be a consistent
+// view of the log.
 func concurrency(s *script) error {
 	h := &history{chains: make(map[place]bool)}
 	for id := raft.GroupID(1); id <= overlapGroups; id++ {
@@ -122,7 +124,7 @@ func (s *script) saveBesideReaders(h *history, compactions chan<- raft.SnapshotM
 	return nil
 }
 
-// readAll loads and reads until the saver is done.
+// readUntilDone calls Load and Blocks until the saving goroutine has finished.
 func (h *history) readAll(log persistentlog.PersistentLog, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 1))
 	for !h.over() {

@@ -95,7 +95,7 @@ func Torture(factory func() (Victim, error), seed uint64) (toll Toll, err error)
 		if err != nil {
 			err = fmt.Errorf("seed %d, process run %d: %w", seed, t.toll.Lives, err)
 			if t.victim != nil {
-				_ = t.victim.Kill() // so that nothing of a failed run goes on beside the next one
+				_ = t.victim.Kill() // Stop the failed run's log, so that it cannot disturb the next run.
 			}
 		}
 	}()
@@ -126,35 +126,36 @@ func Torture(factory func() (Victim, error), seed uint64) (toll Toll, err error)
 	return t.toll, t.end(nil)
 }
 
-// torture is one run.
+// tortureRun is the state of one call to Torture.
 type torture struct {
 	*script
 	victim Victim
 	draw   *rand.Rand
 	toll   Toll
-	large  bool // saves are large at times, so that files fill up
+	large  bool // if true, some saves are large enough to fill files
 
-	cutting bool // the power goes in this life, if it lasts long enough
+	cutting bool // true if a power failure is scheduled for this process run
 
-	// past is what the groups were after each save since the witness was certainly durable, the last one first to be
-	// looked at. A power cut and damage together may bring any of them back.
+	// pastStates holds the state of the groups after each save since the sync marker was last known to be durable. A
+	// power failure combined with damage may bring back any of these states.
 	past []map[raft.GroupID]*model
-	// powerLost says that the power was lost and the log not opened since: what the witness did not sync is gone.
+	// powerLost is true from a power failure until the log is opened again. Unsynced updates of the sync marker are
+	// then lost.
 	powerLost bool
-	// pending are what the last save would have made of its groups if it had returned: each group's states, one after
-	// the other. A nil model is a group that is not there.
+	// pending lists the possible states of each group after a call that did not complete: the state before the call,
+	// and the state after each of its updates. A nil model means that the group does not exist.
 	pending map[raft.GroupID][]*model
 
-	earlier map[string][]byte // files as they were after an earlier life
+	earlier map[string][]byte // the contents of some files after an earlier process run
 }
 
-// durable says that everything, and the witness of it, has been synced.
+// markAllDurable records that the log and its sync marker are fully synced.
 func (t *torture) durable() {
 	t.past, t.powerLost = t.past[:0], false
 	t.noted()
 }
 
-// noted remembers what the groups are now.
+// recordState appends the current state of the groups to pastStates.
 func (t *torture) noted() {
 	now := make(map[raft.GroupID]*model)
 	for id, m := range t.groups {
@@ -163,7 +164,8 @@ func (t *torture) noted() {
 	t.past = append(t.past, now)
 }
 
-// excused judges the error of a call: a disk that was failing may make any call fail, but nothing of it is damage.
+// checkExpectedError returns nil if a call's error is acceptable. Any call may fail after an injected fault, but the
+// error must not report damage.
 func (t *torture) excused(what string, err error) error {
 	switch {
 	case errors.Is(err, persistentlog.ErrDamaged):
@@ -174,7 +176,8 @@ func (t *torture) excused(what string, err error) error {
 	return nil
 }
 
-// live is one life: trouble is prepared, the log opened if it is not, and used until it fails or is ended.
+// runProcess simulates one process run. It schedules a fault, opens the log if necessary, and makes random calls until
+// one fails or the run ends.
 func (t *torture) live() error {
 	t.cutting = false
 	switch n := t.draw.IntN(10); {
@@ -195,7 +198,7 @@ func (t *torture) live() error {
 			}
 			alive = false
 		} else {
-			t.powerLost = false // the witness was written, if not synced
+			t.powerLost = false // Open has rewritten the sync marker, although perhaps without a sync.
 		}
 	}
 	for steps := 3 + t.draw.IntN(30); alive && steps > 0; steps-- {
@@ -210,7 +213,7 @@ func (t *torture) live() error {
 	return t.die()
 }
 
-// die ends a life in good order, or not.
+// endProcess ends a process run with a clean Close, a kill or a power failure.
 func (t *torture) die() error {
 	cut := func() bool { return t.cutting && t.victim.Tripped() }
 	n := t.draw.IntN(3)
@@ -242,7 +245,7 @@ func (t *torture) die() error {
 	return t.victim.LosePower(t.draw.Uint64())
 }
 
-// call makes one call. alive is false when the log is of no use any more.
+// randomCall makes one random call. alive is false if the log can no longer be used.
 func (t *torture) call() (alive bool, err error) {
 	id := raft.GroupID(1 + t.draw.IntN(3))
 	switch n := t.draw.IntN(20); {
@@ -255,7 +258,7 @@ func (t *torture) call() (alive bool, err error) {
 		}
 		through := raft.Index(t.draw.Uint64N(uint64(m.snapshot.Index) + 1))
 		m.compacted(through)
-		// A log may say so on disk before the next save, and that save be lost by itself.
+		// A log may record the compaction on disk before the next save, and then lose only that save.
 		t.past[len(t.past)-1][id].compacted(through)
 		if err := t.log.Compact(id, through); err != nil {
 			return false, t.excused("compact", err)
@@ -283,14 +286,15 @@ func (t *torture) callSave() (alive bool, err error) {
 	if t.large && t.draw.IntN(3) == 0 {
 		id := raft.GroupID(1 + t.draw.IntN(3))
 		term := max(t.group(id).lastTerm(), 1)
-		n := 40_000 << (t.draw.IntN(5) / 4 * 3) // 120 KB in all; at times a MB, which a log may treat as something else
+		// The save has about 120 KB, or sometimes 1 MB, for which a log may use a different code path.
+		n := 40_000 << (t.draw.IntN(5) / 4 * 3)
 		updates = []persistentlog.Update{t.append(id).Commands(term, n).Commands(term, n/2, n/2).Commands(term, n).Update()}
 	}
 	for _, u := range updates {
 		t.hold(u.Blocks)
 	}
 	err = t.log.Save(updates)
-	// The power may have gone while a save that returned was on its way: then nobody heard of it.
+	// If the power failed during the save, the caller never saw the result, even if Save returned nil.
 	if err == nil && !(t.cutting && t.victim.Tripped()) {
 		t.record(updates)
 		t.noted()
@@ -317,7 +321,7 @@ func (t *torture) callSave() (alive bool, err error) {
 	return false, t.excused("save", err)
 }
 
-// callRead reads a group's state and some of its entries. A read that fails harms nobody.
+// callRead reads a group's state and some of its entries. The log must stay usable after a failed read.
 func (t *torture) callRead(id raft.GroupID) (alive bool, err error) {
 	m := t.group(id)
 	state, err := t.log.Load(id)
@@ -344,7 +348,8 @@ func (t *torture) callRead(id raft.GroupID) (alive bool, err error) {
 	return true, nil
 }
 
-// revive opens what the end of a life has left, undamaged, and finds out what became of the save that did not return.
+// reopenAndVerify opens the undamaged disk after a process run, and determines how much of the unfinished save took
+// effect.
 func (t *torture) revive() error {
 	t.toll.Opens++
 	if err := t.open(); err != nil {
@@ -370,7 +375,7 @@ func (t *torture) revive() error {
 	if kept {
 		t.toll.Kept++
 	} else {
-		t.past = t.past[:len(t.past)-1] // it is the same moment
+		t.past = t.past[:len(t.past)-1] // The state is unchanged, so do not record it twice.
 	}
 	t.groups, t.pending = chosen, nil
 	t.noted()

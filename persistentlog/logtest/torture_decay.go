@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// remember keeps how some files are now, to be put in the place of later ones.
+// saveFileVersions remembers the current contents of some files, so that they can later replace newer versions.
 func (t *torture) remember() error {
 	files, err := t.victim.Files()
 	if err != nil {
@@ -32,7 +32,7 @@ func (t *torture) remember() error {
 	return nil
 }
 
-// decay damages one file on a copy of the disk, and looks what the log makes of it.
+// damageCopy damages one file on a copy of the disk and checks how the log reacts.
 func (t *torture) decay() error {
 	copied, err := t.victim.Copy()
 	if err != nil {
@@ -49,7 +49,7 @@ func (t *torture) decay() error {
 		err := copied.Edit(name, func(content []byte) (edited []byte) {
 			used := len(bytes.TrimRight(content, "\x00"))
 			if empty = used == 0 && t.draw.IntN(10) > 0; empty {
-				return content // nothing that could be damaged
+				return content // The file has no data to damage.
 			}
 			what, back, edited = t.damage(name, content, used)
 			return edited
@@ -68,8 +68,9 @@ func (t *torture) decay() error {
 	return nil
 }
 
-// damage changes a file's content in one way of many. It says how many saves that the witness does not know may be lost by it in
-// silence: what stands in a single place is in one save, and was synced before the next one was written.
+// damageContent applies one random kind of damage to a file's contents. back is the number of saves that may be lost
+// unnoticed if the sync marker is out of date. A flipped bit can hide only the last save, because every earlier save
+// was synced before the next one was written.
 func (t *torture) damage(name string, content []byte, used int) (what string, back int, edited []byte) {
 	if used == 0 {
 		return "removal", anyNumber, nil
@@ -111,13 +112,13 @@ func (t *torture) damage(name string, content []byte, used int) (what string, ba
 
 const anyNumber = 1 << 30
 
-// said reports whether an error is an honest answer to damage of a file.
+// reportsDamage reports whether err is an acceptable response to damage in the named file.
 func said(err error, name string) bool {
 	return errors.Is(err, persistentlog.ErrDamaged) ||
 		errors.Is(err, persistentlog.ErrNotFormatted) && strings.Contains(name, "identity")
 }
 
-// examine opens a damaged disk. It must say that it is damaged, or be what it may be.
+// checkDamagedDisk opens a damaged disk. The log must either report the damage or be in one of the permitted states.
 func (t *torture) examine(disk Victim, name string, back int) error {
 	s := &script{store: disk}
 	log, err := disk.Open()
@@ -149,7 +150,7 @@ func (t *torture) examine(disk Victim, name string, back int) error {
 		}
 		if noticed != nil {
 			t.toll.Read++
-			_ = log.Close() // closing a damaged store may fail; nothing more is expected of it
+			_ = log.Close() // Close may fail on a damaged store.
 			return nil
 		}
 		s.groups = chosen
@@ -162,7 +163,8 @@ func (t *torture) examine(disk Victim, name string, back int) error {
 	return fmt.Errorf("damaged data was accepted as valid: %w", errors.Join(errs...))
 }
 
-// staysLost saves something to a log that says that it has lost its end, and looks whether it says so when it is opened again.
+// checkLossIsPermanent saves to a log that has reported lost saves, and checks that it still reports the loss after
+// reopening.
 func (t *torture) staysLost(s *script, disk Victim) error {
 	err := s.log.Save([]persistentlog.Update{{Group: 4, Hard: &raft.HardState{Term: 1, Lost: true}}})
 	if err != nil {
@@ -180,7 +182,7 @@ func (t *torture) staysLost(s *script, disk Victim) error {
 	return errors.Join(err, s.log.Close())
 }
 
-// goOn saves something to a log that found nothing wrong, and looks whether it is there when the log is opened again.
+// checkStillWritable saves to a log that has found no damage, and checks that the new data is there after reopening.
 func (t *torture) goOn(s *script, disk Victim, name string, harmless bool) error {
 	count := &t.toll.Healed
 	if harmless {
@@ -235,13 +237,14 @@ func (t *torture) goOn(s *script, disk Victim, name string, harmless bool) error
 	return nil
 }
 
-// late judges an error of a log that had found nothing wrong at first.
+// checkLateError checks an error from a log that found no damage when it was opened.
 func (t *torture) late(s *script, what string, err error) error {
 	if s.log != nil {
-		_ = s.log.Close() // of a damaged store; nothing more is expected of it
+		_ = s.log.Close() // Close may fail on a damaged store.
 		s.log = nil
 	}
-	closing := what == "close" // which may fail for any reason where something is damaged, and takes nothing back
+	// Close may return any error on a damaged store, because that does not undo a save.
+	closing := what == "close"
 	if !closing && !errors.Is(err, persistentlog.ErrDamaged) && !errors.Is(err, persistentlog.ErrFenced) {
 		return fmt.Errorf("%s: want an error that matches %q, got: %w", what, persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
 	}

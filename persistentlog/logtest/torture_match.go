@@ -8,9 +8,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// What groups may be after a life, and what they are.
+// The functions in this file compare the log with the states that its groups may have after a crash.
 
-// states is what a group is now, as the first of what it may be.
+// currentState returns a list of possible states that contains only the group's current state.
 func (t *torture) states(id raft.GroupID) []*model {
 	if m, ok := t.groups[id]; ok {
 		return []*model{m.clone()}
@@ -18,7 +18,7 @@ func (t *torture) states(id raft.GroupID) []*model {
 	return []*model{nil}
 }
 
-// options is what each group may be now: the states of an unfinished save, otherwise one.
+// possibleStates returns the states that each group may have now: several after an unfinished save, and otherwise one.
 func (t *torture) options() map[raft.GroupID][]*model {
 	all := make(map[raft.GroupID][]*model)
 	for id := raft.GroupID(1); id <= 3; id++ {
@@ -29,7 +29,7 @@ func (t *torture) options() map[raft.GroupID][]*model {
 	return all
 }
 
-// single makes options of one moment of the past.
+// exactlyStates returns possible states that allow only the given model for each group.
 func single(groups map[raft.GroupID]*model) map[raft.GroupID][]*model {
 	all := make(map[raft.GroupID][]*model)
 	for id := raft.GroupID(1); id <= 3; id++ {
@@ -38,7 +38,8 @@ func single(groups map[raft.GroupID]*model) map[raft.GroupID][]*model {
 	return all
 }
 
-// match finds what each group is, of what it may be. What cannot be read because it is damaged is noticed, and is what it may be.
+// matchStates determines which of the possible states each group has. A group that reports damage matches any state,
+// and its error is returned as noticed.
 func (s *script) match(options map[raft.GroupID][]*model) (chosen map[raft.GroupID]*model, noticed, err error) {
 	ids, err := s.log.Groups()
 	if errors.Is(err, persistentlog.ErrDamaged) {

@@ -17,7 +17,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// victim is a logtest.Victim with a log of segments.
+// tortureTarget is a logtest.TortureStore for a segment log.
 type victim struct{ *storetest.Victim }
 
 func (v victim) Copy() (logtest.Victim, error) {
@@ -25,7 +25,7 @@ func (v victim) Copy() (logtest.Victim, error) {
 	return victim{copied}, err
 }
 
-// tortured runs tortures of a log that open opens, until one fails.
+// runTortures runs Torture with successive seeds and returns the first failure.
 func tortured(t *testing.T, open storetest.Opener, runs uint64) error {
 	t.Helper()
 	mem := vfs.NewCrashableMem()
@@ -43,7 +43,7 @@ func openSegments(f vfs.FS) (persistentlog.PersistentLog, error) {
 	return seglog.Open(storetest.Dir, seglog.Options{FS: f, SegmentBytes: 64 << 10})
 }
 
-// wicked is a log with one bug. What a hook leaves nil is right.
+// faultyLog wraps a log and adds one bug. Methods without a hook behave correctly.
 type wicked struct {
 	persistentlog.PersistentLog
 	save   func(l persistentlog.PersistentLog, updates []persistentlog.Update) error
@@ -84,7 +84,7 @@ func (w *wicked) opened(f vfs.FS) (persistentlog.PersistentLog, error) {
 	return &log, nil
 }
 
-// lazyFS is a disk whose syncs of data do nothing.
+// noSyncFS is a file system on which SyncData does nothing.
 type lazyFS struct{ vfs.FS }
 
 type lazyFile struct{ vfs.File }

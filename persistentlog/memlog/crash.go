@@ -88,7 +88,7 @@ const (
 )
 
 type fault struct {
-	in  int // calls until it strikes, 1 is the next one
+	in  int // the calls left until the failure; 1 means the next call
 	err error
 }
 

@@ -14,7 +14,7 @@ type Disk struct {
 	identity persistentlog.Identity
 
 	mu   sync.Mutex
-	log  *Log // open or the last one that was
+	log  *Log // the open log, or the one that was open last
 	seed uint64
 }
 
@@ -86,7 +86,7 @@ func (d *Disk) crash(seed uint64) error {
 		return nil
 	}
 	kept := d.log.CrashCopy(seed)
-	kept.closed = true // nobody has it open
+	kept.closed = true // Mark the log as closed, so that it can be opened again.
 	d.log = kept
 	return nil
 }

@@ -19,15 +19,16 @@ type Log struct {
 	identity persistentlog.Identity
 
 	mu sync.RWMutex
-	// now is what Load and Blocks see. synced is what a crash leaves. They are the same groups unless syncs are held.
+	// current is the state that Load and Blocks see.
 	now map[raft.GroupID]*group
-	// synced is nil while every change is durable at once: then it is now.
+	// synced is the state that survives a crash. It is nil unless syncs are held, because current is then always
+	// durable.
 	synced map[raft.GroupID]*group
-	// unsynced are the changes that synced lacks, in order.
+	// unsynced lists the changes that are in current but not in synced, in order.
 	unsynced []change
 
 	closed bool
-	fence  error // why nothing may be written any more
+	fence  error // the error after which the log refuses writes, or nil
 	faults map[Call]*fault
 }
 
@@ -38,17 +39,17 @@ func New(identity persistentlog.Identity) *Log {
 	return &Log{identity: identity, now: make(map[raft.GroupID]*group)}
 }
 
-// group is one group's log. Blocks stand in order; the first may begin before the spine's first index, when the log was
-// compacted within it.
+// groupState is the log of one group. The blocks are in index order. The first block may begin before the log's first
+// index, if a compaction ended inside it.
 type group struct {
 	spine  persistentlog.Spine
 	blocks []raft.Block
 }
 
-// change is one thing that becomes durable as a whole.
+// change is an update or a compaction. Each change becomes durable atomically.
 type change struct {
 	update  persistentlog.Update
-	compact bool // through, of update.Group
+	compact bool // if true, compact update.Group up to and including through
 	through raft.Index
 }
 
@@ -107,7 +108,7 @@ func (l *Log) Save(updates []persistentlog.Update) error {
 		return fmt.Errorf("memlog: save: %w", err)
 	}
 	if err := l.takeFault(CallSave); err != nil {
-		// A write that failed may have reached the disk in part, all the same.
+		// Part of a failed write may still reach the disk.
 		l.hold()
 		l.fence = err
 		for _, u := range updates {
@@ -134,7 +135,7 @@ func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft
 	if err != nil {
 		return nil, err
 	}
-	// Clipping copies, and a block never changes: the ends are cut without the lock.
+	// Clipping copies data, so do it without the lock. That is safe because blocks are immutable.
 	size := 0
 	for i, b := range found {
 		found[i] = b.Clip(from, to)
@@ -145,7 +146,7 @@ func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft
 	return found, nil
 }
 
-// find returns whole blocks that hold the range, or so much of it that they hold maxBytes bytes of it.
+// findBlocks returns the whole blocks that contain the range [from, to). It stops once they add up to maxBytes.
 func (l *Log) find(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -172,7 +173,8 @@ func (l *Log) find(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.B
 		}
 		found = append(found, b)
 		if b.First() >= from {
-			size += b.Size() // of a block that is cut in front, nobody knows yet how much is left
+			// A block that begins before from does not count, because its clipped size is not known yet.
+			size += b.Size()
 		}
 	}
 	return found, nil
@@ -259,7 +261,7 @@ func (l *Log) writable(call string) error {
 
 func errClosed(call string) error { return fmt.Errorf("memlog: %s: %w", call, persistentlog.ErrClosed) }
 
-// own returns the update with a slice of its own, because the caller may use its slice again; the blocks are shared.
+// cloneUpdate copies an update, because the caller may reuse its slice and records. The bytes of the blocks are shared.
 func own(u persistentlog.Update) persistentlog.Update {
 	u.Blocks = slices.Clone(u.Blocks)
 	if u.Hard != nil {
@@ -312,7 +314,8 @@ func (g *group) truncate(from raft.Index) {
 	g.blocks = g.blocks[:keep]
 }
 
-// compact drops nothing that the spine refuses to drop; Log.Compact has asked it before and reported that.
+// compact removes the entries up to and including through. It ignores an invalid compaction, which Log.Compact has
+// already reported.
 func (g *group) compact(through raft.Index) {
 	if g.spine.Compact(through) != nil {
 		return

@@ -17,7 +17,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Benchmarks write to a real disk: set OARLOCK_BENCH_DIR to one that is not memory.
+// openBenchStore opens a store for a benchmark. Set OARLOCK_BENCH_DIR to a directory on a real disk, not in memory.
 func benchStore(b *testing.B, options Options) (*Log, string) {
 	b.Helper()
 	parent := os.Getenv("OARLOCK_BENCH_DIR")
@@ -37,7 +37,7 @@ func benchStore(b *testing.B, options Options) (*Log, string) {
 	return l, dir
 }
 
-// latencies reports the median and the 99th percentile of single operations.
+// reportLatencies reports the median and the 99th percentile of the durations.
 func latencies(b *testing.B, each []time.Duration) {
 	slices.Sort(each)
 	b.ReportMetric(float64(each[len(each)/2].Nanoseconds())/1e3, "p50-µs")
@@ -71,7 +71,8 @@ func BenchmarkSave(b *testing.B) {
 	}
 }
 
-// preparedStore opens a store whose write-ahead log runs on a prepared file, or whose logs all grow.
+// openWarmStore opens a store whose write-ahead log uses a prepared file if prepared is true, and a growing file
+// otherwise.
 func preparedStore(b *testing.B, prepared bool) *Log {
 	if !prepared {
 		l, _ := benchStore(b, Options{WALPrepareBytes: -1})
@@ -88,9 +89,9 @@ func preparedStore(b *testing.B, prepared bool) *Log {
 	return l
 }
 
-// BenchmarkSaveBesideAppend takes turns between a save of one 200-byte command and what it is compared with: one write of as
-// many bytes and one fdatasync, each on a file that grows and on one that was written before. Turns make the numbers comparable on a
-// machine that does other things as well.
+// BenchmarkSaveBesideAppend compares saving one 200-byte command with a plain write and fdatasync of the same size,
+// both on a growing file and on a prewritten one. The variants take turns, so that other load on the machine affects
+// them equally.
 func BenchmarkSaveBesideAppend(b *testing.B) {
 	var names []string
 	var turns []func() error
@@ -131,7 +132,7 @@ func BenchmarkSaveBesideAppend(b *testing.B) {
 	}
 }
 
-// BenchmarkReopen opens a store of a million entries and loads its group; load-ms is the loading alone.
+// BenchmarkReopen opens a store with a million entries and loads its group. The metric load-ms covers only the Load.
 func BenchmarkReopen(b *testing.B) {
 	for _, count := range []int{1, 64} {
 		b.Run(fmt.Sprintf("entries-a-block=%d", count), func(b *testing.B) {

@@ -30,7 +30,8 @@ func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) (blocks
 	return s.collect(from, to, maxBytes)
 }
 
-// compactedTo is where the group's log begins for whoever reads it, if the group is in memory.
+// cachedFirstIndex returns the group's first index according to the in-memory state, which includes compactions that
+// are not yet on disk. It returns 0 if the group is not in memory.
 func (l *Log) compactedTo(id raft.GroupID) raft.Index {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -40,23 +41,24 @@ func (l *Log) compactedTo(id raft.GroupID) raft.Index {
 	return 0
 }
 
-// blockScan walks over blocks that follow one another.
+// blockScan reads consecutive blocks of one group.
 type blockScan struct {
 	reader *groupReader
-	trail  []raft.TermRun // from the run that holds the next entry on
-	next   raft.Index     // where the log ends
+	trail  []raft.TermRun // the remaining term runs, starting with the one that contains the next entry
+	next   raft.Index     // the index after the last entry of the log
 	room   []byte
 	budget int
 }
 
 const (
-	// roomBytes is how much memory small blocks share: one piece each would cost more than their bytes.
+	// arenaBytes is the size of a buffer that small blocks share, because a separate allocation for each would be
+	// expensive.
 	roomBytes = 64 << 10
-	// roomBlockMax is the largest block that shares.
+	// arenaBlockBytesMax is the size of the largest block that uses a shared buffer.
 	roomBlockMax = 4 << 10
 )
 
-// take gives memory for one record.
+// allocate returns a buffer for one record.
 func (s *blockScan) take(size int) []byte {
 	if size > roomBlockMax {
 		return make([]byte, size)
@@ -87,13 +89,13 @@ func (s *blockScan) collect(from, to raft.Index, maxBytes int) (blocks []raft.Bl
 		if err != nil {
 			return nil, err
 		}
-		// The block ends where the next one begins: what stood behind was replaced.
+		// A block is valid only up to the start of the next block. Any later entries in it were replaced.
 		end := s.next
 		r.it.Next()
 		if at, ok = r.at(kindBlock); ok {
 			end = min(end, at)
 		} else if err := r.failed(whole.Next()); err != nil {
-			return nil, err // a disk that failed is no log that ends here
+			return nil, err // An I/O error must not be mistaken for the end of the log.
 		}
 		b := whole.Clip(from, min(end, to))
 		if err := s.check(whole, b, from, min(end, to)); err != nil {
@@ -114,7 +116,8 @@ func (s *blockScan) collect(from, to raft.Index, maxBytes int) (blocks []raft.Bl
 	return blocks, nil
 }
 
-// check compares a block, and the part of it that is wanted, with the range that it must fill and with the trail.
+// checkBlock verifies that part, which was clipped from whole, covers exactly the range [from, to) and has the expected
+// term.
 func (s *blockScan) check(whole, part raft.Block, from, to raft.Index) error {
 	r := s.reader
 	if from >= to || part.First() != from || part.Next() != to {

@@ -23,7 +23,7 @@ func (l *Log) shut() error {
 	defer l.writer.Unlock()
 	whole := l.fence.Check() == nil
 	if l.ready && whole {
-		// An error is the fence's, which is asked below.
+		// The fence records any error, and is checked below.
 		_ = l.write(l.number.Load()+1, nil)
 	}
 	select {

@@ -8,10 +8,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// compaction is what the next batch deletes of a group.
+// compaction lists the records of a group that the next batch must delete.
 type compaction struct {
-	blocks raft.Index // blocks that begin before it go
-	keys   []key      // runs and memberships
+	blocks raft.Index // Blocks that begin before this index are deleted.
+	keys   []key      // the keys of the term runs and memberships to delete
 }
 
 // Compact implements persistentlog.PersistentLog. It does not sync: the removal is written to disk by a later Save for
@@ -52,14 +52,14 @@ func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 		return err
 	}
 	if g.spine.First() == g.spine.Next() {
-		border = g.spine.First() // nothing is left that a block would have to be kept for
+		border = g.spine.First() // The log is empty, so no block has to be kept.
 	}
 	c.blocks = max(c.blocks, border)
 	l.compacted[id] = c
 	return nil
 }
 
-// lookup returns the group, from the database if need be.
+// lockAndLoadGroup is like loadGroup, for callers that do not hold writeMu.
 func (l *Log) lookup(id raft.GroupID) (*group, error) {
 	l.mu.Lock()
 	g := l.groups[id]
@@ -72,7 +72,7 @@ func (l *Log) lookup(id raft.GroupID) (*group, error) {
 	return l.load(id)
 }
 
-// blockHolding returns where the block begins that holds the index: the last one that begins at or before it.
+// findBlockStart returns the first index of the block that contains the given index.
 func (l *Log) blockHolding(id raft.GroupID, index raft.Index) (_ raft.Index, err error) {
 	r, err := l.reader(id)
 	if err != nil {
@@ -87,7 +87,7 @@ func (l *Log) blockHolding(id raft.GroupID, index raft.Index) (_ raft.Index, err
 	return index, r.failed(index)
 }
 
-// appendCompaction lays what Compact noted into a batch.
+// appendCompaction adds the deletions that Compact has queued to a batch.
 func appendCompaction(batch *pebble.Batch, id raft.GroupID, g *group, c compaction) error {
 	from, to := makeKey(id, kindBlock, 0), makeKey(id, kindBlock, c.blocks)
 	if err := batch.DeleteRange(from[:], to[:], nil); err != nil {
@@ -126,7 +126,7 @@ func (l *Log) Destroy(id raft.GroupID) error {
 	err := l.beginBatch(batch, number)
 	if err == nil {
 		from, end := makeKey(id, 0, 0), groupEnd(id)
-		if end == nil { // the last possible group: its keys have no successor of the same length
+		if end == nil { // The highest group id has no next group, so use a key after all of its kinds.
 			last := makeKey(id, 0xff, 0)
 			end = last[:]
 		}

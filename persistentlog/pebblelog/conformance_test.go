@@ -19,7 +19,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// Pebble keeps one goroutine of its own per process, and the cache's is ended by a finalizer.
+	// Pebble keeps one goroutine for the whole process, and a finalizer stops the cache's goroutine.
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("github.com/cockroachdb/pebble/v2/vfs.(*diskHealthCheckingFS).startTickerLocked.func1"))
 }
 
@@ -33,7 +33,7 @@ var (
 
 const testDir = storetest.Dir
 
-// testOptions keep what a store costs in memory small: a test opens hundreds.
+// testOptions minimizes the memory of a store, because a test may open hundreds.
 func testOptions(f vfs.FS) Options {
 	return Options{FS: f, MemtableBytes: 1 << 20, CacheBytes: 1 << 20}
 }
@@ -43,7 +43,7 @@ var formatted = sync.OnceValues(func() (*vfs.MemFS, error) {
 	return mem, Format(testDir, testIdentity, testOptions(mem))
 })
 
-// memStore is a logtest.Store on a disk in memory, whose files can be changed.
+// memStore is a logtest.Store on an in-memory disk whose files a test can modify.
 type memStore struct{ *storetest.Store }
 
 func newMemStore() (logtest.Store, error) {
@@ -56,7 +56,8 @@ func newMemStore() (logtest.Store, error) {
 
 func openOn(f vfs.FS) (persistentlog.PersistentLog, error) { return Open(testDir, testOptions(f)) }
 
-// Damage changes the write-ahead log, which holds all of a small store, cuts it, or takes a record out of the database.
+// Damage corrupts or truncates the write-ahead log, which holds all data of a small store, or deletes a record from the
+// database.
 func (s memStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 	rng := rand.New(rand.NewPCG(seed, 2))
 	switch kind {
@@ -73,7 +74,7 @@ func (s memStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 	return false, nil
 }
 
-// editWAL replaces the newest write-ahead log.
+// editWAL replaces the contents of the newest write-ahead log file with the result of edit.
 func editWAL(f vfs.FS, edit func([]byte) []byte) error {
 	dir := f.PathJoin(testDir, pebbleName)
 	name, _, err := newestWAL(f, dir)
@@ -124,11 +125,11 @@ func openMem(t testing.TB, mem vfs.FS) *Log {
 	t.Helper()
 	l, err := Open(testDir, testOptions(mem))
 	require.NoError(t, err)
-	t.Cleanup(func() { _ = l.Close() }) // a second Close does nothing
+	t.Cleanup(func() { _ = l.Close() }) // A second Close does nothing.
 	return l
 }
 
-// freshMem returns a formatted disk of the test's own.
+// newFormattedDisk returns a private in-memory disk that contains an empty store.
 func freshMem(t testing.TB) *vfs.MemFS {
 	t.Helper()
 	mem, err := formatted()

@@ -16,8 +16,8 @@ var (
 	firstSeed = flag.Uint64("seed", 0, "the seed of the first random history")
 )
 
-// TestRandomCrashesLoseNothingThatWasPromised takes the power away before a random call into the file system, with a
-// random part of what was not synced left behind, opens, and goes on with the same history twice more.
+// The test cuts the power before a random file system call, and keeps a random part of the unsynced data. It then
+// reopens the store and continues the same workload, twice more.
 func TestRandomCrashesLoseNothingThatWasPromised(t *testing.T) {
 	runs := uint64(*tortures)
 	if testing.Short() {
@@ -26,15 +26,15 @@ func TestRandomCrashesLoseNothingThatWasPromised(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+runs; seed++ {
 		prepared := func(f vfs.FS) (persistentlog.PersistentLog, error) {
 			options := testOptions(f)
-			options.WALPrepareBytes = int(seed%2) << 17 // half of the histories run on prepared files
+			options.WALPrepareBytes = int(seed%2) << 17 // Half of the runs use prepared files.
 			return Open(testDir, options)
 		}
 		require.NoError(t, storetest.Torture(freshMem(t), seed, prepared, openOn))
 	}
 }
 
-// TestEveryFailedCallFencesAndIsNeverReportedAsSaved lets each call into the file system fail, once, in the life of a
-// store that is opened, written to, flushed, compacted and closed, and everything after it succeed.
+// The test opens, writes, flushes, compacts and closes a store. In each run, a different file system call fails once,
+// and all later calls succeed.
 func TestEveryFailedCallFencesAndIsNeverReportedAsSaved(t *testing.T) {
 	base := freshMem(t)
 	life := func(at int) int {
@@ -53,7 +53,7 @@ func TestEveryFailedCallFencesAndIsNeverReportedAsSaved(t *testing.T) {
 	}
 	total := life(-1)
 	require.Greater(t, total, 100)
-	step := max(1, total/80) // every call when tortured, a sample of them otherwise
+	step := max(1, total/80) // A torture run fails every call, and a normal run only a sample.
 	switch {
 	case *tortures > 100:
 		step = 1

@@ -17,9 +17,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// savedOnDisk formats a store in a directory and saves blocks one by one. The copy of the directory that it returns was taken while
-// the store was open, as a killed process leaves it; the second return value is the offset in the write-ahead log where
-// each save ends.
+// writeAndCopyStore saves blocks one at a time and copies the directory while the store is still open, as a killed
+// process would leave it. It returns the copy, the path of its write-ahead log, and the offset at which each save ends.
 func savedOnDisk(t *testing.T, saves, size int) (dir, wal string, ends []int64) {
 	t.Helper()
 	live := formatDisk(t)
@@ -41,7 +40,7 @@ func savedOnDisk(t *testing.T, saves, size int) (dir, wal string, ends []int64) 
 	return dir, filepath.Join(dir, pebbleName, name), ends
 }
 
-// loadedNext opens the directory and returns where the log ends.
+// loadNextIndex opens the store and returns the index after its last entry.
 func loadedNext(dir string) (raft.Index, error) {
 	l, err := Open(dir, diskOptions())
 	if err != nil {
@@ -60,8 +59,8 @@ func loadedNext(dir string) (raft.Index, error) {
 	return state.Next, err
 }
 
-// staysLost looks at a store that has lost its end: it says so of every group, also of one that it knows nothing of, at every start,
-// however much was saved since.
+// requireLossIsPermanent checks a store that has lost the end of its log. The store must report the loss for every
+// group, even an unknown one, after every restart and regardless of later saves.
 func staysLost(t *testing.T, dir, name string) {
 	t.Helper()
 	var text bytes.Buffer
@@ -84,8 +83,8 @@ func staysLost(t *testing.T, dir, name string) {
 	require.Contains(t, text.String(), "format a new store", name)
 }
 
-// TestDamageInTheWriteAheadLogIsNeverTakenForItsEnd edits the write-ahead log of a killed process. All that is refused here
-// Pebble by itself takes for the end of the log where nothing in another 32 KiB of the file vouches for it.
+// The test modifies the write-ahead log of a killed process. Pebble alone would mistake each of the refused cases for
+// the end of the log, unless a later 32 KiB block showed otherwise.
 func TestDamageInTheWriteAheadLogIsNeverTakenForItsEnd(t *testing.T) {
 	const saves = 60
 	dir, wal, ends := savedOnDisk(t, saves, 900)
@@ -102,8 +101,8 @@ func TestDamageInTheWriteAheadLogIsNeverTakenForItsEnd(t *testing.T) {
 		name    string
 		edit    func([]byte) []byte
 		damaged bool
-		lost    bool       // the witness says so, and nothing else does
-		next    raft.Index // where it is neither
+		lost    bool       // true if only the sync marker reveals the loss
+		next    raft.Index // the expected end of the log, if it is neither damaged nor lost
 	}{
 		{"untouched", func(b []byte) []byte { return b }, false, false, saves + 1},
 		{"a bit in the first save", flip(at(0) - 100), true, false, 0},
@@ -112,7 +111,7 @@ func TestDamageInTheWriteAheadLogIsNeverTakenForItsEnd(t *testing.T) {
 		{"a sector of zeros in the middle", zero(at(20)&^511, at(20)&^511+512), true, false, 0},
 		{"zeros from the middle up to the last save", zero(at(30), at(saves-2)), true, false, 0},
 		{"32 KiB of zeros at the start", zero(0, 32<<10), true, false, 0},
-		// A record that nothing follows may be one that was never synced. Only the witness tells that it had been.
+		// A damaged last record might never have been synced. Only the sync marker shows that it was.
 		{"a bit in the last save", flip(at(saves-1) - 100), false, true, 0},
 		{"the last save torn off in the middle", func(b []byte) []byte { return b[:at(saves-1)-450] }, false, true, 0},
 		{"zeros behind the last save", func(b []byte) []byte { return append(b, make([]byte, 200<<10)...) }, false, false, saves + 1},
@@ -142,7 +141,7 @@ func TestDamageInTheWriteAheadLogIsNeverTakenForItsEnd(t *testing.T) {
 	}
 }
 
-// TestEverySingleFlippedByteBeforeTheLastSaveIsNoticed walks over the whole write-ahead log of a closed store.
+// The test corrupts bytes throughout the write-ahead log of a closed store.
 func TestEverySingleFlippedByteBeforeTheLastSaveIsNoticed(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -174,7 +173,7 @@ func walSize(f vfs.FS) (int64, string, error) {
 	return info.Size(), name, nil
 }
 
-// TestAFlippedByteInATableIsFoundWhenItIsRead damages the tables of a flushed store at many places.
+// The test corrupts the tables of a flushed store at many offsets.
 func TestAFlippedByteInATableIsFoundWhenItIsRead(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -209,7 +208,8 @@ func TestAFlippedByteInATableIsFoundWhenItIsRead(t *testing.T) {
 	require.Greater(t, noticed, 50)
 }
 
-// readAll reads the group and reports whether damage was met; anything that was read must be what was saved.
+// readFindsDamage reads the whole group and reports whether it found damage. Any data that it can read must match what
+// was saved.
 func readAll(t *testing.T, mem vfs.FS, want persistentlog.State) bool {
 	t.Helper()
 	l, err := Open(testDir, testOptions(mem))
@@ -217,7 +217,7 @@ func readAll(t *testing.T, mem vfs.FS, want persistentlog.State) bool {
 		require.ErrorIs(t, err, persistentlog.ErrDamaged)
 		return true
 	}
-	defer func() { _ = l.Close() }() // what a damaged store says on closing is of no interest
+	defer func() { _ = l.Close() }() // Errors from closing a damaged store do not matter here.
 	state, err := l.Load(1)
 	if err == nil {
 		require.Equal(t, want, state)
@@ -242,7 +242,7 @@ func TestAMissingOrCutTableAndAMissingManifestAreDamage(t *testing.T) {
 	removed, manifest := 0, ""
 	for _, name := range names {
 		if strings.HasPrefix(name, "MANIFEST-") {
-			manifest = name // the last one is in force
+			manifest = name // The last manifest is the current one.
 		}
 	}
 	for _, name := range names {
@@ -264,13 +264,13 @@ func TestAMissingOrCutTableAndAMissingManifestAreDamage(t *testing.T) {
 	require.GreaterOrEqual(t, removed, 2)
 }
 
-// TestARecordThatWasLostOrMovedIsNamed changes single records in the database, each with checksums that match.
+// The test changes individual records in the database, and keeps their checksums valid.
 func TestARecordThatWasLostOrMovedIsNamed(t *testing.T) {
 	w := newWriter(1)
 	first, second, third := w.Block(3, 20), w.Block(2, 20), w.Block(4, 20)
 	w.Term = 2
 	fourth := w.Block(1, 20)
-	member := commands(1, 3, 1, 0, 1, 5) // a command where a membership should stand
+	member := commands(1, 3, 1, 0, 1, 5) // This block has a command where a membership belongs.
 	other := newWriter(2).Block(2, 20)
 	wrongChain := commands(1, 4, 1, 77, 2, 20)
 	set := func(k key, value []byte) func(*pebble.Batch) error {

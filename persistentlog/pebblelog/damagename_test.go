@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// killedStore returns a store with several tables, an older and a newer manifest, and a write-ahead log with saves.
+// storeOfKilledProcess returns a store with several tables, two manifests, and a write-ahead log that contains saves.
 func killedStore(t *testing.T) (*vfs.MemFS, persistentlog.State) {
 	t.Helper()
 	mem := freshMem(t)
@@ -30,8 +30,8 @@ func killedStore(t *testing.T) (*vfs.MemFS, persistentlog.State) {
 	return mem, state
 }
 
-// TestDamageNamesTheFile damages each file of a store: one flipped bit, the second half gone, all of it gone. Whatever
-// is refused names that file.
+// The test damages each file of a store by flipping a bit, removing its second half, or removing all of its contents.
+// Every resulting error must name the damaged file.
 func TestDamageNamesTheFile(t *testing.T) {
 	mem, want := killedStore(t)
 	inside := mem.PathJoin(testDir, pebbleName)
@@ -56,7 +56,7 @@ func TestDamageNamesTheFile(t *testing.T) {
 				return
 			}
 			refused[kind]++
-			named, _, _ := strings.Cut(p.name, ".0") // of a marker, which holds a counter
+			named, _, _ := strings.Cut(p.name, ".0") // Ignore the counter in the name of a marker file.
 			if !strings.Contains(err.Error(), named) {
 				t.Errorf("%s %s: %v", p.name, how, err)
 			}
@@ -79,14 +79,14 @@ func TestDamageNamesTheFile(t *testing.T) {
 	t.Log(refused)
 }
 
-// readAllOf opens a store and reads it to the end. What it reads without an error must be what was saved.
+// readWholeStore opens a store and reads all of it. Any data that it can read must match what was saved.
 func readAllOf(t *testing.T, f vfs.FS, want persistentlog.State) error {
 	t.Helper()
 	l, err := Open(testDir, testOptions(f))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = l.Close() }() // what a damaged store says on closing is of no interest
+	defer func() { _ = l.Close() }() // Errors from closing a damaged store do not matter here.
 	state, err := l.Load(1)
 	if err != nil || state.Hard.Lost {
 		return err

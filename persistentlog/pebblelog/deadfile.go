@@ -8,8 +8,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// deadFile stands for a file that could not be opened for writing. It takes everything and keeps nothing; the
-// fence is up, so nobody is told that anything was kept.
+// discardFile replaces a file that could not be opened for writing. It discards all writes. The store has already
+// failed at that point, so these writes are never reported as durable.
 type deadFile struct{ path string }
 
 func (deadFile) Close() error                           { return nil }

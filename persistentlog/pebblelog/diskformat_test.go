@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// formatMarkerOf returns the name of the file by which Pebble knows the format of a database.
+// formatMarkerName returns the name of the file in which Pebble records the database's format version.
 func formatMarkerOf(t *testing.T, f vfs.FS) string {
 	t.Helper()
 	names, err := f.List(f.PathJoin(testDir, pebbleName))
@@ -25,8 +25,8 @@ func formatMarkerOf(t *testing.T, f vfs.FS) string {
 	return ""
 }
 
-// An update of Pebble does not convert stores. If this test fails after one, diskFormat is not pinned any more; if
-// diskFormat was raised on purpose, docs/format.md says what else is to do.
+// Upgrading Pebble must not convert stores. If this test fails after an upgrade, diskFormat is no longer pinned. If you
+// raised diskFormat on purpose, follow the steps in docs/format.md.
 func TestPebbleFormatIsRaisedOnPurposeOnly(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -35,8 +35,7 @@ func TestPebbleFormatIsRaisedOnPurposeOnly(t *testing.T) {
 	require.True(t, strings.HasSuffix(formatMarkerOf(t, mem), ".024"))
 }
 
-// testdata/store-v1 was written by the first version of this package: by three runs, which left two tables and a
-// write-ahead log.
+// The first version of this package wrote testdata/store-v1 in three runs, which left two tables and a write-ahead log.
 func TestStoreOfTheFirstVersionOpensUnconverted(t *testing.T) {
 	mem := vfs.NewMem()
 	_, err := vfs.Clone(vfs.Default, mem, "testdata/store-v1", testDir)

@@ -14,23 +14,23 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// retryPause slows down what Pebble tries again and again after the fence.
+// retryPause delays operations that Pebble retries in a loop after the store has failed.
 const retryPause = 20 * time.Millisecond
 
-// fence is the store's, with what Pebble needs of it.
+// fence extends the store's Fence with the callbacks that Pebble needs.
 type fence struct {
 	*storedir.Fence
 	logger  *slog.Logger
-	closing chan struct{} // closed by Close: nobody is slowed down any more
+	closing chan struct{} // closed by Close, to end the delays of delayRetry
 }
 
 func newFence(logger *slog.Logger) *fence {
 	return &fence{Fence: storeKind.NewFence(logger), logger: logger, closing: make(chan struct{})}
 }
 
-// reason returns why a call failed: err, or the failure of the disk that put the fence up where err is only what Pebble made of it.
-// Told that all went well, Pebble misses what was never written, and calls that damage. Damage that put the fence up itself stays what
-// it is, with the place that err names.
+// rootCause returns the error to report for a failed call. After a disk failure, fenceFS tells Pebble that writes
+// succeeded, so Pebble later finds data missing and reports corruption. In that case rootCause returns the disk failure
+// instead. If the store stopped because of real damage, rootCause returns err, which says where the damage is.
 func (f *fence) reason(err error) error {
 	fenced := f.Check()
 	if err == nil || fenced == nil || errors.Is(fenced, persistentlog.ErrDamaged) {
@@ -39,18 +39,19 @@ func (f *fence) reason(err error) error {
 	return fenced
 }
 
-// background is Pebble's report that a flush or a compaction failed. It would be tried again, but a disk that failed once
-// is not believed again, and a table that does not read is damage that must not wait to be met by a restart.
+// onBackgroundError stops the store when a Pebble flush or compaction fails. Pebble would retry, but a disk that has
+// failed once cannot be trusted, and an unreadable table must be reported now rather than at the next restart.
 func (f *fence) background(err error) {
 	f.Fail("background work", "", mapPebbleError(err))
 }
 
-// corruption is Pebble's report that it met damage, by whichever read that was. It comes before the reader has its error.
+// onCorruption stops the store when any Pebble read finds corrupt data. Pebble calls it before the read returns its
+// error.
 func (f *fence) corruption(info pebble.DataCorruptionInfo) {
 	f.Fail("read", info.Path, fmt.Errorf("%w: %w", persistentlog.ErrDamaged, firstLine{info.Details}))
 }
 
-// pause holds up a caller that would try again without end.
+// delayRetry slows down a caller that would otherwise retry in a busy loop.
 func (f *fence) pause() {
 	timer := time.NewTimer(retryPause)
 	defer timer.Stop()
@@ -60,8 +61,8 @@ func (f *fence) pause() {
 	}
 }
 
-// pebbleLogger is where Pebble talks. What it calls fatal puts the fence up instead of ending the process; what Pebble
-// does after such a call is of no consequence, because nothing of it reaches the disk or a caller of Save.
+// pebbleLogger receives Pebble's log messages. A fatal message stops the store instead of terminating the process.
+// Pebble keeps running after that, which is harmless because nothing more reaches the disk or a caller of Save.
 type pebbleLogger struct {
 	fence  *fence
 	logger *slog.Logger
@@ -81,10 +82,10 @@ func (p *pebbleLogger) Fatalf(format string, args ...any) {
 	p.fence.Fail("pebble", "", newFatal(format, args))
 }
 
-// fatal is what Pebble said when it gave up: the first line of it, because stack traces follow, and the error behind it.
+// fatalError is a fatal message from Pebble. It keeps only the first line, because the rest is a stack trace.
 type fatal struct {
 	text  string
-	cause error // nil: none was given
+	cause error // the error among the message's arguments, or nil
 }
 
 func newFatal(format string, args []any) fatal {

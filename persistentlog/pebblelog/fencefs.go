@@ -14,31 +14,31 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// walCategory is how Pebble marks the files of its write-ahead log when it creates them.
+// walCategory is the category that Pebble passes when it creates a write-ahead log file.
 const walCategory vfs.DiskWriteCategory = "pebble-wal"
 
-// fenceFS is the file system that Pebble works on. Every call that changes something passes the fence: a failure puts it
-// up, and once it is up nothing changes any more.
+// fenceFS is the file system that Pebble uses. The first modification that fails stops the store, and all later
+// modifications are skipped.
 //
-// Pebble itself is told that all went well, then and from then on. It cannot live with a failure: it would panic, with a
-// mutex in a state in which the Go runtime ends the process, when a file of the write-ahead log cannot be created or closed;
-// it would try a failed flush again at once and for ever, within its Open too; after a failed manifest its memory and the
-// disk would differ. Told nothing, it runs on and can be closed; and nobody outside believes it, because whoever has to know asks
-// the fence.
+// fenceFS reports success to Pebble in both cases, because Pebble cannot handle these errors. If creating or closing a
+// write-ahead log file fails, Pebble panics in a way that makes the Go runtime terminate the process. It retries a
+// failed flush forever, even during Open. After a failed manifest write, its memory no longer matches the disk. Unaware
+// of the failure, Pebble keeps running and can be closed. No caller is misled, because Log checks the fence before it
+// reports success.
 type fenceFS struct {
 	vfs.FS
 	fence *fence
-	spare *spare // prepared files for the write-ahead log; nil: none
+	spare *spare // nil if write-ahead log files are not prepared in advance
 	used  *usedLogs
-	grows *growth // nil: the reserve is as large as it may have to be
+	grows *growth // nil if the reserve has its full size from the start
 	syncs atomic.Uint64
-	wal   atomic.Int64                       // bytes that were written to the newest file of the write-ahead log
-	room  atomic.Pointer[persistentlog.Room] // told of what is written; nil: nobody watches it
+	wal   atomic.Int64                       // the bytes written to the newest write-ahead log file
+	room  atomic.Pointer[persistentlog.Room] // is notified of every write; nil until Log.Room is called
 }
 
 func newFenceFS(inner vfs.FS, f *fence) *fenceFS { return &fenceFS{FS: inner, fence: f} }
 
-// Unwrap lets Pebble find the file system beneath.
+// Unwrap returns the underlying file system, as vfs.FS requires.
 func (f *fenceFS) Unwrap() vfs.FS { return f.FS }
 
 // Lock takes Pebble's own lock on its directory in the same way as the lock on the store.
@@ -46,7 +46,8 @@ func (f *fenceFS) Lock(name string) (io.Closer, error) {
 	return storedir.LockDir(f.FS, f.PathDir(name))
 }
 
-// change runs one change of a directory. The only error that it returns is that a file that is to go is not there.
+// modify runs one modification of a directory, unless the store has failed. It returns an error only if a file that
+// should be removed does not exist.
 func (f *fenceFS) change(op, path string, do func() error) error {
 	if f.fence.Down() {
 		return nil
@@ -63,7 +64,7 @@ func (f *fenceFS) change(op, path string, do func() error) error {
 
 const opRemove = "remove"
 
-// open runs a change that gives a file; after a failure it is one that keeps nothing.
+// openForWrite runs a modification that returns a file. After a failure, it returns a discardFile.
 func (f *fenceFS) open(op, path string, category vfs.DiskWriteCategory, do func() (vfs.File, error)) (vfs.File, error) {
 	var file vfs.File
 	err := f.change(op, path, func() (err error) {
@@ -76,7 +77,8 @@ func (f *fenceFS) open(op, path string, category vfs.DiskWriteCategory, do func(
 	return &fenceFile{File: file, fs: f, path: path, wal: category == walCategory}, nil
 }
 
-// Open opens a file. If that fails after a failed write, it returns with a delay, because Pebble tries again and again.
+// Open opens a file for reading. If Open fails in a store that has already failed, it delays the error, because Pebble
+// retries in a loop.
 func (f *fenceFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	file, err := f.FS.Open(name, opts...)
 	if err != nil && f.fence.Down() {
@@ -85,16 +87,16 @@ func (f *fenceFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	return file, err
 }
 
-// begins is called before a file of the write-ahead log is begun.
+// onNewWAL is called before a write-ahead log file is started.
 func (f *fenceFS) begins() {
 	written := f.wal.Swap(0)
 	f.spare.follows(written)
 	f.grows.add(written)
 }
 
-// Create makes a file. Before one of Pebble's markers is made, which name the files that are in force, the directory is
-// synced: Pebble syncs it once for the marker and the file that it names, and a disk that keeps only one of the two entries
-// through a crash could keep the marker.
+// Create creates a file. It syncs the directory before creating one of Pebble's marker files, which point to the
+// current manifest. Pebble syncs the directory only once for both the marker and the file that it names, so a crash
+// could otherwise keep the marker and lose the file.
 func (f *fenceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	return f.open("create", name, category, func() (vfs.File, error) {
 		if strings.HasPrefix(f.PathBase(name), "marker.") {
@@ -115,8 +117,8 @@ func (f *fenceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 	})
 }
 
-// ReuseForWrite takes a used file of the write-ahead log for the next one. One that is shorter than a prepared file would
-// have to grow again, so a prepared file is taken in its place if there is one.
+// ReuseForWrite recycles an old write-ahead log file. If a larger prepared file is ready, it uses that one instead,
+// because the old file would have to grow.
 func (f *fenceFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	return f.open("reuse", newname, category, func() (vfs.File, error) {
 		stays, err := f.used.stays(oldname, f.fence)
@@ -178,16 +180,16 @@ func (f *fenceFS) MkdirAll(dir string, perm os.FileMode) error {
 	return f.change("mkdir", dir, func() error { return f.FS.MkdirAll(dir, perm) })
 }
 
-// fenceFile is a file that was opened for writing, or a directory.
+// fenceFile is a directory or a writable file opened through fenceFS.
 type fenceFile struct {
 	vfs.File
 	fs   *fenceFS
 	path string
 	wal  bool
-	has  int64 // of the write-ahead log: up to where the file has blocks, as far as that is known
+	has  int64 // for a write-ahead log file, the size that is known to be allocated
 }
 
-// change runs one change of the file.
+// modify runs one modification of the file, unless the store has failed.
 func (f *fenceFile) change(op string, do func() error) {
 	fence := f.fs.fence
 	if fence.Down() {
@@ -208,7 +210,7 @@ func (f *fenceFile) Write(p []byte) (int, error) {
 		f.fs.spare.wrote(int64(size))
 	}
 	if room := f.fs.room.Load(); room != nil {
-		_ = (*room).Spend(int64(size)) // what it says is for others: this is the log's own work
+		_ = (*room).Spend(int64(size)) // The log's own writes proceed even if Spend returns an error.
 	}
 	f.change("write", func() error {
 		n, err := f.File.Write(p)
@@ -220,14 +222,14 @@ func (f *fenceFile) Write(p []byte) (int, error) {
 	return size, nil
 }
 
-// walBlocksMin and walBlocksMax are how much a file of the write-ahead log that grows is allocated ahead.
+// These constants bound how far ahead of the writes a growing write-ahead log file is allocated.
 const (
 	walBlocksMin = 256 << 10
 	walBlocksMax = 8 << 20
 )
 
-// allocate sees that the write-ahead log has blocks up to an offset, and some ahead: about as many as it has already. Without
-// them each sync would have to find some. That it fails is no failure: the write tells.
+// allocateAhead allocates disk blocks up to offset end and beyond, roughly doubling the file, so that syncs do not have
+// to allocate. It ignores errors, because the following write reports a full disk.
 func (f *fenceFile) allocate(end int64) {
 	if f.has == 0 {
 		if info, err := f.File.Stat(); err == nil {
@@ -242,7 +244,8 @@ func (f *fenceFile) allocate(end int64) {
 	f.has += more
 }
 
-// Preallocate does nothing: Pebble wants as much for each file as the largest memtable could fill. See allocate.
+// Preallocate does nothing, because Pebble would allocate the size of the largest memtable for every file.
+// allocateAhead is used instead.
 func (f *fenceFile) Preallocate(int64, int64) error { return nil }
 
 func (f *fenceFile) WriteAt(p []byte, at int64) (int, error) {
@@ -274,7 +277,7 @@ func (f *fenceFile) SyncTo(length int64) (full bool, err error) {
 	return full, nil
 }
 
-// Close always closes the underlying file, also after a failure, so that no file stays open.
+// Close closes the underlying file even if the store has failed, so that no descriptor leaks.
 func (f *fenceFile) Close() error {
 	if err := f.File.Close(); err != nil && !f.fs.fence.Down() {
 		f.fs.fence.Fail("close", f.path, err)

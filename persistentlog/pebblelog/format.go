@@ -16,7 +16,7 @@ const FormatVersion = 1
 
 const pebbleName = "pebble"
 
-// storeKind is what tells this log's directories from those of other logs.
+// storeKind distinguishes this log's directories from those of other logs.
 var storeKind = storedir.Kind{Name: "pebblelog", Title: storefile.TitlePebble, Version: FormatVersion}
 
 // Format creates a store in dir, which must be empty or not exist. If identity.Store is zero, the store gets a random
@@ -48,7 +48,8 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 	return nil
 }
 
-// fill writes the store. The name identity appears last: a directory without it is not a store.
+// writeNewStore creates the files of an empty store. The identity file gets its name last, because a directory without
+// that file is not a store.
 func fill(f *fenceFS, dir string, identity persistentlog.Identity, options Options) error {
 	text := storeKind.EncodeIdentity(identity)
 	if err := storedir.WriteFile(f, dir, storedir.IdentityUnfinished, text); err != nil {
@@ -58,8 +59,9 @@ func fill(f *fenceFS, dir string, identity persistentlog.Identity, options Optio
 	if err := f.RemoveAll(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// Pebble begins at its oldest format and is then lifted to the newest; the write-ahead log that is open meanwhile stays of
-	// the old kind, in which damage looks like the end. The second Open begins a new one.
+	// Pebble creates a database in its oldest format and then upgrades it. The first write-ahead log keeps the old
+	// format, in which damage looks like the end of the log. Opening the database a second time starts a new
+	// write-ahead log.
 	db, err := openPebble(&suspects{fs: f, dir: path}, options.pebbleOptions(f, f.fence))
 	if err != nil {
 		return err
@@ -76,11 +78,12 @@ func fill(f *fenceFS, dir string, identity persistentlog.Identity, options Optio
 	if err := storedir.CreateWitness(f, dir, identity.Store, 1, 0); err != nil {
 		return err
 	}
-	// After a failure none of what follows reaches the disk; Format asks the fence at the end.
+	// If a write above failed, fenceFS skips this step, and Format reports the failure.
 	return storedir.Finish(f, dir)
 }
 
-// writeStoreRecord puts the identity into the database too, so that the two cannot be exchanged against another store's.
+// writeStoreRecord stores a copy of the identity in the database, so that Open detects a database from a different
+// store.
 func writeStoreRecord(db *pebble.DB, identity []byte) (err error) {
 	batch := db.NewBatch()
 	defer func() { err = errors.Join(err, batch.Close()) }()

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storetest"
 )
 
-// A disk that is filled within a moment must not end the log: see storetest.LifeOnFullDisk.
+// The log must survive a disk that fills up suddenly. See storetest.RunOnFullDisk.
 func TestLogGoesOnWithItsReserveWhereADiskIsFullAtOnce(t *testing.T) {
 	seeds := uint64(max(8, *tortures/5))
 	if testing.Short() {

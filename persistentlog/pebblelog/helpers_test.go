@@ -15,7 +15,8 @@ func warnings(w io.Writer) *slog.Logger {
 	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: slog.LevelWarn}))
 }
 
-// goldenRecords are the keys and values that TestRecordsStayAsTheyWereLaidOut must find; BLOCK is the encoded block.
+// goldenRecords lists the expected keys and values of a store that has one record of each kind. BLOCK stands for the
+// encoded block.
 const goldenRecords = `
 0000000000000000010000000000000000 6f61726c6f636b2073746f72650a76657273696f6e20310a636c75737465722063313030303030302d303030302d303030302d303030302d3030303030303030303030310a73657276657220370a73746f72652035373030303030302d303030302d303030302d303030302d3030303030303030303030320a6372633332632065356261336630350ace2db7b99a
 0000000000000000020000000000000000 93cf0000000000000000cf0000000000000004cf0000000000000000ce403690a7

@@ -8,25 +8,25 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// kind is the second part of a key. Small records come before the blocks, which are many.
+// recordKind is the second part of a key. The small records sort before the blocks, which are numerous.
 type kind uint8
 
 const (
-	kindStore      kind = 0x01 // group 0: the identity of the store, as in the identity file
-	kindSaves      kind = 0x02 // group 0: which saves there are
-	kindLog        kind = 0x10 // where the group's log begins and ends, and what else is there
+	kindStore      kind = 0x01 // group 0 only: a copy of the identity file
+	kindSaves      kind = 0x02 // group 0 only: the range of save numbers in the database
+	kindLog        kind = 0x10 // the bounds of the group's log, and which other records must exist
 	kindHard       kind = 0x11
 	kindBirth      kind = 0x12
 	kindSnapshot   kind = 0x13
-	kindRun        kind = 0x20 // one term run of the trail, by its first index
-	kindMembership kind = 0x30 // a membership block, whole, by its index
-	kindBlock      kind = 0x40 // a block, by its first index
+	kindRun        kind = 0x20 // a term run, keyed by its first index
+	kindMembership kind = 0x30 // a second copy of a membership block, keyed by its index
+	kindBlock      kind = 0x40 // a block, keyed by its first index
 )
 
-// keySize is the length of every key: group, kind, index (0 where a kind has one record only).
+// keySize is the length of every key: group id, kind and index. The index is 0 for kinds that have only one record.
 const keySize = 8 + 1 + 8
 
-// key is a value, so that building one allocates nothing.
+// recordKey is a database key. It is an array so that building a key does not allocate.
 type key [keySize]byte
 
 func makeKey(group raft.GroupID, k kind, index raft.Index) key {
@@ -37,7 +37,7 @@ func makeKey(group raft.GroupID, k kind, index raft.Index) key {
 	return b
 }
 
-// parseKey takes a key of the database apart.
+// parseKey splits a database key into its parts.
 func parseKey(b []byte) (group raft.GroupID, k kind, index raft.Index, ok bool) {
 	if len(b) != keySize {
 		return 0, 0, 0, false
@@ -45,7 +45,7 @@ func parseKey(b []byte) (group raft.GroupID, k kind, index raft.Index, ok bool) 
 	return raft.GroupID(binary.BigEndian.Uint64(b)), kind(b[8]), raft.Index(binary.BigEndian.Uint64(b[9:])), true
 }
 
-// groupEnd is the first key after those of a group; nil after the last possible group.
+// groupEndKey returns the first key after all keys of a group, or nil for the highest possible group id.
 func groupEnd(group raft.GroupID) []byte {
 	if group+1 == 0 {
 		return nil
@@ -54,13 +54,14 @@ func groupEnd(group raft.GroupID) []byte {
 	return end[:]
 }
 
-// sealSize is the length of the checksum behind every small record: a MessagePack uint 32.
+// checksumSize is the length of the checksum that follows every small record: a MessagePack uint 32.
 const sealSize = 5
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// seal appends the CRC32C of key and record to the record. The key is in it, so that a record that a broken disk or a bug put
-// under another key is not believed. Blocks need no seal: they carry a checksum and say which group and index they are.
+// appendChecksum appends the CRC32C of the key and the record to the record. Including the key detects a record that a
+// faulty disk or a bug has stored under the wrong key. Blocks do not need this, because they contain their own
+// checksum, group id and index.
 func seal(k key, record []byte) []byte {
 	crc := sealOf(k[:], record)
 	return binary.BigEndian.AppendUint32(append(record, 0xce), crc)
@@ -70,7 +71,7 @@ func sealOf(k, record []byte) uint32 {
 	return crc32.Update(crc32.Checksum(k, castagnoli), castagnoli, record)
 }
 
-// unseal checks a small record and returns it without its checksum.
+// verifyChecksum verifies a small record and returns it without the checksum.
 func unseal(k, sealed []byte) ([]byte, error) {
 	at := len(sealed) - sealSize
 	if at < 0 {
@@ -83,14 +84,14 @@ func unseal(k, sealed []byte) ([]byte, error) {
 	return record, nil
 }
 
-// logRecord says what there is of a group. Every batch that touches the group rewrites it, so it counts what must be found beside
-// it: a record that went missing is noticed and never read as "was never there".
+// logRecord summarizes a group. Every batch that changes the group rewrites it. It states which other records must
+// exist, so that a lost record is detected rather than treated as never written.
 type logRecord struct {
 	first, next raft.Index
 	commit      raft.Index
-	has         uint64 // hasHard, hasBirth, hasSnapshot
-	runs        uint64 // records of kind run
-	memberships uint64 // records of kind membership
+	has         uint64 // a bit set of hasHardState, hasBootstrap and hasSnapshot
+	runs        uint64 // the number of term run records
+	memberships uint64 // the number of membership records
 }
 
 const (
@@ -99,7 +100,7 @@ const (
 	hasSnapshot = 1 << 2
 )
 
-// logRecordSize: an array of seven numbers, each at its full width.
+// A logRecord is encoded as a MessagePack array of seven full-width integers.
 const (
 	logRecordVersion = 1
 	logRecordFields  = 7
@@ -137,7 +138,7 @@ func parseLogRecord(b []byte) (r logRecord, err error) {
 	}, nil
 }
 
-// appendUint64 and parseUint64 are the record that is one number: the term of a run.
+// appendUint64 appends v as a full-width MessagePack integer.
 func appendUint64(dst []byte, v uint64) []byte {
 	return binary.BigEndian.AppendUint64(append(dst, 0xcf), v)
 }

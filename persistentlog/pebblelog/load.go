@@ -13,7 +13,7 @@ import (
 
 // Groups implements persistentlog.PersistentLog.
 func (l *Log) Groups() (groups []raft.GroupID, err error) {
-	l.writer.Lock() // a batch under way is visible before it is durable
+	l.writer.Lock() // Pebble shows a batch to readers before it is durable, so wait for it.
 	defer l.writer.Unlock()
 	if err := l.usable(); err != nil {
 		return nil, err
@@ -44,7 +44,7 @@ func (l *Log) Groups() (groups []raft.GroupID, err error) {
 
 // Load implements persistentlog.PersistentLog.
 func (l *Log) Load(id raft.GroupID) (persistentlog.State, error) {
-	l.writer.Lock() // a batch under way is visible before it is durable
+	l.writer.Lock() // Pebble shows a batch to readers before it is durable, so wait for it.
 	defer l.writer.Unlock()
 	if err := l.usable(); err != nil {
 		return persistentlog.State{}, err
@@ -63,13 +63,14 @@ func (l *Log) Load(id raft.GroupID) (persistentlog.State, error) {
 		g = &group{spine: stored.spine, has: stored.has}
 		l.groups[id] = g
 	}
-	// What Compact has dropped and no batch has taken along yet is gone all the same.
+	// Use the in-memory state, because it includes compactions that are not yet on disk.
 	state := g.spine.State(stored.last)
 	state.Hard.Lost = state.Hard.Lost || l.lost
 	return state, nil
 }
 
-// load returns the group, from the database if need be, and nil if it was never saved. The caller holds writer.
+// loadGroup returns a group's in-memory state, and reads it from the database on first use. It returns nil if the group
+// was never saved. The caller must hold writeMu.
 func (l *Log) load(id raft.GroupID) (*group, error) {
 	l.mu.Lock()
 	g := l.groups[id]
@@ -88,14 +89,14 @@ func (l *Log) load(id raft.GroupID) (*group, error) {
 	return g, nil
 }
 
-// storedGroup is a group as the database has it; spine is nil if it has none.
+// storedGroup is a group as read from the database. meta is nil if the group does not exist.
 type storedGroup struct {
 	spine *persistentlog.Spine
 	has   uint64
 	last  raft.Block
 }
 
-// groupReader reads one group at one moment in the life of the database.
+// groupReader reads the records of one group from a consistent view of the database.
 type groupReader struct {
 	log *Log
 	id  raft.GroupID
@@ -113,7 +114,8 @@ func (l *Log) reader(id raft.GroupID) (*groupReader, error) {
 
 func (r *groupReader) close(err *error) { *err = errors.Join(*err, r.it.Close()) }
 
-// at returns the kind and index of the record that the iterator stands on; ok is false where it stands on none of that kind.
+// currentIndex returns the index in the iterator's current key. It returns false unless the iterator is on a record of
+// the wanted kind.
 func (r *groupReader) at(want kind) (raft.Index, bool) {
 	if !r.it.Valid() {
 		return 0, false
@@ -122,7 +124,8 @@ func (r *groupReader) at(want kind) (raft.Index, bool) {
 	return index, ok && k == want
 }
 
-// small returns the record without its checksum; found is false where there is none.
+// readRecord returns the group's only record of kind k, without its checksum. found is false if there is no such
+// record.
 func (r *groupReader) small(k kind) (record []byte, found bool, err error) {
 	at := makeKey(r.id, k, 0)
 	r.it.SeekGE(at[:])
@@ -133,7 +136,7 @@ func (r *groupReader) small(k kind) (record []byte, found bool, err error) {
 	return record, err == nil, err
 }
 
-// value returns the sealed record that the iterator stands on.
+// currentRecord verifies the record at the iterator's position and returns it without the checksum.
 func (r *groupReader) value(index raft.Index) ([]byte, error) {
 	value, err := r.it.ValueAndErr()
 	if err != nil {
@@ -146,7 +149,7 @@ func (r *groupReader) value(index raft.Index) ([]byte, error) {
 	return record, nil
 }
 
-// failed returns the error that ended the iteration, if one did.
+// iteratorError returns the error that stopped the iterator, if any.
 func (r *groupReader) failed(index raft.Index) error {
 	if err := r.it.Error(); err != nil {
 		return r.log.readError(r.id, index, err)
@@ -166,7 +169,7 @@ func (r *groupReader) logRecord() (record logRecord, found bool, err error) {
 	return record, true, nil
 }
 
-// readGroup reads and checks everything of a group but its blocks, and the last of those.
+// readGroup reads and verifies a group's metadata and its last block.
 func (l *Log) readGroup(id raft.GroupID) (stored storedGroup, err error) {
 	r, err := l.reader(id)
 	if err != nil {
@@ -207,7 +210,8 @@ func (l *Log) readGroup(id raft.GroupID) (stored storedGroup, err error) {
 	return stored, err
 }
 
-// records reads hard state, birth and snapshot pointer, each of which must be there exactly if has says so.
+// readOptionalRecords reads the hard state, the bootstrap record and the snapshot pointer. Each must exist if and only
+// if its bit is set in has.
 func (r *groupReader) records(state *persistentlog.State, has uint64) error {
 	for _, one := range []struct {
 		kind   kind
@@ -235,7 +239,7 @@ func (r *groupReader) records(state *persistentlog.State, has uint64) error {
 	return nil
 }
 
-// runs reads the trail of the range from up to to, from the run that holds from.
+// readTermRuns reads the term runs that overlap the range [from, to).
 func (r *groupReader) runs(from, to raft.Index) (trail []raft.TermRun, err error) {
 	if from == to {
 		return nil, nil
@@ -281,8 +285,8 @@ func (r *groupReader) memberships() (blocks []raft.Block, err error) {
 	return blocks, r.failed(0)
 }
 
-// block reads the block that the iterator stands on, into a copy of its own, and checks that it is what its key says.
-// room, if it is not nil, gives the memory for the copy.
+// currentBlock returns a copy of the block at the iterator's position, and checks that the block matches its key. If
+// allocate is not nil, it provides the memory for the copy.
 func (r *groupReader) block(index raft.Index, room func(size int) []byte) (raft.Block, error) {
 	value, err := r.it.ValueAndErr()
 	if err != nil {
@@ -306,7 +310,7 @@ func (r *groupReader) block(index raft.Index, room func(size int) []byte) (raft.
 	return b, nil
 }
 
-// lastBlock reads the block at the log's end and compares it with the spine.
+// readLastBlock reads the last block of the log and checks it against the group's metadata.
 func (r *groupReader) lastBlock(s *persistentlog.Spine) (raft.Block, error) {
 	end := makeKey(r.id, kindBlock+1, 0)
 	r.it.SeekLT(end[:])

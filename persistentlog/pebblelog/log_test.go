@@ -38,7 +38,7 @@ func TestOneSaveIsOneSyncHoweverManyGroupsAndBlocks(t *testing.T) {
 	require.NoError(t, after.Fenced)
 }
 
-// compacted saves 30 blocks of 3 entries with a pointer at 50 and compacts through it.
+// openCompactedStore saves 30 blocks of 3 entries and a snapshot pointer at index 50, and compacts through that index.
 func compacted(t *testing.T, mem vfs.FS) *Log {
 	t.Helper()
 	l := openMem(t, mem)
@@ -117,7 +117,7 @@ func TestWhatWasCompactedBeforeItIsFlushedReachesNoTable(t *testing.T) {
 	require.Less(t, flushed, int64(40*8<<10/2), "320 KiB were saved and dropped")
 }
 
-// hangingFS is a disk whose syncs do not come back until it is let go.
+// hangingFS is a disk whose syncs block until the test releases them.
 type hangingFS struct {
 	vfs.FS
 	hang  atomic.Bool
@@ -148,7 +148,7 @@ func TestCloseReturnsWhenTheDiskHangsAndNamesTheCall(t *testing.T) {
 	require.ErrorContains(t, err, ".log")
 	close(h.letGo)
 	require.NoError(t, <-saved)
-	// The goroutine that was left behind ends now; goleak sees to it that it does.
+	// The blocked goroutine can now exit, and goleak checks that it does.
 }
 
 func TestAfterTheFenceNothingReachesTheDisk(t *testing.T) {
@@ -173,10 +173,10 @@ func TestAfterTheFenceNothingReachesTheDisk(t *testing.T) {
 	err = l.Save([]persistentlog.Update{w.Update(1, 1)})
 	require.ErrorIs(t, err, persistentlog.ErrFenced)
 	require.ErrorIs(t, err, errDisk)
-	for !l.fence.Idle() { // what was on its way to the disk when the fence went up
+	for !l.fence.Idle() { // Wait for the calls that were in progress when the store failed.
 		runtime.Gosched()
 	}
-	failing.Store(false) // the disk is well again, and not believed
+	failing.Store(false) // The disk works again, but the store must not use it.
 	at := changes.Load()
 	require.ErrorIs(t, l.Save([]persistentlog.Update{w.Update(1, 1)}), errDisk, "the first cause stays")
 	require.NoError(t, l.db.Flush(), "Pebble is told that all is well")
@@ -192,7 +192,7 @@ func TestAfterTheFenceNothingReachesTheDisk(t *testing.T) {
 
 func TestAPanicAndAFatalCallOfPebbleFenceAndLeaveTheProcessAlone(t *testing.T) {
 	l := openMem(t, freshMem(t))
-	l.db.Metrics() // the database is there
+	l.db.Metrics() // The database is still open.
 	(&pebbleLogger{fence: l.fence, logger: l.options.Logger}).Fatalf("commit %d: %v", 7, errDisk)
 	err := l.Save([]persistentlog.Update{newWriter(1).Update(1, 1)})
 	require.ErrorIs(t, err, persistentlog.ErrFenced)
@@ -240,7 +240,8 @@ func TestWriteAheadLogsRunOnPreparedFiles(t *testing.T) {
 		}
 		size, _, err := walSize(mem)
 		require.NoError(t, err)
-		if life == 1 { // in the first life the spare may or may not be ready when Pebble makes its first log
+		// In the first run, the spare file may not be ready in time for Pebble's first write-ahead log.
+		if life == 1 {
 			require.GreaterOrEqual(t, size, walBytes(memtableBytesFirst), "the spare of the first life is the write-ahead log of the second")
 		}
 		w := newWriter(raft.GroupID(life + 1))
@@ -254,7 +255,7 @@ func TestWriteAheadLogsRunOnPreparedFiles(t *testing.T) {
 	}
 }
 
-// TestRecordsStayAsTheyWereLaidOut writes one of everything and compares every key and value with what docs/format.md says.
+// The test writes one record of each kind and compares all keys and values with the layout in docs/format.md.
 func TestRecordsStayAsTheyWereLaidOut(t *testing.T) {
 	l := openMem(t, freshMem(t))
 	member := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), []byte{0x92, 1, 0x93, 0x90, 0x90, 0x90})
@@ -278,7 +279,7 @@ func TestRecordsStayAsTheyWereLaidOut(t *testing.T) {
 	require.Equal(t, fmt.Sprintf("%x", storeKind.EncodeIdentity(testIdentity)), strings.Fields(got[0])[1][:2*len(storeKind.EncodeIdentity(testIdentity))])
 }
 
-// lines receives what a logger writes.
+// lineWriter is an io.Writer that sends each log line to a channel.
 type lines chan string
 
 func (l lines) Write(p []byte) (int, error) {
@@ -286,7 +287,7 @@ func (l lines) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// A disk that had no room for a prepared file may have some again long before the next start.
+// If preparing a file failed on a full disk, the store must try again without waiting for a restart.
 func TestFileIsPreparedAfterAFullDiskHasRoomAgain(t *testing.T) {
 	mem, logged := vfs.NewMem(), make(lines, 100)
 	require.NoError(t, mem.MkdirAll(storetest.Dir, 0o700))

@@ -14,18 +14,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// TestAManifestThatLosesItsEndAfterAPowerCutIsNoticed has the power go at every moment of a start, when the saves of the process before are
-// going from a write-ahead log into a table, and then damages the manifest, so that it does not name the table any more.
-// Nothing but the witness can tell then that there was one, if the log is gone from which it was made.
+// The test cuts the power at every step of an Open that flushes the previous write-ahead log to a table. It then
+// truncates the manifest so that the table is no longer listed. If the write-ahead log is already deleted, only the
+// sync marker can reveal the loss.
 func TestAManifestThatLosesItsEndAfterAPowerCutIsNoticed(t *testing.T) {
 	mem := freshMem(t)
-	require.NoError(t, openMem(t, mem).Close()) // whose the store is stands in a table of its own from then on
+	require.NoError(t, openMem(t, mem).Close()) // This moves the identity record into a table of its own.
 	l := openMem(t, mem)
 	w := newWriter(1)
 	for range 5 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 100)}))
 	}
-	first := mem.CrashClone(vfs.CrashCloneCfg{}) // what was saved is synced, the witness of it is not
+	first := mem.CrashClone(vfs.CrashCloneCfg{}) // The saves are synced, but the sync marker is not.
 	require.NoError(t, l.Close())
 
 	refused, whole := 0, 0
@@ -50,7 +50,8 @@ func TestAManifestThatLosesItsEndAfterAPowerCutIsNoticed(t *testing.T) {
 	require.Positive(t, whole)
 }
 
-// everyMoment opens and closes a store and returns what a power cut may leave before each of the calls that change something.
+// crashStatesOfOpen opens and closes a store. It returns, for each modifying call, a disk as a power failure before
+// that call could leave it.
 func everyMoment(t *testing.T, disk *vfs.MemFS) (moments []*vfs.MemFS) {
 	t.Helper()
 	var mu sync.Mutex
@@ -72,7 +73,7 @@ func everyMoment(t *testing.T, disk *vfs.MemFS) (moments []*vfs.MemFS) {
 	return moments
 }
 
-// manifestsCut returns copies of a disk, each with the newest manifest cut somewhere.
+// disksWithTruncatedManifest returns copies of a disk in which the newest manifest is truncated at different offsets.
 func manifestsCut(t *testing.T, disk *vfs.MemFS) (damaged []*vfs.MemFS) {
 	t.Helper()
 	dir, names := newestNames(t, disk, "MANIFEST-", "")
@@ -87,12 +88,12 @@ func manifestsCut(t *testing.T, disk *vfs.MemFS) (damaged []*vfs.MemFS) {
 	return damaged
 }
 
-// TestALogFileGoesWhenTheWitnessIsDurable looks at the order of the calls: no write-ahead log is removed or used again before the witness
-// was synced behind the newest save in it.
+// The test checks the order of file system calls. A write-ahead log file may be removed or reused only after the sync
+// marker was synced with the newest save in that file.
 func TestALogFileGoesWhenTheWitnessIsDurable(t *testing.T) {
 	var mu sync.Mutex
 	noted, behind, removed, reused := false, false, 0, 0
-	before := 0 // files that had gone when the last save was noted
+	before := 0 // the number of files that were gone when the last save was recorded
 	var early []string
 	l := openMem(t, errorfs.Wrap(freshMem(t), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		mu.Lock()
@@ -118,7 +119,7 @@ func TestALogFileGoesWhenTheWitnessIsDurable(t *testing.T) {
 	for i := range 300 {
 		size := 30_000
 		if i%20 == 0 {
-			size = 600_000 // a memtable of its own, whose flush may be through before the save is reported
+			size = 600_000 // This batch gets its own memtable, which may be flushed before Save returns.
 		}
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, size)}))
 		mu.Lock()

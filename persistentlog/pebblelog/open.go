@@ -25,36 +25,36 @@ type Log struct {
 	identity persistentlog.Identity
 	fence    *fence
 	fs       *fenceFS
-	reserve  *storedir.Reserve // nil: the file system does not tell what is free
+	reserve  *storedir.Reserve // nil if the file system does not report free space
 	db       *pebble.DB
 	lock     io.Closer
 	suspects *suspects
-	witness  *storedir.Witness // writer's
-	salt     uint32            // of this life: every batch carries it in the write-ahead log; never 0
-	lost     bool              // acknowledged saves are missing at the end, now or at an earlier start
+	witness  *storedir.Witness // guarded by writeMu
+	salt     uint32            // marks every batch written since Open; never 0
+	lost     bool              // true if this or an earlier Open found that acknowledged saves were missing
 
-	number     atomic.Uint64 // of the newest durable save
+	number     atomic.Uint64 // the number of the newest durable save
 	saves      atomic.Uint64
 	savedBytes atomic.Uint64
 	readBytes  atomic.Uint64
 	closed     atomic.Bool
-	ready      bool // Open succeeded
+	ready      bool // true once Open has succeeded
 
-	// writer is held by whoever writes a batch, from its first record until it is durable. It is taken before mu.
+	// writeMu is held from adding the first record to a batch until the batch is durable. Lock writeMu before mu.
 	writer sync.Mutex
-	batch  *pebble.Batch // reused; writer's
+	batch  *pebble.Batch // reused for every save; guarded by writeMu
 
-	mu        sync.Mutex // never held across a call into Pebble that may wait for the disk
+	mu        sync.Mutex // never held during a Pebble call that may wait for the disk
 	groups    map[raft.GroupID]*group
-	compacted map[raft.GroupID]compaction // noted by Compact, taken along by the next batch
+	compacted map[raft.GroupID]compaction // queued by Compact and written with the next batch
 }
 
 var _ persistentlog.PersistentLog = (*Log)(nil)
 
-// group is what is kept in memory of a group that was loaded or saved.
+// groupState is the in-memory state of a group that was loaded or saved.
 type group struct {
-	spine *persistentlog.Spine // as it will be when the batch under way is durable
-	has   uint64               // hasHard, hasBirth, hasSnapshot
+	spine *persistentlog.Spine // includes the batch that is being written
+	has   uint64               // a bit set of hasHardState, hasBootstrap and hasSnapshot
 }
 
 // Open opens an existing store. It never creates one, so a server with a missing disk cannot be mistaken for a new
@@ -93,7 +93,8 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	return l, nil
 }
 
-// open does what needs the lock. What it has opened is released by its caller if it fails.
+// openLocked performs the steps of Open that require the directory lock. If it fails, the caller closes whatever it has
+// opened.
 func (l *Log) open() error {
 	identity, text, err := storeKind.ReadIdentity(l.fs, l.dir)
 	if err != nil {
@@ -121,7 +122,7 @@ func (l *Log) open() error {
 	}
 	l.fs.used = new(usedLogs)
 	pebbleOptions := l.options.pebbleOptions(l.fs, l.fence)
-	pebbleOptions.ErrorIfNotExists = true // a database whose beginning is gone is not begun anew
+	pebbleOptions.ErrorIfNotExists = true // Never replace a missing database with an empty one.
 	if l.db, err = openPebble(l.suspects, pebbleOptions); err != nil {
 		return err
 	}
@@ -138,11 +139,12 @@ func (l *Log) open() error {
 	if err := l.writeOpened(); err != nil {
 		return err
 	}
-	l.suspects.manifest = "" // only the end was torn off that no save rests on
+	l.suspects.manifest = "" // The store is complete, so a torn end of the manifest was harmless.
 	return l.letGo()
 }
 
-// checkStore compares the database with the identity file, and sees that no save is missing up to the newest.
+// checkStore verifies that the database belongs to the identity file, and that no save before the newest one is
+// missing.
 func (l *Log) checkStore(identity []byte) error {
 	inside, err := l.read(makeKey(0, kindStore, 0))
 	if err != nil {
@@ -166,13 +168,13 @@ func (l *Log) checkStore(identity []byte) error {
 	return nil
 }
 
-// writeOpened writes an empty save, so that a store that cannot be written is known now and not at the first vote. It
-// leaves out one number: that of a save that a crash may have torn off, which so is never used for another one. Both slots of the witness
-// have this life's salt, durably, before anybody's bytes can stand behind it.
+// writeFirstSave writes an empty save, so that an unwritable store fails now and not at the first vote. It skips one
+// save number, which a torn save may have used. It also syncs the new salt to both slots of the sync marker, before any
+// client data is written with that salt.
 func (l *Log) writeOpened() error {
 	l.writer.Lock()
 	defer l.writer.Unlock()
-	seen, _ := l.witness.Newest() // lower than the log's own, unless that has lost its end
+	seen, _ := l.witness.Newest() // This exceeds the log's number only if saves were lost.
 	number := max(l.number.Load(), seen) + 2
 	if err := l.write(number, nil); err != nil {
 		return err
@@ -183,8 +185,8 @@ func (l *Log) writeOpened() error {
 	return l.fence.Check()
 }
 
-// askWitness compares the database with the witness. If the log's end is missing the store opens all the same, for every group to be told
-// that it has lost what it had acknowledged.
+// checkSyncMarker compares the last save in the database with the sync marker. If acknowledged saves are missing, the
+// store still opens, and Load reports the loss to every group.
 func (l *Log) askWitness() error {
 	lost, err := l.witness.Judge(l.place(), l.number.Load())
 	if err != nil {
@@ -198,7 +200,7 @@ func (l *Log) askWitness() error {
 	return nil
 }
 
-// read returns a small record that must be there, without its checksum.
+// readRequiredRecord returns a small record without its checksum. A missing record counts as damage.
 func (l *Log) read(k key) (record []byte, err error) {
 	value, closer, err := l.db.Get(k[:])
 	if err != nil {
@@ -224,7 +226,8 @@ func (l *Log) Identity() (persistentlog.Identity, error) { return l.identity, ni
 // reused.
 func (l *Log) SaveNumber() uint64 { return l.number.Load() }
 
-// openPebble opens the database. Damage makes Pebble panic in places; that is an error here.
+// openPebble opens the database. Some kinds of damage make Pebble panic, and openPebble converts such a panic to an
+// error.
 func openPebble(s *suspects, options *pebble.Options) (db *pebble.DB, err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -248,8 +251,8 @@ func wayOut(err error) string {
 	return ""
 }
 
-// mapPebbleError marks what Pebble calls corruption, and what it says of files that are missing or make no sense, as
-// ErrDamaged. What the operating system refused stays what it is: no permission, no space and an I/O error may pass.
+// mapPebbleError wraps ErrDamaged around Pebble's errors about corrupt, missing or invalid files. It leaves errors from
+// the operating system unchanged, because missing permissions, a full disk or an I/O error may be temporary.
 func mapPebbleError(err error) error {
 	var errno syscall.Errno
 	refused := errors.As(err, &errno) && !errors.Is(err, fs.ErrNotExist)
@@ -264,20 +267,23 @@ func mapPebbleError(err error) error {
 	return err
 }
 
-// unmarked reports whether an error is one of a damaged database that Pebble does not mark as corruption.
+// isUnmarkedCorruption reports whether err indicates a damaged database, although Pebble does not mark it as
+// corruption.
 func unmarked(err error) bool {
 	var elsewhere pebble.ErrMissingWALRecoveryDir
 	switch {
-	case errors.Is(err, pebble.ErrDBDoesNotExist), errors.Is(err, pebble.ErrDBNotPristine): // the file that names the others is gone
-	case errors.As(err, &elsewhere), strings.Contains(err.Error(), "name from file"): // what OPTIONS says was never written there
-	case strings.Contains(err.Error(), "object size mismatch"): // a table that was cut
+	// The marker file that names the manifest is missing.
+	case errors.Is(err, pebble.ErrDBDoesNotExist), errors.Is(err, pebble.ErrDBNotPristine):
+	// The OPTIONS file contains settings that this package never writes.
+	case errors.As(err, &elsewhere), strings.Contains(err.Error(), "name from file"):
+	case strings.Contains(err.Error(), "object size mismatch"): // A table is truncated.
 	default:
 		return false
 	}
 	return true
 }
 
-// place is what an error about the whole database names: the manifest that does not read, where there is one, and else
+// damageLocation returns the path for an error about the whole database: the manifest if it is damaged, and otherwise
 // the directory.
 func (l *Log) place() string {
 	if l.suspects != nil && l.suspects.manifest != "" {
@@ -286,13 +292,13 @@ func (l *Log) place() string {
 	return l.dir
 }
 
-// damaged makes an ErrDamaged that names the group and the index, where there are any, the place, and the way out.
-// Behind a fence it is the fence's error.
+// damagedError returns an ErrDamaged that includes the group and index (if nonzero), the location and recovery advice.
+// If the store has already stopped after a disk failure, it returns that failure instead.
 func (l *Log) damaged(g raft.GroupID, index raft.Index, format string, args ...any) error {
 	return l.fence.reason(storedir.Damaged(l.place(), g, index, format, args...))
 }
 
-// readError is an error of Pebble met while reading.
+// readError wraps an error that Pebble returned from a read.
 func (l *Log) readError(g raft.GroupID, index raft.Index, err error) error {
 	mapped := mapPebbleError(err)
 	if errors.Is(mapped, persistentlog.ErrDamaged) {

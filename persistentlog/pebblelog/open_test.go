@@ -22,7 +22,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// diskOptions are for stores on the operating system's file system.
+// diskOptions returns the options for a store on the real file system.
 func diskOptions() Options {
 	return Options{MemtableBytes: 1 << 20, CacheBytes: 1 << 20, WALPrepareBytes: -1}
 }
@@ -71,7 +71,7 @@ func TestFormatDrawsAStoreIDOfItsOwn(t *testing.T) {
 	}
 }
 
-// TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated crashes Format before each of its calls into the file system.
+// The test crashes Format before each of its file system calls in turn.
 func TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated(t *testing.T) {
 	var disks []*vfs.MemFS
 	mem := vfs.NewCrashableMem()
@@ -97,7 +97,7 @@ func TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated(t *testing.T) {
 	require.Less(t, stores, len(disks)/2)
 }
 
-// TestAFormatThatWasKilledLosesNothingLater kills Format before each of its calls, and takes the power from whoever came after it.
+// The test kills Format before each of its file system calls in turn, and later cuts the power of the next process.
 func TestAFormatThatWasKilledLosesNothingLater(t *testing.T) {
 	kills, err := storetest.KilledFormats(func(f vfs.FS) error { return Format(testDir, testIdentity, testOptions(f)) }, openOn)
 	require.NoError(t, err)
@@ -129,7 +129,7 @@ func TestFilesAreTheOwnersAlone(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// TestASecondProcessIsRefusedAndToldWhoHasTheStore starts the test binary again as the second process.
+// The test runs its own binary as the second process.
 func TestASecondProcessIsRefusedAndToldWhoHasTheStore(t *testing.T) {
 	if dir := os.Getenv("PEBBLELOG_TEST_SECOND"); dir != "" {
 		_, err := Open(dir, diskOptions())
@@ -143,7 +143,7 @@ func TestASecondProcessIsRefusedAndToldWhoHasTheStore(t *testing.T) {
 	require.NoError(t, err)
 	names, err := storetest.OtherNames(dir, t.TempDir())
 	require.NoError(t, err)
-	for _, name := range append(names, dir) { // none of these ends the lock that keeps the other process away
+	for _, name := range append(names, dir) { // These refused attempts must not release the lock.
 		_, err = Open(name, diskOptions())
 		require.ErrorIs(t, err, persistentlog.ErrInUse, name)
 		require.ErrorContains(t, err, "this process has it open as "+dir)
@@ -175,7 +175,7 @@ func TestADirectoryThatCannotBeWrittenIsSaidToBeSo(t *testing.T) {
 	require.NoError(t, openMem(t, mem).Close(), "nothing was changed")
 }
 
-// editIdentity replaces the identity file; seal says whether its checksum is made to match.
+// editIdentity rewrites the identity file. If sealed is true, it also updates the checksum.
 func editIdentity(t *testing.T, f vfs.FS, edit func(string) string, sealed bool) {
 	t.Helper()
 	require.NoError(t, editFile(f, testDir, storedir.IdentityName, func(b []byte) []byte {
@@ -296,8 +296,8 @@ func TestNothingIsLoggedAboveDebugInAHealthyLife(t *testing.T) {
 	require.Empty(t, out.String())
 }
 
-// TestADiskThatFailsWhileAStoreOpensIsNotCalledDamage lets each call fail that changes something while a store opens, once. Pebble is told
-// that all went well and then misses what was not written, which is no damage of the store.
+// Each modifying call fails once during Open. fenceFS hides the failure from Pebble, which then finds data missing.
+// Open must report the disk's error, and not damage.
 func TestADiskThatFailsWhileAStoreOpensIsNotCalledDamage(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -321,7 +321,7 @@ func TestADiskThatFailsWhileAStoreOpensIsNotCalledDamage(t *testing.T) {
 			failed++
 			require.ErrorIs(t, err, errDisk, "call %d", at)
 			require.NotErrorIs(t, err, persistentlog.ErrDamaged, "call %d", at)
-		} else if err := l.Close(); err != nil { // the call was one of Pebble's own work beside, or came on closing
+		} else if err := l.Close(); err != nil { // The failed call belonged to Pebble's background work or to Close.
 			require.ErrorIs(t, err, errDisk, "call %d", at)
 		}
 		require.NoError(t, openMem(t, keptAll(disk)).Close(), "call %d: the store is sound", at)

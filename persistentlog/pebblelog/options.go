@@ -41,14 +41,14 @@ const (
 	memtableBytesMax     = 1 << 30
 	cacheBytesDefault    = 8 << 20
 	cacheBytesMin        = 1 << 20
-	cacheBytesMax        = min(1<<40, math.MaxInt/2) // of an address space, on 32 bits
+	cacheBytesMax        = min(1<<40, math.MaxInt/2) // The second limit applies on 32-bit systems.
 	walPrepareBytesMax   = min(2*memtableBytesMax, math.MaxInt)
 	openFilesDefault     = 256
 	openFilesMin         = 16
 	closeTimeoutDefault  = 10 * time.Second
 )
 
-// withDefaults returns o with every zero replaced.
+// withDefaults returns o with each zero field set to its default.
 func (o Options) withDefaults() Options {
 	o.MemtableBytes = orDefault(o.MemtableBytes, memtableBytesDefault)
 	o.CacheBytes = orDefault(o.CacheBytes, cacheBytesDefault)
@@ -69,7 +69,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// walBytes is how long a file of the write-ahead log may get for a memtable of that size.
+// walFileBytes returns the largest expected size of a write-ahead log file for a memtable of the given size.
 func walBytes(memtable int64) int64 { return memtable + memtable/8 }
 
 func orDefault(value, otherwise int) int {
@@ -99,9 +99,9 @@ func (o Options) Validate() error {
 	return errors.Join(errs...)
 }
 
-// pebbleOptions is how Pebble is asked to work for a log: large memtables, tables that follow one another without
-// overlap, no compression (most of what is logged is gone before it would be read again), and room in level 0, so that
-// a burst does not stall a Save.
+// pebbleOptions tunes Pebble for a log. Memtables are large, and tables rarely overlap. Compression is off, because
+// most entries are compacted before anyone reads them. Level 0 may hold many tables, so that a burst does not stall a
+// Save.
 func (o Options) pebbleOptions(fs vfs.FS, f *fence) *pebble.Options {
 	p := &pebble.Options{
 		FS:                          fs,
@@ -124,7 +124,7 @@ func (o Options) pebbleOptions(fs vfs.FS, f *fence) *pebble.Options {
 		p.TargetFileSizes[i] = 16 << 20
 	}
 	for i := range p.Levels {
-		// Small: when a table's block does not read, Pebble looks for a single flipped bit by trying all of them.
+		// Keep table blocks small: after a checksum mismatch, Pebble tries flipping every bit of the block.
 		p.Levels[i].BlockSize = 4 << 10
 	}
 	p.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionNone })

@@ -12,7 +12,8 @@ import (
 
 var _ persistentlog.Roomy = (*Log)(nil)
 
-// reserveWork is what Pebble may write at any time: both memtables into tables, and another write-ahead log.
+// backgroundBytes returns the disk space that Pebble may need at any time: tables for both memtables, and one more
+// write-ahead log file.
 func (o Options) reserveWork() int64 { return 3 * int64(o.MemtableBytes) }
 
 // Room implements persistentlog.Roomy.
@@ -24,21 +25,21 @@ func (l *Log) Room() persistentlog.Room {
 	return room
 }
 
-// growth tells the reserve how much Pebble may write by itself, which is as much as there is: a store that holds little needs
-// a small reserve.
+// reserveSizer grows the reserve along with the database. Pebble's background writes are proportional to the stored
+// data, so a small store needs only a small reserve.
 type growth struct {
 	reserve *storedir.Reserve
 	most    int64
 	holds   atomic.Int64
 }
 
-// newGrowth looks at what an earlier run has left in the database's directory.
+// newReserveSizer sizes the reserve for the files that already exist in the database directory.
 func newGrowth(f vfs.FS, dir string, reserve *storedir.Reserve, most int64) *growth {
 	g := &growth{reserve: reserve, most: most}
 	bytes := int64(2 * memtableBytesFirst)
 	names, err := f.List(dir)
 	if err != nil {
-		bytes = most // Open says what is wrong
+		bytes = most // Open reports the error later.
 	}
 	for _, name := range names {
 		if info, err := f.Stat(f.PathJoin(dir, name)); err == nil && !strings.HasPrefix(name, spareName) {
@@ -49,7 +50,7 @@ func newGrowth(f vfs.FS, dir string, reserve *storedir.Reserve, most int64) *gro
 	return g
 }
 
-// add notes that so much more was written.
+// addWritten records that the database has grown by the given number of bytes.
 func (g *growth) add(bytes int64) {
 	if g != nil {
 		g.reserve.SetWork(min(g.most, 3*g.holds.Add(bytes)))

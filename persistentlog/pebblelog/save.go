@@ -56,7 +56,7 @@ func (l *Log) validate(updates []persistentlog.Update) error {
 	})
 }
 
-// usable returns the reason why nothing can be done any more.
+// checkUsable returns an error if the log is closed or has stopped after a failure.
 func (l *Log) usable() error {
 	if l.closed.Load() {
 		return fmt.Errorf("%w: %s", persistentlog.ErrClosed, l.dir)
@@ -64,24 +64,26 @@ func (l *Log) usable() error {
 	return l.fence.Check()
 }
 
-// write makes one batch of the noted compactions and the updates, which have been validated, and syncs it. The caller
-// holds writer.
+// writeBatch writes and syncs one batch that contains the pending compactions and the updates. The caller must hold
+// writeMu and must have validated the updates.
 //
-// The spines change before the batch is durable. If it never is, the fence is up and nobody asks them again.
+// The in-memory metadata changes before the batch is durable. That is safe: if the batch fails, the store stops and the
+// metadata is never read again.
 func (l *Log) write(number uint64, updates []persistentlog.Update) error {
 	l.batch.Reset()
 	return l.finish(number, l.build(l.batch, number, updates))
 }
 
-// finish commits the batch, which took the number, unless building it failed. The caller holds writer.
+// finishBatch commits the current batch as the save with the given number, unless buildErr reports that building it
+// failed. The caller must hold writeMu.
 func (l *Log) finish(number uint64, built error) error {
 	if built != nil {
-		// Nothing was written, but the spines are ahead of the database now.
+		// Nothing was written, but the in-memory metadata is now ahead of the database, so the store must stop.
 		l.fence.Fail("build a batch for", l.dir, built)
 	} else if err := commitBatch(l.batch); err != nil {
 		l.fence.Fail("commit to", l.dir, err)
 	}
-	// Pebble reports success after a failed sync when its logger did not end the process. Only the fence knows.
+	// Pebble reports success even after a failed sync. Only the fence has recorded the failure.
 	if err := l.fence.Check(); err != nil {
 		return err
 	}
@@ -95,7 +97,8 @@ func (l *Log) finish(number uint64, built error) error {
 	return nil
 }
 
-// commitBatch commits and syncs. A panic of Pebble becomes an error; the database is not used any more then.
+// commitBatch commits and syncs a batch. It converts a panic in Pebble to an error, after which the database must not
+// be used.
 func commitBatch(batch *pebble.Batch) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -130,7 +133,8 @@ func (l *Log) build(batch *pebble.Batch, number uint64, updates []persistentlog.
 	return nil
 }
 
-// beginBatch lays down what every batch of a store begins with: the salt, which stands in the write-ahead log alone, and its save number.
+// beginBatch adds the two items that start every batch: the salt, which is stored only in the write-ahead log, and the
+// save number.
 func (l *Log) beginBatch(batch *pebble.Batch, number uint64) error {
 	if err := batch.LogData(binary.LittleEndian.AppendUint32(make([]byte, 0, 4), l.salt), nil); err != nil {
 		return err
@@ -138,7 +142,7 @@ func (l *Log) beginBatch(batch *pebble.Batch, number uint64) error {
 	return mergeSaves(batch, l.number.Load(), number)
 }
 
-// appendUpdate lays one update into the batch and carries it out on the group's spine.
+// appendUpdate adds one update to the batch and applies it to the group's metadata.
 func appendUpdate(batch *pebble.Batch, g *group, u persistentlog.Update) error {
 	if err := appendRecords(batch, g, u); err != nil {
 		return err
@@ -153,7 +157,7 @@ func appendUpdate(batch *pebble.Batch, g *group, u persistentlog.Update) error {
 	}
 	g.spine.Apply(u)
 	if len(u.Blocks) > 0 {
-		// Runs from here on are new: those that stood here before were truncated.
+		// The term runs from this index onwards are new, because appendTruncation deleted the old ones.
 		from := u.Blocks[0].First()
 		trail := g.spine.Trail()
 		for i := len(trail) - 1; i >= 0 && trail[i].First >= from; i-- {
@@ -182,8 +186,9 @@ func appendRecords(batch *pebble.Batch, g *group, u persistentlog.Update) error 
 	return errors.Join(errs[:]...)
 }
 
-// appendTruncation deletes what the update replaces: the whole log for an installed snapshot, else what stands from the
-// first block's index on. A block that the new first one cuts into stays as it is and is read up to there.
+// appendTruncation deletes the records that the update replaces: the whole log for an installed snapshot, and otherwise
+// everything from the index of the first new block. An existing block that overlaps the new one is kept, and readers
+// ignore its replaced entries.
 func appendTruncation(batch *pebble.Batch, s *persistentlog.Spine, u persistentlog.Update) error {
 	if u.Installed {
 		from, to := makeKey(u.Group, kindRun, 0), makeKey(u.Group, kindBlock+1, 0)
@@ -214,7 +219,7 @@ func appendTruncation(batch *pebble.Batch, s *persistentlog.Spine, u persistentl
 	return nil
 }
 
-// appendBlock lays the block's bytes straight into the batch.
+// appendBlock copies a block's bytes directly into the batch.
 func appendBlock(batch *pebble.Batch, b raft.Block) error {
 	if err := setBytes(batch, makeKey(b.Group(), kindBlock, b.First()), b.Bytes()); err != nil {
 		return err

@@ -8,22 +8,23 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// saves stands for saves that follow one another: from the one after before up to number, itself included. Every batch brings
-// its own as an operand of a merge, and Pebble merges them when it flushes, compacts and reads. So the record of a whole store
-// reaches from nothing to the newest save, and a batch that went missing anywhere leaves two operands that do not meet: that
-// is damage which no table, file or log shows by itself. A manifest that lost its last edit, for one, reads as a shorter one,
-// and the table that only this edit named is gone like the log that it was made of.
+// saveRange represents the consecutive saves that follow save number before, up to and including save number last.
+// Every batch adds its own range as a merge operand, and Pebble merges the ranges when it flushes, compacts or reads.
+// In an intact store, the merged range covers every save.
+//
+// A lost batch leaves two ranges that do not meet. This reveals damage that no single file shows. For example, a
+// manifest that has lost its last edit still looks valid, but Pebble drops the table that only this edit referred to.
 type saves struct {
 	before, number uint64
-	// gap is the save behind which the first one is missing; 0: none is. A gap is no error of the merge, which Pebble
-	// would try again and again: it is written down, and Open refuses it.
+	// gapAfter is the number of the last save before the first missing one, or 0 if none is missing. The merge records
+	// a gap instead of failing, because Pebble would retry a failed merge forever. Open refuses a store with a gap.
 	gap uint64
 }
 
-// gapUnknown is the gap where an operand does not read.
+// gapUnknown is the value of gapAfter if a merge operand is unreadable.
 const gapUnknown = ^uint64(0)
 
-// savesSize: an array of three numbers, each at its full width.
+// saveRangeSize is the encoded size of a saveRange: a MessagePack array of three full-width integers.
 const savesSize = 1 + 3*9
 
 func (s saves) append(dst []byte) []byte {
@@ -37,7 +38,7 @@ func parseSaves(b []byte) (s saves, err error) {
 	return saves{binary.BigEndian.Uint64(b[2:]), binary.BigEndian.Uint64(b[11:]), binary.BigEndian.Uint64(b[20:])}, nil
 }
 
-// check says what is missing in the saves of a whole store.
+// checkComplete returns an error unless the range covers all saves from the first one onwards.
 func (s saves) check() error {
 	switch {
 	case s.gap == gapUnknown:
@@ -50,7 +51,7 @@ func (s saves) check() error {
 	return nil
 }
 
-// join makes one range of two that should follow one another.
+// joinRanges merges two ranges that should be adjacent, and records a gap if they are not.
 func join(older, newer saves) saves {
 	joined := saves{before: older.before, number: newer.number, gap: older.gap}
 	switch {
@@ -63,7 +64,8 @@ func join(older, newer saves) saves {
 	return joined
 }
 
-// savesMerger is the merge of ranges of saves. Its name stands in the database and never changes.
+// saveRangeMerger is the Pebble merge operator for ranges of saves. Its name is stored in the database and must never
+// change.
 var savesMerger = &pebble.Merger{
 	Name: "oarlock.saves",
 	Merge: func(k, value []byte) (pebble.ValueMerger, error) {
@@ -91,24 +93,25 @@ func (m *savesMerge) read(sealed []byte) saves {
 	return s
 }
 
-// MergeNewer takes what follows.
+// MergeNewer implements pebble.ValueMerger.
 func (m *savesMerge) MergeNewer(value []byte) error {
 	m.all = join(m.all, m.read(value))
 	return nil
 }
 
-// MergeOlder takes what is before.
+// MergeOlder implements pebble.ValueMerger.
 func (m *savesMerge) MergeOlder(value []byte) error {
 	m.all = join(m.read(value), m.all)
 	return nil
 }
 
-// Finish returns all of it as one record.
+// Finish returns the merged range as one record.
 func (m *savesMerge) Finish(bool) ([]byte, io.Closer, error) {
 	return seal(m.key, m.all.append(make([]byte, 0, savesSize+sealSize))), nil, nil
 }
 
-// mergeSaves says which save a batch is: the one that follows before.
+// appendSaveRange records in the batch that it is the save with the given number, and that it directly follows save
+// before.
 func mergeSaves(batch *pebble.Batch, before, number uint64) error {
 	var buf [savesSize + sealSize]byte
 	k := makeKey(0, kindSaves, 0)

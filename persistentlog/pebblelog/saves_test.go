@@ -19,12 +19,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// keptAll is a disk whose process was killed: what it wrote is there, synced or not.
+// diskAfterKill returns a copy of the disk as a killed process leaves it, with all unsynced data intact.
 func keptAll(mem *vfs.MemFS) *vfs.MemFS {
 	return mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})
 }
 
-// newestNames returns the names in the database's directory that begin and end so, the newest last.
+// listDatabaseFiles returns the names in the database directory that have the given prefix and suffix, oldest first.
 func newestNames(t *testing.T, mem *vfs.MemFS, prefix, suffix string) (dir string, names []string) {
 	t.Helper()
 	dir = mem.PathJoin(testDir, pebbleName)
@@ -40,9 +40,9 @@ func newestNames(t *testing.T, mem *vfs.MemFS, prefix, suffix string) (dir strin
 	return dir, names
 }
 
-// TestAManifestThatLostItsLastEditsBringsBackNoOlderVote puts the manifest of an earlier moment back, with the tables that it names: as a
-// last edit leaves it that was damaged, which Pebble takes for one that was never finished. The table with the vote is not named
-// any more, and the log from which it was made is gone. Another log follows, whose newest save is the one that the witness knows.
+// The test restores an earlier manifest and its tables, which has the same effect as damage to the last edit. The table
+// with the newest vote is no longer listed, and its write-ahead log is deleted. A later write-ahead log contains the
+// save that the sync marker expects, so only the gap in the save numbers reveals the loss.
 func TestAManifestThatLostItsLastEditsBringsBackNoOlderVote(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -59,7 +59,7 @@ func TestAManifestThatLostItsLastEditsBringsBackNoOlderVote(t *testing.T) {
 
 	_, logs := newestNames(t, killed, "", ".log")
 	for _, name := range logs[:len(logs)-1] {
-		require.NoError(t, killed.Remove(killed.PathJoin(dir, name))) // as Pebble does, sooner or later
+		require.NoError(t, killed.Remove(killed.PathJoin(dir, name))) // Pebble would remove this file eventually.
 	}
 	_, tables := newestNames(t, earlier, "", ".sst")
 	_, manifests := newestNames(t, earlier, "MANIFEST-", "")
@@ -76,7 +76,7 @@ func TestAManifestThatLostItsLastEditsBringsBackNoOlderVote(t *testing.T) {
 	require.ErrorContains(t, err, "are missing, although later saves are present")
 }
 
-// TestASaveThatIsMissingInTheMiddleIsDamage takes single saves out of a store, or their order.
+// The test removes individual saves from a store, or changes their order.
 func TestASaveThatIsMissingInTheMiddleIsDamage(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -102,8 +102,7 @@ func TestASaveThatIsMissingInTheMiddleIsDamage(t *testing.T) {
 	require.ErrorContains(t, err, "format a new store")
 }
 
-// TestALostEndOfTheLogIsNoticed removes the newest write-ahead log of a process that was killed, and of one that was closed, or cuts
-// it to nothing.
+// The test removes or empties the newest write-ahead log file, both after a kill and after a clean Close.
 func TestALostEndOfTheLogIsNoticed(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -133,14 +132,14 @@ func TestALostEndOfTheLogIsNoticed(t *testing.T) {
 	}
 }
 
-// TestALostOlderLogIsDamage removes the older one of two write-ahead logs that no table has taken over yet, or cuts it between two
-// records. What stood in it alone, a vote, is not in the newer one.
+// Two write-ahead log files are not yet flushed to tables. The test removes the older one, or truncates it between two
+// records, and so loses a vote that the newer file does not contain.
 func TestALostOlderLogIsDamage(t *testing.T) {
 	mem, gate := freshMem(t), make(chan struct{})
 	var opened atomic.Bool
 	l := openMem(t, errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") && opened.Load() {
-			<-gate // no table is written meanwhile
+			<-gate // Block all flushes to tables.
 		}
 		return nil
 	})))
@@ -152,7 +151,7 @@ func TestALostOlderLogIsDamage(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 6, Vote: 3}}}))
 	w := newWriter(2)
-	for newest := old; newest == old; { // Pebble removes even older ones meanwhile
+	for newest := old; newest == old; { // Pebble may remove even older files during this loop.
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 30_000)}))
 		_, after := newestNames(t, mem, "", ".log")
 		newest = after[len(after)-1]
@@ -180,8 +179,8 @@ func TestALostOlderLogIsDamage(t *testing.T) {
 	}
 }
 
-// TestAReadThatFailsIsNotCalledDamage lets every call fail that reads, once, while a store is read that has its blocks in tables. A
-// disk that cannot read for a moment must not cost the store: damage is for good.
+// Each read call fails once while blocks are read from tables. A temporary read error must not be reported as damage,
+// because a damaged store gets replaced.
 func TestAReadThatFailsIsNotCalledDamage(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -193,7 +192,7 @@ func TestAReadThatFailsIsNotCalledDamage(t *testing.T) {
 	require.NoError(t, l.Close())
 	failed := 0
 	for at := 0; ; at++ {
-		var reads atomic.Int64 // Pebble reads beside us, too
+		var reads atomic.Int64 // Pebble's background goroutines read too.
 		var armed atomic.Bool
 		disk := keptAll(mem)
 		options := testOptions(errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -215,13 +214,14 @@ func TestAReadThatFailsIsNotCalledDamage(t *testing.T) {
 			require.ErrorIs(t, err, errDisk, "read %d", at)
 			require.NotErrorIs(t, err, persistentlog.ErrDamaged, "read %d", at)
 			failed++
-			if _, err = l.Blocks(1, 1, w.Next, 1<<30); err != nil { // the read was one of Pebble's own work beside
+			// The failed read belonged to Pebble's background work.
+			if _, err = l.Blocks(1, 1, w.Next, 1<<30); err != nil {
 				require.ErrorIs(t, err, persistentlog.ErrFenced, "it can be read again after read %d failed", at)
 				require.NotErrorIs(t, err, persistentlog.ErrDamaged)
 				failed--
 			}
 		}
-		if err := l.Close(); err != nil { // the same
+		if err := l.Close(); err != nil { // A failed background read can also be reported by Close.
 			require.True(t, tripped)
 			require.ErrorIs(t, err, persistentlog.ErrFenced)
 			require.ErrorIs(t, err, errDisk)

@@ -6,21 +6,21 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// scheduler decides when Pebble may compact. Pebble has one of its own. This one
-//   - starts none before Open has succeeded: if Pebble's Open fails, it takes apart what a compaction under way is using,
-//     and the compaction's goroutine ends the process;
-//   - starts none after the fence, where one that fails would be tried again without end;
-//   - does not wake ten times a second in an idle store, and leaves no goroutine behind when Open fails.
+// compactionScheduler decides when Pebble may start a compaction. It differs from Pebble's own scheduler in three ways:
+//   - It starts no compaction until Open has succeeded. A failing Open frees state that a running compaction uses, and
+//     the compaction would crash the process.
+//   - It starts no compaction after the store has failed, because Pebble would retry that compaction forever.
+//   - It does not wake up ten times a second in an idle store, and leaves no goroutine behind if Open fails.
 type scheduler struct {
 	fence *fence
 
-	granting sync.Mutex // held while compactions are being started; taken before mu
-	mu       sync.Mutex // never held across a call into Pebble that takes Pebble's locks
+	granting sync.Mutex // held while starting compactions; lock it before mu
+	mu       sync.Mutex // never held during a call that takes Pebble's locks
 	db       pebble.DBForCompaction
 	opened   bool
 	stopped  bool
-	running  int  // compactions, and the place that grant reserves while it asks Pebble for one
-	waiting  bool // Pebble was refused a compaction and may still wait for it
+	running  int  // running compactions, plus the slot that startWaiting has reserved
+	waiting  bool // true if Pebble was refused a compaction and may still be waiting
 }
 
 var _ pebble.CompactionScheduler = (*scheduler)(nil)
@@ -32,7 +32,7 @@ func (s *scheduler) Register(_ int, db pebble.DBForCompaction) {
 	s.db = db
 }
 
-// Unregister is called by Pebble's Close. When it returns no compaction is started any more.
+// Unregister is called by Pebble's Close. No compaction starts after it returns.
 func (s *scheduler) Unregister() {
 	s.mu.Lock()
 	s.stopped = true
@@ -41,7 +41,7 @@ func (s *scheduler) Unregister() {
 	defer s.granting.Unlock()
 }
 
-// open lets compactions begin: those first that Pebble has wanted meanwhile.
+// enable allows compactions, and starts any that Pebble has requested so far.
 func (s *scheduler) open() {
 	s.mu.Lock()
 	s.opened = true
@@ -49,8 +49,9 @@ func (s *scheduler) open() {
 	s.grant()
 }
 
-// TrySchedule asks for one compaction. Pebble remembers a refused one, does not ask again, and waits for Schedule. So
-// every refusal must be followed by a grant: lost, it would leave level 0 to fill until every Save hangs.
+// TrySchedule is called when Pebble wants to start a compaction. After a refusal, Pebble does not ask again but waits
+// for a call to Schedule. Every refusal must therefore lead to a later grant, or level 0 would fill up until every Save
+// hangs.
 func (s *scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,12 +63,12 @@ func (s *scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	return true, compactionGrant{s}
 }
 
-// room reports whether one more compaction may run. The caller holds mu.
+// hasFreeSlot reports whether one more compaction may run. The caller must hold mu.
 func (s *scheduler) room() bool {
 	return s.opened && !s.stopped && !s.fence.Down() && s.running < s.db.GetAllowedWithoutPermission()
 }
 
-// reserve takes a place for a compaction that Pebble may be waiting for.
+// reserveSlot reserves a slot if Pebble may be waiting for one.
 func (s *scheduler) reserve() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -75,12 +76,12 @@ func (s *scheduler) reserve() bool {
 		return false
 	}
 	s.running++
-	s.waiting = false // until Pebble is refused again, or takes what it is offered
+	s.waiting = false // The flag is set again if Pebble is refused or starts a compaction.
 	return true
 }
 
-// grant starts waiting compactions while there is room for them. While it asks, the place that it has reserved may be
-// the one for which another goroutine of Pebble is refused: reserve then finds that one waiting, and grant asks again.
+// startWaiting starts waiting compactions while slots are free. While it holds a reserved slot, another Pebble
+// goroutine may be refused because of that reservation. The refusal sets waiting, so the loop runs once more.
 func (s *scheduler) grant() {
 	s.granting.Lock()
 	defer s.granting.Unlock()
@@ -89,7 +90,7 @@ func (s *scheduler) grant() {
 		started := waiting && s.db.Schedule(compactionGrant{s})
 		s.mu.Lock()
 		if started {
-			s.waiting = true // Pebble may have more, and asks for none while it waits
+			s.waiting = true // Pebble may have more compactions queued, and does not ask for them.
 		} else {
 			s.running--
 		}
@@ -97,9 +98,9 @@ func (s *scheduler) grant() {
 	}
 }
 
-// UpdateGetAllowedWithoutPermission is called after a flush, when Pebble may have allowed one compaction more than
-// before. It holds Pebble's locks, so another goroutine grants. Unregister waits for that one, or it finds the
-// scheduler stopped.
+// UpdateGetAllowedWithoutPermission is called after a flush, when Pebble may have raised its limit on compactions. The
+// caller holds Pebble's locks, so a new goroutine starts the compactions. Either Unregister waits for that goroutine,
+// or the goroutine finds the scheduler stopped.
 func (s *scheduler) UpdateGetAllowedWithoutPermission() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -108,7 +109,7 @@ func (s *scheduler) UpdateGetAllowedWithoutPermission() {
 	}
 }
 
-// compactionGrant is the leave for one compaction.
+// compactionGrant is the permission to run one compaction.
 type compactionGrant struct{ s *scheduler }
 
 func (compactionGrant) Started()                                          {}

@@ -9,17 +9,18 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// compactingDB asks for compactions as pebble.DB does: while a refused one waits it asks for no other.
+// fakeCompactingDB requests compactions in the same way as pebble.DB: after a refusal, it makes no further request
+// until Schedule is called.
 type compactingDB struct {
 	scheduler *scheduler
 	allowed   int
-	due       int  // compactions that are left to do
-	waiting   bool // for Schedule
+	due       int  // the number of compactions still to run
+	waiting   bool // true while waiting for a call to Schedule
 	running   []pebble.CompactionGrantHandle
-	asked     func() // runs after GetWaitingCompaction has looked, and before it returns
+	asked     func() // called just before GetWaitingCompaction returns its result
 }
 
-// maybeSchedule is what pebble.DB does after each flush and each compaction.
+// maybeSchedule imitates what pebble.DB does after each flush and each compaction.
 func (d *compactingDB) maybeSchedule() {
 	for d.due > 0 && !d.waiting {
 		ok, grant := d.scheduler.TrySchedule()
@@ -36,7 +37,7 @@ func (d *compactingDB) start(grant pebble.CompactionGrantHandle) {
 	d.running = append(d.running, grant)
 }
 
-// finish ends the oldest compaction.
+// finishOldest completes the oldest running compaction.
 func (d *compactingDB) finish() {
 	grant := d.running[0]
 	d.running = d.running[1:]
@@ -70,9 +71,9 @@ func newCompactingDB() *compactingDB {
 	return d
 }
 
-// One compaction runs and one waits. The first makes the second unnecessary, and the scheduler is told that nothing
-// waits. At that moment a flush ends on another goroutine, and the compaction that it needs is refused, because its
-// place is reserved for that question.
+// One compaction runs and another waits. The first makes the second unnecessary, so the scheduler learns that nothing
+// is waiting. At that moment, a flush on another goroutine requests a compaction, and is refused because the scheduler
+// has reserved the slot. That compaction must still start.
 func TestCompactionThatIsRefusedWhileTheSchedulerAsksForOneStarts(t *testing.T) {
 	d := newCompactingDB()
 	d.scheduler.open()
@@ -101,7 +102,7 @@ func TestEveryCompactionStartsWithinWhatIsAllowed(t *testing.T) {
 	}
 }
 
-// A long compaction runs, and level 0 grows so much that Pebble allows a second one beside it.
+// During a long compaction, level 0 grows so much that Pebble allows a second compaction in parallel.
 func TestWaitingCompactionStartsWhenMoreAreAllowed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := newCompactingDB()

@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// A store that is hardly written to takes little room, also of what is allocated and not part of a file yet.
+// An idle store should use little disk space, including blocks that are allocated beyond the end of a file.
 func TestEmptyStoreIsSmall(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "store")
 	require.NoError(t, Format(dir, testIdentity, Options{}))
@@ -32,7 +32,7 @@ func TestEmptyStoreIsSmall(t *testing.T) {
 		}
 		info, err := entry.Info()
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // Pebble has removed it meanwhile
+			return nil // Pebble has just removed the file.
 		}
 		if err == nil {
 			bytes += 512 * info.Sys().(*syscall.Stat_t).Blocks

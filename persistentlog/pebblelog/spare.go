@@ -12,39 +12,40 @@ import (
 )
 
 const (
-	// spareName is the prepared file; Pebble takes no notice of names that it does not know.
+	// spareName is the name of the prepared file. Pebble ignores files with names that it does not know.
 	spareName = storefile.SpareWALName
-	// spareUnfinished is one that is still being written.
+	// spareTempName is the name of that file while it is being written.
 	spareUnfinished = spareName + ".tmp"
 )
 
-// spare keeps one file of zeros, written and synced, ready to become the next file of the write-ahead log. A sync of a
-// file that grows has to record its new length and the blocks it got, preallocated or not; a sync within written blocks
-// only writes the data (on an idle ext4, at the median: 153 µs and 82 µs for 500 bytes). Pebble uses its old files again for the same reason, but it
-// starts with none, and with small ones.
+// walPreparer keeps one zero-filled, synced file ready to become the next write-ahead log file. Syncing a growing file,
+// even a preallocated one, must also record its new length and blocks. Syncing overwritten blocks writes only the data
+// (median for 500 bytes on an idle ext4: 82 µs instead of 153 µs). Pebble recycles its old files for the same reason,
+// but it has none at startup and its first ones are small.
 type spare struct {
 	fs      *fenceFS
 	dir     string
-	most    int64         // how long a file is made at most
-	work    chan struct{} // one slot: a file is wanted
-	done    chan struct{} // closed when the goroutine has ended
+	most    int64         // the maximum size of a prepared file
+	work    chan struct{} // signals that a file is needed; has a buffer of one
+	done    chan struct{} // closed when the background goroutine has exited
 	stop    chan struct{}
 	stopped sync.Once
 	pace    *storedir.Pace
 
 	mu    sync.Mutex
-	next  int64 // how long the next one is to be
-	ready int64 // how long the prepared one is; 0: there is none
+	next  int64 // the size of the next file to prepare
+	ready int64 // the size of the prepared file, or 0 if there is none
 }
 
-// memtableBytesFirst is how large Pebble's first memtable is after each start. Each next one is twice as large, up to
-// Options.MemtableBytes, and has a file of the write-ahead log.
+// firstMemtableBytes is the size of Pebble's first memtable after each start. Each later memtable is twice as large, up
+// to Options.MemtableBytes, and has its own write-ahead log file.
 const memtableBytesFirst = 256 << 10
 
-// atOnceBytes is how long a file may be that is prepared at once, and not as fast as the log is written.
+// unpacedBytesMax is the size up to which a file is prepared at full speed, rather than at the pace of the log.
 const atOnceBytes = 1 << 20
 
-// startSpare looks for a spare that an earlier run left in dir and starts the goroutine that makes new ones.
+// startWALPreparer adopts a prepared file that an earlier process left in dir, and starts the goroutine that prepares
+// new ones.
 func startSpare(f *fenceFS, dir string, bytes int64) *spare {
 	s := &spare{
 		fs: f, dir: dir, most: bytes, next: min(bytes, walBytes(memtableBytesFirst)),
@@ -75,10 +76,11 @@ func (s *spare) run() {
 			if err := s.make(size); err != nil {
 				select {
 				case <-s.stop:
-					return // closed meanwhile
+					return // The log was closed in the meantime.
 				default:
 				}
-				// Not a failure of the store: it goes on with files that grow, only slower. A full disk must not fence it.
+				// The store can continue without prepared files, only with slower syncs. In particular, a full disk
+				// must not stop the store here.
 				s.fs.fence.logger.Warn("pebblelog: cannot preallocate a write-ahead log file", "dir", s.dir, "error", err)
 				continue
 			}
@@ -89,11 +91,13 @@ func (s *spare) run() {
 	}
 }
 
-// make writes a spare. It goes past the fence's bookkeeping on purpose: until the spare is renamed by take it is nobody's.
+// prepareFile writes a spare file. It deliberately bypasses fenceFS: the file is not part of the store until takeFile
+// renames it, so a failure here must not stop the store.
 func (s *spare) make(size int64) (err error) {
 	inner := storedir.WithoutReserve(s.fs.FS)
 	path := inner.PathJoin(s.dir, spareUnfinished)
-	during := size / 4 // of the file before it, which is at least half as long, a half at most
+	// The current file is at least half this size, so the spare is ready by the time that file is half full.
+	during := size / 4
 	if size <= atOnceBytes {
 		during = 0
 	}
@@ -106,8 +110,8 @@ func (s *spare) make(size int64) (err error) {
 	return inner.Rename(path, inner.PathJoin(s.dir, spareName))
 }
 
-// take gives the spare the name and opens it for writing at its start. ok is false if there is none. Pebble syncs the
-// directory before it uses the file.
+// takeFile renames the prepared file to name and opens it for writing from the start. ok is false if no file is ready.
+// Pebble syncs the directory before it uses the file.
 func (s *spare) take(name string) (file vfs.File, ok bool) {
 	if s == nil {
 		return nil, false
@@ -121,7 +125,7 @@ func (s *spare) take(name string) (file vfs.File, ok bool) {
 	inner := s.fs.FS
 	file, err := inner.ReuseForWrite(inner.PathJoin(s.dir, spareName), name, walCategory)
 	if err != nil {
-		// Nothing is lost yet: a plain file is created in its place, and if that fails too the fence goes up.
+		// The caller falls back to creating an ordinary file, and the store stops only if that fails too.
 		s.fs.fence.logger.Warn("pebblelog: cannot use the preallocated write-ahead log file", "dir", s.dir, "error", err)
 		if removed := inner.Remove(name); removed != nil && !errors.Is(removed, fs.ErrNotExist) {
 			s.fs.fence.logger.Warn("pebblelog: cannot remove the preallocated write-ahead log file", "path", name, "error", removed)
@@ -138,8 +142,8 @@ func (s *spare) wake() {
 	}
 }
 
-// follows is called before a file is begun. written is how much was written to the one before it: the memtables get larger
-// from file to file, and for a large batch at once.
+// growNextSize is called before a new write-ahead log file is started. written is the number of bytes in the previous
+// file. Memtables double in size from file to file, and grow faster if a batch is large.
 func (s *spare) follows(written int64) {
 	if s == nil {
 		return
@@ -148,18 +152,18 @@ func (s *spare) follows(written int64) {
 	defer s.mu.Unlock()
 	s.next = min(s.most, 2*max(s.next, written))
 	if s.ready == 0 {
-		s.wake() // the last attempt may have failed
+		s.wake() // The last attempt to prepare a file may have failed.
 	}
 }
 
-// wrote notes that the write-ahead log has so many bytes more.
+// recordWrite records that the write-ahead log has grown by the given number of bytes.
 func (s *spare) wrote(bytes int64) {
 	if s != nil {
 		s.pace.Wrote(bytes)
 	}
 }
 
-// longerThan reports whether a spare is ready and longer than size.
+// hasFileLargerThan reports whether a prepared file is ready and is larger than size.
 func (s *spare) longerThan(size int64) bool {
 	if s == nil {
 		return false
@@ -169,7 +173,7 @@ func (s *spare) longerThan(size int64) bool {
 	return s.ready > size
 }
 
-// close ends the goroutine. What it was writing is left behind and overwritten by the next run.
+// close stops the background goroutine. The next process overwrites any half-written file.
 func (s *spare) close() {
 	if s == nil {
 		return

@@ -30,7 +30,7 @@ func TestBytesReadAreThoseOfTheBlocksThatWereAskedForAndNoOthers(t *testing.T) {
 	_, err = l.Blocks(1, 62, state.Next, 1<<20)
 	require.NoError(t, err)
 	var last uint64
-	for _, size := range sizes[20:] { // 61 to 63 is one block
+	for _, size := range sizes[20:] { // Entries 61 to 63 form one block.
 		last += size
 	}
 	require.Equal(t, sizes[29]+last, l.Stats().BytesRead)

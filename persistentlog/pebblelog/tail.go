@@ -15,10 +15,10 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// Pebble's write-ahead log is a row of pieces of walBlockSize; no chunk crosses their borders. A record is one full chunk, or
-// a first one, middle ones and a last one. A chunk begins with a masked CRC32C of all that follows the length (4 bytes), the
-// length of its payload (2), its kind (1), the number of the log (4) and in the newest format how much was synced (8), all
-// little endian.
+// Pebble divides a write-ahead log file into blocks of walBlockSize, and no chunk crosses a block boundary. A record is
+// either one full chunk, or a first chunk, any number of middle chunks and a last chunk. A chunk header has these
+// little-endian fields: a masked CRC32C of everything after the length (4 bytes), the payload length (2), the chunk
+// type (1), the log number (4) and, in the newest format, the synced length (8).
 const (
 	walBlockSize    = 32 << 10
 	walPlainHeader  = 11
@@ -28,7 +28,8 @@ const (
 	walSyncedFull, walSyncedFirst, walSyncedLast = 9, 10, 12
 )
 
-// Where a record of this store has its salt: behind Pebble's header of the batch (sequence number and count) and that of its first entry.
+// In a record written by this package, the salt follows Pebble's batch header (sequence number and count) and the
+// header of the first batch entry.
 const (
 	batchHeaderSize = 12
 	logDataKind     = 3
@@ -36,8 +37,8 @@ const (
 	saltEnd         = batchHeaderSize + 2 + saltSize
 )
 
-// drawSalt returns what the batches of one life have in common and nobody else knows: a command of a client may hold bytes that
-// look like a record of the write-ahead log, and with the salt they do not.
+// newSalt returns a random value that marks every batch written until the next Open. A client's command may contain
+// bytes that look like a write-ahead log record, but it cannot contain the salt.
 func drawSalt() (uint32, error) {
 	var b [saltSize]byte
 	if _, err := rand.Read(b[:]); err != nil {
@@ -46,7 +47,7 @@ func drawSalt() (uint32, error) {
 	return binary.LittleEndian.Uint32(b[:]) | 1, nil
 }
 
-// saltIn returns the salt of a record of which the payload is the beginning; 0: it has none there.
+// parseSalt returns the salt from the start of a record, or 0 if the record has none.
 func saltIn(payload []byte) uint32 {
 	if len(payload) < saltEnd || payload[batchHeaderSize] != logDataKind || payload[batchHeaderSize+1] != saltSize {
 		return 0
@@ -54,13 +55,17 @@ func saltIn(payload []byte) uint32 {
 	return binary.LittleEndian.Uint32(payload[batchHeaderSize+2:])
 }
 
-// checkTail looks at the end of the newest write-ahead log before Pebble does. Pebble takes a record that does not read
-// for the end of the log, and drops all that follows, unless a later chunk in another piece of the file claims a synced
-// length beyond it; and that length is counted without what was written in whole pieces. This store knows more: it writes a
-// record only when every earlier one has been synced. So if any record of the store begins behind a place that does not read, what
-// stood there had been promised. It is known by its salt: that of the records in front, otherwise the one that the witness has; 0 stands for
-// one that nobody knows, and then any record counts. Only the last record cannot be judged so; docs/format.md says what that leaves open. (The
-// mark of a closed log is no witness: Pebble writes it behind a very large record that is not synced yet.)
+// checkWALTail checks the end of the newest write-ahead log file before Pebble opens it.
+//
+// Pebble treats an unreadable record as the end of the log and drops everything after it, unless a chunk in a later 32
+// KiB block reports a synced length beyond that record. That length also leaves out data that was written in whole
+// blocks. This package can be stricter, because it writes a record only after all earlier records are synced. If one of
+// its records follows an unreadable spot, the data at that spot had been acknowledged.
+//
+// Records are recognized by their salt, which is taken from the preceding records or else from the sync marker. A salt
+// of 0 means unknown, and then any record counts. Damage to the very last record cannot be detected this way (see
+// docs/format.md). Pebble's end-of-log marker proves nothing, because Pebble can write it after a large record that is
+// not yet synced.
 func checkTail(f vfs.FS, dir string, salt uint32) (err error) {
 	name, number, err := newestWAL(f, dir)
 	if err != nil || name == "" {
@@ -93,7 +98,7 @@ func checkTail(f vfs.FS, dir string, salt uint32) (err error) {
 	}
 }
 
-// newestWAL finds the write-ahead log with the highest number; the name is empty if there is none.
+// newestWAL returns the write-ahead log file with the highest number. name is empty if there is none.
 func newestWAL(f vfs.FS, dir string) (name string, number uint64, err error) {
 	names, err := f.List(dir)
 	if err != nil {
@@ -111,20 +116,20 @@ func newestWAL(f vfs.FS, dir string) (name string, number uint64, err error) {
 	return name, number, nil
 }
 
-// tailScan walks over the pieces of one log.
+// walScanner scans the blocks of one write-ahead log file.
 type tailScan struct {
 	number uint32
-	salt   uint32 // 0: not known
-	broken int64  // offset of the first place that does not read; -1: none yet
-	ended  bool   // the log was closed here
+	salt   uint32 // 0 if unknown
+	broken int64  // the offset of the first unreadable chunk, or -1
+	ended  bool   // true once the end-of-log marker was found
 
-	// A record that begins at the end of a piece, too short there to show its salt.
+	// These fields hold the start of a record whose salt continues in the next block.
 	begun   []byte
 	begunAt int64
 }
 
-// piece looks at one piece of the file, which begins at offset. found says that a record begins (at begin) behind a place
-// that does not read.
+// scanBlock scans the block that starts at the given file offset. found is true if a record begins after an unreadable
+// chunk, and begin is then the offset of that record.
 func (s *tailScan) piece(b []byte, offset int64) (begin int64, found bool) {
 	at := 0
 	for len(b)-at >= walPlainHeader {
@@ -144,7 +149,7 @@ func (s *tailScan) piece(b []byte, offset int64) (begin int64, found bool) {
 	}
 	rest := b[at:]
 	if len(b) == walBlockSize && len(rest) < walSyncedHeader && len(bytes.Trim(rest, "\x00")) == 0 {
-		return 0, false // no header fits: filled up
+		return 0, false // The block ends with padding, because no chunk header would fit.
 	}
 	if s.broken < 0 && len(rest) > 0 {
 		s.broken = offset + int64(at)
@@ -155,8 +160,8 @@ func (s *tailScan) piece(b []byte, offset int64) (begin int64, found bool) {
 	return s.search(b, at, offset)
 }
 
-// follows takes a chunk, which stands at a place of the piece at offset. It reports whether a record of the store, which begins at
-// begunAt, is known to be behind the place that does not read.
+// consumeChunk processes the chunk at position at of the block that starts at offset. It reports whether the chunk
+// proves that one of the store's records, starting at recordOffset, follows the unreadable chunk.
 func (s *tailScan) follows(c chunk, at int, offset int64) bool {
 	switch {
 	case c.first:
@@ -168,7 +173,7 @@ func (s *tailScan) follows(c chunk, at int, offset int64) bool {
 	}
 	salt := saltIn(s.begun)
 	if len(s.begun) < saltEnd && at+c.size == walBlockSize {
-		s.begun = bytes.Clone(s.begun) // it goes on in the next piece, in the same memory
+		s.begun = bytes.Clone(s.begun) // The salt continues in the next block, which reuses this buffer.
 	} else {
 		s.begun = nil
 	}
@@ -181,8 +186,9 @@ func (s *tailScan) follows(c chunk, at int, offset int64) bool {
 	return c.first && s.salt == 0 || salt != 0 && salt == s.salt
 }
 
-// search tries every place behind a chunk that does not read: its length cannot be believed, so the next one may begin
-// anywhere. The log's number, which each header carries, is what it looks for.
+// searchAfterDamage looks for a record at every position after an unreadable chunk. That chunk's length cannot be
+// trusted, so the next chunk could begin anywhere. The search looks for the log number, which every chunk header
+// contains.
 func (s *tailScan) search(b []byte, from int, offset int64) (begin int64, found bool) {
 	number := binary.LittleEndian.AppendUint32(nil, s.number)
 	for at := from; at+walPlainHeader <= len(b); at++ {
@@ -198,14 +204,14 @@ func (s *tailScan) search(b []byte, from int, offset int64) (begin int64, found 
 	return 0, false
 }
 
-// chunk is a piece of a record, as it stands in the log.
+// walChunk is one fragment of a write-ahead log record.
 type chunk struct {
-	size    int    // with its header
-	first   bool   // a record begins with it
-	payload []byte // a part of the piece
+	size    int    // the size including the header
+	first   bool   // true if the chunk starts a record
+	payload []byte // points into the block's buffer
 }
 
-// chunk reads the chunk at the start of b.
+// parseChunk decodes and verifies the chunk at the start of b.
 func (s *tailScan) chunk(b []byte) (c chunk, ok bool) {
 	if len(b) < walPlainHeader {
 		return chunk{}, false
@@ -230,7 +236,8 @@ func (s *tailScan) chunk(b []byte) (c chunk, ok bool) {
 	return c, true
 }
 
-// closed is the mark at the end of a log that was closed: an empty chunk with the next log's number and no checksum.
+// endMarker returns the bytes that Pebble writes when it closes the file: an empty chunk with the next log number and
+// no checksum.
 func (s *tailScan) closed() []byte {
 	return binary.LittleEndian.AppendUint32([]byte{6: walPlainFull}, s.number+1)
 }

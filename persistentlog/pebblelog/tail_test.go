@@ -18,7 +18,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// appendChunk lays a chunk of the write-ahead log out as Pebble does.
+// appendChunk encodes a write-ahead log chunk in the same way as Pebble.
 func appendChunk(b []byte, kind byte, number uint32, payload []byte) []byte {
 	header := walPlainHeader
 	if kind >= walSyncedFull {
@@ -35,14 +35,14 @@ func appendChunk(b []byte, kind byte, number uint32, payload []byte) []byte {
 	return b
 }
 
-// record is the payload of a batch with a salt, and some more.
+// recordWithSalt returns the payload of a batch that has the given salt, followed by extra bytes.
 func record(salt uint32, more int) []byte {
 	b := append(make([]byte, batchHeaderSize), logDataKind, saltSize)
 	return append(binary.LittleEndian.AppendUint32(b, salt), make([]byte, more)...)
 }
 
-// TestACommandThatLooksLikeARecordIsTakenForNone has the power go in a save whose command holds what looks like records of the write-ahead
-// log, of every number that it may have: whole ones, and ones with a salt. The torn save was not acknowledged, and nothing is damaged.
+// The power fails during a save whose command contains forged write-ahead log records, for every likely log number,
+// with and without a salt. The torn save was never acknowledged, so the store must not be reported as damaged.
 func TestACommandThatLooksLikeARecordIsTakenForNone(t *testing.T) {
 	command := make([]byte, 5000)
 	for number := range uint32(200) {
@@ -88,8 +88,8 @@ func TestACommandThatLooksLikeARecordIsTakenForNone(t *testing.T) {
 	require.Greater(t, torn, 10)
 }
 
-// TestARecordBehindABreakIsKnownByItsSalt lays out logs with a break and a record behind it, wherever that begins: its salt may stand in the
-// next piece.
+// The test builds logs in which a record follows an unreadable chunk. The record starts at various offsets, so its salt
+// may continue in the next block.
 func TestARecordBehindABreakIsKnownByItsSalt(t *testing.T) {
 	const number, ours, theirs = 7, 0x1234567, 0x7654321
 	scan := func(salt uint32, log []byte) bool {
@@ -108,7 +108,7 @@ func TestARecordBehindABreakIsKnownByItsSalt(t *testing.T) {
 		return log
 	}
 	for name, c := range map[string]struct {
-		front   uint32 // the salt of a record in front of the break; 0: there is none
+		front   uint32 // the salt of a record before the damage, or 0 for no such record
 		witness uint32
 		behind  uint32
 		found   bool
@@ -130,7 +130,7 @@ func TestARecordBehindABreakIsKnownByItsSalt(t *testing.T) {
 		}
 		require.Equal(t, c.found, scan(c.witness, appendChunk(start(), walSyncedFull, number, record(c.behind, 40))), name)
 		payload := record(c.behind, 40)
-		for split := range len(payload) { // of which so much stands at the end of the piece
+		for split := range len(payload) { // split bytes of the record are in the first block.
 			log := start()
 			filler := walBlockSize - len(log) - walSyncedHeader - split
 			log = append(log, make([]byte, filler)...)
@@ -140,7 +140,7 @@ func TestARecordBehindABreakIsKnownByItsSalt(t *testing.T) {
 			require.Equal(t, c.found, scan(c.witness, log), "%s, %d bytes in front of the border", name, split)
 		}
 	}
-	// What begins at the end of a piece and is not gone on with is no record.
+	// A first chunk at the end of a block is not a record unless the next block continues it.
 	log := broken(nil)
 	log = append(log, make([]byte, walBlockSize-len(log)-walSyncedHeader)...)
 	log = appendChunk(log, walSyncedFirst, number, nil)
@@ -149,7 +149,7 @@ func TestARecordBehindABreakIsKnownByItsSalt(t *testing.T) {
 	require.True(t, scan(ours, append(append(log, make([]byte, 3*walBlockSize)...), appendChunk(nil, walPlainFull, number, record(ours, 0))...)))
 }
 
-// TestTheWitnessHasTheSaltOfALifeBeforeAnythingIsSaved looks at what a power cut leaves of a store that has just opened.
+// The test cuts the power right after Open and inspects the sync marker.
 func TestTheWitnessHasTheSaltOfALifeBeforeAnythingIsSaved(t *testing.T) {
 	mem := freshMem(t)
 	salts := make(map[uint32]bool)
@@ -159,7 +159,7 @@ func TestTheWitnessHasTheSaltOfALifeBeforeAnythingIsSaved(t *testing.T) {
 		for slot := range int64(2) {
 			file, err := left.OpenReadWrite(left.PathJoin(testDir, storedir.WitnessName), vfs.WriteCategoryUnspecified)
 			require.NoError(t, err)
-			_, err = file.WriteAt([]byte{0xff}, slot*4096+30) // the other slot counts alone
+			_, err = file.WriteAt([]byte{0xff}, slot*4096+30) // Corrupt one slot, so that only the other is read.
 			require.NoError(t, err)
 			w, err := storeKind.OpenWitness(left.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))}),
 				testDir, testIdentity.Store, time.Now)

@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/logtest"
 )
 
-// victim is a logtest.Victim.
+// tortureTarget adapts a storetest.Victim to logtest.Victim.
 type victim struct{ *storetest.Victim }
 
 func (v victim) Copy() (logtest.Victim, error) {
@@ -20,7 +20,7 @@ func (v victim) Copy() (logtest.Victim, error) {
 	return victim{copied}, err
 }
 
-// TestTorturedLogLosesNothingSilently runs logtest.Torture: see there for what it holds a log to.
+// See logtest.Torture for the properties that this test checks.
 func TestTorturedLogLosesNothingSilently(t *testing.T) {
 	var toll logtest.Toll
 	runs := uint64(*tortures)
@@ -30,8 +30,8 @@ func TestTorturedLogLosesNothingSilently(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+runs; seed++ {
 		prepared := func(f vfs.FS) (persistentlog.PersistentLog, error) {
 			options := testOptions(f)
-			options.WALPrepareBytes = int(seed%2) << 17 // half of the runs are on prepared files
-			// In a damaged block of a MB Pebble looks for the flipped bit for seconds, and for longer on a busy machine.
+			options.WALPrepareBytes = int(seed%2) << 17 // Half of the runs use prepared files.
+			// Pebble spends seconds searching a damaged 1 MB block for a flipped bit, and longer on a busy machine.
 			options.CloseTimeout = 10 * time.Minute
 			return Open(testDir, options)
 		}

@@ -7,30 +7,30 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// walSuffix ends the name of every file of the write-ahead log.
+// walSuffix is the suffix of every write-ahead log (WAL) file.
 const walSuffix = ".log"
 
-// usedLogs sees that no file of the write-ahead log is begun behind another one, goes, or is used for another one, before the witness of
-// the newest save is durable.
+// walGuard syncs the sync marker before a WAL file is started, deleted or reused. In both of the following cases, only
+// the sync marker can reveal a loss, so it must survive a power failure:
 //
-// checkTail looks at the newest file alone. In an older one Pebble takes a record that is cut off, or one whose header by a single flipped
-// bit becomes the mark of a log that was closed, for the end; until something is saved in the newer one, only the witness tells.
+//   - checkWALTail examines only the newest file. In an older file, Pebble treats a truncated record as the end, and
+//     one flipped bit can turn a header into an end-of-log marker. The loss leaves no gap in the save numbers until the
+//     newer file contains a save.
+//   - Once a WAL file is deleted, its saves exist only in a table that the last manifest edits refer to. If those edits
+//     are damaged, Pebble drops the table. The loss again leaves no gap unless later saves exist.
 //
-// What stood in such a file stands in a table, which the last edits of the manifest name. A manifest that decays there reads as a shorter one:
-// while the file is there its saves are read from it again, and when it is gone they are missing. If later ones are there, record
-// 02 tells; if there are none, only the witness does, and a power cut takes from that what was not synced.
-//
-// A nil one lets every file go.
+// A nil walGuard allows every operation.
 type usedLogs struct {
 	mu      sync.Mutex
-	witness *storedir.Witness // nil: Open has not come so far
-	kept    []string          // what Pebble believes to be removed
+	witness *storedir.Witness // nil until Open has recorded its first save
+	kept    []string          // files whose removal is deferred, although Pebble assumes they are gone
 
-	turns atomic.Uint64 // files that have been begun, or allowed to go
-	seen  uint64        // of those, by the newest save; the writer's
+	turns atomic.Uint64 // counts the files that were started or released
+	seen  uint64        // the value of fileChanges at the newest save; guarded by Log.writeMu
 }
 
-// stays reports whether a file must not go: it is noted until the witness is open, and stays where the witness could not be synced.
+// mustKeep reports whether a WAL file must not be deleted or reused. During Open, it defers the removal. Afterwards it
+// syncs the sync marker, and keeps the file if that fails.
 func (u *usedLogs) stays(path string, fence *fence) (bool, error) {
 	if u == nil {
 		return false, nil
@@ -49,8 +49,8 @@ func (u *usedLogs) stays(path string, fence *fence) (bool, error) {
 	return err != nil || fence.Down(), err
 }
 
-// begins is called before a file is begun. Open needs no witness for its own: what stands in older ones is in tables by then, and they
-// are kept.
+// beforeNewFile is called before a WAL file is started. During Open no sync is needed, because the older files have
+// been flushed to tables and are also kept.
 func (u *usedLogs) begins() error {
 	if u == nil {
 		return nil
@@ -65,8 +65,9 @@ func (u *usedLogs) begins() error {
 	return witness.Sync()
 }
 
-// noted is called when a save has been noted, before it is reported: another file may have been begun behind the one in which it stands,
-// and that one gone, by the flush of a batch that is a memtable of its own. What comes later finds it in the witness.
+// afterSave is called after a save is recorded in the sync marker and before it is acknowledged. A large batch gets its
+// own memtable, so Pebble may already have started a new WAL file and deleted the one that held the save. afterSave
+// syncs the marker in that case. Later file changes sync the marker themselves.
 func (u *usedLogs) noted() error {
 	turns := u.turns.Load()
 	if turns == u.seen {
@@ -76,7 +77,7 @@ func (u *usedLogs) noted() error {
 	return u.witness.Sync()
 }
 
-// opened gives the witness, and returns the files that were kept until now.
+// activate sets the sync marker, and returns the files whose removal was deferred.
 func (u *usedLogs) opened(witness *storedir.Witness) (kept []string) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -84,7 +85,8 @@ func (u *usedLogs) opened(witness *storedir.Witness) (kept []string) {
 	return kept
 }
 
-// letGo removes the files that were kept until the witness was open. It must have noted the newest save.
+// removeDeferredWALs removes the WAL files that were kept during Open. The sync marker must already record the newest
+// save.
 func (l *Log) letGo() error {
 	for _, path := range l.fs.used.opened(l.witness) {
 		if err := l.fs.Remove(path); err != nil {

@@ -15,15 +15,15 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// TestDamageOfALogBehindWhichNothingIsSavedIsNoticed takes the power when a file of the write-ahead log has just been begun: the saves
-// stand in the one before, which checkTail does not look at, and no table has taken them over. That one is cut at the end of each record,
-// and the number of the log in each header becomes the next one's, which is how Pebble marks the end.
+// The power fails just after a new write-ahead log file is started. The saves are then only in the previous file, which
+// checkWALTail does not examine. The test truncates that file after each record. It also increments the log number in
+// each header, which Pebble reads as the end of the log.
 func TestDamageOfALogBehindWhichNothingIsSavedIsNoticed(t *testing.T) {
 	mem, gate := freshMem(t), make(chan struct{})
 	var opened atomic.Bool
 	l := openMem(t, errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") && opened.Load() {
-			<-gate // no table is written meanwhile
+			<-gate // Block all flushes to tables.
 		}
 		return nil
 	})))
@@ -36,7 +36,8 @@ func TestDamageOfALogBehindWhichNothingIsSavedIsNoticed(t *testing.T) {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 100)}))
 	}
 	require.NoError(t, l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 6, Vote: 3}}}))
-	require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 600_000)})) // a memtable of its own, so that a file is begun behind it
+	// This batch gets its own memtable, so Pebble starts a new file after it.
+	require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 600_000)}))
 	_, newest, err := newestWAL(mem, dir)
 	require.NoError(t, err)
 	require.Greater(t, newest, number)

@@ -18,24 +18,26 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// Names in the directory of a Pebble database.
+// These constants are parts of file names in a Pebble directory.
 const (
-	manifestMarker = "marker.manifest."       // a counter and the name of the manifest in force follow
-	formatMarker   = "marker.format-version." // a counter and the format follow
+	manifestMarker = "marker.manifest."       // followed by a counter and the name of the current manifest
+	formatMarker   = "marker.format-version." // followed by a counter and the format version
 	optionsPrefix  = "OPTIONS-"
 	tableSuffix    = ".sst"
 )
 
-// suspects finds the file behind an error of Pebble that names none, or only a consequence: a manifest that does not
-// read to its end is a shorter one to Pebble, which then misses tables or saves.
+// damageLocator finds the damaged file behind a Pebble error that names no file, or only a consequence of the damage.
+// For example, Pebble treats a partly unreadable manifest as a shorter one, and then reports missing tables.
 type suspects struct {
-	fs       vfs.FS
-	dir      string // of the database
-	manifest string // the manifest that was in force before Open, with the place that does not read; empty: it reads
+	fs  vfs.FS
+	dir string // the database directory
+	// badManifest is the path and offset at which the manifest was unreadable before Open. It is empty if the manifest
+	// was intact.
+	manifest string
 }
 
-// look reads the manifest before Pebble begins another one. That it does not read to its end is no damage by itself: a
-// power cut may have torn off what was not synced.
+// checkManifest reads the current manifest before Pebble replaces it. An unreadable end is not damage by itself,
+// because a power failure may have torn an unsynced write.
 func (s *suspects) look() error {
 	names, err := s.fs.List(s.dir)
 	if err != nil {
@@ -45,7 +47,7 @@ func (s *suspects) look() error {
 	slices.Sort(names)
 	for _, n := range names {
 		if rest, ok := strings.CutPrefix(n, manifestMarker); ok {
-			_, name, _ = strings.Cut(rest, ".") // the last one is in force
+			_, name, _ = strings.Cut(rest, ".") // The last marker names the current manifest.
 		}
 	}
 	if name == "" {
@@ -64,9 +66,9 @@ func (s *suspects) look() error {
 	return nil
 }
 
-// manifestBreak returns the offset of the first chunk of a manifest that does not read; -1: all do. A chunk is a masked
-// CRC32C of all that follows the length (4 bytes), the length of its payload (2) and its kind (1, from 1 to 4), little
-// endian.
+// findManifestDamage returns the offset of the first unreadable chunk in a manifest, or -1 if there is none. A chunk
+// header has these little-endian fields: a masked CRC32C of everything after the length (4 bytes), the payload length
+// (2) and the chunk type (1 byte, from 1 to 4).
 func manifestBreak(f vfs.FS, path string) (at int64, err error) {
 	const header, kinds = 7, 4
 	file, err := f.Open(path, vfs.SequentialReadsOption)
@@ -97,16 +99,16 @@ func manifestBreak(f vfs.FS, path string) (at int64, err error) {
 	}
 }
 
-// maskedSum is the checksum that Pebble writes in front of a chunk.
+// maskedChecksum returns the checksum that Pebble stores in a chunk header.
 func maskedSum(b []byte) uint32 {
 	crc := crc32.Checksum(b, castagnoli)
 	return (crc>>15 | crc<<17) + 0xa282ead8
 }
 
-// tableNumber is how Pebble names a table in its errors.
+// tableNumberPattern matches the number of a table in Pebble's error messages.
 var tableNumber = regexp.MustCompile(`\bfile (\d+)\b|\bL\d: (\d+):`)
 
-// place returns the path of the file that an error comes from, and the database's directory where nothing tells.
+// locateFile returns the path of the file that caused err, or the database directory if the file is unknown.
 func (s *suspects) place(err error) string {
 	text := err.Error()
 	table := ""
@@ -115,7 +117,7 @@ func (s *suspects) place(err error) string {
 	}
 	names, listErr := s.fs.List(s.dir)
 	if listErr != nil {
-		return s.dir // the error that there is counts
+		return s.dir // The original error is more useful than this one.
 	}
 	has := func(prefix string) bool {
 		return slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, prefix) })
@@ -143,7 +145,7 @@ func (s *suspects) place(err error) string {
 	return s.dir
 }
 
-// badOptions reports whether an error comes from the file in which Pebble notes its options.
+// isOptionsFileError reports whether err was caused by Pebble's OPTIONS file.
 func (s *suspects) badOptions(name string, err error) bool {
 	var elsewhere pebble.ErrMissingWALRecoveryDir
 	if errors.As(err, &elsewhere) || strings.Contains(err.Error(), "name from file") {
@@ -153,7 +155,7 @@ func (s *suspects) badOptions(name string, err error) bool {
 	return readErr == nil && new(pebble.Options).Parse(string(b), nil) != nil
 }
 
-// firstLine is an error of Pebble without the lines that follow, which hold nothing but marks for programs.
+// firstLineError shortens a Pebble error to its first line. The other lines contain only machine-readable markers.
 type firstLine struct{ error }
 
 func (e firstLine) Error() string {
@@ -163,7 +165,8 @@ func (e firstLine) Error() string {
 
 func (e firstLine) Unwrap() error { return e.error }
 
-// withPlace puts the file in front of an error of damage that Pebble has met while the database was opened.
+// wrapOpenError adds a path to an error from opening the database: the damaged file if the error indicates damage, and
+// otherwise the directory.
 func (s *suspects) withPlace(err error) error {
 	mapped := mapPebbleError(err)
 	if errors.Is(mapped, persistentlog.ErrDamaged) {

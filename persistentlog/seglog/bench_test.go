@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// BenchmarkSave saves one block of commands of 128 bytes, on the file system of the machine.
+// BenchmarkSave saves one block of 128-byte commands to the real file system.
 func BenchmarkSave(b *testing.B) {
 	for _, count := range []int{1, 16, 256} {
 		b.Run(fmt.Sprint(count), func(b *testing.B) {
@@ -32,7 +32,7 @@ func BenchmarkSave(b *testing.B) {
 	}
 }
 
-// TestASaveAllocatesNothingForItsBlocks counts on a disk in memory that is as long as it will be.
+// The in-memory file is extended in advance, so that its growth does not count as an allocation.
 func TestASaveAllocatesNothingForItsBlocks(t *testing.T) {
 	dir := formatDisk(t, Options{SegmentBytes: 8 << 20})
 	l, err := Open(dir, Options{SegmentBytes: 8 << 20, PrepareSegments: -1})

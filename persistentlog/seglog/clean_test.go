@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// snapshotAndCompact drops a group's log up to the last few entries.
+// snapshotAndCompact compacts a group's log, keeping only the last few entries.
 func snapshotAndCompact(t *testing.T, l *Log, w *storetest.Writer) {
 	t.Helper()
 	at := w.Next - 3
@@ -46,8 +46,7 @@ func TestOldSegmentsAreUsedAgainWhenTheirGroupsHaveCompacted(t *testing.T) {
 	require.Equal(t, w.Chain, state.Chain)
 }
 
-// TestAGroupThatNeverCompactsDoesNotPinEverything has one group that is written once and kept, and one that is written and
-// compacted all the time; and a third that takes turns with it.
+// One group is written once and never compacted. Two other groups are written and compacted continuously.
 func TestAGroupThatNeverCompactsDoesNotPinEverything(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -89,7 +88,7 @@ func TestAGroupThatNeverCompactsDoesNotPinEverything(t *testing.T) {
 	}
 }
 
-// TestABlockThatDoesNotReadIsNotMovedAndStaysDamaged damages a block that would be moved.
+// The test damages a block that the cleaner would otherwise copy.
 func TestABlockThatDoesNotReadIsNotMovedAndStaysDamaged(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -102,7 +101,7 @@ func TestABlockThatDoesNotReadIsNotMovedAndStaysDamaged(t *testing.T) {
 	require.NoError(t, err)
 	l = openMem(t, mem)
 	for i := range 300 {
-		if i == 40 { // its segment is sealed now
+		if i == 40 { // By now the block's segment is sealed.
 			_, err = file.WriteAt([]byte("decay"), int64(at)+500)
 			require.NoError(t, err)
 			require.NoError(t, file.Close())
@@ -118,7 +117,7 @@ func TestABlockThatDoesNotReadIsNotMovedAndStaysDamaged(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// TestASegmentIsNotTakenFromItsReaders holds a reading open while its segment loses its last live block.
+// A read stays in progress while its segment loses its last live block.
 func TestASegmentIsNotTakenFromItsReaders(t *testing.T) {
 	l := openMem(t, freshMem(t))
 	w := storetest.NewWriter(1)
@@ -140,8 +139,8 @@ func TestASegmentIsNotTakenFromItsReaders(t *testing.T) {
 	require.Greater(t, l.files[0].number, uint64(1))
 }
 
-// TestAMovedBlockBehindTheOneThatFollowsItIsRead has two saves move two blocks each, and reads them with what the first of the
-// saves appended.
+// Two saves copy two blocks each. The test then reads those blocks together with the block that the first save
+// appended, so the file offsets are out of order.
 func TestAMovedBlockBehindTheOneThatFollowsItIsRead(t *testing.T) {
 	options := testOptions(freshMem(t))
 	options.SegmentBytes = 1 << 20

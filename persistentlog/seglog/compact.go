@@ -31,14 +31,14 @@ func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	return nil
 }
 
-// addCompactions lays what Compact noted into the batch under way.
+// addCompactions adds the compactions that Compact has queued to the current batch.
 func (l *Log) addCompactions() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, id := range l.noted {
 		g := l.groups[id]
 		if g == nil || !g.noted {
-			continue // destroyed meanwhile, and perhaps born again
+			continue // The group was destroyed after Compact, and may have been created again.
 		}
 		g.noted = false
 		first := g.spine.First()
@@ -48,9 +48,9 @@ func (l *Log) addCompactions() {
 	l.noted = l.noted[:0]
 }
 
-// retire gives the oldest segments back in which no live block is left, and decides whether to begin moving blocks. Only the
-// oldest: a block in a later segment may stand for one in an earlier one, and must not be forgotten before it. The
-// caller holds writer.
+// recycleSegments recycles the oldest segments while they contain no live blocks, and then updates the cleaner's
+// victim. Segments must be recycled oldest first: a later segment may record that a block in an earlier one was
+// replaced, and without that record the old block would reappear. The caller must hold writeMu.
 func (l *Log) retire() error {
 	for {
 		l.mu.Lock()
@@ -71,20 +71,21 @@ func (l *Log) retire() error {
 	}
 }
 
-// cleaner moves the live blocks of the oldest segment to the newest when most of what is kept is garbage. The writer's.
+// cleaner copies the live blocks of the oldest segment to the newest one when most of the stored data is garbage.
+// Log.writeMu guards it.
 type cleaner struct {
-	victim *segment // nil: nothing is to be moved
+	victim *segment // the segment being emptied, or nil
 	groups []raft.GroupID
-	failed *segment // a block of it did not read: it stays, and whoever reads the block is told
+	failed *segment // a segment with an unreadable block; it is kept, so that readers of the block get an error
 }
 
 const (
-	// A save takes along about twice its own bytes, within these bounds, so that cleaning keeps up with saving.
+	// Each save copies about twice its own size, within these bounds, so that cleaning keeps up with new writes.
 	movedBytesMin = 64 << 10
 	movedBytesMax = 1 << 20
 )
 
-// judge chooses what is to be moved. The caller holds writer and mu.
+// chooseVictim decides whether the oldest segment should be emptied. The caller must hold writeMu and mu.
 func (c *cleaner) judge(l *Log) {
 	var used, live int64
 	for _, seg := range l.files[:len(l.files)-1] {
@@ -108,7 +109,8 @@ func (c *cleaner) judge(l *Log) {
 	slices.Sort(c.groups)
 }
 
-// addMoved lays some of the victim's blocks into the batch under way, before the updates, which may replace them.
+// addMovedBlocks copies some of the victim's live blocks into the current batch. They must precede the updates, because
+// an update may replace them.
 func (l *Log) addMoved(updates []persistentlog.Update) {
 	c, o := &l.clean, &l.out
 	if c.victim == nil {
@@ -146,14 +148,15 @@ func (c *cleaner) fail(l *Log, w chosen, err error) {
 	c.failed, c.victim = w.seg, nil
 }
 
-// chosen is a block that is to be moved.
+// blockToMove is a block that the cleaner has selected for copying.
 type chosen struct {
 	found
 	id    raft.GroupID
 	group *group
 }
 
-// choose takes blocks of the victim, group after group. The caller holds mu.
+// selectBlocks selects about budget bytes of live blocks from the victim, one group after another. The caller must hold
+// mu.
 func (c *cleaner) choose(l *Log, budget int) (wanted []chosen) {
 	for len(c.groups) > 0 && budget > 0 {
 		id := c.groups[0]
@@ -162,7 +165,7 @@ func (c *cleaner) choose(l *Log, budget int) (wanted []chosen) {
 			first, next := g.spine.First(), g.spine.Next()
 			g.index.in(c.victim, next, func(f found) bool {
 				if f.end <= first {
-					return true // compacted, and the batch under way says so
+					return true // The block was compacted, and the current batch records that.
 				}
 				if budget <= 0 {
 					more = true
@@ -181,7 +184,8 @@ func (c *cleaner) choose(l *Log, budget int) (wanted []chosen) {
 	return wanted
 }
 
-// readAt reads bytes of a segment that nobody can take away meanwhile.
+// readAt fills b from the given offset of a segment. The caller must ensure that the segment is not recycled during the
+// call.
 func (l *Log) readAt(seg *segment, b []byte, at int64) error {
 	file, err := seg.reader(l.fs)
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// testOptions make segments so short that a test sees many.
+// testOptions uses the smallest segment size, so that tests create many segments.
 func testOptions(f vfs.FS) Options { return Options{FS: f, SegmentBytes: segmentBytesMin} }
 
 var formatted = sync.OnceValues(func() (*vfs.MemFS, error) {
@@ -28,7 +28,7 @@ var formatted = sync.OnceValues(func() (*vfs.MemFS, error) {
 	return mem, Format(storetest.Dir, storetest.Identity, testOptions(mem))
 })
 
-// memStore is a logtest.Store on a disk in memory, whose files can be changed.
+// memStore is a logtest.Store on an in-memory disk whose files a test can modify.
 type memStore struct{ *storetest.Store }
 
 func newMemStore() (logtest.Store, error) {
@@ -43,7 +43,7 @@ func openOn(f vfs.FS) (persistentlog.PersistentLog, error) {
 	return Open(storetest.Dir, testOptions(f))
 }
 
-// Damage changes the used part of a segment, or the witness.
+// Damage corrupts the used part of the newest segment.
 func (s memStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 	rng := rand.New(rand.NewPCG(seed, 2))
 	return true, editNewest(s.Mem, func(b []byte) []byte {
@@ -77,7 +77,7 @@ func TestSegmentLogKeepsEveryPromiseOfTheInterface(t *testing.T) {
 	logtest.Subtests(t, newMemStore)
 }
 
-// segmentNames returns the names of the segments' files, the newest last.
+// segmentNames returns the names of the segment files, oldest first.
 func segmentNames(f vfs.FS) ([]string, error) {
 	all, err := f.List(f.PathJoin(storetest.Dir, segmentsName))
 	var names []string
@@ -118,11 +118,11 @@ func openMem(t testing.TB, mem vfs.FS) *Log {
 	t.Helper()
 	l, err := Open(storetest.Dir, testOptions(mem))
 	require.NoError(t, err)
-	t.Cleanup(func() { _ = l.Close() }) // a second Close does nothing
+	t.Cleanup(func() { _ = l.Close() }) // A second Close does nothing.
 	return l
 }
 
-// freshMem returns a formatted disk of the test's own.
+// newFormattedDisk returns a private in-memory disk that contains an empty store.
 func freshMem(t testing.TB) *vfs.MemFS {
 	t.Helper()
 	mem, err := formatted()

@@ -19,8 +19,8 @@ var (
 	firstSeed = flag.Uint64("seed", 0, "the seed of the first random history")
 )
 
-// TestRandomCrashesLoseNothingThatWasPromised takes the power away before a random call into the file system, with a
-// random part of what was not synced left behind, opens, and goes on with the same history twice more.
+// The test cuts the power before a random file system call, and keeps a random part of the unsynced data. It then
+// reopens the store and continues the same workload, twice more.
 func TestRandomCrashesLoseNothingThatWasPromised(t *testing.T) {
 	runs := uint64(*tortures)
 	if testing.Short() {
@@ -29,16 +29,16 @@ func TestRandomCrashesLoseNothingThatWasPromised(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+runs; seed++ {
 		prepared := func(f vfs.FS) (persistentlog.PersistentLog, error) {
 			options := testOptions(f)
-			options.PrepareSegments = int(seed % 3) // a third of the histories runs on growing files,
-			options.SegmentBytes <<= seed % 3       // and the others have segments that double in size
+			options.PrepareSegments = int(seed % 3) // A third of the runs use files that grow.
+			options.SegmentBytes <<= seed % 3       // In the other runs, segments double in size.
 			return Open(storetest.Dir, options)
 		}
 		require.NoError(t, storetest.Torture(freshMem(t), seed, prepared, openOn))
 	}
 }
 
-// TestEveryFailedCallFencesAndIsNeverReportedAsSaved lets each call into the file system fail, once, in the life of a
-// store that is opened, written to, compacted and closed, and everything after it succeed.
+// The test opens, writes, compacts and closes a store. In each run, a different file system call fails once, and all
+// later calls succeed.
 func TestEveryFailedCallFencesAndIsNeverReportedAsSaved(t *testing.T) {
 	base := freshMem(t)
 	life := func(at int) int {
@@ -58,8 +58,8 @@ func TestEveryFailedCallFencesAndIsNeverReportedAsSaved(t *testing.T) {
 	}
 }
 
-// TestPowerThatGoesWhileAnUncleanEndIsWrittenAgainIsNoDamage has a process that was killed with its newest save in the kernel's cache
-// alone, and takes the power at each sync of the Open that finds it: some pages of the save and of what stands behind it are kept.
+// A process is killed while its newest save is only in the page cache. The test then cuts the power at each sync of the
+// next Open, and keeps some pages of that save and of the batch after it.
 func TestPowerThatGoesWhileAnUncleanEndIsWrittenAgainIsNoDamage(t *testing.T) {
 	for seed := range uint64(40) {
 		mem := freshMem(t)

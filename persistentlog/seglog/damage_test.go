@@ -19,13 +19,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// storedText is all that a store says, or the error. The error of a disk that is whole is nil or ErrDamaged.
+// dumpStore returns the store's whole contents as text. If the disk itself works, any error matches ErrDamaged.
 func storedText(f vfs.FS) (string, error) {
 	l, err := Open(storetest.Dir, testOptions(f))
 	if err != nil {
 		return "", err
 	}
-	defer func() { _ = l.Close() }() // what a damaged store says on closing is of no interest
+	defer func() { _ = l.Close() }() // Errors from closing a damaged store do not matter here.
 	groups, err := l.Groups()
 	text := fmt.Sprint(groups)
 	for _, id := range groups {
@@ -49,8 +49,8 @@ func storedText(f vfs.FS) (string, error) {
 	return text, err
 }
 
-// smallStore writes some of everything and returns the disk as a process that was killed leaves it. With segments it is of
-// several, without it is one.
+// writeSmallStore saves every kind of record and returns the disk as a killed process would leave it. The store has
+// several segments if segments is true, and otherwise one.
 func smallStore(t *testing.T, segments bool) *vfs.MemFS {
 	t.Helper()
 	mem := freshMem(t)
@@ -80,7 +80,7 @@ func smallStore(t *testing.T, segments bool) *vfs.MemFS {
 	return killed
 }
 
-// storeFiles are the files of a store that can decay.
+// storeFiles returns the files of a store that the tests corrupt.
 func storeFiles(t *testing.T, mem *vfs.MemFS) (dirs, names []string) {
 	t.Helper()
 	segments, err := segmentNames(mem)
@@ -94,7 +94,7 @@ func storeFiles(t *testing.T, mem *vfs.MemFS) (dirs, names []string) {
 	return dirs, names
 }
 
-// TestEverySingleFlippedBitIsHarmlessOrNoticed flips every bit of a store of one segment, and some of a store of several.
+// The test flips every bit of a store with one segment, and a sample of the bits of a store with several.
 func TestEverySingleFlippedBitIsHarmlessOrNoticed(t *testing.T) {
 	for _, segments := range []bool{false, true} {
 		mem := smallStore(t, segments)
@@ -110,7 +110,7 @@ func TestEverySingleFlippedBitIsHarmlessOrNoticed(t *testing.T) {
 			if segments {
 				step = 61
 			}
-			if *tortures < 1000 { // a sample
+			if *tortures < 1000 { // Short runs test only a sample of the bits.
 				step = 61 * step
 			}
 			for bit := rng.IntN(step); bit < 8*len(content); bit += 1 + rng.IntN(2*step-1) {
@@ -135,7 +135,7 @@ func TestEverySingleFlippedBitIsHarmlessOrNoticed(t *testing.T) {
 	}
 }
 
-// TestDamageIsNamed edits the only segment of a store of ten saves.
+// The test modifies the only segment of a store that contains ten saves.
 func TestDamageIsNamed(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -146,7 +146,7 @@ func TestDamageIsNamed(t *testing.T) {
 		ends = append(ends, int(l.head().used))
 	}
 	killed := mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})
-	stale := mem.CrashClone(vfs.CrashCloneCfg{}) // its witness was not synced
+	stale := mem.CrashClone(vfs.CrashCloneCfg{}) // In this copy, the sync marker is out of date.
 	require.NoError(t, l.Close())
 	flip := func(at int) func([]byte) []byte {
 		return func(b []byte) []byte { b[at] ^= 4; return b }
@@ -157,7 +157,7 @@ func TestDamageIsNamed(t *testing.T) {
 		edit func([]byte) []byte
 		want error
 		says string
-		next raft.Index // where there is no error
+		next raft.Index // the expected end of the log, if Open succeeds
 	}{
 		{"untouched", killed, func(b []byte) []byte { return b }, nil, "", 21},
 		{"the magic", killed, flip(3), persistentlog.ErrDamaged, "offset 0", 0},
@@ -179,7 +179,7 @@ func TestDamageIsNamed(t *testing.T) {
 		{"an older save twice", killed, func(b []byte) []byte {
 			return slices.Concat(b[:ends[5]], b[ends[4]:ends[5]])
 		}, persistentlog.ErrTailLost, "", 0},
-		// Without the witness the end is the end: nothing tells that it had been further on.
+		// With an outdated sync marker, nothing reveals that the log was once longer.
 		{"the last save torn off, the witness stale", stale, flip(ends[9] - 100), nil, "", 19},
 		{"garbage behind the last save", killed, func(b []byte) []byte { return append(b, "torn write of a save, and more of it"...) }, nil, "", 21},
 		{"zeros behind the last save", killed, func(b []byte) []byte { return append(b, make([]byte, 5000)...) }, nil, "", 21},
@@ -202,7 +202,7 @@ func TestDamageIsNamed(t *testing.T) {
 		state, err := l.Load(1)
 		require.NoError(t, err, c.name)
 		require.Equal(t, c.next, state.Next, c.name)
-		// What follows is written over the torn end, and is there after another crash.
+		// A new save overwrites the torn end, and must survive another crash.
 		more := &storetest.Writer{Group: 1, Next: state.Next, Term: 1, Chain: state.Chain}
 		require.NoError(t, l.Save([]persistentlog.Update{more.Update(1, 10)}), c.name)
 		again := openMem(t, disk.CrashClone(vfs.CrashCloneCfg{}))
@@ -213,8 +213,8 @@ func TestDamageIsNamed(t *testing.T) {
 	}
 }
 
-// staysLost looks at a store that has lost its end: it says so of every group, also of one that it knows nothing of, at every start,
-// however much was saved since, and whenever the power goes.
+// requireLossIsPermanent checks a store that has lost the end of its log. The store must report the loss for every
+// group, even an unknown one, after every restart or power failure and regardless of later saves.
 func staysLost(t *testing.T, disk *vfs.MemFS, name string) {
 	t.Helper()
 	var text bytes.Buffer
@@ -241,7 +241,7 @@ func staysLost(t *testing.T, disk *vfs.MemFS, name string) {
 	require.Contains(t, text.String(), "format a new store", name)
 }
 
-// TestAMissingFileIsDamage removes each file of a store of several segments.
+// The test removes each file of a store with several segments in turn.
 func TestAMissingFileIsDamage(t *testing.T) {
 	mem := smallStore(t, true)
 	dirs, names := storeFiles(t, mem)
@@ -254,7 +254,7 @@ func TestAMissingFileIsDamage(t *testing.T) {
 	}
 }
 
-// TestAFileOfAnotherStoreOrTimeIsDamage puts files of another disk, or of an earlier moment, in the place of a store's own.
+// The test replaces a store's files with files from another store, or with older versions of the same files.
 func TestAFileOfAnotherStoreOrTimeIsDamage(t *testing.T) {
 	mem := freshMem(t)
 	l := openMem(t, mem)
@@ -289,8 +289,8 @@ func TestAFileOfAnotherStoreOrTimeIsDamage(t *testing.T) {
 	require.ErrorContains(t, err, "belongs to store")
 }
 
-// TestAReadThatFailsIsNotCalledDamage lets every call fail that reads, once, while a store of several segments is opened and read. A
-// disk that cannot read for a moment must not cost the store: damage is for good.
+// Each read call fails once while a store with several segments is opened and read. A temporary read error must not be
+// reported as damage, because a damaged store gets replaced.
 func TestAReadThatFailsIsNotCalledDamage(t *testing.T) {
 	mem := smallStore(t, true)
 	want, err := storedText(mem.CrashClone(vfs.CrashCloneCfg{}))

@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// TestDamageNamesTheFile damages each file of a store of several segments: some flipped bits, the second half gone, all
-// of it gone. Whatever is refused names that file.
+// The test damages each file of a store with several segments by flipping bits, removing its second half, or removing
+// all of its contents. Every resulting error must name the damaged file.
 func TestDamageNamesTheFile(t *testing.T) {
 	mem := smallStore(t, true)
 	dirs, names := storeFiles(t, mem)
@@ -22,7 +22,8 @@ func TestDamageNamesTheFile(t *testing.T) {
 			broken := mem.CrashClone(vfs.CrashCloneCfg{})
 			require.NoError(t, edit(broken))
 			_, err := storedText(broken)
-			if err == nil || errors.Is(err, persistentlog.ErrTailLost) { // of which the log tells, and the state of every group
+			// A lost tail is reported through the logger and each group's state instead.
+			if err == nil || errors.Is(err, persistentlog.ErrTailLost) {
 				return
 			}
 			refused++

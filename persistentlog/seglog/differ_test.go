@@ -16,13 +16,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// pair is a segment log and a log in memory that are told the same.
+// logPair is a segment log and an in-memory log that receive the same calls.
 type pair struct {
 	rng    *rand.Rand
 	mem    *vfs.MemFS
 	seg    *Log
 	memory *memlog.Log
-	chains map[raft.GroupID]map[raft.Index]uint64 // chain hash before each index, as saved last
+	chains map[raft.GroupID]map[raft.Index]uint64 // the chain hash before each index, as last saved
 }
 
 const pairGroups = 5
@@ -37,7 +37,7 @@ func newPair(t *testing.T, seed uint64) *pair {
 	return p
 }
 
-// update draws what the group's state allows.
+// randomUpdate returns a random update that is valid for the group's state.
 func (p *pair) update(id raft.GroupID, s persistentlog.State) persistentlog.Update {
 	u := persistentlog.Update{Group: id}
 	term := max(s.Hard.Term, s.Snapshot.Term, 1)
@@ -109,7 +109,7 @@ func termAt(s persistentlog.State, at raft.Index) (term raft.Term) {
 	return term
 }
 
-// step tells both the same.
+// step makes the same random call on both logs.
 func (p *pair) step() error {
 	id := raft.GroupID(1 + p.rng.IntN(pairGroups))
 	state, err := p.memory.Load(id)
@@ -146,17 +146,17 @@ func (p *pair) step() error {
 	return errors.Join(errs[:]...)
 }
 
-// reopen closes the segment log, or takes its power away.
+// reopen closes the segment log or simulates a power failure, and then opens the log again.
 func (p *pair) reopen(id raft.GroupID) (err error) {
 	left := p.mem
 	if p.rng.IntN(2) == 0 {
-		nothing := []persistentlog.Update{{Group: id}} // what was compacted is durable with the next save
+		nothing := []persistentlog.Update{{Group: id}} // An empty save makes earlier compactions durable.
 		if err := errors.Join(p.seg.Save(nothing), p.memory.Save(nothing)); err != nil {
 			return err
 		}
 		left = p.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: p.rng.IntN(101), RNG: p.rng})
 	}
-	if err := p.seg.Close(); err != nil { // which makes compactions durable, too
+	if err := p.seg.Close(); err != nil { // Close also makes compactions durable.
 		return err
 	}
 	p.mem = left
@@ -164,7 +164,7 @@ func (p *pair) reopen(id raft.GroupID) (err error) {
 	return err
 }
 
-// compare looks at every group in both.
+// compare checks that every group is the same in both logs.
 func (p *pair) compare() error {
 	want, err := p.memory.Groups()
 	if err != nil {
@@ -213,7 +213,7 @@ func (p *pair) compareGroup(id raft.GroupID) error {
 	return nil
 }
 
-// entries are what blocks hold, whatever their borders.
+// formatEntries returns the entries of the blocks as text that does not depend on block boundaries.
 func entries(blocks []raft.Block) string {
 	var text []byte
 	for _, b := range blocks {
@@ -226,7 +226,7 @@ func entries(blocks []raft.Block) string {
 	return string(text)
 }
 
-// TestASegmentLogAndALogInMemoryAreTheSame tells both the same random calls and looks at both.
+// The test makes the same random calls on both logs and compares their contents.
 func TestASegmentLogAndALogInMemoryAreTheSame(t *testing.T) {
 	moved, rotated := uint64(0), 0
 	for seed := *firstSeed; seed < *firstSeed+uint64(max(*tortures/10, 5)); seed++ {

@@ -4,7 +4,7 @@
 // # Files
 //
 // A store is a directory. The file "identity" contains the store's ids, "LOCK" excludes other processes, and "witness"
-// records the last acknowledged save. The subdirectory "segments" contains the log.
+// (the sync marker) records the last acknowledged save. The subdirectory "segments" contains the log.
 //
 // A segment begins with a header and a checkpoint. The checkpoint contains every group's metadata: log bounds, entry
 // terms, memberships, current term and vote, bootstrap record and snapshot pointer. Older segments are therefore needed
@@ -16,7 +16,7 @@
 //
 // Each batch is synced before the next is written. If an unreadable batch is followed by more data, it must have been
 // durable, so the store is damaged. An unreadable batch at the very end is treated as a write interrupted by a crash,
-// unless the witness file shows that the batch was durable. Segment files are reused, but stale data is never mistaken
+// unless the sync marker shows that the batch was durable. Segment files are reused, but stale data is never mistaken
 // for a valid batch, because each batch contains its segment's random salt.
 //
 // # Old segments

@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// FuzzBatch gives the readers of batches arbitrary items under a checksum that matches, as a bug of a writer would leave
-// them: whatever they hold, Open and the reads after it return data or ErrDamaged.
+// FuzzBatch writes arbitrary items with a valid checksum, as a buggy writer would. Open and the following reads must
+// return either data or ErrDamaged.
 func FuzzBatch(f *testing.F) {
 	o := out{}
 	o.reset()
@@ -51,7 +51,7 @@ func FuzzBatch(f *testing.F) {
 	})
 }
 
-// FuzzSegment gives Open arbitrary bytes in the place of a segment.
+// FuzzSegment calls Open on a store whose segment contains arbitrary bytes.
 func FuzzSegment(f *testing.F) {
 	base, err := formatted()
 	if err != nil {

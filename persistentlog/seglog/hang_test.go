@@ -14,8 +14,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storetest"
 )
 
-// TestCloseReturnsWhenTheDiskHangsAndNamesTheCall hangs in the sync of a segment, and in that of the witness, of a save and of Close
-// itself.
+// The disk hangs while syncing a segment or the sync marker, either during a save or during Close itself.
 func TestCloseReturnsWhenTheDiskHangsAndNamesTheCall(t *testing.T) {
 	for _, c := range []struct {
 		suffix string
@@ -33,7 +32,7 @@ func TestCloseReturnsWhenTheDiskHangsAndNamesTheCall(t *testing.T) {
 		begun := time.Now()
 		options.Now = func() time.Time {
 			if late.Load() {
-				return begun.Add(time.Minute) // the witness is to be synced
+				return begun.Add(time.Minute) // Advance the clock so that the sync marker is due for a sync.
 			}
 			return begun
 		}
@@ -54,6 +53,6 @@ func TestCloseReturnsWhenTheDiskHangsAndNamesTheCall(t *testing.T) {
 		if c.saves {
 			require.NoError(t, <-saved)
 		}
-		// What was left behind ends now; goleak sees to it that it does.
+		// The blocked goroutines can now exit, and goleak checks that they do.
 	}
 }

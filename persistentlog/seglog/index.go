@@ -9,45 +9,47 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// place is where one block stands in a segment: 16 bytes, because there is one for every block that is kept.
+// blockPos is the position of one block in a segment. It takes only 16 bytes, because the index has one for every live
+// block.
 type place struct {
-	delta  uint32 // first index, from the part's base on
-	count  uint32 // entries
-	offset uint32 // of the block in the segment
-	size   uint32 // of the block
+	delta  uint32 // the block's first index, relative to the base of its blockRun
+	count  uint32 // the number of entries in the block
+	offset uint32 // the offset of the block in the segment
+	size   uint32 // the size of the block in bytes
 }
 
-// part is a run of blocks of one group in one segment, by index.
+// blockRun lists consecutive blocks of one group that are stored in the same segment, in index order.
 type part struct {
 	seg    *segment
-	moved  bool // they were moved here
+	moved  bool // true if the blocks were copied from an older segment
 	base   raft.Index
 	places []place
 }
 
 func (p *part) first(i int) raft.Index { return p.base + raft.Index(p.places[i].delta) }
 
-// holding returns the last place that begins at or before an index, -1 if none does.
+// findBlock returns the number of the last block that begins at or before the given index, or -1 if there is none.
 func (p *part) holding(at raft.Index) int {
 	return sort.Search(len(p.places), func(i int) bool { return p.first(i) > at }) - 1
 }
 
-// index is where the blocks of one group stand. A block reaches up to where the next one begins: what stood behind was
-// replaced. It keeps the counts of live blocks of the segments.
+// blockIndex maps the log indexes of one group to the positions of its blocks. A block is valid only up to the first
+// index of the next block; any later entries in it were replaced. The methods also keep each segment's liveBytes and
+// liveBlocks up to date.
 type index struct {
 	parts []part
 }
 
-// found is one block of the index.
+// blockRef is the result of looking up one block in a blockIndex.
 type found struct {
 	seg         *segment
-	first, next raft.Index // what the block holds
-	end         raft.Index // up to where it counts
+	first, next raft.Index // The stored block contains the entries [first, next).
+	end         raft.Index // Only the entries before end are still part of the log.
 	offset      int64
 	size        int
 }
 
-// drop takes places out of the counts of their segment.
+// markDead subtracts the given blocks from the live counters of their segment.
 func (p *part) drop(places []place) {
 	for _, at := range places {
 		p.seg.live -= int64(at.size)
@@ -55,7 +57,7 @@ func (p *part) drop(places []place) {
 	p.seg.count -= len(places)
 }
 
-// append adds a block behind what stands before it, and drops what stands from its first index on.
+// appendBlock removes the blocks that begin at first or later, and then adds a block that begins at first.
 func (x *index) append(seg *segment, moved bool, first raft.Index, at place) {
 	x.truncate(first)
 	n := len(x.parts)
@@ -70,7 +72,7 @@ func (x *index) append(seg *segment, moved bool, first raft.Index, at place) {
 	seg.count++
 }
 
-// truncate drops the blocks that begin at an index or behind it.
+// truncateFrom removes the blocks that begin at or after the given index.
 func (x *index) truncate(from raft.Index) {
 	for n := len(x.parts); n > 0; n-- {
 		p := &x.parts[n-1]
@@ -85,7 +87,7 @@ func (x *index) truncate(from raft.Index) {
 	}
 }
 
-// cut drops the blocks that end before an index.
+// dropBefore removes the blocks that contain only entries before first.
 func (x *index) cut(first raft.Index) {
 	for len(x.parts) > 0 {
 		p := &x.parts[0]
@@ -109,7 +111,7 @@ func (x *index) clear() {
 	x.parts = nil
 }
 
-// clip drops what does not belong to a log from first up to next.
+// restrictTo removes the blocks that lie outside the range [first, next).
 func (x *index) clip(first, next raft.Index) {
 	if first == next {
 		x.clear()
@@ -119,12 +121,13 @@ func (x *index) clip(first, next raft.Index) {
 	x.cut(first)
 }
 
-// partHolding returns the last part that begins at or before an index, -1 if none does.
+// findRun returns the number of the last run that begins at or before the given index, or -1 if there is none.
 func (x *index) partHolding(at raft.Index) int {
 	return sort.Search(len(x.parts), func(i int) bool { return x.parts[i].first(0) > at }) - 1
 }
 
-// move gives the block that begins at first another place, or puts it between its neighbours if it has none yet.
+// moveBlock records a new position for the block that begins at first. If the index has no such block, as happens
+// during recovery, moveBlock inserts it between its neighbours.
 func (x *index) move(seg *segment, first raft.Index, at place) {
 	n := x.partHolding(first)
 	var left, right part
@@ -149,14 +152,14 @@ func (x *index) move(seg *segment, first raft.Index, at place) {
 	if len(left.places) > 0 {
 		x.parts = append(x.parts, left)
 	}
-	x.append(seg, true, first, at) // nothing stands from first on now, so nothing is dropped
+	x.append(seg, true, first, at) // The later blocks were set aside above, so this call removes nothing.
 	if len(right.places) > 0 {
 		x.parts = append(x.parts, right)
 	}
 	x.parts = append(x.parts, behind...)
 }
 
-// at returns the block at a place of a part. next is where the log ends.
+// blockAt returns block k of run n. next is the index after the last entry of the log.
 func (x *index) at(n, k int, next raft.Index) found {
 	p := &x.parts[n]
 	at := p.places[k]
@@ -170,7 +173,8 @@ func (x *index) at(n, k int, next raft.Index) found {
 	return f
 }
 
-// walk calls do with the blocks from the one that holds an index on, while it returns true. next is where the log ends.
+// forEachFrom calls do with each block, starting with the one that contains index from, until do returns false. next is
+// the index after the last entry of the log.
 func (x *index) walk(from, next raft.Index, do func(found) bool) {
 	n := x.partHolding(from)
 	if n < 0 {
@@ -185,7 +189,7 @@ func (x *index) walk(from, next raft.Index, do func(found) bool) {
 	}
 }
 
-// in calls do with the blocks that stand in a segment, while it returns true.
+// forEachInSegment calls do with each block that is stored in seg, until do returns false.
 func (x *index) in(seg *segment, next raft.Index, do func(found) bool) {
 	for n := range x.parts {
 		if x.parts[n].seg != seg {
@@ -199,7 +203,8 @@ func (x *index) in(seg *segment, next raft.Index, do func(found) bool) {
 	}
 }
 
-// check reports where the blocks of a log from first up to next leave a gap.
+// findGap checks that the blocks cover the range [first, next). If they do not, it returns the first missing index and
+// an error.
 func (x *index) check(first, next raft.Index) (at raft.Index, err error) {
 	if first == next {
 		return 0, nil
@@ -216,7 +221,7 @@ func (x *index) check(first, next raft.Index) (at raft.Index, err error) {
 	return at, err
 }
 
-// appendTo lays out a part as it stands in a seal: the first index that deltas are counted from, and the places.
+// appendTo appends the run as it is encoded in a seal: the base index, followed by the block positions.
 func (p *part) appendTo(buf []byte) []byte {
 	buf = binary.BigEndian.AppendUint64(buf, uint64(p.base))
 	for _, at := range p.places {
@@ -228,7 +233,7 @@ func (p *part) appendTo(buf []byte) []byte {
 	return buf
 }
 
-// addPart reads a part from a seal and adds its blocks.
+// addSealedRun decodes a run from a seal and adds its blocks to the index.
 func (x *index) addPart(seg *segment, it item) error {
 	if len(it.data) < 8 || len(it.data)%16 != 8 {
 		return fmt.Errorf("%w: a list of block positions has invalid length %d, want 8 plus a multiple of 16 bytes", errBadBatch, len(it.data))

@@ -14,7 +14,8 @@ import (
 // FormatVersion is the version of the format on disk. A store with a newer version is refused.
 const FormatVersion = 1
 
-// A segment is a header page and then batches. Integers are big endian, checksums CRC32C. docs/format.md has the table.
+// A segment consists of a header page followed by batches. Integers are big endian, and checksums are CRC32C.
+// docs/format.md specifies the layout.
 const (
 	headerSize  = 4096
 	headerMagic = "oarsegm"
@@ -27,10 +28,10 @@ const (
 
 // header is the first page of a segment.
 type header struct {
-	number uint64 // of the segment; never given to two that were used
-	salt   uint64 // random; in each of its batches
+	number uint64 // the segment's number; two segments that held data never have the same one
+	salt   uint64 // a random value that every batch of the segment repeats
 	store  raft.StoreID
-	// The segment before this one, and where its seal stands. All zero in the first segment of a store.
+	// These fields identify the previous segment and locate its seal. They are zero in the first segment of a store.
 	before     uint64
 	sealOffset uint64
 	sealSize   uint32
@@ -68,42 +69,43 @@ func parseHeader(b []byte) (h header, err error) {
 	return h, nil
 }
 
-// batchKind says what a batch is for.
+// batchKind is the type of a batch.
 type batchKind uint8
 
 const (
-	batchSave       batchKind = 1 // updates, or nothing
-	batchCheckpoint batchKind = 2 // the small state of every group; the first batch of each segment, and only that
-	batchSeal       batchKind = 3 // the last one of a segment that another one follows
+	batchSave       batchKind = 1 // the updates of one save; may be empty
+	batchCheckpoint batchKind = 2 // the metadata of every group; always and only the first batch of a segment
+	batchSeal       batchKind = 3 // the last batch of a segment that has a successor
 )
 
-// batch is one that was read and passed its checksum.
+// batch is a batch that was read from a segment and has a valid checksum.
 type batch struct {
 	kind   batchKind
-	number uint64 // the save's
+	number uint64 // the save number
 	sum    uint32
-	size   int // with header and padding
+	size   int // the size in bytes, including the header and the padding
 	count  uint32
-	items  []byte // with padding
+	items  []byte // the encoded items, including the padding
 }
 
 var (
-	// errNoBatch: here stands none, or one that is not whole.
+	// errNoBatch means that there is no complete batch at the given offset.
 	errNoBatch = errors.New("incomplete batch")
-	// errBadBatch: a batch that passes its checksum and makes no sense.
+	// errBadBatch means that a batch has a valid checksum but invalid contents.
 	errBadBatch = errors.New("malformed batch")
 )
 
-// beginBatch leaves room for the header of a batch.
+// beginBatch appends space for a batch header, which finishBatch fills in later.
 func beginBatch(buf []byte) []byte { return append(buf, make([]byte, batchHeaderSize)...) }
 
-// padBatch fills a batch that begins at offset begin up to its full size.
+// padBatch pads the batch that starts at offset begin of buf to a multiple of batchAlign.
 func padBatch(buf []byte, begin int) []byte {
 	var zeros [batchAlign]byte
 	return append(buf, zeros[:-(len(buf)-begin)&(batchAlign-1)]...)
 }
 
-// sealBatch writes the header of a padded batch that will stand at an offset of a segment, and returns its checksum.
+// finishBatch fills in the header of a padded batch and returns the batch's checksum. offset is the position in the
+// segment at which the batch will be written.
 func sealBatch(b []byte, salt uint64, offset int64, number uint64, kind batchKind, count int) (sum uint32) {
 	binary.BigEndian.PutUint32(b[4:], uint32(len(b)))
 	binary.BigEndian.PutUint64(b[8:], salt)
@@ -117,7 +119,8 @@ func sealBatch(b []byte, salt uint64, offset int64, number uint64, kind batchKin
 	return sum
 }
 
-// batchSize returns how long the batch is that begins like this, if it can be one of a segment with this salt.
+// batchSize returns the size recorded in the batch header at the start of b. It returns errNoBatch if b does not begin
+// with a plausible header that has the given salt.
 func batchSize(b []byte, salt uint64) (int, error) {
 	if len(b) < batchHeaderSize || binary.BigEndian.Uint64(b[8:]) != salt {
 		return 0, errNoBatch
@@ -129,8 +132,8 @@ func batchSize(b []byte, salt uint64) (int, error) {
 	return int(size), nil
 }
 
-// parseBatch reads the batch at the start of b, which stands at an offset of a segment. The error is errNoBatch, or matches
-// errBadBatch.
+// parseBatch decodes the batch at the start of b, which was read from the given offset of a segment. Any error is
+// errNoBatch or matches errBadBatch.
 func parseBatch(b []byte, salt uint64, offset int64) (batch, error) {
 	size, err := batchSize(b, salt)
 	if err != nil || size > len(b) {
@@ -160,38 +163,38 @@ func parseBatch(b []byte, salt uint64, offset int64) (batch, error) {
 	return p, nil
 }
 
-// itemKind says what one item of a batch is.
+// itemKind is the type of an item in a batch.
 type itemKind uint8
 
 const (
 	itemHard      itemKind = 1  // a hard state record
-	itemBirth     itemKind = 2  // a birth record
-	itemTaken     itemKind = 3  // a snapshot description: a snapshot that was taken here
-	itemInstalled itemKind = 4  // a snapshot description: a snapshot from another server; drops the group's log
-	itemCommit    itemKind = 5  // index, 8 bytes
-	itemBlock     itemKind = 6  // a block; replaces what stands from its first index on
-	itemCompact   itemKind = 7  // index of the first entry that is kept, 8 bytes
-	itemDestroy   itemKind = 8  // nothing
-	itemMoved     itemKind = 9  // a block that stood in an older segment; replaces nothing but that
-	itemNothing   itemKind = 10 // nothing: an update without content, which the group exists by
+	itemBirth     itemKind = 2  // a bootstrap record
+	itemTaken     itemKind = 3  // the metadata of a snapshot that this server took
+	itemInstalled itemKind = 4  // the metadata of a snapshot from another server; discards the group's log
+	itemCommit    itemKind = 5  // the commit index, 8 bytes
+	itemBlock     itemKind = 6  // a block, which replaces all entries from its first index onwards
+	itemCompact   itemKind = 7  // the index of the first entry that is kept, 8 bytes
+	itemDestroy   itemKind = 8  // no data; removes the group
+	itemMoved     itemKind = 9  // a block copied from an older segment, which replaces only the original
+	itemNothing   itemKind = 10 // no data; records an empty update, which is enough to create the group
 
-	itemGroup      itemKind = 16 // in checkpoints, first of a group: first, next, commit, 8 bytes each
-	itemRuns       itemKind = 17 // in checkpoints: first index and term of each run, 8 bytes each
-	itemMembership itemKind = 18 // in checkpoints: a membership block
+	itemGroup      itemKind = 16 // starts a group in a checkpoint: first, next and commit index, 8 bytes each
+	itemRuns       itemKind = 17 // in a checkpoint: the first index and the term of each term run, 8 bytes each
+	itemMembership itemKind = 18 // in a checkpoint: a membership block
 
-	itemNext       itemKind = 32 // in seals, once, group 0: number and salt of the next segment, 8 bytes each
-	itemPlaces     itemKind = 33 // in seals: where live blocks stand
-	itemMovedPlace itemKind = 34 // in seals: where live blocks stand that were moved here
+	itemNext       itemKind = 32 // once in each seal, with group 0: the next segment's number and salt, 8 bytes each
+	itemPlaces     itemKind = 33 // in a seal: the positions of live blocks
+	itemMovedPlace itemKind = 34 // in a seal: the positions of live blocks that were copied from older segments
 )
 
-// item is a part of a batch.
+// item is one record inside a batch.
 type item struct {
 	kind  itemKind
 	group raft.GroupID
 	data  []byte
 }
 
-// appendItem appends an item's header, with a length to be filled in by endItem.
+// appendItem appends an item header. The caller appends the data and then calls endItem to fill in the length.
 func appendItem(buf []byte, kind itemKind, group raft.GroupID) []byte {
 	buf = append(buf, byte(kind), 0, 0, 0, 0, 0, 0, 0)
 	return binary.BigEndian.AppendUint64(buf, uint64(group))
@@ -216,7 +219,7 @@ func splitItem(b []byte) (it item, rest []byte, err error) {
 	return it, b[end:], nil
 }
 
-// each calls do with each item and the offset of its data in the batch.
+// forEachItem calls do with each item and the offset of the item's data within the batch.
 func (p batch) each(do func(it item, offset int) error) error {
 	rest := p.items
 	for range p.count {
@@ -233,7 +236,7 @@ func (p batch) each(do func(it item, offset int) error) error {
 	return nil
 }
 
-// numbers reads an item that is count numbers.
+// decodeUint64s decodes an item that consists of exactly count integers.
 func (it item) numbers(count int) ([]uint64, error) {
 	if len(it.data) != 8*count {
 		return nil, fmt.Errorf("%w: an item of kind %d has the wrong length, %d bytes", errBadBatch, it.kind, len(it.data))

@@ -2,8 +2,8 @@ package seglog
 
 import "github.com/oarlock/oarlock/persistentlog/internal/storedir"
 
-// judge looks whether the end that was found is where the log once ended. If it is not, the store opens all the same, for every group
-// to be told that it has lost what it had acknowledged.
+// checkSyncMarker compares the last save in the log with the sync marker. If acknowledged saves are missing, the store
+// still opens, and Load reports the loss to every group.
 func (r *recovery) judge() error {
 	l := r.log
 	lost, err := l.witness.Judge(l.head().path, r.number)
@@ -20,8 +20,8 @@ func (r *recovery) judge() error {
 	return nil
 }
 
-// nextMissing names the segment that a seal at the end of the newest one names: it is not there, or has no header that
-// reads.
+// missingSuccessorError returns the error for a newest segment that ends with a seal. The segment named in the seal
+// must be missing or have an unreadable header.
 func (r *recovery) nextMissing(seal batch) error {
 	head := r.log.head()
 	number := head.number + 1
@@ -34,7 +34,8 @@ func (r *recovery) nextMissing(seal batch) error {
 		"the file is missing or damaged, although %s lists it as the next segment", head.path)
 }
 
-// firstMissing is where blocks must have been that no segment has: the file before the oldest one that there is.
+// missingPredecessorPath returns the path to report when blocks are missing: the segment before the oldest existing
+// one, or the directory if there never was such a segment.
 func (r *recovery) firstMissing() string {
 	l := r.log
 	if before := r.headers[l.files[0]].before; before != 0 {

@@ -16,52 +16,53 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// storeKind is what tells this log's directories from those of other logs.
+// storeKind distinguishes this log's directories from those of other logs.
 var storeKind = storedir.Kind{Name: "seglog", Title: storefile.TitleSegments, Version: FormatVersion}
 
 // Log is an open store. It implements persistentlog.PersistentLog.
 type Log struct {
-	dir, segments string // the store's directory, and that of its segments
+	dir, segments string // the store's directory, and its subdirectory for segments
 	options       Options
 	identity      persistentlog.Identity
 	fence         *storedir.Fence
 	fs            vfs.FS
-	reserve       *storedir.Reserve // nil: the file system does not tell what is free
+	reserve       *storedir.Reserve // nil if the file system does not report free space
 	lock          io.Closer
 	witness       *storedir.Witness
-	lost          bool // acknowledged saves are missing at the end, now or at an earlier start
+	lost          bool // true if this or an earlier Open found that acknowledged saves were missing
 	spares        *spares
-	spineOf       func(raft.GroupID) *persistentlog.Spine // with mu held
+	spineOf       func(raft.GroupID) *persistentlog.Spine // returns a group's metadata; requires mu
 
-	number     atomic.Uint64 // of the newest durable save
+	number     atomic.Uint64 // the number of the newest durable save
 	saves      atomic.Uint64
 	syncs      atomic.Uint64
 	savedBytes atomic.Uint64
 	movedBytes atomic.Uint64
 	readBytes  atomic.Uint64
 	closed     atomic.Bool
-	ready      bool // Open succeeded
+	ready      bool // true once Open has succeeded
 
-	// writer is held by whoever writes a batch, from its first item until it is durable and in force. It is taken before mu.
+	// writeMu is held from adding the first item to a batch until the batch is durable and applied. Lock writeMu before
+	// mu.
 	writer sync.Mutex
 	out    out
 	clean  cleaner
 
-	// mu guards what readers see: the groups as the durable saves left them, with what Compact has dropped since. It is
-	// never held across a call into the file system.
+	// mu guards the state that readers see: the result of all durable saves, minus the entries that Compact has removed
+	// since. mu is never held during a file system call.
 	mu     sync.Mutex
 	groups map[raft.GroupID]*group
-	files  []*segment     // by number; the last one is written to
-	noted  []raft.GroupID // compacted, and no batch says so yet
+	files  []*segment     // in ascending order; new batches go to the last one
+	noted  []raft.GroupID // the groups whose compaction is not yet recorded in a batch
 }
 
 var _ persistentlog.PersistentLog = (*Log)(nil)
 
-// group is what is kept in memory of a group.
+// groupState is the in-memory state of one group.
 type group struct {
 	spine *persistentlog.Spine
 	index index
-	noted bool // it is among the log's noted ones
+	noted bool // true if the group is listed in Log.pendingCompactions
 }
 
 // Format creates a store in dir, which must be empty or not exist. If identity.Store is zero, the store gets a random
@@ -86,7 +87,8 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 	return nil
 }
 
-// fill writes the store. The name identity appears last: a directory without it is not a store.
+// writeNewStore creates the files of an empty store. The identity file gets its name last, because a directory without
+// that file is not a store.
 func fill(dir string, identity persistentlog.Identity, options Options) (err error) {
 	f := options.FS
 	if err := storedir.WriteFile(f, dir, storedir.IdentityUnfinished, storeKind.EncodeIdentity(identity)); err != nil {
@@ -140,7 +142,7 @@ func drawSalt(random io.Reader) (uint64, error) {
 	if _, err := io.ReadFull(random, b[:]); err != nil {
 		return 0, fmt.Errorf("generate segment salt: %w", err)
 	}
-	return binary.BigEndian.Uint64(b[:]) | 1, nil // never zero, which is what an unused file holds
+	return binary.BigEndian.Uint64(b[:]) | 1, nil // The salt is never zero, because unused files contain zeros.
 }
 
 // Open opens an existing store. It never creates one, so a server with a missing disk cannot be mistaken for a new
@@ -183,7 +185,8 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	return l, nil
 }
 
-// open does what needs the lock. What it has opened is released by its caller if it fails.
+// openLocked performs the steps of Open that require the directory lock. If it fails, the caller closes whatever it has
+// opened.
 func (l *Log) open() (err error) {
 	if l.identity, _, err = storeKind.ReadIdentity(l.fs, l.dir); err != nil {
 		return err
@@ -219,7 +222,7 @@ func (l *Log) shut() error {
 	defer l.writer.Unlock()
 	whole := l.ready && !l.fence.Down()
 	if whole && len(l.noted) > 0 {
-		// An error is the fence's, which is asked below.
+		// The fence records any error, and is checked below.
 		_ = l.write(nil)
 	}
 	l.spares.close()
@@ -239,7 +242,7 @@ func (l *Log) shut() error {
 	return l.fence.Closed(l.dir, errors.Join(errs...))
 }
 
-// usable returns the reason why nothing can be done any more.
+// checkUsable returns an error if the log is closed or has stopped after a failure.
 func (l *Log) usable() error {
 	if l.closed.Load() {
 		return fmt.Errorf("%w: %s", persistentlog.ErrClosed, l.dir)
@@ -247,7 +250,7 @@ func (l *Log) usable() error {
 	return l.fence.Check()
 }
 
-// damaged makes an ErrDamaged that names the directory and the way out.
+// damagedError returns an ErrDamaged that includes the segment directory and recovery advice.
 func (l *Log) damaged(format string, args ...any) error {
 	return storedir.Damaged(l.segments, 0, 0, format, args...)
 }

@@ -23,7 +23,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// diskOptions are for stores on the operating system's file system.
+// diskOptions returns the options for a store on the real file system.
 func diskOptions() Options { return Options{SegmentBytes: segmentBytesMin} }
 
 func formatDisk(t testing.TB, options Options) string {
@@ -67,7 +67,6 @@ func TestFormatHappensOnceAndOnlyInAnEmptyDirectory(t *testing.T) {
 	require.ErrorIs(t, err, persistentlog.ErrClosed)
 }
 
-// TestStoresOfTwoKindsOfLogAreToldApart opens each kind with the other's code.
 func TestStoresOfTwoKindsOfLogAreToldApart(t *testing.T) {
 	mem := vfs.NewMem()
 	require.NoError(t, pebblelog.Format(storetest.Dir, storetest.Identity, pebblelog.Options{FS: mem}))
@@ -79,7 +78,7 @@ func TestStoresOfTwoKindsOfLogAreToldApart(t *testing.T) {
 	require.NotErrorIs(t, err, persistentlog.ErrDamaged)
 }
 
-// TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated crashes Format before each of its calls into the file system.
+// The test crashes Format before each of its file system calls in turn.
 func TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated(t *testing.T) {
 	var disks []*vfs.MemFS
 	mem := vfs.NewCrashableMem()
@@ -100,7 +99,7 @@ func TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated(t *testing.T) {
 	require.Greater(t, len(disks), 10)
 }
 
-// TestAFormatThatWasKilledLosesNothingLater kills Format before each of its calls, and takes the power from whoever came after it.
+// The test kills Format before each of its file system calls in turn, and later cuts the power of the next process.
 func TestAFormatThatWasKilledLosesNothingLater(t *testing.T) {
 	kills, err := storetest.KilledFormats(func(f vfs.FS) error { return Format(storetest.Dir, storetest.Identity, testOptions(f)) }, openOn)
 	require.NoError(t, err)
@@ -156,8 +155,8 @@ func TestASaveThatDoesNotFitIntoASegmentGetsALongerOne(t *testing.T) {
 	require.Len(t, blocks, 6)
 }
 
-// TestAnUncleanEndIsWrittenAgainBeforeAnythingRestsOnIt has a process that was killed with its newest save in the kernel's cache
-// alone: after the next Open, a power cut must not take it.
+// A process is killed while its newest save is only in the page cache. After the next Open, that save must survive a
+// power failure.
 func TestAnUncleanEndIsWrittenAgainBeforeAnythingRestsOnIt(t *testing.T) {
 	mem := freshMem(t)
 	w := storetest.NewWriter(1)
@@ -183,14 +182,13 @@ func TestAnUncleanEndIsWrittenAgainBeforeAnythingRestsOnIt(t *testing.T) {
 	require.Equal(t, w.Next, state.Next, "it was shown, and a power cut took it")
 }
 
-// zeros is no randomness.
+// zeroReader replaces the random source, to make the files reproducible.
 type zeros struct{}
 
 func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }
 
 var _ io.Reader = zeros{}
 
-// TestSegmentsStayAsTheyWereLaidOut compares a store with the golden file.
 func TestSegmentsStayAsTheyWereLaidOut(t *testing.T) {
 	mem := vfs.NewMem()
 	options := testOptions(mem)

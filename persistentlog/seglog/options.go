@@ -39,12 +39,12 @@ const (
 	segmentBytesDefault = 64 << 20
 	segmentBytesMin     = 64 << 10
 	segmentBytesMax     = 1 << 30
-	segmentBytesShare   = 32 // the part of SegmentBytes that the first segment has
+	segmentBytesShare   = 32 // The first segment has 1/32 of SegmentBytes.
 	prepareSegmentsMax  = 16
 	closeTimeoutDefault = 10 * time.Second
 )
 
-// withDefaults returns o with every zero replaced.
+// withDefaults returns o with each zero field set to its default.
 func (o Options) withDefaults() Options {
 	if o.SegmentBytes == 0 {
 		o.SegmentBytes = segmentBytesDefault
@@ -71,17 +71,18 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// roomAfter is how long the segment is that follows one of room bytes, or the first one after 0.
+// nextCapacity returns the capacity of the segment that follows one of the given capacity. For an argument of 0, it
+// returns the capacity of the first segment.
 func (o Options) roomAfter(room int64) int64 {
 	most := int64(o.SegmentBytes)
 	if o.PrepareSegments == 0 {
-		return most // a file that grows takes what it holds
+		return most // Without preallocation, a large capacity wastes no disk space.
 	}
 	return min(most, max(2*room, most/segmentBytesShare, segmentBytesMin))
 }
 
-// prepareAt is how far a segment of room bytes is full when the next one has to be in the making. Where segments still get
-// longer it is twice as long as this one, and takes as long to write.
+// prepareThreshold returns the number of used bytes at which the log starts preparing the next segment file. While
+// segments are still doubling in size, preparation starts earlier, because the next file takes twice as long to write.
 func (o Options) prepareAt(room int64) int64 {
 	if room < int64(o.SegmentBytes) {
 		return room / 4

@@ -73,14 +73,15 @@ func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft
 	return read.blocks(from, to, maxBytes)
 }
 
-// runsOf copies the runs that hold the range from up to to.
+// copyTermRuns returns a copy of the term runs that overlap the range [from, to).
 func runsOf(trail []raft.TermRun, from, to raft.Index) []raft.TermRun {
 	begin := sort.Search(len(trail), func(i int) bool { return trail[i].First > from }) - 1
 	end := sort.Search(len(trail), func(i int) bool { return trail[i].First >= to })
 	return slices.Clone(trail[begin:end])
 }
 
-// reading is one call that reads blocks. What it reads cannot be taken away before it is done.
+// blockReader holds the state of one call that reads blocks. The segments that it reads are not recycled until
+// releaseSegments is called.
 type reading struct {
 	log   *Log
 	id    raft.GroupID
@@ -89,7 +90,8 @@ type reading struct {
 	held  []*segment
 }
 
-// add notes where the blocks stand that hold a range, or so much of it that they hold maxBytes bytes of it. The caller holds mu.
+// locateBlocks looks up the blocks that contain the range [from, to) and pins their segments. It stops once the blocks
+// add up to maxBytes. The caller must hold Log.mu.
 func (r *reading) add(x *index, from, to, next raft.Index, maxBytes int) {
 	bytes := 0
 	x.walk(from, next, func(f found) bool {
@@ -102,7 +104,8 @@ func (r *reading) add(x *index, from, to, next raft.Index, maxBytes int) {
 			r.held = append(r.held, f.seg)
 		}
 		if f.first >= from && f.end >= f.next && f.next <= to {
-			bytes += f.size // of a block that is cut, nobody knows yet how much is left
+			// Only whole blocks count, because the size of a clipped block is unknown until it is read.
+			bytes += f.size
 		}
 		return bytes < maxBytes
 	})
@@ -116,16 +119,17 @@ func (r *reading) done() {
 	}
 }
 
-// runBytes is how much is read with one call, so that small blocks do not cost a call each.
+// mergedReadBytesMax limits the size of a read that covers several blocks. Merging reads avoids one system call for
+// each small block.
 const runBytes = 256 << 10
 
-// run returns how many of the blocks stand so close together that they are read at once.
+// countAdjacent returns how many of the leading blocks are close enough together to be fetched with one read.
 func run(blocks []found) (count int) {
 	begin, before, wanted := blocks[0].offset, blocks[0].offset, int64(0)
 	for _, f := range blocks {
 		end := f.offset + int64(f.size)
 		wanted += int64(f.size)
-		// A block that was moved may stand behind one that follows it in the log.
+		// Offsets do not always increase: a copied block can be stored after a block that follows it in the log.
 		if count > 0 && (f.seg != blocks[0].seg || f.offset < before || end-begin > runBytes || end-begin > 2*wanted) {
 			break
 		}
@@ -170,7 +174,7 @@ func (r *reading) blocks(from, to raft.Index, maxBytes int) (blocks []raft.Block
 	return blocks, nil
 }
 
-// block checks a block that was read and returns the part of it that is wanted.
+// decodeBlock verifies a block that was read from disk, and returns its entries in the range [from, to).
 func (r *reading) block(f found, record []byte, from, to raft.Index) (raft.Block, error) {
 	r.log.readBytes.Add(uint64(len(record)))
 	whole, err := raft.ParseBlock(record)
@@ -193,12 +197,12 @@ func (r *reading) block(f found, record []byte, from, to raft.Index) (raft.Block
 	return part, nil
 }
 
-// damaged names the file and the offset too.
+// damagedError returns an ErrDamaged that includes the block's file and offset.
 func (r *reading) damaged(f found, format string, args ...any) error {
 	return storedir.Damaged(fmt.Sprintf("%s offset %d", f.seg.path, f.offset), r.id, f.first, format, args...)
 }
 
-// readError is damage if the file is too short or not there, and else what the disk says.
+// readError wraps an error from reading a block. A missing or truncated file counts as damage; other I/O errors do not.
 func (r *reading) readError(f found, err error) error {
 	if isTooShort(err) || isNotExist(err) {
 		return r.damaged(f, "%w", err)

@@ -11,22 +11,24 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// numbersLeftOut is how many save numbers Open leaves out: a crash may have torn off one save, or the two batches of a new segment.
+// skippedSaveNumbers is how many save numbers Open skips. A crash may have torn one save and the two batches that start
+// a new segment, and their numbers must never be reused.
 const numbersLeftOut = 3
 
-// recovery finds out what a store holds.
+// recovery holds the state that Open needs while it reads the segments.
 type recovery struct {
 	log     *Log
 	headers map[*segment]header
-	seals   map[*segment][]byte // of all but the newest, as they stand
-	useless []string            // paths of files that belong to no segment of the log
+	seals   map[*segment][]byte // the encoded seal of every segment except the newest
+	useless []string            // the paths of files that are not part of the log
 
-	last      []byte // the newest batch, as it stands
+	last      []byte // the encoded bytes of the newest batch
 	lastBegin int64
 	number    uint64
 }
 
-// recover reads the store and makes its end durable. The caller holds writer.
+// recoverLog rebuilds the in-memory state from the segments and makes the end of the log durable. The caller must hold
+// writeMu.
 func (l *Log) recover() error {
 	r := &recovery{log: l, headers: make(map[*segment]header), seals: make(map[*segment][]byte)}
 	numbers, spare, err := l.list()
@@ -60,7 +62,7 @@ func (l *Log) recover() error {
 	return l.retire()
 }
 
-// list returns the numbers of the segments, rising, and the names of what may become one.
+// listFiles returns the segment numbers in ascending order, and the names of the spare files.
 func (l *Log) list() (numbers []uint64, spare []string, err error) {
 	names, err := l.fs.List(l.segments)
 	if isNotExist(err) {
@@ -80,8 +82,8 @@ func (l *Log) list() (numbers []uint64, spare []string, err error) {
 	return numbers, spare, nil
 }
 
-// chain finds the newest segment and those before it that follow one another, each named by the seal of the one before. The
-// newest file is of no segment yet if the one before it has no seal that names it.
+// findSegments sets Log.segments to the newest segment and its unbroken chain of predecessors, in which each seal names
+// the next segment. If no seal names the newest file, a crash interrupted its creation and the file is ignored.
 func (r *recovery) chain(numbers []uint64) error {
 	l := r.log
 	n := len(numbers)
@@ -135,7 +137,7 @@ func (r *recovery) chain(numbers []uint64) error {
 	return nil
 }
 
-// open returns a segment with its header read; the error matches errNoHeader if it has none.
+// openSegment opens a segment and reads its header. The error matches errNoHeader if the header is invalid.
 func (r *recovery) open(number uint64) (*segment, error) {
 	l := r.log
 	seg := &segment{number: number, path: l.fs.PathJoin(l.segments, segmentName(number))}
@@ -159,15 +161,16 @@ func (r *recovery) headerError(seg *segment, err error) error {
 	return err
 }
 
-// setAside says that a file is of no segment.
+// markObsolete closes a file that is not part of the log and schedules it for removal.
 func (r *recovery) setAside(seg *segment) error {
 	r.useless = append(r.useless, seg.path)
 	delete(r.headers, seg)
 	return seg.close()
 }
 
-// unsealed judges the newest file when the segment before it has no seal that reads. If the file holds saves, the seal was
-// there. The error is nil if the file is of no segment yet.
+// checkUnsealedPredecessor decides what to do with the newest file when the segment before it has no readable seal. If
+// the file contains saves, the seal must once have been durable, so the function returns sealErr. Otherwise the
+// creation of the file was interrupted, and the file is marked as obsolete.
 func (r *recovery) unsealed(top *segment, sealErr error) error {
 	file, err := top.reader(r.log.fs)
 	if err != nil {
@@ -194,7 +197,7 @@ func (r *recovery) unsealed(top *segment, sealErr error) error {
 	return r.setAside(top)
 }
 
-// readSeal reads the seal of a segment, which the header of the next one knows the place of.
+// readSeal reads and verifies the seal of seg. The header of the next segment records the seal's position.
 func (r *recovery) readSeal(seg, next *segment) error {
 	l, h := r.log, r.headers[next]
 	wrong := func(err error) error {
@@ -207,7 +210,8 @@ func (r *recovery) readSeal(seg, next *segment) error {
 	if err := l.readAt(seg, raw, int64(h.sealOffset)); isTooShort(err) {
 		return wrong(err)
 	} else if err != nil {
-		return fmt.Errorf("seglog: %s: %w", seg.path, err) // of the disk, which may pass
+		// This I/O error may be temporary, so it is not reported as damage.
+		return fmt.Errorf("seglog: %s: %w", seg.path, err)
 	}
 	b, err := parseBatch(raw, seg.salt, int64(h.sealOffset))
 	if err != nil {
@@ -225,7 +229,7 @@ func (r *recovery) readSeal(seg, next *segment) error {
 	return nil
 }
 
-// read reads the seals, the checkpoint and what follows it. The caller holds mu.
+// readLog reads the seals of the older segments, and then every batch of the newest segment. The caller must hold mu.
 func (r *recovery) read() error {
 	l := r.log
 	for _, seg := range l.files[:len(l.files)-1] {
@@ -263,7 +267,7 @@ func (r *recovery) read() error {
 	}
 }
 
-// places adds what the seal of a segment lists.
+// indexSealedBlocks adds the blocks listed in a segment's seal to the block indexes of their groups.
 func (r *recovery) places(seg *segment) error {
 	raw := r.seals[seg]
 	b, err := parseBatch(raw, seg.salt, seg.used-int64(len(raw)))
@@ -284,7 +288,7 @@ func (r *recovery) places(seg *segment) error {
 	return nil
 }
 
-// group returns the group and makes one without a spine if need be.
+// getOrCreateGroup returns the state of a group. A newly created state has no metadata yet.
 func (l *Log) group(id raft.GroupID) *group {
 	g := l.groups[id]
 	if g == nil {
@@ -294,7 +298,7 @@ func (l *Log) group(id raft.GroupID) *group {
 	return g
 }
 
-// apply takes one batch of the newest segment in.
+// replayBatch checks one batch of the newest segment against the sync marker and applies it to the in-memory state.
 func (r *recovery) apply(b batch, begin int64, raw []byte) error {
 	l, head := r.log, r.log.head()
 	switch {
@@ -321,7 +325,8 @@ func (r *recovery) apply(b batch, begin int64, raw []byte) error {
 	return err
 }
 
-// end judges the place where no batch reads any more.
+// checkEndOfLog is called at the first offset without a valid batch. It distinguishes the true end of the log from a
+// damaged batch in the middle.
 func (r *recovery) end(s *scan) error {
 	head := r.log.head()
 	at, found, err := s.follower()
@@ -335,12 +340,12 @@ func (r *recovery) end(s *scan) error {
 	return r.judge()
 }
 
-// check compares borders and blocks of each group. The caller holds mu.
+// checkGroups verifies that the blocks of each group cover its range of indexes. The caller must hold mu.
 func (r *recovery) check() error {
 	l := r.log
 	for id, g := range l.groups {
 		if g.spine == nil {
-			g.index.clear() // its blocks were dropped when it was destroyed
+			g.index.clear() // A seal lists blocks of this group, but the group was destroyed later.
 			delete(l.groups, id)
 			continue
 		}
@@ -358,15 +363,19 @@ func (r *recovery) check() error {
 	return nil
 }
 
-// finish writes the newest batch again, and then an empty one behind it, and syncs each. A process that was killed, or whose sync
-// failed, may have left the newest batch in the kernel's cache alone; all earlier ones had been synced. It must be durable before
-// any vote or acknowledgement rests on it, and before anything stands behind it, which would vouch for it after a power cut that tore
-// it. A sync of pages that the kernel takes for clean would prove nothing. So a store that cannot be written is known now, too.
+// makeTailDurable rewrites the newest batch and then appends an empty batch, and syncs after each.
+//
+// If the previous process was killed or its sync failed, the newest batch may exist only in the page cache; all earlier
+// batches were synced. The batch must be durable before a vote or an acknowledgement depends on it. It must also be
+// durable before another batch follows it, or recovery after a power failure would mistake a torn write for damage. A
+// sync alone is not enough, because the kernel may consider the pages clean. These writes also reveal a read-only store
+// at startup.
 func (r *recovery) finish() error {
 	l, head := r.log, r.log.head()
 	l.number.Store(r.number + numbersLeftOut)
 	if n := len(l.files); n > 1 && head.used == head.begin {
-		// The seal was written after the checkpoint was synced.
+		// The newest segment contains only its checkpoint. The last write was then the previous segment's seal, so the
+		// seal must be rewritten too.
 		seg := l.files[n-2]
 		raw := r.seals[seg]
 		if err := seg.openWrite(l.fs); err != nil {

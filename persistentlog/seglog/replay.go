@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// restore reads the small state of every group from a checkpoint.
+// loadCheckpoint restores the metadata of every group from a checkpoint.
 func (l *Log) restore(b batch) error {
 	var states []persistentlog.State
 	var ids []raft.GroupID
@@ -72,7 +72,7 @@ func restoreItem(s *persistentlog.State, it item) (err error) {
 	return nil
 }
 
-// ownBlock reads a block into memory of its own.
+// parseBlockCopy decodes a block from a copy of the item's data, because the scanner reuses its buffer.
 func ownBlock(it item) (raft.Block, error) {
 	b, err := raft.ParseBlock(append([]byte(nil), it.data...))
 	if err != nil || b.Group() != it.group {
@@ -81,8 +81,8 @@ func ownBlock(it item) (raft.Block, error) {
 	return b, nil
 }
 
-// replay carries out one item of a save, whose data begins at an offset of the segment. The batch passed its checksum, so what
-// makes no sense here was written so.
+// replayItem applies one item of a save. offset is the position of the item's data in the segment. The batch has a
+// valid checksum, so an invalid item here was already invalid when it was written.
 func (l *Log) replay(seg *segment, it item, offset uint32) error {
 	if it.kind == itemDestroy {
 		if g := l.groups[it.group]; g != nil {

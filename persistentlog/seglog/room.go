@@ -4,8 +4,8 @@ import "github.com/oarlock/oarlock/persistentlog"
 
 var _ persistentlog.Roomy = (*Log)(nil)
 
-// reserveWork is what the log may write at any time beside a newest segment of room bytes: another one, and what is still
-// needed of old ones.
+// backgroundBytes returns the disk space that the log may need at any time, given the capacity of its newest segment:
+// one more segment, plus the live blocks that it copies from old ones.
 func reserveWork(room int64) int64 { return 2 * room }
 
 // Room implements persistentlog.Roomy.

@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// rotate ends the newest segment and begins another one. In this order, so that a crash between leaves the old one the
-// newest: the new one's name, its header and checkpoint, then the old one's seal. The caller holds writer, and the batch
-// under way has changed nothing yet.
+// rotate seals the newest segment and starts a new one. It first creates the new file, then writes its header and
+// checkpoint, and seals the old segment last. After a crash between these steps, the old segment is therefore still the
+// newest. The caller must hold writeMu, and the current batch must not have been applied yet.
 func (l *Log) rotate() error {
 	old := l.head()
 	salt, err := drawSalt(l.options.Random)
@@ -47,7 +47,7 @@ func (l *Log) rotate() error {
 	seg.begin, seg.used = int64(len(first)), int64(len(first))
 	l.reserve.SetWork(reserveWork(seg.room))
 	old.used += int64(len(seal))
-	// It is listed in any case, so that Close finds its file.
+	// Add the segment even after an error, so that Close closes its file.
 	l.mu.Lock()
 	l.files = append(l.files, seg)
 	l.mu.Unlock()
@@ -55,7 +55,8 @@ func (l *Log) rotate() error {
 	return err
 }
 
-// buildSeal lists where the live blocks of a segment stand. The caller holds mu.
+// buildSeal returns the seal of segment old, which names the next segment and lists the positions of old's live blocks.
+// The caller must hold mu.
 func (l *Log) buildSeal(old, next *segment, number uint64) []byte {
 	o := out{buf: beginBatch(nil)}
 	var data [16]byte
@@ -82,7 +83,7 @@ func (l *Log) buildSeal(old, next *segment, number uint64) []byte {
 	return o.buf
 }
 
-// buildCheckpoint appends the small state of every group as the first batch of a segment. The caller holds mu.
+// buildCheckpoint appends a segment's first batch, which contains the metadata of every group. The caller must hold mu.
 func (l *Log) buildCheckpoint(buf []byte, seg *segment, number uint64) []byte {
 	begin := len(buf)
 	o := out{buf: beginBatch(buf)}

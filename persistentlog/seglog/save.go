@@ -10,25 +10,26 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// outBytesKept is how large the buffer of a batch may stay.
+// batchBufferBytesMax is the largest batch buffer that is kept for reuse.
 const outBytesKept = 8 << 20
 
-// out is the batch under way: what is written, and what is to be done once it is durable. The writer's.
+// batchBuilder holds the batch that is being built: its encoded bytes, and the changes to make to the block index once
+// the batch is durable. Log.writeMu guards Log.batch.
 type out struct {
 	buf    []byte
 	items  int
 	cuts   []cut
 	moved  []moved
-	places []place // of the updates' blocks, in order; offsets are the batch's
+	places []place // the positions of the updates' blocks, in order and relative to the start of the batch
 }
 
-// cut is the front of a group's log as the batch has it.
+// compaction is the new first index of a group, as recorded in the batch.
 type cut struct {
 	group *group
 	first raft.Index
 }
 
-// moved is a block that the batch takes along from an older segment.
+// movedBlock is a block that the batch copies from an older segment.
 type moved struct {
 	group *group
 	first raft.Index
@@ -43,7 +44,7 @@ func (o *out) reset() {
 	o.cuts, o.moved, o.places = o.cuts[:0], o.moved[:0], o.places[:0]
 }
 
-// item appends an item with these bytes.
+// addItem appends an item and returns the offset of its data in the batch.
 func (o *out) item(kind itemKind, group raft.GroupID, data []byte) (offset int) {
 	at := len(o.buf)
 	o.buf = append(appendItem(o.buf, kind, group), data...)
@@ -51,7 +52,7 @@ func (o *out) item(kind itemKind, group raft.GroupID, data []byte) (offset int) 
 	return at + itemHeaderSize
 }
 
-// number appends an item that is one number.
+// addUint64 appends an item whose data is one integer.
 func (o *out) number(kind itemKind, group raft.GroupID, value uint64) {
 	at := len(o.buf)
 	o.buf = binary.BigEndian.AppendUint64(appendItem(o.buf, kind, group), value)
@@ -101,8 +102,9 @@ func (l *Log) validate(updates []persistentlog.Update) error {
 	return persistentlog.Validate(updates, l.spineOf)
 }
 
-// write makes one batch of the noted compactions, the blocks that are to be taken along, and the updates, which have been
-// validated, and puts them in force once it is durable. The caller holds writer.
+// writeBatch writes one batch that contains the pending compactions, any blocks that the cleaner copies, and the
+// updates. Once the batch is durable, writeBatch applies it to the in-memory state. The caller must hold writeMu and
+// must have validated the updates.
 func (l *Log) write(updates []persistentlog.Update) error {
 	o := &l.out
 	o.reset()
@@ -121,7 +123,7 @@ func (l *Log) write(updates []persistentlog.Update) error {
 	return l.retire()
 }
 
-// add lays out one update, in the order in which Spine.Apply carries it out.
+// addUpdate appends the items of one update, in the order in which GroupMetadata.Apply applies them.
 func (o *out) add(u *persistentlog.Update) {
 	at := len(o.buf)
 	if u.Hard != nil {
@@ -151,8 +153,8 @@ func (o *out) add(u *persistentlog.Update) {
 	}
 }
 
-// commit writes the batch under way to the newest segment and makes it durable; at is where it begins. After an error
-// nothing is in force and the fence is up.
+// commitBatch writes the current batch to the newest segment, syncs it, and returns its offset. If commitBatch fails,
+// the in-memory state is unchanged and the store accepts no more writes.
 func (l *Log) commit() (at int64, err error) {
 	o := &l.out
 	o.buf = padBatch(o.buf, 0)
@@ -178,7 +180,7 @@ func (l *Log) commit() (at int64, err error) {
 	return at, l.acknowledge(number, sum)
 }
 
-// append writes to the end of a segment and syncs.
+// appendAndSync writes b at the end of a segment and syncs the file. It does not advance seg.usedBytes.
 func (l *Log) append(seg *segment, b []byte) error {
 	if l.fence.Down() {
 		return l.fence.Check()
@@ -197,7 +199,7 @@ func (l *Log) append(seg *segment, b []byte) error {
 	return nil
 }
 
-// acknowledge tells the witness that a save is durable.
+// markDurable records a durable save in the sync marker.
 func (l *Log) acknowledge(number uint64, sum uint32) error {
 	if err := l.fence.Do("record the save in", l.witness.Path(), func() error { return l.witness.Note(number, sum) }); err != nil {
 		return err
@@ -206,10 +208,11 @@ func (l *Log) acknowledge(number uint64, sum uint32) error {
 	return nil
 }
 
-// head is the segment that is written to.
+// newestSegment returns the segment that receives new batches.
 func (l *Log) head() *segment { return l.files[len(l.files)-1] }
 
-// settle puts in force what the batch at an offset of the newest segment says. The caller holds mu.
+// applyBatch applies a durable batch to the in-memory state. at is the batch's offset in the newest segment. The caller
+// must hold mu.
 func (l *Log) settle(updates []persistentlog.Update, at uint32) {
 	o, head := &l.out, l.head()
 	for _, c := range o.cuts {
@@ -242,7 +245,7 @@ func (l *Log) settle(updates []persistentlog.Update, at uint32) {
 	}
 }
 
-// cut drops the blocks before an index.
+// dropBlocksBefore removes the blocks that precede index first from the group's block index.
 func (g *group) cut(first raft.Index) {
 	if first == g.spine.Next() {
 		g.index.clear()

@@ -15,14 +15,14 @@ import (
 
 const scanBytes = 1 << 20
 
-// scan reads batches of a segment, one behind the other.
+// batchScanner reads the batches of a segment in order.
 type scan struct {
 	file vfs.File
 	salt uint64
-	size int64 // of the file
-	at   int64 // where the next batch begins
+	size int64 // the size of the file
+	at   int64 // the offset of the next batch
 
-	buf   []byte // bytes of the file from bufAt on
+	buf   []byte // cached bytes of the file, starting at bufOffset
 	bufAt int64
 }
 
@@ -34,7 +34,7 @@ func newScan(file vfs.File, salt uint64, at int64) (*scan, error) {
 	return &scan{file: file, salt: salt, size: info.Size(), at: at}, nil
 }
 
-// bytes returns n bytes from offset at on, fewer at the file's end. They are valid until the next call.
+// readRange returns n bytes from offset at, or fewer at the end of the file. The bytes are valid until the next call.
 func (s *scan) bytes(at int64, n int) ([]byte, error) {
 	n = int(max(min(int64(n), s.size-at), 0))
 	if at < s.bufAt || at+int64(n) > s.bufAt+int64(len(s.buf)) {
@@ -54,8 +54,9 @@ func (s *scan) bytes(at int64, n int) ([]byte, error) {
 	return s.buf[from : from+n], nil
 }
 
-// next reads the batch at the current place and goes behind it. The error is errNoBatch if none stands there, or matches
-// errBadBatch, or is one of the disk. raw is the batch as it stands, valid until the next call.
+// nextBatch reads the batch at the current offset and advances past it. raw is the encoded batch, and is valid until
+// the next call. The error is errNoBatch if there is no complete batch, matches errBadBatch if the batch is malformed,
+// and is otherwise an I/O error.
 func (s *scan) next() (b batch, raw []byte, err error) {
 	head, err := s.bytes(s.at, batchHeaderSize)
 	if err != nil {
@@ -75,9 +76,10 @@ func (s *scan) next() (b batch, raw []byte, err error) {
 	return b, raw, nil
 }
 
-// follower looks behind the current place, where no batch reads, for anything that was written later: the header of a batch
-// with the segment's salt, whatever else of it reads. A batch is written only when the one before it has been synced. The salt
-// is random, so nothing else can look like it: no earlier life of the file, and no command of a client.
+// findLaterBatch searches the rest of the file for a batch header with the segment's salt, even if that batch is
+// otherwise damaged. A batch is written only after the previous one is synced, so a match proves that the unreadable
+// batch at the current offset was durable. The salt is random, so neither old contents of the file nor a client's
+// command can produce a false match.
 func (s *scan) follower() (at int64, found bool, err error) {
 	salt := binary.BigEndian.AppendUint64(nil, s.salt)
 	const saltAt = 8
@@ -109,8 +111,9 @@ func isNotExist(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 
 func isTooShort(err error) bool { return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) }
 
-// readHeader reads the header of a segment and checks that it is what the file's name and the store say. What does not
-// read, or belongs to another segment, is errNoHeader: the file is of no segment yet, or damaged.
+// readHeader reads a segment's header and checks it against the file's name and the store id. The error matches
+// errNoHeader if the header is unreadable or belongs to another segment, which means that the file is either unused or
+// damaged.
 func (l *Log) readHeader(seg *segment) (h header, err error) {
 	file, err := seg.reader(l.fs)
 	if err != nil {

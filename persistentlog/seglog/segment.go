@@ -23,17 +23,17 @@ type segment struct {
 	number uint64
 	salt   uint64
 	path   string
-	begin  int64 // where its first batch behind the checkpoint begins; known of the newest one
-	used   int64 // up to where batches stand
-	room   int64 // up to where they may stand before another segment follows; known of the newest one
+	begin  int64 // the offset of the first batch after the checkpoint; set only for the newest segment
+	used   int64 // the offset at which the last batch ends
+	room   int64 // the size at which the log moves on to a new segment; set only for the newest segment
 
-	// The log's mu guards these.
-	live    int64 // bytes of blocks that the index points to
-	count   int   // how many they are
-	readers int   // calls that are reading it; it is not used again meanwhile
+	// Log.mu guards the next three fields.
+	live    int64 // the total size of the blocks that the index refers to
+	count   int   // the number of those blocks
+	readers int   // the number of reads in progress; the file is not recycled until they finish
 
 	opening sync.Mutex
-	file    vfs.File // nil: not open
+	file    vfs.File // nil until the file is opened
 }
 
 func segmentName(number uint64) string { return fmt.Sprintf("%016x%s", number, segmentSuffix) }
@@ -48,7 +48,7 @@ func parseSegmentName(name string) (number uint64, ok bool) {
 	return number, err == nil && number > 0 && segmentName(number) == name
 }
 
-// reader returns the open file, which is for reading only unless the segment is the newest.
+// openForRead returns the segment's file, and opens it read-only if it is not open yet.
 func (s *segment) reader(f vfs.FS) (vfs.File, error) {
 	s.opening.Lock()
 	defer s.opening.Unlock()
@@ -62,7 +62,7 @@ func (s *segment) reader(f vfs.FS) (vfs.File, error) {
 	return s.file, nil
 }
 
-// openWrite opens the file for writing.
+// openForWrite reopens the segment's file for reading and writing.
 func (s *segment) openWrite(f vfs.FS) error {
 	s.opening.Lock()
 	defer s.opening.Unlock()
@@ -91,7 +91,8 @@ func (s *segment) close() error {
 	return file.Close()
 }
 
-// roomOf returns how long a segment of an earlier run may get: as long as its file was made.
+// capacityOf returns the capacity of a segment that was created before Open. A preallocated segment is filled only up
+// to the length of its file.
 func (l *Log) roomOf(seg *segment) (int64, error) {
 	most := int64(l.options.SegmentBytes)
 	if l.options.PrepareSegments == 0 {

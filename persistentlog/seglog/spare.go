@@ -12,35 +12,36 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// sparesMax bounds how many used segments wait for another life.
+// sparesMax limits how many old segment files are kept for reuse, unless Options.PrepareSegments is larger.
 const sparesMax = 2
 
-// spares are files that will be segments: used ones, and, if it is wished, new ones of zeros. What stands in them is of no
-// consequence, because a segment's salt is drawn when its life begins.
+// sparePool manages the files that will become future segments: recycled segment files and, if Options.PrepareSegments
+// is set, new zero-filled ones. Their old contents do not matter, because every new segment gets a new salt.
 type spares struct {
 	log  *Log
 	want int
 	pace *storedir.Pace
-	work chan struct{} // one slot: one may be missing
-	done chan struct{} // closed when the goroutine has ended
+	work chan struct{} // signals that a spare file may be needed; has a buffer of one
+	done chan struct{} // closed when the background goroutine has exited
 	stop chan struct{}
 	once sync.Once
 
 	mu    sync.Mutex
 	files []spareFile
-	next  uint64 // in the name of the next one
-	room  int64  // how long the next segment is to be
-	// during is how much of the log is written while that is prepared: a quarter of the segment before it.
+	next  uint64 // the number used in the most recent file name
+	room  int64  // the capacity of the next segment
+	// paceBytes is how much the log may grow while a spare file is being filled: a quarter of the newest segment.
 	during int64
 }
 
-// spareFile is one that is ready.
+// spareFile is a file that is ready to become a segment.
 type spareFile struct {
 	path string
 	size int64
 }
 
-// startSpares finds out how long the newest segment may get, and has the next one prepared if it is time for that.
+// startSparePool sets the capacity of the newest segment and creates the pool. If the segment is already full enough,
+// it starts preparing the next file.
 func (l *Log) startSpares(names []string) (err error) {
 	head := l.head()
 	if head.room, err = l.roomOf(head); err != nil {
@@ -54,7 +55,8 @@ func (l *Log) startSpares(names []string) (err error) {
 	return nil
 }
 
-// newSpares takes over what an earlier run left in the directory: ready ones. Others are removed.
+// newSparePool creates the pool. names lists the spare files left by an earlier process; the pool adopts those that are
+// complete and large enough, and removes the rest.
 func newSpares(l *Log, names []string) *spares {
 	s := &spares{
 		log: l, want: l.options.PrepareSegments, room: l.options.roomAfter(l.head().room),
@@ -84,7 +86,7 @@ func newSpares(l *Log, names []string) *spares {
 	return s
 }
 
-// remove deletes a file that is of no use. That it does not go is no failure of the store: it is tried again at the next Open.
+// removeObsolete deletes a file that is no longer needed. A failure is only logged, because the next Open tries again.
 func (l *Log) remove(path string) {
 	if err := l.fs.Remove(path); err != nil {
 		l.options.Logger.Warn("seglog: cannot remove file", "path", path, "error", err)
@@ -102,7 +104,8 @@ func (s *spares) run() {
 		for s.missing() {
 			if err := s.make(); err != nil {
 				if !errors.Is(err, storedir.ErrStopped) {
-					// Not a failure of the store: it goes on with files that grow, only slower. A full disk must not fence it.
+					// The store can continue without spare files, only with slower syncs. In particular, a full disk
+					// must not stop the store here.
 					s.log.options.Logger.Warn("seglog: cannot preallocate a segment", "dir", s.log.segments, "error", err)
 				}
 				break
@@ -143,11 +146,13 @@ func (s *spares) make() error {
 	return nil
 }
 
-// give takes a segment that is not needed any more, under the fence. It is closed.
+// recycle turns a closed, obsolete segment into a spare file, or deletes it if the pool has no use for it. A failure
+// stops the store.
 func (s *spares) give(seg *segment) error {
 	l := s.log
 	size := seg.used
-	if info, err := l.fs.Stat(seg.path); err == nil { // after an error, the rename or removal below fails too
+	// If Stat fails, the rename or removal below fails too and reports the error.
+	if info, err := l.fs.Stat(seg.path); err == nil {
 		size = info.Size()
 	}
 	s.mu.Lock()
@@ -166,8 +171,9 @@ func (s *spares) give(seg *segment) error {
 	return nil
 }
 
-// wake has a new one made if too few are ready. It is called when the newest segment is partly full: a store that is hardly
-// written to needs none, and one that begins has better things to do with its disk.
+// requestSpare asks the background goroutine to prepare a file if too few are ready. The log calls it only once the
+// newest segment is partly full: an idle store needs no spare, and a starting store should not compete with itself for
+// the disk.
 func (s *spares) wake() {
 	select {
 	case s.work <- struct{}{}:
@@ -175,8 +181,9 @@ func (s *spares) wake() {
 	}
 }
 
-// take makes a spare the file of a new segment and opens it; without one the file is a new one that grows. The name is
-// durable when it returns, and nothing was written to the file: after a crash it is seen to be of no segment yet.
+// assignFile gives a new segment its file and opens it. It uses a spare file if one is ready, and otherwise creates an
+// empty file. When assignFile returns, the file's name is durable but the file has no valid header, so recovery after a
+// crash ignores it.
 func (s *spares) take(seg *segment) error {
 	l := s.log
 	s.mu.Lock()
@@ -208,7 +215,7 @@ func (s *spares) take(seg *segment) error {
 	return seg.openWrite(l.fs)
 }
 
-// close ends the goroutine. What it was writing is removed by the next run.
+// close stops the background goroutine. The next Open removes any half-written file.
 func (s *spares) close() {
 	if s == nil {
 		return

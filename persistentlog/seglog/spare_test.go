@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// spareFiles returns what stands ready in a store on the machine's own file system.
+// spareFiles returns the spare files of a store on the real file system.
 func spareFiles(t *testing.T, dir string) []string {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(dir, segmentsName, "*"+spareSuffix))
@@ -21,8 +21,8 @@ func spareFiles(t *testing.T, dir string) []string {
 	return names
 }
 
-// A store that is hardly written to takes little room, and one that is written to does not have to grow a file for it: the next
-// segment is ready, and twice as long, up to the full size.
+// An idle store should use little disk space, and a busy store should never have to grow a file. The next segment is
+// therefore prepared in advance, at twice the size of the previous one until the full size is reached.
 func TestNextSegmentIsPreparedAndTwiceAsLong(t *testing.T) {
 	options := Options{SegmentBytes: 1 << 20}
 	dir := formatDisk(t, options)
@@ -69,7 +69,7 @@ func TestEmptyStoreIsSmall(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-// bytesIn adds up the files in a directory and below it.
+// totalFileBytes returns the total size of the files in a directory tree.
 func bytesIn(t *testing.T, dir string) (bytes int64) {
 	t.Helper()
 	require.NoError(t, filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {

@@ -25,7 +25,7 @@ func (l *Log) Stats() Stats {
 		BytesMoved: l.movedBytes.Load(), BytesRead: l.readBytes.Load(), Fenced: l.fence.Check(),
 		FromReserve: l.reserve.Shorts(),
 	}
-	l.writer.Lock() // used is the writer's
+	l.writer.Lock() // writeMu guards usedBytes.
 	defer l.writer.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()

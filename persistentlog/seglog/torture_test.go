@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/logtest"
 )
 
-// victim is a logtest.Victim.
+// tortureTarget adapts a storetest.Victim to logtest.Victim.
 type victim struct{ *storetest.Victim }
 
 func (v victim) Copy() (logtest.Victim, error) {
@@ -19,7 +19,7 @@ func (v victim) Copy() (logtest.Victim, error) {
 	return victim{copied}, err
 }
 
-// TestTorturedLogLosesNothingSilently runs logtest.Torture: see there for what it holds a log to.
+// See logtest.Torture for the properties that this test checks.
 func TestTorturedLogLosesNothingSilently(t *testing.T) {
 	var toll logtest.Toll
 	runs := uint64(*tortures)
@@ -29,8 +29,8 @@ func TestTorturedLogLosesNothingSilently(t *testing.T) {
 	for seed := *firstSeed; seed < *firstSeed+runs; seed++ {
 		prepared := func(f vfs.FS) (persistentlog.PersistentLog, error) {
 			options := testOptions(f)
-			options.PrepareSegments = int(seed % 3) // a third of the runs is on growing files,
-			options.SegmentBytes <<= seed % 3       // and the others have segments that double in size
+			options.PrepareSegments = int(seed % 3) // A third of the runs use files that grow.
+			options.SegmentBytes <<= seed % 3       // In the other runs, segments double in size.
 			return Open(storetest.Dir, options)
 		}
 		one, err := logtest.Torture(func() (logtest.Victim, error) { return victim{storetest.NewVictim(freshMem(t), prepared)}, nil }, seed)

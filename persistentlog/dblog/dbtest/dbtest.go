@@ -45,7 +45,7 @@ func Check(o Options) error {
 	return found.err
 }
 
-// findings implements logtest.T.
+// errorRecorder implements logtest.T by recording the reported error.
 type findings struct{ err error }
 
 func (*findings) Helper()                             {}
@@ -61,7 +61,8 @@ func (o Options) open(name string, create bool) (dblog.Database, error) {
 	return o.Open(place)
 }
 
-// end crashes a database if that is wanted and possible, and closes it otherwise.
+// closeOrCrash simulates a crash of the database if crash is true and Options.Crash is set. Otherwise it closes the
+// database.
 func (o Options) end(db dblog.Database, crash bool) error {
 	if !crash || o.Crash == nil {
 		return db.Close()
@@ -71,7 +72,7 @@ func (o Options) end(db dblog.Database, crash bool) error {
 }
 
 func newStoreID() (id raft.StoreID) {
-	_, _ = rand.Read(id[:]) // never fails, as its documentation says
+	_, _ = rand.Read(id[:]) // rand.Read is documented never to fail.
 	return id
 }
 
@@ -84,7 +85,7 @@ type store struct {
 	db       *database
 }
 
-// database is a Database whose Close can be a crash.
+// crashableDatabase is a Database whose Close can simulate a crash.
 type database struct {
 	dblog.Database
 	options Options

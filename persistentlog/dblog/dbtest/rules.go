@@ -11,15 +11,17 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/dblog"
 )
 
-// probe is a database with the content that it must have. It finds what a log would tolerate or report obscurely.
+// ruleChecker compares a database with its expected contents. It finds violations that a log would either tolerate or
+// report with an unclear error.
 type probe struct {
 	options Options
 	name    string
-	db      dblog.Database // nil while it is closed
+	db      dblog.Database // nil while the database is closed
 	want    map[string][]byte
 }
 
-// keys are in order. They break comparisons of signed bytes, of C strings and of lengths.
+// trickyKeys are in ascending order. They expose databases that compare keys as signed bytes, as C strings or by
+// length.
 var keys = []string{"\x00", "\x01", "\x01\x00", "\x01\x00\x01", "\x01\x00\x02", "\x01\xff", "A", "a", "\x80", "\xfe", "\xff"}
 
 func between(from, to int) dblog.Range {
@@ -67,7 +69,7 @@ func checkRules(o Options) (err error) {
 	return nil
 }
 
-// write stores a version of some of the keys.
+// writeKeys deletes the given ranges and stores a new version of the selected keys.
 func (p *probe) write(deleted []dblog.Range, version byte, which ...int) error {
 	for _, r := range deleted {
 		maps.DeleteFunc(p.want, func(key string, _ []byte) bool { return key >= string(r.From) && key < string(r.To) })
@@ -120,7 +122,8 @@ func (p *probe) failedWrites() error {
 	return nil
 }
 
-// compare reads every range. A database may return only its first records.
+// compareAllRanges reads every possible range and checks the result. A database may return only the first records of a
+// range.
 func (p *probe) compare() error {
 	same := func(a, b dblog.Record) bool { return bytes.Equal(a.Key, b.Key) && bytes.Equal(a.Value, b.Value) }
 	for from := range keys {

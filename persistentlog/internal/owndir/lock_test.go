@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storetest"
 )
 
-// busy requires that a directory is refused, and returns who is said to have it.
+// requireInUse checks that Acquire refuses the directory, and returns the error that identifies the holder.
 func busy(t *testing.T, dir string) *owndir.InUseError {
 	t.Helper()
 	_, err := owndir.Acquire(dir)
@@ -22,8 +22,8 @@ func busy(t *testing.T, dir string) *owndir.InUseError {
 	return inUse
 }
 
-// The lock of a file on Unix ends when its process closes any descriptor of that file. A refused opener in the same
-// process must not end it: the second process, which is this test again, has to be refused afterwards.
+// A refused attempt in the same process must not release the lock. The test checks this by running itself as a second
+// process, which must be refused too.
 func TestDirectoryHasOneOpenerWhateverPathNamesIt(t *testing.T) {
 	if dir := os.Getenv("OWNDIR_TEST_SECOND"); dir != "" {
 		if who := busy(t, dir); runtime.GOOS == "linux" {
@@ -53,7 +53,7 @@ func TestDirectoryHasOneOpenerWhateverPathNamesIt(t *testing.T) {
 	}
 }
 
-// A directory that was removed and made anew is another one, also if the file system gives it the same number.
+// The new directory must count as a different one, even on a file system that reuses inode numbers.
 func TestDirectoryInThePlaceOfARemovedOneIsAnotherOne(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("a directory that is open cannot be removed")

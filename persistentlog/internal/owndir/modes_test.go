@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storetest"
 )
 
-// shared makes a directory with a file and a directory in it, all of which the group may write to.
+// groupWritableDir creates a directory with a subdirectory and a file, all of them group-writable.
 func shared(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "log")
@@ -37,7 +37,7 @@ func TestOwnerTakesTheDirectoryBackFromTheGroup(t *testing.T) {
 	require.False(t, changed)
 }
 
-// Read permissions may be given on purpose, for example to a backup.
+// An operator may grant read permission on purpose, for example to a backup program.
 func TestDirectoryThatOthersOnlyReadStaysAsItIs(t *testing.T) {
 	dir := shared(t)
 	require.NoError(t, os.Chmod(dir, 0o755))
@@ -52,7 +52,7 @@ func TestDirectoryThatOthersOnlyReadStaysAsItIs(t *testing.T) {
 func TestDirectoryThatAChmodDoesNotMakeSafeIsRefused(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		root   bool // only root can prepare it
+		root   bool // Only root can set up this case.
 		damage func(dir string) error
 		says   string
 	}{
@@ -70,7 +70,7 @@ func TestDirectoryThatAChmodDoesNotMakeSafeIsRefused(t *testing.T) {
 			}
 			dir := shared(t)
 			require.NoError(t, c.damage(dir))
-			for range 2 { // a second start must not pass over what the first one has found
+			for range 2 { // A second start must report the same problem again.
 				_, err := owndir.TakeBack(dir)
 				require.ErrorContains(t, err, c.says)
 			}

@@ -14,8 +14,8 @@ const (
 	allWrite    fs.FileMode = 0o002
 	dirMode     fs.FileMode = 0o700
 	fileMode    fs.FileMode = 0o600
-	// halfMode is the directory's until everything in it has been looked at. The group cannot use it, for want of the
-	// right to enter, and whoever starts after a refusal or a crash sees that the walk has to be done again.
+	// inProgressMode is the directory's mode while MakePrivate checks its contents. The group cannot enter the
+	// directory, but its write bit stays set, so the next start repeats the check after an error or a crash.
 	halfMode fs.FileMode = 0o720
 )
 
@@ -48,7 +48,8 @@ func TakeBack(dir string) (changed bool, err error) {
 		return false, refuse("%s has mode %#o and belongs to user %d, but this process runs as user %d: "+
 			"run it as user %d, or run chown -R %d %s", dir, info.Mode().Perm(), owner, self, owner, self, dir)
 	}
-	// The directory comes first, and each one in it before what it holds: nobody can add anything behind the walk.
+	// WalkDir restricts each directory before it lists the contents, so no other user can add a file that the walk
+	// would miss.
 	err = fs.WalkDir(root.FS(), ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -68,8 +69,8 @@ func TakeBack(dir string) (changed bool, err error) {
 	return true, err
 }
 
-// refusal is the error for a directory that another user could have changed. It matches fs.ErrPermission, so that a
-// caller can tell it from a failure that passes by itself.
+// unsafeDirError is the error for a directory that another user could have modified. It matches fs.ErrPermission, so
+// that a caller can distinguish it from a temporary failure.
 type refusal struct{ text string }
 
 func (r *refusal) Error() string { return r.text }
@@ -78,7 +79,7 @@ func (r *refusal) Unwrap() error { return fs.ErrPermission }
 
 func refuse(format string, args ...any) error { return &refusal{text: fmt.Sprintf(format, args...)} }
 
-// takeBack does it for one file or directory.
+// makeEntryPrivate checks the type and owner of one file or directory, and removes its group and other permissions.
 func takeBack(root *os.Root, path string, entry fs.DirEntry, owner int) error {
 	info, err := entry.Info()
 	if err != nil {
@@ -98,7 +99,9 @@ func takeBack(root *os.Root, path string, entry fs.DirEntry, owner int) error {
 	switch its := ownerOf(info); its {
 	case owner, os.Geteuid():
 		return root.Chmod(path, mode)
-	case 0: // root could change it anyway, and nobody else can take it back
+	// A file that belongs to root is accepted: root could modify the store anyway, and only root can change the file's
+	// mode.
+	case 0:
 		return nil
 	default:
 		return refuse("%s belongs to user %d, not to the store's owner (user %d), and other users could write to its directory: "+

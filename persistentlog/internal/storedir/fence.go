@@ -23,7 +23,7 @@ type Fence struct {
 	name   string
 	logger *slog.Logger
 	down   atomic.Bool
-	// closing says that nobody is patient any more.
+	// closing is true once the store is being closed, so writes stop waiting for free space.
 	closing atomic.Bool
 
 	mu       sync.Mutex
@@ -126,8 +126,8 @@ func (f *Fence) Stuck() string {
 	return strings.Join(names, "; ")
 }
 
-// WithTimeout runs shut, which closes a store, and waits up to timeout for it to finish. On timeout, the error lists
-// the file system calls that are still in progress.
+// CloseWithTimeout runs closeStore and waits up to timeout for it to finish. On timeout, the error lists the file
+// system calls that are still in progress.
 func (f *Fence) WithTimeout(dir string, timeout time.Duration, shut func() error) error {
 	f.closing.Store(true)
 	done := make(chan error, 1)

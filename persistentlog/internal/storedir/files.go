@@ -32,7 +32,7 @@ func WriteFile(f vfs.FS, dir, name string, b []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = file.Write(bytes.Clone(b)) // Write may change what it is given (vfs.File)
+	_, err = file.Write(bytes.Clone(b)) // vfs.File allows Write to modify its argument.
 	if err == nil {
 		err = file.Sync()
 	}
@@ -89,7 +89,7 @@ func WriteZeros(f vfs.FS, path string, size int64, next func(done int64) error) 
 				return errors.Join(err, file.Close())
 			}
 		}
-		clear(zeros) // Write may change what it is given (vfs.File)
+		clear(zeros) // vfs.File allows Write to modify its argument.
 		if _, err := file.Write(zeros[:min(left, zerosBytes)]); err != nil {
 			return errors.Join(err, file.Close())
 		}

@@ -36,7 +36,7 @@ func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Another Format may have had the lock meanwhile, and have made a store that must stay.
+	// Check again: another Format may have created a store just before this one got the lock.
 	if names, err = f.List(dir); err != nil {
 		err = fmt.Errorf("%s: cannot format %s: %w", k.Name, dir, err)
 	} else {
@@ -48,7 +48,8 @@ func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 	return lock, nil
 }
 
-// vacant refuses a directory with a store, or with what no interrupted Format has left.
+// checkEmpty returns an error if the directory contains a store, or anything that an interrupted Format cannot have
+// left behind.
 func (k Kind) vacant(dir string, names, own []string) error {
 	foreign, unfinished := "", false
 	for _, name := range names {
@@ -99,7 +100,7 @@ func Finish(f vfs.FS, dir string) error {
 }
 
 // CheckFormatted returns nil if dir contains a store. The error matches ErrNotFormatted if there is no store, or
-// ErrDamaged if a store has lost its identity file. A witness file without an identity file indicates such a loss,
+// ErrDamaged if a store has lost its identity file. A sync marker without an identity file indicates such a loss,
 // unless the temporary identity file of an interrupted Format is present.
 func (k Kind) CheckFormatted(f vfs.FS, dir string) error {
 	var there [3]bool

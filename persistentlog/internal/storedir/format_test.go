@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// TestADirectoryIsClaimedWhereThoseAboveCannotBeSynced has a directory that somebody else has made, below one that may not be read and
-// one on a file system that knows no sync. A disk that fails is no such thing.
+// Claim must succeed if a parent directory is unreadable or is on a file system without sync. An I/O error must still
+// fail it.
 func TestADirectoryIsClaimedWhereThoseAboveCannotBeSynced(t *testing.T) {
 	for _, c := range []struct {
 		kind errorfs.OpKind
@@ -38,7 +38,7 @@ func TestADirectoryIsClaimedWhereThoseAboveCannotBeSynced(t *testing.T) {
 	}
 }
 
-// lateFS runs something just before a lock is taken.
+// lockHookFS calls a function just before a lock is taken.
 type lateFS struct {
 	vfs.FS
 	before func()
@@ -49,8 +49,8 @@ func (f lateFS) Lock(name string) (io.Closer, error) {
 	return f.FS.Lock(name)
 }
 
-// TestAStoreThatAnotherFormatHasJustMadeStays has two processes format one directory: both find it empty, and one has
-// the lock first.
+// Two processes format the same directory. Both find it empty, and the one that gets the lock second must not overwrite
+// the first one's store.
 func TestAStoreThatAnotherFormatHasJustMadeStays(t *testing.T) {
 	mem := vfs.NewMem()
 	late := lateFS{mem, func() {

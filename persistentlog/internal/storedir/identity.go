@@ -93,7 +93,7 @@ func (k Kind) NewIdentity(id persistentlog.Identity) (persistentlog.Identity, er
 	return id, k.checkIdentity(id)
 }
 
-// checkIdentity refuses what is not chosen yet.
+// checkIdentity returns an error if any of the three ids is zero.
 func (k Kind) checkIdentity(id persistentlog.Identity) error {
 	missing := ""
 	switch {

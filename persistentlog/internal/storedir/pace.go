@@ -10,8 +10,8 @@ import (
 // Pace throttles the zero-filling of a spare file to the rate at which the log is written. Writing 64 MiB of zeros in
 // one burst would delay every concurrent save.
 type Pace struct {
-	written atomic.Int64 // bytes of the log so far
-	mark    atomic.Int64 // how many of them somebody waits for
+	written atomic.Int64 // the number of bytes written to the log so far
+	mark    atomic.Int64 // the value of writtenBytes that Prepare is waiting for
 	reached chan struct{}
 }
 
@@ -47,7 +47,7 @@ func (p *Pace) Prepare(f vfs.FS, path string, size, during int64, stop <-chan st
 	})
 }
 
-// wait waits until the log has so many bytes.
+// waitForWrites waits until the given total number of bytes has been written to the log.
 func (p *Pace) wait(mark int64, stop <-chan struct{}) error {
 	p.mark.Store(mark)
 	defer p.mark.Store(math.MaxInt64)

@@ -23,20 +23,21 @@ import (
 const ReserveName = storefile.ReserveName
 
 const (
-	// reserveShare is which part of a file system a reserve may take, and of the room that there is when it is first
-	// made.
+	// reserveShareDivisor limits the reserve to a quarter of the file system. A new reserve is also limited to a
+	// quarter of the free space.
 	reserveShare = 4
-	// reserveMargin is which part of the reserve has to be free beside it: what is written until the next look.
+	// marginDivisor sets the margin to a quarter of the reserve's size. The margin is the free space that must remain
+	// next to the reserve, to absorb the writes between two checks.
 	reserveMargin = 4
-	// reservePieces is how many files the reserve has. They are given up one by one.
+	// reservePieces is the number of files in the reserve. They are released one at a time.
 	reservePieces = 8
 	reservePage   = 4 << 10
-	// reserveAgain is how long after a piece could not be made it is tried again, though no more is free.
+	// allocateRetryDelay is how long to wait before retrying a failed allocation if the free space has not grown.
 	reserveAgain = time.Minute
 	noiseBytes   = 1 << 20
-	// lookShare bounds what looks before writes may cost: one part in so many of the time. Another process can take
-	// all that is free within milliseconds, and then the reserve has to go before the log's next write and not after
-	// it.
+	// checkIntervalFactor limits free space checks before writes to about 1/20 of the elapsed time. The checks must be
+	// frequent: another process can fill the disk within milliseconds, and the reserve should be released before the
+	// log's next write fails.
 	lookShare   = 20
 	reserveMark = "oarlock reserve\n"
 )
@@ -47,25 +48,25 @@ type Reserve struct {
 	fs   vfs.FS
 	dir  string
 	path string
-	work atomic.Int64 // what the log's own background work may need
+	work atomic.Int64 // the space that the log's background work may need
 
-	spent  atomic.Int64 // since the last look,
-	step   atomic.Int64 // after which there is another one, at any rate
-	next   atomic.Int64 // when there is one before the next write, in Unix time
-	scarce atomic.Bool  // nothing of the reserve is left, and hardly anything beside it
+	spent  atomic.Int64 // the bytes written since the last free space check
+	step   atomic.Int64 // the value of spentBytes that forces the next check
+	next   atomic.Int64 // the time after which the next write triggers a check, in Unix nanoseconds
+	scarce atomic.Bool  // true if the reserve is used up and the disk has almost no free space
 	shorts atomic.Uint64
-	alarm  chan struct{} // has one when a write of the log found no room
+	alarm  chan struct{} // receives a value when a log write hits a full disk
 
 	mu       sync.Mutex
-	besides  int64 // what Look was told last
+	besides  int64 // the argument of the most recent call to Look
 	opened   bool
-	max      int64                // how large the reserve is to be
-	noted    int64                // what its file says of that
-	held     [reservePieces]int64 // how large each piece is
+	max      int64                // the size that the reserve should have
+	noted    int64                // the target size that is recorded in the reserve's file
+	held     [reservePieces]int64 // the current size of each piece
 	full     bool
-	denied   bool      // a write of the log found no room, and the reserve was not whole again since
-	failed   int64     // free bytes when a piece could not be made last: not tried again before there are more
-	failedAt time.Time // when that was
+	denied   bool      // true from a log write that hit a full disk until the reserve is complete again
+	failed   int64     // the free bytes when an allocation last failed; retries wait for more than this
+	failedAt time.Time // the time of that failure
 }
 
 // NewReserve returns the reserve for the store in dir, or nil if the file system does not report free space. work is
@@ -106,7 +107,8 @@ func (r *Reserve) Shorts() uint64 {
 // Alarm implements persistentlog.RoomAlarm.
 func (r *Reserve) Alarm() <-chan struct{} { return r.alarm }
 
-// short notes that a write of the log found no room. It is logged once, until the reserve is whole again.
+// recordDiskFull records that a log write hit a full disk, and raises the alarm. It logs only the first such write
+// until the reserve is complete again.
 func (r *Reserve) short(fence *Fence, path string, err error) {
 	r.shorts.Add(1)
 	r.mu.Lock()
@@ -123,13 +125,13 @@ func (r *Reserve) short(fence *Fence, path string, err error) {
 	}
 }
 
-// yield gives up one piece of the reserve for a write of the log that found no room. It reports false where none is left.
+// releasePiece deletes one piece of the reserve to make space for a log write. It returns false if no piece is left.
 func (r *Reserve) yield() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for k := reservePieces - 1; k >= 0; k-- {
 		there := r.held[k] > 0
-		if !r.opened { // before the first look nobody knows what an earlier run left
+		if !r.opened { // Before the first check, pieceBytes does not include the files of an earlier process.
 			there, _ = Exists(r.fs, r.piece(k))
 		}
 		if there && r.fs.Remove(r.piece(k)) == nil {
@@ -145,7 +147,8 @@ func (r *Reserve) Look(besides int64) (s persistentlog.RoomState, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.besides = besides
-	if r.failed != 0 && time.Since(r.failedAt) >= reserveAgain { // not in Spend, where it could end a snapshot
+	// Only Look retries. If Spend did, a failed allocation would abort a snapshot.
+	if r.failed != 0 && time.Since(r.failedAt) >= reserveAgain {
 		r.failed = 0
 	}
 	return r.look()
@@ -184,15 +187,15 @@ func (r *Reserve) look() (s persistentlog.RoomState, err error) {
 	}
 	room := free + r.size()
 	switch affordable := room / reserveShare; {
-	case r.max > want || affordable >= want: // less suffices, or there is room for what is wanted now
+	case r.max > want || affordable >= want: // The target shrinks, or the disk has space for the full target.
 		r.max = want
-	case affordable >= 2*r.max: // there is room for some of it
+	case affordable >= 2*r.max: // The disk has space to grow the target part of the way.
 		r.max = affordable
 	}
 	margin := max(r.max/reserveMargin, reservePage)
-	end := r.max + 2*margin // of being full
-	// A disk on which a write found no room was full, though the log may have freed a file since. A user's share of a disk
-	// may be used up while the disk has room: then the reserve cannot be made again.
+	end := r.max + 2*margin // The disk counts as full until this much space is available.
+	// A write that hit a full disk proves that the disk was full, even if the log has freed a file since. If a quota is
+	// exhausted, the disk still reports free space, but recreating the reserve fails.
 	r.full = room < r.max+margin || (r.full || r.denied) && room < end || r.denied && r.failed != 0
 	err = r.resize(free, margin)
 	r.denied = r.denied && r.size() < r.max
@@ -223,8 +226,9 @@ func (r *Reserve) size() (all int64) {
 
 func (r *Reserve) piece(k int) string { return fmt.Sprintf("%s.%d", r.path, k+1) }
 
-// open finds what there is of the reserve. A store that has none yet may have run well with little room for years: it
-// reserves a part of what there is, so that it is not taken for full.
+// loadFromDisk reads the recorded target size and the sizes of the existing pieces. A store without a recorded target
+// may have run well on a nearly full disk for years, so it reserves only a share of the free space and is not reported
+// as full.
 func (r *Reserve) open(want, free int64) error {
 	r.max = min(want, free/reserveShare)
 	b, err := ReadSmallFile(r.fs, r.path)
@@ -249,7 +253,7 @@ func (r *Reserve) open(want, free int64) error {
 	return nil
 }
 
-// resize gives up what may be needed within the next moment, and makes the reserve whole where there is room.
+// resize releases pieces if the free space is below the margin, and recreates missing pieces if there is enough space.
 func (r *Reserve) resize(free, margin int64) error {
 	each := (r.max + reservePieces - 1) / reservePieces
 	for k := reservePieces - 1; k >= 0; k-- {
@@ -277,8 +281,7 @@ func (r *Reserve) resize(free, margin int64) error {
 	return nil
 }
 
-// make makes one piece. Its blocks are allocated, and where that takes writing them they hold bytes that no file
-// system can leave out.
+// createPiece creates piece k of the reserve and makes sure that it occupies size bytes of disk blocks.
 func (r *Reserve) make(k int, size int64) (err error) {
 	if r.noted != r.max {
 		b := binary.BigEndian.AppendUint64([]byte(reserveMark), uint64(r.max))
@@ -326,8 +329,8 @@ func writeNoise(file vfs.File, size int64) error {
 	return file.SyncData()
 }
 
-// spacious returns an error if size more bytes of a file that a store can do without would take more than half of what is
-// free: such a file must never bring about the full disk that stops the store.
+// checkSpaceForOptionalFile returns an error if writing size more bytes would use more than half of the free space. An
+// optional file must never cause the full disk that stops the store.
 func spacious(f vfs.FS, dir string, size int64) error {
 	usage, err := f.GetDiskUsage(dir)
 	if free := clamp(usage.AvailBytes); err == nil && free < 2*size {

@@ -15,11 +15,11 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// smallDisk is a disk in memory on which others have some bytes, and the files of a store the rest.
+// smallDisk is an in-memory disk of limited size that the store shares with other programs.
 type smallDisk struct {
 	*vfs.MemFS
 	total, others int64
-	refuse        bool // no file gets another byte
+	refuse        bool // if true, writes to new files fail with ENOSPC
 }
 
 func (d *smallDisk) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
@@ -60,8 +60,8 @@ func look(t *testing.T, r persistentlog.Room) persistentlog.RoomState {
 	return s
 }
 
-// The marks, in order: nothing to say, low, full, reserve given up piece by piece, and back: full ends higher than it
-// began.
+// As the disk fills, the state goes from normal to low to full, and the reserve is released piece by piece. When space
+// is freed again, the full state ends at a higher threshold than the one at which it began.
 func TestReserveIsGivenUpStepByStepAndMadeAgain(t *testing.T) {
 	d, r := reserveOn(t, 8000*kib)
 	s := look(t, r)
@@ -69,7 +69,7 @@ func TestReserveIsGivenUpStepByStepAndMadeAgain(t *testing.T) {
 	require.False(t, s.Low || s.Full)
 	var fullAt, overAt int64
 	pieces := make(map[int64]bool)
-	for ; d.others < d.total-20*kib; d.others += 20 * kib { // nobody can have what the reserve holds
+	for ; d.others < d.total-20*kib; d.others += 20 * kib { // Other programs take 20 KiB more in each step.
 		if s = look(t, r); s.Full && fullAt == 0 {
 			fullAt = s.Free + s.Reserve
 			require.EqualValues(t, 800*kib, s.ReserveMax)
@@ -78,7 +78,7 @@ func TestReserveIsGivenUpStepByStepAndMadeAgain(t *testing.T) {
 		require.True(t, s.Low || s.Free > 800*kib)
 		pieces[s.Reserve] = true
 	}
-	freed := int64(-20 * kib) // since the last look
+	freed := int64(-20 * kib) // the bytes freed since the last call to Look
 	require.Zero(t, s.Reserve)
 	require.Greater(t, len(pieces), 4, "all at once")
 	for ; d.others > 0 && s.Full; d.others -= 20 * kib {
@@ -96,7 +96,6 @@ func TestReserveIsGivenUpStepByStepAndMadeAgain(t *testing.T) {
 	require.EqualValues(t, 800*kib, s.Reserve)
 }
 
-// To free what is said is enough.
 func TestFreeingWhatIsMissingIsEnough(t *testing.T) {
 	d, r := reserveOn(t, 8000*kib)
 	look(t, r)
@@ -107,8 +106,8 @@ func TestFreeingWhatIsMissingIsEnough(t *testing.T) {
 	require.False(t, look(t, r).Full)
 }
 
-// A store that has lived with little room is not taken for full when it gets a reserve, and one whose reserve was
-// used up is still full after a restart.
+// A store that has always had little free space must not be reported as full when it first gets a reserve. A store that
+// has used up its reserve must still be full after a restart.
 func TestReserveFindsItselfAgain(t *testing.T) {
 	d, r := reserveOn(t, 8000*kib)
 	d.others = d.total - 400*kib
@@ -126,8 +125,8 @@ func TestReserveFindsItselfAgain(t *testing.T) {
 	require.EqualValues(t, 800*kib, look(t, again).ReserveMax, "there is room for all that is wanted now")
 }
 
-// What is written between two looks gives up the reserve by itself; and when all is gone, who is not the log itself
-// is told to stop.
+// Spend must release the reserve without waiting for the next Look. Once the reserve is gone, Spend must return
+// ErrNoSpace to stop optional writes.
 func TestSpendingGivesUpTheReserveInTime(t *testing.T) {
 	d, r := reserveOn(t, 8000*kib)
 	look(t, r)
@@ -143,7 +142,7 @@ func TestSpendingGivesUpTheReserveInTime(t *testing.T) {
 	require.Zero(t, r.size())
 }
 
-// A reserve that cannot be made is no failure, leaves nothing behind and is not tried again and again.
+// A failed allocation must leave no files behind, and must not be retried until the free space grows.
 func TestReserveThatCannotBeMadeTakesNothing(t *testing.T) {
 	d, r := reserveOn(t, 8000*kib)
 	d.refuse = true
@@ -158,7 +157,7 @@ func TestReserveThatCannotBeMadeTakesNothing(t *testing.T) {
 	require.Positive(t, look(t, r).Reserve)
 }
 
-// fillingDisk is one on which others write all the time.
+// fillingDisk is a disk on which other programs take more space at every check.
 type fillingDisk struct{ *smallDisk }
 
 func (d fillingDisk) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
@@ -166,7 +165,7 @@ func (d fillingDisk) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
 	return d.smallDisk.GetDiskUsage(dir)
 }
 
-// A file is prepared for as long as the log needs for its bytes. What was free when that began proves nothing.
+// Preparing a file can take a long time, so a free space check at the start is not enough.
 func TestPreparingAFileEndsWhenOthersFillTheDisk(t *testing.T) {
 	d, _ := reserveOn(t, 8000*kib)
 	require.ErrorIs(t, NewPace().Prepare(fillingDisk{d}, "store/spare", 2048*kib, 0, nil), persistentlog.ErrNoRoom)
@@ -175,8 +174,8 @@ func TestPreparingAFileEndsWhenOthersFillTheDisk(t *testing.T) {
 	require.Empty(t, names, "the unfinished file takes room")
 }
 
-// What keeps a reserve from being made may end without a change of what is free: somebody raises the user's share of
-// the disk, for example. The store must not stay full for that.
+// The cause of a failed allocation can disappear without any change in free space, for example when a quota is raised.
+// The store must not stay full in that case.
 func TestReserveIsTriedAgainThoughNoMoreIsFree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d, r := reserveOn(t, 8000*kib)
@@ -201,7 +200,6 @@ func TestNothingIsKnownOfADiskThatTellsNothing(t *testing.T) {
 	require.Nil(t, NewReserve(vfs.NewMem(), "store", 1))
 }
 
-// The noise must not be what a file system can compress.
 func TestNoiseIsNoZeros(t *testing.T) {
 	d := vfs.NewMem()
 	f, err := d.Create("noise", vfs.WriteCategoryUnspecified)
@@ -222,7 +220,7 @@ func TestNoiseIsNoZeros(t *testing.T) {
 	}
 }
 
-// The reserve may be eaten in spite of all. Whoever reads the error has to know where to make room.
+// A write can fail on a full disk despite the reserve. The error must then tell the operator where to free space.
 func TestFenceOfAFullDiskSaysWhereToMakeRoom(t *testing.T) {
 	f := Kind{Name: "log"}.NewFence(slog.New(slog.DiscardHandler))
 	f.Fail("write", "/data/log/7", fmt.Errorf("write: %w", syscall.ENOSPC))
@@ -230,12 +228,14 @@ func TestFenceOfAFullDiskSaysWhereToMakeRoom(t *testing.T) {
 	require.ErrorContains(t, f.Check(), "free space on the file system of that path, then start the server again")
 }
 
-// Another process takes all that is free at once. The log's next write, however small, must find room all the same.
+// Another process takes all free space at once. Even a tiny log write must then trigger a check that releases the
+// reserve.
 func TestReserveGoesBeforeTheNextWriteWhereOthersTookAll(t *testing.T) {
 	d, r := reserveOn(t, 8000*kib)
 	look(t, r)
 	d.others = d.total - r.size() - 4*kib
-	for tries := 0; ; tries++ { // the next look is a few times as long away as the last one took
+	// The next check is due after a multiple of the previous check's duration, so keep writing until it happens.
+	for tries := 0; ; tries++ {
 		require.NoError(t, r.Spend(1))
 		usage, err := d.GetDiskUsage("store")
 		require.NoError(t, err)

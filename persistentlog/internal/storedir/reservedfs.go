@@ -10,17 +10,18 @@ import (
 )
 
 const (
-	// roomWait is how long a write waits for room after the whole reserve was used. Until then the server lives and
-	// answers reads, and snapshots, compactions or an operator may free some.
+	// diskFullTimeout is how long a write waits for free space after the reserve is used up. Meanwhile the server keeps
+	// answering reads, and a snapshot, a compaction or an operator may free some space.
 	roomWait  = 10 * time.Second
 	roomPause = 5 * time.Millisecond
 )
 
-// reservedFS is the file system of the log's own files. A call that fails because the disk is full is repeated with
-// room from the reserve.
+// reservedFS is the file system for the log's essential files. If a call fails because the disk is full, reservedFS
+// releases part of the reserve and repeats the call.
 //
-// That is safe for calls that only add to what a later sync makes durable: nothing was promised yet, and a write says
-// how many of its bytes were taken. A sync is never repeated: after a failed one it is unknown what the disk has.
+// Repeating is safe for calls whose effect becomes durable only with a later sync: nothing has been acknowledged yet,
+// and a failed write reports how many bytes it wrote. A failed sync is never repeated, because the state of the disk is
+// then unknown.
 type reservedFS struct {
 	vfs.FS
 	reserve *Reserve
@@ -49,13 +50,13 @@ func IsNoRoom(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// insist runs a call, and repeats it where it fails for want of room.
+// callWithRetry runs call, and repeats it if it fails because the disk is full.
 func (f *reservedFS) insist(path string, call func() error) error {
 	return f.repeat(path, call(), call)
 }
 
-// repeat repeats a call that failed with err while there is no room and the reserve, or a little patience, can help.
-// After another failure of the store nothing is repeated.
+// retryWhileFull repeats a call that failed with err, as long as the disk is full. It first releases the reserve piece
+// by piece, and then waits up to diskFullTimeout. It stops as soon as the store has failed for another reason.
 func (f *reservedFS) repeat(path string, err error, call func() error) error {
 	if !IsNoRoom(err) {
 		return err
@@ -76,7 +77,7 @@ func (f *reservedFS) repeat(path string, err error, call func() error) error {
 	return err
 }
 
-// open runs a call that gives a file.
+// openWithRetry is like callWithRetry for a call that opens a file.
 func (f *reservedFS) open(name string, call func() (vfs.File, error)) (file vfs.File, err error) {
 	err = f.insist(name, func() (err error) {
 		file, err = call()
@@ -88,7 +89,7 @@ func (f *reservedFS) open(name string, call func() (vfs.File, error)) (file vfs.
 	return &reservedFile{File: file, fs: f, path: name}, nil
 }
 
-// Unwrap lets Pebble find the file system beneath.
+// Unwrap returns the underlying file system, as vfs.FS requires.
 func (f *reservedFS) Unwrap() vfs.FS { return f.FS }
 
 func (f *reservedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
@@ -133,7 +134,7 @@ func (f *reservedFile) WriteAt(p []byte, at int64) (int, error) {
 	})
 }
 
-// write hands over p, and after a write that found no room what of it is left.
+// writeWithRetry writes p. If the disk is full, it releases space and writes the remaining bytes.
 func (f *reservedFile) write(p []byte, write func([]byte) (int, error)) (int, error) {
 	n, err := write(p)
 	if err == nil || !IsNoRoom(err) || !canResumeWrite(f.File) {

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// moodyFile takes half of what it is given, and says that the disk is full, as long as others do not free any.
+// shortWriteFile writes only half of the bytes and returns ENOSPC while its isFull function returns true.
 type moodyFile struct {
 	vfs.File
 	full func() bool
@@ -45,7 +45,8 @@ func (d moodyFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) 
 	return moodyFile{f, d.full, d.fd}, err
 }
 
-// writeOnFull writes to a disk that is full until full says that it is not, with a reserve.
+// writeOnFullDisk writes 16 bytes through a reservedFS to a disk that is full while the function full returns true. It
+// returns what reached the file.
 func writeOnFull(t *testing.T, fd uintptr, fence *Fence, full func(r *Reserve) bool) (written string, r *Reserve, err error) {
 	d, r := reserveOn(t, 8000*kib)
 	look(t, r)
@@ -64,7 +65,7 @@ func writeOnFull(t *testing.T, fd uintptr, fence *Fence, full func(r *Reserve) b
 
 func newFence() *Fence { return Kind{Name: "log"}.NewFence(slog.New(slog.DiscardHandler)) }
 
-// A write that was cut short goes on where it ended, with no more of the reserve than it takes.
+// A short write must continue at the right offset, and must release only as much of the reserve as it needs.
 func TestWriteThatWasCutShortGoesOnWithTheReserve(t *testing.T) {
 	written, r, err := writeOnFull(t, vfs.InvalidFd, newFence(), func(r *Reserve) bool { return r.size() > 500*kib })
 	require.NoError(t, err)
@@ -74,7 +75,8 @@ func TestWriteThatWasCutShortGoesOnWithTheReserve(t *testing.T) {
 	require.Len(t, r.Alarm(), 1)
 }
 
-// When the reserve is used up a write waits for room, and not for ever; nor at all in a log that is being closed.
+// Once the reserve is used up, a write waits for free space until diskFullTimeout. It does not wait if the log is being
+// closed.
 func TestWriteWaitsForRoomForALimitedTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
@@ -99,7 +101,7 @@ func TestWriteWaitsForRoomForALimitedTime(t *testing.T) {
 	})
 }
 
-// After another failure nothing may reach the disk, a write that waits for room included.
+// After any failure nothing may reach the disk, not even a write that was already waiting for free space.
 func TestNothingIsRepeatedAfterAnotherFailure(t *testing.T) {
 	fence, calls := newFence(), 0
 	_, r, err := writeOnFull(t, vfs.InvalidFd, fence, func(*Reserve) bool {
@@ -113,7 +115,8 @@ func TestNothingIsRepeatedAfterAnotherFailure(t *testing.T) {
 	require.Positive(t, r.size())
 }
 
-// Where a write may return the error of an earlier one, whose bytes are lost then, it is not repeated.
+// On some file systems, a write can return the error of an earlier write whose bytes are lost. procfs stands in for
+// such a file system here.
 func TestWriteIsNotRepeatedWhereItsErrorMayBeAnEarlierOnes(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("no other file system is known to be there")
@@ -131,8 +134,8 @@ func TestWriteIsNotRepeatedWhereItsErrorMayBeAnEarlierOnes(t *testing.T) {
 	require.EqualValues(t, 800*kib, r.size())
 }
 
-// A user's share of a disk may be used up while the disk has room. The server is full then, until the reserve can be
-// made again.
+// A quota can be exhausted while the disk still has free space. The store then counts as full until the reserve can be
+// recreated.
 func TestUsedUpQuotaIsAFullDisk(t *testing.T) {
 	d, r := reserveOn(t, 8000*kib)
 	look(t, r)

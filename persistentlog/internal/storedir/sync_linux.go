@@ -9,12 +9,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// yieldingFile is a file whose SyncData lets other goroutines have the processor at once. In an ordinary system call a
-// goroutine keeps it until the runtime notices that the call blocks. With few
-// processors, messages and results wait meanwhile (decision 48).
+// yieldingFile is a file whose SyncData immediately releases its processor to other goroutines. During an ordinary
+// system call, a goroutine keeps the processor until the runtime notices that the call blocks. With few processors,
+// that delays messages and results (decision 48).
 type yieldingFile struct{ vfs.File }
 
-// withYieldingSync wraps a file of the operating system.
+// withYieldingSync wraps file in a yieldingFile, unless it is an in-memory file.
 func withYieldingSync(file vfs.File) vfs.File {
 	if file.Fd() == vfs.InvalidFd {
 		return file
@@ -29,7 +29,8 @@ func (f yieldingFile) SyncData() error {
 	return nil
 }
 
-// fdatasync must not grow its stack, or call the race detector, while it has no processor.
+// fdatasync makes the system call without holding a processor. In that state it must not grow its stack or call the
+// race detector, hence the directives.
 //
 //go:nosplit
 //go:norace
@@ -40,7 +41,7 @@ func fdatasync(fd uintptr) syscall.Errno {
 	return errno
 }
 
-// The runtime keeps these two for other packages: https://go.dev/issue/67401.
+// The runtime keeps these two functions available for go:linkname: https://go.dev/issue/67401.
 
 //go:linkname entersyscallblock runtime.entersyscallblock
 func entersyscallblock()

@@ -32,7 +32,7 @@ type Witness struct {
 	path   string
 	store  raft.StoreID
 	now    func() time.Time
-	newest int // the slot that holds number
+	newest int // the slot that contains the newest save
 	number uint64
 	sum    uint32
 	synced time.Time
@@ -54,7 +54,7 @@ func CreateWitness(f vfs.FS, dir string, store raft.StoreID, number uint64, sum 
 // error matches ErrDamaged.
 func (k Kind) OpenWitness(f vfs.FS, dir string, store raft.StoreID, now func() time.Time) (_ *Witness, err error) {
 	w := &Witness{path: f.PathJoin(dir, WitnessName), store: store, now: now}
-	switch there, err := Exists(f, w.path); { // OpenReadWrite would make it
+	switch there, err := Exists(f, w.path); { // OpenReadWrite would create a missing file.
 	case err != nil:
 		return nil, fmt.Errorf("%s: cannot open %s: %w", k.Name, dir, err)
 	case !there:
@@ -126,7 +126,7 @@ func (w *Witness) Judge(place string, number uint64) (lost, err error) {
 		return nil, nil
 	}
 	w.lost = true
-	for range 2 { // one slot after the other, so that one of them reads whenever the power goes
+	for range 2 { // Write and sync the slots one at a time, so that a power failure leaves at least one intact.
 		if err := w.Note(w.number, w.sum); err != nil {
 			return lost, err
 		}
@@ -174,7 +174,7 @@ func (w *Witness) sync() error {
 	return w.file.SyncData()
 }
 
-// Close closes the witness file. If whole is true, meaning that the store has not failed, it syncs the file first.
+// Close closes the sync marker. If healthy is true, meaning that the store has not failed, it syncs the file first.
 func (w *Witness) Close(whole bool) error {
 	var err error
 	if whole {

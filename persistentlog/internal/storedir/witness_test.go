@@ -19,7 +19,7 @@ var testKind = Kind{Name: "testlog", Title: "oarlock test", Version: 1}
 
 var storeID = raft.StoreID{0x57, 15: 2}
 
-// clock is a clock that stands.
+// fakeClock is a clock that only the test advances.
 type clock struct{ at time.Time }
 
 func (c *clock) now() time.Time { return c.at }
@@ -64,7 +64,7 @@ func TestAWitnessIsSyncedOnceASecondAndWhenItIsClosed(t *testing.T) {
 	require.NoError(t, again.Close(true))
 }
 
-// TestATornSlotLeavesTheOneBefore damages each byte of what was written last.
+// The test corrupts each byte of the newest slot in turn.
 func TestATornSlotLeavesTheOneBefore(t *testing.T) {
 	mem, c := vfs.NewMem(), &clock{}
 	require.NoError(t, CreateWitness(mem, "/", storeID, 1, 0))
@@ -106,7 +106,8 @@ func TestAWitnessOfAnotherStoreIsDamage(t *testing.T) {
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
 }
 
-// TestALostEndIsWrittenDownBeforeAnythingElse has the power go after Judge: what it found is there, whatever is saved later.
+// The power fails right after CheckAndRecordLoss. The loss must stay recorded, even once later saves have higher
+// numbers.
 func TestALostEndIsWrittenDownBeforeAnythingElse(t *testing.T) {
 	mem, c := vfs.NewCrashableMem(), &clock{}
 	require.NoError(t, CreateWitness(mem, "/", storeID, 1, 0))
@@ -134,7 +135,8 @@ func TestALostEndIsWrittenDownBeforeAnythingElse(t *testing.T) {
 	}
 }
 
-// TestALostEndIsWrittenDownAgainWhereTheFirstAttemptFailed has the next process find in the system's memory what no sync made durable.
+// After a failed sync, the next process reads a record that exists only in the page cache. It must write that record
+// again.
 func TestALostEndIsWrittenDownAgainWhereTheFirstAttemptFailed(t *testing.T) {
 	mem, c := vfs.NewCrashableMem(), &clock{}
 	require.NoError(t, CreateWitness(mem, "/", storeID, 7, 70))
@@ -157,7 +159,6 @@ func TestALostEndIsWrittenDownAgainWhereTheFirstAttemptFailed(t *testing.T) {
 	require.True(t, w.HasLost())
 }
 
-// TestAWitnessThatCannotBeLookedForIsNotMissing fails the call that looks for the file.
 func TestAWitnessThatCannotBeLookedForIsNotMissing(t *testing.T) {
 	mem, c := vfs.NewMem(), &clock{}
 	failed := errors.New("the disk failed")

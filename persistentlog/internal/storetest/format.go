@@ -36,7 +36,8 @@ func KilledFormats(format func(vfs.FS) error, open Opener) (kills int, err error
 	}
 }
 
-// settleAndCut is the process after one that was killed, and the one after a power cut.
+// recoverAndCutPower acts as the process after the kill. It opens or formats the store and saves data, and then checks
+// that the data survives a power failure.
 func settleAndCut(mem *vfs.MemFS, format func(vfs.FS) error, open Opener) error {
 	l, err := open(mem)
 	if errors.Is(err, persistentlog.ErrNotFormatted) {

@@ -16,7 +16,7 @@ import (
 type History struct {
 	RNG         *rand.Rand
 	writers     map[raft.GroupID]*Writer
-	blocks      map[raft.GroupID][]raft.Block // as saved, truncated at whole blocks
+	blocks      map[raft.GroupID][]raft.Block // the saved blocks, from which a truncation point is chosen
 	want, tried map[raft.GroupID]expectation
 	// Crashing reports whether the disk's crash image is being captured or has been captured. A Save that returns after
 	// that point may be missing from the image.
@@ -63,7 +63,7 @@ func (h *History) save(l persistentlog.PersistentLog, updates []persistentlog.Up
 	return nil
 }
 
-// update appends some blocks, at times after cutting off some of those that stand.
+// randomUpdate returns an update that appends a few blocks, and sometimes replaces the last existing ones.
 func (h *History) update(id raft.GroupID) persistentlog.Update {
 	w := h.writers[id]
 	if w == nil {
@@ -88,7 +88,7 @@ func (h *History) update(id raft.GroupID) persistentlog.Update {
 	return u
 }
 
-// snapshot saves a pointer to a snapshot at the middle of the log and compacts up to it.
+// snapshotAndCompact saves a pointer to a snapshot in the middle of the log, and compacts the log up to it.
 func (h *History) snapshot(l persistentlog.PersistentLog, id raft.GroupID) error {
 	e := h.want[id]
 	if e.next-e.first < 4 {
@@ -149,7 +149,7 @@ func (h *History) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) err
 		return fmt.Errorf("the log begins at %d, but only entries before %d were compacted", got.first, want.first)
 	}
 	got.first, want.first, tried.first = 0, 0, 0
-	want.next, tried.next = max(want.next, 1), max(tried.next, 1) // a group that was never saved
+	want.next, tried.next = max(want.next, 1), max(tried.next, 1) // A group that was never saved has Next 1.
 	if got != want && got != tried {
 		return fmt.Errorf("got %+v, want %+v or %+v", got, want, tried)
 	}

@@ -25,10 +25,10 @@ type SmallDisk struct {
 
 	mu     sync.Mutex
 	rng    *rand.Rand
-	others int64 // bytes that other processes have
-	until  int   // growing writes until others take all that is free; negative: they do not
-	taken  int   // how often they did
-	sync   error // what syncs return
+	others int64 // the bytes that other processes occupy
+	until  int   // the file-extending writes left until the disk fills up; negative if not scheduled
+	taken  int   // how often the disk has been filled
+	sync   error // the error that syncs return, or nil
 }
 
 // NewSmallDisk returns a disk that is backed by mem and has a capacity of total bytes.
@@ -67,7 +67,7 @@ func (d *SmallDisk) FailSyncs(err error) {
 
 func (d *SmallDisk) free() int64 { return max(0, d.total-d.others-d.used(Dir)) }
 
-// used adds up files. One that goes meanwhile counts nothing.
+// usedBytes returns the total size of the files below dir. It ignores files that are removed during the call.
 func (d *SmallDisk) used(dir string) (bytes int64) {
 	names, _ := d.List(dir)
 	for _, name := range names {
@@ -117,7 +117,7 @@ type smallDiskFile struct {
 	vfs.File
 	disk *SmallDisk
 	name string
-	at   int64 // where Write goes on
+	at   int64 // the offset of the next Write
 }
 
 func (f *smallDiskFile) Write(p []byte) (int, error) {
@@ -130,7 +130,7 @@ func (f *smallDiskFile) WriteAt(p []byte, at int64) (int, error) {
 	return f.fit(p, at, func(part []byte) (int, error) { return f.File.WriteAt(part, at) })
 }
 
-// fit writes the part of p for which there is room.
+// writeWhatFits writes as much of p as fits on the disk, and returns ENOSPC if that is not all of it.
 func (f *smallDiskFile) fit(p []byte, at int64, write func([]byte) (int, error)) (int, error) {
 	d := f.disk
 	d.mu.Lock()
@@ -191,7 +191,7 @@ func LifeOnFullDisk(mem *vfs.MemFS, seed uint64, open, plain Opener) error {
 		}
 		if err == nil && life == 2 {
 			err = h.failSync(l, d)
-			_ = l.Close() // says that the sync failed
+			_ = l.Close() // Close reports the failed sync again.
 		} else {
 			err = errors.Join(err, l.Close())
 		}
@@ -202,19 +202,19 @@ func LifeOnFullDisk(mem *vfs.MemFS, seed uint64, open, plain Opener) error {
 	return h.Check(func() (persistentlog.PersistentLog, error) { return plain(mem) })
 }
 
-// entriesUnderWay is what may be saved after a disk was found to be full, as a server tells the log.
+// inFlightEntryBytes is the space for incoming entries that a server would pass to Look.
 const entriesUnderWay = 8 << 20
 
-// fill has others fill the disk while the history goes on.
+// runUntilFull continues the workload while simulated processes fill the disk, and then checks the store.
 func (h *History) fill(l persistentlog.PersistentLog, d *SmallDisk, plain Opener) error {
 	d.Free()
 	room := l.(persistentlog.Roomy).Room()
 	alarm := room.(persistentlog.RoomAlarm).Alarm()
 	select {
-	case <-alarm: // by what Open wrote
+	case <-alarm: // Discard an alarm that was raised during Open.
 	default:
 	}
-	_, _ = room.Look(entriesUnderWay) // after it the reserve is whole
+	_, _ = room.Look(entriesUnderWay) // The first call restores the reserve.
 	state, err := room.Look(entriesUnderWay)
 	if err != nil || state.Reserve < state.ReserveMax || state.Reserve == 0 {
 		return fmt.Errorf("the reserve is incomplete: %+v, %w", state, err)
@@ -230,11 +230,11 @@ func (h *History) fill(l persistentlog.PersistentLog, d *SmallDisk, plain Opener
 		}
 	}
 	select {
-	case <-alarm: // at once, but the write may be one of a goroutine of the log
+	case <-alarm: // The alarm can be late if the write came from a background goroutine.
 	case <-time.After(time.Minute):
 		return errors.New("a write ran out of space, but the store raised no alarm")
 	}
-	// The log itself may have freed a file since: then the reserve is whole again.
+	// The log may have freed a file in the meantime, in which case the reserve is complete again.
 	if state, err = room.Look(entriesUnderWay); err != nil || !state.Full && state.Reserve < state.ReserveMax {
 		return fmt.Errorf("the disk is full, but the store does not report it: %+v, %w", state, err)
 	}
@@ -245,7 +245,7 @@ func (h *History) fill(l persistentlog.PersistentLog, d *SmallDisk, plain Opener
 	return nil
 }
 
-// failSync has a sync find no room. Nothing may be saved after it.
+// checkSyncFailure makes one sync fail with ENOSPC, and checks that no save succeeds afterwards.
 func (h *History) failSync(l persistentlog.PersistentLog, d *SmallDisk) error {
 	d.FailSyncs(syscall.ENOSPC)
 	defer d.FailSyncs(nil)

@@ -29,7 +29,7 @@ type Store struct {
 	Mem  *vfs.MemFS
 	open func(vfs.FS) (persistentlog.PersistentLog, error)
 	log  persistentlog.PersistentLog
-	hook func(errorfs.Op) error // called before every call into the file system, under mu
+	hook func(errorfs.Op) error // called with mu held before every file system call
 	mu   sync.Mutex
 }
 

@@ -42,7 +42,8 @@ func Torture(mem *vfs.MemFS, seed uint64, open, plain Opener) error {
 	return nil
 }
 
-// live goes on with the history until the power is gone, and returns the disk that is left.
+// runUntilPowerFails continues the workload until a simulated power failure, and returns the disk as the failure left
+// it.
 func (h *History) live(mem *vfs.MemFS, seed uint64, life int, open Opener) (left *vfs.MemFS, cfg vfs.CrashCloneCfg, err error) {
 	var crashing, lost atomic.Bool
 	h.Crashing = crashing.Load
@@ -57,7 +58,7 @@ func (h *History) live(mem *vfs.MemFS, seed uint64, life int, open Opener) (left
 			}
 		}
 		if lost.Load() && op.Kind != errorfs.OpFileClose {
-			return ErrDisk // nothing happens after the power is gone
+			return ErrDisk // No call succeeds after the power failure.
 		}
 		return nil
 	}))
@@ -65,7 +66,7 @@ func (h *History) live(mem *vfs.MemFS, seed uint64, life int, open Opener) (left
 		for !lost.Load() && err == nil {
 			err = h.Step(l)
 		}
-		_ = l.Close() // the disk is gone; only what it holds matters
+		_ = l.Close() // Close fails after the power failure, and only the disk's contents matter.
 		if errors.Is(err, persistentlog.ErrDamaged) {
 			return nil, cfg, err
 		}
@@ -107,7 +108,7 @@ func LifeWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persis
 	if err != nil && !errors.Is(err, ErrDisk) {
 		return calls, fmt.Errorf("call %d: %w", at, err)
 	}
-	// What was reported as saved is there, on the disk as it is and on what a crash would have left of it.
+	// Every acknowledged save must exist, both on the disk as it is and after a crash.
 	for _, disk := range []*vfs.MemFS{mem.CrashClone(vfs.CrashCloneCfg{}), mem} {
 		if err := h.Check(func() (persistentlog.PersistentLog, error) { return plain(disk) }); err != nil {
 			return calls, fmt.Errorf("after an injected failure in call %d: %w", at, err)

@@ -19,14 +19,14 @@ import (
 type Victim struct {
 	mem  *vfs.MemFS
 	open Opener
-	log  persistentlog.PersistentLog // nil: none is open
+	log  persistentlog.PersistentLog // nil while the log is closed
 
 	mu      sync.Mutex
-	calls   int // until what is prepared happens
+	calls   int // the calls left until the scheduled fault
 	failing func(op errorfs.Op) error
 	tripped bool
-	cut     *vfs.MemFS // what a cut of power has left
-	dead    bool       // nothing reaches the disk any more
+	cut     *vfs.MemFS // the disk as the scheduled power failure left it
+	dead    bool       // if true, no call reaches the disk
 }
 
 // NewVictim returns a Victim that uses a copy of the formatted disk mem. open opens the log on a given file system.
@@ -37,7 +37,7 @@ func NewVictim(mem *vfs.MemFS, open Opener) *Victim {
 // Identity returns the identity that the store was formatted with.
 func (v *Victim) Identity() persistentlog.Identity { return Identity }
 
-// before is called before every call into the file system.
+// beforeCall injects the scheduled faults. It runs before every file system call.
 func (v *Victim) before(op errorfs.Op) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -65,7 +65,7 @@ func (v *Victim) Open() (persistentlog.PersistentLog, error) {
 	return log, nil
 }
 
-// prepare has trouble come at the n-th call of a kind.
+// scheduleFault arranges for fault to run at the nth call of the given kind.
 func (v *Victim) prepare(n int, kind errorfs.OpReadWrite, trouble func(op errorfs.Op) error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -99,7 +99,7 @@ func (v *Victim) CutPower(n int, seed uint64) {
 	})
 }
 
-// left is what is left when the power goes now.
+// crashImage returns the disk as a power failure at this moment would leave it.
 func (v *Victim) left(seed uint64) *vfs.MemFS {
 	rng := rand.New(rand.NewPCG(seed, 6))
 	return v.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(101), RNG: rng})
@@ -131,14 +131,14 @@ func (v *Victim) LosePower(seed uint64) error {
 	return nil
 }
 
-// bury closes what is left of a log when its process or its machine is gone, so that nothing of it leaks. None of its calls
-// reaches the disk.
+// abandonLog closes the log of a killed process or crashed machine, to free its resources. No call from the log reaches
+// the disk.
 func (v *Victim) bury() {
 	v.mu.Lock()
 	v.dead = true
 	v.mu.Unlock()
 	if v.log != nil {
-		_ = v.log.Close() // on a disk that is not there
+		_ = v.log.Close() // Close fails, because the disk rejects all calls.
 	}
 	v.Closed()
 }
@@ -221,7 +221,7 @@ func (v *Victim) Edit(name string, edit func([]byte) []byte) error {
 	case edited == nil:
 		return errors.Join(v.mem.Remove(path), storedir.SyncDir(v.mem, v.mem.PathDir(path)))
 	case slices.Equal(edited, content):
-		return nil // and what was not synced stays so
+		return nil // Do not write an unchanged file, so that its unsynced data stays unsynced.
 	}
 	return storedir.WriteFile(v.mem, v.mem.PathDir(path), v.mem.PathBase(path), edited)
 }
