@@ -100,7 +100,7 @@ torture: RUNS = 2000
 torture: tools ## test each log with disk errors, power loss and corruption: RUNS (2000) runs, starting at seed FROM (random)
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)"
 	@echo "To repeat these runs: make torture RUNS=$(RUNS) FROM=$(FROM)"
-	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestTortured -v -tortures=$(RUNS) -seed=$(FROM)
+	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestRandomFaultsCauseNoSilentDataLoss -v -tortures=$(RUNS) -seed=$(FROM)
 
 bench: tools ## compare speed and memory with etcd, other libraries and our goals (25 min); rewrites docs/performance.md
 	cd bench && $(GO) run . -markdown ../docs/performance.md

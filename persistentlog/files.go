@@ -24,15 +24,15 @@ type Files struct {
 	pieceBytes int64
 	syncBytes  int64
 
-	mu     sync.Mutex
-	active map[writing]bool // the snapshots that have an open writer
-	pins   map[string]int   // the number of open readers, by file name
-	doomed map[string]bool  // the files to remove when their last reader closes
+	mu             sync.Mutex
+	writers        map[snapshotKey]bool // the snapshots that have an open writer
+	openReaders    map[string]int       // the number of open readers, by file name
+	pendingRemoval map[string]bool      // the files to remove when their last reader closes
 }
 
 var _ Snapshots = (*Files)(nil)
 
-type writing struct {
+type snapshotKey struct {
 	group raft.GroupID
 	index raft.Index
 }
@@ -74,7 +74,7 @@ func OpenFiles(dir string, options FilesOptions) (*Files, error) {
 	}
 	f := &Files{
 		fs: options.FS, pieceBytes: int64(cmp.Or(options.PieceBytes, 256<<10)), syncBytes: int64(cmp.Or(options.SyncBytes, 4<<20)),
-		active: make(map[writing]bool), pins: make(map[string]int), doomed: make(map[string]bool),
+		writers: make(map[snapshotKey]bool), openReaders: make(map[string]int), pendingRemoval: make(map[string]bool),
 	}
 	if f.fs == nil {
 		disk, err := openDisk(dir, cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
@@ -83,7 +83,7 @@ func OpenFiles(dir string, options FilesOptions) (*Files, error) {
 		}
 		f.fs, f.dir = disk, dir
 	}
-	if err := f.recover(); err != nil {
+	if err := f.removeLeftovers(); err != nil {
 		return nil, errors.Join(err, f.fs.Close())
 	}
 	return f, nil
@@ -95,9 +95,9 @@ func (f *Files) Close() error { return f.fs.Close() }
 // A file name consists of the snapshot's index, a number that is unique within the group, and one of these suffixes. A
 // new file therefore never replaces a file that is being read.
 const (
-	suffixTaken    = ".tmp"      // a snapshot that this server is taking
-	suffixTransfer = ".partial"  // a snapshot that is being transferred from another server
-	suffixWhole    = ".snapshot" // a committed snapshot
+	suffixLocal     = ".tmp"      // a snapshot that this server is taking
+	suffixTransfer  = ".partial"  // a snapshot that is being transferred from another server
+	suffixCommitted = ".snapshot" // a committed snapshot
 )
 
 func groupDir(group raft.GroupID) string { return fmt.Sprintf("%016x", uint64(group)) }
@@ -107,17 +107,17 @@ func fileName(group raft.GroupID, index raft.Index, number uint64, suffix string
 }
 
 // snapshotFile describes a file in a group's directory. meta and layout are zero until loadHeader has read them.
-type stored struct {
+type snapshotFile struct {
 	name   string
 	index  raft.Index
 	number uint64
 	suffix string
 
 	meta   raft.SnapshotMeta
-	layout layout
+	layout fileLayout
 }
 
-func parseName(dir, name string) (stored, bool) {
+func parseFileName(dir, name string) (snapshotFile, bool) {
 	base, suffix := name, ""
 	if dot := strings.IndexByte(name, '.'); dot >= 0 {
 		base, suffix = name[:dot], name[dot:]
@@ -125,29 +125,29 @@ func parseName(dir, name string) (stored, bool) {
 	first, second, _ := strings.Cut(base, "-")
 	index, err := strconv.ParseUint(first, 16, 64)
 	number, err2 := strconv.ParseUint(second, 16, 64)
-	known := suffix == suffixTaken || suffix == suffixTransfer || suffix == suffixWhole
-	s := stored{name: dir + "/" + name, index: raft.Index(index), number: number, suffix: suffix}
+	known := suffix == suffixLocal || suffix == suffixTransfer || suffix == suffixCommitted
+	s := snapshotFile{name: dir + "/" + name, index: raft.Index(index), number: number, suffix: suffix}
 	return s, err == nil && err2 == nil && len(first) == 16 && known
 }
 
 // listFiles returns a group's snapshot files, newest first, without opening them. It omits files that are waiting for
 // removal.
-func (f *Files) scan(group raft.GroupID) ([]stored, error) {
+func (f *Files) listFiles(group raft.GroupID) ([]snapshotFile, error) {
 	dir := groupDir(group)
 	names, err := f.fs.List(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, f.failed("list", dir, err)
+		return nil, f.wrapError("list", dir, err)
 	}
-	var found []stored
+	var found []snapshotFile
 	for _, name := range names {
-		if s, ok := parseName(dir, name); ok && !f.doomed[s.name] {
+		if s, ok := parseFileName(dir, name); ok && !f.pendingRemoval[s.name] {
 			found = append(found, s)
 		}
 	}
-	slices.SortFunc(found, func(a, b stored) int {
+	slices.SortFunc(found, func(a, b snapshotFile) int {
 		return cmp.Or(cmp.Compare(b.index, a.index), cmp.Compare(b.number, a.number))
 	})
 	return found, nil
@@ -155,45 +155,45 @@ func (f *Files) scan(group raft.GroupID) ([]stored, error) {
 
 // loadHeader reads the file's header into s. It checks that the header matches the file's name and, for a committed
 // snapshot, that the file has the expected length.
-func (f *Files) describe(s *stored, group raft.GroupID) (err error) {
+func (f *Files) loadHeader(s *snapshotFile, group raft.GroupID) (err error) {
 	file, err := f.fs.Open(s.name, false)
 	if err != nil {
-		return f.failed("open", s.name, err)
+		return f.wrapError("open", s.name, err)
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
 	s.meta, s.layout, err = readHeader(file)
 	if err != nil {
-		return f.failed("read the header of", s.name, err)
+		return f.wrapError("read the header of", s.name, err)
 	}
 	if s.meta.Group != group || s.meta.Index != s.index {
-		return f.failed("read the header of", s.name, fmt.Errorf("%w: the header specifies group %d, index %d, which "+
+		return f.wrapError("read the header of", s.name, fmt.Errorf("%w: the header specifies group %d, index %d, which "+
 			"does not match the file's path", ErrDamaged, s.meta.Group, s.meta.Index))
 	}
-	if s.suffix != suffixWhole {
+	if s.suffix != suffixCommitted {
 		return nil
 	}
 	size, err := file.Size()
-	if err == nil && size != s.layout.file(s.meta.Size) {
-		err = fmt.Errorf("%w: the file has %d bytes instead of %d", ErrDamaged, size, s.layout.file(s.meta.Size))
+	if err == nil && size != s.layout.fileSize(s.meta.Size) {
+		err = fmt.Errorf("%w: the file has %d bytes instead of %d", ErrDamaged, size, s.layout.fileSize(s.meta.Size))
 	}
 	if err != nil {
-		return f.failed("check the length of", s.name, err)
+		return f.wrapError("check the length of", s.name, err)
 	}
 	return nil
 }
 
 // findCommitted returns the newest committed file of a snapshot.
-func (f *Files) find(meta raft.SnapshotMeta) (stored, error) {
-	files, err := f.scan(meta.Group)
+func (f *Files) findCommitted(meta raft.SnapshotMeta) (snapshotFile, error) {
+	files, err := f.listFiles(meta.Group)
 	if err != nil {
-		return stored{}, err
+		return snapshotFile{}, err
 	}
 	var damaged error
 	for _, s := range files {
-		if s.suffix != suffixWhole || s.index != meta.Index {
+		if s.suffix != suffixCommitted || s.index != meta.Index {
 			continue
 		}
-		if err := f.describe(&s, meta.Group); err != nil {
+		if err := f.loadHeader(&s, meta.Group); err != nil {
 			damaged = errors.Join(damaged, err)
 			continue
 		}
@@ -204,26 +204,26 @@ func (f *Files) find(meta raft.SnapshotMeta) (stored, error) {
 	// A file with the right index and an unreadable header may be the requested snapshot, so report it as damaged
 	// rather than missing.
 	if damaged != nil {
-		return stored{}, damaged
+		return snapshotFile{}, damaged
 	}
-	return stored{}, fmt.Errorf("%w: group %d, index %d, %d bytes", ErrNoSnapshot, meta.Group, meta.Index, meta.Size)
+	return snapshotFile{}, fmt.Errorf("%w: group %d, index %d, %d bytes", ErrNoSnapshot, meta.Group, meta.Index, meta.Size)
 }
 
 // List returns a group's committed snapshots, newest first. Unreadable snapshots are omitted and reported in the error.
 func (f *Files) List(group raft.GroupID) ([]raft.SnapshotMeta, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	files, err := f.scan(group)
+	files, err := f.listFiles(group)
 	if err != nil {
 		return nil, err
 	}
 	var metas []raft.SnapshotMeta
 	var damaged []error
 	for _, s := range files {
-		if s.suffix != suffixWhole {
+		if s.suffix != suffixCommitted {
 			continue
 		}
-		if err := f.describe(&s, group); err != nil {
+		if err := f.loadHeader(&s, group); err != nil {
 			damaged = append(damaged, err)
 			continue
 		}
@@ -239,23 +239,23 @@ func (f *Files) List(group raft.GroupID) ([]raft.SnapshotMeta, error) {
 func (f *Files) Remove(meta raft.SnapshotMeta) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.remove(meta, "")
+	return f.removeExcept(meta, "")
 }
 
 // removeExcept deletes all files of a snapshot except the one named keep. It also deletes files with the same index
 // whose header is damaged.
-func (f *Files) remove(meta raft.SnapshotMeta, but string) error {
-	files, err := f.scan(meta.Group)
+func (f *Files) removeExcept(meta raft.SnapshotMeta, keep string) error {
+	files, err := f.listFiles(meta.Group)
 	if err != nil {
 		return err
 	}
 	var failed []error
 	for _, s := range files {
-		written := s.suffix != suffixWhole && f.active[writing{meta.Group, s.index}]
-		if s.index != meta.Index || s.name == but || written || s.suffix == suffixTaken {
+		written := s.suffix != suffixCommitted && f.writers[snapshotKey{meta.Group, s.index}]
+		if s.index != meta.Index || s.name == keep || written || s.suffix == suffixLocal {
 			continue
 		}
-		switch err := f.describe(&s, meta.Group); {
+		switch err := f.loadHeader(&s, meta.Group); {
 		case s.meta.Same(meta), s.meta.IsZero() && errors.Is(err, ErrDamaged):
 			// A file with a damaged header can never be opened, so it is removed along with the snapshot.
 			failed = append(failed, f.removeFile(s.name))
@@ -267,50 +267,50 @@ func (f *Files) remove(meta raft.SnapshotMeta, but string) error {
 }
 
 func (f *Files) removeFile(name string) error {
-	if f.pins[name] > 0 {
-		f.doomed[name] = true
+	if f.openReaders[name] > 0 {
+		f.pendingRemoval[name] = true
 		return nil
 	}
 	if err := f.fs.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return f.failed("remove", name, err)
+		return f.wrapError("remove", name, err)
 	}
 	return nil
 }
 
-func (f *Files) unpin(name string) error {
+func (f *Files) releaseReader(name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.pins[name]--; f.pins[name] > 0 {
+	if f.openReaders[name]--; f.openReaders[name] > 0 {
 		return nil
 	}
-	delete(f.pins, name)
-	if !f.doomed[name] {
+	delete(f.openReaders, name)
+	if !f.pendingRemoval[name] {
 		return nil
 	}
-	delete(f.doomed, name)
+	delete(f.pendingRemoval, name)
 	return f.removeFile(name)
 }
 
 // removeLeftovers deletes the files that a crash left behind and that cannot be resumed: unfinished local snapshots,
 // and transfers with a damaged header. It runs before any reader or writer exists.
-func (f *Files) recover() error {
+func (f *Files) removeLeftovers() error {
 	dirs, err := f.fs.List(".")
 	if err != nil {
-		return f.failed("list", ".", err)
+		return f.wrapError("list", ".", err)
 	}
 	for _, dir := range dirs {
 		group, err := strconv.ParseUint(dir, 16, 64)
 		if err != nil || dir != groupDir(raft.GroupID(group)) {
 			continue // This entry is not a group directory.
 		}
-		files, err := f.scan(raft.GroupID(group))
+		files, err := f.listFiles(raft.GroupID(group))
 		if err != nil {
 			return err
 		}
 		for _, s := range files {
-			useless := s.suffix == suffixTaken
+			useless := s.suffix == suffixLocal
 			if s.suffix == suffixTransfer {
-				useless = errors.Is(f.describe(&s, raft.GroupID(group)), ErrDamaged)
+				useless = errors.Is(f.loadHeader(&s, raft.GroupID(group)), ErrDamaged)
 			}
 			if !useless {
 				continue
@@ -324,6 +324,6 @@ func (f *Files) recover() error {
 }
 
 // wrapError adds the operation and the file's full path to err, so that an operator can find the file.
-func (f *Files) failed(what, name string, err error) error {
+func (f *Files) wrapError(what, name string, err error) error {
 	return fmt.Errorf("persistentlog: cannot %s snapshot file %s: %w", what, filepath.Join(f.dir, name), err)
 }

@@ -15,10 +15,10 @@ func BenchmarkSnapshot(b *testing.B) {
 	f, err := persistentlog.OpenFiles(b.TempDir(), persistentlog.FilesOptions{})
 	require.NoError(b, err)
 	defer func() { require.NoError(b, f.Close()) }()
-	part := stream(1 << 20)
+	part := testData(1 << 20)
 	const parts = 64
 	take := func(b *testing.B, index raft.Index) raft.SnapshotMeta {
-		w, err := f.Create(meta(index))
+		w, err := f.Create(localMeta(index))
 		require.NoError(b, err)
 		for range parts {
 			_, err := io.Copy(w, bytes.NewReader(part))

@@ -17,9 +17,9 @@ import (
 )
 
 // workloadResult records the outcome of runWorkload.
-type diary struct {
-	committed map[raft.Index][]byte // the snapshots that were committed and not removed
-	trouble   error                 // the first error that was not injected
+type workloadResult struct {
+	committed     map[raft.Index][]byte // the snapshots that were committed and not removed
+	unexpectedErr error                 // the first error that was not injected
 }
 
 func openVFS(disk vfs.FS) (*persistentlog.Files, error) {
@@ -27,14 +27,14 @@ func openVFS(disk vfs.FS) (*persistentlog.Files, error) {
 	if err != nil {
 		return nil, err
 	}
-	return persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir, PieceBytes: piece, SyncBytes: 2 * piece})
+	return persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir, PieceBytes: testPieceBytes, SyncBytes: 2 * testPieceBytes})
 }
 
 // runWorkload takes, transfers, resumes, reads and removes snapshots. Like a server, it continues after errors.
-func history(disk vfs.FS, d *diary) {
+func runWorkload(disk vfs.FS, d *workloadResult) {
 	note := func(err error) {
-		if err != nil && !errors.Is(err, errorfs.ErrInjected) && d.trouble == nil {
-			d.trouble = err
+		if err != nil && !errors.Is(err, errorfs.ErrInjected) && d.unexpectedErr == nil {
+			d.unexpectedErr = err
 		}
 	}
 	f, err := openVFS(disk)
@@ -43,18 +43,18 @@ func history(disk vfs.FS, d *diary) {
 		return
 	}
 	save := func(index raft.Index, m raft.SnapshotMeta, b []byte) {
-		if _, err := write(f, m, b); err != nil {
+		if _, err := writeSnapshot(f, m, b); err != nil {
 			note(err)
 			return
 		}
 		d.committed[index] = b
 	}
-	save(1, meta(1), stream(3*piece+9))
-	save(2, meta(2), stream(piece))
+	save(1, localMeta(1), testData(3*testPieceBytes+9))
+	save(2, localMeta(2), testData(testPieceBytes))
 
-	b := stream(4*piece + 1)
-	for _, stop := range []int{2*piece + 50, 3 * piece} {
-		if w, err := f.Create(transferOf(3, b)); err != nil {
+	b := testData(4*testPieceBytes + 1)
+	for _, stop := range []int{2*testPieceBytes + 50, 3 * testPieceBytes} {
+		if w, err := f.Create(transferMeta(3, b)); err != nil {
 			note(err)
 		} else {
 			if at := int(w.Offset()); at < stop {
@@ -64,17 +64,17 @@ func history(disk vfs.FS, d *diary) {
 			note(w.Abort(true))
 		}
 	}
-	save(3, transferOf(3, b), b)
+	save(3, transferMeta(3, b), b)
 	if first, ok := d.committed[1]; ok {
-		back, err := read(f, transferOf(1, first), piece)
+		back, err := readSnapshot(f, transferMeta(1, first), testPieceBytes)
 		note(err)
-		if err == nil && !bytes.Equal(back, first[piece:]) {
+		if err == nil && !bytes.Equal(back, first[testPieceBytes:]) {
 			note(errors.New("wrong bytes were read"))
 		}
 		delete(d.committed, 1)
-		note(f.Remove(transferOf(1, first)))
+		note(f.Remove(transferMeta(1, first)))
 	}
-	save(3, transferOf(3, b), b) // Transfer the same snapshot again, although it exists.
+	save(3, transferMeta(3, b), b) // Transfer the same snapshot again, although it exists.
 	_, err = f.List(7)
 	note(err)
 	note(f.Close())
@@ -82,7 +82,7 @@ func history(disk vfs.FS, d *diary) {
 
 // verify opens the directory after a crash. Every committed snapshot must exist, and every existing snapshot must have
 // the right contents.
-func (d *diary) inspect(disk vfs.FS) error {
+func (d *workloadResult) verify(disk vfs.FS) error {
 	f, err := openVFS(disk)
 	if err != nil {
 		return err
@@ -94,32 +94,32 @@ func (d *diary) inspect(disk vfs.FS) error {
 	listed := make(map[raft.Index]bool)
 	for _, m := range list {
 		listed[m.Index] = true
-		if _, err := read(f, m, 0); err != nil {
+		if _, err := readSnapshot(f, m, 0); err != nil {
 			return fmt.Errorf("snapshot %d is listed and cannot be read: %w", m.Index, err)
 		}
 	}
 	for index, want := range d.committed {
-		back, err := read(f, transferOf(index, want), 0)
+		back, err := readSnapshot(f, transferMeta(index, want), 0)
 		if err != nil || !listed[index] || !bytes.Equal(back, want) {
 			return fmt.Errorf("snapshot %d was committed: listed %v, %d of %d bytes, error %w", index, listed[index], len(back), len(want), err)
 		}
 	}
 	// The transfer must be able to finish, whatever the crash left of it.
-	b := stream(4*piece + 1)
-	m, err := write(f, transferOf(3, b), b)
+	b := testData(4*testPieceBytes + 1)
+	m, err := writeSnapshot(f, transferMeta(3, b), b)
 	if err != nil {
 		return fmt.Errorf("the transfer did not go on: %w", err)
 	}
-	if back, err := read(f, m, 0); err != nil || !bytes.Equal(back, b) {
+	if back, err := readSnapshot(f, m, 0); err != nil || !bytes.Equal(back, b) {
 		return fmt.Errorf("the transfer went on to %d wrong bytes, error %w", len(back), err)
 	}
 	return f.Close()
 }
 
-func TestACrashAtAnyCallLosesNoCommittedSnapshotAndInventsNone(t *testing.T) {
+func TestCrashAtAnyCallKeepsCommittedSnapshotsIntact(t *testing.T) {
 	for percent := 0; percent <= 100; percent += 50 {
 		disk := vfs.NewCrashableMem()
-		d := &diary{committed: make(map[raft.Index][]byte)}
+		d := &workloadResult{committed: make(map[raft.Index][]byte)}
 		calls := 0
 		injector := errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind.ReadOrWrite() == errorfs.OpIsRead || op.Kind == errorfs.OpFileReadAt {
@@ -128,22 +128,22 @@ func TestACrashAtAnyCallLosesNoCommittedSnapshotAndInventsNone(t *testing.T) {
 			calls++
 			for seed := range uint64(4) {
 				clone := disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: percent, RNG: rand.New(rand.NewPCG(uint64(calls), seed))})
-				require.NoError(t, d.inspect(clone), "crash before call %d (%d of %s), %d percent of what was not synced kept", calls, op.Kind, op.Path, percent)
+				require.NoError(t, d.verify(clone), "crash before call %d (%d of %s), %d percent of what was not synced kept", calls, op.Kind, op.Path, percent)
 			}
 			return nil
 		})
-		history(errorfs.Wrap(disk, injector), d)
-		require.NoError(t, d.trouble)
+		runWorkload(errorfs.Wrap(disk, injector), d)
+		require.NoError(t, d.unexpectedErr)
 		require.Len(t, d.committed, 2)
 		require.Greater(t, calls, 40)
-		require.NoError(t, d.inspect(disk.CrashClone(vfs.CrashCloneCfg{})))
+		require.NoError(t, d.verify(disk.CrashClone(vfs.CrashCloneCfg{})))
 	}
 }
 
-func TestAnErrorAtAnyCallIsReportedAndLeavesWhatWasCommitted(t *testing.T) {
+func TestErrorAtAnyCallIsReportedAndKeepsCommittedSnapshots(t *testing.T) {
 	for at := 1; ; at++ {
 		disk := vfs.NewCrashableMem()
-		d := &diary{committed: make(map[raft.Index][]byte)}
+		d := &workloadResult{committed: make(map[raft.Index][]byte)}
 		calls := 0
 		injector := errorfs.InjectorFunc(func(errorfs.Op) error {
 			if calls++; calls == at {
@@ -151,10 +151,10 @@ func TestAnErrorAtAnyCallIsReportedAndLeavesWhatWasCommitted(t *testing.T) {
 			}
 			return nil
 		})
-		history(errorfs.Wrap(disk, injector), d)
-		require.NoError(t, d.trouble, "call %d failed", at)
-		require.NoError(t, d.inspect(disk.CrashClone(vfs.CrashCloneCfg{})), "call %d failed, then a crash", at)
-		require.NoError(t, d.inspect(disk), "call %d failed, then the next run", at)
+		runWorkload(errorfs.Wrap(disk, injector), d)
+		require.NoError(t, d.unexpectedErr, "call %d failed", at)
+		require.NoError(t, d.verify(disk.CrashClone(vfs.CrashCloneCfg{})), "call %d failed, then a crash", at)
+		require.NoError(t, d.verify(disk), "call %d failed, then the next run", at)
 		if calls < at {
 			require.Greater(t, at, 100, "the history makes more calls than that")
 			return
@@ -163,7 +163,7 @@ func TestAnErrorAtAnyCallIsReportedAndLeavesWhatWasCommitted(t *testing.T) {
 }
 
 // No write, sync or rename that a commit depends on may fail without the commit failing.
-func TestADiskThatFailsForGoodNeverCommits(t *testing.T) {
+func TestCommitFailsOnAPermanentlyFailingDisk(t *testing.T) {
 	for _, kind := range []errorfs.OpKind{errorfs.OpFileWriteAt, errorfs.OpFileSync, errorfs.OpRename, errorfs.OpOpenDir} {
 		on := false
 		disk := errorfs.Wrap(vfs.NewCrashableMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -174,9 +174,9 @@ func TestADiskThatFailsForGoodNeverCommits(t *testing.T) {
 		}))
 		f, err := openVFS(disk)
 		require.NoError(t, err)
-		w, err := f.Create(meta(1))
+		w, err := f.Create(localMeta(1))
 		require.NoError(t, err)
-		_, err = w.Write(stream(piece / 2))
+		_, err = w.Write(testData(testPieceBytes / 2))
 		require.NoError(t, err)
 		on = true
 		_, err = w.Commit()

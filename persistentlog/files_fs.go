@@ -20,7 +20,8 @@ type FS interface {
 	// Mkdir creates a directory. If the directory already exists, Mkdir does nothing. The directory is durable after
 	// SyncDir(".").
 	Mkdir(name string) error
-	// List returns the names in a directory, in any order. The error matches fs.ErrNotExist if there is no such directory.
+	// List returns the names in a directory, in any order. The error matches fs.ErrNotExist if there is no such
+	// directory.
 	List(dir string) ([]string, error)
 	// Create creates a file for reading and writing. It fails if the file exists.
 	Create(name string) (File, error)
@@ -67,7 +68,7 @@ func openDisk(dir string, logger *slog.Logger) (FS, error) {
 	}
 	// Unsafe permissions cause only a warning here, because snapshots have their own checksums and may be stored on a
 	// file system that does not support chmod.
-	if changed, err := owndir.TakeBack(dir); err != nil {
+	if changed, err := owndir.MakePrivate(dir); err != nil {
 		logger.Warn("persistentlog: other users can write to the snapshots", "dir", dir, "error", err)
 	} else if changed {
 		logger.Info("persistentlog: removed group write permission from the snapshot directory", "dir", dir)

@@ -19,7 +19,7 @@ import (
 )
 
 // A second opener would remove the snapshot that the first one is writing.
-func TestSnapshotsHaveOneOpenerWhateverPathNamesThem(t *testing.T) {
+func TestSnapshotDirectoryCannotBeOpenedTwiceThroughAnyPath(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "snapshots")
 	files, err := persistentlog.OpenFiles(dir, persistentlog.FilesOptions{})
 	require.NoError(t, err)
@@ -27,7 +27,7 @@ func TestSnapshotsHaveOneOpenerWhateverPathNamesThem(t *testing.T) {
 	require.NoError(t, err)
 	_, err = w.Write([]byte("state"))
 	require.NoError(t, err)
-	names, err := storetest.OtherNames(dir, t.TempDir())
+	names, err := storetest.AlternativePaths(dir, t.TempDir())
 	require.NoError(t, err)
 	for _, name := range append(names, dir) {
 		_, err := persistentlog.OpenFiles(name, persistentlog.FilesOptions{})
@@ -45,7 +45,7 @@ func TestSnapshotsHaveOneOpenerWhateverPathNamesThem(t *testing.T) {
 	require.NoError(t, files.Close())
 }
 
-func TestSnapshotsThatTheGroupCouldWriteAreTheirOwnersAgain(t *testing.T) {
+func TestGroupWritableSnapshotDirectoryIsMadePrivate(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("mode bits say nothing on Windows")
 	}
@@ -55,8 +55,8 @@ func TestSnapshotsThatTheGroupCouldWriteAreTheirOwnersAgain(t *testing.T) {
 	}{{0o770, "level=INFO"}, {0o777, "level=WARN"}} {
 		var out strings.Builder
 		dir := filepath.Join(t.TempDir(), "snapshots")
-		files := open(t, dir)
-		m, err := write(files, meta(9), stream(10))
+		files := openFiles(t, dir)
+		m, err := writeSnapshot(files, localMeta(9), testData(10))
 		require.NoError(t, err)
 		require.NoError(t, files.Close())
 		require.NoError(t, storetest.ShareWithGroup(dir))
@@ -64,25 +64,25 @@ func TestSnapshotsThatTheGroupCouldWriteAreTheirOwnersAgain(t *testing.T) {
 		files, err = persistentlog.OpenFiles(dir, persistentlog.FilesOptions{Logger: slog.New(slog.NewTextHandler(&out, nil))})
 		require.NoError(t, err)
 		require.Contains(t, out.String(), c.said)
-		require.Equal(t, c.mode == 0o770, storetest.CheckOwnersAlone(dir) == nil)
-		b, err := read(files, m, 0)
+		require.Equal(t, c.mode == 0o770, storetest.CheckPrivate(dir) == nil)
+		b, err := readSnapshot(files, m, 0)
 		require.NoError(t, err)
-		require.Equal(t, stream(10), b)
+		require.Equal(t, testData(10), b)
 		require.NoError(t, files.Close())
 	}
 }
 
-func TestDamagedSnapshotIsNamedWithItsPath(t *testing.T) {
+func TestDamagedSnapshotErrorIncludesThePath(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
-	m, err := write(f, meta(9), stream(3*piece))
+	f := openFiles(t, dir)
+	m, err := writeSnapshot(f, localMeta(9), testData(3*testPieceBytes))
 	require.NoError(t, err)
-	name := theFile(t, dir, ".snapshot")
+	name := onlyFileWithSuffix(t, dir, ".snapshot")
 	whole, err := os.ReadFile(name)
 	require.NoError(t, err)
 	check := func(how string, b []byte) {
 		require.NoError(t, os.WriteFile(name, b, 0o600))
-		_, err := read(f, m, 0)
+		_, err := readSnapshot(f, m, 0)
 		require.ErrorIs(t, err, persistentlog.ErrDamaged, how)
 		require.ErrorContains(t, err, name, how)
 	}

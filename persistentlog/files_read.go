@@ -23,15 +23,15 @@ func readFull(file File, b []byte, at int64) error {
 }
 
 // readPiece reads one piece into buf and verifies its checksum. buf must have capacity for the piece and the checksum.
-func readPiece(file File, l layout, piece int64, size int, buf []byte) ([]byte, error) {
+func readPiece(file File, l fileLayout, piece int64, size int, buf []byte) ([]byte, error) {
 	buf = buf[:size+checksumBytes]
-	if err := readFull(file, buf, l.at(piece)); err != nil {
+	if err := readFull(file, buf, l.pieceOffset(piece)); err != nil {
 		return nil, err
 	}
 	got, want := pieceChecksum(piece, buf[:size]), binary.BigEndian.Uint32(buf[size:])
 	if got != want {
 		return nil, fmt.Errorf("%w: bytes %d to %d of the snapshot data have checksum %08x, want %08x",
-			ErrDamaged, piece*l.piece, piece*l.piece+int64(size), got, want)
+			ErrDamaged, piece*l.pieceBytes, piece*l.pieceBytes+int64(size), got, want)
 	}
 	return buf[:size], nil
 }
@@ -43,15 +43,15 @@ type fileReader struct {
 	name   string
 	file   File
 	meta   raft.SnapshotMeta
-	layout layout
+	layout fileLayout
 
-	piece int64  // the number of the next piece to read
-	skip  int    // the number of bytes in that piece that precede the requested offset
-	buf   []byte // the buffer for one piece and its checksum
-	rest  []byte // the bytes of the current piece that Read has not returned yet
-	whole bool   // true if reading started at offset 0
-	sum   uint32 // the checksum of the bytes read so far, if fromStart is true
-	err   error
+	nextPiece int64  // the number of the next piece to read
+	skipBytes int    // the number of bytes in that piece that precede the requested offset
+	buf       []byte // the buffer for one piece and its checksum
+	unread    []byte // the bytes of the current piece that Read has not returned yet
+	fromStart bool   // true if reading started at offset 0
+	checksum  uint32 // the checksum of the bytes read so far, if fromStart is true
+	err       error
 }
 
 // Read implements io.Reader. If the file is damaged, this call and all later calls return an error that matches
@@ -60,40 +60,40 @@ func (r *fileReader) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
-	for len(r.rest) == 0 {
+	for len(r.unread) == 0 {
 		if r.err == nil {
-			r.err = r.load()
+			r.err = r.loadNextPiece()
 		}
 		if r.err != nil {
 			return 0, r.err
 		}
 	}
-	n := copy(p, r.rest)
-	r.rest = r.rest[n:]
+	n := copy(p, r.unread)
+	r.unread = r.unread[n:]
 	return n, nil
 }
 
-func (r *fileReader) load() error {
-	from := r.piece * r.layout.piece
+func (r *fileReader) loadNextPiece() error {
+	from := r.nextPiece * r.layout.pieceBytes
 	if from >= r.meta.Size {
 		return io.EOF
 	}
-	size := min(r.layout.piece, r.meta.Size-from)
+	size := min(r.layout.pieceBytes, r.meta.Size-from)
 	if r.buf == nil {
 		r.buf = make([]byte, size+checksumBytes)
 	}
-	b, err := readPiece(r.file, r.layout, r.piece, int(size), r.buf)
+	b, err := readPiece(r.file, r.layout, r.nextPiece, int(size), r.buf)
 	if err != nil {
-		return r.files.failed("read", r.name, err)
+		return r.files.wrapError("read", r.name, err)
 	}
-	if r.whole {
-		r.sum = crc32.Update(r.sum, castagnoli, b)
-		if from+size == r.meta.Size && r.sum != r.meta.Checksum {
-			return r.files.failed("read", r.name, fmt.Errorf("%w: the snapshot data has checksum %08x, want %08x", ErrDamaged, r.sum, r.meta.Checksum))
+	if r.fromStart {
+		r.checksum = crc32.Update(r.checksum, castagnoli, b)
+		if from+size == r.meta.Size && r.checksum != r.meta.Checksum {
+			return r.files.wrapError("read", r.name, fmt.Errorf("%w: the snapshot data has checksum %08x, want %08x", ErrDamaged, r.checksum, r.meta.Checksum))
 		}
 	}
-	r.piece++
-	r.rest, r.skip = b[r.skip:], 0
+	r.nextPiece++
+	r.unread, r.skipBytes = b[r.skipBytes:], 0
 	return nil
 }
 
@@ -103,8 +103,8 @@ func (r *fileReader) Close() error {
 		return nil
 	}
 	err := r.file.Close()
-	r.file, r.rest, r.err = nil, nil, ErrClosed
-	return errors.Join(err, r.files.unpin(r.name))
+	r.file, r.unread, r.err = nil, nil, ErrClosed
+	return errors.Join(err, r.files.releaseReader(r.name))
 }
 
 // Open reads a committed snapshot from the given offset. The offset may equal the snapshot's size.
@@ -115,17 +115,17 @@ func (f *Files) Open(meta raft.SnapshotMeta, offset int64) (io.ReadCloser, error
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	found, err := f.find(meta)
+	found, err := f.findCommitted(meta)
 	if err != nil {
 		return nil, err
 	}
 	file, err := f.fs.Open(found.name, false)
 	if err != nil {
-		return nil, f.failed("open", found.name, err)
+		return nil, f.wrapError("open", found.name, err)
 	}
-	f.pins[found.name]++
-	r := &fileReader{files: f, name: found.name, file: file, meta: found.meta, layout: found.layout, whole: offset == 0}
-	r.piece = offset / r.layout.piece
-	r.skip = int(offset % r.layout.piece)
+	f.openReaders[found.name]++
+	r := &fileReader{files: f, name: found.name, file: file, meta: found.meta, layout: found.layout, fromStart: offset == 0}
+	r.nextPiece = offset / r.layout.pieceBytes
+	r.skipBytes = int(offset % r.layout.pieceBytes)
 	return r, nil
 }

@@ -23,11 +23,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-const piece = 512
+const testPieceBytes = 512
 
-var update = flag.Bool("update", false, "write the golden files again")
+var updateGolden = flag.Bool("update", false, "write the golden files again")
 
-func meta(index raft.Index) raft.SnapshotMeta {
+func localMeta(index raft.Index) raft.SnapshotMeta {
 	return raft.SnapshotMeta{
 		Group: 7, Index: index, Term: 3, Time: 55, Chain: 0xfeedface, MembershipIndex: 1,
 		Membership: raft.Membership{Voters: []raft.Member{{ID: 1, Store: raft.StoreID{1}, Address: "10.0.0.1:7000"}}},
@@ -35,7 +35,7 @@ func meta(index raft.Index) raft.SnapshotMeta {
 	}
 }
 
-func stream(size int) []byte {
+func testData(size int) []byte {
 	b := make([]byte, size)
 	random := rand.NewChaCha8([32]byte{byte(size), byte(size >> 8)})
 	_, _ = random.Read(b) // This Read never fails.
@@ -43,29 +43,29 @@ func stream(size int) []byte {
 }
 
 // transferMeta returns the metadata of a snapshot with contents b that is transferred from another server.
-func transferOf(index raft.Index, b []byte) raft.SnapshotMeta {
-	m := meta(index)
+func transferMeta(index raft.Index, b []byte) raft.SnapshotMeta {
+	m := localMeta(index)
 	m.Size, m.Checksum = int64(len(b)), crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli))
 	return m
 }
 
-func open(t *testing.T, dir string) *persistentlog.Files {
+func openFiles(t *testing.T, dir string) *persistentlog.Files {
 	t.Helper()
-	f, err := persistentlog.OpenFiles(dir, persistentlog.FilesOptions{PieceBytes: piece, SyncBytes: 3 * piece})
+	f, err := persistentlog.OpenFiles(dir, persistentlog.FilesOptions{PieceBytes: testPieceBytes, SyncBytes: 3 * testPieceBytes})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, f.Close()) })
 	return f
 }
 
 // reopenFiles simulates a restart: it opens the directory again without finishing the open writers.
-func openNext(t *testing.T, before *persistentlog.Files, dir string) *persistentlog.Files {
+func reopenFiles(t *testing.T, before *persistentlog.Files, dir string) *persistentlog.Files {
 	t.Helper()
 	require.NoError(t, before.Close())
-	return open(t, dir)
+	return openFiles(t, dir)
 }
 
 // writeSnapshot writes and commits a snapshot, starting at the writer's current offset.
-func write(f *persistentlog.Files, m raft.SnapshotMeta, b []byte) (raft.SnapshotMeta, error) {
+func writeSnapshot(f *persistentlog.Files, m raft.SnapshotMeta, b []byte) (raft.SnapshotMeta, error) {
 	w, err := f.Create(m)
 	if err != nil {
 		return raft.SnapshotMeta{}, err
@@ -76,7 +76,7 @@ func write(f *persistentlog.Files, m raft.SnapshotMeta, b []byte) (raft.Snapshot
 	return w.Commit()
 }
 
-func read(f *persistentlog.Files, m raft.SnapshotMeta, offset int64) (b []byte, err error) {
+func readSnapshot(f *persistentlog.Files, m raft.SnapshotMeta, offset int64) (b []byte, err error) {
 	r, err := f.Open(m, offset)
 	if err != nil {
 		return nil, err
@@ -86,7 +86,7 @@ func read(f *persistentlog.Files, m raft.SnapshotMeta, offset int64) (b []byte, 
 }
 
 // onlyFileWithSuffix returns the path of the group's only file with the given suffix.
-func theFile(t *testing.T, dir, suffix string) string {
+func onlyFileWithSuffix(t *testing.T, dir, suffix string) string {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(dir, "0000000000000007", "*"+suffix))
 	require.NoError(t, err)
@@ -94,18 +94,18 @@ func theFile(t *testing.T, dir, suffix string) string {
 	return names[0]
 }
 
-func TestASnapshotComesBackFromEveryOffset(t *testing.T) {
+func TestSnapshotCanBeReadFromEveryOffset(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
-	for i, size := range []int{0, 1, piece - 1, piece, piece + 1, 2 * piece, 5*piece + 17} {
-		b := stream(size)
-		for _, m := range []raft.SnapshotMeta{meta(raft.Index(i + 1)), transferOf(raft.Index(i+100), b)} {
-			got, err := write(f, m, b)
+	f := openFiles(t, dir)
+	for i, size := range []int{0, 1, testPieceBytes - 1, testPieceBytes, testPieceBytes + 1, 2 * testPieceBytes, 5*testPieceBytes + 17} {
+		b := testData(size)
+		for _, m := range []raft.SnapshotMeta{localMeta(raft.Index(i + 1)), transferMeta(raft.Index(i+100), b)} {
+			got, err := writeSnapshot(f, m, b)
 			require.NoError(t, err)
-			want := transferOf(m.Index, b)
+			want := transferMeta(m.Index, b)
 			require.Equal(t, want, got)
 			for offset := 0; offset <= size; offset += max(1, size/97) {
-				back, err := read(f, got, int64(offset))
+				back, err := readSnapshot(f, got, int64(offset))
 				require.NoError(t, err)
 				require.True(t, bytes.Equal(b[offset:], back), "offset %d of %d", offset, size)
 			}
@@ -113,26 +113,26 @@ func TestASnapshotComesBackFromEveryOffset(t *testing.T) {
 			require.Error(t, err)
 		}
 	}
-	_, err := f.Open(transferOf(50, []byte{1}), 0)
+	_, err := f.Open(transferMeta(50, []byte{1}), 0)
 	require.ErrorIs(t, err, persistentlog.ErrNoSnapshot)
 	require.ErrorIs(t, err, fs.ErrNotExist)
 }
 
-func TestListGivesCommittedSnapshotsNewestFirst(t *testing.T) {
+func TestListReturnsCommittedSnapshotsNewestFirst(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
+	f := openFiles(t, dir)
 	list, err := f.List(7)
 	require.NoError(t, err)
 	require.Empty(t, list)
 	for _, index := range []raft.Index{20, 1 << 40, 3, 300} {
-		_, err := write(f, meta(index), stream(700))
+		_, err := writeSnapshot(f, localMeta(index), testData(700))
 		require.NoError(t, err)
 	}
-	_, err = write(f, transferOf(20, stream(700)), stream(700)) // Write the same snapshot a second time.
+	_, err = writeSnapshot(f, transferMeta(20, testData(700)), testData(700)) // Write the same snapshot a second time.
 	require.NoError(t, err)
-	unfinished, err := f.Create(transferOf(21, stream(700)))
+	unfinished, err := f.Create(transferMeta(21, testData(700)))
 	require.NoError(t, err)
-	taken, err := f.Create(meta(22))
+	taken, err := f.Create(localMeta(22))
 	require.NoError(t, err)
 
 	for range 2 {
@@ -143,14 +143,14 @@ func TestListGivesCommittedSnapshotsNewestFirst(t *testing.T) {
 			indexes = append(indexes, m.Index)
 		}
 		require.Equal(t, []raft.Index{1 << 40, 300, 20, 3}, indexes)
-		f = openNext(t, f, dir)
+		f = reopenFiles(t, f, dir)
 	}
 	require.NoError(t, unfinished.Abort(true))
 	require.ErrorIs(t, taken.Abort(true), fs.ErrClosed, "its file went when the next process opened the directory")
-	require.Len(t, filesIn(t, dir), 4+1, "of the same bytes one file is kept; of what was being taken none")
+	require.Len(t, listSnapshotFiles(t, dir), 4+1, "of the same bytes one file is kept; of what was being taken none")
 }
 
-func filesIn(t *testing.T, dir string) []string {
+func listSnapshotFiles(t *testing.T, dir string) []string {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(dir, "*", "*"))
 	require.NoError(t, err)
@@ -166,10 +166,10 @@ func expectDamage(t *testing.T, f *persistentlog.Files, m raft.SnapshotMeta, b [
 		require.ErrorIs(t, listed, persistentlog.ErrDamaged, what)
 		require.Empty(t, list, what)
 	}
-	_, err := read(f, m, 0)
+	_, err := readSnapshot(f, m, 0)
 	require.ErrorIs(t, err, persistentlog.ErrDamaged, what)
-	for offset := 0; offset < len(b); offset += piece / 2 {
-		back, err := read(f, m, int64(offset))
+	for offset := 0; offset < len(b); offset += testPieceBytes / 2 {
+		back, err := readSnapshot(f, m, int64(offset))
 		if err != nil {
 			require.ErrorIs(t, err, persistentlog.ErrDamaged, what)
 		}
@@ -177,13 +177,13 @@ func expectDamage(t *testing.T, f *persistentlog.Files, m raft.SnapshotMeta, b [
 	}
 }
 
-func TestAFlippedBitAnywhereIsFound(t *testing.T) {
+func TestFlippedBitInASnapshotIsDetected(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
-	b := stream(3*piece + 100)
-	m, err := write(f, meta(9), b)
+	f := openFiles(t, dir)
+	b := testData(3*testPieceBytes + 100)
+	m, err := writeSnapshot(f, localMeta(9), b)
 	require.NoError(t, err)
-	name := theFile(t, dir, ".snapshot")
+	name := onlyFileWithSuffix(t, dir, ".snapshot")
 	whole, err := os.ReadFile(name)
 	require.NoError(t, err)
 	for at := range whole {
@@ -196,87 +196,87 @@ func TestAFlippedBitAnywhereIsFound(t *testing.T) {
 		expectDamage(t, f, m, b, "bit %d of byte %d", at%8, at)
 	}
 	swapped := bytes.Clone(whole)
-	first := len(whole) - (3*piece + 100) - 4*4
-	copy(swapped[first:], whole[first+piece+4:first+2*(piece+4)])
-	copy(swapped[first+piece+4:], whole[first:first+piece+4])
+	first := len(whole) - (3*testPieceBytes + 100) - 4*4
+	copy(swapped[first:], whole[first+testPieceBytes+4:first+2*(testPieceBytes+4)])
+	copy(swapped[first+testPieceBytes+4:], whole[first:first+testPieceBytes+4])
 	require.NoError(t, os.WriteFile(name, swapped, 0o600))
 	expectDamage(t, f, m, b, "two pieces that changed places")
 }
 
-func TestAPieceOfAnotherSnapshotIsFoundByWhoeverReadsItAll(t *testing.T) {
+func TestFullReadDetectsAPieceFromAnotherSnapshot(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
-	b := stream(3 * piece)
+	f := openFiles(t, dir)
+	b := testData(3 * testPieceBytes)
 	other := bytes.Clone(b)
-	other[piece+5] ^= 1
-	m, err := write(f, meta(9), b)
+	other[testPieceBytes+5] ^= 1
+	m, err := writeSnapshot(f, localMeta(9), b)
 	require.NoError(t, err)
-	name := theFile(t, dir, ".snapshot")
+	name := onlyFileWithSuffix(t, dir, ".snapshot")
 	whole, err := os.ReadFile(name)
 	require.NoError(t, err)
-	_, err = write(f, meta(8), other)
+	_, err = writeSnapshot(f, localMeta(8), other)
 	require.NoError(t, err)
 	stranger, err := os.ReadFile(filepath.Join(dir, "0000000000000007", "0000000000000008-00000002.snapshot"))
 	require.NoError(t, err)
 	require.Len(t, stranger, len(whole))
-	at := len(whole) - 2*(piece+4)
-	copy(whole[at:at+piece+4], stranger[at:])
+	at := len(whole) - 2*(testPieceBytes+4)
+	copy(whole[at:at+testPieceBytes+4], stranger[at:])
 	require.NoError(t, os.WriteFile(name, whole, 0o600))
-	back, err := read(f, m, 0)
+	back, err := readSnapshot(f, m, 0)
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
-	require.Len(t, back, 2*piece, "the last piece is not given away before the whole was verified")
+	require.Len(t, back, 2*testPieceBytes, "the last piece is not given away before the whole was verified")
 }
 
-func TestOpeningClearsAwayWhatWasBeingTakenAndKeepsTransfers(t *testing.T) {
+func TestOpenFilesRemovesUnfinishedSnapshotsButKeepsTransfers(t *testing.T) {
 	dir := t.TempDir()
-	b := stream(3 * piece)
-	before := open(t, dir)
-	for _, m := range []raft.SnapshotMeta{meta(5), transferOf(6, b)} {
+	b := testData(3 * testPieceBytes)
+	before := openFiles(t, dir)
+	for _, m := range []raft.SnapshotMeta{localMeta(5), transferMeta(6, b)} {
 		w, err := before.Create(m)
 		require.NoError(t, err)
-		_, err = w.Write(b[:2*piece])
+		_, err = w.Write(b[:2*testPieceBytes])
 		require.NoError(t, err)
 	}
-	require.Len(t, filesIn(t, dir), 2)
+	require.Len(t, listSnapshotFiles(t, dir), 2)
 	foreign := filepath.Join(dir, "0000000000000007", "notes.txt")
 	require.NoError(t, os.WriteFile(foreign, []byte("mine"), 0o600))
 
-	f := openNext(t, before, dir)
-	require.Equal(t, []string{theFile(t, dir, ".partial"), foreign}, filesIn(t, dir))
-	w, err := f.Create(transferOf(6, b))
+	f := reopenFiles(t, before, dir)
+	require.Equal(t, []string{onlyFileWithSuffix(t, dir, ".partial"), foreign}, listSnapshotFiles(t, dir))
+	w, err := f.Create(transferMeta(6, b))
 	require.NoError(t, err)
-	require.EqualValues(t, 2*piece, w.Offset())
+	require.EqualValues(t, 2*testPieceBytes, w.Offset())
 	require.NoError(t, w.Abort(false))
 }
 
-func TestAFileOfAnotherLengthIsFound(t *testing.T) {
+func TestSnapshotFileWithTheWrongLengthIsDetected(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
-	b := stream(2*piece + 100)
-	m, err := write(f, meta(9), b)
+	f := openFiles(t, dir)
+	b := testData(2*testPieceBytes + 100)
+	m, err := writeSnapshot(f, localMeta(9), b)
 	require.NoError(t, err)
-	name := theFile(t, dir, ".snapshot")
+	name := onlyFileWithSuffix(t, dir, ".snapshot")
 	whole, err := os.ReadFile(name)
 	require.NoError(t, err)
 	for size := range whole {
 		require.NoError(t, os.WriteFile(name, whole[:size], 0o600))
 		expectDamage(t, f, m, b, "cut to %d bytes", size)
 	}
-	for _, more := range []int{1, 4, piece + 4} {
+	for _, more := range []int{1, 4, testPieceBytes + 4} {
 		require.NoError(t, os.WriteFile(name, append(bytes.Clone(whole), make([]byte, more)...), 0o600))
 		expectDamage(t, f, m, b, "%d bytes longer", more)
 	}
 	require.NoError(t, f.Remove(m))
-	require.Empty(t, filesIn(t, dir), "a damaged file can be removed")
+	require.Empty(t, listSnapshotFiles(t, dir), "a damaged file can be removed")
 }
 
-func TestADamagedFileDoesNotHideTheOthers(t *testing.T) {
+func TestDamagedSnapshotDoesNotHideIntactOnes(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
-	b := stream(1000)
-	older, err := write(f, meta(8), b)
+	f := openFiles(t, dir)
+	b := testData(1000)
+	older, err := writeSnapshot(f, localMeta(8), b)
 	require.NoError(t, err)
-	_, err = write(f, meta(9), b)
+	_, err = writeSnapshot(f, localMeta(9), b)
 	require.NoError(t, err)
 	name := filepath.Join(dir, "0000000000000007", "0000000000000009-00000002.snapshot")
 	require.NoError(t, os.WriteFile(name, []byte("nothing"), 0o600))
@@ -285,19 +285,19 @@ func TestADamagedFileDoesNotHideTheOthers(t *testing.T) {
 	require.Equal(t, []raft.SnapshotMeta{older}, list)
 
 	// Fetching the snapshot again replaces the damaged file.
-	m, err := write(f, transferOf(9, b), b)
+	m, err := writeSnapshot(f, transferMeta(9, b), b)
 	require.NoError(t, err)
 	list, err = f.List(7)
 	require.NoError(t, err)
 	require.Equal(t, []raft.SnapshotMeta{m, older}, list)
 }
 
-func TestANewerVersionIsNotCalledDamage(t *testing.T) {
+func TestNewerSnapshotFormatIsNotReportedAsDamage(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
-	m, err := write(f, meta(9), stream(10))
+	f := openFiles(t, dir)
+	m, err := writeSnapshot(f, localMeta(9), testData(10))
 	require.NoError(t, err)
-	name := theFile(t, dir, ".snapshot")
+	name := onlyFileWithSuffix(t, dir, ".snapshot")
 	whole, err := os.ReadFile(name)
 	require.NoError(t, err)
 	whole[7] = 2
@@ -306,39 +306,39 @@ func TestANewerVersionIsNotCalledDamage(t *testing.T) {
 	require.ErrorIs(t, err, persistentlog.ErrFormatVersion)
 	require.NotErrorIs(t, err, persistentlog.ErrDamaged)
 	require.Error(t, f.Remove(m), "what a newer version wrote is not ours to remove")
-	require.Len(t, filesIn(t, dir), 1)
+	require.Len(t, listSnapshotFiles(t, dir), 1)
 }
 
-func TestSnapshotFilesKeepTheirBytes(t *testing.T) {
+func TestSnapshotFileMatchesTheGoldenFile(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
-	m, err := write(f, meta(9), []byte(strings.Repeat("oarlock ", 100)))
+	f := openFiles(t, dir)
+	m, err := writeSnapshot(f, localMeta(9), []byte(strings.Repeat("oarlock ", 100)))
 	require.NoError(t, err)
-	got, err := os.ReadFile(theFile(t, dir, ".snapshot"))
+	got, err := os.ReadFile(onlyFileWithSuffix(t, dir, ".snapshot"))
 	require.NoError(t, err)
 	golden := filepath.Join("testdata", "snapshot-v1.golden")
-	if *update {
+	if *updateGolden {
 		require.NoError(t, os.MkdirAll("testdata", 0o755))
 		require.NoError(t, os.WriteFile(golden, got, 0o600))
 	}
 	want, err := os.ReadFile(golden)
 	require.NoError(t, err)
 	require.Equal(t, want, got, "the format changed: files of earlier versions could not be read")
-	require.NoError(t, os.WriteFile(theFile(t, dir, ".snapshot"), want, 0o600))
-	b, err := read(f, m, 0)
+	require.NoError(t, os.WriteFile(onlyFileWithSuffix(t, dir, ".snapshot"), want, 0o600))
+	b, err := readSnapshot(f, m, 0)
 	require.NoError(t, err)
 	require.Equal(t, strings.Repeat("oarlock ", 100), string(b))
 }
 
-func TestOnlyTheOwnerReadsAndLinksAreNotFollowed(t *testing.T) {
+func TestSnapshotFilesArePrivateAndSymlinksAreRefused(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("Windows has neither these modes nor links for everybody")
 	}
 	dir := filepath.Join(t.TempDir(), "snapshots")
-	f := open(t, dir)
-	m, err := write(f, meta(9), stream(10))
+	f := openFiles(t, dir)
+	m, err := writeSnapshot(f, localMeta(9), testData(10))
 	require.NoError(t, err)
-	name := theFile(t, dir, ".snapshot")
+	name := onlyFileWithSuffix(t, dir, ".snapshot")
 	for path, want := range map[string]fs.FileMode{dir: 0o700, filepath.Dir(name): 0o700, name: 0o600} {
 		info, err := os.Stat(path)
 		require.NoError(t, err)
@@ -351,29 +351,29 @@ func TestOnlyTheOwnerReadsAndLinksAreNotFollowed(t *testing.T) {
 	require.ErrorContains(t, err, "not a regular file")
 
 	require.NoError(t, os.Symlink(t.TempDir(), filepath.Join(dir, "0000000000000008")))
-	elsewhere := meta(1)
+	elsewhere := localMeta(1)
 	elsewhere.Group = 8
 	_, err = f.Create(elsewhere)
 	require.ErrorContains(t, err, "not a directory")
 }
 
-func TestReadersAndWritersOfManyGroupsDoNotDisturbEachOther(t *testing.T) {
+func TestManyGroupsCanReadAndWriteSnapshotsConcurrently(t *testing.T) {
 	dir := t.TempDir()
-	f := open(t, dir)
+	f := openFiles(t, dir)
 	var all sync.WaitGroup
 	for group := raft.GroupID(1); group <= 4; group++ {
 		all.Go(func() {
-			b := stream(4*piece + int(group))
+			b := testData(4*testPieceBytes + int(group))
 			for index := raft.Index(1); index <= 20; index++ {
-				m := meta(index)
+				m := localMeta(index)
 				m.Group = group
-				m, err := write(f, m, b)
+				m, err := writeSnapshot(f, m, b)
 				if err != nil {
 					t.Error(err)
 					return
 				}
 				all.Go(func() {
-					back, err := read(f, m, 0)
+					back, err := readSnapshot(f, m, 0)
 					if err == nil && !bytes.Equal(back, b) || err != nil && !errors.Is(err, persistentlog.ErrNoSnapshot) {
 						t.Errorf("%d bytes, error %v", len(back), err)
 					}
@@ -389,5 +389,5 @@ func TestReadersAndWritersOfManyGroupsDoNotDisturbEachOther(t *testing.T) {
 		})
 	}
 	all.Wait()
-	require.Len(t, filesIn(t, dir), 4*2, "two of each group are left, and nothing half done")
+	require.Len(t, listSnapshotFiles(t, dir), 4*2, "two of each group are left, and nothing half done")
 }

@@ -13,20 +13,20 @@ import (
 
 // fileWriter writes one snapshot file and computes the snapshot's checksum along the way.
 type fileWriter struct {
-	files    *Files
-	meta     raft.SnapshotMeta
-	transfer bool // true for a transfer from another server, whose size and checksum are known in advance
-	name     string
-	final    string
-	file     File
-	layout   layout
+	files      *Files
+	meta       raft.SnapshotMeta
+	isTransfer bool // true for a transfer from another server, whose size and checksum are known in advance
+	name       string
+	finalName  string
+	file       File
+	layout     fileLayout
 
-	written  int64  // the number of snapshot bytes written so far
-	sum      uint32 // the checksum of those bytes
-	buf      []byte // the current piece, which has not been written to the file yet
-	unsynced int64
-	err      error // the first error; nothing is written after it
-	done     bool
+	writtenBytes  int64  // the number of snapshot bytes written so far
+	checksum      uint32 // the checksum of those bytes
+	buf           []byte // the current piece, which has not been written to the file yet
+	unsyncedBytes int64
+	err           error // the first error; nothing is written after it
+	done          bool
 }
 
 // Create starts writing a new snapshot, or resumes an interrupted transfer from another server. See Snapshots.Create.
@@ -35,75 +35,75 @@ func (f *Files) Create(meta raft.SnapshotMeta) (SnapshotWriter, error) {
 		return nil, fmt.Errorf("persistentlog: cannot create snapshot of group %d at index %d with %d bytes: group and "+
 			"index must not be 0, and the size must not be negative", meta.Group, meta.Index, meta.Size)
 	}
-	w, err := f.begin(meta)
+	w, err := f.newWriter(meta)
 	if err != nil {
 		return nil, err
 	}
 	// Resuming reads and verifies the whole partial file, so it runs without holding f.mu.
-	if w.transfer && w.resume() {
+	if w.isTransfer && w.resume() {
 		return w, nil
 	}
-	if err := w.create(); err != nil {
-		w.release()
+	if err := w.createFile(); err != nil {
+		w.unregister()
 		return nil, err
 	}
 	return w, nil
 }
 
 // newWriter registers a writer for the snapshot's group and index, and chooses the name of its file.
-func (f *Files) begin(meta raft.SnapshotMeta) (*fileWriter, error) {
+func (f *Files) newWriter(meta raft.SnapshotMeta) (*fileWriter, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	place := writing{meta.Group, meta.Index}
-	if f.active[place] {
+	place := snapshotKey{meta.Group, meta.Index}
+	if f.writers[place] {
 		return nil, fmt.Errorf("persistentlog: cannot create snapshot of group %d at index %d: another writer is already "+
 			"open for this snapshot; abort that writer first", meta.Group, meta.Index)
 	}
 	dir := groupDir(meta.Group)
 	if err := f.fs.Mkdir(dir); err != nil {
-		return nil, f.failed("create the directory for", dir, err)
+		return nil, f.wrapError("create the directory for", dir, err)
 	}
 	// Sync even if the directory already existed: the process that created it may have crashed before syncing.
 	if err := f.fs.SyncDir("."); err != nil {
-		return nil, f.failed("sync the parent directory of", dir, err)
+		return nil, f.wrapError("sync the parent directory of", dir, err)
 	}
-	files, err := f.scan(meta.Group)
+	files, err := f.listFiles(meta.Group)
 	if err != nil {
 		return nil, err
 	}
-	w := &fileWriter{files: f, meta: meta, transfer: meta.Size != 0 || meta.Checksum != 0}
+	w := &fileWriter{files: f, meta: meta, isTransfer: meta.Size != 0 || meta.Checksum != 0}
 	number := uint64(1)
 	for _, s := range files {
 		number = max(number, s.number+1)
 	}
-	for name := range f.doomed {
-		if s, ok := parseName(dir, name[len(dir)+1:]); ok && name[:len(dir)] == dir {
+	for name := range f.pendingRemoval {
+		if s, ok := parseFileName(dir, name[len(dir)+1:]); ok && name[:len(dir)] == dir {
 			number = max(number, s.number+1)
 		}
 	}
-	suffix := suffixTaken
-	if w.transfer {
+	suffix := suffixLocal
+	if w.isTransfer {
 		suffix = suffixTransfer
-		if number, err = w.choose(files, number); err != nil {
+		if number, err = w.choosePartialFile(files, number); err != nil {
 			return nil, err
 		}
 	}
 	w.name = fileName(meta.Group, meta.Index, number, suffix)
-	w.final = fileName(meta.Group, meta.Index, number, suffixWhole)
-	f.active[place] = true
+	w.finalName = fileName(meta.Group, meta.Index, number, suffixCommitted)
+	f.writers[place] = true
 	return w, nil
 }
 
 // choosePartialFile returns the number of the newest partial file of this transfer, or fresh if there is none. It
 // removes the group's other partial files, except those that are being written.
-func (w *fileWriter) choose(files []stored, fresh uint64) (uint64, error) {
+func (w *fileWriter) choosePartialFile(files []snapshotFile, fresh uint64) (uint64, error) {
 	number := fresh
 	for _, s := range files {
-		if s.suffix != suffixTransfer || w.files.active[writing{w.meta.Group, s.index}] {
+		if s.suffix != suffixTransfer || w.files.writers[snapshotKey{w.meta.Group, s.index}] {
 			continue
 		}
-		err := w.files.describe(&s, w.meta.Group)
-		if err == nil && number == fresh && sameDescription(s.meta, w.meta) {
+		err := w.files.loadHeader(&s, w.meta.Group)
+		if err == nil && number == fresh && sameEncoding(s.meta, w.meta) {
 			number, w.layout = s.number, s.layout
 			continue
 		}
@@ -116,7 +116,7 @@ func (w *fileWriter) choose(files []stored, fresh uint64) (uint64, error) {
 
 // sameEncoding reports whether a and b have identical encodings. It is stricter than SnapshotMeta.Same, because a
 // resumed transfer keeps the layout of its existing header.
-func sameDescription(a, b raft.SnapshotMeta) bool {
+func sameEncoding(a, b raft.SnapshotMeta) bool {
 	return bytes.Equal(wire.AppendSnapshotMeta(nil, a), wire.AppendSnapshotMeta(nil, b))
 }
 
@@ -126,7 +126,7 @@ func sameDescription(a, b raft.SnapshotMeta) bool {
 // resume also rewrites the valid pieces. If a sync failed in an earlier process, the kernel may still serve pages that
 // it considers clean but never wrote, and a later sync would skip them.
 func (w *fileWriter) resume() bool {
-	if w.layout.piece == 0 {
+	if w.layout.pieceBytes == 0 {
 		return false
 	}
 	file, err := w.files.fs.Open(w.name, true)
@@ -135,7 +135,7 @@ func (w *fileWriter) resume() bool {
 	}
 	w.file = file
 	// A file that is too long cannot be resumed, because overwriting does not remove the extra bytes.
-	if size, err := file.Size(); err != nil || size > w.layout.file(w.meta.Size) {
+	if size, err := file.Size(); err != nil || size > w.layout.fileSize(w.meta.Size) {
 		return false
 	}
 	header, err := encodeHeader(w.meta, w.layout)
@@ -145,17 +145,17 @@ func (w *fileWriter) resume() bool {
 	if _, err := file.WriteAt(header, 0); err != nil {
 		return false
 	}
-	w.buf = make([]byte, 0, w.layout.piece+checksumBytes)
-	for w.written < w.meta.Size {
-		size := min(w.layout.piece, w.meta.Size-w.written)
-		b, err := readPiece(file, w.layout, w.written/w.layout.piece, int(size), w.buf)
+	w.buf = make([]byte, 0, w.layout.pieceBytes+checksumBytes)
+	for w.writtenBytes < w.meta.Size {
+		size := min(w.layout.pieceBytes, w.meta.Size-w.writtenBytes)
+		b, err := readPiece(file, w.layout, w.writtenBytes/w.layout.pieceBytes, int(size), w.buf)
 		if err != nil {
 			break
 		}
 		w.buf = b // A short final piece stays in the buffer until Commit.
-		w.sum = crc32.Update(w.sum, castagnoli, b)
-		w.written += size
-		if size == w.layout.piece && w.flush() != nil {
+		w.checksum = crc32.Update(w.checksum, castagnoli, b)
+		w.writtenBytes += size
+		if size == w.layout.pieceBytes && w.flushPiece() != nil {
 			return false
 		}
 	}
@@ -163,51 +163,51 @@ func (w *fileWriter) resume() bool {
 }
 
 // createFile creates the file and writes its header.
-func (w *fileWriter) create() error {
-	if w.layout.piece != 0 { // A partial file exists but could not be resumed.
-		if err := w.drop(nil); err != nil {
+func (w *fileWriter) createFile() error {
+	if w.layout.pieceBytes != 0 { // A partial file exists but could not be resumed.
+		if err := w.discardFile(nil); err != nil {
 			return err
 		}
 	}
-	w.layout = newLayout(w.meta, w.files.pieceBytes)
-	w.buf, w.written, w.sum, w.unsynced = make([]byte, 0, w.layout.piece+checksumBytes), 0, 0, 0
+	w.layout = newFileLayout(w.meta, w.files.pieceBytes)
+	w.buf, w.writtenBytes, w.checksum, w.unsyncedBytes = make([]byte, 0, w.layout.pieceBytes+checksumBytes), 0, 0, 0
 	header, err := encodeHeader(w.meta, w.layout)
 	if err != nil {
-		return w.files.failed("create", w.name, err)
+		return w.files.wrapError("create", w.name, err)
 	}
 	file, err := w.files.fs.Create(w.name)
 	if err != nil {
-		return w.files.failed("create", w.name, err)
+		return w.files.wrapError("create", w.name, err)
 	}
 	w.file = file
 	if _, err := file.WriteAt(header, 0); err != nil {
-		return w.drop(w.files.failed("write the header of", w.name, err))
+		return w.discardFile(w.files.wrapError("write the header of", w.name, err))
 	}
 	return nil
 }
 
 // Offset returns the number of snapshot bytes written so far.
-func (w *fileWriter) Offset() int64 { return w.written }
+func (w *fileWriter) Offset() int64 { return w.writtenBytes }
 
 // Write appends to the snapshot. After an error nothing more is written, and Commit returns the same error.
 func (w *fileWriter) Write(p []byte) (int, error) {
-	if err := w.usable(); err != nil {
+	if err := w.checkUsable(); err != nil {
 		return 0, err
 	}
-	if w.transfer && int64(len(p)) > w.meta.Size-w.written {
-		w.err = w.files.failed("write", w.name, fmt.Errorf("%w: received %d bytes at offset %d, which exceeds the "+
-			"snapshot size of %d bytes", ErrDamaged, len(p), w.written, w.meta.Size))
+	if w.isTransfer && int64(len(p)) > w.meta.Size-w.writtenBytes {
+		w.err = w.files.wrapError("write", w.name, fmt.Errorf("%w: received %d bytes at offset %d, which exceeds the "+
+			"snapshot size of %d bytes", ErrDamaged, len(p), w.writtenBytes, w.meta.Size))
 		return 0, w.err
 	}
 	n := 0
 	for n < len(p) {
-		part := p[n:min(len(p), n+int(w.layout.piece)-len(w.buf))]
+		part := p[n:min(len(p), n+int(w.layout.pieceBytes)-len(w.buf))]
 		w.buf = append(w.buf, part...)
-		w.sum = crc32.Update(w.sum, castagnoli, part)
-		w.written += int64(len(part))
+		w.checksum = crc32.Update(w.checksum, castagnoli, part)
+		w.writtenBytes += int64(len(part))
 		n += len(part)
-		if int64(len(w.buf)) == w.layout.piece {
-			if w.err = w.flush(); w.err != nil {
+		if int64(len(w.buf)) == w.layout.pieceBytes {
+			if w.err = w.flushPiece(); w.err != nil {
 				return n, w.err
 			}
 		}
@@ -216,60 +216,60 @@ func (w *fileWriter) Write(p []byte) (int, error) {
 }
 
 // flushPiece writes the current piece and its checksum to the file.
-func (w *fileWriter) flush() error {
+func (w *fileWriter) flushPiece() error {
 	if len(w.buf) == 0 {
 		return nil
 	}
-	piece := (w.written - 1) / w.layout.piece
+	piece := (w.writtenBytes - 1) / w.layout.pieceBytes
 	b := binary.BigEndian.AppendUint32(w.buf, pieceChecksum(piece, w.buf))
-	if _, err := w.file.WriteAt(b, w.layout.at(piece)); err != nil {
-		return w.files.failed("write", w.name, err)
+	if _, err := w.file.WriteAt(b, w.layout.pieceOffset(piece)); err != nil {
+		return w.files.wrapError("write", w.name, err)
 	}
 	w.buf = w.buf[:0]
-	if w.unsynced += int64(len(b)); w.unsynced < w.files.syncBytes {
+	if w.unsyncedBytes += int64(len(b)); w.unsyncedBytes < w.files.syncBytes {
 		return nil
 	}
 	sync := w.file.Sync
-	if f, ok := w.file.(writeBacker); ok {
-		end := w.layout.at(piece) + int64(len(b))
-		sync = func() error { return f.writeBack(end-w.unsynced, w.unsynced) }
+	if f, ok := w.file.(writebackFile); ok {
+		end := w.layout.pieceOffset(piece) + int64(len(b))
+		sync = func() error { return f.startWriteback(end-w.unsyncedBytes, w.unsyncedBytes) }
 	}
 	err := sync()
-	w.unsynced = 0
+	w.unsyncedBytes = 0
 	if err != nil {
-		return w.files.failed("sync", w.name, err)
+		return w.files.wrapError("sync", w.name, err)
 	}
 	return nil
 }
 
 // writebackFile is a File that can write data to disk in the background, which leaves less work for the final Sync.
-type writeBacker interface {
-	writeBack(from, size int64) error
+type writebackFile interface {
+	startWriteback(from, size int64) error
 }
 
 // Commit makes the snapshot durable under its final name. If Commit fails, the file is deleted.
 func (w *fileWriter) Commit() (raft.SnapshotMeta, error) {
 	if w.done {
-		return raft.SnapshotMeta{}, w.usable()
+		return raft.SnapshotMeta{}, w.checkUsable()
 	}
-	defer w.release()
+	defer w.unregister()
 	if w.err != nil {
-		return raft.SnapshotMeta{}, w.drop(w.err)
+		return raft.SnapshotMeta{}, w.discardFile(w.err)
 	}
 	meta := w.meta
-	if !w.transfer {
-		meta.Size, meta.Checksum = w.written, w.sum
-	} else if meta.Size != w.written || meta.Checksum != w.sum {
-		return raft.SnapshotMeta{}, w.drop(w.files.failed("commit", w.name, fmt.Errorf("%w: received %d bytes with checksum %08x, want %d bytes with checksum %08x: fetch the snapshot again",
-			ErrDamaged, w.written, w.sum, meta.Size, meta.Checksum)))
+	if !w.isTransfer {
+		meta.Size, meta.Checksum = w.writtenBytes, w.checksum
+	} else if meta.Size != w.writtenBytes || meta.Checksum != w.checksum {
+		return raft.SnapshotMeta{}, w.discardFile(w.files.wrapError("commit", w.name, fmt.Errorf("%w: received %d bytes with checksum %08x, want %d bytes with checksum %08x: fetch the snapshot again",
+			ErrDamaged, w.writtenBytes, w.checksum, meta.Size, meta.Checksum)))
 	}
-	if err := w.finish(meta); err != nil {
-		return raft.SnapshotMeta{}, w.drop(err)
+	if err := w.finishFile(meta); err != nil {
+		return raft.SnapshotMeta{}, w.discardFile(err)
 	}
 	err := w.file.Close()
 	w.file = nil
 	if err != nil {
-		return raft.SnapshotMeta{}, w.drop(w.files.failed("close", w.name, err))
+		return raft.SnapshotMeta{}, w.discardFile(w.files.wrapError("close", w.name, err))
 	}
 	if err := w.publish(meta); err != nil {
 		return raft.SnapshotMeta{}, err
@@ -278,21 +278,21 @@ func (w *fileWriter) Commit() (raft.SnapshotMeta, error) {
 }
 
 // finishFile writes the last piece and the final header, and syncs the file.
-func (w *fileWriter) finish(meta raft.SnapshotMeta) error {
-	if err := w.flush(); err != nil {
+func (w *fileWriter) finishFile(meta raft.SnapshotMeta) error {
+	if err := w.flushPiece(); err != nil {
 		return err
 	}
-	if !w.transfer {
+	if !w.isTransfer {
 		header, err := encodeHeader(meta, w.layout)
 		if err != nil {
-			return w.files.failed("commit", w.name, err)
+			return w.files.wrapError("commit", w.name, err)
 		}
 		if _, err := w.file.WriteAt(header, 0); err != nil {
-			return w.files.failed("write the header of", w.name, err)
+			return w.files.wrapError("write the header of", w.name, err)
 		}
 	}
 	if err := w.file.Sync(); err != nil {
-		return w.files.failed("sync", w.name, err)
+		return w.files.wrapError("sync", w.name, err)
 	}
 	return nil
 }
@@ -302,37 +302,37 @@ func (w *fileWriter) publish(meta raft.SnapshotMeta) error {
 	f := w.files
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if err := f.fs.Rename(w.name, w.final); err != nil {
-		return errors.Join(f.failed("rename", w.name, err), f.removeFile(w.name))
+	if err := f.fs.Rename(w.name, w.finalName); err != nil {
+		return errors.Join(f.wrapError("rename", w.name, err), f.removeFile(w.name))
 	}
 	if err := f.fs.SyncDir(groupDir(meta.Group)); err != nil {
 		// No caller knows about this snapshot yet, so it does not matter whether the new name survives a crash.
-		return errors.Join(f.failed("sync the directory of", w.final, err), f.removeFile(w.final))
+		return errors.Join(f.wrapError("sync the directory of", w.finalName, err), f.removeFile(w.finalName))
 	}
 	// The error can be ignored: an older copy that remains is deleted when Remove is called for the snapshot.
-	_ = f.remove(meta, w.final)
+	_ = f.removeExcept(meta, w.finalName)
 	return nil
 }
 
 // Abort implements SnapshotWriter.
 func (w *fileWriter) Abort(keep bool) error {
 	if w.done {
-		return w.usable()
+		return w.checkUsable()
 	}
-	defer w.release()
-	if !keep || !w.transfer {
-		return w.drop(nil)
+	defer w.unregister()
+	if !keep || !w.isTransfer {
+		return w.discardFile(nil)
 	}
 	// The file is kept even after a failed write, because the next attempt verifies the checksum of each piece.
 	err := w.file.Close()
 	w.file = nil
 	if err != nil {
-		return w.files.failed("close", w.name, err)
+		return w.files.wrapError("close", w.name, err)
 	}
 	return nil
 }
 
-func (w *fileWriter) usable() error {
+func (w *fileWriter) checkUsable() error {
 	if w.done {
 		return fmt.Errorf("persistentlog: cannot write snapshot file %s: %w", w.name, ErrClosed)
 	}
@@ -340,10 +340,10 @@ func (w *fileWriter) usable() error {
 }
 
 // discardFile closes and removes the file. It returns err joined with any errors from those steps.
-func (w *fileWriter) drop(err error) error {
+func (w *fileWriter) discardFile(err error) error {
 	if w.file != nil {
 		if closed := w.file.Close(); closed != nil {
-			err = errors.Join(err, w.files.failed("close", w.name, closed))
+			err = errors.Join(err, w.files.wrapError("close", w.name, closed))
 		}
 		w.file = nil
 	}
@@ -352,9 +352,9 @@ func (w *fileWriter) drop(err error) error {
 	return errors.Join(err, w.files.removeFile(w.name))
 }
 
-func (w *fileWriter) release() {
+func (w *fileWriter) unregister() {
 	w.done = true
 	w.files.mu.Lock()
 	defer w.files.mu.Unlock()
-	delete(w.files.active, writing{w.meta.Group, w.meta.Index})
+	delete(w.files.writers, snapshotKey{w.meta.Group, w.meta.Index})
 }

@@ -35,8 +35,8 @@ type PersistentLog interface {
 	// Groups returns all groups that were saved and not destroyed, in ascending order.
 	Groups() ([]raft.GroupID, error)
 
-	// Load returns the durable state of a group. For a group that was never saved, First and Next are 1, everything else
-	// is zero, and there is no error.
+	// Load returns the durable state of a group. For a group that was never saved, First and Next are 1, everything
+	// else is zero, and there is no error.
 	//
 	// If data from a completed Save is missing or damaged, Load must return an error that matches ErrDamaged. If only
 	// the end of the log is missing, Load may set State.Hard.Lost instead. Incomplete data from an interrupted Save is
@@ -147,8 +147,8 @@ const SaveBytesMax = 4 << 20
 var (
 	// ErrDamaged means that data of a completed Save is missing or damaged.
 	ErrDamaged = errors.New("persistentlog: damaged")
-	// ErrTailLost means that acknowledged saves are missing at the end of the log, and that the log cannot be used without
-	// them. It matches ErrDamaged too.
+	// ErrTailLost means that acknowledged saves are missing at the end of the log, and that the log cannot be used
+	// without them. It matches ErrDamaged too.
 	ErrTailLost = fmt.Errorf("%w: acknowledged saves are missing at the log's end", ErrDamaged)
 	// ErrCompacted means that the index is before the first entry in the log.
 	ErrCompacted = errors.New("persistentlog: compacted")
@@ -185,8 +185,8 @@ type Snapshots interface {
 	// when it reaches the last byte. A snapshot is never removed while it is open.
 	Open(meta raft.SnapshotMeta, offset int64) (io.ReadCloser, error)
 
-	// List returns the committed snapshots of a group, newest first. It checks their headers, but not their content. If a
-	// header is damaged, List leaves the snapshot out, and returns the others together with an error.
+	// List returns the committed snapshots of a group, newest first. It checks their headers, but not their content. If
+	// a header is damaged, List leaves the snapshot out, and returns the others together with an error.
 	List(group raft.GroupID) ([]raft.SnapshotMeta, error)
 
 	// Remove deletes a snapshot, whether it is committed or only partly transferred. If the snapshot is open, deletion

@@ -2,48 +2,48 @@ package persistentlog
 
 import "errors"
 
-// Roomy is an optional interface for a PersistentLog whose disk can fill up. If the log implements it, the cluster
-// rejects new commands while a majority of servers are out of disk space, and resumes when space is freed. If the log
-// does not implement Roomy, a full disk makes Save fail, which stops the server.
-type Roomy interface {
+// SpaceManaged is an optional interface for a PersistentLog whose disk can fill up. If the log implements it, the
+// cluster rejects new commands while a majority of servers are out of disk space, and resumes when space is freed. If
+// the log does not implement SpaceManaged, a full disk makes Save fail, which stops the server.
+type SpaceManaged interface {
 	// Room returns the log's disk space manager. The server calls it once, after opening the log.
-	Room() Room
+	Room() SpaceManager
 }
 
-// Room manages a log's disk space. This includes a reserve: space that the log preallocates and then releases when a
-// log write or a snapshot would not otherwise fit.
+// SpaceManager manages a log's disk space. This includes a reserve: space that the log preallocates and then releases
+// when a log write or a snapshot would not otherwise fit.
 //
 // The methods may be called from any goroutine and may block on disk I/O. All calls finish before the log is closed.
-type Room interface {
+type SpaceManager interface {
 	// Look reports the available disk space and adjusts the size of the reserve. Its argument is the number of
 	// additional bytes that the server may need for snapshots and incoming entries. An error means that the available
 	// space is currently unknown; it does not stop the server.
-	Look(besides int64) (RoomState, error)
+	Look(besides int64) (SpaceState, error)
 	// Spend is called before the server writes the given number of bytes to the log or to a snapshot. It releases part
-	// of the reserve if necessary. If the error matches ErrNoRoom, the server does not write the snapshot. Log writes
+	// of the reserve if necessary. If the error matches ErrNoSpace, the server does not write the snapshot. Log writes
 	// proceed regardless of the error.
 	Spend(bytes int64) error
 }
 
-// RoomAlarm is an optional interface for a Room. It lets the Room report a full disk immediately, instead of at the
-// next call to Room.Look.
-type RoomAlarm interface {
+// SpaceAlarm is an optional interface for a SpaceManager. It lets the manager report a full disk immediately, instead
+// of at the next call to SpaceManager.Look.
+type SpaceAlarm interface {
 	// Alarm returns a channel that receives a value when a log write hits a full disk and uses the reserve. The server
 	// then calls Look immediately.
 	Alarm() <-chan struct{}
 }
 
-// ErrNoRoom means that the data does not fit, because the remaining disk space is reserved for the log.
-var ErrNoRoom = errors.New("persistentlog: not enough disk space")
+// ErrNoSpace means that the data does not fit, because the remaining disk space is reserved for the log.
+var ErrNoSpace = errors.New("persistentlog: not enough disk space")
 
-// RoomState is the result of Room.Look. All sizes are in bytes.
-type RoomState struct {
+// SpaceState is the result of SpaceManager.Look. All sizes are in bytes.
+type SpaceState struct {
 	// Path is the log directory. It tells the operator on which file system to free space.
 	Path string
 	// Free is the free space, not counting the reserve.
 	Free int64
-	// Reserve is the current size of the reserve (preallocated disk space, see Room), and ReserveMax is its target
-	// size.
+	// Reserve is the current size of the reserve (preallocated disk space, see SpaceManager), and ReserveMax is its
+	// target size.
 	Reserve, ReserveMax int64
 	// Full is true if there is no free space except the reserve. Once set, Full stays true until free space is well
 	// above that level.

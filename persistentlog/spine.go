@@ -8,24 +8,24 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Spine is a helper for PersistentLog implementations. It tracks one group's metadata: the log bounds, entry terms and
-// memberships, and the records stored alongside the log, such as the term and vote. It also checks the rules documented
-// on Update. The zero value represents a group that was never saved.
+// GroupMetadata is a helper for PersistentLog implementations. It tracks one group's metadata: the log bounds, entry
+// terms and memberships, and the records stored alongside the log, such as the term and vote. It also checks the rules
+// documented on Update. The zero value represents a group that was never saved.
 //
 // Read-only methods may be called concurrently. All other methods require external locking.
-type Spine struct {
+type GroupMetadata struct {
 	// In state, a First or Next of 0 stands for 1. Time and Chain stay zero, because State takes them from the last
 	// block.
 	state State
 }
 
-// NewSpine returns a Spine for a group state that was loaded from disk. It ignores state.Time and state.Chain. The
-// error matches ErrDamaged if state is inconsistent.
-func NewSpine(state State) (*Spine, error) {
+// NewGroupMetadata returns a GroupMetadata for a group state that was loaded from disk. It ignores state.Time and
+// state.Chain. The error matches ErrDamaged if state is inconsistent.
+func NewGroupMetadata(state State) (*GroupMetadata, error) {
 	if err := checkState(state); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	s := &Spine{state: state}
+	s := &GroupMetadata{state: state}
 	s.state.Trail = slices.Clone(state.Trail)
 	s.state.Memberships = slices.Clone(state.Memberships)
 	s.state.Time, s.state.Chain = 0, 0
@@ -61,37 +61,38 @@ func checkState(s State) error {
 }
 
 // First returns the index of the first entry in the log. If the log is empty, First equals Next.
-func (s *Spine) First() raft.Index { return max(s.state.First, 1) }
+func (s *GroupMetadata) First() raft.Index { return max(s.state.First, 1) }
 
 // Next returns the index after the last entry in the log.
-func (s *Spine) Next() raft.Index { return max(s.state.Next, 1) }
+func (s *GroupMetadata) Next() raft.Index { return max(s.state.Next, 1) }
 
 // Snapshot returns the snapshot metadata that was last saved with Update.Snapshot.
-func (s *Spine) Snapshot() raft.SnapshotMeta { return s.state.Snapshot }
+func (s *GroupMetadata) Snapshot() raft.SnapshotMeta { return s.state.Snapshot }
 
 // Commit returns the last saved commit index.
-func (s *Spine) Commit() raft.Index { return s.state.Commit }
+func (s *GroupMetadata) Commit() raft.Index { return s.state.Commit }
 
 // Hard returns the last saved term and vote.
-func (s *Spine) Hard() raft.HardState { return s.state.Hard }
+func (s *GroupMetadata) Hard() raft.HardState { return s.state.Hard }
 
-// Birth returns the group's bootstrap record. If none was saved, its list of voters is empty.
-func (s *Spine) Birth() raft.Birth { return s.state.Birth }
+// Bootstrap returns the group's bootstrap record. If none was saved, its list of voters is empty.
+func (s *GroupMetadata) Bootstrap() raft.Birth { return s.state.Birth }
 
-// Trail returns the terms of the log's entries. The slice is valid until the Spine changes, and must not be modified.
-func (s *Spine) Trail() []raft.TermRun { return s.state.Trail }
-
-// Memberships returns the log's membership blocks. The slice is valid until the Spine changes, and must not be
+// TermRuns returns the terms of the log's entries. The slice is valid until the GroupMetadata changes, and must not be
 // modified.
-func (s *Spine) Memberships() []raft.Block { return s.state.Memberships }
+func (s *GroupMetadata) TermRuns() []raft.TermRun { return s.state.Trail }
+
+// Memberships returns the log's membership blocks. The slice is valid until the GroupMetadata changes, and must not be
+// modified.
+func (s *GroupMetadata) Memberships() []raft.Block { return s.state.Memberships }
 
 // TermAt returns the term of the entry at the given index. It returns 0 unless that entry is in the log or is the last
 // entry that the snapshot covers.
-func (s *Spine) TermAt(index raft.Index) raft.Term {
+func (s *GroupMetadata) TermAt(index raft.Index) raft.Term {
 	if index >= s.state.First && index < s.state.Next {
-		trail := s.state.Trail
-		after := sort.Search(len(trail), func(i int) bool { return trail[i].First > index })
-		return trail[after-1].Term
+		termRuns := s.state.Trail
+		after := sort.Search(len(termRuns), func(i int) bool { return termRuns[i].First > index })
+		return termRuns[after-1].Term
 	}
 	if index == s.state.Snapshot.Index {
 		return s.state.Snapshot.Term
@@ -101,7 +102,7 @@ func (s *Spine) TermAt(index raft.Index) raft.Term {
 
 // State builds the value that PersistentLog.Load should return. The argument must be the log's final block (see
 // Block.Clip). It is ignored if the log is empty.
-func (s *Spine) State(last raft.Block) State {
+func (s *GroupMetadata) State(last raft.Block) State {
 	state := s.state
 	state.First, state.Next = s.First(), s.Next()
 	state.Trail = slices.Clone(s.state.Trail)
@@ -115,7 +116,7 @@ func (s *Spine) State(last raft.Block) State {
 }
 
 // Clone returns an independent copy.
-func (s *Spine) Clone() *Spine {
+func (s *GroupMetadata) Clone() *GroupMetadata {
 	c := *s
 	c.state.Trail = slices.Clone(s.state.Trail)
 	c.state.Memberships = slices.Clone(s.state.Memberships)
@@ -123,8 +124,8 @@ func (s *Spine) Clone() *Spine {
 }
 
 // Apply applies an update, which must have passed Validate.
-func (s *Spine) Apply(u Update) {
-	s.prepare()
+func (s *GroupMetadata) Apply(u Update) {
+	s.initBounds()
 	if u.Hard != nil {
 		s.state.Hard = *u.Hard
 	}
@@ -143,8 +144,8 @@ func (s *Spine) Apply(u Update) {
 		s.state.Commit = min(s.state.Commit, at)
 	}
 	for _, b := range u.Blocks {
-		s.truncate(b.First())
-		s.append(b)
+		s.truncateFrom(b.First())
+		s.appendBlock(b)
 	}
 	if u.Commit != 0 {
 		s.state.Commit = u.Commit
@@ -154,8 +155,8 @@ func (s *Spine) Apply(u Update) {
 // Compact removes the entries up to and including the given index, like PersistentLog.Compact. An implementation that
 // keeps some of the entries should pass the last index that it actually removes. The error matches ErrBadUpdate if the
 // snapshot does not cover all removed entries.
-func (s *Spine) Compact(through raft.Index) error {
-	s.prepare()
+func (s *GroupMetadata) Compact(through raft.Index) error {
+	s.initBounds()
 	if through < s.state.First {
 		return nil
 	}
@@ -164,13 +165,13 @@ func (s *Spine) Compact(through raft.Index) error {
 			ErrBadUpdate, through, s.state.Snapshot.Index)
 	}
 	first := min(through+1, s.state.Next)
-	trail := s.state.Trail
+	termRuns := s.state.Trail
 	if first == s.state.Next {
 		s.state.Trail = nil
 	} else {
 		// Keep the term run that contains the new first entry, and make it begin at that entry.
-		keep := sort.Search(len(trail), func(i int) bool { return trail[i].First > first }) - 1
-		s.state.Trail = slices.Clone(trail[keep:])
+		keep := sort.Search(len(termRuns), func(i int) bool { return termRuns[i].First > first }) - 1
+		s.state.Trail = slices.Clone(termRuns[keep:])
 		s.state.Trail[0].First = first
 	}
 	s.state.Memberships = slices.DeleteFunc(s.state.Memberships, func(b raft.Block) bool { return b.First() < first })
@@ -178,21 +179,21 @@ func (s *Spine) Compact(through raft.Index) error {
 	return nil
 }
 
-func (s *Spine) prepare() {
+func (s *GroupMetadata) initBounds() {
 	s.state.First, s.state.Next = s.First(), s.Next()
 }
 
-func (s *Spine) truncate(from raft.Index) {
+func (s *GroupMetadata) truncateFrom(from raft.Index) {
 	if from >= s.state.Next {
 		return
 	}
-	trail := s.state.Trail
-	s.state.Trail = trail[:sort.Search(len(trail), func(i int) bool { return trail[i].First >= from })]
+	termRuns := s.state.Trail
+	s.state.Trail = termRuns[:sort.Search(len(termRuns), func(i int) bool { return termRuns[i].First >= from })]
 	s.state.Memberships = slices.DeleteFunc(s.state.Memberships, func(b raft.Block) bool { return b.First() >= from })
 	s.state.Next = from
 }
 
-func (s *Spine) append(b raft.Block) {
+func (s *GroupMetadata) appendBlock(b raft.Block) {
 	if n := len(s.state.Trail); n == 0 || s.state.Trail[n-1].Term != b.Term() {
 		s.state.Trail = append(s.state.Trail, raft.TermRun{First: b.First(), Term: b.Term()})
 	}

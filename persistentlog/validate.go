@@ -9,55 +9,55 @@ import (
 // Validate checks all updates passed to one Save. Call it before writing anything, so that a rejected Save has no
 // effect. Each update is checked against the state produced by the preceding updates for its group.
 //
-// The spine callback must return the group's Spine, or nil if the group was never saved. Validate does not modify the
-// Spine. The error matches ErrBadUpdate and identifies the group and the violated rule.
-func Validate(updates []Update, spine func(raft.GroupID) *Spine) error {
+// The metadata callback must return the group's GroupMetadata, or nil if the group was never saved. Validate does not
+// modify the GroupMetadata. The error matches ErrBadUpdate and identifies the group and the violated rule.
+func Validate(updates []Update, metadata func(raft.GroupID) *GroupMetadata) error {
 	if len(updates) == 1 {
-		return validateOne(spine(updates[0].Group), updates[0])
+		return validateUpdate(metadata(updates[0].Group), updates[0])
 	}
 	type seen struct {
 		// meta has the group's earlier updates applied. It is nil until a second update for the group appears.
-		spine *Spine
-		first int
+		metadata *GroupMetadata
+		first    int
 	}
 	groups := make(map[raft.GroupID]seen, len(updates))
 	for i, u := range updates {
 		earlier, again := groups[u.Group]
 		if !again {
-			if err := validateOne(spine(u.Group), u); err != nil {
+			if err := validateUpdate(metadata(u.Group), u); err != nil {
 				return err
 			}
 			groups[u.Group] = seen{first: i}
 			continue
 		}
-		if earlier.spine == nil {
-			earlier.spine = new(Spine)
-			if s := spine(u.Group); s != nil {
-				earlier.spine = s.Clone()
+		if earlier.metadata == nil {
+			earlier.metadata = new(GroupMetadata)
+			if s := metadata(u.Group); s != nil {
+				earlier.metadata = s.Clone()
 			}
-			earlier.spine.Apply(updates[earlier.first])
+			earlier.metadata.Apply(updates[earlier.first])
 		}
-		if err := earlier.spine.Validate(u); err != nil {
+		if err := earlier.metadata.Validate(u); err != nil {
 			return err
 		}
-		earlier.spine.Apply(u)
+		earlier.metadata.Apply(u)
 		groups[u.Group] = earlier
 	}
 	return nil
 }
 
-func validateOne(s *Spine, u Update) error {
+func validateUpdate(s *GroupMetadata, u Update) error {
 	if s == nil {
-		s = new(Spine)
+		s = new(GroupMetadata)
 	}
 	return s.Validate(u)
 }
 
 // Validate checks u against the rules documented on Update. The error matches ErrBadUpdate and describes the first
 // violation.
-func (s *Spine) Validate(u Update) error {
+func (s *GroupMetadata) Validate(u Update) error {
 	if u.Group == 0 {
-		return badUpdate(u, "the group id must not be 0")
+		return badUpdateError(u, "the group id must not be 0")
 	}
 	if err := s.validateRecords(u); err != nil {
 		return err
@@ -65,7 +65,7 @@ func (s *Spine) Validate(u Update) error {
 	first, next := s.First(), s.Next()
 	if u.Installed {
 		if u.Snapshot == nil {
-			return badUpdate(u, "Installed is set without Snapshot")
+			return badUpdateError(u, "Installed is set without Snapshot")
 		}
 		first, next = u.Snapshot.Index+1, u.Snapshot.Index+1
 	}
@@ -79,34 +79,34 @@ func (s *Spine) Validate(u Update) error {
 	switch {
 	case u.Commit == 0:
 	case u.Commit >= next:
-		return badUpdate(u, "commit %d is past the last log index %d", u.Commit, next-1)
+		return badUpdateError(u, "commit %d is past the last log index %d", u.Commit, next-1)
 	case u.Commit < s.state.Commit && !u.Installed:
-		return badUpdate(u, "the commit index decreases from %d to %d", s.state.Commit, u.Commit)
+		return badUpdateError(u, "the commit index decreases from %d to %d", s.state.Commit, u.Commit)
 	}
 	return nil
 }
 
-func (s *Spine) validateRecords(u Update) error {
+func (s *GroupMetadata) validateRecords(u Update) error {
 	if h, old := u.Hard, s.state.Hard; h != nil {
 		switch {
 		case h.Term < old.Term:
-			return badUpdate(u, "the term decreases from %d to %d", old.Term, h.Term)
+			return badUpdateError(u, "the term decreases from %d to %d", old.Term, h.Term)
 		case old.Lost && !h.Lost:
-			return badUpdate(u, "Hard.Lost must not be cleared once it is set")
+			return badUpdateError(u, "Hard.Lost must not be cleared once it is set")
 		case h.Term == old.Term && old.Vote != 0 && h.Vote != old.Vote:
-			return badUpdate(u, "the vote of term %d changes from server %d to %d", h.Term, old.Vote, h.Vote)
+			return badUpdateError(u, "the vote of term %d changes from server %d to %d", h.Term, old.Vote, h.Vote)
 		case h.Term == old.Term && old.Vote != 0 && h.VoteStore != old.VoteStore:
-			return badUpdate(u, "the vote of term %d for server %d changes from store %s to %s", h.Term, h.Vote, old.VoteStore, h.VoteStore)
+			return badUpdateError(u, "the vote of term %d for server %d changes from store %s to %s", h.Term, h.Vote, old.VoteStore, h.VoteStore)
 		}
 	}
 	if b, old := u.Birth, s.state.Birth; b != nil {
 		switch {
 		case len(b.Membership.Voters) == 0:
-			return badUpdate(u, "the bootstrap record (Birth) has no voters")
+			return badUpdateError(u, "the bootstrap record (Birth) has no voters")
 		case len(old.Membership.Voters) > 0 && !old.Same(*b):
-			return badUpdate(u, "the bootstrap record (Birth) differs from the one already saved")
+			return badUpdateError(u, "the bootstrap record (Birth) differs from the one already saved")
 		case old.Complete && !b.Complete:
-			return badUpdate(u, "a complete bootstrap record (Birth) must not become incomplete")
+			return badUpdateError(u, "a complete bootstrap record (Birth) must not become incomplete")
 		}
 	}
 	return nil
@@ -114,16 +114,16 @@ func (s *Spine) validateRecords(u Update) error {
 
 // validateBlocks checks the update's blocks against a log that contains the entries [first, next). It returns the index
 // after the last entry once the blocks are appended.
-func (s *Spine) validateBlocks(u Update, first, next raft.Index) (raft.Index, error) {
+func (s *GroupMetadata) validateBlocks(u Update, first, next raft.Index) (raft.Index, error) {
 	if len(u.Blocks) == 0 {
 		return next, nil
 	}
 	from := u.Blocks[0].First()
 	switch {
 	case from > next:
-		return 0, badUpdate(u, "blocks begin at %d, but the last log index is %d: entries between them are missing", from, next-1)
+		return 0, badUpdateError(u, "blocks begin at %d, but the last log index is %d: entries between them are missing", from, next-1)
 	case from < first:
-		return 0, badUpdate(u, "blocks begin at %d, before the first log index %d", from, first)
+		return 0, badUpdateError(u, "blocks begin at %d, before the first log index %d", from, first)
 	}
 	var before raft.Term
 	if u.Installed {
@@ -131,22 +131,22 @@ func (s *Spine) validateBlocks(u Update, first, next raft.Index) (raft.Index, er
 	} else {
 		before = s.TermAt(from - 1)
 		if from <= s.state.Commit {
-			return 0, badUpdate(u, "blocks replace entries from %d, but entry %d is committed", from, s.state.Commit)
+			return 0, badUpdateError(u, "blocks replace entries from %d, but entry %d is committed", from, s.state.Commit)
 		}
 		if from <= s.state.Snapshot.Index {
-			return 0, badUpdate(u, "blocks replace entries from %d, but the snapshot covers entries through %d", from, s.state.Snapshot.Index)
+			return 0, badUpdateError(u, "blocks replace entries from %d, but the snapshot covers entries through %d", from, s.state.Snapshot.Index)
 		}
 	}
 	for i, b := range u.Blocks {
 		switch {
 		case b.IsBlank():
-			return 0, badUpdate(u, "the block at %d has no bytes", b.First())
+			return 0, badUpdateError(u, "the block at %d has no bytes", b.First())
 		case b.Group() != u.Group:
-			return 0, badUpdate(u, "the block at %d belongs to group %d", b.First(), b.Group())
+			return 0, badUpdateError(u, "the block at %d belongs to group %d", b.First(), b.Group())
 		case i > 0 && b.First() != u.Blocks[i-1].Next():
-			return 0, badUpdate(u, "the block at %d is not contiguous with the previous block, which ends before %d", b.First(), u.Blocks[i-1].Next())
+			return 0, badUpdateError(u, "the block at %d is not contiguous with the previous block, which ends before %d", b.First(), u.Blocks[i-1].Next())
 		case b.Term() < before:
-			return 0, badUpdate(u, "the block at %d has term %d, which is lower than the preceding term %d", b.First(), b.Term(), before)
+			return 0, badUpdateError(u, "the block at %d has term %d, which is lower than the preceding term %d", b.First(), b.Term(), before)
 		}
 		before = b.Term()
 	}
@@ -155,31 +155,31 @@ func (s *Spine) validateBlocks(u Update, first, next raft.Index) (raft.Index, er
 
 // validateSnapshot checks the update's snapshot pointer. next is the index after the last entry once the update's
 // blocks are appended.
-func (s *Spine) validateSnapshot(u Update, next raft.Index) error {
+func (s *GroupMetadata) validateSnapshot(u Update, next raft.Index) error {
 	p := u.Snapshot
 	if p == nil {
 		return nil
 	}
 	switch {
 	case p.Index == 0:
-		return badUpdate(u, "the snapshot has no index")
+		return badUpdateError(u, "the snapshot has no index")
 	case p.Group != u.Group:
-		return badUpdate(u, "the snapshot at %d belongs to group %d", p.Index, p.Group)
+		return badUpdateError(u, "the snapshot at %d belongs to group %d", p.Index, p.Group)
 	case u.Installed:
 		return nil
 	case p.Index < s.state.Snapshot.Index:
-		return badUpdate(u, "the snapshot index decreases from %d to %d", s.state.Snapshot.Index, p.Index)
+		return badUpdateError(u, "the snapshot index decreases from %d to %d", s.state.Snapshot.Index, p.Index)
 	case p.Index >= next:
-		return badUpdate(u, "snapshot index %d is past the last log index %d", p.Index, next-1)
+		return badUpdateError(u, "snapshot index %d is past the last log index %d", p.Index, next-1)
 	}
-	if term := s.termAfter(u, p.Index); term != 0 && term != p.Term {
-		return badUpdate(u, "the snapshot at %d has term %d, but the log has term %d there", p.Index, p.Term, term)
+	if term := s.termAfterUpdate(u, p.Index); term != 0 && term != p.Term {
+		return badUpdateError(u, "the snapshot at %d has term %d, but the log has term %d there", p.Index, p.Term, term)
 	}
 	return nil
 }
 
 // termAfterUpdate returns what TermAt would return after the update's blocks are appended.
-func (s *Spine) termAfter(u Update, index raft.Index) raft.Term {
+func (s *GroupMetadata) termAfterUpdate(u Update, index raft.Index) raft.Term {
 	for _, b := range u.Blocks {
 		if index >= b.First() && index < b.Next() {
 			return b.Term()
@@ -188,6 +188,6 @@ func (s *Spine) termAfter(u Update, index raft.Index) raft.Term {
 	return s.TermAt(index)
 }
 
-func badUpdate(u Update, format string, args ...any) error {
+func badUpdateError(u Update, format string, args ...any) error {
 	return fmt.Errorf("%w: group %d: %s", ErrBadUpdate, u.Group, fmt.Sprintf(format, args...))
 }

@@ -11,7 +11,7 @@ import (
 // startWriteback waits until the bytes before from are on disk, and then starts writing the given range in the
 // background. Unlike a sync, it keeps the disk busy and commits no metadata, which halves the time needed for a
 // snapshot of 256 MiB.
-func (f diskFile) writeBack(from, size int64) error {
+func (f diskFile) startWriteback(from, size int64) error {
 	raw, err := f.SyscallConn()
 	if err != nil {
 		return err

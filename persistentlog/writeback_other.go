@@ -3,4 +3,4 @@
 package persistentlog
 
 // startWriteback syncs the whole file, because this system cannot start writing a range in the background.
-func (f diskFile) writeBack(_, _ int64) error { return f.Sync() }
+func (f diskFile) startWriteback(_, _ int64) error { return f.Sync() }

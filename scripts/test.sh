@@ -44,9 +44,9 @@ every_package() {
 race() {
 	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... \
 		./persistentlog/... | grep -v '/replicatest$') || return 1
-	one='TestTorturedLog|TestEverySingleFlipped|TestEveryFailedCallFences|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
-	one="$one|TestASegmentLogAndALogInMemoryAreTheSame|TestTheSuiteTellsDamage|TestTortureFindsEveryKindOfBug"
+	one='TestRandomFaultsCauseNoSilentDataLoss|TestEveryFlippedBit|TestEveryCorruptByte|TestAnyFailedFileSystemCall|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelTriggersEachKindOfFault"
+	one="$one|TestSegmentLogMatchesTheMemoryLogOnRandomCalls|TestSuiteFailsALogThatHidesDamage|TestTortureFindsEveryKindOfBug"
 	one="$one|TestLeaderThatFallsSilentCosts|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
 	# Pebble links these packages, but the tests hardly run them. They compile faster without inlining.
 	flags=$lean

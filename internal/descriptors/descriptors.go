@@ -13,15 +13,15 @@ const Default = 512
 
 // Reserve returns the size of the reserve: want, but at most half of the process's descriptor limit. It returns 0 on
 // systems without such a limit.
-func Reserve(want int) int { return min(want, limit()/2) }
+func Reserve(want int) int { return min(want, descriptorLimit()/2) }
 
 // Reserved reports whether conn uses one of the highest Reserve(want) descriptor numbers. It returns false if conn has
 // no descriptor.
 func Reserved(conn net.Conn, want int) bool {
-	most := limit()
+	most := descriptorLimit()
 	if most == 0 {
 		return false
 	}
-	n, ok := number(conn)
+	n, ok := descriptorNumber(conn)
 	return ok && n >= most-min(want, most/2)
 }

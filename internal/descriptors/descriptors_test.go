@@ -12,11 +12,11 @@ import (
 )
 
 // wrappedConn exposes its underlying connection in the same way as tls.Conn.
-type through struct{ net.Conn }
+type wrappedConn struct{ net.Conn }
 
-func (c through) NetConn() net.Conn { return c.Conn }
+func (c wrappedConn) NetConn() net.Conn { return c.Conn }
 
-func TestTheLastDescriptorsOfAProcessAreReserved(t *testing.T) {
+func TestHighestDescriptorNumbersAreReserved(t *testing.T) {
 	var before syscall.Rlimit
 	require.NoError(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &before))
 	lower := before
@@ -37,7 +37,7 @@ func TestTheLastDescriptorsOfAProcessAreReserved(t *testing.T) {
 	}
 	kept, refused := 0, 0
 	for refused == 0 {
-		if conn := one(); Reserved(through{conn}, 30) {
+		if conn := one(); Reserved(wrappedConn{conn}, 30) {
 			require.NoError(t, conn.Close())
 			refused++
 			continue
@@ -53,7 +53,7 @@ func TestTheLastDescriptorsOfAProcessAreReserved(t *testing.T) {
 	require.True(t, Reserved(one(), 30))
 }
 
-func TestConnectionWithoutADescriptorTakesNone(t *testing.T) {
+func TestConnectionWithoutADescriptorIsNotReserved(t *testing.T) {
 	a, b := net.Pipe()
 	defer a.Close()
 	defer b.Close()

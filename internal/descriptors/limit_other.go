@@ -5,6 +5,6 @@ package descriptors
 import "net"
 
 // descriptorLimit returns 0, because this system has no relevant limit.
-func limit() int { return 0 }
+func descriptorLimit() int { return 0 }
 
-func number(net.Conn) (n int, ok bool) { return 0, false }
+func descriptorNumber(net.Conn) (n int, ok bool) { return 0, false }

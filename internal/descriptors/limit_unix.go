@@ -10,7 +10,7 @@ import (
 
 // descriptorLimit returns how many descriptors the process may open, or 0 if unknown. The Go runtime raises the limit
 // at startup. The result is not cached, because the limit can change while the process runs.
-func limit() int {
+func descriptorLimit() int {
 	var l syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {
 		return 0
@@ -19,7 +19,7 @@ func limit() int {
 }
 
 // descriptorNumber returns the file descriptor of a connection. It looks through wrappers such as TLS.
-func number(conn net.Conn) (n int, ok bool) {
+func descriptorNumber(conn net.Conn) (n int, ok bool) {
 	for {
 		switch c := conn.(type) {
 		case syscall.Conn:

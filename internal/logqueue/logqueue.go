@@ -19,15 +19,15 @@ const (
 
 	// noticeInterval is the minimum time between two notices about lost lines, while the output is slow but not
 	// blocked.
-	noticePause = time.Second
+	noticeInterval = time.Second
 	// retryMin and retryMax bound the delay after which a failed handler is tried again, even if there is no new line.
 	retryMin = time.Second
 	retryMax = 30 * time.Second
 )
 
 var (
-	errFull = errors.New("the log output is not read fast enough")
-	errExit = errors.New("the log handler terminated its goroutine")
+	errFull          = errors.New("the log output is not read fast enough")
+	errHandlerExited = errors.New("the log handler terminated its goroutine")
 )
 
 // Handler passes records on to another handler without waiting for it. Handlers that were derived from one another
@@ -39,37 +39,37 @@ type Handler struct {
 
 // Queue holds the lines that are waiting to be written. It runs a goroutine only while there are any.
 type Queue struct {
-	notices slog.Handler // receives the notices about lost lines
+	noticeHandler slog.Handler // receives the notices about lost lines
 
-	mu      sync.Mutex
-	lines   []line
-	bytes   int // the size of the queued lines, including the one being written
-	writing int // the size of the line being written
-	began   time.Time
-	running bool
-	idle    chan struct{} // non-nil while Flush waits; closed when the goroutine exits
-	closed  bool
+	mu             sync.Mutex
+	lines          []queuedLine
+	queuedBytes    int // the size of the queued lines, including the one being written
+	writingBytes   int // the size of the line being written
+	writeStartedAt time.Time
+	running        bool
+	idle           chan struct{} // non-nil while Flush waits; closed when the goroutine exits
+	closed         bool
 
-	lost    uint64 // the total number of lost lines
-	owed    loss   // the lost lines that no notice has reported yet
-	noticed time.Time
-	retry   *time.Timer // non-nil from a failed write until the next successful one
-	pause   time.Duration
-	due     bool // true once the retry timer has fired
+	lostLines    uint64     // the total number of lost lines
+	unreported   lossReport // the lost lines that no notice has reported yet
+	lastNoticeAt time.Time
+	retryTimer   *time.Timer // non-nil from a failed write until the next successful one
+	retryDelay   time.Duration
+	retryDue     bool // true once the retry timer has fired
 }
 
-type line struct {
-	to     slog.Handler
-	ctx    context.Context
-	record slog.Record
-	bytes  int
+type queuedLine struct {
+	handler slog.Handler
+	ctx     context.Context
+	record  slog.Record
+	bytes   int
 }
 
 // lossReport is the content of a notice about lost lines.
-type loss struct {
+type lossReport struct {
 	lines        uint64
 	since, until time.Time
-	why          error // the reason for the most recent loss
+	cause        error // the reason for the most recent loss
 }
 
 // Wrap returns a non-blocking logger that forwards to logger through a queue. attrs are added to warnings about lost
@@ -82,9 +82,9 @@ func Wrap(logger *slog.Logger, attrs ...slog.Attr) (*slog.Logger, *Queue) {
 		return logger, nil
 	}
 	next := logger.Handler()
-	q := &Queue{notices: next}
+	q := &Queue{noticeHandler: next}
 	if len(attrs) > 0 {
-		q.notices = next.WithAttrs(attrs)
+		q.noticeHandler = next.WithAttrs(attrs)
 	}
 	return slog.New(&Handler{queue: q, next: next}), q
 }
@@ -114,7 +114,7 @@ func (h *Handler) Enabled(ctx context.Context, level slog.Level) bool {
 
 // Handle implements slog.Handler. It never blocks or returns an error. Dropped lines are counted.
 func (h *Handler) Handle(ctx context.Context, record slog.Record) error {
-	h.queue.put(line{to: h.next, ctx: context.WithoutCancel(ctx), record: record.Clone(), bytes: size(record)})
+	h.queue.enqueue(queuedLine{handler: h.next, ctx: context.WithoutCancel(ctx), record: record.Clone(), bytes: recordSize(record)})
 	return nil
 }
 
@@ -128,150 +128,150 @@ func (h *Handler) WithGroup(name string) slog.Handler {
 	return &Handler{queue: h.queue, next: h.next.WithGroup(name)}
 }
 
-func (q *Queue) put(l line) {
+func (q *Queue) enqueue(l queuedLine) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	switch {
 	case q.closed:
-	case len(q.lines) >= linesMax, q.bytes > 0 && q.bytes+l.bytes > bytesMax:
-		q.lose(l.record.Time, errFull)
+	case len(q.lines) >= linesMax, q.queuedBytes > 0 && q.queuedBytes+l.bytes > bytesMax:
+		q.recordLoss(l.record.Time, errFull)
 	default:
 		q.lines = append(q.lines, l)
-		q.bytes += l.bytes
-		q.start()
+		q.queuedBytes += l.bytes
+		q.startWriter()
 	}
 }
 
 // startWriter starts the writing goroutine unless it is already running. The caller must hold mu.
-func (q *Queue) start() {
+func (q *Queue) startWriter() {
 	if !q.running {
 		q.running = true
-		go q.run()
+		go q.writeQueued()
 	}
 }
 
 // recordLoss counts one lost line. The caller must hold mu.
-func (q *Queue) lose(at time.Time, why error) {
-	q.lost++
-	if q.owed.lines == 0 {
-		q.owed.since = at
+func (q *Queue) recordLoss(at time.Time, why error) {
+	q.lostLines++
+	if q.unreported.lines == 0 {
+		q.unreported.since = at
 	}
-	q.owed.lines++
-	q.owed.until, q.owed.why = at, why
+	q.unreported.lines++
+	q.unreported.until, q.unreported.cause = at, why
 }
 
 // writeQueued writes lines until the queue is empty.
-func (q *Queue) run() {
+func (q *Queue) writeQueued() {
 	returned := false
 	defer func() {
 		if !returned { // A handler terminated this goroutine with runtime.Goexit.
-			q.wrote(line{bytes: q.writing, record: slog.Record{Time: time.Now()}}, loss{}, errExit)
-			go q.run()
+			q.finishWrite(queuedLine{bytes: q.writingBytes, record: slog.Record{Time: time.Now()}}, lossReport{}, errHandlerExited)
+			go q.writeQueued()
 		}
 	}()
 	for {
-		l, told, ok := q.next()
+		l, reported, ok := q.takeNext()
 		if !ok {
 			break
 		}
-		q.wrote(l, told, write(l))
+		q.finishWrite(l, reported, callHandler(l))
 	}
 	returned = true
 }
 
 // takeNext returns the next line to write. If the line is a notice about lost lines, reported describes that loss.
-func (q *Queue) next() (l line, told loss, ok bool) {
+func (q *Queue) takeNext() (l queuedLine, reported lossReport, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	failing := q.retry != nil && !q.due
-	if q.owed.lines > 0 && !failing && (len(q.lines) == 0 || q.due || time.Since(q.noticed) >= noticePause) {
-		q.due, q.began = false, time.Now()
-		return q.notice(), q.owed, true
+	failing := q.retryTimer != nil && !q.retryDue
+	if q.unreported.lines > 0 && !failing && (len(q.lines) == 0 || q.retryDue || time.Since(q.lastNoticeAt) >= noticeInterval) {
+		q.retryDue, q.writeStartedAt = false, time.Now()
+		return q.buildNotice(), q.unreported, true
 	}
 	if len(q.lines) == 0 {
 		q.running = false
-		q.rest()
-		return l, told, false
+		q.notifyIdle()
+		return l, reported, false
 	}
 	l = q.lines[0]
-	q.lines[0] = line{}
+	q.lines[0] = queuedLine{}
 	if q.lines = q.lines[1:]; len(q.lines) == 0 {
 		q.lines = nil
 	}
-	q.writing, q.began = l.bytes, time.Now()
-	return l, told, true
+	q.writingBytes, q.writeStartedAt = l.bytes, time.Now()
+	return l, reported, true
 }
 
 // notifyIdle wakes up the callers of Flush. The caller must hold mu.
-func (q *Queue) rest() {
+func (q *Queue) notifyIdle() {
 	if q.idle != nil {
 		close(q.idle)
 		q.idle = nil
 	}
 }
 
-func (q *Queue) notice() line {
+func (q *Queue) buildNotice() queuedLine {
 	r := slog.NewRecord(time.Now(), slog.LevelWarn, "log lines were lost", 0)
-	o := &q.owed
-	r.AddAttrs(slog.Uint64("lines", o.lines), slog.Time("since", o.since), slog.Time("until", o.until), slog.Any("error", o.why))
-	return line{to: q.notices, ctx: context.Background(), record: r}
+	o := &q.unreported
+	r.AddAttrs(slog.Uint64("lines", o.lines), slog.Time("since", o.since), slog.Time("until", o.until), slog.Any("error", o.cause))
+	return queuedLine{handler: q.noticeHandler, ctx: context.Background(), record: r}
 }
 
 // callHandler passes a line to its handler. A panic in the handler loses the line but does not crash the process.
-func write(l line) (err error) {
+func callHandler(l queuedLine) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("the log handler panicked: %v", r)
 		}
 	}()
-	return l.to.Handle(l.ctx, l.record)
+	return l.handler.Handle(l.ctx, l.record)
 }
 
 // finishWrite records the result of writing a line that takeNext returned.
-func (q *Queue) wrote(l line, told loss, err error) {
+func (q *Queue) finishWrite(l queuedLine, reported lossReport, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.bytes -= l.bytes
-	q.writing, q.began = 0, time.Time{}
+	q.queuedBytes -= l.bytes
+	q.writingBytes, q.writeStartedAt = 0, time.Time{}
 	switch {
 	case err != nil:
-		if told.lines == 0 {
-			q.lose(l.record.Time, err)
+		if reported.lines == 0 {
+			q.recordLoss(l.record.Time, err)
 		} else {
-			q.owed.why = err
+			q.unreported.cause = err
 		}
-		q.later()
+		q.scheduleRetry()
 		return
-	case told.lines > 0:
-		q.noticed = time.Now()
-		if q.owed.lines -= told.lines; q.owed.lines > 0 {
-			q.owed.since = told.until
+	case reported.lines > 0:
+		q.lastNoticeAt = time.Now()
+		if q.unreported.lines -= reported.lines; q.unreported.lines > 0 {
+			q.unreported.since = reported.until
 		}
 	}
-	if q.retry != nil { // The handler works again.
-		q.retry.Stop()
-		q.retry, q.pause = nil, 0
+	if q.retryTimer != nil { // The handler works again.
+		q.retryTimer.Stop()
+		q.retryTimer, q.retryDelay = nil, 0
 	}
 }
 
 // scheduleRetry arranges for the handler to be tried again after a delay, even if no new line arrives. The caller must
 // hold mu.
-func (q *Queue) later() {
+func (q *Queue) scheduleRetry() {
 	if q.closed {
 		return
 	}
-	if q.retry != nil {
-		if !q.retry.Stop() { // The timer has fired and that attempt failed, so double the delay.
-			q.pause = min(2*q.pause, retryMax)
+	if q.retryTimer != nil {
+		if !q.retryTimer.Stop() { // The timer has fired and that attempt failed, so double the delay.
+			q.retryDelay = min(2*q.retryDelay, retryMax)
 		}
 	}
-	q.pause = max(q.pause, retryMin)
-	q.retry = time.AfterFunc(q.pause, func() {
+	q.retryDelay = max(q.retryDelay, retryMin)
+	q.retryTimer = time.AfterFunc(q.retryDelay, func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
-		if !q.closed && q.owed.lines > 0 {
-			q.due = true
-			q.start()
+		if !q.closed && q.unreported.lines > 0 {
+			q.retryDue = true
+			q.startWriter()
 		}
 	})
 }
@@ -310,15 +310,15 @@ func (q *Queue) Close(timeout time.Duration) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
-	q.lost += uint64(len(q.lines))
-	q.lines, q.owed = nil, loss{}
-	if q.retry != nil {
-		q.retry.Stop()
+	q.lostLines += uint64(len(q.lines))
+	q.lines, q.unreported = nil, lossReport{}
+	if q.retryTimer != nil {
+		q.retryTimer.Stop()
 	}
 }
 
 // blockedThreshold is how long a write must take before Problem reports the output as blocked.
-const stuckMin = 10 * time.Second
+const blockedThreshold = 10 * time.Second
 
 // Lost returns how many lines were lost so far.
 func (q *Queue) Lost() uint64 {
@@ -327,7 +327,7 @@ func (q *Queue) Lost() uint64 {
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.lost
+	return q.lostLines
 }
 
 // Trouble returns the reason why log output is currently failing or blocked, or nil.
@@ -338,20 +338,20 @@ func (q *Queue) Trouble() error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	switch {
-	case q.owed.lines > 0:
+	case q.unreported.lines > 0:
 		return fmt.Errorf("log lines are lost (%d since %s): %w: check the process that reads this server's log "+
 			"output, or the disk that stores it",
-			q.owed.lines, q.owed.since.Format(time.RFC3339), q.owed.why)
-	case !q.began.IsZero() && time.Since(q.began) >= stuckMin:
+			q.unreported.lines, q.unreported.since.Format(time.RFC3339), q.unreported.cause)
+	case !q.writeStartedAt.IsZero() && time.Since(q.writeStartedAt) >= blockedThreshold:
 		return fmt.Errorf("log output has been blocked since %s (%d lines are queued): check the process that reads "+
 			"this server's log output",
-			q.began.Format(time.RFC3339), len(q.lines)+1)
+			q.writeStartedAt.Format(time.RFC3339), len(q.lines)+1)
 	}
 	return nil
 }
 
 // recordSize estimates the memory that a record occupies.
-func size(r slog.Record) int {
+func recordSize(r slog.Record) int {
 	n := 128 + len(r.Message)
 	r.Attrs(func(a slog.Attr) bool {
 		n += attrSize(a)

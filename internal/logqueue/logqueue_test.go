@@ -15,16 +15,16 @@ import (
 )
 
 // fakeOutput is a log destination that can block or fail.
-type reader struct {
-	mu     sync.Mutex
-	text   strings.Builder
-	asleep chan struct{} // if non-nil, writes block until the channel is closed
-	err    error
+type fakeOutput struct {
+	mu      sync.Mutex
+	text    strings.Builder
+	blocked chan struct{} // if non-nil, writes block until the channel is closed
+	err     error
 }
 
-func (r *reader) Write(p []byte) (int, error) {
+func (r *fakeOutput) Write(p []byte) (int, error) {
 	r.mu.Lock()
-	asleep := r.asleep
+	asleep := r.blocked
 	r.mu.Unlock()
 	if asleep != nil {
 		<-asleep
@@ -37,33 +37,33 @@ func (r *reader) Write(p []byte) (int, error) {
 	return r.text.Write(p)
 }
 
-func (r *reader) wake() {
+func (r *fakeOutput) unblock() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	close(r.asleep)
-	r.asleep = nil
+	close(r.blocked)
+	r.blocked = nil
 }
 
-func (r *reader) fail(err error) {
+func (r *fakeOutput) fail(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.err = err
 }
 
-func (r *reader) lines() []string {
+func (r *fakeOutput) lines() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return strings.Split(strings.TrimSuffix(r.text.String(), "\n"), "\n")
 }
 
-func open(r *reader) (*slog.Logger, *Queue) {
+func newQueuedLogger(r *fakeOutput) (*slog.Logger, *Queue) {
 	return Wrap(slog.New(slog.NewTextHandler(r, nil)), slog.String("component", "server"))
 }
 
-func TestLinesArriveInTheirOrderWithTheirAttributes(t *testing.T) {
+func TestLinesKeepTheirOrderAndAttributes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &reader{}
-		log, q := open(r)
+		r := &fakeOutput{}
+		log, q := newQueuedLogger(r)
 		log.With("a", 1).WithGroup("g").Info("first", "b", 2)
 		log.Warn("second")
 		require.True(t, q.Flush(time.Second))
@@ -74,17 +74,17 @@ func TestLinesArriveInTheirOrderWithTheirAttributes(t *testing.T) {
 	})
 }
 
-func TestSleepingReaderHoldsNobodyUpAndLearnsWhatItMissed(t *testing.T) {
+func TestBlockedOutputDropsLinesInsteadOfBlockingCallers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &reader{asleep: make(chan struct{})}
-		log, q := open(r)
+		r := &fakeOutput{blocked: make(chan struct{})}
+		log, q := newQueuedLogger(r)
 		for range linesMax + 101 { // One line is being written, linesMax are queued, and 100 are lost.
 			log.Info("line")
 			synctest.Wait()
 		}
 		require.EqualValues(t, 100, q.Lost())
 		require.ErrorContains(t, q.Trouble(), "100")
-		r.wake()
+		r.unblock()
 		synctest.Wait()
 		lines := r.lines()
 		require.Len(t, lines, linesMax+2)
@@ -102,23 +102,23 @@ func TestSleepingReaderHoldsNobodyUpAndLearnsWhatItMissed(t *testing.T) {
 	})
 }
 
-func TestWhatWaitsIsBoundedInBytes(t *testing.T) {
+func TestQueueSizeIsLimitedInBytes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &reader{asleep: make(chan struct{})}
-		log, q := open(r)
+		r := &fakeOutput{blocked: make(chan struct{})}
+		log, q := newQueuedLogger(r)
 		for range 10 {
 			log.Info("large", "error", errors.New(strings.Repeat("x", bytesMax/4)))
 		}
 		require.EqualValues(t, 7, q.Lost())
-		r.wake()
+		r.unblock()
 		synctest.Wait()
 	})
 }
 
-func TestFullDiskCostsLinesAndSaysHowManyWhenThereIsRoom(t *testing.T) {
+func TestLinesLostToAFullDiskAreReportedAfterRecovery(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &reader{err: errors.New("no space left on device")}
-		log, q := open(r)
+		r := &fakeOutput{err: errors.New("no space left on device")}
+		log, q := newQueuedLogger(r)
 		for range 3 {
 			log.Info("lost")
 		}
@@ -134,24 +134,24 @@ func TestFullDiskCostsLinesAndSaysHowManyWhenThereIsRoom(t *testing.T) {
 	})
 }
 
-type rude struct {
+type misbehavingHandler struct {
 	slog.Handler
-	do func()
+	misbehave func()
 }
 
-func (h rude) Handle(ctx context.Context, r slog.Record) error {
+func (h misbehavingHandler) Handle(ctx context.Context, r slog.Record) error {
 	if r.Message == "rude" {
-		h.do()
+		h.misbehave()
 	}
 	return h.Handler.Handle(ctx, r)
 }
 
-func TestHandlerThatPanicsOrExitsLosesItsLineAlone(t *testing.T) {
+func TestHandlerPanicOrExitLosesOnlyOneLine(t *testing.T) {
 	for name, do := range map[string]func(){"panics": func() { panic("no") }, "exits": runtime.Goexit} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := &reader{}
-				log, q := Wrap(slog.New(rude{slog.NewTextHandler(r, nil), do}))
+				r := &fakeOutput{}
+				log, q := Wrap(slog.New(misbehavingHandler{slog.NewTextHandler(r, nil), do}))
 				log.Info("rude")
 				log.Info("next")
 				synctest.Wait()
@@ -164,10 +164,10 @@ func TestHandlerThatPanicsOrExitsLosesItsLineAlone(t *testing.T) {
 	}
 }
 
-func TestCloseWaitsForAReaderAndNotForOneThatSleeps(t *testing.T) {
+func TestCloseFlushesButTimesOutOnBlockedOutput(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := &reader{}
-		log, q := open(r)
+		r := &fakeOutput{}
+		log, q := newQueuedLogger(r)
 		log.Info("last words")
 		q.Close(time.Second)
 		require.Contains(t, r.lines()[0], "last words")
@@ -175,21 +175,21 @@ func TestCloseWaitsForAReaderAndNotForOneThatSleeps(t *testing.T) {
 		synctest.Wait()
 		require.Len(t, r.lines(), 1)
 
-		r = &reader{asleep: make(chan struct{})}
-		log, q = open(r)
+		r = &fakeOutput{blocked: make(chan struct{})}
+		log, q = newQueuedLogger(r)
 		log.Info("one")
 		log.Info("two")
 		before := time.Now()
 		q.Close(time.Second)
 		require.Equal(t, time.Second, time.Since(before))
-		r.wake()
+		r.unblock()
 		synctest.Wait()
 		require.Len(t, r.lines(), 1, "a call of the handler began after Close")
 	})
 }
 
 func TestLoggerIsWrappedOnce(t *testing.T) {
-	log, q := open(&reader{})
+	log, q := newQueuedLogger(&fakeOutput{})
 	again, none := Wrap(log.With("a", 1))
 	require.Nil(t, none)
 	require.Same(t, q, Of(again))

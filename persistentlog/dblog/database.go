@@ -1,7 +1,7 @@
 // Package dblog implements PersistentLog on top of an ordered key-value database that you provide, such as SQLite,
 // RocksDB or LMDB. Implement Database, and test the implementation with package dbtest.
 //
-// Like the other logs, dblog keeps three files in a directory: the store's identity, a lock file, and the witness,
+// Like the other logs, dblog keeps three files in a directory: the store's identity, a lock file, and the sync marker,
 // which records the last acknowledged save. These files let it detect a database that is empty, belongs to a different
 // store, or has lost completed writes. Every record has a checksum.
 package dblog
@@ -11,8 +11,8 @@ package dblog
 // return an error that matches persistentlog.ErrDamaged.
 type Database interface {
 	// Write deletes the keys in the ranges and then stores the records, in one transaction. When it returns nil, this
-	// and all earlier transactions are durable. After an error the log calls only Close. The log does not modify the bytes
-	// after the call.
+	// and all earlier transactions are durable. After an error the log calls only Close. The log does not modify the
+	// bytes after the call.
 	Write(deleted []Range, records []Record) error
 	// Read returns records from the start of the range, in key order. It must return at least one record unless the
 	// range is empty, and should stop once the total size of the values reaches bytesWanted. The log retains the

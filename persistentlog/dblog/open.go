@@ -21,7 +21,7 @@ import (
 var storeKind = storedir.Kind{Name: "dblog", Title: storefile.TitleDatabase, Version: 1}
 
 // databaseDirName is the subdirectory of the store that is passed as Place.Dir.
-const databaseName = "database"
+const databaseDirName = "database"
 
 // Options are the settings of a log.
 type Options struct {
@@ -48,24 +48,24 @@ type Log struct {
 	fence    *storedir.Fence
 	lock     io.Closer
 
-	mu      sync.Mutex // guards the fields below, and is held during calls to the database
-	db      Database
-	witness *storedir.Witness
-	head    head
-	groups  map[raft.GroupID]*group
-	closed  bool
+	mu     sync.Mutex // guards the fields below, and is held during calls to the database
+	db     Database
+	marker *storedir.SyncMarker
+	head   headRecord
+	groups map[raft.GroupID]*groupState
+	closed bool
 }
 
 var _ persistentlog.PersistentLog = (*Log)(nil)
 
 // groupState is the in-memory state of one group.
-type group struct {
-	spine              *persistentlog.Spine
-	endSeal, stateSeal uint32 // the checksums of the group's stored records
+type groupState struct {
+	meta                       *persistentlog.GroupMetadata
+	endChecksum, stateChecksum uint32 // the checksums of the group's stored records
 }
 
-func placeOf(f vfs.FS, dir string, store raft.StoreID, create bool) Place {
-	return Place{Dir: f.PathJoin(dir, databaseName), Name: hex.EncodeToString(store[:]), Create: create}
+func databasePlace(f vfs.FS, dir string, store raft.StoreID, create bool) Place {
+	return Place{Dir: f.PathJoin(dir, databaseDirName), Name: hex.EncodeToString(store[:]), Create: create}
 }
 
 // Format creates a store in dir, which must be empty or not exist. If identity.Store is zero, the store gets a random
@@ -75,22 +75,24 @@ func Format(dir string, identity persistentlog.Identity, open Opener, options Op
 	if identity, err = storeKind.NewIdentity(identity); err != nil {
 		return err
 	}
-	lock, err := storeKind.Claim(f, dir, databaseName, storedir.WitnessName)
+	lock, err := storeKind.Claim(f, dir, databaseDirName, storedir.SyncMarkerName)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	place := placeOf(f, dir, identity.Store, true)
+	place := databasePlace(f, dir, identity.Store, true)
 	for _, step := range []func() error{
 		func() error {
-			return storedir.WriteFile(f, dir, storedir.IdentityUnfinished, storeKind.EncodeIdentity(identity))
+			return storedir.WriteFile(f, dir, storedir.IdentityTempName, storeKind.EncodeIdentity(identity))
 		},
 		func() error { return f.RemoveAll(place.Dir) },
 		func() error { return f.MkdirAll(place.Dir, storedir.DirMode) },
-		func() error { return create(open, place, head{store: identity.Store, number: 1}.record()) },
+		func() error {
+			return createDatabase(open, place, headRecord{store: identity.Store, number: 1}.encode())
+		},
 		func() error { return storedir.SyncDir(f, place.Dir) },
-		func() error { return storedir.CreateWitness(f, dir, identity.Store, 1, 0) },
-		func() error { return storedir.Finish(f, dir) },
+		func() error { return storedir.CreateSyncMarker(f, dir, identity.Store, 1, 0) },
+		func() error { return storedir.FinishFormat(f, dir) },
 	} {
 		if err := step(); err != nil {
 			return fmt.Errorf("dblog: cannot format %s: %w", dir, err)
@@ -101,13 +103,13 @@ func Format(dir string, identity persistentlog.Identity, open Opener, options Op
 
 // createDatabase creates the database and writes its first record. An interrupted Format of the same store may already
 // have written that record.
-func create(open Opener, place Place, first Record) (err error) {
+func createDatabase(open Opener, place Place, first Record) (err error) {
 	db, err := open(place)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, db.Close()) }()
-	found, err := db.Read(Range{key(kindHead, 0, 0), key(kindBlock+1, 0, 0)}, 1)
+	found, err := db.Read(Range{makeKey(kindHead, 0, 0), makeKey(kindBlock+1, 0, 0)}, 1)
 	if err != nil {
 		return err
 	}
@@ -130,24 +132,24 @@ func Open(dir string, open Opener, options Options) (_ *Log, err error) {
 			return nil, err
 		}
 	}
-	l := &Log{dir: dir, fence: storeKind.NewFence(options.Logger), groups: make(map[raft.GroupID]*group)}
+	l := &Log{dir: dir, fence: storeKind.NewFence(options.Logger), groups: make(map[raft.GroupID]*groupState)}
 	if l.lock, err = storeKind.Lock(options.FS, dir); err != nil {
 		return nil, err
 	}
-	if err := l.open(open, options); err != nil {
+	if err := l.openLocked(open, options); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
 	return l, nil
 }
 
-func (l *Log) open(open Opener, options Options) (err error) {
+func (l *Log) openLocked(open Opener, options Options) (err error) {
 	if l.identity, _, err = storeKind.ReadIdentity(options.FS, l.dir); err != nil {
 		return err
 	}
-	if l.witness, err = storeKind.OpenWitness(options.FS, l.dir, l.identity.Store, time.Now); err != nil {
+	if l.marker, err = storeKind.OpenSyncMarker(options.FS, l.dir, l.identity.Store, time.Now); err != nil {
 		return err
 	}
-	db, err := open(placeOf(options.FS, l.dir, l.identity.Store, false))
+	db, err := open(databasePlace(options.FS, l.dir, l.identity.Store, false))
 	if err != nil {
 		return fmt.Errorf("dblog: cannot open the database of %s: %w", l.dir, err)
 	}
@@ -155,46 +157,46 @@ func (l *Log) open(open Opener, options Options) (err error) {
 	if err := l.readGroups(); err != nil {
 		return err
 	}
-	lost, err := l.witness.Judge(l.dir, l.head.number)
+	lost, err := l.marker.CheckAndRecordLoss(l.dir, l.head.number)
 	if err != nil {
-		l.fence.Fail("write", l.witness.Path(), err)
+		l.fence.Fail("write", l.marker.Path(), err)
 		return l.fence.Check()
 	}
 	if lost != nil {
 		options.Logger.Error("acknowledged saves are missing from the database", "error", lost)
-		seen, _ := l.witness.Newest()
+		seen, _ := l.marker.Newest()
 		l.head.number = max(l.head.number, seen)
 	}
 	// A killed process may have left a transaction that is readable but not durable. Commit an empty transaction to
 	// make it durable before the server relies on it.
-	return l.commit(new(transaction))
+	return l.commitTransaction(new(transaction))
 }
 
 // readGroups reads and verifies all records except the blocks.
 func (l *Log) readGroups() error {
 	var sum uint64
 	states := make(map[raft.GroupID]*persistentlog.State)
-	for r, err := range l.records(Range{key(kindHead, 0, 0), key(kindBlock, 0, 0)}, readBytesMax) {
+	for r, err := range l.scanRecords(Range{makeKey(kindHead, 0, 0), makeKey(kindBlock, 0, 0)}, readBytesMax) {
 		if err != nil {
 			return err
 		}
 		id := raft.GroupID(binary.BigEndian.Uint64(r.Key[1:]))
-		content, seal, ok := unsealed(r)
+		content, seal, ok := verifyChecksum(r)
 		if !ok {
 			return storedir.Damaged(l.dir, id, 0, "the checksum of the record with key %x does not match", r.Key)
 		}
 		if r.Key[0] != kindHead && states[id] == nil {
-			states[id], l.groups[id] = new(persistentlog.State), new(group)
+			states[id], l.groups[id] = new(persistentlog.State), new(groupState)
 		}
 		switch r.Key[0] {
 		case kindHead:
-			l.head = content.head()
+			l.head = content.readHead()
 		case kindEnd:
-			content.end(states[id])
-			l.groups[id].endSeal, sum = seal, sum+uint64(seal)
+			content.readEnd(states[id])
+			l.groups[id].endChecksum, sum = seal, sum+uint64(seal)
 		case kindState:
-			content.state(states[id])
-			l.groups[id].stateSeal, sum = seal, sum+uint64(seal)
+			content.readState(states[id])
+			l.groups[id].stateChecksum, sum = seal, sum+uint64(seal)
 		}
 		if content.err != nil {
 			return storedir.Damaged(l.dir, id, 0, "key %x: %w", r.Key, content.err)
@@ -207,15 +209,15 @@ func (l *Log) readGroups() error {
 		return fmt.Errorf("dblog: %s contains store %s, but the database belongs to store %s (use the database that "+
 			"was created with this directory)",
 			l.dir, l.identity.Store, l.head.store)
-	case l.head.sum != sum:
+	case l.head.checksumTotal != sum:
 		return storedir.Damaged(l.dir, 0, 0, "the database has lost a record, or has stored only a part of a transaction")
 	}
 	for id, state := range states {
-		spine, err := persistentlog.NewSpine(*state)
+		metadata, err := persistentlog.NewGroupMetadata(*state)
 		if err != nil {
 			return storedir.Damaged(l.dir, id, 0, "%w", err)
 		}
-		l.groups[id].spine = spine
+		l.groups[id].meta = metadata
 	}
 	return nil
 }
@@ -234,14 +236,14 @@ func (l *Log) Close() (err error) {
 	if l.db != nil {
 		err = l.db.Close()
 	}
-	if l.witness != nil {
-		err = errors.Join(err, l.witness.Close(!l.fence.Down()))
+	if l.marker != nil {
+		err = errors.Join(err, l.marker.Close(!l.fence.Failed()))
 	}
-	return l.fence.Closed(l.dir, errors.Join(err, l.lock.Close()))
+	return l.fence.WrapCloseError(l.dir, errors.Join(err, l.lock.Close()))
 }
 
 // checkUsable returns an error if the log is closed or has stopped after a failure.
-func (l *Log) usable() error {
+func (l *Log) checkUsable() error {
 	if l.closed {
 		return fmt.Errorf("%w: %s", persistentlog.ErrClosed, l.dir)
 	}

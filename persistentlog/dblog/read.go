@@ -16,7 +16,7 @@ import (
 const readBytesMax = 256 << 10
 
 // scanRecords iterates over the records in a key range and checks their keys. The iteration ends after an error.
-func (l *Log) records(keys Range, bytesWanted int) iter.Seq2[Record, error] {
+func (l *Log) scanRecords(keys Range, bytesWanted int) iter.Seq2[Record, error] {
 	return func(yield func(Record, error) bool) {
 		for {
 			found, err := l.db.Read(keys, max(1, min(bytesWanted, readBytesMax)))
@@ -42,18 +42,18 @@ func (l *Log) records(keys Range, bytesWanted int) iter.Seq2[Record, error] {
 }
 
 // metadataOf returns the metadata of a group, or empty metadata if the group does not exist.
-func (l *Log) spine(id raft.GroupID) *persistentlog.Spine {
+func (l *Log) metadataOf(id raft.GroupID) *persistentlog.GroupMetadata {
 	if g := l.groups[id]; g != nil {
-		return g.spine
+		return g.meta
 	}
-	return new(persistentlog.Spine)
+	return new(persistentlog.GroupMetadata)
 }
 
 // Groups implements persistentlog.PersistentLog.
 func (l *Log) Groups() ([]raft.GroupID, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return nil, err
 	}
 	return slices.Sorted(maps.Keys(l.groups)), nil
@@ -63,18 +63,18 @@ func (l *Log) Groups() ([]raft.GroupID, error) {
 func (l *Log) Load(id raft.GroupID) (state persistentlog.State, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return state, err
 	}
 	var last raft.Block
-	s := l.spine(id)
+	s := l.metadataOf(id)
 	if s.First() < s.Next() {
-		if last, err = l.blockWith(id, s.Next()-1); err != nil {
+		if last, err = l.readBlockContaining(id, s.Next()-1); err != nil {
 			return state, err
 		}
 	}
 	state = s.State(last)
-	state.Hard.Lost = state.Hard.Lost || l.witness.HasLost()
+	state.Hard.Lost = state.Hard.Lost || l.marker.HasLost()
 	return state, nil
 }
 
@@ -83,19 +83,19 @@ func (l *Log) Load(id raft.GroupID) (state persistentlog.State, err error) {
 func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) (blocks []raft.Block, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
+	if err := l.checkUsable(); err != nil {
 		return nil, err
 	}
-	s := l.spine(id)
+	s := l.metadataOf(id)
 	if err := storeKind.CheckRange(id, s.First(), s.Next(), from, to); err != nil {
 		return nil, err
 	}
 	to = min(to, s.Next())
-	for r, err := range l.records(span(kindBlock, id, from, s.Next()), maxBytes) {
+	for r, err := range l.scanRecords(keyRange(kindBlock, id, from, s.Next()), maxBytes) {
 		if err != nil {
 			return nil, err
 		}
-		b, err := l.openBlock(r, id, from)
+		b, err := l.decodeBlock(r, id, from)
 		if err != nil {
 			return nil, err
 		}
@@ -109,28 +109,28 @@ func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) (blocks
 		}
 		maxBytes -= b.Size()
 	}
-	return nil, l.missing(id, from)
+	return nil, l.missingEntryError(id, from)
 }
 
 // readBlockContaining returns the whole stored block that contains the given index.
-func (l *Log) blockWith(id raft.GroupID, index raft.Index) (raft.Block, error) {
-	for r, err := range l.records(span(kindBlock, id, index, l.spine(id).Next()), 1) {
+func (l *Log) readBlockContaining(id raft.GroupID, index raft.Index) (raft.Block, error) {
+	for r, err := range l.scanRecords(keyRange(kindBlock, id, index, l.metadataOf(id).Next()), 1) {
 		if err != nil {
 			return raft.Block{}, err
 		}
-		return l.openBlock(r, id, index)
+		return l.decodeBlock(r, id, index)
 	}
-	return raft.Block{}, l.missing(id, index)
+	return raft.Block{}, l.missingEntryError(id, index)
 }
 
 // decodeBlock decodes a block record and checks that it contains the given index.
-func (l *Log) openBlock(r Record, id raft.GroupID, index raft.Index) (raft.Block, error) {
+func (l *Log) decodeBlock(r Record, id raft.GroupID, index raft.Index) (raft.Block, error) {
 	b, err := raft.ParseBlock(r.Value)
-	switch s := l.spine(id); {
+	switch s := l.metadataOf(id); {
 	case err != nil:
 		return b, storedir.Damaged(l.dir, id, index, "%w", err)
-	case b.First() > index || !bytes.Equal(r.Key, key(kindBlock, b.Group(), b.Next()-1)):
-		return b, l.missing(id, index)
+	case b.First() > index || !bytes.Equal(r.Key, makeKey(kindBlock, b.Group(), b.Next()-1)):
+		return b, l.missingEntryError(id, index)
 	case b.Term() != s.TermAt(index) || b.Term() != s.TermAt(b.Next()-1):
 		return b, storedir.Damaged(l.dir, id, index, "the database still contains a block from term %d that should "+
 			"have been overwritten", b.Term())
@@ -138,6 +138,6 @@ func (l *Log) openBlock(r Record, id raft.GroupID, index raft.Index) (raft.Block
 	return b, nil
 }
 
-func (l *Log) missing(id raft.GroupID, index raft.Index) error {
+func (l *Log) missingEntryError(id raft.GroupID, index raft.Index) error {
 	return storedir.Damaged(l.dir, id, index, "the entry is missing from the database")
 }

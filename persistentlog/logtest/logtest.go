@@ -79,17 +79,17 @@ const (
 // Factory returns a new store that is formatted and empty. The suite may use several stores at the same time.
 type Factory func() (Store, error)
 
-// Story is one check in the suite. Its name states the property of the log that it verifies.
-type Story struct {
+// Case is one check in the suite. Its name states the property of the log that it verifies.
+type Case struct {
 	Name string
-	tell func(factory Factory) error
+	run  func(factory Factory) error
 }
 
 // Check runs the check with a new store, and reports failures to t.
-func (s Story) Check(t T, factory Factory) {
+func (s Case) Check(t T, factory Factory) {
 	t.Helper()
-	switch err := s.guarded(factory); {
-	case errors.Is(err, errNotOffered):
+	switch err := s.runRecovering(factory); {
+	case errors.Is(err, errUnsupportedByStore):
 		t.Logf("%s: skipped: %v", s.Name, err)
 	case err != nil:
 		t.Errorf("%s: %v", s.Name, err)
@@ -98,47 +98,47 @@ func (s Story) Check(t T, factory Factory) {
 
 // runRecovering runs the check and converts a panic to an error, so that a faulty log cannot crash the process that
 // tests it.
-func (s Story) guarded(factory Factory) (err error) {
+func (s Case) runRecovering(factory Factory) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
 		}
 	}()
-	return s.tell(factory)
+	return s.run(factory)
 }
 
-// Stories returns all checks of the suite. Use it to run them one by one.
-func Stories() []Story {
-	return []Story{
-		{"AnEmptyStoreKnowsItsIdentityAndNoGroup", once(emptyStore)},
-		{"GroupsAreListedInOrderOnceTheyWereSaved", once(groupsInOrder)},
-		{"RecordsStandUntilTheyAreReplaced", once(recordsStand)},
-		{"BlocksOfAnySizeComeBack", once(blocksOfAnySize)},
-		{"ManyGroupsShareOneSave", once(manyGroups)},
-		{"UpdatesOfOneGroupInOneSaveTakeEffectInOrder", once(updatesInOrder)},
-		{"ReplacementCutsFromEveryIndex", once(replacement)},
-		{"BlocksAnswersEveryRange", once(everyRange)},
-		{"CompactionKeepsWhatFollows", once(compaction)},
-		{"ATakenSnapshotDropsNothing", once(takenSnapshot)},
-		{"AnInstalledSnapshotDropsTheLogOnBothSides", once(installedSnapshot)},
-		{"TermsAndMembershipsFollowTheLog", once(termsAndMemberships)},
-		{"ADestroyedGroupIsForgotten", once(destroyed)},
-		{"BytesStayAsTheyWere", once(bytesStay)},
-		{"ABadUpdateWritesNothing", once(badUpdates)},
-		{"ReadersSeeOneMomentBesideASaver", once(concurrency)},
-		{"ACrashBetweenCallsLosesNothing", crashBetweenCalls},
-		{"ACrashWithinASaveKeepsEachUpdateWhole", crashWithinSave},
-		{"AFailedSaveIsTheLast", failedSave},
-		{"DamageIsNeverTakenForData", damage},
-		{"RandomCallsAgreeWithAPlainModel", random},
+// Cases returns all checks of the suite. Use it to run them one by one.
+func Cases() []Case {
+	return []Case{
+		{"AnEmptyStoreKnowsItsIdentityAndNoGroup", withOneStore(testEmptyStore)},
+		{"GroupsAreListedInOrderOnceTheyWereSaved", withOneStore(testGroupOrder)},
+		{"RecordsStandUntilTheyAreReplaced", withOneStore(testRecordsPersist)},
+		{"BlocksOfAnySizeComeBack", withOneStore(testBlockSizes)},
+		{"ManyGroupsShareOneSave", withOneStore(testManyGroups)},
+		{"UpdatesOfOneGroupInOneSaveTakeEffectInOrder", withOneStore(testUpdateOrder)},
+		{"ReplacementCutsFromEveryIndex", withOneStore(testReplacement)},
+		{"BlocksAnswersEveryRange", withOneStore(testEveryRange)},
+		{"CompactionKeepsWhatFollows", withOneStore(testCompaction)},
+		{"ATakenSnapshotDropsNothing", withOneStore(testLocalSnapshot)},
+		{"AnInstalledSnapshotDropsTheLogOnBothSides", withOneStore(testInstalledSnapshot)},
+		{"TermsAndMembershipsFollowTheLog", withOneStore(testTermsAndMemberships)},
+		{"ADestroyedGroupIsForgotten", withOneStore(testDestroy)},
+		{"BytesStayAsTheyWere", withOneStore(testBlockBytesAreImmutable)},
+		{"ABadUpdateWritesNothing", withOneStore(testBadUpdates)},
+		{"ReadersSeeOneMomentBesideASaver", withOneStore(testConcurrentAccess)},
+		{"ACrashBetweenCallsLosesNothing", testCrashBetweenCalls},
+		{"ACrashWithinASaveKeepsEachUpdateWhole", testCrashWithinSave},
+		{"AFailedSaveIsTheLast", testFailedSave},
+		{"DamageIsNeverTakenForData", testDamage},
+		{"RandomCallsAgreeWithAPlainModel", testRandomCalls},
 	}
 }
 
 // Run runs all checks in order.
 func Run(t T, factory Factory) {
 	t.Helper()
-	for _, story := range Stories() {
-		story.Check(t, factory)
+	for _, testCase := range Cases() {
+		testCase.Check(t, factory)
 	}
 }
 
@@ -151,26 +151,26 @@ type Runner[S any] interface {
 // Subtests runs each check in its own subtest.
 func Subtests[S Runner[S]](t S, factory Factory) {
 	t.Helper()
-	for _, story := range Stories() {
-		t.Run(story.Name, func(t S) {
+	for _, testCase := range Cases() {
+		t.Run(testCase.Name, func(t S) {
 			t.Helper()
-			story.Check(t, factory)
+			testCase.Check(t, factory)
 		})
 	}
 }
 
-var errNotOffered = errors.New("the store does not support this feature")
+var errUnsupportedByStore = errors.New("the store does not support this feature")
 
-func notOffered(what string) error { return fmt.Errorf("%w: %s", errNotOffered, what) }
+func unsupportedByStore(what string) error { return fmt.Errorf("%w: %s", errUnsupportedByStore, what) }
 
 // withOneStore adapts a check that needs exactly one store.
-func once(tell func(*script) error) func(Factory) error {
+func withOneStore(run func(*harness) error) func(Factory) error {
 	return func(factory Factory) (err error) {
-		s, err := newScript(factory)
+		s, err := newHarness(factory)
 		if err != nil {
 			return err
 		}
-		defer func() { err = s.end(err) }()
-		return tell(s)
+		defer func() { err = s.finish(err) }()
+		return run(s)
 	}
 }

@@ -17,16 +17,16 @@ import (
 var identity = persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 2, Store: raft.StoreID{3}}
 
 // errorRecorder is a T that collects the reported errors.
-type recorder struct{ errors []string }
+type errorRecorder struct{ errors []string }
 
-func (*recorder) Helper()             {}
-func (*recorder) Logf(string, ...any) {}
-func (r *recorder) Errorf(format string, args ...any) {
+func (*errorRecorder) Helper()             {}
+func (*errorRecorder) Logf(string, ...any) {}
+func (r *errorRecorder) Errorf(format string, args ...any) {
 	r.errors = append(r.errors, fmt.Sprintf(format, args...))
 }
 
 // buggyLog is a log with one bug. Methods without a hook in the bug behave correctly.
-type buggy struct {
+type buggyLog struct {
 	*memlog.Log
 	bug *bug
 }
@@ -46,7 +46,7 @@ type bug struct {
 	identity func(persistentlog.Identity) persistentlog.Identity
 }
 
-func (b *buggy) Identity() (persistentlog.Identity, error) {
+func (b *buggyLog) Identity() (persistentlog.Identity, error) {
 	id, err := b.Log.Identity()
 	if b.bug.identity != nil {
 		id = b.bug.identity(id)
@@ -54,7 +54,7 @@ func (b *buggy) Identity() (persistentlog.Identity, error) {
 	return id, err
 }
 
-func (b *buggy) Groups() ([]raft.GroupID, error) {
+func (b *buggyLog) Groups() ([]raft.GroupID, error) {
 	ids, err := b.Log.Groups()
 	if b.bug.groups != nil {
 		ids = b.bug.groups(ids)
@@ -62,7 +62,7 @@ func (b *buggy) Groups() ([]raft.GroupID, error) {
 	return ids, err
 }
 
-func (b *buggy) Load(id raft.GroupID) (persistentlog.State, error) {
+func (b *buggyLog) Load(id raft.GroupID) (persistentlog.State, error) {
 	state, err := b.Log.Load(id)
 	if b.bug.load != nil && err == nil {
 		state = b.bug.load(state)
@@ -73,28 +73,28 @@ func (b *buggy) Load(id raft.GroupID) (persistentlog.State, error) {
 	return state, err
 }
 
-func (b *buggy) Save(updates []persistentlog.Update) error {
+func (b *buggyLog) Save(updates []persistentlog.Update) error {
 	if b.bug.save != nil {
 		return b.bug.save(b.Log, updates)
 	}
 	return b.Log.Save(updates)
 }
 
-func (b *buggy) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
+func (b *buggyLog) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
 	if b.bug.blocks != nil {
 		return b.bug.blocks(b.Log, id, from, to, maxBytes)
 	}
 	return b.Log.Blocks(id, from, to, maxBytes)
 }
 
-func (b *buggy) Compact(id raft.GroupID, through raft.Index) error {
+func (b *buggyLog) Compact(id raft.GroupID, through raft.Index) error {
 	if b.bug.compact != nil {
 		return b.bug.compact(b.Log, id, through)
 	}
 	return b.Log.Compact(id, through)
 }
 
-func (b *buggy) Destroy(id raft.GroupID) error {
+func (b *buggyLog) Destroy(id raft.GroupID) error {
 	if b.bug.destroy != nil {
 		return b.bug.destroy(b.Log, id)
 	}
@@ -105,7 +105,7 @@ func (b *buggy) Destroy(id raft.GroupID) error {
 type buggyStore struct {
 	*memlog.Disk
 	bug *bug
-	log *buggy
+	log *buggyLog
 }
 
 func (s *buggyStore) Open() (persistentlog.PersistentLog, error) {
@@ -116,7 +116,7 @@ func (s *buggyStore) Open() (persistentlog.PersistentLog, error) {
 	if s.bug.opened != nil {
 		s.bug.opened(log)
 	}
-	s.log = &buggy{log, s.bug}
+	s.log = &buggyLog{log, s.bug}
 	return s.log, nil
 }
 
@@ -129,7 +129,7 @@ func (s *buggyStore) CrashInSave(updates []persistentlog.Update, seed uint64) er
 	return s.Disk.CrashInSave(nil, seed)
 }
 
-func changed(change func(*persistentlog.Update)) func(*memlog.Log, []persistentlog.Update) error {
+func saveModified(change func(*persistentlog.Update)) func(*memlog.Log, []persistentlog.Update) error {
 	return func(l *memlog.Log, updates []persistentlog.Update) error {
 		updates = slices.Clone(updates)
 		for i := range updates {
@@ -140,7 +140,7 @@ func changed(change func(*persistentlog.Update)) func(*memlog.Log, []persistentl
 }
 
 // saveInParts is a faulty Save that saves each update separately, and splits the hard state from the blocks.
-func inParts(l *memlog.Log, updates []persistentlog.Update) error {
+func saveInParts(l *memlog.Log, updates []persistentlog.Update) error {
 	for _, u := range updates {
 		rest := u
 		if u.Hard != nil && len(u.Blocks) > 0 {
@@ -156,14 +156,14 @@ func inParts(l *memlog.Log, updates []persistentlog.Update) error {
 	return nil
 }
 
-func loaded(change func(*persistentlog.State)) func(persistentlog.State) persistentlog.State {
+func loadModified(change func(*persistentlog.State)) func(persistentlog.State) persistentlog.State {
 	return func(s persistentlog.State) persistentlog.State {
 		change(&s)
 		return s
 	}
 }
 
-func read(change func([]raft.Block) []raft.Block) func(*memlog.Log, raft.GroupID, raft.Index, raft.Index, int) ([]raft.Block, error) {
+func readModified(change func([]raft.Block) []raft.Block) func(*memlog.Log, raft.GroupID, raft.Index, raft.Index, int) ([]raft.Block, error) {
 	return func(l *memlog.Log, id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
 		blocks, err := l.Blocks(id, from, to, maxBytes)
 		if err != nil {
@@ -173,26 +173,26 @@ func read(change func([]raft.Block) []raft.Block) func(*memlog.Log, raft.GroupID
 	}
 }
 
-func TestTheSuitePassesALogWithoutBugs(t *testing.T) {
-	var r recorder
+func TestSuitePassesACorrectLog(t *testing.T) {
+	var r errorRecorder
 	logtest.Run(&r, func() (logtest.Store, error) {
 		return &buggyStore{Disk: memlog.NewDisk(identity), bug: &bug{}}, nil
 	})
 	require.Empty(t, r.errors)
 }
 
-func TestTheSuiteCatchesEveryBug(t *testing.T) {
+func TestSuiteCatchesEveryBug(t *testing.T) {
 	if testing.Short() {
 		t.Skip("the suite against bugs has nothing for a race detector that the logs themselves do not have")
 	}
-	for _, b := range bugs() {
+	for _, b := range allBugs() {
 		t.Run(strings.ReplaceAll(b.name, " ", "_"), func(t *testing.T) {
 			if b.races && raceDetector {
 				t.Skip("the bug is a data race, which the detector reports as a failure of this test")
 			}
-			var r recorder
-			for _, story := range logtest.Stories() {
-				story.Check(&r, func() (logtest.Store, error) {
+			var r errorRecorder
+			for _, testCase := range logtest.Cases() {
+				testCase.Check(&r, func() (logtest.Store, error) {
 					return &buggyStore{Disk: memlog.NewDisk(identity), bug: b}, nil
 				})
 				if len(r.errors) > 0 {
@@ -200,7 +200,7 @@ func TestTheSuiteCatchesEveryBug(t *testing.T) {
 					return
 				}
 			}
-			t.Fatal("no story noticed")
+			t.Fatal("no check found the bug")
 		})
 	}
 }
@@ -208,7 +208,7 @@ func TestTheSuiteCatchesEveryBug(t *testing.T) {
 // damagedStore is a store that can be damaged, and that may or may not report the damage.
 type damagedStore struct {
 	*memlog.Disk
-	notices, damaged bool
+	reportsDamage, damaged bool
 }
 
 func (s *damagedStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
@@ -229,17 +229,17 @@ func (s *damagedStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 }
 
 func (s *damagedStore) Open() (persistentlog.PersistentLog, error) {
-	if s.damaged && s.notices {
+	if s.damaged && s.reportsDamage {
 		return nil, fmt.Errorf("%w: the tail is gone", persistentlog.ErrDamaged)
 	}
 	return s.Disk.Open()
 }
 
-func TestTheSuiteTellsDamageThatIsReportedFromDamageThatIsNot(t *testing.T) {
+func TestSuiteFailsALogThatHidesDamage(t *testing.T) {
 	for _, notices := range []bool{true, false} {
-		var r recorder
+		var r errorRecorder
 		logtest.Run(&r, func() (logtest.Store, error) {
-			return &damagedStore{Disk: memlog.NewDisk(identity), notices: notices}, nil
+			return &damagedStore{Disk: memlog.NewDisk(identity), reportsDamage: notices}, nil
 		})
 		if notices {
 			require.Empty(t, r.errors)
@@ -250,11 +250,11 @@ func TestTheSuiteTellsDamageThatIsReportedFromDamageThatIsNot(t *testing.T) {
 	}
 }
 
-func TestAHistoryThatFailsIsReportedShort(t *testing.T) {
-	var r recorder
-	for _, story := range logtest.Stories() {
-		if story.Name == "RandomCallsAgreeWithAPlainModel" {
-			story.Check(&r, func() (logtest.Store, error) {
+func TestFailingRandomSequenceIsShortened(t *testing.T) {
+	var r errorRecorder
+	for _, testCase := range logtest.Cases() {
+		if testCase.Name == "RandomCallsAgreeWithAPlainModel" {
+			testCase.Check(&r, func() (logtest.Store, error) {
 				return &buggyStore{Disk: memlog.NewDisk(identity), bug: &bug{opened: (*memlog.Log).HoldSyncs}}, nil
 			})
 		}

@@ -14,21 +14,21 @@ import (
 // groupModel is the expected state of a group, in the simplest possible form: one element per entry, and no entry is
 // ever compacted away. A log may keep some compacted entries, so the model has a lower and an upper bound for the first
 // index.
-type model struct {
-	birth    raft.Birth
-	hard     raft.HardState
-	commit   raft.Index
-	snapshot raft.SnapshotMeta
+type groupModel struct {
+	bootstrap raft.Birth
+	hard      raft.HardState
+	commit    raft.Index
+	snapshot  raft.SnapshotMeta
 
-	base      raft.Index // the index of entries[0]: 1, or the index after an installed snapshot
+	baseIndex raft.Index // the index of entries[0]: 1, or the index after an installed snapshot
 	baseChain uint64     // the chain hash before that index
-	entries   []entry
+	entries   []modelEntry
 	// The log's first index must be at least firstMin, the highest value that it has reported since it was opened. It
 	// must be at most firstMax, the highest value that Compact has allowed.
 	firstMin, firstMax raft.Index
 }
 
-type entry struct {
+type modelEntry struct {
 	term  raft.Term
 	kind  raft.Kind
 	time  int64
@@ -36,57 +36,57 @@ type entry struct {
 	chain uint64 // the chain hash after this entry
 }
 
-func newModel() *model { return &model{base: 1, firstMin: 1, firstMax: 1} }
+func newGroupModel() *groupModel { return &groupModel{baseIndex: 1, firstMin: 1, firstMax: 1} }
 
-func (m *model) next() raft.Index { return m.base + raft.Index(len(m.entries)) }
+func (m *groupModel) nextIndex() raft.Index { return m.baseIndex + raft.Index(len(m.entries)) }
 
-func (m *model) at(index raft.Index) entry { return m.entries[index-m.base] }
+func (m *groupModel) entryAt(index raft.Index) modelEntry { return m.entries[index-m.baseIndex] }
 
 // chainBefore returns the chain hash before an index.
-func (m *model) chainBefore(index raft.Index) uint64 {
-	if index == m.base {
+func (m *groupModel) chainBefore(index raft.Index) uint64 {
+	if index == m.baseIndex {
 		return m.baseChain
 	}
-	return m.at(index - 1).chain
+	return m.entryAt(index - 1).chain
 }
 
-func (m *model) termAt(index raft.Index) raft.Term {
+func (m *groupModel) termAt(index raft.Index) raft.Term {
 	switch {
-	case index >= m.base && index < m.next():
-		return m.at(index).term
+	case index >= m.baseIndex && index < m.nextIndex():
+		return m.entryAt(index).term
 	case index == m.snapshot.Index:
 		return m.snapshot.Term
 	}
 	return 0
 }
 
-func (m *model) clone() *model {
+func (m *groupModel) clone() *groupModel {
 	c := *m
 	c.entries = slices.Clone(m.entries)
 	return &c
 }
 
-func (m *model) apply(u persistentlog.Update) {
+func (m *groupModel) apply(u persistentlog.Update) {
 	if u.Hard != nil {
 		m.hard = *u.Hard
 	}
 	if u.Birth != nil {
-		m.birth = *u.Birth
+		m.bootstrap = *u.Birth
 	}
 	if u.Installed {
-		m.base, m.baseChain, m.entries = u.Snapshot.Index+1, u.Snapshot.Chain, nil
-		m.firstMin, m.firstMax = m.base, m.base
+		m.baseIndex, m.baseChain, m.entries = u.Snapshot.Index+1, u.Snapshot.Chain, nil
+		m.firstMin, m.firstMax = m.baseIndex, m.baseIndex
 		m.commit = min(m.commit, u.Snapshot.Index)
 	}
 	if u.Snapshot != nil {
 		m.snapshot = *u.Snapshot
 	}
 	for _, b := range u.Blocks {
-		m.entries = slices.Clip(m.entries[:b.First()-m.base])
+		m.entries = slices.Clip(m.entries[:b.First()-m.baseIndex])
 		chain := b.Chain()
 		for body := range b.Entries() {
 			chain = raft.ChainNext(chain, b.Term(), b.Kind(), b.Time(), body)
-			m.entries = append(m.entries, entry{b.Term(), b.Kind(), b.Time(), body, chain})
+			m.entries = append(m.entries, modelEntry{b.Term(), b.Kind(), b.Time(), body, chain})
 		}
 	}
 	if u.Commit != 0 {
@@ -95,22 +95,24 @@ func (m *model) apply(u persistentlog.Update) {
 }
 
 // markReopened records that the log was reopened, after which compacted entries may reappear.
-func (m *model) reopened() { m.firstMin = m.base }
+func (m *groupModel) markReopened() { m.firstMin = m.baseIndex }
 
 // markCompacted records a call to Compact.
-func (m *model) compacted(through raft.Index) { m.firstMax = max(m.firstMax, min(through+1, m.next())) }
+func (m *groupModel) markCompacted(through raft.Index) {
+	m.firstMax = max(m.firstMax, min(through+1, m.nextIndex()))
+}
 
 // checkState compares the result of Load with the model, and records the log's current first index.
-func (m *model) checkState(got persistentlog.State) error {
+func (m *groupModel) checkState(got persistentlog.State) error {
 	if got.First < m.firstMin || got.First > m.firstMax || got.First > got.Next {
 		return fmt.Errorf("the log's first index is %d (next index %d), want a first index between %d and %d", got.First, got.Next, m.firstMin, m.firstMax)
 	}
 	want := persistentlog.State{
-		Birth: m.birth, Hard: m.hard, Commit: m.commit, First: got.First, Next: m.next(), Snapshot: m.snapshot,
+		Birth: m.bootstrap, Hard: m.hard, Commit: m.commit, First: got.First, Next: m.nextIndex(), Snapshot: m.snapshot,
 		Time: m.snapshot.Time, Chain: m.snapshot.Chain,
 	}
-	for i := got.First; i < m.next(); i++ {
-		e := m.at(i)
+	for i := got.First; i < m.nextIndex(); i++ {
+		e := m.entryAt(i)
 		if n := len(want.Trail); n == 0 || want.Trail[n-1].Term != e.term {
 			want.Trail = append(want.Trail, raft.TermRun{First: i, Term: e.term})
 		}
@@ -132,11 +134,11 @@ func (m *model) checkState(got persistentlog.State) error {
 		got.Trail = nil
 	}
 	m.firstMin = got.First
-	return differ(got, want)
+	return diffStates(got, want)
 }
 
 // diffStates returns an error that names the first field in which two states differ.
-func differ(got, want persistentlog.State) error {
+func diffStates(got, want persistentlog.State) error {
 	g, w := got.Birth, want.Birth
 	if !g.Membership.Equal(w.Membership) || g.Limits != w.Limits || g.Complete != w.Complete {
 		return fmt.Errorf("the bootstrap record is %+v, want %+v", got.Birth, want.Birth)
@@ -156,16 +158,16 @@ func differ(got, want persistentlog.State) error {
 }
 
 // checkBlocks compares blocks with the model's entries, starting at index from. No block may extend past index to.
-func (m *model) checkBlocks(blocks []raft.Block, from, to raft.Index) error {
+func (m *groupModel) checkBlocks(blocks []raft.Block, from, to raft.Index) error {
 	next := from
 	for _, b := range blocks {
 		switch {
 		case b.First() != next:
 			return fmt.Errorf("a block begins at index %d, want %d", b.First(), next)
-		case b.Next() > to || b.Next() > m.next():
-			return fmt.Errorf("the block from %d to %d extends past the expected end %d", b.First(), b.Next(), min(to, m.next()))
-		case b.First() < m.base:
-			return fmt.Errorf("a block begins at index %d, but entry %d was dropped by an installed snapshot", b.First(), m.base-1)
+		case b.Next() > to || b.Next() > m.nextIndex():
+			return fmt.Errorf("the block from %d to %d extends past the expected end %d", b.First(), b.Next(), min(to, m.nextIndex()))
+		case b.First() < m.baseIndex:
+			return fmt.Errorf("a block begins at index %d, but entry %d was dropped by an installed snapshot", b.First(), m.baseIndex-1)
 		case b.Chain() != m.chainBefore(next):
 			return fmt.Errorf("the chain hash before index %d is %x, want %x", next, b.Chain(), m.chainBefore(next))
 		}
@@ -177,7 +179,7 @@ func (m *model) checkBlocks(blocks []raft.Block, from, to raft.Index) error {
 			return fmt.Errorf("the block's metadata is %+v, but its bytes decode to %+v", b.Meta(), parsed.Meta())
 		}
 		for body := range parsed.Entries() {
-			want := m.at(next)
+			want := m.entryAt(next)
 			if !bytes.Equal(body, want.body) || b.Term() != want.term || b.Kind() != want.kind || b.Time() != want.time {
 				return fmt.Errorf("entry %d is %.40q (term %d, %s, time %d), want %.40q (term %d, %s, time %d)",
 					next, body, b.Term(), b.Kind(), b.Time(), want.body, want.term, want.kind, want.time)

@@ -11,58 +11,58 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// script is one store, the log that is open on it, and what every group must look like.
-type script struct {
+// harness drives the log of one store, and tracks the expected state of every group.
+type harness struct {
 	store  Store
-	log    persistentlog.PersistentLog // nil while none is open
-	groups map[raft.GroupID]*model     // every group that was saved and not destroyed
+	log    persistentlog.PersistentLog  // nil while the log is closed
+	groups map[raft.GroupID]*groupModel // every group that was saved and not destroyed
 
 	// tracked lists blocks that were passed to the log or returned by it, each with a copy of its bytes. The bytes must
 	// never change.
-	held      []heldBlock
-	heldBytes int
+	tracked      []trackedBlock
+	trackedBytes int
 }
 
-type heldBlock struct {
-	block raft.Block
-	copy  []byte
+type trackedBlock struct {
+	block         raft.Block
+	originalBytes []byte
 }
 
-const heldBytesMax = 32 << 20
+const trackedBytesMax = 32 << 20
 
-func newScript(factory Factory) (*script, error) {
+func newHarness(factory Factory) (*harness, error) {
 	store, err := factory()
 	if err != nil {
 		return nil, fmt.Errorf("the factory failed: %w", err)
 	}
-	s := &script{store: store, groups: make(map[raft.GroupID]*model)}
+	s := &harness{store: store, groups: make(map[raft.GroupID]*groupModel)}
 	return s, s.open()
 }
 
-func (s *script) open() error {
+func (s *harness) open() error {
 	log, err := s.store.Open()
 	if err != nil {
 		return fmt.Errorf("open: %w", err)
 	}
 	s.log = log
 	for _, m := range s.groups {
-		m.reopened()
+		m.markReopened()
 	}
 	return nil
 }
 
 // finish closes the log and verifies that the bytes of the tracked blocks are unchanged.
-func (s *script) end(err error) error {
+func (s *harness) finish(err error) error {
 	if s.log != nil {
 		if closed := s.log.Close(); closed != nil && err == nil {
 			err = fmt.Errorf("close: %w", closed)
 		}
 		s.log = nil
 	}
-	return errors.Join(err, s.checkHeld())
+	return errors.Join(err, s.checkTrackedBlocks())
 }
 
-func (s *script) reopen() error {
+func (s *harness) reopen() error {
 	err := s.log.Close()
 	s.log = nil
 	if err != nil {
@@ -71,10 +71,10 @@ func (s *script) reopen() error {
 	return s.open()
 }
 
-func (s *script) crash() error {
+func (s *harness) crash() error {
 	crasher, ok := s.store.(Crasher)
 	if !ok {
-		return notOffered("crashes")
+		return unsupportedByStore("crashes")
 	}
 	s.log = nil
 	if err := crasher.Crash(); err != nil {
@@ -85,7 +85,7 @@ func (s *script) crash() error {
 
 // verifyAcrossRestarts verifies the log as it is, again after closing and reopening it, and again after a crash if the
 // store can simulate one.
-func (s *script) reload() error {
+func (s *harness) verifyAcrossRestarts() error {
 	if err := s.verify(); err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ func (s *script) reload() error {
 		return fmt.Errorf("after closing and reopening: %w", err)
 	}
 	switch err := s.crash(); {
-	case errors.Is(err, errNotOffered):
+	case errors.Is(err, errUnsupportedByStore):
 		return nil
 	case err != nil:
 		return err
@@ -108,38 +108,40 @@ func (s *script) reload() error {
 }
 
 // modelOf returns the model of a group, or an empty model if the group was never saved.
-func (s *script) group(id raft.GroupID) *model {
+func (s *harness) modelOf(id raft.GroupID) *groupModel {
 	if m, ok := s.groups[id]; ok {
 		return m
 	}
-	return newModel()
+	return newGroupModel()
 }
 
 // builderAt returns a builder for blocks of a group that start at the given index.
-func (s *script) from(id raft.GroupID, index raft.Index) *Builder {
-	return &Builder{Group: id, Next: index, Chain: s.group(id).chainBefore(index)}
+func (s *harness) builderAt(id raft.GroupID, index raft.Index) *Builder {
+	return &Builder{Group: id, Next: index, Chain: s.modelOf(id).chainBefore(index)}
 }
 
 // builderAtEnd returns a builder for blocks that are appended to a group's log.
-func (s *script) append(id raft.GroupID) *Builder { return s.from(id, s.group(id).next()) }
+func (s *harness) builderAtEnd(id raft.GroupID) *Builder {
+	return s.builderAt(id, s.modelOf(id).nextIndex())
+}
 
 // localSnapshot returns the metadata of a snapshot taken at the given index of the group's log.
-func (s *script) taken(id raft.GroupID, index raft.Index) *raft.SnapshotMeta {
-	m := s.group(id)
+func (s *harness) localSnapshot(id raft.GroupID, index raft.Index) *raft.SnapshotMeta {
+	m := s.modelOf(id)
 	meta := snapshotMeta(id, index, m.termAt(index))
-	meta.Chain, meta.Time = m.chainBefore(index+1), m.at(index).time
+	meta.Chain, meta.Time = m.chainBefore(index+1), m.entryAt(index).time
 	return &meta
 }
 
 func snapshotMeta(id raft.GroupID, index raft.Index, term raft.Term) raft.SnapshotMeta {
 	return raft.SnapshotMeta{
 		Group: id, Index: index, Term: term, Time: timeAt(index, term), Chain: uint64(index)<<32 | uint64(term)<<8 | 1,
-		Membership: membership(3), MembershipIndex: 1, Limits: raft.GroupLimits{SessionsMax: 7, SessionExpiryNanos: 3600e9},
+		Membership: testMembership(3), MembershipIndex: 1, Limits: raft.GroupLimits{SessionsMax: 7, SessionExpiryNanos: 3600e9},
 		Size: int64(index%(1<<40)) * 100, Checksum: uint32(index) * 31,
 	}
 }
 
-func membership(voters int) raft.Membership {
+func testMembership(voters int) raft.Membership {
 	var m raft.Membership
 	for i := range voters {
 		m.Voters = append(m.Voters, raft.Member{
@@ -150,26 +152,26 @@ func membership(voters int) raft.Membership {
 }
 
 // save saves the updates, which must succeed, and applies them to the models.
-func (s *script) save(updates ...persistentlog.Update) error {
+func (s *harness) save(updates ...persistentlog.Update) error {
 	for _, u := range updates {
-		s.hold(u.Blocks)
+		s.trackBlocks(u.Blocks)
 	}
 	if err := s.log.Save(updates); err != nil {
-		return fmt.Errorf("save of %s: %w", describe(updates), err)
+		return fmt.Errorf("save of %s: %w", describeUpdates(updates), err)
 	}
-	s.record(updates)
+	s.applyToModels(updates)
 	return nil
 }
 
-func (s *script) record(updates []persistentlog.Update) {
+func (s *harness) applyToModels(updates []persistentlog.Update) {
 	for _, u := range updates {
-		m := s.group(u.Group)
+		m := s.modelOf(u.Group)
 		m.apply(u)
 		s.groups[u.Group] = m
 	}
 }
 
-func describe(updates []persistentlog.Update) string {
+func describeUpdates(updates []persistentlog.Update) string {
 	if len(updates) > 3 {
 		return fmt.Sprintf("%d updates", len(updates))
 	}
@@ -189,17 +191,17 @@ func describe(updates []persistentlog.Update) string {
 	return string(text)
 }
 
-func (s *script) compact(id raft.GroupID, through raft.Index) error {
+func (s *harness) compact(id raft.GroupID, through raft.Index) error {
 	if err := s.log.Compact(id, through); err != nil {
 		return fmt.Errorf("cannot compact group %d through index %d: %w", id, through, err)
 	}
 	if m, ok := s.groups[id]; ok {
-		m.compacted(through)
+		m.markCompacted(through)
 	}
 	return nil
 }
 
-func (s *script) destroy(id raft.GroupID) error {
+func (s *harness) destroy(id raft.GroupID) error {
 	if err := s.log.Destroy(id); err != nil {
 		return fmt.Errorf("cannot destroy group %d: %w", id, err)
 	}
@@ -208,7 +210,7 @@ func (s *script) destroy(id raft.GroupID) error {
 }
 
 // verify compares the whole contents of the log with the models.
-func (s *script) verify() error {
+func (s *harness) verify() error {
 	identity, err := s.log.Identity()
 	if err != nil || identity != s.store.Identity() {
 		return fmt.Errorf("identity is %+v (error %v), want %+v", identity, err, s.store.Identity()) //nolint:errorlint // a report of what came, not a cause
@@ -233,7 +235,7 @@ func (s *script) verify() error {
 	return nil
 }
 
-func (s *script) verifyGroup(id raft.GroupID, m *model) error {
+func (s *harness) verifyGroup(id raft.GroupID, m *groupModel) error {
 	state, err := s.log.Load(id)
 	if err != nil {
 		return fmt.Errorf("load: %w", err)
@@ -241,14 +243,14 @@ func (s *script) verifyGroup(id raft.GroupID, m *model) error {
 	if err := m.checkState(state); err != nil {
 		return fmt.Errorf("load: %w", err)
 	}
-	s.hold(state.Memberships)
-	first, next := m.firstMin, m.next()
+	s.trackBlocks(state.Memberships)
+	first, next := m.firstMin, m.nextIndex()
 	if first > 1 {
-		if err := s.refused(id, first-1, next+1, persistentlog.ErrCompacted); err != nil {
+		if err := s.expectReadError(id, first-1, next+1, persistentlog.ErrCompacted); err != nil {
 			return err
 		}
 	}
-	if err := s.refused(id, next, next+1, persistentlog.ErrUnavailable); err != nil {
+	if err := s.expectReadError(id, next, next+1, persistentlog.ErrUnavailable); err != nil {
 		return err
 	}
 	if first == next {
@@ -256,17 +258,17 @@ func (s *script) verifyGroup(id raft.GroupID, m *model) error {
 	}
 	// Also read the log in pieces, so that some reads begin and end inside the range.
 	for from := first; from < next; {
-		blocks, err := s.read(id, m, from, next, 1<<20)
+		blocks, err := s.readAndCheck(id, m, from, next, 1<<20)
 		if err != nil {
 			return err
 		}
 		from = blocks[len(blocks)-1].Next()
 	}
-	_, err = s.read(id, m, first, next, math.MaxInt)
+	_, err = s.readAndCheck(id, m, first, next, math.MaxInt)
 	return err
 }
 
-func (s *script) refused(id raft.GroupID, from, to raft.Index, want error) error {
+func (s *harness) expectReadError(id raft.GroupID, from, to raft.Index, want error) error {
 	blocks, err := s.log.Blocks(id, from, to, math.MaxInt)
 	switch {
 	case errors.Is(err, want):
@@ -278,7 +280,7 @@ func (s *script) refused(id raft.GroupID, from, to raft.Index, want error) error
 }
 
 // readAndCheck calls Blocks and verifies the result.
-func (s *script) read(id raft.GroupID, m *model, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
+func (s *harness) readAndCheck(id raft.GroupID, m *groupModel, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
 	blocks, err := s.log.Blocks(id, from, to, maxBytes)
 	if err == nil {
 		err = s.checkRead(id, m, blocks, from, to, maxBytes)
@@ -286,11 +288,11 @@ func (s *script) read(id raft.GroupID, m *model, from, to raft.Index, maxBytes i
 	if err != nil {
 		return nil, fmt.Errorf("reading blocks of group %d from index %d to %d with a limit of %d bytes: %w", id, from, to, maxBytes, err)
 	}
-	s.hold(blocks)
+	s.trackBlocks(blocks)
 	return blocks, nil
 }
 
-func (s *script) checkRead(id raft.GroupID, m *model, blocks []raft.Block, from, to raft.Index, maxBytes int) error {
+func (s *harness) checkRead(id raft.GroupID, m *groupModel, blocks []raft.Block, from, to raft.Index, maxBytes int) error {
 	if len(blocks) == 0 {
 		return fmt.Errorf("no block was returned, want at least one")
 	}
@@ -314,18 +316,18 @@ func (s *script) checkRead(id raft.GroupID, m *model, blocks []raft.Block, from,
 }
 
 // trackBlocks keeps a copy of the blocks' bytes, for checkTrackedBlocks to compare later.
-func (s *script) hold(blocks []raft.Block) {
+func (s *harness) trackBlocks(blocks []raft.Block) {
 	for _, b := range blocks {
-		if s.heldBytes+b.Size() <= heldBytesMax {
-			s.held = append(s.held, heldBlock{b, bytes.Clone(b.Bytes())})
-			s.heldBytes += b.Size()
+		if s.trackedBytes+b.Size() <= trackedBytesMax {
+			s.tracked = append(s.tracked, trackedBlock{b, bytes.Clone(b.Bytes())})
+			s.trackedBytes += b.Size()
 		}
 	}
 }
 
-func (s *script) checkHeld() error {
-	for _, h := range s.held {
-		if !bytes.Equal(h.block.Bytes(), h.copy) {
+func (s *harness) checkTrackedBlocks() error {
+	for _, h := range s.tracked {
+		if !bytes.Equal(h.block.Bytes(), h.originalBytes) {
 			return fmt.Errorf("the bytes of a block (group %d, index %d to %d) changed after it was returned", h.block.Group(), h.block.First(), h.block.Next())
 		}
 	}

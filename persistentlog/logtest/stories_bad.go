@@ -9,27 +9,27 @@ import (
 )
 
 // testBadUpdates saves each kind of invalid update, both alone and after a valid update.
-func badUpdates(s *script) error {
+func testBadUpdates(s *harness) error {
 	const id, compacted = raft.GroupID(1), raft.GroupID(2)
-	birth := &raft.Birth{Membership: membership(3), Complete: true}
+	bootstrap := &raft.Birth{Membership: testMembership(3), Complete: true}
 	for _, g := range []raft.GroupID{id, compacted} {
-		u := shape(s.append(g)).Update()
-		u.Hard, u.Birth = &raft.HardState{Term: 7, Vote: 2}, birth
+		u := addMixedBlocks(s.builderAtEnd(g)).Update()
+		u.Hard, u.Birth = &raft.HardState{Term: 7, Vote: 2}, bootstrap
 		if err := s.save(u); err != nil {
 			return err
 		}
-		if err := s.save(persistentlog.Update{Group: g, Snapshot: s.taken(g, 6), Commit: 9}); err != nil {
+		if err := s.save(persistentlog.Update{Group: g, Snapshot: s.localSnapshot(g, 6), Commit: 9}); err != nil {
 			return err
 		}
 	}
 	if err := s.compact(compacted, 6); err != nil {
 		return err
 	}
-	if err := s.reload(); err != nil {
+	if err := s.verifyAcrossRestarts(); err != nil {
 		return err
 	}
-	for _, bad := range s.badUpdates(id, compacted) {
-		good := s.append(3).Commands(1, 4).Update()
+	for _, bad := range s.badUpdateCases(id, compacted) {
+		good := s.builderAtEnd(3).Commands(1, 4).Update()
 		for _, updates := range [][]persistentlog.Update{bad.updates, append([]persistentlog.Update{good}, bad.updates...)} {
 			err := s.log.Save(updates)
 			if !errors.Is(err, persistentlog.ErrBadUpdate) {
@@ -39,51 +39,52 @@ func badUpdates(s *script) error {
 				return fmt.Errorf("after a refused save (%s): %w", bad.name, err)
 			}
 		}
-		if err := s.reload(); err != nil {
+		if err := s.verifyAcrossRestarts(); err != nil {
 			return fmt.Errorf("after a refused save (%s): %w", bad.name, err)
 		}
 	}
 	return nil
 }
 
-type badCase struct {
+type badUpdateCase struct {
 	name    string
 	updates []persistentlog.Update
 }
 
-func (s *script) badUpdates(id, compacted raft.GroupID) []badCase {
-	one := func(name string, u persistentlog.Update) badCase { return badCase{name, []persistentlog.Update{u}} }
-	next := s.group(id).next()
-	hole := s.append(id).Commands(8, 1)
+func (s *harness) badUpdateCases(id, compacted raft.GroupID) []badUpdateCase {
+	one := func(name string, u persistentlog.Update) badUpdateCase {
+		return badUpdateCase{name, []persistentlog.Update{u}}
+	}
+	next := s.modelOf(id).nextIndex()
+	hole := s.builderAtEnd(id).Commands(8, 1)
 	hole.Next++
 	hole.Commands(8, 1)
-	stranger := s.append(id).Commands(8, 1).Update()
-	stranger.Group = compacted
+	wrongGroup := s.builderAtEnd(id).Commands(8, 1).Update()
+	wrongGroup.Group = compacted
 	blank := persistentlog.Update{Group: id, Blocks: []raft.Block{
 		raft.Blank(raft.BlockMeta{Group: id, First: next, Count: 1, Term: 8, Kind: raft.KindNoOp}),
 	}}
-	otherBirth := &raft.Birth{Membership: membership(5)}
-	incomplete := &raft.Birth{Membership: membership(3)}
+	otherBootstrap := &raft.Birth{Membership: testMembership(5)}
+	incomplete := &raft.Birth{Membership: testMembership(3)}
 	foreign := snapshotMeta(compacted, 7, 2)
-	beyond := snapshotMeta(id, next, 8)
-	wrongTerm := *s.taken(id, 7)
+	beyond, nowhere := snapshotMeta(id, next, 8), snapshotMeta(id, 0, 0)
+	wrongTerm := *s.localSnapshot(id, 7)
 	wrongTerm.Term++
-	nowhere := snapshotMeta(id, 0, 0)
 	installed := snapshotMeta(id, 100, 8)
 	afterInstall := &Builder{Group: id, Next: 102}
 	beforeInstall := &Builder{Group: id, Next: 100}
 	gap := &Builder{Group: id, Next: next + 1}
-	return []badCase{
+	return []badUpdateCase{
 		one("group 0", persistentlog.Update{Hard: &raft.HardState{Term: 8}}),
 		one("blocks that leave a gap", gap.Commands(8, 1).Update()),
 		one("blocks of a new group that begin at 2", (&Builder{Group: 5, Next: 2}).Commands(1, 1).Update()),
 		one("blocks with a hole between them", hole.Update()),
-		one("blocks of another group", stranger),
+		one("blocks of another group", wrongGroup),
 		one("a blank block", blank),
 		one("blocks before the first log index", (&Builder{Group: compacted, Next: 1}).Commands(8, 1).Update()),
-		one("blocks that overwrite committed entries", s.from(id, 9).Commands(8, 1).Update()),
-		one("blocks with a lower term", s.append(id).Commands(6, 1).Update()),
-		one("blocks with decreasing terms within one update", s.append(id).Commands(9, 1).Commands(8, 1).Update()),
+		one("blocks that overwrite committed entries", s.builderAt(id, 9).Commands(8, 1).Update()),
+		one("blocks with a lower term", s.builderAtEnd(id).Commands(6, 1).Update()),
+		one("blocks with decreasing terms within one update", s.builderAtEnd(id).Commands(9, 1).Commands(8, 1).Update()),
 		one("Installed set without Snapshot", persistentlog.Update{Group: id, Installed: true}),
 		one("a gap after an installed snapshot", persistentlog.Update{
 			Group: id, Snapshot: &installed, Installed: true, Blocks: afterInstall.Commands(8, 1).Blocks,
@@ -95,13 +96,13 @@ func (s *script) badUpdates(id, compacted raft.GroupID) []badCase {
 		one("a snapshot after the end of the log", persistentlog.Update{Group: id, Snapshot: &beyond}),
 		one("a snapshot with the wrong term", persistentlog.Update{Group: id, Snapshot: &wrongTerm}),
 		one("a snapshot without an index", persistentlog.Update{Group: id, Snapshot: &nowhere}),
-		one("an older snapshot", persistentlog.Update{Group: id, Snapshot: s.taken(id, 5)}),
+		one("an older snapshot", persistentlog.Update{Group: id, Snapshot: s.localSnapshot(id, 5)}),
 		one("a lower commit index", persistentlog.Update{Group: id, Commit: 8}),
 		one("a commit index after the end of the log", persistentlog.Update{Group: id, Commit: next}),
 		one("a lower term", persistentlog.Update{Group: id, Hard: &raft.HardState{Term: 6}}),
 		one("a second vote", persistentlog.Update{Group: id, Hard: &raft.HardState{Term: 7, Vote: 3}}),
 		one("a vote that was withdrawn", persistentlog.Update{Group: id, Hard: &raft.HardState{Term: 7}}),
-		one("a different bootstrap record", persistentlog.Update{Group: id, Birth: otherBirth}),
+		one("a different bootstrap record", persistentlog.Update{Group: id, Birth: otherBootstrap}),
 		one("a bootstrap record that is no longer complete", persistentlog.Update{Group: id, Birth: incomplete}),
 		one("a bootstrap record without voters", persistentlog.Update{Group: 5, Birth: &raft.Birth{}}),
 		{"an update that clears Hard.Lost", []persistentlog.Update{
@@ -115,15 +116,15 @@ func (s *script) badUpdates(id, compacted raft.GroupID) []badCase {
 		}},
 		{"a lower commit index than in an earlier update of the same save", []persistentlog.Update{{Group: id, Commit: 11}, {Group: id, Commit: 10}}},
 		{"a second update with a gap after the first", []persistentlog.Update{
-			s.from(id, next-1).Commands(8, 1).Update(), (&Builder{Group: id, Next: next + 2}).Commands(8, 1).Update(),
+			s.builderAt(id, next-1).Commands(8, 1).Update(), (&Builder{Group: id, Next: next + 2}).Commands(8, 1).Update(),
 		}},
 	}
 }
 
 // testFailedSave makes a save fail and checks the state of the log afterwards.
-func failedSave(factory Factory) error {
+func testFailedSave(factory Factory) error {
 	for round := range 4 {
-		err := once(func(s *script) error { return s.failOnce(round) })(factory)
+		err := withOneStore(func(s *harness) error { return s.checkOneFailedSave(round) })(factory)
 		if err != nil {
 			return err
 		}
@@ -131,30 +132,30 @@ func failedSave(factory Factory) error {
 	return nil
 }
 
-func (s *script) failOnce(round int) error {
+func (s *harness) checkOneFailedSave(round int) error {
 	failer, ok := s.store.(Failer)
 	if !ok {
-		return notOffered("failing writes")
+		return unsupportedByStore("failing writes")
 	}
 	for id := raft.GroupID(1); id <= 2; id++ {
-		if err := s.save(shape(s.append(id)).Update()); err != nil {
+		if err := s.save(addMixedBlocks(s.builderAtEnd(id)).Update()); err != nil {
 			return err
 		}
 	}
 	for range round {
-		if err := s.save(s.append(1).Commands(8, 5).Update()); err != nil {
+		if err := s.save(s.builderAtEnd(1).Commands(8, 5).Update()); err != nil {
 			return err
 		}
 	}
 	if err := failer.FailNextSave(); err != nil {
 		return fmt.Errorf("FailNextSave: %w", err)
 	}
-	updates := []persistentlog.Update{s.from(1, 18).Commands(9, 5).Update(), s.append(2).Commands(9, 5, 5).Update()}
+	updates := []persistentlog.Update{s.builderAt(1, 18).Commands(9, 5).Update(), s.builderAtEnd(2).Commands(9, 5, 5).Update()}
 	err := s.log.Save(updates)
 	if err == nil || errors.Is(err, persistentlog.ErrBadUpdate) {
 		return fmt.Errorf("a save on a failing disk returned %v, want a write error", err) //nolint:errorlint // a report of what came, not a cause
 	}
-	again := s.append(2).Commands(10, 6).Update()
+	again := s.builderAtEnd(2).Commands(10, 6).Update()
 	for call, err := range map[string]error{
 		"save":                   s.log.Save([]persistentlog.Update{again}),
 		"retry of the same save": s.log.Save(updates),
@@ -170,12 +171,12 @@ func (s *script) failOnce(round int) error {
 	if err := s.open(); err != nil {
 		return err
 	}
-	return s.settle(updates)
+	return s.adoptUnfinishedSave(updates)
 }
 
 // adoptUnfinishedSave determines which updates of an unfinished save took effect, and applies them to the models. For
 // each group, they must be a prefix of its updates.
-func (s *script) settle(updates []persistentlog.Update) error {
+func (s *harness) adoptUnfinishedSave(updates []persistentlog.Update) error {
 	byGroup := make(map[raft.GroupID][]persistentlog.Update)
 	for _, u := range updates {
 		byGroup[u.Group] = append(byGroup[u.Group], u)
@@ -189,7 +190,7 @@ func (s *script) settle(updates []persistentlog.Update) error {
 		found[id] = true
 	}
 	for id, sequence := range byGroup {
-		m := s.group(id)
+		m := s.modelOf(id)
 		err := s.verifyGroup(id, m)
 		settled := err == nil && (found[id] == (s.groups[id] != nil))
 		for _, u := range sequence {
@@ -198,7 +199,7 @@ func (s *script) settle(updates []persistentlog.Update) error {
 			}
 			m = m.clone()
 			m.apply(u)
-			m.reopened()
+			m.markReopened()
 			if now := s.verifyGroup(id, m); now == nil {
 				s.groups[id], settled = m, true
 			} else {
@@ -206,7 +207,7 @@ func (s *script) settle(updates []persistentlog.Update) error {
 			}
 		}
 		if !settled {
-			return fmt.Errorf("group %d: an interrupted update (%s) was neither stored completely nor discarded completely: %w", id, describe(sequence), err)
+			return fmt.Errorf("group %d: an interrupted update (%s) was neither stored completely nor discarded completely: %w", id, describeUpdates(sequence), err)
 		}
 	}
 	return s.verify()

@@ -9,13 +9,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func compaction(s *script) error {
+func testCompaction(s *harness) error {
 	for through := raft.Index(1); through <= 20; through++ {
 		id := raft.GroupID(through)
-		if err := s.save(shape(s.append(id)).Update()); err != nil {
+		if err := s.save(addMixedBlocks(s.builderAtEnd(id)).Update()); err != nil {
 			return err
 		}
-		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.taken(id, through), Commit: through}); err != nil {
+		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.localSnapshot(id, through), Commit: through}); err != nil {
 			return err
 		}
 		if err := s.verify(); err != nil {
@@ -31,7 +31,7 @@ func compaction(s *script) error {
 			}
 		}
 	}
-	if err := s.reload(); err != nil {
+	if err := s.verifyAcrossRestarts(); err != nil {
 		return err
 	}
 	for through := raft.Index(1); through <= 20; through++ {
@@ -41,36 +41,36 @@ func compaction(s *script) error {
 			return err
 		}
 		next := max(through+1, 19) // Replace some of the remaining entries, if there are any.
-		if err := s.save(s.from(id, next).Commands(9, 10, 20).Single(10, raft.KindMembership).Update()); err != nil {
+		if err := s.save(s.builderAt(id, next).Commands(9, 10, 20).Single(10, raft.KindMembership).Update()); err != nil {
 			return err
 		}
 	}
-	if err := s.reload(); err != nil {
+	if err := s.verifyAcrossRestarts(); err != nil {
 		return err
 	}
-	return wholeLogCompacted(s, 30)
+	return checkFullCompaction(s, 30)
 }
 
 // checkFullCompaction repeatedly compacts a whole log and appends to it again.
-func wholeLogCompacted(s *script, id raft.GroupID) error {
+func checkFullCompaction(s *harness, id raft.GroupID) error {
 	for range 3 {
-		if err := s.save(shape(s.append(id)).Update()); err != nil {
+		if err := s.save(addMixedBlocks(s.builderAtEnd(id)).Update()); err != nil {
 			return err
 		}
-		last := s.group(id).next() - 1
-		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.taken(id, last), Commit: last}); err != nil {
+		last := s.modelOf(id).nextIndex() - 1
+		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.localSnapshot(id, last), Commit: last}); err != nil {
 			return err
 		}
 		if err := s.compact(id, last); err != nil {
 			return err
 		}
-		if err := s.reload(); err != nil {
+		if err := s.verifyAcrossRestarts(); err != nil {
 			return err
 		}
-		if err := s.save(shapeAfter(s.append(id), 30).Update()); err != nil {
+		if err := s.save(addLongerBlocks(s.builderAtEnd(id), 30).Update()); err != nil {
 			return err
 		}
-		if err := s.reload(); err != nil {
+		if err := s.verifyAcrossRestarts(); err != nil {
 			return err
 		}
 		id++
@@ -78,25 +78,25 @@ func wholeLogCompacted(s *script, id raft.GroupID) error {
 	return nil
 }
 
-func takenSnapshot(s *script) error {
+func testLocalSnapshot(s *harness) error {
 	const id = raft.DefaultGroup
-	if err := s.save(shape(s.append(id)).Update()); err != nil {
+	if err := s.save(addMixedBlocks(s.builderAtEnd(id)).Update()); err != nil {
 		return err
 	}
 	for _, index := range []raft.Index{1, 4, 4, 13, 20} {
-		u := persistentlog.Update{Group: id, Snapshot: s.taken(id, index)}
+		u := persistentlog.Update{Group: id, Snapshot: s.localSnapshot(id, index)}
 		u.Snapshot.Size++ // A snapshot that is taken again at the same index may differ.
 		if err := s.save(u); err != nil {
 			return err
 		}
-		if err := s.reload(); err != nil {
+		if err := s.verifyAcrossRestarts(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func installedSnapshot(s *script) error {
+func testInstalledSnapshot(s *harness) error {
 	installs := []struct {
 		name   string
 		index  raft.Index
@@ -114,7 +114,7 @@ func installedSnapshot(s *script) error {
 			id := raft.GroupID(2*i + 1)
 			if begun {
 				id++
-				if err := s.save(shape(s.append(id)).Update()); err != nil {
+				if err := s.save(addMixedBlocks(s.builderAtEnd(id)).Update()); err != nil {
 					return err
 				}
 			}
@@ -126,50 +126,50 @@ func installedSnapshot(s *script) error {
 			if err := s.save(u); err != nil {
 				return fmt.Errorf("%s: %w", install.name, err)
 			}
-			if err := s.reload(); err != nil {
+			if err := s.verifyAcrossRestarts(); err != nil {
 				return fmt.Errorf("%s: %w", install.name, err)
 			}
-			if err := s.save(s.append(id).Commands(9, 7, 7).Update()); err != nil {
+			if err := s.save(s.builderAtEnd(id).Commands(9, 7, 7).Update()); err != nil {
 				return fmt.Errorf("%s: %w", install.name, err)
 			}
 		}
 	}
-	if err := s.reload(); err != nil {
+	if err := s.verifyAcrossRestarts(); err != nil {
 		return err
 	}
-	return installedTwice(s)
+	return checkRepeatedInstalls(s)
 }
 
 // checkRepeatedInstalls installs several snapshots in turn, and compacts the entries appended after them.
-func installedTwice(s *script) error {
+func checkRepeatedInstalls(s *harness) error {
 	const id = 50
 	for _, index := range []raft.Index{5, 6, 40} {
 		meta := snapshotMeta(id, index, 3)
 		if err := s.save(persistentlog.Update{Group: id, Snapshot: &meta, Installed: true}); err != nil {
 			return err
 		}
-		if err := s.save(shapeAfter(s.append(id), 3).Update()); err != nil {
+		if err := s.save(addLongerBlocks(s.builderAtEnd(id), 3).Update()); err != nil {
 			return err
 		}
-		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.taken(id, index+7)}); err != nil {
+		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.localSnapshot(id, index+7)}); err != nil {
 			return err
 		}
 		if err := s.compact(id, index+7); err != nil {
 			return err
 		}
-		if err := s.reload(); err != nil {
+		if err := s.verifyAcrossRestarts(); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func termsAndMemberships(s *script) error {
+func testTermsAndMemberships(s *harness) error {
 	const id = raft.DefaultGroup
 	for term := raft.Term(1); term <= 40; term++ {
-		b := s.append(id)
+		b := s.builderAtEnd(id)
 		if term%3 == 0 {
-			b = s.from(id, b.Next-2) // This replaces the previous membership.
+			b = s.builderAt(id, b.Next-2) // This replaces the previous membership.
 		}
 		b.Single(term, raft.KindNoOp).Single(term, raft.KindMembership).Commands(term, 4, 4).Single(term, raft.KindMembership)
 		if err := s.save(b.Update()); err != nil {
@@ -177,29 +177,29 @@ func termsAndMemberships(s *script) error {
 		}
 		if term%7 == 0 {
 			at := b.Next - 8
-			if err := s.save(persistentlog.Update{Group: id, Snapshot: s.taken(id, at), Commit: at}); err != nil {
+			if err := s.save(persistentlog.Update{Group: id, Snapshot: s.localSnapshot(id, at), Commit: at}); err != nil {
 				return err
 			}
 			if err := s.compact(id, at-raft.Index(term%5)); err != nil {
 				return err
 			}
 		}
-		if err := s.reload(); err != nil {
+		if err := s.verifyAcrossRestarts(); err != nil {
 			return fmt.Errorf("term %d: %w", term, err)
 		}
 	}
 	return nil
 }
 
-func destroyed(s *script) error {
+func testDestroy(s *harness) error {
 	for id := raft.GroupID(1); id <= 3; id++ {
-		u := shape(s.append(id)).Update()
-		u.Hard, u.Birth = &raft.HardState{Term: 7, Vote: 2}, &raft.Birth{Membership: membership(3)}
+		u := addMixedBlocks(s.builderAtEnd(id)).Update()
+		u.Hard, u.Birth = &raft.HardState{Term: 7, Vote: 2}, &raft.Birth{Membership: testMembership(3)}
 		u.Commit = 19
 		if err := s.save(u); err != nil {
 			return err
 		}
-		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.taken(id, 6)}); err != nil {
+		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.localSnapshot(id, 6)}); err != nil {
 			return err
 		}
 	}
@@ -210,18 +210,18 @@ func destroyed(s *script) error {
 		if err := s.destroy(2); err != nil {
 			return err
 		}
-		if err := s.reload(); err != nil {
+		if err := s.verifyAcrossRestarts(); err != nil {
 			return err
 		}
 	}
-	if err := s.refused(2, 1, 2, persistentlog.ErrUnavailable); err != nil {
+	if err := s.expectReadError(2, 1, 2, persistentlog.ErrUnavailable); err != nil {
 		return err
 	}
 	// A recreated group starts at index 1, and may use lower terms than before.
-	if err := s.save(s.append(2).Commands(1, 3, 3).Update()); err != nil {
+	if err := s.save(s.builderAtEnd(2).Commands(1, 3, 3).Update()); err != nil {
 		return err
 	}
-	if err := s.reload(); err != nil {
+	if err := s.verifyAcrossRestarts(); err != nil {
 		return err
 	}
 	for _, id := range []raft.GroupID{1, 2, 3} {
@@ -229,25 +229,25 @@ func destroyed(s *script) error {
 			return err
 		}
 	}
-	return s.reload()
+	return s.verifyAcrossRestarts()
 }
 
 // testBlockBytesAreImmutable keeps blocks across every operation that could make a log reuse their memory.
-func bytesStay(s *script) error {
+func testBlockBytesAreImmutable(s *harness) error {
 	const id = raft.DefaultGroup
-	if err := s.save(shape(s.append(id)).Update()); err != nil {
+	if err := s.save(addMixedBlocks(s.builderAtEnd(id)).Update()); err != nil {
 		return err
 	}
 	for round := raft.Term(10); round < 40; round++ {
 		m := s.groups[id]
-		if _, err := s.read(id, m, m.firstMin, m.next(), math.MaxInt); err != nil {
+		if _, err := s.readAndCheck(id, m, m.firstMin, m.nextIndex(), math.MaxInt); err != nil {
 			return err
 		}
-		next := m.next()
-		if err := s.save(s.from(id, next-2).Commands(round, 20, 20).Single(round, raft.KindMembership).Commands(round, 900, 900).Update()); err != nil {
+		next := m.nextIndex()
+		if err := s.save(s.builderAt(id, next-2).Commands(round, 20, 20).Single(round, raft.KindMembership).Commands(round, 900, 900).Update()); err != nil {
 			return err
 		}
-		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.taken(id, next-4)}); err != nil {
+		if err := s.save(persistentlog.Update{Group: id, Snapshot: s.localSnapshot(id, next-4)}); err != nil {
 			return err
 		}
 		if err := s.compact(id, next-6); err != nil {
@@ -256,12 +256,12 @@ func bytesStay(s *script) error {
 		if err := s.verify(); err != nil {
 			return err
 		}
-		if err := s.checkHeld(); err != nil {
+		if err := s.checkTrackedBlocks(); err != nil {
 			return err
 		}
 	}
 	// The bytes must stay valid after the log is closed.
-	blocks, err := s.read(id, s.groups[id], s.groups[id].firstMin, s.groups[id].next(), math.MaxInt)
+	blocks, err := s.readAndCheck(id, s.groups[id], s.groups[id].firstMin, s.groups[id].nextIndex(), math.MaxInt)
 	if err != nil {
 		return err
 	}

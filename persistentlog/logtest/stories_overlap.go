@@ -12,62 +12,62 @@ import (
 
 // chainHistory records every chain hash that has ever preceded an index of a group. A reader that runs concurrently
 // with Save may see any of them.
-type history struct {
+type chainHistory struct {
 	mu     sync.Mutex
-	chains map[place]bool
+	chains map[chainKey]bool
 	done   bool
-	failed error
+	err    error
 }
 
-type place struct {
+type chainKey struct {
 	group raft.GroupID
 	index raft.Index
 	chain uint64
 }
 
-func (h *history) add(blocks []raft.Block) {
+func (h *chainHistory) addBlocks(blocks []raft.Block) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, b := range blocks {
 		chain, index := b.Chain(), b.First()
-		h.chains[place{b.Group(), index, chain}] = true
+		h.chains[chainKey{b.Group(), index, chain}] = true
 		for body := range b.Entries() {
 			chain = raft.ChainNext(chain, b.Term(), b.Kind(), b.Time(), body)
 			index++
-			h.chains[place{b.Group(), index, chain}] = true
+			h.chains[chainKey{b.Group(), index, chain}] = true
 		}
 	}
 }
 
-func (h *history) has(group raft.GroupID, index raft.Index, chain uint64) bool {
+func (h *chainHistory) hasChain(group raft.GroupID, index raft.Index, chain uint64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.chains[place{group, index, chain}]
+	return h.chains[chainKey{group, index, chain}]
 }
 
-func (h *history) fail(err error) {
+func (h *chainHistory) fail(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.done = true
-	h.failed = errors.Join(h.failed, err)
+	h.err = errors.Join(h.err, err)
 }
 
-func (h *history) over() bool {
+func (h *chainHistory) isDone() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.done
 }
 
 // concurrentGroups is the number of groups in testConcurrentAccess.
-const overlapGroups = 3
+const concurrentGroups = 3
 
 // testConcurrentAccess saves on one goroutine while others load, read and compact. Every result must be a consistent
 // view of the log.
-func concurrency(s *script) error {
-	h := &history{chains: make(map[place]bool)}
-	for id := raft.GroupID(1); id <= overlapGroups; id++ {
-		b := shape(s.append(id))
-		h.add(b.Blocks)
+func testConcurrentAccess(s *harness) error {
+	h := &chainHistory{chains: make(map[chainKey]bool)}
+	for id := raft.GroupID(1); id <= concurrentGroups; id++ {
+		b := addMixedBlocks(s.builderAtEnd(id))
+		h.addBlocks(b.Blocks)
 		if err := s.save(b.Update()); err != nil {
 			return err
 		}
@@ -75,7 +75,7 @@ func concurrency(s *script) error {
 	var others sync.WaitGroup
 	compactions := make(chan raft.SnapshotMeta, 1000)
 	for seed := range uint64(2) {
-		others.Go(func() { h.readAll(s.log, seed) })
+		others.Go(func() { h.readUntilDone(s.log, seed) })
 	}
 	others.Go(func() {
 		for p := range compactions {
@@ -84,31 +84,31 @@ func concurrency(s *script) error {
 			}
 		}
 	})
-	err := s.saveBesideReaders(h, compactions)
+	err := s.saveDuringReads(h, compactions)
 	close(compactions)
 	h.fail(err)
 	others.Wait()
-	if h.failed != nil {
-		return h.failed
+	if h.err != nil {
+		return h.err
 	}
-	return s.reload()
+	return s.verifyAcrossRestarts()
 }
 
-func (s *script) saveBesideReaders(h *history, compactions chan<- raft.SnapshotMeta) error {
+func (s *harness) saveDuringReads(h *chainHistory, compactions chan<- raft.SnapshotMeta) error {
 	for round := range raft.Term(200) {
-		if h.over() {
+		if h.isDone() {
 			return nil
 		}
 		term := 10 + round
 		var updates []persistentlog.Update
 		var pointers []raft.SnapshotMeta
-		for id := raft.GroupID(1); id <= overlapGroups; id++ {
-			b := s.from(id, s.group(id).next()-raft.Index(round%3))
+		for id := raft.GroupID(1); id <= concurrentGroups; id++ {
+			b := s.builderAt(id, s.modelOf(id).nextIndex()-raft.Index(round%3))
 			b.Commands(term, 10, 200, 3000).Single(term, raft.KindMembership).Commands(term, 7, 7)
-			h.add(b.Blocks)
+			h.addBlocks(b.Blocks)
 			u := b.Update()
 			if round%8 == 7 {
-				u.Snapshot = s.taken(id, b.Next-15)
+				u.Snapshot = s.localSnapshot(id, b.Next-15)
 				pointers = append(pointers, *u.Snapshot)
 			}
 			updates = append(updates, u)
@@ -117,7 +117,7 @@ func (s *script) saveBesideReaders(h *history, compactions chan<- raft.SnapshotM
 			return err
 		}
 		for _, p := range pointers {
-			s.groups[p.Group].compacted(p.Index - 1)
+			s.groups[p.Group].markCompacted(p.Index - 1)
 			compactions <- p
 		}
 	}
@@ -125,10 +125,10 @@ func (s *script) saveBesideReaders(h *history, compactions chan<- raft.SnapshotM
 }
 
 // readUntilDone calls Load and Blocks until the saving goroutine has finished.
-func (h *history) readAll(log persistentlog.PersistentLog, seed uint64) {
+func (h *chainHistory) readUntilDone(log persistentlog.PersistentLog, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 1))
-	for !h.over() {
-		id := raft.GroupID(1 + random.IntN(overlapGroups))
+	for !h.isDone() {
+		id := raft.GroupID(1 + random.IntN(concurrentGroups))
 		state, err := log.Load(id)
 		if err == nil {
 			err = h.checkLoad(id, state)
@@ -153,17 +153,17 @@ func (h *history) readAll(log persistentlog.PersistentLog, seed uint64) {
 	}
 }
 
-func (h *history) checkLoad(id raft.GroupID, state persistentlog.State) error {
-	if _, err := persistentlog.NewSpine(state); err != nil {
+func (h *chainHistory) checkLoad(id raft.GroupID, state persistentlog.State) error {
+	if _, err := persistentlog.NewGroupMetadata(state); err != nil {
 		return err
 	}
-	if !h.has(id, state.Next, state.Chain) {
+	if !h.hasChain(id, state.Next, state.Chain) {
 		return fmt.Errorf("the log's final chain hash is %x (next index %d), but no save produced that hash at that index", state.Chain, state.Next)
 	}
 	return nil
 }
 
-func (h *history) checkBlocks(id raft.GroupID, blocks []raft.Block, from, to raft.Index) error {
+func (h *chainHistory) checkBlocks(id raft.GroupID, blocks []raft.Block, from, to raft.Index) error {
 	if len(blocks) == 0 {
 		return fmt.Errorf("no block was returned, want at least one")
 	}
@@ -172,7 +172,7 @@ func (h *history) checkBlocks(id raft.GroupID, blocks []raft.Block, from, to raf
 		if b.First() != next || b.Next() > to || b.Group() != id {
 			return fmt.Errorf("got a block of group %d from %d to %d, want a block of group %d starting at %d", b.Group(), b.First(), b.Next(), id, next)
 		}
-		if b.Chain() != chain || !h.has(id, next, chain) {
+		if b.Chain() != chain || !h.hasChain(id, next, chain) {
 			return fmt.Errorf("the chain hash %x before index %d belongs to a different version of the log", b.Chain(), next)
 		}
 		if _, err := raft.ParseBlock(b.Bytes()); err != nil {
@@ -180,7 +180,7 @@ func (h *history) checkBlocks(id raft.GroupID, blocks []raft.Block, from, to raf
 		}
 		next, chain = b.Next(), b.ChainAfter()
 	}
-	if !h.has(id, next, chain) {
+	if !h.hasChain(id, next, chain) {
 		return fmt.Errorf("the chain hash before index %[2]d is %[1]x, but no save produced that hash at that index", chain, next)
 	}
 	return nil

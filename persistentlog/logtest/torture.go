@@ -10,9 +10,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Victim is the Store that Torture tests. It simulates disk errors, power failures and file corruption. Implementations
-// should keep their files in memory, because Torture needs thousands of runs.
-type Victim interface {
+// TortureStore is the Store that Torture tests. It simulates disk errors, power failures and file corruption.
+// Implementations should keep their files in memory, because Torture needs thousands of runs.
+type TortureStore interface {
 	Store
 
 	// FailCall makes the nth file system call from now fail, counting from 0. If reads is true, only read-only calls
@@ -33,7 +33,7 @@ type Victim interface {
 	Closed()
 
 	// Copy returns an independent disk with the same contents. It is called only while the log is closed.
-	Copy() (Victim, error)
+	Copy() (TortureStore, error)
 	// Files returns the names of all files of the store, always in the same order.
 	Files() ([]string, error)
 	// HoldsSaves reports whether Save writes to the named file. After a power failure, the log is not required to
@@ -43,8 +43,8 @@ type Victim interface {
 	Edit(name string, edit func(content []byte) []byte) error
 }
 
-// Toll contains statistics from one or more calls to Torture.
-type Toll struct {
+// TortureStats contains statistics from one or more calls to Torture.
+type TortureStats struct {
 	Runs, Lives, Saves, Opens            int
 	Closed, Killed, PowerLost, PowerCuts int // process runs by how they ended; PowerCuts: power lost mid-call
 	Failed                               int // calls with an injected failure
@@ -56,7 +56,7 @@ type Toll struct {
 }
 
 // Add adds the counters in o to t.
-func (t *Toll) Add(o Toll) {
+func (t *TortureStats) Add(o TortureStats) {
 	t.Runs, t.Lives, t.Saves, t.Opens = t.Runs+o.Runs, t.Lives+o.Lives, t.Saves+o.Saves, t.Opens+o.Opens
 	t.Closed, t.Killed, t.PowerLost, t.PowerCuts = t.Closed+o.Closed, t.Killed+o.Killed, t.PowerLost+o.PowerLost, t.PowerCuts+o.PowerCuts
 	t.Failed, t.Unfinished, t.Kept = t.Failed+o.Failed, t.Unfinished+o.Unfinished, t.Kept+o.Kept
@@ -66,7 +66,7 @@ func (t *Toll) Add(o Toll) {
 }
 
 // String formats all counters on one line.
-func (t Toll) String() string {
+func (t TortureStats) String() string {
 	return fmt.Sprintf("%d runs, %d process runs (%d closed, %d killed, %d lost power, %d of these during a call), "+
 		"%d saves (%d unfinished, of which %d kept), %d opens, %d failed calls; %d damaged copies: %d refused, "+
 		"%d detected later, %d lost, %d harmless, %d healed", t.Runs, t.Lives, t.Closed, t.Killed,
@@ -84,93 +84,93 @@ func (t Toll) String() string {
 //     saves after a power failure.
 //   - The log still reports the damage after further saves and after reopening.
 //   - Nothing panics.
-func Torture(factory func() (Victim, error), seed uint64) (toll Toll, err error) {
-	t := &torture{draw: rand.New(rand.NewPCG(seed, 4)), earlier: make(map[string][]byte)}
-	t.toll.Runs = 1
+func Torture(factory func() (TortureStore, error), seed uint64) (stats TortureStats, err error) {
+	t := &tortureRun{rng: rand.New(rand.NewPCG(seed, 4)), earlierFiles: make(map[string][]byte)}
+	t.stats.Runs = 1
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
 		}
-		toll = t.toll
+		stats = t.stats
 		if err != nil {
-			err = fmt.Errorf("seed %d, process run %d: %w", seed, t.toll.Lives, err)
-			if t.victim != nil {
-				_ = t.victim.Kill() // Stop the failed run's log, so that it cannot disturb the next run.
+			err = fmt.Errorf("seed %d, process run %d: %w", seed, t.stats.Lives, err)
+			if t.disk != nil {
+				_ = t.disk.Kill() // Stop the failed run's log, so that it cannot disturb the next run.
 			}
 		}
 	}()
-	if t.victim, err = factory(); err != nil {
-		return t.toll, err
+	if t.disk, err = factory(); err != nil {
+		return t.stats, err
 	}
-	t.script = &script{store: t.victim, groups: make(map[raft.GroupID]*model)}
-	t.durable()
-	heavy := t.draw.IntN(4) == 0
-	for range 3 + t.draw.IntN(3) {
-		t.toll.Lives++
-		t.large = heavy && t.draw.IntN(2) == 0
-		if err := t.live(); err != nil {
-			return t.toll, err
+	t.harness = &harness{store: t.disk, groups: make(map[raft.GroupID]*groupModel)}
+	t.markAllDurable()
+	heavy := t.rng.IntN(4) == 0
+	for range 3 + t.rng.IntN(3) {
+		t.stats.Lives++
+		t.largeSaves = heavy && t.rng.IntN(2) == 0
+		if err := t.runProcess(); err != nil {
+			return t.stats, err
 		}
-		for range t.draw.IntN(4) {
-			if err := t.decay(); err != nil {
-				return t.toll, err
+		for range t.rng.IntN(4) {
+			if err := t.damageCopy(); err != nil {
+				return t.stats, err
 			}
 		}
-		if err := t.remember(); err != nil {
-			return t.toll, err
+		if err := t.saveFileVersions(); err != nil {
+			return t.stats, err
 		}
-		if err := t.revive(); err != nil {
-			return t.toll, err
+		if err := t.reopenAndVerify(); err != nil {
+			return t.stats, err
 		}
 	}
-	return t.toll, t.end(nil)
+	return t.stats, t.finish(nil)
 }
 
 // tortureRun is the state of one call to Torture.
-type torture struct {
-	*script
-	victim Victim
-	draw   *rand.Rand
-	toll   Toll
-	large  bool // if true, some saves are large enough to fill files
+type tortureRun struct {
+	*harness
+	disk       TortureStore
+	rng        *rand.Rand
+	stats      TortureStats
+	largeSaves bool // if true, some saves are large enough to fill files
 
-	cutting bool // true if a power failure is scheduled for this process run
+	powerCutScheduled bool // true if a power failure is scheduled for this process run
 
 	// pastStates holds the state of the groups after each save since the sync marker was last known to be durable. A
 	// power failure combined with damage may bring back any of these states.
-	past []map[raft.GroupID]*model
+	pastStates []map[raft.GroupID]*groupModel
 	// powerLost is true from a power failure until the log is opened again. Unsynced updates of the sync marker are
 	// then lost.
 	powerLost bool
 	// pending lists the possible states of each group after a call that did not complete: the state before the call,
 	// and the state after each of its updates. A nil model means that the group does not exist.
-	pending map[raft.GroupID][]*model
+	pending map[raft.GroupID][]*groupModel
 
-	earlier map[string][]byte // the contents of some files after an earlier process run
+	earlierFiles map[string][]byte // the contents of some files after an earlier process run
 }
 
 // markAllDurable records that the log and its sync marker are fully synced.
-func (t *torture) durable() {
-	t.past, t.powerLost = t.past[:0], false
-	t.noted()
+func (t *tortureRun) markAllDurable() {
+	t.pastStates, t.powerLost = t.pastStates[:0], false
+	t.recordState()
 }
 
 // recordState appends the current state of the groups to pastStates.
-func (t *torture) noted() {
-	now := make(map[raft.GroupID]*model)
+func (t *tortureRun) recordState() {
+	now := make(map[raft.GroupID]*groupModel)
 	for id, m := range t.groups {
 		now[id] = m.clone()
 	}
-	t.past = append(t.past, now)
+	t.pastStates = append(t.pastStates, now)
 }
 
 // checkExpectedError returns nil if a call's error is acceptable. Any call may fail after an injected fault, but the
 // error must not report damage.
-func (t *torture) excused(what string, err error) error {
+func (t *tortureRun) checkExpectedError(what string, err error) error {
 	switch {
 	case errors.Is(err, persistentlog.ErrDamaged):
 		return fmt.Errorf("%s: damage was reported although nothing is damaged: %w", what, err)
-	case !t.victim.Tripped():
+	case !t.disk.Tripped():
 		return fmt.Errorf("%s: failed although no fault was injected: %w", what, err)
 	}
 	return nil
@@ -178,22 +178,22 @@ func (t *torture) excused(what string, err error) error {
 
 // runProcess simulates one process run. It schedules a fault, opens the log if necessary, and makes random calls until
 // one fails or the run ends.
-func (t *torture) live() error {
-	t.cutting = false
-	switch n := t.draw.IntN(10); {
+func (t *tortureRun) runProcess() error {
+	t.powerCutScheduled = false
+	switch n := t.rng.IntN(10); {
 	case n < 3:
-		t.cutting = true
-		t.victim.CutPower(t.draw.IntN(1+t.draw.IntN(300)), t.draw.Uint64())
+		t.powerCutScheduled = true
+		t.disk.CutPower(t.rng.IntN(1+t.rng.IntN(300)), t.rng.Uint64())
 	case n < 5:
-		t.victim.FailCall(t.draw.IntN(1+t.draw.IntN(200)), false)
+		t.disk.FailCall(t.rng.IntN(1+t.rng.IntN(200)), false)
 	case n < 6:
-		t.victim.FailCall(t.draw.IntN(1+t.draw.IntN(60)), true)
+		t.disk.FailCall(t.rng.IntN(1+t.rng.IntN(60)), true)
 	}
 	alive := true
 	if t.log == nil {
-		t.toll.Opens++
+		t.stats.Opens++
 		if err := t.open(); err != nil {
-			if err := t.excused("open", err); err != nil {
+			if err := t.checkExpectedError("open", err); err != nil {
 				return err
 			}
 			alive = false
@@ -201,54 +201,54 @@ func (t *torture) live() error {
 			t.powerLost = false // Open has rewritten the sync marker, although perhaps without a sync.
 		}
 	}
-	for steps := 3 + t.draw.IntN(30); alive && steps > 0; steps-- {
+	for steps := 3 + t.rng.IntN(30); alive && steps > 0; steps-- {
 		var err error
-		if alive, err = t.call(); err != nil {
+		if alive, err = t.randomCall(); err != nil {
 			return err
 		}
 	}
-	if t.victim.Tripped() && !t.cutting {
-		t.toll.Failed++
+	if t.disk.Tripped() && !t.powerCutScheduled {
+		t.stats.Failed++
 	}
-	return t.die()
+	return t.endProcess()
 }
 
 // endProcess ends a process run with a clean Close, a kill or a power failure.
-func (t *torture) die() error {
-	cut := func() bool { return t.cutting && t.victim.Tripped() }
-	n := t.draw.IntN(3)
+func (t *tortureRun) endProcess() error {
+	cut := func() bool { return t.powerCutScheduled && t.disk.Tripped() }
+	n := t.rng.IntN(3)
 	if n == 0 && t.log != nil {
 		err := t.log.Close()
 		t.log = nil
 		if err != nil {
-			if err := t.excused("close", err); err != nil {
+			if err := t.checkExpectedError("close", err); err != nil {
 				return err
 			}
 		}
-		if !t.victim.Tripped() {
-			t.victim.Closed()
-			t.toll.Closed++
-			t.durable()
+		if !t.disk.Tripped() {
+			t.disk.Closed()
+			t.stats.Closed++
+			t.markAllDurable()
 			return nil
 		}
 	}
 	t.log = nil
 	if n < 2 && !cut() {
-		t.toll.Killed++
-		return t.victim.Kill()
+		t.stats.Killed++
+		return t.disk.Kill()
 	}
-	t.toll.PowerLost++
+	t.stats.PowerLost++
 	if cut() {
-		t.toll.PowerCuts++
+		t.stats.PowerCuts++
 	}
 	t.powerLost = true
-	return t.victim.LosePower(t.draw.Uint64())
+	return t.disk.LosePower(t.rng.Uint64())
 }
 
 // randomCall makes one random call. alive is false if the log can no longer be used.
-func (t *torture) call() (alive bool, err error) {
-	id := raft.GroupID(1 + t.draw.IntN(3))
-	switch n := t.draw.IntN(20); {
+func (t *tortureRun) randomCall() (alive bool, err error) {
+	id := raft.GroupID(1 + t.rng.IntN(3))
+	switch n := t.rng.IntN(20); {
 	case n < 13:
 		return t.callSave()
 	case n < 15:
@@ -256,59 +256,59 @@ func (t *torture) call() (alive bool, err error) {
 		if !ok {
 			return true, nil
 		}
-		through := raft.Index(t.draw.Uint64N(uint64(m.snapshot.Index) + 1))
-		m.compacted(through)
+		through := raft.Index(t.rng.Uint64N(uint64(m.snapshot.Index) + 1))
+		m.markCompacted(through)
 		// A log may record the compaction on disk before the next save, and then lose only that save.
-		t.past[len(t.past)-1][id].compacted(through)
+		t.pastStates[len(t.pastStates)-1][id].markCompacted(through)
 		if err := t.log.Compact(id, through); err != nil {
-			return false, t.excused("compact", err)
+			return false, t.checkExpectedError("compact", err)
 		}
 		return true, nil
 	case n < 19:
 		return t.callRead(id)
 	}
-	before := t.states(id)
+	before := t.currentState(id)
 	if err := t.log.Destroy(id); err != nil {
-		t.pending = map[raft.GroupID][]*model{id: append(before, nil)}
-		return false, t.excused("destroy", err)
+		t.pending = map[raft.GroupID][]*groupModel{id: append(before, nil)}
+		return false, t.checkExpectedError("destroy", err)
 	}
-	if t.cutting && t.victim.Tripped() {
-		t.pending = map[raft.GroupID][]*model{id: append(before, nil)}
+	if t.powerCutScheduled && t.disk.Tripped() {
+		t.pending = map[raft.GroupID][]*groupModel{id: append(before, nil)}
 		return false, nil
 	}
 	delete(t.groups, id)
-	t.noted()
+	t.recordState()
 	return true, nil
 }
 
-func (t *torture) callSave() (alive bool, err error) {
-	updates := t.script.draw(t.draw)
-	if t.large && t.draw.IntN(3) == 0 {
-		id := raft.GroupID(1 + t.draw.IntN(3))
-		term := max(t.group(id).lastTerm(), 1)
+func (t *tortureRun) callSave() (alive bool, err error) {
+	updates := t.harness.randomUpdates(t.rng)
+	if t.largeSaves && t.rng.IntN(3) == 0 {
+		id := raft.GroupID(1 + t.rng.IntN(3))
+		term := max(t.modelOf(id).lastTerm(), 1)
 		// The save has about 120 KB, or sometimes 1 MB, for which a log may use a different code path.
-		n := 40_000 << (t.draw.IntN(5) / 4 * 3)
-		updates = []persistentlog.Update{t.append(id).Commands(term, n).Commands(term, n/2, n/2).Commands(term, n).Update()}
+		n := 40_000 << (t.rng.IntN(5) / 4 * 3)
+		updates = []persistentlog.Update{t.builderAtEnd(id).Commands(term, n).Commands(term, n/2, n/2).Commands(term, n).Update()}
 	}
 	for _, u := range updates {
-		t.hold(u.Blocks)
+		t.trackBlocks(u.Blocks)
 	}
 	err = t.log.Save(updates)
 	// If the power failed during the save, the caller never saw the result, even if Save returned nil.
-	if err == nil && !(t.cutting && t.victim.Tripped()) {
-		t.record(updates)
-		t.noted()
-		t.toll.Saves++
+	if err == nil && !(t.powerCutScheduled && t.disk.Tripped()) {
+		t.applyToModels(updates)
+		t.recordState()
+		t.stats.Saves++
 		return true, nil
 	}
-	t.toll.Unfinished++
-	t.pending = make(map[raft.GroupID][]*model)
+	t.stats.Unfinished++
+	t.pending = make(map[raft.GroupID][]*groupModel)
 	for _, u := range updates {
 		states := t.pending[u.Group]
 		if states == nil {
-			states = t.states(u.Group)
+			states = t.currentState(u.Group)
 		}
-		m := newModel()
+		m := newGroupModel()
 		if last := states[len(states)-1]; last != nil {
 			m = last.clone()
 		}
@@ -318,15 +318,15 @@ func (t *torture) callSave() (alive bool, err error) {
 	if err == nil {
 		return false, nil
 	}
-	return false, t.excused("save", err)
+	return false, t.checkExpectedError("save", err)
 }
 
 // callRead reads a group's state and some of its entries. The log must stay usable after a failed read.
-func (t *torture) callRead(id raft.GroupID) (alive bool, err error) {
-	m := t.group(id)
+func (t *tortureRun) callRead(id raft.GroupID) (alive bool, err error) {
+	m := t.modelOf(id)
 	state, err := t.log.Load(id)
 	if err != nil {
-		return true, t.excused("load", err)
+		return true, t.checkExpectedError("load", err)
 	}
 	if err := m.checkState(state); err != nil {
 		return false, fmt.Errorf("group %d: load: %w", id, err)
@@ -334,29 +334,29 @@ func (t *torture) callRead(id raft.GroupID) (alive bool, err error) {
 	if state.First == state.Next {
 		return true, nil
 	}
-	from := state.First + raft.Index(t.draw.Uint64N(uint64(state.Next-state.First)))
-	to := from + 1 + raft.Index(t.draw.Uint64N(uint64(state.Next-from)))
-	limit := t.draw.IntN(5000)
+	from := state.First + raft.Index(t.rng.Uint64N(uint64(state.Next-state.First)))
+	to := from + 1 + raft.Index(t.rng.Uint64N(uint64(state.Next-from)))
+	limit := t.rng.IntN(5000)
 	blocks, err := t.log.Blocks(id, from, to, limit)
 	if err != nil {
-		return true, t.excused("blocks", err)
+		return true, t.checkExpectedError("blocks", err)
 	}
 	if err := t.checkRead(id, m, blocks, from, to, limit); err != nil {
 		return false, fmt.Errorf("group %d: blocks: %w", id, err)
 	}
-	t.hold(blocks)
+	t.trackBlocks(blocks)
 	return true, nil
 }
 
 // reopenAndVerify opens the undamaged disk after a process run, and determines how much of the unfinished save took
 // effect.
-func (t *torture) revive() error {
-	t.toll.Opens++
+func (t *tortureRun) reopenAndVerify() error {
+	t.stats.Opens++
 	if err := t.open(); err != nil {
 		return fmt.Errorf("the log does not open, although nothing is damaged: %w", err)
 	}
 	t.powerLost = false
-	chosen, noticed, err := t.match(t.options())
+	chosen, noticed, err := t.matchStates(t.possibleStates())
 	if err != nil {
 		return err
 	}
@@ -368,29 +368,29 @@ func (t *torture) revive() error {
 		before, after := t.groups[id], chosen[id]
 		if before != nil {
 			before = before.clone()
-			before.reopened()
+			before.markReopened()
 		}
 		kept = kept || (before == nil) != (after == nil) || before != nil && t.verifyGroup(id, before) != nil
 	}
 	if kept {
-		t.toll.Kept++
+		t.stats.Kept++
 	} else {
-		t.past = t.past[:len(t.past)-1] // The state is unchanged, so do not record it twice.
+		t.pastStates = t.pastStates[:len(t.pastStates)-1] // The state is unchanged, so do not record it twice.
 	}
 	t.groups, t.pending = chosen, nil
-	t.noted()
-	switch t.draw.IntN(4) {
+	t.recordState()
+	switch t.rng.IntN(4) {
 	case 0:
 		t.log = nil
-		return t.victim.Kill()
+		return t.disk.Kill()
 	case 1:
 		err := t.log.Close()
 		t.log = nil
 		if err != nil {
 			return fmt.Errorf("close: %w", err)
 		}
-		t.victim.Closed()
-		t.durable()
+		t.disk.Closed()
+		t.markAllDurable()
 	}
 	return nil
 }

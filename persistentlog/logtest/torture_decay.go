@@ -12,17 +12,17 @@ import (
 )
 
 // saveFileVersions remembers the current contents of some files, so that they can later replace newer versions.
-func (t *torture) remember() error {
-	files, err := t.victim.Files()
+func (t *tortureRun) saveFileVersions() error {
+	files, err := t.disk.Files()
 	if err != nil {
 		return err
 	}
 	for _, name := range files {
-		if t.draw.IntN(3) > 0 {
+		if t.rng.IntN(3) > 0 {
 			continue
 		}
-		err := t.victim.Edit(name, func(content []byte) []byte {
-			t.earlier[name] = bytes.Clone(content)
+		err := t.disk.Edit(name, func(content []byte) []byte {
+			t.earlierFiles[name] = bytes.Clone(content)
 			return content
 		})
 		if err != nil {
@@ -33,8 +33,8 @@ func (t *torture) remember() error {
 }
 
 // damageCopy damages one file on a copy of the disk and checks how the log reacts.
-func (t *torture) decay() error {
-	copied, err := t.victim.Copy()
+func (t *tortureRun) damageCopy() error {
+	copied, err := t.disk.Copy()
 	if err != nil {
 		return fmt.Errorf("copy: %w", err)
 	}
@@ -45,13 +45,13 @@ func (t *torture) decay() error {
 	var name, what string
 	var back int
 	for empty := true; empty; {
-		name = files[t.draw.IntN(len(files))]
+		name = files[t.rng.IntN(len(files))]
 		err := copied.Edit(name, func(content []byte) (edited []byte) {
 			used := len(bytes.TrimRight(content, "\x00"))
-			if empty = used == 0 && t.draw.IntN(10) > 0; empty {
+			if empty = used == 0 && t.rng.IntN(10) > 0; empty {
 				return content // The file has no data to damage.
 			}
-			what, back, edited = t.damage(name, content, used)
+			what, back, edited = t.damageContent(name, content, used)
 			return edited
 		})
 		if err != nil {
@@ -61,8 +61,8 @@ func (t *torture) decay() error {
 	if !copied.HoldsSaves(name) {
 		back = 0
 	}
-	t.toll.Damages++
-	if err := t.examine(copied, name, back); err != nil {
+	t.stats.Damages++
+	if err := t.checkDamagedDisk(copied, name, back); err != nil {
 		return fmt.Errorf("%s of %s: %w", what, name, err)
 	}
 	return nil
@@ -71,90 +71,90 @@ func (t *torture) decay() error {
 // damageContent applies one random kind of damage to a file's contents. back is the number of saves that may be lost
 // unnoticed if the sync marker is out of date. A flipped bit can hide only the last save, because every earlier save
 // was synced before the next one was written.
-func (t *torture) damage(name string, content []byte, used int) (what string, back int, edited []byte) {
+func (t *tortureRun) damageContent(name string, content []byte, used int) (what string, back int, edited []byte) {
 	if used == 0 {
-		return "removal", anyNumber, nil
+		return "removal", unlimitedSaves, nil
 	}
-	at := t.draw.IntN(used)
-	if t.draw.IntN(3) == 0 {
-		at = used - 1 - t.draw.IntN(min(used, 300))
+	at := t.rng.IntN(used)
+	if t.rng.IntN(3) == 0 {
+		at = used - 1 - t.rng.IntN(min(used, 300))
 	}
 	b := bytes.Clone(content)
-	switch t.draw.IntN(8) {
+	switch t.rng.IntN(8) {
 	case 0:
-		return "removal", anyNumber, nil
+		return "removal", unlimitedSaves, nil
 	case 1:
-		return fmt.Sprintf("truncation at byte %d", at), anyNumber, b[:at]
+		return fmt.Sprintf("truncation at byte %d", at), unlimitedSaves, b[:at]
 	case 2:
 		from := at &^ 511
-		to := min(from+512<<t.draw.IntN(4), len(b))
+		to := min(from+512<<t.rng.IntN(4), len(b))
 		clear(b[from:to])
-		return fmt.Sprintf("zeros from %d to %d", from, to), anyNumber, b
+		return fmt.Sprintf("zeros from %d to %d", from, to), unlimitedSaves, b
 	case 3:
-		to := min(at+1+t.draw.IntN(100), used)
+		to := min(at+1+t.rng.IntN(100), used)
 		for i := at; i < to; i++ {
-			b[i] = byte(t.draw.Uint32())
+			b[i] = byte(t.rng.Uint32())
 		}
-		return fmt.Sprintf("garbage from %d to %d", at, to), anyNumber, b
+		return fmt.Sprintf("garbage from %d to %d", at, to), unlimitedSaves, b
 	case 4:
-		for range 1 + t.draw.IntN(200) {
-			b = append(b, byte(t.draw.Uint32()))
+		for range 1 + t.rng.IntN(200) {
+			b = append(b, byte(t.rng.Uint32()))
 		}
 		return "garbage at the end", 0, b
 	case 5:
-		if old, ok := t.earlier[name]; ok {
-			return "rollback to an earlier version", anyNumber, old
+		if old, ok := t.earlierFiles[name]; ok {
+			return "rollback to an earlier version", unlimitedSaves, old
 		}
 	}
-	b[at] ^= 1 << t.draw.IntN(8)
+	b[at] ^= 1 << t.rng.IntN(8)
 	return fmt.Sprintf("a flipped bit in byte %d", at), 1, b
 }
 
-const anyNumber = 1 << 30
+const unlimitedSaves = 1 << 30
 
 // reportsDamage reports whether err is an acceptable response to damage in the named file.
-func said(err error, name string) bool {
+func reportsDamage(err error, name string) bool {
 	return errors.Is(err, persistentlog.ErrDamaged) ||
 		errors.Is(err, persistentlog.ErrNotFormatted) && strings.Contains(name, "identity")
 }
 
 // checkDamagedDisk opens a damaged disk. The log must either report the damage or be in one of the permitted states.
-func (t *torture) examine(disk Victim, name string, back int) error {
-	s := &script{store: disk}
+func (t *tortureRun) checkDamagedDisk(disk TortureStore, name string, back int) error {
+	s := &harness{store: disk}
 	log, err := disk.Open()
 	if err != nil {
-		if said(err, name) {
-			t.toll.Refused++
+		if reportsDamage(err, name) {
+			t.stats.Refused++
 			return nil
 		}
 		return fmt.Errorf("open: want an error that matches %q, got: %w", persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
 	}
 	s.log = log
-	if s.saysLost() {
-		t.toll.Lost++
-		return t.staysLost(s, disk)
+	if s.reportsLostTail() {
+		t.stats.Lost++
+		return t.checkLossIsPermanent(s, disk)
 	}
-	options := []map[raft.GroupID][]*model{t.options()}
+	options := []map[raft.GroupID][]*groupModel{t.possibleStates()}
 	if t.powerLost {
-		from := max(len(t.past)-1-back, 0)
-		for _, groups := range slices.Backward(t.past[from:]) {
-			options = append(options, single(groups))
+		from := max(len(t.pastStates)-1-back, 0)
+		for _, groups := range slices.Backward(t.pastStates[from:]) {
+			options = append(options, exactlyStates(groups))
 		}
 	}
 	var errs []error
 	for i, option := range options {
-		chosen, noticed, err := s.match(option)
+		chosen, noticed, err := s.matchStates(option)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
 		if noticed != nil {
-			t.toll.Read++
+			t.stats.Read++
 			_ = log.Close() // Close may fail on a damaged store.
 			return nil
 		}
 		s.groups = chosen
-		return t.goOn(s, disk, name, i == 0)
+		return t.checkStillWritable(s, disk, name, i == 0)
 	}
 	_ = log.Close()
 	if len(errs) > 1 {
@@ -165,10 +165,10 @@ func (t *torture) examine(disk Victim, name string, back int) error {
 
 // checkLossIsPermanent saves to a log that has reported lost saves, and checks that it still reports the loss after
 // reopening.
-func (t *torture) staysLost(s *script, disk Victim) error {
+func (t *tortureRun) checkLossIsPermanent(s *harness, disk TortureStore) error {
 	err := s.log.Save([]persistentlog.Update{{Group: 4, Hard: &raft.HardState{Term: 1, Lost: true}}})
 	if err != nil {
-		return t.late(s, "save", err)
+		return t.checkLateError(s, "save", err)
 	}
 	if err := s.log.Close(); err != nil {
 		return fmt.Errorf("the log correctly reported lost saves (Hard.Lost), but Close then failed: %w", err)
@@ -176,69 +176,69 @@ func (t *torture) staysLost(s *script, disk Victim) error {
 	if s.log, err = disk.Open(); err != nil {
 		return fmt.Errorf("the log correctly reported lost saves (Hard.Lost), but then failed to reopen, although there is no new damage: %w", err)
 	}
-	if !s.saysLost() {
+	if !s.reportsLostTail() {
 		err = errors.New("the log reported lost saves (Hard.Lost), but no longer reports the loss after reopening")
 	}
 	return errors.Join(err, s.log.Close())
 }
 
 // checkStillWritable saves to a log that has found no damage, and checks that the new data is there after reopening.
-func (t *torture) goOn(s *script, disk Victim, name string, harmless bool) error {
-	count := &t.toll.Healed
+func (t *tortureRun) checkStillWritable(s *harness, disk TortureStore, name string, harmless bool) error {
+	count := &t.stats.Healed
 	if harmless {
-		count = &t.toll.Harmless
+		count = &t.stats.Harmless
 	}
 	for id := raft.GroupID(1); id <= 3; id++ {
-		updates := []persistentlog.Update{s.append(id).Commands(max(s.group(id).lastTerm(), 1), 10, 2000).Update()}
+		updates := []persistentlog.Update{s.builderAtEnd(id).Commands(max(s.modelOf(id).lastTerm(), 1), 10, 2000).Update()}
 		if err := s.log.Save(updates); err != nil {
-			return t.late(s, "save", err)
+			return t.checkLateError(s, "save", err)
 		}
-		s.record(updates)
+		s.applyToModels(updates)
 	}
 	var err error
 	what := "simulated crash"
-	switch t.draw.IntN(3) {
+	switch t.rng.IntN(3) {
 	case 0:
 		what, err = "close", s.log.Close()
 		disk.Closed()
 	case 1:
 		err = disk.Kill()
 	case 2:
-		err = disk.LosePower(t.draw.Uint64())
+		err = disk.LosePower(t.rng.Uint64())
 	}
 	s.log = nil
 	if err != nil {
-		return t.late(s, what, err)
+		return t.checkLateError(s, what, err)
 	}
 	if s.log, err = disk.Open(); err != nil {
 		s.log = nil
-		if said(err, name) {
-			t.toll.Read++
+		if reportsDamage(err, name) {
+			t.stats.Read++
 			return nil
 		}
 		return fmt.Errorf("after reopening: %w", err)
 	}
-	options := make(map[raft.GroupID][]*model)
+	options := make(map[raft.GroupID][]*groupModel)
 	for id, m := range s.groups {
-		options[id] = []*model{m}
+		options[id] = []*groupModel{m}
 	}
-	_, noticed, err := s.match(options)
+	_, noticed, err := s.matchStates(options)
 	if err != nil {
 		_ = s.log.Close()
 		return fmt.Errorf("after further saves and reopening: %w", err)
 	}
 	if noticed != nil {
-		return t.late(s, "read", noticed)
+		return t.checkLateError(s, "read", noticed)
 	}
 	*count++
 	if err := s.log.Close(); err != nil {
-		return t.late(s, "close", err)
+		return t.checkLateError(s, "close", err)
 	}
 	return nil
 }
 
 // checkLateError checks an error from a log that found no damage when it was opened.
-func (t *torture) late(s *script, what string, err error) error {
+func (t *tortureRun) checkLateError(s *harness, what string, err error) error {
 	if s.log != nil {
 		_ = s.log.Close() // Close may fail on a damaged store.
 		s.log = nil
@@ -248,6 +248,6 @@ func (t *torture) late(s *script, what string, err error) error {
 	if !closing && !errors.Is(err, persistentlog.ErrDamaged) && !errors.Is(err, persistentlog.ErrFenced) {
 		return fmt.Errorf("%s: want an error that matches %q, got: %w", what, persistentlog.ErrDamaged, err) //nolint:errorlint // a report of what came, not a cause
 	}
-	t.toll.Read++
+	t.stats.Read++
 	return nil
 }

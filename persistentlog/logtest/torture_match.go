@@ -11,36 +11,36 @@ import (
 // The functions in this file compare the log with the states that its groups may have after a crash.
 
 // currentState returns a list of possible states that contains only the group's current state.
-func (t *torture) states(id raft.GroupID) []*model {
+func (t *tortureRun) currentState(id raft.GroupID) []*groupModel {
 	if m, ok := t.groups[id]; ok {
-		return []*model{m.clone()}
+		return []*groupModel{m.clone()}
 	}
-	return []*model{nil}
+	return []*groupModel{nil}
 }
 
 // possibleStates returns the states that each group may have now: several after an unfinished save, and otherwise one.
-func (t *torture) options() map[raft.GroupID][]*model {
-	all := make(map[raft.GroupID][]*model)
+func (t *tortureRun) possibleStates() map[raft.GroupID][]*groupModel {
+	all := make(map[raft.GroupID][]*groupModel)
 	for id := raft.GroupID(1); id <= 3; id++ {
 		if all[id] = t.pending[id]; all[id] == nil {
-			all[id] = t.states(id)
+			all[id] = t.currentState(id)
 		}
 	}
 	return all
 }
 
 // exactlyStates returns possible states that allow only the given model for each group.
-func single(groups map[raft.GroupID]*model) map[raft.GroupID][]*model {
-	all := make(map[raft.GroupID][]*model)
+func exactlyStates(groups map[raft.GroupID]*groupModel) map[raft.GroupID][]*groupModel {
+	all := make(map[raft.GroupID][]*groupModel)
 	for id := raft.GroupID(1); id <= 3; id++ {
-		all[id] = []*model{groups[id]}
+		all[id] = []*groupModel{groups[id]}
 	}
 	return all
 }
 
 // matchStates determines which of the possible states each group has. A group that reports damage matches any state,
 // and its error is returned as noticed.
-func (s *script) match(options map[raft.GroupID][]*model) (chosen map[raft.GroupID]*model, noticed, err error) {
+func (s *harness) matchStates(options map[raft.GroupID][]*groupModel) (chosen map[raft.GroupID]*groupModel, noticed, err error) {
 	ids, err := s.log.Groups()
 	if errors.Is(err, persistentlog.ErrDamaged) {
 		return nil, err, nil
@@ -52,7 +52,7 @@ func (s *script) match(options map[raft.GroupID][]*model) (chosen map[raft.Group
 	for _, id := range ids {
 		found[id] = true
 	}
-	chosen = make(map[raft.GroupID]*model)
+	chosen = make(map[raft.GroupID]*groupModel)
 	for id, states := range options {
 		m, saw, err := s.matchGroup(id, found[id], states)
 		if err != nil {
@@ -72,7 +72,7 @@ func (s *script) match(options map[raft.GroupID][]*model) (chosen map[raft.Group
 	return chosen, noticed, nil
 }
 
-func (s *script) matchGroup(id raft.GroupID, there bool, states []*model) (m *model, noticed, err error) {
+func (s *harness) matchGroup(id raft.GroupID, there bool, states []*groupModel) (m *groupModel, noticed, err error) {
 	var errs []error
 	for _, m := range states {
 		if m == nil || !there {
@@ -83,7 +83,7 @@ func (s *script) matchGroup(id raft.GroupID, there bool, states []*model) (m *mo
 			continue
 		}
 		m = m.clone()
-		m.reopened()
+		m.markReopened()
 		err := s.verifyGroup(id, m)
 		if err == nil {
 			return m, nil, nil

@@ -18,20 +18,20 @@ import (
 )
 
 // tortureTarget is a logtest.TortureStore for a segment log.
-type victim struct{ *storetest.Victim }
+type tortureTarget struct{ *storetest.TortureStore }
 
-func (v victim) Copy() (logtest.Victim, error) {
-	copied, err := v.Victim.Copy()
-	return victim{copied}, err
+func (v tortureTarget) Copy() (logtest.TortureStore, error) {
+	copied, err := v.TortureStore.Copy()
+	return tortureTarget{copied}, err
 }
 
 // runTortures runs Torture with successive seeds and returns the first failure.
-func tortured(t *testing.T, open storetest.Opener, runs uint64) error {
+func runTortures(t *testing.T, open storetest.Opener, runs uint64) error {
 	t.Helper()
 	mem := vfs.NewCrashableMem()
 	require.NoError(t, seglog.Format(storetest.Dir, storetest.Identity, seglog.Options{FS: mem, SegmentBytes: 64 << 10}))
 	for seed := range runs {
-		_, err := logtest.Torture(func() (logtest.Victim, error) { return victim{storetest.NewVictim(mem, open)}, nil }, seed)
+		_, err := logtest.Torture(func() (logtest.TortureStore, error) { return tortureTarget{storetest.NewTortureStore(mem, open)}, nil }, seed)
 		if err != nil {
 			return err
 		}
@@ -44,21 +44,21 @@ func openSegments(f vfs.FS) (persistentlog.PersistentLog, error) {
 }
 
 // faultyLog wraps a log and adds one bug. Methods without a hook behave correctly.
-type wicked struct {
+type faultyLog struct {
 	persistentlog.PersistentLog
 	save   func(l persistentlog.PersistentLog, updates []persistentlog.Update) error
 	blocks func(blocks []raft.Block, err error) ([]raft.Block, error)
 	load   func(s persistentlog.State, err error) (persistentlog.State, error)
 }
 
-func (w *wicked) Save(updates []persistentlog.Update) error {
+func (w *faultyLog) Save(updates []persistentlog.Update) error {
 	if w.save != nil {
 		return w.save(w.PersistentLog, updates)
 	}
 	return w.PersistentLog.Save(updates)
 }
 
-func (w *wicked) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
+func (w *faultyLog) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
 	blocks, err := w.PersistentLog.Blocks(id, from, to, maxBytes)
 	if w.blocks != nil {
 		blocks, err = w.blocks(blocks, err)
@@ -66,7 +66,7 @@ func (w *wicked) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]r
 	return blocks, err
 }
 
-func (w *wicked) Load(id raft.GroupID) (persistentlog.State, error) {
+func (w *faultyLog) Load(id raft.GroupID) (persistentlog.State, error) {
 	s, err := w.PersistentLog.Load(id)
 	if w.load != nil {
 		s, err = w.load(s, err)
@@ -74,7 +74,7 @@ func (w *wicked) Load(id raft.GroupID) (persistentlog.State, error) {
 	return s, err
 }
 
-func (w *wicked) opened(f vfs.FS) (persistentlog.PersistentLog, error) {
+func (w *faultyLog) openOn(f vfs.FS) (persistentlog.PersistentLog, error) {
 	l, err := openSegments(f)
 	if err != nil {
 		return nil, err
@@ -85,19 +85,19 @@ func (w *wicked) opened(f vfs.FS) (persistentlog.PersistentLog, error) {
 }
 
 // noSyncFS is a file system on which SyncData does nothing.
-type lazyFS struct{ vfs.FS }
+type noSyncFS struct{ vfs.FS }
 
-type lazyFile struct{ vfs.File }
+type noSyncFile struct{ vfs.File }
 
-func (lazyFile) SyncData() error { return nil }
+func (noSyncFile) SyncData() error { return nil }
 
-func (f lazyFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
+func (f noSyncFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
 	file, err := f.FS.OpenReadWrite(name, category, opts...)
-	return lazyFile{file}, err
+	return noSyncFile{file}, err
 }
 
 func TestTortureFindsEveryKindOfBug(t *testing.T) {
-	require.NoError(t, tortured(t, openSegments, 5), "there is none")
+	require.NoError(t, runTortures(t, openSegments, 5), "there is none")
 	unnamed := func(err error) error {
 		if errors.Is(err, persistentlog.ErrDamaged) {
 			return fmt.Errorf("something is strange: %s", err) //nolint:errorlint // the bug: it is not said by its name
@@ -108,41 +108,41 @@ func TestTortureFindsEveryKindOfBug(t *testing.T) {
 		open storetest.Opener
 		says string
 	}{
-		"saves are not synced": {func(f vfs.FS) (persistentlog.PersistentLog, error) { return openSegments(lazyFS{f}) }, ""},
-		"a failed save is reported as done": {(&wicked{save: func(l persistentlog.PersistentLog, updates []persistentlog.Update) error {
+		"saves are not synced": {func(f vfs.FS) (persistentlog.PersistentLog, error) { return openSegments(noSyncFS{f}) }, ""},
+		"a failed save is reported as done": {(&faultyLog{save: func(l persistentlog.PersistentLog, updates []persistentlog.Update) error {
 			if err := l.Save(updates); errors.Is(err, persistentlog.ErrBadUpdate) {
 				return err
 			}
 			return nil
-		}}).opened, "want"},
-		"a second update of a save is forgotten": {(&wicked{save: func(l persistentlog.PersistentLog, updates []persistentlog.Update) error {
+		}}).openOn, "want"},
+		"a second update of a save is forgotten": {(&faultyLog{save: func(l persistentlog.PersistentLog, updates []persistentlog.Update) error {
 			return l.Save(updates[:1])
-		}}).opened, "group"},
-		"a failed read is called damage": {(&wicked{blocks: func(blocks []raft.Block, err error) ([]raft.Block, error) {
+		}}).openOn, "group"},
+		"a failed read is called damage": {(&faultyLog{blocks: func(blocks []raft.Block, err error) ([]raft.Block, error) {
 			if err != nil && !errors.Is(err, persistentlog.ErrCompacted) && !errors.Is(err, persistentlog.ErrUnavailable) {
 				err = fmt.Errorf("%w: %w", persistentlog.ErrDamaged, err)
 			}
 			return blocks, err
-		}}).opened, "nothing is damaged"},
+		}}).openOn, "nothing is damaged"},
 		"damage has another name": {func(f vfs.FS) (persistentlog.PersistentLog, error) {
 			l, err := openSegments(f)
 			return l, unnamed(err)
 		}, "something is strange"},
-		"damage of a block is a panic": {(&wicked{blocks: func(blocks []raft.Block, err error) ([]raft.Block, error) {
+		"damage of a block is a panic": {(&faultyLog{blocks: func(blocks []raft.Block, err error) ([]raft.Block, error) {
 			if errors.Is(err, persistentlog.ErrDamaged) {
 				panic("a block that cannot be")
 			}
 			return blocks, err
-		}}).opened, "panic: a block that cannot be"},
-		"the newest entry is left out": {(&wicked{load: func(s persistentlog.State, err error) (persistentlog.State, error) {
+		}}).openOn, "panic: a block that cannot be"},
+		"the newest entry is left out": {(&faultyLog{load: func(s persistentlog.State, err error) (persistentlog.State, error) {
 			if s.Next > s.First {
 				s.Next--
 			}
 			return s, err
-		}}).opened, "Next"},
-		"there is no witness": {func(f vfs.FS) (persistentlog.PersistentLog, error) {
-			if _, err := f.Stat(f.PathJoin(storetest.Dir, storedir.WitnessName)); err == nil {
-				if err := storedir.CreateWitness(f, storetest.Dir, storetest.Identity.Store, 0, 0); err != nil {
+		}}).openOn, "Next"},
+		"there is no sync marker": {func(f vfs.FS) (persistentlog.PersistentLog, error) {
+			if _, err := f.Stat(f.PathJoin(storetest.Dir, storedir.SyncMarkerName)); err == nil {
+				if err := storedir.CreateSyncMarker(f, storetest.Dir, storetest.Identity.Store, 0, 0); err != nil {
 					return nil, err
 				}
 			}
@@ -159,7 +159,7 @@ func TestTortureFindsEveryKindOfBug(t *testing.T) {
 		}, "nothing is damaged"},
 	} {
 		t.Run(strings.ReplaceAll(name, " ", "_"), func(t *testing.T) {
-			err := tortured(t, c.open, 150)
+			err := runTortures(t, c.open, 150)
 			require.Error(t, err)
 			require.ErrorContains(t, err, c.says)
 			t.Logf("%.200s", err)

@@ -12,15 +12,15 @@ import (
 func (l *Log) HoldSyncs() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.hold()
+	l.startHoldingSyncs()
 }
 
 // Sync makes all changes so far durable. After a failed write it does nothing.
 func (l *Log) Sync() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.fence == nil {
-		l.sync()
+	if l.failure == nil {
+		l.syncAll()
 	}
 }
 
@@ -30,17 +30,17 @@ func (l *Log) Sync() {
 func (l *Log) CrashCopy(seed uint64) *Log {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	kept := l.now
+	kept := l.current
 	if l.synced != nil {
 		kept = l.synced
 	}
 	c := New(l.identity)
 	for id, g := range kept {
-		c.now[id] = g.clone()
+		c.current[id] = g.clone()
 	}
 	survive := rand.New(rand.NewPCG(seed, 0)).IntN(len(l.unsynced) + 1)
 	for _, change := range l.unsynced[:survive] {
-		change.applyTo(c.now)
+		change.applyTo(c.current)
 	}
 	return c
 }
@@ -56,17 +56,17 @@ func (l *Log) Reopen() (*Log, error) {
 	return l.CrashCopy(0), nil
 }
 
-func (l *Log) hold() {
+func (l *Log) startHoldingSyncs() {
 	if l.synced != nil {
 		return
 	}
-	l.synced = make(map[raft.GroupID]*group, len(l.now))
-	for id, g := range l.now {
+	l.synced = make(map[raft.GroupID]*groupState, len(l.current))
+	for id, g := range l.current {
 		l.synced[id] = g.clone()
 	}
 }
 
-func (l *Log) sync() {
+func (l *Log) syncAll() {
 	for _, c := range l.unsynced {
 		c.applyTo(l.synced)
 	}
@@ -87,9 +87,9 @@ const (
 	CallDestroy Call = 4
 )
 
-type fault struct {
-	in  int // the calls left until the failure; 1 means the next call
-	err error
+type scheduledFault struct {
+	callsLeft int // the calls left until the failure; 1 means the next call
+	err       error
 }
 
 // Fail makes the nth call to a method from now fail with err, once. Pass n = 1 for the next call, or n = 0 to cancel an
@@ -102,9 +102,9 @@ func (l *Log) Fail(call Call, n int, err error) {
 		return
 	}
 	if l.faults == nil {
-		l.faults = make(map[Call]*fault)
+		l.faults = make(map[Call]*scheduledFault)
 	}
-	l.faults[call] = &fault{in: n, err: err}
+	l.faults[call] = &scheduledFault{callsLeft: n, err: err}
 }
 
 func (l *Log) takeFault(call Call) error {
@@ -112,7 +112,7 @@ func (l *Log) takeFault(call Call) error {
 	if !ok {
 		return nil
 	}
-	if f.in--; f.in > 0 {
+	if f.callsLeft--; f.callsLeft > 0 {
 		return nil
 	}
 	delete(l.faults, call)

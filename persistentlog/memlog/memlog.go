@@ -20,29 +20,29 @@ type Log struct {
 
 	mu sync.RWMutex
 	// current is the state that Load and Blocks see.
-	now map[raft.GroupID]*group
+	current map[raft.GroupID]*groupState
 	// synced is the state that survives a crash. It is nil unless syncs are held, because current is then always
 	// durable.
-	synced map[raft.GroupID]*group
+	synced map[raft.GroupID]*groupState
 	// unsynced lists the changes that are in current but not in synced, in order.
 	unsynced []change
 
-	closed bool
-	fence  error // the error after which the log refuses writes, or nil
-	faults map[Call]*fault
+	closed  bool
+	failure error // the error after which the log refuses writes, or nil
+	faults  map[Call]*scheduledFault
 }
 
 var _ persistentlog.PersistentLog = (*Log)(nil)
 
 // New returns an empty log with the given ids.
 func New(identity persistentlog.Identity) *Log {
-	return &Log{identity: identity, now: make(map[raft.GroupID]*group)}
+	return &Log{identity: identity, current: make(map[raft.GroupID]*groupState)}
 }
 
 // groupState is the log of one group. The blocks are in index order. The first block may begin before the log's first
 // index, if a compaction ended inside it.
-type group struct {
-	spine  persistentlog.Spine
+type groupState struct {
+	meta   persistentlog.GroupMetadata
 	blocks []raft.Block
 }
 
@@ -70,7 +70,7 @@ func (l *Log) Groups() ([]raft.GroupID, error) {
 	if l.closed {
 		return nil, errClosed("groups")
 	}
-	return slices.Sorted(maps.Keys(l.now)), nil
+	return slices.Sorted(maps.Keys(l.current)), nil
 }
 
 // Load implements persistentlog.PersistentLog.
@@ -80,27 +80,27 @@ func (l *Log) Load(id raft.GroupID) (persistentlog.State, error) {
 	if l.closed {
 		return persistentlog.State{}, errClosed("load")
 	}
-	g, ok := l.now[id]
+	g, ok := l.current[id]
 	if !ok {
-		return new(persistentlog.Spine).State(raft.Block{}), nil
+		return new(persistentlog.GroupMetadata).State(raft.Block{}), nil
 	}
 	var last raft.Block
 	if n := len(g.blocks); n > 0 {
 		last = g.blocks[n-1]
 	}
-	return g.spine.State(last), nil
+	return g.meta.State(last), nil
 }
 
 // Save implements persistentlog.PersistentLog. After HoldSyncs, the updates are durable only after Sync.
 func (l *Log) Save(updates []persistentlog.Update) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.writable("save"); err != nil {
+	if err := l.checkWritable("save"); err != nil {
 		return err
 	}
-	err := persistentlog.Validate(updates, func(id raft.GroupID) *persistentlog.Spine {
-		if g, ok := l.now[id]; ok {
-			return &g.spine
+	err := persistentlog.Validate(updates, func(id raft.GroupID) *persistentlog.GroupMetadata {
+		if g, ok := l.current[id]; ok {
+			return &g.meta
 		}
 		return nil
 	})
@@ -109,16 +109,16 @@ func (l *Log) Save(updates []persistentlog.Update) error {
 	}
 	if err := l.takeFault(CallSave); err != nil {
 		// Part of a failed write may still reach the disk.
-		l.hold()
-		l.fence = err
+		l.startHoldingSyncs()
+		l.failure = err
 		for _, u := range updates {
-			l.unsynced = append(l.unsynced, change{update: own(u)})
+			l.unsynced = append(l.unsynced, change{update: cloneUpdate(u)})
 		}
 		return fmt.Errorf("memlog: save: %w", err)
 	}
 	for _, u := range updates {
-		c := change{update: own(u)}
-		c.applyTo(l.now)
+		c := change{update: cloneUpdate(u)}
+		c.applyTo(l.current)
 		if l.synced != nil {
 			l.unsynced = append(l.unsynced, c)
 		}
@@ -128,10 +128,10 @@ func (l *Log) Save(updates []persistentlog.Update) error {
 
 // Blocks implements persistentlog.PersistentLog.
 func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
-	if err := l.blocksFault(); err != nil {
+	if err := l.takeBlocksFault(); err != nil {
 		return nil, fmt.Errorf("memlog: cannot read blocks of group %d from index %d: %w", id, from, err)
 	}
-	found, err := l.find(id, from, to, maxBytes)
+	found, err := l.findBlocks(id, from, to, maxBytes)
 	if err != nil {
 		return nil, err
 	}
@@ -147,17 +147,17 @@ func (l *Log) Blocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft
 }
 
 // findBlocks returns the whole blocks that contain the range [from, to). It stops once they add up to maxBytes.
-func (l *Log) find(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
+func (l *Log) findBlocks(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.Block, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	if l.closed {
 		return nil, errClosed("blocks")
 	}
-	g, ok := l.now[id]
+	g, ok := l.current[id]
 	if !ok {
-		g = new(group)
+		g = new(groupState)
 	}
-	first, next := g.spine.First(), g.spine.Next()
+	first, next := g.meta.First(), g.meta.Next()
 	switch {
 	case from < first:
 		return nil, fmt.Errorf("memlog: group %d: %w: index %d is before the first log index %d: send a snapshot", id, persistentlog.ErrCompacted, from, first)
@@ -180,12 +180,12 @@ func (l *Log) find(id raft.GroupID, from, to raft.Index, maxBytes int) ([]raft.B
 	return found, nil
 }
 
-func (l *Log) blocksFault() error {
+func (l *Log) takeBlocksFault() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	err := l.takeFault(CallBlocks)
 	if errors.Is(err, persistentlog.ErrDamaged) {
-		l.fence = err
+		l.failure = err
 	}
 	return err
 }
@@ -194,22 +194,22 @@ func (l *Log) blocksFault() error {
 func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.writable("compact"); err != nil {
+	if err := l.checkWritable("compact"); err != nil {
 		return err
 	}
-	g, ok := l.now[id]
+	g, ok := l.current[id]
 	if !ok {
 		return nil
 	}
-	if err := g.spine.Clone().Compact(through); err != nil {
+	if err := g.meta.Clone().Compact(through); err != nil {
 		return fmt.Errorf("memlog: group %d: %w", id, err)
 	}
 	if err := l.takeFault(CallCompact); err != nil {
-		l.fence = err
+		l.failure = err
 		return fmt.Errorf("memlog: cannot compact group %d: %w", id, err)
 	}
 	c := change{update: persistentlog.Update{Group: id}, compact: true, through: through}
-	c.applyTo(l.now)
+	c.applyTo(l.current)
 	if l.synced != nil {
 		l.unsynced = append(l.unsynced, c)
 	}
@@ -220,16 +220,16 @@ func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 func (l *Log) Destroy(id raft.GroupID) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.writable("destroy"); err != nil {
+	if err := l.checkWritable("destroy"); err != nil {
 		return err
 	}
 	if err := l.takeFault(CallDestroy); err != nil {
-		l.fence = err
+		l.failure = err
 		return fmt.Errorf("memlog: cannot destroy group %d: %w", id, err)
 	}
-	delete(l.now, id)
+	delete(l.current, id)
 	if l.synced != nil {
-		l.sync()
+		l.syncAll()
 		delete(l.synced, id)
 	}
 	return nil
@@ -242,19 +242,19 @@ func (l *Log) Close() error {
 	if l.closed {
 		return errClosed("close")
 	}
-	if l.fence == nil {
-		l.sync()
+	if l.failure == nil {
+		l.syncAll()
 	}
 	l.closed = true
 	return nil
 }
 
-func (l *Log) writable(call string) error {
+func (l *Log) checkWritable(call string) error {
 	if l.closed {
 		return errClosed(call)
 	}
-	if l.fence != nil {
-		return fmt.Errorf("memlog: %s: %w: %w", call, persistentlog.ErrFenced, l.fence)
+	if l.failure != nil {
+		return fmt.Errorf("memlog: %s: %w: %w", call, persistentlog.ErrFenced, l.failure)
 	}
 	return nil
 }
@@ -262,15 +262,15 @@ func (l *Log) writable(call string) error {
 func errClosed(call string) error { return fmt.Errorf("memlog: %s: %w", call, persistentlog.ErrClosed) }
 
 // cloneUpdate copies an update, because the caller may reuse its slice and records. The bytes of the blocks are shared.
-func own(u persistentlog.Update) persistentlog.Update {
+func cloneUpdate(u persistentlog.Update) persistentlog.Update {
 	u.Blocks = slices.Clone(u.Blocks)
 	if u.Hard != nil {
 		hard := *u.Hard
 		u.Hard = &hard
 	}
 	if u.Birth != nil {
-		birth := *u.Birth
-		u.Birth = &birth
+		bootstrap := *u.Birth
+		u.Birth = &bootstrap
 	}
 	if u.Snapshot != nil {
 		snapshot := *u.Snapshot
@@ -279,10 +279,10 @@ func own(u persistentlog.Update) persistentlog.Update {
 	return u
 }
 
-func (c change) applyTo(groups map[raft.GroupID]*group) {
+func (c change) applyTo(groups map[raft.GroupID]*groupState) {
 	g, ok := groups[c.update.Group]
 	if !ok {
-		g = new(group)
+		g = new(groupState)
 		groups[c.update.Group] = g
 	}
 	if c.compact {
@@ -292,7 +292,7 @@ func (c change) applyTo(groups map[raft.GroupID]*group) {
 	g.apply(c.update)
 }
 
-func (g *group) apply(u persistentlog.Update) {
+func (g *groupState) apply(u persistentlog.Update) {
 	if u.Installed {
 		g.blocks = nil
 	}
@@ -300,10 +300,10 @@ func (g *group) apply(u persistentlog.Update) {
 		g.truncate(u.Blocks[0].First())
 		g.blocks = append(g.blocks, u.Blocks...)
 	}
-	g.spine.Apply(u)
+	g.meta.Apply(u)
 }
 
-func (g *group) truncate(from raft.Index) {
+func (g *groupState) truncate(from raft.Index) {
 	keep := sort.Search(len(g.blocks), func(i int) bool { return g.blocks[i].Next() > from })
 	rest := g.blocks[keep:]
 	if len(rest) > 0 && rest[0].First() < from {
@@ -316,15 +316,15 @@ func (g *group) truncate(from raft.Index) {
 
 // compact removes the entries up to and including through. It ignores an invalid compaction, which Log.Compact has
 // already reported.
-func (g *group) compact(through raft.Index) {
-	if g.spine.Compact(through) != nil {
+func (g *groupState) compact(through raft.Index) {
+	if g.meta.Compact(through) != nil {
 		return
 	}
-	first := g.spine.First()
+	first := g.meta.First()
 	drop := sort.Search(len(g.blocks), func(i int) bool { return g.blocks[i].Next() > first })
 	g.blocks = slices.Delete(g.blocks, 0, drop)
 }
 
-func (g *group) clone() *group {
-	return &group{spine: *g.spine.Clone(), blocks: slices.Clone(g.blocks)}
+func (g *groupState) clone() *groupState {
+	return &groupState{meta: *g.meta.Clone(), blocks: slices.Clone(g.blocks)}
 }

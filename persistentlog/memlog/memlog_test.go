@@ -14,11 +14,11 @@ import (
 
 var identity = persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 2, Store: raft.StoreID{3}}
 
-func TestMemlogKeepsThePromisesOfALog(t *testing.T) {
+func TestMemlogPassesTheConformanceSuite(t *testing.T) {
 	logtest.Subtests(t, func() (logtest.Store, error) { return memlog.NewDisk(identity), nil })
 }
 
-func TestHeldSyncsAreForgottenByACrashUntilSync(t *testing.T) {
+func TestCrashLosesChangesWhileSyncsAreHeld(t *testing.T) {
 	log := memlog.New(identity)
 	log.HoldSyncs()
 	b := &logtest.Builder{Group: 1, Next: 1}
@@ -47,7 +47,7 @@ func TestHeldSyncsAreForgottenByACrashUntilSync(t *testing.T) {
 	require.Equal(t, raft.Index(5), state.Next)
 }
 
-func TestTheChosenCallFailsAndFencesTheLog(t *testing.T) {
+func TestInjectedFailureStopsTheLog(t *testing.T) {
 	disk := errors.New("disk is on fire")
 	save := func(l *memlog.Log) error {
 		return l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 1}}})
@@ -72,7 +72,7 @@ func TestTheChosenCallFailsAndFencesTheLog(t *testing.T) {
 	}
 }
 
-func TestAReadErrorFencesOnlyWhenItIsDamage(t *testing.T) {
+func TestReadErrorStopsTheLogOnlyIfItReportsDamage(t *testing.T) {
 	for _, fences := range []bool{false, true} {
 		log := memlog.New(identity)
 		b := &logtest.Builder{Group: 1, Next: 1}
@@ -93,7 +93,7 @@ func TestAReadErrorFencesOnlyWhenItIsDamage(t *testing.T) {
 	}
 }
 
-func TestAClosedLogAnswersNothing(t *testing.T) {
+func TestClosedLogReturnsErrClosed(t *testing.T) {
 	log := memlog.New(identity)
 	_, err := log.Reopen()
 	require.Error(t, err, "an open log is not opened again")

@@ -18,7 +18,7 @@ import (
 )
 
 // openBenchStore opens a store for a benchmark. Set OARLOCK_BENCH_DIR to a directory on a real disk, not in memory.
-func benchStore(b *testing.B, options Options) (*Log, string) {
+func openBenchStore(b *testing.B, options Options) (*Log, string) {
 	b.Helper()
 	parent := os.Getenv("OARLOCK_BENCH_DIR")
 	if parent == "" {
@@ -38,7 +38,7 @@ func benchStore(b *testing.B, options Options) (*Log, string) {
 }
 
 // reportLatencies reports the median and the 99th percentile of the durations.
-func latencies(b *testing.B, each []time.Duration) {
+func reportLatencies(b *testing.B, each []time.Duration) {
 	slices.Sort(each)
 	b.ReportMetric(float64(each[len(each)/2].Nanoseconds())/1e3, "p50-µs")
 	b.ReportMetric(float64(each[len(each)*99/100].Nanoseconds())/1e3, "p99-µs")
@@ -58,14 +58,14 @@ func benchSave(b *testing.B, l *Log, count, size int) {
 		}
 		each = append(each, time.Since(start))
 	}
-	latencies(b, each)
+	reportLatencies(b, each)
 }
 
 func BenchmarkSave(b *testing.B) {
 	for _, prepared := range []bool{true, false} {
 		for _, count := range []int{1, 64} {
 			b.Run(fmt.Sprintf("entries=%d/prepared=%t", count, prepared), func(b *testing.B) {
-				benchSave(b, preparedStore(b, prepared), count, 200)
+				benchSave(b, openWarmStore(b, prepared), count, 200)
 			})
 		}
 	}
@@ -73,13 +73,13 @@ func BenchmarkSave(b *testing.B) {
 
 // openWarmStore opens a store whose write-ahead log uses a prepared file if prepared is true, and a growing file
 // otherwise.
-func preparedStore(b *testing.B, prepared bool) *Log {
+func openWarmStore(b *testing.B, prepared bool) *Log {
 	if !prepared {
-		l, _ := benchStore(b, Options{WALPrepareBytes: -1})
+		l, _ := openBenchStore(b, Options{WALPrepareBytes: -1})
 		return l
 	}
-	l, dir := benchStore(b, Options{})
-	for !l.fs.spare.longerThan(0) {
+	l, dir := openBenchStore(b, Options{})
+	for !l.fs.preparer.hasFileLargerThan(0) {
 		runtime.Gosched()
 	}
 	require.NoError(b, l.Close())
@@ -89,18 +89,18 @@ func preparedStore(b *testing.B, prepared bool) *Log {
 	return l
 }
 
-// BenchmarkSaveBesideAppend compares saving one 200-byte command with a plain write and fdatasync of the same size,
+// BenchmarkSaveVersusAppend compares saving one 200-byte command with a plain write and fdatasync of the same size,
 // both on a growing file and on a prewritten one. The variants take turns, so that other load on the machine affects
 // them equally.
-func BenchmarkSaveBesideAppend(b *testing.B) {
+func BenchmarkSaveVersusAppend(b *testing.B) {
 	var names []string
 	var turns []func() error
 	for _, prepared := range []bool{true, false} {
-		l, w := preparedStore(b, prepared), newWriter(1)
+		l, w := openWarmStore(b, prepared), newWriter(1)
 		names = append(names, fmt.Sprintf("save-prepared=%t", prepared))
 		turns = append(turns, func() error { return l.Save([]persistentlog.Update{w.Update(1, 200)}) })
 
-		_, dir := benchStore(b, Options{WALPrepareBytes: -1})
+		_, dir := openBenchStore(b, Options{WALPrepareBytes: -1})
 		name := filepath.Join(dir, "bare")
 		if prepared {
 			require.NoError(b, os.WriteFile(name, make([]byte, 16<<20), 0o600))
@@ -138,7 +138,7 @@ func BenchmarkReopen(b *testing.B) {
 		b.Run(fmt.Sprintf("entries-a-block=%d", count), func(b *testing.B) {
 			const entries = 1 << 20
 			options := Options{WALPrepareBytes: -1}
-			l, dir := benchStore(b, options)
+			l, dir := openBenchStore(b, options)
 			w := newWriter(1)
 			for w.Next <= entries {
 				u := persistentlog.Update{Group: 1, Hard: &raft.HardState{Term: 1}}
@@ -170,7 +170,7 @@ func BenchmarkBlocks(b *testing.B) {
 		for _, count := range []int{1, 64} {
 			b.Run(fmt.Sprintf("flushed=%t/entries-a-block=%d", flushed, count), func(b *testing.B) {
 				const entries, size = 10_000, 128
-				l, _ := benchStore(b, Options{WALPrepareBytes: -1})
+				l, _ := openBenchStore(b, Options{WALPrepareBytes: -1})
 				w := newWriter(1)
 				u := persistentlog.Update{Group: 1}
 				for w.Next <= entries {

@@ -11,36 +11,36 @@ func (l *Log) Close() error {
 	if l.closed.Swap(true) {
 		return nil
 	}
-	return l.release()
+	return l.closeWithTimeout()
 }
 
-func (l *Log) release() error {
-	return l.fence.WithTimeout(l.dir, l.options.CloseTimeout, l.shut)
+func (l *Log) closeWithTimeout() error {
+	return l.fence.CloseWithTimeout(l.dir, l.options.CloseTimeout, l.closeFiles)
 }
 
-func (l *Log) shut() error {
-	l.writer.Lock()
-	defer l.writer.Unlock()
-	whole := l.fence.Check() == nil
-	if l.ready && whole {
+func (l *Log) closeFiles() error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	healthy := l.fence.Check() == nil
+	if l.opened && healthy {
 		// The fence records any error, and is checked below.
-		_ = l.write(l.number.Load()+1, nil)
+		_ = l.writeBatch(l.lastSaveNumber.Load()+1, nil)
 	}
 	select {
 	case <-l.fence.closing:
 	default:
 		close(l.fence.closing)
 	}
-	l.fs.spare.close()
+	l.fs.preparer.close()
 	errs := []error{l.closePebble()}
-	if l.witness != nil {
-		errs = append(errs, l.witness.Close(whole))
+	if l.marker != nil {
+		errs = append(errs, l.marker.Close(healthy))
 	}
 	errs = append(errs, l.lock.Close())
-	if whole {
+	if healthy {
 		errs = append(errs, l.fence.Check())
 	}
-	return l.fence.Closed(l.dir, errors.Join(errs...))
+	return l.fence.WrapCloseError(l.dir, errors.Join(errs...))
 }
 
 func (l *Log) closePebble() (err error) {
@@ -56,7 +56,7 @@ func (l *Log) closePebble() (err error) {
 		err = l.batch.Close()
 	}
 	closed := l.db.Close()
-	if !l.fence.Down() {
+	if !l.fence.Failed() {
 		err = errors.Join(err, closed)
 	}
 	return err

@@ -24,11 +24,11 @@ func TestMain(m *testing.M) {
 }
 
 var (
-	testIdentity = storetest.Identity
-	newWriter    = storetest.NewWriter
-	commands     = storetest.Commands
-	errDisk      = storetest.ErrDisk
-	oneAtATime   = storetest.OneAtATime
+	testIdentity       = storetest.Identity
+	newWriter          = storetest.NewWriter
+	commandBlock       = storetest.Commands
+	errDisk            = storetest.ErrDisk
+	serializedInjector = storetest.SerializedInjector
 )
 
 const testDir = storetest.Dir
@@ -38,7 +38,7 @@ func testOptions(f vfs.FS) Options {
 	return Options{FS: f, MemtableBytes: 1 << 20, CacheBytes: 1 << 20}
 }
 
-var formatted = sync.OnceValues(func() (*vfs.MemFS, error) {
+var formattedTemplate = sync.OnceValues(func() (*vfs.MemFS, error) {
 	mem := vfs.NewCrashableMem()
 	return mem, Format(testDir, testIdentity, testOptions(mem))
 })
@@ -47,14 +47,14 @@ var formatted = sync.OnceValues(func() (*vfs.MemFS, error) {
 type memStore struct{ *storetest.Store }
 
 func newMemStore() (logtest.Store, error) {
-	mem, err := formatted()
+	mem, err := formattedTemplate()
 	if err != nil {
 		return nil, err
 	}
-	return memStore{storetest.New(mem, openOn)}, nil
+	return memStore{storetest.New(mem, openLogOn)}, nil
 }
 
-func openOn(f vfs.FS) (persistentlog.PersistentLog, error) { return Open(testDir, testOptions(f)) }
+func openLogOn(f vfs.FS) (persistentlog.PersistentLog, error) { return Open(testDir, testOptions(f)) }
 
 // Damage corrupts or truncates the write-ahead log, which holds all data of a small store, or deletes a record from the
 // database.
@@ -76,7 +76,7 @@ func (s memStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 
 // editWAL replaces the contents of the newest write-ahead log file with the result of edit.
 func editWAL(f vfs.FS, edit func([]byte) []byte) error {
-	dir := f.PathJoin(testDir, pebbleName)
+	dir := f.PathJoin(testDir, pebbleDirName)
 	name, _, err := newestWAL(f, dir)
 	if err != nil {
 		return err
@@ -98,7 +98,7 @@ func editFile(f vfs.FS, dir, name string, edit func([]byte) []byte) error {
 
 func removeRecord(f vfs.FS, rng *rand.Rand) error {
 	options := testOptions(f).withDefaults()
-	db, err := pebble.Open(f.PathJoin(testDir, pebbleName), options.pebbleOptions(f, newFence(options.Logger)))
+	db, err := pebble.Open(f.PathJoin(testDir, pebbleDirName), options.pebbleOptions(f, newFence(options.Logger)))
 	if err != nil {
 		return err
 	}
@@ -117,11 +117,11 @@ func removeRecord(f vfs.FS, rng *rand.Rand) error {
 	return errors.Join(err, db.Close())
 }
 
-func TestPebbleLogKeepsEveryPromiseOfTheInterface(t *testing.T) {
+func TestPebbleLogPassesTheConformanceSuite(t *testing.T) {
 	logtest.Subtests(t, newMemStore)
 }
 
-func openMem(t testing.TB, mem vfs.FS) *Log {
+func mustOpen(t testing.TB, mem vfs.FS) *Log {
 	t.Helper()
 	l, err := Open(testDir, testOptions(mem))
 	require.NoError(t, err)
@@ -130,9 +130,9 @@ func openMem(t testing.TB, mem vfs.FS) *Log {
 }
 
 // newFormattedDisk returns a private in-memory disk that contains an empty store.
-func freshMem(t testing.TB) *vfs.MemFS {
+func newFormattedDisk(t testing.TB) *vfs.MemFS {
 	t.Helper()
-	mem, err := formatted()
+	mem, err := formattedTemplate()
 	require.NoError(t, err)
 	return mem.CrashClone(vfs.CrashCloneCfg{})
 }

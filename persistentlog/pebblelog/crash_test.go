@@ -12,14 +12,14 @@ import (
 )
 
 var (
-	tortures  = flag.Int("tortures", 25, "how many random histories the tests of this package run")
-	firstSeed = flag.Uint64("seed", 0, "the seed of the first random history")
+	tortureRuns = flag.Int("tortures", 25, "how many random histories the tests of this package run")
+	firstSeed   = flag.Uint64("seed", 0, "the seed of the first random history")
 )
 
 // The test cuts the power before a random file system call, and keeps a random part of the unsynced data. It then
 // reopens the store and continues the same workload, twice more.
-func TestRandomCrashesLoseNothingThatWasPromised(t *testing.T) {
-	runs := uint64(*tortures)
+func TestRandomCrashesLoseNoAcknowledgedSave(t *testing.T) {
+	runs := uint64(*tortureRuns)
 	if testing.Short() {
 		runs = max(1, runs/5)
 	}
@@ -29,16 +29,16 @@ func TestRandomCrashesLoseNothingThatWasPromised(t *testing.T) {
 			options.WALPrepareBytes = int(seed%2) << 17 // Half of the runs use prepared files.
 			return Open(testDir, options)
 		}
-		require.NoError(t, storetest.Torture(freshMem(t), seed, prepared, openOn))
+		require.NoError(t, storetest.Torture(newFormattedDisk(t), seed, prepared, openLogOn))
 	}
 }
 
 // The test opens, writes, flushes, compacts and closes a store. In each run, a different file system call fails once,
 // and all later calls succeed.
-func TestEveryFailedCallFencesAndIsNeverReportedAsSaved(t *testing.T) {
-	base := freshMem(t)
-	life := func(at int) int {
-		calls, err := storetest.LifeWithFailure(base.CrashClone(vfs.CrashCloneCfg{}), at, openOn, openOn, func(l persistentlog.PersistentLog) error {
+func TestAnyFailedFileSystemCallStopsTheStore(t *testing.T) {
+	base := newFormattedDisk(t)
+	run := func(at int) int {
+		calls, err := storetest.RunWithFailure(base.CrashClone(vfs.CrashCloneCfg{}), at, openLogOn, openLogOn, func(l persistentlog.PersistentLog) error {
 			log := l.(*Log)
 			if err := log.fence.Check(); err != nil {
 				return err
@@ -51,16 +51,16 @@ func TestEveryFailedCallFencesAndIsNeverReportedAsSaved(t *testing.T) {
 		require.NoError(t, err)
 		return calls
 	}
-	total := life(-1)
+	total := run(-1)
 	require.Greater(t, total, 100)
 	step := max(1, total/80) // A torture run fails every call, and a normal run only a sample.
 	switch {
-	case *tortures > 100:
+	case *tortureRuns > 100:
 		step = 1
 	case testing.Short():
 		step *= 5
 	}
 	for at := 0; at < total; at += step {
-		life(at)
+		run(at)
 	}
 }

@@ -19,17 +19,17 @@ import (
 
 // writeAndCopyStore saves blocks one at a time and copies the directory while the store is still open, as a killed
 // process would leave it. It returns the copy, the path of its write-ahead log, and the offset at which each save ends.
-func savedOnDisk(t *testing.T, saves, size int) (dir, wal string, ends []int64) {
+func writeAndCopyStore(t *testing.T, saves, size int) (dir, wal string, ends []int64) {
 	t.Helper()
-	live := formatDisk(t)
+	live := formatTempDir(t)
 	l, err := Open(live, diskOptions())
 	require.NoError(t, err)
-	name, _, err := newestWAL(vfs.Default, filepath.Join(live, pebbleName))
+	name, _, err := newestWAL(vfs.Default, filepath.Join(live, pebbleDirName))
 	require.NoError(t, err)
 	w := newWriter(1)
 	for range saves {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, size)}))
-		info, err := os.Stat(filepath.Join(live, pebbleName, name))
+		info, err := os.Stat(filepath.Join(live, pebbleDirName, name))
 		require.NoError(t, err)
 		ends = append(ends, info.Size())
 	}
@@ -37,11 +37,11 @@ func savedOnDisk(t *testing.T, saves, size int) (dir, wal string, ends []int64) 
 	require.NoError(t, os.CopyFS(dir, os.DirFS(live)))
 	require.NoError(t, os.Chmod(dir, 0o700))
 	require.NoError(t, l.Close())
-	return dir, filepath.Join(dir, pebbleName, name), ends
+	return dir, filepath.Join(dir, pebbleDirName, name), ends
 }
 
 // loadNextIndex opens the store and returns the index after its last entry.
-func loadedNext(dir string) (raft.Index, error) {
+func loadNextIndex(dir string) (raft.Index, error) {
 	l, err := Open(dir, diskOptions())
 	if err != nil {
 		return 0, err
@@ -61,21 +61,21 @@ func loadedNext(dir string) (raft.Index, error) {
 
 // requireLossIsPermanent checks a store that has lost the end of its log. The store must report the loss for every
 // group, even an unknown one, after every restart and regardless of later saves.
-func staysLost(t *testing.T, dir, name string) {
+func requireLossIsPermanent(t *testing.T, dir, name string) {
 	t.Helper()
 	var text bytes.Buffer
 	options := diskOptions()
 	options.Logger = slog.New(slog.NewTextHandler(&text, nil))
-	for life := range 3 {
+	for run := range 3 {
 		l, err := Open(dir, options)
 		require.NoError(t, err, name)
 		for _, id := range []raft.GroupID{1, 77} {
 			state, err := l.Load(id)
 			require.NoError(t, err, name)
-			require.True(t, state.Hard.Lost, "%s: group %d, life %d", name, id, life)
+			require.True(t, state.Hard.Lost, "%s: group %d, run %d", name, id, run)
 		}
 		for term := range raft.Term(40) {
-			require.NoError(t, l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 100 + 40*raft.Term(life) + term, Lost: true}}}), name)
+			require.NoError(t, l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 100 + 40*raft.Term(run) + term, Lost: true}}}), name)
 		}
 		require.NoError(t, l.Close(), name)
 	}
@@ -85,9 +85,9 @@ func staysLost(t *testing.T, dir, name string) {
 
 // The test modifies the write-ahead log of a killed process. Pebble alone would mistake each of the refused cases for
 // the end of the log, unless a later 32 KiB block showed otherwise.
-func TestDamageInTheWriteAheadLogIsNeverTakenForItsEnd(t *testing.T) {
+func TestWALDamageIsNotMistakenForTheEndOfTheLog(t *testing.T) {
 	const saves = 60
-	dir, wal, ends := savedOnDisk(t, saves, 900)
+	dir, wal, ends := writeAndCopyStore(t, saves, 900)
 	original, err := os.ReadFile(wal)
 	require.NoError(t, err)
 	at := func(save int) int { return int(ends[save]) }
@@ -123,11 +123,11 @@ func TestDamageInTheWriteAheadLogIsNeverTakenForItsEnd(t *testing.T) {
 		require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
 		require.NoError(t, os.Chmod(copied, 0o700))
 		edited := c.edit(append([]byte(nil), original...))
-		require.NoError(t, os.WriteFile(filepath.Join(copied, pebbleName, filepath.Base(wal)), edited, 0o600))
-		next, err := loadedNext(copied)
+		require.NoError(t, os.WriteFile(filepath.Join(copied, pebbleDirName, filepath.Base(wal)), edited, 0o600))
+		next, err := loadNextIndex(copied)
 		if c.lost {
 			require.ErrorIs(t, err, persistentlog.ErrTailLost, "case %d: %s", i, c.name)
-			staysLost(t, copied, c.name)
+			requireLossIsPermanent(t, copied, c.name)
 			continue
 		}
 		if !c.damaged {
@@ -142,9 +142,9 @@ func TestDamageInTheWriteAheadLogIsNeverTakenForItsEnd(t *testing.T) {
 }
 
 // The test corrupts bytes throughout the write-ahead log of a closed store.
-func TestEverySingleFlippedByteBeforeTheLastSaveIsNoticed(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestEveryCorruptByteBeforeTheLastSaveIsDetected(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := newWriter(1)
 	for range 8 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 30)}))
@@ -161,7 +161,7 @@ func TestEverySingleFlippedByteBeforeTheLastSaveIsNoticed(t *testing.T) {
 }
 
 func walSize(f vfs.FS) (int64, string, error) {
-	dir := f.PathJoin(testDir, pebbleName)
+	dir := f.PathJoin(testDir, pebbleDirName)
 	name, _, err := newestWAL(f, dir)
 	if err != nil {
 		return 0, "", err
@@ -174,9 +174,9 @@ func walSize(f vfs.FS) (int64, string, error) {
 }
 
 // The test corrupts the tables of a flushed store at many offsets.
-func TestAFlippedByteInATableIsFoundWhenItIsRead(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestCorruptTableIsDetectedOnRead(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := newWriter(1)
 	for range 30 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(3, 500)}))
@@ -185,7 +185,7 @@ func TestAFlippedByteInATableIsFoundWhenItIsRead(t *testing.T) {
 	state, err := l.Load(1)
 	require.NoError(t, err)
 	require.NoError(t, l.Close())
-	dir := mem.PathJoin(testDir, pebbleName)
+	dir := mem.PathJoin(testDir, pebbleDirName)
 	names, err := mem.List(dir)
 	require.NoError(t, err)
 	tables, noticed := 0, 0
@@ -199,7 +199,7 @@ func TestAFlippedByteInATableIsFoundWhenItIsRead(t *testing.T) {
 		for at := int64(0); at < info.Size(); at += 331 {
 			broken := mem.CrashClone(vfs.CrashCloneCfg{})
 			require.NoError(t, editFile(broken, dir, name, func(b []byte) []byte { b[at] ^= 8; return b }))
-			if readAll(t, broken, state) {
+			if readFindsDamage(t, broken, state) {
 				noticed++
 			}
 		}
@@ -210,7 +210,7 @@ func TestAFlippedByteInATableIsFoundWhenItIsRead(t *testing.T) {
 
 // readFindsDamage reads the whole group and reports whether it found damage. Any data that it can read must match what
 // was saved.
-func readAll(t *testing.T, mem vfs.FS, want persistentlog.State) bool {
+func readFindsDamage(t *testing.T, mem vfs.FS, want persistentlog.State) bool {
 	t.Helper()
 	l, err := Open(testDir, testOptions(mem))
 	if err != nil {
@@ -229,13 +229,13 @@ func readAll(t *testing.T, mem vfs.FS, want persistentlog.State) bool {
 	return err != nil
 }
 
-func TestAMissingOrCutTableAndAMissingManifestAreDamage(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestMissingOrTruncatedDatabaseFilesAreReportedAsDamage(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	require.NoError(t, l.Save([]persistentlog.Update{newWriter(1).Update(3, 500)}))
 	require.NoError(t, l.db.Flush())
 	require.NoError(t, l.Close())
-	dir := mem.PathJoin(testDir, pebbleName)
+	dir := mem.PathJoin(testDir, pebbleDirName)
 	names, err := mem.List(dir)
 	require.NoError(t, err)
 	slices.Sort(names)
@@ -265,26 +265,28 @@ func TestAMissingOrCutTableAndAMissingManifestAreDamage(t *testing.T) {
 }
 
 // The test changes individual records in the database, and keeps their checksums valid.
-func TestARecordThatWasLostOrMovedIsNamed(t *testing.T) {
+func TestLostOrMisplacedRecordIsNamedInTheError(t *testing.T) {
 	w := newWriter(1)
 	first, second, third := w.Block(3, 20), w.Block(2, 20), w.Block(4, 20)
 	w.Term = 2
 	fourth := w.Block(1, 20)
-	member := commands(1, 3, 1, 0, 1, 5) // This block has a command where a membership belongs.
+	member := commandBlock(1, 3, 1, 0, 1, 5) // This block has a command where a membership belongs.
 	other := newWriter(2).Block(2, 20)
-	wrongChain := commands(1, 4, 1, 77, 2, 20)
-	set := func(k key, value []byte) func(*pebble.Batch) error {
+	wrongChain := commandBlock(1, 4, 1, 77, 2, 20)
+	set := func(k recordKey, value []byte) func(*pebble.Batch) error {
 		return func(b *pebble.Batch) error { return b.Set(k[:], value, nil) }
 	}
-	remove := func(k key) func(*pebble.Batch) error {
+	remove := func(k recordKey) func(*pebble.Batch) error {
 		return func(b *pebble.Batch) error { return b.Delete(k[:], nil) }
 	}
-	number := func(k key, v uint64) func(*pebble.Batch) error { return set(k, seal(k, appendUint64(nil, v))) }
+	number := func(k recordKey, v uint64) func(*pebble.Batch) error {
+		return set(k, appendChecksum(k, appendUint64(nil, v)))
+	}
 	log := func(r logRecord) func(*pebble.Batch) error {
 		k := makeKey(1, kindLog, 0)
-		return set(k, seal(k, r.append(nil)))
+		return set(k, appendChecksum(k, r.appendTo(nil)))
 	}
-	moved := makeKey(1, kindHard, 0)
+	moved := makeKey(1, kindHardState, 0)
 	for name, c := range map[string]struct {
 		change func(*pebble.Batch) error
 		says   string
@@ -295,21 +297,21 @@ func TestARecordThatWasLostOrMovedIsNamed(t *testing.T) {
 		"block of another group":     {set(makeKey(1, kindBlock, 4), other.Bytes()), "of group 2 index 1"},
 		"block of another index":     {set(makeKey(1, kindBlock, 4), third.Bytes()), "of group 1 index 6"},
 		"block with another chain":   {set(makeKey(1, kindBlock, 4), wrongChain.Bytes()), "chain hash"},
-		"block of another term":      {number(makeKey(1, kindRun, 4), 5), "term"},
-		"term run lost":              {remove(makeKey(1, kindRun, fourth.First())), "term runs"},
-		"first term run lost":        {remove(makeKey(1, kindRun, 1)), "term"},
-		"hard state lost":            {remove(makeKey(1, kindHard, 0)), "term and vote"},
-		"hard state of another key":  {set(moved, seal(makeKey(3, kindHard, 0), []byte{0x93, 1, 1, 0})), "checksum"},
-		"hard state unreadable":      {set(moved, seal(moved, []byte{0x93, 9, 9, 9})), "term and vote"},
+		"block of another term":      {number(makeKey(1, kindTermRun, 4), 5), "term"},
+		"term run lost":              {remove(makeKey(1, kindTermRun, fourth.First())), "term runs"},
+		"first term run lost":        {remove(makeKey(1, kindTermRun, 1)), "term"},
+		"hard state lost":            {remove(makeKey(1, kindHardState, 0)), "term and vote"},
+		"hard state of another key":  {set(moved, appendChecksum(makeKey(3, kindHardState, 0), []byte{0x93, 1, 1, 0})), "checksum"},
+		"hard state unreadable":      {set(moved, appendChecksum(moved, []byte{0x93, 9, 9, 9})), "term and vote"},
 		"membership that is none":    {set(makeKey(1, kindMembership, 3), member.Bytes()), "memberships"},
 		"log record lost":            {remove(makeKey(1, kindLog, 0)), "the log's bounds"},
-		"log record of a later kind": {set(makeKey(1, kindLog, 0), seal(makeKey(1, kindLog, 0), []byte{0x97})), "log metadata"},
-		"log ends too early":         {log(logRecord{first: 1, next: 10, has: hasHard, runs: 2}), "term runs"},
-		"commit behind the end":      {log(logRecord{first: 1, next: 11, commit: 11, has: hasHard, runs: 2}), "committed"},
-		"birth promised":             {log(logRecord{first: 1, next: 11, has: hasHard | hasBirth, runs: 2}), "bootstrap record"},
+		"log record of a later kind": {set(makeKey(1, kindLog, 0), appendChecksum(makeKey(1, kindLog, 0), []byte{0x97})), "log metadata"},
+		"log ends too early":         {log(logRecord{first: 1, next: 10, presentRecords: hasHardState, termRunCount: 2}), "term runs"},
+		"commit behind the end":      {log(logRecord{first: 1, next: 11, commit: 11, presentRecords: hasHardState, termRunCount: 2}), "committed"},
+		"bootstrap promised":         {log(logRecord{first: 1, next: 11, presentRecords: hasHardState | hasBootstrap, termRunCount: 2}), "bootstrap record"},
 	} {
-		mem := freshMem(t)
-		l := openMem(t, mem)
+		mem := newFormattedDisk(t)
+		l := mustOpen(t, mem)
 		require.NoError(t, l.Save([]persistentlog.Update{{
 			Group: 1, Hard: &raft.HardState{Term: 2, Vote: 1}, Blocks: []raft.Block{first, second, third, fourth},
 		}}))
@@ -318,7 +320,7 @@ func TestARecordThatWasLostOrMovedIsNamed(t *testing.T) {
 		require.NoError(t, batch.Commit(pebble.Sync))
 		require.NoError(t, batch.Close())
 		require.NoError(t, l.Close())
-		l = openMem(t, mem)
+		l = mustOpen(t, mem)
 		state, err := l.Load(1)
 		if err == nil {
 			_, err = l.Blocks(1, 1, state.Next, 1<<30)

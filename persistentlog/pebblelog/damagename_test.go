@@ -12,18 +12,18 @@ import (
 )
 
 // storeOfKilledProcess returns a store with several tables, two manifests, and a write-ahead log that contains saves.
-func killedStore(t *testing.T) (*vfs.MemFS, persistentlog.State) {
+func storeOfKilledProcess(t *testing.T) (*vfs.MemFS, persistentlog.State) {
 	t.Helper()
-	mem := freshMem(t)
+	mem := newFormattedDisk(t)
 	w := newWriter(1)
 	for range 3 {
-		l := openMem(t, mem)
+		l := mustOpen(t, mem)
 		for range 5 {
 			require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 300)}))
 		}
 		require.NoError(t, l.Close())
 	}
-	l := openMem(t, mem)
+	l := mustOpen(t, mem)
 	state, err := l.Load(1)
 	require.NoError(t, err)
 	require.NoError(t, l.Close())
@@ -32,13 +32,13 @@ func killedStore(t *testing.T) (*vfs.MemFS, persistentlog.State) {
 
 // The test damages each file of a store by flipping a bit, removing its second half, or removing all of its contents.
 // Every resulting error must name the damaged file.
-func TestDamageNamesTheFile(t *testing.T) {
-	mem, want := killedStore(t)
-	inside := mem.PathJoin(testDir, pebbleName)
+func TestDamageErrorNamesTheFile(t *testing.T) {
+	mem, want := storeOfKilledProcess(t)
+	inside := mem.PathJoin(testDir, pebbleDirName)
 	names, err := mem.List(inside)
 	require.NoError(t, err)
 	type place struct{ dir, name string }
-	places := []place{{testDir, storedir.IdentityName}, {testDir, storedir.WitnessName}}
+	places := []place{{testDir, storedir.IdentityName}, {testDir, storedir.SyncMarkerName}}
 	for _, name := range names {
 		places = append(places, place{inside, name})
 	}
@@ -51,7 +51,7 @@ func TestDamageNamesTheFile(t *testing.T) {
 		check := func(how string, edit func(*vfs.MemFS) error) {
 			broken := mem.CrashClone(vfs.CrashCloneCfg{})
 			require.NoError(t, edit(broken))
-			err := readAllOf(t, broken, want)
+			err := readWholeStore(t, broken, want)
 			if err == nil {
 				return
 			}
@@ -80,7 +80,7 @@ func TestDamageNamesTheFile(t *testing.T) {
 }
 
 // readWholeStore opens a store and reads all of it. Any data that it can read must match what was saved.
-func readAllOf(t *testing.T, f vfs.FS, want persistentlog.State) error {
+func readWholeStore(t *testing.T, f vfs.FS, want persistentlog.State) error {
 	t.Helper()
 	l, err := Open(testDir, testOptions(f))
 	if err != nil {

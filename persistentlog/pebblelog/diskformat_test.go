@@ -12,9 +12,9 @@ import (
 )
 
 // formatMarkerName returns the name of the file in which Pebble records the database's format version.
-func formatMarkerOf(t *testing.T, f vfs.FS) string {
+func formatMarkerName(t *testing.T, f vfs.FS) string {
 	t.Helper()
-	names, err := f.List(f.PathJoin(testDir, pebbleName))
+	names, err := f.List(f.PathJoin(testDir, pebbleDirName))
 	require.NoError(t, err)
 	for _, name := range names {
 		if strings.HasPrefix(name, "marker.format-version.") {
@@ -27,21 +27,21 @@ func formatMarkerOf(t *testing.T, f vfs.FS) string {
 
 // Upgrading Pebble must not convert stores. If this test fails after an upgrade, diskFormat is no longer pinned. If you
 // raised diskFormat on purpose, follow the steps in docs/format.md.
-func TestPebbleFormatIsRaisedOnPurposeOnly(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestPebbleFormatVersionIsPinned(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	require.EqualValues(t, 24, l.db.FormatMajorVersion())
 	require.NoError(t, l.Close())
-	require.True(t, strings.HasSuffix(formatMarkerOf(t, mem), ".024"))
+	require.True(t, strings.HasSuffix(formatMarkerName(t, mem), ".024"))
 }
 
 // The first version of this package wrote testdata/store-v1 in three runs, which left two tables and a write-ahead log.
-func TestStoreOfTheFirstVersionOpensUnconverted(t *testing.T) {
+func TestVersion1StoreOpensWithoutConversion(t *testing.T) {
 	mem := vfs.NewMem()
 	_, err := vfs.Clone(vfs.Default, mem, "testdata/store-v1", testDir)
 	require.NoError(t, err)
-	marker := formatMarkerOf(t, mem)
-	l := openMem(t, mem)
+	marker := formatMarkerName(t, mem)
+	l := mustOpen(t, mem)
 	who, err := l.Identity()
 	require.NoError(t, err)
 	require.Equal(t, testIdentity, who)
@@ -59,5 +59,5 @@ func TestStoreOfTheFirstVersionOpensUnconverted(t *testing.T) {
 	require.Equal(t, w.Next, blocks[len(blocks)-1].Next())
 	require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 50)}))
 	require.NoError(t, l.Close())
-	require.Equal(t, marker, formatMarkerOf(t, mem))
+	require.Equal(t, marker, formatMarkerName(t, mem))
 }

@@ -31,7 +31,7 @@ func newFence(logger *slog.Logger) *fence {
 // rootCause returns the error to report for a failed call. After a disk failure, fenceFS tells Pebble that writes
 // succeeded, so Pebble later finds data missing and reports corruption. In that case rootCause returns the disk failure
 // instead. If the store stopped because of real damage, rootCause returns err, which says where the damage is.
-func (f *fence) reason(err error) error {
+func (f *fence) rootCause(err error) error {
 	fenced := f.Check()
 	if err == nil || fenced == nil || errors.Is(fenced, persistentlog.ErrDamaged) {
 		return err
@@ -41,18 +41,18 @@ func (f *fence) reason(err error) error {
 
 // onBackgroundError stops the store when a Pebble flush or compaction fails. Pebble would retry, but a disk that has
 // failed once cannot be trusted, and an unreadable table must be reported now rather than at the next restart.
-func (f *fence) background(err error) {
+func (f *fence) onBackgroundError(err error) {
 	f.Fail("background work", "", mapPebbleError(err))
 }
 
 // onCorruption stops the store when any Pebble read finds corrupt data. Pebble calls it before the read returns its
 // error.
-func (f *fence) corruption(info pebble.DataCorruptionInfo) {
-	f.Fail("read", info.Path, fmt.Errorf("%w: %w", persistentlog.ErrDamaged, firstLine{info.Details}))
+func (f *fence) onCorruption(info pebble.DataCorruptionInfo) {
+	f.Fail("read", info.Path, fmt.Errorf("%w: %w", persistentlog.ErrDamaged, firstLineError{info.Details}))
 }
 
 // delayRetry slows down a caller that would otherwise retry in a busy loop.
-func (f *fence) pause() {
+func (f *fence) delayRetry() {
 	timer := time.NewTimer(retryPause)
 	defer timer.Stop()
 	select {
@@ -79,18 +79,18 @@ func (p *pebbleLogger) Errorf(format string, args ...any) {
 }
 
 func (p *pebbleLogger) Fatalf(format string, args ...any) {
-	p.fence.Fail("pebble", "", newFatal(format, args))
+	p.fence.Fail("pebble", "", newFatalError(format, args))
 }
 
 // fatalError is a fatal message from Pebble. It keeps only the first line, because the rest is a stack trace.
-type fatal struct {
+type fatalError struct {
 	text  string
 	cause error // the error among the message's arguments, or nil
 }
 
-func newFatal(format string, args []any) fatal {
+func newFatalError(format string, args []any) fatalError {
 	text, _, _ := strings.Cut(fmt.Sprintf(format, args...), "\n")
-	f := fatal{text: text}
+	f := fatalError{text: text}
 	for _, arg := range args {
 		if err, ok := arg.(error); ok {
 			f.cause = mapPebbleError(err)
@@ -99,5 +99,5 @@ func newFatal(format string, args []any) fatal {
 	return f
 }
 
-func (f fatal) Error() string { return f.text }
-func (f fatal) Unwrap() error { return f.cause }
+func (f fatalError) Error() string { return f.text }
+func (f fatalError) Unwrap() error { return f.cause }

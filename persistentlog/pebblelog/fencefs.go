@@ -27,13 +27,13 @@ const walCategory vfs.DiskWriteCategory = "pebble-wal"
 // reports success.
 type fenceFS struct {
 	vfs.FS
-	fence *fence
-	spare *spare // nil if write-ahead log files are not prepared in advance
-	used  *usedLogs
-	grows *growth // nil if the reserve has its full size from the start
-	syncs atomic.Uint64
-	wal   atomic.Int64                       // the bytes written to the newest write-ahead log file
-	room  atomic.Pointer[persistentlog.Room] // is notified of every write; nil until Log.Room is called
+	fence           *fence
+	preparer        *walPreparer // nil if write-ahead log files are not prepared in advance
+	guard           *walGuard
+	sizer           *reserveSizer // nil if the reserve has its full size from the start
+	syncs           atomic.Uint64
+	walBytesWritten atomic.Int64                               // the bytes written to the newest write-ahead log file
+	space           atomic.Pointer[persistentlog.SpaceManager] // is notified of every write; nil until Log.Room is called
 }
 
 func newFenceFS(inner vfs.FS, f *fence) *fenceFS { return &fenceFS{FS: inner, fence: f} }
@@ -48,8 +48,8 @@ func (f *fenceFS) Lock(name string) (io.Closer, error) {
 
 // modify runs one modification of a directory, unless the store has failed. It returns an error only if a file that
 // should be removed does not exist.
-func (f *fenceFS) change(op, path string, do func() error) error {
-	if f.fence.Down() {
+func (f *fenceFS) modify(op, path string, do func() error) error {
+	if f.fence.Failed() {
 		return nil
 	}
 	o := f.fence.Begin(op, path)
@@ -65,51 +65,51 @@ func (f *fenceFS) change(op, path string, do func() error) error {
 const opRemove = "remove"
 
 // openForWrite runs a modification that returns a file. After a failure, it returns a discardFile.
-func (f *fenceFS) open(op, path string, category vfs.DiskWriteCategory, do func() (vfs.File, error)) (vfs.File, error) {
+func (f *fenceFS) openForWrite(op, path string, category vfs.DiskWriteCategory, do func() (vfs.File, error)) (vfs.File, error) {
 	var file vfs.File
-	err := f.change(op, path, func() (err error) {
+	err := f.modify(op, path, func() (err error) {
 		file, err = do()
 		return err
 	})
 	if err != nil || file == nil {
-		return deadFile{path}, nil
+		return discardFile{path}, nil
 	}
-	return &fenceFile{File: file, fs: f, path: path, wal: category == walCategory}, nil
+	return &fenceFile{File: file, fs: f, path: path, isWAL: category == walCategory}, nil
 }
 
 // Open opens a file for reading. If Open fails in a store that has already failed, it delays the error, because Pebble
 // retries in a loop.
 func (f *fenceFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	file, err := f.FS.Open(name, opts...)
-	if err != nil && f.fence.Down() {
-		f.fence.pause()
+	if err != nil && f.fence.Failed() {
+		f.fence.delayRetry()
 	}
 	return file, err
 }
 
 // onNewWAL is called before a write-ahead log file is started.
-func (f *fenceFS) begins() {
-	written := f.wal.Swap(0)
-	f.spare.follows(written)
-	f.grows.add(written)
+func (f *fenceFS) onNewWAL() {
+	written := f.walBytesWritten.Swap(0)
+	f.preparer.growNextSize(written)
+	f.sizer.addWritten(written)
 }
 
 // Create creates a file. It syncs the directory before creating one of Pebble's marker files, which point to the
 // current manifest. Pebble syncs the directory only once for both the marker and the file that it names, so a crash
 // could otherwise keep the marker and lose the file.
 func (f *fenceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return f.open("create", name, category, func() (vfs.File, error) {
+	return f.openForWrite("create", name, category, func() (vfs.File, error) {
 		if strings.HasPrefix(f.PathBase(name), "marker.") {
 			if err := storedir.SyncDir(f.FS, f.PathDir(name)); err != nil {
 				return nil, err
 			}
 		}
 		if category == walCategory {
-			if err := f.used.begins(); err != nil || f.fence.Down() {
+			if err := f.guard.beforeNewFile(); err != nil || f.fence.Failed() {
 				return nil, err
 			}
-			f.begins()
-			if file, ok := f.spare.take(name); ok {
+			f.onNewWAL()
+			if file, ok := f.preparer.takeFile(name); ok {
 				return file, nil
 			}
 		}
@@ -120,17 +120,17 @@ func (f *fenceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File,
 // ReuseForWrite recycles an old write-ahead log file. If a larger prepared file is ready, it uses that one instead,
 // because the old file would have to grow.
 func (f *fenceFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return f.open("reuse", newname, category, func() (vfs.File, error) {
-		stays, err := f.used.stays(oldname, f.fence)
-		if err != nil || f.fence.Down() {
+	return f.openForWrite("reuse", newname, category, func() (vfs.File, error) {
+		stays, err := f.guard.mustKeep(oldname, f.fence)
+		if err != nil || f.fence.Failed() {
 			return nil, err
 		}
-		f.begins()
+		f.onNewWAL()
 		if stays {
 			return f.FS.Create(newname, category)
 		}
-		if info, err := f.FS.Stat(oldname); err == nil && f.spare.longerThan(info.Size()) {
-			if file, ok := f.spare.take(newname); ok {
+		if info, err := f.FS.Stat(oldname); err == nil && f.preparer.hasFileLargerThan(info.Size()) {
+			if file, ok := f.preparer.takeFile(newname); ok {
 				if err := f.FS.Remove(oldname); err != nil {
 					return nil, errors.Join(err, file.Close())
 				}
@@ -142,7 +142,7 @@ func (f *fenceFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteC
 }
 
 func (f *fenceFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
-	return f.open("open", name, category, func() (vfs.File, error) { return f.FS.OpenReadWrite(name, category, opts...) })
+	return f.openForWrite("open", name, category, func() (vfs.File, error) { return f.FS.OpenReadWrite(name, category, opts...) })
 }
 
 func (f *fenceFS) OpenDir(name string) (vfs.File, error) {
@@ -154,13 +154,13 @@ func (f *fenceFS) OpenDir(name string) (vfs.File, error) {
 }
 
 func (f *fenceFS) Link(oldname, newname string) error {
-	return f.change("link", newname, func() error { return f.FS.Link(oldname, newname) })
+	return f.modify("link", newname, func() error { return f.FS.Link(oldname, newname) })
 }
 
 func (f *fenceFS) Remove(name string) error {
-	return f.change(opRemove, name, func() error {
+	return f.modify(opRemove, name, func() error {
 		if strings.HasSuffix(name, walSuffix) {
-			if stays, err := f.used.stays(name, f.fence); stays || err != nil {
+			if stays, err := f.guard.mustKeep(name, f.fence); stays || err != nil {
 				return err
 			}
 		}
@@ -169,30 +169,30 @@ func (f *fenceFS) Remove(name string) error {
 }
 
 func (f *fenceFS) RemoveAll(name string) error {
-	return f.change(opRemove, name, func() error { return f.FS.RemoveAll(name) })
+	return f.modify(opRemove, name, func() error { return f.FS.RemoveAll(name) })
 }
 
 func (f *fenceFS) Rename(oldname, newname string) error {
-	return f.change("rename", newname, func() error { return f.FS.Rename(oldname, newname) })
+	return f.modify("rename", newname, func() error { return f.FS.Rename(oldname, newname) })
 }
 
 func (f *fenceFS) MkdirAll(dir string, perm os.FileMode) error {
-	return f.change("mkdir", dir, func() error { return f.FS.MkdirAll(dir, perm) })
+	return f.modify("mkdir", dir, func() error { return f.FS.MkdirAll(dir, perm) })
 }
 
 // fenceFile is a directory or a writable file opened through fenceFS.
 type fenceFile struct {
 	vfs.File
-	fs   *fenceFS
-	path string
-	wal  bool
-	has  int64 // for a write-ahead log file, the size that is known to be allocated
+	fs             *fenceFS
+	path           string
+	isWAL          bool
+	allocatedBytes int64 // for a write-ahead log file, the size that is known to be allocated
 }
 
 // modify runs one modification of the file, unless the store has failed.
-func (f *fenceFile) change(op string, do func() error) {
+func (f *fenceFile) modify(op string, do func() error) {
 	fence := f.fs.fence
-	if fence.Down() {
+	if fence.Failed() {
 		return
 	}
 	o := fence.Begin(op, f.path)
@@ -205,14 +205,14 @@ func (f *fenceFile) change(op string, do func() error) {
 
 func (f *fenceFile) Write(p []byte) (int, error) {
 	size := len(p)
-	if f.wal {
-		f.allocate(f.fs.wal.Add(int64(size)))
-		f.fs.spare.wrote(int64(size))
+	if f.isWAL {
+		f.allocateAhead(f.fs.walBytesWritten.Add(int64(size)))
+		f.fs.preparer.recordWrite(int64(size))
 	}
-	if room := f.fs.room.Load(); room != nil {
-		_ = (*room).Spend(int64(size)) // The log's own writes proceed even if Spend returns an error.
+	if space := f.fs.space.Load(); space != nil {
+		_ = (*space).Spend(int64(size)) // The log's own writes proceed even if Spend returns an error.
 	}
-	f.change("write", func() error {
+	f.modify("write", func() error {
 		n, err := f.File.Write(p)
 		if err == nil && n != size {
 			err = io.ErrShortWrite
@@ -224,24 +224,24 @@ func (f *fenceFile) Write(p []byte) (int, error) {
 
 // These constants bound how far ahead of the writes a growing write-ahead log file is allocated.
 const (
-	walBlocksMin = 256 << 10
-	walBlocksMax = 8 << 20
+	allocateAheadMin = 256 << 10
+	allocateAheadMax = 8 << 20
 )
 
 // allocateAhead allocates disk blocks up to offset end and beyond, roughly doubling the file, so that syncs do not have
 // to allocate. It ignores errors, because the following write reports a full disk.
-func (f *fenceFile) allocate(end int64) {
-	if f.has == 0 {
+func (f *fenceFile) allocateAhead(end int64) {
+	if f.allocatedBytes == 0 {
 		if info, err := f.File.Stat(); err == nil {
-			f.has = info.Size()
+			f.allocatedBytes = info.Size()
 		}
 	}
-	if end <= f.has {
+	if end <= f.allocatedBytes {
 		return
 	}
-	more := end - f.has + min(max(f.has, walBlocksMin), walBlocksMax)
-	_ = f.File.Preallocate(f.has, more)
-	f.has += more
+	more := end - f.allocatedBytes + min(max(f.allocatedBytes, allocateAheadMin), allocateAheadMax)
+	_ = f.File.Preallocate(f.allocatedBytes, more)
+	f.allocatedBytes += more
 }
 
 // Preallocate does nothing, because Pebble would allocate the size of the largest memtable for every file.
@@ -249,7 +249,7 @@ func (f *fenceFile) allocate(end int64) {
 func (f *fenceFile) Preallocate(int64, int64) error { return nil }
 
 func (f *fenceFile) WriteAt(p []byte, at int64) (int, error) {
-	f.change("write", func() error {
+	f.modify("write", func() error {
 		_, err := f.File.WriteAt(p, at)
 		return err
 	})
@@ -257,20 +257,20 @@ func (f *fenceFile) WriteAt(p []byte, at int64) (int, error) {
 }
 
 func (f *fenceFile) Sync() error {
-	f.change("sync", f.File.Sync)
+	f.modify("sync", f.File.Sync)
 	return nil
 }
 
 func (f *fenceFile) SyncData() error {
-	if f.wal {
+	if f.isWAL {
 		f.fs.syncs.Add(1)
 	}
-	f.change("sync", f.File.SyncData)
+	f.modify("sync", f.File.SyncData)
 	return nil
 }
 
 func (f *fenceFile) SyncTo(length int64) (full bool, err error) {
-	f.change("sync", func() (err error) {
+	f.modify("sync", func() (err error) {
 		full, err = f.File.SyncTo(length)
 		return err
 	})
@@ -279,7 +279,7 @@ func (f *fenceFile) SyncTo(length int64) (full bool, err error) {
 
 // Close closes the underlying file even if the store has failed, so that no descriptor leaks.
 func (f *fenceFile) Close() error {
-	if err := f.File.Close(); err != nil && !f.fs.fence.Down() {
+	if err := f.File.Close(); err != nil && !f.fs.fence.Failed() {
 		f.fs.fence.Fail("close", f.path, err)
 	}
 	return nil

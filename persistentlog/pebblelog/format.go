@@ -14,7 +14,7 @@ import (
 // FormatVersion is the version of the format on disk. A store with a newer version is refused.
 const FormatVersion = 1
 
-const pebbleName = "pebble"
+const pebbleDirName = "pebble"
 
 // storeKind distinguishes this log's directories from those of other logs.
 var storeKind = storedir.Kind{Name: "pebblelog", Title: storefile.TitlePebble, Version: FormatVersion}
@@ -34,12 +34,12 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 	fence := newFence(options.Logger)
 	f := newFenceFS(options.FS, fence)
 	defer close(fence.closing)
-	lock, err := storeKind.Claim(options.FS, dir, pebbleName, storedir.WitnessName)
+	lock, err := storeKind.Claim(options.FS, dir, pebbleDirName, storedir.SyncMarkerName)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	if err := fill(f, dir, identity, options); err != nil {
+	if err := writeNewStore(f, dir, identity, options); err != nil {
 		return fmt.Errorf("pebblelog: cannot format %s: %w", dir, err)
 	}
 	if err := fence.Check(); err != nil {
@@ -50,36 +50,36 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 
 // writeNewStore creates the files of an empty store. The identity file gets its name last, because a directory without
 // that file is not a store.
-func fill(f *fenceFS, dir string, identity persistentlog.Identity, options Options) error {
+func writeNewStore(f *fenceFS, dir string, identity persistentlog.Identity, options Options) error {
 	text := storeKind.EncodeIdentity(identity)
-	if err := storedir.WriteFile(f, dir, storedir.IdentityUnfinished, text); err != nil {
+	if err := storedir.WriteFile(f, dir, storedir.IdentityTempName, text); err != nil {
 		return err
 	}
-	path := f.PathJoin(dir, pebbleName)
+	path := f.PathJoin(dir, pebbleDirName)
 	if err := f.RemoveAll(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	// Pebble creates a database in its oldest format and then upgrades it. The first write-ahead log keeps the old
 	// format, in which damage looks like the end of the log. Opening the database a second time starts a new
 	// write-ahead log.
-	db, err := openPebble(&suspects{fs: f, dir: path}, options.pebbleOptions(f, f.fence))
+	db, err := openPebble(&damageLocator{fs: f, dir: path}, options.pebbleOptions(f, f.fence))
 	if err != nil {
 		return err
 	}
 	if err := db.Close(); err != nil {
 		return err
 	}
-	if db, err = openPebble(&suspects{fs: f, dir: path}, options.pebbleOptions(f, f.fence)); err != nil {
+	if db, err = openPebble(&damageLocator{fs: f, dir: path}, options.pebbleOptions(f, f.fence)); err != nil {
 		return err
 	}
 	if err := errors.Join(writeStoreRecord(db, text), db.Close()); err != nil {
 		return err
 	}
-	if err := storedir.CreateWitness(f, dir, identity.Store, 1, 0); err != nil {
+	if err := storedir.CreateSyncMarker(f, dir, identity.Store, 1, 0); err != nil {
 		return err
 	}
 	// If a write above failed, fenceFS skips this step, and Format reports the failure.
-	return storedir.Finish(f, dir)
+	return storedir.FinishFormat(f, dir)
 }
 
 // writeStoreRecord stores a copy of the identity in the database, so that Open detects a database from a different
@@ -87,11 +87,11 @@ func fill(f *fenceFS, dir string, identity persistentlog.Identity, options Optio
 func writeStoreRecord(db *pebble.DB, identity []byte) (err error) {
 	batch := db.NewBatch()
 	defer func() { err = errors.Join(err, batch.Close()) }()
-	if err := mergeSaves(batch, 0, 1); err != nil {
+	if err := appendSaveRange(batch, 0, 1); err != nil {
 		return err
 	}
 	k := makeKey(0, kindStore, 0)
-	if err := batch.Set(k[:], seal(k, identity), nil); err != nil {
+	if err := batch.Set(k[:], appendChecksum(k, identity), nil); err != nil {
 		return err
 	}
 	return commitBatch(batch)

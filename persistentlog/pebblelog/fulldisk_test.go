@@ -9,12 +9,12 @@ import (
 )
 
 // The log must survive a disk that fills up suddenly. See storetest.RunOnFullDisk.
-func TestLogGoesOnWithItsReserveWhereADiskIsFullAtOnce(t *testing.T) {
-	seeds := uint64(max(8, *tortures/5))
+func TestLogUsesItsReserveWhenTheDiskSuddenlyFills(t *testing.T) {
+	seeds := uint64(max(8, *tortureRuns/5))
 	if testing.Short() {
 		seeds = 3
 	}
 	for seed := range seeds {
-		require.NoError(t, storetest.LifeOnFullDisk(freshMem(t), seed, openOn, openOn))
+		require.NoError(t, storetest.RunOnFullDisk(newFormattedDisk(t), seed, openLogOn, openLogOn))
 	}
 }

@@ -13,9 +13,9 @@ import (
 
 // Groups implements persistentlog.PersistentLog.
 func (l *Log) Groups() (groups []raft.GroupID, err error) {
-	l.writer.Lock() // Pebble shows a batch to readers before it is durable, so wait for it.
-	defer l.writer.Unlock()
-	if err := l.usable(); err != nil {
+	l.writeMu.Lock() // Pebble shows a batch to readers before it is durable, so wait for it.
+	defer l.writeMu.Unlock()
+	if err := l.checkUsable(); err != nil {
 		return nil, err
 	}
 	from := makeKey(1, 0, 0)
@@ -27,10 +27,10 @@ func (l *Log) Groups() (groups []raft.GroupID, err error) {
 	for valid := it.First(); valid; {
 		id, _, _, ok := parseKey(it.Key())
 		if !ok || id == 0 {
-			return nil, l.damaged(0, 0, "key %x belongs to no group", it.Key())
+			return nil, l.damagedError(0, 0, "key %x belongs to no group", it.Key())
 		}
 		groups = append(groups, id)
-		end := groupEnd(id)
+		end := groupEndKey(id)
 		if end == nil {
 			break
 		}
@@ -44,34 +44,34 @@ func (l *Log) Groups() (groups []raft.GroupID, err error) {
 
 // Load implements persistentlog.PersistentLog.
 func (l *Log) Load(id raft.GroupID) (persistentlog.State, error) {
-	l.writer.Lock() // Pebble shows a batch to readers before it is durable, so wait for it.
-	defer l.writer.Unlock()
-	if err := l.usable(); err != nil {
+	l.writeMu.Lock() // Pebble shows a batch to readers before it is durable, so wait for it.
+	defer l.writeMu.Unlock()
+	if err := l.checkUsable(); err != nil {
 		return persistentlog.State{}, err
 	}
 	stored, err := l.readGroup(id)
 	if err != nil {
 		return persistentlog.State{}, err
 	}
-	if stored.spine == nil {
-		return persistentlog.State{First: 1, Next: 1, Hard: raft.HardState{Lost: l.lost}}, nil
+	if stored.meta == nil {
+		return persistentlog.State{First: 1, Next: 1, Hard: raft.HardState{Lost: l.tailLost}}, nil
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	g := l.groups[id]
 	if g == nil {
-		g = &group{spine: stored.spine, has: stored.has}
+		g = &groupState{meta: stored.meta, presentRecords: stored.presentRecords}
 		l.groups[id] = g
 	}
 	// Use the in-memory state, because it includes compactions that are not yet on disk.
-	state := g.spine.State(stored.last)
-	state.Hard.Lost = state.Hard.Lost || l.lost
+	state := g.meta.State(stored.lastBlock)
+	state.Hard.Lost = state.Hard.Lost || l.tailLost
 	return state, nil
 }
 
 // loadGroup returns a group's in-memory state, and reads it from the database on first use. It returns nil if the group
 // was never saved. The caller must hold writeMu.
-func (l *Log) load(id raft.GroupID) (*group, error) {
+func (l *Log) loadGroup(id raft.GroupID) (*groupState, error) {
 	l.mu.Lock()
 	g := l.groups[id]
 	l.mu.Unlock()
@@ -79,10 +79,10 @@ func (l *Log) load(id raft.GroupID) (*group, error) {
 		return g, nil
 	}
 	stored, err := l.readGroup(id)
-	if err != nil || stored.spine == nil {
+	if err != nil || stored.meta == nil {
 		return nil, err
 	}
-	g = &group{spine: stored.spine, has: stored.has}
+	g = &groupState{meta: stored.meta, presentRecords: stored.presentRecords}
 	l.mu.Lock()
 	l.groups[id] = g
 	l.mu.Unlock()
@@ -91,9 +91,9 @@ func (l *Log) load(id raft.GroupID) (*group, error) {
 
 // storedGroup is a group as read from the database. meta is nil if the group does not exist.
 type storedGroup struct {
-	spine *persistentlog.Spine
-	has   uint64
-	last  raft.Block
+	meta           *persistentlog.GroupMetadata
+	presentRecords uint64
+	lastBlock      raft.Block
 }
 
 // groupReader reads the records of one group from a consistent view of the database.
@@ -103,9 +103,9 @@ type groupReader struct {
 	it  *pebble.Iterator
 }
 
-func (l *Log) reader(id raft.GroupID) (*groupReader, error) {
+func (l *Log) newGroupReader(id raft.GroupID) (*groupReader, error) {
 	from := makeKey(id, 0, 0)
-	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: from[:], UpperBound: groupEnd(id)})
+	it, err := l.db.NewIter(&pebble.IterOptions{LowerBound: from[:], UpperBound: groupEndKey(id)})
 	if err != nil {
 		return nil, l.readError(id, 0, err)
 	}
@@ -116,7 +116,7 @@ func (r *groupReader) close(err *error) { *err = errors.Join(*err, r.it.Close())
 
 // currentIndex returns the index in the iterator's current key. It returns false unless the iterator is on a record of
 // the wanted kind.
-func (r *groupReader) at(want kind) (raft.Index, bool) {
+func (r *groupReader) currentIndex(want recordKind) (raft.Index, bool) {
 	if !r.it.Valid() {
 		return 0, false
 	}
@@ -126,113 +126,113 @@ func (r *groupReader) at(want kind) (raft.Index, bool) {
 
 // readRecord returns the group's only record of kind k, without its checksum. found is false if there is no such
 // record.
-func (r *groupReader) small(k kind) (record []byte, found bool, err error) {
+func (r *groupReader) readRecord(k recordKind) (record []byte, found bool, err error) {
 	at := makeKey(r.id, k, 0)
 	r.it.SeekGE(at[:])
 	if !r.it.Valid() || !bytes.Equal(r.it.Key(), at[:]) {
-		return nil, false, r.failed(0)
+		return nil, false, r.iteratorError(0)
 	}
-	record, err = r.value(0)
+	record, err = r.currentRecord(0)
 	return record, err == nil, err
 }
 
 // currentRecord verifies the record at the iterator's position and returns it without the checksum.
-func (r *groupReader) value(index raft.Index) ([]byte, error) {
+func (r *groupReader) currentRecord(index raft.Index) ([]byte, error) {
 	value, err := r.it.ValueAndErr()
 	if err != nil {
 		return nil, r.log.readError(r.id, index, err)
 	}
-	record, err := unseal(r.it.Key(), value)
+	record, err := verifyChecksum(r.it.Key(), value)
 	if err != nil {
-		return nil, r.log.damaged(r.id, index, "record of kind %#x: %w", r.it.Key()[8], err)
+		return nil, r.log.damagedError(r.id, index, "record of kind %#x: %w", r.it.Key()[8], err)
 	}
 	return record, nil
 }
 
 // iteratorError returns the error that stopped the iterator, if any.
-func (r *groupReader) failed(index raft.Index) error {
+func (r *groupReader) iteratorError(index raft.Index) error {
 	if err := r.it.Error(); err != nil {
 		return r.log.readError(r.id, index, err)
 	}
 	return nil
 }
 
-func (r *groupReader) logRecord() (record logRecord, found bool, err error) {
-	b, found, err := r.small(kindLog)
+func (r *groupReader) readLogRecord() (record logRecord, found bool, err error) {
+	b, found, err := r.readRecord(kindLog)
 	if err != nil || !found {
 		return logRecord{}, false, err
 	}
 	record, err = parseLogRecord(b)
 	if err != nil {
-		return logRecord{}, false, r.log.damaged(r.id, 0, "%w", err)
+		return logRecord{}, false, r.log.damagedError(r.id, 0, "%w", err)
 	}
 	return record, true, nil
 }
 
 // readGroup reads and verifies a group's metadata and its last block.
 func (l *Log) readGroup(id raft.GroupID) (stored storedGroup, err error) {
-	r, err := l.reader(id)
+	r, err := l.newGroupReader(id)
 	if err != nil {
 		return storedGroup{}, err
 	}
 	defer r.close(&err)
-	record, found, err := r.logRecord()
+	record, found, err := r.readLogRecord()
 	if err != nil {
 		return storedGroup{}, err
 	}
 	if !found {
 		if r.it.First() {
-			return storedGroup{}, l.damaged(id, 0, "the record that stores the log's bounds is missing")
+			return storedGroup{}, l.damagedError(id, 0, "the record that stores the log's bounds is missing")
 		}
-		return storedGroup{}, r.failed(0)
+		return storedGroup{}, r.iteratorError(0)
 	}
 	state := persistentlog.State{First: record.first, Next: record.next, Commit: record.commit}
-	if err := r.records(&state, record.has); err != nil {
+	if err := r.readOptionalRecords(&state, record.presentRecords); err != nil {
 		return storedGroup{}, err
 	}
-	if state.Trail, err = r.runs(record.first, record.next); err != nil {
+	if state.Trail, err = r.readTermRuns(record.first, record.next); err != nil {
 		return storedGroup{}, err
 	}
-	if state.Memberships, err = r.memberships(); err != nil {
+	if state.Memberships, err = r.readMemberships(); err != nil {
 		return storedGroup{}, err
 	}
-	if uint64(len(state.Trail)) != record.runs || uint64(len(state.Memberships)) != record.memberships {
-		return storedGroup{}, l.damaged(id, 0, "found %d term runs and %d memberships, want %d and %d",
-			len(state.Trail), len(state.Memberships), record.runs, record.memberships)
+	if uint64(len(state.Trail)) != record.termRunCount || uint64(len(state.Memberships)) != record.membershipCount {
+		return storedGroup{}, l.damagedError(id, 0, "found %d term runs and %d memberships, want %d and %d",
+			len(state.Trail), len(state.Memberships), record.termRunCount, record.membershipCount)
 	}
-	stored.has = record.has
-	if stored.spine, err = persistentlog.NewSpine(state); err != nil {
-		return storedGroup{}, l.damaged(id, 0, "%w", err)
+	stored.presentRecords = record.presentRecords
+	if stored.meta, err = persistentlog.NewGroupMetadata(state); err != nil {
+		return storedGroup{}, l.damagedError(id, 0, "%w", err)
 	}
 	if record.first < record.next {
-		stored.last, err = r.lastBlock(stored.spine)
+		stored.lastBlock, err = r.readLastBlock(stored.meta)
 	}
 	return stored, err
 }
 
 // readOptionalRecords reads the hard state, the bootstrap record and the snapshot pointer. Each must exist if and only
 // if its bit is set in has.
-func (r *groupReader) records(state *persistentlog.State, has uint64) error {
+func (r *groupReader) readOptionalRecords(state *persistentlog.State, has uint64) error {
 	for _, one := range []struct {
-		kind   kind
+		kind   recordKind
 		bit    uint64
 		name   string
 		decode func([]byte) error
 	}{
-		{kindHard, hasHard, "term and vote", func(b []byte) (err error) { state.Hard, err = wire.DecodeHardState(b); return }},
-		{kindBirth, hasBirth, "bootstrap record", func(b []byte) (err error) { state.Birth, err = wire.DecodeBirth(b); return }},
+		{kindHardState, hasHardState, "term and vote", func(b []byte) (err error) { state.Hard, err = wire.DecodeHardState(b); return }},
+		{kindBootstrap, hasBootstrap, "bootstrap record", func(b []byte) (err error) { state.Birth, err = wire.DecodeBirth(b); return }},
 		{kindSnapshot, hasSnapshot, "snapshot pointer", func(b []byte) (err error) { state.Snapshot, err = wire.DecodeSnapshotMeta(b); return }},
 	} {
-		record, found, err := r.small(one.kind)
+		record, found, err := r.readRecord(one.kind)
 		if err != nil {
 			return err
 		}
 		if found != (has&one.bit != 0) {
-			return r.log.damaged(r.id, 0, "%s: record present: got %t, want %t", one.name, found, !found)
+			return r.log.damagedError(r.id, 0, "%s: record present: got %t, want %t", one.name, found, !found)
 		}
 		if found {
 			if err := one.decode(record); err != nil {
-				return r.log.damaged(r.id, 0, "%s: %w", one.name, err)
+				return r.log.damagedError(r.id, 0, "%s: %w", one.name, err)
 			}
 		}
 	}
@@ -240,98 +240,98 @@ func (r *groupReader) records(state *persistentlog.State, has uint64) error {
 }
 
 // readTermRuns reads the term runs that overlap the range [from, to).
-func (r *groupReader) runs(from, to raft.Index) (trail []raft.TermRun, err error) {
+func (r *groupReader) readTermRuns(from, to raft.Index) (termRuns []raft.TermRun, err error) {
 	if from == to {
 		return nil, nil
 	}
-	seek := makeKey(r.id, kindRun, from+1)
+	seek := makeKey(r.id, kindTermRun, from+1)
 	for valid := r.it.SeekLT(seek[:]); valid; valid = r.it.Next() {
-		first, ok := r.at(kindRun)
+		first, ok := r.currentIndex(kindTermRun)
 		if !ok || first >= to {
 			break
 		}
-		record, err := r.value(first)
+		record, err := r.currentRecord(first)
 		if err != nil {
 			return nil, err
 		}
 		term, err := parseUint64(record)
 		if err != nil {
-			return nil, r.log.damaged(r.id, first, "term run: %w", err)
+			return nil, r.log.damagedError(r.id, first, "term run: %w", err)
 		}
-		trail = append(trail, raft.TermRun{First: first, Term: raft.Term(term)})
+		termRuns = append(termRuns, raft.TermRun{First: first, Term: raft.Term(term)})
 	}
-	if err := r.failed(from); err != nil {
+	if err := r.iteratorError(from); err != nil {
 		return nil, err
 	}
-	if len(trail) == 0 {
-		return nil, r.log.damaged(r.id, from, "no term is recorded for the index")
+	if len(termRuns) == 0 {
+		return nil, r.log.damagedError(r.id, from, "no term is recorded for the index")
 	}
-	return trail, nil
+	return termRuns, nil
 }
 
-func (r *groupReader) memberships() (blocks []raft.Block, err error) {
+func (r *groupReader) readMemberships() (blocks []raft.Block, err error) {
 	seek := makeKey(r.id, kindMembership, 0)
 	for valid := r.it.SeekGE(seek[:]); valid; valid = r.it.Next() {
-		index, ok := r.at(kindMembership)
+		index, ok := r.currentIndex(kindMembership)
 		if !ok {
 			break
 		}
-		b, err := r.block(index, nil)
+		b, err := r.currentBlock(index, nil)
 		if err != nil {
 			return nil, err
 		}
 		blocks = append(blocks, b)
 	}
-	return blocks, r.failed(0)
+	return blocks, r.iteratorError(0)
 }
 
 // currentBlock returns a copy of the block at the iterator's position, and checks that the block matches its key. If
 // allocate is not nil, it provides the memory for the copy.
-func (r *groupReader) block(index raft.Index, room func(size int) []byte) (raft.Block, error) {
+func (r *groupReader) currentBlock(index raft.Index, allocate func(size int) []byte) (raft.Block, error) {
 	value, err := r.it.ValueAndErr()
 	if err != nil {
 		return raft.Block{}, r.log.readError(r.id, index, err)
 	}
 	r.log.readBytes.Add(uint64(len(value)))
 	var record []byte
-	if room == nil {
+	if allocate == nil {
 		record = bytes.Clone(value)
 	} else {
-		record = room(len(value))
+		record = allocate(len(value))
 		copy(record, value)
 	}
 	b, err := raft.ParseBlock(record)
 	if err != nil {
-		return raft.Block{}, r.log.damaged(r.id, index, "%w", err)
+		return raft.Block{}, r.log.damagedError(r.id, index, "%w", err)
 	}
 	if b.Group() != r.id || b.First() != index {
-		return raft.Block{}, r.log.damaged(r.id, index, "this key contains the wrong block, that of group %d index %d", b.Group(), b.First())
+		return raft.Block{}, r.log.damagedError(r.id, index, "this key contains the wrong block, that of group %d index %d", b.Group(), b.First())
 	}
 	return b, nil
 }
 
 // readLastBlock reads the last block of the log and checks it against the group's metadata.
-func (r *groupReader) lastBlock(s *persistentlog.Spine) (raft.Block, error) {
+func (r *groupReader) readLastBlock(s *persistentlog.GroupMetadata) (raft.Block, error) {
 	end := makeKey(r.id, kindBlock+1, 0)
 	r.it.SeekLT(end[:])
-	index, ok := r.at(kindBlock)
+	index, ok := r.currentIndex(kindBlock)
 	if !ok {
-		if err := r.failed(s.Next() - 1); err != nil {
+		if err := r.iteratorError(s.Next() - 1); err != nil {
 			return raft.Block{}, err
 		}
-		return raft.Block{}, r.log.damaged(r.id, s.Next()-1, "the log should contain entries %d to %d, but no block is stored", s.First(), s.Next())
+		return raft.Block{}, r.log.damagedError(r.id, s.Next()-1, "the log should contain entries %d to %d, but no block is stored", s.First(), s.Next())
 	}
-	b, err := r.block(index, nil)
+	b, err := r.currentBlock(index, nil)
 	if err != nil {
 		return raft.Block{}, err
 	}
-	if err := checkEnd(b, s); err != nil {
-		return raft.Block{}, r.log.damaged(r.id, index, "%w", err)
+	if err := checkLastBlock(b, s); err != nil {
+		return raft.Block{}, r.log.damagedError(r.id, index, "%w", err)
 	}
 	return b, nil
 }
 
-func checkEnd(b raft.Block, s *persistentlog.Spine) error {
+func checkLastBlock(b raft.Block, s *persistentlog.GroupMetadata) error {
 	if b.Next() != s.Next() {
 		return fmt.Errorf("the last block does not match the log's range: the block ends before %d, but the log ends before %d", b.Next(), s.Next())
 	}

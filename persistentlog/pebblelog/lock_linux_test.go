@@ -10,7 +10,7 @@ import (
 )
 
 func TestStoreAndDatabaseStayLockedWhenTheProcessReadsTheLockFiles(t *testing.T) {
-	dir := formatDisk(t)
+	dir := formatTempDir(t)
 	l, err := Open(dir, diskOptions())
 	require.NoError(t, err)
 	// F_GETLK ignores the POSIX locks of this process, which the read would have released anyway.
@@ -25,6 +25,6 @@ func TestStoreAndDatabaseStayLockedWhenTheProcessReadsTheLockFiles(t *testing.T)
 		return lock.Type != unix.F_UNLCK
 	}
 	require.True(t, isLockedAfterRead(filepath.Join(dir, "LOCK")))
-	require.True(t, isLockedAfterRead(filepath.Join(dir, pebbleName, "LOCK")))
+	require.True(t, isLockedAfterRead(filepath.Join(dir, pebbleDirName, "LOCK")))
 	require.NoError(t, l.Close())
 }

@@ -20,8 +20,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestOneSaveIsOneSyncHoweverManyGroupsAndBlocks(t *testing.T) {
-	l := openMem(t, freshMem(t))
+func TestSaveOfManyGroupsNeedsOnlyOneSync(t *testing.T) {
+	l := mustOpen(t, newFormattedDisk(t))
 	before := l.Stats()
 	var updates []persistentlog.Update
 	for id := raft.GroupID(1); id <= 50; id++ {
@@ -39,9 +39,9 @@ func TestOneSaveIsOneSyncHoweverManyGroupsAndBlocks(t *testing.T) {
 }
 
 // openCompactedStore saves 30 blocks of 3 entries and a snapshot pointer at index 50, and compacts through that index.
-func compacted(t *testing.T, mem vfs.FS) *Log {
+func openCompactedStore(t *testing.T, mem vfs.FS) *Log {
 	t.Helper()
-	l := openMem(t, mem)
+	l := mustOpen(t, mem)
 	w := newWriter(1)
 	for range 30 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(3, 100)}))
@@ -53,11 +53,11 @@ func compacted(t *testing.T, mem vfs.FS) *Log {
 
 func blockKeys(t *testing.T, l *Log) (first []raft.Index) {
 	t.Helper()
-	r, err := l.reader(1)
+	r, err := l.newGroupReader(1)
 	require.NoError(t, err)
 	seek := makeKey(1, kindBlock, 0)
 	for valid := r.it.SeekGE(seek[:]); valid; valid = r.it.Next() {
-		at, ok := r.at(kindBlock)
+		at, ok := r.currentIndex(kindBlock)
 		require.True(t, ok)
 		first = append(first, at)
 	}
@@ -66,9 +66,9 @@ func blockKeys(t *testing.T, l *Log) (first []raft.Index) {
 	return first
 }
 
-func TestCompactionCostsNoSyncAndGoesWithTheNextBatch(t *testing.T) {
-	mem := freshMem(t)
-	l := compacted(t, mem)
+func TestCompactionIsWrittenWithTheNextBatch(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := openCompactedStore(t, mem)
 	syncs := l.Stats().Syncs
 	state, err := l.Load(1)
 	require.NoError(t, err)
@@ -83,23 +83,23 @@ func TestCompactionCostsNoSyncAndGoesWithTheNextBatch(t *testing.T) {
 	require.NoError(t, l.Save([]persistentlog.Update{{Group: 2, Hard: &raft.HardState{Term: 1}}}))
 	require.Equal(t, raft.Index(49), blockKeys(t, l)[0], "the save of another group took it along")
 	require.NoError(t, l.Close())
-	state, err = openMem(t, mem).Load(1)
+	state, err = mustOpen(t, mem).Load(1)
 	require.NoError(t, err)
 	require.Equal(t, raft.Index(51), state.First)
 }
 
-func TestCloseTakesCompactionAlong(t *testing.T) {
-	mem := freshMem(t)
-	require.NoError(t, compacted(t, mem).Close())
-	l := openMem(t, mem)
+func TestCloseWritesPendingCompactions(t *testing.T) {
+	mem := newFormattedDisk(t)
+	require.NoError(t, openCompactedStore(t, mem).Close())
+	l := mustOpen(t, mem)
 	state, err := l.Load(1)
 	require.NoError(t, err)
 	require.Equal(t, raft.Index(51), state.First)
 	require.Equal(t, raft.Index(49), blockKeys(t, l)[0])
 }
 
-func TestWhatWasCompactedBeforeItIsFlushedReachesNoTable(t *testing.T) {
-	l := openMem(t, freshMem(t))
+func TestBlocksCompactedBeforeAFlushAreNotWrittenToTables(t *testing.T) {
+	l := mustOpen(t, newFormattedDisk(t))
 	w := newWriter(1)
 	for range 40 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 8<<10)}))
@@ -120,39 +120,39 @@ func TestWhatWasCompactedBeforeItIsFlushedReachesNoTable(t *testing.T) {
 // hangingFS is a disk whose syncs block until the test releases them.
 type hangingFS struct {
 	vfs.FS
-	hang  atomic.Bool
-	letGo chan struct{}
+	hang     atomic.Bool
+	released chan struct{}
 }
 
 func (h *hangingFS) wait(op errorfs.Op) error {
 	if h.hang.Load() && op.Kind == errorfs.OpFileSyncData {
-		<-h.letGo
+		<-h.released
 	}
 	return nil
 }
 
-func TestCloseReturnsWhenTheDiskHangsAndNamesTheCall(t *testing.T) {
-	h := &hangingFS{letGo: make(chan struct{})}
-	options := testOptions(errorfs.Wrap(freshMem(t), errorfs.InjectorFunc(h.wait)))
+func TestCloseTimesOutOnAHungDiskAndNamesTheCall(t *testing.T) {
+	h := &hangingFS{released: make(chan struct{})}
+	options := testOptions(errorfs.Wrap(newFormattedDisk(t), errorfs.InjectorFunc(h.wait)))
 	options.CloseTimeout = 20 * time.Millisecond
 	l, err := Open(testDir, options)
 	require.NoError(t, err)
 	h.hang.Store(true)
 	saved := make(chan error)
 	go func() { saved <- l.Save([]persistentlog.Update{newWriter(1).Update(1, 1)}) }()
-	for len(strings.Split(l.fence.Stuck(), "sync")) < 2 {
+	for len(strings.Split(l.fence.DescribeInFlight(), "sync")) < 2 {
 		runtime.Gosched()
 	}
 	err = l.Close()
 	require.ErrorContains(t, err, "sync")
 	require.ErrorContains(t, err, ".log")
-	close(h.letGo)
+	close(h.released)
 	require.NoError(t, <-saved)
 	// The blocked goroutine can now exit, and goleak checks that it does.
 }
 
-func TestAfterTheFenceNothingReachesTheDisk(t *testing.T) {
-	mem := freshMem(t)
+func TestNothingIsWrittenAfterTheFirstFailure(t *testing.T) {
+	mem := newFormattedDisk(t)
 	var failing atomic.Bool
 	var changes atomic.Int64
 	f := errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
@@ -185,13 +185,13 @@ func TestAfterTheFenceNothingReachesTheDisk(t *testing.T) {
 	require.ErrorIs(t, l.Stats().Fenced, errDisk)
 	require.NoError(t, l.Close())
 	require.Equal(t, at, changes.Load())
-	state, err := openMem(t, mem).Load(1)
+	state, err := mustOpen(t, mem).Load(1)
 	require.NoError(t, err)
 	require.Equal(t, raft.Index(101), state.Next)
 }
 
-func TestAPanicAndAFatalCallOfPebbleFenceAndLeaveTheProcessAlone(t *testing.T) {
-	l := openMem(t, freshMem(t))
+func TestFatalPebbleErrorsStopTheStoreButNotTheProcess(t *testing.T) {
+	l := mustOpen(t, newFormattedDisk(t))
 	l.db.Metrics() // The database is still open.
 	(&pebbleLogger{fence: l.fence, logger: l.options.Logger}).Fatalf("commit %d: %v", 7, errDisk)
 	err := l.Save([]persistentlog.Update{newWriter(1).Update(1, 1)})
@@ -199,12 +199,12 @@ func TestAPanicAndAFatalCallOfPebbleFenceAndLeaveTheProcessAlone(t *testing.T) {
 	require.ErrorContains(t, err, "commit 7")
 	require.ErrorIs(t, err, errDisk)
 	require.NoError(t, l.Close())
-	l = openMem(t, freshMem(t))
+	l = mustOpen(t, newFormattedDisk(t))
 	require.ErrorContains(t, commitBatch(l.batch), "pebble panicked: pebble: batch already", "Open used this batch, and a used batch panics")
 }
 
-func TestClosedLogsSaySo(t *testing.T) {
-	l := openMem(t, freshMem(t))
+func TestClosedLogReturnsErrClosed(t *testing.T) {
+	l := mustOpen(t, newFormattedDisk(t))
 	require.NoError(t, l.Close())
 	require.NoError(t, l.Close())
 	require.ErrorIs(t, l.Save([]persistentlog.Update{newWriter(1).Update(1, 1)}), persistentlog.ErrClosed)
@@ -219,8 +219,8 @@ func TestClosedLogsSaySo(t *testing.T) {
 	}
 }
 
-func TestWhatCannotBeReadBackIsRefused(t *testing.T) {
-	l := openMem(t, freshMem(t))
+func TestSaveRejectsRecordsThatCannotBeDecoded(t *testing.T) {
+	l := mustOpen(t, newFormattedDisk(t))
 	err := l.Save([]persistentlog.Update{{Group: 1, Installed: true, Snapshot: &raft.SnapshotMeta{Group: 1, Index: 3, Term: 1, Size: -1}}})
 	require.ErrorIs(t, err, persistentlog.ErrBadUpdate)
 	groups, err := l.Groups()
@@ -228,26 +228,26 @@ func TestWhatCannotBeReadBackIsRefused(t *testing.T) {
 	require.Empty(t, groups)
 }
 
-func TestWriteAheadLogsRunOnPreparedFiles(t *testing.T) {
-	mem := freshMem(t)
+func TestWALUsesPreparedFiles(t *testing.T) {
+	mem := newFormattedDisk(t)
 	options := testOptions(mem)
 	options.WALPrepareBytes = 2 << 20
-	for life := range 2 {
+	for run := range 2 {
 		l, err := Open(testDir, options)
 		require.NoError(t, err)
-		for !l.fs.spare.longerThan(0) {
+		for !l.fs.preparer.hasFileLargerThan(0) {
 			runtime.Gosched()
 		}
 		size, _, err := walSize(mem)
 		require.NoError(t, err)
 		// In the first run, the spare file may not be ready in time for Pebble's first write-ahead log.
-		if life == 1 {
-			require.GreaterOrEqual(t, size, walBytes(memtableBytesFirst), "the spare of the first life is the write-ahead log of the second")
+		if run == 1 {
+			require.GreaterOrEqual(t, size, walFileBytes(firstMemtableBytes), "the spare of the first run is the write-ahead log of the second")
 		}
-		w := newWriter(raft.GroupID(life + 1))
+		w := newWriter(raft.GroupID(run + 1))
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(5, 100)}))
 		require.NoError(t, l.Close())
-		left := openMem(t, mem.CrashClone(vfs.CrashCloneCfg{}))
+		left := mustOpen(t, mem.CrashClone(vfs.CrashCloneCfg{}))
 		state, err := left.Load(w.Group)
 		require.NoError(t, err)
 		require.Equal(t, raft.Index(6), state.Next)
@@ -256,8 +256,8 @@ func TestWriteAheadLogsRunOnPreparedFiles(t *testing.T) {
 }
 
 // The test writes one record of each kind and compares all keys and values with the layout in docs/format.md.
-func TestRecordsStayAsTheyWereLaidOut(t *testing.T) {
-	l := openMem(t, freshMem(t))
+func TestRecordsMatchTheDocumentedFormat(t *testing.T) {
+	l := mustOpen(t, newFormattedDisk(t))
 	member := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), []byte{0x92, 1, 0x93, 0x90, 0x90, 0x90})
 	block := raft.NewBlock(raft.BlockMeta{Group: 5, First: 1, Count: 1, Term: 3, Kind: raft.KindMembership, Time: 9}, member)
 	require.NoError(t, l.Save([]persistentlog.Update{{
@@ -280,24 +280,24 @@ func TestRecordsStayAsTheyWereLaidOut(t *testing.T) {
 }
 
 // lineWriter is an io.Writer that sends each log line to a channel.
-type lines chan string
+type lineWriter chan string
 
-func (l lines) Write(p []byte) (int, error) {
+func (l lineWriter) Write(p []byte) (int, error) {
 	l <- string(p)
 	return len(p), nil
 }
 
 // If preparing a file failed on a full disk, the store must try again without waiting for a restart.
-func TestFileIsPreparedAfterAFullDiskHasRoomAgain(t *testing.T) {
-	mem, logged := vfs.NewMem(), make(lines, 100)
+func TestFilePreparationResumesWhenSpaceIsFreed(t *testing.T) {
+	mem, logged := vfs.NewMem(), make(lineWriter, 100)
 	require.NoError(t, mem.MkdirAll(storetest.Dir, 0o700))
 	others := mem.PathJoin(storetest.Dir, "others")
 	require.NoError(t, storedir.WriteZeros(mem, others, 9<<20, nil))
 	disk := storetest.NewSmallDisk(mem, 9<<20+1000, 1)
-	s := startSpare(newFenceFS(disk, newFence(slog.New(slog.NewTextHandler(logged, nil)))), storetest.Dir, 1<<20)
+	s := startWALPreparer(newFenceFS(disk, newFence(slog.New(slog.NewTextHandler(logged, nil)))), storetest.Dir, 1<<20)
 	defer s.close()
 	require.Contains(t, <-logged, "cannot preallocate")
 	require.NoError(t, mem.Remove(others))
-	s.follows(1 << 20)
-	require.Eventually(t, func() bool { return s.longerThan(0) }, 10*time.Second, time.Millisecond)
+	s.growNextSize(1 << 20)
+	require.Eventually(t, func() bool { return s.hasFileLargerThan(0) }, 10*time.Second, time.Millisecond)
 }

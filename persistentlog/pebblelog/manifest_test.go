@@ -17,10 +17,10 @@ import (
 // The test cuts the power at every step of an Open that flushes the previous write-ahead log to a table. It then
 // truncates the manifest so that the table is no longer listed. If the write-ahead log is already deleted, only the
 // sync marker can reveal the loss.
-func TestAManifestThatLosesItsEndAfterAPowerCutIsNoticed(t *testing.T) {
-	mem := freshMem(t)
-	require.NoError(t, openMem(t, mem).Close()) // This moves the identity record into a table of its own.
-	l := openMem(t, mem)
+func TestTruncatedManifestIsDetectedAfterAPowerFailure(t *testing.T) {
+	mem := newFormattedDisk(t)
+	require.NoError(t, mustOpen(t, mem).Close()) // This moves the identity record into a table of its own.
+	l := mustOpen(t, mem)
 	w := newWriter(1)
 	for range 5 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 100)}))
@@ -29,8 +29,8 @@ func TestAManifestThatLosesItsEndAfterAPowerCutIsNoticed(t *testing.T) {
 	require.NoError(t, l.Close())
 
 	refused, whole := 0, 0
-	for _, disk := range everyMoment(t, first) {
-		for _, damaged := range manifestsCut(t, disk) {
+	for _, disk := range crashStatesOfOpen(t, first) {
+		for _, damaged := range disksWithTruncatedManifest(t, disk) {
 			l, err := Open(testDir, testOptions(damaged))
 			if err != nil {
 				require.ErrorIs(t, err, persistentlog.ErrDamaged)
@@ -52,12 +52,12 @@ func TestAManifestThatLosesItsEndAfterAPowerCutIsNoticed(t *testing.T) {
 
 // crashStatesOfOpen opens and closes a store. It returns, for each modifying call, a disk as a power failure before
 // that call could leave it.
-func everyMoment(t *testing.T, disk *vfs.MemFS) (moments []*vfs.MemFS) {
+func crashStatesOfOpen(t *testing.T, disk *vfs.MemFS) (moments []*vfs.MemFS) {
 	t.Helper()
 	var mu sync.Mutex
 	rng := rand.New(rand.NewPCG(1, 7))
 	live := disk.CrashClone(vfs.CrashCloneCfg{})
-	l := openMem(t, errorfs.Wrap(live, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	l := mustOpen(t, errorfs.Wrap(live, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		mu.Lock()
 		defer mu.Unlock()
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
@@ -74,9 +74,9 @@ func everyMoment(t *testing.T, disk *vfs.MemFS) (moments []*vfs.MemFS) {
 }
 
 // disksWithTruncatedManifest returns copies of a disk in which the newest manifest is truncated at different offsets.
-func manifestsCut(t *testing.T, disk *vfs.MemFS) (damaged []*vfs.MemFS) {
+func disksWithTruncatedManifest(t *testing.T, disk *vfs.MemFS) (damaged []*vfs.MemFS) {
 	t.Helper()
-	dir, names := newestNames(t, disk, "MANIFEST-", "")
+	dir, names := listDatabaseFiles(t, disk, "MANIFEST-", "")
 	name := names[len(names)-1]
 	info, err := disk.Stat(disk.PathJoin(dir, name))
 	require.NoError(t, err)
@@ -90,12 +90,12 @@ func manifestsCut(t *testing.T, disk *vfs.MemFS) (damaged []*vfs.MemFS) {
 
 // The test checks the order of file system calls. A write-ahead log file may be removed or reused only after the sync
 // marker was synced with the newest save in that file.
-func TestALogFileGoesWhenTheWitnessIsDurable(t *testing.T) {
+func TestWALFileIsRemovedOnlyAfterTheSyncMarkerIsDurable(t *testing.T) {
 	var mu sync.Mutex
 	noted, behind, removed, reused := false, false, 0, 0
 	before := 0 // the number of files that were gone when the last save was recorded
 	var early []string
-	l := openMem(t, errorfs.Wrap(freshMem(t), errorfs.InjectorFunc(func(op errorfs.Op) error {
+	l := mustOpen(t, errorfs.Wrap(newFormattedDisk(t), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		mu.Lock()
 		defer mu.Unlock()
 		switch {
@@ -123,7 +123,7 @@ func TestALogFileGoesWhenTheWitnessIsDurable(t *testing.T) {
 		}
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, size)}))
 		mu.Lock()
-		require.False(t, behind, "save %d is reported, its log may be gone, and the witness of it is not durable", i)
+		require.False(t, behind, "save %d is reported, its log may be gone, and the sync marker of it is not durable", i)
 		mu.Unlock()
 	}
 	require.NoError(t, l.Close())

@@ -28,33 +28,33 @@ type Log struct {
 	reserve  *storedir.Reserve // nil if the file system does not report free space
 	db       *pebble.DB
 	lock     io.Closer
-	suspects *suspects
-	witness  *storedir.Witness // guarded by writeMu
-	salt     uint32            // marks every batch written since Open; never 0
-	lost     bool              // true if this or an earlier Open found that acknowledged saves were missing
+	locator  *damageLocator
+	marker   *storedir.SyncMarker // guarded by writeMu
+	salt     uint32               // marks every batch written since Open; never 0
+	tailLost bool                 // true if this or an earlier Open found that acknowledged saves were missing
 
-	number     atomic.Uint64 // the number of the newest durable save
-	saves      atomic.Uint64
-	savedBytes atomic.Uint64
-	readBytes  atomic.Uint64
-	closed     atomic.Bool
-	ready      bool // true once Open has succeeded
+	lastSaveNumber atomic.Uint64 // the number of the newest durable save
+	saves          atomic.Uint64
+	savedBytes     atomic.Uint64
+	readBytes      atomic.Uint64
+	closed         atomic.Bool
+	opened         bool // true once Open has succeeded
 
 	// writeMu is held from adding the first record to a batch until the batch is durable. Lock writeMu before mu.
-	writer sync.Mutex
-	batch  *pebble.Batch // reused for every save; guarded by writeMu
+	writeMu sync.Mutex
+	batch   *pebble.Batch // reused for every save; guarded by writeMu
 
-	mu        sync.Mutex // never held during a Pebble call that may wait for the disk
-	groups    map[raft.GroupID]*group
-	compacted map[raft.GroupID]compaction // queued by Compact and written with the next batch
+	mu                 sync.Mutex // never held during a Pebble call that may wait for the disk
+	groups             map[raft.GroupID]*groupState
+	pendingCompactions map[raft.GroupID]compaction // queued by Compact and written with the next batch
 }
 
 var _ persistentlog.PersistentLog = (*Log)(nil)
 
 // groupState is the in-memory state of a group that was loaded or saved.
-type group struct {
-	spine *persistentlog.Spine // includes the batch that is being written
-	has   uint64               // a bit set of hasHardState, hasBootstrap and hasSnapshot
+type groupState struct {
+	meta           *persistentlog.GroupMetadata // includes the batch that is being written
+	presentRecords uint64                       // a bit set of hasHardState, hasBootstrap and hasSnapshot
 }
 
 // Open opens an existing store. It never creates one, so a server with a missing disk cannot be mistaken for a new
@@ -67,11 +67,11 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	private := options.FS == nil
 	options = options.withDefaults()
 	fence := newFence(options.Logger)
-	reserve := storedir.NewReserve(options.FS, dir, options.reserveWork())
+	reserve := storedir.NewReserve(options.FS, dir, options.backgroundBytes())
 	l := &Log{
 		dir: dir, options: options, fence: fence, reserve: reserve,
 		fs:     newFenceFS(storedir.WithReserve(options.FS, reserve, fence.Fence), fence),
-		groups: make(map[raft.GroupID]*group), compacted: make(map[raft.GroupID]compaction),
+		groups: make(map[raft.GroupID]*groupState), pendingCompactions: make(map[raft.GroupID]compaction),
 	}
 	if err := storeKind.CheckFormatted(l.fs, dir); err != nil {
 		return nil, err
@@ -84,46 +84,46 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	if l.lock, err = storeKind.Lock(options.FS, dir); err != nil {
 		return nil, err
 	}
-	if err := l.open(); err != nil {
+	if err := l.openLocked(); err != nil {
 		l.closed.Store(true)
 		close(fence.closing)
-		return nil, errors.Join(fence.reason(err), l.release())
+		return nil, errors.Join(fence.rootCause(err), l.closeWithTimeout())
 	}
-	l.ready = true
+	l.opened = true
 	return l, nil
 }
 
 // openLocked performs the steps of Open that require the directory lock. If it fails, the caller closes whatever it has
 // opened.
-func (l *Log) open() error {
+func (l *Log) openLocked() error {
 	identity, text, err := storeKind.ReadIdentity(l.fs, l.dir)
 	if err != nil {
 		return err
 	}
 	l.identity = identity
-	if l.witness, err = storeKind.OpenWitness(l.fs, l.dir, l.identity.Store, time.Now); err != nil {
+	if l.marker, err = storeKind.OpenSyncMarker(l.fs, l.dir, l.identity.Store, time.Now); err != nil {
 		return err
 	}
-	_, before := l.witness.Newest()
-	if l.salt, err = drawSalt(); err != nil {
+	_, before := l.marker.Newest()
+	if l.salt, err = newSalt(); err != nil {
 		return err
 	}
-	path := l.fs.PathJoin(l.dir, pebbleName)
-	l.suspects = &suspects{fs: l.fs, dir: path}
-	if err := l.suspects.look(); err != nil {
+	path := l.fs.PathJoin(l.dir, pebbleDirName)
+	l.locator = &damageLocator{fs: l.fs, dir: path}
+	if err := l.locator.checkManifest(); err != nil {
 		return err
 	}
-	if err := checkTail(l.fs, path, before); err != nil {
+	if err := checkWALTail(l.fs, path, before); err != nil {
 		return err
 	}
 	if l.options.WALPrepareBytes > 0 {
-		l.fs.spare = startSpare(l.fs, path, int64(l.options.WALPrepareBytes))
-		l.fs.grows = newGrowth(l.fs, path, l.reserve, l.options.reserveWork())
+		l.fs.preparer = startWALPreparer(l.fs, path, int64(l.options.WALPrepareBytes))
+		l.fs.sizer = newReserveSizer(l.fs, path, l.reserve, l.options.backgroundBytes())
 	}
-	l.fs.used = new(usedLogs)
+	l.fs.guard = new(walGuard)
 	pebbleOptions := l.options.pebbleOptions(l.fs, l.fence)
 	pebbleOptions.ErrorIfNotExists = true // Never replace a missing database with an empty one.
-	if l.db, err = openPebble(l.suspects, pebbleOptions); err != nil {
+	if l.db, err = openPebble(l.locator, pebbleOptions); err != nil {
 		return err
 	}
 	if err := l.fence.Check(); err != nil {
@@ -133,88 +133,88 @@ func (l *Log) open() error {
 	if err := l.checkStore(text); err != nil {
 		return err
 	}
-	if err := l.askWitness(); err != nil {
+	if err := l.checkSyncMarker(); err != nil {
 		return err
 	}
-	if err := l.writeOpened(); err != nil {
+	if err := l.writeFirstSave(); err != nil {
 		return err
 	}
-	l.suspects.manifest = "" // The store is complete, so a torn end of the manifest was harmless.
-	return l.letGo()
+	l.locator.badManifest = "" // The store is complete, so a torn end of the manifest was harmless.
+	return l.removeDeferredWALs()
 }
 
 // checkStore verifies that the database belongs to the identity file, and that no save before the newest one is
 // missing.
 func (l *Log) checkStore(identity []byte) error {
-	inside, err := l.read(makeKey(0, kindStore, 0))
+	inside, err := l.readRequiredRecord(makeKey(0, kindStore, 0))
 	if err != nil {
 		return err
 	}
 	if !bytes.Equal(inside, identity) {
-		return l.damaged(0, 0, "the database and the identity file belong to different stores")
+		return l.damagedError(0, 0, "the database and the identity file belong to different stores")
 	}
-	record, err := l.read(makeKey(0, kindSaves, 0))
+	record, err := l.readRequiredRecord(makeKey(0, kindSaveRange, 0))
 	if err != nil {
 		return err
 	}
-	all, err := parseSaves(record)
+	all, err := parseSaveRange(record)
 	if err == nil {
-		err = all.check()
+		err = all.checkComplete()
 	}
 	if err != nil {
-		return l.damaged(0, 0, "%w", err)
+		return l.damagedError(0, 0, "%w", err)
 	}
-	l.number.Store(all.number)
+	l.lastSaveNumber.Store(all.last)
 	return nil
 }
 
 // writeFirstSave writes an empty save, so that an unwritable store fails now and not at the first vote. It skips one
 // save number, which a torn save may have used. It also syncs the new salt to both slots of the sync marker, before any
 // client data is written with that salt.
-func (l *Log) writeOpened() error {
-	l.writer.Lock()
-	defer l.writer.Unlock()
-	seen, _ := l.witness.Newest() // This exceeds the log's number only if saves were lost.
-	number := max(l.number.Load(), seen) + 2
-	if err := l.write(number, nil); err != nil {
+func (l *Log) writeFirstSave() error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	seen, _ := l.marker.Newest() // This exceeds the log's number only if saves were lost.
+	number := max(l.lastSaveNumber.Load(), seen) + 2
+	if err := l.writeBatch(number, nil); err != nil {
 		return err
 	}
-	if err := errors.Join(l.witness.Note(number, l.salt), l.witness.Sync()); err != nil {
-		l.fence.Fail("record the save in", l.witness.Path(), err)
+	if err := errors.Join(l.marker.Record(number, l.salt), l.marker.Sync()); err != nil {
+		l.fence.Fail("record the save in", l.marker.Path(), err)
 	}
 	return l.fence.Check()
 }
 
 // checkSyncMarker compares the last save in the database with the sync marker. If acknowledged saves are missing, the
 // store still opens, and Load reports the loss to every group.
-func (l *Log) askWitness() error {
-	lost, err := l.witness.Judge(l.place(), l.number.Load())
+func (l *Log) checkSyncMarker() error {
+	lost, err := l.marker.CheckAndRecordLoss(l.damageLocation(), l.lastSaveNumber.Load())
 	if err != nil {
-		l.fence.Fail("record the save in", l.witness.Path(), err)
+		l.fence.Fail("record the save in", l.marker.Path(), err)
 		return err
 	}
 	if lost != nil {
-		l.lost = true
+		l.tailLost = true
 		l.options.Logger.Error("acknowledged saves are missing at the end of the log", "error", lost)
 	}
 	return nil
 }
 
 // readRequiredRecord returns a small record without its checksum. A missing record counts as damage.
-func (l *Log) read(k key) (record []byte, err error) {
+func (l *Log) readRequiredRecord(k recordKey) (record []byte, err error) {
 	value, closer, err := l.db.Get(k[:])
 	if err != nil {
 		g, kind, at, _ := parseKey(k[:])
 		if errors.Is(err, pebble.ErrNotFound) {
-			return nil, l.damaged(g, at, "record of kind %#x is missing", uint8(kind))
+			return nil, l.damagedError(g, at, "record of kind %#x is missing", uint8(kind))
 		}
 		return nil, l.readError(g, at, err)
 	}
 	defer func() { err = errors.Join(err, closer.Close()) }()
-	record, err = unseal(k[:], value)
+	record, err = verifyChecksum(k[:], value)
 	if err != nil {
 		g, kind, at, _ := parseKey(k[:])
-		return nil, l.damaged(g, at, "record of kind %#x: %w", uint8(kind), err)
+		return nil, l.damagedError(g, at, "record of kind %#x: %w", uint8(kind), err)
 	}
 	return bytes.Clone(record), nil
 }
@@ -224,29 +224,29 @@ func (l *Log) Identity() (persistentlog.Identity, error) { return l.identity, ni
 
 // SaveNumber returns the sequence number of the last durable save. Numbers increase with each save and are never
 // reused.
-func (l *Log) SaveNumber() uint64 { return l.number.Load() }
+func (l *Log) SaveNumber() uint64 { return l.lastSaveNumber.Load() }
 
 // openPebble opens the database. Some kinds of damage make Pebble panic, and openPebble converts such a panic to an
 // error.
-func openPebble(s *suspects, options *pebble.Options) (db *pebble.DB, err error) {
+func openPebble(s *damageLocator, options *pebble.Options) (db *pebble.DB, err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			err = s.withPlace(fmt.Errorf("%w: pebble panicked: %v", persistentlog.ErrDamaged, r))
+			err = s.wrapOpenError(fmt.Errorf("%w: pebble panicked: %v", persistentlog.ErrDamaged, r))
 		}
 	}()
 	db, err = pebble.Open(s.dir, options)
 	if err != nil {
-		return nil, s.withPlace(err)
+		return nil, s.wrapOpenError(err)
 	}
-	if compactions, ok := options.Experimental.CompactionScheduler.(*scheduler); ok {
-		compactions.open()
+	if compactions, ok := options.Experimental.CompactionScheduler.(*compactionScheduler); ok {
+		compactions.enable()
 	}
 	return db, nil
 }
 
-func wayOut(err error) string {
+func recoveryAdvice(err error) string {
 	if errors.Is(mapPebbleError(err), persistentlog.ErrDamaged) {
-		return storedir.DamagedWayOut
+		return storedir.DamagedAdvice
 	}
 	return ""
 }
@@ -261,7 +261,7 @@ func mapPebbleError(err error) error {
 		return err
 	case strings.Contains(err.Error(), "unknown format major version"):
 		return fmt.Errorf("%w: %w", persistentlog.ErrFormatVersion, err)
-	case pebble.IsCorruptionError(err), !refused && errors.Is(err, fs.ErrNotExist), unmarked(err):
+	case pebble.IsCorruptionError(err), !refused && errors.Is(err, fs.ErrNotExist), isUnmarkedCorruption(err):
 		return fmt.Errorf("%w: %w", persistentlog.ErrDamaged, err)
 	}
 	return err
@@ -269,7 +269,7 @@ func mapPebbleError(err error) error {
 
 // isUnmarkedCorruption reports whether err indicates a damaged database, although Pebble does not mark it as
 // corruption.
-func unmarked(err error) bool {
+func isUnmarkedCorruption(err error) bool {
 	var elsewhere pebble.ErrMissingWALRecoveryDir
 	switch {
 	// The marker file that names the manifest is missing.
@@ -285,24 +285,24 @@ func unmarked(err error) bool {
 
 // damageLocation returns the path for an error about the whole database: the manifest if it is damaged, and otherwise
 // the directory.
-func (l *Log) place() string {
-	if l.suspects != nil && l.suspects.manifest != "" {
-		return l.suspects.manifest
+func (l *Log) damageLocation() string {
+	if l.locator != nil && l.locator.badManifest != "" {
+		return l.locator.badManifest
 	}
 	return l.dir
 }
 
 // damagedError returns an ErrDamaged that includes the group and index (if nonzero), the location and recovery advice.
 // If the store has already stopped after a disk failure, it returns that failure instead.
-func (l *Log) damaged(g raft.GroupID, index raft.Index, format string, args ...any) error {
-	return l.fence.reason(storedir.Damaged(l.place(), g, index, format, args...))
+func (l *Log) damagedError(g raft.GroupID, index raft.Index, format string, args ...any) error {
+	return l.fence.rootCause(storedir.Damaged(l.damageLocation(), g, index, format, args...))
 }
 
 // readError wraps an error that Pebble returned from a read.
 func (l *Log) readError(g raft.GroupID, index raft.Index, err error) error {
 	mapped := mapPebbleError(err)
 	if errors.Is(mapped, persistentlog.ErrDamaged) {
-		return l.fence.reason(storedir.Damaged(l.suspects.place(err), g, index, "%w", firstLine{err}))
+		return l.fence.rootCause(storedir.Damaged(l.locator.locateFile(err), g, index, "%w", firstLineError{err}))
 	}
-	return l.fence.reason(fmt.Errorf("pebblelog: group %d index %d in %s: %w", g, index, l.dir, err))
+	return l.fence.rootCause(fmt.Errorf("pebblelog: group %d index %d in %s: %w", g, index, l.dir, err))
 }

@@ -27,14 +27,14 @@ func diskOptions() Options {
 	return Options{MemtableBytes: 1 << 20, CacheBytes: 1 << 20, WALPrepareBytes: -1}
 }
 
-func formatDisk(t *testing.T) string {
+func formatTempDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "a", "store")
 	require.NoError(t, Format(dir, testIdentity, diskOptions()))
 	return dir
 }
 
-func TestOpenNeverMakesAStore(t *testing.T) {
+func TestOpenNeverCreatesAStore(t *testing.T) {
 	empty := t.TempDir()
 	for _, dir := range []string{empty, filepath.Join(empty, "missing")} {
 		_, err := Open(dir, Options{})
@@ -47,8 +47,8 @@ func TestOpenNeverMakesAStore(t *testing.T) {
 	require.Empty(t, names, "Open left something behind")
 }
 
-func TestFormatHappensOnceAndOnlyInAnEmptyDirectory(t *testing.T) {
-	dir := formatDisk(t)
+func TestFormatRefusesANonEmptyDirectory(t *testing.T) {
+	dir := formatTempDir(t)
 	require.ErrorIs(t, Format(dir, testIdentity, diskOptions()), persistentlog.ErrFormatted)
 	foreign := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(foreign, "thesis.tex"), nil, 0o600))
@@ -59,12 +59,12 @@ func TestFormatHappensOnceAndOnlyInAnEmptyDirectory(t *testing.T) {
 	require.Error(t, Format(filepath.Join(foreign, "x"), persistentlog.Identity{Cluster: raft.ClusterID{1}}, diskOptions()), "no server")
 }
 
-func TestFormatDrawsAStoreIDOfItsOwn(t *testing.T) {
+func TestFormatGeneratesARandomStoreID(t *testing.T) {
 	seen := map[raft.StoreID]bool{}
 	for range 3 {
 		mem := vfs.NewMem()
 		require.NoError(t, Format(testDir, persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 2}, testOptions(mem)))
-		id, err := openMem(t, mem).Identity()
+		id, err := mustOpen(t, mem).Identity()
 		require.NoError(t, err)
 		require.False(t, id.Store.IsZero() || seen[id.Store])
 		seen[id.Store] = true
@@ -72,10 +72,10 @@ func TestFormatDrawsAStoreIDOfItsOwn(t *testing.T) {
 }
 
 // The test crashes Format before each of its file system calls in turn.
-func TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated(t *testing.T) {
+func TestFormatCanBeRepeatedAfterAPowerFailure(t *testing.T) {
 	var disks []*vfs.MemFS
 	mem := vfs.NewCrashableMem()
-	f := errorfs.Wrap(mem, oneAtATime(func(op errorfs.Op) error {
+	f := errorfs.Wrap(mem, serializedInjector(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 			disks = append(disks, mem.CrashClone(vfs.CrashCloneCfg{}))
 		}
@@ -92,34 +92,34 @@ func TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated(t *testing.T) {
 		}
 		require.ErrorIs(t, err, persistentlog.ErrNotFormatted, "call %d", i)
 		require.NoError(t, Format(testDir, testIdentity, testOptions(disk)), "call %d", i)
-		require.NoError(t, openMem(t, disk).Close())
+		require.NoError(t, mustOpen(t, disk).Close())
 	}
 	require.Less(t, stores, len(disks)/2)
 }
 
 // The test kills Format before each of its file system calls in turn, and later cuts the power of the next process.
-func TestAFormatThatWasKilledLosesNothingLater(t *testing.T) {
-	kills, err := storetest.KilledFormats(func(f vfs.FS) error { return Format(testDir, testIdentity, testOptions(f)) }, openOn)
+func TestKilledFormatDoesNotEndangerLaterSaves(t *testing.T) {
+	kills, err := storetest.KilledFormats(func(f vfs.FS) error { return Format(testDir, testIdentity, testOptions(f)) }, openLogOn)
 	require.NoError(t, err)
 	require.Greater(t, kills, 10)
 }
 
-func TestFilesAreTheOwnersAlone(t *testing.T) {
+func TestFilesAreAccessibleOnlyToTheOwner(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("mode bits say nothing on Windows")
 	}
-	dir := formatDisk(t)
+	dir := formatTempDir(t)
 	l, err := Open(dir, diskOptions())
 	require.NoError(t, err)
 	require.NoError(t, l.Save([]persistentlog.Update{newWriter(1).Update(3, 100)}))
 	require.NoError(t, l.db.Flush())
 	require.NoError(t, l.Close())
-	require.NoError(t, storetest.CheckOwnersAlone(dir))
+	require.NoError(t, storetest.CheckPrivate(dir))
 	require.NoError(t, storetest.ShareWithGroup(dir))
 	l, err = Open(dir, diskOptions())
 	require.NoError(t, err, "the owner takes back what the group was given")
 	require.NoError(t, l.Close())
-	require.NoError(t, storetest.CheckOwnersAlone(dir))
+	require.NoError(t, storetest.CheckPrivate(dir))
 	require.NoError(t, os.Chmod(dir, 0o777))
 	_, err = Open(dir, diskOptions())
 	require.ErrorContains(t, err, "chmod -R go-rwx "+dir)
@@ -130,7 +130,7 @@ func TestFilesAreTheOwnersAlone(t *testing.T) {
 }
 
 // The test runs its own binary as the second process.
-func TestASecondProcessIsRefusedAndToldWhoHasTheStore(t *testing.T) {
+func TestSecondProcessIsRefusedWithTheHoldersPID(t *testing.T) {
 	if dir := os.Getenv("PEBBLELOG_TEST_SECOND"); dir != "" {
 		_, err := Open(dir, diskOptions())
 		if errors.Is(err, persistentlog.ErrInUse) && (runtime.GOOS != "linux" || strings.Contains(err.Error(), "process "+strconv.Itoa(os.Getppid()))) {
@@ -138,10 +138,10 @@ func TestASecondProcessIsRefusedAndToldWhoHasTheStore(t *testing.T) {
 		}
 		t.Fatalf("second process: %v", err)
 	}
-	dir := formatDisk(t)
+	dir := formatTempDir(t)
 	l, err := Open(dir, diskOptions())
 	require.NoError(t, err)
-	names, err := storetest.OtherNames(dir, t.TempDir())
+	names, err := storetest.AlternativePaths(dir, t.TempDir())
 	require.NoError(t, err)
 	for _, name := range append(names, dir) { // These refused attempts must not release the lock.
 		_, err = Open(name, diskOptions())
@@ -149,7 +149,7 @@ func TestASecondProcessIsRefusedAndToldWhoHasTheStore(t *testing.T) {
 		require.ErrorContains(t, err, "this process has it open as "+dir)
 		require.ErrorIs(t, Format(name, testIdentity, diskOptions()), persistentlog.ErrFormatted, name)
 	}
-	second := exec.Command(os.Args[0], "-test.run=^TestASecondProcessIsRefusedAndToldWhoHasTheStore$")
+	second := exec.Command(os.Args[0], "-test.run=^TestSecondProcessIsRefusedWithTheHoldersPID$")
 	second.Env = append(os.Environ(), "PEBBLELOG_TEST_SECOND="+dir)
 	out, err := second.CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -160,9 +160,9 @@ func TestASecondProcessIsRefusedAndToldWhoHasTheStore(t *testing.T) {
 	require.NoError(t, l.Close())
 }
 
-func TestADirectoryThatCannotBeWrittenIsSaidToBeSo(t *testing.T) {
-	mem := freshMem(t)
-	f := errorfs.Wrap(mem, oneAtATime(func(op errorfs.Op) error {
+func TestUnwritableDirectoryIsReportedAsUnwritable(t *testing.T) {
+	mem := newFormattedDisk(t)
+	f := errorfs.Wrap(mem, serializedInjector(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 			return os.ErrPermission
 		}
@@ -172,7 +172,7 @@ func TestADirectoryThatCannotBeWrittenIsSaidToBeSo(t *testing.T) {
 	require.ErrorContains(t, err, "cannot be written")
 	require.NotErrorIs(t, err, persistentlog.ErrInUse)
 	require.NotErrorIs(t, err, persistentlog.ErrDamaged)
-	require.NoError(t, openMem(t, mem).Close(), "nothing was changed")
+	require.NoError(t, mustOpen(t, mem).Close(), "nothing was changed")
 }
 
 // editIdentity rewrites the identity file. If sealed is true, it also updates the checksum.
@@ -188,8 +188,8 @@ func editIdentity(t *testing.T, f vfs.FS, edit func(string) string, sealed bool)
 	}))
 }
 
-func TestAStoreOfALaterFormatIsRefused(t *testing.T) {
-	mem := freshMem(t)
+func TestNewerStoreFormatIsRefused(t *testing.T) {
+	mem := newFormattedDisk(t)
 	editIdentity(t, mem, func(s string) string {
 		return strings.Replace(strings.Replace(s, "version 1", "version 2", 1), "server 7", "colour blue", 1)
 	}, true)
@@ -198,9 +198,9 @@ func TestAStoreOfALaterFormatIsRefused(t *testing.T) {
 	require.NotErrorIs(t, err, persistentlog.ErrDamaged)
 }
 
-func TestADatabaseOfALaterPebbleIsRefused(t *testing.T) {
-	mem := freshMem(t)
-	dir := mem.PathJoin(testDir, pebbleName)
+func TestNewerPebbleFormatIsRefused(t *testing.T) {
+	mem := newFormattedDisk(t)
+	dir := mem.PathJoin(testDir, pebbleDirName)
 	names, err := mem.List(dir)
 	require.NoError(t, err)
 	for _, name := range names {
@@ -214,31 +214,31 @@ func TestADatabaseOfALaterPebbleIsRefused(t *testing.T) {
 	require.NotErrorIs(t, err, persistentlog.ErrDamaged)
 }
 
-func TestAnIdentityThatWasChangedIsDamage(t *testing.T) {
+func TestModifiedIdentityFileIsReportedAsDamage(t *testing.T) {
 	for name, edit := range map[string]func(string) string{
 		"other server, old checksum": func(s string) string { return strings.Replace(s, "server 7", "server 8", 1) },
 		"cut short":                  func(s string) string { return s[:len(s)/2] },
 		"empty":                      func(string) string { return "" },
 		"very long":                  func(s string) string { return strings.Repeat(s, 1000) },
 	} {
-		mem := freshMem(t)
+		mem := newFormattedDisk(t)
 		editIdentity(t, mem, edit, false)
 		_, err := Open(testDir, testOptions(mem))
 		require.ErrorIs(t, err, persistentlog.ErrDamaged, name)
 	}
-	mem := freshMem(t)
+	mem := newFormattedDisk(t)
 	editIdentity(t, mem, func(s string) string { return strings.Replace(s, "server 7", "server 8", 1) }, true)
 	_, err := Open(testDir, testOptions(mem))
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
 	require.ErrorContains(t, err, "different stores", "the checksum matches and the database says otherwise")
 }
 
-func TestSaveNumbersRiseAndAreNeverUsedTwice(t *testing.T) {
-	mem := freshMem(t)
+func TestSaveNumbersIncreaseAndAreNeverReused(t *testing.T) {
+	mem := newFormattedDisk(t)
 	w := newWriter(1)
 	seen := map[uint64]bool{}
-	for life := range 4 {
-		l := openMem(t, mem)
+	for run := range 4 {
+		l := mustOpen(t, mem)
 		before := l.SaveNumber()
 		for range 3 {
 			require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 10)}))
@@ -247,17 +247,17 @@ func TestSaveNumbersRiseAndAreNeverUsedTwice(t *testing.T) {
 			require.False(t, seen[before], "save number %d came twice", before)
 			seen[before] = true
 		}
-		if life%2 == 0 {
+		if run%2 == 0 {
 			require.NoError(t, l.Close())
 		}
 		mem = mem.CrashClone(vfs.CrashCloneCfg{})
-		if life%2 == 1 {
+		if run%2 == 1 {
 			require.NoError(t, l.Close())
 		}
 	}
 }
 
-func TestIdentityFileStaysAsItWasLaidOut(t *testing.T) {
+func TestIdentityFileMatchesTheDocumentedFormat(t *testing.T) {
 	want := "oarlock store\nversion 1\ncluster c1000000-0000-0000-0000-000000000001\nserver 7\n" +
 		"store 57000000-0000-0000-0000-000000000002\n"
 	want += "crc32c " + crcHex(want) + "\n"
@@ -273,7 +273,7 @@ func TestIdentityFileStaysAsItWasLaidOut(t *testing.T) {
 	}
 }
 
-func TestOptionsNameEverySettingThatCannotBe(t *testing.T) {
+func TestValidateNamesEveryInvalidOption(t *testing.T) {
 	require.NoError(t, Options{}.Validate())
 	err := Options{MemtableBytes: 1, CacheBytes: 1, OpenFilesMax: 1, CloseTimeout: -1}.Validate()
 	for _, name := range []string{"MemtableBytes", "CacheBytes", "OpenFilesMax", "CloseTimeout"} {
@@ -283,11 +283,11 @@ func TestOptionsNameEverySettingThatCannotBe(t *testing.T) {
 	require.ErrorContains(t, err, "CacheBytes")
 }
 
-func TestNothingIsLoggedAboveDebugInAHealthyLife(t *testing.T) {
+func TestHealthyStoreLogsOnlyDebugMessages(t *testing.T) {
 	var out bytes.Buffer
-	mem := freshMem(t)
+	mem := newFormattedDisk(t)
 	options := testOptions(mem)
-	options.Logger = warnings(&out)
+	options.Logger = newWarningLogger(&out)
 	l, err := Open(testDir, options)
 	require.NoError(t, err)
 	require.NoError(t, l.Save([]persistentlog.Update{newWriter(1).Update(1, 10)}))
@@ -298,19 +298,19 @@ func TestNothingIsLoggedAboveDebugInAHealthyLife(t *testing.T) {
 
 // Each modifying call fails once during Open. fenceFS hides the failure from Pebble, which then finds data missing.
 // Open must report the disk's error, and not damage.
-func TestADiskThatFailsWhileAStoreOpensIsNotCalledDamage(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestWriteErrorDuringOpenIsNotReportedAsDamage(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := newWriter(1)
 	for range 5 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 100)}))
 	}
-	killed := keptAll(mem)
+	killed := diskAfterKill(mem)
 	require.NoError(t, l.Close())
 	failed := 0
 	for at := int64(0); ; at++ {
 		var writes atomic.Int64
-		disk := keptAll(killed)
+		disk := diskAfterKill(killed)
 		l, err := Open(testDir, testOptions(errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && writes.Add(1)-1 == at {
 				return errDisk
@@ -324,7 +324,7 @@ func TestADiskThatFailsWhileAStoreOpensIsNotCalledDamage(t *testing.T) {
 		} else if err := l.Close(); err != nil { // The failed call belonged to Pebble's background work or to Close.
 			require.ErrorIs(t, err, errDisk, "call %d", at)
 		}
-		require.NoError(t, openMem(t, keptAll(disk)).Close(), "call %d: the store is sound", at)
+		require.NoError(t, mustOpen(t, diskAfterKill(disk)).Close(), "call %d: the store is sound", at)
 		if writes.Load() <= at {
 			break
 		}

@@ -60,7 +60,7 @@ func (o Options) withDefaults() Options {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	if o.WALPrepareBytes == 0 && o.FS == nil {
-		o.WALPrepareBytes = int(walBytes(int64(o.MemtableBytes)))
+		o.WALPrepareBytes = int(walFileBytes(int64(o.MemtableBytes)))
 	}
 	o.WALPrepareBytes = max(o.WALPrepareBytes, 0)
 	if o.FS == nil {
@@ -70,7 +70,7 @@ func (o Options) withDefaults() Options {
 }
 
 // walFileBytes returns the largest expected size of a write-ahead log file for a memtable of the given size.
-func walBytes(memtable int64) int64 { return memtable + memtable/8 }
+func walFileBytes(memtable int64) int64 { return memtable + memtable/8 }
 
 func orDefault(value, otherwise int) int {
 	if value == 0 {
@@ -115,11 +115,11 @@ func (o Options) pebbleOptions(fs vfs.FS, f *fence) *pebble.Options {
 		LBaseMaxBytes:               4 * int64(o.MemtableBytes),
 		FlushSplitBytes:             16 << 20,
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 2 },
-		Merger:                      savesMerger,
+		Merger:                      saveRangeMerger,
 		Logger:                      &pebbleLogger{fence: f, logger: o.Logger},
-		EventListener:               &pebble.EventListener{BackgroundError: f.background, DataCorruption: f.corruption},
+		EventListener:               &pebble.EventListener{BackgroundError: f.onBackgroundError, DataCorruption: f.onCorruption},
 	}
-	p.Experimental.CompactionScheduler = &scheduler{fence: f}
+	p.Experimental.CompactionScheduler = &compactionScheduler{fence: f}
 	for i := range p.TargetFileSizes {
 		p.TargetFileSizes[i] = 16 << 20
 	}

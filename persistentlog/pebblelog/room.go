@@ -10,33 +10,33 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-var _ persistentlog.Roomy = (*Log)(nil)
+var _ persistentlog.SpaceManaged = (*Log)(nil)
 
 // backgroundBytes returns the disk space that Pebble may need at any time: tables for both memtables, and one more
 // write-ahead log file.
-func (o Options) reserveWork() int64 { return 3 * int64(o.MemtableBytes) }
+func (o Options) backgroundBytes() int64 { return 3 * int64(o.MemtableBytes) }
 
-// Room implements persistentlog.Roomy.
-func (l *Log) Room() persistentlog.Room {
-	room := l.reserve.Room()
-	if room != nil {
-		l.fs.room.Store(&room)
+// Room implements persistentlog.SpaceManaged.
+func (l *Log) Room() persistentlog.SpaceManager {
+	space := l.reserve.Room()
+	if space != nil {
+		l.fs.space.Store(&space)
 	}
-	return room
+	return space
 }
 
 // reserveSizer grows the reserve along with the database. Pebble's background writes are proportional to the stored
 // data, so a small store needs only a small reserve.
-type growth struct {
-	reserve *storedir.Reserve
-	most    int64
-	holds   atomic.Int64
+type reserveSizer struct {
+	reserve     *storedir.Reserve
+	bytesMax    int64
+	storedBytes atomic.Int64
 }
 
 // newReserveSizer sizes the reserve for the files that already exist in the database directory.
-func newGrowth(f vfs.FS, dir string, reserve *storedir.Reserve, most int64) *growth {
-	g := &growth{reserve: reserve, most: most}
-	bytes := int64(2 * memtableBytesFirst)
+func newReserveSizer(f vfs.FS, dir string, reserve *storedir.Reserve, most int64) *reserveSizer {
+	g := &reserveSizer{reserve: reserve, bytesMax: most}
+	bytes := int64(2 * firstMemtableBytes)
 	names, err := f.List(dir)
 	if err != nil {
 		bytes = most // Open reports the error later.
@@ -46,13 +46,13 @@ func newGrowth(f vfs.FS, dir string, reserve *storedir.Reserve, most int64) *gro
 			bytes += info.Size()
 		}
 	}
-	g.add(bytes)
+	g.addWritten(bytes)
 	return g
 }
 
 // addWritten records that the database has grown by the given number of bytes.
-func (g *growth) add(bytes int64) {
+func (g *reserveSizer) addWritten(bytes int64) {
 	if g != nil {
-		g.reserve.SetWork(min(g.most, 3*g.holds.Add(bytes)))
+		g.reserve.SetBackgroundBytes(min(g.bytesMax, 3*g.storedBytes.Add(bytes)))
 	}
 }

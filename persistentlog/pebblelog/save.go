@@ -15,22 +15,22 @@ import (
 // Save implements persistentlog.PersistentLog. It validates all updates before it writes anything.
 func (l *Log) Save(updates []persistentlog.Update) error {
 	if len(updates) == 0 {
-		return l.usable()
+		return l.checkUsable()
 	}
-	l.writer.Lock()
-	defer l.writer.Unlock()
-	if err := l.usable(); err != nil {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.checkUsable(); err != nil {
 		return err
 	}
 	for _, u := range updates {
-		if _, err := l.load(u.Group); err != nil {
+		if _, err := l.loadGroup(u.Group); err != nil {
 			return err
 		}
 	}
-	if err := l.validate(updates); err != nil {
+	if err := l.validateUpdates(updates); err != nil {
 		return err
 	}
-	if err := l.write(l.number.Load()+1, updates); err != nil {
+	if err := l.writeBatch(l.lastSaveNumber.Load()+1, updates); err != nil {
 		return err
 	}
 	l.saves.Add(1)
@@ -42,22 +42,22 @@ func (l *Log) Save(updates []persistentlog.Update) error {
 	return nil
 }
 
-func (l *Log) validate(updates []persistentlog.Update) error {
+func (l *Log) validateUpdates(updates []persistentlog.Update) error {
 	if err := storedir.CheckReadable(updates); err != nil {
 		return err
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return persistentlog.Validate(updates, func(id raft.GroupID) *persistentlog.Spine {
+	return persistentlog.Validate(updates, func(id raft.GroupID) *persistentlog.GroupMetadata {
 		if g := l.groups[id]; g != nil {
-			return g.spine
+			return g.meta
 		}
 		return nil
 	})
 }
 
 // checkUsable returns an error if the log is closed or has stopped after a failure.
-func (l *Log) usable() error {
+func (l *Log) checkUsable() error {
 	if l.closed.Load() {
 		return fmt.Errorf("%w: %s", persistentlog.ErrClosed, l.dir)
 	}
@@ -69,17 +69,17 @@ func (l *Log) usable() error {
 //
 // The in-memory metadata changes before the batch is durable. That is safe: if the batch fails, the store stops and the
 // metadata is never read again.
-func (l *Log) write(number uint64, updates []persistentlog.Update) error {
+func (l *Log) writeBatch(number uint64, updates []persistentlog.Update) error {
 	l.batch.Reset()
-	return l.finish(number, l.build(l.batch, number, updates))
+	return l.finishBatch(number, l.buildBatch(l.batch, number, updates))
 }
 
 // finishBatch commits the current batch as the save with the given number, unless buildErr reports that building it
 // failed. The caller must hold writeMu.
-func (l *Log) finish(number uint64, built error) error {
-	if built != nil {
+func (l *Log) finishBatch(number uint64, buildErr error) error {
+	if buildErr != nil {
 		// Nothing was written, but the in-memory metadata is now ahead of the database, so the store must stop.
-		l.fence.Fail("build a batch for", l.dir, built)
+		l.fence.Fail("build a batch for", l.dir, buildErr)
 	} else if err := commitBatch(l.batch); err != nil {
 		l.fence.Fail("commit to", l.dir, err)
 	}
@@ -87,13 +87,13 @@ func (l *Log) finish(number uint64, built error) error {
 	if err := l.fence.Check(); err != nil {
 		return err
 	}
-	if err := errors.Join(l.witness.Note(number, l.salt), l.fs.used.noted()); err != nil {
-		l.fence.Fail("record the save in", l.witness.Path(), err)
+	if err := errors.Join(l.marker.Record(number, l.salt), l.fs.guard.afterSave()); err != nil {
+		l.fence.Fail("record the save in", l.marker.Path(), err)
 	}
 	if err := l.fence.Check(); err != nil {
 		return err
 	}
-	l.number.Store(number)
+	l.lastSaveNumber.Store(number)
 	return nil
 }
 
@@ -108,22 +108,22 @@ func commitBatch(batch *pebble.Batch) (err error) {
 	return batch.Commit(pebble.Sync)
 }
 
-func (l *Log) build(batch *pebble.Batch, number uint64, updates []persistentlog.Update) error {
+func (l *Log) buildBatch(batch *pebble.Batch, number uint64, updates []persistentlog.Update) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.beginBatch(batch, number); err != nil {
 		return err
 	}
-	for id, c := range l.compacted {
+	for id, c := range l.pendingCompactions {
 		if err := appendCompaction(batch, id, l.groups[id], c); err != nil {
 			return err
 		}
-		delete(l.compacted, id)
+		delete(l.pendingCompactions, id)
 	}
 	for _, u := range updates {
 		g := l.groups[u.Group]
 		if g == nil {
-			g = &group{spine: new(persistentlog.Spine)}
+			g = &groupState{meta: new(persistentlog.GroupMetadata)}
 			l.groups[u.Group] = g
 		}
 		if err := appendUpdate(batch, g, u); err != nil {
@@ -139,15 +139,15 @@ func (l *Log) beginBatch(batch *pebble.Batch, number uint64) error {
 	if err := batch.LogData(binary.LittleEndian.AppendUint32(make([]byte, 0, 4), l.salt), nil); err != nil {
 		return err
 	}
-	return mergeSaves(batch, l.number.Load(), number)
+	return appendSaveRange(batch, l.lastSaveNumber.Load(), number)
 }
 
 // appendUpdate adds one update to the batch and applies it to the group's metadata.
-func appendUpdate(batch *pebble.Batch, g *group, u persistentlog.Update) error {
+func appendUpdate(batch *pebble.Batch, g *groupState, u persistentlog.Update) error {
 	if err := appendRecords(batch, g, u); err != nil {
 		return err
 	}
-	if err := appendTruncation(batch, g.spine, u); err != nil {
+	if err := appendTruncation(batch, g.meta, u); err != nil {
 		return err
 	}
 	for _, b := range u.Blocks {
@@ -155,33 +155,33 @@ func appendUpdate(batch *pebble.Batch, g *group, u persistentlog.Update) error {
 			return err
 		}
 	}
-	g.spine.Apply(u)
+	g.meta.Apply(u)
 	if len(u.Blocks) > 0 {
 		// The term runs from this index onwards are new, because appendTruncation deleted the old ones.
 		from := u.Blocks[0].First()
-		trail := g.spine.Trail()
-		for i := len(trail) - 1; i >= 0 && trail[i].First >= from; i-- {
-			if err := setRun(batch, u.Group, trail[i]); err != nil {
+		termRuns := g.meta.TermRuns()
+		for i := len(termRuns) - 1; i >= 0 && termRuns[i].First >= from; i-- {
+			if err := setTermRun(batch, u.Group, termRuns[i]); err != nil {
 				return err
 			}
 		}
 	}
-	return setLog(batch, u.Group, g)
+	return setLogRecord(batch, u.Group, g)
 }
 
-func appendRecords(batch *pebble.Batch, g *group, u persistentlog.Update) error {
+func appendRecords(batch *pebble.Batch, g *groupState, u persistentlog.Update) error {
 	var errs [3]error
 	if u.Hard != nil {
-		errs[0] = setSealed(batch, makeKey(u.Group, kindHard, 0), wire.AppendHardState(make([]byte, 0, 32), *u.Hard))
-		g.has |= hasHard
+		errs[0] = setWithChecksum(batch, makeKey(u.Group, kindHardState, 0), wire.AppendHardState(make([]byte, 0, 32), *u.Hard))
+		g.presentRecords |= hasHardState
 	}
 	if u.Birth != nil {
-		errs[1] = setSealed(batch, makeKey(u.Group, kindBirth, 0), wire.AppendBirth(nil, *u.Birth))
-		g.has |= hasBirth
+		errs[1] = setWithChecksum(batch, makeKey(u.Group, kindBootstrap, 0), wire.AppendBirth(nil, *u.Birth))
+		g.presentRecords |= hasBootstrap
 	}
 	if u.Snapshot != nil {
-		errs[2] = setSealed(batch, makeKey(u.Group, kindSnapshot, 0), wire.AppendSnapshotMeta(nil, *u.Snapshot))
-		g.has |= hasSnapshot
+		errs[2] = setWithChecksum(batch, makeKey(u.Group, kindSnapshot, 0), wire.AppendSnapshotMeta(nil, *u.Snapshot))
+		g.presentRecords |= hasSnapshot
 	}
 	return errors.Join(errs[:]...)
 }
@@ -189,9 +189,9 @@ func appendRecords(batch *pebble.Batch, g *group, u persistentlog.Update) error 
 // appendTruncation deletes the records that the update replaces: the whole log for an installed snapshot, and otherwise
 // everything from the index of the first new block. An existing block that overlaps the new one is kept, and readers
 // ignore its replaced entries.
-func appendTruncation(batch *pebble.Batch, s *persistentlog.Spine, u persistentlog.Update) error {
+func appendTruncation(batch *pebble.Batch, s *persistentlog.GroupMetadata, u persistentlog.Update) error {
 	if u.Installed {
-		from, to := makeKey(u.Group, kindRun, 0), makeKey(u.Group, kindBlock+1, 0)
+		from, to := makeKey(u.Group, kindTermRun, 0), makeKey(u.Group, kindBlock+1, 0)
 		return batch.DeleteRange(from[:], to[:], nil)
 	}
 	if len(u.Blocks) == 0 || u.Blocks[0].First() >= s.Next() {
@@ -202,8 +202,8 @@ func appendTruncation(batch *pebble.Batch, s *persistentlog.Spine, u persistentl
 	if err := batch.DeleteRange(from[:], to[:], nil); err != nil {
 		return err
 	}
-	for _, run := range s.Trail() {
-		if k := makeKey(u.Group, kindRun, run.First); run.First >= at {
+	for _, run := range s.TermRuns() {
+		if k := makeKey(u.Group, kindTermRun, run.First); run.First >= at {
 			if err := batch.Delete(k[:], nil); err != nil {
 				return err
 			}
@@ -230,25 +230,25 @@ func appendBlock(batch *pebble.Batch, b raft.Block) error {
 	return nil
 }
 
-func setRun(batch *pebble.Batch, group raft.GroupID, run raft.TermRun) error {
-	var buf [9 + sealSize]byte
-	return setSealed(batch, makeKey(group, kindRun, run.First), appendUint64(buf[:0], uint64(run.Term)))
+func setTermRun(batch *pebble.Batch, group raft.GroupID, run raft.TermRun) error {
+	var buf [9 + checksumSize]byte
+	return setWithChecksum(batch, makeKey(group, kindTermRun, run.First), appendUint64(buf[:0], uint64(run.Term)))
 }
 
-func setLog(batch *pebble.Batch, id raft.GroupID, g *group) error {
-	var buf [logRecordSize + sealSize]byte
+func setLogRecord(batch *pebble.Batch, id raft.GroupID, g *groupState) error {
+	var buf [logRecordSize + checksumSize]byte
 	record := logRecord{
-		first: g.spine.First(), next: g.spine.Next(), commit: g.spine.Commit(), has: g.has,
-		runs: uint64(len(g.spine.Trail())), memberships: uint64(len(g.spine.Memberships())),
+		first: g.meta.First(), next: g.meta.Next(), commit: g.meta.Commit(), presentRecords: g.presentRecords,
+		termRunCount: uint64(len(g.meta.TermRuns())), membershipCount: uint64(len(g.meta.Memberships())),
 	}
-	return setSealed(batch, makeKey(id, kindLog, 0), record.append(buf[:0]))
+	return setWithChecksum(batch, makeKey(id, kindLog, 0), record.appendTo(buf[:0]))
 }
 
-func setSealed(batch *pebble.Batch, k key, record []byte) error {
-	return setBytes(batch, k, seal(k, record))
+func setWithChecksum(batch *pebble.Batch, k recordKey, record []byte) error {
+	return setBytes(batch, k, appendChecksum(k, record))
 }
 
-func setBytes(batch *pebble.Batch, k key, value []byte) error {
+func setBytes(batch *pebble.Batch, k recordKey, value []byte) error {
 	op := batch.SetDeferred(len(k), len(value))
 	copy(op.Key, k[:])
 	copy(op.Value, value)

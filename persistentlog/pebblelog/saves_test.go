@@ -20,14 +20,14 @@ import (
 )
 
 // diskAfterKill returns a copy of the disk as a killed process leaves it, with all unsynced data intact.
-func keptAll(mem *vfs.MemFS) *vfs.MemFS {
+func diskAfterKill(mem *vfs.MemFS) *vfs.MemFS {
 	return mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})
 }
 
 // listDatabaseFiles returns the names in the database directory that have the given prefix and suffix, oldest first.
-func newestNames(t *testing.T, mem *vfs.MemFS, prefix, suffix string) (dir string, names []string) {
+func listDatabaseFiles(t *testing.T, mem *vfs.MemFS, prefix, suffix string) (dir string, names []string) {
 	t.Helper()
-	dir = mem.PathJoin(testDir, pebbleName)
+	dir = mem.PathJoin(testDir, pebbleDirName)
 	all, err := mem.List(dir)
 	require.NoError(t, err)
 	slices.Sort(all)
@@ -43,26 +43,26 @@ func newestNames(t *testing.T, mem *vfs.MemFS, prefix, suffix string) (dir strin
 // The test restores an earlier manifest and its tables, which has the same effect as damage to the last edit. The table
 // with the newest vote is no longer listed, and its write-ahead log is deleted. A later write-ahead log contains the
 // save that the sync marker expects, so only the gap in the save numbers reveals the loss.
-func TestAManifestThatLostItsLastEditsBringsBackNoOlderVote(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
-	dir, _ := newestNames(t, mem, "MANIFEST-", "")
+func TestOutdatedManifestDoesNotRestoreAnOlderVote(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
+	dir, _ := listDatabaseFiles(t, mem, "MANIFEST-", "")
 	require.NoError(t, l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 3}}}))
 	require.NoError(t, l.db.Flush())
-	earlier := keptAll(mem)
+	earlier := diskAfterKill(mem)
 	require.NoError(t, l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 6, Vote: 3}}}))
 	require.NoError(t, l.db.Flush())
 	require.NoError(t, l.Save([]persistentlog.Update{newWriter(2).Update(2, 100)}))
-	killed := keptAll(mem)
+	killed := diskAfterKill(mem)
 	require.NoError(t, l.Close())
-	require.NoError(t, openMem(t, keptAll(killed)).Close(), "it is sound so far")
+	require.NoError(t, mustOpen(t, diskAfterKill(killed)).Close(), "it is sound so far")
 
-	_, logs := newestNames(t, killed, "", ".log")
+	_, logs := listDatabaseFiles(t, killed, "", ".log")
 	for _, name := range logs[:len(logs)-1] {
 		require.NoError(t, killed.Remove(killed.PathJoin(dir, name))) // Pebble would remove this file eventually.
 	}
-	_, tables := newestNames(t, earlier, "", ".sst")
-	_, manifests := newestNames(t, earlier, "MANIFEST-", "")
+	_, tables := listDatabaseFiles(t, earlier, "", ".sst")
+	_, manifests := listDatabaseFiles(t, earlier, "MANIFEST-", "")
 	for _, name := range append(tables, manifests...) {
 		file, err := earlier.Open(earlier.PathJoin(dir, name))
 		require.NoError(t, err)
@@ -77,20 +77,20 @@ func TestAManifestThatLostItsLastEditsBringsBackNoOlderVote(t *testing.T) {
 }
 
 // The test removes individual saves from a store, or changes their order.
-func TestASaveThatIsMissingInTheMiddleIsDamage(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestGapInSaveNumbersIsReportedAsDamage(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	number := l.SaveNumber()
 	batch := func(before, after uint64) {
 		b := l.db.NewBatch()
-		require.NoError(t, mergeSaves(b, before, after))
+		require.NoError(t, appendSaveRange(b, before, after))
 		require.NoError(t, b.Commit(pebble.Sync))
 		require.NoError(t, b.Close())
 	}
 	batch(number, number+1)
-	whole := keptAll(mem)
+	whole := diskAfterKill(mem)
 	batch(number+3, number+4)
-	gap := keptAll(mem)
+	gap := diskAfterKill(mem)
 	require.NoError(t, l.Close())
 	l, err := Open(testDir, testOptions(whole))
 	require.NoError(t, err)
@@ -103,14 +103,14 @@ func TestASaveThatIsMissingInTheMiddleIsDamage(t *testing.T) {
 }
 
 // The test removes or empties the newest write-ahead log file, both after a kill and after a clean Close.
-func TestALostEndOfTheLogIsNoticed(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestLossOfTheNewestWALFileIsDetected(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := newWriter(1)
 	for range 5 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 100)}))
 	}
-	killed := keptAll(mem)
+	killed := diskAfterKill(mem)
 	require.NoError(t, l.Close())
 	for name, disk := range map[string]*vfs.MemFS{"killed": killed, "closed": mem} {
 		for what, edit := range map[string]func(f *vfs.MemFS, path string) error{
@@ -119,8 +119,8 @@ func TestALostEndOfTheLogIsNoticed(t *testing.T) {
 				return editFile(f, f.PathDir(path), f.PathBase(path), func([]byte) []byte { return nil })
 			},
 		} {
-			broken := keptAll(disk)
-			dir, logs := newestNames(t, broken, "", ".log")
+			broken := diskAfterKill(disk)
+			dir, logs := listDatabaseFiles(t, broken, "", ".log")
 			require.NoError(t, edit(broken, broken.PathJoin(dir, logs[len(logs)-1])))
 			lost, err := Open(testDir, testOptions(broken))
 			require.NoError(t, err, "%s, %s", name, what)
@@ -134,30 +134,30 @@ func TestALostEndOfTheLogIsNoticed(t *testing.T) {
 
 // Two write-ahead log files are not yet flushed to tables. The test removes the older one, or truncates it between two
 // records, and so loses a vote that the newer file does not contain.
-func TestALostOlderLogIsDamage(t *testing.T) {
-	mem, gate := freshMem(t), make(chan struct{})
+func TestLossOfAnOlderWALFileIsReportedAsDamage(t *testing.T) {
+	mem, gate := newFormattedDisk(t), make(chan struct{})
 	var opened atomic.Bool
-	l := openMem(t, errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	l := mustOpen(t, errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") && opened.Load() {
 			<-gate // Block all flushes to tables.
 		}
 		return nil
 	})))
 	opened.Store(true)
-	_, before := newestNames(t, mem, "", ".log")
+	_, before := listDatabaseFiles(t, mem, "", ".log")
 	old := before[len(before)-1]
 	require.NoError(t, l.Save([]persistentlog.Update{newWriter(1).Update(1, 10)}))
-	info, err := mem.Stat(mem.PathJoin(testDir, pebbleName, old))
+	info, err := mem.Stat(mem.PathJoin(testDir, pebbleDirName, old))
 	require.NoError(t, err)
 	require.NoError(t, l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 6, Vote: 3}}}))
 	w := newWriter(2)
 	for newest := old; newest == old; { // Pebble may remove even older files during this loop.
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 30_000)}))
-		_, after := newestNames(t, mem, "", ".log")
+		_, after := listDatabaseFiles(t, mem, "", ".log")
 		newest = after[len(after)-1]
 	}
 	require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 30)}))
-	killed := keptAll(mem)
+	killed := diskAfterKill(mem)
 	close(gate)
 	require.NoError(t, l.Close())
 	for what, edit := range map[string]func(f *vfs.MemFS, dir string) error{
@@ -167,8 +167,8 @@ func TestALostOlderLogIsDamage(t *testing.T) {
 			return editFile(f, dir, old, func(b []byte) []byte { return b[:info.Size()] })
 		},
 	} {
-		broken := keptAll(killed)
-		require.NoError(t, edit(broken, broken.PathJoin(testDir, pebbleName)))
+		broken := diskAfterKill(killed)
+		require.NoError(t, edit(broken, broken.PathJoin(testDir, pebbleDirName)))
 		l, err := Open(testDir, testOptions(broken))
 		if what == "untouched" {
 			require.NoError(t, err)
@@ -181,9 +181,9 @@ func TestALostOlderLogIsDamage(t *testing.T) {
 
 // Each read call fails once while blocks are read from tables. A temporary read error must not be reported as damage,
 // because a damaged store gets replaced.
-func TestAReadThatFailsIsNotCalledDamage(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestReadErrorIsNotReportedAsDamage(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := newWriter(1)
 	for range 40 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(3, 900)}))
@@ -194,7 +194,7 @@ func TestAReadThatFailsIsNotCalledDamage(t *testing.T) {
 	for at := 0; ; at++ {
 		var reads atomic.Int64 // Pebble's background goroutines read too.
 		var armed atomic.Bool
-		disk := keptAll(mem)
+		disk := diskAfterKill(mem)
 		options := testOptions(errorfs.Wrap(disk, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if armed.Load() && op.Kind.ReadOrWrite() == errorfs.OpIsRead && reads.Add(1)-1 == int64(at) {
 				return errDisk
@@ -233,28 +233,30 @@ func TestAReadThatFailsIsNotCalledDamage(t *testing.T) {
 	require.Greater(t, failed, 5)
 }
 
-func TestRangesOfSavesAreMergedInAnyOrder(t *testing.T) {
-	k := makeKey(0, kindSaves, 0)
-	operand := func(before, number uint64) []byte { return seal(k, saves{before: before, number: number}.append(nil)) }
-	finish := func(m pebble.ValueMerger) saves {
+func TestSaveRangesMergeInAnyOrder(t *testing.T) {
+	k := makeKey(0, kindSaveRange, 0)
+	operand := func(before, number uint64) []byte {
+		return appendChecksum(k, saveRange{before: before, last: number}.appendTo(nil))
+	}
+	finish := func(m pebble.ValueMerger) saveRange {
 		b, _, err := m.Finish(true)
 		require.NoError(t, err)
-		record, err := unseal(k[:], b)
+		record, err := verifyChecksum(k[:], b)
 		require.NoError(t, err)
-		all, err := parseSaves(record)
+		all, err := parseSaveRange(record)
 		require.NoError(t, err)
 		return all
 	}
-	newer := func(values [][]byte) saves {
-		m, err := savesMerger.Merge(k[:], values[0])
+	newer := func(values [][]byte) saveRange {
+		m, err := saveRangeMerger.Merge(k[:], values[0])
 		require.NoError(t, err)
 		for _, v := range values[1:] {
 			require.NoError(t, m.MergeNewer(v))
 		}
 		return finish(m)
 	}
-	older := func(values [][]byte) saves {
-		m, err := savesMerger.Merge(k[:], values[len(values)-1])
+	older := func(values [][]byte) saveRange {
+		m, err := saveRangeMerger.Merge(k[:], values[len(values)-1])
 		require.NoError(t, err)
 		for _, v := range slices.Backward(values[:len(values)-1]) {
 			require.NoError(t, m.MergeOlder(v))
@@ -265,25 +267,25 @@ func TestRangesOfSavesAreMergedInAnyOrder(t *testing.T) {
 	flipped := append([]byte{operands[1][0] ^ 1}, operands[1][1:]...)
 	for name, c := range map[string]struct {
 		values [][]byte
-		want   saves
+		want   saveRange
 	}{
-		"all":                {operands, saves{number: 5}},
-		"a part":             {operands[1:3], saves{before: 1, number: 4}},
-		"one is missing":     {[][]byte{operands[0], operands[2], operands[3]}, saves{number: 5, gap: 1}},
-		"one is there twice": {[][]byte{operands[0], operands[1], operands[1], operands[2]}, saves{number: 4, gap: 2}},
-		"two gaps":           {[][]byte{operands[0], operands[2], operands[2]}, saves{number: 4, gap: 1}},
+		"all":                {operands, saveRange{last: 5}},
+		"a part":             {operands[1:3], saveRange{before: 1, last: 4}},
+		"one is missing":     {[][]byte{operands[0], operands[2], operands[3]}, saveRange{last: 5, gapAfter: 1}},
+		"one is there twice": {[][]byte{operands[0], operands[1], operands[1], operands[2]}, saveRange{last: 4, gapAfter: 2}},
+		"two gaps":           {[][]byte{operands[0], operands[2], operands[2]}, saveRange{last: 4, gapAfter: 1}},
 	} {
 		require.Equal(t, c.want, newer(c.values), name)
 		require.Equal(t, c.want, older(c.values), name)
-		require.Equal(t, c.want.gap == 0 && c.want.before == 0, c.want.check() == nil, name)
+		require.Equal(t, c.want.gapAfter == 0 && c.want.before == 0, c.want.checkComplete() == nil, name)
 	}
 	for name, values := range map[string][][]byte{
 		"a flipped bit in the middle": {operands[0], flipped, operands[2]},
 		"a flipped bit at the start":  {flipped, operands[2]},
 		"a flipped bit at the end":    {operands[0], flipped},
-		"another record":              {operands[0], seal(k, appendUint64(nil, 2)), operands[2]},
+		"another record":              {operands[0], appendChecksum(k, appendUint64(nil, 2)), operands[2]},
 	} {
-		require.NotZero(t, newer(values).gap, name)
-		require.NotZero(t, older(values).gap, name)
+		require.NotZero(t, newer(values).gapAfter, name)
+		require.NotZero(t, older(values).gapAfter, name)
 	}
 }

@@ -11,51 +11,51 @@ import (
 //     the compaction would crash the process.
 //   - It starts no compaction after the store has failed, because Pebble would retry that compaction forever.
 //   - It does not wake up ten times a second in an idle store, and leaves no goroutine behind if Open fails.
-type scheduler struct {
+type compactionScheduler struct {
 	fence *fence
 
-	granting sync.Mutex // held while starting compactions; lock it before mu
-	mu       sync.Mutex // never held during a call that takes Pebble's locks
-	db       pebble.DBForCompaction
-	opened   bool
-	stopped  bool
-	running  int  // running compactions, plus the slot that startWaiting has reserved
-	waiting  bool // true if Pebble was refused a compaction and may still be waiting
+	startMu sync.Mutex // held while starting compactions; lock it before mu
+	mu      sync.Mutex // never held during a call that takes Pebble's locks
+	db      pebble.DBForCompaction
+	enabled bool
+	stopped bool
+	running int  // running compactions, plus the slot that startWaiting has reserved
+	waiting bool // true if Pebble was refused a compaction and may still be waiting
 }
 
-var _ pebble.CompactionScheduler = (*scheduler)(nil)
+var _ pebble.CompactionScheduler = (*compactionScheduler)(nil)
 
 // Register is called by Pebble's Open.
-func (s *scheduler) Register(_ int, db pebble.DBForCompaction) {
+func (s *compactionScheduler) Register(_ int, db pebble.DBForCompaction) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.db = db
 }
 
 // Unregister is called by Pebble's Close. No compaction starts after it returns.
-func (s *scheduler) Unregister() {
+func (s *compactionScheduler) Unregister() {
 	s.mu.Lock()
 	s.stopped = true
 	s.mu.Unlock()
-	s.granting.Lock()
-	defer s.granting.Unlock()
+	s.startMu.Lock()
+	defer s.startMu.Unlock()
 }
 
 // enable allows compactions, and starts any that Pebble has requested so far.
-func (s *scheduler) open() {
+func (s *compactionScheduler) enable() {
 	s.mu.Lock()
-	s.opened = true
+	s.enabled = true
 	s.mu.Unlock()
-	s.grant()
+	s.startWaiting()
 }
 
 // TrySchedule is called when Pebble wants to start a compaction. After a refusal, Pebble does not ask again but waits
 // for a call to Schedule. Every refusal must therefore lead to a later grant, or level 0 would fill up until every Save
 // hangs.
-func (s *scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
+func (s *compactionScheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.room() {
+	if !s.hasFreeSlot() {
 		s.waiting = true
 		return false, nil
 	}
@@ -64,15 +64,15 @@ func (s *scheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 }
 
 // hasFreeSlot reports whether one more compaction may run. The caller must hold mu.
-func (s *scheduler) room() bool {
-	return s.opened && !s.stopped && !s.fence.Down() && s.running < s.db.GetAllowedWithoutPermission()
+func (s *compactionScheduler) hasFreeSlot() bool {
+	return s.enabled && !s.stopped && !s.fence.Failed() && s.running < s.db.GetAllowedWithoutPermission()
 }
 
 // reserveSlot reserves a slot if Pebble may be waiting for one.
-func (s *scheduler) reserve() bool {
+func (s *compactionScheduler) reserveSlot() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.waiting || !s.room() {
+	if !s.waiting || !s.hasFreeSlot() {
 		return false
 	}
 	s.running++
@@ -82,10 +82,10 @@ func (s *scheduler) reserve() bool {
 
 // startWaiting starts waiting compactions while slots are free. While it holds a reserved slot, another Pebble
 // goroutine may be refused because of that reservation. The refusal sets waiting, so the loop runs once more.
-func (s *scheduler) grant() {
-	s.granting.Lock()
-	defer s.granting.Unlock()
-	for s.reserve() {
+func (s *compactionScheduler) startWaiting() {
+	s.startMu.Lock()
+	defer s.startMu.Unlock()
+	for s.reserveSlot() {
 		waiting, _ := s.db.GetWaitingCompaction()
 		started := waiting && s.db.Schedule(compactionGrant{s})
 		s.mu.Lock()
@@ -101,16 +101,16 @@ func (s *scheduler) grant() {
 // UpdateGetAllowedWithoutPermission is called after a flush, when Pebble may have raised its limit on compactions. The
 // caller holds Pebble's locks, so a new goroutine starts the compactions. Either Unregister waits for that goroutine,
 // or the goroutine finds the scheduler stopped.
-func (s *scheduler) UpdateGetAllowedWithoutPermission() {
+func (s *compactionScheduler) UpdateGetAllowedWithoutPermission() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.waiting && s.room() {
-		go s.grant()
+	if s.waiting && s.hasFreeSlot() {
+		go s.startWaiting()
 	}
 }
 
 // compactionGrant is the permission to run one compaction.
-type compactionGrant struct{ s *scheduler }
+type compactionGrant struct{ scheduler *compactionScheduler }
 
 func (compactionGrant) Started()                                          {}
 func (compactionGrant) MeasureCPU(pebble.CompactionGoroutineKind)         {}
@@ -118,8 +118,8 @@ func (compactionGrant) CumulativeStats(pebble.CompactionGrantHandleStats) {}
 
 // Done is called when the compaction has ended.
 func (g compactionGrant) Done() {
-	g.s.mu.Lock()
-	g.s.running--
-	g.s.mu.Unlock()
-	g.s.grant()
+	g.scheduler.mu.Lock()
+	g.scheduler.running--
+	g.scheduler.mu.Unlock()
+	g.scheduler.startWaiting()
 }

@@ -11,18 +11,18 @@ import (
 
 // fakeCompactingDB requests compactions in the same way as pebble.DB: after a refusal, it makes no further request
 // until Schedule is called.
-type compactingDB struct {
-	scheduler *scheduler
-	allowed   int
-	due       int  // the number of compactions still to run
-	waiting   bool // true while waiting for a call to Schedule
-	running   []pebble.CompactionGrantHandle
-	asked     func() // called just before GetWaitingCompaction returns its result
+type fakeCompactingDB struct {
+	scheduler  *compactionScheduler
+	allowed    int
+	remaining  int  // the number of compactions still to run
+	waiting    bool // true while waiting for a call to Schedule
+	running    []pebble.CompactionGrantHandle
+	afterQuery func() // called just before GetWaitingCompaction returns its result
 }
 
 // maybeSchedule imitates what pebble.DB does after each flush and each compaction.
-func (d *compactingDB) maybeSchedule() {
-	for d.due > 0 && !d.waiting {
+func (d *fakeCompactingDB) maybeSchedule() {
+	for d.remaining > 0 && !d.waiting {
 		ok, grant := d.scheduler.TrySchedule()
 		if !ok {
 			d.waiting = true
@@ -32,41 +32,41 @@ func (d *compactingDB) maybeSchedule() {
 	}
 }
 
-func (d *compactingDB) start(grant pebble.CompactionGrantHandle) {
-	d.due--
+func (d *fakeCompactingDB) start(grant pebble.CompactionGrantHandle) {
+	d.remaining--
 	d.running = append(d.running, grant)
 }
 
 // finishOldest completes the oldest running compaction.
-func (d *compactingDB) finish() {
+func (d *fakeCompactingDB) finishOldest() {
 	grant := d.running[0]
 	d.running = d.running[1:]
 	grant.Done()
 	d.maybeSchedule()
 }
 
-func (d *compactingDB) GetAllowedWithoutPermission() int { return d.allowed }
+func (d *fakeCompactingDB) GetAllowedWithoutPermission() int { return d.allowed }
 
-func (d *compactingDB) GetWaitingCompaction() (bool, pebble.WaitingCompaction) {
-	d.waiting = d.waiting && d.due > 0
+func (d *fakeCompactingDB) GetWaitingCompaction() (bool, pebble.WaitingCompaction) {
+	d.waiting = d.waiting && d.remaining > 0
 	waiting := d.waiting
-	if asked := d.asked; asked != nil {
-		d.asked = nil
+	if asked := d.afterQuery; asked != nil {
+		d.afterQuery = nil
 		asked()
 	}
 	return waiting, pebble.WaitingCompaction{}
 }
 
-func (d *compactingDB) Schedule(grant pebble.CompactionGrantHandle) bool {
-	if d.waiting = d.waiting && d.due > 0; !d.waiting {
+func (d *fakeCompactingDB) Schedule(grant pebble.CompactionGrantHandle) bool {
+	if d.waiting = d.waiting && d.remaining > 0; !d.waiting {
 		return false
 	}
 	d.start(grant)
 	return true
 }
 
-func newCompactingDB() *compactingDB {
-	d := &compactingDB{scheduler: &scheduler{fence: newFence(slog.New(slog.DiscardHandler))}, allowed: 1}
+func newFakeCompactingDB() *fakeCompactingDB {
+	d := &fakeCompactingDB{scheduler: &compactionScheduler{fence: newFence(slog.New(slog.DiscardHandler))}, allowed: 1}
 	d.scheduler.Register(1, d)
 	return d
 }
@@ -74,40 +74,40 @@ func newCompactingDB() *compactingDB {
 // One compaction runs and another waits. The first makes the second unnecessary, so the scheduler learns that nothing
 // is waiting. At that moment, a flush on another goroutine requests a compaction, and is refused because the scheduler
 // has reserved the slot. That compaction must still start.
-func TestCompactionThatIsRefusedWhileTheSchedulerAsksForOneStarts(t *testing.T) {
-	d := newCompactingDB()
-	d.scheduler.open()
-	d.due = 2
+func TestCompactionRefusedBecauseOfAReservedSlotStartsLater(t *testing.T) {
+	d := newFakeCompactingDB()
+	d.scheduler.enable()
+	d.remaining = 2
 	d.maybeSchedule()
-	d.due = 0
-	d.asked = func() {
-		d.due = 1
+	d.remaining = 0
+	d.afterQuery = func() {
+		d.remaining = 1
 		d.maybeSchedule()
 		require.True(t, d.waiting, "this test needs a refusal")
 	}
-	d.finish()
+	d.finishOldest()
 	require.Len(t, d.running, 1)
-	require.Zero(t, d.due)
+	require.Zero(t, d.remaining)
 }
 
-func TestEveryCompactionStartsWithinWhatIsAllowed(t *testing.T) {
-	d := newCompactingDB()
-	d.due = 5
+func TestAllCompactionsRunWithinTheConcurrencyLimit(t *testing.T) {
+	d := newFakeCompactingDB()
+	d.remaining = 5
 	d.maybeSchedule()
 	require.Empty(t, d.running, "none runs before Open has succeeded")
-	d.scheduler.open()
-	for d.due > 0 || len(d.running) > 0 {
+	d.scheduler.enable()
+	for d.remaining > 0 || len(d.running) > 0 {
 		require.Len(t, d.running, 1)
-		d.finish()
+		d.finishOldest()
 	}
 }
 
 // During a long compaction, level 0 grows so much that Pebble allows a second compaction in parallel.
-func TestWaitingCompactionStartsWhenMoreAreAllowed(t *testing.T) {
+func TestWaitingCompactionStartsWhenTheLimitRises(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newCompactingDB()
-		d.scheduler.open()
-		d.due = 2
+		d := newFakeCompactingDB()
+		d.scheduler.enable()
+		d.remaining = 2
 		d.maybeSchedule()
 		require.Len(t, d.running, 1)
 		d.allowed = 2
@@ -117,17 +117,17 @@ func TestWaitingCompactionStartsWhenMoreAreAllowed(t *testing.T) {
 	})
 }
 
-func TestNoCompactionStartsInADatabaseThatIsClosedOrHasFailed(t *testing.T) {
-	for _, end := range []func(d *compactingDB){
-		func(d *compactingDB) { d.scheduler.Unregister() },
-		func(d *compactingDB) { d.scheduler.fence.Fail("write", "000001.log", pebble.ErrClosed) },
+func TestNoCompactionStartsAfterCloseOrFailure(t *testing.T) {
+	for _, end := range []func(d *fakeCompactingDB){
+		func(d *fakeCompactingDB) { d.scheduler.Unregister() },
+		func(d *fakeCompactingDB) { d.scheduler.fence.Fail("write", "000001.log", pebble.ErrClosed) },
 	} {
-		d := newCompactingDB()
-		d.scheduler.open()
-		d.due = 2
+		d := newFakeCompactingDB()
+		d.scheduler.enable()
+		d.remaining = 2
 		d.maybeSchedule()
 		end(d)
-		d.finish()
+		d.finishOldest()
 		d.scheduler.UpdateGetAllowedWithoutPermission()
 		require.Empty(t, d.running)
 	}

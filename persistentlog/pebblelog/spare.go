@@ -15,65 +15,65 @@ const (
 	// spareName is the name of the prepared file. Pebble ignores files with names that it does not know.
 	spareName = storefile.SpareWALName
 	// spareTempName is the name of that file while it is being written.
-	spareUnfinished = spareName + ".tmp"
+	spareTempName = spareName + ".tmp"
 )
 
 // walPreparer keeps one zero-filled, synced file ready to become the next write-ahead log file. Syncing a growing file,
 // even a preallocated one, must also record its new length and blocks. Syncing overwritten blocks writes only the data
 // (median for 500 bytes on an idle ext4: 82 µs instead of 153 µs). Pebble recycles its old files for the same reason,
 // but it has none at startup and its first ones are small.
-type spare struct {
-	fs      *fenceFS
-	dir     string
-	most    int64         // the maximum size of a prepared file
-	work    chan struct{} // signals that a file is needed; has a buffer of one
-	done    chan struct{} // closed when the background goroutine has exited
-	stop    chan struct{}
-	stopped sync.Once
-	pace    *storedir.Pace
+type walPreparer struct {
+	fs       *fenceFS
+	dir      string
+	bytesMax int64         // the maximum size of a prepared file
+	requests chan struct{} // signals that a file is needed; has a buffer of one
+	done     chan struct{} // closed when the background goroutine has exited
+	stop     chan struct{}
+	stopOnce sync.Once
+	pace     *storedir.Pacer
 
-	mu    sync.Mutex
-	next  int64 // the size of the next file to prepare
-	ready int64 // the size of the prepared file, or 0 if there is none
+	mu        sync.Mutex
+	nextSize  int64 // the size of the next file to prepare
+	readySize int64 // the size of the prepared file, or 0 if there is none
 }
 
 // firstMemtableBytes is the size of Pebble's first memtable after each start. Each later memtable is twice as large, up
 // to Options.MemtableBytes, and has its own write-ahead log file.
-const memtableBytesFirst = 256 << 10
+const firstMemtableBytes = 256 << 10
 
 // unpacedBytesMax is the size up to which a file is prepared at full speed, rather than at the pace of the log.
-const atOnceBytes = 1 << 20
+const unpacedBytesMax = 1 << 20
 
 // startWALPreparer adopts a prepared file that an earlier process left in dir, and starts the goroutine that prepares
 // new ones.
-func startSpare(f *fenceFS, dir string, bytes int64) *spare {
-	s := &spare{
-		fs: f, dir: dir, most: bytes, next: min(bytes, walBytes(memtableBytesFirst)),
-		work: make(chan struct{}, 1), done: make(chan struct{}), stop: make(chan struct{}), pace: storedir.NewPace(),
+func startWALPreparer(f *fenceFS, dir string, bytes int64) *walPreparer {
+	s := &walPreparer{
+		fs: f, dir: dir, bytesMax: bytes, nextSize: min(bytes, walFileBytes(firstMemtableBytes)),
+		requests: make(chan struct{}, 1), done: make(chan struct{}), stop: make(chan struct{}), pace: storedir.NewPacer(),
 	}
-	if info, err := f.FS.Stat(f.PathJoin(dir, spareName)); err == nil && info.Size() >= s.next {
-		s.ready = info.Size()
+	if info, err := f.FS.Stat(f.PathJoin(dir, spareName)); err == nil && info.Size() >= s.nextSize {
+		s.readySize = info.Size()
 	} else {
-		s.work <- struct{}{}
+		s.requests <- struct{}{}
 	}
-	go s.run()
+	go s.prepareInBackground()
 	return s
 }
 
-func (s *spare) run() {
+func (s *walPreparer) prepareInBackground() {
 	defer close(s.done)
 	for {
 		select {
 		case <-s.stop:
 			return
-		case <-s.work:
+		case <-s.requests:
 			s.mu.Lock()
-			size, ready := s.next, s.ready
+			size, ready := s.nextSize, s.readySize
 			s.mu.Unlock()
 			if ready > 0 {
 				continue
 			}
-			if err := s.make(size); err != nil {
+			if err := s.prepareFile(size); err != nil {
 				select {
 				case <-s.stop:
 					return // The log was closed in the meantime.
@@ -85,7 +85,7 @@ func (s *spare) run() {
 				continue
 			}
 			s.mu.Lock()
-			s.ready = size
+			s.readySize = size
 			s.mu.Unlock()
 		}
 	}
@@ -93,15 +93,15 @@ func (s *spare) run() {
 
 // prepareFile writes a spare file. It deliberately bypasses fenceFS: the file is not part of the store until takeFile
 // renames it, so a failure here must not stop the store.
-func (s *spare) make(size int64) (err error) {
+func (s *walPreparer) prepareFile(size int64) (err error) {
 	inner := storedir.WithoutReserve(s.fs.FS)
-	path := inner.PathJoin(s.dir, spareUnfinished)
+	path := inner.PathJoin(s.dir, spareTempName)
 	// The current file is at least half this size, so the spare is ready by the time that file is half full.
 	during := size / 4
-	if size <= atOnceBytes {
+	if size <= unpacedBytesMax {
 		during = 0
 	}
-	if s.fs.fence.Down() {
+	if s.fs.fence.Failed() {
 		return s.fs.fence.Check()
 	}
 	if err := s.pace.Prepare(inner, path, size, during, s.stop); err != nil {
@@ -112,16 +112,16 @@ func (s *spare) make(size int64) (err error) {
 
 // takeFile renames the prepared file to name and opens it for writing from the start. ok is false if no file is ready.
 // Pebble syncs the directory before it uses the file.
-func (s *spare) take(name string) (file vfs.File, ok bool) {
+func (s *walPreparer) takeFile(name string) (file vfs.File, ok bool) {
 	if s == nil {
 		return nil, false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ready == 0 {
+	if s.readySize == 0 {
 		return nil, false
 	}
-	s.ready = 0
+	s.readySize = 0
 	inner := s.fs.FS
 	file, err := inner.ReuseForWrite(inner.PathJoin(s.dir, spareName), name, walCategory)
 	if err != nil {
@@ -131,53 +131,53 @@ func (s *spare) take(name string) (file vfs.File, ok bool) {
 			s.fs.fence.logger.Warn("pebblelog: cannot remove the preallocated write-ahead log file", "path", name, "error", removed)
 		}
 	}
-	s.wake()
+	s.requestFile()
 	return file, err == nil
 }
 
-func (s *spare) wake() {
+func (s *walPreparer) requestFile() {
 	select {
-	case s.work <- struct{}{}:
+	case s.requests <- struct{}{}:
 	default:
 	}
 }
 
 // growNextSize is called before a new write-ahead log file is started. written is the number of bytes in the previous
 // file. Memtables double in size from file to file, and grow faster if a batch is large.
-func (s *spare) follows(written int64) {
+func (s *walPreparer) growNextSize(written int64) {
 	if s == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.next = min(s.most, 2*max(s.next, written))
-	if s.ready == 0 {
-		s.wake() // The last attempt to prepare a file may have failed.
+	s.nextSize = min(s.bytesMax, 2*max(s.nextSize, written))
+	if s.readySize == 0 {
+		s.requestFile() // The last attempt to prepare a file may have failed.
 	}
 }
 
 // recordWrite records that the write-ahead log has grown by the given number of bytes.
-func (s *spare) wrote(bytes int64) {
+func (s *walPreparer) recordWrite(bytes int64) {
 	if s != nil {
-		s.pace.Wrote(bytes)
+		s.pace.RecordWrite(bytes)
 	}
 }
 
 // hasFileLargerThan reports whether a prepared file is ready and is larger than size.
-func (s *spare) longerThan(size int64) bool {
+func (s *walPreparer) hasFileLargerThan(size int64) bool {
 	if s == nil {
 		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.ready > size
+	return s.readySize > size
 }
 
 // close stops the background goroutine. The next process overwrites any half-written file.
-func (s *spare) close() {
+func (s *walPreparer) close() {
 	if s == nil {
 		return
 	}
-	s.stopped.Do(func() { close(s.stop) })
+	s.stopOnce.Do(func() { close(s.stop) })
 	<-s.done
 }

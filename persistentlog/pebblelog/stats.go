@@ -23,9 +23,9 @@ type Stats struct {
 // Stats returns counters and sizes of the store. It may be called from any goroutine.
 func (l *Log) Stats() Stats {
 	s := Stats{
-		Saves: l.saves.Load(), Syncs: l.fs.syncs.Load(), SaveNumber: l.number.Load(), BytesSaved: l.savedBytes.Load(),
+		Saves: l.saves.Load(), Syncs: l.fs.syncs.Load(), SaveNumber: l.lastSaveNumber.Load(), BytesSaved: l.savedBytes.Load(),
 		BytesRead: l.readBytes.Load(), Fenced: l.fence.Check(),
-		FromReserve: l.reserve.Shorts(),
+		FromReserve: l.reserve.FullDiskWrites(),
 	}
 	if l.closed.Load() {
 		return s

@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestBytesReadAreThoseOfTheBlocksThatWereAskedForAndNoOthers(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestBytesReadCountsOnlyTheRequestedBlocks(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := newWriter(1)
 	var sizes []uint64
 	for range 30 {
@@ -22,7 +22,7 @@ func TestBytesReadAreThoseOfTheBlocksThatWereAskedForAndNoOthers(t *testing.T) {
 	require.Zero(t, l.Stats().BytesRead, "saving reads no block")
 	require.NoError(t, l.Close())
 
-	l = openMem(t, mem)
+	l = mustOpen(t, mem)
 	state, err := l.Load(1)
 	require.NoError(t, err)
 	require.Equal(t, sizes[29], l.Stats().BytesRead, "Load reads the last block and nothing else")

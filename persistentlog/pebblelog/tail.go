@@ -39,7 +39,7 @@ const (
 
 // newSalt returns a random value that marks every batch written until the next Open. A client's command may contain
 // bytes that look like a write-ahead log record, but it cannot contain the salt.
-func drawSalt() (uint32, error) {
+func newSalt() (uint32, error) {
 	var b [saltSize]byte
 	if _, err := rand.Read(b[:]); err != nil {
 		return 0, fmt.Errorf("pebblelog: generate salt: %w", err)
@@ -48,7 +48,7 @@ func drawSalt() (uint32, error) {
 }
 
 // parseSalt returns the salt from the start of a record, or 0 if the record has none.
-func saltIn(payload []byte) uint32 {
+func parseSalt(payload []byte) uint32 {
 	if len(payload) < saltEnd || payload[batchHeaderSize] != logDataKind || payload[batchHeaderSize+1] != saltSize {
 		return 0
 	}
@@ -66,7 +66,7 @@ func saltIn(payload []byte) uint32 {
 // of 0 means unknown, and then any record counts. Damage to the very last record cannot be detected this way (see
 // docs/format.md). Pebble's end-of-log marker proves nothing, because Pebble can write it after a large record that is
 // not yet synced.
-func checkTail(f vfs.FS, dir string, salt uint32) (err error) {
+func checkWALTail(f vfs.FS, dir string, salt uint32) (err error) {
 	name, number, err := newestWAL(f, dir)
 	if err != nil || name == "" {
 		return err
@@ -77,7 +77,7 @@ func checkTail(f vfs.FS, dir string, salt uint32) (err error) {
 		return fmt.Errorf("pebblelog: %s: %w", path, err)
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	s := tailScan{number: uint32(number), salt: salt, broken: -1}
+	s := walScanner{logNumber: uint32(number), salt: salt, damageOffset: -1}
 	piece := make([]byte, walBlockSize)
 	for at := int64(0); ; at += walBlockSize {
 		n, err := io.ReadFull(file, piece)
@@ -87,12 +87,12 @@ func checkTail(f vfs.FS, dir string, salt uint32) (err error) {
 		if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
 			return fmt.Errorf("pebblelog: %s: %w", path, err)
 		}
-		if begin, found := s.piece(piece[:n], at); found {
+		if begin, found := s.scanBlock(piece[:n], at); found {
 			return fmt.Errorf("%w: %s is damaged at offset %d: this is not an interrupted write, because a record "+
 				"that was saved later begins at %d%s",
-				persistentlog.ErrDamaged, path, s.broken, begin, storedir.DamagedWayOut)
+				persistentlog.ErrDamaged, path, s.damageOffset, begin, storedir.DamagedAdvice)
 		}
-		if s.ended || n < walBlockSize {
+		if s.sawEndMarker || n < walBlockSize {
 			return nil
 		}
 	}
@@ -117,32 +117,32 @@ func newestWAL(f vfs.FS, dir string) (name string, number uint64, err error) {
 }
 
 // walScanner scans the blocks of one write-ahead log file.
-type tailScan struct {
-	number uint32
-	salt   uint32 // 0 if unknown
-	broken int64  // the offset of the first unreadable chunk, or -1
-	ended  bool   // true once the end-of-log marker was found
+type walScanner struct {
+	logNumber    uint32
+	salt         uint32 // 0 if unknown
+	damageOffset int64  // the offset of the first unreadable chunk, or -1
+	sawEndMarker bool   // true once the end-of-log marker was found
 
 	// These fields hold the start of a record whose salt continues in the next block.
-	begun   []byte
-	begunAt int64
+	recordPrefix []byte
+	recordOffset int64
 }
 
 // scanBlock scans the block that starts at the given file offset. found is true if a record begins after an unreadable
 // chunk, and begin is then the offset of that record.
-func (s *tailScan) piece(b []byte, offset int64) (begin int64, found bool) {
+func (s *walScanner) scanBlock(b []byte, offset int64) (begin int64, found bool) {
 	at := 0
 	for len(b)-at >= walPlainHeader {
-		if s.broken < 0 && bytes.HasPrefix(b[at:], s.closed()) {
-			s.ended = true
+		if s.damageOffset < 0 && bytes.HasPrefix(b[at:], s.endMarker()) {
+			s.sawEndMarker = true
 			return 0, false
 		}
-		c, ok := s.chunk(b[at:])
-		if ok && s.follows(c, at, offset) {
-			return s.begunAt, true
+		c, ok := s.parseChunk(b[at:])
+		if ok && s.consumeChunk(c, at, offset) {
+			return s.recordOffset, true
 		}
 		if !ok {
-			s.begun = nil
+			s.recordPrefix = nil
 			break
 		}
 		at += c.size
@@ -151,86 +151,86 @@ func (s *tailScan) piece(b []byte, offset int64) (begin int64, found bool) {
 	if len(b) == walBlockSize && len(rest) < walSyncedHeader && len(bytes.Trim(rest, "\x00")) == 0 {
 		return 0, false // The block ends with padding, because no chunk header would fit.
 	}
-	if s.broken < 0 && len(rest) > 0 {
-		s.broken = offset + int64(at)
+	if s.damageOffset < 0 && len(rest) > 0 {
+		s.damageOffset = offset + int64(at)
 	}
-	if s.broken < 0 {
+	if s.damageOffset < 0 {
 		return 0, false
 	}
-	return s.search(b, at, offset)
+	return s.searchAfterDamage(b, at, offset)
 }
 
 // consumeChunk processes the chunk at position at of the block that starts at offset. It reports whether the chunk
 // proves that one of the store's records, starting at recordOffset, follows the unreadable chunk.
-func (s *tailScan) follows(c chunk, at int, offset int64) bool {
+func (s *walScanner) consumeChunk(c walChunk, at int, offset int64) bool {
 	switch {
-	case c.first:
-		s.begun, s.begunAt = c.payload, offset+int64(at)
-	case at == 0 && s.begun != nil:
-		s.begun = append(s.begun[:len(s.begun):len(s.begun)], c.payload...)
+	case c.startsRecord:
+		s.recordPrefix, s.recordOffset = c.payload, offset+int64(at)
+	case at == 0 && s.recordPrefix != nil:
+		s.recordPrefix = append(s.recordPrefix[:len(s.recordPrefix):len(s.recordPrefix)], c.payload...)
 	default:
 		return false
 	}
-	salt := saltIn(s.begun)
-	if len(s.begun) < saltEnd && at+c.size == walBlockSize {
-		s.begun = bytes.Clone(s.begun) // The salt continues in the next block, which reuses this buffer.
+	salt := parseSalt(s.recordPrefix)
+	if len(s.recordPrefix) < saltEnd && at+c.size == walBlockSize {
+		s.recordPrefix = bytes.Clone(s.recordPrefix) // The salt continues in the next block, which reuses this buffer.
 	} else {
-		s.begun = nil
+		s.recordPrefix = nil
 	}
-	if s.broken < 0 {
+	if s.damageOffset < 0 {
 		if salt != 0 {
 			s.salt = salt
 		}
 		return false
 	}
-	return c.first && s.salt == 0 || salt != 0 && salt == s.salt
+	return c.startsRecord && s.salt == 0 || salt != 0 && salt == s.salt
 }
 
 // searchAfterDamage looks for a record at every position after an unreadable chunk. That chunk's length cannot be
 // trusted, so the next chunk could begin anywhere. The search looks for the log number, which every chunk header
 // contains.
-func (s *tailScan) search(b []byte, from int, offset int64) (begin int64, found bool) {
-	number := binary.LittleEndian.AppendUint32(nil, s.number)
+func (s *walScanner) searchAfterDamage(b []byte, from int, offset int64) (begin int64, found bool) {
+	number := binary.LittleEndian.AppendUint32(nil, s.logNumber)
 	for at := from; at+walPlainHeader <= len(b); at++ {
 		next := bytes.Index(b[at+7:], number)
 		if next < 0 {
 			return 0, false
 		}
 		at += next
-		if c, ok := s.chunk(b[at:]); ok && s.follows(c, at, offset) {
-			return s.begunAt, true
+		if c, ok := s.parseChunk(b[at:]); ok && s.consumeChunk(c, at, offset) {
+			return s.recordOffset, true
 		}
 	}
 	return 0, false
 }
 
 // walChunk is one fragment of a write-ahead log record.
-type chunk struct {
-	size    int    // the size including the header
-	first   bool   // true if the chunk starts a record
-	payload []byte // points into the block's buffer
+type walChunk struct {
+	size         int    // the size including the header
+	startsRecord bool   // true if the chunk starts a record
+	payload      []byte // points into the block's buffer
 }
 
 // parseChunk decodes and verifies the chunk at the start of b.
-func (s *tailScan) chunk(b []byte) (c chunk, ok bool) {
+func (s *walScanner) parseChunk(b []byte) (c walChunk, ok bool) {
 	if len(b) < walPlainHeader {
-		return chunk{}, false
+		return walChunk{}, false
 	}
 	header := 0
 	switch kind := b[6]; {
 	case kind >= walPlainFull && kind <= walPlainLast:
-		header, c.first = walPlainHeader, kind <= walPlainFirst
+		header, c.startsRecord = walPlainHeader, kind <= walPlainFirst
 	case kind >= walSyncedFull && kind <= walSyncedLast:
-		header, c.first = walSyncedHeader, kind <= walSyncedFirst
+		header, c.startsRecord = walSyncedHeader, kind <= walSyncedFirst
 	default:
-		return chunk{}, false
+		return walChunk{}, false
 	}
 	c.size = header + int(binary.LittleEndian.Uint16(b[4:]))
-	if c.size > len(b) || binary.LittleEndian.Uint32(b[7:]) != s.number {
-		return chunk{}, false
+	if c.size > len(b) || binary.LittleEndian.Uint32(b[7:]) != s.logNumber {
+		return walChunk{}, false
 	}
-	if binary.LittleEndian.Uint32(b) != maskedSum(b[6:c.size]) {
-		return chunk{}, false
+	if binary.LittleEndian.Uint32(b) != maskedChecksum(b[6:c.size]) {
+		return walChunk{}, false
 	}
 	c.payload = b[header:c.size]
 	return c, true
@@ -238,6 +238,6 @@ func (s *tailScan) chunk(b []byte) (c chunk, ok bool) {
 
 // endMarker returns the bytes that Pebble writes when it closes the file: an empty chunk with the next log number and
 // no checksum.
-func (s *tailScan) closed() []byte {
-	return binary.LittleEndian.AppendUint32([]byte{6: walPlainFull}, s.number+1)
+func (s *walScanner) endMarker() []byte {
+	return binary.LittleEndian.AppendUint32([]byte{6: walPlainFull}, s.logNumber+1)
 }

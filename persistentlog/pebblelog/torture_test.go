@@ -12,18 +12,18 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/logtest"
 )
 
-// tortureTarget adapts a storetest.Victim to logtest.Victim.
-type victim struct{ *storetest.Victim }
+// tortureTarget adapts a storetest.TortureStore to logtest.TortureStore.
+type tortureTarget struct{ *storetest.TortureStore }
 
-func (v victim) Copy() (logtest.Victim, error) {
-	copied, err := v.Victim.Copy()
-	return victim{copied}, err
+func (v tortureTarget) Copy() (logtest.TortureStore, error) {
+	copied, err := v.TortureStore.Copy()
+	return tortureTarget{copied}, err
 }
 
 // See logtest.Torture for the properties that this test checks.
-func TestTorturedLogLosesNothingSilently(t *testing.T) {
-	var toll logtest.Toll
-	runs := uint64(*tortures)
+func TestRandomFaultsCauseNoSilentDataLoss(t *testing.T) {
+	var stats logtest.TortureStats
+	runs := uint64(*tortureRuns)
 	if testing.Short() {
 		runs /= 5
 	}
@@ -35,9 +35,11 @@ func TestTorturedLogLosesNothingSilently(t *testing.T) {
 			options.CloseTimeout = 10 * time.Minute
 			return Open(testDir, options)
 		}
-		one, err := logtest.Torture(func() (logtest.Victim, error) { return victim{storetest.NewVictim(freshMem(t), prepared)}, nil }, seed)
+		one, err := logtest.Torture(func() (logtest.TortureStore, error) {
+			return tortureTarget{storetest.NewTortureStore(newFormattedDisk(t), prepared)}, nil
+		}, seed)
 		require.NoError(t, err)
-		toll.Add(one)
+		stats.Add(one)
 	}
-	t.Log(toll)
+	t.Log(stats)
 }

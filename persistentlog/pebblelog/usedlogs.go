@@ -20,75 +20,75 @@ const walSuffix = ".log"
 //     are damaged, Pebble drops the table. The loss again leaves no gap unless later saves exist.
 //
 // A nil walGuard allows every operation.
-type usedLogs struct {
-	mu      sync.Mutex
-	witness *storedir.Witness // nil until Open has recorded its first save
-	kept    []string          // files whose removal is deferred, although Pebble assumes they are gone
+type walGuard struct {
+	mu       sync.Mutex
+	marker   *storedir.SyncMarker // nil until Open has recorded its first save
+	deferred []string             // files whose removal is deferred, although Pebble assumes they are gone
 
-	turns atomic.Uint64 // counts the files that were started or released
-	seen  uint64        // the value of fileChanges at the newest save; guarded by Log.writeMu
+	fileChanges       atomic.Uint64 // counts the files that were started or released
+	changesAtLastSave uint64        // the value of fileChanges at the newest save; guarded by Log.writeMu
 }
 
 // mustKeep reports whether a WAL file must not be deleted or reused. During Open, it defers the removal. Afterwards it
 // syncs the sync marker, and keeps the file if that fails.
-func (u *usedLogs) stays(path string, fence *fence) (bool, error) {
+func (u *walGuard) mustKeep(path string, fence *fence) (bool, error) {
 	if u == nil {
 		return false, nil
 	}
 	u.mu.Lock()
-	witness := u.witness
-	if witness == nil {
-		u.kept = append(u.kept, path)
+	marker := u.marker
+	if marker == nil {
+		u.deferred = append(u.deferred, path)
 	}
 	u.mu.Unlock()
-	if witness == nil {
+	if marker == nil {
 		return true, nil
 	}
-	u.turns.Add(1)
-	err := witness.Sync()
-	return err != nil || fence.Down(), err
+	u.fileChanges.Add(1)
+	err := marker.Sync()
+	return err != nil || fence.Failed(), err
 }
 
 // beforeNewFile is called before a WAL file is started. During Open no sync is needed, because the older files have
 // been flushed to tables and are also kept.
-func (u *usedLogs) begins() error {
+func (u *walGuard) beforeNewFile() error {
 	if u == nil {
 		return nil
 	}
 	u.mu.Lock()
-	witness := u.witness
+	marker := u.marker
 	u.mu.Unlock()
-	if witness == nil {
+	if marker == nil {
 		return nil
 	}
-	u.turns.Add(1)
-	return witness.Sync()
+	u.fileChanges.Add(1)
+	return marker.Sync()
 }
 
 // afterSave is called after a save is recorded in the sync marker and before it is acknowledged. A large batch gets its
 // own memtable, so Pebble may already have started a new WAL file and deleted the one that held the save. afterSave
 // syncs the marker in that case. Later file changes sync the marker themselves.
-func (u *usedLogs) noted() error {
-	turns := u.turns.Load()
-	if turns == u.seen {
+func (u *walGuard) afterSave() error {
+	turns := u.fileChanges.Load()
+	if turns == u.changesAtLastSave {
 		return nil
 	}
-	u.seen = turns
-	return u.witness.Sync()
+	u.changesAtLastSave = turns
+	return u.marker.Sync()
 }
 
 // activate sets the sync marker, and returns the files whose removal was deferred.
-func (u *usedLogs) opened(witness *storedir.Witness) (kept []string) {
+func (u *walGuard) activate(marker *storedir.SyncMarker) (kept []string) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	u.witness, kept, u.kept = witness, u.kept, nil
+	u.marker, kept, u.deferred = marker, u.deferred, nil
 	return kept
 }
 
 // removeDeferredWALs removes the WAL files that were kept during Open. The sync marker must already record the newest
 // save.
-func (l *Log) letGo() error {
-	for _, path := range l.fs.used.opened(l.witness) {
+func (l *Log) removeDeferredWALs() error {
+	for _, path := range l.fs.guard.activate(l.marker) {
 		if err := l.fs.Remove(path); err != nil {
 			return err
 		}

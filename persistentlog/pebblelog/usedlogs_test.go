@@ -18,17 +18,17 @@ import (
 // The power fails just after a new write-ahead log file is started. The saves are then only in the previous file, which
 // checkWALTail does not examine. The test truncates that file after each record. It also increments the log number in
 // each header, which Pebble reads as the end of the log.
-func TestDamageOfALogBehindWhichNothingIsSavedIsNoticed(t *testing.T) {
-	mem, gate := freshMem(t), make(chan struct{})
+func TestDamageInThePreviousWALFileIsDetected(t *testing.T) {
+	mem, gate := newFormattedDisk(t), make(chan struct{})
 	var opened atomic.Bool
-	l := openMem(t, errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+	l := mustOpen(t, errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") && opened.Load() {
 			<-gate // Block all flushes to tables.
 		}
 		return nil
 	})))
 	opened.Store(true)
-	dir := mem.PathJoin(testDir, pebbleName)
+	dir := mem.PathJoin(testDir, pebbleDirName)
 	old, number, err := newestWAL(mem, dir)
 	require.NoError(t, err)
 	w := newWriter(2)
@@ -46,7 +46,7 @@ func TestDamageOfALogBehindWhichNothingIsSavedIsNoticed(t *testing.T) {
 	require.NoError(t, l.Close())
 
 	said := func(what string, edit func(b []byte) []byte) bool {
-		broken := keptAll(left)
+		broken := diskAfterKill(left)
 		require.NoError(t, editFile(broken, dir, old, edit))
 		l, err := Open(testDir, testOptions(broken))
 		if err != nil {
@@ -60,9 +60,9 @@ func TestDamageOfALogBehindWhichNothingIsSavedIsNoticed(t *testing.T) {
 	}
 	var headers []int
 	require.False(t, said("untouched", func(b []byte) []byte {
-		s := tailScan{number: uint32(number)}
+		s := walScanner{logNumber: uint32(number)}
 		for at := 0; at < walBlockSize; {
-			c, ok := s.chunk(b[at:walBlockSize])
+			c, ok := s.parseChunk(b[at:walBlockSize])
 			if !ok {
 				break
 			}

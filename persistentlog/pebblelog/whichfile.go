@@ -28,17 +28,17 @@ const (
 
 // damageLocator finds the damaged file behind a Pebble error that names no file, or only a consequence of the damage.
 // For example, Pebble treats a partly unreadable manifest as a shorter one, and then reports missing tables.
-type suspects struct {
+type damageLocator struct {
 	fs  vfs.FS
 	dir string // the database directory
 	// badManifest is the path and offset at which the manifest was unreadable before Open. It is empty if the manifest
 	// was intact.
-	manifest string
+	badManifest string
 }
 
 // checkManifest reads the current manifest before Pebble replaces it. An unreadable end is not damage by itself,
 // because a power failure may have torn an unsynced write.
-func (s *suspects) look() error {
+func (s *damageLocator) checkManifest() error {
 	names, err := s.fs.List(s.dir)
 	if err != nil {
 		return fmt.Errorf("pebblelog: %s: %w", s.dir, mapPebbleError(err))
@@ -54,14 +54,14 @@ func (s *suspects) look() error {
 		return nil
 	}
 	path := s.fs.PathJoin(s.dir, name)
-	at, err := manifestBreak(s.fs, path)
+	at, err := findManifestDamage(s.fs, path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		s.manifest = path
+		s.badManifest = path
 	case err != nil:
 		return fmt.Errorf("pebblelog: %s: %w", path, err)
 	case at >= 0:
-		s.manifest = fmt.Sprintf("%s offset %d", path, at)
+		s.badManifest = fmt.Sprintf("%s offset %d", path, at)
 	}
 	return nil
 }
@@ -69,7 +69,7 @@ func (s *suspects) look() error {
 // findManifestDamage returns the offset of the first unreadable chunk in a manifest, or -1 if there is none. A chunk
 // header has these little-endian fields: a masked CRC32C of everything after the length (4 bytes), the payload length
 // (2) and the chunk type (1 byte, from 1 to 4).
-func manifestBreak(f vfs.FS, path string) (at int64, err error) {
+func findManifestDamage(f vfs.FS, path string) (at int64, err error) {
 	const header, kinds = 7, 4
 	file, err := f.Open(path, vfs.SequentialReadsOption)
 	if err != nil {
@@ -91,7 +91,7 @@ func manifestBreak(f vfs.FS, path string) (at int64, err error) {
 				return begin, nil
 			}
 			size := header + int(binary.LittleEndian.Uint16(b[4:]))
-			if size > len(b) || binary.LittleEndian.Uint32(b) != maskedSum(b[6:size]) {
+			if size > len(b) || binary.LittleEndian.Uint32(b) != maskedChecksum(b[6:size]) {
 				return begin, nil
 			}
 			b = b[size:]
@@ -100,19 +100,19 @@ func manifestBreak(f vfs.FS, path string) (at int64, err error) {
 }
 
 // maskedChecksum returns the checksum that Pebble stores in a chunk header.
-func maskedSum(b []byte) uint32 {
+func maskedChecksum(b []byte) uint32 {
 	crc := crc32.Checksum(b, castagnoli)
 	return (crc>>15 | crc<<17) + 0xa282ead8
 }
 
 // tableNumberPattern matches the number of a table in Pebble's error messages.
-var tableNumber = regexp.MustCompile(`\bfile (\d+)\b|\bL\d: (\d+):`)
+var tableNumberPattern = regexp.MustCompile(`\bfile (\d+)\b|\bL\d: (\d+):`)
 
 // locateFile returns the path of the file that caused err, or the database directory if the file is unknown.
-func (s *suspects) place(err error) string {
+func (s *damageLocator) locateFile(err error) string {
 	text := err.Error()
 	table := ""
-	if found := tableNumber.FindStringSubmatch(text); found != nil {
+	if found := tableNumberPattern.FindStringSubmatch(text); found != nil {
 		table = found[1] + found[2] + tableSuffix
 	}
 	names, listErr := s.fs.List(s.dir)
@@ -131,22 +131,22 @@ func (s *suspects) place(err error) string {
 	switch {
 	case table != "" && slices.Contains(names, table):
 		return s.fs.PathJoin(s.dir, table)
-	case s.manifest != "":
-		return s.manifest
+	case s.badManifest != "":
+		return s.badManifest
 	case table != "":
 		return s.fs.PathJoin(s.dir, table)
 	case !has(manifestMarker):
 		return s.fs.PathJoin(s.dir, manifestMarker+"*")
 	case !has(formatMarker):
 		return s.fs.PathJoin(s.dir, formatMarker+"*")
-	case s.badOptions(options, err):
+	case s.isOptionsFileError(options, err):
 		return s.fs.PathJoin(s.dir, options)
 	}
 	return s.dir
 }
 
 // isOptionsFileError reports whether err was caused by Pebble's OPTIONS file.
-func (s *suspects) badOptions(name string, err error) bool {
+func (s *damageLocator) isOptionsFileError(name string, err error) bool {
 	var elsewhere pebble.ErrMissingWALRecoveryDir
 	if errors.As(err, &elsewhere) || strings.Contains(err.Error(), "name from file") {
 		return true
@@ -156,21 +156,21 @@ func (s *suspects) badOptions(name string, err error) bool {
 }
 
 // firstLineError shortens a Pebble error to its first line. The other lines contain only machine-readable markers.
-type firstLine struct{ error }
+type firstLineError struct{ error }
 
-func (e firstLine) Error() string {
+func (e firstLineError) Error() string {
 	line, _, _ := strings.Cut(e.error.Error(), "\n")
 	return line
 }
 
-func (e firstLine) Unwrap() error { return e.error }
+func (e firstLineError) Unwrap() error { return e.error }
 
 // wrapOpenError adds a path to an error from opening the database: the damaged file if the error indicates damage, and
 // otherwise the directory.
-func (s *suspects) withPlace(err error) error {
+func (s *damageLocator) wrapOpenError(err error) error {
 	mapped := mapPebbleError(err)
 	if errors.Is(mapped, persistentlog.ErrDamaged) {
-		return fmt.Errorf("pebblelog: %s: %w%s", s.place(err), firstLine{mapped}, wayOut(err))
+		return fmt.Errorf("pebblelog: %s: %w%s", s.locateFile(err), firstLineError{mapped}, recoveryAdvice(err))
 	}
 	return fmt.Errorf("pebblelog: %s: %w", s.dir, mapped)
 }

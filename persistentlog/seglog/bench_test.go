@@ -15,7 +15,7 @@ import (
 func BenchmarkSave(b *testing.B) {
 	for _, count := range []int{1, 16, 256} {
 		b.Run(fmt.Sprint(count), func(b *testing.B) {
-			dir := formatDisk(b, Options{})
+			dir := formatTempDir(b, Options{})
 			l, err := Open(dir, Options{})
 			require.NoError(b, err)
 			w := storetest.NewWriter(1)
@@ -33,8 +33,8 @@ func BenchmarkSave(b *testing.B) {
 }
 
 // The in-memory file is extended in advance, so that its growth does not count as an allocation.
-func TestASaveAllocatesNothingForItsBlocks(t *testing.T) {
-	dir := formatDisk(t, Options{SegmentBytes: 8 << 20})
+func TestSaveDoesNotAllocateForBlocks(t *testing.T) {
+	dir := formatTempDir(t, Options{SegmentBytes: 8 << 20})
 	l, err := Open(dir, Options{SegmentBytes: 8 << 20, PrepareSegments: -1})
 	require.NoError(t, err)
 	w := storetest.NewWriter(1)

@@ -21,9 +21,9 @@ func snapshotAndCompact(t *testing.T, l *Log, w *storetest.Writer) {
 	require.NoError(t, l.Compact(w.Group, at))
 }
 
-func TestOldSegmentsAreUsedAgainWhenTheirGroupsHaveCompacted(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestOldSegmentsAreReusedAfterCompaction(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := storetest.NewWriter(1)
 	most := 0
 	for i := range 400 {
@@ -35,21 +35,21 @@ func TestOldSegmentsAreUsedAgainWhenTheirGroupsHaveCompacted(t *testing.T) {
 	}
 	require.LessOrEqual(t, most, 4)
 	require.Zero(t, l.Stats().BytesMoved, "nothing had to be moved")
-	require.Greater(t, l.head().number, uint64(20))
-	names, err := mem.List(l.segments)
+	require.Greater(t, l.newestSegment().number, uint64(20))
+	names, err := mem.List(l.segmentDir)
 	require.NoError(t, err)
 	require.LessOrEqual(t, len(names), most+sparesMax)
 	require.NoError(t, l.Close())
-	l = openMem(t, mem)
+	l = mustOpen(t, mem)
 	state, err := l.Load(1)
 	require.NoError(t, err)
 	require.Equal(t, w.Chain, state.Chain)
 }
 
 // One group is written once and never compacted. Two other groups are written and compacted continuously.
-func TestAGroupThatNeverCompactsDoesNotPinEverything(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestIdleGroupDoesNotPreventSegmentReuse(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	cold, hot, odd := storetest.NewWriter(1), storetest.NewWriter(2), storetest.NewWriter(3)
 	for range 20 {
 		require.NoError(t, l.Save([]persistentlog.Update{cold.Update(3, 1000)}))
@@ -68,16 +68,16 @@ func TestAGroupThatNeverCompactsDoesNotPinEverything(t *testing.T) {
 		}
 		if i%150 == 149 {
 			require.NoError(t, l.Close())
-			l = openMem(t, mem)
+			l = mustOpen(t, mem)
 		}
 		most = max(most, l.Stats().UsedBytes)
 	}
 	require.Less(t, most, int64(10*segmentBytesMin))
-	require.Greater(t, l.files[0].number, uint64(10), "the first segments are still there")
+	require.Greater(t, l.segments[0].number, uint64(10), "the first segments are still there")
 	after, err := l.Blocks(1, 1, cold.Next, 1<<30)
 	require.NoError(t, err)
-	require.Equal(t, entries(before), entries(after))
-	crashed := openMem(t, mem.CrashClone(vfs.CrashCloneCfg{}))
+	require.Equal(t, formatEntries(before), formatEntries(after))
+	crashed := mustOpen(t, mem.CrashClone(vfs.CrashCloneCfg{}))
 	for _, w := range []*storetest.Writer{cold, hot, odd} {
 		state, err := crashed.Load(w.Group)
 		require.NoError(t, err)
@@ -89,17 +89,17 @@ func TestAGroupThatNeverCompactsDoesNotPinEverything(t *testing.T) {
 }
 
 // The test damages a block that the cleaner would otherwise copy.
-func TestABlockThatDoesNotReadIsNotMovedAndStaysDamaged(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestCleanerDoesNotCopyADamagedBlock(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	cold, hot := storetest.NewWriter(1), storetest.NewWriter(2)
 	require.NoError(t, l.Save([]persistentlog.Update{cold.Update(3, 1000)}))
-	at := l.groups[1].index.parts[0].places[0].offset
-	first := l.head().path
+	at := l.groups[1].index.runs[0].blocks[0].offset
+	first := l.newestSegment().path
 	require.NoError(t, l.Close())
 	file, err := mem.OpenReadWrite(first, vfs.WriteCategoryUnspecified)
 	require.NoError(t, err)
-	l = openMem(t, mem)
+	l = mustOpen(t, mem)
 	for i := range 300 {
 		if i == 40 { // By now the block's segment is sealed.
 			_, err = file.WriteAt([]byte("decay"), int64(at)+500)
@@ -118,31 +118,31 @@ func TestABlockThatDoesNotReadIsNotMovedAndStaysDamaged(t *testing.T) {
 }
 
 // A read stays in progress while its segment loses its last live block.
-func TestASegmentIsNotTakenFromItsReaders(t *testing.T) {
-	l := openMem(t, freshMem(t))
+func TestSegmentIsNotRecycledDuringARead(t *testing.T) {
+	l := mustOpen(t, newFormattedDisk(t))
 	w := storetest.NewWriter(1)
 	require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 2000)}))
 	l.mu.Lock()
-	read := reading{log: l, id: 1, trail: []raft.TermRun{{First: 1, Term: 1}}}
-	read.add(&l.groups[1].index, 1, 3, 3, 1<<20)
+	read := blockReader{log: l, id: 1, termRuns: []raft.TermRun{{First: 1, Term: 1}}}
+	read.locateBlocks(&l.groups[1].index, 1, 3, 3, 1<<20)
 	l.mu.Unlock()
 	for range 100 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 2000)}))
 		snapshotAndCompact(t, l, w)
 	}
-	require.Equal(t, uint64(1), l.files[0].number)
-	blocks, err := read.blocks(1, 3, 1<<20)
+	require.Equal(t, uint64(1), l.segments[0].number)
+	blocks, err := read.readBlocks(1, 3, 1<<20)
 	require.NoError(t, err)
 	require.Len(t, blocks, 1)
-	read.done()
+	read.releaseSegments()
 	require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 2000)}))
-	require.Greater(t, l.files[0].number, uint64(1))
+	require.Greater(t, l.segments[0].number, uint64(1))
 }
 
 // Two saves copy two blocks each. The test then reads those blocks together with the block that the first save
 // appended, so the file offsets are out of order.
-func TestAMovedBlockBehindTheOneThatFollowsItIsRead(t *testing.T) {
-	options := testOptions(freshMem(t))
+func TestBlocksStoredOutOfOrderCanBeRead(t *testing.T) {
+	options := testOptions(newFormattedDisk(t))
 	options.SegmentBytes = 1 << 20
 	l, err := Open(storetest.Dir, options)
 	require.NoError(t, err)
@@ -150,13 +150,13 @@ func TestAMovedBlockBehindTheOneThatFollowsItIsRead(t *testing.T) {
 	for range 4 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 40<<10)}))
 	}
-	l.writer.Lock()
+	l.writeMu.Lock()
 	require.NoError(t, l.rotate())
-	l.writer.Unlock()
+	l.writeMu.Unlock()
 	for range 2 {
-		l.writer.Lock()
-		l.clean.victim, l.clean.groups = l.files[0], []raft.GroupID{1}
-		l.writer.Unlock()
+		l.writeMu.Lock()
+		l.cleaner.victim, l.cleaner.remainingGroups = l.segments[0], []raft.GroupID{1}
+		l.writeMu.Unlock()
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 100)}))
 	}
 	require.Greater(t, l.Stats().BytesMoved, uint64(160<<10))
@@ -165,6 +165,6 @@ func TestAMovedBlockBehindTheOneThatFollowsItIsRead(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, blocks, int(to-1))
 	}
-	require.Len(t, l.files, 1, "the old segment has gone")
+	require.Len(t, l.segments, 1, "the old segment has gone")
 	require.NoError(t, l.Close())
 }

@@ -23,7 +23,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // testOptions uses the smallest segment size, so that tests create many segments.
 func testOptions(f vfs.FS) Options { return Options{FS: f, SegmentBytes: segmentBytesMin} }
 
-var formatted = sync.OnceValues(func() (*vfs.MemFS, error) {
+var formattedTemplate = sync.OnceValues(func() (*vfs.MemFS, error) {
 	mem := vfs.NewCrashableMem()
 	return mem, Format(storetest.Dir, storetest.Identity, testOptions(mem))
 })
@@ -32,21 +32,21 @@ var formatted = sync.OnceValues(func() (*vfs.MemFS, error) {
 type memStore struct{ *storetest.Store }
 
 func newMemStore() (logtest.Store, error) {
-	mem, err := formatted()
+	mem, err := formattedTemplate()
 	if err != nil {
 		return nil, err
 	}
-	return memStore{storetest.New(mem, openOn)}, nil
+	return memStore{storetest.New(mem, openLogOn)}, nil
 }
 
-func openOn(f vfs.FS) (persistentlog.PersistentLog, error) {
+func openLogOn(f vfs.FS) (persistentlog.PersistentLog, error) {
 	return Open(storetest.Dir, testOptions(f))
 }
 
 // Damage corrupts the used part of the newest segment.
 func (s memStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 	rng := rand.New(rand.NewPCG(seed, 2))
-	return true, editNewest(s.Mem, func(b []byte) []byte {
+	return true, editNewestSegment(s.Mem, func(b []byte) []byte {
 		switch kind {
 		case logtest.FlippedBit:
 			b[rng.IntN(len(b))] ^= 1 << rng.IntN(8)
@@ -73,13 +73,13 @@ func (s memStore) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 	})
 }
 
-func TestSegmentLogKeepsEveryPromiseOfTheInterface(t *testing.T) {
+func TestSegmentLogPassesTheConformanceSuite(t *testing.T) {
 	logtest.Subtests(t, newMemStore)
 }
 
 // segmentNames returns the names of the segment files, oldest first.
 func segmentNames(f vfs.FS) ([]string, error) {
-	all, err := f.List(f.PathJoin(storetest.Dir, segmentsName))
+	all, err := f.List(f.PathJoin(storetest.Dir, segmentDirName))
 	var names []string
 	for _, name := range all {
 		if strings.HasSuffix(name, segmentSuffix) {
@@ -89,12 +89,12 @@ func segmentNames(f vfs.FS) ([]string, error) {
 	return names, err
 }
 
-func editNewest(f vfs.FS, edit func([]byte) []byte) error {
+func editNewestSegment(f vfs.FS, edit func([]byte) []byte) error {
 	names, err := segmentNames(f)
 	if err != nil {
 		return err
 	}
-	return editFile(f, f.PathJoin(storetest.Dir, segmentsName), names[len(names)-1], edit)
+	return editFile(f, f.PathJoin(storetest.Dir, segmentDirName), names[len(names)-1], edit)
 }
 
 func editFile(f vfs.FS, dir, name string, edit func([]byte) []byte) error {
@@ -114,7 +114,7 @@ func readFile(f vfs.FS, path string) ([]byte, error) {
 	return b, errors.Join(err, file.Close())
 }
 
-func openMem(t testing.TB, mem vfs.FS) *Log {
+func mustOpen(t testing.TB, mem vfs.FS) *Log {
 	t.Helper()
 	l, err := Open(storetest.Dir, testOptions(mem))
 	require.NoError(t, err)
@@ -123,9 +123,9 @@ func openMem(t testing.TB, mem vfs.FS) *Log {
 }
 
 // newFormattedDisk returns a private in-memory disk that contains an empty store.
-func freshMem(t testing.TB) *vfs.MemFS {
+func newFormattedDisk(t testing.TB) *vfs.MemFS {
 	t.Helper()
-	mem, err := formatted()
+	mem, err := formattedTemplate()
 	require.NoError(t, err)
 	return mem.CrashClone(vfs.CrashCloneCfg{})
 }

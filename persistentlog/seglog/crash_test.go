@@ -15,14 +15,14 @@ import (
 )
 
 var (
-	tortures  = flag.Int("tortures", 200, "how many random histories the tests of this package run")
-	firstSeed = flag.Uint64("seed", 0, "the seed of the first random history")
+	tortureRuns = flag.Int("tortures", 200, "how many random histories the tests of this package run")
+	firstSeed   = flag.Uint64("seed", 0, "the seed of the first random history")
 )
 
 // The test cuts the power before a random file system call, and keeps a random part of the unsynced data. It then
 // reopens the store and continues the same workload, twice more.
-func TestRandomCrashesLoseNothingThatWasPromised(t *testing.T) {
-	runs := uint64(*tortures)
+func TestRandomCrashesLoseNoAcknowledgedSave(t *testing.T) {
+	runs := uint64(*tortureRuns)
 	if testing.Short() {
 		runs = max(1, runs/5)
 	}
@@ -33,40 +33,40 @@ func TestRandomCrashesLoseNothingThatWasPromised(t *testing.T) {
 			options.SegmentBytes <<= seed % 3       // In the other runs, segments double in size.
 			return Open(storetest.Dir, options)
 		}
-		require.NoError(t, storetest.Torture(freshMem(t), seed, prepared, openOn))
+		require.NoError(t, storetest.Torture(newFormattedDisk(t), seed, prepared, openLogOn))
 	}
 }
 
 // The test opens, writes, compacts and closes a store. In each run, a different file system call fails once, and all
 // later calls succeed.
-func TestEveryFailedCallFencesAndIsNeverReportedAsSaved(t *testing.T) {
-	base := freshMem(t)
-	life := func(at int) int {
-		calls, err := storetest.LifeWithFailure(base.CrashClone(vfs.CrashCloneCfg{}), at, openOn, openOn,
+func TestAnyFailedFileSystemCallStopsTheStore(t *testing.T) {
+	base := newFormattedDisk(t)
+	run := func(at int) int {
+		calls, err := storetest.RunWithFailure(base.CrashClone(vfs.CrashCloneCfg{}), at, openLogOn, openLogOn,
 			func(persistentlog.PersistentLog) error { return nil })
 		require.NoError(t, err)
 		return calls
 	}
-	total := life(-1)
+	total := run(-1)
 	require.Greater(t, total, 100)
 	step := 1
 	if testing.Short() {
 		step = 7
 	}
 	for at := 0; at < total; at += step {
-		life(at)
+		run(at)
 	}
 }
 
 // A process is killed while its newest save is only in the page cache. The test then cuts the power at each sync of the
 // next Open, and keeps some pages of that save and of the batch after it.
-func TestPowerThatGoesWhileAnUncleanEndIsWrittenAgainIsNoDamage(t *testing.T) {
+func TestPowerFailureDuringRecoveryDoesNotDamageTheStore(t *testing.T) {
 	for seed := range uint64(40) {
-		mem := freshMem(t)
+		mem := newFormattedDisk(t)
 		w := storetest.NewWriter(1)
 		fail, opening := false, false
 		var left []*vfs.MemFS
-		f := errorfs.Wrap(mem, storetest.OneAtATime(func(op errorfs.Op) error {
+		f := errorfs.Wrap(mem, storetest.SerializedInjector(func(op errorfs.Op) error {
 			switch {
 			case op.Kind != errorfs.OpFileSyncData || !strings.HasSuffix(op.Path, segmentSuffix):
 			case fail:
@@ -76,14 +76,14 @@ func TestPowerThatGoesWhileAnUncleanEndIsWrittenAgainIsNoDamage(t *testing.T) {
 			}
 			return nil
 		}))
-		l := openMem(t, f)
+		l := mustOpen(t, f)
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 100)}))
 		acknowledged := w.Next
 		fail = true
 		require.ErrorIs(t, l.Save([]persistentlog.Update{w.Update(1, 20_000)}), persistentlog.ErrFenced)
 		require.NoError(t, l.Close())
 		fail, opening = false, true
-		require.NoError(t, openMem(t, f).Close())
+		require.NoError(t, mustOpen(t, f).Close())
 		require.NotEmpty(t, left)
 		for _, disk := range left {
 			l, err := Open(storetest.Dir, testOptions(disk))

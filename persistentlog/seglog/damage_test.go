@@ -20,7 +20,7 @@ import (
 )
 
 // dumpStore returns the store's whole contents as text. If the disk itself works, any error matches ErrDamaged.
-func storedText(f vfs.FS) (string, error) {
+func dumpStore(f vfs.FS) (string, error) {
 	l, err := Open(storetest.Dir, testOptions(f))
 	if err != nil {
 		return "", err
@@ -44,28 +44,28 @@ func storedText(f vfs.FS) (string, error) {
 		if readErr != nil {
 			return "", readErr
 		}
-		text += entries(blocks)
+		text += formatEntries(blocks)
 	}
 	return text, err
 }
 
 // writeSmallStore saves every kind of record and returns the disk as a killed process would leave it. The store has
 // several segments if segments is true, and otherwise one.
-func smallStore(t *testing.T, segments bool) *vfs.MemFS {
+func writeSmallStore(t *testing.T, segments bool) *vfs.MemFS {
 	t.Helper()
-	mem := freshMem(t)
-	l := openMem(t, mem)
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	size := 10
 	if segments {
 		size = 9000
 	}
 	one, two := storetest.NewWriter(1), storetest.NewWriter(2)
-	birth := raft.Birth{Membership: raft.Membership{Voters: []raft.Member{{ID: 1, Store: storetest.Identity.Store, Address: "a:1"}}}}
+	bootstrap := raft.Birth{Membership: raft.Membership{Voters: []raft.Member{{ID: 1, Store: storetest.Identity.Store, Address: "a:1"}}}}
 	for i := range 8 {
 		updates := []persistentlog.Update{one.Update(2, size), two.Update(1, size/2)}
 		updates[0].Hard = &raft.HardState{Term: 1, Vote: 1}
 		if i == 0 {
-			updates[0].Birth = &birth
+			updates[0].Birth = &bootstrap
 		}
 		require.NoError(t, l.Save(updates))
 		if i == 5 {
@@ -86,19 +86,19 @@ func storeFiles(t *testing.T, mem *vfs.MemFS) (dirs, names []string) {
 	segments, err := segmentNames(mem)
 	require.NoError(t, err)
 	for _, name := range segments {
-		dirs, names = append(dirs, mem.PathJoin(storetest.Dir, segmentsName)), append(names, name)
+		dirs, names = append(dirs, mem.PathJoin(storetest.Dir, segmentDirName)), append(names, name)
 	}
-	for _, name := range []string{storedir.IdentityName, storedir.WitnessName} {
+	for _, name := range []string{storedir.IdentityName, storedir.SyncMarkerName} {
 		dirs, names = append(dirs, storetest.Dir), append(names, name)
 	}
 	return dirs, names
 }
 
 // The test flips every bit of a store with one segment, and a sample of the bits of a store with several.
-func TestEverySingleFlippedBitIsHarmlessOrNoticed(t *testing.T) {
+func TestEveryFlippedBitIsHarmlessOrDetected(t *testing.T) {
 	for _, segments := range []bool{false, true} {
-		mem := smallStore(t, segments)
-		want, err := storedText(mem.CrashClone(vfs.CrashCloneCfg{}))
+		mem := writeSmallStore(t, segments)
+		want, err := dumpStore(mem.CrashClone(vfs.CrashCloneCfg{}))
 		require.NoError(t, err)
 		dirs, names := storeFiles(t, mem)
 		rng := rand.New(rand.NewPCG(*firstSeed, 5))
@@ -110,7 +110,7 @@ func TestEverySingleFlippedBitIsHarmlessOrNoticed(t *testing.T) {
 			if segments {
 				step = 61
 			}
-			if *tortures < 1000 { // Short runs test only a sample of the bits.
+			if *tortureRuns < 1000 { // Short runs test only a sample of the bits.
 				step = 61 * step
 			}
 			for bit := rng.IntN(step); bit < 8*len(content); bit += 1 + rng.IntN(2*step-1) {
@@ -119,7 +119,7 @@ func TestEverySingleFlippedBitIsHarmlessOrNoticed(t *testing.T) {
 					b[bit/8] ^= 1 << (bit % 8)
 					return b
 				}))
-				switch got, err := storedText(broken); {
+				switch got, err := dumpStore(broken); {
 				case errors.Is(err, persistentlog.ErrDamaged):
 					noticed++
 				case err != nil:
@@ -136,14 +136,14 @@ func TestEverySingleFlippedBitIsHarmlessOrNoticed(t *testing.T) {
 }
 
 // The test modifies the only segment of a store that contains ten saves.
-func TestDamageIsNamed(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestOpenDistinguishesDamageFromTornWrites(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := storetest.NewWriter(1)
 	var ends []int
 	for range 10 {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 600)}))
-		ends = append(ends, int(l.head().used))
+		ends = append(ends, int(l.newestSegment().usedBytes))
 	}
 	killed := mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})
 	stale := mem.CrashClone(vfs.CrashCloneCfg{}) // In this copy, the sync marker is out of date.
@@ -165,7 +165,7 @@ func TestDamageIsNamed(t *testing.T) {
 		{"a later version", killed, func(b []byte) []byte {
 			h, err := parseHeader(b)
 			require.NoError(t, err)
-			h.put(b)
+			h.encode(b)
 			b[7]++
 			return b
 		}, persistentlog.ErrDamaged, "checksum", 0},
@@ -180,14 +180,14 @@ func TestDamageIsNamed(t *testing.T) {
 			return slices.Concat(b[:ends[5]], b[ends[4]:ends[5]])
 		}, persistentlog.ErrTailLost, "", 0},
 		// With an outdated sync marker, nothing reveals that the log was once longer.
-		{"the last save torn off, the witness stale", stale, flip(ends[9] - 100), nil, "", 19},
+		{"the last save torn off, the sync marker stale", stale, flip(ends[9] - 100), nil, "", 19},
 		{"garbage behind the last save", killed, func(b []byte) []byte { return append(b, "torn write of a save, and more of it"...) }, nil, "", 21},
 		{"zeros behind the last save", killed, func(b []byte) []byte { return append(b, make([]byte, 5000)...) }, nil, "", 21},
 	} {
 		disk := c.disk.CrashClone(vfs.CrashCloneCfg{})
-		require.NoError(t, editNewest(disk, c.edit), c.name)
+		require.NoError(t, editNewestSegment(disk, c.edit), c.name)
 		if errors.Is(c.want, persistentlog.ErrTailLost) {
-			staysLost(t, disk, c.name)
+			requireLossIsPermanent(t, disk, c.name)
 			continue
 		}
 		l, err := Open(storetest.Dir, testOptions(disk))
@@ -205,7 +205,7 @@ func TestDamageIsNamed(t *testing.T) {
 		// A new save overwrites the torn end, and must survive another crash.
 		more := &storetest.Writer{Group: 1, Next: state.Next, Term: 1, Chain: state.Chain}
 		require.NoError(t, l.Save([]persistentlog.Update{more.Update(1, 10)}), c.name)
-		again := openMem(t, disk.CrashClone(vfs.CrashCloneCfg{}))
+		again := mustOpen(t, disk.CrashClone(vfs.CrashCloneCfg{}))
 		state, err = again.Load(1)
 		require.NoError(t, err, c.name)
 		require.Equal(t, more.Next, state.Next, c.name)
@@ -215,10 +215,10 @@ func TestDamageIsNamed(t *testing.T) {
 
 // requireLossIsPermanent checks a store that has lost the end of its log. The store must report the loss for every
 // group, even an unknown one, after every restart or power failure and regardless of later saves.
-func staysLost(t *testing.T, disk *vfs.MemFS, name string) {
+func requireLossIsPermanent(t *testing.T, disk *vfs.MemFS, name string) {
 	t.Helper()
 	var text bytes.Buffer
-	for life := range 4 {
+	for run := range 4 {
 		options := testOptions(disk)
 		options.Logger = slog.New(slog.NewTextHandler(&text, nil))
 		l, err := Open(storetest.Dir, options)
@@ -227,13 +227,13 @@ func staysLost(t *testing.T, disk *vfs.MemFS, name string) {
 		for _, id := range []raft.GroupID{1, 77} {
 			state, err := l.Load(id)
 			require.NoError(t, err, name)
-			require.True(t, state.Hard.Lost, "%s: group %d, life %d", name, id, life)
+			require.True(t, state.Hard.Lost, "%s: group %d, run %d", name, id, run)
 		}
 		for term := range raft.Term(20) {
-			require.NoError(t, l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 100 + 20*raft.Term(life) + term, Lost: true}}}), name)
+			require.NoError(t, l.Save([]persistentlog.Update{{Group: 1, Hard: &raft.HardState{Term: 100 + 20*raft.Term(run) + term, Lost: true}}}), name)
 		}
 		require.NoError(t, l.Close(), name)
-		if life == 1 {
+		if run == 1 {
 			disk = crashed
 		}
 	}
@@ -242,8 +242,8 @@ func staysLost(t *testing.T, disk *vfs.MemFS, name string) {
 }
 
 // The test removes each file of a store with several segments in turn.
-func TestAMissingFileIsDamage(t *testing.T) {
-	mem := smallStore(t, true)
+func TestMissingFileIsReportedAsDamage(t *testing.T) {
+	mem := writeSmallStore(t, true)
 	dirs, names := storeFiles(t, mem)
 	require.Greater(t, len(names), 5)
 	for i, name := range names {
@@ -255,35 +255,35 @@ func TestAMissingFileIsDamage(t *testing.T) {
 }
 
 // The test replaces a store's files with files from another store, or with older versions of the same files.
-func TestAFileOfAnotherStoreOrTimeIsDamage(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestForeignOrOutdatedFileIsReportedAsDamage(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := storetest.NewWriter(1)
 	require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 600)}))
-	older, err := readFile(mem, l.head().path)
+	older, err := readFile(mem, l.newestSegment().path)
 	require.NoError(t, err)
 	require.NoError(t, l.Save([]persistentlog.Update{w.Update(2, 600)}))
 	require.NoError(t, l.Close())
 	rolled := mem.CrashClone(vfs.CrashCloneCfg{})
-	require.NoError(t, editNewest(rolled, func([]byte) []byte { return older }))
-	staysLost(t, rolled, "an earlier moment")
+	require.NoError(t, editNewestSegment(rolled, func([]byte) []byte { return older }))
+	requireLossIsPermanent(t, rolled, "an earlier moment")
 
 	other := vfs.NewCrashableMem()
 	identity := storetest.Identity
 	identity.Store[0]++
 	require.NoError(t, Format(storetest.Dir, identity, testOptions(other)))
-	foreign, err := readFile(other, other.PathJoin(storetest.Dir, segmentsName, segmentName(1)))
+	foreign, err := readFile(other, other.PathJoin(storetest.Dir, segmentDirName, segmentName(1)))
 	require.NoError(t, err)
 	mixed := mem.CrashClone(vfs.CrashCloneCfg{})
-	require.NoError(t, editNewest(mixed, func([]byte) []byte { return foreign }))
+	require.NoError(t, editNewestSegment(mixed, func([]byte) []byte { return foreign }))
 	_, err = Open(storetest.Dir, testOptions(mixed))
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
 	require.ErrorContains(t, err, identity.Store.String())
 
-	witness, err := readFile(other, other.PathJoin(storetest.Dir, storedir.WitnessName))
+	marker, err := readFile(other, other.PathJoin(storetest.Dir, storedir.SyncMarkerName))
 	require.NoError(t, err)
 	mixed = mem.CrashClone(vfs.CrashCloneCfg{})
-	require.NoError(t, editFile(mixed, storetest.Dir, storedir.WitnessName, func([]byte) []byte { return witness }))
+	require.NoError(t, editFile(mixed, storetest.Dir, storedir.SyncMarkerName, func([]byte) []byte { return marker }))
 	_, err = Open(storetest.Dir, testOptions(mixed))
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)
 	require.ErrorContains(t, err, "belongs to store")
@@ -291,15 +291,15 @@ func TestAFileOfAnotherStoreOrTimeIsDamage(t *testing.T) {
 
 // Each read call fails once while a store with several segments is opened and read. A temporary read error must not be
 // reported as damage, because a damaged store gets replaced.
-func TestAReadThatFailsIsNotCalledDamage(t *testing.T) {
-	mem := smallStore(t, true)
-	want, err := storedText(mem.CrashClone(vfs.CrashCloneCfg{}))
+func TestReadErrorIsNotReportedAsDamage(t *testing.T) {
+	mem := writeSmallStore(t, true)
+	want, err := dumpStore(mem.CrashClone(vfs.CrashCloneCfg{}))
 	require.NoError(t, err)
 	failed := 0
 	for at := 0; ; at++ {
 		reads := 0
 		disk := mem.CrashClone(vfs.CrashCloneCfg{})
-		_, err := storedText(errorfs.Wrap(disk, storetest.OneAtATime(func(op errorfs.Op) error {
+		_, err := dumpStore(errorfs.Wrap(disk, storetest.SerializedInjector(func(op errorfs.Op) error {
 			if op.Kind.ReadOrWrite() == errorfs.OpIsRead {
 				if reads++; reads-1 == at {
 					return storetest.ErrDisk
@@ -312,7 +312,7 @@ func TestAReadThatFailsIsNotCalledDamage(t *testing.T) {
 			require.NotErrorIs(t, err, persistentlog.ErrDamaged, "read %d", at)
 			failed++
 		}
-		got, err := storedText(disk)
+		got, err := dumpStore(disk)
 		require.NoError(t, err, "after read %d failed", at)
 		require.Equal(t, want, got, "after read %d failed", at)
 		if reads <= at {

@@ -12,8 +12,8 @@ import (
 
 // The test damages each file of a store with several segments by flipping bits, removing its second half, or removing
 // all of its contents. Every resulting error must name the damaged file.
-func TestDamageNamesTheFile(t *testing.T) {
-	mem := smallStore(t, true)
+func TestDamageErrorNamesTheFile(t *testing.T) {
+	mem := writeSmallStore(t, true)
 	dirs, names := storeFiles(t, mem)
 	refused := 0
 	for i, name := range names {
@@ -21,7 +21,7 @@ func TestDamageNamesTheFile(t *testing.T) {
 		check := func(how string, edit func(*vfs.MemFS) error) {
 			broken := mem.CrashClone(vfs.CrashCloneCfg{})
 			require.NoError(t, edit(broken))
-			_, err := storedText(broken)
+			_, err := dumpStore(broken)
 			// A lost tail is reported through the logger and each group's state instead.
 			if err == nil || errors.Is(err, persistentlog.ErrTailLost) {
 				return

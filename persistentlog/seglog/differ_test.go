@@ -17,28 +17,28 @@ import (
 )
 
 // logPair is a segment log and an in-memory log that receive the same calls.
-type pair struct {
-	rng    *rand.Rand
-	mem    *vfs.MemFS
-	seg    *Log
-	memory *memlog.Log
-	chains map[raft.GroupID]map[raft.Index]uint64 // the chain hash before each index, as last saved
+type logPair struct {
+	rng        *rand.Rand
+	disk       *vfs.MemFS
+	segmentLog *Log
+	memoryLog  *memlog.Log
+	chains     map[raft.GroupID]map[raft.Index]uint64 // the chain hash before each index, as last saved
 }
 
-const pairGroups = 5
+const logPairGroups = 5
 
-func newPair(t *testing.T, seed uint64) *pair {
+func newLogPair(t *testing.T, seed uint64) *logPair {
 	t.Helper()
-	p := &pair{
-		rng: rand.New(rand.NewPCG(seed, 7)), mem: freshMem(t), memory: memlog.New(storetest.Identity),
+	p := &logPair{
+		rng: rand.New(rand.NewPCG(seed, 7)), disk: newFormattedDisk(t), memoryLog: memlog.New(storetest.Identity),
 		chains: make(map[raft.GroupID]map[raft.Index]uint64),
 	}
-	p.seg = openMem(t, p.mem)
+	p.segmentLog = mustOpen(t, p.disk)
 	return p
 }
 
 // randomUpdate returns a random update that is valid for the group's state.
-func (p *pair) update(id raft.GroupID, s persistentlog.State) persistentlog.Update {
+func (p *logPair) randomUpdate(id raft.GroupID, s persistentlog.State) persistentlog.Update {
 	u := persistentlog.Update{Group: id}
 	term := max(s.Hard.Term, s.Snapshot.Term, 1)
 	if n := len(s.Trail); n > 0 {
@@ -110,22 +110,22 @@ func termAt(s persistentlog.State, at raft.Index) (term raft.Term) {
 }
 
 // step makes the same random call on both logs.
-func (p *pair) step() error {
-	id := raft.GroupID(1 + p.rng.IntN(pairGroups))
-	state, err := p.memory.Load(id)
+func (p *logPair) step() error {
+	id := raft.GroupID(1 + p.rng.IntN(logPairGroups))
+	state, err := p.memoryLog.Load(id)
 	if err != nil {
 		return err
 	}
-	logs := [2]persistentlog.PersistentLog{p.memory, p.seg}
+	logs := [2]persistentlog.PersistentLog{p.memoryLog, p.segmentLog}
 	var errs [2]error
 	switch what := p.rng.IntN(100); {
 	case what < 80:
-		updates := []persistentlog.Update{p.update(id, state)}
-		if other := id%pairGroups + 1; p.rng.IntN(3) == 0 {
-			if state, err = p.memory.Load(other); err != nil {
+		updates := []persistentlog.Update{p.randomUpdate(id, state)}
+		if other := id%logPairGroups + 1; p.rng.IntN(3) == 0 {
+			if state, err = p.memoryLog.Load(other); err != nil {
 				return err
 			}
-			updates = append(updates, p.update(other, state))
+			updates = append(updates, p.randomUpdate(other, state))
 		}
 		for i, l := range logs {
 			errs[i] = l.Save(updates)
@@ -147,30 +147,30 @@ func (p *pair) step() error {
 }
 
 // reopen closes the segment log or simulates a power failure, and then opens the log again.
-func (p *pair) reopen(id raft.GroupID) (err error) {
-	left := p.mem
+func (p *logPair) reopen(id raft.GroupID) (err error) {
+	left := p.disk
 	if p.rng.IntN(2) == 0 {
 		nothing := []persistentlog.Update{{Group: id}} // An empty save makes earlier compactions durable.
-		if err := errors.Join(p.seg.Save(nothing), p.memory.Save(nothing)); err != nil {
+		if err := errors.Join(p.segmentLog.Save(nothing), p.memoryLog.Save(nothing)); err != nil {
 			return err
 		}
-		left = p.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: p.rng.IntN(101), RNG: p.rng})
+		left = p.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: p.rng.IntN(101), RNG: p.rng})
 	}
-	if err := p.seg.Close(); err != nil { // Close also makes compactions durable.
+	if err := p.segmentLog.Close(); err != nil { // Close also makes compactions durable.
 		return err
 	}
-	p.mem = left
-	p.seg, err = Open(storetest.Dir, testOptions(p.mem))
+	p.disk = left
+	p.segmentLog, err = Open(storetest.Dir, testOptions(p.disk))
 	return err
 }
 
 // compare checks that every group is the same in both logs.
-func (p *pair) compare() error {
-	want, err := p.memory.Groups()
+func (p *logPair) compare() error {
+	want, err := p.memoryLog.Groups()
 	if err != nil {
 		return err
 	}
-	got, err := p.seg.Groups()
+	got, err := p.segmentLog.Groups()
 	if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 		return fmt.Errorf("groups are %v, want %v: %w", got, want, err)
 	}
@@ -182,12 +182,12 @@ func (p *pair) compare() error {
 	return nil
 }
 
-func (p *pair) compareGroup(id raft.GroupID) error {
-	want, err := p.memory.Load(id)
+func (p *logPair) compareGroup(id raft.GroupID) error {
+	want, err := p.memoryLog.Load(id)
 	if err != nil {
 		return err
 	}
-	got, err := p.seg.Load(id)
+	got, err := p.segmentLog.Load(id)
 	if err != nil {
 		return err
 	}
@@ -199,22 +199,22 @@ func (p *pair) compareGroup(id raft.GroupID) error {
 	}
 	from := want.First + raft.Index(p.rng.Uint64N(uint64(want.Next-want.First)))
 	to := from + 1 + raft.Index(p.rng.Uint64N(uint64(want.Next-from)))
-	a, err := p.memory.Blocks(id, from, to, 1<<30)
+	a, err := p.memoryLog.Blocks(id, from, to, 1<<30)
 	if err != nil {
 		return err
 	}
-	b, err := p.seg.Blocks(id, from, to, 1<<30)
+	b, err := p.segmentLog.Blocks(id, from, to, 1<<30)
 	if err != nil {
 		return err
 	}
-	if x, y := entries(a), entries(b); x != y {
+	if x, y := formatEntries(a), formatEntries(b); x != y {
 		return fmt.Errorf("entries from %d to %d differ", from, to)
 	}
 	return nil
 }
 
 // formatEntries returns the entries of the blocks as text that does not depend on block boundaries.
-func entries(blocks []raft.Block) string {
+func formatEntries(blocks []raft.Block) string {
 	var text []byte
 	for _, b := range blocks {
 		at := b.First()
@@ -227,20 +227,20 @@ func entries(blocks []raft.Block) string {
 }
 
 // The test makes the same random calls on both logs and compares their contents.
-func TestASegmentLogAndALogInMemoryAreTheSame(t *testing.T) {
+func TestSegmentLogMatchesTheMemoryLogOnRandomCalls(t *testing.T) {
 	moved, rotated := uint64(0), 0
-	for seed := *firstSeed; seed < *firstSeed+uint64(max(*tortures/10, 5)); seed++ {
-		p := newPair(t, seed)
+	for seed := *firstSeed; seed < *firstSeed+uint64(max(*tortureRuns/10, 5)); seed++ {
+		p := newLogPair(t, seed)
 		for call := range 400 {
 			require.NoError(t, p.step(), "seed %d call %d", seed, call)
 			if call%8 == 0 {
 				require.NoError(t, p.compare(), "seed %d call %d", seed, call)
 			}
 		}
-		s := p.seg.Stats()
+		s := p.segmentLog.Stats()
 		moved += s.BytesMoved
-		rotated += int(p.seg.head().number)
-		require.NoError(t, p.seg.Close())
+		rotated += int(p.segmentLog.newestSegment().number)
+		require.NoError(t, p.segmentLog.Close())
 	}
 	t.Logf("%d bytes moved, %d segments", moved, rotated)
 	require.Greater(t, rotated, 50)

@@ -16,20 +16,20 @@ import (
 // FuzzBatch writes arbitrary items with a valid checksum, as a buggy writer would. Open and the following reads must
 // return either data or ErrDamaged.
 func FuzzBatch(f *testing.F) {
-	o := out{}
+	o := batchBuilder{}
 	o.reset()
 	w := storetest.NewWriter(1)
 	u := w.Update(2, 5)
 	u.Hard = &raft.HardState{Term: 1, Vote: 2}
-	o.add(&u)
-	f.Add(o.buf[batchHeaderSize:], uint32(o.items), uint8(batchSave))
+	o.addUpdate(&u)
+	f.Add(o.buf[batchHeaderSize:], uint32(o.itemCount), uint8(batchSave))
 	o.reset()
-	o.item(itemDestroy, 1, nil)
-	o.number(itemCompact, 2, 5)
-	o.item(itemMoved, 1, u.Blocks[0].Bytes())
-	f.Add(o.buf[batchHeaderSize:], uint32(o.items), uint8(batchSave))
+	o.addItem(itemDestroy, 1, nil)
+	o.addUint64(itemCompact, 2, 5)
+	o.addItem(itemMovedBlock, 1, u.Blocks[0].Bytes())
+	f.Add(o.buf[batchHeaderSize:], uint32(o.itemCount), uint8(batchSave))
 	f.Add([]byte{}, uint32(0), uint8(batchSeal))
-	base, err := formatted()
+	base, err := formattedTemplate()
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -41,11 +41,11 @@ func FuzzBatch(f *testing.F) {
 			at := len(b)
 			b = append(beginBatch(b), items...)
 			b = padBatch(b, at)
-			sealBatch(b[at:], h.salt, int64(at), 2, batchKind(kind), int(count))
+			finishBatch(b[at:], h.salt, int64(at), 2, batchKind(kind), int(count))
 			return b
 		}
-		require.NoError(t, editNewest(mem, edit))
-		if _, err := storedText(mem); err != nil && !errors.Is(err, persistentlog.ErrDamaged) {
+		require.NoError(t, editNewestSegment(mem, edit))
+		if _, err := dumpStore(mem); err != nil && !errors.Is(err, persistentlog.ErrDamaged) {
 			t.Fatal(err)
 		}
 	})
@@ -53,11 +53,11 @@ func FuzzBatch(f *testing.F) {
 
 // FuzzSegment calls Open on a store whose segment contains arbitrary bytes.
 func FuzzSegment(f *testing.F) {
-	base, err := formatted()
+	base, err := formattedTemplate()
 	if err != nil {
 		f.Fatal(err)
 	}
-	path := base.PathJoin(storetest.Dir, segmentsName, segmentName(1))
+	path := base.PathJoin(storetest.Dir, segmentDirName, segmentName(1))
 	content, err := readFile(base, path)
 	if err != nil {
 		f.Fatal(err)
@@ -67,7 +67,7 @@ func FuzzSegment(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		mem := base.CrashClone(vfs.CrashCloneCfg{})
 		require.NoError(t, storedir.WriteFile(mem, mem.PathDir(path), segmentName(1), b))
-		if _, err := storedText(mem); err != nil && !errors.Is(err, persistentlog.ErrDamaged) && !errors.Is(err, persistentlog.ErrFormatVersion) {
+		if _, err := dumpStore(mem); err != nil && !errors.Is(err, persistentlog.ErrDamaged) && !errors.Is(err, persistentlog.ErrFormatVersion) {
 			t.Fatal(err)
 		}
 	})

@@ -15,14 +15,14 @@ import (
 )
 
 // The disk hangs while syncing a segment or the sync marker, either during a save or during Close itself.
-func TestCloseReturnsWhenTheDiskHangsAndNamesTheCall(t *testing.T) {
+func TestCloseTimesOutOnAHungDiskAndNamesTheCall(t *testing.T) {
 	for _, c := range []struct {
 		suffix string
 		saves  bool
-	}{{segmentSuffix, true}, {storedir.WitnessName, true}, {storedir.WitnessName, false}} {
+	}{{segmentSuffix, true}, {storedir.SyncMarkerName, true}, {storedir.SyncMarkerName, false}} {
 		hanging, letGo := make(chan struct{}, 10), make(chan struct{})
 		var hang, late atomic.Bool
-		options := testOptions(errorfs.Wrap(freshMem(t), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		options := testOptions(errorfs.Wrap(newFormattedDisk(t), errorfs.InjectorFunc(func(op errorfs.Op) error {
 			if hang.Load() && op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, c.suffix) {
 				hanging <- struct{}{}
 				<-letGo

@@ -26,25 +26,25 @@ const (
 	itemHeaderSize  = 16
 )
 
-// header is the first page of a segment.
-type header struct {
+// segmentHeader is the first page of a segment.
+type segmentHeader struct {
 	number uint64 // the segment's number; two segments that held data never have the same one
 	salt   uint64 // a random value that every batch of the segment repeats
 	store  raft.StoreID
 	// These fields identify the previous segment and locate its seal. They are zero in the first segment of a store.
-	before     uint64
+	prevNumber uint64
 	sealOffset uint64
 	sealSize   uint32
 }
 
-func (h header) put(b []byte) {
+func (h segmentHeader) encode(b []byte) {
 	clear(b[:headerSize])
 	copy(b, headerMagic)
 	b[7] = FormatVersion
 	binary.BigEndian.PutUint64(b[8:], h.number)
 	binary.BigEndian.PutUint64(b[16:], h.salt)
 	copy(b[24:], h.store[:])
-	binary.BigEndian.PutUint64(b[40:], h.before)
+	binary.BigEndian.PutUint64(b[40:], h.prevNumber)
 	binary.BigEndian.PutUint64(b[48:], h.sealOffset)
 	binary.BigEndian.PutUint32(b[56:], h.sealSize)
 	binary.BigEndian.PutUint32(b[headerSize-4:], crc32.Checksum(b[:headerSize-4], castagnoli))
@@ -52,7 +52,7 @@ func (h header) put(b []byte) {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-func parseHeader(b []byte) (h header, err error) {
+func parseHeader(b []byte) (h segmentHeader, err error) {
 	if len(b) < headerSize || string(b[:7]) != headerMagic {
 		return h, errors.New("the file does not begin with the header of a segment")
 	}
@@ -64,7 +64,7 @@ func parseHeader(b []byte) (h header, err error) {
 	}
 	h.number, h.salt = binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])
 	copy(h.store[:], b[24:40])
-	h.before, h.sealOffset = binary.BigEndian.Uint64(b[40:]), binary.BigEndian.Uint64(b[48:])
+	h.prevNumber, h.sealOffset = binary.BigEndian.Uint64(b[40:]), binary.BigEndian.Uint64(b[48:])
 	h.sealSize = binary.BigEndian.Uint32(b[56:])
 	return h, nil
 }
@@ -78,14 +78,14 @@ const (
 	batchSeal       batchKind = 3 // the last batch of a segment that has a successor
 )
 
-// batch is a batch that was read from a segment and has a valid checksum.
-type batch struct {
-	kind   batchKind
-	number uint64 // the save number
-	sum    uint32
-	size   int // the size in bytes, including the header and the padding
-	count  uint32
-	items  []byte // the encoded items, including the padding
+// parsedBatch is a batch that was read from a segment and has a valid checksum.
+type parsedBatch struct {
+	kind       batchKind
+	saveNumber uint64 // the save number
+	checksum   uint32
+	size       int // the size in bytes, including the header and the padding
+	itemCount  uint32
+	items      []byte // the encoded items, including the padding
 }
 
 var (
@@ -106,7 +106,7 @@ func padBatch(buf []byte, begin int) []byte {
 
 // finishBatch fills in the header of a padded batch and returns the batch's checksum. offset is the position in the
 // segment at which the batch will be written.
-func sealBatch(b []byte, salt uint64, offset int64, number uint64, kind batchKind, count int) (sum uint32) {
+func finishBatch(b []byte, salt uint64, offset int64, number uint64, kind batchKind, count int) (sum uint32) {
 	binary.BigEndian.PutUint32(b[4:], uint32(len(b)))
 	binary.BigEndian.PutUint64(b[8:], salt)
 	binary.BigEndian.PutUint64(b[16:], number)
@@ -134,31 +134,31 @@ func batchSize(b []byte, salt uint64) (int, error) {
 
 // parseBatch decodes the batch at the start of b, which was read from the given offset of a segment. Any error is
 // errNoBatch or matches errBadBatch.
-func parseBatch(b []byte, salt uint64, offset int64) (batch, error) {
+func parseBatch(b []byte, salt uint64, offset int64) (parsedBatch, error) {
 	size, err := batchSize(b, salt)
 	if err != nil || size > len(b) {
-		return batch{}, errNoBatch
+		return parsedBatch{}, errNoBatch
 	}
 	b = b[:size]
 	sum := crc32.Checksum(b[4:], castagnoli)
 	if sum != binary.BigEndian.Uint32(b) || uint32(offset) != binary.BigEndian.Uint32(b[28:]) {
-		return batch{}, errNoBatch
+		return parsedBatch{}, errNoBatch
 	}
-	p := batch{
-		kind: batchKind(b[24]), number: binary.BigEndian.Uint64(b[16:]), sum: sum, size: size,
-		count: binary.BigEndian.Uint32(b[32:]), items: b[batchHeaderSize:],
+	p := parsedBatch{
+		kind: batchKind(b[24]), saveNumber: binary.BigEndian.Uint64(b[16:]), checksum: sum, size: size,
+		itemCount: binary.BigEndian.Uint32(b[32:]), items: b[batchHeaderSize:],
 	}
 	if p.kind < batchSave || p.kind > batchSeal || b[25]|b[26]|b[27]|b[36]|b[37]|b[38]|b[39] != 0 {
-		return batch{}, fmt.Errorf("%w: invalid header %x", errBadBatch, b[24:batchHeaderSize])
+		return parsedBatch{}, fmt.Errorf("%w: invalid header %x", errBadBatch, b[24:batchHeaderSize])
 	}
 	rest := p.items
-	for range p.count {
+	for range p.itemCount {
 		if _, rest, err = splitItem(rest); err != nil {
-			return batch{}, err
+			return parsedBatch{}, err
 		}
 	}
 	if len(rest) >= batchAlign || len(bytes.Trim(rest, "\x00")) != 0 {
-		return batch{}, fmt.Errorf("%w: %d unexpected bytes after the last of %d items", errBadBatch, len(rest), p.count)
+		return parsedBatch{}, fmt.Errorf("%w: %d unexpected bytes after the last of %d items", errBadBatch, len(rest), p.itemCount)
 	}
 	return p, nil
 }
@@ -167,28 +167,28 @@ func parseBatch(b []byte, salt uint64, offset int64) (batch, error) {
 type itemKind uint8
 
 const (
-	itemHard      itemKind = 1  // a hard state record
-	itemBirth     itemKind = 2  // a bootstrap record
-	itemTaken     itemKind = 3  // the metadata of a snapshot that this server took
-	itemInstalled itemKind = 4  // the metadata of a snapshot from another server; discards the group's log
-	itemCommit    itemKind = 5  // the commit index, 8 bytes
-	itemBlock     itemKind = 6  // a block, which replaces all entries from its first index onwards
-	itemCompact   itemKind = 7  // the index of the first entry that is kept, 8 bytes
-	itemDestroy   itemKind = 8  // no data; removes the group
-	itemMoved     itemKind = 9  // a block copied from an older segment, which replaces only the original
-	itemNothing   itemKind = 10 // no data; records an empty update, which is enough to create the group
+	itemHardState         itemKind = 1  // a hard state record
+	itemBootstrap         itemKind = 2  // a bootstrap record
+	itemLocalSnapshot     itemKind = 3  // the metadata of a snapshot that this server took
+	itemInstalledSnapshot itemKind = 4  // the metadata of a snapshot from another server; discards the group's log
+	itemCommit            itemKind = 5  // the commit index, 8 bytes
+	itemBlock             itemKind = 6  // a block, which replaces all entries from its first index onwards
+	itemCompact           itemKind = 7  // the index of the first entry that is kept, 8 bytes
+	itemDestroy           itemKind = 8  // no data; removes the group
+	itemMovedBlock        itemKind = 9  // a block copied from an older segment, which replaces only the original
+	itemEmptyUpdate       itemKind = 10 // no data; records an empty update, which is enough to create the group
 
 	itemGroup      itemKind = 16 // starts a group in a checkpoint: first, next and commit index, 8 bytes each
-	itemRuns       itemKind = 17 // in a checkpoint: the first index and the term of each term run, 8 bytes each
+	itemTermRuns   itemKind = 17 // in a checkpoint: the first index and the term of each term run, 8 bytes each
 	itemMembership itemKind = 18 // in a checkpoint: a membership block
 
-	itemNext       itemKind = 32 // once in each seal, with group 0: the next segment's number and salt, 8 bytes each
-	itemPlaces     itemKind = 33 // in a seal: the positions of live blocks
-	itemMovedPlace itemKind = 34 // in a seal: the positions of live blocks that were copied from older segments
+	itemNextSegment    itemKind = 32 // once in each seal, with group 0: the next segment's number and salt, 8 bytes each
+	itemPositions      itemKind = 33 // in a seal: the positions of live blocks
+	itemMovedPositions itemKind = 34 // in a seal: the positions of live blocks that were copied from older segments
 )
 
-// item is one record inside a batch.
-type item struct {
+// batchItem is one record inside a batch.
+type batchItem struct {
 	kind  itemKind
 	group raft.GroupID
 	data  []byte
@@ -206,7 +206,7 @@ func endItem(buf []byte, at int) []byte {
 	return buf
 }
 
-func splitItem(b []byte) (it item, rest []byte, err error) {
+func splitItem(b []byte) (it batchItem, rest []byte, err error) {
 	if len(b) < itemHeaderSize {
 		return it, nil, fmt.Errorf("%w: truncated item (%d bytes)", errBadBatch, len(b))
 	}
@@ -215,14 +215,14 @@ func splitItem(b []byte) (it item, rest []byte, err error) {
 		return it, nil, fmt.Errorf("%w: an item has %d bytes, but only %d are left", errBadBatch, size, len(b))
 	}
 	end := itemHeaderSize + int(size)
-	it = item{kind: itemKind(b[0]), group: raft.GroupID(binary.BigEndian.Uint64(b[8:])), data: b[itemHeaderSize:end:end]}
+	it = batchItem{kind: itemKind(b[0]), group: raft.GroupID(binary.BigEndian.Uint64(b[8:])), data: b[itemHeaderSize:end:end]}
 	return it, b[end:], nil
 }
 
 // forEachItem calls do with each item and the offset of the item's data within the batch.
-func (p batch) each(do func(it item, offset int) error) error {
+func (p parsedBatch) forEachItem(do func(it batchItem, offset int) error) error {
 	rest := p.items
-	for range p.count {
+	for range p.itemCount {
 		offset := p.size - len(rest) + itemHeaderSize
 		it, next, err := splitItem(rest)
 		if err == nil {
@@ -237,7 +237,7 @@ func (p batch) each(do func(it item, offset int) error) error {
 }
 
 // decodeUint64s decodes an item that consists of exactly count integers.
-func (it item) numbers(count int) ([]uint64, error) {
+func (it batchItem) decodeUint64s(count int) ([]uint64, error) {
 	if len(it.data) != 8*count {
 		return nil, fmt.Errorf("%w: an item of kind %d has the wrong length, %d bytes", errBadBatch, it.kind, len(it.data))
 	}

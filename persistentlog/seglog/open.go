@@ -21,48 +21,48 @@ var storeKind = storedir.Kind{Name: "seglog", Title: storefile.TitleSegments, Ve
 
 // Log is an open store. It implements persistentlog.PersistentLog.
 type Log struct {
-	dir, segments string // the store's directory, and its subdirectory for segments
-	options       Options
-	identity      persistentlog.Identity
-	fence         *storedir.Fence
-	fs            vfs.FS
-	reserve       *storedir.Reserve // nil if the file system does not report free space
-	lock          io.Closer
-	witness       *storedir.Witness
-	lost          bool // true if this or an earlier Open found that acknowledged saves were missing
-	spares        *spares
-	spineOf       func(raft.GroupID) *persistentlog.Spine // returns a group's metadata; requires mu
+	dir, segmentDir string // the store's directory, and its subdirectory for segments
+	options         Options
+	identity        persistentlog.Identity
+	fence           *storedir.Fence
+	fs              vfs.FS
+	reserve         *storedir.Reserve // nil if the file system does not report free space
+	lock            io.Closer
+	marker          *storedir.SyncMarker
+	tailLost        bool // true if this or an earlier Open found that acknowledged saves were missing
+	spares          *sparePool
+	metadataOf      func(raft.GroupID) *persistentlog.GroupMetadata // returns a group's metadata; requires mu
 
-	number     atomic.Uint64 // the number of the newest durable save
-	saves      atomic.Uint64
-	syncs      atomic.Uint64
-	savedBytes atomic.Uint64
-	movedBytes atomic.Uint64
-	readBytes  atomic.Uint64
-	closed     atomic.Bool
-	ready      bool // true once Open has succeeded
+	lastSaveNumber atomic.Uint64 // the number of the newest durable save
+	saves          atomic.Uint64
+	syncs          atomic.Uint64
+	savedBytes     atomic.Uint64
+	movedBytes     atomic.Uint64
+	readBytes      atomic.Uint64
+	closed         atomic.Bool
+	opened         bool // true once Open has succeeded
 
 	// writeMu is held from adding the first item to a batch until the batch is durable and applied. Lock writeMu before
 	// mu.
-	writer sync.Mutex
-	out    out
-	clean  cleaner
+	writeMu sync.Mutex
+	batch   batchBuilder
+	cleaner cleaner
 
 	// mu guards the state that readers see: the result of all durable saves, minus the entries that Compact has removed
 	// since. mu is never held during a file system call.
-	mu     sync.Mutex
-	groups map[raft.GroupID]*group
-	files  []*segment     // in ascending order; new batches go to the last one
-	noted  []raft.GroupID // the groups whose compaction is not yet recorded in a batch
+	mu                 sync.Mutex
+	groups             map[raft.GroupID]*groupState
+	segments           []*segment     // in ascending order; new batches go to the last one
+	pendingCompactions []raft.GroupID // the groups whose compaction is not yet recorded in a batch
 }
 
 var _ persistentlog.PersistentLog = (*Log)(nil)
 
 // groupState is the in-memory state of one group.
-type group struct {
-	spine *persistentlog.Spine
-	index index
-	noted bool // true if the group is listed in Log.pendingCompactions
+type groupState struct {
+	meta              *persistentlog.GroupMetadata
+	index             blockIndex
+	compactionPending bool // true if the group is listed in Log.pendingCompactions
 }
 
 // Format creates a store in dir, which must be empty or not exist. If identity.Store is zero, the store gets a random
@@ -76,12 +76,12 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 	if identity, err = storeKind.NewIdentity(identity); err != nil {
 		return err
 	}
-	lock, err := storeKind.Claim(options.FS, dir, segmentsName, storedir.WitnessName)
+	lock, err := storeKind.Claim(options.FS, dir, segmentDirName, storedir.SyncMarkerName)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	if err := fill(dir, identity, options); err != nil {
+	if err := writeNewStore(dir, identity, options); err != nil {
 		return fmt.Errorf("seglog: cannot format %s: %w", dir, err)
 	}
 	return nil
@@ -89,12 +89,12 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 
 // writeNewStore creates the files of an empty store. The identity file gets its name last, because a directory without
 // that file is not a store.
-func fill(dir string, identity persistentlog.Identity, options Options) (err error) {
+func writeNewStore(dir string, identity persistentlog.Identity, options Options) (err error) {
 	f := options.FS
-	if err := storedir.WriteFile(f, dir, storedir.IdentityUnfinished, storeKind.EncodeIdentity(identity)); err != nil {
+	if err := storedir.WriteFile(f, dir, storedir.IdentityTempName, storeKind.EncodeIdentity(identity)); err != nil {
 		return err
 	}
-	segments := f.PathJoin(dir, segmentsName)
+	segments := f.PathJoin(dir, segmentDirName)
 	if err := f.RemoveAll(segments); err != nil && !isNotExist(err) {
 		return err
 	}
@@ -104,24 +104,24 @@ func fill(dir string, identity persistentlog.Identity, options Options) (err err
 	if err := storedir.SyncDir(f, dir); err != nil {
 		return err
 	}
-	salt, err := drawSalt(options.Random)
+	salt, err := newSalt(options.Random)
 	if err != nil {
 		return err
 	}
 	seg := &segment{number: 1, salt: salt, path: f.PathJoin(segments, segmentName(1))}
 	if options.PrepareSegments > 0 {
-		if err := storedir.WriteZeros(f, seg.path, options.roomAfter(0), nil); err != nil {
+		if err := storedir.WriteZeros(f, seg.path, options.nextCapacity(0), nil); err != nil {
 			return err
 		}
 	}
-	if err := seg.openWrite(f); err != nil {
+	if err := seg.openForWrite(f); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, seg.close()) }()
 	b := make([]byte, headerSize)
-	header{number: 1, salt: salt, store: identity.Store}.put(b)
+	segmentHeader{number: 1, salt: salt, store: identity.Store}.encode(b)
 	b = beginBatch(b)
-	sum := sealBatch(b[headerSize:], salt, headerSize, 1, batchCheckpoint, 0)
+	sum := finishBatch(b[headerSize:], salt, headerSize, 1, batchCheckpoint, 0)
 	if _, err := seg.file.WriteAt(b, 0); err != nil {
 		return err
 	}
@@ -131,13 +131,13 @@ func fill(dir string, identity persistentlog.Identity, options Options) (err err
 	if err := storedir.SyncDir(f, segments); err != nil {
 		return err
 	}
-	if err := storedir.CreateWitness(f, dir, identity.Store, 1, sum); err != nil {
+	if err := storedir.CreateSyncMarker(f, dir, identity.Store, 1, sum); err != nil {
 		return err
 	}
-	return storedir.Finish(f, dir)
+	return storedir.FinishFormat(f, dir)
 }
 
-func drawSalt(random io.Reader) (uint64, error) {
+func newSalt(random io.Reader) (uint64, error) {
 	var b [8]byte
 	if _, err := io.ReadFull(random, b[:]); err != nil {
 		return 0, fmt.Errorf("generate segment salt: %w", err)
@@ -155,14 +155,14 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	private := options.FS == nil
 	options = options.withDefaults()
 	l := &Log{
-		dir: dir, segments: options.FS.PathJoin(dir, segmentsName), options: options,
-		fence: storeKind.NewFence(options.Logger), groups: make(map[raft.GroupID]*group),
+		dir: dir, segmentDir: options.FS.PathJoin(dir, segmentDirName), options: options,
+		fence: storeKind.NewFence(options.Logger), groups: make(map[raft.GroupID]*groupState),
 	}
-	l.reserve = storedir.NewReserve(options.FS, dir, reserveWork(int64(options.SegmentBytes)))
+	l.reserve = storedir.NewReserve(options.FS, dir, backgroundBytes(int64(options.SegmentBytes)))
 	l.fs = storedir.WithReserve(options.FS, l.reserve, l.fence)
-	l.spineOf = func(id raft.GroupID) *persistentlog.Spine {
+	l.metadataOf = func(id raft.GroupID) *persistentlog.GroupMetadata {
 		if g := l.groups[id]; g != nil {
-			return g.spine
+			return g.meta
 		}
 		return nil
 	}
@@ -177,26 +177,26 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	if l.lock, err = storeKind.Lock(l.fs, dir); err != nil {
 		return nil, err
 	}
-	if err := l.open(); err != nil {
+	if err := l.openLocked(); err != nil {
 		l.closed.Store(true)
-		return nil, errors.Join(err, l.release())
+		return nil, errors.Join(err, l.closeWithTimeout())
 	}
-	l.ready = true
+	l.opened = true
 	return l, nil
 }
 
 // openLocked performs the steps of Open that require the directory lock. If it fails, the caller closes whatever it has
 // opened.
-func (l *Log) open() (err error) {
+func (l *Log) openLocked() (err error) {
 	if l.identity, _, err = storeKind.ReadIdentity(l.fs, l.dir); err != nil {
 		return err
 	}
-	if l.witness, err = storeKind.OpenWitness(l.fs, l.dir, l.identity.Store, l.options.Now); err != nil {
+	if l.marker, err = storeKind.OpenSyncMarker(l.fs, l.dir, l.identity.Store, l.options.Now); err != nil {
 		return err
 	}
-	l.writer.Lock()
-	defer l.writer.Unlock()
-	return l.recover()
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	return l.recoverLog()
 }
 
 // Identity implements persistentlog.PersistentLog.
@@ -204,7 +204,7 @@ func (l *Log) Identity() (persistentlog.Identity, error) { return l.identity, ni
 
 // SaveNumber returns the sequence number of the last durable save. Numbers increase with each save and are never
 // reused.
-func (l *Log) SaveNumber() uint64 { return l.number.Load() }
+func (l *Log) SaveNumber() uint64 { return l.lastSaveNumber.Load() }
 
 // Close implements persistentlog.PersistentLog. It waits at most Options.CloseTimeout for the disk. On timeout, the
 // error lists the file system calls that are still in progress. A second Close does nothing.
@@ -212,38 +212,40 @@ func (l *Log) Close() error {
 	if l.closed.Swap(true) {
 		return nil
 	}
-	return l.release()
+	return l.closeWithTimeout()
 }
 
-func (l *Log) release() error { return l.fence.WithTimeout(l.dir, l.options.CloseTimeout, l.shut) }
+func (l *Log) closeWithTimeout() error {
+	return l.fence.CloseWithTimeout(l.dir, l.options.CloseTimeout, l.closeFiles)
+}
 
-func (l *Log) shut() error {
-	l.writer.Lock()
-	defer l.writer.Unlock()
-	whole := l.ready && !l.fence.Down()
-	if whole && len(l.noted) > 0 {
+func (l *Log) closeFiles() error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	healthy := l.opened && !l.fence.Failed()
+	if healthy && len(l.pendingCompactions) > 0 {
 		// The fence records any error, and is checked below.
-		_ = l.write(nil)
+		_ = l.writeBatch(nil)
 	}
 	l.spares.close()
 	var errs []error
-	for _, seg := range l.files {
+	for _, seg := range l.segments {
 		errs = append(errs, seg.close())
 	}
-	if l.witness != nil {
-		o := l.fence.Begin("close", l.witness.Path())
-		errs = append(errs, l.witness.Close(whole && !l.fence.Down()))
+	if l.marker != nil {
+		o := l.fence.Begin("close", l.marker.Path())
+		errs = append(errs, l.marker.Close(healthy && !l.fence.Failed()))
 		l.fence.End(o)
 	}
 	errs = append(errs, l.lock.Close())
-	if whole {
+	if healthy {
 		errs = append(errs, l.fence.Check())
 	}
-	return l.fence.Closed(l.dir, errors.Join(errs...))
+	return l.fence.WrapCloseError(l.dir, errors.Join(errs...))
 }
 
 // checkUsable returns an error if the log is closed or has stopped after a failure.
-func (l *Log) usable() error {
+func (l *Log) checkUsable() error {
 	if l.closed.Load() {
 		return fmt.Errorf("%w: %s", persistentlog.ErrClosed, l.dir)
 	}
@@ -251,6 +253,6 @@ func (l *Log) usable() error {
 }
 
 // damagedError returns an ErrDamaged that includes the segment directory and recovery advice.
-func (l *Log) damaged(format string, args ...any) error {
-	return storedir.Damaged(l.segments, 0, 0, format, args...)
+func (l *Log) damagedError(format string, args ...any) error {
+	return storedir.Damaged(l.segmentDir, 0, 0, format, args...)
 }

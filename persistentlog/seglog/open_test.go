@@ -21,19 +21,19 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-var update = flag.Bool("update", false, "rewrite the golden files")
+var updateGolden = flag.Bool("update", false, "rewrite the golden files")
 
 // diskOptions returns the options for a store on the real file system.
 func diskOptions() Options { return Options{SegmentBytes: segmentBytesMin} }
 
-func formatDisk(t testing.TB, options Options) string {
+func formatTempDir(t testing.TB, options Options) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "a", "store")
 	require.NoError(t, Format(dir, storetest.Identity, options))
 	return dir
 }
 
-func TestOpenNeverMakesAStore(t *testing.T) {
+func TestOpenNeverCreatesAStore(t *testing.T) {
 	empty := t.TempDir()
 	for _, dir := range []string{empty, filepath.Join(empty, "missing")} {
 		_, err := Open(dir, Options{})
@@ -44,8 +44,8 @@ func TestOpenNeverMakesAStore(t *testing.T) {
 	require.Empty(t, names, "Open left something behind")
 }
 
-func TestFormatHappensOnceAndOnlyInAnEmptyDirectory(t *testing.T) {
-	dir := formatDisk(t, diskOptions())
+func TestFormatRefusesANonEmptyDirectory(t *testing.T) {
+	dir := formatTempDir(t, diskOptions())
 	require.ErrorIs(t, Format(dir, storetest.Identity, diskOptions()), persistentlog.ErrFormatted)
 	foreign := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(foreign, "thesis.tex"), nil, 0o600))
@@ -53,7 +53,7 @@ func TestFormatHappensOnceAndOnlyInAnEmptyDirectory(t *testing.T) {
 	require.Error(t, Format(filepath.Join(foreign, "x"), persistentlog.Identity{Server: 1}, diskOptions()), "no cluster")
 	l, err := Open(dir, diskOptions())
 	require.NoError(t, err)
-	names, err := storetest.OtherNames(dir, t.TempDir())
+	names, err := storetest.AlternativePaths(dir, t.TempDir())
 	require.NoError(t, err)
 	for _, name := range append(names, dir) {
 		_, err = Open(name, diskOptions())
@@ -67,22 +67,22 @@ func TestFormatHappensOnceAndOnlyInAnEmptyDirectory(t *testing.T) {
 	require.ErrorIs(t, err, persistentlog.ErrClosed)
 }
 
-func TestStoresOfTwoKindsOfLogAreToldApart(t *testing.T) {
+func TestStoreOfAnotherLogKindIsRefused(t *testing.T) {
 	mem := vfs.NewMem()
 	require.NoError(t, pebblelog.Format(storetest.Dir, storetest.Identity, pebblelog.Options{FS: mem}))
 	_, err := Open(storetest.Dir, testOptions(mem))
 	require.ErrorContains(t, err, "log.kind")
 	require.NotErrorIs(t, err, persistentlog.ErrDamaged)
-	_, err = pebblelog.Open(storetest.Dir, pebblelog.Options{FS: freshMem(t)})
+	_, err = pebblelog.Open(storetest.Dir, pebblelog.Options{FS: newFormattedDisk(t)})
 	require.ErrorContains(t, err, "log.kind")
 	require.NotErrorIs(t, err, persistentlog.ErrDamaged)
 }
 
 // The test crashes Format before each of its file system calls in turn.
-func TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated(t *testing.T) {
+func TestFormatCanBeRepeatedAfterAPowerFailure(t *testing.T) {
 	var disks []*vfs.MemFS
 	mem := vfs.NewCrashableMem()
-	f := errorfs.Wrap(mem, storetest.OneAtATime(func(op errorfs.Op) error {
+	f := errorfs.Wrap(mem, storetest.SerializedInjector(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 			disks = append(disks, mem.CrashClone(vfs.CrashCloneCfg{}))
 		}
@@ -93,24 +93,24 @@ func TestAFormatThatLostPowerIsNoStoreAndCanBeRepeated(t *testing.T) {
 		if _, err := Open(storetest.Dir, testOptions(disk)); err != nil {
 			require.ErrorIs(t, err, persistentlog.ErrNotFormatted, "call %d", i)
 			require.NoError(t, Format(storetest.Dir, storetest.Identity, testOptions(disk)), "call %d", i)
-			require.NoError(t, openMem(t, disk).Close())
+			require.NoError(t, mustOpen(t, disk).Close())
 		}
 	}
 	require.Greater(t, len(disks), 10)
 }
 
 // The test kills Format before each of its file system calls in turn, and later cuts the power of the next process.
-func TestAFormatThatWasKilledLosesNothingLater(t *testing.T) {
-	kills, err := storetest.KilledFormats(func(f vfs.FS) error { return Format(storetest.Dir, storetest.Identity, testOptions(f)) }, openOn)
+func TestKilledFormatDoesNotEndangerLaterSaves(t *testing.T) {
+	kills, err := storetest.KilledFormats(func(f vfs.FS) error { return Format(storetest.Dir, storetest.Identity, testOptions(f)) }, openLogOn)
 	require.NoError(t, err)
 	require.Greater(t, kills, 10)
 }
 
-func TestFilesAreTheOwnersAlone(t *testing.T) {
+func TestFilesAreAccessibleOnlyToTheOwner(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("mode bits say nothing on Windows")
 	}
-	dir := formatDisk(t, diskOptions())
+	dir := formatTempDir(t, diskOptions())
 	l, err := Open(dir, diskOptions())
 	require.NoError(t, err)
 	w := storetest.NewWriter(1)
@@ -119,18 +119,18 @@ func TestFilesAreTheOwnersAlone(t *testing.T) {
 		snapshotAndCompact(t, l, w)
 	}
 	require.NoError(t, l.Close())
-	require.NoError(t, storetest.CheckOwnersAlone(dir))
+	require.NoError(t, storetest.CheckPrivate(dir))
 	require.NoError(t, storetest.ShareWithGroup(dir))
 	l, err = Open(dir, diskOptions())
 	require.NoError(t, err, "the owner takes back what the group was given")
 	require.NoError(t, l.Close())
-	require.NoError(t, storetest.CheckOwnersAlone(dir))
+	require.NoError(t, storetest.CheckPrivate(dir))
 	require.NoError(t, os.Chmod(dir, 0o777))
 	_, err = Open(dir, diskOptions())
 	require.ErrorContains(t, err, "chmod -R go-rwx "+dir)
 }
 
-func TestOptionsNameTheirBounds(t *testing.T) {
+func TestInvalidOptionErrorsStateTheLimits(t *testing.T) {
 	require.NoError(t, Options{}.Validate())
 	err := Options{SegmentBytes: 5, PrepareSegments: 99, CloseTimeout: -1}.Validate()
 	for _, name := range []string{"SegmentBytes", "PrepareSegments", "CloseTimeout"} {
@@ -141,15 +141,15 @@ func TestOptionsNameTheirBounds(t *testing.T) {
 	require.Error(t, err)
 }
 
-func TestASaveThatDoesNotFitIntoASegmentGetsALongerOne(t *testing.T) {
-	mem := freshMem(t)
-	l := openMem(t, mem)
+func TestSaveLargerThanASegmentSucceeds(t *testing.T) {
+	mem := newFormattedDisk(t)
+	l := mustOpen(t, mem)
 	w := storetest.NewWriter(1)
 	for _, size := range []int{10, 3 * segmentBytesMin, 10, 2 * segmentBytesMin, segmentBytesMin - headerSize, 10} {
 		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, size)}))
 	}
 	require.NoError(t, l.Close())
-	l = openMem(t, mem)
+	l = mustOpen(t, mem)
 	blocks, err := l.Blocks(1, 1, w.Next, 1<<30)
 	require.NoError(t, err)
 	require.Len(t, blocks, 6)
@@ -157,11 +157,11 @@ func TestASaveThatDoesNotFitIntoASegmentGetsALongerOne(t *testing.T) {
 
 // A process is killed while its newest save is only in the page cache. After the next Open, that save must survive a
 // power failure.
-func TestAnUncleanEndIsWrittenAgainBeforeAnythingRestsOnIt(t *testing.T) {
-	mem := freshMem(t)
+func TestOpenMakesAnUnsyncedLastSaveDurable(t *testing.T) {
+	mem := newFormattedDisk(t)
 	w := storetest.NewWriter(1)
 	fail := false
-	l := openMem(t, errorfs.Wrap(mem, storetest.OneAtATime(func(op errorfs.Op) error {
+	l := mustOpen(t, errorfs.Wrap(mem, storetest.SerializedInjector(func(op errorfs.Op) error {
 		if fail && op.Kind == errorfs.OpFileSyncData {
 			return storetest.ErrDisk
 		}
@@ -172,43 +172,43 @@ func TestAnUncleanEndIsWrittenAgainBeforeAnythingRestsOnIt(t *testing.T) {
 	require.ErrorIs(t, l.Save([]persistentlog.Update{w.Update(1, 5000)}), persistentlog.ErrFenced)
 	require.NoError(t, l.Close())
 
-	again := openMem(t, mem)
+	again := mustOpen(t, mem)
 	state, err := again.Load(1)
 	require.NoError(t, err)
 	require.Equal(t, w.Next, state.Next, "the newest save was written, though not synced")
-	after := openMem(t, mem.CrashClone(vfs.CrashCloneCfg{}))
+	after := mustOpen(t, mem.CrashClone(vfs.CrashCloneCfg{}))
 	state, err = after.Load(1)
 	require.NoError(t, err)
 	require.Equal(t, w.Next, state.Next, "it was shown, and a power cut took it")
 }
 
 // zeroReader replaces the random source, to make the files reproducible.
-type zeros struct{}
+type zeroReader struct{}
 
-func (zeros) Read(b []byte) (int, error) { clear(b); return len(b), nil }
+func (zeroReader) Read(b []byte) (int, error) { clear(b); return len(b), nil }
 
-var _ io.Reader = zeros{}
+var _ io.Reader = zeroReader{}
 
-func TestSegmentsStayAsTheyWereLaidOut(t *testing.T) {
+func TestSegmentFormatMatchesTheGoldenFile(t *testing.T) {
 	mem := vfs.NewMem()
 	options := testOptions(mem)
-	options.Random = zeros{}
+	options.Random = zeroReader{}
 	require.NoError(t, Format(storetest.Dir, storetest.Identity, options))
 	l, err := Open(storetest.Dir, options)
 	require.NoError(t, err)
-	birth := raft.Birth{Membership: raft.Membership{Voters: []raft.Member{{ID: 1, Store: storetest.Identity.Store, Address: "a:1"}}}}
+	bootstrap := raft.Birth{Membership: raft.Membership{Voters: []raft.Member{{ID: 1, Store: storetest.Identity.Store, Address: "a:1"}}}}
 	b := &logtest.Builder{Group: 5, Next: 1}
 	b.Single(3, raft.KindMembership).Commands(3, 1, 2)
 	require.NoError(t, l.Save([]persistentlog.Update{
-		{Group: 5, Hard: &raft.HardState{Term: 3, Vote: 2}, Birth: &birth, Blocks: b.Blocks, Commit: 2},
+		{Group: 5, Hard: &raft.HardState{Term: 3, Vote: 2}, Birth: &bootstrap, Blocks: b.Blocks, Commit: 2},
 		{Group: 9},
 	}))
 	require.NoError(t, l.Save([]persistentlog.Update{{Group: 5, Snapshot: &raft.SnapshotMeta{Group: 5, Index: 1, Term: 3, Chain: 7}}}))
 	require.NoError(t, l.Compact(5, 1))
 	require.NoError(t, l.Destroy(9))
-	l.writer.Lock()
+	l.writeMu.Lock()
 	require.NoError(t, l.rotate())
-	l.writer.Unlock()
+	l.writeMu.Unlock()
 	installed := raft.SnapshotMeta{Group: 6, Index: 8, Term: 3, Chain: 7}
 	require.NoError(t, l.Save([]persistentlog.Update{{Group: 6, Snapshot: &installed, Installed: true}}))
 	require.NoError(t, l.Close())
@@ -225,7 +225,7 @@ func TestSegmentsStayAsTheyWereLaidOut(t *testing.T) {
 		}
 	}
 	golden := filepath.Join("testdata", "store.golden")
-	if *update {
+	if *updateGolden {
 		require.NoError(t, os.MkdirAll("testdata", 0o755))
 		require.NoError(t, os.WriteFile(golden, []byte(text.String()), 0o644))
 	}

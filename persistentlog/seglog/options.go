@@ -39,7 +39,7 @@ const (
 	segmentBytesDefault = 64 << 20
 	segmentBytesMin     = 64 << 10
 	segmentBytesMax     = 1 << 30
-	segmentBytesShare   = 32 // The first segment has 1/32 of SegmentBytes.
+	firstSegmentDivisor = 32 // The first segment has 1/32 of SegmentBytes.
 	prepareSegmentsMax  = 16
 	closeTimeoutDefault = 10 * time.Second
 )
@@ -73,21 +73,21 @@ func (o Options) withDefaults() Options {
 
 // nextCapacity returns the capacity of the segment that follows one of the given capacity. For an argument of 0, it
 // returns the capacity of the first segment.
-func (o Options) roomAfter(room int64) int64 {
+func (o Options) nextCapacity(capacity int64) int64 {
 	most := int64(o.SegmentBytes)
 	if o.PrepareSegments == 0 {
 		return most // Without preallocation, a large capacity wastes no disk space.
 	}
-	return min(most, max(2*room, most/segmentBytesShare, segmentBytesMin))
+	return min(most, max(2*capacity, most/firstSegmentDivisor, segmentBytesMin))
 }
 
 // prepareThreshold returns the number of used bytes at which the log starts preparing the next segment file. While
 // segments are still doubling in size, preparation starts earlier, because the next file takes twice as long to write.
-func (o Options) prepareAt(room int64) int64 {
-	if room < int64(o.SegmentBytes) {
-		return room / 4
+func (o Options) prepareThreshold(capacity int64) int64 {
+	if capacity < int64(o.SegmentBytes) {
+		return capacity / 4
 	}
-	return room / 2
+	return capacity / 2
 }
 
 // Validate returns an error that lists all invalid settings.

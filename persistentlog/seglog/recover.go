@@ -13,68 +13,68 @@ import (
 
 // skippedSaveNumbers is how many save numbers Open skips. A crash may have torn one save and the two batches that start
 // a new segment, and their numbers must never be reused.
-const numbersLeftOut = 3
+const skippedSaveNumbers = 3
 
 // recovery holds the state that Open needs while it reads the segments.
 type recovery struct {
-	log     *Log
-	headers map[*segment]header
-	seals   map[*segment][]byte // the encoded seal of every segment except the newest
-	useless []string            // the paths of files that are not part of the log
+	log           *Log
+	headers       map[*segment]segmentHeader
+	seals         map[*segment][]byte // the encoded seal of every segment except the newest
+	obsoletePaths []string            // the paths of files that are not part of the log
 
-	last      []byte // the encoded bytes of the newest batch
-	lastBegin int64
-	number    uint64
+	lastBatch       []byte // the encoded bytes of the newest batch
+	lastBatchOffset int64
+	lastSaveNumber  uint64
 }
 
 // recoverLog rebuilds the in-memory state from the segments and makes the end of the log durable. The caller must hold
 // writeMu.
-func (l *Log) recover() error {
-	r := &recovery{log: l, headers: make(map[*segment]header), seals: make(map[*segment][]byte)}
-	numbers, spare, err := l.list()
+func (l *Log) recoverLog() error {
+	r := &recovery{log: l, headers: make(map[*segment]segmentHeader), seals: make(map[*segment][]byte)}
+	numbers, spare, err := l.listFiles()
 	if err != nil {
 		return err
 	}
-	if err := r.chain(numbers); err != nil {
+	if err := r.findSegments(numbers); err != nil {
 		for seg := range r.headers {
 			err = errors.Join(err, seg.close())
 		}
 		return err
 	}
 	l.mu.Lock()
-	err = r.read()
+	err = r.readLog()
 	if err == nil {
-		err = r.check()
+		err = r.checkGroups()
 	}
 	l.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	if err := r.finish(); err != nil {
+	if err := r.makeTailDurable(); err != nil {
 		return err
 	}
-	for _, path := range r.useless {
-		l.remove(path)
+	for _, path := range r.obsoletePaths {
+		l.removeObsolete(path)
 	}
-	if err := l.startSpares(spare); err != nil {
+	if err := l.startSparePool(spare); err != nil {
 		return err
 	}
-	return l.retire()
+	return l.recycleSegments()
 }
 
 // listFiles returns the segment numbers in ascending order, and the names of the spare files.
-func (l *Log) list() (numbers []uint64, spare []string, err error) {
-	names, err := l.fs.List(l.segments)
+func (l *Log) listFiles() (numbers []uint64, spare []string, err error) {
+	names, err := l.fs.List(l.segmentDir)
 	if isNotExist(err) {
-		return nil, nil, l.damaged("%w", err)
+		return nil, nil, l.damagedError("%w", err)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("seglog: %s: %w", l.segments, err)
+		return nil, nil, fmt.Errorf("seglog: %s: %w", l.segmentDir, err)
 	}
 	for _, name := range names {
 		if number, ok := parseSegmentName(name); ok {
 			numbers = append(numbers, number)
-		} else if strings.HasSuffix(name, spareSuffix) || strings.HasSuffix(name, spareSuffix+unfinishedSuffix) {
+		} else if strings.HasSuffix(name, spareSuffix) || strings.HasSuffix(name, spareSuffix+tempSuffix) {
 			spare = append(spare, name)
 		}
 	}
@@ -84,23 +84,23 @@ func (l *Log) list() (numbers []uint64, spare []string, err error) {
 
 // findSegments sets Log.segments to the newest segment and its unbroken chain of predecessors, in which each seal names
 // the next segment. If no seal names the newest file, a crash interrupted its creation and the file is ignored.
-func (r *recovery) chain(numbers []uint64) error {
+func (r *recovery) findSegments(numbers []uint64) error {
 	l := r.log
 	n := len(numbers)
 	if n == 0 {
-		return l.damaged("no segment files found")
+		return l.damagedError("no segment files found")
 	}
 	before := func() bool { return n > 1 && numbers[n-2] == numbers[n-1]-1 }
-	top, err := r.open(numbers[n-1])
+	top, err := r.openSegment(numbers[n-1])
 	switch {
 	case errors.Is(err, errNoHeader) && before():
-		if err := r.setAside(top); err != nil {
+		if err := r.markObsolete(top); err != nil {
 			return err
 		}
 		n--
-		top, err = r.open(numbers[n-1])
+		top, err = r.openSegment(numbers[n-1])
 	case err == nil && before():
-		below, belowErr := r.open(numbers[n-2])
+		below, belowErr := r.openSegment(numbers[n-2])
 		if belowErr != nil {
 			top, err = below, belowErr
 			break
@@ -109,7 +109,7 @@ func (r *recovery) chain(numbers []uint64) error {
 			if !errors.Is(sealErr, persistentlog.ErrDamaged) {
 				return sealErr
 			}
-			if err := r.unsealed(top, sealErr); err != nil {
+			if err := r.checkUnsealedPredecessor(top, sealErr); err != nil {
 				return err
 			}
 			n--
@@ -119,28 +119,28 @@ func (r *recovery) chain(numbers []uint64) error {
 	if err != nil {
 		return r.headerError(top, err)
 	}
-	l.files = []*segment{top}
+	l.segments = []*segment{top}
 	for ; before(); n-- {
-		above := l.files[0]
-		below, err := r.open(numbers[n-2])
+		above := l.segments[0]
+		below, err := r.openSegment(numbers[n-2])
 		if err != nil {
 			return r.headerError(below, err)
 		}
 		if err := r.readSeal(below, above); err != nil {
 			return err
 		}
-		l.files = slices.Insert(l.files, 0, below)
+		l.segments = slices.Insert(l.segments, 0, below)
 	}
 	for _, number := range numbers[:n-1] {
-		r.useless = append(r.useless, l.fs.PathJoin(l.segments, segmentName(number)))
+		r.obsoletePaths = append(r.obsoletePaths, l.fs.PathJoin(l.segmentDir, segmentName(number)))
 	}
 	return nil
 }
 
 // openSegment opens a segment and reads its header. The error matches errNoHeader if the header is invalid.
-func (r *recovery) open(number uint64) (*segment, error) {
+func (r *recovery) openSegment(number uint64) (*segment, error) {
 	l := r.log
-	seg := &segment{number: number, path: l.fs.PathJoin(l.segments, segmentName(number))}
+	seg := &segment{number: number, path: l.fs.PathJoin(l.segmentDir, segmentName(number))}
 	for known := range r.headers {
 		if known.number == number {
 			return known, nil
@@ -162,8 +162,8 @@ func (r *recovery) headerError(seg *segment, err error) error {
 }
 
 // markObsolete closes a file that is not part of the log and schedules it for removal.
-func (r *recovery) setAside(seg *segment) error {
-	r.useless = append(r.useless, seg.path)
+func (r *recovery) markObsolete(seg *segment) error {
+	r.obsoletePaths = append(r.obsoletePaths, seg.path)
 	delete(r.headers, seg)
 	return seg.close()
 }
@@ -171,30 +171,30 @@ func (r *recovery) setAside(seg *segment) error {
 // checkUnsealedPredecessor decides what to do with the newest file when the segment before it has no readable seal. If
 // the file contains saves, the seal must once have been durable, so the function returns sealErr. Otherwise the
 // creation of the file was interrupted, and the file is marked as obsolete.
-func (r *recovery) unsealed(top *segment, sealErr error) error {
-	file, err := top.reader(r.log.fs)
+func (r *recovery) checkUnsealedPredecessor(top *segment, sealErr error) error {
+	file, err := top.openForRead(r.log.fs)
 	if err != nil {
 		return err
 	}
-	s, err := newScan(file, top.salt, headerSize)
+	s, err := newBatchScanner(file, top.salt, headerSize)
 	if err != nil {
 		return err
 	}
-	_, _, err = s.next()
+	_, _, err = s.nextBatch()
 	if err == nil {
-		if _, found, err := s.follower(); err != nil {
+		if _, found, err := s.findLaterBatch(); err != nil {
 			return fmt.Errorf("seglog: %s: %w", top.path, err)
 		} else if found {
 			return sealErr
 		}
-		if _, _, err = s.next(); err == nil {
+		if _, _, err = s.nextBatch(); err == nil {
 			return sealErr
 		}
 	}
 	if !errors.Is(err, errNoBatch) && !errors.Is(err, errBadBatch) {
 		return fmt.Errorf("seglog: %s: %w", top.path, err)
 	}
-	return r.setAside(top)
+	return r.markObsolete(top)
 }
 
 // readSeal reads and verifies the seal of seg. The header of the next segment records the seal's position.
@@ -203,8 +203,8 @@ func (r *recovery) readSeal(seg, next *segment) error {
 	wrong := func(err error) error {
 		return storedir.Damaged(seg.path, 0, 0, "offset %d: invalid seal (end-of-segment record): %w", h.sealOffset, err)
 	}
-	if h.before != seg.number || h.sealSize > batchBytesMax || h.sealOffset > 1<<40 {
-		return wrong(fmt.Errorf("the next segment's header does not match this segment (it names segment %d as its predecessor)", h.before))
+	if h.prevNumber != seg.number || h.sealSize > batchBytesMax || h.sealOffset > 1<<40 {
+		return wrong(fmt.Errorf("the next segment's header does not match this segment (it names segment %d as its predecessor)", h.prevNumber))
 	}
 	raw := make([]byte, h.sealSize)
 	if err := l.readAt(seg, raw, int64(h.sealOffset)); isTooShort(err) {
@@ -218,45 +218,45 @@ func (r *recovery) readSeal(seg, next *segment) error {
 		return wrong(err)
 	}
 	it, _, err := splitItem(b.items)
-	if err != nil || b.kind != batchSeal || it.kind != itemNext {
+	if err != nil || b.kind != batchSeal || it.kind != itemNextSegment {
 		return wrong(errors.Join(err, errBadBatch))
 	}
-	if named, err := it.numbers(2); err != nil || named[0] != next.number || named[1] != next.salt {
+	if named, err := it.decodeUint64s(2); err != nil || named[0] != next.number || named[1] != next.salt {
 		return wrong(errors.Join(err, errors.New("the seal refers to a different next segment")))
 	}
 	r.seals[seg] = raw
-	seg.used = int64(h.sealOffset) + int64(h.sealSize)
+	seg.usedBytes = int64(h.sealOffset) + int64(h.sealSize)
 	return nil
 }
 
 // readLog reads the seals of the older segments, and then every batch of the newest segment. The caller must hold mu.
-func (r *recovery) read() error {
+func (r *recovery) readLog() error {
 	l := r.log
-	for _, seg := range l.files[:len(l.files)-1] {
-		if err := r.places(seg); err != nil {
+	for _, seg := range l.segments[:len(l.segments)-1] {
+		if err := r.indexSealedBlocks(seg); err != nil {
 			return err
 		}
 	}
-	head := l.head()
-	file, err := head.reader(l.fs)
+	head := l.newestSegment()
+	file, err := head.openForRead(l.fs)
 	if err != nil {
 		return fmt.Errorf("seglog: %s: %w", head.path, err)
 	}
-	s, err := newScan(file, head.salt, headerSize)
+	s, err := newBatchScanner(file, head.salt, headerSize)
 	if err != nil {
 		return fmt.Errorf("seglog: %s: %w", head.path, err)
 	}
 	for {
-		begin := s.at
-		b, raw, err := s.next()
+		begin := s.offset
+		b, raw, err := s.nextBatch()
 		if errors.Is(err, errNoBatch) && begin > headerSize {
-			return r.end(s)
+			return r.checkEndOfLog(s)
 		}
 		if err == nil && b.kind == batchSeal && begin > headerSize {
-			return r.nextMissing(b)
+			return r.missingSuccessorError(b)
 		}
 		if err == nil {
-			err = r.apply(b, begin, raw)
+			err = r.replayBatch(b, begin, raw)
 		}
 		if errors.Is(err, errBadBatch) || errors.Is(err, errNoBatch) {
 			return storedir.Damaged(head.path, 0, 0, "offset %d: %w", begin, err)
@@ -268,16 +268,16 @@ func (r *recovery) read() error {
 }
 
 // indexSealedBlocks adds the blocks listed in a segment's seal to the block indexes of their groups.
-func (r *recovery) places(seg *segment) error {
+func (r *recovery) indexSealedBlocks(seg *segment) error {
 	raw := r.seals[seg]
-	b, err := parseBatch(raw, seg.salt, seg.used-int64(len(raw)))
+	b, err := parseBatch(raw, seg.salt, seg.usedBytes-int64(len(raw)))
 	if err == nil {
-		err = b.each(func(it item, _ int) error {
+		err = b.forEachItem(func(it batchItem, _ int) error {
 			switch it.kind {
-			case itemNext:
+			case itemNextSegment:
 				return nil
-			case itemPlaces, itemMovedPlace:
-				return r.log.group(it.group).index.addPart(seg, it)
+			case itemPositions, itemMovedPositions:
+				return r.log.getOrCreateGroup(it.group).index.addSealedRun(seg, it)
 			}
 			return fmt.Errorf("%w: unexpected item of kind %d in a seal", errBadBatch, it.kind)
 		})
@@ -289,75 +289,75 @@ func (r *recovery) places(seg *segment) error {
 }
 
 // getOrCreateGroup returns the state of a group. A newly created state has no metadata yet.
-func (l *Log) group(id raft.GroupID) *group {
+func (l *Log) getOrCreateGroup(id raft.GroupID) *groupState {
 	g := l.groups[id]
 	if g == nil {
-		g = new(group)
+		g = new(groupState)
 		l.groups[id] = g
 	}
 	return g
 }
 
 // replayBatch checks one batch of the newest segment against the sync marker and applies it to the in-memory state.
-func (r *recovery) apply(b batch, begin int64, raw []byte) error {
-	l, head := r.log, r.log.head()
+func (r *recovery) replayBatch(b parsedBatch, begin int64, raw []byte) error {
+	l, head := r.log, r.log.newestSegment()
 	switch {
 	case (b.kind == batchCheckpoint) != (begin == headerSize):
 		return fmt.Errorf("%w: unexpected batch of kind %d", errBadBatch, b.kind)
-	case b.number <= r.number:
-		return fmt.Errorf("%w: save %d is out of order after save %d", errBadBatch, b.number, r.number)
+	case b.saveNumber <= r.lastSaveNumber:
+		return fmt.Errorf("%w: save %d is out of order after save %d", errBadBatch, b.saveNumber, r.lastSaveNumber)
 	}
-	seen, sum := l.witness.Newest()
-	if seen > r.number && r.number > 0 && seen < b.number && !l.witness.HasLost() {
-		return l.witness.Lost(head.path, "save %d, between saves %d and %d, is missing", seen, r.number, b.number)
-	} else if seen == b.number && sum != b.sum {
-		return l.witness.Lost(head.path, "save %d is not the one that was acknowledged", seen)
+	seen, sum := l.marker.Newest()
+	if seen > r.lastSaveNumber && r.lastSaveNumber > 0 && seen < b.saveNumber && !l.marker.HasLost() {
+		return l.marker.LossError(head.path, "save %d, between saves %d and %d, is missing", seen, r.lastSaveNumber, b.saveNumber)
+	} else if seen == b.saveNumber && sum != b.checksum {
+		return l.marker.LossError(head.path, "save %d is not the one that was acknowledged", seen)
 	}
 	var err error
 	if b.kind == batchCheckpoint {
-		err = l.restore(b)
-		head.begin = begin + int64(b.size)
+		err = l.loadCheckpoint(b)
+		head.firstSaveOffset = begin + int64(b.size)
 	} else {
-		err = b.each(func(it item, offset int) error { return l.replay(head, it, uint32(begin)+uint32(offset)) })
+		err = b.forEachItem(func(it batchItem, offset int) error { return l.replayItem(head, it, uint32(begin)+uint32(offset)) })
 	}
-	r.number, r.lastBegin, r.last = b.number, begin, append(r.last[:0], raw...)
-	head.used = begin + int64(b.size)
+	r.lastSaveNumber, r.lastBatchOffset, r.lastBatch = b.saveNumber, begin, append(r.lastBatch[:0], raw...)
+	head.usedBytes = begin + int64(b.size)
 	return err
 }
 
 // checkEndOfLog is called at the first offset without a valid batch. It distinguishes the true end of the log from a
 // damaged batch in the middle.
-func (r *recovery) end(s *scan) error {
-	head := r.log.head()
-	at, found, err := s.follower()
+func (r *recovery) checkEndOfLog(s *batchScanner) error {
+	head := r.log.newestSegment()
+	at, found, err := s.findLaterBatch()
 	if err != nil {
 		return fmt.Errorf("seglog: %s: %w", head.path, err)
 	}
 	if found {
 		return storedir.Damaged(head.path, 0, 0, "offset %d: the data is damaged: a batch that was saved later "+
-			"begins at %d, so this is not an interrupted write", s.at, at)
+			"begins at %d, so this is not an interrupted write", s.offset, at)
 	}
-	return r.judge()
+	return r.checkSyncMarker()
 }
 
 // checkGroups verifies that the blocks of each group cover its range of indexes. The caller must hold mu.
-func (r *recovery) check() error {
+func (r *recovery) checkGroups() error {
 	l := r.log
 	for id, g := range l.groups {
-		if g.spine == nil {
-			g.index.clear() // A seal lists blocks of this group, but the group was destroyed later.
+		if g.meta == nil {
+			g.index.removeAll() // A seal lists blocks of this group, but the group was destroyed later.
 			delete(l.groups, id)
 			continue
 		}
-		first, next := g.spine.First(), g.spine.Next()
-		spine, err := persistentlog.NewSpine(g.spine.State(raft.Block{}))
+		first, next := g.meta.First(), g.meta.Next()
+		metadata, err := persistentlog.NewGroupMetadata(g.meta.State(raft.Block{}))
 		if err != nil {
-			return storedir.Damaged(l.segments, id, 0, "%w", err)
+			return storedir.Damaged(l.segmentDir, id, 0, "%w", err)
 		}
-		g.spine = spine
-		g.index.clip(first, next)
-		if at, err := g.index.check(first, next); err != nil {
-			return storedir.Damaged(r.firstMissing(), id, at, "%w", err)
+		g.meta = metadata
+		g.index.restrictTo(first, next)
+		if at, err := g.index.findGap(first, next); err != nil {
+			return storedir.Damaged(r.missingPredecessorPath(), id, at, "%w", err)
 		}
 	}
 	return nil
@@ -370,37 +370,37 @@ func (r *recovery) check() error {
 // durable before another batch follows it, or recovery after a power failure would mistake a torn write for damage. A
 // sync alone is not enough, because the kernel may consider the pages clean. These writes also reveal a read-only store
 // at startup.
-func (r *recovery) finish() error {
-	l, head := r.log, r.log.head()
-	l.number.Store(r.number + numbersLeftOut)
-	if n := len(l.files); n > 1 && head.used == head.begin {
+func (r *recovery) makeTailDurable() error {
+	l, head := r.log, r.log.newestSegment()
+	l.lastSaveNumber.Store(r.lastSaveNumber + skippedSaveNumbers)
+	if n := len(l.segments); n > 1 && head.usedBytes == head.firstSaveOffset {
 		// The newest segment contains only its checkpoint. The last write was then the previous segment's seal, so the
 		// seal must be rewritten too.
-		seg := l.files[n-2]
+		seg := l.segments[n-2]
 		raw := r.seals[seg]
-		if err := seg.openWrite(l.fs); err != nil {
+		if err := seg.openForWrite(l.fs); err != nil {
 			return fmt.Errorf("seglog: %s: %w", seg.path, err)
 		}
-		seg.used -= int64(len(raw))
-		if err := l.append(seg, raw); err != nil {
+		seg.usedBytes -= int64(len(raw))
+		if err := l.appendAndSync(seg, raw); err != nil {
 			return err
 		}
-		seg.used += int64(len(raw))
+		seg.usedBytes += int64(len(raw))
 	}
-	if err := head.openWrite(l.fs); err != nil {
+	if err := head.openForWrite(l.fs); err != nil {
 		return fmt.Errorf("seglog: %s: %w", head.path, err)
 	}
-	head.used = r.lastBegin
-	if err := l.append(head, r.last); err != nil {
+	head.usedBytes = r.lastBatchOffset
+	if err := l.appendAndSync(head, r.lastBatch); err != nil {
 		return err
 	}
-	head.used += int64(len(r.last))
+	head.usedBytes += int64(len(r.lastBatch))
 	b := beginBatch(nil)
-	number := l.number.Load() + 1
-	sum := sealBatch(b, head.salt, head.used, number, batchSave, 0)
-	if err := l.append(head, b); err != nil {
+	number := l.lastSaveNumber.Load() + 1
+	sum := finishBatch(b, head.salt, head.usedBytes, number, batchSave, 0)
+	if err := l.appendAndSync(head, b); err != nil {
 		return err
 	}
-	head.used += int64(len(b))
-	return l.acknowledge(number, sum)
+	head.usedBytes += int64(len(b))
+	return l.markDurable(number, sum)
 }

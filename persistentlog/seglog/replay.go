@@ -9,13 +9,13 @@ import (
 )
 
 // loadCheckpoint restores the metadata of every group from a checkpoint.
-func (l *Log) restore(b batch) error {
+func (l *Log) loadCheckpoint(b parsedBatch) error {
 	var states []persistentlog.State
 	var ids []raft.GroupID
-	err := b.each(func(it item, _ int) error {
+	err := b.forEachItem(func(it batchItem, _ int) error {
 		n := len(ids)
 		if it.kind == itemGroup {
-			v, err := it.numbers(3)
+			v, err := it.decodeUint64s(3)
 			if err != nil || n > 0 && it.group <= ids[n-1] {
 				return fmt.Errorf("%w: group %d in a checkpoint is invalid or out of order", errBadBatch, it.group)
 			}
@@ -26,31 +26,31 @@ func (l *Log) restore(b batch) error {
 		if n == 0 || it.group != ids[n-1] {
 			return fmt.Errorf("%w: unexpected item of kind %d of group %d", errBadBatch, it.kind, it.group)
 		}
-		return restoreItem(&states[n-1], it)
+		return loadCheckpointItem(&states[n-1], it)
 	})
 	if err != nil {
 		return err
 	}
 	for i, id := range ids {
-		spine, err := persistentlog.NewSpine(states[i])
+		metadata, err := persistentlog.NewGroupMetadata(states[i])
 		if err != nil {
 			return fmt.Errorf("%w: group %d: %w", errBadBatch, id, err)
 		}
-		l.group(id).spine = spine
+		l.getOrCreateGroup(id).meta = metadata
 	}
 	return nil
 }
 
-func restoreItem(s *persistentlog.State, it item) (err error) {
+func loadCheckpointItem(s *persistentlog.State, it batchItem) (err error) {
 	switch it.kind {
-	case itemHard:
+	case itemHardState:
 		s.Hard, err = wire.DecodeHardState(it.data)
-	case itemBirth:
+	case itemBootstrap:
 		s.Birth, err = wire.DecodeBirth(it.data)
-	case itemTaken:
+	case itemLocalSnapshot:
 		s.Snapshot, err = wire.DecodeSnapshotMeta(it.data)
-	case itemRuns:
-		v, err := it.numbers(len(it.data) / 16 * 2)
+	case itemTermRuns:
+		v, err := it.decodeUint64s(len(it.data) / 16 * 2)
 		if err != nil {
 			return err
 		}
@@ -58,7 +58,7 @@ func restoreItem(s *persistentlog.State, it item) (err error) {
 			s.Trail = append(s.Trail, raft.TermRun{First: raft.Index(v[0]), Term: raft.Term(v[1])})
 		}
 	case itemMembership:
-		b, err := ownBlock(it)
+		b, err := parseBlockCopy(it)
 		if err != nil {
 			return err
 		}
@@ -73,7 +73,7 @@ func restoreItem(s *persistentlog.State, it item) (err error) {
 }
 
 // parseBlockCopy decodes a block from a copy of the item's data, because the scanner reuses its buffer.
-func ownBlock(it item) (raft.Block, error) {
+func parseBlockCopy(it batchItem) (raft.Block, error) {
 	b, err := raft.ParseBlock(append([]byte(nil), it.data...))
 	if err != nil || b.Group() != it.group {
 		return raft.Block{}, fmt.Errorf("%w: group %d: invalid or unexpected block of group %d: %w", errBadBatch, it.group, b.Group(), err)
@@ -83,58 +83,58 @@ func ownBlock(it item) (raft.Block, error) {
 
 // replayItem applies one item of a save. offset is the position of the item's data in the segment. The batch has a
 // valid checksum, so an invalid item here was already invalid when it was written.
-func (l *Log) replay(seg *segment, it item, offset uint32) error {
+func (l *Log) replayItem(seg *segment, it batchItem, offset uint32) error {
 	if it.kind == itemDestroy {
 		if g := l.groups[it.group]; g != nil {
-			g.index.clear()
+			g.index.removeAll()
 			delete(l.groups, it.group)
 		}
 		return nil
 	}
-	g := l.group(it.group)
-	if it.kind == itemMoved {
-		b, err := ownBlock(it)
+	g := l.getOrCreateGroup(it.group)
+	if it.kind == itemMovedBlock {
+		b, err := parseBlockCopy(it)
 		if err != nil {
 			return err
 		}
-		g.index.move(seg, b.First(), place{count: uint32(b.Next() - b.First()), offset: offset, size: uint32(b.Size())})
+		g.index.moveBlock(seg, b.First(), blockPos{entryCount: uint32(b.Next() - b.First()), offset: offset, size: uint32(b.Size())})
 		return nil
 	}
-	if g.spine == nil {
-		g.spine = new(persistentlog.Spine)
+	if g.meta == nil {
+		g.meta = new(persistentlog.GroupMetadata)
 	}
-	if err := g.replay(seg, it, offset); err != nil {
+	if err := g.replayItem(seg, it, offset); err != nil {
 		return fmt.Errorf("%w: group %d: %w", errBadBatch, it.group, err)
 	}
 	return nil
 }
 
-func (g *group) replay(seg *segment, it item, offset uint32) error {
+func (g *groupState) replayItem(seg *segment, it batchItem, offset uint32) error {
 	u := persistentlog.Update{Group: it.group}
 	switch it.kind {
-	case itemHard:
+	case itemHardState:
 		hard, err := wire.DecodeHardState(it.data)
 		if err != nil {
 			return err
 		}
 		u.Hard = &hard
-	case itemBirth:
-		birth, err := wire.DecodeBirth(it.data)
+	case itemBootstrap:
+		bootstrap, err := wire.DecodeBirth(it.data)
 		if err != nil {
 			return err
 		}
-		u.Birth = &birth
-	case itemTaken, itemInstalled:
+		u.Birth = &bootstrap
+	case itemLocalSnapshot, itemInstalledSnapshot:
 		meta, err := wire.DecodeSnapshotMeta(it.data)
 		if err != nil {
 			return err
 		}
-		u.Snapshot, u.Installed = &meta, it.kind == itemInstalled
+		u.Snapshot, u.Installed = &meta, it.kind == itemInstalledSnapshot
 		if u.Installed {
-			g.index.clear()
+			g.index.removeAll()
 		}
 	case itemCommit, itemCompact:
-		v, err := it.numbers(1)
+		v, err := it.decodeUint64s(1)
 		if err != nil {
 			return err
 		}
@@ -143,27 +143,27 @@ func (g *group) replay(seg *segment, it item, offset uint32) error {
 		}
 		u.Commit = raft.Index(v[0])
 	case itemBlock:
-		b, err := ownBlock(it)
+		b, err := parseBlockCopy(it)
 		if err != nil {
 			return err
 		}
-		if b.First() > g.spine.Next() || b.First() < g.spine.First() {
-			return fmt.Errorf("the block at %d is outside the log's range, %d to %d", b.First(), g.spine.First(), g.spine.Next())
+		if b.First() > g.meta.Next() || b.First() < g.meta.First() {
+			return fmt.Errorf("the block at %d is outside the log's range, %d to %d", b.First(), g.meta.First(), g.meta.Next())
 		}
 		u.Blocks = []raft.Block{b}
-		g.index.append(seg, false, b.First(), place{count: uint32(b.Next() - b.First()), offset: offset, size: uint32(b.Size())})
-	case itemNothing:
+		g.index.appendBlock(seg, false, b.First(), blockPos{entryCount: uint32(b.Next() - b.First()), offset: offset, size: uint32(b.Size())})
+	case itemEmptyUpdate:
 	default:
 		return fmt.Errorf("unexpected item of kind %d in a save", it.kind)
 	}
-	g.spine.Apply(u)
+	g.meta.Apply(u)
 	return nil
 }
 
-func (g *group) replayCompact(first raft.Index) error {
-	if err := g.spine.Compact(first - 1); err != nil {
+func (g *groupState) replayCompact(first raft.Index) error {
+	if err := g.meta.Compact(first - 1); err != nil {
 		return err
 	}
-	g.cut(first)
+	g.dropBlocksBefore(first)
 	return nil
 }

@@ -2,11 +2,11 @@ package seglog
 
 import "github.com/oarlock/oarlock/persistentlog"
 
-var _ persistentlog.Roomy = (*Log)(nil)
+var _ persistentlog.SpaceManaged = (*Log)(nil)
 
 // backgroundBytes returns the disk space that the log may need at any time, given the capacity of its newest segment:
 // one more segment, plus the live blocks that it copies from old ones.
-func reserveWork(room int64) int64 { return 2 * room }
+func backgroundBytes(capacity int64) int64 { return 2 * capacity }
 
-// Room implements persistentlog.Roomy.
-func (l *Log) Room() persistentlog.Room { return l.reserve.Room() }
+// Room implements persistentlog.SpaceManaged.
+func (l *Log) Room() persistentlog.SpaceManager { return l.reserve.Room() }

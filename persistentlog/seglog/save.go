@@ -11,80 +11,80 @@ import (
 )
 
 // batchBufferBytesMax is the largest batch buffer that is kept for reuse.
-const outBytesKept = 8 << 20
+const batchBufferBytesMax = 8 << 20
 
 // batchBuilder holds the batch that is being built: its encoded bytes, and the changes to make to the block index once
 // the batch is durable. Log.writeMu guards Log.batch.
-type out struct {
-	buf    []byte
-	items  int
-	cuts   []cut
-	moved  []moved
-	places []place // the positions of the updates' blocks, in order and relative to the start of the batch
+type batchBuilder struct {
+	buf         []byte
+	itemCount   int
+	compactions []compaction
+	movedBlocks []movedBlock
+	positions   []blockPos // the positions of the updates' blocks, in order and relative to the start of the batch
 }
 
 // compaction is the new first index of a group, as recorded in the batch.
-type cut struct {
-	group *group
+type compaction struct {
+	group *groupState
 	first raft.Index
 }
 
 // movedBlock is a block that the batch copies from an older segment.
-type moved struct {
-	group *group
+type movedBlock struct {
+	group *groupState
 	first raft.Index
-	at    place
+	pos   blockPos
 }
 
-func (o *out) reset() {
-	if cap(o.buf) > outBytesKept {
+func (o *batchBuilder) reset() {
+	if cap(o.buf) > batchBufferBytesMax {
 		o.buf = nil
 	}
-	o.buf, o.items = beginBatch(o.buf[:0]), 0
-	o.cuts, o.moved, o.places = o.cuts[:0], o.moved[:0], o.places[:0]
+	o.buf, o.itemCount = beginBatch(o.buf[:0]), 0
+	o.compactions, o.movedBlocks, o.positions = o.compactions[:0], o.movedBlocks[:0], o.positions[:0]
 }
 
 // addItem appends an item and returns the offset of its data in the batch.
-func (o *out) item(kind itemKind, group raft.GroupID, data []byte) (offset int) {
+func (o *batchBuilder) addItem(kind itemKind, group raft.GroupID, data []byte) (offset int) {
 	at := len(o.buf)
 	o.buf = append(appendItem(o.buf, kind, group), data...)
-	o.end(at)
+	o.finishItem(at)
 	return at + itemHeaderSize
 }
 
 // addUint64 appends an item whose data is one integer.
-func (o *out) number(kind itemKind, group raft.GroupID, value uint64) {
+func (o *batchBuilder) addUint64(kind itemKind, group raft.GroupID, value uint64) {
 	at := len(o.buf)
 	o.buf = binary.BigEndian.AppendUint64(appendItem(o.buf, kind, group), value)
-	o.end(at)
+	o.finishItem(at)
 }
 
-func (o *out) end(at int) {
+func (o *batchBuilder) finishItem(at int) {
 	o.buf = endItem(o.buf, at)
-	o.items++
+	o.itemCount++
 }
 
 // Save implements persistentlog.PersistentLog. It validates all updates before it writes anything.
 func (l *Log) Save(updates []persistentlog.Update) error {
 	if len(updates) == 0 {
-		return l.usable()
+		return l.checkUsable()
 	}
-	l.writer.Lock()
-	defer l.writer.Unlock()
-	if err := l.usable(); err != nil {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.checkUsable(); err != nil {
 		return err
 	}
-	if err := l.validate(updates); err != nil {
+	if err := l.validateUpdates(updates); err != nil {
 		return err
 	}
-	if err := l.write(updates); err != nil {
+	if err := l.writeBatch(updates); err != nil {
 		return err
 	}
 	l.saves.Add(1)
 	return nil
 }
 
-func (l *Log) validate(updates []persistentlog.Update) error {
+func (l *Log) validateUpdates(updates []persistentlog.Update) error {
 	if err := storedir.CheckReadable(updates); err != nil {
 		return err
 	}
@@ -99,94 +99,94 @@ func (l *Log) validate(updates []persistentlog.Update) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return persistentlog.Validate(updates, l.spineOf)
+	return persistentlog.Validate(updates, l.metadataOf)
 }
 
 // writeBatch writes one batch that contains the pending compactions, any blocks that the cleaner copies, and the
 // updates. Once the batch is durable, writeBatch applies it to the in-memory state. The caller must hold writeMu and
 // must have validated the updates.
-func (l *Log) write(updates []persistentlog.Update) error {
-	o := &l.out
+func (l *Log) writeBatch(updates []persistentlog.Update) error {
+	o := &l.batch
 	o.reset()
 	l.addCompactions()
-	l.addMoved(updates)
+	l.addMovedBlocks(updates)
 	for i := range updates {
-		o.add(&updates[i])
+		o.addUpdate(&updates[i])
 	}
-	at, err := l.commit()
+	at, err := l.commitBatch()
 	if err != nil {
 		return err
 	}
 	l.mu.Lock()
-	l.settle(updates, uint32(at))
+	l.applyBatch(updates, uint32(at))
 	l.mu.Unlock()
-	return l.retire()
+	return l.recycleSegments()
 }
 
 // addUpdate appends the items of one update, in the order in which GroupMetadata.Apply applies them.
-func (o *out) add(u *persistentlog.Update) {
+func (o *batchBuilder) addUpdate(u *persistentlog.Update) {
 	at := len(o.buf)
 	if u.Hard != nil {
-		o.buf = wire.AppendHardState(appendItem(o.buf, itemHard, u.Group), *u.Hard)
-		o.end(at)
+		o.buf = wire.AppendHardState(appendItem(o.buf, itemHardState, u.Group), *u.Hard)
+		o.finishItem(at)
 	}
 	if u.Birth != nil {
-		o.item(itemBirth, u.Group, wire.AppendBirth(nil, *u.Birth))
+		o.addItem(itemBootstrap, u.Group, wire.AppendBirth(nil, *u.Birth))
 	}
 	if u.Snapshot != nil {
-		kind := itemTaken
+		kind := itemLocalSnapshot
 		if u.Installed {
-			kind = itemInstalled
+			kind = itemInstalledSnapshot
 		}
-		o.item(kind, u.Group, wire.AppendSnapshotMeta(nil, *u.Snapshot))
+		o.addItem(kind, u.Group, wire.AppendSnapshotMeta(nil, *u.Snapshot))
 	}
 	for i := range u.Blocks {
 		b := &u.Blocks[i]
-		offset := o.item(itemBlock, u.Group, b.Bytes())
-		o.places = append(o.places, place{count: uint32(b.Next() - b.First()), offset: uint32(offset), size: uint32(b.Size())})
+		offset := o.addItem(itemBlock, u.Group, b.Bytes())
+		o.positions = append(o.positions, blockPos{entryCount: uint32(b.Next() - b.First()), offset: uint32(offset), size: uint32(b.Size())})
 	}
 	if u.Commit != 0 {
-		o.number(itemCommit, u.Group, uint64(u.Commit))
+		o.addUint64(itemCommit, u.Group, uint64(u.Commit))
 	}
 	if len(o.buf) == at {
-		o.item(itemNothing, u.Group, nil)
+		o.addItem(itemEmptyUpdate, u.Group, nil)
 	}
 }
 
 // commitBatch writes the current batch to the newest segment, syncs it, and returns its offset. If commitBatch fails,
 // the in-memory state is unchanged and the store accepts no more writes.
-func (l *Log) commit() (at int64, err error) {
-	o := &l.out
+func (l *Log) commitBatch() (at int64, err error) {
+	o := &l.batch
 	o.buf = padBatch(o.buf, 0)
 	size := int64(len(o.buf))
-	head := l.head()
-	if head.used+size > head.room && head.used > head.begin {
+	head := l.newestSegment()
+	if head.usedBytes+size > head.capacity && head.usedBytes > head.firstSaveOffset {
 		if err := l.rotate(); err != nil {
 			return 0, err
 		}
-		head = l.head()
+		head = l.newestSegment()
 	}
-	number := l.number.Load() + 1
-	sum := sealBatch(o.buf, head.salt, head.used, number, batchSave, o.items)
-	if err := l.append(head, o.buf); err != nil {
+	number := l.lastSaveNumber.Load() + 1
+	sum := finishBatch(o.buf, head.salt, head.usedBytes, number, batchSave, o.itemCount)
+	if err := l.appendAndSync(head, o.buf); err != nil {
 		return 0, err
 	}
-	at = head.used
-	head.used += size
-	l.spares.pace.Wrote(size)
-	if ready := l.options.prepareAt(head.room); at < ready && head.used >= ready {
-		l.spares.wake()
+	at = head.usedBytes
+	head.usedBytes += size
+	l.spares.pace.RecordWrite(size)
+	if ready := l.options.prepareThreshold(head.capacity); at < ready && head.usedBytes >= ready {
+		l.spares.requestSpare()
 	}
-	return at, l.acknowledge(number, sum)
+	return at, l.markDurable(number, sum)
 }
 
 // appendAndSync writes b at the end of a segment and syncs the file. It does not advance seg.usedBytes.
-func (l *Log) append(seg *segment, b []byte) error {
-	if l.fence.Down() {
+func (l *Log) appendAndSync(seg *segment, b []byte) error {
+	if l.fence.Failed() {
 		return l.fence.Check()
 	}
 	o := l.fence.Begin("write", seg.path)
-	_, err := seg.file.WriteAt(b, seg.used)
+	_, err := seg.file.WriteAt(b, seg.usedBytes)
 	if err == nil {
 		l.syncs.Add(1)
 		err = seg.file.SyncData()
@@ -200,45 +200,45 @@ func (l *Log) append(seg *segment, b []byte) error {
 }
 
 // markDurable records a durable save in the sync marker.
-func (l *Log) acknowledge(number uint64, sum uint32) error {
-	if err := l.fence.Do("record the save in", l.witness.Path(), func() error { return l.witness.Note(number, sum) }); err != nil {
+func (l *Log) markDurable(number uint64, sum uint32) error {
+	if err := l.fence.Do("record the save in", l.marker.Path(), func() error { return l.marker.Record(number, sum) }); err != nil {
 		return err
 	}
-	l.number.Store(number)
+	l.lastSaveNumber.Store(number)
 	return nil
 }
 
 // newestSegment returns the segment that receives new batches.
-func (l *Log) head() *segment { return l.files[len(l.files)-1] }
+func (l *Log) newestSegment() *segment { return l.segments[len(l.segments)-1] }
 
 // applyBatch applies a durable batch to the in-memory state. at is the batch's offset in the newest segment. The caller
 // must hold mu.
-func (l *Log) settle(updates []persistentlog.Update, at uint32) {
-	o, head := &l.out, l.head()
-	for _, c := range o.cuts {
-		c.group.cut(c.first)
+func (l *Log) applyBatch(updates []persistentlog.Update, at uint32) {
+	o, head := &l.batch, l.newestSegment()
+	for _, c := range o.compactions {
+		c.group.dropBlocksBefore(c.first)
 	}
-	for _, m := range o.moved {
-		m.at.offset += at
-		m.group.index.move(head, m.first, m.at)
-		l.movedBytes.Add(uint64(m.at.size))
+	for _, m := range o.movedBlocks {
+		m.pos.offset += at
+		m.group.index.moveBlock(head, m.first, m.pos)
+		l.movedBytes.Add(uint64(m.pos.size))
 	}
-	places := o.places
+	places := o.positions
 	for i := range updates {
 		u := &updates[i]
 		g := l.groups[u.Group]
 		if g == nil {
-			g = &group{spine: new(persistentlog.Spine)}
+			g = &groupState{meta: new(persistentlog.GroupMetadata)}
 			l.groups[u.Group] = g
 		}
-		g.spine.Apply(*u)
+		g.meta.Apply(*u)
 		if u.Installed {
-			g.index.clear()
+			g.index.removeAll()
 		}
 		for k := range u.Blocks {
 			p := places[k]
 			p.offset += at
-			g.index.append(head, false, u.Blocks[k].First(), p)
+			g.index.appendBlock(head, false, u.Blocks[k].First(), p)
 			l.savedBytes.Add(uint64(p.size))
 		}
 		places = places[len(u.Blocks):]
@@ -246,12 +246,12 @@ func (l *Log) settle(updates []persistentlog.Update, at uint32) {
 }
 
 // dropBlocksBefore removes the blocks that precede index first from the group's block index.
-func (g *group) cut(first raft.Index) {
-	if first == g.spine.Next() {
-		g.index.clear()
+func (g *groupState) dropBlocksBefore(first raft.Index) {
+	if first == g.meta.Next() {
+		g.index.removeAll()
 		return
 	}
-	g.index.cut(first)
+	g.index.dropBefore(first)
 }
 
 // Destroy implements persistentlog.PersistentLog.
@@ -259,21 +259,21 @@ func (l *Log) Destroy(id raft.GroupID) error {
 	if id == 0 {
 		return fmt.Errorf("%w: the group id must not be 0", persistentlog.ErrBadUpdate)
 	}
-	l.writer.Lock()
-	defer l.writer.Unlock()
-	if err := l.usable(); err != nil {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.checkUsable(); err != nil {
 		return err
 	}
-	l.out.reset()
-	l.out.item(itemDestroy, id, nil)
-	if _, err := l.commit(); err != nil {
+	l.batch.reset()
+	l.batch.addItem(itemDestroy, id, nil)
+	if _, err := l.commitBatch(); err != nil {
 		return err
 	}
 	l.mu.Lock()
 	if g := l.groups[id]; g != nil {
-		g.index.clear()
+		g.index.removeAll()
 		delete(l.groups, id)
 	}
 	l.mu.Unlock()
-	return l.retire()
+	return l.recycleSegments()
 }

@@ -13,36 +13,36 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-const scanBytes = 1 << 20
+const scanBufferBytes = 1 << 20
 
 // batchScanner reads the batches of a segment in order.
-type scan struct {
-	file vfs.File
-	salt uint64
-	size int64 // the size of the file
-	at   int64 // the offset of the next batch
+type batchScanner struct {
+	file     vfs.File
+	salt     uint64
+	fileSize int64 // the size of the file
+	offset   int64 // the offset of the next batch
 
-	buf   []byte // cached bytes of the file, starting at bufOffset
-	bufAt int64
+	buf       []byte // cached bytes of the file, starting at bufOffset
+	bufOffset int64
 }
 
-func newScan(file vfs.File, salt uint64, at int64) (*scan, error) {
+func newBatchScanner(file vfs.File, salt uint64, at int64) (*batchScanner, error) {
 	info, err := file.Stat()
 	if err != nil {
 		return nil, err
 	}
-	return &scan{file: file, salt: salt, size: info.Size(), at: at}, nil
+	return &batchScanner{file: file, salt: salt, fileSize: info.Size(), offset: at}, nil
 }
 
 // readRange returns n bytes from offset at, or fewer at the end of the file. The bytes are valid until the next call.
-func (s *scan) bytes(at int64, n int) ([]byte, error) {
-	n = int(max(min(int64(n), s.size-at), 0))
-	if at < s.bufAt || at+int64(n) > s.bufAt+int64(len(s.buf)) {
-		want := int(min(int64(max(n, scanBytes)), s.size-at))
+func (s *batchScanner) readRange(at int64, n int) ([]byte, error) {
+	n = int(max(min(int64(n), s.fileSize-at), 0))
+	if at < s.bufOffset || at+int64(n) > s.bufOffset+int64(len(s.buf)) {
+		want := int(min(int64(max(n, scanBufferBytes)), s.fileSize-at))
 		if cap(s.buf) < want {
 			s.buf = make([]byte, want)
 		}
-		s.buf, s.bufAt = s.buf[:max(want, 0)], at
+		s.buf, s.bufOffset = s.buf[:max(want, 0)], at
 		if got, err := s.file.ReadAt(s.buf, at); got < len(s.buf) {
 			if err == nil || errors.Is(err, io.EOF) {
 				err = io.ErrUnexpectedEOF
@@ -50,29 +50,29 @@ func (s *scan) bytes(at int64, n int) ([]byte, error) {
 			return nil, err
 		}
 	}
-	from := int(at - s.bufAt)
+	from := int(at - s.bufOffset)
 	return s.buf[from : from+n], nil
 }
 
 // nextBatch reads the batch at the current offset and advances past it. raw is the encoded batch, and is valid until
 // the next call. The error is errNoBatch if there is no complete batch, matches errBadBatch if the batch is malformed,
 // and is otherwise an I/O error.
-func (s *scan) next() (b batch, raw []byte, err error) {
-	head, err := s.bytes(s.at, batchHeaderSize)
+func (s *batchScanner) nextBatch() (b parsedBatch, raw []byte, err error) {
+	head, err := s.readRange(s.offset, batchHeaderSize)
 	if err != nil {
-		return batch{}, nil, err
+		return parsedBatch{}, nil, err
 	}
 	size, err := batchSize(head, s.salt)
-	if err != nil || int64(size) > s.size-s.at {
-		return batch{}, nil, errNoBatch
+	if err != nil || int64(size) > s.fileSize-s.offset {
+		return parsedBatch{}, nil, errNoBatch
 	}
-	if raw, err = s.bytes(s.at, size); err != nil {
-		return batch{}, nil, err
+	if raw, err = s.readRange(s.offset, size); err != nil {
+		return parsedBatch{}, nil, err
 	}
-	if b, err = parseBatch(raw, s.salt, s.at); err != nil {
-		return batch{}, nil, err
+	if b, err = parseBatch(raw, s.salt, s.offset); err != nil {
+		return parsedBatch{}, nil, err
 	}
-	s.at += int64(size)
+	s.offset += int64(size)
 	return b, raw, nil
 }
 
@@ -80,11 +80,11 @@ func (s *scan) next() (b batch, raw []byte, err error) {
 // otherwise damaged. A batch is written only after the previous one is synced, so a match proves that the unreadable
 // batch at the current offset was durable. The salt is random, so neither old contents of the file nor a client's
 // command can produce a false match.
-func (s *scan) follower() (at int64, found bool, err error) {
+func (s *batchScanner) findLaterBatch() (at int64, found bool, err error) {
 	salt := binary.BigEndian.AppendUint64(nil, s.salt)
 	const saltAt = 8
-	for from := s.at + batchAlign + saltAt; from < s.size; {
-		b, err := s.bytes(from, scanBytes)
+	for from := s.offset + batchAlign + saltAt; from < s.fileSize; {
+		b, err := s.readRange(from, scanBufferBytes)
 		if err != nil {
 			return 0, false, err
 		}
@@ -114,8 +114,8 @@ func isTooShort(err error) bool { return errors.Is(err, io.EOF) || errors.Is(err
 // readHeader reads a segment's header and checks it against the file's name and the store id. The error matches
 // errNoHeader if the header is unreadable or belongs to another segment, which means that the file is either unused or
 // damaged.
-func (l *Log) readHeader(seg *segment) (h header, err error) {
-	file, err := seg.reader(l.fs)
+func (l *Log) readHeader(seg *segment) (h segmentHeader, err error) {
+	file, err := seg.openForRead(l.fs)
 	if err != nil {
 		return h, fmt.Errorf("seglog: %s: %w", seg.path, err)
 	}

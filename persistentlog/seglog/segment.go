@@ -12,28 +12,28 @@ import (
 )
 
 const (
-	segmentsName     = "segments"
-	segmentSuffix    = ".segment"
-	spareSuffix      = storefile.SpareSegmentSuffix
-	unfinishedSuffix = ".tmp"
+	segmentDirName = "segments"
+	segmentSuffix  = ".segment"
+	spareSuffix    = storefile.SpareSegmentSuffix
+	tempSuffix     = ".tmp"
 )
 
 // segment is one file of the log.
 type segment struct {
-	number uint64
-	salt   uint64
-	path   string
-	begin  int64 // the offset of the first batch after the checkpoint; set only for the newest segment
-	used   int64 // the offset at which the last batch ends
-	room   int64 // the size at which the log moves on to a new segment; set only for the newest segment
+	number          uint64
+	salt            uint64
+	path            string
+	firstSaveOffset int64 // the offset of the first batch after the checkpoint; set only for the newest segment
+	usedBytes       int64 // the offset at which the last batch ends
+	capacity        int64 // the size at which the log moves on to a new segment; set only for the newest segment
 
 	// Log.mu guards the next three fields.
-	live    int64 // the total size of the blocks that the index refers to
-	count   int   // the number of those blocks
-	readers int   // the number of reads in progress; the file is not recycled until they finish
+	liveBytes  int64 // the total size of the blocks that the index refers to
+	liveBlocks int   // the number of those blocks
+	readers    int   // the number of reads in progress; the file is not recycled until they finish
 
-	opening sync.Mutex
-	file    vfs.File // nil until the file is opened
+	fileMu sync.Mutex
+	file   vfs.File // nil until the file is opened
 }
 
 func segmentName(number uint64) string { return fmt.Sprintf("%016x%s", number, segmentSuffix) }
@@ -49,9 +49,9 @@ func parseSegmentName(name string) (number uint64, ok bool) {
 }
 
 // openForRead returns the segment's file, and opens it read-only if it is not open yet.
-func (s *segment) reader(f vfs.FS) (vfs.File, error) {
-	s.opening.Lock()
-	defer s.opening.Unlock()
+func (s *segment) openForRead(f vfs.FS) (vfs.File, error) {
+	s.fileMu.Lock()
+	defer s.fileMu.Unlock()
 	if s.file == nil {
 		file, err := f.Open(s.path, vfs.RandomReadsOption)
 		if err != nil {
@@ -63,9 +63,9 @@ func (s *segment) reader(f vfs.FS) (vfs.File, error) {
 }
 
 // openForWrite reopens the segment's file for reading and writing.
-func (s *segment) openWrite(f vfs.FS) error {
-	s.opening.Lock()
-	defer s.opening.Unlock()
+func (s *segment) openForWrite(f vfs.FS) error {
+	s.fileMu.Lock()
+	defer s.fileMu.Unlock()
 	if s.file != nil {
 		if err := s.file.Close(); err != nil {
 			return err
@@ -81,8 +81,8 @@ func (s *segment) openWrite(f vfs.FS) error {
 }
 
 func (s *segment) close() error {
-	s.opening.Lock()
-	defer s.opening.Unlock()
+	s.fileMu.Lock()
+	defer s.fileMu.Unlock()
 	if s.file == nil {
 		return nil
 	}
@@ -93,7 +93,7 @@ func (s *segment) close() error {
 
 // capacityOf returns the capacity of a segment that was created before Open. A preallocated segment is filled only up
 // to the length of its file.
-func (l *Log) roomOf(seg *segment) (int64, error) {
+func (l *Log) capacityOf(seg *segment) (int64, error) {
 	most := int64(l.options.SegmentBytes)
 	if l.options.PrepareSegments == 0 {
 		return most, nil
@@ -102,5 +102,5 @@ func (l *Log) roomOf(seg *segment) (int64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("seglog: %s: %w", seg.path, err)
 	}
-	return min(max(info.Size(), l.options.roomAfter(0)), most), nil
+	return min(max(info.Size(), l.options.nextCapacity(0)), most), nil
 }

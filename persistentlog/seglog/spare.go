@@ -17,21 +17,21 @@ const sparesMax = 2
 
 // sparePool manages the files that will become future segments: recycled segment files and, if Options.PrepareSegments
 // is set, new zero-filled ones. Their old contents do not matter, because every new segment gets a new salt.
-type spares struct {
-	log  *Log
-	want int
-	pace *storedir.Pace
-	work chan struct{} // signals that a spare file may be needed; has a buffer of one
-	done chan struct{} // closed when the background goroutine has exited
-	stop chan struct{}
-	once sync.Once
+type sparePool struct {
+	log         *Log
+	wantedCount int
+	pace        *storedir.Pacer
+	requests    chan struct{} // signals that a spare file may be needed; has a buffer of one
+	done        chan struct{} // closed when the background goroutine has exited
+	stop        chan struct{}
+	stopOnce    sync.Once
 
-	mu    sync.Mutex
-	files []spareFile
-	next  uint64 // the number used in the most recent file name
-	room  int64  // the capacity of the next segment
+	mu             sync.Mutex
+	files          []spareFile
+	lastFileNumber uint64 // the number used in the most recent file name
+	nextCapacity   int64  // the capacity of the next segment
 	// paceBytes is how much the log may grow while a spare file is being filled: a quarter of the newest segment.
-	during int64
+	paceBytes int64
 }
 
 // spareFile is a file that is ready to become a segment.
@@ -42,71 +42,71 @@ type spareFile struct {
 
 // startSparePool sets the capacity of the newest segment and creates the pool. If the segment is already full enough,
 // it starts preparing the next file.
-func (l *Log) startSpares(names []string) (err error) {
-	head := l.head()
-	if head.room, err = l.roomOf(head); err != nil {
+func (l *Log) startSparePool(names []string) (err error) {
+	head := l.newestSegment()
+	if head.capacity, err = l.capacityOf(head); err != nil {
 		return err
 	}
-	l.reserve.SetWork(reserveWork(head.room))
-	l.spares = newSpares(l, names)
-	if head.used >= l.options.prepareAt(head.room) {
-		l.spares.wake()
+	l.reserve.SetBackgroundBytes(backgroundBytes(head.capacity))
+	l.spares = newSparePool(l, names)
+	if head.usedBytes >= l.options.prepareThreshold(head.capacity) {
+		l.spares.requestSpare()
 	}
 	return nil
 }
 
 // newSparePool creates the pool. names lists the spare files left by an earlier process; the pool adopts those that are
 // complete and large enough, and removes the rest.
-func newSpares(l *Log, names []string) *spares {
-	s := &spares{
-		log: l, want: l.options.PrepareSegments, room: l.options.roomAfter(l.head().room),
-		during: l.head().room / 4, pace: storedir.NewPace(),
-		work: make(chan struct{}, 1), done: make(chan struct{}), stop: make(chan struct{}),
+func newSparePool(l *Log, names []string) *sparePool {
+	s := &sparePool{
+		log: l, wantedCount: l.options.PrepareSegments, nextCapacity: l.options.nextCapacity(l.newestSegment().capacity),
+		paceBytes: l.newestSegment().capacity / 4, pace: storedir.NewPacer(),
+		requests: make(chan struct{}, 1), done: make(chan struct{}), stop: make(chan struct{}),
 	}
 	slices.Sort(names)
 	for _, name := range names {
 		var number uint64
 		if _, err := fmt.Sscanf(name, "%d", &number); err == nil {
-			s.next = max(s.next, number+1)
+			s.lastFileNumber = max(s.lastFileNumber, number+1)
 		}
-		path := l.fs.PathJoin(l.segments, name)
-		if strings.HasSuffix(name, spareSuffix) && len(s.files) < max(sparesMax, s.want) {
-			if info, err := l.fs.Stat(path); err == nil && info.Size() >= s.room {
+		path := l.fs.PathJoin(l.segmentDir, name)
+		if strings.HasSuffix(name, spareSuffix) && len(s.files) < max(sparesMax, s.wantedCount) {
+			if info, err := l.fs.Stat(path); err == nil && info.Size() >= s.nextCapacity {
 				s.files = append(s.files, spareFile{path, info.Size()})
 				continue
 			}
 		}
-		l.remove(path)
+		l.removeObsolete(path)
 	}
-	if s.want == 0 {
+	if s.wantedCount == 0 {
 		close(s.done)
 		return s
 	}
-	go s.run()
+	go s.prepareInBackground()
 	return s
 }
 
 // removeObsolete deletes a file that is no longer needed. A failure is only logged, because the next Open tries again.
-func (l *Log) remove(path string) {
+func (l *Log) removeObsolete(path string) {
 	if err := l.fs.Remove(path); err != nil {
 		l.options.Logger.Warn("seglog: cannot remove file", "path", path, "error", err)
 	}
 }
 
-func (s *spares) run() {
+func (s *sparePool) prepareInBackground() {
 	defer close(s.done)
 	for {
 		select {
 		case <-s.stop:
 			return
-		case <-s.work:
+		case <-s.requests:
 		}
-		for s.missing() {
-			if err := s.make(); err != nil {
+		for s.needsSpare() {
+			if err := s.prepareFile(); err != nil {
 				if !errors.Is(err, storedir.ErrStopped) {
 					// The store can continue without spare files, only with slower syncs. In particular, a full disk
 					// must not stop the store here.
-					s.log.options.Logger.Warn("seglog: cannot preallocate a segment", "dir", s.log.segments, "error", err)
+					s.log.options.Logger.Warn("seglog: cannot preallocate a segment", "dir", s.log.segmentDir, "error", err)
 				}
 				break
 			}
@@ -114,30 +114,30 @@ func (s *spares) run() {
 	}
 }
 
-func (s *spares) missing() bool {
+func (s *sparePool) needsSpare() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.files) < s.want
+	return len(s.files) < s.wantedCount
 }
 
-func (s *spares) name() string {
+func (s *sparePool) newSparePath() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.next++
-	return s.log.fs.PathJoin(s.log.segments, fmt.Sprintf("%08d%s", s.next, spareSuffix))
+	s.lastFileNumber++
+	return s.log.fs.PathJoin(s.log.segmentDir, fmt.Sprintf("%08d%s", s.lastFileNumber, spareSuffix))
 }
 
-func (s *spares) make() error {
-	path := s.name()
+func (s *sparePool) prepareFile() error {
+	path := s.newSparePath()
 	l := s.log
 	s.mu.Lock()
-	size, during := s.room, s.during
+	size, during := s.nextCapacity, s.paceBytes
 	s.mu.Unlock()
 	plain := storedir.WithoutReserve(l.fs)
-	if err := s.pace.Prepare(plain, path+unfinishedSuffix, size, during, s.stop); err != nil {
+	if err := s.pace.Prepare(plain, path+tempSuffix, size, during, s.stop); err != nil {
 		return err
 	}
-	if err := plain.Rename(path+unfinishedSuffix, path); err != nil {
+	if err := plain.Rename(path+tempSuffix, path); err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -148,20 +148,20 @@ func (s *spares) make() error {
 
 // recycle turns a closed, obsolete segment into a spare file, or deletes it if the pool has no use for it. A failure
 // stops the store.
-func (s *spares) give(seg *segment) error {
+func (s *sparePool) recycle(seg *segment) error {
 	l := s.log
-	size := seg.used
+	size := seg.usedBytes
 	// If Stat fails, the rename or removal below fails too and reports the error.
 	if info, err := l.fs.Stat(seg.path); err == nil {
 		size = info.Size()
 	}
 	s.mu.Lock()
-	useless := len(s.files) >= max(sparesMax, s.want) || s.want > 0 && size <= s.room/2
+	useless := len(s.files) >= max(sparesMax, s.wantedCount) || s.wantedCount > 0 && size <= s.nextCapacity/2
 	s.mu.Unlock()
-	if useless || seg.used > 2*int64(l.options.SegmentBytes) {
+	if useless || seg.usedBytes > 2*int64(l.options.SegmentBytes) {
 		return l.fence.Do("remove", seg.path, func() error { return l.fs.Remove(seg.path) })
 	}
-	path := s.name()
+	path := s.newSparePath()
 	if err := l.fence.Do("rename", seg.path, func() error { return l.fs.Rename(seg.path, path) }); err != nil {
 		return err
 	}
@@ -174,9 +174,9 @@ func (s *spares) give(seg *segment) error {
 // requestSpare asks the background goroutine to prepare a file if too few are ready. The log calls it only once the
 // newest segment is partly full: an idle store needs no spare, and a starting store should not compete with itself for
 // the disk.
-func (s *spares) wake() {
+func (s *sparePool) requestSpare() {
 	select {
-	case s.work <- struct{}{}:
+	case s.requests <- struct{}{}:
 	default:
 	}
 }
@@ -184,19 +184,19 @@ func (s *spares) wake() {
 // assignFile gives a new segment its file and opens it. It uses a spare file if one is ready, and otherwise creates an
 // empty file. When assignFile returns, the file's name is durable but the file has no valid header, so recovery after a
 // crash ignores it.
-func (s *spares) take(seg *segment) error {
+func (s *sparePool) assignFile(seg *segment) error {
 	l := s.log
 	s.mu.Lock()
 	var from spareFile
-	seg.room = s.room
+	seg.capacity = s.nextCapacity
 	if n := len(s.files); n > 0 {
 		from = s.files[n-1]
 		s.files = s.files[:n-1]
-		if s.want > 0 {
-			seg.room = min(from.size, int64(l.options.SegmentBytes))
+		if s.wantedCount > 0 {
+			seg.capacity = min(from.size, int64(l.options.SegmentBytes))
 		}
 	}
-	s.room, s.during = l.options.roomAfter(seg.room), seg.room/4
+	s.nextCapacity, s.paceBytes = l.options.nextCapacity(seg.capacity), seg.capacity/4
 	s.mu.Unlock()
 	if from.path == "" {
 		file, err := l.fs.Create(seg.path, vfs.WriteCategoryUnspecified)
@@ -209,17 +209,17 @@ func (s *spares) take(seg *segment) error {
 	} else if err := l.fs.Rename(from.path, seg.path); err != nil {
 		return err
 	}
-	if err := storedir.SyncDir(l.fs, l.segments); err != nil {
+	if err := storedir.SyncDir(l.fs, l.segmentDir); err != nil {
 		return err
 	}
-	return seg.openWrite(l.fs)
+	return seg.openForWrite(l.fs)
 }
 
 // close stops the background goroutine. The next Open removes any half-written file.
-func (s *spares) close() {
+func (s *sparePool) close() {
 	if s == nil {
 		return
 	}
-	s.once.Do(func() { close(s.stop) })
+	s.stopOnce.Do(func() { close(s.stop) })
 	<-s.done
 }

@@ -21,18 +21,18 @@ type Stats struct {
 // Stats returns counters and sizes of the store. It may be called from any goroutine.
 func (l *Log) Stats() Stats {
 	s := Stats{
-		Saves: l.saves.Load(), Syncs: l.syncs.Load(), SaveNumber: l.number.Load(), BytesSaved: l.savedBytes.Load(),
+		Saves: l.saves.Load(), Syncs: l.syncs.Load(), SaveNumber: l.lastSaveNumber.Load(), BytesSaved: l.savedBytes.Load(),
 		BytesMoved: l.movedBytes.Load(), BytesRead: l.readBytes.Load(), Fenced: l.fence.Check(),
-		FromReserve: l.reserve.Shorts(),
+		FromReserve: l.reserve.FullDiskWrites(),
 	}
-	l.writer.Lock() // writeMu guards usedBytes.
-	defer l.writer.Unlock()
+	l.writeMu.Lock() // writeMu guards usedBytes.
+	defer l.writeMu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s.Segments = len(l.files)
-	for _, seg := range l.files {
-		s.UsedBytes += seg.used
-		s.LiveBytes += seg.live
+	s.Segments = len(l.segments)
+	for _, seg := range l.segments {
+		s.UsedBytes += seg.usedBytes
+		s.LiveBytes += seg.liveBytes
 	}
 	return s
 }

@@ -36,9 +36,9 @@ func Check(o Options) error {
 	if err := checkRules(o); err != nil {
 		return err
 	}
-	var found findings
-	for _, story := range logtest.Stories() {
-		if story.Check(&found, o.newStore); found.err != nil {
+	var found errorRecorder
+	for _, testCase := range logtest.Cases() {
+		if testCase.Check(&found, o.newStore); found.err != nil {
 			break
 		}
 	}
@@ -46,11 +46,11 @@ func Check(o Options) error {
 }
 
 // errorRecorder implements logtest.T by recording the reported error.
-type findings struct{ err error }
+type errorRecorder struct{ err error }
 
-func (*findings) Helper()                             {}
-func (*findings) Logf(string, ...any)                 {}
-func (f *findings) Errorf(format string, args ...any) { f.err = fmt.Errorf(format, args...) }
+func (*errorRecorder) Helper()                             {}
+func (*errorRecorder) Logf(string, ...any)                 {}
+func (f *errorRecorder) Errorf(format string, args ...any) { f.err = fmt.Errorf(format, args...) }
 
 // open opens a database in its own directory below Dir.
 func (o Options) open(name string, create bool) (dblog.Database, error) {
@@ -63,7 +63,7 @@ func (o Options) open(name string, create bool) (dblog.Database, error) {
 
 // closeOrCrash simulates a crash of the database if crash is true and Options.Crash is set. Otherwise it closes the
 // database.
-func (o Options) end(db dblog.Database, crash bool) error {
+func (o Options) closeOrCrash(db dblog.Database, crash bool) error {
 	if !crash || o.Crash == nil {
 		return db.Close()
 	}
@@ -82,17 +82,17 @@ type store struct {
 	identity persistentlog.Identity
 	files    dblog.Options
 	log      *dblog.Log
-	db       *database
+	db       *crashableDatabase
 }
 
 // crashableDatabase is a Database whose Close can simulate a crash.
-type database struct {
+type crashableDatabase struct {
 	dblog.Database
 	options Options
 	crash   bool
 }
 
-func (d *database) Close() error { return d.options.end(d.Database, d.crash) }
+func (d *crashableDatabase) Close() error { return d.options.closeOrCrash(d.Database, d.crash) }
 
 const storeDir = "/log"
 
@@ -110,7 +110,7 @@ func (o Options) newStore() (logtest.Store, error) {
 
 func (s *store) openDatabase(p dblog.Place) (dblog.Database, error) {
 	db, err := s.options.open(p.Name, p.Create)
-	s.db = &database{Database: db, options: s.options}
+	s.db = &crashableDatabase{Database: db, options: s.options}
 	return s.db, err
 }
 

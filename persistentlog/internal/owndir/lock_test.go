@@ -14,7 +14,7 @@ import (
 )
 
 // requireInUse checks that Acquire refuses the directory, and returns the error that identifies the holder.
-func busy(t *testing.T, dir string) *owndir.InUseError {
+func requireInUse(t *testing.T, dir string) *owndir.InUseError {
 	t.Helper()
 	_, err := owndir.Acquire(dir)
 	var inUse *owndir.InUseError
@@ -24,9 +24,9 @@ func busy(t *testing.T, dir string) *owndir.InUseError {
 
 // A refused attempt in the same process must not release the lock. The test checks this by running itself as a second
 // process, which must be refused too.
-func TestDirectoryHasOneOpenerWhateverPathNamesIt(t *testing.T) {
+func TestDirectoryCannotBeLockedTwiceThroughAnyPath(t *testing.T) {
 	if dir := os.Getenv("OWNDIR_TEST_SECOND"); dir != "" {
-		if who := busy(t, dir); runtime.GOOS == "linux" {
+		if who := requireInUse(t, dir); runtime.GOOS == "linux" {
 			require.Equal(t, os.Getppid(), who.Process)
 		}
 		return
@@ -35,12 +35,12 @@ func TestDirectoryHasOneOpenerWhateverPathNamesIt(t *testing.T) {
 	require.NoError(t, os.Mkdir(dir, 0o700))
 	lock, err := owndir.Acquire(dir)
 	require.NoError(t, err)
-	names, err := storetest.OtherNames(dir, t.TempDir())
+	names, err := storetest.AlternativePaths(dir, t.TempDir())
 	require.NoError(t, err)
 	for _, name := range append(names, dir) {
-		require.Equal(t, dir, busy(t, name).Path)
+		require.Equal(t, dir, requireInUse(t, name).Path)
 	}
-	second := exec.Command(os.Args[0], "-test.run=^TestDirectoryHasOneOpenerWhateverPathNamesIt$")
+	second := exec.Command(os.Args[0], "-test.run=^TestDirectoryCannotBeLockedTwiceThroughAnyPath$")
 	second.Env = append(os.Environ(), "OWNDIR_TEST_SECOND="+dir)
 	out, err := second.CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -54,7 +54,7 @@ func TestDirectoryHasOneOpenerWhateverPathNamesIt(t *testing.T) {
 }
 
 // The new directory must count as a different one, even on a file system that reuses inode numbers.
-func TestDirectoryInThePlaceOfARemovedOneIsAnotherOne(t *testing.T) {
+func TestRecreatedDirectoryCanBeLockedAgain(t *testing.T) {
 	if runtime.GOOS == "windows" {
 		t.Skip("a directory that is open cannot be removed")
 	}

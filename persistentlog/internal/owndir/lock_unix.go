@@ -60,8 +60,8 @@ func findLock(file *os.File, offset int64) (pid int, locked bool) {
 	return max(int(lock.Pid), 0), true
 }
 
-// isLockConflict reports whether err means that a lock is already held. A *os.PathError comes from opening the file, and
-// there EACCES means missing permissions.
+// isLockConflict reports whether err means that a lock is already held. A *os.PathError comes from opening the file,
+// and there EACCES means missing permissions.
 func isLockConflict(err error) bool {
 	var open *os.PathError
 	return !errors.As(err, &open) && (errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EACCES))

@@ -15,7 +15,7 @@ import (
 )
 
 // groupWritableDir creates a directory with a subdirectory and a file, all of them group-writable.
-func shared(t *testing.T) string {
+func groupWritableDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "log")
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "pebble"), 0o700))
@@ -24,24 +24,24 @@ func shared(t *testing.T) string {
 	return dir
 }
 
-func TestOwnerTakesTheDirectoryBackFromTheGroup(t *testing.T) {
-	dir := shared(t)
+func TestGroupWritableDirectoryIsMadePrivate(t *testing.T) {
+	dir := groupWritableDir(t)
 	link := filepath.Join(t.TempDir(), "link")
 	require.NoError(t, os.Symlink(dir, link))
-	changed, err := owndir.TakeBack(link)
+	changed, err := owndir.MakePrivate(link)
 	require.NoError(t, err)
 	require.True(t, changed)
-	require.NoError(t, storetest.CheckOwnersAlone(dir))
-	changed, err = owndir.TakeBack(dir)
+	require.NoError(t, storetest.CheckPrivate(dir))
+	changed, err = owndir.MakePrivate(dir)
 	require.NoError(t, err)
 	require.False(t, changed)
 }
 
 // An operator may grant read permission on purpose, for example to a backup program.
-func TestDirectoryThatOthersOnlyReadStaysAsItIs(t *testing.T) {
-	dir := shared(t)
+func TestWorldReadableDirectoryIsLeftUnchanged(t *testing.T) {
+	dir := groupWritableDir(t)
 	require.NoError(t, os.Chmod(dir, 0o755))
-	changed, err := owndir.TakeBack(dir)
+	changed, err := owndir.MakePrivate(dir)
 	require.NoError(t, err)
 	require.False(t, changed)
 	info, err := os.Stat(dir)
@@ -49,7 +49,7 @@ func TestDirectoryThatOthersOnlyReadStaysAsItIs(t *testing.T) {
 	require.Equal(t, fs.FileMode(0o755), info.Mode().Perm())
 }
 
-func TestDirectoryThatAChmodDoesNotMakeSafeIsRefused(t *testing.T) {
+func TestDirectoryIsRefusedIfChmodCannotMakeItSafe(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		root   bool // Only root can set up this case.
@@ -68,10 +68,10 @@ func TestDirectoryThatAChmodDoesNotMakeSafeIsRefused(t *testing.T) {
 			if c.root && os.Geteuid() != 0 {
 				t.Skip("only root can give files away")
 			}
-			dir := shared(t)
+			dir := groupWritableDir(t)
 			require.NoError(t, c.damage(dir))
 			for range 2 { // A second start must report the same problem again.
-				_, err := owndir.TakeBack(dir)
+				_, err := owndir.MakePrivate(dir)
 				require.ErrorContains(t, err, c.says)
 			}
 		})

@@ -10,22 +10,22 @@ import (
 )
 
 const (
-	othersWrite fs.FileMode = 0o022
-	allWrite    fs.FileMode = 0o002
-	dirMode     fs.FileMode = 0o700
-	fileMode    fs.FileMode = 0o600
+	groupOrWorldWrite fs.FileMode = 0o022
+	worldWrite        fs.FileMode = 0o002
+	dirMode           fs.FileMode = 0o700
+	fileMode          fs.FileMode = 0o600
 	// inProgressMode is the directory's mode while MakePrivate checks its contents. The group cannot enter the
 	// directory, but its write bit stays set, so the next start repeats the check after an error or a crash.
-	halfMode fs.FileMode = 0o720
+	inProgressMode fs.FileMode = 0o720
 )
 
-// TakeBack makes a group-writable directory private: it removes all group and other permissions from the directory and
-// its contents. This is needed on Kubernetes, where the kubelet grants a pod's fsGroup write access each time it mounts
-// a volume. TakeBack reports whether it changed anything.
+// MakePrivate makes a group-writable directory private: it removes all group and other permissions from the directory
+// and its contents. This is needed on Kubernetes, where the kubelet grants a pod's fsGroup write access each time it
+// mounts a volume. MakePrivate reports whether it changed anything.
 //
-// TakeBack returns an error that matches fs.ErrPermission if chmod cannot make the directory safe: that is, if the
+// MakePrivate returns an error that matches fs.ErrPermission if chmod cannot make the directory safe: that is, if the
 // directory is world-writable, is owned by a different user, or contains a link or another user's file.
-func TakeBack(dir string) (changed bool, err error) {
+func MakePrivate(dir string) (changed bool, err error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return false, err
@@ -36,16 +36,16 @@ func TakeBack(dir string) (changed bool, err error) {
 		}
 	}()
 	info, err := root.Stat(".")
-	if err != nil || info.Mode()&othersWrite == 0 {
+	if err != nil || info.Mode()&groupOrWorldWrite == 0 {
 		return false, err
 	}
 	self := os.Geteuid()
 	switch owner := ownerOf(info); {
-	case info.Mode()&allWrite != 0:
-		return false, refuse("%s has mode %#o: every user can write to it, and may have changed it "+
+	case info.Mode()&worldWrite != 0:
+		return false, newUnsafeDirError("%s has mode %#o: every user can write to it, and may have changed it "+
 			"(check that nobody changed its files, then run chmod -R go-rwx %s)", dir, info.Mode().Perm(), dir)
 	case owner != self && self != 0:
-		return false, refuse("%s has mode %#o and belongs to user %d, but this process runs as user %d: "+
+		return false, newUnsafeDirError("%s has mode %#o and belongs to user %d, but this process runs as user %d: "+
 			"run it as user %d, or run chown -R %d %s", dir, info.Mode().Perm(), owner, self, owner, self, dir)
 	}
 	// WalkDir restricts each directory before it lists the contents, so no other user can add a file that the walk
@@ -54,7 +54,7 @@ func TakeBack(dir string) (changed bool, err error) {
 		if err != nil {
 			return err
 		}
-		return takeBack(root, path, entry, ownerOf(info))
+		return makeEntryPrivate(root, path, entry, ownerOf(info))
 	})
 	if err != nil {
 		return true, err
@@ -62,8 +62,8 @@ func TakeBack(dir string) (changed bool, err error) {
 	if err := root.Chmod(".", dirMode); err != nil {
 		return true, err
 	}
-	if info, err = root.Stat("."); err == nil && info.Mode()&othersWrite != 0 {
-		err = refuse("%s still has mode %#o after chmod: correct the mount options of its file system, or use a "+
+	if info, err = root.Stat("."); err == nil && info.Mode()&groupOrWorldWrite != 0 {
+		err = newUnsafeDirError("%s still has mode %#o after chmod: correct the mount options of its file system, or use a "+
 			"different file system", dir, info.Mode().Perm())
 	}
 	return true, err
@@ -71,16 +71,18 @@ func TakeBack(dir string) (changed bool, err error) {
 
 // unsafeDirError is the error for a directory that another user could have modified. It matches fs.ErrPermission, so
 // that a caller can distinguish it from a temporary failure.
-type refusal struct{ text string }
+type unsafeDirError struct{ text string }
 
-func (r *refusal) Error() string { return r.text }
+func (r *unsafeDirError) Error() string { return r.text }
 
-func (r *refusal) Unwrap() error { return fs.ErrPermission }
+func (r *unsafeDirError) Unwrap() error { return fs.ErrPermission }
 
-func refuse(format string, args ...any) error { return &refusal{text: fmt.Sprintf(format, args...)} }
+func newUnsafeDirError(format string, args ...any) error {
+	return &unsafeDirError{text: fmt.Sprintf(format, args...)}
+}
 
 // makeEntryPrivate checks the type and owner of one file or directory, and removes its group and other permissions.
-func takeBack(root *os.Root, path string, entry fs.DirEntry, owner int) error {
+func makeEntryPrivate(root *os.Root, path string, entry fs.DirEntry, owner int) error {
 	info, err := entry.Info()
 	if err != nil {
 		return err
@@ -89,11 +91,11 @@ func takeBack(root *os.Root, path string, entry fs.DirEntry, owner int) error {
 	mode := fileMode
 	switch {
 	case path == ".":
-		mode = halfMode
+		mode = inProgressMode
 	case info.IsDir():
 		mode = dirMode
 	case !info.Mode().IsRegular():
-		return refuse("%s is not a regular file (%s), and other users could write to its directory: find out who "+
+		return newUnsafeDirError("%s is not a regular file (%s), and other users could write to its directory: find out who "+
 			"created it, and remove it", place, info.Mode())
 	}
 	switch its := ownerOf(info); its {
@@ -104,7 +106,7 @@ func takeBack(root *os.Root, path string, entry fs.DirEntry, owner int) error {
 	case 0:
 		return nil
 	default:
-		return refuse("%s belongs to user %d, not to the store's owner (user %d), and other users could write to its directory: "+
+		return newUnsafeDirError("%s belongs to user %d, not to the store's owner (user %d), and other users could write to its directory: "+
 			"find out who created the file, and remove it", place, its, owner)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// DamagedWayOut is the recovery advice appended to every error about damaged data.
-const DamagedWayOut = " (keep the directory for inspection, format a new store in a different directory, and replace " +
+// DamagedAdvice is the recovery advice appended to every error about damaged data.
+const DamagedAdvice = " (keep the directory for inspection, format a new store in a different directory, and replace " +
 	"the member's store with the new one)"
 
 // Damaged returns an error that matches ErrDamaged. The message includes the group and index (if nonzero), the location
@@ -22,7 +22,7 @@ func Damaged(place string, group raft.GroupID, index raft.Index, format string, 
 			where = fmt.Sprintf("group %d index %d in %s", group, index, place)
 		}
 	}
-	return fmt.Errorf("%w: %s: %w%s", persistentlog.ErrDamaged, where, fmt.Errorf(format, args...), DamagedWayOut)
+	return fmt.Errorf("%w: %s: %w%s", persistentlog.ErrDamaged, where, fmt.Errorf(format, args...), DamagedAdvice)
 }
 
 // CheckReadable rejects bootstrap records and snapshot pointers that Load would fail to decode because of an invalid

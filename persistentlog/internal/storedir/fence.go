@@ -22,7 +22,7 @@ import (
 type Fence struct {
 	name   string
 	logger *slog.Logger
-	down   atomic.Bool
+	failed atomic.Bool
 	// closing is true once the store is being closed, so writes stop waiting for free space.
 	closing atomic.Bool
 
@@ -46,7 +46,7 @@ func (f *Fence) Fail(op, path string, err error) {
 	first := f.cause == nil
 	if first {
 		f.cause = fmt.Errorf("%s %s: %w", op, path, err)
-		f.down.Store(true)
+		f.failed.Store(true)
 	}
 	f.mu.Unlock()
 	if first {
@@ -54,21 +54,21 @@ func (f *Fence) Fail(op, path string, err error) {
 	}
 }
 
-// Down reports whether the store has failed.
-func (f *Fence) Down() bool { return f.down.Load() }
+// Failed reports whether the store has failed.
+func (f *Fence) Failed() bool { return f.failed.Load() }
 
 // Check returns nil if the store has not failed. Otherwise the error matches both ErrFenced and the first failure.
 func (f *Fence) Check() error {
-	if !f.down.Load() {
+	if !f.failed.Load() {
 		return nil
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	wayOut := "check the disk"
+	advice := "check the disk"
 	if errors.Is(f.cause, syscall.ENOSPC) {
-		wayOut = "free space on the file system of that path"
+		advice = "free space on the file system of that path"
 	}
-	return fmt.Errorf("%w: %w (%s, then start the server again)", persistentlog.ErrFenced, f.cause, wayOut)
+	return fmt.Errorf("%w: %w (%s, then start the server again)", persistentlog.ErrFenced, f.cause, advice)
 }
 
 // Begin records the start of a file system call. Pass the result to End when the call returns.
@@ -92,7 +92,7 @@ func (f *Fence) End(o *Operation) {
 // Do runs call, which modifies the file system, unless the store has already failed. If call fails, Do marks the store
 // as failed. In both cases the error matches ErrFenced.
 func (f *Fence) Do(op, path string, call func() error) error {
-	if f.down.Load() {
+	if f.failed.Load() {
 		return f.Check()
 	}
 	o := f.Begin(op, path)
@@ -112,8 +112,8 @@ func (f *Fence) Idle() bool {
 	return len(f.inFlight) == 0
 }
 
-// Stuck returns a description of the file system calls that are still in progress.
-func (f *Fence) Stuck() string {
+// DescribeInFlight returns a description of the file system calls that are still in progress.
+func (f *Fence) DescribeInFlight() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.inFlight) == 0 {
@@ -128,22 +128,22 @@ func (f *Fence) Stuck() string {
 
 // CloseWithTimeout runs closeStore and waits up to timeout for it to finish. On timeout, the error lists the file
 // system calls that are still in progress.
-func (f *Fence) WithTimeout(dir string, timeout time.Duration, shut func() error) error {
+func (f *Fence) CloseWithTimeout(dir string, timeout time.Duration, closeStore func() error) error {
 	f.closing.Store(true)
 	done := make(chan error, 1)
-	go func() { done <- shut() }()
+	go func() { done <- closeStore() }()
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case err := <-done:
 		return err
 	case <-timer.C:
-		return fmt.Errorf("%s: cannot close %s: timed out after %s: %s", f.name, dir, timeout, f.Stuck())
+		return fmt.Errorf("%s: cannot close %s: timed out after %s: %s", f.name, dir, timeout, f.DescribeInFlight())
 	}
 }
 
-// Closed adds the package name and directory to an error from closing the store. It returns nil if err is nil.
-func (f *Fence) Closed(dir string, err error) error {
+// WrapCloseError adds the package name and directory to an error from closing the store. It returns nil if err is nil.
+func (f *Fence) WrapCloseError(dir string, err error) error {
 	if err != nil {
 		return fmt.Errorf("%s: cannot close %s: %w", f.name, dir, err)
 	}

@@ -60,9 +60,9 @@ func Exists(f vfs.FS, path string) (bool, error) {
 	return err == nil, err
 }
 
-const zerosBytes = 256 << 10
+const zeroChunkBytes = 256 << 10
 
-// ErrStopped is returned by Pace.Prepare if the log is closed before the file is complete.
+// ErrStopped is returned by Pacer.Prepare if the log is closed before the file is complete.
 var ErrStopped = errors.New("the log was closed during the operation")
 
 // WriteZeros creates a file of the given size, fills it with zeros and syncs it. This speeds up later syncs:
@@ -82,15 +82,15 @@ func WriteZeros(f vfs.FS, path string, size int64, next func(done int64) error) 
 			err = errors.Join(err, f.Remove(path))
 		}
 	}()
-	zeros := make([]byte, zerosBytes)
-	for left := size; left > 0; left -= zerosBytes {
+	zeros := make([]byte, zeroChunkBytes)
+	for left := size; left > 0; left -= zeroChunkBytes {
 		if next != nil {
 			if err := next(size - left); err != nil {
 				return errors.Join(err, file.Close())
 			}
 		}
 		clear(zeros) // vfs.File allows Write to modify its argument.
-		if _, err := file.Write(zeros[:min(left, zerosBytes)]); err != nil {
+		if _, err := file.Write(zeros[:min(left, zeroChunkBytes)]); err != nil {
 			return errors.Join(err, file.Close())
 		}
 		if err := file.SyncData(); err != nil {

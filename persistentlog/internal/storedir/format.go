@@ -25,7 +25,7 @@ func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: cannot format %s: %w", k.Name, dir, err)
 	}
-	if err := k.vacant(dir, names, own); err != nil {
+	if err := k.checkEmpty(dir, names, own); err != nil {
 		return nil, err
 	}
 	// An existing directory needs this sync too: an interrupted Format or the user may have created it a moment ago.
@@ -40,7 +40,7 @@ func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 	if names, err = f.List(dir); err != nil {
 		err = fmt.Errorf("%s: cannot format %s: %w", k.Name, dir, err)
 	} else {
-		err = k.vacant(dir, names, own)
+		err = k.checkEmpty(dir, names, own)
 	}
 	if err != nil {
 		return nil, errors.Join(err, lock.Close())
@@ -50,13 +50,13 @@ func (k Kind) Claim(f vfs.FS, dir string, own ...string) (io.Closer, error) {
 
 // checkEmpty returns an error if the directory contains a store, or anything that an interrupted Format cannot have
 // left behind.
-func (k Kind) vacant(dir string, names, own []string) error {
+func (k Kind) checkEmpty(dir string, names, own []string) error {
 	foreign, unfinished := "", false
 	for _, name := range names {
 		switch name {
 		case IdentityName:
 			return fmt.Errorf("%w: %s (start the server with the existing store, or use another directory)", persistentlog.ErrFormatted, dir)
-		case IdentityUnfinished:
+		case IdentityTempName:
 			unfinished = true
 		case LockName:
 		default:
@@ -91,9 +91,9 @@ func (k Kind) syncParents(f vfs.FS, dir string) error {
 	}
 }
 
-// Finish renames the temporary identity file to its final name. This is the last step of Format.
-func Finish(f vfs.FS, dir string) error {
-	if err := f.Rename(f.PathJoin(dir, IdentityUnfinished), f.PathJoin(dir, IdentityName)); err != nil {
+// FinishFormat renames the temporary identity file to its final name. This is the last step of Format.
+func FinishFormat(f vfs.FS, dir string) error {
+	if err := f.Rename(f.PathJoin(dir, IdentityTempName), f.PathJoin(dir, IdentityName)); err != nil {
 		return err
 	}
 	return SyncDir(f, dir)
@@ -104,14 +104,14 @@ func Finish(f vfs.FS, dir string) error {
 // unless the temporary identity file of an interrupted Format is present.
 func (k Kind) CheckFormatted(f vfs.FS, dir string) error {
 	var there [3]bool
-	for i, name := range [...]string{IdentityName, IdentityUnfinished, WitnessName} {
+	for i, name := range [...]string{IdentityName, IdentityTempName, SyncMarkerName} {
 		var err error
 		if there[i], err = Exists(f, f.PathJoin(dir, name)); err != nil {
 			return fmt.Errorf("%s: cannot open %s: %w", k.Name, dir, err)
 		}
 	}
-	formatted, unfinished, witness := there[0], there[1], there[2]
-	if !formatted && !unfinished && witness {
+	formatted, unfinished, marker := there[0], there[1], there[2]
+	if !formatted && !unfinished && marker {
 		return Damaged(f.PathJoin(dir, IdentityName), 0, 0, "the file is missing")
 	}
 	if !formatted {

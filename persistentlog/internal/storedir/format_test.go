@@ -15,7 +15,7 @@ import (
 
 // Claim must succeed if a parent directory is unreadable or is on a file system without sync. An I/O error must still
 // fail it.
-func TestADirectoryIsClaimedWhereThoseAboveCannotBeSynced(t *testing.T) {
+func TestClaimToleratesParentsThatCannotBeSynced(t *testing.T) {
 	for _, c := range []struct {
 		kind errorfs.OpKind
 		err  error
@@ -39,21 +39,21 @@ func TestADirectoryIsClaimedWhereThoseAboveCannotBeSynced(t *testing.T) {
 }
 
 // lockHookFS calls a function just before a lock is taken.
-type lateFS struct {
+type lockHookFS struct {
 	vfs.FS
-	before func()
+	beforeLock func()
 }
 
-func (f lateFS) Lock(name string) (io.Closer, error) {
-	f.before()
+func (f lockHookFS) Lock(name string) (io.Closer, error) {
+	f.beforeLock()
 	return f.FS.Lock(name)
 }
 
 // Two processes format the same directory. Both find it empty, and the one that gets the lock second must not overwrite
 // the first one's store.
-func TestAStoreThatAnotherFormatHasJustMadeStays(t *testing.T) {
+func TestClaimRefusesAStoreCreatedByAConcurrentFormat(t *testing.T) {
 	mem := vfs.NewMem()
-	late := lateFS{mem, func() {
+	late := lockHookFS{mem, func() {
 		require.NoError(t, WriteFile(mem, "/store", IdentityName, testKind.EncodeIdentity(persistentlog.Identity{})))
 	}}
 	_, err := testKind.Claim(late, "/store")

@@ -16,8 +16,8 @@ import (
 const (
 	// IdentityName is the name of the identity file, which marks a directory as a store.
 	IdentityName = storefile.IdentityName
-	// IdentityUnfinished is the temporary name of the identity file while Format is running.
-	IdentityUnfinished = "identity.tmp"
+	// IdentityTempName is the temporary name of the identity file while Format is running.
+	IdentityTempName = "identity.tmp"
 	// LockName is the name of the file that is locked while a store is open.
 	LockName = storefile.LockName
 

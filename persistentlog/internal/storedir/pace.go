@@ -7,24 +7,24 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Pace throttles the zero-filling of a spare file to the rate at which the log is written. Writing 64 MiB of zeros in
+// Pacer throttles the zero-filling of a spare file to the rate at which the log is written. Writing 64 MiB of zeros in
 // one burst would delay every concurrent save.
-type Pace struct {
-	written atomic.Int64 // the number of bytes written to the log so far
-	mark    atomic.Int64 // the value of writtenBytes that Prepare is waiting for
-	reached chan struct{}
+type Pacer struct {
+	writtenBytes atomic.Int64 // the number of bytes written to the log so far
+	awaitedBytes atomic.Int64 // the value of writtenBytes that Prepare is waiting for
+	reached      chan struct{}
 }
 
-// NewPace returns a Pace for a newly opened log.
-func NewPace() *Pace {
-	p := &Pace{reached: make(chan struct{}, 1)}
-	p.mark.Store(math.MaxInt64)
+// NewPacer returns a Pacer for a newly opened log.
+func NewPacer() *Pacer {
+	p := &Pacer{reached: make(chan struct{}, 1)}
+	p.awaitedBytes.Store(math.MaxInt64)
 	return p
 }
 
-// Wrote records that the log has grown by the given number of bytes.
-func (p *Pace) Wrote(bytes int64) {
-	if p == nil || p.written.Add(bytes) < p.mark.Load() {
+// RecordWrite records that the log has grown by the given number of bytes.
+func (p *Pacer) RecordWrite(bytes int64) {
+	if p == nil || p.writtenBytes.Add(bytes) < p.awaitedBytes.Load() {
 		return
 	}
 	select {
@@ -37,21 +37,21 @@ func (p *Pace) Wrote(bytes int64) {
 // log has grown by the number of bytes given in during. That can take days, and other processes may fill the disk in
 // the meantime, so Prepare checks the free space before writing each piece. Only one goroutine may call Prepare. The
 // error matches ErrStopped if stop is closed.
-func (p *Pace) Prepare(f vfs.FS, path string, size, during int64, stop <-chan struct{}) error {
-	began := p.written.Load()
+func (p *Pacer) Prepare(f vfs.FS, path string, size, during int64, stop <-chan struct{}) error {
+	began := p.writtenBytes.Load()
 	return WriteZeros(f, path, size, func(done int64) error {
-		if err := p.wait(began+int64(float64(during)*float64(done)/float64(size)), stop); err != nil {
+		if err := p.waitForWrites(began+int64(float64(during)*float64(done)/float64(size)), stop); err != nil {
 			return err
 		}
-		return spacious(f, f.PathDir(path), size-done)
+		return checkSpaceForOptionalFile(f, f.PathDir(path), size-done)
 	})
 }
 
 // waitForWrites waits until the given total number of bytes has been written to the log.
-func (p *Pace) wait(mark int64, stop <-chan struct{}) error {
-	p.mark.Store(mark)
-	defer p.mark.Store(math.MaxInt64)
-	for p.written.Load() < mark {
+func (p *Pacer) waitForWrites(mark int64, stop <-chan struct{}) error {
+	p.awaitedBytes.Store(mark)
+	defer p.awaitedBytes.Store(math.MaxInt64)
+	for p.writtenBytes.Load() < mark {
 		select {
 		case <-stop:
 			return ErrStopped

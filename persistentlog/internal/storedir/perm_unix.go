@@ -98,7 +98,7 @@ func allocatedBytes(info fs.FileInfo) int64 {
 // CheckModes checks the permissions of dir. It makes a group-writable directory private, returns an error if that would
 // not make the directory safe, and logs a warning if other users can read the directory.
 func (k Kind) CheckModes(dir string, logger *slog.Logger) error {
-	changed, err := owndir.TakeBack(dir)
+	changed, err := owndir.MakePrivate(dir)
 	if err != nil {
 		return fmt.Errorf("%s: %w", k.Name, err)
 	}

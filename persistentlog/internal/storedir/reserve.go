@@ -25,100 +25,101 @@ const ReserveName = storefile.ReserveName
 const (
 	// reserveShareDivisor limits the reserve to a quarter of the file system. A new reserve is also limited to a
 	// quarter of the free space.
-	reserveShare = 4
+	reserveShareDivisor = 4
 	// marginDivisor sets the margin to a quarter of the reserve's size. The margin is the free space that must remain
 	// next to the reserve, to absorb the writes between two checks.
-	reserveMargin = 4
+	marginDivisor = 4
 	// reservePieces is the number of files in the reserve. They are released one at a time.
-	reservePieces = 8
-	reservePage   = 4 << 10
+	reservePieces  = 8
+	marginBytesMin = 4 << 10
 	// allocateRetryDelay is how long to wait before retrying a failed allocation if the free space has not grown.
-	reserveAgain = time.Minute
-	noiseBytes   = 1 << 20
+	allocateRetryDelay = time.Minute
+	randomChunkBytes   = 1 << 20
 	// checkIntervalFactor limits free space checks before writes to about 1/20 of the elapsed time. The checks must be
 	// frequent: another process can fill the disk within milliseconds, and the reserve should be released before the
 	// log's next write fails.
-	lookShare   = 20
-	reserveMark = "oarlock reserve\n"
+	checkIntervalFactor = 20
+	reserveMagic        = "oarlock reserve\n"
 )
 
 // Reserve is disk space that a store preallocates and releases when the disk fills up. It implements
-// persistentlog.Room.
+// persistentlog.SpaceManager.
 type Reserve struct {
-	fs   vfs.FS
-	dir  string
-	path string
-	work atomic.Int64 // the space that the log's background work may need
+	fs              vfs.FS
+	dir             string
+	path            string
+	backgroundBytes atomic.Int64 // the space that the log's background work may need
 
-	spent  atomic.Int64 // the bytes written since the last free space check
-	step   atomic.Int64 // the value of spentBytes that forces the next check
-	next   atomic.Int64 // the time after which the next write triggers a check, in Unix nanoseconds
-	scarce atomic.Bool  // true if the reserve is used up and the disk has almost no free space
-	shorts atomic.Uint64
-	alarm  chan struct{} // receives a value when a log write hits a full disk
+	spentBytes      atomic.Int64 // the bytes written since the last free space check
+	checkAfterBytes atomic.Int64 // the value of spentBytes that forces the next check
+	nextCheckNanos  atomic.Int64 // the time after which the next write triggers a check, in Unix nanoseconds
+	exhausted       atomic.Bool  // true if the reserve is used up and the disk has almost no free space
+	fullWrites      atomic.Uint64
+	alarm           chan struct{} // receives a value when a log write hits a full disk
 
-	mu       sync.Mutex
-	besides  int64 // the argument of the most recent call to Look
-	opened   bool
-	max      int64                // the size that the reserve should have
-	noted    int64                // the target size that is recorded in the reserve's file
-	held     [reservePieces]int64 // the current size of each piece
-	full     bool
-	denied   bool      // true from a log write that hit a full disk until the reserve is complete again
-	failed   int64     // the free bytes when an allocation last failed; retries wait for more than this
-	failedAt time.Time // the time of that failure
+	mu             sync.Mutex
+	extraBytes     int64 // the argument of the most recent call to Look
+	loaded         bool
+	targetBytes    int64                // the size that the reserve should have
+	recordedTarget int64                // the target size that is recorded in the reserve's file
+	pieceBytes     [reservePieces]int64 // the current size of each piece
+	full           bool
+	hitFullDisk    bool      // true from a log write that hit a full disk until the reserve is complete again
+	freeAtFailure  int64     // the free bytes when an allocation last failed; retries wait for more than this
+	failedAt       time.Time // the time of that failure
 }
 
-// NewReserve returns the reserve for the store in dir, or nil if the file system does not report free space. work is
-// the number of bytes that the store's background work may need at any time.
-func NewReserve(f vfs.FS, dir string, work int64) *Reserve {
+// NewReserve returns the reserve for the store in dir, or nil if the file system does not report free space.
+// backgroundBytes is the number of bytes that the store's background work may need at any time.
+func NewReserve(f vfs.FS, dir string, backgroundBytes int64) *Reserve {
 	if _, err := f.GetDiskUsage(dir); errors.Is(err, vfs.ErrUnsupported) {
 		return nil
 	}
 	r := &Reserve{fs: f, dir: dir, path: f.PathJoin(dir, ReserveName), alarm: make(chan struct{}, 1)}
-	r.work.Store(work)
+	r.backgroundBytes.Store(backgroundBytes)
 	return r
 }
 
-// SetWork sets the number of bytes that the store's background work may need. The new value takes effect at the next
-// free space check.
-func (r *Reserve) SetWork(bytes int64) {
+// SetBackgroundBytes sets the number of bytes that the store's background work may need. The new value takes effect at
+// the next free space check.
+func (r *Reserve) SetBackgroundBytes(bytes int64) {
 	if r != nil {
-		r.work.Store(bytes)
+		r.backgroundBytes.Store(bytes)
 	}
 }
 
-// Room returns r as a persistentlog.Room, or a nil interface if r is nil. Logs use it to implement persistentlog.Roomy.
-func (r *Reserve) Room() persistentlog.Room {
+// Room returns r as a persistentlog.SpaceManager, or a nil interface if r is nil. Logs use it to implement
+// persistentlog.SpaceManaged.
+func (r *Reserve) Room() persistentlog.SpaceManager {
 	if r == nil {
 		return nil
 	}
 	return r
 }
 
-// Shorts returns the number of log writes whose first attempt failed because the disk was full.
-func (r *Reserve) Shorts() uint64 {
+// FullDiskWrites returns the number of log writes whose first attempt failed because the disk was full.
+func (r *Reserve) FullDiskWrites() uint64 {
 	if r == nil {
 		return 0
 	}
-	return r.shorts.Load()
+	return r.fullWrites.Load()
 }
 
-// Alarm implements persistentlog.RoomAlarm.
+// Alarm implements persistentlog.SpaceAlarm.
 func (r *Reserve) Alarm() <-chan struct{} { return r.alarm }
 
 // recordDiskFull records that a log write hit a full disk, and raises the alarm. It logs only the first such write
 // until the reserve is complete again.
-func (r *Reserve) short(fence *Fence, path string, err error) {
-	r.shorts.Add(1)
+func (r *Reserve) recordDiskFull(fence *Fence, path string, err error) {
+	r.fullWrites.Add(1)
 	r.mu.Lock()
-	first := !r.denied
-	r.denied = true
+	first := !r.hitFullDisk
+	r.hitFullDisk = true
 	r.mu.Unlock()
 	if first {
 		fence.logger.Warn(fence.name+": disk full: the log uses its reserve", "path", path, "error", err)
 	}
-	r.next.Store(0)
+	r.nextCheckNanos.Store(0)
 	select {
 	case r.alarm <- struct{}{}:
 	default:
@@ -126,180 +127,180 @@ func (r *Reserve) short(fence *Fence, path string, err error) {
 }
 
 // releasePiece deletes one piece of the reserve to make space for a log write. It returns false if no piece is left.
-func (r *Reserve) yield() bool {
+func (r *Reserve) releasePiece() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for k := reservePieces - 1; k >= 0; k-- {
-		there := r.held[k] > 0
-		if !r.opened { // Before the first check, pieceBytes does not include the files of an earlier process.
-			there, _ = Exists(r.fs, r.piece(k))
+		there := r.pieceBytes[k] > 0
+		if !r.loaded { // Before the first check, pieceBytes does not include the files of an earlier process.
+			there, _ = Exists(r.fs, r.piecePath(k))
 		}
-		if there && r.fs.Remove(r.piece(k)) == nil {
-			r.held[k] = 0
+		if there && r.fs.Remove(r.piecePath(k)) == nil {
+			r.pieceBytes[k] = 0
 			return true
 		}
 	}
 	return false
 }
 
-// Look implements persistentlog.Room.
-func (r *Reserve) Look(besides int64) (s persistentlog.RoomState, err error) {
+// Look implements persistentlog.SpaceManager.
+func (r *Reserve) Look(extraBytes int64) (s persistentlog.SpaceState, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.besides = besides
+	r.extraBytes = extraBytes
 	// Only Look retries. If Spend did, a failed allocation would abort a snapshot.
-	if r.failed != 0 && time.Since(r.failedAt) >= reserveAgain {
-		r.failed = 0
+	if r.freeAtFailure != 0 && time.Since(r.failedAt) >= allocateRetryDelay {
+		r.freeAtFailure = 0
 	}
-	return r.look()
+	return r.checkFreeSpace()
 }
 
-// Spend implements persistentlog.Room.
+// Spend implements persistentlog.SpaceManager.
 func (r *Reserve) Spend(bytes int64) error {
-	if r.spent.Add(bytes) >= r.step.Load() || time.Now().UnixNano() >= r.next.Load() {
+	if r.spentBytes.Add(bytes) >= r.checkAfterBytes.Load() || time.Now().UnixNano() >= r.nextCheckNanos.Load() {
 		r.mu.Lock()
-		_, err := r.look()
+		_, err := r.checkFreeSpace()
 		r.mu.Unlock()
 		if err != nil {
 			return err
 		}
 	}
-	if r.scarce.Load() {
-		return fmt.Errorf("%w: %s: the remaining space is reserved for the log; free some space", persistentlog.ErrNoRoom, r.dir)
+	if r.exhausted.Load() {
+		return fmt.Errorf("%w: %s: the remaining space is reserved for the log; free some space", persistentlog.ErrNoSpace, r.dir)
 	}
 	return nil
 }
 
-func (r *Reserve) look() (s persistentlog.RoomState, err error) {
+func (r *Reserve) checkFreeSpace() (s persistentlog.SpaceState, err error) {
 	began := time.Now()
-	r.spent.Store(0)
-	defer func() { r.next.Store(time.Now().Add(lookShare * time.Since(began)).UnixNano()) }()
+	r.spentBytes.Store(0)
+	defer func() { r.nextCheckNanos.Store(time.Now().Add(checkIntervalFactor * time.Since(began)).UnixNano()) }()
 	usage, err := r.fs.GetDiskUsage(r.dir)
 	if err != nil {
 		return s, fmt.Errorf("cannot check the free space in %s: %w", r.dir, err)
 	}
-	free, total := clamp(usage.AvailBytes), clamp(usage.TotalBytes)
-	want := min(r.work.Load()+max(r.besides, 0), total/reserveShare)
-	if !r.opened {
-		if err := r.open(want, free); err != nil {
+	free, total := clampToInt64(usage.AvailBytes), clampToInt64(usage.TotalBytes)
+	want := min(r.backgroundBytes.Load()+max(r.extraBytes, 0), total/reserveShareDivisor)
+	if !r.loaded {
+		if err := r.loadFromDisk(want, free); err != nil {
 			return s, err
 		}
 	}
-	room := free + r.size()
-	switch affordable := room / reserveShare; {
-	case r.max > want || affordable >= want: // The target shrinks, or the disk has space for the full target.
-		r.max = want
-	case affordable >= 2*r.max: // The disk has space to grow the target part of the way.
-		r.max = affordable
+	available := free + r.totalBytes()
+	switch affordable := available / reserveShareDivisor; {
+	case r.targetBytes > want || affordable >= want: // The target shrinks, or the disk has space for the full target.
+		r.targetBytes = want
+	case affordable >= 2*r.targetBytes: // The disk has space to grow the target part of the way.
+		r.targetBytes = affordable
 	}
-	margin := max(r.max/reserveMargin, reservePage)
-	end := r.max + 2*margin // The disk counts as full until this much space is available.
+	margin := max(r.targetBytes/marginDivisor, marginBytesMin)
+	end := r.targetBytes + 2*margin // The disk counts as full until this much space is available.
 	// A write that hit a full disk proves that the disk was full, even if the log has freed a file since. If a quota is
 	// exhausted, the disk still reports free space, but recreating the reserve fails.
-	r.full = room < r.max+margin || (r.full || r.denied) && room < end || r.denied && r.failed != 0
+	r.full = available < r.targetBytes+margin || (r.full || r.hitFullDisk) && available < end || r.hitFullDisk && r.freeAtFailure != 0
 	err = r.resize(free, margin)
-	r.denied = r.denied && r.size() < r.max
-	r.step.Store(margin / 4)
-	r.scarce.Store(room < margin)
-	s = persistentlog.RoomState{
-		Path: r.dir, Free: max(0, room-r.size()), Reserve: r.size(), ReserveMax: r.max, Full: r.full, Low: r.full || room < end+r.max,
+	r.hitFullDisk = r.hitFullDisk && r.totalBytes() < r.targetBytes
+	r.checkAfterBytes.Store(margin / 4)
+	r.exhausted.Store(available < margin)
+	s = persistentlog.SpaceState{
+		Path: r.dir, Free: max(0, available-r.totalBytes()), Reserve: r.totalBytes(), ReserveMax: r.targetBytes, Full: r.full, Low: r.full || available < end+r.targetBytes,
 	}
 	switch {
-	case s.Full && room < end:
-		s.Missing = end - room
+	case s.Full && available < end:
+		s.Missing = end - available
 	case s.Full:
-		s.Missing = r.max - s.Reserve
+		s.Missing = r.targetBytes - s.Reserve
 	case s.Low:
-		s.Missing = end + r.max - room
+		s.Missing = end + r.targetBytes - available
 	}
 	return s, err
 }
 
-func clamp(n uint64) int64 { return int64(min(n, 1<<62)) }
+func clampToInt64(n uint64) int64 { return int64(min(n, 1<<62)) }
 
-func (r *Reserve) size() (all int64) {
-	for _, held := range r.held {
+func (r *Reserve) totalBytes() (all int64) {
+	for _, held := range r.pieceBytes {
 		all += held
 	}
 	return all
 }
 
-func (r *Reserve) piece(k int) string { return fmt.Sprintf("%s.%d", r.path, k+1) }
+func (r *Reserve) piecePath(k int) string { return fmt.Sprintf("%s.%d", r.path, k+1) }
 
 // loadFromDisk reads the recorded target size and the sizes of the existing pieces. A store without a recorded target
 // may have run well on a nearly full disk for years, so it reserves only a share of the free space and is not reported
 // as full.
-func (r *Reserve) open(want, free int64) error {
-	r.max = min(want, free/reserveShare)
+func (r *Reserve) loadFromDisk(want, free int64) error {
+	r.targetBytes = min(want, free/reserveShareDivisor)
 	b, err := ReadSmallFile(r.fs, r.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, persistentlog.ErrDamaged) {
 		return fmt.Errorf("cannot read the reserve's size in %s: %w", r.path, err)
 	}
-	at := len(reserveMark)
-	if len(b) == at+12 && string(b[:at]) == reserveMark && binary.BigEndian.Uint32(b[at+8:]) == crc32.ChecksumIEEE(b[:at+8]) {
-		r.noted = clamp(binary.BigEndian.Uint64(b[at:]))
-		r.max = min(want, r.noted)
+	at := len(reserveMagic)
+	if len(b) == at+12 && string(b[:at]) == reserveMagic && binary.BigEndian.Uint32(b[at+8:]) == crc32.ChecksumIEEE(b[:at+8]) {
+		r.recordedTarget = clampToInt64(binary.BigEndian.Uint64(b[at:]))
+		r.targetBytes = min(want, r.recordedTarget)
 	}
-	for k := range r.held {
-		info, err := r.fs.Stat(r.piece(k))
+	for k := range r.pieceBytes {
+		info, err := r.fs.Stat(r.piecePath(k))
 		switch {
 		case err == nil:
-			r.held[k] = allocatedBytes(info) // A sparse piece counts as too small, so resize replaces it.
+			r.pieceBytes[k] = allocatedBytes(info) // A sparse piece counts as too small, so resize replaces it.
 		case !errors.Is(err, fs.ErrNotExist):
-			return fmt.Errorf("cannot check the reserve %s: %w", r.piece(k), err)
+			return fmt.Errorf("cannot check the reserve %s: %w", r.piecePath(k), err)
 		}
 	}
-	r.opened = true
+	r.loaded = true
 	return nil
 }
 
 // resize releases pieces if the free space is below the margin, and recreates missing pieces if there is enough space.
 func (r *Reserve) resize(free, margin int64) error {
-	each := (r.max + reservePieces - 1) / reservePieces
+	each := (r.targetBytes + reservePieces - 1) / reservePieces
 	for k := reservePieces - 1; k >= 0; k-- {
-		if r.held[k] > 0 && (free < margin || r.held[k] > 2*each) {
-			if err := r.fs.Remove(r.piece(k)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return fmt.Errorf("cannot release the reserve %s: %w", r.piece(k), err)
+		if r.pieceBytes[k] > 0 && (free < margin || r.pieceBytes[k] > 2*each) {
+			if err := r.fs.Remove(r.piecePath(k)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return fmt.Errorf("cannot release the reserve %s: %w", r.piecePath(k), err)
 			}
-			free, r.held[k] = free+r.held[k], 0
+			free, r.pieceBytes[k] = free+r.pieceBytes[k], 0
 		}
 	}
-	if r.failed != 0 && free <= r.failed+margin {
+	if r.freeAtFailure != 0 && free <= r.freeAtFailure+margin {
 		return nil
 	}
-	r.failed = 0
-	for k := range r.held {
-		if r.held[k] >= each || free < each+2*margin {
+	r.freeAtFailure = 0
+	for k := range r.pieceBytes {
+		if r.pieceBytes[k] >= each || free < each+2*margin {
 			continue
 		}
-		if err := r.make(k, each); err != nil {
-			r.failed, r.failedAt = free, time.Now()
-			return fmt.Errorf("cannot create the reserve %s: %w", r.piece(k), err)
+		if err := r.createPiece(k, each); err != nil {
+			r.freeAtFailure, r.failedAt = free, time.Now()
+			return fmt.Errorf("cannot create the reserve %s: %w", r.piecePath(k), err)
 		}
-		free, r.held[k] = free+r.held[k]-each, each
+		free, r.pieceBytes[k] = free+r.pieceBytes[k]-each, each
 	}
 	return nil
 }
 
 // createPiece creates piece k of the reserve and makes sure that it occupies size bytes of disk blocks.
-func (r *Reserve) make(k int, size int64) (err error) {
-	if r.noted != r.max {
-		b := binary.BigEndian.AppendUint64([]byte(reserveMark), uint64(r.max))
+func (r *Reserve) createPiece(k int, size int64) (err error) {
+	if r.recordedTarget != r.targetBytes {
+		b := binary.BigEndian.AppendUint64([]byte(reserveMagic), uint64(r.targetBytes))
 		if err := WriteFile(r.fs, r.dir, ReserveName, binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
 			return err
 		}
-		r.noted = r.max
+		r.recordedTarget = r.targetBytes
 	}
-	path := r.piece(k)
+	path := r.piecePath(k)
 	file, err := r.fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
 	}
 	if !tryAllocate(file, size) {
-		err = writeNoise(file, size)
+		err = writeRandomBytes(file, size)
 	}
 	if err = errors.Join(err, file.Close()); err != nil {
-		r.held[k] = 0
+		r.pieceBytes[k] = 0
 		err = errors.Join(err, r.fs.Remove(path))
 	}
 	return err
@@ -314,15 +315,15 @@ func tryAllocate(file vfs.File, size int64) bool {
 	return err == nil && allocatedBytes(info) == size
 }
 
-// writeNoise fills file with random bytes and syncs it. The bytes never repeat, within a file or across files, so a
-// file system cannot save blocks by compression or deduplication.
-func writeNoise(file vfs.File, size int64) error {
-	noise, random := make([]byte, min(size, noiseBytes)+8), rand.NewPCG(rand.Uint64(), rand.Uint64())
-	for left := size; left > 0; left -= noiseBytes {
+// writeRandomBytes fills file with random bytes and syncs it. The bytes never repeat, within a file or across files, so
+// a file system cannot save blocks by compression or deduplication.
+func writeRandomBytes(file vfs.File, size int64) error {
+	noise, random := make([]byte, min(size, randomChunkBytes)+8), rand.NewPCG(rand.Uint64(), rand.Uint64())
+	for left := size; left > 0; left -= randomChunkBytes {
 		for at := 0; at+8 <= len(noise); at += 8 {
 			binary.LittleEndian.PutUint64(noise[at:], random.Uint64())
 		}
-		if _, err := file.Write(noise[:min(left, noiseBytes)]); err != nil {
+		if _, err := file.Write(noise[:min(left, randomChunkBytes)]); err != nil {
 			return err
 		}
 	}
@@ -331,10 +332,10 @@ func writeNoise(file vfs.File, size int64) error {
 
 // checkSpaceForOptionalFile returns an error if writing size more bytes would use more than half of the free space. An
 // optional file must never cause the full disk that stops the store.
-func spacious(f vfs.FS, dir string, size int64) error {
+func checkSpaceForOptionalFile(f vfs.FS, dir string, size int64) error {
 	usage, err := f.GetDiskUsage(dir)
-	if free := clamp(usage.AvailBytes); err == nil && free < 2*size {
-		return fmt.Errorf("%w: only %d bytes are free in %s", persistentlog.ErrNoRoom, free, dir)
+	if free := clampToInt64(usage.AvailBytes); err == nil && free < 2*size {
+		return fmt.Errorf("%w: only %d bytes are free in %s", persistentlog.ErrNoSpace, free, dir)
 	}
 	return nil
 }

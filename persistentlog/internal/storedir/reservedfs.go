@@ -12,8 +12,8 @@ import (
 const (
 	// diskFullTimeout is how long a write waits for free space after the reserve is used up. Meanwhile the server keeps
 	// answering reads, and a snapshot, a compaction or an operator may free some space.
-	roomWait  = 10 * time.Second
-	roomPause = 5 * time.Millisecond
+	diskFullTimeout    = 10 * time.Second
+	diskFullRetryPause = 5 * time.Millisecond
 )
 
 // reservedFS is the file system for the log's essential files. If a call fails because the disk is full, reservedFS
@@ -45,32 +45,32 @@ func WithoutReserve(f vfs.FS) vfs.FS {
 	return f
 }
 
-// IsNoRoom reports whether err indicates a full disk or an exceeded disk quota.
-func IsNoRoom(err error) bool {
+// IsDiskFull reports whether err indicates a full disk or an exceeded disk quota.
+func IsDiskFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
 // callWithRetry runs call, and repeats it if it fails because the disk is full.
-func (f *reservedFS) insist(path string, call func() error) error {
-	return f.repeat(path, call(), call)
+func (f *reservedFS) callWithRetry(path string, call func() error) error {
+	return f.retryWhileFull(path, call(), call)
 }
 
 // retryWhileFull repeats a call that failed with err, as long as the disk is full. It first releases the reserve piece
 // by piece, and then waits up to diskFullTimeout. It stops as soon as the store has failed for another reason.
-func (f *reservedFS) repeat(path string, err error, call func() error) error {
-	if !IsNoRoom(err) {
+func (f *reservedFS) retryWhileFull(path string, err error, call func() error) error {
+	if !IsDiskFull(err) {
 		return err
 	}
-	f.reserve.short(f.fence, path, err)
-	until := time.Now().Add(roomWait)
-	for tries := 0; IsNoRoom(err) && !f.fence.Down(); tries++ {
-		if gave := f.reserve.yield(); !gave || tries >= 2*reservePieces {
+	f.reserve.recordDiskFull(f.fence, path, err)
+	until := time.Now().Add(diskFullTimeout)
+	for tries := 0; IsDiskFull(err) && !f.fence.Failed(); tries++ {
+		if gave := f.reserve.releasePiece(); !gave || tries >= 2*reservePieces {
 			if f.fence.closing.Load() || !time.Now().Before(until) {
 				break
 			}
-			time.Sleep(roomPause)
+			time.Sleep(diskFullRetryPause)
 		}
-		if !f.fence.Down() {
+		if !f.fence.Failed() {
 			err = call()
 		}
 	}
@@ -78,8 +78,8 @@ func (f *reservedFS) repeat(path string, err error, call func() error) error {
 }
 
 // openWithRetry is like callWithRetry for a call that opens a file.
-func (f *reservedFS) open(name string, call func() (vfs.File, error)) (file vfs.File, err error) {
-	err = f.insist(name, func() (err error) {
+func (f *reservedFS) openWithRetry(name string, call func() (vfs.File, error)) (file vfs.File, err error) {
+	err = f.callWithRetry(name, func() (err error) {
 		file, err = call()
 		return err
 	})
@@ -93,27 +93,27 @@ func (f *reservedFS) open(name string, call func() (vfs.File, error)) (file vfs.
 func (f *reservedFS) Unwrap() vfs.FS { return f.FS }
 
 func (f *reservedFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return f.open(name, func() (vfs.File, error) { return f.FS.Create(name, category) })
+	return f.openWithRetry(name, func() (vfs.File, error) { return f.FS.Create(name, category) })
 }
 
 func (f *reservedFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
-	return f.open(name, func() (vfs.File, error) { return f.FS.OpenReadWrite(name, category, opts...) })
+	return f.openWithRetry(name, func() (vfs.File, error) { return f.FS.OpenReadWrite(name, category, opts...) })
 }
 
 func (f *reservedFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return f.open(newname, func() (vfs.File, error) { return f.FS.ReuseForWrite(oldname, newname, category) })
+	return f.openWithRetry(newname, func() (vfs.File, error) { return f.FS.ReuseForWrite(oldname, newname, category) })
 }
 
 func (f *reservedFS) Link(oldname, newname string) error {
-	return f.insist(newname, func() error { return f.FS.Link(oldname, newname) })
+	return f.callWithRetry(newname, func() error { return f.FS.Link(oldname, newname) })
 }
 
 func (f *reservedFS) Rename(oldname, newname string) error {
-	return f.insist(newname, func() error { return f.FS.Rename(oldname, newname) })
+	return f.callWithRetry(newname, func() error { return f.FS.Rename(oldname, newname) })
 }
 
 func (f *reservedFS) MkdirAll(dir string, perm fs.FileMode) error {
-	return f.insist(dir, func() error { return f.FS.MkdirAll(dir, perm) })
+	return f.callWithRetry(dir, func() error { return f.FS.MkdirAll(dir, perm) })
 }
 
 // reservedFile is a file of the log that was opened for writing.
@@ -123,11 +123,11 @@ type reservedFile struct {
 	path string
 }
 
-func (f *reservedFile) Write(p []byte) (int, error) { return f.write(p, f.File.Write) }
+func (f *reservedFile) Write(p []byte) (int, error) { return f.writeWithRetry(p, f.File.Write) }
 
 func (f *reservedFile) WriteAt(p []byte, at int64) (int, error) {
 	done := at
-	return f.write(p, func(rest []byte) (int, error) {
+	return f.writeWithRetry(p, func(rest []byte) (int, error) {
 		n, err := f.File.WriteAt(rest, done)
 		done += int64(n)
 		return n, err
@@ -135,12 +135,12 @@ func (f *reservedFile) WriteAt(p []byte, at int64) (int, error) {
 }
 
 // writeWithRetry writes p. If the disk is full, it releases space and writes the remaining bytes.
-func (f *reservedFile) write(p []byte, write func([]byte) (int, error)) (int, error) {
+func (f *reservedFile) writeWithRetry(p []byte, write func([]byte) (int, error)) (int, error) {
 	n, err := write(p)
-	if err == nil || !IsNoRoom(err) || !canResumeWrite(f.File) {
+	if err == nil || !IsDiskFull(err) || !canResumeWrite(f.File) {
 		return n, err
 	}
-	err = f.fs.repeat(f.path, err, func() error {
+	err = f.fs.retryWhileFull(f.path, err, func() error {
 		more, err := write(p[n:])
 		n += more
 		return err

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestSyncReturnsTheErrorOfTheKernel(t *testing.T) {
+func TestSyncReturnsTheKernelError(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "pipe")
 	require.NoError(t, syscall.Mkfifo(path, 0o600))
 	pipe, err := PrivateFS(vfs.Default).OpenReadWrite(path, vfs.WriteCategoryUnspecified)
@@ -21,7 +21,7 @@ func TestSyncReturnsTheErrorOfTheKernel(t *testing.T) {
 	require.NoError(t, pipe.Close())
 }
 
-func TestSyncsSurviveCollectionsAndStackDumps(t *testing.T) {
+func TestSyncIsSafeDuringGarbageCollectionAndStackDumps(t *testing.T) {
 	file, err := PrivateFS(vfs.Default).Create(filepath.Join(t.TempDir(), "file"), vfs.WriteCategoryUnspecified)
 	require.NoError(t, err)
 	var all sync.WaitGroup

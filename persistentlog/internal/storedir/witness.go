@@ -13,47 +13,48 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// WitnessName is the name of the file that records the last acknowledged save separately from the log.
-const WitnessName = storefile.SyncMarkerName
+// SyncMarkerName is the name of the file that records the last acknowledged save separately from the log.
+const SyncMarkerName = storefile.SyncMarkerName
 
-const witnessSyncEvery = time.Second
+const markerSyncInterval = time.Second
 
-// Witness detects the loss of acknowledged saves at the end of a log. The log alone cannot reveal such a loss, because
-// a truncated log looks like a valid shorter one. The witness is a small file that records the number and checksum of
-// the last acknowledged save, alternating between two slots. A log that ends before that save has lost data.
+// SyncMarker detects the loss of acknowledged saves at the end of a log. The log alone cannot reveal such a loss,
+// because a truncated log looks like a valid shorter one. The sync marker is a small file that records the number and
+// checksum of the last acknowledged save, alternating between two slots. A log that ends before that save has lost
+// data.
 //
-// The slot is written before the save is acknowledged, so the witness is up to date even if the process is killed. The
-// file is synced at most once a second and on Close, so a power failure may lose the last second of updates. The
-// witness then lags behind the log, which is not an error.
+// The slot is written before the save is acknowledged, so the sync marker is up to date even if the process is killed.
+// The file is synced at most once a second and on Close, so a power failure may lose the last second of updates. The
+// sync marker then lags behind the log, which is not an error.
 //
-// Only the log's writer uses the Witness. Except for Sync, its methods must not be called concurrently.
-type Witness struct {
-	file   vfs.File
-	path   string
-	store  raft.StoreID
-	now    func() time.Time
-	newest int // the slot that contains the newest save
-	number uint64
-	sum    uint32
-	synced time.Time
-	dirty  bool
-	lost   bool
-	buf    [storefile.SlotBytes]byte
+// Only the log's writer uses the SyncMarker. Except for Sync, its methods must not be called concurrently.
+type SyncMarker struct {
+	file       vfs.File
+	path       string
+	store      raft.StoreID
+	now        func() time.Time
+	newestSlot int // the slot that contains the newest save
+	saveNumber uint64
+	checksum   uint32
+	syncedAt   time.Time
+	dirty      bool
+	tailLost   bool
+	buf        [storefile.SlotBytes]byte
 }
 
-// CreateWitness creates and syncs the witness file. A sum of 0 means that the checksum is unknown.
-func CreateWitness(f vfs.FS, dir string, store raft.StoreID, number uint64, sum uint32) error {
+// CreateSyncMarker creates and syncs the sync marker. A sum of 0 means that the checksum is unknown.
+func CreateSyncMarker(f vfs.FS, dir string, store raft.StoreID, number uint64, sum uint32) error {
 	b := make([]byte, storefile.SlotCount*storefile.SlotSpacing)
 	for i := range storefile.SlotCount {
 		storefile.Slot{Store: store, Number: number, Checksum: sum}.Encode(b[i*storefile.SlotSpacing:])
 	}
-	return WriteFile(f, dir, WitnessName, b)
+	return WriteFile(f, dir, SyncMarkerName, b)
 }
 
-// OpenWitness opens and reads the witness file. now is the clock used to schedule syncs. If the file is missing, the
+// OpenSyncMarker opens and reads the sync marker. now is the clock used to schedule syncs. If the file is missing, the
 // error matches ErrDamaged.
-func (k Kind) OpenWitness(f vfs.FS, dir string, store raft.StoreID, now func() time.Time) (_ *Witness, err error) {
-	w := &Witness{path: f.PathJoin(dir, WitnessName), store: store, now: now}
+func (k Kind) OpenSyncMarker(f vfs.FS, dir string, store raft.StoreID, now func() time.Time) (_ *SyncMarker, err error) {
+	w := &SyncMarker{path: f.PathJoin(dir, SyncMarkerName), store: store, now: now}
 	switch there, err := Exists(f, w.path); { // OpenReadWrite would create a missing file.
 	case err != nil:
 		return nil, fmt.Errorf("%s: cannot open %s: %w", k.Name, dir, err)
@@ -63,14 +64,14 @@ func (k Kind) OpenWitness(f vfs.FS, dir string, store raft.StoreID, now func() t
 	if w.file, err = f.OpenReadWrite(w.path, vfs.WriteCategoryUnspecified); err != nil {
 		return nil, fmt.Errorf("%s: cannot open %s: %w", k.Name, dir, err)
 	}
-	if err := w.read(); err != nil {
+	if err := w.readSlots(); err != nil {
 		return nil, errors.Join(err, w.file.Close())
 	}
-	w.synced = now()
+	w.syncedAt = now()
 	return w, nil
 }
 
-func (w *Witness) read() error {
+func (w *SyncMarker) readSlots() error {
 	found := false
 	for i := range storefile.SlotCount {
 		b := make([]byte, storefile.SlotBytes)
@@ -84,9 +85,9 @@ func (w *Witness) read() error {
 		if slot.Store != w.store {
 			return Damaged(w.path, 0, 0, "the file belongs to store %x, but this is store %s", slot.Store[:], w.store)
 		}
-		w.lost = w.lost || slot.TailLost
-		if !found || slot.Number > w.number {
-			w.newest, w.number, w.sum, found = i, slot.Number, slot.Checksum, true
+		w.tailLost = w.tailLost || slot.TailLost
+		if !found || slot.Number > w.saveNumber {
+			w.newestSlot, w.saveNumber, w.checksum, found = i, slot.Number, slot.Checksum, true
 		}
 	}
 	if !found {
@@ -96,41 +97,41 @@ func (w *Witness) read() error {
 }
 
 // Newest returns the number and checksum of the most recently recorded save.
-func (w *Witness) Newest() (number uint64, sum uint32) { return w.number, w.sum }
+func (w *SyncMarker) Newest() (number uint64, sum uint32) { return w.saveNumber, w.checksum }
 
-// Path returns the path of the witness file.
-func (w *Witness) Path() string { return w.path }
+// Path returns the path of the sync marker.
+func (w *SyncMarker) Path() string { return w.path }
 
 // Check returns an error that matches ErrTailLost if number, the last save found in the log, is lower than the last
-// save recorded in the witness.
-func (w *Witness) Check(place string, number uint64) error {
-	if number >= w.number {
+// save recorded in the sync marker.
+func (w *SyncMarker) Check(place string, number uint64) error {
+	if number >= w.saveNumber {
 		return nil
 	}
-	return w.Lost(place, "the log ends with save %d, but save %d was acknowledged", number, w.number)
+	return w.LossError(place, "the log ends with save %d, but save %d was acknowledged", number, w.saveNumber)
 }
 
-// Judge is like Check, but also remembers a loss across restarts. Use it for a log that is readable to its end. lost is
-// non-nil if acknowledged saves were found to be missing, at this start or an earlier one. The caller must not reuse
-// the number returned by Newest for a new save.
+// CheckAndRecordLoss is like Check, but also remembers a loss across restarts. Use it for a log that is readable to its
+// end. lost is non-nil if acknowledged saves were found to be missing, at this start or an earlier one. The caller must
+// not reuse the number returned by Newest for a new save.
 //
-// Judge records the loss durably before it returns; otherwise new saves would eventually overtake the witness and hide
-// the loss. It also rewrites a loss recorded at an earlier start, because a failed sync may have left that record
-// readable but not durable.
-func (w *Witness) Judge(place string, number uint64) (lost, err error) {
+// CheckAndRecordLoss records the loss durably before it returns; otherwise new saves would eventually overtake the sync
+// marker and hide the loss. It also rewrites a loss recorded at an earlier start, because a failed sync may have left
+// that record readable but not durable.
+func (w *SyncMarker) CheckAndRecordLoss(place string, number uint64) (lost, err error) {
 	lost = w.Check(place, number)
-	if lost == nil && w.lost {
-		lost = w.Lost(place, "acknowledged saves were found to be missing at an earlier start")
+	if lost == nil && w.tailLost {
+		lost = w.LossError(place, "acknowledged saves were found to be missing at an earlier start")
 	}
 	if lost == nil {
 		return nil, nil
 	}
-	w.lost = true
+	w.tailLost = true
 	for range 2 { // Write and sync the slots one at a time, so that a power failure leaves at least one intact.
-		if err := w.Note(w.number, w.sum); err != nil {
+		if err := w.Record(w.saveNumber, w.checksum); err != nil {
 			return lost, err
 		}
-		if err := w.sync(); err != nil {
+		if err := w.syncIfDirty(); err != nil {
 			return lost, err
 		}
 	}
@@ -138,35 +139,35 @@ func (w *Witness) Judge(place string, number uint64) (lost, err error) {
 }
 
 // HasLost reports whether acknowledged saves were ever found to be missing from the end of the log.
-func (w *Witness) HasLost() bool { return w.lost }
+func (w *SyncMarker) HasLost() bool { return w.tailLost }
 
-// Lost returns an error that matches ErrTailLost.
-func (w *Witness) Lost(place, format string, args ...any) error {
+// LossError returns an error that matches ErrTailLost.
+func (w *SyncMarker) LossError(place, format string, args ...any) error {
 	return fmt.Errorf("%w: %s: %s, according to %s; this server does not vote or acknowledge entries any more%s",
-		persistentlog.ErrTailLost, place, fmt.Sprintf(format, args...), w.path, DamagedWayOut)
+		persistentlog.ErrTailLost, place, fmt.Sprintf(format, args...), w.path, DamagedAdvice)
 }
 
-// Note records that a save is durable. Call it before acknowledging the save.
-func (w *Witness) Note(number uint64, sum uint32) error {
-	slot := 1 - w.newest
-	storefile.Slot{Store: w.store, Number: number, Checksum: sum, TailLost: w.lost}.Encode(w.buf[:])
+// Record records that a save is durable. Call it before acknowledging the save.
+func (w *SyncMarker) Record(number uint64, sum uint32) error {
+	slot := 1 - w.newestSlot
+	storefile.Slot{Store: w.store, Number: number, Checksum: sum, TailLost: w.tailLost}.Encode(w.buf[:])
 	if _, err := w.file.WriteAt(w.buf[:], int64(slot*storefile.SlotSpacing)); err != nil {
 		return err
 	}
-	w.newest, w.number, w.sum, w.dirty = slot, number, sum, true
+	w.newestSlot, w.saveNumber, w.checksum, w.dirty = slot, number, sum, true
 	now := w.now()
-	if now.Sub(w.synced) < witnessSyncEvery {
+	if now.Sub(w.syncedAt) < markerSyncInterval {
 		return nil
 	}
-	w.synced = now
-	return w.sync()
+	w.syncedAt = now
+	return w.syncIfDirty()
 }
 
-// Sync makes all earlier calls to Note durable. It may be called from any goroutine until Close, even concurrently with
-// Note: while one slot is being written, the other remains intact.
-func (w *Witness) Sync() error { return w.file.SyncData() }
+// Sync makes all earlier calls to Record durable. It may be called from any goroutine until Close, even concurrently
+// with Record: while one slot is being written, the other remains intact.
+func (w *SyncMarker) Sync() error { return w.file.SyncData() }
 
-func (w *Witness) sync() error {
+func (w *SyncMarker) syncIfDirty() error {
 	if !w.dirty {
 		return nil
 	}
@@ -175,10 +176,10 @@ func (w *Witness) sync() error {
 }
 
 // Close closes the sync marker. If healthy is true, meaning that the store has not failed, it syncs the file first.
-func (w *Witness) Close(whole bool) error {
+func (w *SyncMarker) Close(healthy bool) error {
 	var err error
-	if whole {
-		err = w.sync()
+	if healthy {
+		err = w.syncIfDirty()
 	}
 	return errors.Join(err, w.file.Close())
 }

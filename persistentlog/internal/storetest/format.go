@@ -17,7 +17,7 @@ func KilledFormats(format func(vfs.FS) error, open Opener) (kills int, err error
 	for ; ; kills++ {
 		mem := vfs.NewCrashableMem()
 		calls, dead := 0, false
-		err := format(errorfs.Wrap(mem, OneAtATime(func(op errorfs.Op) error {
+		err := format(errorfs.Wrap(mem, SerializedInjector(func(op errorfs.Op) error {
 			if op.Kind.ReadOrWrite() == errorfs.OpIsWrite {
 				calls++
 				dead = dead || calls-1 == kills
@@ -30,7 +30,7 @@ func KilledFormats(format func(vfs.FS) error, open Opener) (kills int, err error
 		if !dead {
 			return kills, err
 		}
-		if err := settleAndCut(mem, format, open); err != nil {
+		if err := recoverAndCutPower(mem, format, open); err != nil {
 			return kills, fmt.Errorf("killed before call %d: %w", kills, err)
 		}
 	}
@@ -38,7 +38,7 @@ func KilledFormats(format func(vfs.FS) error, open Opener) (kills int, err error
 
 // recoverAndCutPower acts as the process after the kill. It opens or formats the store and saves data, and then checks
 // that the data survives a power failure.
-func settleAndCut(mem *vfs.MemFS, format func(vfs.FS) error, open Opener) error {
+func recoverAndCutPower(mem *vfs.MemFS, format func(vfs.FS) error, open Opener) error {
 	l, err := open(mem)
 	if errors.Is(err, persistentlog.ErrNotFormatted) {
 		if err := format(mem); err != nil {

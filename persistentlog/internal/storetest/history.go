@@ -10,47 +10,47 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// History runs a seeded random sequence of saves, truncations, compactions and snapshot installations on three groups,
+// Workload runs a seeded random sequence of saves, truncations, compactions and snapshot installations on three groups,
 // until a Save fails. It tracks two expected states per group: the state after the last successful Save, and the state
 // if the failed Save took effect.
-type History struct {
-	RNG         *rand.Rand
-	writers     map[raft.GroupID]*Writer
-	blocks      map[raft.GroupID][]raft.Block // the saved blocks, from which a truncation point is chosen
-	want, tried map[raft.GroupID]expectation
+type Workload struct {
+	RNG                     *rand.Rand
+	writers                 map[raft.GroupID]*Writer
+	blocks                  map[raft.GroupID][]raft.Block // the saved blocks, from which a truncation point is chosen
+	acknowledged, attempted map[raft.GroupID]expectedState
 	// Crashing reports whether the disk's crash image is being captured or has been captured. A Save that returns after
 	// that point may be missing from the image.
 	Crashing func() bool
 }
 
-type expectation struct {
+type expectedState struct {
 	hard        raft.HardState
 	first, next raft.Index
 	chain       uint64
 }
 
-// NewHistory returns the History for the given seed.
-func NewHistory(seed uint64) *History {
-	return &History{
+// NewWorkload returns the Workload for the given seed.
+func NewWorkload(seed uint64) *Workload {
+	return &Workload{
 		RNG: rand.New(rand.NewPCG(seed, 3)), writers: map[raft.GroupID]*Writer{}, blocks: map[raft.GroupID][]raft.Block{},
-		want: map[raft.GroupID]expectation{}, tried: map[raft.GroupID]expectation{}, Crashing: func() bool { return false },
+		acknowledged: map[raft.GroupID]expectedState{}, attempted: map[raft.GroupID]expectedState{}, Crashing: func() bool { return false },
 	}
 }
 
 // Step performs the next operation on l and returns its error.
-func (h *History) Step(l persistentlog.PersistentLog) error {
+func (h *Workload) Step(l persistentlog.PersistentLog) error {
 	id := raft.GroupID(1 + h.RNG.IntN(3))
-	if h.RNG.IntN(12) == 0 && h.want[id].next > 1 {
-		return h.snapshot(l, id)
+	if h.RNG.IntN(12) == 0 && h.acknowledged[id].next > 1 {
+		return h.snapshotAndCompact(l, id)
 	}
-	updates := []persistentlog.Update{h.update(id)}
+	updates := []persistentlog.Update{h.randomUpdate(id)}
 	if h.RNG.IntN(3) == 0 {
-		updates = append(updates, h.update(id%3+1))
+		updates = append(updates, h.randomUpdate(id%3+1))
 	}
 	return h.save(l, updates)
 }
 
-func (h *History) save(l persistentlog.PersistentLog, updates []persistentlog.Update) error {
+func (h *Workload) save(l persistentlog.PersistentLog, updates []persistentlog.Update) error {
 	if err := l.Save(updates); err != nil {
 		return err
 	}
@@ -58,13 +58,13 @@ func (h *History) save(l persistentlog.PersistentLog, updates []persistentlog.Up
 		return ErrDisk
 	}
 	for _, u := range updates {
-		h.want[u.Group] = h.tried[u.Group]
+		h.acknowledged[u.Group] = h.attempted[u.Group]
 	}
 	return nil
 }
 
 // randomUpdate returns an update that appends a few blocks, and sometimes replaces the last existing ones.
-func (h *History) update(id raft.GroupID) persistentlog.Update {
+func (h *Workload) randomUpdate(id raft.GroupID) persistentlog.Update {
 	w := h.writers[id]
 	if w == nil {
 		w = NewWriter(id)
@@ -73,7 +73,7 @@ func (h *History) update(id raft.GroupID) persistentlog.Update {
 	if kept := h.blocks[id]; len(kept) > 0 && h.RNG.IntN(4) == 0 {
 		cut := h.RNG.IntN(min(3, len(kept))) + 1
 		b := kept[len(kept)-cut]
-		if b.First() > h.want[id].first {
+		if b.First() > h.acknowledged[id].first {
 			w.Next, w.Chain = b.First(), b.Chain()
 			h.blocks[id] = kept[:len(kept)-cut]
 		}
@@ -84,13 +84,13 @@ func (h *History) update(id raft.GroupID) persistentlog.Update {
 		u.Blocks = append(u.Blocks, w.Block(1+h.RNG.IntN(4), h.RNG.IntN(1<<(4+h.RNG.IntN(13)))))
 	}
 	h.blocks[id] = append(slices.Clone(h.blocks[id]), u.Blocks...)
-	h.tried[id] = expectation{hard: *u.Hard, first: max(h.want[id].first, 1), next: w.Next, chain: w.Chain}
+	h.attempted[id] = expectedState{hard: *u.Hard, first: max(h.acknowledged[id].first, 1), next: w.Next, chain: w.Chain}
 	return u
 }
 
 // snapshotAndCompact saves a pointer to a snapshot in the middle of the log, and compacts the log up to it.
-func (h *History) snapshot(l persistentlog.PersistentLog, id raft.GroupID) error {
-	e := h.want[id]
+func (h *Workload) snapshotAndCompact(l persistentlog.PersistentLog, id raft.GroupID) error {
+	e := h.acknowledged[id]
 	if e.next-e.first < 4 {
 		return nil
 	}
@@ -100,7 +100,7 @@ func (h *History) snapshot(l persistentlog.PersistentLog, id raft.GroupID) error
 		return err
 	}
 	meta := raft.SnapshotMeta{Group: id, Index: at, Term: termAt(state, at), Chain: 1}
-	h.tried[id] = e
+	h.attempted[id] = e
 	if err := h.save(l, []persistentlog.Update{{Group: id, Snapshot: &meta}}); err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (h *History) snapshot(l persistentlog.PersistentLog, id raft.GroupID) error
 		return err
 	}
 	e.first = at + 1
-	h.want[id], h.tried[id] = e, e
+	h.acknowledged[id], h.attempted[id] = e, e
 	h.blocks[id] = slices.DeleteFunc(slices.Clone(h.blocks[id]), func(b raft.Block) bool { return b.First() <= at })
 	return nil
 }
@@ -124,7 +124,7 @@ func termAt(s persistentlog.State, at raft.Index) (term raft.Term) {
 
 // Check opens the log after a crash and verifies every group. All acknowledged saves must be intact, and the last
 // attempted Save must be either fully present or absent.
-func (h *History) Check(open func() (persistentlog.PersistentLog, error)) error {
+func (h *Workload) Check(open func() (persistentlog.PersistentLog, error)) error {
 	l, err := open()
 	if err != nil {
 		return fmt.Errorf("open: %w", err)
@@ -137,13 +137,13 @@ func (h *History) Check(open func() (persistentlog.PersistentLog, error)) error 
 	return l.Close()
 }
 
-func (h *History) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) error {
+func (h *Workload) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) error {
 	state, err := l.Load(id)
 	if err != nil {
 		return err
 	}
-	got := expectation{hard: state.Hard, first: state.First, next: state.Next, chain: state.Chain}
-	want, tried := h.want[id], h.tried[id]
+	got := expectedState{hard: state.Hard, first: state.First, next: state.Next, chain: state.Chain}
+	want, tried := h.acknowledged[id], h.attempted[id]
 	// Compaction need not be durable.
 	if want.next > 0 && got.first > want.first {
 		return fmt.Errorf("the log begins at %d, but only entries before %d were compacted", got.first, want.first)
@@ -166,15 +166,15 @@ func (h *History) checkGroup(l persistentlog.PersistentLog, id raft.GroupID) err
 	return nil
 }
 
-// Settle adopts the state of l after a crash as the expected state for the next process run.
-func (h *History) Settle(l persistentlog.PersistentLog) error {
+// AdoptState adopts the state of l after a crash as the expected state for the next process run.
+func (h *Workload) AdoptState(l persistentlog.PersistentLog) error {
 	for id := raft.GroupID(1); id <= 3; id++ {
 		state, err := l.Load(id)
 		if err != nil {
 			return err
 		}
-		e := expectation{hard: state.Hard, first: state.First, next: state.Next, chain: state.Chain}
-		h.want[id], h.tried[id] = e, e
+		e := expectedState{hard: state.Hard, first: state.First, next: state.Next, chain: state.Chain}
+		h.acknowledged[id], h.attempted[id] = e, e
 		h.blocks[id] = nil
 		if state.Next > 1 {
 			h.writers[id] = &Writer{Group: id, Next: state.Next, Term: state.Hard.Term, Chain: state.Chain}

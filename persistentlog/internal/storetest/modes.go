@@ -21,8 +21,8 @@ func ShareWithGroup(dir string) error {
 	})
 }
 
-// CheckOwnersAlone returns an error for the first file under dir that has group or other permissions.
-func CheckOwnersAlone(dir string) error {
+// CheckPrivate returns an error for the first file under dir that has group or other permissions.
+func CheckPrivate(dir string) error {
 	return filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err

@@ -5,9 +5,9 @@ import (
 	"path/filepath"
 )
 
-// OtherNames returns alternative paths to dir: a relative path, a path with redundant elements, and paths through
+// AlternativePaths returns alternative paths to dir: a relative path, a path with redundant elements, and paths through
 // symbolic links to dir and to its parent. The symbolic links are created in links, which must be an empty directory.
-func OtherNames(dir, links string) ([]string, error) {
+func AlternativePaths(dir, links string) ([]string, error) {
 	here, err := os.Getwd()
 	if err != nil {
 		return nil, err

@@ -117,8 +117,9 @@ func (s *Store) FailNextSave() error {
 	return nil
 }
 
-// OneAtATime returns an Injector that serializes calls to inject, so inject need not be safe for concurrent use.
-func OneAtATime(inject func(errorfs.Op) error) errorfs.Injector {
+// SerializedInjector returns an Injector that serializes calls to inject, so inject need not be safe for concurrent
+// use.
+func SerializedInjector(inject func(errorfs.Op) error) errorfs.Injector {
 	var mu sync.Mutex
 	return errorfs.InjectorFunc(func(op errorfs.Op) error {
 		mu.Lock()

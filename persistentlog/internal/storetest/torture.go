@@ -16,27 +16,27 @@ import (
 // Opener opens the log under test on the given file system.
 type Opener func(vfs.FS) (persistentlog.PersistentLog, error)
 
-// Torture runs a random History across three simulated process runs on a formatted disk. Each run crashes before a
+// Torture runs a random Workload across three simulated process runs on a formatted disk. Each run crashes before a
 // random file system call, keeping a random subset of the unsynced data. All acknowledged saves must survive. open
 // opens the log for each run, and plain opens it for verification after a crash.
 func Torture(mem *vfs.MemFS, seed uint64, open, plain Opener) error {
 	mem = mem.CrashClone(vfs.CrashCloneCfg{})
-	h := NewHistory(seed)
-	for life := range 3 {
-		left, cfg, err := h.live(mem, seed, life, open)
+	h := NewWorkload(seed)
+	for run := range 3 {
+		left, cfg, err := h.runUntilPowerFails(mem, seed, run, open)
 		if err != nil {
-			return fmt.Errorf("seed %d, process run %d: %w", seed, life, err)
+			return fmt.Errorf("seed %d, process run %d: %w", seed, run, err)
 		}
 		mem = left.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: cfg.RNG})
 		if err := h.Check(func() (persistentlog.PersistentLog, error) { return plain(left) }); err != nil {
-			return fmt.Errorf("seed %d, process run %d: %w", seed, life, err)
+			return fmt.Errorf("seed %d, process run %d: %w", seed, run, err)
 		}
 		l, err := plain(mem)
 		if err == nil {
-			err = h.Settle(l)
+			err = h.AdoptState(l)
 		}
 		if err != nil {
-			return fmt.Errorf("seed %d, process run %d: reopen: %w", seed, life, err)
+			return fmt.Errorf("seed %d, process run %d: reopen: %w", seed, run, err)
 		}
 	}
 	return nil
@@ -44,12 +44,12 @@ func Torture(mem *vfs.MemFS, seed uint64, open, plain Opener) error {
 
 // runUntilPowerFails continues the workload until a simulated power failure, and returns the disk as the failure left
 // it.
-func (h *History) live(mem *vfs.MemFS, seed uint64, life int, open Opener) (left *vfs.MemFS, cfg vfs.CrashCloneCfg, err error) {
+func (h *Workload) runUntilPowerFails(mem *vfs.MemFS, seed uint64, run int, open Opener) (left *vfs.MemFS, cfg vfs.CrashCloneCfg, err error) {
 	var crashing, lost atomic.Bool
 	h.Crashing = crashing.Load
 	calls := h.RNG.IntN(400)
-	cfg = vfs.CrashCloneCfg{UnsyncedDataPercent: h.RNG.IntN(101), RNG: rand.New(rand.NewPCG(seed, uint64(life)))}
-	f := errorfs.Wrap(mem, OneAtATime(func(op errorfs.Op) error {
+	cfg = vfs.CrashCloneCfg{UnsyncedDataPercent: h.RNG.IntN(101), RNG: rand.New(rand.NewPCG(seed, uint64(run)))}
+	f := errorfs.Wrap(mem, SerializedInjector(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && !lost.Load() {
 			if calls--; calls < 0 {
 				crashing.Store(true)
@@ -77,11 +77,11 @@ func (h *History) live(mem *vfs.MemFS, seed uint64, life int, open Opener) (left
 	return left, cfg, nil
 }
 
-// LifeWithFailure runs a store and injects one failure into the mutating file system call whose number is given by at.
+// RunWithFailure runs a store and injects one failure into the mutating file system call whose number is given by at.
 // A negative value injects no failure. Later calls succeed on the disk, but the store must not acknowledge any more
-// saves. If the run succeeds, end is called before Close. LifeWithFailure returns the number of mutating calls.
-func LifeWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persistentlog.PersistentLog) error) (calls int, err error) {
-	f := errorfs.Wrap(mem, OneAtATime(func(op errorfs.Op) error {
+// saves. If the run succeeds, end is called before Close. RunWithFailure returns the number of mutating calls.
+func RunWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persistentlog.PersistentLog) error) (calls int, err error) {
+	f := errorfs.Wrap(mem, SerializedInjector(func(op errorfs.Op) error {
 		if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpFileClose && op.Kind != errorfs.OpFilePreallocate {
 			if calls++; calls-1 == at {
 				return fmt.Errorf("call %d, %v %s: %w", at, op.Kind, op.Path, ErrDisk)
@@ -89,7 +89,7 @@ func LifeWithFailure(mem *vfs.MemFS, at int, open, plain Opener, end func(persis
 		}
 		return nil
 	}))
-	h := NewHistory(99)
+	h := NewWorkload(99)
 	l, err := open(f)
 	if err == nil {
 		for i := 0; i < 60 && err == nil; i++ {

@@ -15,49 +15,50 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
-// Victim is a logtest.Victim on an in-memory disk.
-type Victim struct {
+// TortureStore is a logtest.TortureStore on an in-memory disk.
+type TortureStore struct {
 	mem  *vfs.MemFS
 	open Opener
 	log  persistentlog.PersistentLog // nil while the log is closed
 
-	mu      sync.Mutex
-	calls   int // the calls left until the scheduled fault
-	failing func(op errorfs.Op) error
-	tripped bool
-	cut     *vfs.MemFS // the disk as the scheduled power failure left it
-	dead    bool       // if true, no call reaches the disk
+	mu                sync.Mutex
+	callsUntilFault   int // the calls left until the scheduled fault
+	injectFault       func(op errorfs.Op) error
+	faultOccurred     bool
+	diskAfterPowerCut *vfs.MemFS // the disk as the scheduled power failure left it
+	disconnected      bool       // if true, no call reaches the disk
 }
 
-// NewVictim returns a Victim that uses a copy of the formatted disk mem. open opens the log on a given file system.
-func NewVictim(mem *vfs.MemFS, open Opener) *Victim {
-	return &Victim{mem: mem.CrashClone(vfs.CrashCloneCfg{}), open: open}
+// NewTortureStore returns a TortureStore that uses a copy of the formatted disk mem. open opens the log on a given file
+// system.
+func NewTortureStore(mem *vfs.MemFS, open Opener) *TortureStore {
+	return &TortureStore{mem: mem.CrashClone(vfs.CrashCloneCfg{}), open: open}
 }
 
 // Identity returns the identity that the store was formatted with.
-func (v *Victim) Identity() persistentlog.Identity { return Identity }
+func (v *TortureStore) Identity() persistentlog.Identity { return Identity }
 
 // beforeCall injects the scheduled faults. It runs before every file system call.
-func (v *Victim) before(op errorfs.Op) error {
+func (v *TortureStore) beforeCall(op errorfs.Op) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if op.Kind == errorfs.OpFileClose {
 		return nil
 	}
-	if v.failing != nil && !v.dead {
-		if err := v.failing(op); err != nil {
+	if v.injectFault != nil && !v.disconnected {
+		if err := v.injectFault(op); err != nil {
 			return err
 		}
 	}
-	if v.dead {
+	if v.disconnected {
 		return ErrDisk
 	}
 	return nil
 }
 
 // Open opens the log.
-func (v *Victim) Open() (persistentlog.PersistentLog, error) {
-	log, err := v.open(errorfs.Wrap(v.mem, errorfs.InjectorFunc(v.before)))
+func (v *TortureStore) Open() (persistentlog.PersistentLog, error) {
+	log, err := v.open(errorfs.Wrap(v.mem, errorfs.InjectorFunc(v.beforeCall)))
 	if err != nil {
 		return nil, err
 	}
@@ -66,76 +67,76 @@ func (v *Victim) Open() (persistentlog.PersistentLog, error) {
 }
 
 // scheduleFault arranges for fault to run at the nth call of the given kind.
-func (v *Victim) prepare(n int, kind errorfs.OpReadWrite, trouble func(op errorfs.Op) error) {
+func (v *TortureStore) scheduleFault(n int, kind errorfs.OpReadWrite, fault func(op errorfs.Op) error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.calls, v.tripped = n, false
-	v.failing = func(op errorfs.Op) error {
-		if v.tripped || op.Kind.ReadOrWrite() != kind || op.Kind == errorfs.OpFilePreallocate {
+	v.callsUntilFault, v.faultOccurred = n, false
+	v.injectFault = func(op errorfs.Op) error {
+		if v.faultOccurred || op.Kind.ReadOrWrite() != kind || op.Kind == errorfs.OpFilePreallocate {
 			return nil
 		}
-		if v.calls--; v.calls >= 0 {
+		if v.callsUntilFault--; v.callsUntilFault >= 0 {
 			return nil
 		}
-		v.tripped = true
-		return trouble(op)
+		v.faultOccurred = true
+		return fault(op)
 	}
 }
 
-// FailCall makes the nth file system call from now fail. See logtest.Victim.
-func (v *Victim) FailCall(n int, reads bool) {
+// FailCall makes the nth file system call from now fail. See logtest.TortureStore.
+func (v *TortureStore) FailCall(n int, reads bool) {
 	kind := errorfs.OpIsWrite
 	if reads {
 		kind = errorfs.OpIsRead
 	}
-	v.prepare(n, kind, func(errorfs.Op) error { return ErrDisk })
+	v.scheduleFault(n, kind, func(errorfs.Op) error { return ErrDisk })
 }
 
 // CutPower schedules a power failure before the nth writing call from now.
-func (v *Victim) CutPower(n int, seed uint64) {
-	v.prepare(n, errorfs.OpIsWrite, func(errorfs.Op) error {
-		v.cut, v.dead = v.left(seed), true
+func (v *TortureStore) CutPower(n int, seed uint64) {
+	v.scheduleFault(n, errorfs.OpIsWrite, func(errorfs.Op) error {
+		v.diskAfterPowerCut, v.disconnected = v.crashImage(seed), true
 		return ErrDisk
 	})
 }
 
 // crashImage returns the disk as a power failure at this moment would leave it.
-func (v *Victim) left(seed uint64) *vfs.MemFS {
+func (v *TortureStore) crashImage(seed uint64) *vfs.MemFS {
 	rng := rand.New(rand.NewPCG(seed, 6))
 	return v.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(101), RNG: rng})
 }
 
 // Tripped reports whether the failure scheduled by FailCall or CutPower has occurred.
-func (v *Victim) Tripped() bool {
+func (v *TortureStore) Tripped() bool {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	return v.tripped
+	return v.faultOccurred
 }
 
 // Kill simulates killing the process that has the log open.
-func (v *Victim) Kill() error {
-	v.bury()
+func (v *TortureStore) Kill() error {
+	v.abandonLog()
 	return nil
 }
 
 // LosePower simulates a power failure. seed determines which unsynced data is lost.
-func (v *Victim) LosePower(seed uint64) error {
+func (v *TortureStore) LosePower(seed uint64) error {
 	v.mu.Lock()
-	cut := v.cut
+	cut := v.diskAfterPowerCut
 	if cut == nil {
-		cut = v.left(seed)
+		cut = v.crashImage(seed)
 	}
 	v.mu.Unlock()
-	v.bury()
+	v.abandonLog()
 	v.mem = cut
 	return nil
 }
 
 // abandonLog closes the log of a killed process or crashed machine, to free its resources. No call from the log reaches
 // the disk.
-func (v *Victim) bury() {
+func (v *TortureStore) abandonLog() {
 	v.mu.Lock()
-	v.dead = true
+	v.disconnected = true
 	v.mu.Unlock()
 	if v.log != nil {
 		_ = v.log.Close() // Close fails, because the disk rejects all calls.
@@ -144,22 +145,22 @@ func (v *Victim) bury() {
 }
 
 // Closed records that the log was closed.
-func (v *Victim) Closed() {
+func (v *TortureStore) Closed() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.log, v.failing, v.tripped, v.cut, v.dead = nil, nil, false, nil, false
+	v.log, v.injectFault, v.faultOccurred, v.diskAfterPowerCut, v.disconnected = nil, nil, false, nil, false
 }
 
 // Copy copies the disk.
-func (v *Victim) Copy() (*Victim, error) {
+func (v *TortureStore) Copy() (*TortureStore, error) {
 	rng := rand.New(rand.NewPCG(0, 0))
-	return &Victim{mem: v.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rng}), open: v.open}, nil
+	return &TortureStore{mem: v.mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rng}), open: v.open}, nil
 }
 
 // Files lists the files below the store's directory.
-func (v *Victim) Files() ([]string, error) { return v.list(Dir) }
+func (v *TortureStore) Files() ([]string, error) { return v.listFiles(Dir) }
 
-func (v *Victim) list(dir string) (files []string, err error) {
+func (v *TortureStore) listFiles(dir string) (files []string, err error) {
 	names, err := v.mem.List(dir)
 	if err != nil {
 		return nil, err
@@ -175,7 +176,7 @@ func (v *Victim) list(dir string) (files []string, err error) {
 			files = append(files, strings.TrimPrefix(path, Dir+"/"))
 			continue
 		}
-		below, err := v.list(path)
+		below, err := v.listFiles(path)
 		if err != nil {
 			return nil, err
 		}
@@ -186,7 +187,7 @@ func (v *Victim) list(dir string) (files []string, err error) {
 
 // HoldsSaves reports whether name is the newest write-ahead log file or one of the two newest segments. The
 // second-newest segment is included because a crash may have interrupted the switch to a new segment.
-func (v *Victim) HoldsSaves(name string) bool {
+func (v *TortureStore) HoldsSaves(name string) bool {
 	files, err := v.Files()
 	if err != nil {
 		return false
@@ -206,7 +207,7 @@ func (v *Victim) HoldsSaves(name string) bool {
 }
 
 // Edit replaces a file's contents with the result of edit. If edit is nil, the file is removed.
-func (v *Victim) Edit(name string, edit func([]byte) []byte) error {
+func (v *TortureStore) Edit(name string, edit func([]byte) []byte) error {
 	path := v.mem.PathJoin(Dir, name)
 	file, err := v.mem.Open(path)
 	if err != nil {
