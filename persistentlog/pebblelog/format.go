@@ -6,6 +6,7 @@ import (
 	"io/fs"
 
 	"github.com/cockroachdb/pebble/v2"
+
 	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
@@ -96,3 +97,8 @@ func writeStoreRecord(db *pebble.DB, identity []byte) (err error) {
 	}
 	return commitBatch(batch)
 }
+
+// diskFormat is the Pebble format version of a store. It is pinned because the application chooses the version of
+// Pebble: upgrading Pebble alone must not convert a store, or the previous build of the application could no longer
+// open it. docs/format.md describes how to raise the version.
+const diskFormat = pebble.FormatValueSeparation

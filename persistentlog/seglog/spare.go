@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
@@ -223,3 +224,12 @@ func (s *sparePool) close() {
 	s.stopOnce.Do(func() { close(s.stop) })
 	<-s.done
 }
+
+var _ persistentlog.SpaceManaged = (*Log)(nil)
+
+// backgroundBytes returns the disk space that the log may need at any time, given the capacity of its newest segment:
+// one more segment, plus the live blocks that it copies from old ones.
+func backgroundBytes(capacity int64) int64 { return 2 * capacity }
+
+// Room implements persistentlog.SpaceManaged.
+func (l *Log) Room() persistentlog.SpaceManager { return l.reserve.Room() }
