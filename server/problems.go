@@ -95,7 +95,7 @@ func (s *Server) detectProblems() (all []string) {
 		all = append(all, fmt.Sprintf("groups %v are in this server's store, but not open, so this server does not count "+
 			"towards their majorities; the application must open them after every start", unopened))
 	}
-	if err := logqueue.Of(s.options.Logger).Trouble(); err != nil {
+	if err := logqueue.Of(s.options.Logger).Problem(); err != nil {
 		all = append(all, err.Error())
 	}
 	for _, p := range s.options.Transport.Status().Peers {

@@ -330,8 +330,8 @@ func (q *Queue) Lost() uint64 {
 	return q.lostLines
 }
 
-// Trouble returns the reason why log output is currently failing or blocked, or nil.
-func (q *Queue) Trouble() error {
+// Problem returns the reason why log output is currently failing or blocked, or nil.
+func (q *Queue) Problem() error {
 	if q == nil {
 		return nil
 	}

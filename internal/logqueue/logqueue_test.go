@@ -83,7 +83,7 @@ func TestBlockedOutputDropsLinesInsteadOfBlockingCallers(t *testing.T) {
 			synctest.Wait()
 		}
 		require.EqualValues(t, 100, q.Lost())
-		require.ErrorContains(t, q.Trouble(), "100")
+		require.ErrorContains(t, q.Problem(), "100")
 		r.unblock()
 		synctest.Wait()
 		lines := r.lines()
@@ -95,7 +95,7 @@ func TestBlockedOutputDropsLinesInsteadOfBlockingCallers(t *testing.T) {
 			}
 		}
 		require.Equal(t, 1, notices)
-		require.NoError(t, q.Trouble())
+		require.NoError(t, q.Problem())
 		log.Info("after")
 		synctest.Wait()
 		require.Contains(t, r.lines()[linesMax+2], "msg=after")
@@ -124,13 +124,13 @@ func TestLinesLostToAFullDiskAreReportedAfterRecovery(t *testing.T) {
 		}
 		synctest.Wait()
 		require.EqualValues(t, 3, q.Lost())
-		require.ErrorContains(t, q.Trouble(), "no space left on device")
+		require.ErrorContains(t, q.Problem(), "no space left on device")
 		time.Sleep(time.Hour)
 		r.fail(nil)
 		time.Sleep(retryMax + time.Second) // The notice must appear although nothing new is logged.
 		require.Len(t, r.lines(), 1)
 		require.Contains(t, r.lines()[0], `msg="log lines were lost" component=server lines=3`)
-		require.NoError(t, q.Trouble())
+		require.NoError(t, q.Problem())
 	})
 }
 
